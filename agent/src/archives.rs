@@ -4,26 +4,26 @@
 //! The NeuVector source also uses the HTTP client, the retry policy and the plan entries.
 
 mod file;
-mod line;
+mod plan_entry;
 mod origin;
-mod patience;
-mod pin;
+mod retry;
+mod tls_pinning;
 mod point;
-mod server;
+mod http_client;
 mod spool;
-mod taken;
+mod snapshot_source;
 mod tls;
 
 pub use file::open_file;
-pub(crate) use line::{Line, refusal};
-pub(crate) use origin::Origin;
-pub(crate) use patience::{Miss, Patience};
-pub(crate) use point::{Share, fit, keep};
-pub(crate) use server::{Answer, Request, Server, Token};
-pub use server::{Endpoint, ServerError};
+pub(crate) use plan_entry::{ServerPlanEntry, refusal};
+pub(crate) use origin::SnapshotOrigin;
+pub(crate) use retry::{SnapshotAttemptError, SnapshotRetryPolicy};
+pub(crate) use point::{BackedUpSource, fit, write_safety_file};
+pub(crate) use http_client::{ServerResponse, ServerRequest, ServerClient, Token};
+pub use http_client::{ServerEndpoint, ServerError};
 pub(crate) use spool::Spool;
-pub(crate) use taken::{ABOUT, ITEMS, KEYS, Record, TOKEN, Taken, attribute, file_of, is_snapshot};
-pub use taken::{about, is_record_of};
+pub(crate) use snapshot_source::{ABOUT, ITEMS, KEYS, SnapshotEntryRecord, TOKEN, SnapshotSource, attribute, file_of, is_snapshot};
+pub use snapshot_source::{record_summary, is_record_of};
 pub(crate) use tls::{Addresses, token_of};
 pub use tls::{TlsFiles, read_token};
 

@@ -13,20 +13,20 @@ mod emptied;
 mod engine;
 mod files;
 mod findings;
-mod harvest;
-mod hints;
+mod item_collector;
+mod version_cache;
 mod keys;
 mod known_blobs;
 mod loss;
 mod lost_keys;
-mod notebook;
+mod ack_journal;
 mod previous;
-mod renew;
+mod rewrap;
 mod report;
 mod run;
 pub(crate) mod seal;
-mod second_opinion;
-mod tables;
+mod confirmation;
+mod config_digests;
 
 use proto::ApiError;
 use proto::env::BlockingPanicked;
@@ -35,14 +35,14 @@ use proto_types::{Code, KeyFingerprint, Sequence};
 
 use bundle::{ManifestError, OpenError, SealError};
 
-use crate::heads::HeadsError;
+use crate::pin_store::HeadsError;
 use crate::home::HomeError;
 use crate::point_store::StoreError;
 use crate::sources::SourceError;
 
-pub(crate) use engine::Access;
+pub(crate) use engine::AgentBackupAccess;
 pub use engine::{BackupRequest, Engine, EngineStatus};
-pub(crate) use report::tell;
+pub(crate) use report::send_findings;
 
 /// An error that prevented a backup from being acknowledged.
 #[derive(Debug, thiserror::Error)]
@@ -51,9 +51,9 @@ pub enum BackupError {
     #[error(transparent)]
     Home(#[from] HomeError),
     /// No source is reachable.
-    #[error("{}", all_of(.0))]
+    #[error("{}", join_errors(.0))]
     Sources(Vec<SourceError>),
-    #[error("cannot encrypt the backup: {}", why_not_sealed(.0))]
+    #[error("cannot encrypt the backup: {}", describe_seal_error(.0))]
     Seal(#[from] SealError),
     /// An error with the local record of the newest backup.
     #[error(transparent)]
@@ -135,7 +135,7 @@ pub enum BackupError {
 
 /// Describes an encryption error. A full disk is attributed to the agent's host, because
 /// coordinator disks can also fill up.
-fn why_not_sealed(error: &SealError) -> String {
+fn describe_seal_error(error: &SealError) -> String {
     match error.code() {
         Code::NoSpace => {
             "the disk that holds the agent's state_dir is full; free space on the agent's host, \
@@ -169,7 +169,7 @@ impl BackupError {
 
 impl BackupError {
     /// Returns whether this host's disk is full. Coordinators report their own full disks.
-    pub(crate) fn is_of_full_disk(&self) -> bool {
+    pub(crate) fn is_local_disk_full(&self) -> bool {
         self.code() == Code::NoSpace && !matches!(self, Self::Api(_))
     }
 }
@@ -192,7 +192,7 @@ pub(crate) fn failed_sources(point: &v1::Point) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the sources for which a backup has missing or outdated items.
-pub(crate) fn unproved_sources(point: &v1::Point) -> impl Iterator<Item = &str> {
+pub(crate) fn incomplete_sources(point: &v1::Point) -> impl Iterator<Item = &str> {
     sources_in(point, v1::ProofState::Unproved)
 }
 
@@ -201,7 +201,7 @@ fn sources_in(point: &v1::Point, state: v1::ProofState) -> impl Iterator<Item = 
     found.map(|proof| proof.source.as_str())
 }
 
-fn all_of(errors: &[SourceError]) -> String {
+fn join_errors(errors: &[SourceError]) -> String {
     errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
@@ -214,13 +214,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_disk_of_the_agent_is_not_taken_for_a_coordinators() {
+    fn full_agent_disk_is_distinguished_from_coordinator_disk() {
         let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
         let error = BackupError::from(SealError::Write(full));
         assert_eq!(error.code(), Code::NoSpace);
         assert!(error.to_string().contains("the agent's state_dir is full"), "{error}");
-        assert!(error.is_of_full_disk());
+        assert!(error.is_local_disk_full());
         let theirs = BackupError::from(ApiError::new(Code::NoSpace, "node 1 has no room"));
-        assert!(!theirs.is_of_full_disk());
+        assert!(!theirs.is_local_disk_full());
     }
 }

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 const OPEN_DIRECTORY: OFlags =
     OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 // Enough to reach the directory's entries, without requiring permission to list it.
-const OPEN_PASSAGE: OFlags =
+const OPEN_TRAVERSAL: OFlags =
     OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 // Non-blocking, because the file may have been replaced by a FIFO, whose open would wait for a
 // writer.
@@ -20,11 +20,11 @@ const OPEN_FILE: OFlags =
     OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
 
 /// A directory to which all operations are confined.
-pub(crate) struct Root {
+pub(crate) struct ConfinedRoot {
     fd: OwnedFd,
 }
 
-impl Root {
+impl ConfinedRoot {
     /// Opens the root directory. Symbolic links in its own path are followed, because the caller
     /// chose that path.
     pub(crate) fn open(path: &Path) -> rustix::io::Result<Self> {
@@ -46,11 +46,11 @@ impl Root {
     }
 
     /// Opens a directory for access to its entries by name, even without permission to list it.
-    pub(crate) fn passage(&self, path: &[u8]) -> rustix::io::Result<OwnedFd> {
+    pub(crate) fn open_for_traversal(&self, path: &[u8]) -> rustix::io::Result<OwnedFd> {
         if path.is_empty() {
             return self.directory(path);
         }
-        beneath(&self.fd, path, OPEN_PASSAGE)
+        beneath(&self.fd, path, OPEN_TRAVERSAL)
     }
 
     /// Opens a file beneath the root for reading.
@@ -68,18 +68,18 @@ fn beneath(root: &OwnedFd, path: &[u8], flags: OFlags) -> rustix::io::Result<Own
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
     match openat2(root, path, flags, Mode::empty(), resolve) {
         // The kernel is too old for `openat2`, or a seccomp filter blocks it.
-        Err(Errno::NOSYS | Errno::PERM) => step_by_step(root, path, flags),
+        Err(Errno::NOSYS | Errno::PERM) => open_by_components(root, path, flags),
         other => other,
     }
 }
 
-fn step_by_step(root: &OwnedFd, path: &[u8], flags: OFlags) -> rustix::io::Result<OwnedFd> {
+fn open_by_components(root: &OwnedFd, path: &[u8], flags: OFlags) -> rustix::io::Result<OwnedFd> {
     let (parents, name) = split(path);
     let mut directory = None;
     for part in parents.split(|byte| *byte == b'/').filter(|part| !part.is_empty()) {
         check_part(part)?;
         let from = directory.as_ref().unwrap_or(root);
-        directory = Some(openat(from, part, OPEN_PASSAGE, Mode::empty())?);
+        directory = Some(openat(from, part, OPEN_TRAVERSAL, Mode::empty())?);
     }
     check_part(name)?;
     openat(directory.as_ref().unwrap_or(root), name, flags, Mode::empty())
@@ -114,7 +114,7 @@ mod tests {
         std::fs::write(inside.join("a/b/file"), "good").unwrap();
         symlink(&outside, inside.join("link")).unwrap();
         symlink("b", inside.join("a/near")).unwrap();
-        let root = Root::open(&inside).unwrap();
+        let root = ConfinedRoot::open(&inside).unwrap();
 
         let mut text = String::new();
         root.file(b"a/b/file").unwrap().read_to_string(&mut text).unwrap();
@@ -123,13 +123,13 @@ mod tests {
         let fd = root.fd();
         for path in [&b"link/secret"[..], b"link", b"a/near/file", b"../out/secret"] {
             assert!(root.file(path).is_err(), "{path:?}");
-            assert!(step_by_step(fd, path, OPEN_FILE).is_err(), "{path:?}");
+            assert!(open_by_components(fd, path, OPEN_FILE).is_err(), "{path:?}");
         }
-        assert!(step_by_step(fd, b"a/b/file", OPEN_FILE).is_ok());
-        assert!(root.passage(b"a/b").is_ok());
+        assert!(open_by_components(fd, b"a/b/file", OPEN_FILE).is_ok());
+        assert!(root.open_for_traversal(b"a/b").is_ok());
         for path in [&b"link"[..], b"a/near", b"a/b/file"] {
-            assert!(root.passage(path).is_err(), "{path:?}");
-            assert!(step_by_step(fd, path, OPEN_PASSAGE).is_err(), "{path:?}");
+            assert!(root.open_for_traversal(path).is_err(), "{path:?}");
+            assert!(open_by_components(fd, path, OPEN_TRAVERSAL).is_err(), "{path:?}");
         }
         assert!(root.directory(b"link").is_err());
         assert!(file_in(fd, b"link").is_err());

@@ -16,9 +16,9 @@ use serde::de::IgnoredAny;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
-use crate::kubernetes::{Connection, SecretPlace};
-use crate::meant::meant;
-use crate::sources::{Kind, Table};
+use crate::kubernetes::{KubeConnection, SecretLocation};
+use crate::suggestions::closest_match;
+use crate::sources::{SourceKind, SourceTable};
 
 pub use crate::sources::SourceConfig;
 pub use backups::BackupsConfig;
@@ -43,7 +43,7 @@ pub struct Config {
     /// Address that serves `/metrics` over plain HTTP. `None` disables it.
     pub metrics_listen: Option<SocketAddr>,
     /// The Secret that holds the KEK. If `None`, the KEK is a file in the state directory.
-    pub store_secret: Option<SecretPlace>,
+    pub store_secret: Option<SecretLocation>,
     /// Upload settings.
     pub upload: UploadConfig,
     /// Schedule for backups of all sources, in addition to change-triggered ones. If `None`, there
@@ -84,13 +84,13 @@ impl Default for UploadConfig {
 /// An error from loading the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("cannot read the config file {}: {source}", crate::shown::path(path))]
+    #[error("cannot read the config file {}: {source}", crate::escape::path(path))]
     Read {
         path: PathBuf,
         source: std::io::Error,
     },
     /// The file has invalid syntax or structure.
-    #[error("{}:{line}: {problem}", crate::shown::path(path))]
+    #[error("{}:{line}: {problem}", crate::escape::path(path))]
     Syntax {
         path: PathBuf,
         /// Line number, starting at 1.
@@ -99,7 +99,7 @@ pub enum ConfigError {
         problem: String,
     },
     /// One or more values are invalid.
-    #[error("{}: {}", crate::shown::path(path), problems.join("; "))]
+    #[error("{}: {}", crate::escape::path(path), problems.join("; "))]
     Values {
         path: PathBuf,
         /// All problems, each with its key and a fix.
@@ -205,7 +205,7 @@ impl Config {
         }
         let mut sources: Vec<SourceConfig> = Vec::new();
         for value in tables {
-            let mut table = Table {
+            let mut table = SourceTable {
                 value,
                 base,
                 state_dir: &state_dir,
@@ -215,7 +215,7 @@ impl Config {
             let source = read_source(&mut table, &sources);
             let source = source.map_err(|error| {
                 let is_own = has_key_at(&table.value, error.span());
-                syntax(&error, if is_own { &COMMON } else { &[] })
+                syntax(&error, if is_own { &COMMON_SOURCE_KEYS } else { &[] })
             });
             sources.extend(source?);
         }
@@ -238,7 +238,7 @@ impl Config {
             store_secret,
             upload: raw.upload,
             backups,
-            asks_for_no_schedule: raw.backups.is_declined(),
+            asks_for_no_schedule: raw.backups.is_disabled(),
             key_check: Duration::from_secs(raw.key_check_seconds),
             stale_after_hours: raw.backups.stale_after_hours,
             loss_detection: raw.loss_detection,
@@ -247,7 +247,7 @@ impl Config {
     }
 }
 
-fn check_secret(base: &Path, raw: RawStoreSecret, problems: &mut Vec<String>) -> SecretPlace {
+fn check_secret(base: &Path, raw: RawStoreSecret, problems: &mut Vec<String>) -> SecretLocation {
     for (key, name) in [("namespace", &raw.namespace), ("name", &raw.name)] {
         if check_cluster_name(name).is_err() {
             problems.push(format!(
@@ -261,27 +261,27 @@ fn check_secret(base: &Path, raw: RawStoreSecret, problems: &mut Vec<String>) ->
         );
     }
     let kubeconfig = raw.kubeconfig.map(|path| base.join(path));
-    let connection = Connection { kubeconfig, context: raw.context };
-    SecretPlace { connection, namespace: raw.namespace, name: raw.name }
+    let connection = KubeConnection { kubeconfig, context: raw.context };
+    SecretLocation { connection, namespace: raw.namespace, name: raw.name }
 }
 
 /// Keys that every source has.
-const COMMON: [&str; 2] = ["kind", "name"];
+const COMMON_SOURCE_KEYS: [&str; 2] = ["kind", "name"];
 
 #[derive(Deserialize)]
-struct Common {
+struct CommonSourceFields {
     kind: String,
     name: Option<String>,
 }
 
 /// Parses one `[[sources]]` table, reporting invalid values to `table`.
 fn read_source(
-    table: &mut Table<'_>,
+    table: &mut SourceTable<'_>,
     others: &[SourceConfig],
 ) -> Result<Option<SourceConfig>, Error> {
-    let Common { kind, name } = table.keys()?;
+    let CommonSourceFields { kind, name } = table.deserialize()?;
     if let DeValue::Table(keys) = table.value.get_mut() {
-        COMMON.iter().for_each(|key| drop(keys.remove(*key)));
+        COMMON_SOURCE_KEYS.iter().for_each(|key| drop(keys.remove(*key)));
     }
     let name = name.unwrap_or_else(|| kind.clone());
     if check_cluster_name(&name).is_err() {
@@ -294,8 +294,8 @@ fn read_source(
             format!("duplicate source name {name:?}: give each source a unique name"),
         );
     }
-    let Some(known) = Kind::named(&kind) else {
-        let known = Kind::names();
+    let Some(known) = SourceKind::named(&kind) else {
+        let known = SourceKind::names();
         table.problem("kind", format!("unknown kind {kind:?}: supported kinds are {known}"));
         return Ok(None);
     };
@@ -320,7 +320,7 @@ fn explain(message: &str, also: &[&str]) -> String {
     if message.starts_with("unknown field") {
         let Some(key) = quoted.next() else { return message.to_owned() };
         let known: Vec<&str> = also.iter().copied().chain(quoted).collect();
-        return match meant(key, known.iter().copied()) {
+        return match closest_match(key, known.iter().copied()) {
             Some(meant) => format!("unknown key `{key}`: did you mean `{meant}`?"),
             None => format!("unknown key `{key}`: valid keys are {}", known.join(", ")),
         };

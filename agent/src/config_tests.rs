@@ -41,7 +41,7 @@ fn config_paths_are_relative_to_the_file() {
 }
 
 #[test]
-fn config_patterns_may_be_whole_paths() {
+fn config_patterns_may_be_absolute_paths() {
     let text = GOOD.replace("[\"tmp\"]", "[\"/etc/cluster/tmp\", \"/etc/cluster\"]");
     let config = Config::parse(Path::new("/conf/agent.toml"), &text).unwrap();
     let directory: &DirectoryConfig = config.sources[0].settings().unwrap();
@@ -50,7 +50,7 @@ fn config_patterns_may_be_whole_paths() {
 }
 
 #[test]
-fn config_patterns_may_be_whole_paths_however_the_root_is_written() {
+fn config_absolute_patterns_match_any_spelling_of_root() {
     let temp = tempfile::tempdir().unwrap();
     let top = temp.path().canonicalize().unwrap();
     std::fs::create_dir_all(top.join("data/app")).unwrap();
@@ -132,7 +132,7 @@ fn config_of_a_kubernetes_source() {
     };
     let config = parse("").unwrap();
     let kubernetes: &KubernetesConfig = config.sources[0].settings().unwrap();
-    assert_eq!(kubernetes.connection, Connection::default());
+    assert_eq!(kubernetes.connection, KubeConnection::default());
     assert!(kubernetes.on_change && !kubernetes.policy.everything);
     let config = parse(
         "name = \"prod\"\nkubeconfig = \"k\"\ncontext = \"c\"\non_change = false\nlabels = \"a=b\"\n",
@@ -156,7 +156,7 @@ fn config_of_a_kubernetes_source() {
 }
 
 #[test]
-fn config_of_a_store_secret_leaves_it_out_of_the_clusters_objects() {
+fn config_store_secret_is_excluded_from_backup() {
     let begin = GOOD.find("[[sources]]").unwrap();
     let parse = |tables: &str| {
         let text = format!("{}{tables}", &GOOD[..begin]);

@@ -3,7 +3,7 @@
 //! An export is a tar of `point.json`, `bundles/<sha256>` and `SHA256SUMS`, so standard tools can
 //! inspect it. The bundles stay encrypted. Safety files (P1) use the same format.
 
-mod partial;
+mod salvage;
 mod reader;
 mod writer;
 
@@ -42,7 +42,7 @@ pub enum ExportKind {
 /// The contents of `point.json`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Description {
+struct ExportDescription {
     format: String,
     version: u32,
     kind: ExportKind,
@@ -53,7 +53,7 @@ struct Description {
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
     /// A file system operation failed.
-    #[error("cannot {what} {}: {source}", crate::shown::path(path))]
+    #[error("cannot {what} {}: {source}", crate::escape::path(path))]
     Io {
         /// The operation that failed.
         what: &'static str,
@@ -61,11 +61,11 @@ pub enum ExportError {
         source: std::io::Error,
     },
     /// The file already exists. Exports are never overwritten.
-    #[error("{} already exists; choose another name, or remove the file", crate::shown::path(path))]
+    #[error("{} already exists; choose another name, or remove the file", crate::escape::path(path))]
     Exists {
         path: PathBuf,
     },
-    #[error("{} is not a strongroom export: {what}", crate::shown::path(path))]
+    #[error("{} is not a strongroom export: {what}", crate::escape::path(path))]
     NotAnExport {
         path: PathBuf,
         /// The check that failed.
@@ -74,7 +74,7 @@ pub enum ExportError {
     /// The file was written by a newer version.
     #[error(
         "{} has the unsupported export version {found}; use a newer strongroom",
-        crate::shown::path(path)
+        crate::escape::path(path)
     )]
     Version {
         path: PathBuf,
@@ -82,7 +82,7 @@ pub enum ExportError {
     },
     #[error(
         "the export {} is truncated ({bytes} bytes); copy it again from an intact source",
-        crate::shown::path(path)
+        crate::escape::path(path)
     )]
     CutShort {
         path: PathBuf,
@@ -90,14 +90,14 @@ pub enum ExportError {
         bytes: u64,
     },
     /// An entry has changed since the file was written.
-    #[error("the export {} is damaged: {entry} {what}; use another copy", crate::shown::path(path))]
+    #[error("the export {} is damaged: {entry} {what}; use another copy", crate::escape::path(path))]
     Damaged {
         path: PathBuf,
         entry: String,
         what: &'static str,
     },
     /// A bundle in the export is invalid.
-    #[error("cannot read the export {}: bundle {id}: {source}", crate::shown::path(path))]
+    #[error("cannot read the export {}: bundle {id}: {source}", crate::escape::path(path))]
     Bundle {
         path: PathBuf,
         id: BundleId,

@@ -39,7 +39,7 @@ pub(crate) fn raise_as(
     subject: impl Into<String>,
     message: impl Into<String>,
 ) -> v1::Finding {
-    debug_assert!(kind.can_be(severity), "{} is never {severity:?}", kind.name);
+    debug_assert!(kind.allows_severity(severity), "{} is never {severity:?}", kind.name);
     let mut finding = clear(kind.name, subject);
     finding.set_severity(severity.into());
     finding.message = message.into();

@@ -2,7 +2,7 @@
 //! runs. It evaluates already known state once a second, without querying anything.
 
 mod holds;
-mod notes;
+mod saved_state;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,133 +20,133 @@ use crate::config::Config;
 use crate::finding_kinds::{
     AGENT_DISK_FULL, BACKUP_FAILING, BACKUPS_NOT_SCHEDULED, POINTS_TOO_OLD,
 };
-use crate::local::Local;
-use crate::sources::{Followers, Guard, Listener, SeenPoint, SourceConfig, Watch};
+use crate::local::LocalAgentService;
+use crate::sources::{ChangeWatchers, SourceGuard, PointListener, ObservedPoint, SourceConfig, GuardContext};
 use crate::{findings, scheduled};
-use notes::{Known, Notes};
+use saved_state::{SavedGuardState, GuardStateFile};
 
-const LOOK: Duration = Duration::from_secs(1);
+const GUARD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Findings about the agent itself, which clear when their cause is gone.
-const OF_AGENT: [&FindingKind; 4] =
+const AGENT_FINDING_KINDS: [&FindingKind; 4] =
     [&POINTS_TOO_OLD, &BACKUP_FAILING, &BACKUPS_NOT_SCHEDULED, &AGENT_DISK_FULL];
 const HOUR_MILLIS: u64 = 3_600_000;
 
 /// Notifies listeners of backups that were acknowledged or found on the coordinators.
 #[derive(Default)]
-pub(crate) struct Points(Mutex<State>);
+pub(crate) struct BackupNotifier(Mutex<BackupNotifierState>);
 
 #[derive(Default)]
-struct State {
+struct BackupNotifierState {
     /// `None` until the listeners are registered.
-    listeners: Option<Vec<Arc<dyn Listener>>>,
+    listeners: Option<Vec<Arc<dyn PointListener>>>,
     /// The newest backup, kept only until the listeners are registered because it holds the full
     /// item list.
-    newest: Option<SeenPoint>,
+    newest: Option<ObservedPoint>,
     /// Commit time of the newest complete backup.
     proved: Option<LogTime>,
 }
 
-impl Points {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl BackupNotifier {
+    fn state(&self) -> MutexGuard<'_, BackupNotifierState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn add(&self, point: SeenPoint) {
+    pub(crate) fn add(&self, point: ObservedPoint) {
         let mut state = self.state();
         let is_proved = point.manifest.proofs.iter().all(|proof| proof.state == ProofState::Proved);
         if is_proved && !point.manifest.proofs.is_empty() {
-            crate::telemetry::proved(point.committed);
+            crate::telemetry::record_complete_backup(point.committed);
         }
         // Skip partial backups: frequent cluster changes would make a stale export look recent.
         if is_proved && !point.is_partial {
             state.proved = state.proved.max(Some(point.committed));
         }
         match &state.listeners {
-            Some(listeners) => listeners.iter().for_each(|listener| listener.point(&point)),
+            Some(listeners) => listeners.iter().for_each(|listener| listener.on_point(&point)),
             None => state.newest = Some(point),
         }
     }
 
     /// Registers the guards' listeners. `proved` is the time of the last complete backup, as saved
     /// by an earlier run.
-    fn listen(&self, guards: &[Box<dyn Guard>], proved: Option<LogTime>) {
+    fn listen(&self, guards: &[Box<dyn SourceGuard>], proved: Option<LogTime>) {
         let mut state = self.state();
         state.proved = state.proved.max(proved);
         let listeners: Vec<_> = guards.iter().map(|guard| guard.listener()).collect();
         if let Some(newest) = state.newest.take() {
-            listeners.iter().for_each(|listener| listener.point(&newest));
+            listeners.iter().for_each(|listener| listener.on_point(&newest));
         }
         state.listeners = Some(listeners);
     }
 
-    fn proved(&self) -> Option<LogTime> {
+    fn last_complete(&self) -> Option<LogTime> {
         self.state().proved
     }
 }
 
 /// Kind and subject of a finding.
-type Key = (String, String);
-type Findings = BTreeMap<Key, v1::Finding>;
+type GuardFindingKey = (String, String);
+type Findings = BTreeMap<GuardFindingKey, v1::Finding>;
 /// The reported findings. `None` means that an earlier run reported the finding, so its text is
 /// unknown.
-type Told = BTreeMap<Key, Option<v1::Finding>>;
+type ReportedFindings = BTreeMap<GuardFindingKey, Option<v1::Finding>>;
 
 /// Runs the monitoring loop until the agent must stop, and returns the reason.
-pub(crate) async fn keep(
-    service: &Local,
+pub(crate) async fn run_guards(
+    service: &LocalAgentService,
     config: &Config,
-    (followers, points): (&Followers, &Points),
+    (followers, points): (&ChangeWatchers, &BackupNotifier),
     env: &Env,
     stop: &CancellationToken,
 ) -> BackupError {
-    match keep_on(service, config, (followers, points), env, stop).await {
+    match guard_loop(service, config, (followers, points), env, stop).await {
         Ok(never) => match never {},
         Err(error) => error,
     }
 }
 
-async fn keep_on(
-    service: &Local,
+async fn guard_loop(
+    service: &LocalAgentService,
     config: &Config,
-    (followers, points): (&Followers, &Points),
+    (followers, points): (&ChangeWatchers, &BackupNotifier),
     env: &Env,
     stop: &CancellationToken,
 ) -> Result<Infallible, BackupError> {
-    let mut notes = Notes::load(env, &config.state_dir).await;
-    let mut guards = begin(config, followers, &notes, env, stop).await;
+    let mut notes = GuardStateFile::load(env, &config.state_dir).await;
+    let mut guards = start_guards(config, followers, &notes, env, stop).await;
     points.listen(&guards, notes.known().proved_ms.map(LogTime::from_millis));
     // Wait for the session, because the guards' decisions depend on the newest backup.
     while service.cluster().is_none() {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(GUARD_POLL_INTERVAL).await;
     }
-    let mut told: Told = notes.told().map(|key| (key, None)).collect();
+    let mut told: ReportedFindings = notes.reported().map(|key| (key, None)).collect();
     if notes.known().since_ms.is_none() {
         // An earlier agent with another state directory may have raised any of these findings.
         for guard in &guards {
             let key = |kind: &&FindingKind| ((kind.name.to_owned(), guard.label()), None);
             told.extend(guard.kinds().iter().map(key));
         }
-        told.extend(OF_AGENT.map(|kind| ((kind.name.to_owned(), String::new()), None)));
+        told.extend(AGENT_FINDING_KINDS.map(|kind| ((kind.name.to_owned(), String::new()), None)));
     }
     let since = notes.known().since_ms.map_or_else(|| env.clock.now(), LogTime::from_millis);
-    let mut holds = holds::Holds::default();
+    let mut holds = holds::GuardHolds::default();
     loop {
-        let (now, proved) = (env.clock.elapsed_millis(), points.proved());
-        let found = guards.iter_mut().flat_map(|guard| guard.look(now));
-        let found = found.chain(of_agent(service, config, env, proved, since));
+        let (now, proved) = (env.clock.elapsed_millis(), points.last_complete());
+        let found = guards.iter_mut().flat_map(|guard| guard.current_findings(now));
+        let found = found.chain(agent_findings(service, config, env, proved, since));
         let findings: Findings =
             found.map(|found| ((found.kind.clone(), found.subject.clone()), found)).collect();
-        let may_stand = |(kind, subject): &Key| {
+        let may_stand = |(kind, subject): &GuardFindingKey| {
             let mut guards = guards.iter();
             guards.any(|guard| guard.label() == *subject && guard.is_unsure(now, kind))
         };
         // Findings that cannot be evaluated now stay open as reported.
-        let unsure: Told =
+        let unsure: ReportedFindings =
             told.extract_if(.., |key, _| !findings.contains_key(key) && may_stand(key)).collect();
         let changes = changes(&told, &findings);
         if !changes.0.is_empty() || !changes.1.is_empty() {
-            let mut all: Vec<&mut Box<dyn Guard>> = guards.iter_mut().collect();
-            match looking_on(&mut all, env, service.tell(changes)).await {
+            let mut all: Vec<&mut Box<dyn SourceGuard>> = guards.iter_mut().collect();
+            match poll_guards_during(&mut all, env, service.send_findings(changes)).await {
                 Ok(()) => {
                     told = findings.into_iter().map(|(key, found)| (key, Some(found))).collect();
                 }
@@ -155,30 +155,30 @@ async fn keep_on(
             }
         }
         told.extend(unsure);
-        let known = Known {
-            controllers: guards.iter().map(|guard| (guard.label(), guard.notes())).collect(),
+        let known = SavedGuardState {
+            controllers: guards.iter().map(|guard| (guard.label(), guard.persistent_state())).collect(),
             told: told.keys().cloned().collect(),
             proved_ms: proved.map(LogTime::as_millis),
             since_ms: Some(since.as_millis()),
-            ..Known::default()
+            ..SavedGuardState::default()
         };
-        notes.note(env, known).await;
-        let wanted = guards.iter().flat_map(|guard| guard.wanted()).collect();
-        let mut all: Vec<&mut Box<dyn Guard>> = guards.iter_mut().collect();
-        looking_on(&mut all, env, holds.keep(wanted, service, env)).await;
+        notes.save(env, known).await;
+        let wanted = guards.iter().flat_map(|guard| guard.points_to_hold()).collect();
+        let mut all: Vec<&mut Box<dyn SourceGuard>> = guards.iter_mut().collect();
+        poll_guards_during(&mut all, env, holds.renew(wanted, service, env)).await;
         for place in 0..guards.len() {
-            let mut others: Vec<&mut Box<dyn Guard>> = guards.iter_mut().collect();
+            let mut others: Vec<&mut Box<dyn SourceGuard>> = guards.iter_mut().collect();
             let guard = others.remove(place);
             let acting = guard.act(service);
-            looking_on(&mut others, env, acting).await?;
+            poll_guards_during(&mut others, env, acting).await?;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(GUARD_POLL_INTERVAL).await;
     }
 }
 
 /// Returns the current findings about the agent itself.
-fn of_agent(
-    service: &Local,
+fn agent_findings(
+    service: &LocalAgentService,
     config: &Config,
     env: &Env,
     proved: Option<LogTime>,
@@ -193,18 +193,18 @@ fn of_agent(
     found.into_iter().flatten()
 }
 
-async fn begin(
+async fn start_guards(
     config: &Config,
-    followers: &Followers,
-    notes: &Notes,
+    followers: &ChangeWatchers,
+    notes: &GuardStateFile,
     env: &Env,
     stop: &CancellationToken,
-) -> Vec<Box<dyn Guard>> {
+) -> Vec<Box<dyn SourceGuard>> {
     let (config, followers, notes) = (config.clone(), followers.clone(), notes.guards());
     let (inner, stop) = (env.clone(), stop.clone());
     let beginning = move || {
         let of_source = |source: &SourceConfig| {
-            source.settings.guards(&Watch {
+            source.settings.guards(&GuardContext {
                 source: &source.name,
                 sources: &config.sources,
                 follower: followers.get(&source.name).map(|follower| &**follower),
@@ -221,8 +221,8 @@ async fn begin(
 
 /// Awaits `work`, which may take minutes. Nothing is reported meanwhile, but the guards keep
 /// polling so that they notice failures.
-async fn looking_on<T>(
-    guards: &mut [&mut Box<dyn Guard>],
+async fn poll_guards_during<T>(
+    guards: &mut [&mut Box<dyn SourceGuard>],
     env: &Env,
     work: impl Future<Output = T>,
 ) -> T {
@@ -230,17 +230,17 @@ async fn looking_on<T>(
     loop {
         tokio::select! {
             done = &mut work => return done,
-            () = tokio::time::sleep(LOOK) => {
+            () = tokio::time::sleep(GUARD_POLL_INTERVAL) => {
                 let now = env.clock.elapsed_millis();
-                guards.iter_mut().for_each(|guard| drop(guard.look(now)));
+                guards.iter_mut().for_each(|guard| drop(guard.current_findings(now)));
             }
         }
     }
 }
 
 /// Returns the findings to raise and to clear, relative to those already reported.
-fn changes(told: &Told, findings: &Findings) -> (Vec<v1::Finding>, Vec<v1::Finding>) {
-    let is_new = |(key, finding): &(&Key, &v1::Finding)| {
+fn changes(told: &ReportedFindings, findings: &Findings) -> (Vec<v1::Finding>, Vec<v1::Finding>) {
+    let is_new = |(key, finding): &(&GuardFindingKey, &v1::Finding)| {
         told.get(*key).is_none_or(|told| told.as_ref() != Some(*finding))
     };
     let raise = findings.iter().filter(is_new).map(|(_, finding)| finding.clone()).collect();
@@ -254,26 +254,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn findings_of_age_go_by_points_for_which_every_source_was_read() {
-        let (points, sequence) = (Points::default(), proto_types::Sequence::new(1));
+    fn findings_of_age_ignore_partial_backups() {
+        let (points, sequence) = (BackupNotifier::default(), proto_types::Sequence::new(1));
         let manifest = Arc::new(bundle::Manifest {
             sequence,
             key_bundle: proto_types::BundleId::ZERO,
-            form: bundle::Form::Full,
-            totals: bundle::Totals::of(&[]),
+            form: bundle::ManifestForm::Full,
+            totals: bundle::ManifestTotals::of(&[]),
             items: Vec::new(),
             proofs: Vec::new(),
             metadata: Default::default(),
         });
         for (millis, is_partial) in [(1, false), (2, true)] {
             let (committed, manifest) = (LogTime::from_millis(millis), manifest.clone());
-            points.add(SeenPoint { sequence, committed, manifest, is_partial });
+            points.add(ObservedPoint { sequence, committed, manifest, is_partial });
         }
-        assert_eq!(points.proved(), Some(LogTime::from_millis(1)));
+        assert_eq!(points.last_complete(), Some(LogTime::from_millis(1)));
     }
 
     #[test]
-    fn findings_are_raised_when_new_and_cleared_when_over() {
+    fn findings_are_raised_when_new_and_cleared_when_resolved() {
         let finding = |kind: &str, message: &str| v1::Finding {
             kind: kind.to_owned(),
             message: message.to_owned(),
@@ -286,7 +286,7 @@ mod tests {
             (key("of-before"), finding("of-before", "1")),
             (key("new"), finding("new", "1")),
         ]);
-        let told = Told::from([
+        let told = ReportedFindings::from([
             (key("same"), Some(finding("same", "1"))),
             (key("other-words"), Some(finding("other-words", "1"))),
             (key("of-before"), None),

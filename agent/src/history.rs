@@ -9,11 +9,11 @@ mod groups;
 pub(crate) mod items;
 mod labels;
 pub(crate) mod lines;
-mod lost;
-mod named;
+mod before_loss;
+mod name_matcher;
 pub(crate) mod pair;
 mod reader;
-mod tell;
+mod render;
 mod timeline;
 
 use std::collections::{HashMap, HashSet};
@@ -24,37 +24,37 @@ use bundle::{Item, Proof, SourceMetadata};
 use futures::{StreamExt, stream};
 use proto_types::{BundleId, LogTime, Sequence};
 
-pub use groups::{Burst, Event, groups};
-pub use items::Items;
+pub use groups::{ChangeBurst, ChangeEvent, groups};
+pub use items::LayeredItems;
 pub use labels::matching_labels;
-pub use lines::{Home, Likeness, Told};
-pub use lost::last_before_loss;
-pub use named::{Named, nearest};
-pub use pair::{Change, Pair};
-pub use reader::Reader;
-pub(crate) use tell::beside;
-pub use tell::{Comparison, Detail, Side, tell};
-pub use timeline::{Point, Step, Stretch, Timeline, WayBack, WaysBack};
+pub use lines::{ItemGrouping, ContentComparison, RenderedChange};
+pub use before_loss::last_before_loss;
+pub use name_matcher::{ItemNameMatcher, nearest};
+pub use pair::{ItemChangeKind, ItemPair};
+pub use reader::HistoryReader;
+pub(crate) use render::context_items;
+pub use render::{BackupComparison, DiffDetail, ComparedBackup, render_changes};
+pub use timeline::{TimelinePoint, TimelineStep, ItemVersionRun, Timeline, RestoreCandidate, RestoreCandidateIndex};
 
 use crate::opened::{OpenedPoint, PointError};
 use crate::point_store::PointInfo;
 use crate::progress::{Phase, Progress, ProgressEvent};
-use reader::{Part, lasting};
+use reader::{ManifestView, split_transient_error};
 
 /// Number of manifests fetched and decrypted concurrently.
 const READS_AT_ONCE: usize = 8;
 
 /// A predicate that selects items.
-pub type Wanted = Arc<dyn Fn(&Item) -> bool + Send + Sync>;
+pub type HistoryItemFilter = Arc<dyn Fn(&Item) -> bool + Send + Sync>;
 
 /// Backups that could not be read, with the reason. Their contents are unknown.
-pub type Unread = Vec<(Sequence, String)>;
+pub type UnreadBackups = Vec<(Sequence, String)>;
 
 /// The selected items of one backup.
 #[derive(Debug, Clone)]
-pub struct Seen {
+pub struct BackupView {
     pub info: PointInfo,
-    pub items: Items,
+    pub items: LayeredItems,
     /// The status of each source, according to the manifest.
     pub proofs: Vec<Proof>,
     /// The preceding manifest that this one names, if that was read.
@@ -63,13 +63,13 @@ pub struct Seen {
     pub metadata: Arc<SourceMetadata>,
 }
 
-impl Seen {
+impl BackupView {
     /// Selects the items of an opened backup.
-    pub fn of(point: &OpenedPoint, wanted: &Wanted) -> Self {
+    pub fn of(point: &OpenedPoint, wanted: &HistoryItemFilter) -> Self {
         let items = point.manifest().items.iter().filter(|item| wanted(item));
         Self {
             info: point.info().clone(),
-            items: Items::full(items.cloned().collect()),
+            items: LayeredItems::full(items.cloned().collect()),
             proofs: point.manifest().proofs.clone(),
             predecessor: None,
             metadata: Arc::new(point.manifest().metadata.clone()),
@@ -78,7 +78,7 @@ impl Seen {
 }
 
 /// Returns a filter that selects every item.
-pub fn everything() -> Wanted {
+pub fn everything() -> HistoryItemFilter {
     Arc::new(|_: &Item| true)
 }
 
@@ -86,14 +86,14 @@ pub fn everything() -> Wanted {
 #[derive(Debug, Default)]
 pub struct History {
     /// Every backup that was read, newest first.
-    pub seen: Vec<Seen>,
+    pub seen: Vec<BackupView>,
     /// The backups that could not be read.
-    pub unread: Unread,
+    pub unread: UnreadBackups,
 }
 
 /// How far back to search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Until {
+pub enum SearchDepth {
     /// Stop at the newest backup that has a matching item.
     Found,
     /// Search all backups.
@@ -105,14 +105,14 @@ pub enum Until {
 /// Fails if the coordinators are unreachable. A backup that is damaged, pruned or needs another key
 /// is listed as unread instead.
 pub async fn search(
-    reader: &Reader<'_>,
+    reader: &HistoryReader<'_>,
     points: &[PointInfo],
-    (wanted, until): (&Wanted, Until),
+    (wanted, until): (&HistoryItemFilter, SearchDepth),
     progress: &dyn Progress,
 ) -> Result<History, PointError> {
     let mut all = Vec::new();
-    let see = |seen: Seen| {
-        let is_done = until == Until::Found && !seen.items.is_empty();
+    let see = |seen: BackupView| {
+        let is_done = until == SearchDepth::Found && !seen.items.is_empty();
         all.push(seen);
         if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
@@ -123,13 +123,13 @@ pub async fn search(
 /// Computes the changes between consecutive backups, given newest first, back to the first one
 /// older than `since`. Fails in the same cases as [`search`].
 pub async fn timeline(
-    reader: &Reader<'_>,
+    reader: &HistoryReader<'_>,
     points: &[PointInfo],
-    (wanted, since): (&Wanted, Option<LogTime>),
+    (wanted, since): (&HistoryItemFilter, Option<LogTime>),
     progress: &dyn Progress,
-) -> Result<(Timeline, Unread), PointError> {
+) -> Result<(Timeline, UnreadBackups), PointError> {
     let mut timeline = Timeline::new(wanted.clone());
-    let see = |seen: Seen| {
+    let see = |seen: BackupView| {
         let is_done = since.is_some_and(|since| seen.info.committed_ms < since);
         timeline.add_older(seen);
         if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -141,7 +141,7 @@ pub async fn timeline(
 
 /// Removes and returns the unread backups that are no longer listed, because they were pruned in
 /// the meantime.
-pub fn take_removed(unread: &mut Unread, listed: &[PointInfo]) -> Vec<Sequence> {
+pub fn take_removed(unread: &mut UnreadBackups, listed: &[PointInfo]) -> Vec<Sequence> {
     let listed: HashSet<Sequence> = listed.iter().map(|info| info.sequence).collect();
     let removed = unread.extract_if(.., |(sequence, _)| !listed.contains(sequence));
     removed.map(|(sequence, _)| sequence).collect()
@@ -150,12 +150,12 @@ pub fn take_removed(unread: &mut Unread, listed: &[PointInfo]) -> Vec<Sequence> 
 /// Calls `see` for each readable backup. A manifest stays in memory until the last backup that
 /// needs it.
 pub(crate) async fn walk(
-    reader: &Reader<'_>,
+    reader: &HistoryReader<'_>,
     points: &[PointInfo],
-    wanted: Option<&Wanted>,
+    wanted: Option<&HistoryItemFilter>,
     progress: &dyn Progress,
-    mut see: impl FnMut(Seen) -> ControlFlow<()>,
-) -> Result<Unread, PointError> {
+    mut see: impl FnMut(BackupView) -> ControlFlow<()>,
+) -> Result<UnreadBackups, PointError> {
     let needs = |info: &PointInfo| [Some(info.manifest), info.base].into_iter().flatten();
     let mut order: Vec<(BundleId, &PointInfo)> = Vec::new();
     let mut last_use: HashMap<BundleId, usize> = HashMap::new();
@@ -168,12 +168,12 @@ pub(crate) async fn walk(
     let mut reads = stream::iter(order)
         .map(|(id, info)| async move { (id, reader.manifest(id, info, wanted).await) })
         .buffered(READS_AT_ONCE);
-    let mut parts: HashMap<BundleId, Result<Part, String>> = HashMap::new();
-    let mut unread = Unread::new();
+    let mut parts: HashMap<BundleId, Result<ManifestView, String>> = HashMap::new();
+    let mut unread = UnreadBackups::new();
     for (place, info) in points.iter().enumerate() {
         while needs(info).any(|id| !parts.contains_key(&id)) {
             let Some((id, part)) = reads.next().await else { break };
-            parts.insert(id, lasting(part)?);
+            parts.insert(id, split_transient_error(part)?);
             event.bytes_done += 1;
             progress.on(event);
         }
@@ -190,7 +190,7 @@ pub(crate) async fn walk(
 }
 
 /// Combines a backup's manifest with its base, applying the same checks as opening the backup.
-fn list(info: &PointInfo, parts: &HashMap<BundleId, Result<Part, String>>) -> Result<Seen, String> {
+fn list(info: &PointInfo, parts: &HashMap<BundleId, Result<ManifestView, String>>) -> Result<BackupView, String> {
     let part = |id: &BundleId| match parts.get(id) {
         Some(Ok(part)) => Ok(part),
         Some(Err(why)) => Err(why.clone()),
@@ -210,11 +210,11 @@ fn list(info: &PointInfo, parts: &HashMap<BundleId, Result<Part, String>>) -> Re
             if !own.metadata.is_empty() {
                 Arc::make_mut(&mut metadata).extend((*own.metadata).clone());
             }
-            own.items.over(&base.items)
+            own.items.with_base(&base.items)
         }
     };
     let (proofs, predecessor) = (own.proofs.clone(), Some(own.predecessor));
-    Ok(Seen { info: info.clone(), items, proofs, predecessor, metadata })
+    Ok(BackupView { info: info.clone(), items, proofs, predecessor, metadata })
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-use bundle::{BlobId, FileTime, ItemKey, ItemKind, Location, Piece, ProofState};
+use bundle::{BlobId, FileTime, ItemKey, ItemKind, BlobLocation, Piece, ProofState};
 use proto_types::{ClusterId, Epoch, FleetId, SigningPublicKey};
 
 use super::*;
-use crate::opened::Claims;
+use crate::opened::SignedManifestClaims;
 
 /// Builds an item whose content is identified by a number.
 pub(crate) fn item(source: &str, path: &str, kind: ItemKind, content: u8) -> Item {
@@ -20,7 +20,7 @@ pub(crate) fn item(source: &str, path: &str, kind: ItemKind, content: u8) -> Ite
         content: vec![Piece::Blob {
             id: BlobId::from_bytes([content; 32]),
             plain_len: 1,
-            location: Location::Key,
+            location: BlobLocation::Key,
         }],
     }
 }
@@ -51,11 +51,11 @@ fn info(sequence: u64, lineage: u32, manifest: u8, base: Option<u8>) -> PointInf
 
 /// Builds a backup with its own manifest, which follows the previous backup's. `menu` is the
 /// content of its only file.
-fn seen(number: u8, menu: Option<u8>) -> Seen {
+fn seen(number: u8, menu: Option<u8>) -> BackupView {
     let items = menu.map(|content| item("files", "menu", ItemKind::File, content));
-    Seen {
+    BackupView {
         info: info(number.into(), 1, number, None),
-        items: Items::full(items.into_iter().collect()),
+        items: LayeredItems::full(items.into_iter().collect()),
         proofs: vec![Proof { source: "files".to_owned(), state: ProofState::Proved }],
         metadata: Default::default(),
         predecessor: Some(BundleId::from_bytes([number - 1; 32])),
@@ -63,14 +63,14 @@ fn seen(number: u8, menu: Option<u8>) -> Seen {
 }
 
 /// Builds a timeline from backups given oldest first.
-fn timeline_of(points: impl DoubleEndedIterator<Item = Seen>) -> Timeline {
+fn timeline_of(points: impl DoubleEndedIterator<Item = BackupView>) -> Timeline {
     let mut timeline = Timeline::new(everything());
     points.rev().for_each(|seen| timeline.add_older(seen));
     timeline
 }
 
 #[test]
-fn history_says_when_an_item_came_changed_and_went() {
+fn history_reports_item_creation_changes_and_deletion() {
     // Oldest first: absent, created, unchanged, changed, mode changed, deleted, recreated,
     // encrypted with other keys.
     let states: [(u32, Option<(u8, u32)>); 8] = [
@@ -86,38 +86,38 @@ fn history_says_when_an_item_came_changed_and_went() {
     let timeline = timeline_of((1..9).zip(states).map(|(number, (lineage, state))| {
         let item = state
             .map(|(content, mode)| Item { mode, ..item("files", "menu", ItemKind::File, content) });
-        let items = Items::full(item.into_iter().collect());
-        Seen { info: info(number.into(), lineage, number, None), items, ..seen(number, None) }
+        let items = LayeredItems::full(item.into_iter().collect());
+        BackupView { info: info(number.into(), lineage, number, None), items, ..seen(number, None) }
     }));
-    let found: Vec<_> = timeline.stretches().into_values().collect();
+    let found: Vec<_> = timeline.version_runs().into_values().collect();
     assert_eq!((found.len(), found[0][0].item.key.path.as_slice()), (1, &b"menu"[..]));
     let number = |place: usize| timeline.points[place].info.sequence.get();
-    let told: Vec<(Change, u64, u64)> =
+    let told: Vec<(ItemChangeKind, u64, u64)> =
         found[0].iter().map(|s| (s.change, number(s.first), number(s.last))).collect();
     assert_eq!(
         told,
         [
-            (Change::Sealed, 8, 8),
-            (Change::Added, 7, 7),
-            (Change::Deleted, 6, 6),
-            (Change::Attributes, 5, 5),
-            (Change::Changed, 4, 4),
-            (Change::Added, 2, 3),
+            (ItemChangeKind::Sealed, 8, 8),
+            (ItemChangeKind::Added, 7, 7),
+            (ItemChangeKind::Deleted, 6, 6),
+            (ItemChangeKind::Attributes, 5, 5),
+            (ItemChangeKind::Changed, 4, 4),
+            (ItemChangeKind::Added, 2, 3),
         ]
     );
     assert!((0..8).all(|place| !timeline.follows_gap(place)));
 }
 
 #[test]
-fn history_has_no_exact_time_where_points_are_gone() {
-    let after = |manifest: u8, seen: Seen| Seen {
+fn history_gives_time_range_when_backups_are_pruned() {
+    let after = |manifest: u8, seen: BackupView| BackupView {
         predecessor: Some(BundleId::from_bytes([manifest; 32])),
         ..seen
     };
     // An unchanged backup that reuses the manifest of `of`.
-    let unchanged = |number: u8, of: Seen| {
+    let unchanged = |number: u8, of: BackupView| {
         let info = info(number.into(), 1, 0, None);
-        Seen {
+        BackupView {
             info: PointInfo { manifest: of.info.manifest, statement: Some([0; 64]), ..info },
             ..of
         }
@@ -153,7 +153,7 @@ fn history_has_no_exact_time_where_points_are_gone() {
 }
 
 #[test]
-fn history_leads_back_by_no_point_whose_source_failed() {
+fn history_never_suggests_backup_with_failed_source() {
     let (failed, unproved) =
         (ProofState::Failed("away".into()), ProofState::Unproved("slow".into()));
     let states = [
@@ -165,13 +165,13 @@ fn history_leads_back_by_no_point_whose_source_failed() {
         (2, failed.clone()),
         (3, failed),
     ];
-    let timeline = timeline_of((1..8).zip(states).map(|(number, (content, state))| Seen {
+    let timeline = timeline_of((1..8).zip(states).map(|(number, (content, state))| BackupView {
         proofs: vec![Proof { source: "files".to_owned(), state }],
         ..seen(number, Some(content))
     }));
-    let (stretches, ways) = (timeline.stretches(), timeline.ways_back());
+    let (stretches, ways) = (timeline.version_runs(), timeline.restore_candidates());
     let found: Vec<_> = stretches.values().flatten().map(|stretch| ways.of(stretch)).collect();
-    assert_eq!(found, [WayBack::Failed("away"), WayBack::Unproved(2, "slow"), WayBack::Proved(5)]);
+    assert_eq!(found, [RestoreCandidate::Failed("away"), RestoreCandidate::Unproved(2, "slow"), RestoreCandidate::Proved(5)]);
 }
 
 fn key(path: &str) -> ItemKey {
@@ -183,34 +183,34 @@ fn files(items: &[(&str, u8)]) -> Vec<Item> {
 }
 
 #[test]
-fn history_compares_points_of_one_base_by_their_deltas_alone() {
+fn history_compares_only_deltas_for_shared_base() {
     let names: Vec<String> = (0..1000).map(|number| format!("{number:03}")).collect();
-    let base = Items::full(files(&names.iter().map(|name| (name.as_str(), 1)).collect::<Vec<_>>()));
+    let base = LayeredItems::full(files(&names.iter().map(|name| (name.as_str(), 1)).collect::<Vec<_>>()));
     let old =
-        Items::delta(files(&[("001", 2), ("002", 2), ("new", 1)]), vec![key("003"), key("004")]);
-    let new = Items::delta(files(&[("002", 2), ("005", 2)]), vec![key("004"), key("006")]);
-    let (old, new) = (old.over(&base), new.over(&base));
+        LayeredItems::delta(files(&[("001", 2), ("002", 2), ("new", 1)]), vec![key("003"), key("004")]);
+    let new = LayeredItems::delta(files(&[("002", 2), ("005", 2)]), vec![key("004"), key("006")]);
+    let (old, new) = (old.with_base(&base), new.with_base(&base));
     assert_eq!(old.candidates(&new).count(), 5);
-    let differing = |old: &Items, new: &Items| {
-        let pairs = old.candidates(new).filter_map(|both| Pair::of(both, true, &|_| true));
+    let differing = |old: &LayeredItems, new: &LayeredItems| {
+        let pairs = old.candidates(new).filter_map(|both| ItemPair::of(both, true, &|_| true));
         pairs.map(|pair| (pair.item.key, pair.change)).collect::<Vec<_>>()
     };
     let expected = [
-        (key("001"), Change::Changed),
-        (key("003"), Change::Added),
-        (key("005"), Change::Changed),
-        (key("006"), Change::Deleted),
-        (key("new"), Change::Deleted),
+        (key("001"), ItemChangeKind::Changed),
+        (key("003"), ItemChangeKind::Added),
+        (key("005"), ItemChangeKind::Changed),
+        (key("006"), ItemChangeKind::Deleted),
+        (key("new"), ItemChangeKind::Deleted),
     ];
     assert_eq!(differing(&old, &new), expected);
-    assert_eq!(differing(&old, &Items::full(new.iter().cloned().collect())), expected);
+    assert_eq!(differing(&old, &LayeredItems::full(new.iter().cloned().collect())), expected);
 }
 
 #[test]
-fn a_points_items_are_its_bases_without_the_removed_and_with_its_own() {
-    let part = |info: &PointInfo, items: Items| {
-        let (claims, signer) = (Claims::expected(info), SigningPublicKey::from_bytes([3; 32]));
-        Ok(Part {
+fn a_backup_lists_base_items_with_delta_applied() {
+    let part = |info: &PointInfo, items: LayeredItems| {
+        let (claims, signer) = (SignedManifestClaims::expected(info), SigningPublicKey::from_bytes([3; 32]));
+        Ok(ManifestView {
             claims,
             signer,
             predecessor: BundleId::ZERO,
@@ -221,9 +221,9 @@ fn a_points_items_are_its_bases_without_the_removed_and_with_its_own() {
     };
     let (full, delta, lost) = (info(1, 1, 1, None), info(2, 1, 2, Some(1)), info(3, 1, 3, Some(4)));
     let parts = HashMap::from([
-        (full.manifest, part(&full, Items::full(files(&[("a", 1), ("b", 1)])))),
-        (delta.manifest, part(&delta, Items::delta(files(&[("b", 2), ("c", 1)]), vec![key("a")]))),
-        (lost.manifest, part(&lost, Items::delta(files(&[("d", 1)]), Vec::new()))),
+        (full.manifest, part(&full, LayeredItems::full(files(&[("a", 1), ("b", 1)])))),
+        (delta.manifest, part(&delta, LayeredItems::delta(files(&[("b", 2), ("c", 1)]), vec![key("a")]))),
+        (lost.manifest, part(&lost, LayeredItems::delta(files(&[("d", 1)]), Vec::new()))),
         (BundleId::from_bytes([4; 32]), Err("it is gone".to_owned())),
     ]);
     let paths = |info: &PointInfo| {

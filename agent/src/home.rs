@@ -17,9 +17,9 @@ use rustix::fs::{FlockOperation, flock};
 use std::sync::{Arc, PoisonError, RwLock};
 use zeroize::Zeroizing;
 
-use crate::key_notices::Notice;
-use crate::kubernetes::{ApiFailure, SecretPlace};
-use crate::store_secret::{Change, FilePlace, KEK_FILE, KubernetesPlace, Place, StoreSecret};
+use crate::key_notices::KeyNotice;
+use crate::kubernetes::{ApiFailure, SecretLocation};
+use crate::cluster_key::{KekChange, FileKekStorage, KEK_FILE, SecretKekStorage, KekStorage, ClusterKeyStore};
 
 const SIGNING_FILE: &str = "signing.key";
 /// Replacement for a lost signing key. It is moved into place once the coordinators have registered
@@ -33,7 +33,7 @@ const INSTANCE_FILE: &str = "instance";
 const LOCK_FILE: &str = "lock";
 /// Changes at every boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-const HINTS_DIRECTORY: &str = "cache/hints";
+const VERSION_CACHE_DIRECTORY: &str = "cache/hints";
 const BUNDLES_DIRECTORY: &str = "cache/bundles";
 const SPOOL_DIRECTORY: &str = "spool";
 
@@ -44,7 +44,7 @@ pub enum HomeError {
     #[error(
         "{} already exists and may be the only key to this cluster's backups: use another \
          directory, or move the file first",
-        crate::shown::path(path)
+        crate::escape::path(path)
     )]
     KeyExists {
         path: PathBuf,
@@ -52,13 +52,13 @@ pub enum HomeError {
     #[error(
         "the key file {} is missing: restore it from your copy; `strongroom agent init` creates \
          keys only for a new cluster",
-        crate::shown::path(path)
+        crate::escape::path(path)
     )]
     KeyMissing {
         path: PathBuf,
     },
     /// A key file does not contain a valid key.
-    #[error("{}: {source}", crate::shown::path(path))]
+    #[error("{}: {source}", crate::escape::path(path))]
     Key {
         path: PathBuf,
         #[source]
@@ -66,7 +66,7 @@ pub enum HomeError {
     },
     #[error(
         "another agent is already running in {}: stop it, or give this agent its own state_dir",
-        crate::shown::path(path)
+        crate::escape::path(path)
     )]
     Locked {
         path: PathBuf,
@@ -74,7 +74,7 @@ pub enum HomeError {
     /// Other users could replace the keys.
     #[error(
         "the key directory {} is writable by other users: run chmod go-w on it, or use another directory",
-        crate::shown::path(path)
+        crate::escape::path(path)
     )]
     Shared {
         path: PathBuf,
@@ -88,7 +88,7 @@ pub enum HomeError {
         source: ApiFailure,
     },
     /// A file system operation failed.
-    #[error("cannot {what} {}: {source}", crate::shown::path(path))]
+    #[error("cannot {what} {}: {source}", crate::escape::path(path))]
     Io {
         /// The operation that failed.
         what: &'static str,
@@ -155,18 +155,18 @@ pub fn init(directory: &Path, random: &dyn Random) -> Result<InitReport, HomeErr
 }
 
 /// An agent's directory, locked for this process.
-pub struct Home {
+pub struct AgentHome {
     directory: PathBuf,
-    store_secret: StoreSecret,
-    signing: RwLock<Signing>,
+    store_secret: ClusterKeyStore,
+    signing: RwLock<ActiveSigningKey>,
     instance: SessionId,
-    lock: Lock,
+    lock: HomeLock,
 }
 
 /// A file lock that is released on drop.
-struct Lock(File);
+struct HomeLock(File);
 
-impl Drop for Lock {
+impl Drop for HomeLock {
     /// Unlocks explicitly. Closing is not enough, because a child process that is being spawned
     /// holds a copy of every descriptor.
     fn drop(&mut self) {
@@ -175,13 +175,13 @@ impl Drop for Lock {
 }
 
 /// The signing key in use.
-struct Signing {
+struct ActiveSigningKey {
     key: Arc<SigningKey>,
     /// Whether the key replaces a lost one and may not be registered with the coordinators yet.
     is_new: bool,
 }
 
-impl Home {
+impl AgentHome {
     /// Opens and locks a directory created by [`init`]. Clears spool files left by a crash. A
     /// missing key is replaced, and reported with the next backup.
     ///
@@ -191,13 +191,13 @@ impl Home {
         Self::open_with(directory, None, random)
     }
 
-    /// Like [`Home::open`], but keeps the KEK in the Kubernetes Secret `secret`, if given.
+    /// Like [`AgentHome::open`], but keeps the KEK in the Kubernetes Secret `secret`, if given.
     ///
     /// Access to the Secret blocks, which requires a multi-threaded runtime. Fails if the Secret
     /// cannot be read and written.
     pub fn open_with(
         directory: &Path,
-        secret: Option<&SecretPlace>,
+        secret: Option<&SecretLocation>,
         random: &dyn Random,
     ) -> Result<Self, HomeError> {
         let signing_path = directory.join(SIGNING_FILE);
@@ -208,27 +208,27 @@ impl Home {
         }
         let lock = take_lock(directory)?;
         let signing = match load_key(&signing_path, SigningKey::from_text) {
-            Ok(key) => Signing { key: Arc::new(key), is_new: false },
+            Ok(key) => ActiveSigningKey { key: Arc::new(key), is_new: false },
             // Replace only a missing key. A damaged one may be recoverable, so a user must inspect
             // it.
             Err(HomeError::KeyMissing { .. }) => {
                 let key = new_signing_key(directory, random)?;
-                Signing { key: Arc::new(key), is_new: true }
+                ActiveSigningKey { key: Arc::new(key), is_new: true }
             }
             Err(error) => return Err(error),
         };
-        let note = |change| add_notice(directory, Notice::of(change));
-        let place: Box<dyn Place> = match secret {
-            Some(secret) => Box::new(KubernetesPlace::open(secret, directory)?),
-            None => Box::new(FilePlace::new(directory.to_owned())),
+        let note = |change| add_notice(directory, KeyNotice::of(change));
+        let place: Box<dyn KekStorage> = match secret {
+            Some(secret) => Box::new(SecretKekStorage::open(secret, directory)?),
+            None => Box::new(FileKekStorage::new(directory.to_owned())),
         };
         let missing = || HomeError::KeyMissing { path: directory.join(KEK_FILE) };
-        let store_secret = StoreSecret::open(place, used_before, random, note, missing)?;
+        let store_secret = ClusterKeyStore::open(place, used_before, random, note, missing)?;
         let spool = directory.join(SPOOL_DIRECTORY);
         if spool.exists() {
             std::fs::remove_dir_all(&spool).map_err(io("clear", &spool))?;
         }
-        for name in [HINTS_DIRECTORY, BUNDLES_DIRECTORY, SPOOL_DIRECTORY] {
+        for name in [VERSION_CACHE_DIRECTORY, BUNDLES_DIRECTORY, SPOOL_DIRECTORY] {
             make_own_directory(&directory.join(name))?;
         }
         let instance = instance_id(directory, random)?;
@@ -245,13 +245,13 @@ impl Home {
     pub fn kek(&self) -> Arc<Kek> {
         self.store_secret.current()
     }
-    pub(crate) const fn store_secret(&self) -> &StoreSecret {
+    pub(crate) const fn store_secret(&self) -> &ClusterKeyStore {
         &self.store_secret
     }
     /// Checks whether the KEK was lost or changed, and handles the change.
-    pub(crate) fn look_at_kek(&self, random: &dyn Random) -> Result<Option<Change>, HomeError> {
-        let note = |change| add_notice(&self.directory, Notice::of(change));
-        self.store_secret.look(random, note)
+    pub(crate) fn check_kek(&self, random: &dyn Random) -> Result<Option<KekChange>, HomeError> {
+        let note = |change| add_notice(&self.directory, KeyNotice::of(change));
+        self.store_secret.refresh(random, note)
     }
     /// Returns the cluster's signing key.
     pub fn signing_key(&self) -> Arc<SigningKey> {
@@ -262,36 +262,36 @@ impl Home {
         self.signing.read().unwrap_or_else(PoisonError::into_inner).is_new
     }
     /// Installs the cluster's previous signing key, recovered from a key bundle.
-    pub(crate) fn keep_found_signing_key(&self, found: &SigningKey) -> Result<(), HomeError> {
+    pub(crate) fn install_recovered_signing_key(&self, found: &SigningKey) -> Result<(), HomeError> {
         let path = self.directory.join(SIGNING_NEXT_FILE);
         if std::fs::symlink_metadata(&path).is_ok() {
             std::fs::remove_file(&path).map_err(io("remove", &path))?;
         }
         write_new(&path, found.to_text().as_bytes())?;
         sync_directory(&self.directory)?;
-        self.keep_signing_key()
+        self.promote_signing_key()
     }
     /// Moves the new signing key into place after the coordinators have registered it.
-    pub(crate) fn keep_signing_key(&self) -> Result<(), HomeError> {
+    pub(crate) fn promote_signing_key(&self) -> Result<(), HomeError> {
         let (next, path) =
             (self.directory.join(SIGNING_NEXT_FILE), self.directory.join(SIGNING_FILE));
         move_durably(&next, &path)?;
         let key = Arc::new(load_key(&path, SigningKey::from_text)?);
-        let signing = Signing { key, is_new: false };
+        let signing = ActiveSigningKey { key, is_new: false };
         *self.signing.write().unwrap_or_else(PoisonError::into_inner) = signing;
         Ok(())
     }
     /// Returns the key notices that have not been reported yet.
-    pub(crate) fn notices(&self) -> Vec<Notice> {
+    pub(crate) fn notices(&self) -> Vec<KeyNotice> {
         let text = std::fs::read_to_string(self.directory.join(NOTICES_FILE)).unwrap_or_default();
-        let mut notices: Vec<Notice> = text.lines().filter_map(Notice::from_word).collect();
+        let mut notices: Vec<KeyNotice> = text.lines().filter_map(KeyNotice::from_stored_name).collect();
         notices.sort_unstable();
         notices.dedup();
         notices
     }
     /// Records a notice. Call this before making the change, so that a crash cannot lose the
     /// notice.
-    pub(crate) fn add_notice(&self, notice: Notice) -> Result<(), HomeError> {
+    pub(crate) fn add_notice(&self, notice: KeyNotice) -> Result<(), HomeError> {
         add_notice(&self.directory, notice)
     }
     /// Clears the notices after they have been reported.
@@ -315,7 +315,7 @@ impl Home {
         RecoveryPublic::from_text(&text).map_err(|source| HomeError::Key { path, source })
     }
     /// Saves the successor of the configured recovery key.
-    pub(crate) fn keep_recovery(
+    pub(crate) fn save_recovery_successor(
         &self,
         configured: &RecoveryPublic,
         successor: &RecoveryPublic,
@@ -335,7 +335,7 @@ impl Home {
     ///
     /// The lock is exclusive, so any other process with the same ID has exited. The ID differs for
     /// a copy of the directory, after a reboot, and on a clone of the machine that was booted.
-    pub fn place(&self) -> Result<SessionId, HomeError> {
+    pub fn location_id(&self) -> Result<SessionId, HomeError> {
         let path = self.directory.join(LOCK_FILE);
         let lock = self.lock.0.metadata().map_err(io("stat", &path))?;
         // Without a boot ID, each process gets its own location ID.
@@ -347,8 +347,8 @@ impl Home {
         Ok(SessionId::from_bytes(place))
     }
     /// Returns the path of the version cache (sled).
-    pub fn hints(&self) -> PathBuf {
-        self.directory.join(HINTS_DIRECTORY)
+    pub fn version_cache_path(&self) -> PathBuf {
+        self.directory.join(VERSION_CACHE_DIRECTORY)
     }
     /// Returns the path of the file that records the newest acknowledged backup.
     pub fn heads(&self) -> PathBuf {
@@ -455,7 +455,7 @@ fn load_key<K>(
     parse(&text).map_err(|source| HomeError::Key { path: path.to_owned(), source })
 }
 
-fn take_lock(directory: &Path) -> Result<Lock, HomeError> {
+fn take_lock(directory: &Path) -> Result<HomeLock, HomeError> {
     let path = directory.join(LOCK_FILE);
     let lock = OpenOptions::new()
         .create(true)
@@ -465,7 +465,7 @@ fn take_lock(directory: &Path) -> Result<Lock, HomeError> {
         .open(&path)
         .map_err(io("open the lock file", &path))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(Lock(lock)),
+        Ok(()) => Ok(HomeLock(lock)),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(HomeError::Locked { path: directory.to_owned() }),
         Err(error) => Err(io("lock", &path)(error.into())),
     }
@@ -558,7 +558,7 @@ fn new_signing_key(directory: &Path, random: &dyn Random) -> Result<SigningKey, 
     Ok(key)
 }
 
-fn add_notice(directory: &Path, notice: Notice) -> Result<(), HomeError> {
+fn add_notice(directory: &Path, notice: KeyNotice) -> Result<(), HomeError> {
     let path = directory.join(NOTICES_FILE);
     OpenOptions::new()
         .append(true)
@@ -566,7 +566,7 @@ fn add_notice(directory: &Path, notice: Notice) -> Result<(), HomeError> {
         .mode(0o600)
         .open(&path)
         .and_then(|mut file| {
-            file.write_all(format!("{}\n", notice.word()).as_bytes())?;
+            file.write_all(format!("{}\n", notice.stored_name()).as_bytes())?;
             file.sync_all()
         })
         .map_err(io("write", &path))?;

@@ -43,7 +43,7 @@ fn home_keys_may_come_through_a_pipe() {
 }
 
 #[test]
-fn home_keys_are_read_as_other_programs_saved_them() {
+fn home_keys_are_read_in_other_text_encodings() {
     let temp = tempfile::tempdir().unwrap();
     let report = init(temp.path(), &SystemRandom).unwrap();
     let whole = std::fs::read_to_string(&report.kek).unwrap();
@@ -55,17 +55,17 @@ fn home_keys_are_read_as_other_programs_saved_them() {
     ] {
         std::fs::write(&report.kek, bytes).unwrap();
         assert_eq!(load_kek(&report.kek).unwrap().to_text().as_str(), whole, "{how}");
-        let home = Home::open(temp.path(), &SystemRandom).unwrap();
+        let home = AgentHome::open(temp.path(), &SystemRandom).unwrap();
         assert!(home.notices().is_empty(), "{how}: no new key is made");
     }
 }
 
 #[test]
-fn home_makes_a_lost_or_cut_store_secret_anew_and_notes_it() {
+fn home_replaces_lost_or_truncated_key_with_notice() {
     let temp = tempfile::tempdir().unwrap();
     let report = init(temp.path(), &SystemRandom).unwrap();
     let whole = std::fs::read_to_string(&report.kek).unwrap();
-    let open = || Home::open(temp.path(), &SystemRandom);
+    let open = || AgentHome::open(temp.path(), &SystemRandom);
     let read = || std::fs::read_to_string(&report.kek).unwrap();
     let home = open().unwrap();
     assert_eq!(home.signing_key().public(), report.signing_public);
@@ -81,7 +81,7 @@ fn home_makes_a_lost_or_cut_store_secret_anew_and_notes_it() {
     {
         std::fs::write(&report.kek, &text).unwrap();
         let home = open().unwrap();
-        assert_eq!(home.notices(), [Notice::Replaced], "{text:?}");
+        assert_eq!(home.notices(), [KeyNotice::Replaced], "{text:?}");
         assert_eq!(home.kek().to_text().as_str(), read(), "what is used is what is kept");
         home.clear_notices();
         aside += 1;
@@ -92,9 +92,9 @@ fn home_makes_a_lost_or_cut_store_secret_anew_and_notes_it() {
     }
     std::fs::remove_file(&report.kek).unwrap();
     let home = open().unwrap();
-    assert_eq!(home.notices(), [Notice::Created]);
+    assert_eq!(home.notices(), [KeyNotice::Created]);
     drop(home);
-    assert_eq!(open().unwrap().notices(), [Notice::Created], "until somebody was told");
+    assert_eq!(open().unwrap().notices(), [KeyNotice::Created], "until somebody was told");
     // A symlink whose target is mounted later.
     let there = std::fs::read(&report.kek).unwrap();
     std::fs::remove_file(&report.kek).unwrap();
@@ -112,20 +112,20 @@ fn home_makes_a_lost_or_cut_store_secret_anew_and_notes_it() {
 }
 
 #[test]
-fn home_without_any_key_is_a_wrong_directory() {
+fn home_without_any_key_is_rejected() {
     let temp = tempfile::tempdir().unwrap();
-    let error = Home::open(temp.path(), &SystemRandom).err().unwrap();
+    let error = AgentHome::open(temp.path(), &SystemRandom).err().unwrap();
     assert_eq!(error.code(), Code::KeyMissing);
     assert!(error.to_string().contains("kek.key"), "{error}");
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0);
 }
 
 #[test]
-fn home_keeps_a_new_signing_key_beside_until_the_fleet_knows_it() {
+fn home_stages_new_signing_key_until_registered() {
     let temp = tempfile::tempdir().unwrap();
     let report = init(temp.path(), &SystemRandom).unwrap();
     std::fs::remove_file(&report.signing_key).unwrap();
-    let open = || Home::open(temp.path(), &SystemRandom).unwrap();
+    let open = || AgentHome::open(temp.path(), &SystemRandom).unwrap();
     let home = open();
     assert!(home.signing_key_is_new());
     let key = home.signing_key().public();
@@ -134,7 +134,7 @@ fn home_keeps_a_new_signing_key_beside_until_the_fleet_knows_it() {
     drop(home);
     let home = open();
     assert_eq!(home.signing_key().public(), key, "the same after a crash");
-    home.keep_signing_key().unwrap();
+    home.promote_signing_key().unwrap();
     drop(home);
     let home = open();
     assert!(!home.signing_key_is_new());
@@ -142,14 +142,14 @@ fn home_keeps_a_new_signing_key_beside_until_the_fleet_knows_it() {
 }
 
 #[test]
-fn home_pins_the_recovery_key_that_followed_the_configured_one_only() {
+fn home_pins_successor_only_for_configured_recovery_key() {
     let temp = tempfile::tempdir().unwrap();
     init(temp.path(), &SystemRandom).unwrap();
-    let home = Home::open(temp.path(), &SystemRandom).unwrap();
+    let home = AgentHome::open(temp.path(), &SystemRandom).unwrap();
     let key = || RecoverySecret::generate(&SystemRandom).public();
     let (configured, successor, other) = (key(), key(), key());
     assert_eq!(home.pinned_recovery(configured).unwrap(), configured);
-    home.keep_recovery(&configured, &successor).unwrap();
+    home.save_recovery_successor(&configured, &successor).unwrap();
     assert_eq!(home.pinned_recovery(configured).unwrap(), successor);
     assert_eq!(home.pinned_recovery(other).unwrap(), other, "a person configured another one");
 }
@@ -158,19 +158,19 @@ fn home_pins_the_recovery_key_that_followed_the_configured_one_only() {
 fn home_is_locked_keeps_its_instance_and_clears_the_spool() {
     let temp = tempfile::tempdir().unwrap();
     init(temp.path(), &SystemRandom).unwrap();
-    let home = Home::open(temp.path(), &SystemRandom).unwrap();
+    let home = AgentHome::open(temp.path(), &SystemRandom).unwrap();
     let instance = home.instance();
-    assert_eq!(code_of(Home::open(temp.path(), &SystemRandom)), Code::Busy);
+    assert_eq!(code_of(AgentHome::open(temp.path(), &SystemRandom)), Code::Busy);
     std::fs::write(home.spool("left"), "x").unwrap();
     let left = home.spool("left");
     drop(home);
-    let again = Home::open(temp.path(), &SystemRandom).unwrap();
+    let again = AgentHome::open(temp.path(), &SystemRandom).unwrap();
     assert_eq!(again.instance(), instance);
     assert!(!left.exists());
 }
 
 #[test]
-fn home_leaves_the_mode_of_a_directory_that_was_there() {
+fn home_preserves_mode_of_existing_directory() {
     use std::os::unix::fs::PermissionsExt;
     let temp = tempfile::tempdir().unwrap();
     let mode = || std::fs::metadata(temp.path()).unwrap().permissions().mode() & 0o7777;
@@ -184,16 +184,16 @@ fn home_leaves_the_mode_of_a_directory_that_was_there() {
 }
 
 #[test]
-fn home_takes_back_what_a_volume_lets_the_group_of_a_pod_do() {
+fn home_removes_group_permissions_added_by_kubernetes() {
     let temp = tempfile::tempdir().unwrap();
     let directory = temp.path().join("state");
     init(&directory, &SystemRandom).unwrap();
-    drop(Home::open(&directory, &SystemRandom).unwrap());
+    drop(AgentHome::open(&directory, &SystemRandom).unwrap());
     let paths = ["cache/hints", "cache/bundles", "spool"].map(|name| directory.join(name));
     for path in &paths {
         std::fs::set_permissions(path, Permissions::from_mode(0o2770)).unwrap();
     }
-    let _home = Home::open(&directory, &SystemRandom).unwrap();
+    let _home = AgentHome::open(&directory, &SystemRandom).unwrap();
     for path in &paths {
         let mode = std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode, 0o700, "{}", path.display());
@@ -201,13 +201,13 @@ fn home_takes_back_what_a_volume_lets_the_group_of_a_pod_do() {
 }
 
 #[test]
-fn home_is_free_once_it_is_closed_though_a_command_has_a_copy_of_its_lock() {
+fn home_unlocks_on_drop_despite_duplicated_descriptor() {
     let temp = tempfile::tempdir().unwrap();
     let (directory, random) = (temp.path().join("state"), &SystemRandom);
     init(&directory, random).unwrap();
-    let home = Home::open(&directory, random).unwrap();
+    let home = AgentHome::open(&directory, random).unwrap();
     let _copy = home.lock.0.try_clone().unwrap();
-    assert!(matches!(Home::open(&directory, random), Err(HomeError::Locked { .. })));
+    assert!(matches!(AgentHome::open(&directory, random), Err(HomeError::Locked { .. })));
     drop(home);
-    Home::open(&directory, random).unwrap();
+    AgentHome::open(&directory, random).unwrap();
 }

@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use std::io::BufReader;
 use std::sync::Arc;
 
-use bundle::{Expect, Freshness, Item, ItemKind, Location, Origin, Piece};
+use bundle::{BundleExpectation, Freshness, Item, ItemKind, BlobLocation, BundleOrigin, Piece};
 use futures::future::join;
 use proto::env::Env;
 use proto_types::{BundleId, BundleKind, KeyFingerprint, SigningPublicKey};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use crate::heads::KnownHeads;
+use crate::pin_store::KnownHeads;
 use crate::history::items::find;
 use crate::history::pair::have_same_keys;
 use crate::history::{
-    Comparison, Detail, Likeness, Pair, Reader, Side, Told, Wanted, beside, tell,
+    BackupComparison, DiffDetail, ContentComparison, ItemPair, HistoryReader, ComparedBackup, RenderedChange, HistoryItemFilter, context_items, render_changes,
 };
 use crate::opened::{OpenedPoint, PointError, opening};
 use crate::point_store::{ChannelReader, SharedStore, coalesce, pump};
@@ -72,7 +72,7 @@ pub async fn verify_sealed(
     let mut bundles = Vec::new();
     let mut signer: Option<SigningPublicKey> = None;
     for entry in &info.bundles {
-        let expect = Expect { signer, ..Expect::of(info.fleet, info.cluster).with_id(entry.id) };
+        let expect = BundleExpectation { signer, ..BundleExpectation::of(info.fleet, info.cluster).with_id(entry.id) };
         let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
         let verifying = env.blocking("verify a bundle", move || {
             let reader = BufReader::with_capacity(1 << 20, ChannelReader::new(receiver));
@@ -81,13 +81,13 @@ pub async fn verify_sealed(
         let ids = [entry.id];
         let (pumped, verified) = join(pump(&**store, &ids, sender), verifying).await;
         pumped?;
-        let verified = verified?.map_err(opening(kind_word(&entry.kind)))?;
+        let verified = verified?.map_err(opening(bundle_kind_label(&entry.kind)))?;
         let header = verified.header.header();
         if let Some(pinned) = pinned
             && !known.is_some_and(|known| known.has_replaced(&header.signer))
         {
             let checked = verified.header.verify(&pinned).map_err(bundle::OpenError::from);
-            checked.map_err(opening(kind_word(&entry.kind)))?;
+            checked.map_err(opening(bundle_kind_label(&entry.kind)))?;
         }
         // All must be signed by one key.
         signer = Some(header.signer);
@@ -122,7 +122,7 @@ pub async fn verify_opened(
     let mut secrets = 0;
     let mut seen = std::collections::HashSet::new();
     for piece in point.manifest().items.iter().flat_map(|item| &item.content) {
-        if let Piece::Blob { id, location: Location::Key, .. } = piece {
+        if let Piece::Blob { id, location: BlobLocation::Key, .. } = piece {
             point.secret(id)?;
             secrets += 1;
         } else if let Some((bundle, blob)) = piece.config_blob()
@@ -148,7 +148,7 @@ pub async fn verify_opened(
         })
         .await?;
     report.blobs_opened = blobs + secrets;
-    report.origin_proven = point.origin() == Origin::Proven;
+    report.origin_proven = point.origin() == BundleOrigin::Proven;
     report.freshness_proven = point.freshness().map(|freshness| freshness == Freshness::Proven);
     Ok(())
 }
@@ -171,7 +171,7 @@ fn check_parts(store: &SharedStore, bundles: &[VerifiedBundle]) -> Result<(), Po
     Ok(())
 }
 
-fn kind_word(kind: &str) -> &'static str {
+fn bundle_kind_label(kind: &str) -> &'static str {
     match kind {
         "config" => "a config bundle",
         "key" => "the key bundle",
@@ -183,7 +183,7 @@ fn kind_word(kind: &str) -> &'static str {
 
 /// One item of a backup, for display and JSON output.
 #[derive(Debug, Clone, Serialize)]
-pub struct ShownItem {
+pub struct ItemListing {
     /// Name of the source.
     pub source: String,
     /// Path within the source, with invalid UTF-8 replaced.
@@ -209,7 +209,7 @@ pub struct ShownItem {
 }
 
 /// Returns the display name of an item kind.
-pub const fn word_of(kind: ItemKind) -> &'static str {
+pub const fn item_kind_name(kind: ItemKind) -> &'static str {
     match kind {
         ItemKind::File => "file",
         ItemKind::Directory => "directory",
@@ -220,13 +220,13 @@ pub const fn word_of(kind: ItemKind) -> &'static str {
     }
 }
 
-impl ShownItem {
+impl ItemListing {
     fn of(item: &Item) -> Self {
         let link = item.kind == ItemKind::Symlink;
         Self {
             source: item.key.source.clone(),
             path: String::from_utf8_lossy(&item.key.path).into_owned(),
-            kind: word_of(item.kind),
+            kind: item_kind_name(item.kind),
             size: item.size,
             mode: item.mode,
             uid: item.uid,
@@ -237,25 +237,25 @@ impl ShownItem {
                 .saturating_mul(1000)
                 .saturating_add(i64::from(item.modified.nanos / 1_000_000)),
             link_target: link.then(|| String::from_utf8_lossy(&item.link_target).into_owned()),
-            about: crate::archives::about(item),
+            about: crate::archives::record_summary(item),
             secret: item
                 .content
                 .iter()
-                .any(|piece| matches!(piece, Piece::Blob { location: Location::Key, .. })),
+                .any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. })),
         }
     }
 }
 
 /// Returns all items of a backup, sorted by source and path.
-pub fn show(point: &OpenedPoint) -> Vec<ShownItem> {
-    point.manifest().items.iter().map(ShownItem::of).collect()
+pub fn show(point: &OpenedPoint) -> Vec<ItemListing> {
+    point.manifest().items.iter().map(ItemListing::of).collect()
 }
 
 /// An item that differs between two backups.
 #[derive(Debug, Clone, Serialize)]
 pub struct ChangedItem {
-    pub old: ShownItem,
-    pub new: ShownItem,
+    pub old: ItemListing,
+    pub new: ItemListing,
     /// Whether the content or link target differs, or may differ.
     pub content: bool,
     /// Whether the mode, owner, time, links or extended attributes differ. Times are ignored
@@ -265,16 +265,16 @@ pub struct ChangedItem {
     pub compared: bool,
     /// The rendered difference.
     #[serde(flatten)]
-    pub told: Told,
+    pub told: RenderedChange,
 }
 
 /// The differences between two backups.
 #[derive(Debug, Clone, Serialize)]
 pub struct PointDiff {
     /// Items only in the newer backup.
-    pub added: Vec<ShownItem>,
+    pub added: Vec<ItemListing>,
     /// Items only in the older backup.
-    pub removed: Vec<ShownItem>,
+    pub removed: Vec<ItemListing>,
     /// Items that are in both and differ.
     pub changed: Vec<ChangedItem>,
 }
@@ -285,7 +285,7 @@ pub struct PointDiff {
 /// sizes. If two clusters have one source each, the source names are ignored.
 pub async fn diff(
     points: [&OpenedPoint; 2],
-    wanted: &Wanted,
+    wanted: &HistoryItemFilter,
     is_full: bool,
 ) -> Result<PointDiff, PointError> {
     let [old, new] = points;
@@ -299,34 +299,34 @@ pub async fn diff(
         }
     }
     let has_same_keys = have_same_keys(old.info(), new.info());
-    let pair = |[old, new]: [Option<&Item>; 2]| Pair::of((old, new), has_same_keys, &**wanted);
-    let pairs: Vec<Pair> = both.into_values().filter_map(pair).collect();
-    let readers = points.map(Reader::of);
-    let beside = points.map(|of| beside(&pairs, |key| find(&of.manifest().items, key)));
-    let sides = [0, 1].map(|side| Side {
+    let pair = |[old, new]: [Option<&Item>; 2]| ItemPair::of((old, new), has_same_keys, &**wanted);
+    let pairs: Vec<ItemPair> = both.into_values().filter_map(pair).collect();
+    let readers = points.map(HistoryReader::of);
+    let beside = points.map(|of| context_items(&pairs, |key| find(&of.manifest().items, key)));
+    let sides = [0, 1].map(|side| ComparedBackup {
         reader: &readers[side],
         info: points[side].info(),
         beside: &beside[side],
     });
-    let detail = Detail { is_full, has_homes: false };
-    let told = tell(&[Comparison { sides, pairs: &pairs }], detail).await?;
+    let detail = DiffDetail { is_full, has_homes: false };
+    let told = render_changes(&[BackupComparison { sides, pairs: &pairs }], detail).await?;
     let mut diff = PointDiff { added: Vec::new(), removed: Vec::new(), changed: Vec::new() };
     for (pair, told) in pairs.iter().zip(told.into_iter().flatten()) {
         match pair.sides() {
             [Some(old), Some(new)] => {
-                let content = told.likeness != Likeness::Same;
+                let content = told.likeness != ContentComparison::Same;
                 let metadata = match is_one_cluster {
                     true => !old.same_metadata(new),
                     false => told.has_other_attributes,
                 };
                 if content || metadata {
-                    let compared = told.likeness != Likeness::Unknown;
-                    let (old, new) = (ShownItem::of(old), ShownItem::of(new));
+                    let compared = told.likeness != ContentComparison::Unknown;
+                    let (old, new) = (ItemListing::of(old), ItemListing::of(new));
                     diff.changed.push(ChangedItem { old, new, content, metadata, compared, told });
                 }
             }
-            [Some(old), None] => diff.removed.push(ShownItem::of(old)),
-            [None, _] => diff.added.push(ShownItem::of(&pair.item)),
+            [Some(old), None] => diff.removed.push(ItemListing::of(old)),
+            [None, _] => diff.added.push(ItemListing::of(&pair.item)),
         }
     }
     Ok(diff)

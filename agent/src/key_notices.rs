@@ -12,11 +12,11 @@ use crate::finding_kinds::{
     STORE_SECRET_REPLACED,
 };
 use crate::findings;
-use crate::store_secret::Change;
+use crate::cluster_key::KekChange;
 
 /// A key event that must be reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Notice {
+pub(crate) enum KeyNotice {
     /// The cluster key was missing.
     Created,
     /// The cluster key file did not contain a valid KEK.
@@ -29,20 +29,20 @@ pub(crate) enum Notice {
     SigningKeyFound,
 }
 
-const ALL: [Notice; 5] = [
-    Notice::Created,
-    Notice::Replaced,
-    Notice::ByHand,
-    Notice::LineageBegun,
-    Notice::SigningKeyFound,
+const ALL: [KeyNotice; 5] = [
+    KeyNotice::Created,
+    KeyNotice::Replaced,
+    KeyNotice::ByHand,
+    KeyNotice::LineageBegun,
+    KeyNotice::SigningKeyFound,
 ];
 
-impl Notice {
-    pub(crate) const fn of(change: Change) -> Self {
+impl KeyNotice {
+    pub(crate) const fn of(change: KekChange) -> Self {
         match change {
-            Change::Created => Self::Created,
-            Change::Replaced => Self::Replaced,
-            Change::ByHand => Self::ByHand,
+            KekChange::Created => Self::Created,
+            KekChange::Replaced => Self::Replaced,
+            KekChange::ByHand => Self::ByHand,
         }
     }
 
@@ -57,12 +57,12 @@ impl Notice {
     }
 
     /// Returns the stored form of the notice, which is its finding kind.
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn stored_name(self) -> &'static str {
         self.kind().name
     }
 
-    pub(crate) fn from_word(word: &str) -> Option<Self> {
-        ALL.into_iter().find(|notice| notice.word() == word)
+    pub(crate) fn from_stored_name(word: &str) -> Option<Self> {
+        ALL.into_iter().find(|notice| notice.stored_name() == word)
     }
 
     pub(crate) fn finding(self) -> v1::Finding {
@@ -96,15 +96,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notices_are_read_back_and_say_what_to_do() {
+    fn notices_round_trip_and_include_a_remedy() {
         for notice in ALL {
-            assert_eq!(Notice::from_word(notice.word()), Some(notice));
+            assert_eq!(KeyNotice::from_stored_name(notice.stored_name()), Some(notice));
             let finding = notice.finding();
             assert!(
                 finding.remedy.contains("finding clear") || finding.remedy.contains("strongroom")
             );
             assert!(finding.message.len() < 1024 && finding.remedy.len() < 1024);
         }
-        assert_eq!(Notice::from_word("store-secret"), None);
+        assert_eq!(KeyNotice::from_stored_name("store-secret"), None);
     }
 }

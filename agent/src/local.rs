@@ -24,11 +24,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use crate::attendance::Attendance;
-use crate::backup::{Access, BackupError, BackupRequest, Engine, EngineStatus};
-use crate::own_disk::OwnDisk;
+use crate::heartbeat::AgentHeartbeatSender;
+use crate::backup::{AgentBackupAccess, BackupError, BackupRequest, Engine, EngineStatus};
+use crate::disk_monitor::AgentDiskMonitor;
 use crate::progress::{NoProgress, Phase, Progress, ProgressEvent};
-use crate::waits::Waits;
+use crate::retry_log::RetryLog;
 
 /// Number of progress events buffered for a slow client. Excess events are dropped, because
 /// progress is only informational. The final message uses a separate channel.
@@ -38,22 +38,22 @@ const EVENT_INTERVAL_MILLIS: u64 = 50;
 
 /// How long an on-demand backup waits while the engine is busy with a coordinator call. Opening a
 /// session with barely responsive coordinators takes longer.
-const ENGINE_PATIENCE: Duration = Duration::from_secs(30);
-const ENGINE_PAUSE: Duration = Duration::from_millis(20);
+const ENGINE_LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+const ENGINE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Time without progress after which the client receives the reason for the delay.
-const TROUBLE_LOOK: Duration = Duration::from_secs(1);
+const STALL_REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// How long backups must keep failing before a finding is raised. Shorter failures are only
 /// retried.
 const FAILING_MILLIS: u64 = 5 * 60_000;
 
 /// Error codes that indicate unreachable coordinators.
-const PASSING: [Code; 2] = [Code::Unavailable, Code::DeadlineExceeded];
+const UNREACHABLE_CODES: [Code; 2] = [Code::Unavailable, Code::DeadlineExceeded];
 
 /// The agent's current status.
 #[derive(Default)]
-struct State {
+struct LocalServiceState {
     engine: EngineStatus,
     last_error: String,
     busy: bool,
@@ -64,9 +64,9 @@ struct State {
 }
 
 /// Guard that marks an on-demand backup as active until it is dropped.
-struct Asked(Arc<Mutex<State>>);
+struct OnDemandBackupGuard(Arc<Mutex<LocalServiceState>>);
 
-impl Drop for Asked {
+impl Drop for OnDemandBackupGuard {
     fn drop(&mut self) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).is_asked = false;
     }
@@ -74,37 +74,37 @@ impl Drop for Asked {
 
 /// The local service and its backup engine.
 #[derive(Clone)]
-pub(crate) struct Local {
+pub(crate) struct LocalAgentService {
     cluster: String,
     env: Env,
     engine: Arc<tokio::sync::Mutex<Engine>>,
     /// The engine's client, which must be usable while the engine is locked.
     client: Arc<FleetClient>,
-    attendance: Attendance,
-    failures: Waits,
-    disk: Arc<OwnDisk>,
-    status: Arc<Mutex<State>>,
+    attendance: AgentHeartbeatSender,
+    failures: RetryLog,
+    disk: Arc<AgentDiskMonitor>,
+    status: Arc<Mutex<LocalServiceState>>,
     /// Cancels running backups and streams.
     stop: CancellationToken,
     /// Receives errors that must stop the agent.
     fatal: mpsc::Sender<BackupError>,
 }
 
-impl Local {
+impl LocalAgentService {
     pub(crate) fn new(
         cluster: String,
         env: Env,
         engine: Engine,
-        attendance: Attendance,
+        attendance: AgentHeartbeatSender,
         stop: CancellationToken,
         fatal: mpsc::Sender<BackupError>,
     ) -> Self {
         Self {
             cluster,
-            failures: Waits::new("backup", env.clock.clone()),
+            failures: RetryLog::new("backup", env.clock.clone()),
             env,
             client: engine.client().clone(),
-            disk: Arc::new(OwnDisk::under(engine.state_dir().to_owned())),
+            disk: Arc::new(AgentDiskMonitor::under(engine.state_dir().to_owned())),
             attendance,
             engine: Arc::new(tokio::sync::Mutex::new(engine)),
             status: Arc::default(),
@@ -115,16 +115,16 @@ impl Local {
 
     /// Opens the session with the coordinators. The caller retries transient errors.
     pub(crate) async fn ensure_session(&self) -> Result<(), BackupError> {
-        let result = match self.attendance.require().await {
+        let result = match self.attendance.require_active().await {
             Ok(()) => {
                 let mut engine = self.engine.lock().await;
                 let result = engine.ensure_session().await;
-                self.note(|status| status.engine = engine.status());
+                self.update_status(|status| status.engine = engine.status());
                 result
             }
             Err(error) => Err(error),
         };
-        self.note(|status| {
+        self.update_status(|status| {
             status.last_error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         });
         result
@@ -145,8 +145,8 @@ impl Local {
     }
 
     /// Polls for key change requests, and returns whether a backup is needed to apply one.
-    pub(crate) async fn hear_of_keys(&self) -> Result<bool, BackupError> {
-        self.engine.lock().await.hear_of_keys().await
+    pub(crate) async fn poll_key_requests(&self) -> Result<bool, BackupError> {
+        self.engine.lock().await.poll_key_requests().await
     }
 
     /// Returns the cluster ID, once the coordinators have provided it.
@@ -168,12 +168,12 @@ impl Local {
     }
 
     /// Returns the monitor of the disk on which backups are encrypted.
-    pub(crate) fn disk(&self) -> &OwnDisk {
+    pub(crate) fn disk(&self) -> &AgentDiskMonitor {
         &self.disk
     }
 
     /// Returns whether a failure now would be reported as persistent.
-    fn fails_long(&self) -> bool {
+    fn is_failing_persistently(&self) -> bool {
         let now = self.env.clock.elapsed_millis();
         let state = self.status.lock().unwrap_or_else(PoisonError::into_inner);
         state.failing.is_some_and(|(_, first, _)| now.saturating_sub(first) >= FAILING_MILLIS)
@@ -181,24 +181,24 @@ impl Local {
 
     /// Returns the credentials for an automatic restore, or `None` before the first backup or while
     /// another instance is active.
-    pub(crate) async fn access(&self) -> Option<Access> {
-        if self.attendance.is_held() {
+    pub(crate) async fn access(&self) -> Option<AgentBackupAccess> {
+        if self.attendance.is_standby() {
             return None;
         }
         self.engine.lock().await.access()
     }
 
     /// Raises and clears findings.
-    pub(crate) async fn tell(
+    pub(crate) async fn send_findings(
         &self,
         (raise, clear): (Vec<v1::Finding>, Vec<v1::Finding>),
     ) -> Result<(), ApiError> {
-        self.engine.lock().await.tell(raise, clear).await
+        self.engine.lock().await.send_findings(raise, clear).await
     }
 
     /// Returns the cluster's open findings, without their messages.
-    pub(crate) async fn standing(&self) -> Result<Vec<v1::Finding>, ApiError> {
-        Ok(self.engine.lock().await.standing().await?.unwrap_or_default())
+    pub(crate) async fn list_open_findings(&self) -> Result<Vec<v1::Finding>, ApiError> {
+        Ok(self.engine.lock().await.list_open_findings().await?.unwrap_or_default())
     }
 
     /// Places a hold on one of the cluster's backups. Works while a backup is running.
@@ -212,21 +212,21 @@ impl Local {
     }
 
     /// Reserves the single slot for an on-demand backup, or returns a busy error.
-    fn admit(&self) -> Result<Asked, ApiError> {
+    fn admit(&self) -> Result<OnDemandBackupGuard, ApiError> {
         let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
         if status.is_asked {
             let words = "another on-demand backup is running: try again when it finishes";
             return Err(ApiError::new(Code::Busy, words));
         }
         status.is_asked = true;
-        Ok(Asked(self.status.clone()))
+        Ok(OnDemandBackupGuard(self.status.clone()))
     }
 
     /// Acquires the engine for an on-demand backup.
     ///
     /// Waits for a running automatic backup however long it takes, because that backup may have
     /// missed recent changes. Also waits for the agent's occasional coordinator calls.
-    async fn free_engine(
+    async fn acquire_engine(
         &self,
         progress: &dyn Progress,
     ) -> Result<OwnedMutexGuard<Engine>, ApiError> {
@@ -235,15 +235,15 @@ impl Local {
         let mut engine = std::pin::pin!(self.engine.clone().lock_owned());
         let mut begun = Instant::now();
         loop {
-            if let Ok(engine) = tokio::time::timeout(ENGINE_PAUSE, &mut engine).await {
+            if let Ok(engine) = tokio::time::timeout(ENGINE_POLL_INTERVAL, &mut engine).await {
                 return Ok(engine);
             }
             if self.is_busy() {
                 progress.on(ProgressEvent::begin(Phase::Waiting));
                 begun = Instant::now();
             }
-            if begun.elapsed() > ENGINE_PATIENCE {
-                let why = self.client.trouble();
+            if begun.elapsed() > ENGINE_LOCK_TIMEOUT {
+                let why = self.client.current_error();
                 let why = why.map_or_else(|| "see the agent's log".to_owned(), |e| e.to_string());
                 return Err(ApiError::new(
                     Code::Unavailable,
@@ -257,7 +257,7 @@ impl Local {
         self.status.lock().unwrap_or_else(PoisonError::into_inner).busy
     }
 
-    fn note(&self, change: impl FnOnce(&mut State)) {
+    fn update_status(&self, change: impl FnOnce(&mut LocalServiceState)) {
         change(&mut self.status.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
@@ -268,10 +268,10 @@ impl Local {
         request: BackupRequest,
         progress: Arc<dyn Progress>,
     ) -> Result<v1::Point, BackupError> {
-        self.note(|status| status.busy = true);
+        self.update_status(|status| status.busy = true);
         let began = self.env.clock.elapsed_millis();
         let running = async {
-            self.attendance.require().await?;
+            self.attendance.require_active().await?;
             engine.run(request, progress).await
         };
         let result = tokio::select! {
@@ -279,15 +279,15 @@ impl Local {
             () = self.stop.cancelled() => Err(BackupError::Interrupted),
         };
         let took_ms = self.env.clock.elapsed_millis().saturating_sub(began);
-        self.disk.note(&result);
+        self.disk.record_result(&result);
         let is_fleet_away = match &result {
             // The coordinators may be reachable but unable to store anything.
-            Err(error) if PASSING.contains(&error.code()) && self.fails_long() => {
-                engine.hear_of_keys().await.is_err()
+            Err(error) if UNREACHABLE_CODES.contains(&error.code()) && self.is_failing_persistently() => {
+                engine.poll_key_requests().await.is_err()
             }
             _ => false,
         };
-        self.note(|status| {
+        self.update_status(|status| {
             status.busy = false;
             status.engine = engine.status();
             status.last_error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
@@ -315,7 +315,7 @@ type ProgressStream =
     std::pin::Pin<Box<dyn Stream<Item = Result<v1::BackupProgress, Status>> + Send + 'static>>;
 
 #[tonic::async_trait]
-impl LocalAgent for Local {
+impl LocalAgent for LocalAgentService {
     type BackupNowStream = ProgressStream;
 
     async fn backup_now(
@@ -332,11 +332,11 @@ impl LocalAgent for Local {
             ..BackupRequest::default()
         };
         let progress =
-            Arc::new(Teller { events, env: self.env.clone(), told: Mutex::new((0, Phase::Done)) });
+            Arc::new(ProgressForwarder { events, env: self.env.clone(), told: Mutex::new((0, Phase::Done)) });
         let local = self.clone();
         // Use a separate task, so that the backup continues if the client disconnects.
         let backup: BoxFuture<'static, ()> = Box::pin(async move {
-            let mut engine = match local.free_engine(&*progress).await {
+            let mut engine = match local.acquire_engine(&*progress).await {
                 Ok(engine) => engine,
                 Err(error) => {
                     drop(asked);
@@ -373,7 +373,7 @@ impl LocalAgent for Local {
             let _ = last.send(message);
         });
         self.env.spawn.task("backup", backup);
-        let events = Events { listener, client: self.client.clone(), last: None, told: None };
+        let events = BackupProgressStream { listener, client: self.client.clone(), last: None, told: None };
         let events = stream::unfold(events, |mut events| async move {
             events.next().await.map(|event| (Ok(event), events))
         });
@@ -397,13 +397,13 @@ impl LocalAgent for Local {
             state: if status.busy { "backing-up" } else { "idle" }.to_owned(),
             last_error: status.last_error.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            waits_for: self.client.trouble().map(|why| why.to_string()).unwrap_or_default(),
+            waits_for: self.client.current_error().map(|why| why.to_string()).unwrap_or_default(),
         }))
     }
 }
 
 /// The progress stream of an on-demand backup, including the reason for any delay.
-struct Events {
+struct BackupProgressStream {
     listener: mpsc::Receiver<v1::BackupProgress>,
     client: Arc<FleetClient>,
     last: Option<v1::BackupProgress>,
@@ -411,12 +411,12 @@ struct Events {
     told: Option<(Code, String)>,
 }
 
-impl Events {
+impl BackupProgressStream {
     /// Returns the next event, or `None` when the backup has ended.
     async fn next(&mut self) -> Option<v1::BackupProgress> {
         loop {
-            let event = tokio::time::timeout(TROUBLE_LOOK, self.listener.recv()).await;
-            let trouble = self.client.trouble();
+            let event = tokio::time::timeout(STALL_REPORT_DELAY, self.listener.recv()).await;
+            let trouble = self.client.current_error();
             let is_told = trouble.as_ref().map(ApiError::code) == self.told.as_ref().map(|t| t.0);
             if !is_told {
                 // Do not report momentary errors.
@@ -446,14 +446,14 @@ impl Events {
 }
 
 /// Forwards progress events with rate limiting.
-struct Teller {
+struct ProgressForwarder {
     events: mpsc::Sender<v1::BackupProgress>,
     env: Env,
     told: Mutex<(u64, Phase)>,
 }
 
-impl Progress for Teller {
-    fn waits(&self, why: &str) {
+impl Progress for ProgressForwarder {
+    fn on_wait(&self, why: &str) {
         let (phase, waits_for) = (Phase::Scanning.as_str().to_owned(), why.to_owned());
         let _ = self.events.try_send(v1::BackupProgress { phase, waits_for, ..Default::default() });
     }
@@ -484,7 +484,7 @@ impl Progress for Teller {
 #[error(
     "cannot listen on the local socket {}: {source}; to use another path, set `socket = \
      \"/run/...\"` in agent.toml",
-    crate::shown::path(path)
+    crate::escape::path(path)
 )]
 pub struct SocketError {
     pub path: PathBuf,

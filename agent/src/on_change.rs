@@ -11,20 +11,20 @@ use proto_types::Code;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::{BackupError, failed_sources, unproved_sources};
-use crate::local::Local;
-use crate::sources::Followers;
+use crate::backup::{BackupError, failed_sources, incomplete_sources};
+use crate::local::LocalAgentService;
+use crate::sources::ChangeWatchers;
 
 /// Initial backoff after a failed backup. It doubles each time, and also delays the other sources.
-const PAUSE: Duration = Duration::from_secs(3);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF_INITIAL: Duration = Duration::from_secs(3);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// Initial retry delay after an incomplete backup. It doubles while the same sources stay
 /// incomplete.
-const UNPROVED_PAUSE: Duration = Duration::from_secs(30);
-const UNPROVED_PAUSE_MAX: Duration = Duration::from_secs(3600);
+const INCOMPLETE_RETRY_DELAY: Duration = Duration::from_secs(30);
+const INCOMPLETE_RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// Starts watching all sources that have a watcher.
-pub(crate) fn follow_all(followers: &Followers, env: &Env, stop: &CancellationToken) {
+pub(crate) fn watch_all(followers: &ChangeWatchers, env: &Env, stop: &CancellationToken) {
     for (source, follower) in followers {
         let task = follower.clone().follow(source.clone(), env.clone(), stop.clone());
         env.spawn.task("watch a source", task);
@@ -32,44 +32,44 @@ pub(crate) fn follow_all(followers: &Followers, env: &Env, stop: &CancellationTo
 }
 
 /// Backs up changes as they become due. Returns only on a fatal error.
-pub(crate) async fn keep(service: &Local, followers: &Followers) -> BackupError {
-    match keep_on(service, followers).await {
+pub(crate) async fn run_change_backups(service: &LocalAgentService, followers: &ChangeWatchers) -> BackupError {
+    match change_backup_loop(service, followers).await {
         Ok(never) => match never {},
         Err(error) => error,
     }
 }
 
-async fn keep_on(service: &Local, followers: &Followers) -> Result<Infallible, BackupError> {
-    let mut pause = PAUSE;
-    let mut unproved = Unproved::default();
+async fn change_backup_loop(service: &LocalAgentService, followers: &ChangeWatchers) -> Result<Infallible, BackupError> {
+    let mut pause = BACKOFF_INITIAL;
+    let mut unproved = IncompleteSourceRetry::default();
     loop {
-        let due = followers.values().filter_map(|follower| follower.wait()).min();
+        let due = followers.values().filter_map(|follower| follower.due_in_millis()).min();
         match due {
             Some(0) => match back_up(service, followers).await? {
                 Some(sources) => {
-                    pause = PAUSE;
-                    unproved.note(sources);
+                    pause = BACKOFF_INITIAL;
+                    unproved.schedule(sources);
                 }
                 None => {
                     tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    pause = (pause * 2).min(BACKOFF_MAX);
                 }
             },
             Some(wait) => {
                 tokio::select! {
                     () = tokio::time::sleep(Duration::from_millis(wait)) => {}
-                    () = rung(followers) => {}
+                    () = any_change(followers) => {}
                 }
             }
             None => {
                 let is_due = tokio::select! {
                     () = unproved.due() => true,
-                    () = rung(followers) => false,
+                    () = any_change(followers) => false,
                 };
                 if is_due {
                     unproved.again = None;
                     let sources = unproved.sources.iter().filter_map(|name| followers.get(name));
-                    sources.for_each(|follower| follower.again());
+                    sources.for_each(|follower| follower.requeue());
                 }
             }
         }
@@ -78,18 +78,18 @@ async fn keep_on(service: &Local, followers: &Followers) -> Result<Infallible, B
 
 /// Retry state for sources that were incomplete in the last backup and may be readable later.
 #[derive(Default)]
-struct Unproved {
+struct IncompleteSourceRetry {
     sources: BTreeSet<String>,
     pause: Duration,
     again: Option<Instant>,
 }
 
-impl Unproved {
+impl IncompleteSourceRetry {
     /// Records the incomplete sources of the newest backup and schedules the retry.
-    fn note(&mut self, sources: BTreeSet<String>) {
+    fn schedule(&mut self, sources: BTreeSet<String>) {
         self.pause = match sources == self.sources {
-            true => (self.pause * 2).min(UNPROVED_PAUSE_MAX),
-            false => UNPROVED_PAUSE,
+            true => (self.pause * 2).min(INCOMPLETE_RETRY_DELAY_MAX),
+            false => INCOMPLETE_RETRY_DELAY,
         };
         self.again = (!sources.is_empty()).then(|| Instant::now() + self.pause);
         self.sources = sources;
@@ -104,34 +104,34 @@ impl Unproved {
 }
 
 /// Waits until any watcher signals a change.
-async fn rung(followers: &Followers) {
+async fn any_change(followers: &ChangeWatchers) {
     if followers.is_empty() {
         return std::future::pending().await;
     }
-    select_all(followers.values().map(|follower| follower.rung())).await;
+    select_all(followers.values().map(|follower| follower.changed())).await;
 }
 
 /// Runs one backup. Returns its incomplete sources if it captured every readable change, or `None`
 /// if it must be retried.
 async fn back_up(
-    service: &Local,
-    followers: &Followers,
+    service: &LocalAgentService,
+    followers: &ChangeWatchers,
 ) -> Result<Option<BTreeSet<String>>, BackupError> {
     match service.back_up_changes().await {
         Ok(point) => {
             followers.values().for_each(|follower| follower.committed());
             // A disconnected watcher triggers a backup when it reconnects.
             let failed = failed_sources(&point).filter_map(|source| followers.get(source));
-            let missing: Vec<_> = failed.filter(|follower| !follower.is_deaf()).collect();
-            missing.iter().for_each(|follower| follower.again());
-            let unproved = unproved_sources(&point).map(str::to_owned).collect();
+            let missing: Vec<_> = failed.filter(|follower| !follower.is_stale()).collect();
+            missing.iter().for_each(|follower| follower.requeue());
+            let unproved = incomplete_sources(&point).map(str::to_owned).collect();
             Ok(missing.is_empty().then_some(unproved))
         }
         // A newer agent of the cluster is active.
         Err(error) if error.code() == Code::StaleEpoch => Err(error),
         // The code that ran the backup has already logged the error.
         Err(_) => {
-            followers.values().for_each(|follower| follower.again());
+            followers.values().for_each(|follower| follower.requeue());
             Ok(None)
         }
     }

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bundle::{
-    BlobId, BlobOpener, BlobRef, Expect, Freshness, Kek, KeyBundle, Keyring, Manifest,
-    ManifestError, OpenError, OpenedManifest, OpenedWraps, Origin, Piece, RecoverySecret, Secrets,
+    BlobId, BlobOpener, BlobRef, BundleExpectation, Freshness, Kek, KeyBundle, Keyring, Manifest,
+    ManifestError, OpenError, OpenedManifest, OpenedWraps, BundleOrigin, Piece, RecoverySecret, KeyBundleSecrets,
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::env::{BlockingPanicked, Env};
@@ -19,10 +19,10 @@ use proto_types::{
 };
 use zeroize::Zeroizing;
 
-use crate::heads::{HeadsError, KnownCluster, KnownHeads, SeenHead};
+use crate::pin_store::{HeadsError, KnownCluster, KnownHeads, SeenHead};
 use crate::home::{HomeError, load_kek, load_recovery_secret};
 use crate::point_store::{
-    COPIES_TRIED_MAX, Offered, PointInfo, RangeRead, SharedStore, StoreError, read_all, read_small,
+    COPIES_TRIED_MAX, RecencyClaim, PointInfo, RangeRead, SharedStore, StoreError, read_all, read_small,
 };
 use crate::restore::is_safety_manifest;
 
@@ -30,7 +30,7 @@ use crate::restore::is_safety_manifest;
 const RANGES_AT_ONCE: usize = 2;
 
 /// A key that decrypts a backup.
-pub enum Opener {
+pub enum DecryptionKey {
     /// The cluster key.
     Kek(Kek),
     /// The fleet's recovery key, for when the cluster is lost.
@@ -39,7 +39,7 @@ pub enum Opener {
     Keyring(Arc<Keyring>),
 }
 
-impl Opener {
+impl DecryptionKey {
     /// Reads a KEK file.
     pub fn from_kek_file(path: &Path) -> Result<Self, HomeError> {
         load_kek(path).map(Self::Kek)
@@ -50,7 +50,7 @@ impl Opener {
         load_recovery_secret(path).map(Self::Recovery)
     }
 
-    fn open(&self, wraps: &[u8], expect: &Expect) -> Result<OpenedWraps, OpenError> {
+    fn open(&self, wraps: &[u8], expect: &BundleExpectation) -> Result<OpenedWraps, OpenError> {
         match self {
             Self::Kek(kek) => bundle::open_wraps_with_kek(wraps, kek, expect),
             Self::Recovery(secret) => bundle::open_wraps_with_recovery(wraps, secret, expect),
@@ -135,11 +135,11 @@ pub struct OpenedPoint {
     env: Env,
     info: PointInfo,
     keyring: Arc<Keyring>,
-    secrets: Arc<Secrets>,
+    secrets: Arc<KeyBundleSecrets>,
     manifest: Arc<Manifest>,
     manifest_sequence: Sequence,
     signer: SigningPublicKey,
-    origin: Origin,
+    origin: BundleOrigin,
     is_signer_replaced: bool,
     freshness: Option<Freshness>,
     newer_seen: Option<Sequence>,
@@ -155,7 +155,7 @@ impl OpenedPoint {
     /// `ROLLBACK` or `DAMAGED`, or with a store error.
     pub async fn open(
         store: SharedStore,
-        opener: &Opener,
+        opener: &DecryptionKey,
         heads: &mut KnownHeads,
         env: &Env,
     ) -> Result<Self, PointError> {
@@ -165,14 +165,14 @@ impl OpenedPoint {
         let seen = known.and_then(|known| known.head);
         let wraps = read_small(&*store, info.wraps, BundleKind::Wraps).await?;
         let keys = read_small(&*store, info.key_bundle, BundleKind::Key).await?;
-        let Unlocked { keys, signer, pinned } = unlock(&info, opener, known, &wraps, &keys)?;
+        let UnlockedKeyBundle { keys, signer, pinned } = unlock(&info, opener, known, &wraps, &keys)?;
         let is_signer_replaced = known.is_some_and(|known| known.has_replaced(&signer));
-        let expect = Expect { signer: pinned, ..Expect::of(info.fleet, info.cluster) };
+        let expect = BundleExpectation { signer: pinned, ..BundleExpectation::of(info.fleet, info.cluster) };
         // All remaining bundles must be signed with the keyring's signing key.
         let expect = expect.signed_by(signer);
 
         let opened = read_manifest(&store, info.manifest, &keys.keyring, &expect).await?;
-        Claims::of(&opened).check(&info, &signer)?;
+        SignedManifestClaims::of(&opened).check(&info, &signer)?;
         // The signed manifest is authoritative, and the file's unsigned description must agree with
         // it.
         let safety_file = is_safety_manifest(&opened.manifest);
@@ -204,14 +204,14 @@ impl OpenedPoint {
         let origin = match (pinned, opener) {
             // The replaced key was lost together with the KEK, and anyone who finds both can forge
             // backups.
-            _ if is_signer_replaced => Origin::Unproven(signer.fingerprint()),
+            _ if is_signer_replaced => BundleOrigin::Unproven(signer.fingerprint()),
             // Only a holder of the KEK can create wrapped keys that it decrypts.
-            (Some(_), _) | (None, Opener::Kek(_) | Opener::Keyring(_)) => Origin::Proven,
-            (None, Opener::Recovery(_)) => Origin::Unproven(signer.fingerprint()),
+            (Some(_), _) | (None, DecryptionKey::Kek(_) | DecryptionKey::Keyring(_)) => BundleOrigin::Proven,
+            (None, DecryptionKey::Recovery(_)) => BundleOrigin::Unproven(signer.fingerprint()),
         };
         // Anyone can encrypt to a public key, so an unverified backup must not become the baseline
         // for rollback detection.
-        if origin == Origin::Proven && store.offered_as() != Offered::Exactly {
+        if origin == BundleOrigin::Proven && store.offered_as() != RecencyClaim::Exactly {
             heads.observe(info.fleet, info.cluster, &info.cluster_name, offered);
         }
         let newer_seen = seen.map(|seen| seen.sequence).filter(|seen| *seen > info.sequence);
@@ -231,13 +231,13 @@ impl OpenedPoint {
             safety_file,
             lost: Vec::new(),
         };
-        opened.leave_out_lost().await?;
+        opened.drop_lost_items().await?;
         Ok(opened)
     }
 
     /// Drops the items whose content cannot be decrypted because it is in a damaged or unlisted
     /// bundle.
-    async fn leave_out_lost(&mut self) -> Result<(), PointError> {
+    async fn drop_lost_items(&mut self) -> Result<(), PointError> {
         let info = self.store.point();
         let listed: HashSet<BundleId> = info.bundles.iter().map(|entry| entry.id).collect();
         let needed = self.manifest.config_bundles().into_iter();
@@ -258,7 +258,7 @@ impl OpenedPoint {
                 }
                 let opens = match known.entry((bundle, blob.offset)) {
                     Entry::Occupied(known) => *known.get(),
-                    Entry::Vacant(place) => *place.insert(self.opens(bundle, blob).await?),
+                    Entry::Vacant(place) => *place.insert(self.is_blob_readable(bundle, blob).await?),
                 };
                 is_whole &= opens;
             }
@@ -272,7 +272,7 @@ impl OpenedPoint {
         Ok(())
     }
 
-    async fn opens(&self, bundle: BundleId, blob: BlobRef) -> Result<bool, PointError> {
+    async fn is_blob_readable(&self, bundle: BundleId, blob: BlobRef) -> Result<bool, PointError> {
         let record = blob.record_range();
         let (offset, length) = (record.start, record.end - record.start);
         let opened = match read_all(&*self.store, bundle, offset, length).await {
@@ -314,7 +314,7 @@ impl OpenedPoint {
         &self.signer
     }
     /// Returns whether the backup's origin is verified.
-    pub const fn origin(&self) -> Origin {
+    pub const fn origin(&self) -> BundleOrigin {
         self.origin
     }
     /// Returns whether a user has replaced the backup's signer in the local pin store.
@@ -345,7 +345,7 @@ impl OpenedPoint {
     pub const fn env(&self) -> &Env {
         &self.env
     }
-    pub(crate) const fn secrets(&self) -> &Arc<Secrets> {
+    pub(crate) const fn secrets(&self) -> &Arc<KeyBundleSecrets> {
         &self.secrets
     }
 
@@ -415,7 +415,7 @@ impl OpenedPoint {
                 Err(error) if error.code() == Code::Damaged && tries < COPIES_TRIED_MAX => {
                     tracing::warn!(bundle = %range.bundle, "a copy of the bundle is damaged; reading another copy");
                     tries += 1;
-                    self.store.suspect(range.bundle).await;
+                    self.store.report_damaged(range.bundle).await;
                     bytes =
                         read_all(&*self.store, range.bundle, range.offset, range.length).await?;
                 }
@@ -442,7 +442,7 @@ async fn read_manifest(
     store: &SharedStore,
     id: BundleId,
     keyring: &Keyring,
-    expect: &Expect,
+    expect: &BundleExpectation,
 ) -> Result<OpenedManifest, PointError> {
     let bytes = read_small(&**store, id, BundleKind::Manifest).await?;
     bundle::open_manifest(&bytes, keyring, &expect.with_id(id))
@@ -450,7 +450,7 @@ async fn read_manifest(
 }
 
 /// A backup's decrypted key bundle and its signer.
-pub(crate) struct Unlocked {
+pub(crate) struct UnlockedKeyBundle {
     pub(crate) keys: KeyBundle,
     signer: SigningPublicKey,
     /// The pinned key that had to sign the bundle, if one is known.
@@ -460,11 +460,11 @@ pub(crate) struct Unlocked {
 /// Decrypts a backup's key bundle by using its wrapped keys.
 pub(crate) fn unlock(
     info: &PointInfo,
-    opener: &Opener,
+    opener: &DecryptionKey,
     known: Option<&KnownCluster>,
     wraps: &[u8],
     keys: &[u8],
-) -> Result<Unlocked, PointError> {
+) -> Result<UnlockedKeyBundle, PointError> {
     let mut pinned = known.and_then(|known| known.signing_key);
     // Older backups may be signed with a key that has since been replaced. The key bundle names its
     // signer, and must be signed with that key.
@@ -474,7 +474,7 @@ pub(crate) fn unlock(
     if let Some(signer) = signer.filter(|signer| former.contains(signer)) {
         pinned = Some(signer);
     }
-    let expect = Expect { signer: pinned, ..Expect::of(info.fleet, info.cluster) };
+    let expect = BundleExpectation { signer: pinned, ..BundleExpectation::of(info.fleet, info.cluster) };
     let wraps = opener
         .open(wraps, &expect.with_id(info.wraps))
         .map_err(opening("cannot decrypt the backup"))?;
@@ -491,11 +491,11 @@ pub(crate) fn unlock(
         let (signer, keyring) = (signer.fingerprint(), keyring_signer.fingerprint());
         return Err(PointError::StrangeSigner { signer, keyring });
     }
-    Ok(Unlocked { keys, signer, pinned })
+    Ok(UnlockedKeyBundle { keys, signer, pinned })
 }
 
 /// The signed fields of a backup that a store also reports.
-pub(crate) struct Claims {
+pub(crate) struct SignedManifestClaims {
     sequence: Sequence,
     key_bundle: BundleId,
     lineage: u32,
@@ -504,7 +504,7 @@ pub(crate) struct Claims {
     pub(crate) base: BundleId,
 }
 
-impl Claims {
+impl SignedManifestClaims {
     pub(crate) fn of(opened: &OpenedManifest) -> Self {
         let header = opened.file.header.header();
         Self {
@@ -557,34 +557,34 @@ impl Claims {
 pub(crate) fn check_head(
     seen: Option<SeenHead>,
     offered: SeenHead,
-    offered_as: Offered,
+    offered_as: RecencyClaim,
 ) -> Result<Option<Freshness>, PointError> {
     let rollback = opening("cannot verify the newest backup");
     let Some(seen) = seen else {
-        return Ok((offered_as != Offered::Exactly).then_some(Freshness::Unproven));
+        return Ok((offered_as != RecencyClaim::Exactly).then_some(Freshness::Unproven));
     };
     let older = |known, offered| Err(rollback_of(known, offered));
     let head = (offered.sequence, offered.manifest);
     // A different manifest with a known sequence number is a fork, regardless of the request.
-    if offered.sequence == seen.sequence || offered_as == Offered::Newest {
+    if offered.sequence == seen.sequence || offered_as == RecencyClaim::Newest {
         // An unchanged backup must not refer to a manifest older than one already seen.
-        if offered_as == Offered::Newest && offered.manifest_sequence < seen.manifest_sequence {
+        if offered_as == RecencyClaim::Newest && offered.manifest_sequence < seen.manifest_sequence {
             return older(seen.manifest_sequence, offered.manifest_sequence);
         }
         let freshness = bundle::check_freshness(Some((seen.sequence, seen.manifest)), head)
             .map_err(rollback)?;
-        return Ok((offered_as != Offered::Exactly).then_some(freshness));
+        return Ok((offered_as != RecencyClaim::Exactly).then_some(freshness));
     }
     match offered_as {
-        Offered::At(time) if offered.sequence < seen.sequence => {
+        RecencyClaim::At(time) if offered.sequence < seen.sequence => {
             match seen.committed_ms {
                 // The known backup is newer and was also committed by that time.
                 Some(committed) if committed <= time => older(seen.sequence, offered.sequence),
                 Some(_) | None => Ok(Some(Freshness::Unproven)),
             }
         }
-        Offered::At(_) => Ok(Some(Freshness::Proven)),
-        Offered::Newest | Offered::Exactly => Ok(None),
+        RecencyClaim::At(_) => Ok(Some(Freshness::Proven)),
+        RecencyClaim::Newest | RecencyClaim::Exactly => Ok(None),
     }
 }
 
@@ -606,22 +606,22 @@ mod tests {
     }
 
     #[test]
-    fn invariant_k3_an_older_state_offered_as_the_newest_is_found_out() {
-        let at = |millis| Offered::At(LogTime::from_millis(millis));
+    fn invariant_k3_older_state_offered_as_newest_is_detected() {
+        let at = |millis| RecencyClaim::At(LogTime::from_millis(millis));
         let rollback = Err(Code::Rollback);
         let proven = Ok(Some(Freshness::Proven));
         for (seen, offered, offered_as, expected) in [
-            (None, head(3, 3, 3), Offered::Newest, Ok(Some(Freshness::Unproven))),
-            (None, head(3, 3, 3), Offered::Exactly, Ok(None)),
-            (Some(head(3, 3, 3)), head(3, 3, 3), Offered::Newest, proven),
-            (Some(head(3, 3, 3)), head(5, 5, 5), Offered::Newest, proven),
-            (Some(head(3, 3, 3)), head(5, 3, 3), Offered::Newest, proven),
-            (Some(head(3, 3, 3)), head(2, 2, 2), Offered::Newest, rollback),
+            (None, head(3, 3, 3), RecencyClaim::Newest, Ok(Some(Freshness::Unproven))),
+            (None, head(3, 3, 3), RecencyClaim::Exactly, Ok(None)),
+            (Some(head(3, 3, 3)), head(3, 3, 3), RecencyClaim::Newest, proven),
+            (Some(head(3, 3, 3)), head(5, 5, 5), RecencyClaim::Newest, proven),
+            (Some(head(3, 3, 3)), head(5, 3, 3), RecencyClaim::Newest, proven),
+            (Some(head(3, 3, 3)), head(2, 2, 2), RecencyClaim::Newest, rollback),
             // An unchanged backup that refers to an older manifest.
-            (Some(head(3, 3, 3)), head(9, 2, 2), Offered::Newest, rollback),
+            (Some(head(3, 3, 3)), head(9, 2, 2), RecencyClaim::Newest, rollback),
             // A different manifest with a known sequence number.
-            (Some(head(3, 3, 3)), head(3, 4, 3), Offered::Newest, rollback),
-            (Some(head(3, 3, 3)), head(3, 4, 3), Offered::Exactly, rollback),
+            (Some(head(3, 3, 3)), head(3, 4, 3), RecencyClaim::Newest, rollback),
+            (Some(head(3, 3, 3)), head(3, 4, 3), RecencyClaim::Exactly, rollback),
             // The newest at a point in time. The known backup was committed at 3000.
             (None, head(2, 2, 2), at(2500), Ok(Some(Freshness::Unproven))),
             (Some(head(3, 3, 3)), head(2, 2, 2), at(2500), Ok(Some(Freshness::Unproven))),
@@ -630,7 +630,7 @@ mod tests {
             (Some(head(3, 3, 3)), head(4, 4, 4), at(9000), proven),
             (Some(head(3, 3, 3)), head(3, 4, 3), at(9000), rollback),
             // Explicitly requesting an older backup is not a rollback.
-            (Some(head(3, 3, 3)), head(2, 2, 2), Offered::Exactly, Ok(None)),
+            (Some(head(3, 3, 3)), head(2, 2, 2), RecencyClaim::Exactly, Ok(None)),
         ] {
             let found = check_head(seen, offered, offered_as).map_err(|error| error.code());
             assert_eq!(found, expected, "{seen:?} {offered:?}");

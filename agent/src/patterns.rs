@@ -12,7 +12,7 @@ use bundle::ItemKind;
 use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
 use proto_types::Code;
 
-use crate::shown;
+use crate::escape;
 
 /// A set of patterns.
 #[derive(Debug, Clone)]
@@ -20,9 +20,9 @@ pub struct Patterns {
     globs: Vec<String>,
     set: GlobSet,
     /// For each glob in `set`, the index of its pattern and how that is interpreted.
-    readings: Vec<(usize, Reading)>,
+    readings: Vec<(usize, PatternMode)>,
     /// Patterns that may be names as printed in tables, with escapes.
-    shown: Vec<(usize, Place)>,
+    shown: Vec<(usize, AnchoredPattern)>,
     /// Globs of the directory-only patterns, or `None` if this set does not support them.
     directories: Option<Box<GlobSet>>,
     /// The pattern index of each glob in `directories`.
@@ -33,7 +33,7 @@ pub struct Patterns {
 
 /// How a pattern is interpreted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reading {
+enum PatternMode {
     /// Literally.
     Name,
     /// As a glob with `*`, `?`, `[...]`, `{...}` and `\`.
@@ -60,14 +60,14 @@ impl PatternError {
 
 /// A pattern's normalized text and its anchoring.
 #[derive(Debug, Clone)]
-struct Place {
+struct AnchoredPattern {
     /// The text without leading and trailing slashes or empty components.
     text: String,
     /// Whether it matches a name at any depth.
     floats: bool,
 }
 
-impl Place {
+impl AnchoredPattern {
     fn of(glob: &str) -> Option<Self> {
         let anchored = glob.trim_start_matches("./");
         let trimmed = anchored.trim_matches('/');
@@ -147,7 +147,7 @@ impl Patterns {
     /// name.
     pub fn new<S: AsRef<str>>(globs: &[S]) -> Result<Self, PatternError> {
         let globs = globs.iter().map(|glob| glob.as_ref().to_owned()).collect();
-        Self::read(globs, Vec::new(), false, |_, _| true)
+        Self::compile(globs, Vec::new(), false, |_, _| true)
     }
 
     /// Parses exclude patterns. A pattern with a wildcard and a trailing `/` matches only
@@ -155,17 +155,17 @@ impl Patterns {
     ///
     /// With [`Self::new`], such a pattern also matches files, because including too much loses no
     /// data.
-    pub fn to_leave_out<S: AsRef<str>>(globs: &[S]) -> Result<Self, PatternError> {
+    pub fn for_exclusion<S: AsRef<str>>(globs: &[S]) -> Result<Self, PatternError> {
         let globs = globs.iter().map(|glob| glob.as_ref().to_owned()).collect();
-        Self::read(globs, Vec::new(), true, |_, _| true)
+        Self::compile(globs, Vec::new(), true, |_, _| true)
     }
 
     /// Compiles the patterns with the interpretations that `counts` allows.
-    fn read(
+    fn compile(
         globs: Vec<String>,
         aliases: Vec<(usize, String)>,
         tells_directories: bool,
-        counts: impl Fn(usize, Reading) -> bool,
+        counts: impl Fn(usize, PatternMode) -> bool,
     ) -> Result<Self, PatternError> {
         let (mut set, mut directories) = (GlobSetBuilder::new(), GlobSetBuilder::new());
         let (mut readings, mut shown) = (Vec::new(), Vec::new());
@@ -173,29 +173,29 @@ impl Patterns {
         let alias_globs = aliases.iter().map(|(number, glob)| (*number, glob));
         for (number, glob) in globs.iter().enumerate().chain(alias_globs) {
             let error = |problem: String| PatternError { glob: glob.clone(), problem };
-            let place = Place::of(glob).ok_or_else(|| error("the pattern is empty".to_owned()))?;
-            for reading in [Reading::Name, Reading::Glob] {
-                if !counts(number, reading) || reading == Reading::Glob && !is_special(&place.text)
+            let place = AnchoredPattern::of(glob).ok_or_else(|| error("the pattern is empty".to_owned()))?;
+            for reading in [PatternMode::Name, PatternMode::Glob] {
+                if !counts(number, reading) || reading == PatternMode::Glob && !is_special(&place.text)
                 {
                     continue;
                 }
                 let is_directory = tells_directories
-                    && reading == Reading::Glob
+                    && reading == PatternMode::Glob
                     && glob.ends_with('/')
                     && has_wildcard(&place.text);
                 let text = match reading {
-                    Reading::Name => globset::escape(&place.text),
+                    PatternMode::Name => globset::escape(&place.text),
                     // `**` can match nothing, and the entry below it could then be a file.
-                    Reading::Glob if is_directory && place.text.ends_with("**") => {
+                    PatternMode::Glob if is_directory && place.text.ends_with("**") => {
                         format!("{}*", place.text.trim_end_matches('*'))
                     }
-                    Reading::Glob => unescape_controls(&place.text),
+                    PatternMode::Glob => unescape_controls(&place.text),
                 };
                 let rooted = if place.floats { format!("**/{text}") } else { text };
                 for pattern in [rooted.clone(), format!("{rooted}/**")] {
                     let built = GlobBuilder::new(&pattern)
                         .literal_separator(true)
-                        .backslash_escape(reading == Reading::Glob)
+                        .backslash_escape(reading == PatternMode::Glob)
                         .build();
                     match built {
                         Ok(built) if is_directory && pattern == rooted => {
@@ -212,7 +212,7 @@ impl Patterns {
                     }
                 }
             }
-            if counts(number, Reading::Name)
+            if counts(number, PatternMode::Name)
                 && place.text.contains(['\\', char::REPLACEMENT_CHARACTER])
             {
                 shown.push((number, place));
@@ -236,7 +236,7 @@ impl Patterns {
         for (number, glob) in self.globs.iter().enumerate() {
             aliases.extend(expand(number, glob).into_iter().map(|alias| (number, alias)));
         }
-        Self::read(self.globs.clone(), aliases, self.directories.is_some(), |_, _| true)
+        Self::compile(self.globs.clone(), aliases, self.directories.is_some(), |_, _| true)
             .unwrap_or_else(|_| self.clone())
     }
 
@@ -274,7 +274,7 @@ impl Patterns {
     /// Returns the patterns that match the displayed form of this path or an ancestor, if that form
     /// differs from the raw path.
     fn shown_as(&self, path: &[u8]) -> impl Iterator<Item = usize> {
-        let text = (!self.shown.is_empty()).then(|| shown::path(OsStr::from_bytes(path)));
+        let text = (!self.shown.is_empty()).then(|| escape::path(OsStr::from_bytes(path)));
         let text = text.filter(|text| text.as_bytes() != path);
         self.shown.iter().filter_map(move |(number, place)| {
             text.as_ref().is_some_and(|text| place.covers(text)).then_some(*number)
@@ -285,11 +285,11 @@ impl Patterns {
     pub(crate) fn find(&self, path: &[u8]) -> (BTreeSet<usize>, BTreeSet<usize>) {
         let hits = self.set.matches(OsStr::from_bytes(path)).into_iter();
         let hits = hits.filter_map(|hit| self.readings.get(hit).copied());
-        let hits = hits.chain(self.shown_as(path).map(|number| (number, Reading::Name)));
+        let hits = hits.chain(self.shown_as(path).map(|number| (number, PatternMode::Name)));
         let (mut all, mut names) = (BTreeSet::new(), BTreeSet::new());
         for (number, reading) in hits {
             all.insert(number);
-            if reading == Reading::Name {
+            if reading == PatternMode::Name {
                 names.insert(number);
             }
         }
@@ -318,29 +318,29 @@ impl Patterns {
 
     /// Returns only the given patterns, preserving their indexes.
     pub(crate) fn only(&self, which: &BTreeSet<usize>) -> Self {
-        self.read_again(|number, _| which.contains(&number))
+        self.recompile(|number, _| which.contains(&number))
     }
 
     /// Returns the same patterns, with those in `which` matched only literally.
     pub(crate) fn as_names(&self, which: &BTreeSet<usize>) -> Self {
-        self.read_again(|number, reading| reading == Reading::Name || !which.contains(&number))
+        self.recompile(|number, reading| reading == PatternMode::Name || !which.contains(&number))
     }
 
-    fn read_again(&self, counts: impl Fn(usize, Reading) -> bool) -> Self {
-        Self::read(self.globs.clone(), self.aliases.clone(), self.directories.is_some(), counts)
+    fn recompile(&self, counts: impl Fn(usize, PatternMode) -> bool) -> Self {
+        Self::compile(self.globs.clone(), self.aliases.clone(), self.directories.is_some(), counts)
             .unwrap_or_default()
     }
 
     /// Returns the same patterns without directory-only matching, for items that are not in
     /// directories.
-    pub(crate) fn of_anything(&self) -> Self {
-        Self::read(self.globs.clone(), self.aliases.clone(), false, |_, _| true).unwrap_or_default()
+    pub(crate) fn without_directory_only(&self) -> Self {
+        Self::compile(self.globs.clone(), self.aliases.clone(), false, |_, _| true).unwrap_or_default()
     }
 
     /// Resolves ambiguous exclude patterns against `paths`. A user who copied a file's name means
     /// that file, and not others that its brackets happen to match.
-    pub(crate) fn understood<'p>(&self, paths: impl Iterator<Item = &'p [u8]>) -> Self {
-        let mut hits = Hits::default();
+    pub(crate) fn disambiguated<'p>(&self, paths: impl Iterator<Item = &'p [u8]>) -> Self {
+        let mut hits = PatternHits::default();
         paths.filter(|path| self.matches(path)).for_each(|path| hits.add(self, path));
         hits.names(self).map_or_else(|| self.clone(), |names| self.as_names(&names))
     }
@@ -350,7 +350,7 @@ impl Patterns {
         self.globs.get(number).is_some_and(|glob| !has_wildcard(glob))
     }
 
-    /// Returns whether [`Hits::names`] could restrict any pattern to literal matching.
+    /// Returns whether [`PatternHits::names`] could restrict any pattern to literal matching.
     pub(crate) fn may_mean_names(&self) -> bool {
         self.globs.iter().any(|glob| is_special(glob) && !has_wildcard(glob))
     }
@@ -367,7 +367,7 @@ impl Patterns {
 
 /// Records which patterns matched a set of paths.
 #[derive(Debug, Default)]
-pub(crate) struct Hits {
+pub(crate) struct PatternHits {
     /// All patterns that matched.
     pub(crate) all: BTreeSet<usize>,
     /// Patterns that matched a path literally.
@@ -376,7 +376,7 @@ pub(crate) struct Hits {
     patterned: BTreeSet<usize>,
 }
 
-impl Hits {
+impl PatternHits {
     pub(crate) fn add(&mut self, patterns: &Patterns, path: &[u8]) {
         let (all, named) = patterns.find(path);
         self.patterned.extend(all.difference(&named));
@@ -414,7 +414,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_match_paths_as_people_expect() {
+    fn patterns_follow_glob_and_anchoring_rules() {
         for (glob, path, expected) in [
             ("*.key", &b"a.key"[..], true),
             ("*.key", b"deep/er/a.key", true),
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_that_are_a_path_letter_by_letter_match_it() {
+    fn patterns_match_identical_path_literally() {
         for name in [
             "site [eu].conf",
             "{a,b}.conf",
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_to_leave_out_may_mean_directories_only() {
+    fn patterns_for_exclusion_can_be_directory_only() {
         for (glob, file, directory, below) in [
             ("*/", false, true, true),
             ("**/", false, true, true),
@@ -499,7 +499,7 @@ mod tests {
             // Without `*` or `?` it may be a literal name, of a file or a directory.
             ("a [b]/", true, true, true),
         ] {
-            let patterns = Patterns::to_leave_out(&[glob]).unwrap();
+            let patterns = Patterns::for_exclusion(&[glob]).unwrap();
             for patterns in [&patterns, &patterns.as_names(&BTreeSet::new())] {
                 assert_eq!(patterns.matches(b"a b"), file, "{glob}");
                 assert_eq!(patterns.matches_directory(b"a b"), directory, "{glob}");
@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_that_match_nothing_are_known_and_each_can_stand_alone() {
+    fn patterns_can_be_checked_and_selected_individually() {
         let patterns = Patterns::new(&["a [1]", "*.key", "b"]).unwrap();
         let paths = [&b"a [1]/x"[..], b"a 1", b"c.key"];
         assert_eq!(patterns.unmatched(paths.into_iter()), [2].into());

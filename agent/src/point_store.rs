@@ -42,7 +42,7 @@ pub enum PointSelector {
 
 /// A store's claim about a backup's position among the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Offered {
+pub enum RecencyClaim {
     /// No newer backup exists.
     Newest,
     /// No newer backup was committed at or before this time.
@@ -53,11 +53,11 @@ pub enum Offered {
 
 impl PointSelector {
     /// Returns the claim that a response to this selector implies.
-    const fn offered_as(self) -> Offered {
+    const fn offered_as(self) -> RecencyClaim {
         match self {
-            Self::Newest => Offered::Newest,
-            Self::At(time) => Offered::At(time),
-            Self::Sequence(_) => Offered::Exactly,
+            Self::Newest => RecencyClaim::Newest,
+            Self::At(time) => RecencyClaim::At(time),
+            Self::Sequence(_) => RecencyClaim::Exactly,
         }
     }
 
@@ -337,7 +337,7 @@ pub trait PointStore: Send + Sync + 'static {
     fn point(&self) -> &PointInfo;
 
     /// Returns the store's claim about newer backups.
-    fn offered_as(&self) -> Offered;
+    fn offered_as(&self) -> RecencyClaim;
 
     /// Returns whether the store claims to hold a safety file.
     fn is_safety_file(&self) -> bool {
@@ -360,7 +360,7 @@ pub trait PointStore: Send + Sync + 'static {
 
     /// Reports that a bundle was damaged, so that the next read uses another copy and the damaged
     /// one is repaired if possible.
-    fn suspect(&self, bundle: BundleId) -> BoxFuture<'_, ()>;
+    fn report_damaged(&self, bundle: BundleId) -> BoxFuture<'_, ()>;
 
     /// Protects the backup from deletion until the given log time. Only coordinators support this.
     fn hold(&self, _until: LogTime) -> BoxFuture<'_, Result<(), StoreError>> {
@@ -385,7 +385,7 @@ const MEMORY_BYTES_MAX: u64 = 512 << 20;
 
 /// Reads a small bundle of the same cluster that the store's backup does not need, and so does not
 /// list.
-pub(crate) async fn read_whole(
+pub(crate) async fn read_unlisted(
     store: &dyn PointStore,
     id: BundleId,
 ) -> Result<Vec<u8>, StoreError> {
@@ -407,7 +407,7 @@ pub(crate) async fn read_whole(
         tracing::warn!(bundle = %id, "a copy of the bundle is damaged; reading another copy");
         tries += 1;
         drop(stream);
-        store.suspect(id).await;
+        store.report_damaged(id).await;
     }
 }
 
@@ -428,7 +428,7 @@ pub async fn read_small(
             break;
         }
         tracing::warn!(bundle = %id, "a copy of the bundle is damaged; reading another copy");
-        store.suspect(id).await;
+        store.report_damaged(id).await;
         found = read_all(store, id, 0, bytes).await?;
     }
     // If no copy is intact, decryption reports the error.

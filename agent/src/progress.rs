@@ -79,7 +79,7 @@ pub trait Progress: Send + Sync + 'static {
 
     /// Reports that the operation is waiting for a source to become ready. The next event ends the
     /// wait.
-    fn waits(&self, _why: &str) {}
+    fn on_wait(&self, _why: &str) {}
 }
 
 /// Forwards events only while the listener is alive, so that abandoned work does not keep it alive.
@@ -88,8 +88,8 @@ impl Progress for Weak<dyn Progress> {
         self.upgrade().inspect(|progress| progress.on(event));
     }
 
-    fn waits(&self, why: &str) {
-        self.upgrade().inspect(|progress| progress.waits(why));
+    fn on_wait(&self, why: &str) {
+        self.upgrade().inspect(|progress| progress.on_wait(why));
     }
 }
 

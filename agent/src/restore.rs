@@ -7,13 +7,13 @@
 //! This module is independent of the target kinds. Each is implemented next to its source, as in
 //! `sources/directory/restore.rs` and `sources/kubernetes/restore.rs`.
 
-mod choice;
+mod item_selection;
 mod contents;
 mod error;
 mod plan;
 mod report;
 mod safety;
-mod share;
+mod source_assignment;
 mod target;
 
 use std::collections::BTreeSet;
@@ -21,22 +21,22 @@ use std::collections::BTreeSet;
 use crate::opened::OpenedPoint;
 use crate::progress::{Phase, ProgressEvent};
 
-pub(crate) use choice::path_among;
-pub use choice::{Choice, Filter};
-pub(crate) use contents::{content_of, contents};
+pub(crate) use item_selection::qualified_path;
+pub use item_selection::{RestoreItemSelection, RestoreFilter};
+pub(crate) use contents::{read_pieces, contents};
 pub use error::RestoreError;
-pub use plan::{Action, Dangling, Difference, LeftOut, Planned, Policy, Totals};
-pub use report::{ItemReport, Kept, Outcome, Report};
+pub use plan::{RestoreAction, DanglingLink, ItemDifference, OmissionReason, PlannedItemView, ConflictPolicy, PlanTotals};
+pub use report::{ItemReport, SafetyCopy, ItemOutcome, TargetReport};
 pub(crate) use safety::{SafetyFile, hold, is_safety_manifest};
-pub use target::{Fence, Fit, Part, Request, Run, Step, Target};
+pub use target::{Fence, TargetFit, TargetRestore, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget};
 
 /// The plan of a restore across all of its targets.
-pub struct Plan<'p> {
-    parts: Vec<Box<dyn Part + 'p>>,
+pub struct RestorePlan<'p> {
+    parts: Vec<Box<dyn TargetRestore + 'p>>,
     sources: BTreeSet<String>,
 }
 
-impl<'p> Plan<'p> {
+impl<'p> RestorePlan<'p> {
     /// Inspects every target in restore order, and decides the action for every selected item.
     /// Changes nothing.
     ///
@@ -44,15 +44,15 @@ impl<'p> Plan<'p> {
     /// conflict policy or cannot be inspected. Conflicts are part of the plan, not errors.
     pub async fn make(
         point: &'p OpenedPoint,
-        request: &Request,
-        targets: &'p [Box<dyn Target>],
+        request: &RestoreOptions,
+        targets: &'p [Box<dyn RestoreTarget>],
     ) -> Result<Self, RestoreError> {
         check_policy(request.on_conflict, targets)?;
         let manifest = point.manifest();
-        let shares = share::shares(manifest, request.choice.sources.as_ref(), targets);
+        let shares = source_assignment::assign_sources(manifest, request.choice.sources.as_ref(), targets);
         let sources = shares.iter().flatten().cloned().collect();
         let mut parts = Vec::with_capacity(targets.len());
-        let (mut empty, is_whole) = (None, request.choice.is_whole());
+        let (mut empty, is_whole) = (None, request.choice.selects_everything());
         for (target, share) in targets.iter().zip(shares) {
             let is_all = manifest.proofs.iter().all(|proof| share.contains(&proof.source));
             let mut request = request.clone();
@@ -74,17 +74,17 @@ impl<'p> Plan<'p> {
     }
 
     /// Builds a plan from separately planned parts.
-    pub fn of(parts: Vec<Box<dyn Part + 'p>>) -> Self {
+    pub fn of(parts: Vec<Box<dyn TargetRestore + 'p>>) -> Self {
         Self { parts, sources: BTreeSet::new() }
     }
 
     /// Returns each target's part of the plan, in restore order.
-    pub fn parts(&self) -> impl ExactSizeIterator<Item = &(dyn Part + 'p)> {
+    pub fn parts(&self) -> impl ExactSizeIterator<Item = &(dyn TargetRestore + 'p)> {
         self.parts.iter().map(|part| &**part)
     }
 
     /// Returns the parts mutably, so that the caller can extend them before the plan is shown.
-    pub fn parts_mut(&mut self) -> impl Iterator<Item = &mut Box<dyn Part + 'p>> {
+    pub fn parts_mut(&mut self) -> impl Iterator<Item = &mut Box<dyn TargetRestore + 'p>> {
         self.parts.iter_mut()
     }
 
@@ -101,18 +101,18 @@ impl<'p> Plan<'p> {
 
     /// Returns whether `newest` holds the data that is about to be overwritten.
     pub fn is_kept_in(&self, newest: &OpenedPoint) -> bool {
-        self.overwritten_live().all(|part| part.is_kept_in(newest))
+        self.overwritten_live().all(|part| part.is_saved_in(newest))
     }
 
-    fn overwritten_live(&self) -> impl Iterator<Item = &(dyn Part + 'p)> {
+    fn overwritten_live(&self) -> impl Iterator<Item = &(dyn TargetRestore + 'p)> {
         self.parts().filter(|part| part.is_live() && overwrites(*part))
     }
 
     /// Performs a dry run on each target that supports one.
-    pub async fn rehearse(&mut self, run: &Run<'_>) -> Result<Vec<Option<Report>>, RestoreError> {
+    pub async fn dry_run(&mut self, run: &RestoreRun<'_>) -> Result<Vec<Option<TargetReport>>, RestoreError> {
         let mut reports = Vec::with_capacity(self.parts.len());
         for part in &mut self.parts {
-            reports.push(part.rehearse(run).await?);
+            reports.push(part.dry_run(run).await?);
         }
         Ok(reports)
     }
@@ -122,14 +122,14 @@ impl<'p> Plan<'p> {
     /// Returns [`RestoreError::Conflicts`] before any target is modified, and fails before
     /// overwriting anything if the existing data cannot be saved. A failure to write a target is an
     /// error, but failures of individual items are in the reports.
-    pub async fn execute(&mut self, run: &Run<'_>) -> Result<Vec<Report>, RestoreError> {
+    pub async fn execute(&mut self, run: &RestoreRun<'_>) -> Result<Vec<TargetReport>, RestoreError> {
         self.refuse_conflicts()?;
         if self.parts().any(overwrites) {
             run.progress.on(ProgressEvent::begin(Phase::Safety));
         }
         let mut kept = Vec::with_capacity(self.parts.len());
         for part in &mut self.parts {
-            kept.push(part.keep(run).await?);
+            kept.push(part.save_existing(run).await?);
         }
         let (mut applied, mut failure) = (0, None);
         for part in &mut self.parts {
@@ -144,7 +144,7 @@ impl<'p> Plan<'p> {
             match part.compare(run).await {
                 // A target that did not exist yet could save its data only after it was created.
                 Ok(report) => reports
-                    .push((part.to(), Report { kept: kept.clone().or(report.kept), ..report })),
+                    .push((part.destination(), TargetReport { kept: kept.clone().or(report.kept), ..report })),
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
@@ -153,7 +153,7 @@ impl<'p> Plan<'p> {
             return Ok(reports.into_iter().map(|(_, report)| report).collect());
         };
         // After a failure, the user needs to know what was saved and which targets were restored.
-        let kept: Vec<Kept> = kept.into_iter().flatten().collect();
+        let kept: Vec<SafetyCopy> = kept.into_iter().flatten().collect();
         let equal = reports.into_iter().filter(|(_, report)| report.problem().is_none());
         let equal: Vec<String> = equal.map(|(to, _)| to).collect();
         Err(match kept.is_empty() && equal.is_empty() {
@@ -165,11 +165,11 @@ impl<'p> Plan<'p> {
     fn refuse_conflicts(&self) -> Result<(), RestoreError> {
         let (mut count, mut first) = (0, None::<(bool, String)>);
         for part in self.parts() {
-            for planned in part.planned().filter(|planned| planned.action == Action::Conflict) {
+            for planned in part.planned().filter(|planned| planned.action == RestoreAction::Conflict) {
                 count += 1;
                 // Prefer an example that no conflict policy can resolve.
                 if first.as_ref().is_none_or(|(is_fixed, _)| planned.is_fixed && !is_fixed) {
-                    let example = format!("{} ({})", part.place(planned.path), planned.reason);
+                    let example = format!("{} ({})", part.display_location(planned.path), planned.reason);
                     first = Some((planned.is_fixed, example));
                 }
             }
@@ -182,15 +182,15 @@ impl<'p> Plan<'p> {
 }
 
 /// Returns [`RestoreError::UnknownPolicy`] if a target does not support the conflict policy.
-pub fn check_policy(policy: Policy, targets: &[Box<dyn Target>]) -> Result<(), RestoreError> {
-    match targets.iter().find(|target| !target.knows(policy)) {
+pub fn check_policy(policy: ConflictPolicy, targets: &[Box<dyn RestoreTarget>]) -> Result<(), RestoreError> {
+    match targets.iter().find(|target| !target.supports_policy(policy)) {
         Some(target) => Err(RestoreError::UnknownPolicy { policy, target: target.kind() }),
         None => Ok(()),
     }
 }
 
-fn overwrites(part: &dyn Part) -> bool {
-    part.planned().any(|planned| planned.action == Action::Overwrite)
+fn overwrites(part: &dyn TargetRestore) -> bool {
+    part.planned().any(|planned| planned.action == RestoreAction::Overwrite)
 }
 
 #[cfg(test)]

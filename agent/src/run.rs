@@ -20,13 +20,13 @@ use proto_types::Code;
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
-use crate::attendance::Attendance;
+use crate::heartbeat::AgentHeartbeatSender;
 use crate::backup::{BackupError, Engine};
 use crate::config::Config;
-use crate::home::{Home, HomeError, load_recovery_public};
-use crate::local::{self, Local, SocketError};
-use crate::waits::{Waits, pauses};
-use crate::{guards, key_orders, on_change, reenrolled, scheduled, telemetry};
+use crate::home::{AgentHome, HomeError, load_recovery_public};
+use crate::local::{self, LocalAgentService, SocketError};
+use crate::retry_log::{RetryLog, retry_delays};
+use crate::{guards, key_polling, on_change, certificate_reload, scheduled, telemetry};
 
 const SESSION_DELAY_MIN: Duration = Duration::from_millis(500);
 const SESSION_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -45,7 +45,7 @@ pub enum AgentError {
     /// The local socket is unusable.
     #[error(transparent)]
     Socket(#[from] SocketError),
-    #[error("the local socket {} stopped serving: {source}", crate::shown::path(path))]
+    #[error("the local socket {} stopped serving: {source}", crate::escape::path(path))]
     Serve {
         path: PathBuf,
         source: tonic::transport::Error,
@@ -80,7 +80,7 @@ impl AgentError {
 
 /// File in the state directory that caches the coordinator addresses learned from the control
 /// plane.
-const COORDINATORS: &str = "coordinators.met";
+const COORDINATORS_FILE: &str = "coordinators.met";
 
 /// Runs an agent until `shutdown` is cancelled. A backup in progress is then interrupted and
 /// discarded.
@@ -102,23 +102,23 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
     let recovery = load_recovery_public(&config.recovery_key)?;
     let tls = config.tls.load()?;
     let policy = RetryPolicy::default();
-    let (coordinators, met) = (config.coordinators.clone(), config.state_dir.join(COORDINATORS));
-    let client = FleetClient::remembering(env.clone(), coordinators, &tls, policy, met)?;
+    let (coordinators, met) = (config.coordinators.clone(), config.state_dir.join(COORDINATORS_FILE));
+    let client = FleetClient::with_address_cache(env.clone(), coordinators, &tls, policy, met)?;
     let files = config.tls.clone();
     let taken_over = Arc::new(Notify::new());
     let certified = {
         let (env, client, taken_over) = (env.clone(), client.clone(), taken_over.clone());
         async move {
-            let ask = |request| renewal::ask(&client, request);
+            let ask = |request| renewal::request_certificate(&client, request);
             let look = || {
-                client.show(tls.facts().authority);
-                renewal::look(&client)
+                client.reconnect_if_ca_changed(tls.certificate_metadata().authority);
+                renewal::fetch_authorities(&client)
             };
             tokio::select! {
-                () = renewal::keep(&env, &files, &tls, ask, look) => {}
-                () = reload::follow(&env, &files, &tls) => {}
-                () = telemetry::follow(&env, &tls) => {}
-                () = reenrolled::follow(&env, &files, &tls, &client, &taken_over) => {}
+                () = renewal::run_renewal_loop(&env, &files, &tls, ask, look) => {}
+                () = reload::run(&env, &files, &tls) => {}
+                () = telemetry::update_process_metrics(&env, &tls) => {}
+                () = certificate_reload::watch_certificate(&env, &files, &tls, &client, &taken_over) => {}
             }
         }
     };
@@ -128,8 +128,8 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
         telemetry::install(address, &cluster)
             .map_err(|source| AgentError::Metrics { address, source })?;
     }
-    let (directory, place) = (home.instance(), home.place()?);
-    let attendance = Attendance::new(client.clone(), env.clone(), directory, place);
+    let (directory, place) = (home.instance(), home.location_id()?);
+    let attendance = AgentHeartbeatSender::new(client.clone(), env.clone(), directory, place);
     let engine = Engine::new(config.clone(), env.clone(), home, client, recovery)
         .map_err(AgentError::Fatal)?;
     let (followers, points) = (engine.followers().clone(), engine.points().clone());
@@ -138,11 +138,11 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
     let stop = shutdown.child_token();
     let (fatal, mut fatals) = mpsc::channel(1);
     let service =
-        Local::new(cluster.clone(), env.clone(), engine, attendance.clone(), stop.clone(), fatal);
-    on_change::follow_all(&followers, &env, &stop);
+        LocalAgentService::new(cluster.clone(), env.clone(), engine, attendance.clone(), stop.clone(), fatal);
+    on_change::watch_all(&followers, &env, &stop);
     tracing::info!(cluster, socket = %socket.display(), "agent_ready");
     if let Some(backups) = &config.backups {
-        let next = backups.schedule.told(env.clock.now());
+        let next = backups.schedule.format_upcoming(env.clock.now());
         let within_seconds = backups.jitter_millis / 1000;
         tracing::info!(next, within_seconds, "scheduled backups are enabled");
     }
@@ -151,12 +151,12 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
         .serve_with_incoming_shutdown(local::incoming(listener), stop.clone().cancelled_owned());
     let watching = async {
         let ended = tokio::select! {
-            error = keep_session(&service, &env, &taken_over) => Err(AgentError::Fatal(error)),
-            never = attendance.keep() => match never {},
-            error = on_change::keep(&service, &followers) => Err(AgentError::Fatal(error)),
-            error = key_orders::keep(&service, config.key_check) => Err(AgentError::Fatal(error)),
-            error = scheduled::keep(&service, &config, &env) => Err(AgentError::Fatal(error)),
-            error = guards::keep(&service, &config, (&followers, &points), &env, &stop) => {
+            error = establish_session(&service, &env, &taken_over) => Err(AgentError::Fatal(error)),
+            never = attendance.run() => match never {},
+            error = on_change::run_change_backups(&service, &followers) => Err(AgentError::Fatal(error)),
+            error = key_polling::poll_key_changes(&service, config.key_check) => Err(AgentError::Fatal(error)),
+            error = scheduled::run(&service, &config, &env) => Err(AgentError::Fatal(error)),
+            error = guards::run_guards(&service, &config, (&followers, &points), &env, &stop) => {
                 Err(AgentError::Fatal(error))
             }
             Some(error) = fatals.recv() => Err(AgentError::Fatal(error)),
@@ -183,17 +183,17 @@ async fn open_home(
     config: &Config,
     env: &Env,
     shutdown: &CancellationToken,
-) -> Result<Option<Home>, AgentError> {
-    let waits = Waits::new("cluster key", env.clock.clone());
-    let mut delays = pauses(SESSION_DELAY_MIN, SESSION_DELAY_MAX);
+) -> Result<Option<AgentHome>, AgentError> {
+    let waits = RetryLog::new("cluster key", env.clock.clone());
+    let mut delays = retry_delays(SESSION_DELAY_MIN, SESSION_DELAY_MAX);
     loop {
         let secret = config.store_secret.as_ref();
-        match Home::open_with(&config.state_dir, secret, &*env.random) {
+        match AgentHome::open_with(&config.state_dir, secret, &*env.random) {
             Ok(home) => {
-                waits.is_over();
+                waits.succeeded();
                 return Ok(Some(home));
             }
-            Err(HomeError::StoreSecret { source, name }) if may_pass(source.code()) => {
+            Err(HomeError::StoreSecret { source, name }) if is_transient(source.code()) => {
                 let error = HomeError::StoreSecret { source, name };
                 waits.failed(error.code(), &error);
             }
@@ -208,13 +208,13 @@ async fn open_home(
 
 /// Returns whether an API server error may be transient. Permissions can be granted and tokens
 /// renewed while the agent runs.
-const fn may_pass(code: Code) -> bool {
+const fn is_transient(code: Code) -> bool {
     code.is_retryable() || matches!(code, Code::Unauthenticated | Code::PermissionDenied)
 }
 
 /// Returns whether the error is permanent, so that neither a retry nor a change elsewhere can fix
 /// it.
-fn is_final(error: &BackupError) -> bool {
+fn is_fatal(error: &BackupError) -> bool {
     // A newer agent is active for the cluster, or the certificate and the configuration name
     // different clusters.
     error.code() == Code::StaleEpoch || matches!(error, BackupError::OtherCluster { .. })
@@ -222,14 +222,14 @@ fn is_final(error: &BackupError) -> bool {
 
 /// Retries until the session is open. Each backup handles later session failures itself. Returns
 /// only on a fatal error.
-async fn keep_session(service: &Local, env: &Env, taken_over: &Notify) -> BackupError {
-    let waits = Waits::new("fleet", env.clock.clone());
-    let mut delays = pauses(SESSION_DELAY_MIN, SESSION_DELAY_MAX);
-    let mut delays_refused = pauses(SESSION_DELAY_MIN, REFUSED_DELAY_MAX);
+async fn establish_session(service: &LocalAgentService, env: &Env, taken_over: &Notify) -> BackupError {
+    let waits = RetryLog::new("fleet", env.clock.clone());
+    let mut delays = retry_delays(SESSION_DELAY_MIN, SESSION_DELAY_MAX);
+    let mut delays_refused = retry_delays(SESSION_DELAY_MIN, REFUSED_DELAY_MAX);
     loop {
         match service.ensure_session().await {
             Ok(()) => {
-                waits.is_over();
+                waits.succeeded();
                 return std::future::pending().await;
             }
             // The error has already been reported, and clears as soon as the other agent exits.
@@ -237,7 +237,7 @@ async fn keep_session(service: &Local, env: &Env, taken_over: &Notify) -> Backup
                 tokio::time::sleep(HELD_DELAY).await;
                 continue;
             }
-            Err(error) if is_final(&error) => return error,
+            Err(error) if is_fatal(&error) => return error,
             Err(error) => {
                 waits.failed(error.code(), &error);
                 let delay = match error.code() {

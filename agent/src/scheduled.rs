@@ -5,7 +5,7 @@
 //! clusters of a fleet do not all start at once. Runs missed while the agent was down result in one
 //! catch-up backup.
 
-mod nothing_due;
+mod missing_schedule;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -15,26 +15,26 @@ use proto::env::Env;
 use proto::schedule::Schedule;
 use proto_types::{ClusterId, Code, LogTime};
 
-use crate::backup::{BackupError, failed_sources, unproved_sources};
+use crate::backup::{BackupError, failed_sources, incomplete_sources};
 use crate::config::{BackupsConfig, Config};
 use crate::home;
-use crate::local::Local;
+use crate::local::LocalAgentService;
 
-pub(crate) use nothing_due::finding as nothing_due;
+pub(crate) use missing_schedule::finding as nothing_due;
 
 /// Maximum sleep between schedule checks, because the wall clock can change.
-const LOOK_MAX: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// Retry delay after a failed backup.
-const PAUSE: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Maximum retry delay. The delay doubles while a source is unreachable, because each attempt
 /// creates a backup.
-const PAUSE_MAX: Duration = Duration::from_secs(3600);
-const UNPROVED_MAX: Duration = Duration::from_secs(240);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
+const INCOMPLETE_RETRY_DELAY_MAX: Duration = Duration::from_secs(240);
 /// Polling interval while there is no session.
-const PAUSE_SHORT: Duration = Duration::from_secs(1);
+const SESSION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time allowed for the watches, if any, to trigger the first backup once they have synced. The
 /// limit prevents an unreachable cluster from blocking backups of the other sources.
-const WATCHES_MILLIS: u64 = 60_000;
+const WATCH_GRACE_MILLIS: u64 = 60_000;
 
 /// Returns the cluster's fixed offset from the scheduled times, which is less than `jitter_millis`.
 fn delay_millis(cluster: ClusterId, jitter_millis: u64) -> u64 {
@@ -59,30 +59,30 @@ fn due(
 }
 
 /// Runs backups as they become due. Returns only on a fatal error.
-pub(crate) async fn keep(service: &Local, config: &Config, env: &Env) -> BackupError {
+pub(crate) async fn run(service: &LocalAgentService, config: &Config, env: &Env) -> BackupError {
     if let Some(finding) = nothing_due(config) {
         tracing::warn!(remedy = finding.remedy, "{}", finding.message);
     }
-    match keep_on(service, config, env).await {
+    match run_schedule(service, config, env).await {
         Ok(never) => match never {},
         Err(error) => error,
     }
 }
 
-async fn keep_on(service: &Local, config: &Config, env: &Env) -> Result<Infallible, BackupError> {
+async fn run_schedule(service: &LocalAgentService, config: &Config, env: &Env) -> Result<Infallible, BackupError> {
     let cluster = loop {
         match service.cluster() {
             Some(cluster) => break cluster,
-            None => tokio::time::sleep(PAUSE_SHORT).await,
+            None => tokio::time::sleep(SESSION_POLL_INTERVAL).await,
         }
     };
     let file = config.state_dir.join("scheduled");
     let schedule = config.backups.as_ref();
     let delay = schedule.map_or(0, |backups| delay_millis(cluster, backups.jitter_millis));
     let first_from = env.clock.elapsed_millis()
-        + if nothing_due::follows_any(config) { WATCHES_MILLIS } else { 0 };
+        + if missing_schedule::watches_any_source(config) { WATCH_GRACE_MILLIS } else { 0 };
     let mut made = read(env, file.clone()).await;
-    let mut pause = PAUSE;
+    let mut pause = RETRY_DELAY;
     // The scheduled time whose backup has not completed yet.
     let mut owed = None;
     loop {
@@ -98,24 +98,24 @@ async fn keep_on(service: &Local, config: &Config, env: &Env) -> Result<Infallib
                 // permanently unreadable, so it is retried only three times.
                 Ok(point)
                     if failed_sources(&point).next().is_some()
-                        || unproved_sources(&point).next().is_some() && pause <= UNPROVED_MAX =>
+                        || incomplete_sources(&point).next().is_some() && pause <= INCOMPLETE_RETRY_DELAY_MAX =>
                 {
                     tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    pause = (pause * 2).min(RETRY_DELAY_MAX);
                 }
                 Ok(_) => {
-                    (made, owed, pause) = (Some(time), None, PAUSE);
+                    (made, owed, pause) = (Some(time), None, RETRY_DELAY);
                     write(env, file.clone(), time).await;
                 }
                 // A newer agent is active for the cluster.
                 Err(error) if error.code() == Code::StaleEpoch => return Err(error),
                 // The backup has already logged the error.
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
             continue;
         }
         let wait = schedule.and_then(|backups| wait_millis(backups, delay, now));
-        tokio::time::sleep(wait.map_or(LOOK_MAX, Duration::from_millis).min(LOOK_MAX)).await;
+        tokio::time::sleep(wait.map_or(CHECK_INTERVAL_MAX, Duration::from_millis).min(CHECK_INTERVAL_MAX)).await;
     }
 }
 
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn schedule_makes_one_backup_per_time_and_one_for_all_that_were_missed() {
+    fn schedule_runs_once_per_slot_and_coalesces_missed_runs() {
         let schedule = Schedule::parse("30 2 * * *", "Europe/Berlin").unwrap();
         let today = at("2026-11-21T01:30:00Z");
         for (now, delay_minutes, made, expected) in [
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn schedule_spreads_clusters_over_the_jitter_and_each_stays_at_its_moment() {
+    fn schedule_jitter_is_spread_and_stable_per_cluster() {
         let id = |first: u8| ClusterId::from_slice(&[first; 16]).unwrap();
         assert_eq!(delay_millis(id(1), 0), 0);
         let delays: std::collections::BTreeSet<u64> =

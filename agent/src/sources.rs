@@ -7,15 +7,15 @@
 pub mod command;
 pub mod consul;
 pub mod directory;
-mod follower;
+mod change_watcher;
 mod guard;
-mod held;
+mod memory;
 mod kind;
 pub mod kubernetes;
 pub(crate) mod loss;
 pub mod neuvector;
 mod pieces;
-mod trouble;
+mod issue;
 mod unmatched;
 pub mod vault;
 
@@ -27,19 +27,19 @@ use proto_types::Code;
 
 pub(crate) use bundle::Xattr as Attribute;
 pub use directory::DirectorySource;
-pub(crate) use follower::{Follower, Followers};
-pub(crate) use guard::{Guard, Listener, SeenPoint, Watch};
-pub(crate) use held::HeldSource;
-pub(crate) use kind::{Items, Kind, Name, Opening, Said, Settings, Table};
+pub(crate) use change_watcher::{ChangeWatcher, ChangeWatchers};
+pub(crate) use guard::{SourceGuard, PointListener, ObservedPoint, GuardContext};
+pub(crate) use memory::MemorySource;
+pub(crate) use kind::{SourceItemType, SourceKind, ItemNameQuery, SourceOpenContext, SettingsFingerprint, SourceSettings, SourceTable};
 pub use kind::{SourceConfig, configs_of};
-pub(crate) use pieces::Held;
-pub use pieces::{Cut, PIECE_BYTES, PieceData, Pieces, by_content, evenly};
-pub(crate) use trouble::Extent;
-pub use trouble::{Details, Trouble};
+pub(crate) use pieces::InMemoryContent;
+pub use pieces::{PieceSplitter, PIECE_BYTES, PieceData, PieceReader, by_content, fixed_size};
+pub(crate) use issue::IssueScope;
+pub use issue::{IssueDetails, SourceIssue};
 pub(crate) use unmatched::unmatched;
 
 /// The registry of source kinds.
-pub(crate) const KINDS: [&Kind; 6] = [
+pub(crate) const KINDS: [&SourceKind; 6] = [
     &directory::KIND,
     &kubernetes::KIND,
     &command::KIND,
@@ -50,7 +50,7 @@ pub(crate) const KINDS: [&Kind; 6] = [
 
 /// The way in which an entry's content is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum StorageClass {
     /// Compressed, in the config bundle.
     Config,
     /// Padded, in the config bundle, so that the length reveals little.
@@ -61,9 +61,9 @@ pub enum Place {
 
 /// An opaque, source-defined version of an entry. Equal versions mean that the entry is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Version([u8; Self::BYTES]);
+pub struct EntryVersion([u8; Self::BYTES]);
 
-impl Version {
+impl EntryVersion {
     /// Length in bytes.
     pub const BYTES: usize = 16;
 
@@ -78,7 +78,7 @@ impl Version {
 
 /// File attributes. Other kinds of entry use them when they are restored into a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Attributes {
+pub struct EntryAttributes {
     /// Permission bits, without the file type.
     pub mode: u32,
     pub uid: u32,
@@ -87,7 +87,7 @@ pub struct Attributes {
     pub modified: FileTime,
 }
 
-impl Attributes {
+impl EntryAttributes {
     /// Owner-only attributes for entries that are not files at their source.
     pub const PRIVATE: Self =
         Self { mode: 0o600, uid: 0, gid: 0, modified: FileTime { seconds: 0, nanos: 0 } };
@@ -96,7 +96,7 @@ impl Attributes {
 /// Identifies entries of a source that must be stored together, such as a snapshot and the keys
 /// that decrypt it. A backup contains all of them as newly read, all of them from the previous
 /// backup, or none.
-pub type Bond = NonZeroU32;
+pub type AtomicGroup = NonZeroU32;
 
 /// A restorable item listed by a source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,38 +107,38 @@ pub struct Entry {
     /// Content size in bytes, or 0 if it is unknown before reading.
     pub size: u64,
     /// Attributes at the time of listing.
-    pub attributes: Attributes,
+    pub attributes: EntryAttributes,
     /// If `None`, changes cannot be detected and the entry is read in every backup.
-    pub version: Option<Version>,
+    pub version: Option<EntryVersion>,
     /// How the content is stored.
-    pub place: Place,
+    pub place: StorageClass,
     /// The atomic group to which the entry belongs.
-    pub bond: Option<Bond>,
+    pub bond: Option<AtomicGroup>,
 }
 
 /// Issues with their paths. The paths are for the local log only (invariant K1).
-pub type Troubles = Vec<(Trouble, Vec<u8>)>;
+pub type SourceIssues = Vec<(SourceIssue, Vec<u8>)>;
 
 /// The result of listing a source, apart from its entries.
 #[derive(Debug, Default)]
-pub struct Listing {
+pub struct SourceListing {
     /// Issues that occurred during listing.
-    pub troubles: Troubles,
+    pub troubles: SourceIssues,
     /// Paths that could not be listed. Their items are carried over from the previous backup.
-    pub unknown: Unknown,
+    pub unknown: UnknownPaths,
     /// Stored in the manifest: see [`bundle::SourceMetadata`]. Empty for most sources.
     pub metadata: Vec<u8>,
 }
 
 /// Subtrees whose contents are unknown. An item that cannot be listed is not treated as deleted.
 #[derive(Debug, Default)]
-pub struct Unknown {
+pub struct UnknownPaths {
     paths: BTreeSet<Vec<u8>>,
     /// Paths inside the unknown subtrees that were listed successfully.
     listed: BTreeSet<Vec<u8>>,
 }
 
-impl Unknown {
+impl UnknownPaths {
     pub(crate) fn is_empty(&self) -> bool {
         self.paths.is_empty()
     }
@@ -150,7 +150,7 @@ impl Unknown {
             (false, true) => Some(false),
             (false, false) => None,
         };
-        std::iter::once(path).chain(above(path)).find_map(says).unwrap_or(false)
+        std::iter::once(path).chain(ancestors(path)).find_map(says).unwrap_or(false)
     }
 
     pub(crate) fn add(&mut self, path: Vec<u8>) {
@@ -163,7 +163,7 @@ impl Unknown {
 }
 
 /// Returns the ancestors of a path, ending with the root.
-pub(crate) fn above(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::successors(parent(path), |path| parent(path))
 }
 
@@ -172,11 +172,11 @@ fn parent(path: &[u8]) -> Option<&[u8]> {
     (!path.is_empty()).then_some(&path[..end])
 }
 
-impl Listing {
+impl SourceListing {
     /// Records a path as unreadable and its subtree as unknown.
     pub(crate) fn note_unknown(&mut self, path: Vec<u8>) {
         self.unknown.add(path.clone());
-        self.troubles.push((Trouble::UNREADABLE, path));
+        self.troubles.push((SourceIssue::UNREADABLE, path));
     }
 }
 
@@ -187,7 +187,7 @@ pub struct SourceError {
     source_name: String,
     code: Code,
     words: String,
-    cause: Option<Trouble>,
+    cause: Option<SourceIssue>,
 }
 
 impl SourceError {
@@ -197,17 +197,17 @@ impl SourceError {
     }
 
     /// Adds an issue to report in addition to the source being unreachable.
-    pub(crate) fn because(self, cause: Option<Trouble>) -> Self {
+    pub(crate) fn with_cause(self, cause: Option<SourceIssue>) -> Self {
         Self { cause, ..self }
     }
 
     /// Returns the issues to report.
-    pub(crate) fn troubles(&self) -> impl Iterator<Item = Trouble> {
-        std::iter::once(Trouble::OUT_OF_REACH).chain(self.cause)
+    pub(crate) fn issues(&self) -> impl Iterator<Item = SourceIssue> {
+        std::iter::once(SourceIssue::UNREACHABLE).chain(self.cause)
     }
 
     /// Creates the error for a source that stopped responding after it was listed.
-    pub(crate) fn lost(source: &str) -> Self {
+    pub(crate) fn stopped_responding(source: &str) -> Self {
         let words = format!("the source {source} stopped responding");
         Self::new(source, Code::Unavailable, words)
     }
@@ -229,7 +229,7 @@ pub enum ReadError {
     /// The entry was deleted after it was listed. This is not a failure.
     Vanished,
     /// The source identified an issue to report to the user.
-    Because(Trouble),
+    Because(SourceIssue),
     /// The entry exists but cannot be read.
     Unreadable(std::io::ErrorKind),
     /// The source stopped responding, so its other entries cannot be read either.
@@ -237,24 +237,24 @@ pub enum ReadError {
 }
 
 /// A reader for one entry. An entry without content yields no pieces.
-pub trait Reading: Send {
+pub trait EntryReader: Send {
     /// Returns the next piece of content, or `None` at the end. The reader chooses the boundaries,
     /// ideally where repeated content is likely to start, because equal pieces are deduplicated.
-    fn piece(&mut self) -> Result<Option<PieceData>, ReadError>;
+    fn next_piece(&mut self) -> Result<Option<PieceData>, ReadError>;
 
     /// Returns the entry's metadata after all pieces have been read.
     ///
     /// Fails if the metadata is unavailable or the content is incomplete. The pieces already read
     /// are then discarded.
-    fn end(&mut self) -> Result<End, ReadError>;
+    fn finish(&mut self) -> Result<EntryMetadata, ReadError>;
 }
 
 /// The metadata of an entry at the time it was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct End {
-    pub attributes: Attributes,
+pub struct EntryMetadata {
+    pub attributes: EntryAttributes,
     /// The version to compare in the next backup. If `None`, the entry is read again.
-    pub version: Option<Version>,
+    pub version: Option<EntryVersion>,
     /// The target of a symbolic link. Empty for other kinds.
     pub link_target: Vec<u8>,
     /// Entries with the same number are hard links to one file.
@@ -262,16 +262,16 @@ pub struct End {
     /// Extended attributes, sorted by name.
     pub xattrs: Vec<Xattr>,
     /// An issue to report although the entry was read.
-    pub trouble: Option<Trouble>,
+    pub trouble: Option<SourceIssue>,
     /// Whether the entry changed while it was being read. If so, it is read again.
     pub has_changed: bool,
 }
 
-impl End {
+impl EntryMetadata {
     /// Creates the metadata for an entry that is not a file and did not change during the read.
-    pub const fn of(version: Option<Version>) -> Self {
+    pub const fn of(version: Option<EntryVersion>) -> Self {
         Self {
-            attributes: Attributes::PRIVATE,
+            attributes: EntryAttributes::PRIVATE,
             version,
             link_target: Vec::new(),
             hard_link: None,
@@ -284,9 +284,9 @@ impl End {
 
 /// The result of a source's completeness check after reading.
 #[derive(Debug, Default)]
-pub struct Proof {
+pub struct SourceCheck {
     /// Issues that make the source incomplete.
-    pub troubles: Troubles,
+    pub troubles: SourceIssues,
     /// Whether the backup missed something that existed throughout. If so, another backup starts
     /// immediately.
     pub is_owed_another: bool,
@@ -301,21 +301,21 @@ pub trait Source: Send + Sync {
     ///
     /// Fails if the source is unreachable. Problems with individual entries are recorded as issues
     /// in the listing.
-    fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<Listing, SourceError>;
+    fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<SourceListing, SourceError>;
 
     /// Opens a listed entry for reading.
-    fn read(&self, entry: &Entry) -> Result<Box<dyn Reading + '_>, ReadError>;
+    fn read(&self, entry: &Entry) -> Result<Box<dyn EntryReader + '_>, ReadError>;
 
     /// Checks, after all changed entries have been read, that the data is complete and consistent.
     /// Only the source knows what can go wrong during a read.
     ///
     /// On error, everything read is discarded and the backup keeps the source's items from the
     /// previous backup.
-    fn prove(&self) -> Result<Proof, SourceError> {
-        Ok(Proof::default())
+    fn check_complete(&self) -> Result<SourceCheck, SourceError> {
+        Ok(SourceCheck::default())
     }
 
-    /// Explains why reading failed, if the source has more detail than its [`Trouble`]. The text
+    /// Explains why reading failed, if the source has more detail than its [`SourceIssue`]. The text
     /// may contain item names or secrets, so it must stay on this machine (invariant K1).
     fn read_failure(&self) -> Option<String> {
         None
@@ -327,19 +327,19 @@ pub trait Source: Send + Sync {
     fn close(&self) {}
 
     /// Returns whether the configuration selects this path.
-    fn chooses(&self, _path: &[u8]) -> bool {
+    fn selects(&self, _path: &[u8]) -> bool {
         true
     }
 
     /// Returns a detector for data that the vendor encrypts with a fixed key, if the source has
     /// such data.
-    fn fixed_key(&self) -> Option<&dyn FixedKey> {
+    fn fixed_key(&self) -> Option<&dyn FixedKeyDetector> {
         None
     }
 }
 
 /// Collects all entries of a source, together with its listing result.
-pub fn list_all(source: &dyn Source) -> Result<(Vec<Entry>, Listing), SourceError> {
+pub fn list_all(source: &dyn Source) -> Result<(Vec<Entry>, SourceListing), SourceError> {
     let mut entries = Vec::new();
     let listing = source.list(&mut |entry| entries.push(entry))?;
     Ok((entries, listing))
@@ -348,8 +348,8 @@ pub fn list_all(source: &dyn Source) -> Result<(Vec<Entry>, Listing), SourceErro
 /// Detects data that a vendor encrypts with a fixed, publicly known key. Such data is effectively
 /// plaintext. The agent treats it as secret regardless of how the source classified the entry,
 /// encrypts it with the cluster's keys, and raises a finding.
-pub trait FixedKey: Send + Sync {
+pub trait FixedKeyDetector: Send + Sync {
     /// Returns whether the piece contains values that the fixed key decrypts. The decrypted values
     /// are zeroized and never leave this method.
-    fn is_in(&self, entry: &Entry, piece: &[u8]) -> bool;
+    fn detects(&self, entry: &Entry, piece: &[u8]) -> bool;
 }

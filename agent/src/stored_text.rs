@@ -65,7 +65,7 @@ pub fn description(stored: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sources::{Extent, Trouble};
+    use crate::sources::{IssueScope, SourceIssue};
 
     #[test]
     fn reasons_are_reworded_and_keep_their_counts() {
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn every_counted_reason_has_a_displayed_form() {
-        let troubles = Trouble::all().filter(|trouble| trouble.extent() == Extent::Items);
+        let troubles = SourceIssue::all().filter(|trouble| trouble.extent() == IssueScope::Items);
         for stored in troubles.filter_map(|trouble| trouble.details().unproved) {
             assert!(counted(&format!("2 {stored}")).is_some(), "{stored}");
         }

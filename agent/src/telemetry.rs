@@ -8,14 +8,14 @@ use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gau
 use metrics_exporter_prometheus::{BuildError, PrometheusBuilder};
 use proto::env::Env;
 use proto::metric::{
-    BUILD_INFO, CERTIFICATE_EXPIRY, COMMON, MetricKind, PROCESS_EVERY, SECONDS, as_f64, seconds,
+    BUILD_INFO, CERTIFICATE_EXPIRY, COMMON, MetricKind, PROCESS_METRICS_INTERVAL, SECONDS, as_f64, seconds,
 };
 use proto::tls::TlsMaterial;
 use proto::v1;
 use proto_types::{Code, LogTime, Sequence};
 
 use crate::backup::BackupError;
-use crate::waits::Waits;
+use crate::retry_log::RetryLog;
 
 proto::metric_names! {
     /// The agent's metrics, in addition to those that it shares with coordinators.
@@ -36,7 +36,7 @@ static CLUSTER: OnceLock<String> = OnceLock::new();
 
 /// Returns the cluster label. It is not named `cluster` because scrapers set a target label with
 /// that name, which would override it.
-fn member() -> (&'static str, String) {
+fn cluster_label() -> (&'static str, String) {
     ("member_cluster", CLUSTER.get().cloned().unwrap_or_default())
 }
 
@@ -53,30 +53,30 @@ pub(crate) fn install(address: std::net::SocketAddr, cluster: &str) -> Result<()
         }
     }
     let version = ("version", env!("CARGO_PKG_VERSION").to_owned());
-    gauge!(BUILD_INFO.name, &[member(), ("program", "agent".to_owned()), version]).set(1.0);
+    gauge!(BUILD_INFO.name, &[cluster_label(), ("program", "agent".to_owned()), version]).set(1.0);
     // Export these series from the start, so that a rate over them includes the first failure.
     for result in ["committed", "failed"] {
         counter!(BACKUPS_TOTAL, "result" => result).increment(0);
-        let _ = histogram!(BACKUP_SECONDS, &[member(), ("result", result.to_owned())]);
+        let _ = histogram!(BACKUP_SECONDS, &[cluster_label(), ("result", result.to_owned())]);
     }
     for result in ["restored", "failed"] {
         counter!(AUTO_RESTORES_TOTAL, "result" => result).increment(0);
     }
     counter!(UPLOADED_BYTES_TOTAL).increment(0);
-    proved(LogTime::ZERO);
+    record_complete_backup(LogTime::ZERO);
     Ok(())
 }
 
 /// Periodically updates the process and certificate metrics, if metrics are enabled. Runs until
 /// dropped.
-pub(crate) async fn follow(env: &Env, tls: &TlsMaterial) {
+pub(crate) async fn update_process_metrics(env: &Env, tls: &TlsMaterial) {
     if CLUSTER.get().is_none() {
         return std::future::pending().await;
     }
     let began = env.clock.now();
     loop {
-        let labels = [member(), ("party", "agent".to_owned())];
-        gauge!(CERTIFICATE_EXPIRY.name, &labels).set(seconds(tls.facts().ends));
+        let labels = [cluster_label(), ("party", "agent".to_owned())];
+        gauge!(CERTIFICATE_EXPIRY.name, &labels).set(seconds(tls.certificate_metadata().ends));
         let told = env.blocking("read-process", move || proto::metric::process(began)).await;
         for (metric, value) in told.unwrap_or_default() {
             match metric.kind {
@@ -84,15 +84,15 @@ pub(crate) async fn follow(env: &Env, tls: &TlsMaterial) {
                 MetricKind::Gauge | MetricKind::Histogram => gauge!(metric.name).set(as_f64(value)),
             }
         }
-        tokio::time::sleep(PROCESS_EVERY).await;
+        tokio::time::sleep(PROCESS_METRICS_INTERVAL).await;
     }
 }
 
 /// Records the commit time of a complete backup, which may predate this process.
-pub(crate) fn proved(committed: LogTime) {
+pub(crate) fn record_complete_backup(committed: LogTime) {
     static NEWEST_MS: AtomicU64 = AtomicU64::new(0);
     let before = NEWEST_MS.fetch_max(committed.as_millis(), Ordering::Relaxed);
-    gauge!(GOOD_TIME, &[member()]).set(seconds(committed.max(LogTime::from_millis(before))));
+    gauge!(GOOD_TIME, &[cluster_label()]).set(seconds(committed.max(LogTime::from_millis(before))));
 }
 
 /// Logs the start of an automatic restore for a controller that restarted without its objects.
@@ -126,27 +126,27 @@ pub(crate) fn controller_restored(
 pub(crate) fn backup_ended(
     result: &Result<v1::Point, BackupError>,
     took_ms: u64,
-    failures: &Waits,
+    failures: &RetryLog,
 ) {
     let word = if result.is_ok() { "committed" } else { "failed" };
     let took = as_f64(took_ms) / 1000.0;
     counter!(BACKUPS_TOTAL, "result" => word).increment(1);
-    histogram!(BACKUP_SECONDS, &[member(), ("result", word.to_owned())]).record(took);
+    histogram!(BACKUP_SECONDS, &[cluster_label(), ("result", word.to_owned())]).record(took);
     match result {
         Ok(point) => {
-            failures.is_over();
+            failures.succeeded();
             counter!(UPLOADED_BYTES_TOTAL).increment(point.added_bytes);
             let not_proved = point.proofs.iter().filter(|p| p.state() != v1::ProofState::Proved);
             let not_proved = not_proved.count();
             if not_proved == 0 && !point.proofs.is_empty() {
-                proved(LogTime::from_millis(point.committed_ms));
+                record_complete_backup(LogTime::from_millis(point.committed_ms));
                 for (name, value) in [
                     (GOOD_SECONDS, took),
                     (GOOD_BYTES, as_f64(point.logical_bytes)),
                     (GOOD_ADDED, as_f64(point.added_bytes)),
                     (GOOD_ITEMS, as_f64(point.items)),
                 ] {
-                    gauge!(name, &[member()]).set(value);
+                    gauge!(name, &[cluster_label()]).set(value);
                 }
             }
             tracing::info!(
@@ -158,7 +158,7 @@ pub(crate) fn backup_ended(
                 "backup_committed"
             );
         }
-        Err(error) => match failures.news(error.code()) {
+        Err(error) => match failures.record_failure(error.code()) {
             Some(seconds) => {
                 tracing::error!(code = %error.code(), %error, seconds, "backup_failed");
             }

@@ -23,26 +23,26 @@ use proto::v1::{self, UploadBundleBegin, UploadBundleRequest};
 use proto_types::{BundleId, Code};
 use tonic::transport::Channel;
 
-pub(crate) use limiter::Limiter;
+pub(crate) use limiter::BandwidthLimiter;
 
-use crate::waits::{Waits, pauses};
+use crate::retry_log::{RetryLog, retry_delays};
 
 /// Payload size of one message. The protocol allows 1 MiB, but every hop buffers several messages,
 /// and this size fits in the CPU cache. With 1 MiB messages, a measured upload took 25% longer.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Timeout for a coordinator that neither accepts data nor responds. Dead connections are detected
 /// sooner; this allows time to sync a large bundle on slow disks.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
-const SILENCE_CHECK: Duration = Duration::from_millis(500);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The upload fails if it makes no progress on any coordinator for this long.
-const FRUITLESS_MILLIS_MAX: u64 = 90_000;
+const NO_PROGRESS_MILLIS_MAX: u64 = 90_000;
 /// Initial retry delay. It grows while the upload makes no progress.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 /// Number of attempts without progress before the failure is reported. Losing a coordinator
 /// normally costs one or two.
-const FRUITLESS_TRIES_MAX: u32 = 3;
+const NO_PROGRESS_TRIES_MAX: u32 = 3;
 
 const UPLOADING: &str = "uploading a bundle";
 
@@ -61,7 +61,7 @@ impl UploadFile {
 
 /// An upload lease.
 #[derive(Debug, Clone)]
-pub(crate) struct Lease {
+pub(crate) struct AgentUploadLease {
     pub(crate) id: Bytes,
     pub(crate) log_index: u64,
 }
@@ -69,9 +69,9 @@ pub(crate) struct Lease {
 /// Uploads the bundles of one backup.
 pub(crate) struct Uploader {
     pub(crate) client: Arc<FleetClient>,
-    pub(crate) lease: Lease,
-    pub(crate) limiter: Limiter,
-    pub(crate) waits: Waits,
+    pub(crate) lease: AgentUploadLease,
+    pub(crate) limiter: BandwidthLimiter,
+    pub(crate) waits: RetryLog,
 }
 
 impl Uploader {
@@ -87,7 +87,7 @@ impl Uploader {
         let (mut tries, mut fruitless_tries) = (0, 0);
         let mut furthest = 0;
         let mut fruitful = clock.elapsed_millis();
-        let mut delays = pauses(PAUSE_MIN, PAUSE_MAX);
+        let mut delays = retry_delays(PAUSE_MIN, PAUSE_MAX);
         loop {
             let (channel, address) = self.client.channel();
             let reached = Arc::new(AtomicU64::new(0));
@@ -96,8 +96,8 @@ impl Uploader {
             let attempt = self.attempt((channel, &address), file, &handle, known, &reached, sent);
             let error = match attempt.await {
                 Ok(holders) => {
-                    self.waits.is_over();
-                    self.client.note_trouble(UPLOADING, None);
+                    self.waits.succeeded();
+                    self.client.set_current_error(UPLOADING, None);
                     return Ok(holders);
                 }
                 Err(error) => error,
@@ -109,17 +109,17 @@ impl Uploader {
                 furthest = at;
                 fruitful = clock.elapsed_millis();
                 fruitless_tries = 0;
-                delays = pauses(PAUSE_MIN, PAUSE_MAX);
+                delays = retry_delays(PAUSE_MIN, PAUSE_MAX);
             }
             let fruitless = clock.elapsed_millis().saturating_sub(fruitful);
-            if !error.is_retryable() || fruitless > FRUITLESS_MILLIS_MAX {
-                self.client.note_trouble(UPLOADING, None);
+            if !error.is_retryable() || fruitless > NO_PROGRESS_MILLIS_MAX {
+                self.client.set_current_error(UPLOADING, None);
                 return Err(error.during(UPLOADING));
             }
-            if fruitless_tries >= FRUITLESS_TRIES_MAX {
+            if fruitless_tries >= NO_PROGRESS_TRIES_MAX {
                 self.waits.failed(error.code(), &error);
-                self.client.note_trouble(UPLOADING, Some(error));
-            } else if !self.waits.are_on() {
+                self.client.set_current_error(UPLOADING, Some(error));
+            } else if !self.waits.is_failing() {
                 tracing::info!(
                     bundle = %file.id(), %address, code = %error.code(), %error,
                     "upload interrupted; resuming at the next coordinator"
@@ -142,7 +142,7 @@ impl Uploader {
     ) -> Result<Vec<u64>, ApiError> {
         let id = Bytes::copy_from_slice(file.id().as_bytes());
         let mut client = BackupClient::new(channel);
-        let heard = |status| self.client.heard(status, address);
+        let heard = |status| self.client.convert_status(status, address);
         let silent = || ApiError::new(Code::DeadlineExceeded, "a coordinator stopped responding");
         let bytes = file.sealed.bytes;
         let offset = match known {
@@ -168,7 +168,7 @@ impl Uploader {
             kind: file.sealed.header.header().kind.as_str().to_owned(),
         };
         let env = self.client.env();
-        let sending = Arc::new(Sending {
+        let sending = Arc::new(UploadStreamState {
             at: reached.clone(),
             moved_millis: AtomicU64::new(env.clock.elapsed_millis()),
             failed: Mutex::new(None),
@@ -179,10 +179,10 @@ impl Uploader {
         let upload = client.upload_bundle(from_channel(receiver));
         let watch = async {
             loop {
-                tokio::time::sleep(SILENCE_CHECK).await;
+                tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
                 let moved = sending.moved_millis.load(Ordering::Relaxed);
                 let silence = env.clock.elapsed_millis().saturating_sub(moved);
-                if u128::from(silence) > SILENCE_MAX.as_millis() {
+                if u128::from(silence) > IDLE_TIMEOUT.as_millis() {
                     break;
                 }
             }
@@ -204,7 +204,7 @@ impl Uploader {
         begin: UploadBundleBegin,
         handle: &Arc<File>,
         bytes: u64,
-        sending: &Sending,
+        sending: &UploadStreamState,
         sender: tokio::sync::mpsc::Sender<UploadBundleRequest>,
         sent: &(dyn Fn(u64) + Send + Sync),
     ) {
@@ -217,7 +217,7 @@ impl Uploader {
         let chunk = self.limiter.chunk_bytes(CHUNK_BYTES) as u64;
         while offset < bytes {
             let want = usize::try_from(chunk.min(bytes - offset)).unwrap_or(CHUNK_BYTES);
-            self.limiter.pass(want).await;
+            self.limiter.acquire(want).await;
             let handle = handle.clone();
             let read = env
                 .blocking("read the spool", move || {
@@ -243,13 +243,13 @@ impl Uploader {
 }
 
 /// State shared between an upload stream and its watchdog.
-struct Sending {
+struct UploadStreamState {
     at: Arc<AtomicU64>,
     moved_millis: AtomicU64,
     failed: Mutex<Option<ApiError>>,
 }
 
-impl Sending {
+impl UploadStreamState {
     /// Records a local error, which would otherwise look like a truncated upload.
     fn fail(&self, message: String) {
         let error = ApiError::new(Code::LocalIo, message);
@@ -267,7 +267,7 @@ fn from_channel<T: Send + 'static>(
 
 fn open(file: &UploadFile) -> Result<File, ApiError> {
     File::open(&file.path).map_err(|error| {
-        let path = crate::shown::path(&file.path);
+        let path = crate::escape::path(&file.path);
         ApiError::new(Code::LocalIo, format!("cannot open the spool file {path}: {error}"))
     })
 }

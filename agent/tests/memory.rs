@@ -12,11 +12,11 @@ mod story;
 #[path = "it/tree.rs"]
 mod tree;
 
-use story::Story;
+use story::AgentFixture;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_of_a_backup_stays_under_128_mebibytes() {
-    let mut story = Story::begin().await;
+    let mut story = AgentFixture::begin().await;
     story.fleet.lock().faults.forget_config = true;
     large::big(&story.source().join("big"), 300);
     large::many(&story.source(), 20_000);

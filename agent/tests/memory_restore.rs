@@ -16,19 +16,19 @@ use std::process::Command;
 use std::sync::Arc;
 
 use agent::export::{ExportPointStore, write_export};
-use agent::heads::KnownHeads;
+use agent::pin_store::KnownHeads;
 use agent::point_store::PointSelector;
 use agent::progress::NoProgress;
-use agent::{OpenedPoint, Opener};
+use agent::{OpenedPoint, DecryptionKey};
 use proto::env::Env;
-use story::{Story, options, restore};
+use story::{AgentFixture, options, restore};
 
 /// Environment variable that passes the working directory to the child process.
-const PLACE: &str = "STRONGROOM_TEST_MEMORY";
+const WORK_DIR_ENV: &str = "STRONGROOM_TEST_MEMORY";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_of_a_restore_stays_under_128_mebibytes() {
-    let mut story = Story::begin().await;
+    let mut story = AgentFixture::begin().await;
     large::big(&story.source().join("big"), 240);
     large::many(&story.source(), 20_000);
     for number in 0..4 {
@@ -41,7 +41,7 @@ async fn memory_of_a_restore_stays_under_128_mebibytes() {
     write_export(&store, &file, &story.env, Arc::new(NoProgress)).await.unwrap();
     let done = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "--nocapture", "restores_in_its_own_process"])
-        .env(PLACE, story.temp.path())
+        .env(WORK_DIR_ENV, story.temp.path())
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&done.stdout);
@@ -53,11 +53,11 @@ async fn memory_of_a_restore_stays_under_128_mebibytes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restores_in_its_own_process() {
     // This is the child process of the test above.
-    let Some(place) = std::env::var_os(PLACE).map(PathBuf::from) else { return };
+    let Some(place) = std::env::var_os(WORK_DIR_ENV).map(PathBuf::from) else { return };
     let env = Env::system();
-    let opener = Opener::from_kek_file(&place.join("state/kek.key")).unwrap();
+    let opener = DecryptionKey::from_kek_file(&place.join("state/kek.key")).unwrap();
     let store = ExportPointStore::open(&place.join("point.strongroom"), &env).await.unwrap();
-    let mut heads = KnownHeads::nothing();
+    let mut heads = KnownHeads::in_memory();
     let point = OpenedPoint::open(Arc::new(store), &opener, &mut heads, &env).await.unwrap();
     let to = place.join("to");
     restore(&point, &options(&to)).await.unwrap();
@@ -67,7 +67,7 @@ async fn restores_in_its_own_process() {
     for number in 0..100 {
         std::fs::write(to.join(format!("d{number:03}/f{}", number * 100)), b"changed").unwrap();
     }
-    let overwrite = options(&to).on_conflict(agent::restore::Policy::Overwrite);
+    let overwrite = options(&to).on_conflict(agent::restore::ConflictPolicy::Overwrite);
     let report = restore(&point, &overwrite).await.unwrap();
     assert!(report.totals.overwrite > 100, "{:?}", report.totals);
     let peak = large::peak_mebibytes();

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::figure::{Better, Figure, Report, Runs};
+use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
 use crate::files;
 use crate::restic::{self, Restic};
 
@@ -17,40 +17,40 @@ pub(crate) fn alternate(
     peer: Option<impl FnMut() -> Result<()>>,
 ) -> Result<()> {
     let Some(mut peer) = peer else {
-        files::settle(source)?;
+        files::sync_and_warm_cache(source)?;
         return ours();
     };
     let sides: [&mut dyn FnMut() -> Result<()>; 2] =
         if run.is_multiple_of(2) { [&mut ours, &mut peer] } else { [&mut peer, &mut ours] };
     for side in sides {
-        files::settle(source)?;
+        files::sync_and_warm_cache(source)?;
         side()?;
     }
     Ok(())
 }
 
 /// Defines a benchmark figure with restic as the baseline.
-pub(crate) const fn beside_restic(
+pub(crate) const fn versus_restic(
     name: &'static str,
     unit: &'static str,
     target: Option<f64>,
     note: &'static str,
 ) -> Figure {
-    Figure { name, unit, better: Better::Less, target, peer_name: "restic", how: restic::HOW, note }
+    Figure { name, unit, better: BetterDirection::Less, target, peer_name: "restic", how: restic::INSTALL_HINT, note }
 }
 
 /// Looks for restic, and prints its version or installation instructions.
 pub(crate) fn find_restic() -> Result<Option<Restic>> {
     let restic = Restic::find()?;
     match &restic {
-        Some(restic) => crate::progress::say(&format!("comparing with {}", restic.version)),
-        None => crate::progress::say(&format!("restic is {}", restic::HOW)),
+        Some(restic) => crate::progress::print_progress(&format!("comparing with {}", restic.version)),
+        None => crate::progress::print_progress(&format!("restic is {}", restic::INSTALL_HINT)),
     }
     Ok(restic)
 }
 
 /// Adds several figures to the report.
-pub(crate) fn report_all(report: &mut Report, figures: &[(Figure, &Runs)]) -> Result<()> {
+pub(crate) fn report_all(report: &mut BenchmarkReport, figures: &[(Figure, &RunSamples)]) -> Result<()> {
     figures.iter().try_for_each(|(figure, runs)| report.add(*figure, runs))
 }
 
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backups_alternate_who_begins() {
+    fn backups_alternate_their_order() {
         let source = tempfile::tempdir().unwrap();
         let order = RefCell::new(String::new());
         for run in 0..3 {

@@ -53,9 +53,9 @@ const KINDS: [&str; 6] =
 
 /// Deterministic xorshift64* generator. Not suitable for keys.
 #[derive(Debug)]
-struct Noise(u64);
+struct XorShiftRng(u64);
 
-impl Noise {
+impl XorShiftRng {
     /// Creates a generator. Similar seeds produce unrelated streams.
     fn new(seed: u64) -> Self {
         // Apply splitmix64 to the seed, and avoid zero, which is a fixed point of xorshift.
@@ -119,7 +119,7 @@ fn small_path(root: &Path, number: usize) -> PathBuf {
 
 /// Returns 1 to 4 KiB of manifest-like text that differs for each round.
 pub(crate) fn small_text(number: usize, round: u64) -> String {
-    let mut noise = Noise::new((round << 32) | number as u64);
+    let mut noise = XorShiftRng::new((round << 32) | number as u64);
     let bytes = 1024 + noise.below(3 * 1024 + 1);
     let mut text = format!(
         "apiVersion: v1\nkind: {}\nmetadata:\n  name: {}-{}-{:05x}\n  uid: {:016x}{:016x}\nspec:\n",
@@ -149,7 +149,7 @@ pub(crate) fn make_noise(path: &Path, bytes: u64) -> Result<()> {
     const PIECE: usize = 1 << 20;
     let context = || format!("cannot write {}", path.display());
     let mut file = File::create(path).with_context(context)?;
-    let mut noise = Noise::new(1);
+    let mut noise = XorShiftRng::new(1);
     let mut piece = vec![0; PIECE];
     let mut left = bytes;
     while left > 0 {
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn data_is_the_same_on_every_machine() {
-        let mut noise = Noise::new(1);
+        let mut noise = XorShiftRng::new(1);
         assert_eq!(
             [noise.next(), noise.next()],
             [5_424_204_624_148_110_235, 15_555_979_849_632_202_484]
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn data_sizes_are_one_to_four_kib_and_average_in_between() {
+    fn data_sizes_range_from_one_to_four_kib() {
         let sizes: Vec<usize> = (0..10_000).map(|number| small_text(number, 0).len()).collect();
         assert!(sizes.iter().all(|size| (1024..=4096).contains(size)));
         let total: usize = sizes.iter().sum();
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn data_noise_has_the_wanted_length_and_every_byte_value() {
+    fn data_noise_has_requested_length_and_uniform_bytes() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("noise");
         make_noise(&path, (1 << 20) + 5).unwrap();

@@ -12,43 +12,43 @@ use serde_json::Value;
 
 use crate::pki::Pki;
 use crate::ports;
-use crate::process::{self, Server};
+use crate::process::{self, ServerProcess};
 use crate::strongroom::{ELECTION_TIMEOUT_MAX_MS, FLEET_ID, HEARTBEAT_MS, NODES};
 
 /// Installation hint.
-pub(crate) const HOW: &str = "not installed: apt-get install etcd-server etcd-client";
+pub(crate) const INSTALL_HINT: &str = "not installed: apt-get install etcd-server etcd-client";
 const READY_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Paths of the installed etcd binaries.
 #[derive(Debug, Clone)]
-pub(crate) struct Etcd {
+pub(crate) struct EtcdBinaries {
     server: PathBuf,
     client: PathBuf,
 }
 
 /// A running three-node etcd cluster.
 #[derive(Debug)]
-pub(crate) struct Cluster {
-    etcd: Etcd,
+pub(crate) struct EtcdCluster {
+    etcd: EtcdBinaries,
     directory: PathBuf,
     tls: TlsFiles,
     client_ports: [u16; NODES],
     peer_ports: [u16; NODES],
-    servers: [Option<Server>; NODES],
+    servers: [Option<ServerProcess>; NODES],
 }
 
-impl Etcd {
+impl EtcdBinaries {
     /// Looks for `etcd` and `etcdctl` on the `PATH`.
     pub(crate) fn find() -> Option<Self> {
         Some(Self { server: process::find("etcd")?, client: process::find("etcdctl")? })
     }
 
     /// Starts a cluster with its data in `directory` and waits until it has a leader.
-    pub(crate) fn start(&self, directory: &Path) -> Result<Cluster> {
+    pub(crate) fn start(&self, directory: &Path) -> Result<EtcdCluster> {
         std::fs::create_dir_all(directory)
             .with_context(|| format!("cannot create {}", directory.display()))?;
         let ports = ports::free::<{ 2 * NODES }>()?;
-        let mut cluster = Cluster {
+        let mut cluster = EtcdCluster {
             etcd: self.clone(),
             directory: directory.to_owned(),
             tls: Pki::new(&directory.join("pki"), FLEET_ID)?.peer("etcd")?.tls(),
@@ -59,12 +59,12 @@ impl Etcd {
         for at in 0..NODES {
             cluster.start_node(at)?;
         }
-        cluster.wait_whole()?;
+        cluster.wait_healthy()?;
         Ok(cluster)
     }
 }
 
-impl Cluster {
+impl EtcdCluster {
     /// Starts the node at the zero-based index `at`.
     pub(crate) fn start_node(&mut self, at: usize) -> Result<()> {
         let url = |port: u16| format!("https://127.0.0.1:{port}");
@@ -98,12 +98,12 @@ impl Cluster {
                 .arg(&self.tls.key);
         }
         let log = self.directory.join(format!("{}.log", name(at)));
-        self.servers[at] = Some(Server::start(&name(at), &mut command, &log)?);
+        self.servers[at] = Some(ServerProcess::start(&name(at), &mut command, &log)?);
         Ok(())
     }
 
     /// Waits until all nodes respond, agree on a leader, and have the same applied index.
-    pub(crate) fn wait_whole(&mut self) -> Result<()> {
+    pub(crate) fn wait_healthy(&mut self) -> Result<()> {
         process::until("etcd cluster startup", READY_DEADLINE, || {
             for server in self.servers.iter_mut().flatten() {
                 server.require_alive()?;
@@ -164,25 +164,25 @@ impl Cluster {
     }
 
     /// Returns the status of every node in order, or `None` unless all respond.
-    fn status(&self) -> Option<Vec<Node>> {
+    fn status(&self) -> Option<Vec<EtcdNodeStatus>> {
         let mut command = self.client(0..NODES);
         command.args(["--command-timeout", "2s", "endpoint", "status", "--write-out", "json"]);
         let answer: Value =
             serde_json::from_slice(&process::run(&mut command).ok()?.stdout).ok()?;
-        let nodes: Option<Vec<Node>> = answer.as_array()?.iter().map(Node::read).collect();
+        let nodes: Option<Vec<EtcdNodeStatus>> = answer.as_array()?.iter().map(EtcdNodeStatus::read).collect();
         nodes.filter(|nodes| nodes.len() == NODES)
     }
 }
 
 /// Status reported by one etcd node.
 #[derive(Debug)]
-struct Node {
+struct EtcdNodeStatus {
     id: u64,
     leader: u64,
     applied: u64,
 }
 
-impl Node {
+impl EtcdNodeStatus {
     fn read(answer: &Value) -> Option<Self> {
         let status = answer.get("Status")?;
         Some(Self {

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-use crate::etcd::{self, Etcd};
-use crate::figure::{Better, Figure, Report, Runs};
+use crate::etcd::{self, EtcdBinaries};
+use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
 use crate::interrupt;
-use crate::memory::Memory;
-use crate::process::{self, Attempt, LOOK_EVERY};
-use crate::progress::say;
-use crate::strongroom::{Fleet, Program};
+use crate::memory::MemoryPeaks;
+use crate::process::{self, BackgroundCommand, POLL_INTERVAL};
+use crate::progress::print_progress;
+use crate::strongroom::{BenchFleet, StrongroomBinary};
 
 const RUNS: usize = 7;
 const WRITER_EVERY: Duration = Duration::from_millis(50);
@@ -24,10 +24,10 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const FIGURE: Figure = Figure {
     name: "leader_kill_to_next_write",
     unit: "s",
-    better: Better::Less,
+    better: BetterDirection::Less,
     target: Some(0.5),
     peer_name: "etcd",
-    how: etcd::HOW,
+    how: etcd::INSTALL_HINT,
     note: "SIGKILL of the leader to the first acknowledged write through the survivors; three \
            nodes, heartbeat 200 ms, etcd's election timeout 1200 ms, ours 600 to 1200 ms; a new \
            writer process every 50 ms on both sides",
@@ -35,23 +35,23 @@ const FIGURE: Figure = Figure {
 
 /// Runs the benchmark and reports the result.
 pub(crate) fn measure(
-    program: &Program,
+    program: &StrongroomBinary,
     work: &Path,
-    report: &mut Report,
-    memory: &mut Memory,
+    report: &mut BenchmarkReport,
+    memory: &mut MemoryPeaks,
 ) -> Result<()> {
     let directory = work.join("failover");
-    let mut fleet = Fleet::start(program, &directory.join("fleet"))?;
+    let mut fleet = BenchFleet::start(program, &directory.join("fleet"))?;
     let signing_key = fleet.make_keys("writer")?.join("signing.key");
-    let etcd = Etcd::find();
+    let etcd = EtcdBinaries::find();
     if etcd.is_none() {
-        say(&format!("etcd is {}", etcd::HOW));
+        print_progress(&format!("etcd is {}", etcd::INSTALL_HINT));
     }
     let mut cluster = etcd.map(|etcd| etcd.start(&directory.join("etcd"))).transpose()?;
     let writers = directory.join("writers.log");
-    let mut runs = Runs::default();
+    let mut runs = RunSamples::default();
     for run in 0..RUNS {
-        say(&format!("failover, run {} of {RUNS}", run + 1));
+        print_progress(&format!("failover, run {} of {RUNS}", run + 1));
         for ours in [run.is_multiple_of(2), !run.is_multiple_of(2)] {
             rustix::fs::sync();
             if ours {
@@ -62,7 +62,7 @@ pub(crate) fn measure(
                 })?;
                 runs.ours.push(took.as_secs_f64());
                 fleet.start_node(leader)?;
-                fleet.wait_whole()?;
+                fleet.wait_healthy()?;
             } else if let Some(cluster) = &mut cluster {
                 let leader = cluster.leader()?;
                 cluster.kill(leader)?;
@@ -71,7 +71,7 @@ pub(crate) fn measure(
                 })?;
                 runs.peer.push(took.as_secs_f64());
                 cluster.start_node(leader)?;
-                cluster.wait_whole()?;
+                cluster.wait_healthy()?;
             }
         }
     }
@@ -85,12 +85,12 @@ pub(crate) fn measure(
 /// output is appended to `log`.
 fn next_write(log: &Path, writer: impl Fn(usize) -> Result<Command>) -> Result<Duration> {
     let start = Instant::now();
-    let mut attempts: Vec<Attempt> = Vec::new();
+    let mut attempts: Vec<BackgroundCommand> = Vec::new();
     let mut started = 0;
     loop {
         interrupt::check()?;
         if start.elapsed() >= WRITER_EVERY * started {
-            attempts.push(Attempt::start(&mut writer(usize::try_from(started)?)?, log)?);
+            attempts.push(BackgroundCommand::start(&mut writer(usize::try_from(started)?)?, log)?);
             started += 1;
         }
         let mut running = Vec::new();
@@ -107,10 +107,10 @@ fn next_write(log: &Path, writer: impl Fn(usize) -> Result<Command>) -> Result<D
             bail!(
                 "no write was acknowledged within {} s of the kill; writer output: {}",
                 DEADLINE.as_secs(),
-                process::end_of(log)
+                process::log_tail(log)
             );
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failover_ends_with_the_first_writer_that_is_acknowledged() {
+    fn failover_ends_at_the_first_acknowledged_write() {
         let directory = tempfile::tempdir().unwrap();
         let took = next_write(&directory.path().join("log"), |number| {
             let mut command = Command::new("/bin/sh");

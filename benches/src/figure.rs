@@ -9,7 +9,7 @@ use serde::Serialize;
 
 /// Measured values, one per run.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Runs {
+pub(crate) struct RunSamples {
     /// Values for strongroom.
     pub(crate) ours: Vec<f64>,
     /// Values for the baseline. Empty if the baseline tool is not installed.
@@ -18,7 +18,7 @@ pub(crate) struct Runs {
 
 /// Whether lower or higher values are better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Better {
+pub(crate) enum BetterDirection {
     /// Lower is better, as for durations and sizes.
     Less,
     /// Higher is better, as for rates.
@@ -33,7 +33,7 @@ pub(crate) struct Figure {
     /// Unit of both values.
     pub(crate) unit: &'static str,
     /// Whether lower or higher values are better.
-    pub(crate) better: Better,
+    pub(crate) better: BetterDirection,
     /// Minimum target ratio, if the project has one.
     pub(crate) target: Option<f64>,
     /// Name of the baseline.
@@ -45,7 +45,7 @@ pub(crate) struct Figure {
 }
 
 #[derive(Debug, Serialize)]
-struct Line<'a> {
+struct FigureJson<'a> {
     name: &'static str,
     ours: f64,
     peer: Option<f64>,
@@ -66,14 +66,14 @@ struct Line<'a> {
 
 /// Collects and prints figures.
 #[derive(Debug)]
-pub(crate) struct Report {
+pub(crate) struct BenchmarkReport {
     json: bool,
     machine: String,
     rows: Vec<[String; 7]>,
     missed: Vec<&'static str>,
 }
 
-impl Report {
+impl BenchmarkReport {
     /// Creates a report that prints JSON lines immediately, or a table at the end.
     pub(crate) fn new(json: bool, machine: String) -> Self {
         let heads = ["FIGURE", "OURS", "PEER", "UNIT", "RATIO", "TARGET", "COMPARED WITH"];
@@ -81,7 +81,7 @@ impl Report {
     }
 
     /// Adds a figure, using the medians of its runs.
-    pub(crate) fn add(&mut self, figure: Figure, runs: &Runs) -> Result<()> {
+    pub(crate) fn add(&mut self, figure: Figure, runs: &RunSamples) -> Result<()> {
         let line = line(figure, runs, &self.machine)?;
         if line.meets_target == Some(false) {
             self.missed.push(line.name);
@@ -133,15 +133,15 @@ impl Report {
     }
 }
 
-fn line<'a>(figure: Figure, runs: &Runs, machine: &'a str) -> Result<Line<'a>> {
+fn line<'a>(figure: Figure, runs: &RunSamples, machine: &'a str) -> Result<FigureJson<'a>> {
     let ours = median(&runs.ours).with_context(|| format!("{} was not measured", figure.name))?;
     let peer = median(&runs.peer);
     // There is no ratio if either value was too small to measure.
     let ratio = peer.filter(|peer| ours > 0.0 && *peer > 0.0).map(|peer| match figure.better {
-        Better::Less => peer / ours,
-        Better::More => ours / peer,
+        BetterDirection::Less => peer / ours,
+        BetterDirection::More => ours / peer,
     });
-    Ok(Line {
+    Ok(FigureJson {
         name: figure.name,
         ours: rounded(ours),
         peer: peer.map(rounded),
@@ -191,7 +191,7 @@ mod tests {
     const FIGURE: Figure = Figure {
         name: "first_backup",
         unit: "s",
-        better: Better::Less,
+        better: BetterDirection::Less,
         target: Some(2.0),
         peer_name: "restic",
         how: "apt-get install restic",
@@ -199,12 +199,12 @@ mod tests {
     };
 
     fn json(ours: &[f64], peer: &[f64]) -> String {
-        let runs = Runs { ours: ours.to_vec(), peer: peer.to_vec() };
+        let runs = RunSamples { ours: ours.to_vec(), peer: peer.to_vec() };
         serde_json::to_string(&line(FIGURE, &runs, "m").unwrap()).unwrap()
     }
 
     #[test]
-    fn figure_line_has_the_ratio_above_one_where_ours_is_better() {
+    fn figure_ratio_exceeds_one_when_ours_is_better() {
         assert_eq!(
             json(&[0.5, 0.25, 9.0], &[1.25, 1.0, 7.0]),
             r#"{"name":"first_backup","ours":0.5,"peer":1.25,"unit":"s","ratio":2.5,"target_ratio":2.0,"meets_target":true,"peer_name":"restic","ours_runs":[0.5,0.25,9.0],"peer_runs":[1.25,1.0,7.0],"note":"n","machine":"m"}"#
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn figure_line_without_a_peer_says_how_to_get_it() {
+    fn figure_without_baseline_shows_install_hint() {
         assert_eq!(
             json(&[0.5], &[]),
             r#"{"name":"first_backup","ours":0.5,"peer":null,"unit":"s","ratio":null,"how":"apt-get install restic","target_ratio":2.0,"peer_name":"restic","ours_runs":[0.5],"peer_runs":[],"note":"n","machine":"m"}"#
@@ -221,18 +221,18 @@ mod tests {
     }
 
     #[test]
-    fn figure_of_a_rate_is_better_when_it_is_more() {
-        let rate = Figure { better: Better::More, target: Some(0.5), ..FIGURE };
-        let runs = Runs { ours: vec![60.0], peer: vec![100.0] };
+    fn figure_for_a_rate_prefers_higher_values() {
+        let rate = Figure { better: BetterDirection::More, target: Some(0.5), ..FIGURE };
+        let runs = RunSamples { ours: vec![60.0], peer: vec![100.0] };
         let line = line(rate, &runs, "m").unwrap();
         assert_eq!((line.ratio, line.meets_target), (Some(0.6), Some(true)));
     }
 
     #[test]
-    fn figure_that_misses_its_target_fails_a_checked_run_only() {
+    fn figure_missing_its_target_fails_only_checked_runs() {
         let report = |ours: f64| {
-            let mut report = Report::new(true, "m".to_owned());
-            report.add(FIGURE, &Runs { ours: vec![ours], peer: vec![4.0] }).unwrap();
+            let mut report = BenchmarkReport::new(true, "m".to_owned());
+            report.add(FIGURE, &RunSamples { ours: vec![ours], peer: vec![4.0] }).unwrap();
             report
         };
         assert!(report(2.1).finish(false).is_ok());
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn figure_line_needs_a_value_of_ours() {
-        let runs = Runs { ours: Vec::new(), peer: vec![1.0] };
+        let runs = RunSamples { ours: Vec::new(), peer: vec![1.0] };
         assert!(line(FIGURE, &runs, "m").is_err());
     }
 

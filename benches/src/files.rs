@@ -19,7 +19,7 @@ pub(crate) fn target_directory() -> Result<PathBuf> {
 /// Puts the machine in a consistent state before a measurement: flushes dirty pages and reads the
 /// source into the page cache. Files that vanish are skipped, because this also runs on the
 /// directories of live servers.
-pub(crate) fn settle(source: &Path) -> Result<()> {
+pub(crate) fn sync_and_warm_cache(source: &Path) -> Result<()> {
     rustix::fs::sync();
     let mut buffer = vec![0; 1 << 20];
     for path in files(source)?.values() {
@@ -125,15 +125,15 @@ mod tests {
     }
 
     #[test]
-    fn files_that_vanish_while_they_are_settled_are_passed_over() {
+    fn files_that_vanish_during_warmup_are_skipped() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
         std::fs::write(root.join("there"), "four").unwrap();
         // A dangling symlink is listed but cannot be opened.
         std::os::unix::fs::symlink("gone", root.join("vanished")).unwrap();
-        settle(root).unwrap();
+        sync_and_warm_cache(root).unwrap();
         assert!(unless_gone(list(&root.join("gone"))).unwrap().is_none());
         // A missing root is still an error.
-        assert!(settle(&root.join("gone")).is_err());
+        assert!(sync_and_warm_cache(&root.join("gone")).is_err());
     }
 }

@@ -3,13 +3,13 @@
 //! cluster, directory and connections.
 
 mod agents;
-mod growing;
+mod synthetic_state;
 mod points;
 mod puts;
 mod rates;
 mod restart;
 mod retention;
-mod saving;
+mod snapshot_save;
 mod transfer;
 
 use std::path::Path;
@@ -19,19 +19,19 @@ use anyhow::Result;
 use proto_types::ByteCount;
 use tokio::runtime::Runtime;
 
-use crate::etcd::{self, Etcd};
-use crate::figure::Report;
-use crate::memory::Memory;
-use crate::progress::say;
-use crate::strongroom::{Fleet, Program};
+use crate::etcd::{self, EtcdBinaries};
+use crate::figure::BenchmarkReport;
+use crate::memory::MemoryPeaks;
+use crate::progress::print_progress;
+use crate::strongroom::{BenchFleet, StrongroomBinary};
 
 /// Number of clusters in the fleet, and of agents in the concurrent benchmarks.
-const CROWD: usize = 64;
+const CLUSTER_COUNT: usize = 64;
 /// Number of backups in the size benchmarks. The 10x run uses ten times as many.
 const POINTS: usize = 100_000;
 
 /// Measures and reports commits per second.
-pub(crate) fn measure_rates(program: &Program, work: &Path, report: &mut Report) -> Result<()> {
+pub(crate) fn measure_rates(program: &StrongroomBinary, work: &Path, report: &mut BenchmarkReport) -> Result<()> {
     let directory = work.join("rates");
     let (runtime, fleet, etcd) = start(program, &directory)?;
     let peer = etcd.as_ref().map(|etcd| etcd.start(&directory.join("etcd"))).transpose()?;
@@ -42,36 +42,36 @@ pub(crate) fn measure_rates(program: &Program, work: &Path, report: &mut Report)
 
 /// Measures and reports the figures that depend on the number of backups.
 pub(crate) fn measure_sizes(
-    program: &Program,
+    program: &StrongroomBinary,
     work: &Path,
     tenfold: bool,
-    report: &mut Report,
+    report: &mut BenchmarkReport,
 ) -> Result<()> {
     let directory = work.join("fleet");
     let (runtime, mut fleet, etcd) = start(program, &directory)?;
     // The following steps commit unchanged backups, which need a first backup.
-    for number in 0..CROWD {
-        runtime.block_on(agents::BackingUp::start(&fleet, number, None))?;
+    for number in 0..CLUSTER_COUNT {
+        runtime.block_on(agents::BackupWriter::start(&fleet, number, None))?;
     }
     transfer::measure(&runtime, &mut fleet, report)?;
-    for size in [saving::ONCE, saving::TENFOLD] {
+    for size in [snapshot_save::STANDARD, snapshot_save::TENFOLD] {
         if size.points > POINTS && !tenfold {
             continue;
         }
-        say(&format!("loading {} backups", size.points));
+        print_progress(&format!("loading {} backups", size.points));
         let began = Instant::now();
         if size.points > POINTS {
             // Opening an agent's connections requires a runtime, even if they are not used.
             let _entered = runtime.enter();
-            growing::grow(&mut fleet, size.points, &directory)?;
+            synthetic_state::grow(&mut fleet, size.points, &directory)?;
         } else {
             runtime.block_on(points::load(&fleet, size.points))?;
         }
-        say(&format!("loaded in {:.1} s", began.elapsed().as_secs_f64()));
-        saving::measure(&runtime, &mut fleet, etcd.as_ref(), &directory, size, report)?;
+        print_progress(&format!("loaded in {:.1} s", began.elapsed().as_secs_f64()));
+        snapshot_save::measure(&runtime, &mut fleet, etcd.as_ref(), &directory, size, report)?;
         restart::measure(&runtime, &mut fleet, size, report)?;
         let resident = fleet.peak_resident_bytes()?;
-        say(&format!(
+        print_progress(&format!(
             "{} backups: coordinator memory is {}",
             size.points,
             ByteCount::new(resident)
@@ -81,7 +81,7 @@ pub(crate) fn measure_sizes(
 }
 
 /// Measures and reports the cost and savings of retention policies.
-pub(crate) fn measure_retention(program: &Program, work: &Path, report: &mut Report) -> Result<()> {
+pub(crate) fn measure_retention(program: &StrongroomBinary, work: &Path, report: &mut BenchmarkReport) -> Result<()> {
     let directory = work.join("retention");
     for measure in [retention::measure, retention::measure_year] {
         let (runtime, mut fleet, _) = start(program, &directory)?;
@@ -91,20 +91,20 @@ pub(crate) fn measure_retention(program: &Program, work: &Path, report: &mut Rep
     Ok(())
 }
 
-fn start(program: &Program, directory: &Path) -> Result<(Runtime, Fleet, Option<Etcd>)> {
+fn start(program: &StrongroomBinary, directory: &Path) -> Result<(Runtime, BenchFleet, Option<EtcdBinaries>)> {
     proto::tls::install_crypto_provider();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let fleet = Fleet::start(program, &directory.join("ours"))?;
-    let etcd = Etcd::find();
+    let fleet = BenchFleet::start(program, &directory.join("ours"))?;
+    let etcd = EtcdBinaries::find();
     if etcd.is_none() {
-        say(&format!("etcd is {}", etcd::HOW));
+        print_progress(&format!("etcd is {}", etcd::INSTALL_HINT));
     }
-    runtime.block_on(agents::enrol(&fleet, 0..CROWD))?;
+    runtime.block_on(agents::enroll(&fleet, 0..CLUSTER_COUNT))?;
     Ok((runtime, fleet, etcd))
 }
 
-fn end(fleet: Fleet, directory: &Path) -> Result<()> {
-    fleet.stop(&mut Memory::default())?;
+fn end(fleet: BenchFleet, directory: &Path) -> Result<()> {
+    fleet.stop(&mut MemoryPeaks::default())?;
     std::fs::remove_dir_all(directory)?;
     Ok(())
 }

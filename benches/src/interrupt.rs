@@ -53,17 +53,17 @@ pub(crate) fn check() -> Result<()> {
 
 /// Guard that keeps a child registered for killing on interrupt.
 #[derive(Debug)]
-pub(crate) struct Registration(u64);
+pub(crate) struct ChildRegistration(u64);
 
 /// Registers a child that was just started and has not been waited for.
-pub(crate) fn register(child: &mut Child) -> Result<Registration> {
+pub(crate) fn register(child: &mut Child) -> Result<ChildRegistration> {
     let registered = (|| {
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
         let pid = pid.context("a child process has no id")?;
         let handle = pidfd_open(pid, PidfdFlags::empty())?;
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         children().insert(number, handle);
-        let registration = Registration(number);
+        let registration = ChildRegistration(number);
         check()?;
         Ok(registration)
     })();
@@ -74,7 +74,7 @@ pub(crate) fn register(child: &mut Child) -> Result<Registration> {
     registered
 }
 
-impl Drop for Registration {
+impl Drop for ChildRegistration {
     fn drop(&mut self) {
         children().remove(&self.0);
     }

@@ -11,14 +11,14 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::backups::{alternate, bytes};
-use crate::figure::{Better, Figure, Report, Runs};
+use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
 use crate::files;
-use crate::memory::Memory;
+use crate::memory::MemoryPeaks;
 use crate::process;
-use crate::progress::say;
-use crate::strongroom::{Agent, Fleet, Program};
-use load::Load;
-use server::Server;
+use crate::progress::print_progress;
+use crate::strongroom::{AgentProcess, BenchFleet, StrongroomBinary};
+use load::KubernetesLoad;
+use server::BenchApiServer;
 
 const OBJECTS: usize = 10_000;
 const MANY_OBJECTS: usize = 60_000;
@@ -28,14 +28,14 @@ const RUNS: usize = 5;
 const BACKUPS: usize = 21;
 /// How long to observe an idle cluster. This exceeds the watch duration and the unresponsiveness
 /// timeout.
-const QUIET: Duration = Duration::from_secs(200);
+const IDLE_DURATION: Duration = Duration::from_secs(200);
 const AGENT_LIMIT: u32 = 128 << 20;
 
 const fn figure(name: &'static str, unit: &'static str, target: f64, peer: &'static str) -> Figure {
     Figure {
         name,
         unit,
-        better: Better::Less,
+        better: BetterDirection::Less,
         target: Some(target),
         peer_name: peer,
         how: "kubectl 1.34 in PATH, or Go 1.24 to build it: tests/peers/find kubectl",
@@ -45,26 +45,26 @@ const fn figure(name: &'static str, unit: &'static str, target: f64, peer: &'sta
 }
 
 /// Runs the benchmarks and reports the results.
-pub(crate) fn measure(program: &Program, work: &Path, report: &mut Report) -> Result<()> {
+pub(crate) fn measure(program: &StrongroomBinary, work: &Path, report: &mut BenchmarkReport) -> Result<()> {
     let directory = work.join("kubernetes");
-    let server = Server::start(&directory.join("cluster"))?;
-    let load = Load::new(&server)?;
-    say(&format!("creating {OBJECTS} objects"));
+    let server = BenchApiServer::start(&directory.join("cluster"))?;
+    let load = KubernetesLoad::new(&server)?;
+    print_progress(&format!("creating {OBJECTS} objects"));
     load.make(0..OBJECTS)?;
-    let fleet = Fleet::start(program, &directory.join("fleet"))?;
+    let fleet = BenchFleet::start(program, &directory.join("fleet"))?;
     let source = |on_change: bool| {
         format!(
             "[[sources]]\nkind = \"kubernetes\"\nkubeconfig = {:?}\non_change = {on_change}\n",
             server.kubeconfig()
         )
     };
-    let mut memory = Memory::default();
+    let mut memory = MemoryPeaks::default();
     let (mut backup, mut restore, mut kubectl) =
-        (Runs::default(), Runs::default(), Runs::default());
+        (RunSamples::default(), RunSamples::default(), RunSamples::default());
     for run in 0..BACKUPS {
-        say(&format!("kubernetes, backup {} of {BACKUPS}", run + 1));
-        let agent = fleet.enrol_with(&format!("kube-{run}"), &source(false))?;
-        let Runs { ours, peer } = &mut backup;
+        print_progress(&format!("kubernetes, backup {} of {BACKUPS}", run + 1));
+        let agent = fleet.enroll_with(&format!("kube-{run}"), &source(false))?;
+        let RunSamples { ours, peer } = &mut backup;
         alternate(
             run,
             &directory,
@@ -79,13 +79,13 @@ pub(crate) fn measure(program: &Program, work: &Path, report: &mut Report) -> Re
         )?;
         agent.stop(&mut memory)?;
     }
-    let agent = fleet.enrol_with("kube-restored", &source(false))?;
+    let agent = fleet.enroll_with("kube-restored", &source(false))?;
     fleet.backup(&agent)?;
     for run in 0..RUNS {
-        say(&format!("kubernetes, restore {} of {RUNS}", run + 1));
+        print_progress(&format!("kubernetes, restore {} of {RUNS}", run + 1));
         let clear = || {
             load.remove()?;
-            files::settle(&directory)
+            files::sync_and_warm_cache(&directory)
         };
         clear()?;
         restore.peer.push(load.apply(0..OBJECTS)?.as_secs_f64());
@@ -98,25 +98,25 @@ pub(crate) fn measure(program: &Program, work: &Path, report: &mut Report) -> Re
         kubectl.peer.push(load.kubectl_apply(&directory, 0..OBJECTS)?.as_secs_f64());
     }
     agent.stop(&mut memory)?;
-    let peak = |agent: &Agent| Ok::<_, anyhow::Error>(bytes(agent.peak_resident_bytes()?));
-    let follower = fleet.enrol_with("kube-follower", &source(true))?;
-    let (lists, cpu) = watch_quiet(&fleet, &follower, &server)?;
+    let peak = |agent: &AgentProcess| Ok::<_, anyhow::Error>(bytes(agent.peak_resident_bytes()?));
+    let follower = fleet.enroll_with("kube-follower", &source(true))?;
+    let (lists, cpu) = measure_idle(&fleet, &follower, &server)?;
     let resident = [peak(&follower)?];
     follower.stop(&mut memory)?;
 
-    say(&format!("creating {MANY_OBJECTS} objects"));
+    print_progress(&format!("creating {MANY_OBJECTS} objects"));
     load.make(OBJECTS..MANY_OBJECTS)?;
-    let lister = fleet.enrol_with("kube-many", &source(false))?;
+    let lister = fleet.enroll_with("kube-many", &source(false))?;
     fleet.backup(&lister)?;
     let listed = peak(&lister)?;
     lister.stop(&mut memory)?;
-    let follower = fleet.enrol_with("kube-many-followed", &source(true))?;
+    let follower = fleet.enroll_with("kube-many-followed", &source(true))?;
     fleet.wait_for_point(&follower)?;
     let followed = peak(&follower)?;
     follower.stop(&mut memory)?;
     fleet.stop(&mut memory)?;
 
-    let limit = |ours: Vec<f64>, limit: f64| Runs { ours, peer: vec![limit] };
+    let limit = |ours: Vec<f64>, limit: f64| RunSamples { ours, peer: vec![limit] };
     report.add(figure("kubernetes_backup", "s", 0.8, "a bare paged list"), &backup)?;
     report.add(figure("kubernetes_restore", "s", 0.8, "bare concurrent applies"), &restore)?;
     let name = "kubernetes_restore_beside_kubectl";
@@ -138,12 +138,12 @@ pub(crate) fn measure(program: &Program, work: &Path, report: &mut Report) -> Re
 }
 
 /// Measures an agent's list requests and CPU use while nothing changes.
-fn watch_quiet(fleet: &Fleet, agent: &Agent, server: &Server) -> Result<(Vec<f64>, Vec<f64>)> {
+fn measure_idle(fleet: &BenchFleet, agent: &AgentProcess, server: &BenchApiServer) -> Result<(Vec<f64>, Vec<f64>)> {
     fleet.wait_for_point(agent)?;
     // Let the activity after the first backup subside.
     process::pause(Duration::from_secs(10))?;
     let (lists, cpu) = (server.lists()?, agent.cpu()?);
-    process::pause(QUIET)?;
-    let cpu = (agent.cpu()? - cpu).as_secs_f64() / QUIET.as_secs_f64();
+    process::pause(IDLE_DURATION)?;
+    let cpu = (agent.cpu()? - cpu).as_secs_f64() / IDLE_DURATION.as_secs_f64();
     Ok((vec![bytes(server.lists()? - lists)], vec![cpu]))
 }

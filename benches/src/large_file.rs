@@ -5,34 +5,34 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::backups::{alternate, beside_restic, find_restic, report_all};
+use crate::backups::{alternate, versus_restic, find_restic, report_all};
 use crate::data;
-use crate::figure::{Report, Runs};
-use crate::memory::Memory;
-use crate::progress::say;
-use crate::strongroom::{Fleet, Program};
+use crate::figure::{BenchmarkReport, RunSamples};
+use crate::memory::MemoryPeaks;
+use crate::progress::print_progress;
+use crate::strongroom::{BenchFleet, StrongroomBinary};
 
 const RUNS: usize = 3;
 
 /// Runs the benchmark and reports the results.
 pub(crate) fn measure(
-    program: &Program,
+    program: &StrongroomBinary,
     work: &Path,
-    report: &mut Report,
-    memory: &mut Memory,
+    report: &mut BenchmarkReport,
+    memory: &mut MemoryPeaks,
 ) -> Result<()> {
     let restic = find_restic()?;
     let directory = work.join("large-file");
     let source = directory.join("source");
     std::fs::create_dir_all(&source)?;
     data::make_noise(&source.join("noise"), data::LARGE_BYTES)?;
-    let (mut wall, mut cpu) = (Runs::default(), Runs::default());
+    let (mut wall, mut cpu) = (RunSamples::default(), RunSamples::default());
     for run in 0..RUNS {
-        say(&format!("1 GiB, run {} of {RUNS}", run + 1));
+        print_progress(&format!("1 GiB, run {} of {RUNS}", run + 1));
         // Use a new fleet for each run, so that no run leaves 3 GiB behind for the next.
         let fleet_directory = directory.join(format!("fleet-{run}"));
-        let fleet = Fleet::start(program, &fleet_directory)?;
-        let agent = fleet.enrol("large", &source)?;
+        let fleet = BenchFleet::start(program, &fleet_directory)?;
+        let agent = fleet.enroll("large", &source)?;
         let peer_directory = directory.join(format!("restic-{run}"));
         let repository = restic.as_ref().map(|restic| restic.init(&peer_directory)).transpose()?;
         alternate(
@@ -45,7 +45,7 @@ pub(crate) fn measure(
                 let kept = fleet.cpu()?.saturating_sub(fleet_before);
                 // Print the CPU split without reporting it as a figure, because restic has no
                 // server side.
-                say(&format!(
+                print_progress(&format!(
                     "1 GiB: {:.1} s; CPU time: agent {:.1} s, coordinators {:.1} s",
                     finished.wall.as_secs_f64(),
                     sealed.as_secs_f64(),
@@ -76,7 +76,7 @@ pub(crate) fn measure(
         report,
         &[
             (
-                beside_restic(
+                versus_restic(
                     "one_gib_first_backup",
                     "s",
                     Some(0.3),
@@ -86,7 +86,7 @@ pub(crate) fn measure(
                 &wall,
             ),
             (
-                beside_restic(
+                versus_restic(
                     "one_gib_first_backup_cpu",
                     "CPU s",
                     Some(1.0),

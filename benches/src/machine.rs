@@ -8,14 +8,14 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 
 use crate::figure::median;
-use crate::progress::say;
+use crate::progress::print_progress;
 
 const SMALL_WRITES: usize = 64;
 const LARGE_WRITE_MIB: u32 = 256;
 
 /// Returns a one-line description of this machine and the disk that holds `work`.
 pub(crate) fn describe(work: &Path) -> Result<String> {
-    say("measuring the machine and its disk");
+    print_progress("measuring the machine and its disk");
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let processors = read("/proc/cpuinfo");

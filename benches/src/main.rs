@@ -30,9 +30,9 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::figure::Report;
-use crate::memory::Memory;
-use crate::strongroom::Program;
+use crate::figure::BenchmarkReport;
+use crate::memory::MemoryPeaks;
+use crate::strongroom::StrongroomBinary;
 
 /// Uses the same allocator as the strongroom binary, because some benchmarks run agents in this
 /// process.
@@ -66,7 +66,7 @@ struct PeersArgs {
     strongroom: Option<PathBuf>,
     /// Measure only these groups (repeatable)
     #[arg(long, value_enum, value_name = "GROUP")]
-    only: Vec<Group>,
+    only: Vec<BenchmarkGroup>,
     /// Exit with an error if a target is missed
     #[arg(long)]
     check: bool,
@@ -80,7 +80,7 @@ struct PeersArgs {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Group {
+enum BenchmarkGroup {
     /// 10,000 files of 1 to 4 KiB: first, unchanged, 1 % changed, restore, stored bytes
     SmallFiles,
     /// One incompressible 1 GiB file: wall and CPU time
@@ -105,8 +105,8 @@ fn main() -> Result<()> {
 
 fn peers(arguments: &PeersArgs) -> Result<()> {
     let program = match &arguments.strongroom {
-        Some(path) => Program::at(path)?,
-        None => Program::build()?,
+        Some(path) => StrongroomBinary::at(path)?,
+        None => StrongroomBinary::build()?,
     };
     let parent = match &arguments.dir {
         Some(directory) => directory.clone(),
@@ -121,29 +121,29 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
     work.disable_cleanup(arguments.keep);
     let work = work.path().canonicalize().context("cannot resolve the working directory")?;
 
-    let mut report = Report::new(arguments.json, machine::describe(&work)?);
-    let mut memory = Memory::default();
+    let mut report = BenchmarkReport::new(arguments.json, machine::describe(&work)?);
+    let mut memory = MemoryPeaks::default();
     let wanted = |group| arguments.only.is_empty() || arguments.only.contains(&group);
-    if wanted(Group::Failover) {
+    if wanted(BenchmarkGroup::Failover) {
         failover::measure(&program, &work, &mut report, &mut memory)?;
     }
-    if wanted(Group::SmallFiles) {
+    if wanted(BenchmarkGroup::SmallFiles) {
         small_files::measure(&program, &work, arguments.tenfold, &mut report, &mut memory)?;
     }
-    if wanted(Group::LargeFile) {
+    if wanted(BenchmarkGroup::LargeFile) {
         large_file::measure(&program, &work, &mut report, &mut memory)?;
     }
     memory.report(&mut report)?;
-    if wanted(Group::Rates) {
+    if wanted(BenchmarkGroup::Rates) {
         fleet::measure_rates(&program, &work, &mut report)?;
     }
-    if wanted(Group::Kubernetes) {
+    if wanted(BenchmarkGroup::Kubernetes) {
         kubernetes::measure(&program, &work, &mut report)?;
     }
-    if wanted(Group::Fleet) {
+    if wanted(BenchmarkGroup::Fleet) {
         fleet::measure_sizes(&program, &work, arguments.tenfold, &mut report)?;
     }
-    if wanted(Group::Retention) {
+    if wanted(BenchmarkGroup::Retention) {
         fleet::measure_retention(&program, &work, &mut report)?;
     }
     report.finish(arguments.check)

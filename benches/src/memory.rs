@@ -3,13 +3,13 @@
 
 use anyhow::Result;
 
-use crate::figure::{Better, Figure, Report, Runs};
-use crate::process::Server;
+use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
+use crate::process::ServerProcess;
 
 const AGENT: Figure = Figure {
     name: "agent_peak_resident",
     unit: "bytes",
-    better: Better::Less,
+    better: BetterDirection::Less,
     target: Some(1.0),
     peer_name: "limit of 128 MiB",
     how: "",
@@ -18,7 +18,7 @@ const AGENT: Figure = Figure {
 const COORDINATOR: Figure = Figure {
     name: "coordinator_peak_resident",
     unit: "bytes",
-    better: Better::Less,
+    better: BetterDirection::Less,
     target: Some(1.0),
     peer_name: "limit of 256 MiB",
     how: "",
@@ -29,26 +29,26 @@ const COORDINATOR_LIMIT: u32 = 256 << 20;
 
 /// Peak resident sizes recorded so far.
 #[derive(Debug, Default)]
-pub(crate) struct Memory {
+pub(crate) struct MemoryPeaks {
     agents: Vec<u64>,
     coordinators: Vec<u64>,
 }
 
-impl Memory {
+impl MemoryPeaks {
     /// Records an agent's peak. Call this before it exits.
-    pub(crate) fn of_agent(&mut self, server: &Server) -> Result<()> {
+    pub(crate) fn record_agent(&mut self, server: &ServerProcess) -> Result<()> {
         self.agents.push(server.peak_resident_bytes()?);
         Ok(())
     }
 
     /// Records a coordinator's peak. Call this before it exits.
-    pub(crate) fn of_coordinator(&mut self, server: &Server) -> Result<()> {
+    pub(crate) fn record_coordinator(&mut self, server: &ServerProcess) -> Result<()> {
         self.coordinators.push(server.peak_resident_bytes()?);
         Ok(())
     }
 
     /// Reports the largest peaks.
-    pub(crate) fn report(&self, report: &mut Report) -> Result<()> {
+    pub(crate) fn report(&self, report: &mut BenchmarkReport) -> Result<()> {
         for (figure, peaks, limit) in [
             (AGENT, &self.agents, AGENT_LIMIT),
             (COORDINATOR, &self.coordinators, COORDINATOR_LIMIT),
@@ -57,7 +57,7 @@ impl Memory {
                 // The value is far below 2^53, so the conversion is exact.
                 #[allow(clippy::cast_precision_loss)]
                 let ours = vec![*peak as f64];
-                report.add(figure, &Runs { ours, peer: vec![f64::from(limit)] })?;
+                report.add(figure, &RunSamples { ours, peer: vec![f64::from(limit)] })?;
             }
         }
         Ok(())

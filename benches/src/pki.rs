@@ -19,13 +19,13 @@ pub(crate) struct Pki {
 
 /// Paths of a principal's PEM files.
 #[derive(Debug)]
-pub(crate) struct Files {
+pub(crate) struct PemFiles {
     ca: PathBuf,
     certificate: PathBuf,
     key: PathBuf,
 }
 
-impl Files {
+impl PemFiles {
     /// Returns the TLS files for an in-process client.
     pub(crate) fn tls(&self) -> TlsFiles {
         TlsFiles {
@@ -60,25 +60,25 @@ impl Pki {
     }
 
     /// Issues a coordinator's certificate.
-    pub(crate) fn coordinator(&self, node: usize) -> Result<Files> {
+    pub(crate) fn coordinator(&self, node: usize) -> Result<PemFiles> {
         self.issue(&format!("coordinator-{node}"), self.coordinator_names(node))
     }
 
     /// Issues a certificate for a baseline server on loopback. It has a coordinator's names, so
     /// that the benchmarks can connect to both systems with the same client code.
-    pub(crate) fn peer(&self, name: &str) -> Result<Files> {
+    pub(crate) fn peer(&self, name: &str) -> Result<PemFiles> {
         let mut names = self.coordinator_names(1);
         names.push("127.0.0.1".to_owned());
         self.issue(name, names)
     }
 
     /// Issues the certificate of a cluster's agent.
-    pub(crate) fn agent(&self, cluster_id: &str) -> Result<Files> {
+    pub(crate) fn agent(&self, cluster_id: &str) -> Result<PemFiles> {
         self.issue(&format!("agent-{cluster_id}"), vec![self.name(&format!("{cluster_id}.agent"))])
     }
 
     /// Issues an admin user's certificate.
-    pub(crate) fn operator(&self) -> Result<Files> {
+    pub(crate) fn operator(&self) -> Result<PemFiles> {
         self.issue("operator", vec![self.name("benches.admin.operator")])
     }
 
@@ -90,8 +90,8 @@ impl Pki {
         vec![self.name(&format!("{node}.coordinator")), self.name("coordinator")]
     }
 
-    fn issue(&self, name: &str, names: Vec<String>) -> Result<Files> {
-        let files = Files {
+    fn issue(&self, name: &str, names: Vec<String>) -> Result<PemFiles> {
+        let files = PemFiles {
             ca: self.directory.join("ca.pem"),
             certificate: self.directory.join(format!("{name}.pem")),
             key: self.directory.join(format!("{name}.key")),

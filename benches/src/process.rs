@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::interrupt::{self, Registration};
+use crate::interrupt::{self, ChildRegistration};
 
 /// Polling interval for waits.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(2);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a server may take to exit after SIGTERM.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
 
 /// Timing and output of a successful command.
 #[derive(Debug)]
-pub(crate) struct Finished {
+pub(crate) struct CommandResult {
     /// Wall time from before the start until after the exit.
     pub(crate) wall: Duration,
     /// User and system time of the command and the children that it waited for, with the kernel's
@@ -29,8 +29,8 @@ pub(crate) struct Finished {
 }
 
 /// Runs a command to completion. If it fails, the error includes the end of its standard error.
-pub(crate) fn run(command: &mut Command) -> Result<Finished> {
-    let shown = shown(command);
+pub(crate) fn run(command: &mut Command) -> Result<CommandResult> {
+    let shown = command_line(command);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let cpu_before = reaped_children_cpu()?;
     let start = Instant::now();
@@ -44,23 +44,23 @@ pub(crate) fn run(command: &mut Command) -> Result<Finished> {
         bail!("{shown} failed with {}: {}", output.status, last_lines(&output.stderr));
     }
     let cpu = reaped_children_cpu()?.saturating_sub(cpu_before);
-    Ok(Finished { wall, cpu, stdout: output.stdout })
+    Ok(CommandResult { wall, cpu, stdout: output.stdout })
 }
 
 /// A background command that is killed on drop.
 #[derive(Debug)]
-pub(crate) struct Attempt {
+pub(crate) struct BackgroundCommand {
     child: Child,
-    _registration: Registration,
+    _registration: ChildRegistration,
 }
 
-impl Attempt {
+impl BackgroundCommand {
     /// Starts a command whose exit status matters. Its output is appended to `log`.
     pub(crate) fn start(command: &mut Command, log: &Path) -> Result<Self> {
         let output = append_to(log)?;
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         let mut child =
-            command.spawn().with_context(|| format!("cannot start {}", shown(command)))?;
+            command.spawn().with_context(|| format!("cannot start {}", command_line(command)))?;
         let registration = interrupt::register(&mut child)?;
         Ok(Self { child, _registration: registration })
     }
@@ -71,7 +71,7 @@ impl Attempt {
     }
 }
 
-impl Drop for Attempt {
+impl Drop for BackgroundCommand {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -80,14 +80,14 @@ impl Drop for Attempt {
 
 /// A running server that is killed on drop.
 #[derive(Debug)]
-pub(crate) struct Server {
+pub(crate) struct ServerProcess {
     name: String,
     child: Child,
     log: PathBuf,
-    _registration: Registration,
+    _registration: ChildRegistration,
 }
 
-impl Server {
+impl ServerProcess {
     /// Starts a server whose output is appended to `log`.
     pub(crate) fn start(name: &str, command: &mut Command, log: &Path) -> Result<Self> {
         let output = append_to(log)?;
@@ -105,7 +105,7 @@ impl Server {
     pub(crate) fn require_alive(&mut self) -> Result<()> {
         interrupt::check()?;
         if let Some(status) = self.child.try_wait()? {
-            bail!("{} exited unexpectedly ({status}): {}", self.name, end_of(&self.log));
+            bail!("{} exited unexpectedly ({status}): {}", self.name, log_tail(&self.log));
         }
         Ok(())
     }
@@ -146,7 +146,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -168,7 +168,7 @@ pub(crate) fn until<T>(
         if start.elapsed() > deadline {
             bail!("timed out waiting for {what} after {} s", deadline.as_secs());
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -205,7 +205,7 @@ fn cpu_fields(path: &str, first: usize) -> Result<Duration> {
     Ok(Duration::from_secs(ticks) / u32::try_from(rustix::param::clock_ticks_per_second())?)
 }
 
-fn shown(command: &Command) -> String {
+fn command_line(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
@@ -216,7 +216,7 @@ fn append_to(log: &Path) -> Result<File> {
 }
 
 /// Returns the last lines of a log file.
-pub(crate) fn end_of(log: &Path) -> String {
+pub(crate) fn log_tail(log: &Path) -> String {
     last_lines(&std::fs::read(log).unwrap_or_default())
 }
 

@@ -16,17 +16,17 @@ fn process_time_of_a_command_is_counted() {
 }
 
 #[test]
-fn process_that_fails_is_an_error_with_its_last_words() {
+fn process_failure_includes_its_stderr() {
     let error = run(&mut shell("echo the reason >&2; exit 3")).unwrap_err().to_string();
     assert!(error.contains("the reason"), "{error}");
     assert!(error.contains("exit status: 3"), "{error}");
 }
 
 #[test]
-fn process_server_is_watched_measured_and_gone_after_the_drop() {
+fn process_server_is_measured_and_killed_on_drop() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("log");
-    let mut server = Server::start("cat", &mut shell("exec cat"), &log).unwrap();
+    let mut server = ServerProcess::start("cat", &mut shell("exec cat"), &log).unwrap();
     server.require_alive().unwrap();
     // The process loads its libraries shortly after it starts.
     until("some memory", Duration::from_secs(60), || {
@@ -39,21 +39,21 @@ fn process_server_is_watched_measured_and_gone_after_the_drop() {
     drop(server);
     assert!(!proc.exists());
 
-    let mut server = Server::start("sh", &mut shell("echo last words; exit 1"), &log).unwrap();
+    let mut server = ServerProcess::start("sh", &mut shell("echo last words; exit 1"), &log).unwrap();
     let error = until("its end", Duration::from_secs(60), || Ok(server.require_alive().err()));
     let error = error.unwrap().to_string();
     assert!(error.contains("last words"), "{error}");
 
-    Server::start("cat", &mut shell("exec cat"), &log).unwrap().stop().unwrap();
+    ServerProcess::start("cat", &mut shell("exec cat"), &log).unwrap().stop().unwrap();
 }
 
 #[test]
-fn process_attempt_tells_how_it_ended() {
+fn process_in_background_reports_its_exit_status() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("log");
-    let mut attempt = Attempt::start(&mut shell("exit 0"), &log).unwrap();
+    let mut attempt = BackgroundCommand::start(&mut shell("exit 0"), &log).unwrap();
     assert!(until("the end", Duration::from_secs(60), || attempt.ended()).unwrap());
-    let mut attempt = Attempt::start(&mut shell("echo refused; exit 1"), &log).unwrap();
+    let mut attempt = BackgroundCommand::start(&mut shell("echo refused; exit 1"), &log).unwrap();
     assert!(!until("the end", Duration::from_secs(60), || attempt.ended()).unwrap());
-    assert_eq!(end_of(&log), "refused");
+    assert_eq!(log_tail(&log), "refused");
 }

@@ -4,6 +4,6 @@ use std::io::Write;
 
 /// Prints one progress line. Ignores errors, so that a closed standard error does not stop a
 /// benchmark.
-pub(crate) fn say(text: &str) {
+pub(crate) fn print_progress(text: &str) {
     let _ = writeln!(std::io::stderr(), "benches: {text}");
 }

@@ -6,10 +6,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::process::{self, Finished};
+use crate::process::{self, CommandResult};
 
 /// Installation hint.
-pub(crate) const HOW: &str = "not installed: apt-get install restic";
+pub(crate) const INSTALL_HINT: &str = "not installed: apt-get install restic";
 
 /// The installed restic binary.
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ pub(crate) struct Restic {
 
 /// A restic repository with its own cache.
 #[derive(Debug)]
-pub(crate) struct Repository {
+pub(crate) struct ResticRepository {
     restic: Restic,
     path: PathBuf,
     cache: PathBuf,
@@ -37,8 +37,8 @@ impl Restic {
     }
 
     /// Creates an empty repository in `directory`.
-    pub(crate) fn init(&self, directory: &Path) -> Result<Repository> {
-        let repository = Repository {
+    pub(crate) fn init(&self, directory: &Path) -> Result<ResticRepository> {
+        let repository = ResticRepository {
             restic: self.clone(),
             path: directory.join("repository"),
             cache: directory.join("cache"),
@@ -50,15 +50,15 @@ impl Restic {
     }
 }
 
-impl Repository {
+impl ResticRepository {
     /// Backs up `source`.
-    pub(crate) fn backup(&self, source: &Path) -> Result<Finished> {
+    pub(crate) fn backup(&self, source: &Path) -> Result<CommandResult> {
         // Run inside the source, so that stored paths have the same root as ours.
         process::run(self.command().args(["backup", "."]).current_dir(source))
     }
 
     /// Restores the newest snapshot into `target`.
-    pub(crate) fn restore(&self, target: &Path) -> Result<Finished> {
+    pub(crate) fn restore(&self, target: &Path) -> Result<CommandResult> {
         process::run(self.command().args(["restore", "latest", "--target"]).arg(target))
     }
 

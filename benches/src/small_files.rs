@@ -6,14 +6,14 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::backups::{alternate, beside_restic, bytes, find_restic, report_all};
+use crate::backups::{alternate, versus_restic, bytes, find_restic, report_all};
 use crate::data;
-use crate::figure::{Figure, Report, Runs};
+use crate::figure::{Figure, BenchmarkReport, RunSamples};
 use crate::files::require_equal;
-use crate::memory::Memory;
-use crate::process::Finished;
-use crate::progress::say;
-use crate::strongroom::{Fleet, Program};
+use crate::memory::MemoryPeaks;
+use crate::process::CommandResult;
+use crate::progress::print_progress;
+use crate::strongroom::{BenchFleet, StrongroomBinary};
 
 /// Number of directories, with 100 files each.
 const DIRECTORIES: usize = 100;
@@ -22,28 +22,28 @@ const TENFOLD_RUNS: usize = 3;
 const AGENT_LIMIT: u32 = 128 << 20;
 
 #[derive(Default)]
-struct Results {
-    first: Runs,
-    unchanged: Runs,
-    one_percent: Runs,
-    restore: Runs,
-    stored_first: Runs,
-    stored_all: Runs,
-    resident: Runs,
+struct SmallFileResults {
+    first: RunSamples,
+    unchanged: RunSamples,
+    one_percent: RunSamples,
+    restore: RunSamples,
+    stored_first: RunSamples,
+    stored_all: RunSamples,
+    resident: RunSamples,
 }
 
 /// Runs the benchmark and reports the results.
 pub(crate) fn measure(
-    program: &Program,
+    program: &StrongroomBinary,
     work: &Path,
     tenfold: bool,
-    report: &mut Report,
-    memory: &mut Memory,
+    report: &mut BenchmarkReport,
+    memory: &mut MemoryPeaks,
 ) -> Result<()> {
     report_results(report, &measure_files(program, work, DIRECTORIES, RUNS, memory)?)?;
     if tenfold {
         // The standard memory limits do not apply to the 10x run.
-        let memory = &mut Memory::default();
+        let memory = &mut MemoryPeaks::default();
         let results = measure_files(program, work, 10 * DIRECTORIES, TENFOLD_RUNS, memory)?;
         report_tenfold(report, &results)?;
     }
@@ -51,35 +51,35 @@ pub(crate) fn measure(
 }
 
 fn measure_files(
-    program: &Program,
+    program: &StrongroomBinary,
     work: &Path,
     directories: usize,
     runs: usize,
-    memory: &mut Memory,
-) -> Result<Results> {
+    memory: &mut MemoryPeaks,
+) -> Result<SmallFileResults> {
     let restic = find_restic()?;
     let directory = work.join("small-files");
     let source = directory.join("source");
     data::make_small_files(&source, directories)?;
-    let mut fleet = Fleet::start(program, &directory.join("fleet"))?;
-    let mut results = Results::default();
+    let mut fleet = BenchFleet::start(program, &directory.join("fleet"))?;
+    let mut results = SmallFileResults::default();
     for run in 0..runs {
-        say(&format!("{} small files, run {} of {runs}", 100 * directories, run + 1));
+        print_progress(&format!("{} small files, run {} of {runs}", 100 * directories, run + 1));
         // Use a new cluster and repository, so that each run starts with a real first backup.
-        let agent = fleet.enrol(&format!("small-{run}"), &source)?;
+        let agent = fleet.enroll(&format!("small-{run}"), &source)?;
         let peer_directory = directory.join(format!("restic-{run}"));
         let repository = restic.as_ref().map(|restic| restic.init(&peer_directory)).transpose()?;
         let repository = repository.as_ref();
         let stored_before = fleet.bytes_of_one_copy()?;
-        let stored_by = |fleet: &mut Fleet, runs: &mut Runs| -> Result<()> {
+        let stored_by = |fleet: &mut BenchFleet, runs: &mut RunSamples| -> Result<()> {
             runs.ours.push(bytes(fleet.bytes_of_one_copy()? - stored_before));
             if let Some(repository) = repository {
                 runs.peer.push(bytes(repository.bytes()?));
             }
             Ok(())
         };
-        let back_up = |fleet: &Fleet, runs: &mut Runs| {
-            let Runs { ours, peer } = runs;
+        let back_up = |fleet: &BenchFleet, runs: &mut RunSamples| {
+            let RunSamples { ours, peer } = runs;
             alternate(
                 run,
                 &source,
@@ -95,7 +95,7 @@ fn measure_files(
         stored_by(&mut fleet, &mut results.stored_all)?;
 
         let (ours, theirs) = (directory.join("restored-ours"), directory.join("restored-restic"));
-        let Runs { ours: our_times, peer: their_times } = &mut results.restore;
+        let RunSamples { ours: our_times, peer: their_times } = &mut results.restore;
         alternate(
             run,
             &source,
@@ -117,28 +117,28 @@ fn measure_files(
     Ok(results)
 }
 
-fn push(times: &mut Vec<f64>, finished: Result<Finished>) -> Result<()> {
+fn push(times: &mut Vec<f64>, finished: Result<CommandResult>) -> Result<()> {
     times.push(finished?.wall.as_secs_f64());
     Ok(())
 }
 
-fn report_results(report: &mut Report, results: &Results) -> Result<()> {
+fn report_results(report: &mut BenchmarkReport, results: &SmallFileResults) -> Result<()> {
     const STATE: &str = "wall time of the command; source in the page cache, nothing dirty; our \
                          agent runs, restic has its default cache";
     report_all(
         report,
         &[
-            (beside_restic("small_files_first_backup", "s", Some(2.0), STATE), &results.first),
+            (versus_restic("small_files_first_backup", "s", Some(2.0), STATE), &results.first),
             (
-                beside_restic("small_files_unchanged_backup", "s", Some(2.0), STATE),
+                versus_restic("small_files_unchanged_backup", "s", Some(2.0), STATE),
                 &results.unchanged,
             ),
             (
-                beside_restic("small_files_one_percent_backup", "s", Some(2.0), STATE),
+                versus_restic("small_files_one_percent_backup", "s", Some(2.0), STATE),
                 &results.one_percent,
             ),
             (
-                beside_restic(
+                versus_restic(
                     "small_files_restore",
                     "s",
                     None,
@@ -148,7 +148,7 @@ fn report_results(report: &mut Report, results: &Results) -> Result<()> {
                 &results.restore,
             ),
             (
-                beside_restic(
+                versus_restic(
                     "small_files_stored_first",
                     "bytes",
                     Some(1.0),
@@ -158,7 +158,7 @@ fn report_results(report: &mut Report, results: &Results) -> Result<()> {
                 &results.stored_first,
             ),
             (
-                beside_restic(
+                versus_restic(
                     "small_files_stored_after_one_percent",
                     "bytes",
                     Some(1.0),
@@ -170,11 +170,11 @@ fn report_results(report: &mut Report, results: &Results) -> Result<()> {
     )
 }
 
-fn report_tenfold(report: &mut Report, results: &Results) -> Result<()> {
-    let time = |name| beside_restic(name, "s", None, "the same with 100,000 files");
+fn report_tenfold(report: &mut BenchmarkReport, results: &SmallFileResults) -> Result<()> {
+    let time = |name| versus_restic(name, "s", None, "the same with 100,000 files");
     let resident = Figure {
         peer_name: "limit of 128 MiB",
-        ..beside_restic("tenfold_small_files_agent_resident", "bytes", None, "largest VmHWM")
+        ..versus_restic("tenfold_small_files_agent_resident", "bytes", None, "largest VmHWM")
     };
     report_all(
         report,

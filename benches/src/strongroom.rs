@@ -15,10 +15,10 @@ use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::tls::TlsFiles;
 use serde_json::Value;
 
-use crate::memory::Memory;
+use crate::memory::MemoryPeaks;
 use crate::pki::Pki;
-use crate::process::{self, Finished, Server};
-use crate::progress::say;
+use crate::process::{self, CommandResult, ServerProcess};
+use crate::progress::print_progress;
 use crate::{files, ports};
 
 /// Number of coordinators, and of nodes in a baseline cluster.
@@ -33,13 +33,13 @@ pub(crate) const ELECTION_TIMEOUT_MAX_MS: u64 = 1200;
 pub(crate) const FLEET_ID: &str = "62656e6368657362656e636865736265";
 const READY_DEADLINE: Duration = Duration::from_secs(60);
 /// Timeout for the fleet to become healthy. A node that was down may have to fetch 1 GiB.
-const WHOLE_DEADLINE: Duration = Duration::from_secs(180);
+const HEALTHY_DEADLINE: Duration = Duration::from_secs(180);
 
 /// The strongroom binary under test.
 #[derive(Debug, Clone)]
-pub(crate) struct Program(PathBuf);
+pub(crate) struct StrongroomBinary(PathBuf);
 
-impl Program {
+impl StrongroomBinary {
     /// Uses an existing binary.
     pub(crate) fn at(path: &Path) -> Result<Self> {
         let path = path
@@ -50,7 +50,7 @@ impl Program {
 
     /// Builds a release binary in this program's target directory.
     pub(crate) fn build() -> Result<Self> {
-        say("building target/release/strongroom");
+        print_progress("building target/release/strongroom");
         let target = files::target_directory()?;
         // Set by `cargo run`.
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
@@ -76,20 +76,20 @@ impl Program {
 }
 
 /// Three running coordinators.
-pub(crate) struct Fleet {
-    program: Program,
+pub(crate) struct BenchFleet {
+    program: StrongroomBinary,
     directory: PathBuf,
     operator_files: TlsFiles,
     operator_tls: String,
     pki: Pki,
     ports: [u16; NODES],
     metrics_ports: [u16; NODES],
-    servers: [Option<Server>; NODES],
+    servers: [Option<ServerProcess>; NODES],
 }
 
-impl Fleet {
+impl BenchFleet {
     /// Sets up a fleet in `directory`, starts it, and waits until it has a leader.
-    pub(crate) fn start(program: &Program, directory: &Path) -> Result<Self> {
+    pub(crate) fn start(program: &StrongroomBinary, directory: &Path) -> Result<Self> {
         let operator = directory.join("operator");
         std::fs::create_dir_all(&operator)
             .with_context(|| format!("cannot create {}", operator.display()))?;
@@ -114,7 +114,7 @@ impl Fleet {
         for at in 0..NODES {
             fleet.start_node(at)?;
         }
-        fleet.wait_whole()?;
+        fleet.wait_healthy()?;
         Ok(fleet)
     }
 
@@ -133,7 +133,7 @@ impl Fleet {
     }
 
     fn write_coordinator_configs(&self) -> Result<()> {
-        let recovery = RecoveryPublic::read(&self.directory.join("operator/recovery.pub"))?;
+        let recovery = RecoveryPublicHex::read(&self.directory.join("operator/recovery.pub"))?;
         let mut common = format!(
             "[fleet]\nid = {FLEET_ID:?}\nname = \"benches\"\nrecovery_hpke = {:?}\n\
              recovery_signing = {:?}\n[raft]\nheartbeat_ms = {HEARTBEAT_MS}\n\
@@ -170,14 +170,14 @@ impl Fleet {
         command
             .args(["--log", "json", "coordinator", "run", "--stop-with-stdin", "--config"])
             .arg(directory.join("coordinator.toml"));
-        let server = Server::start(&name, &mut command, &directory.join("log"))?;
+        let server = ServerProcess::start(&name, &mut command, &directory.join("log"))?;
         self.servers[at] = Some(server);
         Ok(())
     }
 
     /// Waits until all coordinators are reachable, caught up, and have every bundle.
-    pub(crate) fn wait_whole(&mut self) -> Result<()> {
-        process::until("fleet startup", WHOLE_DEADLINE, || {
+    pub(crate) fn wait_healthy(&mut self) -> Result<()> {
+        process::until("fleet startup", HEALTHY_DEADLINE, || {
             for server in self.servers.iter_mut().flatten() {
                 server.require_alive()?;
             }
@@ -204,9 +204,9 @@ impl Fleet {
     }
 
     /// Kills one coordinator with SIGKILL.
-    pub(crate) fn kill(&mut self, at: usize, memory: &mut Memory) -> Result<()> {
+    pub(crate) fn kill(&mut self, at: usize, memory: &mut MemoryPeaks) -> Result<()> {
         let server = self.servers[at].take().context("that coordinator is not running")?;
-        memory.of_coordinator(&server)?;
+        memory.record_coordinator(&server)?;
         server.kill()
     }
 
@@ -237,12 +237,12 @@ impl Fleet {
     }
 
     /// Registers a cluster that backs up `source`, and starts its agent.
-    pub(crate) fn enrol(&self, name: &str, source: &Path) -> Result<Agent> {
-        self.enrol_with(name, &directory_source(source))
+    pub(crate) fn enroll(&self, name: &str, source: &Path) -> Result<AgentProcess> {
+        self.enroll_with(name, &directory_source(source))
     }
 
     /// Registers a cluster and starts its agent. `sources` is TOML for the agent's configuration.
-    pub(crate) fn enrol_with(&self, name: &str, sources: &str) -> Result<Agent> {
+    pub(crate) fn enroll_with(&self, name: &str, sources: &str) -> Result<AgentProcess> {
         let directory = self.make_keys(name)?;
         let mut register = self.operator();
         register
@@ -259,14 +259,14 @@ impl Fleet {
         command
             .args(["--log", "json", "agent", "run", "--stop-with-stdin", "--config"])
             .arg(directory.join("agent.toml"));
-        let mut server = Server::start(name, &mut command, &directory.join("log"))?;
+        let mut server = ServerProcess::start(name, &mut command, &directory.join("log"))?;
         // Wait for the session, so that measurements reflect a long-running agent.
         process::until("the agent's session", READY_DEADLINE, || {
             server.require_alive()?;
             let epoch = self.status_of(name)?.pointer("/cluster/epoch").and_then(Value::as_u64);
             Ok((epoch > Some(0) && socket.exists()).then_some(()))
         })?;
-        Ok(Agent { name: name.to_owned(), directory, socket, server, _sockets: sockets })
+        Ok(AgentProcess { name: name.to_owned(), directory, socket, server, _sockets: sockets })
     }
 
     /// Writes the configuration of a registered cluster's agent and issues its certificate.
@@ -307,7 +307,7 @@ impl Fleet {
 
     /// Returns the number of observations above `bound` in a histogram of the coordinator at index
     /// `at`. `bound` must be a bucket boundary.
-    pub(crate) fn seen_above(&self, at: usize, metric: &str, bound: &str) -> Result<u64> {
+    pub(crate) fn observations_above(&self, at: usize, metric: &str, bound: &str) -> Result<u64> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.metrics_ports[at]))?;
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
         let mut page = String::new();
@@ -323,24 +323,24 @@ impl Fleet {
 
     /// Returns the largest peak resident set size of the coordinators.
     pub(crate) fn peak_resident_bytes(&self) -> Result<u64> {
-        let peaks = self.servers.iter().flatten().map(Server::peak_resident_bytes);
+        let peaks = self.servers.iter().flatten().map(ServerProcess::peak_resident_bytes);
         Ok(peaks.collect::<Result<Vec<_>>>()?.into_iter().max().unwrap_or_default())
     }
 
     /// Runs a backup, which finishes when a quorum of coordinators has fsynced it.
-    pub(crate) fn backup(&self, agent: &Agent) -> Result<Finished> {
+    pub(crate) fn backup(&self, agent: &AgentProcess) -> Result<CommandResult> {
         process::run(self.operator().args(["backup", "now", "--socket"]).arg(&agent.socket))
     }
 
     /// Waits until a cluster has a backup.
-    pub(crate) fn wait_for_point(&self, agent: &Agent) -> Result<()> {
-        process::until("the first backup", WHOLE_DEADLINE, || {
+    pub(crate) fn wait_for_point(&self, agent: &AgentProcess) -> Result<()> {
+        process::until("the first backup", HEALTHY_DEADLINE, || {
             Ok(self.status_of(&agent.name)?.pointer("/newest/point").map(drop))
         })
     }
 
     /// Restores a cluster's newest backup into `target`.
-    pub(crate) fn restore(&self, agent: &Agent, target: &Path) -> Result<Finished> {
+    pub(crate) fn restore(&self, agent: &AgentProcess, target: &Path) -> Result<CommandResult> {
         let status = self.status_of(&agent.name)?;
         let point = status.pointer("/newest/point").and_then(Value::as_str);
         let point = point.with_context(|| format!("the cluster has no backup: {status}"))?;
@@ -354,7 +354,7 @@ impl Fleet {
     }
 
     /// Restores a cluster's newest backup into a Kubernetes cluster.
-    pub(crate) fn restore_kubernetes(&self, agent: &Agent, kubeconfig: &Path) -> Result<Finished> {
+    pub(crate) fn restore_kubernetes(&self, agent: &AgentProcess, kubeconfig: &Path) -> Result<CommandResult> {
         let mut command = self.operator();
         command
             .args(["restore", "--cluster", &agent.name, "--to-kubernetes", "--kek"])
@@ -366,7 +366,7 @@ impl Fleet {
 
     /// Returns the size of the bundles on one coordinator, after replication has finished.
     pub(crate) fn bytes_of_one_copy(&mut self) -> Result<u64> {
-        self.wait_whole()?;
+        self.wait_healthy()?;
         let mut most = 0;
         for at in 0..NODES {
             most = most.max(files::bytes_below(&self.coordinator(at).join("data/bundles"))?);
@@ -376,13 +376,13 @@ impl Fleet {
 
     /// Returns the total user and system time of all coordinators.
     pub(crate) fn cpu(&self) -> Result<Duration> {
-        self.servers.iter().flatten().map(Server::cpu).sum()
+        self.servers.iter().flatten().map(ServerProcess::cpu).sum()
     }
 
     /// Records the coordinators' peak memory and stops them.
-    pub(crate) fn stop(mut self, memory: &mut Memory) -> Result<()> {
+    pub(crate) fn stop(mut self, memory: &mut MemoryPeaks) -> Result<()> {
         for server in self.servers.iter().flatten() {
-            memory.of_coordinator(server)?;
+            memory.record_coordinator(server)?;
         }
         for server in self.servers.iter_mut().filter_map(Option::take) {
             server.stop()?;
@@ -414,15 +414,15 @@ impl Fleet {
 
 /// A running agent of one cluster.
 #[derive(Debug)]
-pub(crate) struct Agent {
+pub(crate) struct AgentProcess {
     name: String,
     directory: PathBuf,
     socket: PathBuf,
-    server: Server,
+    server: ServerProcess,
     _sockets: tempfile::TempDir,
 }
 
-impl Agent {
+impl AgentProcess {
     /// Returns the agent's peak resident set size in bytes.
     pub(crate) fn peak_resident_bytes(&self) -> Result<u64> {
         self.server.peak_resident_bytes()
@@ -434,8 +434,8 @@ impl Agent {
     }
 
     /// Records the agent's peak memory and stops it.
-    pub(crate) fn stop(self, memory: &mut Memory) -> Result<()> {
-        memory.of_agent(&self.server)?;
+    pub(crate) fn stop(self, memory: &mut MemoryPeaks) -> Result<()> {
+        memory.record_agent(&self.server)?;
         self.server.stop()
     }
 }
@@ -446,12 +446,12 @@ pub(crate) fn directory_source(path: &Path) -> String {
 }
 
 /// The public recovery keys for the coordinators' configuration.
-struct RecoveryPublic {
+struct RecoveryPublicHex {
     hpke: String,
     signing: String,
 }
 
-impl RecoveryPublic {
+impl RecoveryPublicHex {
     fn read(path: &Path) -> Result<Self> {
         let text = std::fs::read_to_string(path)
             .with_context(|| format!("cannot read {}", path.display()))?;
@@ -471,7 +471,7 @@ impl RecoveryPublic {
 }
 
 /// Parses the last line of a command's output as JSON.
-pub(crate) fn json(finished: &Finished) -> Result<Value> {
+pub(crate) fn json(finished: &CommandResult) -> Result<Value> {
     let line = finished.stdout.split(|byte| *byte == b'\n').rfind(|line| !line.is_empty());
     serde_json::from_slice(line.unwrap_or_default()).context("the command's output is not JSON")
 }

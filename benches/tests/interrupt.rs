@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// A benchmark process that is killed on drop.
-struct Benches(Child);
+struct BenchProcess(Child);
 
-impl Drop for Benches {
+impl Drop for BenchProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -43,7 +43,7 @@ fn interrupt_leaves_no_process_and_no_directory() {
     let directory = tempfile::tempdir().unwrap();
     let (program, pid_file) = sleeper(directory.path());
     let work = directory.path().join("work");
-    let mut benches = Benches(
+    let mut benches = BenchProcess(
         Command::new(env!("CARGO_BIN_EXE_benches"))
             .args(["peers", "--only", "failover", "--strongroom"])
             .arg(&program)

@@ -16,7 +16,7 @@ use crate::SealError;
 use crate::keys::{RecoveryKem, RecoverySecret};
 use crate::record::{TAG_BYTES, associated_data};
 use crate::recovery_public::RecoveryPublic;
-use crate::wraps::{Fields, HandedIn, hpke_suite};
+use crate::wraps::{FieldReader, RngAdapter, hpke_suite};
 
 /// Maximum size of the private key. A PKCS#8 document for any common curve is much smaller.
 pub const MAX_AUTHORITY_KEY_BYTES: usize = 512;
@@ -28,7 +28,7 @@ const COMMITMENT_INFO: &[u8] = b"strongroom authority key commitment v1";
 
 /// Identifies the owner of an encrypted CA key. All fields are associated data (invariant K2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AuthorityNames {
+pub struct AuthorityKeyOwner {
     /// ID of the fleet.
     pub fleet: FleetId,
     /// SHA-256 of the root certificate (DER).
@@ -100,7 +100,7 @@ pub fn seal_authority(
     if key.len() > MAX_AUTHORITY_KEY_BYTES {
         return Err(SealError::BlobTooLarge { found: key.len(), limit: MAX_AUTHORITY_KEY_BYTES });
     }
-    let names = AuthorityNames {
+    let names = AuthorityKeyOwner {
         fleet,
         root: Sha256::digest(certificate).into(),
         recovery_key: recovery.fingerprint(),
@@ -113,7 +113,7 @@ pub fn seal_authority(
         AesGcm256,
         HkdfSha256,
         RecoveryKem,
-    >(&OpModeS::Base, &public, &context, &mut HandedIn(random))
+    >(&OpModeS::Base, &public, &context, &mut RngAdapter(random))
     .map_err(|_| invalid())?;
     let mut commitment = [0; 32];
     sender.export(COMMITMENT_INFO, &mut commitment).map_err(|_| SealError::Cipher)?;
@@ -138,8 +138,8 @@ pub fn seal_authority(
 
 /// Reads the owner of an encrypted CA key without decrypting it. The result is not authenticated
 /// until the key is decrypted.
-pub fn read_authority_names(sealed: &[u8]) -> Result<AuthorityNames, AuthorityError> {
-    Sealed::read(sealed).map(|sealed| sealed.names)
+pub fn read_authority_key_owner(sealed: &[u8]) -> Result<AuthorityKeyOwner, AuthorityError> {
+    SealedAuthorityKey::read(sealed).map(|sealed| sealed.names)
 }
 
 /// Decrypts the private key (PKCS#8, DER) of the root CA with this certificate (DER).
@@ -151,7 +151,7 @@ pub fn open_authority(
     certificate: &[u8],
     recovery: &RecoverySecret,
 ) -> Result<Zeroizing<Vec<u8>>, AuthorityError> {
-    let sealed = Sealed::read(sealed)?;
+    let sealed = SealedAuthorityKey::read(sealed)?;
     let names = &sealed.names;
     if names.fleet != fleet {
         return Err(AuthorityError::WrongFleet { expected: fleet, found: names.fleet });
@@ -167,16 +167,16 @@ pub fn open_authority(
 }
 
 /// The parsed fields of an encrypted CA key.
-struct Sealed<'a> {
-    names: AuthorityNames,
+struct SealedAuthorityKey<'a> {
+    names: AuthorityKeyOwner,
     encapsulated: [u8; 32],
     commitment: [u8; 32],
     key: &'a [u8],
 }
 
-impl<'a> Sealed<'a> {
+impl<'a> SealedAuthorityKey<'a> {
     fn read(bytes: &'a [u8]) -> Result<Self, AuthorityError> {
-        let mut fields = Fields(bytes);
+        let mut fields = FieldReader(bytes);
         if fields.take::<8>().as_ref() != Some(MAGIC) {
             return Err(AuthorityError::NotOne);
         }
@@ -188,7 +188,7 @@ impl<'a> Sealed<'a> {
         if fields.take::<6>() != Some(hpke_suite()) {
             return Err(damaged());
         }
-        let names = AuthorityNames {
+        let names = AuthorityKeyOwner {
             fleet: FleetId::from_bytes(fields.take().ok_or_else(damaged)?),
             root: fields.take().ok_or_else(damaged)?,
             recovery_key: KeyFingerprint::from_bytes(fields.take().ok_or_else(damaged)?),
@@ -225,7 +225,7 @@ impl<'a> Sealed<'a> {
 }
 
 /// Returns the HPKE info string, which is also the associated data.
-fn context(names: &AuthorityNames) -> Vec<u8> {
+fn context(names: &AuthorityKeyOwner) -> Vec<u8> {
     associated_data(&[
         DOMAIN,
         &VERSION.to_le_bytes(),

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::encoding::{Decoder, Encoder, Encoding};
 use crate::keyring::Keyring;
-use crate::record::{self, PREFIX_BYTES, Unopened};
+use crate::record::{self, PREFIX_BYTES, RecordOpenError};
 use crate::{OpenError, SealError};
 
 const AAD_DOMAIN: &[u8] = b"strongroom blob v1";
@@ -223,8 +223,8 @@ impl<'k> BlobOpener<'k> {
         let plain =
             record::open(&mut self.decoder, &key, &aad, record, limit).map_err(
                 |why| match why {
-                    Unopened::Newer => OpenError::NewerBlob(blob.id),
-                    Unopened::Damaged => damaged(),
+                    RecordOpenError::Newer => OpenError::NewerBlob(blob.id),
+                    RecordOpenError::Damaged => damaged(),
                 },
             )?;
         let is_it = plain.len() == limit && self.keyring.blob_id(&plain) == blob.id;

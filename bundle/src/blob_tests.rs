@@ -11,7 +11,7 @@ const CLUSTER: ClusterId = ClusterId::from_bytes([2; 16]);
 
 /// Returns a keyring with two DEKs that share the same key bytes, which never happens in a real
 /// keyring.
-fn keyring_of_twins() -> Keyring {
+fn keyring_with_duplicate_keys() -> Keyring {
     let dek = |id: u8, generation| {
         let key = Secret32::from_slice(&[3; 32]).unwrap();
         Dek::new(DekId::from_bytes([id; 16]), Generation::new(generation), LogTime::ZERO, key)
@@ -35,8 +35,8 @@ fn seal(keyring: &Keyring, blob: &PlainBlob<'_>) -> (SealedBlob, BlobRef) {
 
 /// The DEK's ID is authenticated directly, and not only through the key.
 #[test]
-fn invariant_k2_a_blob_is_bound_to_its_deks_name() {
-    let keyring = keyring_of_twins();
+fn invariant_k2_blob_is_bound_to_its_dek_id() {
+    let keyring = keyring_with_duplicate_keys();
     let (sealed, blob) = seal(&keyring, &keyring.identify(b"plain"));
     let mut opener = BlobOpener::new(&keyring, FLEET, CLUSTER);
     assert_eq!(opener.open(&sealed.record, &blob).unwrap().as_slice(), b"plain");
@@ -47,7 +47,7 @@ fn invariant_k2_a_blob_is_bound_to_its_deks_name() {
 /// A record of another kind is rejected even if it is encrypted with the blob's key.
 #[test]
 fn invariant_k2_a_blob_is_bound_to_its_kind() {
-    let keyring = keyring_of_twins();
+    let keyring = keyring_with_duplicate_keys();
     let id = keyring.blob_id(b"plain");
     let key = keyring.current().expand(&[KEY_INFO, id.as_bytes()]);
     let record_of = |kind: RecordKind| {
@@ -73,8 +73,8 @@ fn invariant_k2_a_blob_is_bound_to_its_kind() {
 
 /// A plaintext that a faulty sealer encrypted under another plaintext's ID is rejected.
 #[test]
-fn invariant_b3_a_blob_is_what_its_id_says() {
-    let keyring = keyring_of_twins();
+fn invariant_b3_blob_content_must_match_its_id() {
+    let keyring = keyring_with_duplicate_keys();
     let wrong = PlainBlob { id: keyring.blob_id(b"right"), plaintext: b"wrong" };
     let (sealed, blob) = seal(&keyring, &wrong);
     let mut opener = BlobOpener::new(&keyring, FLEET, CLUSTER);

@@ -9,7 +9,7 @@ use proto_types::{BundleFormat, BundleKind, DekId};
 use crate::blob::{BlobRef, BlobSealer, PlainBlob, SealedBlob};
 use crate::encoding::Encoding;
 use crate::file::{FileWriter, SealedBundle};
-use crate::identity::{Identity, blank_header};
+use crate::identity::{BundleIdentity, blank_header};
 use crate::keyring::Keyring;
 use crate::{SealError, check_lineage};
 
@@ -19,7 +19,7 @@ pub struct ConfigSealer<'k, W> {
     format: BundleFormat,
     file: FileWriter<W>,
     keyring: &'k Keyring,
-    identity: Identity,
+    identity: BundleIdentity,
     sealer: BlobSealer<'k>,
     /// Sorted DEK IDs. There is only one, unless the bundle is repacked.
     deks: Vec<DekId>,
@@ -33,7 +33,7 @@ impl<'k, W: Write> ConfigSealer<'k, W> {
         format: BundleFormat,
         writer: W,
         keyring: &'k Keyring,
-        identity: Identity,
+        identity: BundleIdentity,
     ) -> Result<Self, SealError> {
         check_lineage(keyring, &identity)?;
         Ok(Self {

@@ -64,7 +64,7 @@ impl Encoder {
     }
 
     /// Returns the maximum encoded size of a plaintext.
-    pub(crate) fn room(&self, plaintext_bytes: usize, encoding: Encoding) -> usize {
+    pub(crate) fn max_encoded_len(&self, plaintext_bytes: usize, encoding: Encoding) -> usize {
         match encoding {
             Encoding::Secret => 1 + bucket(self.padded, LENGTH_BYTES + plaintext_bytes),
             Encoding::Compress => 1 + plaintext_bytes,
@@ -78,7 +78,7 @@ impl Encoder {
             Encoding::Secret => {
                 // Reserve the full size, because a reallocation would leave secret data behind.
                 // Packing never grows the data.
-                out.reserve_exact(self.room(plaintext.len(), encoding));
+                out.reserve_exact(self.max_encoded_len(plaintext.len(), encoding));
                 let data = start + 1 + LENGTH_BYTES;
                 out.resize(data, 0);
                 out[start] = if self.packs && packing::pack(plaintext, out) {

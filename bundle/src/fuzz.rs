@@ -6,14 +6,14 @@ use proto_types::{ClusterId, FleetId, LogTime, SignedHeader};
 
 use crate::manifest_wire::ManifestReader;
 use crate::{
-    Expect, Kek, Keyring, RecoveryPublicFile, RecoverySecret, RecoveryShare, SigningKey,
+    BundleExpectation, Kek, Keyring, RecoveryPublicFile, RecoverySecret, RecoveryShare, SigningKey,
     keyring_wire, packing,
 };
 
 /// A deterministic source of "random" bytes.
-pub(crate) struct Fixed;
+pub(crate) struct FixedRandom;
 
-impl Random for Fixed {
+impl Random for FixedRandom {
     fn fill(&self, buffer: &mut [u8]) {
         for (place, n) in buffer.iter_mut().zip(1_u8..) {
             *place = n;
@@ -22,22 +22,22 @@ impl Random for Fixed {
 }
 
 pub(crate) fn keyring() -> Keyring {
-    let (kek, signing) = (Kek::generate(&Fixed), SigningKey::generate(&Fixed));
-    Keyring::create(3, &kek, &signing, LogTime::from_millis(1_790_000_000_000), &Fixed)
+    let (kek, signing) = (Kek::generate(&FixedRandom), SigningKey::generate(&FixedRandom));
+    Keyring::create(3, &kek, &signing, LogTime::from_millis(1_790_000_000_000), &FixedRandom)
 }
 
 /// Returns the fleet and cluster of the test fixtures.
-pub(crate) fn expect() -> Expect {
-    Expect::of(FleetId::from_bytes([0x11; 16]), ClusterId::from_bytes([0x22; 16]))
+pub(crate) fn expect() -> BundleExpectation {
+    BundleExpectation::of(FleetId::from_bytes([0x11; 16]), ClusterId::from_bytes([0x22; 16]))
 }
 
 /// Parses a bundle file of any kind, and returns whether it verifies.
 pub fn file(bytes: &[u8]) -> bool {
     let expect = expect();
     let _ = SignedHeader::from_tail(bytes, bytes.len() as u64);
-    let _ = crate::read_wrap_names(bytes, &expect);
-    let _ = crate::open_wraps_with_kek(bytes, &Kek::generate(&Fixed), &expect);
-    let _ = crate::open_wraps_with_recovery(bytes, &RecoverySecret::generate(&Fixed), &expect);
+    let _ = crate::read_wrapped_keys_info(bytes, &expect);
+    let _ = crate::open_wraps_with_kek(bytes, &Kek::generate(&FixedRandom), &expect);
+    let _ = crate::open_wraps_with_recovery(bytes, &RecoverySecret::generate(&FixedRandom), &expect);
     let _ = crate::open_manifest(bytes, &keyring(), &expect);
     let _ = crate::read_header(&mut std::io::Cursor::new(bytes), &expect);
     crate::verify_bytes(bytes, &expect).is_ok()
@@ -66,5 +66,5 @@ pub fn key_text(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let _ = (Kek::from_text(&text), SigningKey::from_text(&text));
     let _ = (RecoverySecret::from_text(&text), RecoveryPublicFile::from_text(&text));
-    let _ = (RecoveryShare::from_text(&text), crate::read_authority_names(bytes));
+    let _ = (RecoveryShare::from_text(&text), crate::read_authority_key_owner(bytes));
 }

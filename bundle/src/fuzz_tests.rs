@@ -12,12 +12,12 @@ use proto_types::{BundleId, DekId};
 use crate::fuzz::{self, keyring};
 use crate::manifest_wire::ManifestWriter;
 use crate::{
-    FileTime, Form, Item, ItemKey, ItemKind, Location, Manifest, Piece, Proof, ProofState,
-    RecoveryShare, Totals, keyring_wire,
+    FileTime, ManifestForm, Item, ItemKey, ItemKind, BlobLocation, Manifest, Piece, Proof, ProofState,
+    RecoveryShare, ManifestTotals, keyring_wire,
 };
 
 #[derive(Debug, Clone)]
-enum Edit {
+enum ByteMutation {
     Flip(Index, u8),
     Set(Index, u8),
     Cut(Index, Index),
@@ -25,19 +25,19 @@ enum Edit {
     Insert(Index, Vec<u8>),
 }
 
-fn edit() -> impl Strategy<Value = Edit> {
+fn edit() -> impl Strategy<Value = ByteMutation> {
     prop_oneof![
-        4 => (any::<Index>(), 0_u8..8).prop_map(|(at, bit)| Edit::Flip(at, bit)),
+        4 => (any::<Index>(), 0_u8..8).prop_map(|(at, bit)| ByteMutation::Flip(at, bit)),
         3 => (any::<Index>(), prop_oneof![Just(0), Just(0xff), Just(0x7f), Just(0x80), any::<u8>()])
-            .prop_map(|(at, byte)| Edit::Set(at, byte)),
-        1 => (any::<Index>(), any::<Index>()).prop_map(|(a, b)| Edit::Cut(a, b)),
-        1 => (any::<Index>(), any::<Index>()).prop_map(|(a, b)| Edit::Double(a, b)),
+            .prop_map(|(at, byte)| ByteMutation::Set(at, byte)),
+        1 => (any::<Index>(), any::<Index>()).prop_map(|(a, b)| ByteMutation::Cut(a, b)),
+        1 => (any::<Index>(), any::<Index>()).prop_map(|(a, b)| ByteMutation::Double(a, b)),
         1 => (any::<Index>(), prop::collection::vec(any::<u8>(), 1..12))
-            .prop_map(|(at, bytes)| Edit::Insert(at, bytes)),
+            .prop_map(|(at, bytes)| ByteMutation::Insert(at, bytes)),
     ]
 }
 
-fn edits() -> impl Strategy<Value = Vec<Edit>> {
+fn edits() -> impl Strategy<Value = Vec<ByteMutation>> {
     prop::collection::vec(edit(), 0..5)
 }
 
@@ -46,20 +46,20 @@ fn range(a: Index, b: Index, len: usize) -> std::ops::Range<usize> {
     a.min(b)..a.max(b)
 }
 
-fn changed(sample: &[u8], edits: &[Edit]) -> Vec<u8> {
+fn changed(sample: &[u8], edits: &[ByteMutation]) -> Vec<u8> {
     let mut bytes = sample.to_vec();
     for edit in edits {
         let len = bytes.len();
         match edit {
-            Edit::Flip(at, bit) if len > 0 => bytes[at.index(len)] ^= 1 << bit,
-            Edit::Set(at, byte) if len > 0 => bytes[at.index(len)] = *byte,
-            Edit::Flip(..) | Edit::Set(..) => {}
-            Edit::Cut(a, b) => drop(bytes.drain(range(*a, *b, len))),
-            Edit::Double(a, b) => {
+            ByteMutation::Flip(at, bit) if len > 0 => bytes[at.index(len)] ^= 1 << bit,
+            ByteMutation::Set(at, byte) if len > 0 => bytes[at.index(len)] = *byte,
+            ByteMutation::Flip(..) | ByteMutation::Set(..) => {}
+            ByteMutation::Cut(a, b) => drop(bytes.drain(range(*a, *b, len))),
+            ByteMutation::Double(a, b) => {
                 let again = bytes[range(*a, *b, len)].to_vec();
                 bytes.extend(again);
             }
-            Edit::Insert(at, more) => {
+            ByteMutation::Insert(at, more) => {
                 let at = at.index(len + 1);
                 bytes.splice(at..at, more.iter().copied());
             }
@@ -93,7 +93,7 @@ const SHARES_PUB: &[u8] = include_bytes!("../tests/fixtures/shares-v1/recovery.p
 fn manifest() -> Vec<u8> {
     let keyring = keyring();
     let id = keyring.blob_id(b"secret");
-    let secret = Piece::Blob { id, plain_len: 6, location: Location::Key };
+    let secret = Piece::Blob { id, plain_len: 6, location: BlobLocation::Key };
     let item = |path: &[u8], kind, content: Vec<Piece>| Item {
         key: ItemKey { source: "directory".to_owned(), path: path.to_vec() },
         kind,
@@ -112,8 +112,8 @@ fn manifest() -> Vec<u8> {
     let manifest = Manifest {
         sequence: proto_types::Sequence::new(1),
         key_bundle: BundleId::of(b"k"),
-        form: Form::Full,
-        totals: Totals::of(&items),
+        form: ManifestForm::Full,
+        totals: ManifestTotals::of(&items),
         items,
         proofs: vec![Proof { source: "directory".to_owned(), state: ProofState::Proved }],
         metadata: Default::default(),
@@ -132,7 +132,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn fuzz_bundle_files_are_refused_or_whole(at: Index, edits in edits()) {
+    fn fuzz_bundle_files_verify_only_when_unmodified(at: Index, edits in edits()) {
         let sample = FILES[at.index(FILES.len())];
         let bytes = changed(sample, &edits);
         prop_assert_eq!(fuzz::file(&bytes), bytes == sample, "only what was written verifies");
@@ -157,7 +157,7 @@ proptest! {
     }
 
     #[test]
-    fn fuzz_bytes_from_nowhere(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
+    fn fuzz_arbitrary_bytes_are_rejected(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
         prop_assert!(!fuzz::file(&bytes));
         fuzz::plaintext(&bytes);
         fuzz::key_text(&bytes);

@@ -10,7 +10,7 @@ use crate::OpenError;
 
 /// The owner and creation time that are recorded in a bundle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
+pub struct BundleIdentity {
     /// ID of the fleet.
     pub fleet: FleetId,
     /// ID of the cluster.
@@ -27,7 +27,7 @@ pub struct Identity {
 
 /// The properties that a reader expects of a bundle file. Fields that are `None` are not checked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Expect {
+pub struct BundleExpectation {
     /// Expected bundle kind.
     pub kind: Option<BundleKind>,
     /// Expected fleet.
@@ -42,7 +42,7 @@ pub struct Expect {
     pub signer: Option<SigningPublicKey>,
 }
 
-impl Expect {
+impl BundleExpectation {
     /// Expects nothing. Integrity is still checked, but the origin is unverified.
     pub fn anything() -> Self {
         Self::default()
@@ -74,7 +74,7 @@ impl Expect {
 
     /// Verifies a header's signature, and checks its kind, fleet, cluster, signer and sequence
     /// number. The ID is checked separately, by code that has the file's bytes.
-    pub fn check(&self, signed: &SignedHeader) -> Result<Origin, OpenError> {
+    pub fn check(&self, signed: &SignedHeader) -> Result<BundleOrigin, OpenError> {
         let header = signed.header();
         // Check the header's own signature first, so that a damaged header is not reported as
         // another cluster's or as a rollback.
@@ -83,9 +83,9 @@ impl Expect {
         let origin = match self.signer {
             Some(signer) => {
                 signed.verify(&signer)?;
-                Origin::Proven
+                BundleOrigin::Proven
             }
-            None => Origin::Unproven(header.signer.fingerprint()),
+            None => BundleOrigin::Unproven(header.signer.fingerprint()),
         };
         match self.sequence {
             Some(expected) if expected != header.sequence => {
@@ -111,7 +111,7 @@ impl Expect {
 
 /// Whether the creator of a file is verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
+pub enum BundleOrigin {
     /// Signed by the pinned key.
     Proven,
     /// Signed by this key, which is not pinned. The user must compare the fingerprint.
@@ -151,7 +151,7 @@ pub fn check_freshness(
 /// Returns the header for a new file, with the body fields still empty.
 pub(crate) fn blank_header(
     kind: BundleKind,
-    identity: &Identity,
+    identity: &BundleIdentity,
     signer: SigningPublicKey,
 ) -> ClearHeader {
     ClearHeader {

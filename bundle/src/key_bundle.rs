@@ -14,13 +14,13 @@ use zeroize::Zeroizing;
 use crate::blob::{BlobId, RecordKind};
 use crate::encoding::{Decoder, Encoder, Encoding};
 use crate::file::{FileWriter, SealedBundle};
-use crate::identity::{Expect, Identity, blank_header};
+use crate::identity::{BundleExpectation, BundleIdentity, blank_header};
 use crate::keyring::Keyring;
 use crate::keys::{ContentKey, Kek};
-use crate::manifest::{Item, Location, Piece};
+use crate::manifest::{Item, BlobLocation, Piece};
 use crate::record::{self, MAX_BLOB_BYTES, associated_data};
 use crate::recovery_public::RecoveryPublic;
-use crate::verify::{Verified, records, verify_bytes};
+use crate::verify::{VerifiedBundle, records, verify_bytes};
 use crate::wraps::open_wraps_with_kek;
 use crate::{OpenError, SealError, check_lineage, keyring_wire};
 
@@ -29,9 +29,9 @@ const KEY_INFO: &[u8] = b"strongroom key bundle record key v1";
 
 /// The source secrets of a backup, by blob ID. Zeroized on drop.
 #[derive(Default)]
-pub struct Secrets(BTreeMap<BlobId, Zeroizing<Vec<u8>>>);
+pub struct KeyBundleSecrets(BTreeMap<BlobId, Zeroizing<Vec<u8>>>);
 
-impl Secrets {
+impl KeyBundleSecrets {
     /// Creates an empty set.
     pub fn new() -> Self {
         Self::default()
@@ -67,32 +67,32 @@ impl Secrets {
 /// A decrypted key bundle.
 pub struct KeyBundle {
     /// The verified file.
-    pub file: Verified,
+    pub file: VerifiedBundle,
     /// The cluster's keys.
     pub keyring: Keyring,
     /// The sources' secrets.
-    pub secrets: Secrets,
+    pub secrets: KeyBundleSecrets,
 }
 
 /// The keys and secrets that a backup requires from its key bundle.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct KeyNeeds {
+pub struct KeyRequirements {
     /// The DEKs that encrypt its bundles.
     pub deks: BTreeSet<DekId>,
     /// The blobs that its manifest places in the key bundle.
     pub secrets: BTreeSet<BlobId>,
 }
 
-impl KeyNeeds {
+impl KeyRequirements {
     /// Collects the requirements of these items.
     pub fn of<'a>(items: impl IntoIterator<Item = &'a Item>) -> Self {
         let mut needs = Self::default();
         for piece in items.into_iter().flat_map(|item| &item.content) {
             match *piece {
-                Piece::Blob { location: Location::Config { dek, .. }, .. } => {
+                Piece::Blob { location: BlobLocation::Config { dek, .. }, .. } => {
                     needs.deks.insert(dek);
                 }
-                Piece::Blob { id, location: Location::Key, .. } => {
+                Piece::Blob { id, location: BlobLocation::Key, .. } => {
                     needs.secrets.insert(id);
                 }
                 Piece::Hole { .. } => {}
@@ -116,8 +116,8 @@ impl KeyNeeds {
 pub fn seal_key_bundle<W: Write>(
     writer: W,
     keyring: &Keyring,
-    secrets: &Secrets,
-    identity: &Identity,
+    secrets: &KeyBundleSecrets,
+    identity: &BundleIdentity,
     predecessor: BundleId,
     recovery: &RecoveryPublic,
     random: &dyn Random,
@@ -158,7 +158,7 @@ pub fn seal_key_bundle<W: Write>(
 pub fn open_key_bundle(
     file: &[u8],
     content_key: &ContentKey,
-    expect: &Expect,
+    expect: &BundleExpectation,
 ) -> Result<KeyBundle, OpenError> {
     let kind = BundleKind::Key;
     let verified = verify_bytes(file, &expect.of_kind(kind))?;
@@ -168,7 +168,7 @@ pub fn open_key_bundle(
         let key = record_key(content_key, index);
         let aad = record_aad(header, index);
         record::open(&mut decoder, &key, &aad, record, MAX_BLOB_BYTES)
-            .map_err(|why| why.of(kind, index))
+            .map_err(|why| why.into_open_error(kind, index))
     });
     let contents = |what| OpenError::Contents { kind, what };
     let keyring = opened.next().ok_or_else(|| contents("the keyring is missing"))??;
@@ -176,7 +176,7 @@ pub fn open_key_bundle(
     if keyring.lineage() != header.lineage || keyring.dek_ids() != header.dek_ids {
         return Err(contents("the keys listed in the header do not match the keyring"));
     }
-    let mut secrets = Secrets::new();
+    let mut secrets = KeyBundleSecrets::new();
     for plaintext in opened {
         let plaintext = plaintext?;
         let (id, secret) = plaintext
@@ -203,10 +203,10 @@ pub fn check_key_bundle(
     wraps_file: &[u8],
     kek: &Kek,
     pinned: &RecoveryPublic,
-    needs: &KeyNeeds,
-    expect: &Expect,
+    needs: &KeyRequirements,
+    expect: &BundleExpectation,
 ) -> Result<KeyBundle, OpenError> {
-    let expect = Expect { sequence: None, id: None, ..*expect };
+    let expect = BundleExpectation { sequence: None, id: None, ..*expect };
     let wraps = open_wraps_with_kek(wraps_file, kek, &expect)?;
     let (expected, found) = (pinned.fingerprint(), wraps.names.recovery_key);
     if expected != found {

@@ -72,7 +72,7 @@ impl KeyFileError {
 
     /// Returns whether the file may hold a valid key of another kind or version. Such a file must
     /// not be overwritten.
-    pub const fn is_of_another(&self) -> bool {
+    pub const fn is_other_kind_or_version(&self) -> bool {
         matches!(self, Self::Version { .. } | Self::WrongKind { .. })
     }
 }
@@ -120,7 +120,7 @@ impl KeyFileKind {
 
     /// Returns an error if the text has the kind line of a newer version. Returns `None` if the
     /// checksum matches a known version, because then the version digit is corrupted.
-    fn of_newer(&self, text: &str) -> Option<KeyFileError> {
+    fn newer_version_error(&self, text: &str) -> Option<KeyFileError> {
         let (line, (name, found)) = lines(text).find_map(|line| {
             let (name, found) = versioned(line)?;
             let known = KINDS.iter().filter_map(|kind| versioned(kind));
@@ -144,7 +144,7 @@ impl KeyFileKind {
 
     /// Classifies an unexpected first line as another kind of key, a truncation, or damage. The
     /// line is quoted only if it is a known kind, because it could be a secret.
-    fn not_the_kind(&self, found: &str) -> KeyFileError {
+    fn first_line_error(&self, found: &str) -> KeyFileError {
         let what = self.what;
         if let Some(kind) = KINDS.iter().find(|kind| **kind == found) {
             let found = (*kind).to_owned();
@@ -241,7 +241,7 @@ impl<'a> KeyFileReader<'a> {
         let wanted = kind.kind;
         let mut lines = Box::new(lines(text).skip_while(move |line| *line != wanted));
         if lines.next().is_none() {
-            return Err(kind.of_newer(text).unwrap_or_else(|| kind.not_the_kind(first)));
+            return Err(kind.newer_version_error(text).unwrap_or_else(|| kind.first_line_error(first)));
         }
         Ok(Self { what, lines, checksum: begin_checksum(kind.kind) })
     }

@@ -47,7 +47,7 @@ mod verify;
 mod wraps;
 
 pub use authority::{
-    AuthorityError, AuthorityNames, MAX_AUTHORITY_KEY_BYTES, open_authority, read_authority_names,
+    AuthorityError, AuthorityKeyOwner, MAX_AUTHORITY_KEY_BYTES, open_authority, read_authority_key_owner,
     seal_authority,
 };
 pub use blob::{BlobId, BlobOpener, BlobRef, BlobSealer, PlainBlob, SealedBlob};
@@ -55,32 +55,32 @@ pub use config::ConfigSealer;
 pub use encoding::Encoding;
 pub use error::{OpenError, SealError};
 pub use file::SealedBundle;
-pub use identity::{Expect, Freshness, Identity, Origin, check_freshness};
+pub use identity::{BundleExpectation, Freshness, BundleIdentity, BundleOrigin, check_freshness};
 pub use key_bundle::{
-    KeyBundle, KeyNeeds, Secrets, check_key_bundle, open_key_bundle, seal_key_bundle,
+    KeyBundle, KeyRequirements, KeyBundleSecrets, check_key_bundle, open_key_bundle, seal_key_bundle,
 };
 pub use key_file::{KeyFileError, MAX_KEY_FILE_BYTES};
 pub use keyring::{DEK_LIFETIME_MILLIS, Keyring};
 pub use keys::{ContentKey, Kek, RecoverySecret, SigningKey};
 pub use manifest::{
-    FileTime, Form, Item, ItemKey, ItemKind, Location, MAX_SOURCE_BYTES, Manifest, ManifestError,
-    Piece, Proof, ProofState, SourceMetadata, Totals, Xattr,
+    FileTime, ManifestForm, Item, ItemKey, ItemKind, BlobLocation, MAX_SOURCE_BYTES, Manifest, ManifestError,
+    Piece, Proof, ProofState, SourceMetadata, ManifestTotals, Xattr,
 };
 pub use manifest_file::{OpenedManifest, open_manifest, seal_list, seal_manifest};
-pub use manifest_merge::{Change, Diff, delta, diff, merge};
+pub use manifest_merge::{ManifestItemChange, ManifestDiff, delta, diff, merge};
 pub use record::MAX_BLOB_BYTES;
 pub use recovery_public::{RecoveryPublic, RecoveryPublicFile};
 pub use share::{MAX_SHARES, MIN_THRESHOLD, RecoveryShare, ShareError, ShareSet};
 pub use share_set::{AttestError, CombineError, ShareDigests, SplitError, check_next};
-pub use succession::FormerRecovery;
-pub use verify::{Verified, read_header, verify_bytes, verify_file};
+pub use succession::PreviousRecoveryKey;
+pub use verify::{VerifiedBundle, read_header, verify_bytes, verify_file};
 pub use wraps::{
-    OpenedWraps, WrapNames, open_wraps_with_kek, open_wraps_with_recovery, read_wrap_names,
+    OpenedWraps, WrappedKeysInfo, open_wraps_with_kek, open_wraps_with_recovery, read_wrapped_keys_info,
     seal_wraps,
 };
 
 /// Checks that a bundle is encrypted with the keyring of its own lineage.
-fn check_lineage(keyring: &Keyring, identity: &Identity) -> Result<(), SealError> {
+fn check_lineage(keyring: &Keyring, identity: &BundleIdentity) -> Result<(), SealError> {
     if keyring.lineage() == identity.lineage {
         return Ok(());
     }

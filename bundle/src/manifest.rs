@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto_types::{BundleId, Code, DekId, LEAD_BYTES, Sequence};
 
 use crate::blob::{BlobId, BlobRef};
-use crate::key_bundle::KeyNeeds;
+use crate::key_bundle::KeyRequirements;
 use crate::record::{MAX_BLOB_BYTES, MAX_SEALED_BYTES, MIN_SEALED_BYTES};
 
 /// Maximum length of a source label in bytes.
@@ -82,11 +82,11 @@ pub struct Manifest {
     /// The key bundle that decrypts the backup.
     pub key_bundle: BundleId,
     /// Full or delta.
-    pub form: Form,
+    pub form: ManifestForm,
     /// Full: all items. Delta: those added or changed since the base. Sorted by key.
     pub items: Vec<Item>,
     /// Totals of the whole backup, even in a delta.
-    pub totals: Totals,
+    pub totals: ManifestTotals,
     /// The status of each source, sorted by source.
     pub proofs: Vec<Proof>,
     /// Full: the metadata of every source that has any. Delta: only the entries that differ from the base, where
@@ -100,7 +100,7 @@ pub type SourceMetadata = BTreeMap<String, Vec<u8>>;
 
 /// Whether a manifest is full or a delta.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Form {
+pub enum ManifestForm {
     /// Lists all items.
     Full,
     /// The difference from a full manifest, never from another delta.
@@ -112,7 +112,7 @@ pub enum Form {
     },
 }
 
-impl Form {
+impl ManifestForm {
     /// Returns "full" or "delta".
     pub const fn as_str(&self) -> &'static str {
         match self {
@@ -137,7 +137,7 @@ impl Form {
 
 /// Counts over all items of a backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Totals {
+pub struct ManifestTotals {
     /// Number of items.
     pub items: u64,
     /// Number of items that are files.
@@ -146,7 +146,7 @@ pub struct Totals {
     pub bytes: u64,
 }
 
-impl Totals {
+impl ManifestTotals {
     /// Computes the totals of a list of items.
     pub fn of<'a>(items: impl IntoIterator<Item = &'a Item>) -> Self {
         items.into_iter().fold(Self::default(), |sum, item| Self {
@@ -259,7 +259,7 @@ pub enum Piece {
         /// Length of the plaintext in bytes.
         plain_len: u32,
         /// Location of the blob.
-        location: Location,
+        location: BlobLocation,
     },
     /// A run of zeros that is not stored.
     Hole {
@@ -270,7 +270,7 @@ pub enum Piece {
 
 /// The location of a blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Location {
+pub enum BlobLocation {
     /// In a config bundle.
     Config {
         /// ID of the bundle.
@@ -292,7 +292,7 @@ impl Piece {
         Self::Blob {
             id: blob.id,
             plain_len: blob.plain_len,
-            location: Location::Config {
+            location: BlobLocation::Config {
                 bundle,
                 dek: blob.dek,
                 offset: blob.offset,
@@ -313,9 +313,9 @@ impl Piece {
             Self::Blob {
                 id,
                 plain_len,
-                location: Location::Config { bundle, dek, offset, sealed_len },
+                location: BlobLocation::Config { bundle, dek, offset, sealed_len },
             } => Some((bundle, BlobRef { id, dek, offset, sealed_len, plain_len })),
-            Self::Blob { location: Location::Key, .. } | Self::Hole { .. } => None,
+            Self::Blob { location: BlobLocation::Key, .. } | Self::Hole { .. } => None,
         }
     }
 }
@@ -355,7 +355,7 @@ impl Item {
             && self.xattrs == other.xattrs
     }
 
-    fn flaw(&self) -> Option<&'static str> {
+    fn validation_error(&self) -> Option<&'static str> {
         if !(1..=MAX_SOURCE_BYTES).contains(&self.key.source.len()) {
             return Some("its source's label is empty or too long");
         }
@@ -396,8 +396,8 @@ impl Piece {
             return self.plain_len() > 0;
         };
         let place = match location {
-            Location::Key => true,
-            Location::Config { offset, sealed_len, .. } => {
+            BlobLocation::Key => true,
+            BlobLocation::Config { offset, sealed_len, .. } => {
                 offset >= LEAD_BYTES as u64
                     && offset <= u64::MAX / 2
                     && (MIN_SEALED_BYTES..=MAX_SEALED_BYTES).contains(&sealed_len)
@@ -433,7 +433,7 @@ impl Manifest {
             });
         }
         for (index, item) in items.clone().enumerate() {
-            if let Some(what) = item.flaw() {
+            if let Some(what) = item.validation_error() {
                 return Err(ManifestError::Item { index, what });
             }
         }
@@ -441,11 +441,11 @@ impl Manifest {
             return Err(ManifestError::Field { what: "its source statuses are out of order" });
         }
         match self.form {
-            Form::Full if self.totals != Totals::of(items.clone()) => Err(ManifestError::Totals),
-            Form::Delta { base, .. } if base.is_zero() => {
+            ManifestForm::Full if self.totals != ManifestTotals::of(items.clone()) => Err(ManifestError::Totals),
+            ManifestForm::Delta { base, .. } if base.is_zero() => {
                 Err(ManifestError::Field { what: "it is incremental but has no base manifest" })
             }
-            Form::Full | Form::Delta { .. } => Ok(()),
+            ManifestForm::Full | ManifestForm::Delta { .. } => Ok(()),
         }
     }
 
@@ -456,9 +456,9 @@ impl Manifest {
     }
 
     /// Returns the keys and secrets that the listed items require. The DEKs of the manifest files,
-    /// including a delta's base, are also required: see [`KeyNeeds::add_file`].
-    pub fn key_needs(&self) -> KeyNeeds {
-        KeyNeeds::of(&self.items)
+    /// including a delta's base, are also required: see [`KeyRequirements::add_file`].
+    pub fn key_needs(&self) -> KeyRequirements {
+        KeyRequirements::of(&self.items)
     }
 
     fn pieces(&self) -> impl Iterator<Item = &Piece> {

@@ -11,12 +11,12 @@ use zeroize::Zeroizing;
 use crate::blob::RecordKind;
 use crate::encoding::{Decoder, Encoder, Encoding};
 use crate::file::{FileWriter, SealedBundle};
-use crate::identity::{Expect, Identity, bad_field, blank_header};
+use crate::identity::{BundleExpectation, BundleIdentity, bad_field, blank_header};
 use crate::keyring::{Dek, Keyring};
 use crate::manifest::{Item, Manifest, ManifestError};
 use crate::manifest_wire::{ManifestReader, ManifestWriter};
 use crate::record::{self, associated_data};
-use crate::verify::{Verified, records, verify_bytes};
+use crate::verify::{VerifiedBundle, records, verify_bytes};
 use crate::{OpenError, SealError, check_lineage};
 
 /// Plaintext size of every record except the last.
@@ -29,7 +29,7 @@ const KEY_INFO: &[u8] = b"strongroom manifest record key v1";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenedManifest {
     /// The verified file.
-    pub file: Verified,
+    pub file: VerifiedBundle,
     /// The parsed manifest.
     pub manifest: Manifest,
 }
@@ -41,7 +41,7 @@ pub struct OpenedManifest {
 pub fn seal_manifest<W: Write>(
     writer: W,
     keyring: &Keyring,
-    identity: &Identity,
+    identity: &BundleIdentity,
     predecessor: BundleId,
     manifest: &Manifest,
     random: &dyn Random,
@@ -58,7 +58,7 @@ pub fn seal_manifest<W: Write>(
 pub fn seal_list<'a, W: Write>(
     writer: W,
     keyring: &Keyring,
-    identity: &Identity,
+    identity: &BundleIdentity,
     predecessor: BundleId,
     manifest: &'a Manifest,
     items: impl Iterator<Item = &'a Item> + Clone,
@@ -125,7 +125,7 @@ pub fn seal_list<'a, W: Write>(
 pub fn open_manifest(
     file: &[u8],
     keyring: &Keyring,
-    expect: &Expect,
+    expect: &BundleExpectation,
 ) -> Result<OpenedManifest, OpenError> {
     let kind = BundleKind::Manifest;
     let verified = verify_bytes(file, &expect.of_kind(kind))?;
@@ -140,7 +140,7 @@ pub fn open_manifest(
         let key = record_key(dek, header, index);
         let aad = record_aad(dek, header, index);
         let piece = record::open(&mut decoder, &key, &aad, record, PIECE_BYTES)
-            .map_err(|why| why.of(kind, index))?;
+            .map_err(|why| why.into_open_error(kind, index))?;
         reader.feed(&piece)?;
     }
     let manifest = reader.finish()?;

@@ -5,21 +5,21 @@ use std::cmp::Ordering;
 
 use proto_types::BundleId;
 
-use crate::manifest::{Form, Item, ItemKey, Manifest, ManifestError, Totals};
+use crate::manifest::{ManifestForm, Item, ItemKey, Manifest, ManifestError, ManifestTotals};
 
 /// Applies a delta to its base and returns the full manifest. The result has the delta's sequence
 /// number, key bundle and source statuses, and must match the delta's totals.
 ///
 /// # Errors
 /// Returns [`ManifestError::WrongBase`] or [`ManifestError::WrongForm`] if the manifests do not
-/// belong together, and [`ManifestError::Totals`] if the result does not match the delta's totals.
+/// belong together, and [`ManifestError::ManifestTotals`] if the result does not match the delta's totals.
 pub fn merge(
     base_id: BundleId,
     base: Manifest,
     delta: Manifest,
 ) -> Result<Manifest, ManifestError> {
-    only_full(&base)?;
-    let Form::Delta { base: expected, removed } = delta.form else {
+    require_full(&base)?;
+    let ManifestForm::Delta { base: expected, removed } = delta.form else {
         return Err(ManifestError::WrongForm { expected: "delta", found: "full" });
     };
     if expected != base_id {
@@ -44,7 +44,7 @@ pub fn merge(
             what: "it removes an item that its base does not have",
         });
     }
-    if Totals::of(&items) != delta.totals {
+    if ManifestTotals::of(&items) != delta.totals {
         return Err(ManifestError::Totals);
     }
     let mut metadata = base.metadata;
@@ -53,7 +53,7 @@ pub fn merge(
     Ok(Manifest {
         sequence: delta.sequence,
         key_bundle: delta.key_bundle,
-        form: Form::Full,
+        form: ManifestForm::Full,
         items,
         totals: delta.totals,
         proofs: delta.proofs,
@@ -71,8 +71,8 @@ pub fn delta(
     base: &Manifest,
     point: &Manifest,
 ) -> Result<Manifest, ManifestError> {
-    only_full(base)?;
-    only_full(point)?;
+    require_full(base)?;
+    require_full(point)?;
     let (mut removed, mut items) = (Vec::new(), Vec::new());
     for pair in pairs(&base.items, &point.items) {
         match pair {
@@ -88,7 +88,7 @@ pub fn delta(
     Ok(Manifest {
         sequence: point.sequence,
         key_bundle: point.key_bundle,
-        form: Form::Delta { base: base_id, removed },
+        form: ManifestForm::Delta { base: base_id, removed },
         items,
         totals: point.totals,
         proofs: point.proofs.clone(),
@@ -98,18 +98,18 @@ pub fn delta(
 
 /// The differences between two item lists.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Diff<'a> {
+pub struct ManifestDiff<'a> {
     /// Items that are only in the newer list.
     pub added: Vec<&'a Item>,
     /// Items that are only in the older list.
     pub removed: Vec<&'a Item>,
     /// Items that are in both lists and differ.
-    pub changed: Vec<Change<'a>>,
+    pub changed: Vec<ManifestItemChange<'a>>,
 }
 
 /// An item that differs between two backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Change<'a> {
+pub struct ManifestItemChange<'a> {
     /// The older version.
     pub old: &'a Item,
     /// The newer version.
@@ -122,8 +122,8 @@ pub struct Change<'a> {
 }
 
 /// Compares two sorted item lists of one cluster, ignoring where their blobs are stored.
-pub fn diff<'a>(old: &'a [Item], new: &'a [Item]) -> Diff<'a> {
-    let mut diff = Diff::default();
+pub fn diff<'a>(old: &'a [Item], new: &'a [Item]) -> ManifestDiff<'a> {
+    let mut diff = ManifestDiff::default();
     for pair in pairs(old, new) {
         match pair {
             (None, Some(new)) => diff.added.push(new),
@@ -131,7 +131,7 @@ pub fn diff<'a>(old: &'a [Item], new: &'a [Item]) -> Diff<'a> {
             (Some(old), Some(new)) => {
                 let (content, metadata) = (!old.same_content(new), !old.same_metadata(new));
                 if content || metadata {
-                    diff.changed.push(Change { old, new, content, metadata });
+                    diff.changed.push(ManifestItemChange { old, new, content, metadata });
                 }
             }
             (None, None) => {}
@@ -140,10 +140,10 @@ pub fn diff<'a>(old: &'a [Item], new: &'a [Item]) -> Diff<'a> {
     diff
 }
 
-fn only_full(manifest: &Manifest) -> Result<(), ManifestError> {
+fn require_full(manifest: &Manifest) -> Result<(), ManifestError> {
     match manifest.form {
-        Form::Full => Ok(()),
-        Form::Delta { .. } => {
+        ManifestForm::Full => Ok(()),
+        ManifestForm::Delta { .. } => {
             Err(ManifestError::WrongForm { expected: "full", found: manifest.form.as_str() })
         }
     }

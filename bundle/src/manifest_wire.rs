@@ -12,8 +12,8 @@ use proto_types::{BundleId, DekId, Sequence};
 
 use crate::blob::BlobId;
 use crate::manifest::{
-    FileTime, Form, Item, ItemKey, ItemKind, Location, Manifest, ManifestError, Piece, Proof,
-    ProofState, Totals, Xattr,
+    FileTime, ManifestForm, Item, ItemKey, ItemKind, BlobLocation, Manifest, ManifestError, Piece, Proof,
+    ProofState, ManifestTotals, Xattr,
 };
 
 /// Maximum size of one message. It is enough for a 4 TiB item in 1 MiB blobs.
@@ -133,16 +133,16 @@ pub(crate) struct ManifestWriter<'a, I> {
     manifest: &'a Manifest,
     items: I,
     head: HeadWire,
-    bundles: Table<BundleId>,
-    deks: Table<DekId>,
-    sources: Table<&'a str>,
+    bundles: InternTable<BundleId>,
+    deks: InternTable<DekId>,
+    sources: InternTable<&'a str>,
 }
 
 impl<'a, I: Iterator<Item = &'a Item> + Clone> ManifestWriter<'a, I> {
     /// Creates a writer for a manifest with `items` in place of its own.
     pub(crate) fn new(manifest: &'a Manifest, items: I) -> Self {
         let (mut bundles, mut deks, mut sources) =
-            (Table::default(), Table::default(), Table::default());
+            (InternTable::default(), InternTable::default(), InternTable::default());
         let mut item_count = 0;
         for item in items.clone() {
             item_count += 1;
@@ -188,14 +188,14 @@ impl<'a, I: Iterator<Item = &'a Item> + Clone> ManifestWriter<'a, I> {
             put(&self.item_to_wire(item))?;
         }
         for key in self.manifest.form.removed() {
-            put(&KeyWire { source: self.sources.place(&&*key.source), path: key.path.clone() })?;
+            put(&KeyWire { source: self.sources.index_of(&&*key.source), path: key.path.clone() })?;
         }
         Ok(())
     }
 
     fn item_to_wire(&self, item: &Item) -> ItemWire {
         ItemWire {
-            source: self.sources.place(&&*item.key.source),
+            source: self.sources.index_of(&&*item.key.source),
             path: item.key.path.clone(),
             kind: match item.kind {
                 ItemKind::File => 1,
@@ -228,9 +228,9 @@ impl<'a, I: Iterator<Item = &'a Item> + Clone> ManifestWriter<'a, I> {
             Piece::Blob { id, plain_len, location } => {
                 let mut wire =
                     PieceWire { id: id.as_bytes().to_vec(), plain_len, ..PieceWire::default() };
-                if let Location::Config { bundle, dek, offset, sealed_len } = location {
-                    wire.bundle = self.bundles.place(&bundle) + 1;
-                    wire.dek = self.deks.place(&dek);
+                if let BlobLocation::Config { bundle, dek, offset, sealed_len } = location {
+                    wire.bundle = self.bundles.index_of(&bundle) + 1;
+                    wire.dek = self.deks.index_of(&dek);
                     wire.offset = offset;
                     wire.sealed_len = sealed_len;
                 }
@@ -252,18 +252,18 @@ impl<M: Message> EncodeDelimited for M {
 }
 
 /// Distinct values in insertion order.
-struct Table<T> {
+struct InternTable<T> {
     list: Vec<T>,
     places: HashMap<T, u32>,
 }
 
-impl<T> Default for Table<T> {
+impl<T> Default for InternTable<T> {
     fn default() -> Self {
         Self { list: Vec::new(), places: HashMap::new() }
     }
 }
 
-impl<T: Copy + Eq + Hash> Table<T> {
+impl<T: Copy + Eq + Hash> InternTable<T> {
     fn add(&mut self, value: T) {
         let next = u32::try_from(self.list.len()).expect("fewer bundles than 2^32");
         self.places.entry(value).or_insert_with(|| {
@@ -271,7 +271,7 @@ impl<T: Copy + Eq + Hash> Table<T> {
             next
         });
     }
-    fn place(&self, value: &T) -> u32 {
+    fn index_of(&self, value: &T) -> u32 {
         *self.places.get(value).expect("every value was added before")
     }
 }
@@ -281,12 +281,12 @@ impl<T: Copy + Eq + Hash> Table<T> {
 pub(crate) struct ManifestReader {
     /// Bytes that do not form a complete message yet.
     pending: Vec<u8>,
-    head: Option<Head>,
+    head: Option<ManifestHead>,
     items: Vec<Item>,
     removed: Vec<ItemKey>,
 }
 
-struct Head {
+struct ManifestHead {
     manifest: Manifest,
     bundles: Vec<BundleId>,
     deks: Vec<DekId>,
@@ -311,19 +311,19 @@ impl ManifestReader {
 
     /// Checks that the stream is complete, and returns the validated manifest.
     pub(crate) fn finish(self) -> Result<Manifest, ManifestError> {
-        let head = self.head.ok_or_else(|| bad("its header is missing"))?;
+        let head = self.head.ok_or_else(|| invalid_manifest("its header is missing"))?;
         if !self.pending.is_empty()
             || self.items.len() as u64 != head.items
             || self.removed.len() as u64 != head.removed
         {
-            return Err(bad("it is truncated"));
+            return Err(invalid_manifest("it is truncated"));
         }
         let mut manifest = head.manifest;
         manifest.items = self.items;
         match &mut manifest.form {
-            Form::Delta { removed, .. } => *removed = self.removed,
-            Form::Full if self.removed.is_empty() => {}
-            Form::Full => return Err(bad("it is a full manifest but lists removed items")),
+            ManifestForm::Delta { removed, .. } => *removed = self.removed,
+            ManifestForm::Full if self.removed.is_empty() => {}
+            ManifestForm::Full => return Err(invalid_manifest("it is a full manifest but lists removed items")),
         }
         manifest.check()?;
         Ok(manifest)
@@ -331,7 +331,7 @@ impl ManifestReader {
 
     fn message(&mut self, message: &[u8]) -> Result<(), ManifestError> {
         let Some(head) = &self.head else {
-            self.head = Some(Head::from_wire(parse(message)?)?);
+            self.head = Some(ManifestHead::from_wire(parse(message)?)?);
             return Ok(());
         };
         if (self.items.len() as u64) < head.items {
@@ -341,25 +341,25 @@ impl ManifestReader {
             let KeyWire { source, path } = parse(message)?;
             self.removed.push(ItemKey { source: head.source(source)?, path });
         } else {
-            return Err(bad("it has trailing data"));
+            return Err(invalid_manifest("it has trailing data"));
         }
         Ok(())
     }
 }
 
-impl Head {
+impl ManifestHead {
     fn from_wire(wire: HeadWire) -> Result<Self, ManifestError> {
         let bundle = |bytes: &[u8]| {
-            BundleId::from_slice(bytes).map_err(|_| bad("a bundle ID has the wrong length"))
+            BundleId::from_slice(bytes).map_err(|_| invalid_manifest("a bundle ID has the wrong length"))
         };
         let form = if wire.base.is_empty() {
-            Form::Full
+            ManifestForm::Full
         } else {
-            Form::Delta { base: bundle(&wire.base)?, removed: Vec::new() }
+            ManifestForm::Delta { base: bundle(&wire.base)?, removed: Vec::new() }
         };
         let proofs = wire.proofs.into_iter().map(proof_from_wire).collect::<Result<_, _>>()?;
         let totals =
-            Totals { items: wire.total_items, files: wire.total_files, bytes: wire.total_bytes };
+            ManifestTotals { items: wire.total_items, files: wire.total_files, bytes: wire.total_bytes };
         let manifest = Manifest {
             sequence: Sequence::new(wire.sequence),
             key_bundle: bundle(&wire.key_bundle)?,
@@ -376,7 +376,7 @@ impl Head {
                 .deks
                 .iter()
                 .map(|id| {
-                    DekId::from_slice(id).map_err(|_| bad("a data key ID has the wrong length"))
+                    DekId::from_slice(id).map_err(|_| invalid_manifest("a data key ID has the wrong length"))
                 })
                 .collect::<Result<_, _>>()?,
             sources: wire.sources,
@@ -427,14 +427,14 @@ impl Head {
             return if wire == (PieceWire { hole: wire.hole, ..PieceWire::default() }) {
                 Ok(Piece::Hole { len: wire.hole })
             } else {
-                Err(bad("a sparse hole also references a blob"))
+                Err(invalid_manifest("a sparse hole also references a blob"))
             };
         }
         let id = <[u8; BlobId::LEN]>::try_from(&wire.id[..])
-            .map_err(|_| bad("a blob ID has the wrong length"))?;
+            .map_err(|_| invalid_manifest("a blob ID has the wrong length"))?;
         let location = match wire.bundle.checked_sub(1) {
-            None => Location::Key,
-            Some(place) => Location::Config {
+            None => BlobLocation::Key,
+            Some(place) => BlobLocation::Config {
                 bundle: *entry(&self.bundles, place)?,
                 dek: *entry(&self.deks, wire.dek)?,
                 offset: wire.offset,
@@ -459,39 +459,39 @@ fn proof_from_wire(wire: ProofWire) -> Result<Proof, ManifestError> {
         1 => ProofState::Proved,
         2 => ProofState::Unproved(wire.why),
         3 => ProofState::Failed(wire.why),
-        _ => return Err(bad("a source has no status")),
+        _ => return Err(invalid_manifest("a source has no status")),
     };
     Ok(Proof { source: wire.source, state })
 }
 
 /// A message and the bytes that follow it.
-type Split<'a> = (&'a [u8], &'a [u8]);
+type MessageAndRest<'a> = (&'a [u8], &'a [u8]);
 
 /// Splits off the first complete message, if there is one.
-fn split_message(bytes: &[u8]) -> Result<Option<Split<'_>>, ManifestError> {
+fn split_message(bytes: &[u8]) -> Result<Option<MessageAndRest<'_>>, ManifestError> {
     let mut rest = bytes;
     let Ok(len) = prost::encoding::decode_varint(&mut rest) else {
         // A varint has at most ten bytes, so a shorter input may be incomplete.
-        return if bytes.len() < 10 { Ok(None) } else { Err(bad("cannot parse a length")) };
+        return if bytes.len() < 10 { Ok(None) } else { Err(invalid_manifest("cannot parse a length")) };
     };
     if len > MAX_MESSAGE_BYTES {
-        return Err(bad("a message is too long"));
+        return Err(invalid_manifest("a message is too long"));
     }
-    let len = usize::try_from(len).map_err(|_| bad("a message is too long"))?;
+    let len = usize::try_from(len).map_err(|_| invalid_manifest("a message is too long"))?;
     Ok(rest.split_at_checked(len))
 }
 
 fn parse<M: Message + Default>(message: &[u8]) -> Result<M, ManifestError> {
-    M::decode(message).map_err(|_| bad("cannot parse a message"))
+    M::decode(message).map_err(|_| invalid_manifest("cannot parse a message"))
 }
 
 fn entry<T>(table: &[T], place: u32) -> Result<&T, ManifestError> {
     usize::try_from(place)
         .ok()
         .and_then(|place| table.get(place))
-        .ok_or_else(|| bad("a table index is out of range"))
+        .ok_or_else(|| invalid_manifest("a table index is out of range"))
 }
 
-fn bad(what: &'static str) -> ManifestError {
+fn invalid_manifest(what: &'static str) -> ManifestError {
     ManifestError::Field { what }
 }

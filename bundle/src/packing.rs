@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn packing_stands_for_base64_in_quotes() {
+    fn packing_decodes_quoted_base64() {
         let value = "QUJD".repeat(20);
         let secret = format!(r#"{{"data":{{"a":"{value}","b":"{value}QUI=","c":"QQ=="}}}}"#);
         let mut expected = Vec::new();
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn packing_leaves_what_would_come_back_otherwise() {
+    fn packing_skips_non_canonical_base64() {
         let value = "QUJD".repeat(16);
         for (string, is_packed) in [
             (value.clone(), true),
@@ -171,7 +171,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn packing_gives_every_text_back_and_is_never_longer(text in text()) {
+        fn packing_round_trips_and_never_grows(text in text()) {
             if let Some(packed) = packed(&text) {
                 prop_assert!(packed.len() <= text.len());
                 let unpacked = unpack(&packed, text.len()).unwrap();

@@ -53,7 +53,7 @@ pub(crate) fn seal(
     random.fill(&mut nonce);
     // Allocate the full size up front. Growing the buffer for the tag would copy the record and
     // double the allocation.
-    let room = encoder.room(plaintext.len(), encoding);
+    let room = encoder.max_encoded_len(plaintext.len(), encoding);
     let mut record = Vec::with_capacity(PREFIX_BYTES + room + TAG_BYTES);
     record.extend_from_slice(&[0; 4]);
     record.extend_from_slice(&nonce);
@@ -70,16 +70,16 @@ pub(crate) fn seal(
 
 /// The reason why a record could not be decrypted.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Unopened {
+pub(crate) enum RecordOpenError {
     /// It is not authentic, or is longer than expected.
     Damaged,
     /// It is authentic, but uses an encoding from a newer version.
     Newer,
 }
 
-impl Unopened {
+impl RecordOpenError {
     /// Converts this to the error for a record of a manifest or key bundle.
-    pub(crate) const fn of(self, kind: proto_types::BundleKind, index: u32) -> crate::OpenError {
+    pub(crate) const fn into_open_error(self, kind: proto_types::BundleKind, index: u32) -> crate::OpenError {
         match self {
             Self::Damaged => crate::OpenError::Sealed { kind, index },
             Self::Newer => crate::OpenError::NewerRecord { kind, index },
@@ -94,9 +94,9 @@ pub(crate) fn open(
     aad: &[u8],
     record: &[u8],
     limit: usize,
-) -> Result<Zeroizing<Vec<u8>>, Unopened> {
-    let encoded = decrypt(key, aad, record).ok_or(Unopened::Damaged)?;
-    let why = if encoding::is_newer(&encoded) { Unopened::Newer } else { Unopened::Damaged };
+) -> Result<Zeroizing<Vec<u8>>, RecordOpenError> {
+    let encoded = decrypt(key, aad, record).ok_or(RecordOpenError::Damaged)?;
+    let why = if encoding::is_newer(&encoded) { RecordOpenError::Newer } else { RecordOpenError::Damaged };
     decoder.decode(&encoded, limit).ok_or(why)
 }
 
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_written_into_room_that_was_there() {
+    fn records_are_written_without_reallocation() {
         let key = Secret32::from_slice(&[1; 32]).unwrap();
         let mut encoder = Encoder::new(BundleFormat::V2);
         // Incompressible data needs the most space.
@@ -153,13 +153,13 @@ mod tests {
     }
 
     #[test]
-    fn records_of_a_newer_program_are_told_from_damaged_ones() {
+    fn records_from_newer_versions_are_not_reported_damaged() {
         let key = Secret32::from_slice(&[1; 32]).unwrap();
         let mut encoder = Encoder::new(BundleFormat::V3);
         let mut sealed =
             seal(&mut encoder, &key, b"", b"x", Encoding::Compress, &SystemRandom).unwrap();
         let mut decoder = Decoder::new();
-        assert_eq!(open(&mut decoder, &key, b"", &sealed, 0).unwrap_err(), Unopened::Damaged);
+        assert_eq!(open(&mut decoder, &key, b"", &sealed, 0).unwrap_err(), RecordOpenError::Damaged);
         let nonce: [u8; NONCE_BYTES] = sealed[4..PREFIX_BYTES].try_into().unwrap();
         let mut newer = [5, b'x'];
         let tag = cipher(&key)
@@ -168,10 +168,10 @@ mod tests {
         sealed.truncate(PREFIX_BYTES);
         sealed.extend(newer);
         sealed.extend_from_slice(&tag);
-        assert_eq!(open(&mut decoder, &key, b"", &sealed, 1).unwrap_err(), Unopened::Newer);
-        let of_manifest = Unopened::Newer.of(proto_types::BundleKind::Manifest, 0);
+        assert_eq!(open(&mut decoder, &key, b"", &sealed, 1).unwrap_err(), RecordOpenError::Newer);
+        let of_manifest = RecordOpenError::Newer.into_open_error(proto_types::BundleKind::Manifest, 0);
         assert_eq!(of_manifest.code(), proto_types::Code::UnsupportedVersion);
         sealed[PREFIX_BYTES] ^= 1;
-        assert_eq!(open(&mut decoder, &key, b"", &sealed, 1).unwrap_err(), Unopened::Damaged);
+        assert_eq!(open(&mut decoder, &key, b"", &sealed, 1).unwrap_err(), RecordOpenError::Damaged);
     }
 }

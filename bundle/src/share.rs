@@ -217,7 +217,7 @@ impl RecoveryShare {
     /// Parses a share from its text form or from a share file. Lines that start with `#` are
     /// ignored. Errors never quote the input.
     pub fn from_text(text: &str) -> Result<Self, ShareError> {
-        let written = characters(text);
+        let written = normalize(text);
         if written.is_empty() {
             return Err(ShareError::Missing);
         }
@@ -235,7 +235,7 @@ impl RecoveryShare {
         if data.len() > CHARACTERS {
             return Err(ShareError::TooLong);
         }
-        let checked = CheckedHrpstring::new::<Bech32m>(&written).map_err(|_| misread(&written))?;
+        let checked = CheckedHrpstring::new::<Bech32m>(&written).map_err(|_| locate_typo(&written))?;
         let mut bytes = Zeroizing::new([0; SHARE_BYTES]);
         for (place, byte) in bytes.iter_mut().zip(checked.byte_iter()) {
             *place = byte;
@@ -295,7 +295,7 @@ impl RecoveryShare {
 
     fn from_bytes(bytes: &[u8; SHARE_BYTES]) -> Result<Self, ShareError> {
         let impossible = |what| ShareError::Contents { what };
-        let mut fields = crate::wraps::Fields(bytes);
+        let mut fields = crate::wraps::FieldReader(bytes);
         let short = || impossible("length");
         let [version] = fields.take().ok_or_else(short)?;
         if version != VERSION {
@@ -313,7 +313,7 @@ impl RecoveryShare {
 /// Locates a single wrong character by finding the substitution that makes the checksum valid.
 /// There is at most one. The error reports its position but never corrects it, because the user can
 /// check the paper copy.
-fn misread(written: &str) -> ShareError {
+fn locate_typo(written: &str) -> ShareError {
     let mut tried = Zeroizing::new(written.as_bytes().to_vec());
     for at in START.len()..written.len() {
         let before = tried[at];
@@ -330,7 +330,7 @@ fn misread(written: &str) -> ShareError {
 }
 
 /// Returns the text in lowercase, without comments, whitespace and hyphens.
-fn characters(text: &str) -> Zeroizing<String> {
+fn normalize(text: &str) -> Zeroizing<String> {
     let mut written = Zeroizing::new(String::with_capacity(MAX_KEY_FILE_BYTES));
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
     let all = lines.flat_map(str::chars).filter(|c| !c.is_whitespace() && *c != '-');

@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 use crate::keys::RecoverySecret;
 use crate::secret::Secret32;
 use crate::share::{MAX_SHARES, MIN_THRESHOLD, RecoveryShare, ShareSet};
-use crate::wraps::HandedIn;
+use crate::wraps::RngAdapter;
 
 /// The threshold or the number of shares is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -144,7 +144,7 @@ impl RecoverySecret {
             .ok_or_else(impossible)?;
         let (at_least, count) = (usize::from(threshold), usize::from(total));
         // The library leaves only the polynomial of the last byte in freed memory.
-        let raw = Gf256::split_bytes(at_least, count, self.seed().expose(), HandedIn(random));
+        let raw = Gf256::split_bytes(at_least, count, self.seed().expose(), RngAdapter(random));
         let raw = Zeroizing::new(raw.map_err(|_| impossible())?);
         let share = |raw: &Vec<u8>| {
             let (index, value) = raw.split_first()?;
@@ -158,13 +158,13 @@ impl RecoverySecret {
     ///
     /// Fails if the shares are from different sets, too few, duplicated or altered.
     pub fn from_shares(shares: &[&RecoveryShare]) -> Result<Self, CombineError> {
-        let set = check_together(shares)?;
+        let set = check_share_set(shares)?;
         let secret = interpolate(shares).ok_or(CombineError::None)?;
         let found = secret.public().fingerprint();
         if set.is_of(found) {
             return Ok(secret);
         }
-        Err(match odd_one(shares, &set) {
+        Err(match find_altered_share(shares, &set) {
             Some(at) => CombineError::OddOne { at, index: shares[at].index(), set },
             None => CombineError::OtherKey { set, found },
         })
@@ -179,7 +179,7 @@ fn interpolate(shares: &[&RecoveryShare]) -> Option<RecoverySecret> {
 }
 
 /// Returns the position of a share without which the others reconstruct the key, if enough remain.
-fn odd_one(shares: &[&RecoveryShare], set: &ShareSet) -> Option<usize> {
+fn find_altered_share(shares: &[&RecoveryShare], set: &ShareSet) -> Option<usize> {
     if shares.len() <= usize::from(set.threshold()) {
         return None;
     }
@@ -198,7 +198,7 @@ fn raw_share(share: &RecoveryShare) -> Vec<u8> {
 }
 
 /// Checks that the shares belong to one set and reach its threshold, and returns the set.
-fn check_together(shares: &[&RecoveryShare]) -> Result<ShareSet, CombineError> {
+fn check_share_set(shares: &[&RecoveryShare]) -> Result<ShareSet, CombineError> {
     let first = shares.first().ok_or(CombineError::None)?;
     let set = *first.set();
     for (at, share) in shares.iter().enumerate() {

@@ -8,7 +8,7 @@ use crate::recovery_public::RecoveryPublic;
 
 /// A previous recovery key, as reported by the coordinators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FormerRecovery {
+pub struct PreviousRecoveryKey {
     /// Its public keys.
     pub key: RecoveryPublic,
     /// Its signature on the succession statement.
@@ -46,7 +46,7 @@ impl SigningKey {
 impl RecoveryPublic {
     /// Returns whether every step from this pinned key to `newest` is signed. `former` lists the
     /// previous keys, oldest first. A key leads to itself without any steps.
-    pub fn leads_to(&self, fleet: FleetId, former: &[FormerRecovery], newest: &Self) -> bool {
+    pub fn leads_to(&self, fleet: FleetId, former: &[PreviousRecoveryKey], newest: &Self) -> bool {
         if self == newest {
             return true;
         }

@@ -9,14 +9,14 @@ use proto_types::{
 };
 
 use crate::OpenError;
-use crate::identity::{Expect, Origin, bad_field};
+use crate::identity::{BundleExpectation, BundleOrigin, bad_field};
 use crate::record::{MAX_SEALED_BYTES, MIN_SEALED_BYTES, NONCE_BYTES};
 use crate::wraps::MAX_WRAP_BYTES;
 use proto_types::{HeaderError, Sha256};
 
 /// A file whose contents, header and signature are consistent and meet the reader's expectations.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerifiedBundle {
     /// SHA-256 of the whole file.
     pub id: BundleId,
     /// The signed header.
@@ -24,17 +24,17 @@ pub struct Verified {
     /// Length of the whole file.
     pub bytes: u64,
     /// Whether it was signed by the pinned key.
-    pub origin: Origin,
+    pub origin: BundleOrigin,
 }
 
 /// Reads a whole file and runs every check that needs no key (invariant B3).
 ///
 /// Returns the first error, in this order: not a bundle, truncation, header, expectation, body
 /// hash, records.
-pub fn verify_file(mut reader: impl Read, expect: &Expect) -> Result<Verified, OpenError> {
+pub fn verify_file(mut reader: impl Read, expect: &BundleExpectation) -> Result<VerifiedBundle, OpenError> {
     let mut chunk = vec![0; 64 * 1024];
     let mut tail: Vec<u8> = Vec::with_capacity(chunk.len() + MAX_TRAILER_BYTES);
-    let mut scan = Scan::default();
+    let mut scan = BodyScanner::default();
     let mut file_bytes = 0_u64;
     loop {
         let len = match reader.read(&mut chunk) {
@@ -54,8 +54,8 @@ pub fn verify_file(mut reader: impl Read, expect: &Expect) -> Result<Verified, O
 }
 
 /// Like [`verify_file`], for a file in memory.
-pub fn verify_bytes(file: &[u8], expect: &Expect) -> Result<Verified, OpenError> {
-    let mut scan = Scan::default();
+pub fn verify_bytes(file: &[u8], expect: &BundleExpectation) -> Result<VerifiedBundle, OpenError> {
+    let mut scan = BodyScanner::default();
     let body = file.len().saturating_sub(MAX_TRAILER_BYTES);
     scan.feed(&file[..body])?;
     scan.finish(&file[body..], file.len() as u64, expect)
@@ -65,8 +65,8 @@ pub fn verify_bytes(file: &[u8], expect: &Expect) -> Result<Verified, OpenError>
 /// ID.
 pub fn read_header<F: Read + Seek>(
     file: &mut F,
-    expect: &Expect,
-) -> Result<(SignedHeader, Origin), OpenError> {
+    expect: &BundleExpectation,
+) -> Result<(SignedHeader, BundleOrigin), OpenError> {
     let file_bytes = file.seek(SeekFrom::End(0)).map_err(OpenError::Read)?;
     let tail_bytes = file_bytes.min(MAX_TRAILER_BYTES as u64);
     let mut tail = Vec::with_capacity(MAX_TRAILER_BYTES);
@@ -136,7 +136,7 @@ fn read_trailer(
 /// Scans a body incrementally: hashes it, parses its lead, and checks that the records cover it
 /// exactly.
 #[derive(Default)]
-struct Scan {
+struct BodyScanner {
     hash: Sha256,
     /// Bytes read so far of the lead or the current record's length field.
     field: Vec<u8>,
@@ -149,7 +149,7 @@ struct Scan {
     broken: Option<u32>,
 }
 
-impl Scan {
+impl BodyScanner {
     fn feed(&mut self, mut bytes: &[u8]) -> Result<(), OpenError> {
         self.hash.update(bytes);
         while !bytes.is_empty() && self.broken.is_none() {
@@ -199,8 +199,8 @@ impl Scan {
         mut self,
         tail: &[u8],
         file_bytes: u64,
-        expect: &Expect,
-    ) -> Result<Verified, OpenError> {
+        expect: &BundleExpectation,
+    ) -> Result<VerifiedBundle, OpenError> {
         // In a short file, part or all of the lead is still in the tail.
         let lead = match self.lead {
             Some(lead) => lead,
@@ -231,7 +231,7 @@ impl Scan {
         let id = BundleId::from_bytes(self.hash.finalize());
         match expect.id {
             Some(expected) if expected != id => Err(OpenError::WrongId { expected, found: id }),
-            _ => Ok(Verified { id, header: signed, bytes: file_bytes, origin }),
+            _ => Ok(VerifiedBundle { id, header: signed, bytes: file_bytes, origin }),
         }
     }
 }

@@ -23,13 +23,13 @@ use subtle::ConstantTimeEq;
 use zeroize::{Zeroize, Zeroizing};
 
 use crate::file::{FileWriter, SealedBundle};
-use crate::identity::{Expect, Identity, bad_field, blank_header};
+use crate::identity::{BundleExpectation, BundleIdentity, bad_field, blank_header};
 use crate::keyring::Keyring;
 use crate::keys::{ContentKey, Kek, RecoveryKem, RecoverySecret};
 use crate::record::{NONCE_BYTES, TAG_BYTES, associated_data, cipher};
 use crate::recovery_public::RecoveryPublic;
 use crate::secret::Secret32;
-use crate::verify::{Verified, records, verify_bytes};
+use crate::verify::{VerifiedBundle, records, verify_bytes};
 use crate::{OpenError, SealError, check_lineage};
 
 /// Maximum length of a record in this file, excluding its length field.
@@ -52,7 +52,7 @@ const RECOVERY_WRAP_BYTES: usize = 1 + 1 + 6 + 32 + 32 + 32 + SEALED_KEY_BYTES;
 
 /// The metadata of a wrapped keys file, which is readable without a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WrapNames {
+pub struct WrappedKeysInfo {
     /// The key bundle whose content key is wrapped.
     pub key_bundle: BundleId,
     /// Generation of the KEK used for the first wrap.
@@ -64,9 +64,9 @@ pub struct WrapNames {
 /// A decrypted wrapped keys file.
 pub struct OpenedWraps {
     /// The verified file.
-    pub file: Verified,
+    pub file: VerifiedBundle,
     /// The file's metadata.
-    pub names: WrapNames,
+    pub names: WrappedKeysInfo,
     /// The content key of the key bundle.
     pub content_key: ContentKey,
 }
@@ -80,7 +80,7 @@ pub fn seal_wraps<W: Write>(
     keyring: &Keyring,
     content_key: &ContentKey,
     key_bundle: BundleId,
-    identity: &Identity,
+    identity: &BundleIdentity,
     recovery: &RecoveryPublic,
     random: &dyn Random,
 ) -> Result<(SealedBundle, W), SealError> {
@@ -102,8 +102,8 @@ pub fn seal_wraps<W: Write>(
 }
 
 /// Verifies a wrapped keys file and returns its metadata, without decrypting it.
-pub fn read_wrap_names(file: &[u8], expect: &Expect) -> Result<WrapNames, OpenError> {
-    Wraps::read(file, expect).map(|wraps| wraps.names())
+pub fn read_wrapped_keys_info(file: &[u8], expect: &BundleExpectation) -> Result<WrappedKeysInfo, OpenError> {
+    WrappedKeysFile::read(file, expect).map(|wraps| wraps.names())
 }
 
 /// Decrypts the content key with the KEK.
@@ -113,9 +113,9 @@ pub fn read_wrap_names(file: &[u8], expect: &Expect) -> Result<WrapNames, OpenEr
 pub fn open_wraps_with_kek(
     file: &[u8],
     kek: &Kek,
-    expect: &Expect,
+    expect: &BundleExpectation,
 ) -> Result<OpenedWraps, OpenError> {
-    let wraps = Wraps::read(file, expect)?;
+    let wraps = WrappedKeysFile::read(file, expect)?;
     let content_key = wraps.open_with_kek(kek)?;
     Ok(OpenedWraps { names: wraps.names(), file: wraps.file, content_key })
 }
@@ -128,9 +128,9 @@ pub fn open_wraps_with_kek(
 pub fn open_wraps_with_recovery(
     file: &[u8],
     recovery: &RecoverySecret,
-    expect: &Expect,
+    expect: &BundleExpectation,
 ) -> Result<OpenedWraps, OpenError> {
-    let wraps = Wraps::read(file, expect)?;
+    let wraps = WrappedKeysFile::read(file, expect)?;
     let content_key = wraps.open_with_recovery(recovery)?;
     Ok(OpenedWraps { names: wraps.names(), file: wraps.file, content_key })
 }
@@ -148,14 +148,14 @@ struct RecoveryWrap {
 }
 
 /// A parsed wrapped keys file that is not decrypted yet.
-struct Wraps {
-    file: Verified,
+struct WrappedKeysFile {
+    file: VerifiedBundle,
     kek: KekWrap,
     recovery: RecoveryWrap,
 }
 
-impl Wraps {
-    fn read(bytes: &[u8], expect: &Expect) -> Result<Self, OpenError> {
+impl WrappedKeysFile {
+    fn read(bytes: &[u8], expect: &BundleExpectation) -> Result<Self, OpenError> {
         let file = verify_bytes(bytes, &expect.of_kind(BundleKind::Wraps))?;
         let records = records(bytes, &file.header);
         let [kek, recovery] = records[..] else {
@@ -180,9 +180,9 @@ impl Wraps {
         Ok(Self { file, kek, recovery })
     }
 
-    fn names(&self) -> WrapNames {
+    fn names(&self) -> WrappedKeysInfo {
         let header = self.file.header.header();
-        WrapNames {
+        WrappedKeysInfo {
             key_bundle: header.predecessor,
             kek_generation: header.kek_generation,
             recovery_key: header.recovery_key,
@@ -344,7 +344,7 @@ fn wrap_to_recovery(
         AesGcm256,
         HkdfSha256,
         RecoveryKem,
-    >(&OpModeS::Base, &public, &context, &mut HandedIn(random))
+    >(&OpModeS::Base, &public, &context, &mut RngAdapter(random))
     .map_err(|_| invalid())?;
     let mut commitment = [0; 32];
     sender.export(RECOVERY_COMMITMENT_INFO, &mut commitment).map_err(|_| SealError::Cipher)?;
@@ -366,7 +366,7 @@ fn wrap_to_recovery(
 
 /// Parses the KEK wrap. Returns `None` if it is malformed or disagrees with the signed header.
 fn read_kek_wrap(wrap: &[u8], header: &ClearHeader) -> Option<KekWrap> {
-    let mut fields = Fields(wrap);
+    let mut fields = FieldReader(wrap);
     let known = fields.take::<2>()? == [KEK_WRAP, 0]
         && fields.take::<2>()? == SUITE_AES256GCM_HKDF_SHA256.to_le_bytes()
         && fields.take::<4>()? == header.kek_generation.get().to_le_bytes();
@@ -377,7 +377,7 @@ fn read_kek_wrap(wrap: &[u8], header: &ClearHeader) -> Option<KekWrap> {
 
 /// Parses the recovery wrap. Returns `None` if it is malformed or disagrees with the signed header.
 fn read_recovery_wrap(wrap: &[u8], header: &ClearHeader) -> Option<RecoveryWrap> {
-    let mut fields = Fields(wrap);
+    let mut fields = FieldReader(wrap);
     let known = fields.take::<2>()? == [RECOVERY_WRAP, 0]
         && fields.take::<6>()? == hpke_suite()
         && fields.take::<32>()? == *header.recovery_key.as_bytes();
@@ -389,9 +389,9 @@ fn read_recovery_wrap(wrap: &[u8], header: &ClearHeader) -> Option<RecoveryWrap>
     (known && fields.0.is_empty()).then_some(wrap)
 }
 
-pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
+pub(crate) struct FieldReader<'a>(pub(crate) &'a [u8]);
 
-impl Fields<'_> {
+impl FieldReader<'_> {
     pub(crate) fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (field, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;
@@ -400,9 +400,9 @@ impl Fields<'_> {
 }
 
 /// Adapts the caller's randomness source to the `rand_core` traits.
-pub(crate) struct HandedIn<'a>(pub(crate) &'a dyn Random);
+pub(crate) struct RngAdapter<'a>(pub(crate) &'a dyn Random);
 
-impl TryRng for HandedIn<'_> {
+impl TryRng for RngAdapter<'_> {
     type Error = Infallible;
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
         let mut bytes = [0; 4];
@@ -418,4 +418,4 @@ impl TryRng for HandedIn<'_> {
     }
 }
 
-impl TryCryptoRng for HandedIn<'_> {}
+impl TryCryptoRng for RngAdapter<'_> {}

@@ -14,7 +14,7 @@ const OPTIONS: [(&str, &str); 2] = [("MIMALLOC_PURGE_DELAY", "100"), ("MIMALLOC_
 
 /// Re-executes the process (keeping its PID) with the options set, unless one is already set. If
 /// that fails, the process continues and uses more memory.
-pub(crate) fn settle() {
+pub(crate) fn reexec_with_options() {
     if OPTIONS.iter().any(|(name, _)| std::env::var_os(name).is_some()) {
         return;
     }

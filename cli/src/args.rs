@@ -9,8 +9,8 @@ use clap::error::ErrorKind;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use crate::error::CliError;
-use crate::takes::{self, Given};
-use crate::verbs::{
+use crate::arg_kinds::{self, ClassifiedArg};
+use crate::commands::{
     about, agent, audit, backup, cluster, consul, coordinator, explain, finding, fleet, key,
     neuvector, node, operator, pending, restore, snapshot, source, status, vault,
 };
@@ -29,27 +29,27 @@ use crate::{dev, exit_codes, help, output};
 pub struct Cli {
     /// Flags shared by all commands.
     #[command(flatten)]
-    pub global: Global,
+    pub global: GlobalArgs,
     /// The verb.
     #[command(subcommand)]
     pub command: Command,
     /// What its options were given, for advice when it fails.
     #[arg(skip)]
-    pub(crate) given: Vec<Given>,
+    pub(crate) given: Vec<ClassifiedArg>,
 }
 
 /// Help heading for the global options, shown below each command's own options.
-const COMMON: &str = "Common options";
+const COMMON_OPTIONS_HEADING: &str = "Common options";
 
 /// Flags shared by all commands.
 #[derive(Debug, Args)]
-pub struct Global {
+pub struct GlobalArgs {
     /// Directory with your operator.toml and certificate
     /// [default: ~/.config/strongroom]
     #[arg(
         long,
         global = true,
-        help_heading = COMMON,
+        help_heading = COMMON_OPTIONS_HEADING,
         env = "STRONGROOM_OPERATOR_DIR",
         value_name = "DIR"
     )]
@@ -59,7 +59,7 @@ pub struct Global {
         short,
         long,
         global = true,
-        help_heading = COMMON,
+        help_heading = COMMON_OPTIONS_HEADING,
         env = "STRONGROOM_OUTPUT",
         value_enum,
         hide_possible_values = true,
@@ -71,7 +71,7 @@ pub struct Global {
     #[arg(
         long,
         global = true,
-        help_heading = COMMON,
+        help_heading = COMMON_OPTIONS_HEADING,
         env = "STRONGROOM_LOG",
         value_enum,
         hide_possible_values = true,
@@ -84,7 +84,7 @@ pub struct Global {
     #[arg(
         long,
         global = true,
-        help_heading = COMMON,
+        help_heading = COMMON_OPTIONS_HEADING,
         env = "STRONGROOM_LOG_LEVEL",
         value_name = "FILTER"
     )]
@@ -125,63 +125,63 @@ pub enum LogFormat {
 pub enum Command {
     /// Run, join or recover a coordinator (a backup server)
     #[command(subcommand)]
-    Coordinator(coordinator::Verb),
+    Coordinator(coordinator::CoordinatorCommand),
     /// Initialize and manage the fleet
     #[command(subcommand)]
-    Fleet(fleet::Verb),
+    Fleet(fleet::FleetCommand),
     /// Enroll and run the agent that backs up a cluster
     #[command(subcommand)]
-    Agent(agent::Verb),
+    Agent(agent::AgentCommand),
     /// Create, verify and rotate encryption keys
     #[command(subcommand)]
-    Key(key::Verb),
+    Key(key::KeyCommand),
     /// Enroll, list and manage clusters
     #[command(subcommand)]
-    Cluster(cluster::Verb),
+    Cluster(cluster::ClusterCommand),
     /// Manage retention policies
     #[command(subcommand)]
-    Policy(crate::verbs::policy::Verb),
+    Policy(crate::commands::policy::PolicyCommand),
     /// Add, list and revoke users
     #[command(subcommand, visible_alias = "user")]
-    Operator(operator::Verb),
+    Operator(operator::OperatorCommand),
     /// List, approve and cancel changes that need a second admin
     #[command(subcommand)]
-    Pending(pending::Verb),
+    Pending(pending::PendingCommand),
     /// Show the health of the fleet and the latest backup of each cluster
     Status(status::StatusArgs),
     /// Create, list, compare, verify and export backups
     #[command(subcommand)]
-    Backup(backup::Verb),
+    Backup(backup::BackupCommand),
     /// Show what changed across clusters, newest first
-    Changes(crate::verbs::changes::ChangesArgs),
+    Changes(crate::commands::changes::ChangesArgs),
     /// Restore a backup, or selected objects and files from it
     Restore(Box<restore::RestoreArgs>),
     /// Discover what can be backed up in a cluster
     #[command(subcommand)]
-    Source(source::Verb),
+    Source(source::SourceCommand),
     /// Read a Vault snapshot file offline, using its unseal keys
     #[command(subcommand)]
-    Vault(vault::Verb),
+    Vault(vault::VaultCommand),
     /// Read a Consul snapshot file offline
     #[command(subcommand)]
-    Consul(consul::Verb),
+    Consul(consul::ConsulCommand),
     /// Validate and read a NeuVector export offline
     #[command(subcommand)]
-    Neuvector(neuvector::Verb),
+    Neuvector(neuvector::NeuVectorCommand),
     /// Save, inspect and restore snapshots of the coordinators' state
     #[command(subcommand)]
-    Snapshot(snapshot::Verb),
+    Snapshot(snapshot::SnapshotCommand),
     /// List and clear findings (problems that need attention)
     #[command(subcommand)]
-    Finding(finding::Verb),
+    Finding(finding::FindingCommand),
     /// Explain a finding, error code or exit code, and how to fix it
     Explain(explain::ExplainArgs),
     /// List, verify and export the audit log
     #[command(subcommand)]
-    Audit(audit::Verb),
+    Audit(audit::AuditCommand),
     /// Add, remove and maintain coordinator nodes
     #[command(subcommand)]
-    Node(node::Verb),
+    Node(node::NodeCommand),
     /// Run a local demo fleet with example data; needs no Kubernetes
     Dev(dev::DevArgs),
     /// Print the shell completion script for bash, zsh or fish
@@ -196,7 +196,7 @@ pub enum Command {
 }
 
 /// The result of parsing the command line.
-pub enum Parsed {
+pub enum ParseOutcome {
     /// A command to run.
     Run(Box<Cli>),
     /// Help or version text to print.
@@ -211,26 +211,26 @@ fn command() -> clap::Command {
 }
 
 /// Parses a command line whose first element is the program name.
-pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Parsed {
+pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> ParseOutcome {
     let home = std::env::var("HOME").unwrap_or_default();
     let arguments: Vec<OsString> =
-        arguments.into_iter().map(|argument| at_home(argument, &home)).collect();
-    match read(&arguments) {
-        Ok(cli) => Parsed::Run(Box::new(cli)),
-        Err(error) if !error.use_stderr() => Parsed::Print(help::render(&error)),
+        arguments.into_iter().map(|argument| expand_tilde(argument, &home)).collect();
+    match try_parse_cli(&arguments) {
+        Ok(cli) => ParseOutcome::Run(Box::new(cli)),
+        Err(error) if !error.use_stderr() => ParseOutcome::Print(help::render(&error)),
         // clap counts a set environment variable as an argument. Parse again without the variables,
         // so that a missing subcommand prints the same help in both cases.
         Err(error) if error.kind() == ErrorKind::MissingSubcommand => {
             let mut command = without_empty_variables(command(), &|_| true);
             let without = command.try_get_matches_from_mut(&arguments).err();
-            refused(without.as_ref().unwrap_or(&error), &arguments)
+            usage_error(without.as_ref().unwrap_or(&error), &arguments)
         }
-        Err(error) => refused(&error, &arguments),
+        Err(error) => usage_error(&error, &arguments),
     }
 }
 
 /// Expands a leading `~`, which shells do not do in `--to=~/restored` or inside quotes.
-pub(crate) fn at_home(argument: OsString, home: &str) -> OsString {
+pub(crate) fn expand_tilde(argument: OsString, home: &str) -> OsString {
     let text = argument.to_str().filter(|_| !home.is_empty()).unwrap_or_default();
     let start = match text.find('=') {
         Some(end) if text.starts_with("--") => end + 1,
@@ -256,24 +256,24 @@ fn without_empty_variables(
     command.mut_args(read).mut_subcommands(|command| without_empty_variables(command, is_empty))
 }
 
-fn read(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error> {
+fn try_parse_cli(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error> {
     let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
     let mut command = without_empty_variables(command(), &is_empty);
     let matches = command.try_get_matches_from_mut(arguments)?;
     if let Some(("restore", given)) = matches.subcommand()
-        && let Some((one, other)) = restore::targets::contradiction(given)
+        && let Some((one, other)) = restore::targets::conflicting_flags(given)
     {
         let words = format!("the argument '--{one}' cannot be used with '--{other}'");
         return Err(command.error(ErrorKind::ArgumentConflict, words.replace('_', "-")));
     }
-    Ok(Cli { given: takes::given(&command, &matches), ..Cli::from_arg_matches(&matches)? })
+    Ok(Cli { given: arg_kinds::classify_args(&command, &matches), ..Cli::from_arg_matches(&matches)? })
 }
 
-fn refused(error: &clap::Error, arguments: &[OsString]) -> Parsed {
+fn usage_error(error: &clap::Error, arguments: &[OsString]) -> ParseOutcome {
     let text = help::render(error);
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         let refusal = CliError::usage("a command is required").with_remedy(format!("\n{text}"));
-        return Parsed::Refused(refusal, wanted_format(arguments));
+        return ParseOutcome::Refused(refusal, requested_format(arguments));
     }
     // clap prints "error: SENTENCE", followed by tips and usage, separated by blank lines.
     let text = text.strip_prefix("error: ").unwrap_or(&text);
@@ -283,11 +283,11 @@ fn refused(error: &clap::Error, arguments: &[OsString]) -> Parsed {
     if !rest.is_empty() {
         refusal = refusal.with_remedy(format!("\n{rest}"));
     }
-    Parsed::Refused(refusal, wanted_format(arguments))
+    ParseOutcome::Refused(refusal, requested_format(arguments))
 }
 
 /// Extracts the requested output format from a command line that failed to parse.
-fn wanted_format(arguments: &[OsString]) -> Format {
+fn requested_format(arguments: &[OsString]) -> Format {
     let words = arguments.iter().map(|word| word.to_str().unwrap_or_default());
     let mut words = words.take_while(|word| *word != "--");
     let mut name = std::env::var("STRONGROOM_OUTPUT").ok();

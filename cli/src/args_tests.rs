@@ -11,25 +11,25 @@ const VALUES: [&str; 11] =
     ["1", "a@1", "1d", "a=b", "a:1", "[::1]:1", "name", "1MiB", "viewer", "ab", "a/b"];
 
 /// A leaf command with its path and options.
-struct Verb {
+struct LeafCommand {
     words: Vec<String>,
     options: Vec<Arg>,
 }
 
-fn verbs(command: &Command, words: &[String], found: &mut Vec<Verb>) {
+fn collect_leaf_commands(command: &Command, words: &[String], found: &mut Vec<LeafCommand>) {
     if command.get_subcommands().next().is_none() {
         let options = command.get_arguments().filter(|arg| !arg.is_global_set());
         let options = options.filter(|arg| arg.get_id() != "help").cloned().collect();
-        found.push(Verb { words: words.to_vec(), options });
+        found.push(LeafCommand { words: words.to_vec(), options });
     }
     for verb in command.get_subcommands() {
-        verbs(verb, &[words, &[verb.get_name().to_owned()]].concat(), found);
+        collect_leaf_commands(verb, &[words, &[verb.get_name().to_owned()]].concat(), found);
     }
 }
 
-impl Verb {
+impl LeafCommand {
     /// Returns clap's error for these options, if any.
-    fn refusal(&self, options: &[(&Arg, &str)]) -> Option<clap::Error> {
+    fn parse_error(&self, options: &[(&Arg, &str)]) -> Option<clap::Error> {
         let words = options.iter().flat_map(|(option, value)| {
             let name = option.get_long().map(|long| format!("--{long}"));
             let takes = !matches!(option.get_action(), ArgAction::SetTrue | ArgAction::Count);
@@ -37,14 +37,14 @@ impl Verb {
         });
         let words: Vec<OsString> =
             self.words.iter().cloned().chain(words).map(OsString::from).collect();
-        read(&words).err()
+        try_parse_cli(&words).err()
     }
 
     fn value(&self, option: &Arg) -> String {
         let possible = option.get_possible_values();
         let possible = possible.first().map(|value| value.get_name().to_owned());
         let is_taken = |value: &&str| {
-            let kind = self.refusal(&[(option, value)]).map(|refusal| refusal.kind());
+            let kind = self.parse_error(&[(option, value)]).map(|refusal| refusal.kind());
             !matches!(kind, Some(ErrorKind::ValueValidation | ErrorKind::InvalidValue))
         };
         let found = || VALUES.iter().find(|value| is_taken(value)).map(|value| (*value).to_owned());
@@ -68,10 +68,10 @@ fn missing(refusal: Option<&clap::Error>) -> Vec<String> {
 
 /// Returns whether the command parses with `given` plus any other required options, but without
 /// `needed`.
-fn goes_without(verb: &Verb, all: &[(&Arg, &str)], given: &[(&Arg, &str)], needed: &str) -> bool {
+fn parses_without(verb: &LeafCommand, all: &[(&Arg, &str)], given: &[(&Arg, &str)], needed: &str) -> bool {
     let mut given = given.to_vec();
     loop {
-        let Some(refusal) = verb.refusal(&given) else { return true };
+        let Some(refusal) = verb.parse_error(&given) else { return true };
         let asked = missing(Some(&refusal));
         let more = all.iter().find(|(option, _)| {
             let option = name(option);
@@ -86,20 +86,20 @@ fn goes_without(verb: &Verb, all: &[(&Arg, &str)], given: &[(&Arg, &str)], neede
 }
 
 #[test]
-fn an_option_that_needs_another_is_refused_without_it_whatever_else_is_there() {
+fn an_option_is_rejected_without_its_required_option() {
     let mut all = Vec::new();
     let mut command = Cli::command();
     command.build();
-    verbs(&command, &["strongroom".to_owned()], &mut all);
+    collect_leaf_commands(&command, &["strongroom".to_owned()], &mut all);
     assert!(all.len() > 60, "{}", all.len());
     let (mut unguarded, mut needs) = (Vec::new(), 0);
     for verb in &all {
         let values: Vec<String> = verb.options.iter().map(|option| verb.value(option)).collect();
         let options: Vec<(&Arg, &str)> =
             verb.options.iter().zip(values.iter().map(String::as_str)).collect();
-        let always = missing(verb.refusal(&[]).as_ref());
+        let always = missing(verb.parse_error(&[]).as_ref());
         for option in &options {
-            let alone = missing(verb.refusal(&[*option]).as_ref());
+            let alone = missing(verb.parse_error(&[*option]).as_ref());
             for needed in alone.iter().filter(|name| !always.contains(name)) {
                 needs += 1;
                 // Try the option with only the always-required arguments, and with each other
@@ -112,7 +112,7 @@ fn an_option_that_needs_another_is_refused_without_it_whatever_else_is_there() {
                     .filter(|other| name(other.0) != *needed && !is_in_group(&name(other.0)));
                 if let Some(other) = beside
                     .clone()
-                    .find(|other| goes_without(verb, &options, &[*option, **other], needed))
+                    .find(|other| parses_without(verb, &options, &[*option, **other], needed))
                 {
                     let words = verb.words[1..].join(" ");
                     let (option, other) = (option.0, other.0);
@@ -127,7 +127,7 @@ fn an_option_that_needs_another_is_refused_without_it_whatever_else_is_there() {
 }
 
 #[test]
-fn the_home_directory_is_meant_where_a_shell_does_not_see_it() {
+fn the_leading_tilde_expands_to_the_home_directory() {
     for (written, expected) in [
         ("--to=~/restored", "--to=/home/ann/restored"),
         ("--out=~", "--out=/home/ann"),
@@ -138,7 +138,7 @@ fn the_home_directory_is_meant_where_a_shell_does_not_see_it() {
         ("a~/x", "a~/x"),
         ("", ""),
     ] {
-        assert_eq!(at_home(written.into(), "/home/ann"), expected, "{written}");
-        assert_eq!(at_home(written.into(), ""), written, "without a home");
+        assert_eq!(expand_tilde(written.into(), "/home/ann"), expected, "{written}");
+        assert_eq!(expand_tilde(written.into(), ""), written, "without a home");
     }
 }

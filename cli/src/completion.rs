@@ -12,13 +12,13 @@ use clap_complete::engine::{self, ArgValueCandidates, ArgValueCompleter, Complet
 use clap_complete::env::{EnvCompleter, Fish, Zsh};
 use proto_types::Code;
 
-use self::fleet::Fleet;
+use self::fleet::FleetCompleter;
 use crate::args::{self, Cli};
 use crate::finding_kinds;
-use crate::takes::{self, Takes};
+use crate::arg_kinds::{self, ArgValueKind};
 
 /// Environment variable that names the shell requesting completions.
-const VARIABLE: &str = "STRONGROOM_COMPLETE";
+const COMPLETE_ENV_VAR: &str = "STRONGROOM_COMPLETE";
 const PROGRAM: &str = "strongroom";
 
 /// Custom bash script. The one from `clap_complete` uses bash's word splitting, which also splits
@@ -38,7 +38,7 @@ complete -o nosort -F _strongroom strongroom
 const ZSH_LOADED: &str =
     "if [[ $funcstack[1] == _strongroom ]]; then _clap_dynamic_completer_strongroom; fi\n";
 /// Placeholder for any path, and for the cursor position in a line. Arguments cannot contain NUL.
-const MARK: &str = "\0";
+const PLACEHOLDER: &str = "\0";
 
 /// A shell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -56,7 +56,7 @@ pub(crate) fn script(shell: Shell) -> String {
     let of = |shell: &dyn EnvCompleter| {
         let mut text = Vec::new();
         // Writing to a `Vec` cannot fail.
-        let _ = shell.write_registration(VARIABLE, PROGRAM, PROGRAM, PROGRAM, &mut text);
+        let _ = shell.write_registration(COMPLETE_ENV_VAR, PROGRAM, PROGRAM, PROGRAM, &mut text);
         String::from_utf8_lossy(&text).into_owned()
     };
     match shell {
@@ -67,21 +67,21 @@ pub(crate) fn script(shell: Shell) -> String {
 }
 
 /// Returns the completion output, or `None` if this invocation is not a completion request.
-pub fn answer() -> Option<Vec<u8>> {
-    let shell = Shell::from_str(&std::env::var(VARIABLE).ok()?, false).ok()?;
+pub fn complete_if_requested() -> Option<Vec<u8>> {
+    let shell = Shell::from_str(&std::env::var(COMPLETE_ENV_VAR).ok()?, false).ok()?;
     let words: Vec<OsString> = std::env::args_os().skip(2).collect();
     let answer = match shell {
-        Shell::Bash => for_bash(&words).map(String::into_bytes),
+        Shell::Bash => complete_for_bash(&words).map(String::into_bytes),
         Shell::Zsh => {
             let at = std::env::var("_CLAP_COMPLETE_INDEX").ok().and_then(|at| at.parse().ok());
-            at.and_then(|at| by_library(&Zsh, words, at))
+            at.and_then(|at| complete_with_clap(&Zsh, words, at))
         }
-        Shell::Fish => words.len().checked_sub(1).and_then(|at| by_library(&Fish, words, at)),
+        Shell::Fish => words.len().checked_sub(1).and_then(|at| complete_with_clap(&Fish, words, at)),
     };
     Some(answer.unwrap_or_default())
 }
 
-fn by_library(shell: &dyn EnvCompleter, words: Vec<OsString>, at: usize) -> Option<Vec<u8>> {
+fn complete_with_clap(shell: &dyn EnvCompleter, words: Vec<OsString>, at: usize) -> Option<Vec<u8>> {
     let (mut command, mut answer) = (command(&words, at, false), Vec::new());
     let here = std::env::current_dir().ok();
     shell.write_complete(&mut command, words, here.as_deref(), &mut answer).ok()?;
@@ -90,19 +90,19 @@ fn by_library(shell: &dyn EnvCompleter, words: Vec<OsString>, at: usize) -> Opti
 
 /// Completes for bash. `asked` holds the line up to the cursor and the suffix of its last word that
 /// bash will replace.
-fn for_bash(asked: &[OsString]) -> Option<String> {
+fn complete_for_bash(asked: &[OsString]) -> Option<String> {
     let [line, replaced] = asked else { return None };
     // The line may end inside an unclosed quote.
     let line = line.to_str()?;
-    let split = |quote| shlex::split(&format!("{line}{MARK}{quote}"));
+    let split = |quote| shlex::split(&format!("{line}{PLACEHOLDER}{quote}"));
     let words = ["", "'", "\""].into_iter().find_map(split)?;
-    let stays = words.last()?.strip_suffix(MARK)?;
+    let stays = words.last()?.strip_suffix(PLACEHOLDER)?;
     let stays = stays.strip_suffix(replaced.to_str()?).unwrap_or_default();
-    let words: Vec<OsString> = words.iter().map(|word| word.replace(MARK, "").into()).collect();
+    let words: Vec<OsString> = words.iter().map(|word| word.replace(PLACEHOLDER, "").into()).collect();
     let at = words.len() - 1;
     let found = engine::complete(&mut command(&words, at, true), words, at, None).ok()?;
     let found: Vec<&str> = found.iter().filter_map(|found| found.get_value().to_str()).collect();
-    if found.iter().any(|found| found.ends_with(MARK)) {
+    if found.iter().any(|found| found.ends_with(PLACEHOLDER)) {
         return Some("\n".to_owned());
     }
     Some(
@@ -119,15 +119,15 @@ fn command(words: &[OsString], at: usize, marks_paths: bool) -> Command {
     let set = std::env::var_os("STRONGROOM_OPERATOR_DIR").filter(|set| !set.is_empty());
     let directory = value_of("--operator-dir", words).map(OsString::from).or(set);
     let directory = directory.unwrap_or_else(|| "~/.config/strongroom".into());
-    let offers = Offers {
-        fleet: Fleet { directory: PathBuf::from(args::at_home(directory, &home)) },
+    let offers = CompletionContext {
+        fleet: FleetCompleter { directory: PathBuf::from(args::expand_tilde(directory, &home)) },
         cluster: value_of("--cluster", words).map(str::to_owned),
         // As in kubectl, flags are offered only after a hyphen or when there are no other
         // candidates.
         has_options: words.get(at).is_some_and(|word| word.as_encoded_bytes().starts_with(b"-")),
         marks_paths,
     };
-    let command = offers.of_verb(Cli::command(), "");
+    let command = offers.attach_to_command(Cli::command(), "");
     command.disable_help_flag(!offers.has_options).disable_version_flag(!offers.has_options)
 }
 
@@ -139,39 +139,39 @@ fn value_of<'w>(option: &str, words: &'w [OsString]) -> Option<&'w str> {
     })
 }
 
-struct Offers {
-    fleet: Fleet,
+struct CompletionContext {
+    fleet: FleetCompleter,
     /// The value of `--cluster`.
     cluster: Option<String>,
     has_options: bool,
     marks_paths: bool,
 }
 
-impl Offers {
-    fn of_verb(&self, command: Command, verb: &str) -> Command {
-        command.mut_args(|option| self.of_option(option, verb)).mut_subcommands(|inner| {
+impl CompletionContext {
+    fn attach_to_command(&self, command: Command, verb: &str) -> Command {
+        command.mut_args(|option| self.attach_to_option(option, verb)).mut_subcommands(|inner| {
             let verb = format!("{verb} {}", inner.get_name());
-            self.of_verb(inner, verb.trim())
+            self.attach_to_command(inner, verb.trim())
         })
     }
 
-    fn of_option(&self, option: Arg, verb: &str) -> Arg {
+    fn attach_to_option(&self, option: Arg, verb: &str) -> Arg {
         let option = if self.has_options { option } else { option.hide(true) };
         let (fleet, cluster) = (self.fleet.clone(), self.cluster.clone());
         let kinds = || finding_kinds::all().map(|(_, kind)| CompletionCandidate::new(kind.name));
         let codes = || Code::ALL.iter().map(|code| CompletionCandidate::new(code.as_str()));
-        let takes = takes::of(verb, &option);
+        let takes = arg_kinds::value_kind(verb, &option);
         let is_path =
-            matches!(takes, Some(Takes::File(_))) || option.get_value_hint() == ValueHint::AnyPath;
+            matches!(takes, Some(ArgValueKind::File(_))) || option.get_value_hint() == ValueHint::AnyPath;
         match takes {
-            Some(Takes::Cluster) => option.add(ArgValueCompleter::new(move |typed: &OsStr| {
+            Some(ArgValueKind::Cluster) => option.add(ArgValueCompleter::new(move |typed: &OsStr| {
                 fleet.clusters(&typed.to_string_lossy())
             })),
-            Some(Takes::Point) => option.add(ArgValueCompleter::new(move |typed: &OsStr| {
+            Some(ArgValueKind::Point) => option.add(ArgValueCompleter::new(move |typed: &OsStr| {
                 fleet.points(&typed.to_string_lossy(), cluster.as_deref())
             })),
-            Some(Takes::Finding) => option.add(ArgValueCandidates::new(move || kinds().collect())),
-            Some(Takes::FindingOrCode) => {
+            Some(ArgValueKind::Finding) => option.add(ArgValueCandidates::new(move || kinds().collect())),
+            Some(ArgValueKind::FindingOrCode) => {
                 let topics = || [CompletionCandidate::new("exit-codes")];
                 option.add(ArgValueCandidates::new(move || {
                     kinds().chain(codes()).chain(topics()).collect()
@@ -180,7 +180,7 @@ impl Offers {
             _ if is_path && self.marks_paths => {
                 option.add(ArgValueCompleter::new(|typed: &OsStr| {
                     let is_option = typed.as_encoded_bytes().starts_with(b"-");
-                    if is_option { Vec::new() } else { vec![CompletionCandidate::new(MARK)] }
+                    if is_option { Vec::new() } else { vec![CompletionCandidate::new(PLACEHOLDER)] }
                 }))
             }
             _ if is_path => option.value_hint(ValueHint::AnyPath),

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use agent::shown;
+use agent::escape;
 use proto::input_file::InputLimit;
 use proto_types::Code;
 use serde::de::DeserializeOwned;
@@ -18,7 +18,7 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
     let text = InputLimit::CONFIG.read_text(path).map_err(|error| {
         CliError::new(
             Code::InvalidConfig,
-            format!("cannot read the config file {}: {error}", shown::path(path)),
+            format!("cannot read the config file {}: {error}", escape::path(path)),
         )
     })?;
     toml::from_str(&text).map_err(|error| {
@@ -29,12 +29,12 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
         // Some `toml` messages end with a newline and a list. Collapse them into one line.
         let message = error.message().split_whitespace().collect::<Vec<_>>().join(" ");
         let place = match line {
-            Some(line) => format!("{} line {line}", shown::path(path)),
-            None => shown::path(path),
+            Some(line) => format!("{} line {line}", escape::path(path)),
+            None => escape::path(path),
         };
         CliError::new(Code::InvalidConfig, format!("{place}: {message}"))
             .with_remedy(remedy(&message))
-            .with_key_meant()
+            .with_key_suggestion()
     })
 }
 

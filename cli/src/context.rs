@@ -11,11 +11,11 @@ use proto::renewal;
 use proto::tls::{TlsFiles, TlsMaterial};
 use proto_types::LogTime;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::error::{CliError, Result};
 use crate::output::Screen;
-use crate::readers::Readers;
-use crate::when::{self, Moment, Sense};
+use crate::read_leases::ReadLeaseTracker;
+use crate::datetime::{self, TimeArgument, TimeArgumentUsage};
 
 /// The external dependencies of a command.
 pub struct Context {
@@ -26,38 +26,38 @@ pub struct Context {
     /// The current time in the user's time zone.
     pub now: Zoned,
     operator_dir: Option<PathBuf>,
-    used: Mutex<Option<Used>>,
+    used: Mutex<Option<ActiveCredentials>>,
     /// The fleet's backups that the command is reading.
-    pub(crate) readers: Readers,
+    pub(crate) readers: ReadLeaseTracker,
 }
 
 /// The user's certificate and the client that a command used.
 #[derive(Clone)]
-struct Used {
+struct ActiveCredentials {
     files: TlsFiles,
     tls: Arc<TlsMaterial>,
     client: Arc<FleetClient>,
 }
 
 /// Maximum time that a finished command waits for certificate renewal.
-const RENEWAL: Duration = Duration::from_secs(10);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for querying the fleet's CA. It is short because the fleet has just responded.
-const LOOK: Duration = Duration::from_secs(2);
+const CA_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Context {
     /// Creates the context for this process. `home` is the user's home directory.
-    pub fn of_process(global: &Global, home: Option<PathBuf>) -> Self {
+    pub fn for_process(global: &GlobalArgs, home: Option<PathBuf>) -> Self {
         let operator_dir = global
             .operator_dir
             .clone()
             .or_else(|| home.map(|home| home.join(".config").join("strongroom")));
         Self {
-            screen: Screen::of_process(global.output),
+            screen: Screen::for_process(global.output),
             env: Env::system(),
-            now: when::present(std::env::var("TZ").ok().as_deref()),
+            now: datetime::local_now(std::env::var("TZ").ok().as_deref()),
             operator_dir,
             used: Mutex::new(None),
-            readers: Readers::default(),
+            readers: ReadLeaseTracker::default(),
         }
     }
 
@@ -77,16 +77,16 @@ impl Context {
 
     /// Parses the point in time passed to `option` and prints how it was interpreted. Fails if it
     /// is invalid or out of range for the option.
-    pub(crate) fn moment(&self, option: &str, text: &str, sense: Sense<'_>) -> Result<Moment> {
-        let moment = when::read(text, sense, &self.now);
+    pub(crate) fn parse_time(&self, option: &str, text: &str, sense: TimeArgumentUsage<'_>) -> Result<TimeArgument> {
+        let moment = datetime::parse_time(text, sense, &self.now);
         let moment = moment.map_err(|error| CliError::usage(format!("{option}: {error}")))?;
         self.screen.note(&format!("{option} is {}", moment.said));
         Ok(moment)
     }
 
     /// Records the certificate and client that the command uses to connect to the fleet.
-    pub(crate) fn uses(&self, files: TlsFiles, tls: TlsMaterial, client: Arc<FleetClient>) {
-        let used = Some(Used { files, tls: Arc::new(tls), client });
+    pub(crate) fn record_credentials(&self, files: TlsFiles, tls: TlsMaterial, client: Arc<FleetClient>) {
+        let used = Some(ActiveCredentials { files, tls: Arc::new(tls), client });
         *self.used.lock().unwrap_or_else(PoisonError::into_inner) = used;
     }
 
@@ -98,8 +98,8 @@ impl Context {
 
     /// Sets the message to print if the command is interrupted from now on. Fails if the signal
     /// handler cannot be installed.
-    pub(crate) fn if_interrupted(&self, words: &'static str) -> Result<()> {
-        self.readers.say(self.screen, words)
+    pub(crate) fn set_interrupt_message(&self, words: &'static str) -> Result<()> {
+        self.readers.set_interrupt_message(self.screen, words)
     }
 
     /// Updates the trusted roots if the fleet's CA has been rotated. Returns whether the
@@ -108,10 +108,10 @@ impl Context {
     /// # Errors
     /// Fails if the fleet does not respond, or reports a root that the trusted root did not
     /// designate.
-    pub(crate) async fn follow_authority(&self) -> Result<bool> {
+    pub(crate) async fn sync_authority(&self) -> Result<bool> {
         let used = self.used.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let Some(Used { files, tls, client }) = used else { return Ok(false) };
-        match renewal::look(&client).await? {
+        let Some(ActiveCredentials { files, tls, client }) = used else { return Ok(false) };
+        match renewal::fetch_authorities(&client).await? {
             Some(said) => Ok(renewal::follow_authority(&self.env, &files, &tls, &said).await?),
             None => Ok(false),
         }
@@ -122,9 +122,9 @@ impl Context {
     pub(crate) async fn renew_if_due(&self, has_answered: bool) {
         let looked = async {
             // If the fleet did not respond to the command, do not wait for it again.
-            if has_answered { self.follow_authority().await } else { Ok(false) }
+            if has_answered { self.sync_authority().await } else { Ok(false) }
         };
-        let is_behind = match tokio::time::timeout(LOOK, looked).await {
+        let is_behind = match tokio::time::timeout(CA_CHECK_TIMEOUT, looked).await {
             Ok(Ok(is_behind)) => is_behind,
             Ok(Err(error)) => {
                 self.screen.warn(&format!("cannot check for a new fleet CA: {error}"));
@@ -134,20 +134,20 @@ impl Context {
             Err(_) => false,
         };
         let used = self.used.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let is_due = |used: &Used| is_behind || used.tls.facts().renews() <= self.env.clock.now();
-        let Some(Used { files, tls, client }) = used.filter(is_due) else { return };
+        let is_due = |used: &ActiveCredentials| is_behind || used.tls.certificate_metadata().renewal_time() <= self.env.clock.now();
+        let Some(ActiveCredentials { files, tls, client }) = used.filter(is_due) else { return };
         let ask = |request| {
             let client = client.clone();
-            async move { renewal::ask(&client, request).await }
+            async move { renewal::request_certificate(&client, request).await }
         };
-        let renewing = renewal::once(&self.env, &files, &tls, &ask);
-        match tokio::time::timeout(RENEWAL, renewing).await {
+        let renewing = renewal::renew_now(&self.env, &files, &tls, &ask);
+        match tokio::time::timeout(RENEWAL_TIMEOUT, renewing).await {
             Ok(Ok(())) => {
                 self.screen.note("your certificate was renewed");
                 if is_behind {
                     // Report the new CA, so that the rotation no longer waits for this user.
-                    client.show(tls.facts().authority);
-                    let _ = tokio::time::timeout(LOOK, renewal::look(&client)).await;
+                    client.reconnect_if_ca_changed(tls.certificate_metadata().authority);
+                    let _ = tokio::time::timeout(CA_CHECK_TIMEOUT, renewal::fetch_authorities(&client)).await;
                 }
             }
             Ok(Err(error)) => self.screen.warn(&format!("cannot renew your certificate: {error}")),

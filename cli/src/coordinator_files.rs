@@ -15,7 +15,7 @@
 use std::path::{Path, PathBuf};
 
 use bundle::RecoveryPublic;
-use coordinator::config::Settings;
+use coordinator::config::SharedFleetSettings;
 use proto_types::{AddressError, Code, FleetId, check_advertised, split_address};
 use serde::Serialize;
 
@@ -66,11 +66,11 @@ pub struct CoordinatorFiles<'a> {
     /// Content of the initial policy file. Set only on the first coordinator.
     pub policy: Option<&'a str>,
     /// Settings that all coordinators of the fleet share.
-    pub settings: &'a Settings,
+    pub settings: &'a SharedFleetSettings,
 }
 
 #[derive(Serialize)]
-struct Config<'a> {
+struct CoordinatorToml<'a> {
     node_id: u64,
     name: &'a str,
     data_dir: &'a Path,
@@ -79,21 +79,21 @@ struct Config<'a> {
     metrics_listen: Option<&'a str>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     join: bool,
-    tls: Tls,
-    authority: Authority,
-    fleet: Fleet<'a>,
-    members: Vec<Member<'a>>,
+    tls: TlsSection,
+    authority: AuthoritySection,
+    fleet: FleetSection<'a>,
+    members: Vec<MemberEntry<'a>>,
 }
 
 #[derive(Serialize)]
-struct Tls {
+struct TlsSection {
     ca: PathBuf,
     certificate: PathBuf,
     key: PathBuf,
 }
 
 #[derive(Serialize)]
-struct Authority {
+struct AuthoritySection {
     certificate: PathBuf,
     key: PathBuf,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -101,7 +101,7 @@ struct Authority {
 }
 
 #[derive(Serialize)]
-struct Fleet<'a> {
+struct FleetSection<'a> {
     id: String,
     name: &'a str,
     recovery_hpke: String,
@@ -111,7 +111,7 @@ struct Fleet<'a> {
 }
 
 #[derive(Serialize)]
-struct Member<'a> {
+struct MemberEntry<'a> {
     id: u64,
     name: &'a str,
     address: &'a str,
@@ -158,20 +158,20 @@ impl CoordinatorFiles<'_> {
 
     fn config(&self) -> Result<String> {
         let tls = |name: &str| Path::new(TLS).join(name);
-        let config = Config {
+        let config = CoordinatorToml {
             node_id: self.node_id,
             name: self.name,
             data_dir: self.data_dir.unwrap_or(Path::new("data")),
             listen: self.listen,
             metrics_listen: self.metrics_listen,
             join: self.join,
-            tls: Tls { ca: tls("ca.pem"), certificate: tls("node.pem"), key: tls(NODE_KEY) },
-            authority: Authority {
+            tls: TlsSection { ca: tls("ca.pem"), certificate: tls("node.pem"), key: tls(NODE_KEY) },
+            authority: AuthoritySection {
                 certificate: tls("authority.pem"),
                 key: tls("authority.key"),
                 sealed: self.sealed.map(|_| tls("authority.sealed")),
             },
-            fleet: Fleet {
+            fleet: FleetSection {
                 id: self.fleet.to_string(),
                 name: self.fleet_name,
                 recovery_hpke: hex::encode(self.recovery.hpke),
@@ -181,7 +181,7 @@ impl CoordinatorFiles<'_> {
             members: self
                 .members
                 .iter()
-                .map(|(id, name, address)| Member { id: *id, name, address })
+                .map(|(id, name, address)| MemberEntry { id: *id, name, address })
                 .collect(),
         };
         let own = toml::to_string(&config).map_err(|error| {
@@ -194,7 +194,7 @@ impl CoordinatorFiles<'_> {
 
 /// Returns the `host:port` to advertise, given the `--listen` and `--advertise` values. Fails if
 /// either is malformed or other hosts could not connect to the result, such as a wildcard address.
-pub fn advertised(listen: &str, advertise: Option<&str>) -> Result<String> {
+pub fn advertised_address(listen: &str, advertise: Option<&str>) -> Result<String> {
     let of = |flag: &str, error: AddressError| CliError::usage(format!("{flag} {error}"));
     split_address(listen).map_err(|error| of("--listen", error))?;
     let address = advertise.unwrap_or(listen);
@@ -213,7 +213,7 @@ pub fn advertised(listen: &str, advertise: Option<&str>) -> Result<String> {
 }
 
 /// Value parser for flags that take an address that other hosts connect to.
-pub fn reachable(text: &str) -> std::result::Result<String, AddressError> {
+pub fn parse_reachable_address(text: &str) -> std::result::Result<String, AddressError> {
     check_advertised(text).map(|()| text.to_owned())
 }
 
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fleet_init_advertises_only_what_others_can_connect_to() {
+    fn fleet_init_advertises_only_reachable_addresses() {
         for (listen, advertise, expected) in [
             ("10.0.0.1:7401", None, Some("10.0.0.1:7401")),
             ("0.0.0.0:7401", Some("one.example:7401"), Some("one.example:7401")),
@@ -234,7 +234,7 @@ mod tests {
             (":7401", Some("one.example:7401"), None),
             ("10.0.0.1:7401", Some("nowhere"), None),
         ] {
-            let found = advertised(listen, advertise);
+            let found = advertised_address(listen, advertise);
             assert_eq!(found.as_deref().ok(), expected, "{listen} {advertise:?}");
         }
     }

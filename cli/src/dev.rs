@@ -11,17 +11,17 @@ mod events;
 mod examples;
 mod failover;
 mod fleet;
-mod loss;
-mod narrator;
+mod disaster_recovery;
+mod progress;
 mod once;
 mod pki;
 mod ports;
-mod probe;
+mod keyless_commit;
 mod process;
 mod runner;
 mod state;
 mod steps;
-mod story;
+mod demo;
 mod tour;
 mod wait;
 
@@ -32,12 +32,12 @@ use clap::Args;
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::signals;
-use story::Story;
+use demo::Demo;
 
 /// Serializes tests that spawn processes with tests that check for a free lock or port. A forked
 /// child holds copies of this process's file descriptors until it calls `exec`.
 #[cfg(test)]
-static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+static PROCESS_TEST_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Arguments of `dev`.
 #[derive(Debug, Args)]
@@ -66,22 +66,22 @@ pub struct DevArgs {
 
 pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
     let job = match (arguments.source, arguments.restore_to) {
-        (Some(source), Some(out)) => Job::Once(once::Once::check(&source, &out, &arguments.data)?),
-        _ => Job::Tour,
+        (Some(source), Some(out)) => DemoMode::Once(once::OnceJob::check(&source, &out, &arguments.data)?),
+        _ => DemoMode::Tour,
     };
     let interrupted = signals::interrupted()?;
-    let mut story = Story::open(&arguments.data, !arguments.once, context)?;
+    let mut story = Demo::open(&arguments.data, !arguments.once, context)?;
     let told = tokio::select! {
         // Poll the demo first, so that an interrupt after it has finished counts as success.
         biased;
-        told = tell(&job, &mut story, &interrupted) => told,
+        told = run_demo(&job, &mut story, &interrupted) => told,
         () = interrupted.cancelled() => Err(CliError::new(
             proto_types::Code::Unavailable,
             "interrupted",
         )
         .with_remedy("run it again with the same --data directory to continue with a new example cluster")),
     };
-    let told = story.explain(told);
+    let told = story.add_error_context(told);
     let stopped = story.stop_all().await;
     told?;
     stopped?;
@@ -92,18 +92,18 @@ pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
 }
 
 /// The demo mode to run.
-enum Job {
-    Once(once::Once),
+enum DemoMode {
+    Once(once::OnceJob),
     Tour,
 }
 
-async fn tell(
-    job: &Job,
-    story: &mut Story<'_>,
+async fn run_demo(
+    job: &DemoMode,
+    story: &mut Demo<'_>,
     interrupted: &tokio_util::sync::CancellationToken,
 ) -> Result<()> {
     match job {
-        Job::Once(job) => once::tell(job, story).await,
-        Job::Tour => tour::tell(story, interrupted).await,
+        DemoMode::Once(job) => once::run(job, story).await,
+        DemoMode::Tour => tour::run(story, interrupted).await,
     }
 }

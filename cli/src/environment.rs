@@ -10,7 +10,7 @@ use proto_types::Code;
 use crate::args::Cli;
 use crate::error::{CliError, Result};
 
-const OURS: &str = "STRONGROOM_";
+const ENV_PREFIX: &str = "STRONGROOM_";
 
 /// Returns the variables that set coordinator config keys.
 ///
@@ -19,14 +19,14 @@ const OURS: &str = "STRONGROOM_";
 pub fn settings() -> Result<Vec<(String, String)>> {
     let text = |value: std::ffi::OsString| value.into_string().ok();
     let all = std::env::vars_os().filter_map(|(name, value)| Some((text(name)?, text(value)?)));
-    chosen(all)
+    select_settings(all)
 }
 
-fn chosen(variables: impl IntoIterator<Item = (String, String)>) -> Result<Vec<(String, String)>> {
-    let known = known();
+fn select_settings(variables: impl IntoIterator<Item = (String, String)>) -> Result<Vec<(String, String)>> {
+    let known = cli_variables();
     let mut settings = Vec::new();
     for (name, value) in variables {
-        let is_set = name.starts_with(OURS) && !value.is_empty();
+        let is_set = name.starts_with(ENV_PREFIX) && !value.is_empty();
         if !is_set || known.contains(&name) || is_service_link(&name, &value) {
             continue;
         }
@@ -45,7 +45,7 @@ fn chosen(variables: impl IntoIterator<Item = (String, String)>) -> Result<Vec<(
 }
 
 /// Returns the names of all variables that set a command-line option.
-fn known() -> BTreeSet<String> {
+fn cli_variables() -> BTreeSet<String> {
     let mut known = BTreeSet::new();
     let mut commands = vec![Cli::command()];
     while let Some(command) = commands.pop() {
@@ -61,11 +61,11 @@ mod tests {
     use super::*;
 
     fn all(names: &[&str]) -> Result<Vec<(String, String)>> {
-        chosen(names.iter().map(|name| ((*name).to_owned(), "1".to_owned())))
+        select_settings(names.iter().map(|name| ((*name).to_owned(), "1".to_owned())))
     }
 
     #[test]
-    fn config_variables_that_nobody_knows_are_refused() {
+    fn config_rejects_unknown_environment_variables() {
         let found = all(&[
             "PATH",
             "STRONGROOM_OUTPUT",
@@ -79,6 +79,6 @@ mod tests {
         assert_eq!(refused.code(), Code::InvalidConfig);
         assert!(refused.message().contains("STRONGROOM_RAFT__HEARTBEAT_MS"));
         let empty = ("STRONGROOM_RAFT__HEARTBEAT_MS".to_owned(), String::new());
-        assert_eq!(chosen([empty]).unwrap(), [], "as good as not set");
+        assert_eq!(select_settings([empty]).unwrap(), [], "as good as not set");
     }
 }

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use agent::opened::PointError;
 use agent::point_store::StoreError;
 use agent::restore::RestoreError;
-use agent::shown::{self, plain, plain_json, plain_lines};
+use agent::escape::{self, plain, plain_json, plain_lines};
 use proto::ApiError;
 use proto::input_file;
 use proto_types::Code;
@@ -20,7 +20,7 @@ use crate::args::Format;
 /// The result of a command.
 pub type Result<T> = std::result::Result<T, CliError>;
 
-const SCRUB: &str = "run `strongroom node scrub` to find damaged copies and repair them from the other coordinators";
+const SCRUB_REMEDY: &str = "run `strongroom node scrub` to find damaged copies and repair them from the other coordinators";
 
 /// An error that ends a command.
 #[derive(Debug)]
@@ -45,13 +45,13 @@ impl CliError {
     pub fn io(doing: &str, path: &Path, error: &io::Error) -> Self {
         Self::new(
             input_file::error_code(error),
-            format!("cannot {doing} {}: {error}", shown::path(path)),
+            format!("cannot {doing} {}: {error}", escape::path(path)),
         )
     }
 
     /// Signals that standard output was closed, for example by `head`. The process exits silently
     /// and successfully.
-    pub fn reader_gone() -> Self {
+    pub fn stdout_closed() -> Self {
         Self { silent: true, ..Self::new(Code::LocalIo, "standard output was closed") }
     }
 
@@ -65,7 +65,7 @@ impl CliError {
     /// Appends to the current or default remedy.
     #[must_use]
     pub fn and_remedy(mut self, more: &str) -> Self {
-        let first = self.remedy.take().or_else(|| usual_remedy(self.code).map(str::to_owned));
+        let first = self.remedy.take().or_else(|| default_remedy(self.code).map(str::to_owned));
         self.remedy = Some(match first {
             Some(first) => format!("{first}; {more}"),
             None => more.to_owned(),
@@ -84,7 +84,7 @@ impl CliError {
     /// `node scrub`.
     fn found_in_fleet(mut self) -> Self {
         match self.code {
-            Code::Damaged | Code::DigestMismatch => self.with_remedy(SCRUB),
+            Code::Damaged | Code::DigestMismatch => self.with_remedy(SCRUB_REMEDY),
             // Coordinators put the remedy in the message for API clients. Strip it, because the CLI
             // prints it separately.
             Code::ClusterNotFound | Code::PointNotFound => {
@@ -103,22 +103,22 @@ impl CliError {
 
     /// Converts the error with which a coordinator exits. `node scrub` cannot repair a stopped
     /// coordinator, and the message already has the next step.
-    pub(crate) fn of_coordinator(error: &ApiError) -> Self {
+    pub(crate) fn from_coordinator_exit(error: &ApiError) -> Self {
         Self::new(error.code(), error.message())
     }
 
     /// Replaces the `node scrub` remedy when the damage is in a local file.
     pub(crate) fn found_in_file(mut self) -> Self {
         let instead = "use another copy of the file, or an older one";
-        self.remedy = self.remedy.map(|remedy| remedy.replace(SCRUB, instead));
+        self.remedy = self.remedy.map(|remedy| remedy.replace(SCRUB_REMEDY, instead));
         self
     }
 
     /// Suggests the closest valid key if the message reports an unknown config key.
-    pub(crate) fn with_key_meant(self) -> Self {
+    pub(crate) fn with_key_suggestion(self) -> Self {
         let Some((_, said)) = self.message.split_once("unknown field ") else { return self };
         let mut quoted = said.split('`').skip(1).step_by(2);
-        let meant = quoted.next().and_then(|key| agent::meant(key, quoted));
+        let meant = quoted.next().and_then(|key| agent::closest_match(key, quoted));
         match meant.map(|meant| format!("did you mean `{meant}`?")) {
             Some(remedy) => self.with_remedy(remedy),
             None => self,
@@ -158,7 +158,7 @@ impl CliError {
                 "check `to`, `endpoint`, `region` and `credentials` in the [snapshots] section of the config, and \
                  that the object store is reachable: docs/buckets.md",
             ),
-            code => usual_remedy(code),
+            code => default_remedy(code),
         });
         let shown = match format {
             Format::Table | Format::Wide => match remedy {
@@ -201,7 +201,7 @@ impl From<ApiError> for CliError {
 
 impl From<PointError> for CliError {
     fn from(error: PointError) -> Self {
-        let said = Self::new(error.code(), chain(&error));
+        let said = Self::new(error.code(), format_chain(&error));
         match error {
             // These errors concern local files.
             PointError::Heads(_) => said,
@@ -223,7 +223,7 @@ macro_rules! from_errors {
     ($($error:ty),* $(,)?) => {
         $(impl From<$error> for CliError {
             fn from(error: $error) -> Self {
-                Self::new(error.code(), chain(&error))
+                Self::new(error.code(), format_chain(&error))
             }
         })*
     };
@@ -233,19 +233,19 @@ from_errors!(
     agent::AgentError,
     agent::config::ConfigError,
     agent::export::ExportError,
-    agent::heads::HeadsError,
+    agent::pin_store::HeadsError,
     agent::home::HomeError,
 );
 
 impl From<coordinator::config::ConfigError> for CliError {
     fn from(error: coordinator::config::ConfigError) -> Self {
-        Self::new(error.code(), chain(&error)).with_key_meant()
+        Self::new(error.code(), format_chain(&error)).with_key_suggestion()
     }
 }
 
 impl From<agent::kubernetes::ApiFailure> for CliError {
     fn from(error: agent::kubernetes::ApiFailure) -> Self {
-        let said = Self::new(error.code(), chain(&error));
+        let said = Self::new(error.code(), format_chain(&error));
         match error.remedy() {
             Some(remedy) => said.with_remedy(remedy),
             None => said,
@@ -255,7 +255,7 @@ impl From<agent::kubernetes::ApiFailure> for CliError {
 
 impl From<RestoreError> for CliError {
     fn from(error: RestoreError) -> Self {
-        let said = Self::new(error.code(), chain(&error)).found_in_fleet();
+        let said = Self::new(error.code(), format_chain(&error)).found_in_fleet();
         match (error.remedy(), said.code) {
             (Some(remedy), _) => said.with_remedy(remedy),
             (None, Code::NoSpace) => {
@@ -267,7 +267,7 @@ impl From<RestoreError> for CliError {
 }
 
 /// Joins an error's message with those of its causes, skipping duplicates.
-fn chain(error: &dyn std::error::Error) -> String {
+fn format_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -283,7 +283,7 @@ fn chain(error: &dyn std::error::Error) -> String {
 
 /// Returns the default remedy for codes whose messages originate in lower layers, which cannot know
 /// the user's options. Other errors include the remedy in the message.
-const fn usual_remedy(code: Code) -> Option<&'static str> {
+const fn default_remedy(code: Code) -> Option<&'static str> {
     let is_told = matches!(
         code,
         Code::Internal
@@ -303,13 +303,13 @@ const fn usual_remedy(code: Code) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use agent::restore::Kept;
+    use agent::restore::SafetyCopy;
     use agent::sources::directory::restore::DirectoryError;
 
     use super::*;
 
     #[test]
-    fn errors_render_for_people_and_for_programs() {
+    fn errors_render_as_text_and_json() {
         let error = CliError::new(Code::Conflict, "3 files are in the way")
             .with_remedy("choose --on-conflict");
         assert_eq!(
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn an_api_server_that_is_away_is_not_looked_for_among_coordinators() {
+    fn an_unreachable_api_server_does_not_blame_coordinators() {
         use agent::kubernetes::ApiFailure;
         let away = || ApiFailure::OutOfReach("refused".to_owned());
         let (code, remedy) = (away().code(), away().remedy());
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn names_in_errors_neither_drive_a_terminal_nor_add_lines() {
+    fn names_in_errors_have_control_characters_escaped() {
         let path = || std::path::PathBuf::from("a\u{1b}[2Jb\u{9b}1m\nerror[NONE]: c");
         let shown = "a\\u{1b}[2Jb\\u{9b}1m\\nerror[NONE]: c";
         let gone = || io::Error::from(io::ErrorKind::NotFound);
@@ -360,7 +360,7 @@ mod tests {
             (in_directory(DirectoryError::Busy { path: path() }), shown),
             (
                 RestoreError::Unfinished {
-                    kept: vec![Kept::File(path())],
+                    kept: vec![SafetyCopy::File(path())],
                     equal: Vec::new(),
                     source: Box::new(RestoreError::NothingMatches),
                 }
@@ -387,11 +387,11 @@ mod tests {
     }
 
     #[test]
-    fn only_what_coordinators_hold_is_to_be_scrubbed() {
+    fn only_coordinator_damage_suggests_a_scrub() {
         let path = || std::path::PathBuf::from("x");
         let foreign = || agent::export::ExportError::NotAnExport { path: path(), what: "empty" };
         let pins = serde_json::from_str::<u8>("").unwrap_err();
-        let pins = agent::heads::HeadsError::Damaged { path: path(), source: pins };
+        let pins = agent::pin_store::HeadsError::Damaged { path: path(), source: pins };
         let contradiction = || PointError::Contradiction { what: "sequence" };
         for (error, is_theirs) in [
             (CliError::from(ApiError::new(Code::Damaged, "no good copy")), true),
@@ -409,8 +409,8 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_has_gone_is_no_failure() {
-        let error = CliError::reader_gone();
+    fn a_closed_stdout_is_not_a_failure() {
+        let error = CliError::stdout_closed();
         assert_eq!(error.render(Format::Table), None);
         assert_eq!(error.exit_code(), ExitCode::SUCCESS);
     }

@@ -41,7 +41,7 @@ pub(crate) enum FileKind {
 
 impl FileKind {
     /// Returns a description of the kind and a hint where to find such a file.
-    pub(crate) const fn words(self) -> (&'static str, &'static str) {
+    pub(crate) const fn description(self) -> (&'static str, &'static str) {
         match self {
             Self::Kek => ("a cluster key", "kek.key from the state_dir of the cluster's agent"),
             Self::SigningKey => {
@@ -90,28 +90,28 @@ impl FileKind {
 /// Returns every kind that the file matches, since one file can hold several keys. The result is
 /// empty if it could be a damaged file of any kind, and for pipes, which have already been
 /// consumed.
-pub(crate) fn of(path: &Path) -> Vec<FileKind> {
+pub(crate) fn detect(path: &Path) -> Vec<FileKind> {
     let open = || path.is_file().then(|| File::open(path).ok()).flatten();
-    let Some(head) = open().map(head_of) else { return Vec::new() };
+    let Some(head) = open().map(read_head) else { return Vec::new() };
     let holds =
         |unpacked: Option<Zeroizing<Vec<u8>>>| unpacked.is_some_and(|h| h.starts_with(META));
     let kind = if head.starts_with(POINT) {
         Some(FileKind::Export)
     } else if head.starts_with(&LEAD_MAGIC[..]) {
         Some(FileKind::Bundle)
-    } else if holds(open().and_then(|file| zstd::Decoder::new(file).ok()).map(head_of)) {
+    } else if holds(open().and_then(|file| zstd::Decoder::new(file).ok()).map(read_head)) {
         Some(FileKind::Snapshot)
-    } else if holds(open().map(flate2::read::GzDecoder::new).map(head_of)) {
+    } else if holds(open().map(flate2::read::GzDecoder::new).map(read_head)) {
         Some(FileKind::ServerSnapshot)
     } else if POINT.starts_with(&head) {
         None
     } else {
-        return file_text(&head).map(|text| of_text(&Zeroizing::new(text))).unwrap_or_default();
+        return file_text(&head).map(|text| detect_text(&Zeroizing::new(text))).unwrap_or_default();
     };
     kind.into_iter().collect()
 }
 
-fn head_of(from: impl Read) -> Zeroizing<Vec<u8>> {
+fn read_head(from: impl Read) -> Zeroizing<Vec<u8>> {
     // Preallocate, so that no reallocation leaves a copy of a key in memory.
     let mut head = Zeroizing::new(Vec::with_capacity(HEAD_BYTES + 1));
     // The bytes read before an error are enough.
@@ -120,7 +120,7 @@ fn head_of(from: impl Read) -> Zeroizing<Vec<u8>> {
 }
 
 /// Line prefixes that identify each kind of text file. All prefixes of an entry must be present.
-const SIGNS: [(FileKind, &[&str]); 17] = [
+const SIGNATURES: [(FileKind, &[&str]); 17] = [
     (FileKind::Kek, &["strongroom-store-secret-v"]),
     (FileKind::SigningKey, &["strongroom-signing-key-v"]),
     (FileKind::RecoveryKey, &["strongroom-recovery-key-v"]),
@@ -140,7 +140,7 @@ const SIGNS: [(FileKind, &[&str]); 17] = [
     (FileKind::Pem, &["-----BEGIN "]),
 ];
 
-fn of_text(text: &str) -> Vec<FileKind> {
+fn detect_text(text: &str) -> Vec<FileKind> {
     if text.chars().any(|c| c.is_control() && !c.is_whitespace()) {
         return Vec::new();
     }
@@ -148,7 +148,7 @@ fn of_text(text: &str) -> Vec<FileKind> {
         let mut lines = text.lines().map(|line| line.trim_start_matches(['>', ' ']));
         lines.any(|line| line.get(..sign.len()).is_some_and(|s| s.eq_ignore_ascii_case(sign)))
     };
-    let found = SIGNS.iter().filter(|(_, signs)| signs.iter().all(has));
+    let found = SIGNATURES.iter().filter(|(_, signs)| signs.iter().all(has));
     let found: Vec<FileKind> = found.map(|(kind, _)| *kind).collect();
     let is_left_of_a_key = ["# strongroom ", "strongroom-", "checksum "].iter().any(has);
     if found.is_empty() && !is_left_of_a_key { vec![FileKind::Text] } else { found }

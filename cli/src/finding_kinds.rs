@@ -5,12 +5,12 @@ use proto_types::FindingKind;
 
 /// The component that reports a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Teller {
+pub enum FindingReporter {
     Coordinator,
     Agent,
 }
 
-impl Teller {
+impl FindingReporter {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Coordinator => "coordinator",
@@ -40,12 +40,12 @@ impl Teller {
 }
 
 /// Returns all finding kinds. Each table lists the most urgent first.
-pub fn all() -> impl Iterator<Item = (Teller, &'static FindingKind)> {
+pub fn all() -> impl Iterator<Item = (FindingReporter, &'static FindingKind)> {
     let coordinators = coordinator::finding_kinds::ALL.iter();
     let agents = agent::findings::tables().flatten();
     coordinators
-        .map(|kind| (Teller::Coordinator, kind))
-        .chain(agents.map(|kind| (Teller::Agent, kind)))
+        .map(|kind| (FindingReporter::Coordinator, kind))
+        .chain(agents.map(|kind| (FindingReporter::Agent, kind)))
 }
 
 /// Describes a kind's severity, including the conditions under which it differs.

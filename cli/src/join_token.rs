@@ -34,7 +34,7 @@ pub struct JoinToken {
 
 impl JoinToken {
     /// Generates a token with a random secret. Fails if an address is longer than 255 bytes.
-    pub fn draw(
+    pub fn generate(
         fleet: FleetId,
         root: [u8; 32],
         coordinators: impl IntoIterator<Item = String>,
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn join_tokens_keep_their_text() {
+    fn join_token_encoding_is_stable() {
         assert_eq!(token().to_text().as_str(), FROZEN);
         let read = JoinToken::from_text(&format!("  {FROZEN}\n")).unwrap();
         assert_eq!((read.fleet, read.root), (FleetId::from_bytes([7; 16]), [8; 32]));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn join_tokens_cut_short_or_mistyped_are_refused_without_being_repeated() {
+    fn join_token_errors_do_not_leak_the_token() {
         for at in 0..FROZEN.len() {
             let mut mistyped = FROZEN.to_owned();
             let other = if &FROZEN[at..=at] == "A" { "B" } else { "A" };
@@ -185,7 +185,7 @@ mod tests {
     /// Anyone can compute the checksum, so this fuzzes the parser behind it with deterministic
     /// mutations. Each token must either be rejected or encode back to the same text.
     #[test]
-    fn fuzz_join_tokens_with_checksums_of_their_own() {
+    fn fuzz_join_tokens_with_valid_checksums() {
         let encoded = FROZEN.strip_prefix(PREFIX).unwrap();
         let whole = URL_SAFE_NO_PAD.decode(encoded).unwrap();
         let content = &whole[..whole.len() - 4];

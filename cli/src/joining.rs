@@ -6,13 +6,13 @@
 use std::path::{Path, PathBuf};
 
 use bundle::RecoveryPublic;
-use coordinator::config::{Settings, SettingsFile};
+use coordinator::config::{SharedFleetSettings, SettingsFile};
 use proto::authority::{
-    Intermediate, PrivateKey, certificate_digest, certificate_pem, certificates_of,
+    IntermediateCa, PrivateKey, certificate_digest, certificate_pem, certificates_of,
 };
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
-use proto::identity::{Identity, Party};
+use proto::identity::{Identity, Principal};
 use proto::tls::{ClientTls, TlsFiles};
 use proto::v1;
 use proto_types::{Code, NodeId};
@@ -21,11 +21,11 @@ use crate::coordinator_files::{CONFIG, CoordinatorFiles, NODE_KEY, TLS};
 use crate::error::{CliError, Result};
 use crate::join_token::JoinToken;
 use crate::private_file;
-use crate::staging::Staging;
+use crate::staging::StagingDir;
 
 /// Join options that are not part of the token.
 #[derive(Debug)]
-pub struct Newcomer {
+pub struct JoinOptions {
     /// `host:port` for gRPC.
     pub listen: String,
     /// Advertised `host:port`, which is checked against the address that the token was issued for.
@@ -38,7 +38,7 @@ pub struct Newcomer {
 
 /// The result of joining a fleet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Joined {
+pub struct JoinOutcome {
     pub node_id: u64,
     pub name: String,
     /// Advertised `host:port`.
@@ -56,20 +56,20 @@ pub struct Joined {
 /// if the directory has other content.
 pub async fn join(
     token: &JoinToken,
-    newcomer: &Newcomer,
+    newcomer: &JoinOptions,
     directory: &Path,
     env: &Env,
-) -> Result<Joined> {
-    let staging = Staging::resume(directory, CONFIG)?;
-    let key = own_key(&staging, KEY)?;
+) -> Result<JoinOutcome> {
+    let staging = StagingDir::resume(directory, CONFIG)?;
+    let key = load_or_generate_key(&staging, KEY)?;
     let answer = redeem(token, newcomer, &key, env).await?;
-    let certified = check(token, &answer)?;
+    let certified = verify_response(token, &answer)?;
     let files = answer.settings_files.iter();
     let files =
         files.map(|file| SettingsFile { path: file.path.clone(), content: file.content.to_vec() });
-    let settings = Settings::received(&answer.settings_toml, files.collect())?;
+    let settings = SharedFleetSettings::received(&answer.settings_toml, files.collect())?;
     // Remove files that an interrupted run wrote from an earlier response.
-    staging.clear_but(&[KEY])?;
+    staging.clear_except(&[KEY])?;
     CoordinatorFiles {
         node_id: answer.node_id,
         name: &answer.name,
@@ -105,7 +105,7 @@ pub async fn join(
     // Loading also detects a certificate that does not match the key.
     files.load()?;
     staging.finish()?;
-    Ok(Joined {
+    Ok(JoinOutcome {
         node_id: answer.node_id,
         name: answer.name,
         address: answer.address,
@@ -118,7 +118,7 @@ pub async fn join(
 const KEY: &str = ".node.key";
 
 /// Loads the staged key `name`, or generates one and saves it before it is used.
-pub(crate) fn own_key(staging: &Staging, name: &str) -> Result<PrivateKey> {
+pub(crate) fn load_or_generate_key(staging: &StagingDir, name: &str) -> Result<PrivateKey> {
     let path = staging.path().join(name);
     match std::fs::read_to_string(&path).map(zeroize::Zeroizing::new) {
         Ok(pem) => Ok(PrivateKey::from_pem(&pem)?),
@@ -133,7 +133,7 @@ pub(crate) fn own_key(staging: &Staging, name: &str) -> Result<PrivateKey> {
 
 async fn redeem(
     token: &JoinToken,
-    newcomer: &Newcomer,
+    newcomer: &JoinOptions,
     key: &PrivateKey,
     env: &Env,
 ) -> Result<v1::JoinFleetResponse> {
@@ -173,32 +173,32 @@ async fn redeem(
     })
 }
 
-struct Certified {
+struct VerifiedJoin {
     root: String,
     recovery: RecoveryPublic,
 }
 
 /// Validates the response against the token before any of it is trusted.
-fn check(token: &JoinToken, answer: &v1::JoinFleetResponse) -> Result<Certified> {
+fn verify_response(token: &JoinToken, answer: &v1::JoinFleetResponse) -> Result<VerifiedJoin> {
     let wrong = |what: &str| {
         CliError::new(Code::Unauthenticated, format!("the coordinator's response contains {what}"))
             .with_remedy("do not trust these coordinators until an admin has investigated")
     };
     let chain = certificates_of(answer.certificate_pem.as_bytes())?;
     let identity = Identity::from_certificate(&chain[0])?;
-    let expected = Party::Coordinator(NodeId::new(answer.node_id));
+    let expected = Principal::Coordinator(NodeId::new(answer.node_id));
     if identity.fleet != token.fleet || identity.party != expected {
         return Err(wrong("a certificate for a different identity"));
     }
     let authority =
-        Intermediate::from_pem(answer.authority_pem.as_bytes(), &answer.authority_key_pem)?;
+        IntermediateCa::from_pem(answer.authority_pem.as_bytes(), &answer.authority_key_pem)?;
     let roots = authority.roots()?;
     if !roots.iter().any(|root| certificate_digest(root) == token.root) {
         return Err(wrong("a root CA that does not match the token"));
     }
     let half =
         |bytes: &[u8]| <[u8; 32]>::try_from(bytes).map_err(|_| wrong("an invalid recovery key"));
-    Ok(Certified {
+    Ok(VerifiedJoin {
         // During a CA rotation, peers present certificates from either CA.
         root: roots.iter().map(|root| certificate_pem(root)).collect(),
         recovery: RecoveryPublic {

@@ -4,7 +4,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use agent::shown;
+use agent::escape;
 use bundle::{
     MAX_KEY_FILE_BYTES, RecoveryPublic, RecoveryPublicFile, RecoverySecret, RecoveryShare,
     ShareError, SigningKey,
@@ -24,7 +24,7 @@ const KEY_FILE_LIMIT: InputLimit = InputLimit::new(MAX_KEY_FILE_BYTES, "a key fi
 pub fn signing(path: &Path) -> Result<SigningKey> {
     let text = read(path)?;
     SigningKey::from_text(&text)
-        .map_err(|error| CliError::new(error.code(), format!("{}: {error}", shown::path(path))))
+        .map_err(|error| CliError::new(error.code(), format!("{}: {error}", escape::path(path))))
 }
 
 /// Reads a public recovery key (`recovery.pub`). Returns the same errors as [`signing`].
@@ -36,21 +36,21 @@ pub fn recovery_public(path: &Path) -> Result<RecoveryPublic> {
 pub fn recovery_public_file(path: &Path) -> Result<RecoveryPublicFile> {
     let text = read(path)?;
     RecoveryPublicFile::from_text(&text)
-        .map_err(|error| CliError::new(error.code(), format!("{}: {error}", shown::path(path))))
+        .map_err(|error| CliError::new(error.code(), format!("{}: {error}", escape::path(path))))
 }
 
 /// Reads a private recovery key (`recovery.key`). Returns the same errors as [`signing`].
 pub fn recovery_secret(path: &Path) -> Result<RecoverySecret> {
     let text = read(path)?;
     RecoverySecret::from_text(&text)
-        .map_err(|error| CliError::new(error.code(), format!("{}: {error}", shown::path(path))))
+        .map_err(|error| CliError::new(error.code(), format!("{}: {error}", escape::path(path))))
 }
 
 /// Reads one recovery key share. Returns the same errors as [`signing`], including the damaged
 /// character group if it is known.
 pub fn share(path: &Path) -> Result<RecoveryShare> {
     let text = read(path)?;
-    RecoveryShare::from_text(&text).map_err(|error| damaged_share(&shown::path(path), &error))
+    RecoveryShare::from_text(&text).map_err(|error| damaged_share(&escape::path(path), &error))
 }
 
 /// Converts a share parse error. `place` identifies where the share came from.
@@ -101,7 +101,7 @@ pub fn token(path: &Path) -> Result<Zeroizing<String>> {
     file_text(&bytes).map(Zeroizing::new).ok_or_else(|| {
         CliError::usage(format!(
             "{} is not a token file: it contains binary data",
-            shown::path(path)
+            escape::path(path)
         ))
     })
 }
@@ -109,14 +109,14 @@ pub fn token(path: &Path) -> Result<Zeroizing<String>> {
 fn read(path: &Path) -> Result<Zeroizing<String>> {
     let bytes = KEY_FILE_LIMIT.read(path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => {
-            CliError::new(Code::KeyMissing, format!("key file {} not found", shown::path(path)))
+            CliError::new(Code::KeyMissing, format!("key file {} not found", escape::path(path)))
         }
         _ if input_file::is_too_large(&error) => {
-            CliError::new(Code::Damaged, format!("{}: {error}", shown::path(path)))
+            CliError::new(Code::Damaged, format!("{}: {error}", escape::path(path)))
         }
         _ => CliError::io("read", path, &error),
     })?;
     file_text(&bytes).map(Zeroizing::new).ok_or_else(|| {
-        CliError::new(Code::Damaged, format!("{} is not a key file", shown::path(path)))
+        CliError::new(Code::Damaged, format!("{} is not a key file", escape::path(path)))
     })
 }

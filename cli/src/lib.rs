@@ -2,23 +2,23 @@
 //! crate is only the user interface to the other crates. See `docs/commands.md` for output and exit
 //! codes, and `docs/configuration.md` for files.
 
-mod advice;
+mod error_hints;
 pub mod args;
 pub mod completion;
 pub mod config_file;
 pub mod context;
 pub mod coordinator_files;
 pub mod dev;
-pub mod enrol_token;
-pub mod enrol_tokens;
-pub mod enrolling;
+pub mod enroll_token;
+pub mod enroll_token_issuer;
+pub mod enrollment;
 pub mod environment;
 pub mod error;
 pub mod exit_codes;
 mod file_kind;
 pub mod finding_kinds;
-pub mod founding;
-pub mod handles;
+pub mod fleet_bootstrap;
+pub mod open_file_limit;
 mod help;
 pub mod join_token;
 pub mod joining;
@@ -31,10 +31,10 @@ pub mod operator;
 pub mod operator_files;
 pub mod out_file;
 pub mod output;
-pub mod owner;
+pub mod file_ownership;
 pub mod private_file;
 pub mod progress;
-mod readers;
+mod read_leases;
 pub mod recovery;
 pub mod reload;
 mod selector;
@@ -42,12 +42,12 @@ mod share_entry;
 pub mod signals;
 pub mod size;
 pub mod staging;
-mod takes;
+mod arg_kinds;
 pub mod telemetry;
-pub mod unit;
-pub mod verbs;
+pub mod systemd;
+pub mod commands;
 pub mod views;
-pub mod when;
+pub mod datetime;
 
 use args::{Cli, Command};
 use context::Context;
@@ -59,8 +59,8 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
     // Boxing compiles the future in this crate instead of again in `main`.
     Box::pin(async move {
         let given = std::mem::take(&mut cli.given);
-        let done = match verb(cli, context).await {
-            Err(error) => Err(advice::follow(error, &given, context).await),
+        let done = match dispatch(cli, context).await {
+            Err(error) => Err(error_hints::refine_error(error, &given, context).await),
             done => done,
         };
         // Renew the user's certificate after use, unless the fleet is unavailable.
@@ -71,42 +71,42 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
     })
 }
 
-async fn verb(cli: Cli, context: &Context) -> Result<()> {
+async fn dispatch(cli: Cli, context: &Context) -> Result<()> {
     match cli.command {
-        Command::Coordinator(verb) => verbs::coordinator::run(verb, context).await,
-        Command::Fleet(verb) => verbs::fleet::run(verb, context).await,
-        Command::Agent(verb) => verbs::agent::run(verb, context).await,
-        Command::Key(verb) => verbs::key::run(verb, context).await,
-        Command::Cluster(verb) => verbs::cluster::run(verb, context).await,
-        Command::Operator(verb) => verbs::operator::run(verb, context).await,
-        Command::Pending(verb) => verbs::pending::run(verb, context).await,
-        Command::Policy(verb) => verbs::policy::run(verb, context).await,
-        Command::Status(arguments) => verbs::status::run(arguments, context).await,
-        Command::Backup(verb) => verbs::backup::run(verb, context).await,
-        Command::Changes(arguments) => verbs::changes::run(&arguments, context).await,
-        Command::Restore(arguments) => verbs::restore::run(*arguments, context).await,
-        Command::Source(verb) => verbs::source::run(verb, context).await,
-        Command::Vault(verb) => verbs::vault::run(verb, context),
-        Command::Consul(verb) => verbs::consul::run(verb, context),
-        Command::Neuvector(verb) => verbs::neuvector::run(verb, context),
-        Command::Snapshot(verb) => verbs::snapshot::run(verb, context).await,
-        Command::Finding(verb) => verbs::finding::run(verb, context).await,
-        Command::Explain(arguments) => verbs::explain::run(&arguments, context),
-        Command::Audit(verb) => verbs::audit::run(verb, context).await,
-        Command::Node(verb) => verbs::node::run(verb, context).await,
+        Command::Coordinator(verb) => commands::coordinator::run(verb, context).await,
+        Command::Fleet(verb) => commands::fleet::run(verb, context).await,
+        Command::Agent(verb) => commands::agent::run(verb, context).await,
+        Command::Key(verb) => commands::key::run(verb, context).await,
+        Command::Cluster(verb) => commands::cluster::run(verb, context).await,
+        Command::Operator(verb) => commands::operator::run(verb, context).await,
+        Command::Pending(verb) => commands::pending::run(verb, context).await,
+        Command::Policy(verb) => commands::policy::run(verb, context).await,
+        Command::Status(arguments) => commands::status::run(arguments, context).await,
+        Command::Backup(verb) => commands::backup::run(verb, context).await,
+        Command::Changes(arguments) => commands::changes::run(&arguments, context).await,
+        Command::Restore(arguments) => commands::restore::run(*arguments, context).await,
+        Command::Source(verb) => commands::source::run(verb, context).await,
+        Command::Vault(verb) => commands::vault::run(verb, context),
+        Command::Consul(verb) => commands::consul::run(verb, context),
+        Command::Neuvector(verb) => commands::neuvector::run(verb, context),
+        Command::Snapshot(verb) => commands::snapshot::run(verb, context).await,
+        Command::Finding(verb) => commands::finding::run(verb, context).await,
+        Command::Explain(arguments) => commands::explain::run(&arguments, context),
+        Command::Audit(verb) => commands::audit::run(verb, context).await,
+        Command::Node(verb) => commands::node::run(verb, context).await,
         Command::Dev(arguments) => dev::run(arguments, context).await,
-        Command::Completion(arguments) => verbs::about::completion(&arguments, context),
-        Command::Manual(arguments) => verbs::about::manual(&arguments, context),
-        Command::Version => verbs::about::version(context),
+        Command::Completion(arguments) => commands::about::completion(&arguments, context),
+        Command::Manual(arguments) => commands::about::manual(&arguments, context),
+        Command::Version => commands::about::version(context),
     }
 }
 
 /// Returns whether the command is a long-running server, which logs its activity.
 pub const fn is_server(cli: &Cli) -> bool {
     match &cli.command {
-        Command::Coordinator(verb) => verb.runs(),
-        Command::Fleet(verb) => verb.runs(),
-        Command::Agent(verb) => matches!(verb, verbs::agent::Verb::Run(_)),
+        Command::Coordinator(verb) => verb.is_server(),
+        Command::Fleet(verb) => verb.is_server(),
+        Command::Agent(verb) => matches!(verb, commands::agent::AgentCommand::Run(_)),
         _ => false,
     }
 }

@@ -14,7 +14,7 @@ use crate::selector::Selector;
 
 const STATUS: &str = "getting the fleet status";
 
-async fn ask(client: &Client, request: v1::GetStatusRequest) -> Result<v1::GetStatusResponse> {
+async fn get_status(client: &Client, request: v1::GetStatusRequest) -> Result<v1::GetStatusResponse> {
     let asked = client
         .call(STATUS, |channel| async move { FleetClient::new(channel).get_status(request).await });
     Ok(asked.await?)
@@ -22,16 +22,16 @@ async fn ask(client: &Client, request: v1::GetStatusRequest) -> Result<v1::GetSt
 
 /// Returns the status of the fleet and its coordinators. Clusters and findings may be omitted.
 pub(crate) async fn brief(client: &Client, stale: bool) -> Result<v1::GetStatusResponse> {
-    ask(client, v1::GetStatusRequest { stale, brief: true }).await
+    get_status(client, v1::GetStatusRequest { stale, brief: true }).await
 }
 
 /// Returns the fleet status with all clusters and findings.
 pub(crate) async fn status(client: &Client, stale: bool) -> Result<v1::GetStatusResponse> {
-    filled(client, brief(client, stale).await?).await
+    complete_status(client, brief(client, stale).await?).await
 }
 
 /// Adds all clusters and findings to a status from [`brief`].
-pub(crate) async fn filled(
+pub(crate) async fn complete_status(
     client: &Client,
     status: v1::GetStatusResponse,
 ) -> Result<v1::GetStatusResponse> {
@@ -56,7 +56,7 @@ pub(crate) async fn filled(
         }),
         // An older coordinator has taken over since the first request.
         Err(error) if error.code() == Code::UnsupportedVersion => {
-            ask(client, v1::GetStatusRequest { stale, brief: false }).await
+            get_status(client, v1::GetStatusRequest { stale, brief: false }).await
         }
         Err(error) => Err(error.into()),
     }
@@ -88,7 +88,7 @@ pub(crate) async fn holds(client: &Client, stale: bool) -> Result<Vec<v1::HeldPo
     Ok(listed.await?.holds)
 }
 
-pub(crate) async fn enrolments(client: &Client, stale: bool) -> Result<v1::ListEnrolmentsResponse> {
+pub(crate) async fn enrollments(client: &Client, stale: bool) -> Result<v1::ListEnrolmentsResponse> {
     let request = v1::ListEnrolmentsRequest { stale, ..Default::default() };
     let listed = client.all_pages("listing enrollments", request, |channel, request| async move {
         EnrolmentClient::new(channel).list_enrolments(request).await

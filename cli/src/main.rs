@@ -7,10 +7,10 @@ use std::io::Write;
 use std::panic::AssertUnwindSafe;
 use std::process::ExitCode;
 
-use cli::args::{self, Cli, Format, Parsed};
+use cli::args::{self, Cli, Format, ParseOutcome};
 use cli::context::Context;
 use cli::error::{CliError, Result};
-use cli::log_file::Log;
+use cli::log_file::LogWriter;
 use cli::output::{Screen, final_report};
 use cli::telemetry;
 use proto_types::Code;
@@ -19,21 +19,21 @@ use proto_types::Code;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    if let Some(answer) = cli::completion::answer() {
+    if let Some(answer) = cli::completion::complete_if_requested() {
         // Ignore errors if the shell has stopped reading.
         let _ = std::io::stdout().write_all(&answer).and_then(|()| std::io::stdout().flush());
         return ExitCode::SUCCESS;
     }
     match args::parse(std::env::args_os()) {
-        Parsed::Print(text) => end(Screen::of_process(Format::Table).text(&text), Format::Table),
-        Parsed::Refused(error, format) => end(Err(error), format),
-        Parsed::Run(cli) => {
+        ParseOutcome::Print(text) => report_and_exit_code(Screen::for_process(Format::Table).text(&text), Format::Table),
+        ParseOutcome::Refused(error, format) => report_and_exit_code(Err(error), format),
+        ParseOutcome::Run(cli) => {
             let format = cli.global.output;
             if cli::is_server(&cli) || cli::restores_objects(&cli) {
-                allocator::settle();
+                allocator::reexec_with_options();
             }
             let done = std::panic::catch_unwind(AssertUnwindSafe(|| start(*cli)));
-            end(done.unwrap_or_else(|_| Err(bug())), format)
+            report_and_exit_code(done.unwrap_or_else(|_| Err(panic_error())), format)
         }
     }
 }
@@ -53,7 +53,7 @@ fn start(cli: Cli) -> Result<()> {
     })?;
     let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
     let home = home.map(std::path::PathBuf::from);
-    let context = Context::of_process(&cli.global, home);
+    let context = Context::for_process(&cli.global, home);
     let done = runtime.block_on(cli::run(cli, &context));
     // All required work is done. Do not wait for a thread that is blocked on standard input, as
     // under `dev`.
@@ -61,15 +61,15 @@ fn start(cli: Cli) -> Result<()> {
     done
 }
 
-fn end(result: Result<()>, format: Format) -> ExitCode {
+fn report_and_exit_code(result: Result<()>, format: Format) -> ExitCode {
     let error = result.err();
     if let Some(text) = final_report(error.as_ref(), format) {
         // A failure to write to standard error cannot be reported.
-        let _ = Log.write_all(text.as_bytes());
+        let _ = LogWriter.write_all(text.as_bytes());
     }
     error.map_or(ExitCode::SUCCESS, |error| error.exit_code())
 }
 
-fn bug() -> CliError {
+fn panic_error() -> CliError {
     CliError::new(Code::Internal, "strongroom crashed because of a bug; see the log above")
 }

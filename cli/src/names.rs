@@ -9,7 +9,7 @@ use proto::{ApiError, v1};
 use proto_types::check_cluster_name;
 
 /// Timeout for a lookup. Callers continue without the result.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the clusters, sorted by name. Invalid names are dropped, because the names end up on
 /// command lines.

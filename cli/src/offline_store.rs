@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use agent::export::ExportError;
-use agent::point_store::{Offered, PointInfo, PointStore, StoreError};
+use agent::point_store::{RecencyClaim, PointInfo, PointStore, StoreError};
 use bytes::Bytes;
-use coordinator::offline::Offline;
+use coordinator::offline::OfflineDataDir;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use proto::env::{BoxFuture, Env};
@@ -13,16 +13,16 @@ use proto_types::BundleId;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// One backup in an [`Offline`] data directory, with all of its bundles present.
+/// One backup in an [`OfflineDataDir`] data directory, with all of its bundles present.
 pub(crate) struct OfflinePointStore {
-    offline: Arc<Offline>,
+    offline: Arc<OfflineDataDir>,
     info: PointInfo,
     env: Env,
 }
 
 impl OfflinePointStore {
     /// The caller must have verified that all of the backup's bundles are intact.
-    pub(crate) const fn new(offline: Arc<Offline>, info: PointInfo, env: Env) -> Self {
+    pub(crate) const fn new(offline: Arc<OfflineDataDir>, info: PointInfo, env: Env) -> Self {
         Self { offline, info, env }
     }
 }
@@ -32,9 +32,9 @@ impl PointStore for OfflinePointStore {
         &self.info
     }
 
-    fn offered_as(&self) -> Offered {
+    fn offered_as(&self) -> RecencyClaim {
         // A single coordinator cannot tell which backup is the latest.
-        Offered::Exactly
+        RecencyClaim::Exactly
     }
 
     fn read(
@@ -76,7 +76,7 @@ impl PointStore for OfflinePointStore {
         .boxed()
     }
 
-    fn suspect(&self, _bundle: BundleId) -> BoxFuture<'_, ()> {
+    fn report_damaged(&self, _bundle: BundleId) -> BoxFuture<'_, ()> {
         // There is no other copy.
         Box::pin(std::future::ready(()))
     }

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::shown;
+use agent::escape;
 use proto::authority::{certificate_digest, certificates_of};
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::input_file::InputLimit;
@@ -32,14 +32,14 @@ use crate::error::{CliError, Result};
 pub const FILE: &str = "operator.toml";
 
 /// Name of the file that caches discovered coordinators.
-const MET: &str = "coordinators.met";
+const DISCOVERED_COORDINATORS_FILE: &str = "coordinators.met";
 
 /// Total retry timeout: long enough for a leader election, and short if the fleet is down.
-const PATIENCE: Duration = Duration::from_secs(15);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+struct OperatorToml {
     coordinators: Vec<String>,
     #[serde(default = "default_pins")]
     pins: PathBuf,
@@ -52,7 +52,7 @@ fn default_pins() -> PathBuf {
 
 /// A user's configuration for connecting to a fleet.
 #[derive(Debug, Clone)]
-pub struct Operator {
+pub struct OperatorProfile {
     /// `host:port` of each coordinator.
     pub coordinators: Vec<String>,
     /// Path of the file with the latest seen heads and the pinned signing keys.
@@ -63,37 +63,37 @@ pub struct Operator {
     pub met: PathBuf,
 }
 
-impl Operator {
+impl OperatorProfile {
     /// Reads `operator.toml` in `directory`.
     pub fn load(directory: &Path) -> Result<Self> {
         let path = directory.join(FILE);
         if !path.exists() {
             return Err(CliError::new(
                 Code::InvalidConfig,
-                format!("{} not found", shown::path(&path)),
+                format!("{} not found", escape::path(&path)),
             )
             .with_remedy(
                 "pass the directory that contains operator.toml with --operator-dir DIR or \
                  STRONGROOM_OPERATOR_DIR; `strongroom operator enroll` creates one",
             ));
         }
-        let file: File = config_file::read(&path)?;
+        let file: OperatorToml = config_file::read(&path)?;
         if file.coordinators.is_empty() {
             return Err(CliError::new(
                 Code::InvalidConfig,
-                format!("{}: coordinators is empty", shown::path(&path)),
+                format!("{}: coordinators is empty", escape::path(&path)),
             )
             .with_remedy("list the HOST:PORT of every coordinator"));
         }
         if let Some(error) = file.coordinators.iter().find_map(|text| check_address(text).err()) {
-            let text = format!("{}: coordinators: {error}", shown::path(&path));
+            let text = format!("{}: coordinators: {error}", escape::path(&path));
             return Err(CliError::new(Code::InvalidConfig, text));
         }
         Ok(Self {
             coordinators: file.coordinators,
             pins: directory.join(file.pins),
             tls: file.tls.relative_to(directory),
-            met: directory.join(MET),
+            met: directory.join(DISCOVERED_COORDINATORS_FILE),
         })
     }
 
@@ -101,7 +101,7 @@ impl Operator {
     /// rotation, this is the newest root. Fails if the fleet reports a root that the trusted root
     /// did not designate.
     pub async fn root_pin(&self, context: &Context) -> Result<[u8; 32]> {
-        context.follow_authority().await?;
+        context.sync_authority().await?;
         let ca = InputLimit::PEM
             .read(&self.tls.ca)
             .map_err(|error| CliError::io("read", &self.tls.ca, &error))?;
@@ -130,36 +130,36 @@ impl Operator {
 
     /// Creates a fleet client that authenticates with this user's certificate.
     pub fn connect(&self, context: &Context) -> Result<Arc<FleetClient>> {
-        self.connect_for(context, RetryPolicy::default().call_timeout)
+        self.connect_with_timeout(context, RetryPolicy::default().call_timeout)
     }
 
-    /// Like [`Operator::connect`], with a custom timeout for slow calls.
-    pub fn connect_for(
+    /// Like [`OperatorProfile::connect`], with a custom timeout for slow calls.
+    pub fn connect_with_timeout(
         &self,
         context: &Context,
         call_timeout: Duration,
     ) -> Result<Arc<FleetClient>> {
         let tls = self.tls.load()?;
         let policy =
-            RetryPolicy { total_timeout: PATIENCE, call_timeout, ..RetryPolicy::default() };
+            RetryPolicy { total_timeout: RETRY_TIMEOUT, call_timeout, ..RetryPolicy::default() };
         let (env, coordinators) = (context.env.clone(), self.coordinators.clone());
-        let client = FleetClient::remembering(env, coordinators, &tls, policy, self.met.clone())?;
-        context.uses(self.tls.clone(), tls, client.clone());
+        let client = FleetClient::with_address_cache(env, coordinators, &tls, policy, self.met.clone())?;
+        context.record_credentials(self.tls.clone(), tls, client.clone());
         Ok(client)
     }
 }
 
 /// Loads the operator directory selected on the command line and connects to its fleet.
-pub fn connect(context: &Context) -> Result<(Operator, Arc<FleetClient>)> {
-    let operator = Operator::load(&context.operator_dir()?)?;
+pub fn connect(context: &Context) -> Result<(OperatorProfile, Arc<FleetClient>)> {
+    let operator = OperatorProfile::load(&context.operator_dir()?)?;
     let client = operator.connect(context)?;
     Ok((operator, client))
 }
 
 /// Caches the coordinator addresses from `status`, in case those in `operator.toml` are removed.
 /// Ignores stale reads, which may be outdated.
-pub async fn hear(client: &FleetClient, status: &v1::GetStatusResponse) {
+pub async fn remember_coordinators(client: &FleetClient, status: &v1::GetStatusResponse) {
     if status.read.is_some_and(|read| !read.stale) {
-        client.hear(status.nodes.iter().map(|node| node.address.clone()).collect()).await;
+        client.update_members(status.nodes.iter().map(|node| node.address.clone()).collect()).await;
     }
 }

@@ -29,13 +29,13 @@ pub struct OperatorFiles<'a> {
 }
 
 #[derive(Serialize)]
-struct File<'a> {
+struct NewOperatorToml<'a> {
     coordinators: &'a [String],
-    tls: Tls,
+    tls: OperatorTlsSection,
 }
 
 #[derive(Serialize)]
-struct Tls {
+struct OperatorTlsSection {
     ca: &'static str,
     certificate: &'static str,
     key: &'static str,
@@ -45,9 +45,9 @@ impl OperatorFiles<'_> {
     /// Writes all files into `directory`, with the config file last.
     pub fn write(&self, directory: &Path) -> Result<()> {
         private_file::make_directory(directory)?;
-        let config = File {
+        let config = NewOperatorToml {
             coordinators: &self.coordinators,
-            tls: Tls { ca: "ca.pem", certificate: "operator.pem", key: "operator.key" },
+            tls: OperatorTlsSection { ca: "ca.pem", certificate: "operator.pem", key: "operator.key" },
         };
         let text = toml::to_string(&config)
             .map_err(|error| CliError::new(Code::Internal, format!("operator.toml: {error}")))?;

@@ -13,7 +13,7 @@ use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use agent::shown::{plain, plain_json, plain_lines};
+use agent::escape::{plain, plain_json, plain_lines};
 use comfy_table::Table;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
@@ -30,7 +30,7 @@ const SECRET_BYTES_MAX: usize = 32 * 1024;
 const WARNING_PREFIX: &str = "warning: ";
 
 /// Maximum line width for prose.
-const WIDE: usize = 100;
+const MAX_PROSE_WIDTH: usize = 100;
 
 /// Whether `-o wide` was given. Shared by the whole process, like standard output.
 static WIDE_OUTPUT: AtomicBool = AtomicBool::new(false);
@@ -79,7 +79,7 @@ pub struct Screen {
 impl Screen {
     /// Creates the handle for this process. Progress bars are shown only for table output on a
     /// terminal.
-    pub fn of_process(format: Format) -> Self {
+    pub fn for_process(format: Format) -> Self {
         WIDE_OUTPUT.fetch_or(format == Format::Wide, Ordering::Relaxed);
         Self { format, progress: !format.is_structured() && std::io::stderr().is_terminal() }
     }
@@ -120,7 +120,7 @@ impl Screen {
         let mut out = std::io::stdout().lock();
         out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| {
             if error.kind() == ErrorKind::BrokenPipe {
-                CliError::reader_gone()
+                CliError::stdout_closed()
             } else {
                 CliError::new(Code::LocalIo, format!("cannot write to standard output: {error}"))
             }
@@ -245,7 +245,7 @@ fn encoding_error(error: serde_json::Error) -> CliError {
 }
 
 /// A borderless table with a header, in the style of `kubectl`.
-pub struct Rows {
+pub struct TextTable {
     /// The header, followed by the rows.
     cells: Vec<Vec<String>>,
     /// For each of `cells`, the lines to print below it.
@@ -254,7 +254,7 @@ pub struct Rows {
     visible: Vec<bool>,
 }
 
-impl Rows {
+impl TextTable {
     /// Creates an empty table with these column names.
     pub fn new(head: &[&str]) -> Self {
         Self {
@@ -323,18 +323,18 @@ fn width_of(stream: &impl AsFd) -> Option<u16> {
 }
 
 /// Formats a label and a sentence, wrapped to the terminal with a hanging indent.
-pub fn labelled(label: &str, sentence: &str) -> String {
-    sheet(&[(label, sentence)])
+pub fn labeled(label: &str, sentence: &str) -> String {
+    labeled_rows(&[(label, sentence)])
 }
 
 /// Formats several labeled sentences with aligned labels.
-pub fn sheet(rows: &[(&str, &str)]) -> String {
+pub fn labeled_rows(rows: &[(&str, &str)]) -> String {
     wrapped(rows, columns())
 }
 
 fn wrapped(rows: &[(&str, &str)], columns: Option<u16>) -> String {
     let indent = rows.iter().map(|(label, _)| label.chars().count()).max().unwrap_or(0) + 2;
-    let columns = columns.map_or(usize::MAX, |columns| usize::from(columns).min(WIDE));
+    let columns = columns.map_or(usize::MAX, |columns| usize::from(columns).min(MAX_PROSE_WIDTH));
     let row = |(label, sentence): &(&str, &str)| {
         let text = wrap::hanging(&format!("{label:indent$}"), sentence, indent, columns);
         format!("{}\n", text.trim_end())
@@ -382,22 +382,22 @@ mod tests {
     }
 
     #[test]
-    fn a_long_sentence_goes_on_below_its_beginning() {
+    fn a_long_sentence_wraps_with_hanging_indent() {
         let wrapped = |columns| wrapped(&[("[1 s]", "one two three four")], columns);
         assert_eq!(wrapped(None), "[1 s]  one two three four\n");
         assert_eq!(wrapped(Some(19)), "[1 s]  one two\n       three four\n");
     }
 
     #[test]
-    fn numbers_agree_with_their_nouns() {
+    fn numbers_pluralize_their_nouns() {
         assert_eq!(count(0_u64, "item"), "0 items");
         assert_eq!(count(1_u64, "item"), "1 item");
         assert_eq!(count(2_u32, "finding"), "2 findings");
     }
 
     #[test]
-    fn a_cell_neither_adds_lines_nor_drives_the_terminal() {
-        let mut rows = Rows::new(&["NAME", "POINTS"]);
+    fn a_cell_escapes_newlines_and_control_characters() {
+        let mut rows = TextTable::new(&["NAME", "POINTS"]);
         rows.push(["a\u{1b}[2J\nno findings", "1"]);
         assert_eq!(
             rows.render_unbroken(),
@@ -407,14 +407,14 @@ mod tests {
 
     #[test]
     fn wide_columns_are_hidden_by_default() {
-        let mut rows = Rows::new(&["NAME", "EPOCH", "AGE"]).wide_only(&["EPOCH"]);
+        let mut rows = TextTable::new(&["NAME", "EPOCH", "AGE"]).wide_only(&["EPOCH"]);
         rows.push(["a", "7", "1h"]);
         assert_eq!(rows.render_unbroken(), "NAME  AGE\na     1h\n");
     }
 
     #[test]
     fn tables_are_plain_lines() {
-        let mut rows = Rows::new(&["NAME", "POINTS"]);
+        let mut rows = TextTable::new(&["NAME", "POINTS"]);
         assert!(rows.is_empty());
         rows.push(["harbour", "12"]);
         rows.push(["a-much-longer-name", "3"]);

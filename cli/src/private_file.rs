@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use agent::shown;
+use agent::escape;
 use proto_types::Code;
 use zeroize::Zeroizing;
 
@@ -51,11 +51,11 @@ pub fn create(path: &Path, content: &[u8]) -> Result<()> {
 ///
 /// # Errors
 /// Returns `ALREADY_EXISTS`, before creating any file, if one of them exists.
-pub fn create_all(files: &[(PathBuf, Zeroizing<String>)]) -> Result<Made<'_>> {
+pub fn create_all(files: &[(PathBuf, Zeroizing<String>)]) -> Result<CreatedFilesGuard<'_>> {
     for (path, _) in files {
         refuse_existing(path)?;
     }
-    let mut made = Made { paths: Vec::new() };
+    let mut made = CreatedFilesGuard { paths: Vec::new() };
     for (path, text) in files {
         create(path, text.as_bytes())?;
         made.paths.push(path);
@@ -65,18 +65,18 @@ pub fn create_all(files: &[(PathBuf, Zeroizing<String>)]) -> Result<Made<'_>> {
 
 /// A guard that removes the files from [`create_all`] on drop.
 #[must_use = "dropping this removes the files unless they are kept"]
-pub struct Made<'a> {
+pub struct CreatedFilesGuard<'a> {
     paths: Vec<&'a Path>,
 }
 
-impl Made<'_> {
+impl CreatedFilesGuard<'_> {
     /// Keeps the files.
     pub fn keep(mut self) {
         self.paths.clear();
     }
 }
 
-impl Drop for Made<'_> {
+impl Drop for CreatedFilesGuard<'_> {
     fn drop(&mut self) {
         for path in &self.paths {
             // This run created the files. Ignore removal errors, because the original error is
@@ -89,7 +89,7 @@ impl Drop for Made<'_> {
 fn exists(path: &Path) -> CliError {
     CliError::new(
         Code::AlreadyExists,
-        format!("{} already exists and was not overwritten", shown::path(path)),
+        format!("{} already exists and was not overwritten", escape::path(path)),
     )
     .with_remedy("choose another directory, or move the existing file if you no longer need it")
 }
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn several_private_files_are_all_there_or_none_is() {
+    fn several_private_files_are_created_all_or_nothing() {
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| (directory.path().join(name), Zeroizing::new(name.to_owned()));
         let there = || std::fs::read_dir(directory.path()).unwrap().count();

@@ -8,7 +8,7 @@ use indicatif::ProgressBar;
 use crate::output::Screen;
 
 /// Returns a progress bar and the listener that updates it.
-pub fn shown(screen: &Screen) -> (ProgressBar, Arc<dyn Progress>) {
+pub fn bar_with_listener(screen: &Screen) -> (ProgressBar, Arc<dyn Progress>) {
     let bar = screen.byte_bar();
     let moved = bar.clone();
     let listener = move |event: ProgressEvent| {

@@ -2,11 +2,11 @@
 //! full seed.
 //!
 //! A reconstructed key is verified against the fingerprint in its shares before it is returned.
-//! [`Recovery::check`] verifies it against the fingerprint that a fleet or file expects.
+//! [`LoadedRecoveryKey::check`] verifies it against the fingerprint that a fleet or file expects.
 
 use std::path::{Path, PathBuf};
 
-use agent::shown;
+use agent::escape;
 use bundle::{CombineError, RecoverySecret, RecoveryShare, ShareSet};
 use clap::Args;
 use proto_types::{Code, KeyFingerprint};
@@ -37,32 +37,32 @@ impl ShareArgs {
 }
 
 /// A recovery key and its origin.
-pub struct Recovery {
+pub struct LoadedRecoveryKey {
     secret: RecoverySecret,
-    origin: Origin,
+    origin: RecoveryKeyOrigin,
 }
 
 /// The origin of a recovery key.
-enum Origin {
+enum RecoveryKeyOrigin {
     File(PathBuf),
     Shares(ShareSet),
 }
 
-impl Recovery {
+impl LoadedRecoveryKey {
     /// Reads the recovery key from a seed file or reconstructs it from shares. Returns `None` if
     /// neither was given.
     pub fn read(file: Option<&Path>, shares: &ShareArgs) -> Result<Option<Self>> {
         if let Some(path) = file {
             let secret = key_files::recovery_secret(path)?;
-            return Ok(Some(Self { secret, origin: Origin::File(path.to_owned()) }));
+            return Ok(Some(Self { secret, origin: RecoveryKeyOrigin::File(path.to_owned()) }));
         }
         if shares.shares {
-            return rebuild(&share_entry::ask()?).map(Some);
+            return reconstruct(&share_entry::read_shares()?).map(Some);
         }
         if shares.share.is_empty() {
             return Ok(None);
         }
-        rebuild(&shares.share.iter().map(|path| Given::read(path)).collect::<Result<Vec<_>>>()?)
+        reconstruct(&shares.share.iter().map(|path| ProvidedShare::read(path)).collect::<Result<Vec<_>>>()?)
             .map(Some)
     }
 
@@ -74,10 +74,10 @@ impl Recovery {
             return Ok(());
         }
         let error = match &self.origin {
-            Origin::File(path) => {
-                format!("{} is not the recovery key of {whose}", shown::path(path))
+            RecoveryKeyOrigin::File(path) => {
+                format!("{} is not the recovery key of {whose}", escape::path(path))
             }
-            Origin::Shares(set) => {
+            RecoveryKeyOrigin::Shares(set) => {
                 format!(
                     "these shares (set {}) do not reconstruct the recovery key of {whose}",
                     set.id()
@@ -104,15 +104,15 @@ impl Recovery {
     /// Returns the share set that the key was reconstructed from, if any.
     pub const fn set(&self) -> Option<&ShareSet> {
         match &self.origin {
-            Origin::File(_) => None,
-            Origin::Shares(set) => Some(set),
+            RecoveryKeyOrigin::File(_) => None,
+            RecoveryKeyOrigin::Shares(set) => Some(set),
         }
     }
 
     const fn other_key_remedy(&self) -> &'static str {
         match &self.origin {
-            Origin::File(_) => "pass the recovery key that the fleet was initialized with",
-            Origin::Shares(_) => {
+            RecoveryKeyOrigin::File(_) => "pass the recovery key that the fleet was initialized with",
+            RecoveryKeyOrigin::Shares(_) => {
                 "pass shares of the expected recovery key; each share and its recovery.pub show \
                  the start of the key's fingerprint"
             }
@@ -121,21 +121,21 @@ impl Recovery {
 }
 
 /// A share and a description of where the user provided it.
-pub(crate) struct Given {
+pub(crate) struct ProvidedShare {
     pub(crate) share: RecoveryShare,
     pub(crate) place: String,
 }
 
-impl Given {
+impl ProvidedShare {
     pub(crate) fn read(path: &Path) -> Result<Self> {
-        refuse_typed(path)?;
-        Ok(Self { share: key_files::share(path)?, place: shown::path(path) })
+        reject_inline_share(path)?;
+        Ok(Self { share: key_files::share(path)?, place: escape::path(path) })
     }
 }
 
 /// Rejects a share passed directly as an argument, where it is visible in the process list. The
 /// error does not echo it.
-pub(crate) fn refuse_typed(path: &Path) -> Result<()> {
+pub(crate) fn reject_inline_share(path: &Path) -> Result<()> {
     let text = path.to_string_lossy();
     let begins = text.get(..8).is_some_and(|start| start.eq_ignore_ascii_case("srshare1"));
     if !begins || path.exists() {
@@ -147,18 +147,18 @@ pub(crate) fn refuse_typed(path: &Path) -> Result<()> {
     .with_remedy("put the share in a private file, or enter it at the prompt"))
 }
 
-fn rebuild(given: &[Given]) -> Result<Recovery> {
+fn reconstruct(given: &[ProvidedShare]) -> Result<LoadedRecoveryKey> {
     let places: Vec<&str> = given.iter().map(|given| given.place.as_str()).collect();
     let shares: Vec<&RecoveryShare> = given.iter().map(|given| &given.share).collect();
-    let secret = RecoverySecret::from_shares(&shares).map_err(|error| explain(&error, &places))?;
+    let secret = RecoverySecret::from_shares(&shares).map_err(|error| combine_error(&error, &places))?;
     match shares.first() {
-        Some(first) => Ok(Recovery { secret, origin: Origin::Shares(*first.set()) }),
-        None => Err(explain(&CombineError::None, &places)),
+        Some(first) => Ok(LoadedRecoveryKey { secret, origin: RecoveryKeyOrigin::Shares(*first.set()) }),
+        None => Err(combine_error(&CombineError::None, &places)),
     }
 }
 
 /// Converts a combine error into one that names the wrong share, its origin and a remedy.
-pub(crate) fn explain(error: &CombineError, places: &[&str]) -> CliError {
+pub(crate) fn combine_error(error: &CombineError, places: &[&str]) -> CliError {
     let place = |at: usize| places.get(at).copied().unwrap_or("the last share");
     let (sentence, remedy) = match error {
         CombineError::None => {

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use proto::input_file::InputLimit;
 
 use crate::error::Result;
-use crate::log_file::{self, Reopened};
+use crate::log_file::{self, ReopenOutcome};
 
 /// Returns the reload handler. `config` is the server's config file, and `check` validates it as
 /// startup does.
-pub fn of(
+pub fn handler(
     config: Option<PathBuf>,
     check: impl Fn() -> Result<()> + Send + 'static,
 ) -> impl Fn() + Send + 'static {
@@ -22,10 +22,10 @@ pub fn of(
     let begun_with = read();
     move || {
         match log_file::reopen() {
-            Ok(Reopened::Anew) => {
+            Ok(ReopenOutcome::Anew) => {
                 tracing::info!(event = "log_reopened", "reopened the log file")
             }
-            Ok(Reopened::Same | Reopened::NoFile) => {}
+            Ok(ReopenOutcome::Same | ReopenOutcome::NoFile) => {}
             Err(error) => {
                 tracing::warn!(%error, "cannot reopen the log file; still writing to the previous one")
             }
@@ -44,6 +44,6 @@ pub fn of(
                 "configuration changed and is valid; restart the service to apply it (`systemctl restart`)"
             ),
         }
-        proto::reload::ask();
+        proto::reload::request();
     }
 }

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{ErrorKind, IsTerminal};
 use std::os::fd::AsFd;
 
-use agent::shown::plain;
+use agent::escape::plain;
 use bundle::{MAX_SHARES, RecoveryShare, check_next};
 use proto::input_file::{self, InputLimit};
 use proto_types::{Code, file_text};
@@ -14,22 +14,22 @@ use zeroize::Zeroizing;
 
 use crate::error::{CliError, Result};
 use crate::key_files::damaged_share;
-use crate::recovery::{Given, explain};
+use crate::recovery::{ProvidedShare, combine_error};
 
 /// Number of consecutive invalid entries after which the prompt gives up.
-pub(crate) const SLIPS_MAX: u32 = 5;
+pub(crate) const MAX_INVALID_ENTRIES: u32 = 5;
 /// Exceeds the size of the largest share set, including comments.
 const INPUT_LIMIT: InputLimit = InputLimit::new(64 << 10, "a list of shares");
 
 /// Prompts for shares until the threshold is reached, or reads them from a pipe. Fails on invalid
 /// or conflicting shares.
-pub(crate) fn ask() -> Result<Vec<Given>> {
-    if std::io::stdin().is_terminal() { ask_person(None) } else { read_lines() }
+pub(crate) fn read_shares() -> Result<Vec<ProvidedShare>> {
+    if std::io::stdin().is_terminal() { prompt_for_shares(None) } else { read_lines() }
 }
 
 /// Reads exactly one share.
-pub(crate) fn ask_one() -> Result<Given> {
-    let given = if std::io::stdin().is_terminal() { ask_person(Some(1))? } else { read_lines()? };
+pub(crate) fn read_one_share() -> Result<ProvidedShare> {
+    let given = if std::io::stdin().is_terminal() { prompt_for_shares(Some(1))? } else { read_lines()? };
     let mut given = given.into_iter();
     match (given.next(), given.next()) {
         (Some(share), None) => Ok(share),
@@ -41,12 +41,12 @@ pub(crate) fn ask_one() -> Result<Given> {
 
 /// Disables terminal echo until dropped. This also hides text that is typed or pasted before or
 /// between prompts.
-pub(crate) struct Unseen {
+pub(crate) struct NoEchoGuard {
     terminal: File,
     before: Termios,
 }
 
-impl Unseen {
+impl NoEchoGuard {
     pub(crate) fn begin() -> std::io::Result<Self> {
         let terminal = File::options().read(true).write(true).open("/dev/tty")?;
         let before = tcgetattr(&terminal)?;
@@ -57,7 +57,7 @@ impl Unseen {
     }
 }
 
-impl Drop for Unseen {
+impl Drop for NoEchoGuard {
     fn drop(&mut self) {
         // Ignore the error if the terminal is gone.
         let _ = tcsetattr(&self.terminal, OptionalActions::Now, &self.before);
@@ -65,9 +65,9 @@ impl Drop for Unseen {
 }
 
 /// Prompts for shares on the terminal. An empty line ends the input.
-fn ask_person(wanted: Option<usize>) -> Result<Vec<Given>> {
-    let _unseen = Unseen::begin().map_err(|error| unreadable("the terminal", &error))?;
-    let mut given: Vec<Given> = Vec::new();
+fn prompt_for_shares(wanted: Option<usize>) -> Result<Vec<ProvidedShare>> {
+    let _unseen = NoEchoGuard::begin().map_err(|error| unreadable("the terminal", &error))?;
+    let mut given: Vec<ProvidedShare> = Vec::new();
     let mut slips = 0;
     let mut slip = String::new();
     loop {
@@ -90,7 +90,7 @@ fn ask_person(wanted: Option<usize>) -> Result<Vec<Given>> {
         if typed.trim().is_empty() {
             return Ok(given);
         }
-        match understand(&typed, format!("share {number} as typed"), &given) {
+        match parse_next_share(&typed, format!("share {number} as typed"), &given) {
             Ok(share) => {
                 slips = 0;
                 slip.clear();
@@ -98,7 +98,7 @@ fn ask_person(wanted: Option<usize>) -> Result<Vec<Given>> {
             }
             Err(error) => {
                 slips += 1;
-                if slips == SLIPS_MAX {
+                if slips == MAX_INVALID_ENTRIES {
                     return Err(error);
                 }
                 slip = format!("{}; type it again\n", plain(error.message()));
@@ -107,24 +107,24 @@ fn ask_person(wanted: Option<usize>) -> Result<Vec<Given>> {
     }
 }
 
-fn understand(text: &str, place: String, given: &[Given]) -> Result<Given> {
+fn parse_next_share(text: &str, place: String, given: &[ProvidedShare]) -> Result<ProvidedShare> {
     let share = RecoveryShare::from_text(text).map_err(|error| damaged_share(&place, &error))?;
     let before: Vec<&RecoveryShare> = given.iter().map(|given| &given.share).collect();
     if let Err(error) = check_next(&before, &share) {
         let places = given.iter().map(|given| given.place.as_str()).chain([place.as_str()]);
-        return Err(explain(&error, &places.collect::<Vec<_>>()));
+        return Err(combine_error(&error, &places.collect::<Vec<_>>()));
     }
-    Ok(Given { share, place })
+    Ok(ProvidedShare { share, place })
 }
 
 /// Reads one share per line. Blank lines and comments are ignored, so that share files can be piped
 /// in.
-fn read_lines() -> Result<Vec<Given>> {
+fn read_lines() -> Result<Vec<ProvidedShare>> {
     let text = read_input()?;
     let text = file_text(&text).map(Zeroizing::new).ok_or_else(|| {
         CliError::new(Code::Damaged, "standard input is not text; pass one share per line")
     })?;
-    let mut given: Vec<Given> = Vec::new();
+    let mut given: Vec<ProvidedShare> = Vec::new();
     for (number, line) in text.lines().enumerate() {
         if line.trim().is_empty() || line.trim_start().starts_with('#') {
             continue;
@@ -133,7 +133,7 @@ fn read_lines() -> Result<Vec<Given>> {
         if given.len() == usize::from(MAX_SHARES) {
             return Err(CliError::usage(format!("{place}: too many shares")));
         }
-        given.push(understand(line, place, &given)?);
+        given.push(parse_next_share(line, place, &given)?);
     }
     Ok(given)
 }

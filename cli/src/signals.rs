@@ -18,10 +18,10 @@ use crate::error::{CliError, Result};
 
 /// Signals within this window count as one. Some programs send a signal twice: `timeout` signals
 /// both its child and the process group.
-const TWICE: Duration = Duration::from_secs(1);
+const DEBOUNCE_WINDOW: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Meaning {
+enum SignalAction {
     End,
     /// Reload, after a closed terminal, log rotation or an explicit request.
     Reread,
@@ -30,31 +30,31 @@ enum Meaning {
 }
 
 /// The signals that terminate a process by default, except those that report its own faults.
-const MEANINGS: [(Signal, &str, Meaning); 13] = [
-    (Signal::TERM, "SIGTERM", Meaning::End),
-    (Signal::INT, "SIGINT", Meaning::End),
-    (Signal::QUIT, "SIGQUIT", Meaning::End),
-    (Signal::POWER, "SIGPWR", Meaning::End),
-    (Signal::HUP, "SIGHUP", Meaning::Reread),
-    (Signal::USR1, "SIGUSR1", Meaning::Reread),
-    (Signal::USR2, "SIGUSR2", Meaning::Nothing),
-    (Signal::ALARM, "SIGALRM", Meaning::Nothing),
-    (Signal::VTALARM, "SIGVTALRM", Meaning::Nothing),
-    (Signal::PROF, "SIGPROF", Meaning::Nothing),
-    (Signal::IO, "SIGIO", Meaning::Nothing),
-    (Signal::XCPU, "SIGXCPU", Meaning::Nothing),
+const SIGNAL_ACTIONS: [(Signal, &str, SignalAction); 13] = [
+    (Signal::TERM, "SIGTERM", SignalAction::End),
+    (Signal::INT, "SIGINT", SignalAction::End),
+    (Signal::QUIT, "SIGQUIT", SignalAction::End),
+    (Signal::POWER, "SIGPWR", SignalAction::End),
+    (Signal::HUP, "SIGHUP", SignalAction::Reread),
+    (Signal::USR1, "SIGUSR1", SignalAction::Reread),
+    (Signal::USR2, "SIGUSR2", SignalAction::Nothing),
+    (Signal::ALARM, "SIGALRM", SignalAction::Nothing),
+    (Signal::VTALARM, "SIGVTALRM", SignalAction::Nothing),
+    (Signal::PROF, "SIGPROF", SignalAction::Nothing),
+    (Signal::IO, "SIGIO", SignalAction::Nothing),
+    (Signal::XCPU, "SIGXCPU", SignalAction::Nothing),
     // The oversized write fails with an error instead.
-    (Signal::XFSZ, "SIGXFSZ", Meaning::Nothing),
+    (Signal::XFSZ, "SIGXFSZ", SignalAction::Nothing),
 ];
 
 /// A server's shutdown notifications.
 #[derive(Debug, Clone)]
-pub struct Ending {
+pub struct ShutdownSignal {
     in_order: CancellationToken,
     at_once: CancellationToken,
 }
 
-impl Ending {
+impl ShutdownSignal {
     /// Returns the token that is canceled when a graceful shutdown starts.
     pub fn token(&self) -> CancellationToken {
         self.in_order.clone()
@@ -62,7 +62,7 @@ impl Ending {
 
     /// Runs a server until it exits or a second shutdown signal arrives. Exiting early is safe,
     /// because acknowledged data is always on disk.
-    pub async fn of<E>(
+    pub async fn run_server<E>(
         &self,
         server: impl Future<Output = std::result::Result<(), E>>,
     ) -> Result<()>
@@ -81,9 +81,9 @@ impl Ending {
 ///
 /// With `with_stdin`, EOF on standard input also starts a shutdown. This stops the children of
 /// `dev` even if `dev` is killed.
-pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<Ending> {
-    let mut heard = hear(&MEANINGS)?;
-    let ending = Ending { in_order: CancellationToken::new(), at_once: CancellationToken::new() };
+pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<ShutdownSignal> {
+    let mut heard = subscribe(&SIGNAL_ACTIONS)?;
+    let ending = ShutdownSignal { in_order: CancellationToken::new(), at_once: CancellationToken::new() };
     let told = ending.clone();
     tokio::spawn(async move {
         let mut asked: Option<Instant> = None;
@@ -92,24 +92,24 @@ pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<En
         loop {
             let (signal, meaning) = tokio::select! {
                 Some(heard) = heard.recv() => heard,
-                () = &mut stdin_ended, if asked.is_none() => ("the end of standard input", Meaning::End),
+                () = &mut stdin_ended, if asked.is_none() => ("the end of standard input", SignalAction::End),
                 else => return,
             };
             match (meaning, asked) {
-                (Meaning::End, None) => {
+                (SignalAction::End, None) => {
                     tracing::info!(reason = signal, "shutting down");
                     asked = Some(Instant::now());
                     told.in_order.cancel();
                 }
-                (Meaning::End, Some(at)) if at.elapsed() < TWICE => {}
-                (Meaning::End, Some(_)) => {
+                (SignalAction::End, Some(at)) if at.elapsed() < DEBOUNCE_WINDOW => {}
+                (SignalAction::End, Some(_)) => {
                     tracing::warn!(
                         reason = signal,
                         "received a second shutdown signal; exiting immediately, acknowledged data is safe"
                     );
                     return told.at_once.cancel();
                 }
-                (Meaning::Reread, _) => {
+                (SignalAction::Reread, _) => {
                     tracing::info!(
                         event = "reload",
                         signal,
@@ -117,7 +117,7 @@ pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<En
                     );
                     reread();
                 }
-                (Meaning::Nothing, _) => {
+                (SignalAction::Nothing, _) => {
                     tracing::info!(event = "signal_ignored", signal, "ignoring signal");
                 }
             }
@@ -128,9 +128,9 @@ pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<En
 
 /// Returns a token that is canceled on SIGTERM, SIGINT or SIGHUP.
 pub fn interrupted() -> Result<CancellationToken> {
-    let ends = MEANINGS.map(|(signal, name, _)| (signal, name, Meaning::End));
+    let ends = SIGNAL_ACTIONS.map(|(signal, name, _)| (signal, name, SignalAction::End));
     let ends: Vec<_> = ends.into_iter().filter(|(_, name, _)| INTERRUPTS.contains(name)).collect();
-    let mut heard = hear(&ends)?;
+    let mut heard = subscribe(&ends)?;
     let token = CancellationToken::new();
     let cancelled = token.clone();
     tokio::spawn(async move {
@@ -148,22 +148,22 @@ const INTERRUPTS: [&str; 3] = ["SIGTERM", "SIGINT", "SIGHUP"];
 
 /// Runs `last` when the command is interrupted, then terminates by the same signal. A second signal
 /// terminates it immediately.
-pub(crate) fn before_interrupted(last: impl Future<Output = ()> + Send + 'static) -> Result<()> {
+pub(crate) fn on_interrupt(last: impl Future<Output = ()> + Send + 'static) -> Result<()> {
     let ignored = ignored();
-    let is_heard = |(signal, name, _): &(Signal, &str, Meaning)| {
+    let is_heard = |(signal, name, _): &(Signal, &str, SignalAction)| {
         INTERRUPTS.contains(name) && (ignored >> (signal.as_raw() - 1)) & 1 == 0
     };
-    let ends: Vec<_> = MEANINGS.into_iter().filter(is_heard).collect();
+    let ends: Vec<_> = SIGNAL_ACTIONS.into_iter().filter(is_heard).collect();
     if ends.is_empty() {
         return Ok(());
     }
-    let mut heard = hear(&ends)?;
+    let mut heard = subscribe(&ends)?;
     tokio::spawn(async move {
         let Some((name, _)) = heard.recv().await else { return };
         let since = Instant::now();
         let again = async {
             while heard.recv().await.is_some() {
-                if since.elapsed() >= TWICE {
+                if since.elapsed() >= DEBOUNCE_WINDOW {
                     return;
                 }
             }
@@ -187,9 +187,9 @@ fn ignored() -> u64 {
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
 }
 
-fn hear(
-    signals: &[(Signal, &'static str, Meaning)],
-) -> Result<mpsc::Receiver<(&'static str, Meaning)>> {
+fn subscribe(
+    signals: &[(Signal, &'static str, SignalAction)],
+) -> Result<mpsc::Receiver<(&'static str, SignalAction)>> {
     let (sender, receiver) = mpsc::channel(signals.len());
     for (number, name, meaning) in signals.iter().copied() {
         let mut listening = signal(SignalKind::from_raw(number.as_raw())).map_err(|error| {

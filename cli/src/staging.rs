@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::shown;
+use agent::escape;
 use proto_types::Code;
 
 use crate::error::{CliError, Result};
@@ -13,7 +13,7 @@ use crate::private_file;
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// A directory that is being staged.
-pub struct Staging {
+pub struct StagingDir {
     partial: PathBuf,
     target: PathBuf,
     /// The entry that marks the directory as complete.
@@ -21,13 +21,13 @@ pub struct Staging {
     keeps: bool,
 }
 
-impl Staging {
+impl StagingDir {
     /// Starts staging `target`, removing leftovers from an interrupted run. Returns
     /// `ALREADY_EXISTS` unless `target` is absent or empty.
     pub fn begin(target: &Path, last: &'static str) -> Result<Self> {
         let name = target.file_name().map(|name| name.to_string_lossy().into_owned());
         let name = name.ok_or_else(|| {
-            CliError::usage(format!("{} is not a valid directory name", shown::path(target)))
+            CliError::usage(format!("{} is not a valid directory name", escape::path(target)))
         })?;
         // Stage next to a new target, so that one rename completes it. Stage inside an existing
         // target, which may be a mount point that cannot be replaced.
@@ -42,7 +42,7 @@ impl Staging {
         Ok(staging)
     }
 
-    /// Starts or resumes staging inside `target`. Unlike with [`Staging::begin`], staged files
+    /// Starts or resumes staging inside `target`. Unlike with [`StagingDir::begin`], staged files
     /// survive if staging is not finished.
     pub fn resume(target: &Path, last: &'static str) -> Result<Self> {
         private_file::make_directory(target)?;
@@ -64,7 +64,7 @@ impl Staging {
     }
 
     /// Removes all staged entries except `kept`.
-    pub fn clear_but(&self, kept: &[&str]) -> Result<()> {
+    pub fn clear_except(&self, kept: &[&str]) -> Result<()> {
         let failed = |error: &std::io::Error| CliError::io("clear", &self.partial, error);
         for name in entries(&self.partial).map_err(|error| failed(&error))? {
             let path = self.partial.join(&name);
@@ -128,8 +128,8 @@ impl Staging {
             Code::AlreadyExists,
             format!(
                 "{} is not empty: it contains {}",
-                shown::path(&self.target),
-                shown::path(Path::new(other))
+                escape::path(&self.target),
+                escape::path(Path::new(other))
             ),
         )
         .with_remedy("choose a different directory; existing files are never overwritten"))
@@ -144,7 +144,7 @@ impl Staging {
     }
 }
 
-impl Drop for Staging {
+impl Drop for StagingDir {
     fn drop(&mut self) {
         if !self.keeps {
             // The next attempt removes any leftovers.
@@ -180,10 +180,10 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_there_whole_or_not_at_all() {
+    fn a_directory_is_created_atomically() {
         let root = tempfile::tempdir().unwrap();
         let target = root.path().join("new");
-        let staging = Staging::begin(&target, "last").unwrap();
+        let staging = StagingDir::begin(&target, "last").unwrap();
         private_file::create(&staging.path().join("last"), b"1").unwrap();
         assert!(!target.exists());
         drop(staging);
@@ -191,21 +191,21 @@ mod tests {
         // Leftovers from an interrupted run are discarded.
         std::fs::create_dir(root.path().join(".new.partial")).unwrap();
         std::fs::write(root.path().join(".new.partial/old"), "").unwrap();
-        let staging = Staging::begin(&target, "last").unwrap();
+        let staging = StagingDir::begin(&target, "last").unwrap();
         private_file::create(&staging.path().join("last"), b"1").unwrap();
         staging.finish().unwrap();
         assert_eq!((names(root.path()), names(&target)), (vec!["new".into()], vec!["last".into()]));
         // Existing content is never modified.
-        let refused = Staging::begin(&target, "last").err().unwrap();
+        let refused = StagingDir::begin(&target, "last").err().unwrap();
         assert_eq!(refused.code(), Code::AlreadyExists);
         assert_eq!(names(&target), ["last"]);
     }
 
     #[test]
-    fn an_empty_directory_is_filled_in_its_place() {
+    fn an_empty_directory_is_filled_in_place() {
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir(root.path().join(LOST_AND_FOUND)).unwrap();
-        let staging = Staging::begin(root.path(), "last").unwrap();
+        let staging = StagingDir::begin(root.path(), "last").unwrap();
         private_file::make_directory(&staging.path().join("first")).unwrap();
         private_file::create(&staging.path().join("last"), b"1").unwrap();
         staging.finish().unwrap();
@@ -213,28 +213,28 @@ mod tests {
     }
 
     #[test]
-    fn what_is_resumed_stays_until_it_is_finished() {
+    fn what_was_staged_survives_until_finished() {
         let root = tempfile::tempdir().unwrap();
         let target = root.path().join("new");
-        let staging = Staging::resume(&target, "last").unwrap();
+        let staging = StagingDir::resume(&target, "last").unwrap();
         private_file::create(&staging.path().join(".key"), b"1").unwrap();
         private_file::create(&staging.path().join("other"), b"1").unwrap();
         drop(staging);
-        let staging = Staging::resume(&target, "last").unwrap();
-        staging.clear_but(&[".key"]).unwrap();
+        let staging = StagingDir::resume(&target, "last").unwrap();
+        staging.clear_except(&[".key"]).unwrap();
         assert_eq!(names(staging.path()), [".key"]);
         private_file::make_directory(&staging.path().join("tls")).unwrap();
         // Nothing is moved until staging is complete.
         drop(staging);
-        Staging::recover(&target, "last").unwrap();
+        StagingDir::recover(&target, "last").unwrap();
         assert_eq!(names(&target), [".last.partial"]);
-        let staging = Staging::resume(&target, "last").unwrap();
+        let staging = StagingDir::resume(&target, "last").unwrap();
         private_file::create(&staging.path().join("last"), b"1").unwrap();
         // Simulate an interruption in the middle of the move.
         std::fs::rename(staging.path().join("tls"), target.join("tls")).unwrap();
         drop(staging);
-        Staging::recover(&target, "last").unwrap();
+        StagingDir::recover(&target, "last").unwrap();
         assert_eq!(names(&target), ["last", "tls"]);
-        assert!(Staging::resume(&target, "last").is_err());
+        assert!(StagingDir::resume(&target, "last").is_err());
     }
 }

@@ -5,13 +5,13 @@ use tracing_subscriber::filter::{LevelFilter, ParseError};
 
 use crate::args::LogFormat;
 use crate::error::{CliError, Result};
-use crate::log_file::{self, Log};
+use crate::log_file::{self, LogWriter};
 
 /// Silences openraft, which warns about an unreachable peer several times per second.
-const QUIET: &str = "openraft=error";
+const QUIET_DIRECTIVE: &str = "openraft=error";
 
 /// Known log targets: strongroom's crates and the libraries that log about connections.
-const SOURCES: [&str; 18] = [
+const KNOWN_TARGETS: [&str; 18] = [
     "agent",
     "bundle",
     "cli",
@@ -35,16 +35,16 @@ const SOURCES: [&str; 18] = [
 /// Initializes logging with the user's `filter`, or with `usual` if there is none. Fails if the
 /// filter is invalid.
 pub fn start(format: LogFormat, filter: Option<&str>, usual: &str) -> Result<()> {
-    let filter = read(filter.unwrap_or(usual)).map_err(|error| {
+    let filter = parse_filter(filter.unwrap_or(usual)).map_err(|error| {
         CliError::usage(format!("invalid --log-level {:?}: {error}", filter.unwrap_or(usual)))
             .with_remedy(
                 "use error, warn, info, debug or trace, or a filter such as `info,openraft=warn`",
             )
     })?;
-    log_file::begin();
+    log_file::init();
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(|| Log)
+        .with_writer(|| LogWriter)
         .with_ansi(crate::output::color::is_enabled(&std::io::stderr()))
         // Write errors would be printed to standard error, which has just failed, and that would
         // panic.
@@ -59,30 +59,30 @@ pub fn start(format: LogFormat, filter: Option<&str>, usual: &str) -> Result<()>
 
 /// Parses a user's log filter. A bare word that is not a level selects only that target, so an
 /// unknown word is rejected instead of silencing the log.
-fn read(text: &str) -> std::result::Result<EnvFilter, String> {
+fn parse_filter(text: &str) -> std::result::Result<EnvFilter, String> {
     let parts = text.split(',').map(str::trim).map(|part| {
         let is_word = !part.is_empty() && !part.contains(['=', '[', ':']);
         // Accept the name that syslog and Python use.
         if part.eq_ignore_ascii_case("warning") {
             Ok("warn")
-        } else if is_word && part.parse::<LevelFilter>().is_err() && !SOURCES.contains(&part) {
+        } else if is_word && part.parse::<LevelFilter>().is_err() && !KNOWN_TARGETS.contains(&part) {
             Err(format!("{part:?} is not a log level"))
         } else {
             Ok(part)
         }
     });
     let text = parts.collect::<std::result::Result<Vec<_>, _>>()?.join(",");
-    wanted(&text).map_err(|error| error.to_string())
+    build_filter(&text).map_err(|error| error.to_string())
 }
 
 /// Builds the filter. openraft stays quiet unless the filter names it or enables a level more
 /// verbose than `info`.
-fn wanted(text: &str) -> std::result::Result<EnvFilter, ParseError> {
+fn build_filter(text: &str) -> std::result::Result<EnvFilter, ParseError> {
     let filter = EnvFilter::try_new(text)?;
     if filter.max_level_hint().is_none_or(|most| most > LevelFilter::INFO) {
         return Ok(filter);
     }
-    EnvFilter::try_new(format!("{QUIET},{text}"))
+    EnvFilter::try_new(format!("{QUIET_DIRECTIVE},{text}"))
 }
 
 /// Installs a panic hook that logs a panic as a single line.
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_that_is_no_level_does_not_end_the_log() {
+    fn a_mistyped_log_level_is_rejected() {
         for (text, expected) in [
             ("warning", Ok("warn")),
             ("WARNING", Ok("warn")),
@@ -113,8 +113,8 @@ mod tests {
             ("info,inf", Err("\"inf\" is not a log level")),
             ("error,agent=lots", Err("")),
         ] {
-            let same = |expected: &str| wanted(expected).unwrap().to_string();
-            match (read(text), expected) {
+            let same = |expected: &str| build_filter(expected).unwrap().to_string();
+            match (parse_filter(text), expected) {
                 (Ok(filter), Ok(expected)) => {
                     assert_eq!(filter.to_string(), same(expected), "{text}");
                 }
@@ -125,14 +125,14 @@ mod tests {
     }
 
     #[test]
-    fn raft_library_is_quiet_unless_it_is_asked_for() {
+    fn raft_library_is_quiet_unless_requested() {
         for (text, has) in [
             ("info", "openraft=error"),
             ("warn", "openraft=error"),
             ("info,openraft=warn", "openraft=warn"),
             ("openraft=info,error", "openraft=info"),
         ] {
-            let filter = wanted(text).unwrap().to_string();
+            let filter = build_filter(text).unwrap().to_string();
             assert_eq!(
                 filter.split(',').find(|pair| pair.contains("openraft")),
                 Some(has),
@@ -140,7 +140,7 @@ mod tests {
             );
         }
         for text in ["debug", "trace"] {
-            assert_eq!(wanted(text).unwrap().to_string(), text);
+            assert_eq!(build_filter(text).unwrap().to_string(), text);
         }
     }
 }

@@ -9,20 +9,20 @@ mod fleet;
 mod point;
 pub(crate) mod policy;
 pub(crate) mod restore;
-mod standing;
+mod health_summary;
 
-pub use audit::{ActorView, EntryView, PlaceView, SubjectView, entry_rows};
+pub use audit::{ActorView, EntryView, AuditPositionView, SubjectView, entry_rows};
 pub use cluster::{ClusterView, cluster_rows, revoked_line};
-pub use fleet::{ChangeView, ClusterStatusView, FindingView, NodeView, StatusView, finding_rows};
-pub use point::{BundleView, PointView, ProofView, point_rows, status_word, times_apart};
-pub use standing::{Need, Standing, first_names};
+pub use fleet::{VoterChangeView, ClusterStatusView, FindingView, NodeView, StatusView, finding_rows};
+pub use point::{BundleView, PointView, ProofView, point_rows, status_word, time_skew_warning};
+pub use health_summary::{HealthProblem, HealthSummary, first_names};
 
 use proto_types::{ByteCount, LogTime};
 use serde::Serialize;
 
 use crate::error::Result;
 use crate::output::Screen;
-use crate::when;
+use crate::datetime;
 
 /// Like [`Screen::show`], but also prints warnings. In text output they come last, so that a long
 /// table cannot scroll them off the screen.
@@ -46,14 +46,14 @@ fn id(bytes: &[u8]) -> Option<String> {
 }
 
 pub(crate) fn time(millis: u64) -> String {
-    when::rfc3339(LogTime::from_millis(millis))
+    datetime::rfc3339(LogTime::from_millis(millis))
 }
 
 /// Converts an RFC 3339 timestamp to the local time format used in tables.
 pub(crate) fn local(time: &str, zone: &jiff::tz::TimeZone) -> String {
     let millis = time.parse::<jiff::Timestamp>().ok().map(|time| time.as_millisecond());
     match millis.and_then(|millis| u64::try_from(millis).ok()) {
-        Some(millis) => when::local(LogTime::from_millis(millis), zone),
+        Some(millis) => datetime::local(LogTime::from_millis(millis), zone),
         None => time.to_owned(),
     }
 }

@@ -4,9 +4,9 @@
 //! Authentication identifies the sender once and stores it in a task-local context. The sender
 //! reaches the log from there, so a handler cannot omit it.
 
-mod book;
-mod keep;
-mod recent;
+mod store;
+mod repair;
+mod recent_reads;
 mod refusals;
 
 use std::cell::RefCell;
@@ -15,25 +15,25 @@ use proto_types::Code;
 
 /// Encodes entries for programs that verify an audit export.
 pub use coordinator_core::codec::encode_audit_entry;
-pub use coordinator_core::{Actor, AuditEntry, AuditHead, OperatorRole, Sender, Subject};
+pub use coordinator_core::{Actor, AuditEntry, AuditHead, OperatorRole, AuditSender, AuditSubject};
 
-pub(crate) use book::{Book, Hashed, PER_SEGMENT, Problem, hashed, last};
-pub(crate) use keep::keep;
-pub(crate) use recent::Recent;
-pub(crate) use refusals::{Refusals, report};
+pub(crate) use store::{AuditStore, HashedAuditEntry, ENTRIES_PER_SEGMENT, AuditSegmentError, with_chain_hashes, last_entry_number};
+pub(crate) use repair::verify_and_repair;
+pub(crate) use recent_reads::RecentReads;
+pub(crate) use refusals::{RefusalBuffer, record_refusals};
 
 tokio::task_local! {
-    static ASKED: RefCell<Asked>;
+    static ASKED: RefCell<AuditContext>;
 }
 
 /// Task-local audit information about the current request.
 #[derive(Debug, Default)]
-pub(crate) struct Asked {
-    sender: Option<Sender>,
+pub(crate) struct AuditContext {
+    sender: Option<AuditSender>,
     is_recorded: bool,
 }
 
-impl Asked {
+impl AuditContext {
     /// Runs a request handler in a new context, and returns its result and the context.
     pub(crate) async fn scope<T>(work: impl Future<Output = T>) -> (T, Self) {
         ASKED
@@ -46,27 +46,27 @@ impl Asked {
     }
 
     /// Sets the sender of the current request. Does nothing outside a request.
-    pub(crate) fn by(sender: Sender) {
+    pub(crate) fn set_sender(sender: AuditSender) {
         let _ = ASKED.try_with(|asked| asked.borrow_mut().sender = Some(sender));
     }
 
     /// Returns the sender of the current request, or `None` for the coordinator's own actions.
-    pub(crate) fn sender() -> Option<Sender> {
+    pub(crate) fn sender() -> Option<AuditSender> {
         ASKED.try_with(|asked| asked.borrow().sender.clone()).ok().flatten()
     }
 
     /// Marks the refusal as already logged or as not to be logged.
-    pub(crate) fn recorded() {
+    pub(crate) fn mark_recorded() {
         let _ = ASKED.try_with(|asked| asked.borrow_mut().is_recorded = true);
     }
 
     /// Returns whether the sender was identified.
-    pub(crate) const fn is_known(&self) -> bool {
+    pub(crate) const fn has_sender(&self) -> bool {
         self.sender.is_some()
     }
 
     /// Returns the sender if the refusal still has to be recorded.
-    pub(crate) fn unrecorded(self) -> Option<Sender> {
+    pub(crate) fn into_unrecorded_sender(self) -> Option<AuditSender> {
         self.sender.filter(|_| !self.is_recorded)
     }
 }
@@ -121,7 +121,7 @@ pub(crate) const fn is_refusal(code: Code) -> bool {
 }
 
 /// Converts a method name to its audit event name: `OpenUpload` becomes `open-upload`.
-pub(crate) fn word_of(method: &str) -> String {
+pub(crate) fn audit_event_name(method: &str) -> String {
     let mut word = String::with_capacity(method.len() + 4);
     for c in method.chars() {
         if c.is_ascii_uppercase() && !word.is_empty() {
@@ -139,43 +139,43 @@ mod tests {
 
     use super::*;
 
-    fn ann() -> Sender {
+    fn ann() -> AuditSender {
         let actor = Actor::Operator { name: "ann".to_owned(), role: OperatorRole::Admin };
-        Sender { actor, certificate: None, via: NodeId::new(1) }
+        AuditSender { actor, certificate: None, via: NodeId::new(1) }
     }
 
     #[test]
-    fn words_of_methods_are_words_of_acts() {
+    fn words_of_method_names_become_kebab_case() {
         for (method, word) in [
             ("GetStatus", "get-status"),
             ("Begin", "begin"),
             ("OpenAgentSession", "open-agent-session"),
         ] {
-            assert_eq!(word_of(method), word);
+            assert_eq!(audit_event_name(method), word);
         }
     }
 
     #[tokio::test]
-    async fn who_asks_is_known_within_the_request_and_nowhere_else() {
-        Asked::by(ann());
-        assert_eq!(Asked::sender(), None);
-        let (seen, asked) = Asked::scope(async {
-            assert_eq!(Asked::sender(), None);
-            Asked::by(ann());
+    async fn who_sent_request_is_visible_only_in_scope() {
+        AuditContext::set_sender(ann());
+        assert_eq!(AuditContext::sender(), None);
+        let (seen, asked) = AuditContext::scope(async {
+            assert_eq!(AuditContext::sender(), None);
+            AuditContext::set_sender(ann());
             tokio::task::yield_now().await;
             // A spawned task does not inherit the sender.
-            let other = tokio::spawn(async { Asked::sender() }).await.unwrap();
+            let other = tokio::spawn(async { AuditContext::sender() }).await.unwrap();
             assert_eq!(other, None);
-            Asked::sender()
+            AuditContext::sender()
         })
         .await;
-        assert_eq!((seen, asked.is_known()), (Some(ann()), true));
-        assert_eq!(asked.unrecorded(), Some(ann()));
-        let (_, asked) = Asked::scope(async {
-            Asked::by(ann());
-            Asked::recorded();
+        assert_eq!((seen, asked.has_sender()), (Some(ann()), true));
+        assert_eq!(asked.into_unrecorded_sender(), Some(ann()));
+        let (_, asked) = AuditContext::scope(async {
+            AuditContext::set_sender(ann());
+            AuditContext::mark_recorded();
         })
         .await;
-        assert_eq!(asked.unrecorded(), None);
+        assert_eq!(asked.into_unrecorded_sender(), None);
     }
 }

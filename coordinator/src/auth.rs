@@ -4,10 +4,10 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-use coordinator_core::{Actor, OperatorRole, PartyId, Sender, State};
+use coordinator_core::{Actor, OperatorRole, PrincipalId, AuditSender, State};
 use proto::ApiError;
-use proto::authority::Facts;
-use proto::identity::{Identity, Party, Role};
+use proto::authority::CertificateMetadata;
+use proto::identity::{Identity, Principal, Role};
 use proto_types::{ClusterId, Code, FleetId, LogTime, NodeId, Sha256};
 use tonic::{Request, Status};
 
@@ -36,26 +36,26 @@ pub(crate) fn require_certificate(request: Request<()>) -> Result<Request<()>, S
     }
 }
 
-fn party_id(party: &Party) -> PartyId {
+fn party_id(party: &Principal) -> PrincipalId {
     match party {
-        Party::Coordinator(node) => PartyId::Coordinator(*node),
-        Party::Agent(cluster) => PartyId::Agent(*cluster),
-        Party::Operator { name, .. } => PartyId::Operator(name.clone()),
+        Principal::Coordinator(node) => PrincipalId::Coordinator(*node),
+        Principal::Agent(cluster) => PrincipalId::Agent(*cluster),
+        Principal::Operator { name, .. } => PrincipalId::Operator(name.clone()),
     }
 }
 
 /// The parsed contents of a client certificate.
 #[derive(Debug, Clone)]
-pub(crate) struct Certified {
+pub(crate) struct ParsedClientCertificate {
     identity: Identity,
-    facts: Facts,
+    facts: CertificateMetadata,
     /// SHA-256 of the certificate.
     sha256: [u8; 32],
 }
 
-impl Certified {
+impl ParsedClientCertificate {
     /// Returns the principal's ID in the replicated state and the certificate's attributes.
-    pub(crate) fn party(&self) -> (PartyId, Facts) {
+    pub(crate) fn party(&self) -> (PrincipalId, CertificateMetadata) {
         (party_id(&self.identity.party), self.facts)
     }
 }
@@ -63,21 +63,21 @@ impl Certified {
 /// Cache of parsed certificates. Every call carries one, and parsing takes longer than many calls
 /// do.
 #[derive(Debug, Default)]
-pub(crate) struct Certificates(Mutex<HashMap<[u8; 32], Certified>>);
+pub(crate) struct ClientCertificateCache(Mutex<HashMap<[u8; 32], ParsedClientCertificate>>);
 
 /// Maximum number of cached certificates. The cache is cleared when it is full.
 const CERTIFICATES_MAX: usize = 4096;
 
-impl Certificates {
+impl ClientCertificateCache {
     /// Parses a DER certificate that TLS has already verified, or returns the cached result.
-    pub(crate) fn read(&self, leaf: &[u8]) -> Result<Certified, ApiError> {
+    pub(crate) fn read(&self, leaf: &[u8]) -> Result<ParsedClientCertificate, ApiError> {
         let sha256 = Sha256::digest(leaf);
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(certified) = known.get(&sha256) {
             return Ok(certified.clone());
         }
-        let facts = Facts::of(leaf)?;
-        let certified = Certified { identity: Identity::from_certificate(leaf)?, facts, sha256 };
+        let facts = CertificateMetadata::of(leaf)?;
+        let certified = ParsedClientCertificate { identity: Identity::from_certificate(leaf)?, facts, sha256 };
         if known.len() >= CERTIFICATES_MAX {
             known.clear();
         }
@@ -89,17 +89,17 @@ impl Certificates {
 /// The caller of a request, authenticated by its certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Caller {
-    party: Party,
+    party: Principal,
     /// SHA-256 of the certificate.
     certificate: [u8; 32],
-    facts: Facts,
+    facts: CertificateMetadata,
 }
 
 impl Caller {
     /// Identifies the caller from the connection's certificate, which [`crate::revocation`] has
     /// already parsed.
     pub(crate) fn of<T>(request: &Request<T>, fleet: FleetId) -> Result<Self, ApiError> {
-        if let Some(Certified { identity, facts, sha256 }) = request.extensions().get().cloned() {
+        if let Some(ParsedClientCertificate { identity, facts, sha256 }) = request.extensions().get().cloned() {
             return Self::from_identity(identity, sha256, facts, fleet);
         }
         // Parsing failed earlier, so parse again to get the error.
@@ -107,16 +107,16 @@ impl Caller {
         let leaf = certificates.first().ok_or_else(|| {
             ApiError::new(Code::Unauthenticated, "the client certificate chain is empty")
         })?;
-        let Certified { identity, facts, sha256 } = Certificates::default().read(leaf)?;
+        let ParsedClientCertificate { identity, facts, sha256 } = ClientCertificateCache::default().read(leaf)?;
         Self::from_identity(identity, sha256, facts, fleet)
     }
 
-    pub(crate) const fn party(&self) -> &Party {
+    pub(crate) const fn party(&self) -> &Principal {
         &self.party
     }
 
     /// Returns the caller's ID in the replicated state.
-    pub(crate) fn party_id(&self) -> PartyId {
+    pub(crate) fn party_id(&self) -> PrincipalId {
         party_id(&self.party)
     }
 
@@ -152,9 +152,9 @@ impl Caller {
             ));
         }
         // A removed coordinator gets a more specific error elsewhere.
-        let is_coordinator = matches!(self.party, Party::Coordinator(_));
-        if !is_coordinator && state.is_void(&self.party_id(), self.facts.generation) {
-            return Err(revocation::void());
+        let is_coordinator = matches!(self.party, Principal::Coordinator(_));
+        if !is_coordinator && state.is_certificate_revoked(&self.party_id(), self.facts.generation) {
+            return Err(revocation::revoked_error());
         }
         Ok(())
     }
@@ -162,7 +162,7 @@ impl Caller {
     fn from_identity(
         identity: Identity,
         certificate: [u8; 32],
-        facts: Facts,
+        facts: CertificateMetadata,
         fleet: FleetId,
     ) -> Result<Self, ApiError> {
         if identity.fleet != fleet {
@@ -180,11 +180,11 @@ impl Caller {
     }
 
     /// Returns the caller as an audit log sender, authenticated by coordinator `via`.
-    pub(crate) fn sender(&self, via: NodeId) -> Sender {
+    pub(crate) fn sender(&self, via: NodeId) -> AuditSender {
         let actor = match &self.party {
-            Party::Coordinator(node) => Actor::Coordinator(*node),
-            Party::Agent(cluster) => Actor::Agent(*cluster),
-            Party::Operator { name, role } => Actor::Operator {
+            Principal::Coordinator(node) => Actor::Coordinator(*node),
+            Principal::Agent(cluster) => Actor::Agent(*cluster),
+            Principal::Operator { name, role } => Actor::Operator {
                 name: name.clone(),
                 role: match role {
                     Role::Viewer => OperatorRole::Viewer,
@@ -193,7 +193,7 @@ impl Caller {
                 },
             },
         };
-        Sender { actor, certificate: Some(self.certificate), via }
+        AuditSender { actor, certificate: Some(self.certificate), via }
     }
 
     fn refuse(&self, what: &str, needs: &str) -> ApiError {
@@ -206,8 +206,8 @@ impl Caller {
     /// Requires a coordinator, and returns its node ID.
     pub(crate) fn coordinator(&self) -> Result<NodeId, ApiError> {
         match &self.party {
-            Party::Coordinator(node) => Ok(*node),
-            Party::Agent(_) | Party::Operator { .. } => {
+            Principal::Coordinator(node) => Ok(*node),
+            Principal::Agent(_) | Principal::Operator { .. } => {
                 Err(self.refuse("call this method", "a coordinator's certificate"))
             }
         }
@@ -216,8 +216,8 @@ impl Caller {
     /// Requires an agent, and returns the cluster that its certificate names.
     pub(crate) fn agent(&self) -> Result<ClusterId, ApiError> {
         match &self.party {
-            Party::Agent(cluster) => Ok(*cluster),
-            Party::Coordinator(_) | Party::Operator { .. } => {
+            Principal::Agent(cluster) => Ok(*cluster),
+            Principal::Coordinator(_) | Principal::Operator { .. } => {
                 Err(self.refuse("back up", "an agent's certificate"))
             }
         }
@@ -226,8 +226,8 @@ impl Caller {
     /// Requires a user with at least the role `least`.
     pub(crate) fn operator(&self, what: &str, least: Role) -> Result<(), ApiError> {
         match &self.party {
-            Party::Operator { role, .. } if *role >= least => Ok(()),
-            Party::Operator { .. } | Party::Agent(_) | Party::Coordinator(_) => {
+            Principal::Operator { role, .. } if *role >= least => Ok(()),
+            Principal::Operator { .. } | Principal::Agent(_) | Principal::Coordinator(_) => {
                 Err(self.refuse(what, &format!("the role {}", least.as_str())))
             }
         }
@@ -237,9 +237,9 @@ impl Caller {
     /// an agent only its own.
     pub(crate) fn reader_of(&self, cluster: ClusterId) -> Result<(), ApiError> {
         match &self.party {
-            Party::Operator { .. } => Ok(()),
-            Party::Agent(own) if *own == cluster => Ok(()),
-            Party::Agent(_) | Party::Coordinator(_) => Err(self.refuse(
+            Principal::Operator { .. } => Ok(()),
+            Principal::Agent(own) if *own == cluster => Ok(()),
+            Principal::Agent(_) | Principal::Coordinator(_) => Err(self.refuse(
                 "read this cluster's data",
                 "a user's certificate or that of the cluster's own agent",
             )),
@@ -249,8 +249,8 @@ impl Caller {
     /// Returns the only cluster that this caller may see, if it is restricted to one.
     pub(crate) const fn restricted_to(&self) -> Option<ClusterId> {
         match &self.party {
-            Party::Agent(cluster) => Some(*cluster),
-            Party::Coordinator(_) | Party::Operator { .. } => None,
+            Principal::Agent(cluster) => Some(*cluster),
+            Principal::Coordinator(_) | Principal::Operator { .. } => None,
         }
     }
 }
@@ -260,33 +260,33 @@ mod tests {
     use super::*;
 
     const FLEET: FleetId = FleetId::from_bytes([1; 16]);
-    const FACTS: Facts = Facts {
+    const FACTS: CertificateMetadata = CertificateMetadata {
         generation: 2,
         authority: 0,
         made: LogTime::ZERO,
         ends: LogTime::from_millis(9000),
     };
 
-    fn caller(party: Party) -> Caller {
+    fn caller(party: Principal) -> Caller {
         Caller::from_identity(Identity { fleet: FLEET, party }, [3; 32], FACTS, FLEET).unwrap()
     }
 
     #[test]
     fn another_fleet_is_refused() {
-        let identity = Identity { fleet: FLEET, party: Party::Coordinator(NodeId::new(1)) };
+        let identity = Identity { fleet: FLEET, party: Principal::Coordinator(NodeId::new(1)) };
         let error = Caller::from_identity(identity, [3; 32], FACTS, FleetId::from_bytes([2; 16]))
             .unwrap_err();
         assert_eq!(error.code(), Code::WrongFleet);
     }
 
     #[test]
-    fn each_party_may_do_its_own_and_no_more() {
+    fn each_principal_has_only_its_permissions() {
         let own = ClusterId::from_bytes([7; 16]);
         let other = ClusterId::from_bytes([8; 16]);
-        let node = caller(Party::Coordinator(NodeId::new(1)));
-        let agent = caller(Party::Agent(own));
-        let viewer = caller(Party::Operator { name: "v".into(), role: Role::Viewer });
-        let admin = caller(Party::Operator { name: "a".into(), role: Role::Admin });
+        let node = caller(Principal::Coordinator(NodeId::new(1)));
+        let agent = caller(Principal::Agent(own));
+        let viewer = caller(Principal::Operator { name: "v".into(), role: Role::Viewer });
+        let admin = caller(Principal::Operator { name: "a".into(), role: Role::Admin });
 
         assert!(node.coordinator().is_ok());
         assert!(agent.coordinator().is_err());
@@ -307,18 +307,18 @@ mod tests {
     #[test]
     fn audit_names_the_party_and_its_certificate() {
         let via = NodeId::new(4);
-        let admin = caller(Party::Operator { name: "a".into(), role: Role::Admin });
+        let admin = caller(Principal::Operator { name: "a".into(), role: Role::Admin });
         let actor = Actor::Operator { name: "a".into(), role: OperatorRole::Admin };
-        assert_eq!(admin.sender(via), Sender { actor, certificate: Some([3; 32]), via });
+        assert_eq!(admin.sender(via), AuditSender { actor, certificate: Some([3; 32]), via });
         let cluster = ClusterId::from_bytes([7; 16]);
-        assert_eq!(caller(Party::Agent(cluster)).sender(via).actor, Actor::Agent(cluster));
+        assert_eq!(caller(Principal::Agent(cluster)).sender(via).actor, Actor::Agent(cluster));
         let node = NodeId::new(1);
-        assert_eq!(caller(Party::Coordinator(node)).sender(via).actor, Actor::Coordinator(node));
+        assert_eq!(caller(Principal::Coordinator(node)).sender(via).actor, Actor::Coordinator(node));
     }
 
     #[test]
-    fn a_certificate_that_ended_is_refused_on_an_open_connection() {
-        let agent = caller(Party::Agent(ClusterId::from_bytes([7; 16])));
+    fn a_certificate_expires_on_open_connection() {
+        let agent = caller(Principal::Agent(ClusterId::from_bytes([7; 16])));
         let state = State::new();
         assert!(agent.require_valid(&state, LogTime::from_millis(8999)).is_ok());
         let refused = agent.require_valid(&state, LogTime::from_millis(9000)).unwrap_err();

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use coordinator_core::finding_kinds::AUTHORITY_EXPIRES;
-use coordinator_core::{Command, Outcome, SetAuthority, State, Topic};
+use coordinator_core::{Command, Outcome, SetAuthority, State, FindingHandle};
 use proto::ApiError;
-use proto::authority::{Intermediate, NOTICE_MS};
+use proto::authority::{IntermediateCa, EXPIRY_WARNING_MS};
 use proto::input_file::InputLimit;
 use proto_types::{Code, LogTime, Severity, count};
 use tokio::sync::watch;
@@ -19,7 +19,7 @@ use crate::config::AuthorityFiles;
 use crate::first_admin::FirstAdmin;
 use crate::raft::RaftNode;
 use crate::service::core_request;
-use crate::succession;
+use crate::ca_rotation;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
@@ -27,9 +27,9 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 pub(crate) struct Authority {
     files: AuthorityFiles,
     /// The intermediate that issues certificates. It is replaced when the fleet's CA rotates.
-    intermediate: watch::Sender<Arc<Intermediate>>,
+    intermediate: watch::Sender<Arc<IntermediateCa>>,
     /// The next intermediate, which has been delivered to this node but is not active yet.
-    next: Mutex<Option<Arc<Intermediate>>>,
+    next: Mutex<Option<Arc<IntermediateCa>>>,
     sealed: Option<Vec<u8>>,
     /// The admin created at fleet initialization. Present only on the first coordinator.
     first_admin: Option<FirstAdmin>,
@@ -42,48 +42,48 @@ impl Authority {
         let key = Zeroizing::new(read(&files.key)?);
         let key = std::str::from_utf8(&key).map_err(|_| invalid(&files.key, "not a PEM file"))?;
         let chain = read(&files.certificate)?;
-        let intermediate = Intermediate::from_pem(&chain, key)
-            .or_else(|error| succession::finish_takeover(files, &chain).ok_or(error))
+        let intermediate = IntermediateCa::from_pem(&chain, key)
+            .or_else(|error| ca_rotation::finish_takeover(files, &chain).ok_or(error))
             .map_err(|error| invalid(&files.certificate, &error.to_string()))?;
         // The file may be deleted once the replicated state holds the key.
         let sealed = match files.sealed.as_deref().filter(|path| path.exists()) {
             Some(path) => Some(read(path)?),
             None => None,
         };
-        let next = succession::read_waiting(files);
+        let next = ca_rotation::read_pending_ca(files);
         let mut authority = Self::of(files.clone(), intermediate, sealed);
         if let Some(sealed) = &files.sealed {
-            authority.first_admin = FirstAdmin::beside(sealed)?;
+            authority.first_admin = FirstAdmin::load_next_to(sealed)?;
         }
         authority.set_next(next.map(Arc::new));
         Ok(authority)
     }
 
-    fn of(files: AuthorityFiles, intermediate: Intermediate, sealed: Option<Vec<u8>>) -> Self {
+    fn of(files: AuthorityFiles, intermediate: IntermediateCa, sealed: Option<Vec<u8>>) -> Self {
         let intermediate = watch::Sender::new(Arc::new(intermediate));
         Self { files, intermediate, next: Mutex::default(), sealed, first_admin: None }
     }
 
     /// Returns the active intermediate.
-    pub(crate) fn intermediate(&self) -> Arc<Intermediate> {
+    pub(crate) fn intermediate(&self) -> Arc<IntermediateCa> {
         self.intermediate.borrow().clone()
     }
 
     /// Subscribes to changes of the active intermediate.
-    pub(crate) fn watch(&self) -> watch::Receiver<Arc<Intermediate>> {
+    pub(crate) fn watch(&self) -> watch::Receiver<Arc<IntermediateCa>> {
         self.intermediate.subscribe()
     }
 
-    pub(crate) fn use_from_now_on(&self, intermediate: Arc<Intermediate>) {
+    pub(crate) fn set_intermediate(&self, intermediate: Arc<IntermediateCa>) {
         self.intermediate.send_replace(intermediate);
     }
 
     /// Returns the next intermediate, if one has been delivered.
-    pub(crate) fn next(&self) -> Option<Arc<Intermediate>> {
+    pub(crate) fn next(&self) -> Option<Arc<IntermediateCa>> {
         self.next.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn set_next(&self, next: Option<Arc<Intermediate>>) {
+    pub(crate) fn set_next(&self, next: Option<Arc<IntermediateCa>>) {
         *self.next.lock().unwrap_or_else(PoisonError::into_inner) = next;
     }
 
@@ -92,13 +92,13 @@ impl Authority {
     }
 
     /// Proposes the pending CA commands. The leader calls this periodically.
-    pub(crate) async fn look_after(
+    pub(crate) async fn reconcile(
         &self,
         raft: &RaftNode,
         state: &State,
         now: LogTime,
     ) -> Result<(), ApiError> {
-        for command in self.owed(state, now) {
+        for command in self.pending_commands(state, now) {
             let (outcome, _) = raft.propose_here(core_request(None, command)).await?;
             if let Outcome::Refused(refusal) = outcome {
                 return Err(ApiError::new(Code::InvalidConfig, refusal.to_string()));
@@ -108,13 +108,13 @@ impl Authority {
     }
 
     /// Returns whether the root CA still has to be stored in the replicated state.
-    pub(crate) fn is_owed(&self, state: &State) -> bool {
+    pub(crate) fn needs_recording(&self, state: &State) -> bool {
         self.sealed.is_some() && state.authority().is_none()
     }
 
-    fn owed(&self, state: &State, now: LogTime) -> Vec<Command> {
+    fn pending_commands(&self, state: &State, now: LogTime) -> Vec<Command> {
         let mut owed = Vec::new();
-        if let Some(sealed) = self.sealed.as_ref().filter(|_| self.is_owed(state)) {
+        if let Some(sealed) = self.sealed.as_ref().filter(|_| self.needs_recording(state)) {
             owed.push(Command::SetAuthority(SetAuthority {
                 root_certificate: self.intermediate().root().to_vec(),
                 sealed_root_key: sealed.clone(),
@@ -123,23 +123,23 @@ impl Authority {
         if let Some(admin) = &self.first_admin
             && (state.authority().is_some() || !owed.is_empty())
         {
-            owed.extend(admin.owed(state));
+            owed.extend(admin.enrollment_commands(state));
         }
-        owed.extend(expiry(state, self.intermediate().ends(), now));
+        owed.extend(expiry_finding_command(state, self.intermediate().expires_at(), now));
         owed
     }
 }
 
 /// Returns the command that raises or clears the expiry finding, if it is out of date.
-fn expiry(state: &State, ends: LogTime, now: LogTime) -> Option<Command> {
-    let finding = Topic::of_fleet(&AUTHORITY_EXPIRES);
+fn expiry_finding_command(state: &State, ends: LogTime, now: LogTime) -> Option<Command> {
+    let finding = FindingHandle::of_fleet(&AUTHORITY_EXPIRES);
     let left_ms = ends.millis_since(now);
     let severity = match left_ms {
         0 => Severity::Critical,
-        left if left < NOTICE_MS => Severity::Warning,
+        left if left < EXPIRY_WARNING_MS => Severity::Warning,
         _ => Severity::Info,
     };
-    let standing = finding.standing(state).map(|standing| standing.severity);
+    let standing = finding.open_finding(state).map(|standing| standing.severity);
     if severity == Severity::Info {
         return standing.map(|_| finding.clear());
     }

@@ -1,9 +1,9 @@
 use coordinator_core::{
-    InitFleet, LogContext, OperatorRole, PartyId, RaiseLevel, RecoveryPublicKey, Request,
+    InitFleet, LogContext, OperatorRole, PrincipalId, RaiseLevel, RecoveryPublicKey, Request,
     RevokeParty, Voters, apply,
 };
-use proto::authority::{PrivateKey, Term};
-use proto::identity::{Identity, Party, Role};
+use proto::authority::{PrivateKey, CertificateTerms};
+use proto::identity::{Identity, Principal, Role};
 use proto_types::env::SystemRandom;
 use proto_types::{FleetId, Level, LogIndex};
 
@@ -11,7 +11,7 @@ use super::*;
 
 const FLEET: FleetId = FleetId::from_bytes([7; 16]);
 const NOW: LogTime = LogTime::from_millis(1_795_219_200_000);
-const YEAR_MS: u64 = NOTICE_MS;
+const YEAR_MS: u64 = EXPIRY_WARNING_MS;
 
 pub(crate) fn run_at(state: &mut State, now: LogTime, command: Command) {
     let voters = Voters::of([proto_types::NodeId::new(1)].into());
@@ -25,7 +25,7 @@ fn run(state: &mut State, command: Command) {
 }
 
 /// Returns a newly initialized fleet at feature level 2, and its time.
-pub(crate) fn founded() -> (State, LogTime) {
+pub(crate) fn initialized_state() -> (State, LogTime) {
     let mut state = State::new();
     let recovery = RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] };
     let init = InitFleet { fleet: FLEET, name: "home".to_owned(), recovery };
@@ -36,10 +36,10 @@ pub(crate) fn founded() -> (State, LogTime) {
 
 /// Applies the pending commands, and returns the severity of the open finding, if any.
 fn round(authority: &Authority, state: &mut State, now: LogTime) -> Option<Severity> {
-    for command in authority.owed(state, now) {
+    for command in authority.pending_commands(state, now) {
         run(state, command);
     }
-    assert_eq!(authority.owed(state, now), [], "nothing is owed twice");
+    assert_eq!(authority.pending_commands(state, now), [], "nothing is owed twice");
     state.findings().next().map(|(key, finding)| {
         assert_eq!(key.kind, "authority-expires");
         finding.severity
@@ -47,8 +47,8 @@ fn round(authority: &Authority, state: &mut State, now: LogTime) -> Option<Sever
 }
 
 #[test]
-fn authority_is_recorded_once_and_its_end_is_told_a_year_ahead() {
-    let root = proto::authority::Root::create(FLEET, 0, NOW, &SystemRandom).unwrap();
+fn authority_is_recorded_once_and_warns_before_expiry() {
+    let root = proto::authority::RootCa::create(FLEET, 0, NOW, &SystemRandom).unwrap();
     let intermediate = root.intermediate(FLEET, 0, NOW, &SystemRandom).unwrap();
     let files = AuthorityFiles {
         certificate: "authority.pem".into(),
@@ -56,7 +56,7 @@ fn authority_is_recorded_once_and_its_end_is_told_a_year_ahead() {
         sealed: None,
     };
     let mut authority = Authority::of(files, intermediate, None);
-    let (mut state, _) = founded();
+    let (mut state, _) = initialized_state();
     assert_eq!(round(&authority, &mut state, NOW), None);
     assert!(state.authority().is_none(), "who has no sealed key records nothing");
     authority.sealed = Some(b"sealed".to_vec());
@@ -66,20 +66,20 @@ fn authority_is_recorded_once_and_its_end_is_told_a_year_ahead() {
     assert_eq!(recorded.sealed_root_key, b"sealed");
 
     // The first admin is enrolled like any other user, with the existing certificate.
-    let party = Party::Operator { name: "boss".to_owned(), role: Role::Admin };
-    let term = Term::founding(&party);
+    let party = Principal::Operator { name: "boss".to_owned(), role: Role::Admin };
+    let term = CertificateTerms::first_admin(&party);
     let identity = Identity { fleet: FLEET, party };
     let key = PrivateKey::generate().unwrap();
     let certified = authority.intermediate().certify(&identity, &key, &term, NOW, &SystemRandom);
     let chain = certified.unwrap().chain;
     authority.first_admin = Some(FirstAdmin::from_pem(chain.as_bytes()).unwrap());
     assert_eq!(round(&authority, &mut state, NOW), None);
-    let boss = PartyId::Operator("boss".to_owned());
-    let row = state.party(&boss).unwrap();
+    let boss = PrincipalId::Operator("boss".to_owned());
+    let row = state.principal(&boss).unwrap();
     assert_eq!((row.role, row.issued), (Some(OperatorRole::Admin), term.generation));
-    assert!(!row.is_revoked() && !state.is_void(&boss, term.generation));
+    assert!(!row.is_revoked() && !state.is_certificate_revoked(&boss, term.generation));
     run(&mut state, Command::RevokeParty(RevokeParty { party: boss.clone() }));
-    assert!(state.is_void(&boss, term.generation));
+    assert!(state.is_certificate_revoked(&boss, term.generation));
     assert_eq!(round(&authority, &mut state, NOW), None, "he does not come back by himself");
 
     let year = |years: u64| NOW.plus_millis(years * YEAR_MS);
@@ -91,6 +91,6 @@ fn authority_is_recorded_once_and_its_end_is_told_a_year_ahead() {
     assert_eq!(round(&authority, &mut state, year(5)), Some(Severity::Critical));
     // A renewed intermediate clears the finding.
     let renewed = root.intermediate(FLEET, 0, year(5), &SystemRandom).unwrap();
-    authority.use_from_now_on(Arc::new(renewed));
+    authority.set_intermediate(Arc::new(renewed));
     assert_eq!(round(&authority, &mut state, year(5)), None);
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::CERTIFICATE_EXPIRES;
 use coordinator_core::{
-    Command, Outcome, PartyId, PartyRow, RecordCertificate, Scope, State, Topic,
+    Command, Outcome, PrincipalId, PrincipalRow, RecordCertificate, FindingScope, State, FindingHandle,
 };
 use proto::ApiError;
-use proto::authority::Term;
+use proto::authority::CertificateTerms;
 use proto::env::Env;
 use proto::reload;
 use proto::renewal;
@@ -22,14 +22,14 @@ use crate::config::Config;
 use crate::peers::Peers;
 use crate::raft::RaftNode;
 use crate::service::core_request;
-use crate::succession;
+use crate::ca_rotation;
 
 /// Maximum number of findings that the leader changes in one round.
-const ROUND_MAX: usize = 32;
-const LOOK_MAX: Duration = Duration::from_secs(600);
+const FINDINGS_PER_ROUND_MAX: usize = 32;
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
 /// Renews this coordinator's certificate automatically, and raises a finding if renewal is overdue.
-pub(crate) async fn keep_own(
+pub(crate) async fn maintain_own_certificate(
     config: &Config,
     env: &Env,
     tls: &TlsMaterial,
@@ -41,7 +41,7 @@ pub(crate) async fn keep_own(
         let Some(authority) = authority else { return std::future::pending().await };
         let ask =
             async |request: Vec<u8>| certify_own(config, env, tls, authority, raft, request).await;
-        let look = async || succession::look(config.node_id, authority, tls, raft, peers).await;
+        let look = async || ca_rotation::own_authorities(config.node_id, authority, tls, raft, peers).await;
         let mut newer = authority.watch();
         let mut changes = raft.watch();
         loop {
@@ -49,7 +49,7 @@ pub(crate) async fn keep_own(
             newer.mark_unchanged();
             // Restart the renewal loop when the fleet's CA changes. An interrupted renewal resumes.
             tokio::select! {
-                () = renewal::keep(env, &config.tls, tls, &ask, &look) => {}
+                () = renewal::run_renewal_loop(env, &config.tls, tls, &ask, &look) => {}
                 _ = newer.changed() => {}
                 _ = changes.wait_for(|view| view.state.least_authority() != least) => {}
             }
@@ -57,12 +57,12 @@ pub(crate) async fn keep_own(
     };
     let telling = async {
         loop {
-            let facts = tls.facts();
+            let facts = tls.certificate_metadata();
             let look = Duration::from_millis(facts.ends.millis_since(facts.made) / 12);
-            tokio::time::sleep(look.clamp(Duration::from_secs(1), LOOK_MAX)).await;
-            let party = PartyId::Coordinator(config.node_id);
+            tokio::time::sleep(look.clamp(Duration::from_secs(1), CHECK_INTERVAL_MAX)).await;
+            let party = PrincipalId::Coordinator(config.node_id);
             let state = raft.local().state;
-            let (now, facts) = (env.clock.now(), tls.facts());
+            let (now, facts) = (env.clock.now(), tls.certificate_metadata());
             let Some(command) = finding(&state, &party, facts.made, facts.ends, now) else {
                 continue;
             };
@@ -71,7 +71,7 @@ pub(crate) async fn keep_own(
             }
         }
     };
-    futures::join!(renewing, telling, reload::follow(env, &config.tls, tls));
+    futures::join!(renewing, telling, reload::run(env, &config.tls, tls));
 }
 
 async fn certify_own(
@@ -84,11 +84,11 @@ async fn certify_own(
 ) -> Result<String, ApiError> {
     let now = raft.certifying_time().await;
     let life_ms = config.certificates.life_ms(&tls.identity().party);
-    let generation = tls.facts().generation;
+    let generation = tls.certificate_metadata().generation;
     let command = Command::RecordCertificate(RecordCertificate {
-        party: PartyId::Coordinator(config.node_id),
+        party: PrincipalId::Coordinator(config.node_id),
         generation,
-        ends: now.plus_millis(life_ms).min(authority.intermediate().ends()),
+        ends: now.plus_millis(life_ms).min(authority.intermediate().expires_at()),
     });
     match raft.propose(core_request(None, command)).await?.0 {
         Outcome::CertificateRecorded { .. } => {}
@@ -97,7 +97,7 @@ async fn certify_own(
         }
         outcome => return Err(ApiError::new(Code::Internal, format!("{outcome:?}"))),
     }
-    let term = Term { generation, life_ms };
+    let term = CertificateTerms { generation, life_ms };
     let intermediate = authority.intermediate();
     let certified =
         intermediate.certify_request(tls.identity(), &request, &term, now, &*env.random)?;
@@ -105,29 +105,29 @@ async fn certify_own(
 }
 
 /// Returns the commands that raise or clear expiry findings for agent and user certificates.
-pub(crate) fn owed(state: &State, now: LogTime) -> Vec<Command> {
-    let told = state.parties().filter(|(party, _)| !matches!(party, PartyId::Coordinator(_)));
+pub(crate) fn expiry_finding_commands(state: &State, now: LogTime) -> Vec<Command> {
+    let told = state.principals().filter(|(party, _)| !matches!(party, PrincipalId::Coordinator(_)));
     let owed = told.filter_map(|(party, row)| {
-        let PartyRow { since, ends, .. } = *row;
+        let PrincipalRow { since, ends, .. } = *row;
         finding(state, party, since, ends, now)
     });
-    owed.take(ROUND_MAX).collect()
+    owed.take(FINDINGS_PER_ROUND_MAX).collect()
 }
 
 /// Returns the command that raises or clears one principal's finding, if it is out of date.
 fn finding(
     state: &State,
-    party: &PartyId,
+    party: &PrincipalId,
     made: LogTime,
     ends: LogTime,
     now: LogTime,
 ) -> Option<Command> {
     let finding = match party {
-        PartyId::Coordinator(node) => Topic::of_node(&CERTIFICATE_EXPIRES, *node),
-        PartyId::Agent(cluster) => Topic::of_cluster(&CERTIFICATE_EXPIRES, *cluster),
-        PartyId::Operator(name) => Topic::new(&CERTIFICATE_EXPIRES, Scope::Fleet, name),
+        PrincipalId::Coordinator(node) => FindingHandle::of_node(&CERTIFICATE_EXPIRES, *node),
+        PrincipalId::Agent(cluster) => FindingHandle::of_cluster(&CERTIFICATE_EXPIRES, *cluster),
+        PrincipalId::Operator(name) => FindingHandle::new(&CERTIFICATE_EXPIRES, FindingScope::Fleet, name),
     };
-    let standing = finding.standing(state).map(|standing| standing.severity);
+    let standing = finding.open_finding(state).map(|standing| standing.severity);
     // A revoked principal has no expiry time.
     let nears = ends > LogTime::ZERO && now >= made.plus_millis(ends.millis_since(made) / 6 * 5);
     if !nears {
@@ -135,17 +135,17 @@ fn finding(
     }
     let is_over = now >= ends;
     let severity = match party {
-        PartyId::Operator(_) => Severity::Info,
-        PartyId::Agent(_) | PartyId::Coordinator(_) if is_over => Severity::Critical,
-        PartyId::Agent(_) | PartyId::Coordinator(_) => Severity::Warning,
+        PrincipalId::Operator(_) => Severity::Info,
+        PrincipalId::Agent(_) | PrincipalId::Coordinator(_) if is_over => Severity::Critical,
+        PrincipalId::Agent(_) | PrincipalId::Coordinator(_) => Severity::Warning,
     };
     if standing == Some(severity) {
         return None;
     }
     let who = match party {
-        PartyId::Coordinator(_) => "this coordinator's certificate",
-        PartyId::Agent(_) => "the certificate of this cluster's agent",
-        PartyId::Operator(_) => "this user's certificate",
+        PrincipalId::Coordinator(_) => "this coordinator's certificate",
+        PrincipalId::Agent(_) => "the certificate of this cluster's agent",
+        PrincipalId::Operator(_) => "this user's certificate",
     };
     let message = if is_over {
         format!("{who} has expired and is no longer accepted")
@@ -153,16 +153,16 @@ fn finding(
         format!("{who} is overdue for automatic renewal")
     };
     let remedy = match party {
-        PartyId::Coordinator(_) => {
+        PrincipalId::Coordinator(_) => {
             "check the coordinator's log for certificate_renewed events and warnings. If the \
              certificate has expired, run `strongroom fleet renew` on its host with the recovery \
              key"
         }
-        PartyId::Agent(_) => {
+        PrincipalId::Agent(_) => {
             "start the agent and check its log. If the certificate has expired, run `strongroom \
              cluster enroll NAME --again`"
         }
-        PartyId::Operator(_) => {
+        PrincipalId::Operator(_) => {
             "run any command as that user to renew the certificate. If it has expired, run \
              `strongroom operator add NAME --again`; if the user is no longer needed, run \
              `strongroom operator revoke NAME`"
@@ -174,25 +174,25 @@ fn finding(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::authority::tests::{founded, run_at};
+    use crate::authority::tests::{initialized_state, run_at};
 
     #[test]
-    fn certificate_that_nobody_renews_is_a_finding_until_it_is_renewed() {
-        let (mut state, begins) = founded();
+    fn certificate_overdue_raises_finding_until_renewed() {
+        let (mut state, begins) = initialized_state();
         let record = |generation, ends| {
-            let party = PartyId::Operator("ann".to_owned());
+            let party = PrincipalId::Operator("ann".to_owned());
             Command::RecordCertificate(RecordCertificate { party, generation, ends })
         };
         let at = |hours: u64| begins.plus_millis(hours * 3_600_000);
         run_at(&mut state, begins, record(0, at(60)));
-        assert_eq!(owed(&state, at(49)), [], "it renews itself at two thirds of its life");
-        let raised = owed(&state, at(50));
+        assert_eq!(expiry_finding_commands(&state, at(49)), [], "it renews itself at two thirds of its life");
+        let raised = expiry_finding_commands(&state, at(50));
         let [Command::RaiseFinding(finding)] = &raised[..] else { panic!("{raised:?}") };
         assert_eq!((&*finding.key.kind, &*finding.key.subject), ("certificate-expires", "ann"));
         assert!(finding.message.contains("overdue for automatic renewal"), "{}", finding.message);
         run_at(&mut state, at(50), raised[0].clone());
-        assert_eq!(owed(&state, at(51)), []);
+        assert_eq!(expiry_finding_commands(&state, at(51)), []);
         run_at(&mut state, at(52), record(0, at(112)));
-        assert!(matches!(owed(&state, at(52))[..], [Command::ClearFinding(_)]));
+        assert!(matches!(expiry_finding_commands(&state, at(52))[..], [Command::ClearFinding(_)]));
     }
 }

@@ -17,9 +17,9 @@ use proto::tls::TlsFiles;
 use proto_types::{ByteCount, Code, FleetId, Level, NodeId};
 use serde::Deserialize;
 
-use crate::roll_call::levels::Levels;
+use crate::peer_heartbeat::levels::FeatureLevelRange;
 pub use certificates::CertificatesConfig;
-pub use settings::{Settings, SettingsFile};
+pub use settings::{SharedFleetSettings, SettingsFile};
 use targets::SnapshotsFile;
 pub use targets::{BucketConfig, SnapshotsConfig};
 
@@ -260,8 +260,8 @@ pub struct UpgradeConfig {
 
 impl UpgradeConfig {
     /// Returns the feature levels that this coordinator supports.
-    pub(crate) fn levels(self) -> Levels {
-        Levels::up_to(self.level_max.map(Level::new))
+    pub(crate) fn levels(self) -> FeatureLevelRange {
+        FeatureLevelRange::up_to(self.level_max.map(Level::new))
     }
 }
 
@@ -282,7 +282,7 @@ impl ConfigError {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+struct RawCoordinatorConfig {
     node_id: u64,
     name: String,
     data_dir: PathBuf,
@@ -368,11 +368,11 @@ impl Config {
         }
         let names = environment::names(&overrides);
         let mut table: toml::Table =
-            toml::from_str(&text).map_err(|error| failed(vec![place_of(&text, &error)]))?;
+            toml::from_str(&text).map_err(|error| failed(vec![describe_toml_error(&text, &error)]))?;
         environment::apply(&mut table, overrides).map_err(failed)?;
         let sections = settings::sections_of(&table);
-        File::deserialize(toml::Value::Table(table))
-            .map_err(|error| vec![place_of("", &error)])
+        RawCoordinatorConfig::deserialize(toml::Value::Table(table))
+            .map_err(|error| vec![describe_toml_error("", &error)])
             .and_then(|file| Self::check(file, sections, directory))
             .map_err(|mut problems| {
                 problems.push(format!("(including the environment variables {names})"));
@@ -383,19 +383,19 @@ impl Config {
     /// Parses and validates config text, resolving relative paths against `directory`. On failure,
     /// returns a message for every problem.
     pub fn parse(text: &str, directory: &Path) -> Result<Self, Vec<String>> {
-        let refused = |error| vec![place_of(text, &error)];
-        let file: File = toml::from_str(text).map_err(refused)?;
+        let refused = |error| vec![describe_toml_error(text, &error)];
+        let file: RawCoordinatorConfig = toml::from_str(text).map_err(refused)?;
         let table: toml::Table = toml::from_str(text).map_err(refused)?;
         Self::check(file, settings::sections_of(&table), directory)
     }
 
     /// Returns the shared settings that a new coordinator inherits, with the current contents of
     /// the files that they name.
-    pub(crate) fn settings(&self) -> Settings {
-        Settings::read(self.sections.clone(), &self.directory)
+    pub(crate) fn settings(&self) -> SharedFleetSettings {
+        SharedFleetSettings::read(self.sections.clone(), &self.directory)
     }
 
-    fn check(file: File, sections: toml::Table, directory: &Path) -> Result<Self, Vec<String>> {
+    fn check(file: RawCoordinatorConfig, sections: toml::Table, directory: &Path) -> Result<Self, Vec<String>> {
         let mut problems = Vec::new();
         let mut hex32 = |key: &str, text: &str| {
             let mut bytes = [0; 32];
@@ -483,7 +483,7 @@ impl Config {
     }
 }
 
-fn check_addresses(file: &File, problems: &mut Vec<String>) {
+fn check_addresses(file: &RawCoordinatorConfig, problems: &mut Vec<String>) {
     if let Err(error) = proto_types::split_address(&file.listen) {
         problems.push(format!("listen: {error}"));
     }
@@ -493,7 +493,7 @@ fn check_addresses(file: &File, problems: &mut Vec<String>) {
     }
 }
 
-fn check_members(file: &File, problems: &mut Vec<String>) {
+fn check_members(file: &RawCoordinatorConfig, problems: &mut Vec<String>) {
     if file.node_id == 0 {
         problems.push("node_id: must be larger than 0".to_owned());
     }
@@ -530,7 +530,7 @@ fn check_upgrade(upgrade: UpgradeConfig, problems: &mut Vec<String>) {
     }
 }
 
-fn check_limits(file: &File, problems: &mut Vec<String>) {
+fn check_limits(file: &RawCoordinatorConfig, problems: &mut Vec<String>) {
     if !(1..=UPLOADS_MAX).contains(&file.limits.uploads_max) {
         problems.push(format!(
             "limits.uploads_max: {} is not between 1 and {UPLOADS_MAX}",
@@ -605,7 +605,7 @@ fn check_raft(raft: &RaftConfig, problems: &mut Vec<String>) {
 }
 
 /// Formats a TOML error with its line, key and suggested fix.
-fn place_of(text: &str, error: &toml::de::Error) -> String {
+fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
     let line = error.span().map(|span| {
         let end = span.start.min(text.len());
         text.as_bytes()[..end].iter().filter(|byte| **byte == b'\n').count() + 1
@@ -626,7 +626,7 @@ fn place_of(text: &str, error: &toml::de::Error) -> String {
 
 impl RaftConfig {
     /// Returns how long a request waits for a leader before it fails with `UNAVAILABLE`.
-    pub const fn leader_patience(&self) -> Duration {
+    pub const fn leader_timeout(&self) -> Duration {
         Duration::from_millis(self.election_timeout_max_ms * 4)
     }
 }

@@ -43,7 +43,7 @@ fn config_takes_paths_from_the_files_directory() {
 }
 
 #[test]
-fn config_refuses_with_place_and_remedy() {
+fn config_errors_include_location_and_remedy() {
     for (from, to, expected) in [
         ("listen =", "lisen =", "line 5: unknown field `lisen`"),
         ("name = \"coordinator-1\"\ndata", "data", "missing field `name`"),
@@ -71,7 +71,7 @@ fn config_refuses_with_place_and_remedy() {
 }
 
 #[test]
-fn config_by_environment_alone_and_over_a_file() {
+fn config_from_environment_replaces_or_overrides_file() {
     let set = |pairs: &[(&str, &str)]| -> Vec<(String, String)> {
         let named = pairs.iter();
         named.map(|(k, v)| (format!("STRONGROOM_COORDINATOR_{k}"), (*v).to_owned())).collect()

@@ -6,25 +6,25 @@
 use std::time::Duration;
 
 use coordinator_core::finding_kinds::CONNECTIONS_SCARCE;
-use coordinator_core::{Command, Outcome, State, Topic};
-use proto::serving::{Doors, Held, Taken};
+use coordinator_core::{Command, Outcome, State, FindingHandle};
+use proto::serving::{ConnectionLimits, ConnectionTracker, ConnectionUsage};
 use proto_types::NodeId;
 
 use crate::raft::RaftNode;
 use crate::service::core_request;
 
 /// Interval between checks. It equals the timeout for a connection that sends nothing.
-const LOOK: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Usage percentages at which the finding is raised and cleared.
 const RAISE_FROM: usize = 90;
 const CLEAR_BELOW: usize = 75;
 
 /// Monitors connection usage until the future is dropped.
-pub(crate) async fn watch(raft: &RaftNode, doors: Doors, held: &Held) {
+pub(crate) async fn watch(raft: &RaftNode, doors: ConnectionLimits, held: &ConnectionTracker) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let state = raft.local().state;
-        let Some(command) = owed(&state, raft.this(), doors.taken(held)) else { continue };
+        let Some(command) = finding_command(&state, raft.this(), doors.usage(held)) else { continue };
         match raft.propose(core_request(None, command)).await {
             Ok((Outcome::Refused(refusal), _)) => {
                 tracing::warn!(%refusal, "the connection limit finding was rejected");
@@ -39,20 +39,20 @@ pub(crate) async fn watch(raft: &RaftNode, doors: Doors, held: &Held) {
 }
 
 /// Returns the command that raises or clears the finding, if one is needed. Has no side effects.
-fn owed(state: &State, this: NodeId, (all, agents): (Taken, Taken)) -> Option<Command> {
+fn finding_command(state: &State, this: NodeId, (all, agents): (ConnectionUsage, ConnectionUsage)) -> Option<Command> {
     state.fleet()?;
-    let finding = Topic::of_node(&CONNECTIONS_SCARCE, this);
-    let is_from = |taken: Taken, part: usize| taken.held * 100 >= taken.max * part;
+    let finding = FindingHandle::of_node(&CONNECTIONS_SCARCE, this);
+    let is_from = |taken: ConnectionUsage, part: usize| taken.held * 100 >= taken.max * part;
     let (taken, whose) = match is_from(all, RAISE_FROM) {
         true => (all, ""),
         false => (agents, " from agents"),
     };
-    if finding.standing(state).is_some() {
+    if finding.open_finding(state).is_some() {
         let is_over = !is_from(all, CLEAR_BELOW) && !is_from(agents, CLEAR_BELOW);
         return is_over.then(|| finding.clear());
     }
     is_from(taken, RAISE_FROM).then(|| {
-        let Taken { held, max } = taken;
+        let ConnectionUsage { held, max } = taken;
         let message = format!(
             "node {this} has {held} open connections{whose}; it rejects new connections at the \
              limit of {max}"
@@ -66,16 +66,16 @@ mod tests {
     use coordinator_core::AddNode;
 
     use super::*;
-    use crate::authority::tests::{founded, run_at};
+    use crate::authority::tests::{initialized_state, run_at};
 
     #[test]
-    fn connections_that_are_nearly_all_taken_are_a_finding_until_many_are_free_again() {
-        let (mut state, now) = founded();
+    fn connections_near_limit_raise_finding_with_hysteresis() {
+        let (mut state, now) = initialized_state();
         let (name, address) = ("two".to_owned(), "two.example:7401".to_owned());
         run_at(&mut state, now, Command::AddNode(AddNode { name, address }));
         let this = state.nodes().next().expect("it was added").id;
-        let taken = |all, agents| (Taken { held: all, max: 100 }, Taken { held: agents, max: 50 });
-        assert_eq!(owed(&state, this, taken(89, 44)), None);
+        let taken = |all, agents| (ConnectionUsage { held: all, max: 100 }, ConnectionUsage { held: agents, max: 50 });
+        assert_eq!(finding_command(&state, this, taken(89, 44)), None);
         for (of, expected) in [
             (taken(90, 0), "90 open connections; it rejects new connections at the limit of 100"),
             (
@@ -83,16 +83,16 @@ mod tests {
                 "45 open connections from agents; it rejects new connections at the limit of 50",
             ),
         ] {
-            let Some(Command::RaiseFinding(finding)) = owed(&state, this, of) else {
+            let Some(Command::RaiseFinding(finding)) = finding_command(&state, this, of) else {
                 panic!("{of:?} is nothing to tell")
             };
             assert!(finding.message.contains(expected), "{}", finding.message);
         }
-        let raised = owed(&state, this, taken(95, 10)).expect("a finding");
+        let raised = finding_command(&state, this, taken(95, 10)).expect("a finding");
         run_at(&mut state, now, raised);
-        assert_eq!(owed(&state, this, taken(99, 10)), None, "it stands");
-        assert_eq!(owed(&state, this, taken(75, 10)), None);
-        assert_eq!(owed(&state, this, taken(74, 38)), None);
-        assert!(matches!(owed(&state, this, taken(74, 37)), Some(Command::ClearFinding(_))));
+        assert_eq!(finding_command(&state, this, taken(99, 10)), None, "it stands");
+        assert_eq!(finding_command(&state, this, taken(75, 10)), None);
+        assert_eq!(finding_command(&state, this, taken(74, 38)), None);
+        assert!(matches!(finding_command(&state, this, taken(74, 37)), Some(Command::ClearFinding(_))));
     }
 }

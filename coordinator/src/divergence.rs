@@ -5,7 +5,7 @@ use proto::ApiError;
 use proto::env::Env;
 use proto_types::{Code, NodeId};
 use storage::history;
-use storage::home::DataDir;
+use storage::data_dir::DataDir;
 
 /// The runbook for coordinators that were restored from old disk images.
 pub const RUNBOOK: &str = "docs/operations/disks-rolled-back.md";

@@ -7,11 +7,11 @@
 use std::path::Path;
 
 use coordinator_core::{
-    Command, CreateEnrolToken, EnrolGrant, OperatorRole, PartyId, RedeemEnrolToken, State,
+    Command, CreateEnrolToken, EnrollGrant, OperatorRole, PrincipalId, RedeemEnrolToken, State,
 };
 use proto::ApiError;
-use proto::authority::{Facts, certificates_of};
-use proto::identity::{Identity, Party};
+use proto::authority::{CertificateMetadata, certificates_of};
+use proto::identity::{Identity, Principal};
 use proto::input_file::InputLimit;
 use proto_types::{ClusterId, Code, LogTime, Sha256, SigningPublicKey};
 
@@ -32,16 +32,16 @@ impl FirstAdmin {
     /// Parses the admin's PEM certificate.
     pub(crate) fn from_pem(pem: &[u8]) -> Result<Self, ApiError> {
         let chain = certificates_of(pem)?;
-        let Party::Operator { name, .. } = Identity::from_certificate(&chain[0])?.party else {
+        let Principal::Operator { name, .. } = Identity::from_certificate(&chain[0])?.party else {
             return Err(ApiError::new(Code::InvalidConfig, "not a user certificate"));
         };
-        let ends = Facts::of(&chain[0])?.ends;
+        let ends = CertificateMetadata::of(&chain[0])?.ends;
         Ok(Self { name, certificate: Sha256::digest(&chain[0]), ends })
     }
 
     /// Loads the certificate next to the encrypted root key. Fleets initialized by older versions
     /// have none.
-    pub(crate) fn beside(sealed: &Path) -> Result<Option<Self>, ApiError> {
+    pub(crate) fn load_next_to(sealed: &Path) -> Result<Option<Self>, ApiError> {
         let path = sealed.with_file_name(FILE);
         let read = match InputLimit::PEM.read(&path) {
             Ok(pem) => Self::from_pem(&pem).map_err(|error| error.to_string()),
@@ -56,15 +56,15 @@ impl FirstAdmin {
 
     /// Returns the commands that enroll the admin, or none if the name is already known. The fleet
     /// must have its CA.
-    pub(crate) fn owed(&self, state: &State) -> Vec<Command> {
-        if state.party(&PartyId::Operator(self.name.clone())).is_some() {
+    pub(crate) fn enrollment_commands(&self, state: &State) -> Vec<Command> {
+        if state.principal(&PrincipalId::Operator(self.name.clone())).is_some() {
             return Vec::new();
         }
         let (name, role) = (self.name.clone(), OperatorRole::Admin);
         vec![
             Command::CreateEnrolToken(Box::new(CreateEnrolToken {
                 token: self.certificate,
-                grant: EnrolGrant::Operator { name, role, again: false },
+                grant: EnrollGrant::Operator { name, role, again: false },
                 count: 1,
                 ttl_ms: TTL_MS,
             })),

@@ -9,15 +9,15 @@ use proto_types::{LeaseId, LogTime};
 
 /// Prefix that marks an ID as containing a timestamp. Older versions used random IDs, of which
 /// about one in many millions has both this prefix and a plausible time.
-const MARK: [u8; 2] = *b"at";
+const TIMESTAMP_PREFIX: [u8; 2] = *b"at";
 const TIME: std::ops::Range<usize> = 2..8;
 /// Plausible restore times: the years 2026 to 2100, in Unix milliseconds.
-const POSSIBLE: std::ops::Range<u64> = 1_767_225_600_000..4_102_444_800_000;
+const PLAUSIBLE_TIMES_MS: std::ops::Range<u64> = 1_767_225_600_000..4_102_444_800_000;
 
 /// Returns an ID for a restore that begins now.
 pub(crate) fn restore_id(env: &Env) -> LeaseId {
     let mut bytes = *LeaseId::random(&*env.random).as_bytes();
-    bytes[..MARK.len()].copy_from_slice(&MARK);
+    bytes[..TIMESTAMP_PREFIX.len()].copy_from_slice(&TIMESTAMP_PREFIX);
     bytes[TIME].copy_from_slice(&env.clock.now().as_millis().to_be_bytes()[2..]);
     LeaseId::from_bytes(bytes)
 }
@@ -25,7 +25,7 @@ pub(crate) fn restore_id(env: &Env) -> LeaseId {
 fn restored_at(id: LeaseId) -> Option<LogTime> {
     let bytes = id.as_bytes();
     let millis = bytes[TIME].iter().fold(0, |all, byte| all << 8 | u64::from(*byte));
-    let is_time = bytes.starts_with(&MARK) && POSSIBLE.contains(&millis);
+    let is_time = bytes.starts_with(&TIMESTAMP_PREFIX) && PLAUSIBLE_TIMES_MS.contains(&millis);
     is_time.then(|| LogTime::from_millis(millis))
 }
 
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generation_tells_when_a_restore_began_and_nothing_of_random_ids() {
+    fn generation_reads_restore_time_and_ignores_random_ids() {
         let env = Env::system();
         let before = env.clock.now();
         let at = restored_at(restore_id(&env)).unwrap();

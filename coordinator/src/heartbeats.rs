@@ -13,7 +13,7 @@ use futures::future::join_all;
 use proto::v1;
 use proto_types::{ClusterId, LogTime};
 
-use crate::service::Shared;
+use crate::service::ServiceContext;
 
 /// An agent that is silent for this long counts as stopped. This leaves time to fail over to another
 /// coordinator and for one exchange.
@@ -102,7 +102,7 @@ impl Heartbeats {
 }
 
 /// Merges the heartbeats that the other coordinators know of, until it is dropped.
-pub(crate) async fn exchange(shared: &Shared) {
+pub(crate) async fn exchange(shared: &ServiceContext) {
     loop {
         tokio::time::sleep(EXCHANGE_INTERVAL).await;
         // Ages count from before the request, so a heartbeat cannot get younger by being passed around.

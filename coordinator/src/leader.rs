@@ -12,28 +12,28 @@ use coordinator_core::{
 use proto::ApiError;
 use proto_types::Code;
 
-use crate::absent::AbsentWatch;
+use crate::missing_bundles::MissingBundleMonitor;
 use crate::authority::Authority;
 use crate::certificates;
 use crate::config::Config;
-use crate::keeper;
-use crate::key_care;
+use crate::bundle_manager;
+use crate::key_maintenance;
 use crate::membership;
 use crate::raft::RaftNode;
 use crate::redundancy;
 use crate::retention;
 use crate::service::core_request;
-use crate::silent::SilenceWatch;
+use crate::silent_agents::SilenceWatch;
 use crate::telemetry;
 
 /// Interval between rounds. An expired lease may last this much longer, which is harmless.
-const ROUND: Duration = Duration::from_secs(2);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs maintenance whenever this node is the leader, until the future is dropped.
 pub(crate) async fn lead(config: &Config, authority: Option<&Authority>, raft: &RaftNode) {
     let mut leader = None;
     let mut has_lost_majority = false;
-    let mut absent = AbsentWatch::default();
+    let mut absent = MissingBundleMonitor::default();
     let mut silence = SilenceWatch::default();
     loop {
         let status = raft.status();
@@ -42,12 +42,12 @@ pub(crate) async fn lead(config: &Config, authority: Option<&Authority>, raft: &
             telemetry::leader_changed(leader, status.term, status.is_leader);
         }
         let state = raft.local().state;
-        let majority = raft.leader_figures().has_majority(raft.patience());
+        let majority = raft.leader_stats().has_majority(raft.leader_timeout());
         let is_lost = status.is_leader && majority == Some(false);
         if std::mem::replace(&mut has_lost_majority, is_lost) != is_lost && status.is_leader {
-            telemetry::majority_lost(is_lost);
+            telemetry::quorum_changed(is_lost);
         }
-        silence.follow(&state);
+        silence.observe(&state);
         if status.is_leader
             && let Err(error) = round(config, authority, raft, &mut absent, &mut silence).await
         {
@@ -56,15 +56,15 @@ pub(crate) async fn lead(config: &Config, authority: Option<&Authority>, raft: &
                 tracing::debug!(%error, "leader maintenance did not finish; will retry");
             } else {
                 tracing::warn!(%error, "leader maintenance failed; will retry");
-                tokio::time::sleep(ROUND).await;
+                tokio::time::sleep(MAINTENANCE_INTERVAL).await;
             }
         }
         let state = raft.local().state;
         let waited_for = state.fleet().is_none()
-            || authority.is_some_and(|authority| authority.is_owed(&state))
-            || retention::is_first_owed(config, &state)
-            || membership::is_owed(raft, &state);
-        tokio::time::sleep(if waited_for { ROUND / 20 } else { ROUND }).await;
+            || authority.is_some_and(|authority| authority.needs_recording(&state))
+            || retention::needs_initial_policies(config, &state)
+            || membership::needs_reconciliation(raft, &state);
+        tokio::time::sleep(if waited_for { MAINTENANCE_INTERVAL / 20 } else { MAINTENANCE_INTERVAL }).await;
     }
 }
 
@@ -72,13 +72,13 @@ async fn round(
     config: &Config,
     authority: Option<&Authority>,
     raft: &RaftNode,
-    absent: &mut AbsentWatch,
+    absent: &mut MissingBundleMonitor,
     silence: &mut SilenceWatch,
 ) -> Result<(), ApiError> {
     let state = raft.local().state;
     if state.fleet().is_none() {
         // Raise the feature level first, so that the audit log begins with the initialization.
-        if raft.rises_to_audit_log().await {
+        if raft.audit_level_is_imminent().await {
             return Ok(());
         }
         let fleet = &config.fleet;
@@ -97,13 +97,13 @@ async fn round(
         return Ok(());
     }
     // An unreadable policy file must not block the other steps.
-    let first_policies = retention::bring_first(config, raft).await;
-    membership::drive(config.node_id, raft).await?;
+    let first_policies = retention::install_initial_policies(config, raft).await;
+    membership::reconcile(config.node_id, raft).await?;
     let now = raft.log_time_now().await;
     if let Some(authority) = authority {
-        authority.look_after(raft, &state, now).await?;
+        authority.reconcile(raft, &state, now).await?;
     }
-    for command in certificates::owed(&state, now) {
+    for command in certificates::expiry_finding_commands(&state, now) {
         raft.propose_here(core_request(None, command)).await?;
     }
     if state.time_is_frozen() {
@@ -111,7 +111,7 @@ async fn round(
     }
     // Pending changes can delete bundles that a snapshot is reading, so they wait. The other steps
     // continue.
-    let acts = if raft.keeps_bundles() { Vec::new() } else { state.acts_due(now) };
+    let acts = if raft.is_gc_paused() { Vec::new() } else { state.acts_due(now) };
     for act in acts {
         let command = Command::PerformAct(PerformAct { act });
         raft.propose_here(core_request(None, command)).await?;
@@ -127,20 +127,20 @@ async fn round(
         let command = Command::ExpireSessions(ExpireSessions { sessions });
         raft.propose_here(core_request(None, command)).await?;
     }
-    if let Some(command) = key_care::due(&state, now) {
+    if let Some(command) = key_maintenance::due(&state, now) {
         raft.propose_here(core_request(None, command)).await?;
     }
-    if let Some(command) = absent.look(&state) {
+    if let Some(command) = absent.check(&state) {
         raft.propose_here(core_request(None, command)).await?;
     }
-    for key in keeper::left_behind(&state) {
+    for key in bundle_manager::findings_of_removed_nodes(&state) {
         let command = Command::ClearFinding(ClearFinding { key });
         raft.propose_here(core_request(None, command)).await?;
     }
-    if let Some(command) = redundancy::owed(config.findings, &state, &raft.membership(), now) {
+    if let Some(command) = redundancy::finding_command(config.findings, &state, &raft.membership(), now) {
         raft.propose_here(core_request(None, command)).await?;
     }
-    for command in silence.owed(config.findings, &state, now) {
+    for command in silence.pending_commands(config.findings, &state, now) {
         raft.propose_here(core_request(None, command)).await?;
     }
     first_policies

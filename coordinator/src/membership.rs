@@ -3,16 +3,16 @@
 
 use std::collections::BTreeSet;
 
-use coordinator_core::{Change, Command, NodeRow, NodeState, OfChange, Outcome, State, Voters};
+use coordinator_core::{VoterChangeRow, Command, NodeRow, NodeState, VoterChangeRef, Outcome, State, Voters};
 use proto::ApiError;
 use proto_types::NodeId;
 
 use crate::config::Member;
-use crate::raft::{Membership, RaftNode};
+use crate::raft::{RaftMembershipView, RaftNode};
 use crate::service::core_request;
 
 /// Returns whether there is work to do, in which case the next round should follow soon.
-pub(crate) fn is_owed(raft: &RaftNode, state: &State) -> bool {
+pub(crate) fn needs_reconciliation(raft: &RaftNode, state: &State) -> bool {
     let members = raft.membership().members;
     state.change().is_some()
         || state
@@ -27,7 +27,7 @@ fn has_moved(row: &NodeRow, member: Option<&Member>) -> bool {
 }
 
 /// Runs one round. Having to wait is not an error, because the next round checks again.
-pub(crate) async fn drive(this: NodeId, raft: &RaftNode) -> Result<(), ApiError> {
+pub(crate) async fn reconcile(this: NodeId, raft: &RaftNode) -> Result<(), ApiError> {
     // Read at a confirmed index. A new leader may not have applied its whole log, and must not
     // reinstate an old membership.
     let view = raft.applied(raft.read_index().await?).await?;
@@ -44,12 +44,12 @@ pub(crate) async fn drive(this: NodeId, raft: &RaftNode) -> Result<(), ApiError>
             }
             NodeState::Admitted if has_moved(row, now.members.get(&row.id)) => {
                 let member = Member { name: row.name.clone(), address: row.address.clone() };
-                raft.readdress(row.id, member).await?;
+                raft.update_address(row.id, member).await?;
                 tracing::info!(event = "node_moved", node = row.id.get(), address = row.address);
             }
             // A node that has not learned of its removal yet finds out by asking its peers.
             NodeState::Removed if is_member && !voting.contains(&row.id) => {
-                raft.forget(row.id).await?;
+                raft.remove_learner(row.id).await?;
                 tracing::info!(event = "node_forgotten", node = row.id.get());
             }
             NodeState::Admitted | NodeState::Removed => {}
@@ -65,12 +65,12 @@ async fn step(
     this: NodeId,
     raft: &RaftNode,
     state: &State,
-    change: &Change,
-    now: &Membership,
+    change: &VoterChangeRow,
+    now: &RaftMembershipView,
     voting: &BTreeSet<NodeId>,
 ) -> Result<(), ApiError> {
-    let of = OfChange { begun: change.begun };
-    if now.voters.settled() == Some(&change.voters) {
+    let of = VoterChangeRef { begun: change.begun };
+    if now.voters.single_set() == Some(&change.voters) {
         raft.propose_here(core_request(None, Command::EndChange(of))).await?;
         tracing::info!(event = "voters_changed", voters = ?change.voters);
         return Ok(());
@@ -84,7 +84,7 @@ async fn step(
         if !coming_ready
             || !Voters::of(change.voters.clone()).have_majority(&ready)
             || state.not_durable_on(&change.voters) > 0
-            || !raft.answers_now(&change.voters).await
+            || !raft.quorum_responds(&change.voters).await
         {
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! Read-only access to the data directory of a stopped coordinator (invariant A1): the state
 //! rebuilt from its snapshot and log, and its bundles.
 
-mod choose;
+mod selection;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,20 +12,20 @@ use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, FleetId, LogIndex, LogTime, NodeId};
 use storage::bundles::{BundleError, BundleStore, FileBundleStore};
 use storage::disk::ReadOnlyDisk;
-use storage::home::DataDir;
+use storage::data_dir::DataDir;
 use storage::raft_log::LogContents;
 use storage::snapshots::{SnapshotStore, StoredSnapshot};
 
-use crate::keeper::chain;
-use crate::raft::{Replayed, replay};
+use crate::bundle_manager::error_chain;
+use crate::raft::{ReplayedState, replay};
 use crate::service::convert;
 
-pub use choose::{Lack, Which};
+pub use selection::{UnavailableBundle, OfflinePointSelector};
 
 /// An open data directory of a stopped coordinator. It holds the directory's lock, so that no
 /// coordinator can start on it.
-pub struct Offline {
-    about: About,
+pub struct OfflineDataDir {
+    about: OfflineDataDirSummary,
     state: State,
     bundles: FileBundleStore,
     /// Inline bundles that are still in the log. A power failure may have lost their files.
@@ -37,7 +37,7 @@ pub struct Offline {
 
 /// Summary of a data directory.
 #[derive(Debug, Clone)]
-pub struct About {
+pub struct OfflineDataDirSummary {
     /// Fleet ID.
     pub fleet: FleetId,
     /// Fleet name.
@@ -66,12 +66,12 @@ pub struct OfflinePoint {
     pub proved: bool,
     /// The bundles that are missing or damaged here. The backup can be restored only if there are
     /// none.
-    pub lacks: Vec<Lack>,
+    pub lacks: Vec<UnavailableBundle>,
 }
 
 /// The backups that match a selection.
 #[derive(Debug, Clone, Default)]
-pub struct Chosen {
+pub struct OfflinePointSelection {
     /// Backups whose bundles are all intact, newest first.
     pub complete: Vec<OfflinePoint>,
     /// Backups with missing or damaged bundles that were requested or would have been preferred.
@@ -79,7 +79,7 @@ pub struct Chosen {
 }
 
 fn error_of(code: Code, error: &dyn std::error::Error) -> ApiError {
-    ApiError::new(code, chain(error))
+    ApiError::new(code, error_chain(error))
 }
 
 /// Reads the snapshot and the log, and lists the parts that could not be read.
@@ -87,14 +87,14 @@ fn read_parts(
     home: &DataDir,
 ) -> Result<(Option<StoredSnapshot>, LogContents, Vec<String>), ApiError> {
     let (snapshot, damaged) =
-        SnapshotStore::look(home).map_err(|error| error_of(error.code(), &error))?;
-    let mut problems: Vec<String> = damaged.iter().map(|error| chain(error)).collect();
+        SnapshotStore::inspect(home).map_err(|error| error_of(error.code(), &error))?;
+    let mut problems: Vec<String> = damaged.iter().map(|error| error_chain(error)).collect();
     let log = match LogContents::read(home) {
         Ok(log) => log,
         // An older state is better than none, and the snapshot has its own checksums.
         Err(error) if error.code() == Code::Damaged && snapshot.is_some() => {
             problems
-                .push(format!("{}; changes after the Raft snapshot are not shown", chain(&error)));
+                .push(format!("{}; changes after the Raft snapshot are not shown", error_chain(&error)));
             LogContents::default()
         }
         Err(error) => return Err(error_of(error.code(), &error)),
@@ -102,7 +102,7 @@ fn read_parts(
     Ok((snapshot, log, problems))
 }
 
-impl Offline {
+impl OfflineDataDir {
     /// Opens a data directory read-only. This call blocks.
     ///
     /// Fails with `BUSY` while a coordinator runs on it. It also fails if the path is not a data
@@ -111,7 +111,7 @@ impl Offline {
         let home = DataDir::open_any(Arc::new(ReadOnlyDisk), path)
             .map_err(|error| error_of(error.code(), &error))?;
         let (snapshot, log, mut problems) = read_parts(&home)?;
-        let Replayed { state, last, committed, has_gap, carried, .. } =
+        let ReplayedState { state, last, committed, has_gap, carried, .. } =
             replay(snapshot.as_ref(), &log)?;
         if has_gap {
             if snapshot.is_none() {
@@ -140,7 +140,7 @@ impl Offline {
                 ),
             ));
         };
-        let about = About {
+        let about = OfflineDataDirSummary {
             fleet: fleet.id,
             fleet_name: fleet.name.clone(),
             node: home.identity().node,
@@ -149,12 +149,12 @@ impl Offline {
             log_time: state.log_time(),
             problems,
         };
-        let bundles = FileBundleStore::look(&home);
+        let bundles = FileBundleStore::open_read_only(&home);
         Ok(Self { about, state, bundles, in_log: carried, looked_at: Mutex::default() })
     }
 
     /// Returns the summary of the directory.
-    pub const fn about(&self) -> &About {
+    pub const fn summary(&self) -> &OfflineDataDirSummary {
         &self.about
     }
 
@@ -175,7 +175,7 @@ impl Offline {
     /// long time.
     ///
     /// Fails with `CLUSTER_NOT_FOUND`, `POINT_NOT_FOUND` or an I/O error.
-    pub fn choose(&self, cluster: &str, which: Which) -> Result<Chosen, ApiError> {
+    pub fn choose(&self, cluster: &str, which: OfflinePointSelector) -> Result<OfflinePointSelection, ApiError> {
         let Some(row) = self.state.cluster_named(cluster) else {
             return Err(ApiError::new(
                 Code::ClusterNotFound,
@@ -185,17 +185,17 @@ impl Offline {
                 ),
             ));
         };
-        let (complete, incomplete) = choose::choose(&self.state, row, which, |bundle, bytes| {
+        let (complete, incomplete) = selection::choose(&self.state, row, which, |bundle, bytes| {
             self.problem_of(bundle, bytes)
         })?;
         let point = |(point, lacks)| self.point(row, point, lacks);
-        Ok(Chosen {
+        Ok(OfflinePointSelection {
             complete: complete.into_iter().map(|row| point((row, Vec::new()))).collect(),
             incomplete: incomplete.into_iter().map(point).collect(),
         })
     }
 
-    fn point(&self, cluster: &Cluster, row: &PointRow, lacks: Vec<Lack>) -> OfflinePoint {
+    fn point(&self, cluster: &Cluster, row: &PointRow, lacks: Vec<UnavailableBundle>) -> OfflinePoint {
         OfflinePoint {
             point: convert::point_with_bundles(&self.state, row, cluster),
             committed_known: row.index <= self.about.committed_index,

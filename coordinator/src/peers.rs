@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use proto::ApiError;
-use proto::channel::{Deadlines, channel_to_any};
+use proto::channel::{ChannelTimeouts, channel_to_any};
 use proto::env::Env;
 use proto::tls::{ClientTls, TlsMaterial};
 use proto::v1::peer_client::PeerClient;
@@ -22,7 +22,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::config::Member;
-use crate::roll_call::levels::Levels;
+use crate::peer_heartbeat::levels::FeatureLevelRange;
 
 const FLEET: &str = "strongroom-fleet";
 const FROM: &str = "strongroom-from-node";
@@ -35,18 +35,18 @@ const LEVELS: &str = "strongroom-levels";
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// A client for one other coordinator.
-pub(crate) type Peer = PeerClient<InterceptedService<Channel, Stamp>>;
+pub(crate) type Peer = PeerClient<InterceptedService<Channel, PeerIdentityInterceptor>>;
 
 /// Interceptor that adds the fleet and node IDs to every call.
 #[derive(Debug, Clone)]
-pub(crate) struct Stamp {
+pub(crate) struct PeerIdentityInterceptor {
     fleet: MetadataValue<Ascii>,
     from: MetadataValue<Ascii>,
     to: MetadataValue<Ascii>,
     levels: Arc<OnceLock<MetadataValue<Ascii>>>,
 }
 
-impl Interceptor for Stamp {
+impl Interceptor for PeerIdentityInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let metadata = request.metadata_mut();
         metadata.insert(FLEET, self.fleet.clone());
@@ -60,7 +60,7 @@ impl Interceptor for Stamp {
 }
 
 /// Checks the IDs in an incoming call against this node's and against the caller's certificate.
-pub(crate) fn check_stamp(
+pub(crate) fn check_peer_identity(
     metadata: &MetadataMap,
     fleet: FleetId,
     this: NodeId,
@@ -96,30 +96,30 @@ pub(crate) fn check_stamp(
 }
 
 /// Returns the feature levels that the caller supports.
-pub(crate) fn levels_of(metadata: &MetadataMap) -> Levels {
+pub(crate) fn levels_of(metadata: &MetadataMap) -> FeatureLevelRange {
     let said = metadata.get(LEVELS).and_then(|value| value.to_str().ok()).unwrap_or("");
     let numbers = said
         .split_once('-')
         .and_then(|(min, max)| Some((min.parse::<u32>().ok()?, max.parse::<u32>().ok()?)));
     let (min, max) = numbers.unwrap_or_default();
-    Levels::told(min, max)
+    FeatureLevelRange::from_reported(min, max)
 }
 
 /// Clients for all other coordinators, taken first from the config and later from Raft's
 /// membership.
 #[derive(Clone)]
 pub(crate) struct Peers {
-    inner: Arc<Inner>,
+    inner: Arc<PeersInner>,
 }
 
-struct Inner {
+struct PeersInner {
     env: Env,
     this: NodeId,
     fleet: MetadataValue<Ascii>,
     levels: Arc<OnceLock<MetadataValue<Ascii>>>,
     tls: ClientTls,
-    deadlines: Deadlines,
-    known: RwLock<BTreeMap<NodeId, Known>>,
+    deadlines: ChannelTimeouts,
+    known: RwLock<BTreeMap<NodeId, PeerChannels>>,
     /// The members listed in the config.
     seeds: Vec<(NodeId, Member)>,
     /// Number of the CA that issued the certificate that the channels present.
@@ -128,7 +128,7 @@ struct Inner {
     refused: Notify,
 }
 
-struct Known {
+struct PeerChannels {
     member: Member,
     /// Client for short, latency-sensitive calls: Raft, claims and status.
     control: Peer,
@@ -149,25 +149,25 @@ impl Peers {
     ) -> Result<Self, ApiError> {
         let fleet = MetadataValue::try_from(fleet.to_string())
             .map_err(|_| ApiError::new(Code::Internal, "cannot encode an ID as gRPC metadata"))?;
-        let inner = Inner {
+        let inner = PeersInner {
             env: env.clone(),
             this,
             fleet,
             levels: Arc::default(),
             tls: tls.client(),
-            deadlines: Deadlines { connect, ..Deadlines::default() },
+            deadlines: ChannelTimeouts { connect, ..ChannelTimeouts::default() },
             known: RwLock::new(BTreeMap::new()),
-            shown: AtomicU32::new(tls.facts().authority),
+            shown: AtomicU32::new(tls.certificate_metadata().authority),
             refused: Notify::new(),
             seeds: members.iter().map(|(node, member)| (*node, member.clone())).collect(),
         };
         let peers = Self { inner: Arc::new(inner) };
-        peers.learn(members);
+        peers.set_members(members);
         Ok(peers)
     }
 
     /// Sets the supported feature levels that every call advertises.
-    pub(crate) fn say(&self, levels: Levels) {
+    pub(crate) fn advertise_levels(&self, levels: FeatureLevelRange) {
         if let Ok(said) = MetadataValue::try_from(format!("{}-{}", levels.min, levels.max)) {
             // This is set only once, at startup.
             let _ = self.inner.levels.set(said);
@@ -176,33 +176,33 @@ impl Peers {
 
     /// Reconnects if this node's certificate now comes from a different CA. Existing connections
     /// are valid only while the old CA is trusted.
-    pub(crate) fn show(&self, authority: u32) {
+    pub(crate) fn reconnect_on_ca_change(&self, authority: u32) {
         if self.inner.shown.swap(authority, Ordering::Relaxed) == authority {
             return;
         }
         let mut known = self.inner.known.write().unwrap_or_else(PoisonError::into_inner);
         for (node, known) in known.iter_mut() {
-            *known = self.inner.known(*node, known.member.clone());
+            *known = self.inner.channels_for(*node, known.member.clone());
         }
     }
 
     /// Updates the set of members, keeping the channels whose address is unchanged.
-    pub(crate) fn learn(&self, members: &BTreeMap<NodeId, Member>) {
+    pub(crate) fn set_members(&self, members: &BTreeMap<NodeId, Member>) {
         let mut known = self.inner.known.write().unwrap_or_else(PoisonError::into_inner);
         known.retain(|node, known| members.get(node) == Some(&known.member));
         for (node, member) in members.iter().filter(|(node, _)| **node != self.inner.this) {
-            known.entry(*node).or_insert_with(|| self.inner.known(*node, member.clone()));
+            known.entry(*node).or_insert_with(|| self.inner.channels_for(*node, member.clone()));
         }
     }
 
     /// Returns a client for a node at the address from Raft's membership, replacing an outdated
     /// one.
-    pub(crate) fn meet(&self, node: NodeId, member: Member) -> Peer {
+    pub(crate) fn get_or_connect(&self, node: NodeId, member: Member) -> Peer {
         let mut known = self.inner.known.write().unwrap_or_else(PoisonError::into_inner);
         match known.get(&node) {
             Some(same) if same.member == member => same.control.clone(),
             Some(_) | None => {
-                let new = self.inner.known(node, member);
+                let new = self.inner.channels_for(node, member);
                 let client = new.control.clone();
                 known.insert(node, new);
                 client
@@ -231,7 +231,7 @@ impl Peers {
 
     /// Returns clients for all peers and for the members in the config. After a long downtime, none
     /// of the known peers may be left.
-    pub(crate) fn all_ever(&self) -> impl Iterator<Item = (NodeId, Peer)> + use<> {
+    pub(crate) fn all_with_seeds(&self) -> impl Iterator<Item = (NodeId, Peer)> + use<> {
         let known: BTreeMap<NodeId, Peer> = self.all().collect();
         let seeds = self.inner.seeds.iter();
         let others =
@@ -262,10 +262,10 @@ impl Peers {
     pub(crate) const MESSAGE_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 }
 
-impl Inner {
-    fn known(&self, node: NodeId, member: Member) -> Known {
+impl PeersInner {
+    fn channels_for(&self, node: NodeId, member: Member) -> PeerChannels {
         let (control, bulk) = (self.client(node, &member), self.client(node, &member));
-        Known { member, control, bulk }
+        PeerChannels { member, control, bulk }
     }
 
     fn client(&self, node: NodeId, member: &Member) -> Peer {
@@ -276,7 +276,7 @@ impl Inner {
         addresses.extend(seed.map(|(_, m)| m.address.clone()).filter(|a| *a != member.address));
         let channel =
             channel_to_any(self.env.net.clone(), addresses, self.tls.clone(), self.deadlines);
-        let stamp = Stamp {
+        let stamp = PeerIdentityInterceptor {
             fleet: self.fleet.clone(),
             from: MetadataValue::from(self.this.get()),
             to: MetadataValue::from(node.get()),

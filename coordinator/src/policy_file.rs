@@ -2,16 +2,16 @@
 //! list of its invalid lines. Does no I/O.
 
 mod expectations;
-mod node;
+mod yaml;
 mod reader;
 
-use coordinator_core::{Policies, limits};
+use coordinator_core::{RetentionPolicies, limits};
 use proto::ApiError;
 use proto::input_file::InputLimit;
 use proto_types::Code;
 
-pub use coordinator_core::{Keep, Rule};
-use expectations::Expectation;
+pub use coordinator_core::{RetentionRuleSet, RetentionRule};
+use expectations::PolicyExpectation;
 
 /// The policy file that the name `default` selects.
 pub const DEFAULT: &str = include_str!("policy_file/default.yaml");
@@ -28,13 +28,13 @@ const PROBLEMS_MAX: usize = 12;
 #[derive(Debug, Clone)]
 pub struct PolicyFile {
     /// The retention policies.
-    pub policies: Policies,
-    tests: Vec<Expectation>,
+    pub policies: RetentionPolicies,
+    tests: Vec<PolicyExpectation>,
 }
 
 /// A problem at one line of the file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Problem {
+struct PolicyFileProblem {
     line: u32,
     what: String,
 }
@@ -49,7 +49,7 @@ impl PolicyFile {
                 format!("{name} exceeds the limit of {} KiB for a policy file", BYTES_MAX >> 10);
             return Err(ApiError::new(Code::InvalidConfig, what));
         }
-        let root = node::parse(text).map_err(|problem| refusal(&name, vec![problem]))?;
+        let root = yaml::parse(text).map_err(|problem| refusal(&name, vec![problem]))?;
         reader::read(&name, &root).map_err(|problems| refusal(&name, problems))
     }
 
@@ -61,12 +61,12 @@ impl PolicyFile {
     /// Runs the file's tests against the fleet's clusters.
     pub(crate) fn test(&self, state: &coordinator_core::State) -> Result<(), ApiError> {
         let failed = self.tests.iter().filter_map(|test| test.failure(&self.policies, state));
-        let failed: Vec<Problem> = failed.collect();
+        let failed: Vec<PolicyFileProblem> = failed.collect();
         if failed.is_empty() { Ok(()) } else { Err(refusal(&self.policies.file, failed)) }
     }
 }
 
-fn refusal(file: &str, mut problems: Vec<Problem>) -> ApiError {
+fn refusal(file: &str, mut problems: Vec<PolicyFileProblem>) -> ApiError {
     problems.sort();
     // A problem in a YAML anchor is reported once for every use.
     problems.dedup();

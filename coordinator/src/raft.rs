@@ -1,30 +1,30 @@
 //! The Raft layer, and the coordinator's only module that uses openraft. Other modules use
 //! [`RaftNode`] to propose, read and watch.
 
-mod figures;
-mod force;
-mod forget;
+mod stats;
+mod forced_recovery;
+mod full_purge;
 mod history;
 mod history_guard;
 mod leadership;
 mod membership;
 mod network;
 mod node;
-mod passed_over;
+mod skipped_entries;
 mod replay;
 mod snapshot_data;
 mod state_machine;
-mod staying;
+mod gc_lock;
 mod successor;
 mod wire;
-mod writes;
+mod write_batcher;
 
-pub(crate) use figures::LeaderFigures;
-pub(crate) use force::entries_of_one;
-pub(crate) use forget::Forgetting;
-pub(crate) use membership::Membership;
-pub(crate) use node::{Published, RaftNode, RaftStatus};
-pub(crate) use replay::{Replayed, replay};
+pub(crate) use stats::LeaderStats;
+pub(crate) use forced_recovery::single_voter_entries;
+pub(crate) use full_purge::LogPurgeTarget;
+pub(crate) use membership::RaftMembershipView;
+pub(crate) use node::{AppliedStateView, RaftNode, RaftStatus};
+pub(crate) use replay::{ReplayedState, replay};
 pub(crate) use snapshot_data::SnapshotData;
 pub(crate) use state_machine::StateMachine;
 pub(crate) use wire::VERSION as RAFT_MESSAGES_VERSION;

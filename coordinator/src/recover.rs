@@ -14,7 +14,7 @@ use proto::env::Env;
 use proto_types::{BundleId, Code, LogIndex, LogTime, NodeId};
 use storage::bundles::{BundleStore, FileBundleStore};
 use storage::disk::{Disk, ReadOnlyDisk, RealDisk};
-use storage::home::{DataDir, HomeIdentity};
+use storage::data_dir::{DataDir, DataDirIdentity};
 use storage::log::LogOptions;
 use storage::raft_log::{LogContents, RaftLogStore};
 use storage::raft_types::LogId;
@@ -23,11 +23,11 @@ use storage::spawn::Driver;
 
 use crate::config::{Config, Member};
 use crate::divergence;
-use crate::keeper::chain;
+use crate::bundle_manager::error_chain;
 use crate::peers::Peers;
-use crate::raft::{Replayed, entries_of_one, replay};
+use crate::raft::{ReplayedState, single_voter_entries, replay};
 use crate::server::load_tls;
-use crate::wiped;
+use crate::startup_checks;
 
 /// Maximum number of holder update commands written with the recovery. Further updates are recorded
 /// once the node runs.
@@ -35,7 +35,7 @@ const HOLDERS_RECORDED_MAX: usize = 64;
 
 /// The effects of a forced recovery, including the data that it would lose.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct ForcedRecoveryPlan {
     /// The node that would become the only voter.
     pub node: NodeId,
     /// This node's name and address in the membership.
@@ -64,16 +64,16 @@ pub struct Plan {
     pub has_diverged: bool,
 }
 
-impl Plan {
+impl ForcedRecoveryPlan {
     /// Returns whether this node is already the only voter, so that there is nothing to do.
     pub fn is_alone(&self) -> bool {
-        self.voters.settled() == Some(&BTreeSet::from([self.node])) && self.others.is_empty()
+        self.voters.single_set() == Some(&BTreeSet::from([self.node])) && self.others.is_empty()
     }
 }
 
 /// A coordinator that responds although it was presumed lost.
 #[derive(Debug, Clone)]
-pub struct Answering {
+pub struct ResponsivePeer {
     /// Its node ID.
     pub node: NodeId,
     /// Index of its last log entry.
@@ -88,26 +88,26 @@ fn refusal(code: Code, error: &dyn std::error::Error) -> ApiError {
         format!(
             "{}. Forced recovery requires an intact data directory; use another coordinator's, or \
              export the backups in this one with `strongroom backup export --offline`",
-            chain(error)
+            error_chain(error)
         ),
     )
 }
 
 /// The contents of an intact data directory and the plan derived from them.
-struct Looked {
+struct ExaminedDataDir {
     log: LogContents,
     last: LogId,
-    plan: Plan,
+    plan: ForcedRecoveryPlan,
     state: State,
     held: BTreeSet<BundleId>,
 }
 
-fn look(config: &Config, home: &DataDir, held: BTreeSet<BundleId>) -> Result<Looked, ApiError> {
+fn examine_data_dir(config: &Config, home: &DataDir, held: BTreeSet<BundleId>) -> Result<ExaminedDataDir, ApiError> {
     let this = config.node_id;
-    let (snapshot, _) = SnapshotStore::look(home).map_err(|e| refusal(e.code(), &e))?;
+    let (snapshot, _) = SnapshotStore::inspect(home).map_err(|e| refusal(e.code(), &e))?;
     let log = LogContents::read(home).map_err(|e| refusal(e.code(), &e))?;
     let replayed = replay(snapshot.as_ref(), &log)?;
-    let Replayed { state, last, committed, voters, mut members, has_gap, carried: _ } = replayed;
+    let ReplayedState { state, last, committed, voters, mut members, has_gap, carried: _ } = replayed;
     if has_gap {
         return Err(ApiError::new(
             Code::Damaged,
@@ -125,7 +125,7 @@ fn look(config: &Config, home: &DataDir, held: BTreeSet<BundleId>) -> Result<Loo
         ));
     };
     if state.was_removed(this) {
-        return Err(wiped::removed(this));
+        return Err(startup_checks::removed_error(this));
     }
     if state.fleet().is_none() {
         return Err(ApiError::new(
@@ -140,7 +140,7 @@ fn look(config: &Config, home: &DataDir, held: BTreeSet<BundleId>) -> Result<Loo
     let points: Vec<_> = state.clusters().flat_map(|cluster| state.points(&cluster.id)).collect();
     let lost_points = points.iter().filter(|p| p.needs.iter().any(is_lost)).count() as u64;
     let others = members.into_iter().filter(|(id, _)| !state.was_removed(*id)).collect();
-    let plan = Plan {
+    let plan = ForcedRecoveryPlan {
         node: this,
         member,
         others,
@@ -155,13 +155,13 @@ fn look(config: &Config, home: &DataDir, held: BTreeSet<BundleId>) -> Result<Loo
         recoveries: state.recovery_count(),
         has_diverged: divergence::recorded(home)?.is_some(),
     };
-    Ok(Looked { log, last, plan, state, held })
+    Ok(ExaminedDataDir { log, last, plan, state, held })
 }
 
 fn open_home(config: &Config, disk: Arc<dyn Disk>) -> Result<DataDir, ApiError> {
-    let identity = HomeIdentity { fleet: config.fleet.id, node: config.node_id };
+    let identity = DataDirIdentity { fleet: config.fleet.id, node: config.node_id };
     DataDir::open(disk, &config.data_dir, identity)
-        .map_err(|error| ApiError::new(error.code(), chain(&error)))
+        .map_err(|error| ApiError::new(error.code(), error_chain(&error)))
 }
 
 fn held(store: &FileBundleStore) -> Result<BTreeSet<BundleId>, ApiError> {
@@ -181,46 +181,46 @@ async fn blocking<T: Send + 'static>(
 ///
 /// Fails with `BUSY` while the coordinator runs. It also fails if the directory is damaged, belongs
 /// to another node, or never joined the fleet.
-pub async fn examine(config: &Config, env: &Env) -> Result<Plan, ApiError> {
+pub async fn examine(config: &Config, env: &Env) -> Result<ForcedRecoveryPlan, ApiError> {
     let config = config.clone();
     blocking(env, move || {
         let home = open_home(&config, Arc::new(ReadOnlyDisk))?;
-        let held = held(&FileBundleStore::look(&home))?;
-        Ok(look(&config, &home, held)?.plan)
+        let held = held(&FileBundleStore::open_read_only(&home))?;
+        Ok(examine_data_dir(&config, &home, held)?.plan)
     })
     .await
 }
 
 /// Returns clients for the other coordinators in the config.
-fn others(config: &Config, env: &Env) -> Result<Peers, ApiError> {
+fn connect_peers(config: &Config, env: &Env) -> Result<Peers, ApiError> {
     let tls = load_tls(config)?;
     let connect = Duration::from_millis(config.raft.election_timeout_min_ms);
     let peers = Peers::new(env, config.fleet.id, config.node_id, &config.members, &tls, connect)?;
-    peers.say(config.upgrade.levels());
+    peers.advertise_levels(config.upgrade.levels());
     Ok(peers)
 }
 
 /// Fails with `PERMISSION_DENIED` and instructions for rejoining if a peer reports that this
 /// coordinator was removed from the fleet.
 pub async fn require_member(config: &Config, env: &Env) -> Result<(), ApiError> {
-    let answers = wiped::ask(&others(config, env)?).await;
+    let answers = startup_checks::query_peers(&connect_peers(config, env)?).await;
     match answers.iter().any(|(_, answer)| answer.removed_caller) {
-        true => Err(wiped::removed(config.node_id)),
+        true => Err(startup_checks::removed_error(config.node_id)),
         false => Ok(()),
     }
 }
 
 /// Contacts the coordinators from the config and the plan, and returns those that still respond.
-pub async fn answering(
+pub async fn responsive_peers(
     config: &Config,
     env: &Env,
-    plan: &Plan,
-) -> Result<Vec<Answering>, ApiError> {
-    let peers = others(config, env)?;
-    peers.learn(&plan.others);
-    let answers = wiped::ask(&peers).await.into_iter();
+    plan: &ForcedRecoveryPlan,
+) -> Result<Vec<ResponsivePeer>, ApiError> {
+    let peers = connect_peers(config, env)?;
+    peers.set_members(&plan.others);
+    let answers = startup_checks::query_peers(&peers).await.into_iter();
     Ok(answers
-        .map(|(node, answer)| Answering {
+        .map(|(node, answer)| ResponsivePeer {
             node,
             last_index: answer.last_log_index,
             term: answer.term,
@@ -230,7 +230,7 @@ pub async fn answering(
 
 /// Returns whether this node and the responding ones form a quorum, which makes a forced recovery
 /// unnecessary.
-pub fn is_unneeded(plan: &Plan, answering: &[Answering]) -> bool {
+pub fn is_unneeded(plan: &ForcedRecoveryPlan, answering: &[ResponsivePeer]) -> bool {
     let mut there: BTreeSet<NodeId> = answering.iter().map(|other| other.node).collect();
     there.insert(plan.node);
     plan.voters.have_majority(&there)
@@ -240,7 +240,7 @@ pub fn is_unneeded(plan: &Plan, answering: &[Answering]) -> bool {
 /// the recovery entry.
 ///
 /// Fails if the directory is damaged or has changed since it was examined.
-pub async fn force(config: &Config, env: &Env, expected: &Plan) -> Result<LogIndex, ApiError> {
+pub async fn force(config: &Config, env: &Env, expected: &ForcedRecoveryPlan) -> Result<LogIndex, ApiError> {
     let (config, expected) = (config.clone(), expected.clone());
     let now = env.clock.now();
     let opening = move || {
@@ -250,8 +250,8 @@ pub async fn force(config: &Config, env: &Env, expected: &Plan) -> Result<LogInd
         let store = RaftLogStore::open(&home, LogOptions::default(), Driver::threads())
             .map_err(|error| refusal(error.code(), &error))?;
         SnapshotStore::open(&home, store.bounds()).map_err(|e| refusal(e.code(), &e))?;
-        let held = held(&FileBundleStore::look(&home))?;
-        let looked = look(&config, &home, held)?;
+        let held = held(&FileBundleStore::open_read_only(&home))?;
+        let looked = examine_data_dir(&config, &home, held)?;
         if looked.plan.last_index != expected.last_index {
             return Err(ApiError::new(
                 Code::Conflict,
@@ -268,7 +268,7 @@ pub async fn force(config: &Config, env: &Env, expected: &Plan) -> Result<LogInd
             committed: plan.committed_index,
         })));
         let (node, last) = (plan.node, looked.last);
-        let made = entries_of_one(node, &plan.member, last, &looked.log, now, commands)?;
+        let made = single_voter_entries(node, &plan.member, last, &looked.log, now, commands)?;
         // Clear the marker before writing the log. After a crash in between, the node repeats its
         // history check.
         storage::history::clear_divergence(&home).map_err(|error| {
@@ -283,17 +283,17 @@ pub async fn force(config: &Config, env: &Env, expected: &Plan) -> Result<LogInd
             Code::LocalIo,
             format!(
                 "cannot write the log ({}); the recovery may be incomplete, so run the command again",
-                chain(error)
+                error_chain(error)
             ),
         )
     };
-    store.append_whole(vote, entries).await.map_err(|error| failed(&error))?;
+    store.append_atomically(vote, entries).await.map_err(|error| failed(&error))?;
     store.close().await.map_err(|error| failed(&error))?;
     Ok(LogIndex::new(index))
 }
 
 /// Returns the commands that align the state's holder records with the bundles on this disk.
-fn holders(looked: &Looked) -> Vec<Command> {
+fn holders(looked: &ExaminedDataDir) -> Vec<Command> {
     let this = looked.plan.node;
     let (mut present, mut absent) = (Vec::new(), Vec::new());
     for (id, row) in looked.state.bundles() {

@@ -7,31 +7,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::finding_kinds::FEW_VOTERS;
-use coordinator_core::{Command, State, Topic};
+use coordinator_core::{Command, State, FindingHandle};
 use proto_types::{LogTime, NodeId};
 
 use crate::config::{FindingsConfig, Member};
-use crate::raft::Membership;
+use crate::raft::RaftMembershipView;
 
 /// Minimum number of voters that tolerates one failure.
 const VOTERS_MIN: usize = 3;
 
 /// Returns the command that raises, updates or clears the finding, if one is needed.
-pub(crate) fn owed(
+pub(crate) fn finding_command(
     config: FindingsConfig,
     state: &State,
-    membership: &Membership,
+    membership: &RaftMembershipView,
     now: LogTime,
 ) -> Option<Command> {
     // Leave the finding unchanged during a membership change.
-    let voters = membership.voters.settled().filter(|_| state.change().is_none())?;
+    let voters = membership.voters.single_set().filter(|_| state.change().is_none())?;
     let created = state.fleet()?.created;
     let after_ms = config.few_voters_after_seconds.saturating_mul(1000);
     // The coordinators of a new fleet join one at a time.
     let is_new = now.millis_since(created) < after_ms;
     let is_told = voters.len() < VOTERS_MIN && after_ms > 0 && !is_new;
-    let finding = Topic::of_fleet(&FEW_VOTERS);
-    let standing = finding.standing(state);
+    let finding = FindingHandle::of_fleet(&FEW_VOTERS);
+    let standing = finding.open_finding(state);
     if !is_told {
         return standing.map(|_| finding.clear());
     }
@@ -87,15 +87,15 @@ mod tests {
 
     const HOUR_MS: u64 = 3_600_000;
 
-    fn membership(voters: &[u64], members: &[(u64, &str)]) -> Membership {
+    fn membership(voters: &[u64], members: &[(u64, &str)]) -> RaftMembershipView {
         let member = |name: &str| Member { name: name.to_owned(), address: String::new() };
         let members = members.iter().map(|(id, name)| (NodeId::new(*id), member(name)));
         let voters = Voters::of(voters.iter().copied().map(NodeId::new).collect());
-        Membership { voters, members: members.collect() }
+        RaftMembershipView { voters, members: members.collect() }
     }
 
     #[test]
-    fn few_voters_are_a_finding_with_the_next_command_until_there_are_three() {
+    fn few_voters_finding_suggests_next_command() {
         let mut state = State::new();
         let founded = LogTime::from_millis(1_795_269_930_000);
         let recovery = RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] };
@@ -104,11 +104,11 @@ mod tests {
         let config = FindingsConfig::default();
         let all = [(1, "one"), (2, "two"), (3, "three")];
         let one = membership(&[1], &all[..1]);
-        assert_eq!(owed(config, &state, &one, founded.plus_millis(HOUR_MS - 1)), None, "it is new");
+        assert_eq!(finding_command(config, &state, &one, founded.plus_millis(HOUR_MS - 1)), None, "it is new");
         let later = founded.plus_millis(HOUR_MS);
-        assert_eq!(owed(config, &state, &membership(&[1, 2, 3], &all), later), None);
+        assert_eq!(finding_command(config, &state, &membership(&[1, 2, 3], &all), later), None);
         let off = FindingsConfig { few_voters_after_seconds: 0, ..config };
-        assert_eq!(owed(off, &state, &one, later), None);
+        assert_eq!(finding_command(off, &state, &one, later), None);
 
         for (now, said) in [
             (one, "add coordinators until"),
@@ -117,14 +117,14 @@ mod tests {
             (membership(&[1, 2], &all), "node promote three`. If"),
             (membership(&[1, 2], &all[..2]), "add coordinators until"),
         ] {
-            let raised = owed(config, &state, &now, later).expect("another state, other words");
+            let raised = finding_command(config, &state, &now, later).expect("another state, other words");
             let Command::RaiseFinding(finding) = &raised else { panic!("{raised:?}") };
             assert_eq!((&*finding.key.kind, finding.severity), ("few-voters", Severity::Warning));
             assert!(finding.remedy.contains(said), "{}", finding.remedy);
             run_at(&mut state, later, raised);
-            assert_eq!(owed(config, &state, &now, later), None, "it stands");
+            assert_eq!(finding_command(config, &state, &now, later), None, "it stands");
         }
-        let cleared = owed(config, &state, &membership(&[1, 2, 3], &all), later);
+        let cleared = finding_command(config, &state, &membership(&[1, 2, 3], &all), later);
         assert!(matches!(cleared, Some(Command::ClearFinding(_))), "{cleared:?}");
     }
 }

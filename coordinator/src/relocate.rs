@@ -15,10 +15,10 @@ use crate::server::load_tls;
 use crate::service::core_request;
 
 /// Timeout for a call to one coordinator.
-const CALL: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Total time to keep retrying, since an election may be in progress.
-const PATIENCE_MS: u64 = 30_000;
-const PAUSE: Duration = Duration::from_millis(250);
+const ANNOUNCE_TIMEOUT_MS: u64 = 30_000;
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Asks the leader to record this coordinator's new address. Fails if the fleet refuses or no
 /// leader is found within 30 seconds.
@@ -26,7 +26,7 @@ pub async fn announce(config: &Config, env: &Env, address: &str) -> Result<(), A
     let tls = load_tls(config)?;
     let connect = Duration::from_millis(config.raft.election_timeout_min_ms);
     let peers = Peers::new(env, config.fleet.id, config.node_id, &config.members, &tls, connect)?;
-    peers.say(config.upgrade.levels());
+    peers.advertise_levels(config.upgrade.levels());
     let command = Command::MoveNode(MoveNode {
         node: config.node_id,
         name: config.name.clone(),
@@ -42,7 +42,7 @@ pub async fn announce(config: &Config, env: &Env, address: &str) -> Result<(), A
         for (_, mut peer) in peers.all() {
             let call =
                 peer.propose(v1::ProposeRequest { request: request.clone(), sender: Bytes::new() });
-            let error = match tokio::time::timeout(CALL, call).await {
+            let error = match tokio::time::timeout(CALL_TIMEOUT, call).await {
                 Ok(Ok(reply)) => return accepted(&reply.into_inner().outcome),
                 Ok(Err(status)) => ApiError::from(status),
                 Err(_) => ApiError::new(Code::DeadlineExceeded, "a coordinator did not respond"),
@@ -52,7 +52,7 @@ pub async fn announce(config: &Config, env: &Env, address: &str) -> Result<(), A
             }
             last = error;
         }
-        if env.clock.elapsed_millis().saturating_sub(started) >= PATIENCE_MS {
+        if env.clock.elapsed_millis().saturating_sub(started) >= ANNOUNCE_TIMEOUT_MS {
             return Err(ApiError::new(
                 Code::Unavailable,
                 format!(
@@ -62,7 +62,7 @@ pub async fn announce(config: &Config, env: &Env, address: &str) -> Result<(), A
                 ),
             ));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

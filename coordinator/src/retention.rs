@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordinator_core::{
-    Cluster, Command, Outcome, PROTECTION_LEVEL, RETENTION_LEVEL, RaiseFinding, Run, SetPolicies,
+    Cluster, Command, Outcome, PROTECTION_LEVEL, RETENTION_LEVEL, RaiseFinding, SequenceRange, SetPolicies,
     State,
 };
 use futures::StreamExt;
@@ -19,16 +19,16 @@ use proto_types::{BundleId, ClusterId, Code, LogTime, Sequence};
 use crate::config::Config;
 use crate::policy_file::PolicyFile;
 use crate::raft::RaftNode;
-use crate::service::{Shared, core_request};
+use crate::service::{ServiceContext, core_request};
 use crate::telemetry;
 use read_budget::ReadBudget;
 
 /// The shortest time between two scans of all backups.
-const ROUND: Duration = Duration::from_secs(2);
+const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(2);
 /// Scans take at most a twentieth of the time.
-const REST_PER_SCAN: u32 = 19;
+const IDLE_TO_SCAN_RATIO: u32 = 19;
 /// Number of clusters processed concurrently. Commits queue behind their removals.
-const AT_ONCE: usize = 4;
+const CONCURRENT_CLUSTERS: usize = 4;
 /// The time that an older agent gets to report a loss itself, before the leader does.
 const AGENT_REPORTS_WITHIN_MS: u64 = 5_000;
 /// Number of times that the delay after failed read-backs doubles, up to about a minute.
@@ -37,14 +37,14 @@ const BACKOFF_STEPS_MAX: u32 = 7;
 const RECHECK_MS: u64 = 3_600_000;
 
 /// Returns whether the initial policies from this coordinator's config still have to be installed.
-pub(crate) fn is_first_owed(config: &Config, state: &State) -> bool {
-    config.fleet.policy.is_some() && state.takes_first_policies()
+pub(crate) fn needs_initial_policies(config: &Config, state: &State) -> bool {
+    config.fleet.policy.is_some() && state.accepts_initial_policies()
 }
 
 /// Installs the initial policies once the feature level supports them.
-pub(crate) async fn bring_first(config: &Config, raft: &RaftNode) -> Result<(), ApiError> {
+pub(crate) async fn install_initial_policies(config: &Config, raft: &RaftNode) -> Result<(), ApiError> {
     let state = raft.local().state;
-    let is_due = is_first_owed(config, &state) && state.level() >= RETENTION_LEVEL;
+    let is_due = needs_initial_policies(config, &state) && state.level() >= RETENTION_LEVEL;
     let Some(path) = config.fleet.policy.as_ref().filter(|_| is_due) else { return Ok(()) };
     let text = crate::policy_file::LIMIT.read_text(path).map_err(|error| {
         ApiError::new(Code::InvalidConfig, format!("fleet.policy: {}: {error}", path.display()))
@@ -57,7 +57,7 @@ pub(crate) async fn bring_first(config: &Config, raft: &RaftNode) -> Result<(), 
 
 /// The leader's read-back state for one cluster.
 #[derive(Debug, Clone, Copy)]
-struct Progress {
+struct ReadBackProgress {
     budget: ReadBudget,
     /// The newest backup at the last read-back, if that one was intact.
     checked: Option<Sequence>,
@@ -68,7 +68,7 @@ struct Progress {
 }
 
 /// The next task for one cluster.
-enum Task {
+enum RetentionTask {
     Report(RaiseFinding),
     Prune,
     /// Reads the newest backup back, so that `status` learns of damage long before the next scrub.
@@ -77,16 +77,16 @@ enum Task {
 
 /// The times that decide which task is due.
 #[derive(Clone, Copy)]
-struct Times {
+struct RetentionTimes {
     log: LogTime,
     monotonic_ms: u64,
     grace_ms: u64,
 }
 
-fn next_task(state: &State, cluster: &Cluster, progress: Progress, now: Times) -> Option<Task> {
+fn next_task(state: &State, cluster: &Cluster, progress: ReadBackProgress, now: RetentionTimes) -> Option<RetentionTask> {
     if let Some((finding, first_loss)) = state.mass_deletion(cluster) {
         let is_late = now.log.millis_since(first_loss.committed) >= AGENT_REPORTS_WITHIN_MS;
-        return is_late.then_some(Task::Report(finding));
+        return is_late.then_some(RetentionTask::Report(finding));
     }
     let since_check_ms = now.monotonic_ms.saturating_sub(progress.checked_ms);
     if progress.failures > 0 && since_check_ms < 500 << progress.failures.min(BACKOFF_STEPS_MAX) {
@@ -95,24 +95,24 @@ fn next_task(state: &State, cluster: &Cluster, progress: Progress, now: Times) -
     if progress.budget.allows_pruning(now.monotonic_ms)
         && state.removal_due(cluster, now.log, now.grace_ms).is_some()
     {
-        return Some(Task::Prune);
+        return Some(RetentionTask::Prune);
     }
     let newest = state.newest_point(&cluster.id)?.sequence;
     let interval_ms = if progress.checked == Some(newest) { RECHECK_MS } else { now.grace_ms };
     let is_due = since_check_ms >= interval_ms;
-    (is_due && progress.budget.allows_checking(now.monotonic_ms)).then_some(Task::CheckNewest)
+    (is_due && progress.budget.allows_checking(now.monotonic_ms)).then_some(RetentionTask::CheckNewest)
 }
 
 /// Runs the due tasks of all clusters whenever this coordinator is the leader, until the future is
 /// dropped. A cluster with a slow read-back does not delay the others.
-pub(crate) async fn enforce(shared: &Shared) {
-    let mut progress: BTreeMap<ClusterId, Progress> = BTreeMap::new();
-    let mut queue: Vec<(ClusterId, Task)> = Vec::new();
+pub(crate) async fn enforce(shared: &ServiceContext) {
+    let mut progress: BTreeMap<ClusterId, ReadBackProgress> = BTreeMap::new();
+    let mut queue: Vec<(ClusterId, RetentionTask)> = Vec::new();
     let mut busy = BTreeSet::new();
     let mut running = FuturesUnordered::new();
-    let mut next_scan = tokio::time::Instant::now() + ROUND;
+    let mut next_scan = tokio::time::Instant::now() + SCAN_INTERVAL_MIN;
     loop {
-        while running.len() < AT_ONCE
+        while running.len() < CONCURRENT_CLUSTERS
             && let Some((cluster, task)) = queue.pop()
         {
             if let Some(progress) = progress.get(&cluster).copied() {
@@ -130,7 +130,7 @@ pub(crate) async fn enforce(shared: &Shared) {
                 let began = tokio::time::Instant::now();
                 queue = scan(shared, &mut progress).await;
                 queue.retain(|(cluster, _)| !busy.contains(cluster));
-                next_scan = tokio::time::Instant::now() + ROUND.max(began.elapsed() * REST_PER_SCAN);
+                next_scan = tokio::time::Instant::now() + SCAN_INTERVAL_MIN.max(began.elapsed() * IDLE_TO_SCAN_RATIO);
             }
         }
     }
@@ -143,15 +143,15 @@ fn is_active(raft: &RaftNode, state: &State) -> bool {
 
 /// Finds the next task of every cluster.
 async fn scan(
-    shared: &Shared,
-    progress: &mut BTreeMap<ClusterId, Progress>,
-) -> Vec<(ClusterId, Task)> {
+    shared: &ServiceContext,
+    progress: &mut BTreeMap<ClusterId, ReadBackProgress>,
+) -> Vec<(ClusterId, RetentionTask)> {
     let state = shared.raft.local().state;
     if !is_active(&shared.raft, &state) {
         return Vec::new();
     }
     let now = times(shared).await;
-    let new = Progress {
+    let new = ReadBackProgress {
         budget: ReadBudget::default(),
         checked: None,
         checked_ms: now.monotonic_ms,
@@ -168,8 +168,8 @@ async fn scan(
     tasks.await.unwrap_or_default()
 }
 
-async fn times(shared: &Shared) -> Times {
-    Times {
+async fn times(shared: &ServiceContext) -> RetentionTimes {
+    RetentionTimes {
         log: shared.raft.log_time_now().await,
         monotonic_ms: shared.env.clock.elapsed_millis(),
         grace_ms: shared.config.retention.grace_seconds.saturating_mul(1000),
@@ -178,19 +178,19 @@ async fn times(shared: &Shared) -> Times {
 
 /// Runs one task of one cluster.
 struct ClusterWork<'a> {
-    shared: &'a Shared,
+    shared: &'a ServiceContext,
     cluster: ClusterId,
-    progress: Progress,
+    progress: ReadBackProgress,
 }
 
 impl ClusterWork<'_> {
-    async fn run(mut self, task: Task) -> Self {
+    async fn run(mut self, task: RetentionTask) -> Self {
         let result = match task {
-            Task::Report(finding) => {
+            RetentionTask::Report(finding) => {
                 self.shared.raft.propose_here(core_request(None, finding.into())).await.map(drop)
             }
-            Task::Prune => self.prune().await,
-            Task::CheckNewest => self.check_newest().await,
+            RetentionTask::Prune => self.prune().await,
+            RetentionTask::CheckNewest => self.check_newest().await,
         };
         if let Err(error) = result {
             tracing::debug!(cluster = %self.cluster, %error, "retention task failed; retrying later");
@@ -201,7 +201,7 @@ impl ClusterWork<'_> {
     async fn check_newest(&mut self) -> Result<(), ApiError> {
         let state = self.shared.raft.local().state;
         let Some(newest) = state.newest_point(&self.cluster) else { return Ok(()) };
-        let run = Run { first: newest.sequence, last: newest.sequence };
+        let run = SequenceRange { first: newest.sequence, last: newest.sequence };
         self.read_back(&state, &[run], &mut BTreeSet::new()).await.map(drop)
     }
 
@@ -210,7 +210,7 @@ impl ClusterWork<'_> {
         let (raft, cluster) = (&self.shared.raft, self.cluster);
         let now = times(self.shared).await;
         let mut intact = BTreeSet::new();
-        while !raft.keeps_bundles() {
+        while !raft.is_gc_paused() {
             let state = raft.local().state;
             let copy = state.clone();
             let due = move || copy.removal_due(copy.cluster(&cluster)?, now.log, now.grace_ms);
@@ -236,7 +236,7 @@ impl ClusterWork<'_> {
     async fn read_back(
         &mut self,
         state: &State,
-        backups: &[Run],
+        backups: &[SequenceRange],
         intact: &mut BTreeSet<BundleId>,
     ) -> Result<bool, ApiError> {
         let (clock, cluster) = (&self.shared.env.clock, self.cluster);

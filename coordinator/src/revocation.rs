@@ -10,68 +10,68 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use coordinator_core::{PartyId, Refusal};
+use coordinator_core::{PrincipalId, Refusal};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use http_body::Frame;
 use proto::ApiError;
-use proto::authority::Facts;
+use proto::authority::CertificateMetadata;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tonic::{Code, Status};
 
-use crate::auth::{Certificates, Certified};
+use crate::auth::{ClientCertificateCache, ParsedClientCertificate};
 use crate::raft::RaftNode;
 
 /// Returns the error for a revoked certificate.
-pub(crate) fn void() -> ApiError {
+pub(crate) fn revoked_error() -> ApiError {
     let refusal = Refusal::CertificateVoid;
     ApiError::new(refusal.code(), refusal.to_string())
 }
 
 /// A service that aborts calls when their caller is revoked.
 #[derive(Clone)]
-pub(crate) struct Revocable<S> {
+pub(crate) struct RevocationService<S> {
     inner: S,
     raft: RaftNode,
-    certificates: Arc<Certificates>,
+    certificates: Arc<ClientCertificateCache>,
 }
 
-impl<S> Revocable<S> {
-    pub(crate) const fn new(inner: S, raft: RaftNode, certificates: Arc<Certificates>) -> Self {
+impl<S> RevocationService<S> {
+    pub(crate) const fn new(inner: S, raft: RaftNode, certificates: Arc<ClientCertificateCache>) -> Self {
         Self { inner, raft, certificates }
     }
 }
 
-impl<S: NamedService> NamedService for Revocable<S> {
+impl<S: NamedService> NamedService for RevocationService<S> {
     const NAME: &'static str = S::NAME;
 }
 
 /// Returns the parsed client certificate of the connection.
-fn shown(request: &http::Request<Body>, certificates: &Certificates) -> Option<Certified> {
+fn client_certificate(request: &http::Request<Body>, certificates: &ClientCertificateCache) -> Option<ParsedClientCertificate> {
     let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>()?;
     certificates.read(connection.peer_certs()?.first()?).ok()
 }
 
 /// Resolves when the caller's certificate is revoked.
-type Gone = Shared<BoxFuture<'static, ()>>;
+type RevocationSignal = Shared<BoxFuture<'static, ()>>;
 
-fn gone(shown: &Certified, raft: &RaftNode) -> Option<Gone> {
-    let (party, Facts { generation, authority, .. }) = shown.party();
+fn revocation_signal(shown: &ParsedClientCertificate, raft: &RaftNode) -> Option<RevocationSignal> {
+    let (party, CertificateMetadata { generation, authority, .. }) = shown.party();
     // A removed coordinator learns of its removal from its peers and shuts down.
-    if matches!(party, PartyId::Coordinator(_)) {
+    if matches!(party, PrincipalId::Coordinator(_)) {
         return None;
     }
     let mut revocations = raft.revocations();
     // An already revoked caller is rejected during authentication, which records the refusal.
-    if revocations.borrow().is_void(&party, generation, authority) {
+    if revocations.borrow().is_certificate_revoked(&party, generation, authority) {
         return None;
     }
     let gone = async move {
         let void = revocations
-            .wait_for(|known| known.is_void(&party, generation, authority))
+            .wait_for(|known| known.is_certificate_revoked(&party, generation, authority))
             .await
             .is_ok();
         if !void {
@@ -83,7 +83,7 @@ fn gone(shown: &Certified, raft: &RaftNode) -> Option<Gone> {
     Some(gone.boxed().shared())
 }
 
-impl<S> Service<http::Request<Body>> for Revocable<S>
+impl<S> Service<http::Request<Body>> for RevocationService<S>
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
     S::Future: Send + 'static,
@@ -97,22 +97,22 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let shown = shown(&request, &self.certificates);
+        let shown = client_certificate(&request, &self.certificates);
         if let Some(shown) = &shown {
             request.extensions_mut().insert(shown.clone());
         }
-        let Some(gone) = shown.and_then(|shown| gone(&shown, &self.raft)) else {
+        let Some(gone) = shown.and_then(|shown| revocation_signal(&shown, &self.raft)) else {
             return self.inner.call(request).boxed();
         };
-        let request = request.map(|body| Body::new(Until::incoming(body, gone.clone())));
+        let request = request.map(|body| Body::new(RevocableBody::incoming(body, gone.clone())));
         let answering = self.inner.call(request);
         async move {
             tokio::select! {
                 biased;
                 answer = answering => {
-                    answer.map(|answer| answer.map(|body| Body::new(Until::outgoing(body, gone))))
+                    answer.map(|answer| answer.map(|body| Body::new(RevocableBody::outgoing(body, gone))))
                 }
-                () = gone.clone() => Ok(Status::from(void()).into_http()),
+                () = gone.clone() => Ok(Status::from(revoked_error()).into_http()),
             }
         }
         .boxed()
@@ -120,24 +120,24 @@ where
 }
 
 /// A body that ends when the caller is revoked.
-struct Until {
+struct RevocableBody {
     body: Body,
-    gone: Gone,
+    gone: RevocationSignal,
     is_outgoing: bool,
     is_over: bool,
 }
 
-impl Until {
-    const fn incoming(body: Body, gone: Gone) -> Self {
+impl RevocableBody {
+    const fn incoming(body: Body, gone: RevocationSignal) -> Self {
         Self { body, gone, is_outgoing: false, is_over: false }
     }
 
-    const fn outgoing(body: Body, gone: Gone) -> Self {
+    const fn outgoing(body: Body, gone: RevocationSignal) -> Self {
         Self { body, gone, is_outgoing: true, is_over: false }
     }
 }
 
-impl http_body::Body for Until {
+impl http_body::Body for RevocableBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -152,7 +152,7 @@ impl http_body::Body for Until {
             return Pin::new(&mut self.body).poll_frame(cx);
         }
         self.is_over = true;
-        let status = Status::from(void());
+        let status = Status::from(revoked_error());
         if !self.is_outgoing {
             return Poll::Ready(Some(Err(status)));
         }

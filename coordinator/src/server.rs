@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use proto::env::{Env, incoming};
-use proto::identity::Party;
-use proto::serving::{Doors, Held, secured};
+use proto::identity::Principal;
+use proto::serving::{ConnectionLimits, ConnectionTracker, accept_tls};
 use proto::tls::{TlsFiles, TlsMaterial};
 use proto::v1::acts_server::ActsServer;
 use proto::v1::audit_server::AuditServer;
@@ -34,38 +34,38 @@ use tonic::transport::Server;
 use tonic::{Request, Status};
 use tower::layer::util::{Identity, Stack};
 
-use crate::attendance::Attendance;
+use crate::active_agent::AgentHeartbeatRegistry;
 use crate::audit;
 use crate::auth::require_certificate;
 use crate::authority::Authority;
 use crate::config::Config;
-use crate::crowd::Crowd;
-use crate::ending::fatal;
-use crate::keeper::{
-    Carried, Keeper, Stores, ended_by_full_disk, keep_erased, keep_home, keep_house,
+use crate::request_limiter::RequestLimiter;
+use crate::fatal_error::fatal;
+use crate::bundle_manager::{
+    InlineBundleWriter, BundleManager, NodeStores, classify_disk_full_exit, run_erasures, maintain_bucket, run_housekeeping,
 };
-use crate::opening::Machine;
+use crate::open_storage::StorageBackends;
 use crate::peers::Peers;
 use crate::raft::{RaftNode, StateMachine};
-use crate::revocation::Revocable;
-use crate::roll_call::{self, RollCall};
+use crate::revocation::RevocationService;
+use crate::peer_heartbeat::{self, PeerHeartbeat};
 use crate::service::{
-    ActsService, Admission, AuditService, BackupService, CatalogService, EnrolmentService,
-    FleetService, JOIN_BYTES_MAX, JoinService, KeysService, Lender, Parts, PeerService,
-    PoliciesService, RestoreService, Shared, UpdatesService,
+    ActsService, UploadAdmission, AuditService, BackupService, CatalogService, EnrollmentService,
+    FleetService, JOIN_BYTES_MAX, JoinService, KeysService, SessionPool, ServiceComponents, PeerService,
+    PoliciesService, RestoreService, ServiceContext, UpdatesService,
 };
 use crate::{
-    bucket_access, certificates, connections, leader, opening, scheduled, succession, telemetry,
-    wiped,
+    bucket_credentials, certificates, connections, leader, open_storage, scheduled_snapshots, ca_rotation, telemetry,
+    startup_checks,
 };
 
 /// The error that stopped a coordinator or prevented it from starting.
 pub type RunError = ApiError;
 
 /// Time that in-flight requests have to finish during a graceful shutdown.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time to wait for Raft to report why the state machine stopped.
-const CAUSE_KNOWN: Duration = Duration::from_secs(2);
+const FAILURE_CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of snapshots streamed concurrently. Each holds an encoded state in memory.
 const SNAPSHOTS_OUT_MAX: usize = 2;
 /// Maximum number of concurrent requests per connection. A proxy for many agents opens more
@@ -77,34 +77,34 @@ const FRAME_BYTES_MAX: u32 = 64 << 10;
 
 /// The future of a running coordinator. It is boxed so that it is compiled once in this crate and
 /// not again in every caller.
-type Running = BoxFuture<'static, Result<(), RunError>>;
+type CoordinatorFuture = BoxFuture<'static, Result<(), RunError>>;
 
 /// Runs a coordinator until `shutdown` is cancelled.
 ///
 /// # Errors
 /// Fails if the coordinator cannot start (config, certificate, data directory or address), or if a
 /// durable write path fails while it runs. The node must not continue after such a failure.
-pub fn run(config: Config, env: Env, shutdown: CancellationToken) -> Running {
-    run_on(config, env, Machine::system(), shutdown)
+pub fn run(config: Config, env: Env, shutdown: CancellationToken) -> CoordinatorFuture {
+    run_on(config, env, StorageBackends::system(), shutdown)
 }
 
 /// Like [`run`], but uses the given disk.
-pub fn run_on(config: Config, env: Env, machine: Machine, shutdown: CancellationToken) -> Running {
+pub fn run_on(config: Config, env: Env, machine: StorageBackends, shutdown: CancellationToken) -> CoordinatorFuture {
     Box::pin(serve(config, env, machine, shutdown))
 }
 
 async fn serve(
     config: Config,
     env: Env,
-    machine: Machine,
+    machine: StorageBackends,
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
     let tls = load_tls(&config)?;
     let authority = config.authority.as_ref().map(Authority::load).transpose()?.map(Arc::new);
     let metrics = config.metrics_listen.as_deref().map(serve_metrics).transpose()?;
-    let listener = env.net.listen(&config.listen).await.map_err(|e| bind(&config.listen, &e))?;
+    let listener = env.net.listen(&config.listen).await.map_err(|e| bind_error(&config.listen, &e))?;
     let (witness, handed_in) = (machine.witness.clone(), machine.bucket.clone());
-    let opened = opening::open(&config, &env, machine).await?;
+    let opened = open_storage::open(&config, &env, machine).await?;
     let named = config.bucket.as_ref().filter(|_| handed_in.is_none());
     let bucket = named.map(|bucket| bucket.open("bucket")).transpose()?.or(handed_in);
     let followed = named.cloned().zip(bucket.clone());
@@ -120,17 +120,17 @@ async fn serve(
         Duration::from_millis(config.raft.election_timeout_min_ms),
     )?;
     let levels = config.upgrade.levels();
-    peers.say(levels);
+    peers.advertise_levels(levels);
     let last_of_log = opened.log.bounds().last.map(|id| id.index);
     let last_of_snapshot = opened.snapshots.newest().map(|newest| newest.last_index().unwrap_or(0));
     let last = last_of_log.max(last_of_snapshot);
     match last {
-        None => wiped::refuse(config.node_id, levels, &peers).await?,
-        Some(last) => wiped::refuse_set_back(config.node_id, last, &peers).await?,
+        None => startup_checks::check_empty_data_dir(config.node_id, levels, &peers).await?,
+        Some(last) => startup_checks::check_not_rolled_back(config.node_id, last, &peers).await?,
     }
     let (snapshots, room, home) = (opened.snapshots, opened.room, opened.home.clone());
-    let marks = roll_call::marks::Marks::load(&env, &home, last.unwrap_or(0)).await;
-    let carried = Carried::new(env.clone(), opened.bundles.clone(), opened.ledger.clone());
+    let marks = peer_heartbeat::high_water_marks::LogHighWaterMarks::load(&env, &home, last.unwrap_or(0)).await;
+    let carried = InlineBundleWriter::new(env.clone(), opened.bundles.clone(), opened.ledger.clone());
     let machine = StateMachine::new(
         env.clone(),
         snapshots.clone(),
@@ -139,9 +139,9 @@ async fn serve(
         carried.clone(),
         opened.log.clone(),
     )
-    .seen_by(witness);
-    let (book, feed) = (machine.book(), machine.feed());
-    let roll = Arc::new(RollCall::new(
+    .with_observer(witness);
+    let (book, feed) = (machine.audit_store(), machine.feed());
+    let roll = Arc::new(PeerHeartbeat::new(
         env.clock.clone(),
         config.node_id,
         levels,
@@ -154,10 +154,10 @@ async fn serve(
     if !config.join {
         raft.initialize(&config).await?;
     }
-    let keeper = Keeper::new(
+    let keeper = BundleManager::new(
         env.clone(),
         config.node_id,
-        Stores {
+        NodeStores {
             store: opened.bundles,
             bucket,
             ledger: opened.ledger,
@@ -169,9 +169,9 @@ async fn serve(
         peers.clone(),
     );
     let stop_serving = CancellationToken::new();
-    let shared = Shared::new(Parts {
-        uploads: Admission::new(config.limits),
-        attendance: Attendance::default(),
+    let shared = ServiceContext::new(ServiceComponents {
+        uploads: UploadAdmission::new(config.limits),
+        attendance: AgentHeartbeatRegistry::default(),
         heartbeats: crate::heartbeats::Heartbeats::new(env.clock.elapsed_millis()),
         config: config.clone(),
         authority: authority.clone(),
@@ -182,25 +182,25 @@ async fn serve(
         snapshots,
         snapshots_out: Arc::new(Semaphore::new(SNAPSHOTS_OUT_MAX)),
         book: book.clone(),
-        refusals: audit::Refusals::default(),
-        readers: audit::Recent::default(),
+        refusals: audit::RefusalBuffer::default(),
+        readers: audit::RecentReads::default(),
         certificates: Arc::default(),
         feed,
-        sessions: Lender::default(),
+        sessions: SessionPool::default(),
         stopping: stop_serving.clone(),
     });
 
     let (ended, mut serving_ended) = tokio::sync::oneshot::channel();
     let server = router(&shared).await?;
-    let doors = Doors {
+    let doors = ConnectionLimits {
         all: config.limits.connections_max,
         of_one_address: config.limits.connections_per_address_max,
     };
-    let held = Held::default();
+    let held = ConnectionTracker::default();
     let refused = telemetry::connection_refused;
-    let connections = doors.admitted(incoming(listener), held.clone(), refused);
-    let connections = secured(connections, tls.server()?);
-    let connections = doors.without_crowd(connections, held.clone(), refused);
+    let connections = doors.limit_connections(incoming(listener), held.clone(), refused);
+    let connections = accept_tls(connections, tls.server()?);
+    let connections = doors.limit_agents(connections, held.clone(), refused);
     let stopped = stop_serving.clone();
     env.spawn.task(
         "serve",
@@ -219,47 +219,47 @@ async fn serve(
         reason = raft.failed() => Err(fatal(&reason)),
         error = raft.diverged() => Err(error),
         error = follow_membership(config.node_id, &raft, &peers) => Err(error),
-        error = wiped::until_out(config.node_id, levels, &peers, &raft) => Err(error),
+        error = startup_checks::wait_until_excluded(config.node_id, levels, &peers, &raft) => Err(error),
         reason = keeper.failed() => Err(fatal(&reason)),
         served = &mut serving_ended => Err(fatal(&format!("the gRPC server stopped: {served:?}"))),
-        () = keep_house(keeper.clone()) => Ok("the housekeeping task stopped"),
+        () = run_housekeeping(keeper.clone()) => Ok("the housekeeping task stopped"),
         () = leader::lead(&config, authority.as_deref(), &raft) => Ok("the leader task stopped"),
-        () = certificates::keep_own(&config, &env, &tls, authority.as_deref(), &raft, &peers) => {
+        () = certificates::maintain_own_certificate(&config, &env, &tls, authority.as_deref(), &raft, &peers) => {
             Ok("the certificate renewal task stopped")
         }
-        () = succession::follow(&env, authority.as_deref(), &raft, &peers) => {
+        () = ca_rotation::watch_ca_rotation(&env, authority.as_deref(), &raft, &peers) => {
             Ok("the CA update task stopped")
         }
-        () = roll_call::hold(&env, &raft, &peers, config.findings) => Ok("the peer heartbeat task stopped"),
-        () = raft.roll().marks().keep(&env, &home) => Ok("the log position tracking task stopped"),
+        () = peer_heartbeat::run_heartbeats(&env, &raft, &peers, config.findings) => Ok("the peer heartbeat task stopped"),
+        () = raft.peer_heartbeat().marks().save_periodically(&env, &home) => Ok("the log position tracking task stopped"),
         () = connections::watch(&raft, doors, &held) => Ok("the connection monitor stopped"),
-        () = keeper.scrub_by_itself(&env, config.scrub) => Ok("the scrub task stopped"),
+        () = keeper.scrub_periodically(&env, config.scrub) => Ok("the scrub task stopped"),
         () = keeper.scrub_bucket(config.scrub) => Ok("the scrub task stopped"),
-        () = keep_home(&keeper, config.is_trial) => Ok("the bundle migration task stopped"),
-        () = bucket_access::follow(&env, followed) => Ok("the credentials reload task stopped"),
-        () = keep_erased(&keeper) => Ok("the key erasure task stopped"),
+        () = maintain_bucket(&keeper, config.is_trial) => Ok("the bundle migration task stopped"),
+        () = bucket_credentials::watch_credentials(&env, followed) => Ok("the credentials reload task stopped"),
+        () = run_erasures(&keeper) => Ok("the key erasure task stopped"),
         () = crate::retention::enforce(&shared) => Ok("the retention task stopped"),
         () = crate::heartbeats::exchange(&shared) => Ok("the heartbeat exchange task stopped"),
-        () = crate::overview::tell(&shared, &tls) => Ok("the metrics task stopped"),
-        () = scheduled::run(&shared) => Ok("the snapshot scheduler stopped"),
-        () = audit::keep(&env, &raft, &peers, &book) => Ok("the audit log task stopped"),
-        () = audit::report(&env, &raft, &shared.refusals) => Ok("the task that records denied requests stopped"),
+        () = crate::gauges::refresh_gauges(&shared, &tls) => Ok("the metrics task stopped"),
+        () = scheduled_snapshots::run(&shared) => Ok("the snapshot scheduler stopped"),
+        () = audit::verify_and_repair(&env, &raft, &peers, &book) => Ok("the audit log task stopped"),
+        () = audit::record_refusals(&env, &raft, &shared.refusals) => Ok("the task that records denied requests stopped"),
     };
-    let outcome = outcome.map_err(|error| ended_by_full_disk(error, &room));
+    let outcome = outcome.map_err(|error| classify_disk_full_exit(error, &room));
     if let Ok(reason) = outcome {
         telemetry::stopping(config.node_id, reason);
         raft.hand_over().await;
-        raft.settle_writes().await;
+        raft.drain_writes().await;
     }
     stop_serving.cancel();
     // After a durable write path fails, nothing more may be acknowledged, so in-flight requests are
     // aborted immediately.
-    if outcome.is_ok() && tokio::time::timeout(DRAIN, serving_ended).await.is_err() {
+    if outcome.is_ok() && tokio::time::timeout(DRAIN_TIMEOUT, serving_ended).await.is_err() {
         tracing::info!("aborting requests that did not finish before the shutdown timeout");
     }
     raft.shutdown().await;
     if outcome.is_ok() {
-        keeper.close_books().await;
+        keeper.flush_ledger_at_shutdown().await;
     }
     outcome.map(drop)
 }
@@ -272,26 +272,26 @@ async fn follow_membership(this: NodeId, raft: &RaftNode, peers: &Peers) -> ApiE
     loop {
         let view = published.borrow_and_update().clone();
         if view.state.was_removed(this) {
-            return wiped::removed(this);
+            return startup_checks::removed_error(this);
         }
         // The membership is empty before the first log entry. Until then, the members from the
         // config apply.
         let is_same = Arc::ptr_eq(&view.members, &known) || view.members == known;
         if !view.members.is_empty() && !is_same {
-            peers.learn(&view.members);
+            peers.set_members(&view.members);
             known = view.members;
         }
         if published.changed().await.is_err() {
             // Raft reports the cause shortly afterwards.
-            let cause = tokio::time::timeout(CAUSE_KNOWN, raft.failed()).await;
+            let cause = tokio::time::timeout(FAILURE_CAUSE_TIMEOUT, raft.failed()).await;
             return fatal(cause.as_deref().unwrap_or("the state machine has stopped"));
         }
     }
 }
 
-type Router = tonic::transport::server::Router<Stack<Crowd, Identity>>;
+type Router = tonic::transport::server::Router<Stack<RequestLimiter, Identity>>;
 
-async fn router(shared: &Shared) -> Result<Router, ApiError> {
+async fn router(shared: &ServiceContext) -> Result<Router, ApiError> {
     let limit = shared.config.limits.request_bytes_max;
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<FleetServer<FleetService>>().await;
@@ -319,55 +319,55 @@ async fn router(shared: &Shared) -> Result<Router, ApiError> {
         .max_concurrent_streams(Some(STREAMS_PER_CONNECTION))
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
-        .layer(Crowd::default())
+        .layer(RequestLimiter::default())
         .add_service(
             JoinServer::new(JoinService::new(shared.clone()))
                 .max_decoding_message_size(JOIN_BYTES_MAX),
         )
-        .add_service(certified(shared, health_service))
-        .add_service(certified(shared, reflection))
-        .add_service(certified(shared, older_reflection))
-        .add_service(certified(
+        .add_service(with_client_auth(shared, health_service))
+        .add_service(with_client_auth(shared, reflection))
+        .add_service(with_client_auth(shared, older_reflection))
+        .add_service(with_client_auth(
             shared,
             UpdatesServer::new(UpdatesService(shared.clone())).max_decoding_message_size(limit),
         ))
-        .add_service(certified(
+        .add_service(with_client_auth(
             shared,
             FleetServer::new(FleetService(shared.clone())).max_decoding_message_size(limit),
         ))
-        .add_service(certified(
+        .add_service(with_client_auth(
             shared,
             CatalogServer::new(CatalogService(shared.clone())).max_decoding_message_size(limit),
         ))
-        .add_service(certified(
+        .add_service(with_client_auth(
             shared,
             BackupServer::new(BackupService(shared.clone())).max_decoding_message_size(limit),
         ))
-        .add_service(certified(
+        .add_service(with_client_auth(
             shared,
             RestoreServer::new(RestoreService(shared.clone())).max_decoding_message_size(limit),
         ))
-        .add_service(certified(
+        .add_service(with_client_auth(
             shared,
             AuditServer::new(AuditService(shared.clone())).max_decoding_message_size(limit),
         ))
-        .add_service(certified(
+        .add_service(with_client_auth(
             shared,
             KeysServer::new(KeysService(shared.clone())).max_decoding_message_size(limit),
         ))
-        .add_service(certified(
+        .add_service(with_client_auth(
             shared,
-            EnrolmentServer::new(EnrolmentService(shared.clone())).max_decoding_message_size(limit),
+            EnrolmentServer::new(EnrollmentService(shared.clone())).max_decoding_message_size(limit),
         ))
-        .add_service(certified(
+        .add_service(with_client_auth(
             shared,
             ActsServer::new(ActsService(shared.clone())).max_decoding_message_size(limit),
         ))
-        .add_service(certified(
+        .add_service(with_client_auth(
             shared,
             PoliciesServer::new(PoliciesService(shared.clone())).max_decoding_message_size(limit),
         ))
-        .add_service(certified(
+        .add_service(with_client_auth(
             shared,
             PeerServer::new(PeerService(shared.clone()))
                 .max_decoding_message_size(Peers::MESSAGE_BYTES_MAX)
@@ -376,12 +376,12 @@ async fn router(shared: &Shared) -> Result<Router, ApiError> {
     Ok(server)
 }
 
-type Certified<S> =
-    InterceptedService<Revocable<S>, fn(Request<()>) -> Result<Request<()>, Status>>;
+type AuthenticatedService<S> =
+    InterceptedService<RevocationService<S>, fn(Request<()>) -> Result<Request<()>, Status>>;
 
 /// Wraps a service so that it requires a valid, unrevoked client certificate from this fleet.
-fn certified<S>(shared: &Shared, service: S) -> Certified<S> {
-    let revocable = Revocable::new(service, shared.raft.clone(), shared.certificates.clone());
+fn with_client_auth<S>(shared: &ServiceContext, service: S) -> AuthenticatedService<S> {
+    let revocable = RevocationService::new(service, shared.raft.clone(), shared.certificates.clone());
     InterceptedService::new(revocable, require_certificate)
 }
 
@@ -400,7 +400,7 @@ pub(crate) fn load_tls(config: &Config) -> Result<TlsMaterial, ApiError> {
             ),
         ));
     }
-    if identity.party != Party::Coordinator(config.node_id) {
+    if identity.party != Principal::Coordinator(config.node_id) {
         return Err(ApiError::new(
             Code::InvalidConfig,
             format!(
@@ -434,7 +434,7 @@ fn serve_metrics(listen: &str) -> Result<SocketAddr, ApiError> {
     Ok(address)
 }
 
-fn bind(listen: &str, error: &std::io::Error) -> ApiError {
+fn bind_error(listen: &str, error: &std::io::Error) -> ApiError {
     if error.kind() == std::io::ErrorKind::AddrInUse {
         ApiError::new(
             Code::AddressInUse,

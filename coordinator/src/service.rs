@@ -3,27 +3,27 @@
 
 mod acts;
 mod admission;
-mod attend;
+mod agent_heartbeat;
 mod audit;
 mod authority;
 mod backup;
-mod bundles;
+mod bundle_location;
 mod catalog;
-mod chosen;
+mod selection;
 pub(crate) mod convert;
-mod enrol;
-mod enrolled;
-mod enrolment;
+mod enroll;
+mod enrollment_list;
+mod enrollment;
 mod fleet;
 mod join;
 mod keys;
-mod lent;
+mod session_pool;
 mod lists;
 mod members;
-mod pages;
+mod pagination;
 mod peer;
 mod policies;
-mod readmission;
+mod admin_recovery;
 mod restore;
 mod snapshot;
 mod stored_text;
@@ -36,7 +36,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordinator_core::{
-    Actor, Command, Outcome, RecordAct, Request as CoreRequest, State, Subject,
+    Actor, Command, Outcome, RecordAct, Request as CoreRequest, State, AuditSubject,
 };
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -49,30 +49,30 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use crate::attendance::Attendance;
-use crate::audit::{Asked, Book, Recent, Refusals, is_refusal, word_of};
-use crate::auth::{Caller, Certificates};
+use crate::active_agent::AgentHeartbeatRegistry;
+use crate::audit::{AuditContext, AuditStore, RecentReads, RefusalBuffer, is_refusal, audit_event_name};
+use crate::auth::{Caller, ClientCertificateCache};
 use crate::authority::Authority;
 use crate::config::Config;
-use crate::feed::Feed;
+use crate::update_feed::UpdateFeed;
 use crate::generation;
 use crate::heartbeats::Heartbeats;
-use crate::keeper::Keeper;
+use crate::bundle_manager::BundleManager;
 use crate::peers::Peers;
-use crate::raft::{Published, RaftNode};
-use crate::roll_call::levels::Levels;
+use crate::raft::{AppliedStateView, RaftNode};
+use crate::peer_heartbeat::levels::FeatureLevelRange;
 use crate::telemetry;
 
 pub(crate) use acts::ActsService;
-pub(crate) use admission::Admission;
+pub(crate) use admission::UploadAdmission;
 pub(crate) use audit::AuditService;
 pub(crate) use backup::{BackupService, lease_gone};
 pub(crate) use catalog::CatalogService;
-pub(crate) use enrolment::EnrolmentService;
+pub(crate) use enrollment::EnrollmentService;
 pub(crate) use fleet::{FleetService, core_request};
 pub(crate) use join::{JoinService, MESSAGE_BYTES_MAX as JOIN_BYTES_MAX};
 pub(crate) use keys::KeysService;
-pub(crate) use lent::Lender;
+pub(crate) use session_pool::SessionPool;
 pub(crate) use peer::PeerService;
 pub(crate) use policies::PoliciesService;
 pub(crate) use restore::RestoreService;
@@ -86,34 +86,34 @@ const STATUS_DEADLINE: Duration = Duration::from_millis(800);
 
 /// Shared handle to the components that all services use.
 #[derive(Clone)]
-pub(crate) struct Shared(Arc<Parts>);
+pub(crate) struct ServiceContext(Arc<ServiceComponents>);
 
 /// The components of a running coordinator.
-pub(crate) struct Parts {
+pub(crate) struct ServiceComponents {
     pub(crate) config: Config,
     pub(crate) authority: Option<Arc<Authority>>,
     pub(crate) env: Env,
     pub(crate) raft: RaftNode,
-    pub(crate) keeper: Keeper,
+    pub(crate) keeper: BundleManager,
     pub(crate) peers: Peers,
     pub(crate) snapshots: SnapshotStore,
-    pub(crate) uploads: Admission,
-    pub(crate) attendance: Attendance,
+    pub(crate) uploads: UploadAdmission,
+    pub(crate) attendance: AgentHeartbeatRegistry,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) snapshots_out: Arc<Semaphore>,
-    pub(crate) book: Book,
-    pub(crate) refusals: Refusals,
-    pub(crate) readers: Recent,
-    pub(crate) certificates: Arc<Certificates>,
-    pub(crate) feed: Feed,
-    pub(crate) sessions: Lender,
+    pub(crate) book: AuditStore,
+    pub(crate) refusals: RefusalBuffer,
+    pub(crate) readers: RecentReads,
+    pub(crate) certificates: Arc<ClientCertificateCache>,
+    pub(crate) feed: UpdateFeed,
+    pub(crate) sessions: SessionPool,
     /// Cancelled on shutdown to end calls that would otherwise run indefinitely.
     pub(crate) stopping: CancellationToken,
 }
 
-impl Deref for Shared {
-    type Target = Parts;
-    fn deref(&self) -> &Parts {
+impl Deref for ServiceContext {
+    type Target = ServiceComponents;
+    fn deref(&self) -> &ServiceComponents {
         &self.0
     }
 }
@@ -137,7 +137,7 @@ fn unexpected(outcome: &Outcome) -> ApiError {
 
 /// Returns the error for an agent whose cluster is not in the state. A fleet without clusters is
 /// assumed to be undergoing or awaiting a snapshot restore.
-fn no_cluster(state: &State) -> ApiError {
+fn unknown_cluster_error(state: &State) -> ApiError {
     if state.restore().is_some() || state.clusters().next().is_none() {
         return ApiError::new(
             Code::Unavailable,
@@ -151,31 +151,31 @@ fn no_cluster(state: &State) -> ApiError {
     )
 }
 
-fn vanished(what: &str) -> ApiError {
+fn missing_after_write_error(what: &str) -> ApiError {
     ApiError::new(
         Code::Internal,
         format!("the {what} is missing from the state right after it was written"),
     )
 }
 
-impl Shared {
-    pub(crate) fn new(parts: Parts) -> Self {
+impl ServiceContext {
+    pub(crate) fn new(parts: ServiceComponents) -> Self {
         Self(Arc::new(parts))
     }
 
     fn caller<T>(&self, request: &Request<T>) -> Result<Caller, ApiError> {
         let caller = Caller::of(request, self.config.fleet.id)?;
-        Asked::by(caller.sender(self.config.node_id));
+        AuditContext::set_sender(caller.sender(self.config.node_id));
         caller.require_valid(&self.raft.local().state, self.env.clock.now())?;
         Ok(caller)
     }
 
     /// Returns the state to read from. It is confirmed by a quorum unless `stale` is set (R4).
-    async fn view(&self, stale: bool) -> Result<Published, ApiError> {
+    async fn view(&self, stale: bool) -> Result<AppliedStateView, ApiError> {
         if stale { Ok(self.raft.local()) } else { self.raft.read().await }
     }
 
-    fn read_info(&self, view: &Published, stale: bool) -> v1::ReadInfo {
+    fn read_info(&self, view: &AppliedStateView, stale: bool) -> v1::ReadInfo {
         v1::ReadInfo {
             stale,
             log_index: view.applied.get(),
@@ -191,27 +191,27 @@ impl Shared {
         command: Command,
     ) -> Result<Outcome, ApiError> {
         if let Some(session) = write_id.map(convert::write_id).transpose()? {
-            return self.accepted(core_request(Some(session), command)).await;
+            return self.propose_checked(core_request(Some(session), command)).await;
         }
-        let mut lent = self.sessions.lend(&*self.env.random);
-        match self.accepted(core_request(Some(lent.write), command.clone())).await {
+        let mut lent = self.sessions.acquire(&*self.env.random);
+        match self.propose_checked(core_request(Some(lent.write), command.clone())).await {
             // The session expired after being idle for a day. The command was not applied, so it is
             // safe to retry.
             Err(error) if error.code() == Code::SessionExpired => {
-                lent.begin_anew(&*self.env.random);
-                self.accepted(core_request(Some(lent.write), command)).await
+                lent.reset(&*self.env.random);
+                self.propose_checked(core_request(Some(lent.write), command)).await
             }
             done => done,
         }
     }
 
-    async fn accepted(&self, mut request: CoreRequest) -> Result<Outcome, ApiError> {
-        request.sender = request.sender.or_else(Asked::sender);
+    async fn propose_checked(&self, mut request: CoreRequest) -> Result<Outcome, ApiError> {
+        request.sender = request.sender.or_else(AuditContext::sender);
         let (outcome, _) = self.raft.propose(request).await?;
         match outcome {
             Outcome::Refused(refusal) => {
                 // `apply` has already recorded the refusal in the audit log.
-                Asked::recorded();
+                AuditContext::mark_recorded();
                 Err(ApiError::new(refusal.code(), refusal.to_string()))
             }
             outcome => Ok(outcome),
@@ -220,14 +220,14 @@ impl Shared {
 
     /// Records an audit event for an action that has no command of its own. Call it before the
     /// action, so that no action goes unrecorded.
-    async fn record_act(&self, act: &str, subject: Subject) -> Result<(), ApiError> {
+    async fn record_act(&self, act: &str, subject: AuditSubject) -> Result<(), ApiError> {
         // The audit log does not exist below this feature level.
         if self.raft.local().state.level() < Level::new(2) {
             return Ok(());
         }
         let act = RecordAct { act: act.to_owned(), subject, refusal: String::new(), count: 1 };
         let command = Command::RecordAct(Box::new(act));
-        match self.accepted(core_request(None, command)).await? {
+        match self.propose_checked(core_request(None, command)).await? {
             Outcome::ActRecorded { .. } => Ok(()),
             outcome => Err(unexpected(&outcome)),
         }
@@ -236,7 +236,7 @@ impl Shared {
     /// Records an audit event when a user reads a cluster's bundles. Only the first in a series of
     /// reads is recorded.
     async fn record_read(&self, cluster: ClusterId) -> Result<(), ApiError> {
-        let Some(sender) = Asked::sender() else { return Ok(()) };
+        let Some(sender) = AuditContext::sender() else { return Ok(()) };
         let now_ms = self.env.clock.elapsed_millis();
         // An agent reads only its own data, so its reads are not audited.
         if matches!(sender.actor, Actor::Agent(_))
@@ -244,8 +244,8 @@ impl Shared {
         {
             return Ok(());
         }
-        self.record_act("read-bundle", Subject::cluster(cluster)).await?;
-        self.readers.note(sender.actor, cluster, now_ms);
+        self.record_act("read-bundle", AuditSubject::cluster(cluster)).await?;
+        self.readers.mark_recorded(sender.actor, cluster, now_ms);
         Ok(())
     }
 
@@ -254,21 +254,21 @@ impl Shared {
     ///
     /// The future is boxed immediately because the methods' futures would exceed the compiler's
     /// recursion limit.
-    fn answer<'a, T: Send + 'a>(
+    fn handle_rpc<'a, T: Send + 'a>(
         &'a self,
         method: &'static str,
         work: impl Future<Output = Result<T, ApiError>> + Send + 'a,
     ) -> BoxFuture<'a, Result<Response<T>, Status>> {
-        self.answer_boxed(method, work.boxed()).boxed()
+        self.handle_rpc_boxed(method, work.boxed()).boxed()
     }
 
-    async fn answer_boxed<T>(
+    async fn handle_rpc_boxed<T>(
         &self,
         method: &'static str,
         work: BoxFuture<'_, Result<T, ApiError>>,
     ) -> Result<Response<T>, Status> {
         let started = self.env.clock.elapsed_millis();
-        let (result, asked) = Asked::scope(work).await;
+        let (result, asked) = AuditContext::scope(work).await;
         let millis = self.env.clock.elapsed_millis().saturating_sub(started);
         let code = result.as_ref().err().map_or("OK", |error| error.code().as_str());
         telemetry::request(method, code, Duration::from_millis(millis).as_secs_f64());
@@ -277,23 +277,23 @@ impl Shared {
             Ok(answer) => {
                 let mut response = Response::new(answer);
                 if let Some(generation) = generation {
-                    generation.tell(response.metadata_mut());
+                    generation.add_to_metadata(response.metadata_mut());
                 }
                 Ok(response)
             }
             Err(error) => {
                 tracing::debug!(method, code, %error, "request rejected");
                 if is_refusal(error.code()) {
-                    if !asked.is_known() {
+                    if !asked.has_sender() {
                         telemetry::unauthenticated();
                     }
-                    if let Some(sender) = asked.unrecorded() {
-                        self.refusals.note(sender, word_of(method), error.code());
+                    if let Some(sender) = asked.into_unrecorded_sender() {
+                        self.refusals.note(sender, audit_event_name(method), error.code());
                     }
                 }
                 let mut status = Status::from(error);
                 if let Some(generation) = generation {
-                    generation.tell(status.metadata_mut());
+                    generation.add_to_metadata(status.metadata_mut());
                 }
                 Err(status)
             }
@@ -325,7 +325,7 @@ impl Shared {
             leader: raft.is_leader,
             ..Default::default()
         };
-        self.raft.roll().tell(self.raft.local().state.level(), &mut status);
+        self.raft.peer_heartbeat().fill_status(self.raft.local().state.level(), &mut status);
         status
     }
 
@@ -333,7 +333,7 @@ impl Shared {
         let (bundle_count, bundle_bytes, disk_free_bytes) = self.keeper.usage().await?;
         Ok(v1::GetNodeStatusResponse {
             disk_free_bytes,
-            disk: self.keeper.outlook(),
+            disk: self.keeper.disk_forecast(),
             bundle_bytes,
             bundle_count,
             recoveries: self.raft.local().state.recovery_count(),
@@ -354,9 +354,9 @@ impl Shared {
         }
     }
 
-    async fn node_statuses(&self, view: &Published) -> Vec<v1::NodeStatus> {
+    async fn node_statuses(&self, view: &AppliedStateView) -> Vec<v1::NodeStatus> {
         let leader = self.raft.status().leader;
-        let nodes = members::known(view);
+        let nodes = members::all_coordinators(view);
         let voting = view.voters.all();
         let voting = &voting;
         let asked = nodes.iter().map(|(id, member)| async move {
@@ -367,7 +367,7 @@ impl Shared {
             // comparable.
             let elapsed = i64::try_from(self.env.clock.elapsed_millis()).unwrap_or(i64::MAX);
             let clock = i64::try_from(status.clock_ms).ok().filter(|clock| *clock > 0);
-            let level = Levels::told(status.level_min, status.level_max).max;
+            let level = FeatureLevelRange::from_reported(status.level_min, status.level_max).max;
             v1::NodeStatus {
                 level_max: if reachable { u32::from(level.get()) } else { 0 },
                 clock_offset_ms: clock.map(|clock| clock.saturating_sub(elapsed)),

@@ -4,15 +4,15 @@
 //! `bundles/<sha256>`, `SHA256SUMS` and finally `seal.json`, without which it is invalid.
 //! `docs/formats-snapshot.md` specifies the format.
 
-mod anew;
+mod new_fleet;
 mod audit;
-mod broken;
+mod damage_scan;
 mod catalog;
 mod frames;
-mod guard;
-mod partial;
+mod parity;
+mod partial_recovery;
 mod pipe;
-mod proving;
+mod verifying_writer;
 mod reader;
 mod unpack;
 mod writer;
@@ -24,15 +24,15 @@ use proto_types::{ByteCount, Code, FleetId, Level, Sha256};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use audit::entry_name as audit_entry_name;
-pub use audit::{AuditFound, audit_entries};
+pub use audit::{SnapshotAuditSummary, audit_entries};
 pub use catalog::SnapshotCatalog;
 pub use coordinator_core::RecoveredCluster;
-pub use partial::{Damage, Usable, salvage, whole_entries};
-pub use proving::{Proof, ProvingWriter, Written};
-pub(crate) use reader::Hashing;
-pub use reader::{Counts, Entry, Inspection, Summary, entries, inspect};
+pub use partial_recovery::{SnapshotDamage, RestorableSnapshot, salvage, intact_entries};
+pub use verifying_writer::{VerifiedSnapshot, VerifyingSnapshotWriter, WrittenSnapshot};
+pub(crate) use reader::Sha256Reader;
+pub use reader::{SnapshotRowCounts, SnapshotFileEntry, SnapshotInspection, SnapshotFileSummary, entries, inspect};
 pub use storage::disk::reopen_from_disk;
-use writer::Writer;
+use writer::SnapshotArchiveWriter;
 
 pub(crate) const META: &str = "meta.json";
 pub(crate) const STATE: &str = "state.bin";
@@ -54,7 +54,7 @@ const VERSION_WITHOUT_AUDIT: u32 = 2;
 /// The snapshot's metadata, stored in `meta.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Meta {
+pub struct SnapshotFileMeta {
     format: String,
     version: u32,
     /// The feature level that a reader must support; absent before version 5.
@@ -82,7 +82,7 @@ pub struct Meta {
     pub nodes: BTreeSet<u64>,
 }
 
-impl Meta {
+impl SnapshotFileMeta {
     /// Builds the metadata for a snapshot of `state`. Returns `None` if the fleet is not
     /// initialized.
     pub(crate) fn new(
@@ -93,7 +93,7 @@ impl Meta {
         nodes: BTreeSet<u64>,
     ) -> Option<Self> {
         let fleet = state.fleet()?;
-        let version = if includes_bundles && state.bundles().any(|(_, row)| row.is_nowhere()) {
+        let version = if includes_bundles && state.bundles().any(|(_, row)| row.has_no_copy()) {
             VERSION_WITHOUT_LEVEL
         } else if state.audit().base().number > 0 {
             VERSION_WITH_ALL_BUNDLES
@@ -128,7 +128,7 @@ impl Meta {
 /// Proof that the leader kept its leadership until the last byte was read, stored in `seal.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Seal {
+pub struct SnapshotFileSeal {
     /// The leader's node ID.
     pub leader: u64,
     /// The leader's term.
@@ -142,7 +142,7 @@ pub struct Seal {
     pub sums_sha256: String,
 }
 
-impl From<proto::v1::SnapshotSeal> for Seal {
+impl From<proto::v1::SnapshotSeal> for SnapshotFileSeal {
     fn from(seal: proto::v1::SnapshotSeal) -> Self {
         Self {
             leader: seal.leader_id,
@@ -260,11 +260,11 @@ pub(crate) fn require_restorable(state_bytes: u64) -> Result<(), SnapshotFileErr
 
 /// The lines of `SHA256SUMS`, in entry order.
 #[derive(Debug, Default)]
-pub(crate) struct Sums {
+pub(crate) struct ChecksumList {
     text: String,
 }
 
-impl Sums {
+impl ChecksumList {
     pub(crate) fn add(&mut self, name: &str, sha256: &[u8]) {
         self.text.push_str(&format!("{}  {name}\n", hex::encode(sha256)));
     }

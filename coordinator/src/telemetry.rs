@@ -6,18 +6,18 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use coordinator_core::{Outcome, Sender, SnapshotRow};
+use coordinator_core::{Outcome, AuditSender, SnapshotRow};
 use metrics::Unit;
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
 use proto::metric::{BUILD_INFO, CERTIFICATE_EXPIRY, COMMON, SECONDS, as_f64, seconds};
-use proto::seldom::Seldom;
+use proto::log_throttle::LogThrottle;
 use proto_types::{
     BundleId, ClusterId, Code, LeaseId, Level, LogIndex, LogTime, NodeId, Sequence, Severity,
 };
 
 use crate::config::Member;
-use crate::overview::{ClusterFigures, SEVERITIES, Standing, Whose};
-use crate::raft::{LeaderFigures, RaftStatus};
+use crate::gauges::{ClusterGauges, SEVERITIES, FindingSeries, FindingScopeLabel};
+use crate::raft::{LeaderStats, RaftStatus};
 
 pub use proto::metric::{Metric, MetricKind};
 
@@ -142,7 +142,7 @@ pub(crate) fn election_started(term: u64) {
 }
 
 /// Updates the leader-only metrics. `clock_offsets` are in milliseconds ahead of log time.
-pub(crate) fn leads(figures: &LeaderFigures, clock_offsets: &BTreeMap<NodeId, i64>) {
+pub(crate) fn leader_metrics(figures: &LeaderStats, clock_offsets: &BTreeMap<NodeId, i64>) {
     gauge!(QUORUM_ACK_AGE).set(figures.quorum_ack_age.unwrap_or_default().as_secs_f64());
     for (node, entries) in &figures.lag {
         gauge!(LAG, "peer" => node.to_string()).set(as_f64(*entries));
@@ -155,7 +155,7 @@ pub(crate) fn leads(figures: &LeaderFigures, clock_offsets: &BTreeMap<NodeId, i6
 }
 
 /// Resets the leader-only metrics, which the next leader reports.
-pub(crate) fn leads_no_more(nodes: impl Iterator<Item = NodeId>) {
+pub(crate) fn reset_leader_metrics(nodes: impl Iterator<Item = NodeId>) {
     gauge!(QUORUM_ACK_AGE).set(0.0);
     for node in nodes {
         gauge!(LAG, "peer" => node.to_string()).set(0.0);
@@ -164,7 +164,7 @@ pub(crate) fn leads_no_more(nodes: impl Iterator<Item = NodeId>) {
 }
 
 /// Logs that the leader lost or regained its quorum.
-pub(crate) fn majority_lost(is_lost: bool) {
+pub(crate) fn quorum_changed(is_lost: bool) {
     if is_lost {
         tracing::warn!(
             event = "majority_lost",
@@ -194,7 +194,7 @@ pub(crate) fn voters(has_leader: bool, voters: u64, ready: u64) {
 }
 
 /// Exports the Raft ages as timestamps, which visibly go stale if they stop being updated.
-pub(crate) fn raft_times(now: LogTime, status: &RaftStatus, figures: &LeaderFigures) {
+pub(crate) fn raft_times(now: LogTime, status: &RaftStatus, figures: &LeaderStats) {
     let at = |age: std::time::Duration| seconds(now) - age.as_secs_f64();
     gauge!(RAFT_SNAPSHOT_TIME).set(status.snapshot_age.map_or(0.0, at));
     if let Some(age) = figures.quorum_ack_age.filter(|_| status.is_leader) {
@@ -212,7 +212,7 @@ pub(crate) fn leader_changed(leader: Option<NodeId>, term: u64, is_this: bool) {
 }
 
 /// Logs that a coordinator stopped responding to the leader.
-pub(crate) fn coordinator_gone(node: NodeId, member: &Member, reason: &str) {
+pub(crate) fn coordinator_unreachable(node: NodeId, member: &Member, reason: &str) {
     tracing::warn!(
         event = "coordinator_gone",
         peer = node.get(),
@@ -223,7 +223,7 @@ pub(crate) fn coordinator_gone(node: NodeId, member: &Member, reason: &str) {
     );
 }
 
-pub(crate) fn coordinator_still_gone(node: NodeId, member: &Member, reason: &str, seconds: u64) {
+pub(crate) fn coordinator_still_unreachable(node: NodeId, member: &Member, reason: &str, seconds: u64) {
     tracing::warn!(
         event = "coordinator_still_gone",
         peer = node.get(),
@@ -235,7 +235,7 @@ pub(crate) fn coordinator_still_gone(node: NodeId, member: &Member, reason: &str
     );
 }
 
-pub(crate) fn coordinator_back(node: NodeId, member: &Member, seconds: u64) {
+pub(crate) fn coordinator_reachable(node: NodeId, member: &Member, seconds: u64) {
     tracing::info!(
         event = "coordinator_back",
         peer = node.get(),
@@ -285,7 +285,7 @@ pub(crate) fn bundle_stored(bundle: BundleId, bytes: u64, way: &'static str) {
 }
 
 pub(crate) fn peer_copy_failed(bundle: BundleId, peer: NodeId, error: &proto::ApiError) {
-    static FAILED: Seldom<NodeId> = Seldom::new();
+    static FAILED: LogThrottle<NodeId> = LogThrottle::new();
     // Throttled, because every copy to a peer that is down fails.
     let Some(times) = FAILED.due(peer) else { return };
     tracing::warn!(
@@ -303,8 +303,8 @@ pub(crate) fn point_committed(cluster: ClusterId, sequence: Sequence, added_byte
 }
 
 /// Updates a cluster's metrics. They become NaN after the cluster is deleted.
-pub(crate) fn cluster(name: &str, figures: Option<&ClusterFigures>) {
-    let number = |of: &dyn Fn(&ClusterFigures) -> f64| figures.map_or(f64::NAN, of);
+pub(crate) fn cluster(name: &str, figures: Option<&ClusterGauges>) {
+    let number = |of: &dyn Fn(&ClusterGauges) -> f64| figures.map_or(f64::NAN, of);
     // Scrapers often add their own `cluster` label to targets, which overrides ours.
     let member = || ("member_cluster", name.to_owned());
     let newest = number(&|figures| seconds(figures.proved.unwrap_or(figures.registered)));
@@ -329,13 +329,13 @@ pub(crate) fn findings(severity: Severity, count: u64) {
     gauge!(FINDINGS, "severity" => severity.as_str()).set(as_f64(count));
 }
 
-pub(crate) fn findings_standing(which: &Standing, count: u64) {
+pub(crate) fn open_findings(which: &FindingSeries, count: u64) {
     let mut labels =
         vec![("kind", which.kind.clone()), ("severity", which.severity.as_str().to_owned())];
     labels.extend(match &which.whose {
-        Whose::Fleet => None,
-        Whose::Node(node) => Some(("peer", node.to_string())),
-        Whose::Cluster(name) => Some(("member_cluster", name.clone())),
+        FindingScopeLabel::Fleet => None,
+        FindingScopeLabel::Node(node) => Some(("peer", node.to_string())),
+        FindingScopeLabel::Cluster(name) => Some(("member_cluster", name.clone())),
     });
     gauge!(FINDINGS_STANDING, &labels).set(as_f64(count));
 }
@@ -367,7 +367,7 @@ pub(crate) fn disk(size_bytes: Option<u64>, reserve_bytes: u64, free_files: Opti
     gauge!(DISK_FILES).set(free_files.map_or(f64::NAN, as_f64));
 }
 
-pub(crate) fn held(bundles: u64, bundle_bytes: u64, missing: u64) {
+pub(crate) fn bundle_usage(bundles: u64, bundle_bytes: u64, missing: u64) {
     gauge!(BUNDLES).set(as_f64(bundles));
     gauge!(BUNDLE_BYTES).set(as_f64(bundle_bytes));
     gauge!(UNDER_REPLICATED).set(as_f64(missing));
@@ -487,7 +487,7 @@ pub(crate) fn unauthenticated() {
 
 /// Records a connection that was rejected because too many were open.
 pub(crate) fn connection_refused(address: Option<IpAddr>) {
-    static REFUSED: Seldom = Seldom::new();
+    static REFUSED: LogThrottle = LogThrottle::new();
     counter!(CONNECTIONS_REFUSED).increment(1);
     if let Some(times) = REFUSED.due(()) {
         tracing::warn!(
@@ -501,7 +501,7 @@ pub(crate) fn connection_refused(address: Option<IpAddr>) {
 }
 
 /// Logs a denied request that was not audited because too many distinct denials were pending.
-pub(crate) fn audit_refusal_not_counted(sender: &Sender, act: &str, code: Code) {
+pub(crate) fn audit_refusal_not_counted(sender: &AuditSender, act: &str, code: Code) {
     tracing::warn!(
         event = "audit_refusal_not_counted",
         actor = sender.actor.kind(),

@@ -10,9 +10,9 @@ use std::time::Duration;
 use bundle::RecoverySecret;
 use coordinator::config::Config;
 use prost::Message;
-use proto::channel::{Deadlines, lazy_channel};
+use proto::channel::{ChannelTimeouts, lazy_channel};
 use proto::env::{Env, TcpNet};
-use proto::identity::{Party, Role};
+use proto::identity::{Principal, Role};
 use proto::tls::{TlsFiles, install_crypto_provider};
 use proto::v1;
 use proto_types::env::SystemRandom;
@@ -26,10 +26,10 @@ use crate::pki::Pki;
 use crate::raw_codec::Raw;
 
 /// Time to wait for the first response before abandoning a call.
-const PATIENCE: Duration = Duration::from_millis(50);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(50);
 /// Admin methods that are not fuzzed, because they can stop the fleet or make it wait for a node
 /// that never joins.
-const LEFT_OUT: [&str; 8] = [
+const EXCLUDED_METHODS: [&str; 8] = [
     "AddNode",
     "PromoteNode",
     "RemoveNode",
@@ -40,13 +40,13 @@ const LEFT_OUT: [&str; 8] = [
     "ScrubNode",
 ];
 
-struct Fleet {
+struct FuzzFleet {
     runtime: Runtime,
     callers: [Channel; 2],
     paths: Vec<http::uri::PathAndQuery>,
 }
 
-static FLEET: LazyLock<Fleet> = LazyLock::new(Fleet::start);
+static FLEET: LazyLock<FuzzFleet> = LazyLock::new(FuzzFleet::start);
 
 /// Makes one call. The first byte selects the caller, the second selects the method, and the rest
 /// is the message.
@@ -59,7 +59,7 @@ pub fn call(bytes: &[u8]) {
     fleet.runtime.block_on(async {
         let mut client = Grpc::new(caller);
         client.ready().await.expect("the coordinator is there");
-        let answer = tokio::time::timeout(PATIENCE, async {
+        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, async {
             let request = tonic::Request::new(message);
             client.server_streaming(request, path, Raw).await?.into_inner().message().await
         });
@@ -73,16 +73,16 @@ pub fn call(bytes: &[u8]) {
     });
 }
 
-impl Fleet {
+impl FuzzFleet {
     fn start() -> Self {
         install_crypto_provider();
-        let directory = tempfile::tempdir_in(place()).expect("a directory").keep();
+        let directory = tempfile::tempdir_in(scratch_dir()).expect("a directory").keep();
         let id = FleetId::random(&SystemRandom);
         let pki = Pki::create(&directory.join("pki"), id);
         let port = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = port.local_addr().expect("an address").to_string();
         drop(port);
-        let own = pki.issue("node", Party::Coordinator(NodeId::new(1)));
+        let own = pki.issue("node", Principal::Coordinator(NodeId::new(1)));
         let config = config(&directory, id, &address, &own);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
@@ -94,12 +94,12 @@ impl Fleet {
             // Shutdown is never requested, so any exit is a failure.
             panic!("the coordinator ended: {:?}", run.await);
         });
-        let admin = Party::Operator { name: "admin".to_owned(), role: Role::Admin };
-        let agent = Party::Agent(ClusterId::from_bytes([7; 16]));
+        let admin = Principal::Operator { name: "admin".to_owned(), role: Role::Admin };
+        let agent = Principal::Agent(ClusterId::from_bytes([7; 16]));
         let _entered = runtime.enter();
         let callers = [("admin", admin), ("agent", agent)].map(|(name, party)| {
             let tls = pki.issue(name, party).load().expect("a certificate").client();
-            lazy_channel(Arc::new(TcpNet), &address, tls, Deadlines::default())
+            lazy_channel(Arc::new(TcpNet), &address, tls, ChannelTimeouts::default())
         });
         runtime.block_on(async {
             let mut client = v1::fleet_client::FleetClient::new(callers[0].clone());
@@ -119,7 +119,7 @@ impl Fleet {
 
 /// Returns the directory for temporary files. It is in memory if possible, because fsync is not
 /// under test.
-pub(crate) fn place() -> PathBuf {
+pub(crate) fn scratch_dir() -> PathBuf {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() }
 }
@@ -151,7 +151,7 @@ fn paths() -> Vec<http::uri::PathAndQuery> {
     for file in &schema.file {
         for service in file.service.iter().filter(|service| service.name() != "LocalAgent") {
             let methods = service.method.iter().map(|method| method.name());
-            paths.extend(methods.filter(|name| !LEFT_OUT.contains(name)).map(|name| {
+            paths.extend(methods.filter(|name| !EXCLUDED_METHODS.contains(name)).map(|name| {
                 let path = format!("/{}.{}/{name}", file.package(), service.name());
                 path.parse::<http::uri::PathAndQuery>().expect("a path")
             }));

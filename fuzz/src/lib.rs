@@ -18,7 +18,7 @@ use coordinator::snapshot_file;
 use coordinator_core::codec;
 use proto::env::Env;
 
-mod enrol_token;
+mod enroll_token;
 mod error;
 mod grpc;
 mod join_token;
@@ -46,7 +46,7 @@ pub fn key_text(bytes: &[u8]) {
 /// Parses enrollment and join tokens as users paste them.
 pub fn token(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    if let Ok(token) = enrol_token::EnrolToken::from_text(text) {
+    if let Ok(token) = enroll_token::EnrolToken::from_text(text) {
         assert_eq!(token.to_text().as_str(), text.trim());
     }
     if let Ok(token) = join_token::JoinToken::from_text(text) {
@@ -63,7 +63,7 @@ pub fn snapshot_file(bytes: &[u8]) {
 pub fn export_file(bytes: &[u8]) {
     static RUNTIME: LazyLock<tokio::runtime::Runtime> =
         LazyLock::new(|| tokio::runtime::Builder::new_current_thread().build().expect("a runtime"));
-    let mut file = tempfile::NamedTempFile::new_in(grpc::place()).expect("a file");
+    let mut file = tempfile::NamedTempFile::new_in(grpc::scratch_dir()).expect("a file");
     file.write_all(bytes).expect("a file in memory");
     let _ = RUNTIME.block_on(ExportPointStore::open(file.path(), &Env::system()));
 }
@@ -74,30 +74,30 @@ pub fn archive_file(bytes: &[u8]) {
     let check = |bytes: Vec<u8>| agent_archive::Snapshot::check(std::sync::Arc::new(bytes));
     let Ok(snapshot) = check(bytes.to_vec()) else { return };
     let _ = (snapshot.consul(&mut drop), snapshot.vault(None));
-    let mut pieces = snapshot.pieces().expect("it was read once");
-    let again = std::iter::from_fn(|| pieces.piece().expect("it was read once"));
+    let mut pieces = snapshot.chunks().expect("it was read once");
+    let again = std::iter::from_fn(|| pieces.next_chunk().expect("it was read once"));
     let again = check(again.flat_map(|piece| piece.to_vec()).collect());
     assert_eq!(again.expect("whole").records, snapshot.records);
 }
 
 /// Parses a file of Vault unseal keys.
 pub fn unseal_keys(bytes: &[u8]) {
-    let _ = agent_archive::vault::Keys::default().add_file("keys", bytes);
+    let _ = agent_archive::vault::UnsealKeySet::default().add_file("keys", bytes);
 }
 
 /// Parses a NeuVector export in any format, or its store Secret. An accepted export must
 /// round-trip.
 pub fn neuvector_file(bytes: &[u8]) {
-    use agent_neuvector::{Export, Opener, Part, StoreSecret, Verdict, about, in_order};
+    use agent_neuvector::{Export, FieldDecryptor, PartialRestore, StoreSecret, ExportValidation, summary, ordered_keys};
     let _ = StoreSecret::read(bytes);
     let Ok(export) = Export::read(bytes) else { return };
     assert_eq!(Export::read(&export.gzip()).expect("a valid export").pairs, export.pairs);
-    let mut opener = Opener::default();
-    let _ = Verdict::of(&export, &mut opener).state();
-    in_order(&export).into_iter().for_each(|(key, place)| drop(about(&export, key, place)));
+    let mut opener = FieldDecryptor::default();
+    let _ = ExportValidation::of(&export, &mut opener).state();
+    ordered_keys(&export).into_iter().for_each(|(key, place)| drop(summarize_key(&export, key, place)));
     let mut live = export.clone();
     live.pairs.retain(|key, value| (key.len() + value.len()) % 3 != 0);
-    let part = Part::of(&export, &live, [&|_| true, &|_| false], &mut opener);
+    let part = PartialRestore::of(&export, &live, [&|_| true, &|_| false], &mut opener);
     let _ = part.reduced(&part.pieces.iter().collect::<Vec<_>>(), &live);
 }
 
@@ -148,7 +148,7 @@ mod tests {
 
     /// Runs `parser` on each input and on seeded mutations that change, truncate or duplicate
     /// bytes.
-    fn give(parser: fn(&[u8]), inputs: &[Vec<u8>]) {
+    fn fuzz_with_mutations(parser: fn(&[u8]), inputs: &[Vec<u8>]) {
         let mut random = fastrand::Rng::with_seed(20_261_224);
         for input in inputs {
             parser(input);
@@ -170,13 +170,13 @@ mod tests {
     }
 
     #[test]
-    fn fuzz_frozen_files_and_what_is_near_them() {
-        give(super::snapshot_file, &files("coordinator/tests/fixtures"));
-        give(super::export_file, &files("agent/tests/fixtures"));
-        give(super::archive_file, &files("agent/archive/tests/fixtures/consul"));
-        give(super::neuvector_file, &files("agent/neuvector/tests/fixtures"));
-        give(super::policy_file, &[include_bytes!("../../deploy/fleet.yaml").to_vec()]);
-        give(super::unseal_keys, &[format!("Unseal Key 1: {}\n", "ab".repeat(33)).into_bytes()]);
+    fn fuzz_fixtures_and_their_mutations() {
+        fuzz_with_mutations(super::snapshot_file, &files("coordinator/tests/fixtures"));
+        fuzz_with_mutations(super::export_file, &files("agent/tests/fixtures"));
+        fuzz_with_mutations(super::archive_file, &files("agent/archive/tests/fixtures/consul"));
+        fuzz_with_mutations(super::neuvector_file, &files("agent/neuvector/tests/fixtures"));
+        fuzz_with_mutations(super::policy_file, &[include_bytes!("../../deploy/fleet.yaml").to_vec()]);
+        fuzz_with_mutations(super::unseal_keys, &[format!("Unseal Key 1: {}\n", "ab".repeat(33)).into_bytes()]);
         let lines = files("coordinator/core/tests/fixtures/v1");
         let lines = lines.iter().flat_map(|file| file.split(|byte| *byte == b'\n'));
         let rows: Vec<Vec<u8>> = lines
@@ -184,7 +184,7 @@ mod tests {
             .map(|(_, digits)| hex::decode(digits).expect("hexadecimal"))
             .collect();
         assert!(rows.len() > 50, "{} rows", rows.len());
-        give(super::state_codec, &rows);
-        give(super::token, &[b"strongroom-join-AAAA".to_vec(), b"strongroom-enroll-AAAA".to_vec()]);
+        fuzz_with_mutations(super::state_codec, &rows);
+        fuzz_with_mutations(super::token, &[b"strongroom-join-AAAA".to_vec(), b"strongroom-enroll-AAAA".to_vec()]);
     }
 }

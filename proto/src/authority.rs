@@ -19,7 +19,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use zeroize::Zeroizing;
 
 use crate::error::ApiError;
-use crate::identity::{Identity, Party, SUFFIX};
+use crate::identity::{Identity, Principal, SUFFIX};
 use link::{number_in, numbered};
 
 mod link;
@@ -35,11 +35,11 @@ const ROOT_MS: u64 = 20 * YEAR_MS;
 /// Validity period of an intermediate CA. No certificate that it issues outlives it.
 const INTERMEDIATE_MS: u64 = 5 * YEAR_MS;
 /// How long before the intermediate CA expires that users are warned.
-pub const NOTICE_MS: u64 = YEAR_MS;
+pub const EXPIRY_WARNING_MS: u64 = YEAR_MS;
 
 /// The generation and lifetime of a certificate to issue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Term {
+pub struct CertificateTerms {
     /// The principal's enrollment that the certificate belongs to. It is 0 for certificates created
     /// with the fleet's initial files.
     pub generation: u32,
@@ -47,32 +47,32 @@ pub struct Term {
     pub life_ms: u64,
 }
 
-impl Term {
+impl CertificateTerms {
     /// Returns the defaults for a principal's first certificate, issued directly by the CA.
-    pub const fn first(party: &Party) -> Self {
+    pub const fn first(party: &Principal) -> Self {
         Self { generation: 0, life_ms: default_life_ms(party) }
     }
 
     /// Returns the terms for the fleet's first admin. The fleet enrolls this admin itself, so the
     /// generation is 1.
-    pub const fn founding(party: &Party) -> Self {
+    pub const fn first_admin(party: &Principal) -> Self {
         Self { generation: 1, ..Self::first(party) }
     }
 }
 
 /// Returns the default certificate lifetime. Coordinators get the longest, so that a fleet that was
 /// shut down for months can restart without intervention.
-pub const fn default_life_ms(party: &Party) -> u64 {
+pub const fn default_life_ms(party: &Principal) -> u64 {
     match party {
-        Party::Coordinator(_) => YEAR_MS,
-        Party::Agent(_) | Party::Operator { .. } => 90 * DAY_MS,
+        Principal::Coordinator(_) => YEAR_MS,
+        Principal::Agent(_) | Principal::Operator { .. } => 90 * DAY_MS,
     }
 }
 
 /// A certificate's issue time, expiry, generation and issuing CA.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Facts {
-    /// See [`Term`].
+pub struct CertificateMetadata {
+    /// See [`CertificateTerms`].
     pub generation: u32,
     /// Number of the issuing CA. It is 0 for the fleet's first CA and for an external CA.
     pub authority: u32,
@@ -82,7 +82,7 @@ pub struct Facts {
     pub ends: LogTime,
 }
 
-impl Facts {
+impl CertificateMetadata {
     /// Parses a DER certificate. Fails with `UNAUTHENTICATED` if it is malformed.
     pub fn of(der: &[u8]) -> Result<Self, ApiError> {
         let parsed = parse(der)?;
@@ -92,7 +92,7 @@ impl Facts {
             Some(text) => text
                 .strip_prefix(GENERATION)
                 .and_then(|number| number.parse().ok())
-                .ok_or_else(|| unusable("a certificate has an invalid generation"))?,
+                .ok_or_else(|| unusable_ca_error("a certificate has an invalid generation"))?,
         };
         let at =
             |time: i64| LogTime::from_millis(u64::try_from(time).unwrap_or(0).saturating_mul(1000));
@@ -106,7 +106,7 @@ impl Facts {
     }
 
     /// Returns the renewal time, at two thirds of the lifetime.
-    pub fn renews(&self) -> LogTime {
+    pub fn renewal_time(&self) -> LogTime {
         self.made.plus_millis(self.ends.millis_since(self.made) / 3 * 2)
     }
 }
@@ -130,8 +130,8 @@ pub fn certificates_of(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ApiEr
     let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     match all {
         Ok(all) if !all.is_empty() => Ok(all),
-        Ok(_) => Err(unusable("it contains no certificate")),
-        Err(error) => Err(unusable(&error.to_string())),
+        Ok(_) => Err(unusable_ca_error("it contains no certificate")),
+        Err(error) => Err(unusable_ca_error(&error.to_string())),
     }
 }
 
@@ -141,19 +141,19 @@ pub struct PrivateKey(Zeroizing<KeyPair>);
 impl PrivateKey {
     /// Generates an ECDSA P-256 key.
     pub fn generate() -> Result<Self, ApiError> {
-        KeyPair::generate().map(|key| Self(Zeroizing::new(key))).map_err(|error| failed(&error))
+        KeyPair::generate().map(|key| Self(Zeroizing::new(key))).map_err(|error| signing_error(&error))
     }
 
     /// Parses a PEM key. Fails with `UNAUTHENTICATED` if it is invalid.
     pub fn from_pem(pem: &str) -> Result<Self, ApiError> {
         let key = KeyPair::from_pem(pem);
-        key.map(|key| Self(Zeroizing::new(key))).map_err(|error| unusable(&error.to_string()))
+        key.map(|key| Self(Zeroizing::new(key))).map_err(|error| unusable_ca_error(&error.to_string()))
     }
 
     /// Parses a PKCS#8 key. Fails with `UNAUTHENTICATED` if it is invalid.
     pub fn from_der(der: &[u8]) -> Result<Self, ApiError> {
         let key = KeyPair::try_from(&PrivatePkcs8KeyDer::from(der));
-        key.map(|key| Self(Zeroizing::new(key))).map_err(|error| unusable(&error.to_string()))
+        key.map(|key| Self(Zeroizing::new(key))).map_err(|error| unusable_ca_error(&error.to_string()))
     }
 
     /// Encodes the key as PEM. Store it only in a file that is readable by its owner alone.
@@ -170,18 +170,18 @@ impl PrivateKey {
     /// because the issuer assigns the identity.
     pub fn request(&self) -> Result<Vec<u8>, ApiError> {
         let request = CertificateParams::default().serialize_request(&*self.0);
-        request.map(|request| request.der().to_vec()).map_err(|error| failed(&error))
+        request.map(|request| request.der().to_vec()).map_err(|error| signing_error(&error))
     }
 }
 
 /// The fleet's root CA with its private key. It is held in memory only while an intermediate is
 /// signed.
-pub struct Root {
+pub struct RootCa {
     key: PrivateKey,
     certificate: Vec<u8>,
 }
 
-impl Root {
+impl RootCa {
     /// Generates the root for the fleet's CA with this number, which is 0 for a new fleet.
     pub fn create(
         fleet: FleetId,
@@ -193,7 +193,7 @@ impl Root {
         let name = numbered(format!("strongroom fleet {fleet} root"), number);
         let mut params = authority_params(&name, 1, SUFFIX);
         set_validity(&mut params, now, now.plus_millis(ROOT_MS), random);
-        let certificate = params.self_signed(&*key.0).map_err(|error| failed(&error))?;
+        let certificate = params.self_signed(&*key.0).map_err(|error| signing_error(&error))?;
         Ok(Self { key, certificate: certificate.der().to_vec() })
     }
 
@@ -202,7 +202,7 @@ impl Root {
     pub fn reopen(certificate: &[u8], key: &[u8]) -> Result<Self, ApiError> {
         let key = PrivateKey::from_der(key)?;
         if !is_key_of(&key, certificate)? {
-            return Err(unusable("the root key does not match the root certificate"));
+            return Err(unusable_ca_error("the root key does not match the root certificate"));
         }
         Ok(Self { key, certificate: certificate.to_vec() })
     }
@@ -224,7 +224,7 @@ impl Root {
         number: u32,
         now: LogTime,
         random: &dyn Random,
-    ) -> Result<Intermediate, ApiError> {
+    ) -> Result<IntermediateCa, ApiError> {
         let key = PrivateKey::generate()?;
         let name = numbered(format!("strongroom fleet {fleet} coordinators"), number);
         let mut params = authority_params(&name, 0, &format!("{fleet}.{SUFFIX}"));
@@ -232,15 +232,15 @@ impl Root {
         set_validity(&mut params, now, end, random);
         let der = CertificateDer::from(self.certificate.as_slice());
         let issuer =
-            Issuer::from_ca_cert_der(&der, &*self.key.0).map_err(|error| failed(&error))?;
-        let signed = params.signed_by(&*key.0, &issuer).map_err(|error| failed(&error))?;
+            Issuer::from_ca_cert_der(&der, &*self.key.0).map_err(|error| signing_error(&error))?;
+        let signed = params.signed_by(&*key.0, &issuer).map_err(|error| signing_error(&error))?;
         let chain = certificate_pem(signed.der()) + &certificate_pem(&self.certificate);
-        Intermediate::new(chain, key)
+        IntermediateCa::new(chain, key)
     }
 }
 
 /// The intermediate CA with which coordinators issue certificates.
-pub struct Intermediate {
+pub struct IntermediateCa {
     /// Its certificate followed by the root's, as PEM.
     chain: String,
     root: Vec<u8>,
@@ -251,32 +251,32 @@ pub struct Intermediate {
 }
 
 /// An issued certificate and its chain up to the root.
-pub struct Certified {
+pub struct IssuedCertificate {
     /// The chain as PEM, starting with the principal's certificate.
     pub chain: String,
     /// SHA-256 of the certified public key.
     pub key: [u8; 32],
 }
 
-impl Intermediate {
+impl IntermediateCa {
     /// Loads the CA from its PEM chain (its certificate, then the root's) and its key. Fails with
     /// `UNAUTHENTICATED` if they do not match.
     pub fn from_pem(chain: &[u8], key: &str) -> Result<Self, ApiError> {
-        let chain = std::str::from_utf8(chain).map_err(|_| unusable("it is not in PEM format"))?;
+        let chain = std::str::from_utf8(chain).map_err(|_| unusable_ca_error("it is not in PEM format"))?;
         Self::new(chain.to_owned(), PrivateKey::from_pem(key)?)
     }
 
     fn new(chain: String, key: PrivateKey) -> Result<Self, ApiError> {
         let all = certificates_of(chain.as_bytes())?;
         let [own, root, ..] = &all[..] else {
-            return Err(unusable(
+            return Err(unusable_ca_error(
                 "it must contain the coordinators' CA certificate and the root certificate",
             ));
         };
         let parsed = parse(own)?;
         let issued = parsed.verify_signature(Some(parse(root)?.public_key())).is_ok();
         if !parsed.is_ca() || !issued || !is_key_of(&key, own)? {
-            return Err(unusable("the certificate, root certificate and key do not match"));
+            return Err(unusable_ca_error("the certificate, root certificate and key do not match"));
         }
         let number = number_in(parsed.subject());
         let (root, certificate, ends) = (root.to_vec(), own.to_vec(), not_after(own)?);
@@ -304,7 +304,7 @@ impl Intermediate {
     }
 
     /// Returns the expiry time, which also limits all certificates that it issued.
-    pub const fn ends(&self) -> LogTime {
+    pub const fn expires_at(&self) -> LogTime {
         self.ends
     }
 
@@ -313,10 +313,10 @@ impl Intermediate {
         &self,
         identity: &Identity,
         key: &PrivateKey,
-        term: &Term,
+        term: &CertificateTerms,
         now: LogTime,
         random: &dyn Random,
-    ) -> Result<Certified, ApiError> {
+    ) -> Result<IssuedCertificate, ApiError> {
         self.sign(identity, &*key.0, term, now, random)
     }
 
@@ -329,10 +329,10 @@ impl Intermediate {
         &self,
         identity: &Identity,
         request: &[u8],
-        term: &Term,
+        term: &CertificateTerms,
         now: LogTime,
         random: &dyn Random,
-    ) -> Result<Certified, ApiError> {
+    ) -> Result<IssuedCertificate, ApiError> {
         self.sign(identity, &read_request(request)?.public_key, term, now, random)
     }
 
@@ -340,12 +340,12 @@ impl Intermediate {
         &self,
         identity: &Identity,
         key: &impl PublicKeyData,
-        term: &Term,
+        term: &CertificateTerms,
         now: LogTime,
         random: &dyn Random,
-    ) -> Result<Certified, ApiError> {
+    ) -> Result<IssuedCertificate, ApiError> {
         let mut params =
-            CertificateParams::new(identity.dns_names()).map_err(|error| failed(&error))?;
+            CertificateParams::new(identity.dns_names()).map_err(|error| signing_error(&error))?;
         params.distinguished_name = Default::default();
         params.distinguished_name.push(DnType::CommonName, identity.party.to_string());
         if term.generation > 0 {
@@ -358,10 +358,10 @@ impl Intermediate {
         set_validity(&mut params, now, now.plus_millis(term.life_ms).min(self.ends), random);
         let der = CertificateDer::from(self.certificate.as_slice());
         let issuer =
-            Issuer::from_ca_cert_der(&der, &*self.key.0).map_err(|error| failed(&error))?;
-        let signed = params.signed_by(key, &issuer).map_err(|error| failed(&error))?;
+            Issuer::from_ca_cert_der(&der, &*self.key.0).map_err(|error| signing_error(&error))?;
+        let signed = params.signed_by(key, &issuer).map_err(|error| signing_error(&error))?;
         let public = key.subject_public_key_info();
-        Ok(Certified {
+        Ok(IssuedCertificate {
             chain: certificate_pem(signed.der()) + &self.chain,
             key: Sha256::digest(public),
         })
@@ -413,7 +413,7 @@ fn set_validity(params: &mut CertificateParams, now: LogTime, end: LogTime, rand
 
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, ApiError> {
     let parsed = X509Certificate::from_der(der);
-    parsed.map(|(_, certificate)| certificate).map_err(|_| unusable("a certificate is damaged"))
+    parsed.map(|(_, certificate)| certificate).map_err(|_| unusable_ca_error("a certificate is damaged"))
 }
 
 fn not_after(der: &[u8]) -> Result<LogTime, ApiError> {
@@ -428,11 +428,11 @@ pub fn is_key_of(key: &PrivateKey, certificate: &[u8]) -> Result<bool, ApiError>
     Ok(certified.public_key().raw == key.0.subject_public_key_info())
 }
 
-fn unusable(why: &str) -> ApiError {
+fn unusable_ca_error(why: &str) -> ApiError {
     ApiError::new(Code::Unauthenticated, format!("cannot use the CA: {why}"))
 }
 
-fn failed(error: &rcgen::Error) -> ApiError {
+fn signing_error(error: &rcgen::Error) -> ApiError {
     ApiError::new(Code::Internal, format!("cannot create a certificate: {error}"))
 }
 

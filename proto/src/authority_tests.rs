@@ -7,25 +7,25 @@ use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 
 use super::*;
-use crate::identity::{Party, Role, coordinator_server_name};
-use crate::pinned::PinnedRoot;
+use crate::identity::{Principal, Role, coordinator_server_name};
+use crate::tls_pinning::PinnedRoot;
 
 const FLEET: FleetId = FleetId::from_bytes([7; 16]);
 /// 2026-11-21.
 const NOW: LogTime = LogTime::from_millis(1_795_219_200_000);
-const NODE: Identity = Identity { fleet: FLEET, party: Party::Coordinator(NodeId::new(4)) };
+const NODE: Identity = Identity { fleet: FLEET, party: Principal::Coordinator(NodeId::new(4)) };
 
 /// Terms with the same expiry as the intermediate.
-const LONG: Term = Term { generation: 0, life_ms: u64::MAX };
+const LONG: CertificateTerms = CertificateTerms { generation: 0, life_ms: u64::MAX };
 
-fn fleet() -> (Root, Intermediate) {
+fn fleet() -> (RootCa, IntermediateCa) {
     crate::tls::install_crypto_provider();
-    let root = Root::create(FLEET, 0, NOW, &SystemRandom).unwrap();
+    let root = RootCa::create(FLEET, 0, NOW, &SystemRandom).unwrap();
     let intermediate = root.intermediate(FLEET, 0, NOW, &SystemRandom).unwrap();
     (root, intermediate)
 }
 
-fn is_trusted(root: &Root, chain: &str, at: LogTime) -> bool {
+fn is_trusted(root: &RootCa, chain: &str, at: LogTime) -> bool {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from(root.certificate().to_vec())).unwrap();
     let verifier = WebPkiClientVerifier::builder(roots.into()).build().unwrap();
@@ -35,7 +35,7 @@ fn is_trusted(root: &Root, chain: &str, at: LogTime) -> bool {
 }
 
 #[test]
-fn authority_certifies_parties_of_its_fleet_and_nobody_else() {
+fn authority_issues_certificates_only_for_its_fleet() {
     let (root, intermediate) = fleet();
     let key = PrivateKey::generate().unwrap();
     let certified = intermediate.certify(&NODE, &key, &LONG, NOW, &SystemRandom).unwrap();
@@ -46,16 +46,16 @@ fn authority_certifies_parties_of_its_fleet_and_nobody_else() {
     // The certificate expires with the intermediate after five years. The root is valid for twenty.
     assert!(is_trusted(&root, &certified.chain, NOW.plus_millis(5 * YEAR_MS - DAY_MS)));
     assert!(!is_trusted(&root, &certified.chain, NOW.plus_millis(5 * YEAR_MS + DAY_MS)));
-    assert_eq!(intermediate.ends().millis_since(NOW), 5 * YEAR_MS);
+    assert_eq!(intermediate.expires_at().millis_since(NOW), 5 * YEAR_MS);
     assert_eq!(not_after(root.certificate()).unwrap().millis_since(NOW), 20 * YEAR_MS);
     let late = NOW.plus_millis(17 * YEAR_MS);
     let last = root.intermediate(FLEET, 0, late, &SystemRandom).unwrap();
-    assert_eq!(last.ends(), not_after(root.certificate()).unwrap(), "not beyond the root");
+    assert_eq!(last.expires_at(), not_after(root.certificate()).unwrap(), "not beyond the root");
 
     // The name constraint stops a stolen intermediate from issuing certificates for another fleet.
     let strange = Identity {
         fleet: FleetId::from_bytes([8; 16]),
-        party: Party::Agent(ClusterId::from_bytes([1; 16])),
+        party: Principal::Agent(ClusterId::from_bytes([1; 16])),
     };
     let certified = intermediate.certify(&strange, &key, &LONG, NOW, &SystemRandom).unwrap();
     assert!(!is_trusted(&root, &certified.chain, NOW));
@@ -65,31 +65,31 @@ fn authority_certifies_parties_of_its_fleet_and_nobody_else() {
 }
 
 #[test]
-fn authority_comes_back_from_its_files_and_from_its_opened_key() {
+fn authority_reloads_from_files_and_decrypted_root_key() {
     let (root, intermediate) = fleet();
     let chain = intermediate.chain().as_bytes().to_vec();
-    let again = Intermediate::from_pem(&chain, &intermediate.key().to_pem()).unwrap();
-    assert_eq!((again.root(), again.ends()), (root.certificate(), intermediate.ends()));
+    let again = IntermediateCa::from_pem(&chain, &intermediate.key().to_pem()).unwrap();
+    assert_eq!((again.root(), again.expires_at()), (root.certificate(), intermediate.expires_at()));
     let stranger = PrivateKey::generate().unwrap();
-    assert!(Intermediate::from_pem(&chain, &stranger.to_pem()).is_err());
+    assert!(IntermediateCa::from_pem(&chain, &stranger.to_pem()).is_err());
     let (_, other) = fleet();
     let mixed = [intermediate.chain(), other.chain()].map(|chain| {
         let at = chain[1..].find("-----BEGIN").unwrap() + 1;
         chain.split_at(at)
     });
     let mixed = [mixed[0].0, mixed[1].1].concat();
-    assert!(Intermediate::from_pem(mixed.as_bytes(), &intermediate.key().to_pem()).is_err());
+    assert!(IntermediateCa::from_pem(mixed.as_bytes(), &intermediate.key().to_pem()).is_err());
 
-    let reopened = Root::reopen(root.certificate(), root.key().as_der()).unwrap();
+    let reopened = RootCa::reopen(root.certificate(), root.key().as_der()).unwrap();
     let renewed = reopened.intermediate(FLEET, 0, NOW, &SystemRandom).unwrap();
     let key = PrivateKey::generate().unwrap();
     let certified = renewed.certify(&NODE, &key, &LONG, NOW, &SystemRandom).unwrap();
     assert!(is_trusted(&root, &certified.chain, NOW));
-    assert!(Root::reopen(root.certificate(), stranger.as_der()).is_err());
+    assert!(RootCa::reopen(root.certificate(), stranger.as_der()).is_err());
 }
 
 #[test]
-fn authority_certifies_the_key_of_a_request_and_the_name_it_was_told() {
+fn authority_signs_requested_key_with_assigned_identity() {
     let (root, intermediate) = fleet();
     let key = PrivateKey::generate().unwrap();
     let request = key.request().unwrap();
@@ -121,7 +121,7 @@ fn pinned_root_is_the_only_one_trusted() {
     let accepts = |chain: &[CertificateDer<'_>]| {
         pinned.verify_server_cert(&chain[0], &chain[1..], &name, &[], now).is_ok()
     };
-    let chain_of = |intermediate: &Intermediate, identity: &Identity| {
+    let chain_of = |intermediate: &IntermediateCa, identity: &Identity| {
         let certified = intermediate.certify(identity, &key, &LONG, NOW, &SystemRandom).unwrap();
         certificates_of(certified.chain.as_bytes()).unwrap()
     };
@@ -132,30 +132,30 @@ fn pinned_root_is_the_only_one_trusted() {
     assert!(!accepts(&bad));
     // The correct root, appended to a chain that it did not issue.
     assert!(!accepts(&[bad[0].clone(), bad[1].clone(), good[2].clone()]));
-    let agent = Party::Agent(ClusterId::from_bytes([1; 16]));
+    let agent = Principal::Agent(ClusterId::from_bytes([1; 16]));
     let agent = chain_of(&intermediate, &Identity { fleet: FLEET, party: agent });
     assert!(!accepts(&agent), "an agent is no coordinator");
     drop(impostor);
 }
 
 #[test]
-fn certificates_say_their_generation_and_when_they_renew() {
+fn certificates_carry_generation_and_renewal_time() {
     let (root, intermediate) = fleet();
     let key = PrivateKey::generate().unwrap();
-    let party = Party::Operator { name: "ann".to_owned(), role: Role::Admin };
+    let party = Principal::Operator { name: "ann".to_owned(), role: Role::Admin };
     let ann = Identity { fleet: FLEET, party };
     for (generation, life_ms, ends_ms, renews_ms) in [
         (0, 90_000, 90_000, 60_000),
         (7, 90 * DAY_MS, 90 * DAY_MS, 60 * DAY_MS),
         (u32::MAX, u64::MAX, 5 * YEAR_MS, 5 * YEAR_MS / 3 * 2),
     ] {
-        let term = Term { generation, life_ms };
+        let term = CertificateTerms { generation, life_ms };
         let certified = intermediate.certify(&ann, &key, &term, NOW, &SystemRandom).unwrap();
         let leaf = certificates_of(certified.chain.as_bytes()).unwrap().remove(0);
-        let facts = Facts::of(&leaf).unwrap();
+        let facts = CertificateMetadata::of(&leaf).unwrap();
         let ends = NOW.plus_millis(ends_ms);
-        assert_eq!(facts, Facts { generation, authority: 0, made: NOW, ends });
-        assert_eq!(facts.renews(), NOW.plus_millis(renews_ms));
+        assert_eq!(facts, CertificateMetadata { generation, authority: 0, made: NOW, ends });
+        assert_eq!(facts.renewal_time(), NOW.plus_millis(renews_ms));
         assert_eq!(Identity::from_certificate(&leaf).unwrap(), ann, "and who it is");
         assert!(is_trusted(&root, &certified.chain, NOW));
         assert!(!is_trusted(&root, &certified.chain, ends.plus_millis(1000)));

@@ -20,7 +20,7 @@ use proto_types::Code;
 
 /// Connection and keepalive timeouts for a channel.
 #[derive(Debug, Clone, Copy)]
-pub struct Deadlines {
+pub struct ChannelTimeouts {
     /// Timeout for the TCP and TLS handshakes together.
     pub connect: Duration,
     /// Interval between keepalive pings.
@@ -29,7 +29,7 @@ pub struct Deadlines {
     pub keep_alive_timeout: Duration,
 }
 
-impl Default for Deadlines {
+impl Default for ChannelTimeouts {
     fn default() -> Self {
         Self {
             connect: Duration::from_secs(3),
@@ -44,7 +44,7 @@ pub fn lazy_channel(
     net: Arc<dyn Net>,
     address: &str,
     tls: ClientTls,
-    deadlines: Deadlines,
+    deadlines: ChannelTimeouts,
 ) -> Channel {
     channel_to_any(net, vec![address.to_owned()], tls, deadlines)
 }
@@ -54,7 +54,7 @@ pub fn channel_to_any(
     net: Arc<dyn Net>,
     addresses: Vec<String>,
     tls: ClientTls,
-    deadlines: Deadlines,
+    deadlines: ChannelTimeouts,
 ) -> Channel {
     let addresses: Arc<[String]> = addresses.into();
     let connector = service_fn(move |_: Uri| {
@@ -98,7 +98,7 @@ async fn connect(
     let connection = net.connect(address).await.map_err(|error| {
         std::io::Error::new(error.kind(), format!("cannot connect to {address}: {error}"))
     })?;
-    secured(connection, tls).await
+    tls_handshake(connection, tls).await
 }
 
 /// Performs the TLS handshake and waits for the server's first bytes.
@@ -106,14 +106,14 @@ async fn connect(
 /// With TLS 1.3, the client finishes the handshake before the server has checked its certificate.
 /// Only the next message, HTTP/2 settings or an alert, shows whether it was accepted. Waiting here
 /// preserves the reason for a rejection, which would otherwise appear as a broken connection.
-async fn secured(
+async fn tls_handshake(
     connection: Connection,
     tls: ClientTls,
 ) -> std::io::Result<BufReader<TlsStream<Connection>>> {
     /// Large enough for the HTTP/2 settings. Larger reads bypass the buffer.
-    const FIRST_WORD_BYTES: usize = 256;
+    const FIRST_READ_BYTES: usize = 256;
     let stream = TlsConnector::from(tls.config).connect(tls.server, connection).await?;
-    let mut stream = BufReader::with_capacity(FIRST_WORD_BYTES, stream);
+    let mut stream = BufReader::with_capacity(FIRST_READ_BYTES, stream);
     if stream.fill_buf().await?.is_empty() {
         return Err(std::io::Error::new(
             std::io::ErrorKind::UnexpectedEof,

@@ -14,7 +14,7 @@ use proto_types::env::{Clock, Random, SystemClock, SystemRandom};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::seldom::Seldom;
+use crate::log_throttle::LogThrottle;
 
 /// A boxed future that is `Send`.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -160,12 +160,12 @@ impl Connection {
 
     /// Attaches a guard that is dropped with the connection.
     #[must_use]
-    pub(crate) fn with_place(self, place: impl Send + Sync + 'static) -> Self {
+    pub(crate) fn with_guard(self, place: impl Send + Sync + 'static) -> Self {
         Self { _place: Some(Box::new(place)), ..self }
     }
 
     /// Attaches an additional guard that is dropped with the connection.
-    pub(crate) fn hold(&mut self, place: impl Send + Sync + 'static) {
+    pub(crate) fn add_guard(&mut self, place: impl Send + Sync + 'static) {
         self._place = Some(Box::new((self._place.take(), place)));
     }
 }
@@ -258,7 +258,7 @@ pub fn incoming(
     listener: Box<dyn Listener>,
 ) -> impl futures::Stream<Item = io::Result<Connection>> + Send {
     const PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
-    let refused = Seldom::new();
+    let refused = LogThrottle::new();
     futures::stream::unfold((listener, refused), |(mut listener, refused)| async move {
         loop {
             match listener.accept().await {

@@ -31,7 +31,7 @@ impl ApiError {
 
     /// Adds a machine-readable value, so that clients do not have to parse the message.
     #[must_use]
-    pub fn with_fact(self, key: &'static str, value: impl ToString) -> Self {
+    pub fn with_metadata(self, key: &'static str, value: impl ToString) -> Self {
         Self { fact: Some(Box::new((key, value.to_string()))), ..self }
     }
     /// Returns the stable error code.
@@ -135,22 +135,22 @@ impl From<Status> for ApiError {
             tonic::Code::InvalidArgument => Code::InvalidArgument,
             tonic::Code::Unimplemented => Code::UnsupportedVersion,
             // A connection that breaks during a call is reported as `Unknown` or `Internal`.
-            tonic::Code::Unknown | tonic::Code::Internal if broke(&status) => Code::Unavailable,
+            tonic::Code::Unknown | tonic::Code::Internal if is_transport_error(&status) => Code::Unavailable,
             _ => Code::Internal,
         };
-        Self::new(code, chain(&status))
+        Self::new(code, message_with_causes(&status))
     }
 }
 
 /// Returns `true` if the call failed in the transport and not in the server.
-fn broke(status: &Status) -> bool {
+fn is_transport_error(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
         || status.message().contains("h2 protocol error")
         || status.message().contains("transport error")
 }
 
 /// Returns the status message followed by the causes in its source chain.
-fn chain(status: &Status) -> String {
+fn message_with_causes(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_keep_code_and_sentence_over_grpc() {
+    fn errors_keep_code_and_message_over_grpc() {
         for code in Code::ALL {
             let error = ApiError::new(*code, "cluster \"x\" is not known: register it");
             let status = Status::from(error.clone());

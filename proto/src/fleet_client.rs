@@ -3,7 +3,7 @@
 //! Any coordinator can serve a call, so a failed call moves on to the next one. During a leader
 //! election, calls are retried until the deadline.
 
-mod met;
+mod address_cache;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -18,7 +18,7 @@ use proto_types::{Code, FleetId, SessionId};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::channel::{Deadlines, lazy_channel};
+use crate::channel::{ChannelTimeouts, lazy_channel};
 use crate::env::Env;
 use crate::error::{ApiError, tls_error};
 use crate::generation::Generation;
@@ -57,7 +57,7 @@ pub struct FleetClient {
     /// Number of the CA that issued the certificate used by the current channels.
     shown: AtomicU32,
     /// The configured coordinators, followed by the discovered ones.
-    known: RwLock<Vec<Known>>,
+    known: RwLock<Vec<CoordinatorEndpoint>>,
     /// Number of configured coordinators.
     given: usize,
     /// The file in which discovered addresses are cached.
@@ -69,23 +69,23 @@ pub struct FleetClient {
     trouble: Mutex<BTreeMap<String, ApiError>>,
     preferred: AtomicUsize,
     policy: RetryPolicy,
-    session: Mutex<Session>,
+    session: Mutex<WriteSession>,
 }
 
 #[derive(Clone)]
-struct Known {
+struct CoordinatorEndpoint {
     address: Arc<str>,
     channel: Channel,
 }
 
-struct Session {
+struct WriteSession {
     id: SessionId,
     sequence: u64,
     /// Time of the last use, in milliseconds on the monotonic clock.
     used_ms: u64,
 }
 
-impl Session {
+impl WriteSession {
     fn new(env: &Env) -> Self {
         Self {
             id: SessionId::random(&*env.random),
@@ -96,7 +96,7 @@ impl Session {
 }
 
 /// Name of the file that stores the fleet generation, next to the address cache.
-const GENERATION: &str = "generation.met";
+const GENERATION_FILE: &str = "generation.met";
 
 /// Idle time after which the client starts a new session. Coordinators expire a session after a
 /// day.
@@ -111,13 +111,13 @@ impl FleetClient {
         policy: RetryPolicy,
     ) -> Result<Arc<Self>, ApiError> {
         let client = Self::of_fleet(env, addresses, &tls.client(), tls.identity().fleet, policy)?;
-        client.shown.store(tls.facts().authority, Ordering::Relaxed);
+        client.shown.store(tls.certificate_metadata().authority, Ordering::Relaxed);
         Ok(client)
     }
 
     /// Like [`Self::new`], but caches discovered coordinator addresses in the file `memory`, which
     /// does not have to exist yet.
-    pub fn remembering(
+    pub fn with_address_cache(
         env: Env,
         addresses: Vec<String>,
         tls: &TlsMaterial,
@@ -125,13 +125,13 @@ impl FleetClient {
         memory: PathBuf,
     ) -> Result<Arc<Self>, ApiError> {
         let mut client = Self::build(env, addresses, &tls.client(), tls.identity().fleet, policy)?;
-        client.shown = AtomicU32::new(tls.facts().authority);
-        let met = met::read(&memory);
-        let generation_file = memory.with_file_name(GENERATION);
+        client.shown = AtomicU32::new(tls.certificate_metadata().authority);
+        let met = address_cache::read(&memory);
+        let generation_file = memory.with_file_name(GENERATION_FILE);
         client.newest = Mutex::new(Generation::read(&generation_file));
         client.generation_file = Some(generation_file);
         client.memory = Some(memory);
-        client.meet(&met);
+        client.set_discovered(&met);
         Ok(Arc::new(client))
     }
 
@@ -161,8 +161,8 @@ impl FleetClient {
             ));
         }
         let given = addresses.len();
-        let known = addresses.iter().map(|address| known(&env, tls, address)).collect();
-        let session = Mutex::new(Session::new(&env));
+        let known = addresses.iter().map(|address| new_endpoint(&env, tls, address)).collect();
+        let session = Mutex::new(WriteSession::new(&env));
         Ok(Self {
             fleet,
             env,
@@ -182,13 +182,13 @@ impl FleetClient {
 
     /// Returns each known coordinator's address with a client that calls only that coordinator,
     /// without retries.
-    pub fn each_alone(&self) -> Vec<(Arc<str>, Self)> {
-        let alone = |known: &Known| Self {
+    pub fn per_coordinator_clients(&self) -> Vec<(Arc<str>, Self)> {
+        let alone = |known: &CoordinatorEndpoint| Self {
             env: self.env.clone(),
             fleet: self.fleet,
             tls: self.tls.clone(),
             shown: AtomicU32::new(self.shown.load(Ordering::Relaxed)),
-            known: RwLock::new(vec![self::known(&self.env, &self.tls, &known.address)]),
+            known: RwLock::new(vec![self::new_endpoint(&self.env, &self.tls, &known.address)]),
             given: 1,
             memory: None,
             newest: Mutex::new(*self.newest.lock().unwrap_or_else(PoisonError::into_inner)),
@@ -196,7 +196,7 @@ impl FleetClient {
             trouble: Mutex::default(),
             preferred: AtomicUsize::new(0),
             policy: RetryPolicy { total_timeout: Duration::ZERO, ..self.policy },
-            session: Mutex::new(Session::new(&self.env)),
+            session: Mutex::new(WriteSession::new(&self.env)),
         };
         let all = self.known.read().unwrap_or_else(PoisonError::into_inner);
         all.iter().map(|known| (known.address.clone(), alone(known))).collect()
@@ -214,14 +214,14 @@ impl FleetClient {
     /// Updates the discovered coordinators from the fleet's current members. They are tried when
     /// the configured ones do not respond, and stay cached until the fleet reports different
     /// members.
-    pub async fn hear(&self, members: Vec<String>) {
-        if !self.meet(&members) {
+    pub async fn update_members(&self, members: Vec<String>) {
+        if !self.set_discovered(&members) {
             return;
         }
         let Some(memory) = self.memory.clone() else { return };
-        let addresses = self.met();
+        let addresses = self.discovered_addresses();
         let written = self.env.blocking("remember-coordinators", move || {
-            met::write(&memory, &addresses).map_err(|error| (memory, error))
+            address_cache::write(&memory, &addresses).map_err(|error| (memory, error))
         });
         // On failure, the addresses remain in memory until the process exits.
         if let Ok(Err((path, error))) = written.await {
@@ -230,18 +230,18 @@ impl FleetClient {
     }
 
     /// Returns the coordinators that were discovered and not configured.
-    pub fn met(&self) -> Vec<String> {
+    pub fn discovered_addresses(&self) -> Vec<String> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         known[self.given..].iter().map(|known| known.address.as_ref().to_owned()).collect()
     }
 
     /// Replaces the discovered coordinators and returns `true` if they changed. An empty list is
     /// ignored.
-    fn meet(&self, members: &[String]) -> bool {
+    fn set_discovered(&self, members: &[String]) -> bool {
         let mut all = self.known.write().unwrap_or_else(PoisonError::into_inner);
         let is_given = |address: &String| all[..self.given].iter().any(|k| *k.address == **address);
         let others: Vec<&String> =
-            members.iter().filter(|address| !is_given(address)).take(met::MAX).collect();
+            members.iter().filter(|address| !is_given(address)).take(address_cache::MAX).collect();
         let met = all[self.given..].iter().map(|known| &*known.address);
         if members.is_empty() || others.iter().map(|address| address.as_str()).eq(met) {
             return false;
@@ -250,7 +250,7 @@ impl FleetClient {
         all.extend(others.into_iter().map(|address| {
             // Reuse an existing channel.
             let same = before.iter().find(|known| *known.address == **address).cloned();
-            same.unwrap_or_else(|| known(&self.env, &self.tls, address))
+            same.unwrap_or_else(|| new_endpoint(&self.env, &self.tls, address))
         }));
         true
     }
@@ -282,35 +282,35 @@ impl FleetClient {
     /// such as streams.
     pub fn channel(&self) -> (Channel, Arc<str>) {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        let Known { address, channel } =
+        let CoordinatorEndpoint { address, channel } =
             &known[self.preferred.load(Ordering::Relaxed) % known.len()];
         (channel.clone(), address.clone())
     }
 
     /// Reconnects if the client certificate now comes from a different CA. Existing connections are
     /// valid only as long as their CA is.
-    pub fn show(&self, authority: u32) {
+    pub fn reconnect_if_ca_changed(&self, authority: u32) {
         if self.shown.swap(authority, Ordering::Relaxed) != authority {
-            self.connect_anew();
+            self.reconnect();
         }
     }
 
     /// Makes later calls open new connections, which present the current certificate.
-    pub fn connect_anew(&self) {
+    pub fn reconnect(&self) {
         let mut all = self.known.write().unwrap_or_else(PoisonError::into_inner);
         for one in all.iter_mut() {
-            *one = known(&self.env, &self.tls, &one.address);
+            *one = new_endpoint(&self.env, &self.tls, &one.address);
         }
     }
 
     /// Returns the error of an operation that is currently failing, if any.
-    pub fn trouble(&self) -> Option<ApiError> {
+    pub fn current_error(&self) -> Option<ApiError> {
         let trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
         trouble.values().next().cloned()
     }
 
     /// Records the current error of the operation `what`, or clears it.
-    pub fn note_trouble(&self, what: &str, why: Option<ApiError>) {
+    pub fn set_current_error(&self, what: &str, why: Option<ApiError>) {
         let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
         match why {
             Some(why) => drop(trouble.insert(what.to_owned(), why)),
@@ -329,7 +329,7 @@ impl FleetClient {
         {
             let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
             if said.is_before(*newest) {
-                return Err(self.older(address, said, *newest));
+                return Err(self.superseded_fleet_error(address, said, *newest));
             }
             if !newest.is_before(said) {
                 return Ok(());
@@ -345,7 +345,7 @@ impl FleetClient {
         Ok(())
     }
 
-    fn older(&self, address: &str, said: Generation, newest: Generation) -> ApiError {
+    fn superseded_fleet_error(&self, address: &str, said: Generation, newest: Generation) -> ApiError {
         let kept = match &self.generation_file {
             Some(path) => format!(
                 "; if the newer fleet has been permanently abandoned, remove {}",
@@ -366,18 +366,18 @@ impl FleetClient {
 
     /// Converts the status of a call that this client does not retry, such as a stream. A
     /// superseded fleet is reported as unavailable.
-    pub fn heard(&self, status: Status, address: &str) -> ApiError {
+    pub fn convert_status(&self, status: Status, address: &str) -> ApiError {
         let newest = *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         match Generation::of(status.metadata()) {
             Some(said) if said.is_before(newest) => {
-                ApiError::new(Code::Unavailable, self.older(address, said, newest).message())
+                ApiError::new(Code::Unavailable, self.superseded_fleet_error(address, said, newest).message())
             }
-            _ => heard(status),
+            _ => convert_status(status),
         }
     }
 
     /// Prefers the coordinator at `address`, if it is known.
-    pub fn turn_to(&self, address: &str) {
+    pub fn prefer(&self, address: &str) {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(at) = known.iter().position(|known| *known.address == *address) {
             self.preferred.store(at, Ordering::Relaxed);
@@ -385,7 +385,7 @@ impl FleetClient {
     }
 
     /// Switches to the next coordinator, for example after a stream has failed.
-    pub fn turn(&self) {
+    pub fn fail_over(&self) {
         self.preferred.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -437,7 +437,7 @@ impl FleetClient {
                     let said = Generation::of(response.metadata());
                     match self.require_newest(said, &address).await {
                         Ok(()) => {
-                            self.note_trouble(what, None);
+                            self.set_current_error(what, None);
                             return Ok((response.into_inner(), address));
                         }
                         Err(error) => (error, true),
@@ -446,7 +446,7 @@ impl FleetClient {
                 Ok(Err(status)) => {
                     let said = Generation::of(status.metadata());
                     let is_of_tls = tls_error(&status).is_some();
-                    let error = heard(status);
+                    let error = convert_status(status);
                     match self.require_newest(said, &address).await {
                         Ok(()) if is_of_tls || error.code() == Code::WrongFleet => (error, true),
                         Ok(()) => (error, false),
@@ -473,15 +473,15 @@ impl FleetClient {
                 false => out_of_reach = Some(error.clone()),
             }
             let error = match (&out_of_reach, &stranger) {
-                (Some(other), Some(stranger)) if goes_on => beside(other, stranger),
+                (Some(other), Some(stranger)) if goes_on => combine_errors(other, stranger),
                 _ => error,
             };
             if !goes_on || elapsed >= total {
-                self.note_trouble(what, None);
+                self.set_current_error(what, None);
                 return Err(error.during(what));
             }
             tracing::debug!(what, %address, code = %error.code(), %error, "retrying");
-            self.note_trouble(what, Some(error));
+            self.set_current_error(what, Some(error));
             self.move_on_from(&address);
             // Skip the backoff after first finding a misconfigured address, because the next one
             // may work.
@@ -510,13 +510,13 @@ impl FleetClient {
         };
         let gone = || ApiError::new(Code::Unavailable, format!("{address} is not a coordinator"));
         let answer = call(channel.ok_or_else(gone)?).await;
-        let answer = answer.map_err(|status| self.heard(status, address))?;
+        let answer = answer.map_err(|status| self.convert_status(status, address))?;
         self.require_newest(Generation::of(answer.metadata()), address).await?;
         Ok(answer.into_inner())
     }
 
     /// Returns the configured coordinator addresses.
-    pub fn given(&self) -> Vec<String> {
+    pub fn configured_addresses(&self) -> Vec<String> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         known[..self.given].iter().map(|known| known.address.as_ref().to_owned()).collect()
     }
@@ -528,13 +528,13 @@ impl FleetClient {
 
 /// Combines two errors. The unreachable coordinator's error sets the code, because the call is
 /// waiting for it, and the other error is appended.
-fn beside(out_of_reach: &ApiError, stranger: &ApiError) -> ApiError {
+fn combine_errors(out_of_reach: &ApiError, stranger: &ApiError) -> ApiError {
     ApiError::new(out_of_reach.code(), format!("{out_of_reach}; in addition, {stranger}"))
 }
 
 /// Converts a coordinator's status to an error. A local disk error becomes `Unavailable`, because
 /// another coordinator may be able to serve the request.
-pub fn heard(status: Status) -> ApiError {
+pub fn convert_status(status: Status) -> ApiError {
     let error = ApiError::from(status);
     match error.code() {
         Code::LocalIo => ApiError::new(Code::Unavailable, error.message()),
@@ -542,9 +542,9 @@ pub fn heard(status: Status) -> ApiError {
     }
 }
 
-fn known(env: &Env, tls: &ClientTls, address: &str) -> Known {
-    let channel = lazy_channel(env.net.clone(), address, tls.clone(), Deadlines::default());
-    Known { address: address.into(), channel }
+fn new_endpoint(env: &Env, tls: &ClientTls, address: &str) -> CoordinatorEndpoint {
+    let channel = lazy_channel(env.net.clone(), address, tls.clone(), ChannelTimeouts::default());
+    CoordinatorEndpoint { address: address.into(), channel }
 }
 
 #[cfg(test)]
@@ -579,11 +579,11 @@ mod tests {
     }
 
     #[test]
-    fn what_one_coordinators_disk_refuses_is_asked_of_another() {
+    fn what_fails_on_local_io_is_retryable_elsewhere() {
         for (code, expected) in
             [(Code::LocalIo, Code::Unavailable), (Code::Conflict, Code::Conflict)]
         {
-            let error = heard(ApiError::new(code, "cannot open /data/x").into());
+            let error = convert_status(ApiError::new(code, "cannot open /data/x").into());
             assert_eq!((error.code(), error.message()), (expected, "cannot open /data/x"));
         }
     }

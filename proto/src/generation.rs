@@ -12,7 +12,7 @@ use proto_types::LogTime;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
 use crate::error::ApiError;
-use crate::renewal::write_whole;
+use crate::renewal::write_atomically;
 
 /// The gRPC metadata key, set on every response including errors.
 const KEY: &str = "strongroom-generation";
@@ -44,7 +44,7 @@ impl Generation {
     }
 
     /// Adds the generation to response metadata.
-    pub fn tell(self, answer: &mut MetadataMap) {
+    pub fn add_to_metadata(self, answer: &mut MetadataMap) {
         if let Ok(value) = MetadataValue::<Ascii>::try_from(self.to_string()) {
             answer.insert(KEY, value);
         }
@@ -66,7 +66,7 @@ impl Generation {
     /// Saves the generation durably. The line is written twice to detect corruption, because one
     /// wrong digit could lock out the current fleet.
     pub(crate) fn write(self, path: &Path) -> Result<(), ApiError> {
-        write_whole(path, format!("{self}\n{self}\n").as_bytes())
+        write_atomically(path, format!("{self}\n{self}\n").as_bytes())
     }
 }
 
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn generation_is_older_by_its_number_unless_it_was_restored_later() {
+    fn generation_with_lower_number_is_older_unless_restored_later() {
         for (ours, theirs, expected) in [
             (of(0, 0), of(0, 0), false),
             (of(0, 0), of(1, 0), true),
@@ -117,14 +117,14 @@ mod tests {
         ] {
             assert_eq!(ours.is_before(theirs), expected, "{ours} {theirs}");
             let mut answer = MetadataMap::new();
-            ours.tell(&mut answer);
+            ours.add_to_metadata(&mut answer);
             assert_eq!(Generation::of(&answer), Some(ours));
         }
         assert_eq!(Generation::of(&MetadataMap::new()), None);
     }
 
     #[test]
-    fn generation_is_kept_and_a_damaged_one_is_not_a_high_one() {
+    fn generation_persists_and_damaged_file_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("generation.met");
         assert_eq!(Generation::read(&path), Generation::default());

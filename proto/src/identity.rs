@@ -43,7 +43,7 @@ impl Role {
 
 /// An authenticated coordinator, agent or user.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Party {
+pub enum Principal {
     /// A coordinator.
     Coordinator(NodeId),
     /// The agent of a workload cluster.
@@ -61,10 +61,10 @@ pub enum Party {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     pub fleet: FleetId,
-    pub party: Party,
+    pub party: Principal,
 }
 
-impl fmt::Display for Party {
+impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Coordinator(node) => write!(f, "coordinator {node}"),
@@ -85,11 +85,11 @@ impl Identity {
     pub fn dns_names(&self) -> Vec<String> {
         let fleet = self.fleet;
         match &self.party {
-            Party::Coordinator(node) => {
+            Principal::Coordinator(node) => {
                 vec![format!("{node}.coordinator.{fleet}.{SUFFIX}"), coordinator_server_name(fleet)]
             }
-            Party::Agent(cluster) => vec![format!("{cluster}.agent.{fleet}.{SUFFIX}")],
-            Party::Operator { name, role } => {
+            Principal::Agent(cluster) => vec![format!("{cluster}.agent.{fleet}.{SUFFIX}")],
+            Principal::Operator { name, role } => {
                 vec![format!("{name}.{}.operator.{fleet}.{SUFFIX}", role.as_str())]
             }
         }
@@ -122,13 +122,13 @@ impl Identity {
     fn from_dns_name(name: &str) -> Option<Self> {
         let labels: Vec<&str> = name.strip_suffix(SUFFIX)?.strip_suffix('.')?.split('.').collect();
         let (party, fleet) = match labels.as_slice() {
-            [node, "coordinator", fleet] => (Party::Coordinator(node.parse().ok()?), fleet),
-            [cluster, "agent", fleet] => (Party::Agent(cluster.parse().ok()?), fleet),
+            [node, "coordinator", fleet] => (Principal::Coordinator(node.parse().ok()?), fleet),
+            [cluster, "agent", fleet] => (Principal::Agent(cluster.parse().ok()?), fleet),
             [name, role, "operator", fleet] => {
                 let role = [Role::Viewer, Role::Operator, Role::Admin]
                     .into_iter()
                     .find(|known| known.as_str() == *role)?;
-                (Party::Operator { name: (*name).to_owned(), role }, fleet)
+                (Principal::Operator { name: (*name).to_owned(), role }, fleet)
             }
             _ => return None,
         };
@@ -144,9 +144,9 @@ mod tests {
     fn identities_round_trip_through_dns_names() {
         let fleet = FleetId::from_bytes([7; 16]);
         for party in [
-            Party::Coordinator(NodeId::new(3)),
-            Party::Agent(ClusterId::from_bytes([9; 16])),
-            Party::Operator { name: "ann".into(), role: Role::Admin },
+            Principal::Coordinator(NodeId::new(3)),
+            Principal::Agent(ClusterId::from_bytes([9; 16])),
+            Principal::Operator { name: "ann".into(), role: Role::Admin },
         ] {
             let identity = Identity { fleet, party };
             let names = identity.dns_names();

@@ -15,14 +15,14 @@ pub mod identity;
 pub mod input_file;
 pub mod local_socket;
 pub mod metric;
-pub mod pages;
-mod pinned;
+pub mod pagination;
+mod tls_pinning;
 pub mod reload;
 pub mod renewal;
 pub mod schedule;
-pub mod seldom;
+pub mod log_throttle;
 pub mod serving;
-pub mod succession;
+pub mod ca_rotation;
 pub mod tls;
 mod trust;
 

@@ -77,7 +77,7 @@ pub const SECONDS: [f64; 21] = [
 ];
 
 /// Interval between updates of the process metrics.
-pub const PROCESS_EVERY: Duration = Duration::from_secs(5);
+pub const PROCESS_METRICS_INTERVAL: Duration = Duration::from_secs(5);
 /// Linux reports process times in hundredths of a second, regardless of the kernel's tick rate.
 const TICKS_PER_SECOND: u64 = 100;
 
@@ -99,14 +99,14 @@ pub fn process(began: LogTime) -> Vec<(Metric, u64)> {
     let read = |name| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
     // Do not count the descriptor used to list the directory.
     let open = std::fs::read_dir("/proc/self/fd").map(|all| all.count().saturating_sub(1) as u64);
-    let told = figures(&read("stat"), &read("status"), &read("limits")).into_iter();
+    let told = parse_proc_files(&read("stat"), &read("status"), &read("limits")).into_iter();
     let told = told.chain([(OPEN_FILES, open.ok()), (STARTED, Some(began.as_millis() / 1000))]);
     let metric = |name| COMMON.iter().copied().find(|metric| metric.name == name);
     told.filter_map(|(name, value)| metric(name).zip(value)).collect()
 }
 
 /// Parses the contents of the `/proc/self` files as described in proc(5).
-fn figures(stat: &str, status: &str, limits: &str) -> [(&'static str, Option<u64>); 5] {
+fn parse_proc_files(stat: &str, status: &str, limits: &str) -> [(&'static str, Option<u64>); 5] {
     // The second field is the program name in parentheses, and may contain any character.
     let field = |number: usize| -> Option<u64> {
         stat.rsplit_once(')')?.1.split_whitespace().nth(number - 3)?.parse().ok()
@@ -130,15 +130,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_of_a_process_are_read_whatever_its_name_is() {
+    fn metrics_are_parsed_for_any_process_name() {
         let stat =
             "7 (a) b (c) S 1 7 7 0 -1 4194304 84 0 0 0 250 160 9 9 20 0 12 0 4500 2654208 229 0";
         let status = "VmHWM:\t 9 kB\nVmRSS:\t     916 kB\n";
         let limits =
             "Max processes 5 6 processes\nMax open files            1024    4096   files\n";
-        let told = figures(stat, status, limits).map(|(_, value)| value);
+        let told = parse_proc_files(stat, status, limits).map(|(_, value)| value);
         assert_eq!(told, [4, 916 * 1024, 2_654_208, 12, 1024].map(Some));
-        assert_eq!(figures("", "", "").map(|(_, value)| value), [None; 5]);
+        assert_eq!(parse_proc_files("", "", "").map(|(_, value)| value), [None; 5]);
         assert_eq!(process(LogTime::ZERO).len(), 7);
     }
 }

@@ -11,25 +11,25 @@ use crate::error::ApiError;
 use crate::tls::{TlsFiles, TlsMaterial};
 
 /// Process-wide, because reloads are triggered by a signal.
-static ASKED: LazyLock<watch::Sender<()>> = LazyLock::new(|| watch::Sender::new(()));
+static RELOAD_REQUESTS: LazyLock<watch::Sender<()>> = LazyLock::new(|| watch::Sender::new(()));
 
 /// Requests a reload.
-pub fn ask() {
-    ASKED.send_replace(());
+pub fn request() {
+    RELOAD_REQUESTS.send_replace(());
 }
 
 /// Reloads the certificate files on each request. Runs until dropped.
-pub async fn follow(env: &Env, files: &TlsFiles, tls: &TlsMaterial) {
-    let mut asked = ASKED.subscribe();
+pub async fn run(env: &Env, files: &TlsFiles, tls: &TlsMaterial) {
+    let mut asked = RELOAD_REQUESTS.subscribe();
     // The sender is never dropped.
     while asked.changed().await.is_ok() {
         let at = files.clone();
         let read = env.blocking("read-certificate", move || at.load()).await;
         let read = read.map_err(|error| ApiError::new(Code::Internal, error.to_string()));
-        match read.flatten().and_then(|read| tls.take_over(&read)) {
+        match read.flatten().and_then(|read| tls.replace_from(&read)) {
             Ok(true) => tracing::info!(
                 event = "certificate_reread",
-                ends_ms = tls.facts().ends.as_millis(),
+                ends_ms = tls.certificate_metadata().ends.as_millis(),
                 "certificate reloaded"
             ),
             Ok(false) => {

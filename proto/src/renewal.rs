@@ -26,15 +26,15 @@ use crate::authority::{PrivateKey, certificate_pem};
 use crate::env::Env;
 use crate::error::ApiError;
 use crate::fleet_client::FleetClient;
-use crate::succession::{Authorities, follow};
+use crate::ca_rotation::{CaHistory, resolve_trusted_roots};
 use crate::tls::{TlsFiles, TlsMaterial};
 use crate::v1;
 use crate::v1::enrolment_client::EnrolmentClient;
 
 /// Maximum interval between renewal checks, because the clock can be changed and the machine can be
 /// suspended.
-const LOOK_MAX: Duration = Duration::from_secs(600);
-const LOOK_MIN: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 const DELAY_MIN: Duration = Duration::from_millis(500);
 const DELAY_MAX: Duration = Duration::from_secs(600);
 
@@ -43,12 +43,12 @@ const DELAY_MAX: Duration = Duration::from_secs(600);
 ///
 /// `ask` submits a certificate signing request (PKCS#10, DER) and returns the PEM chain. `look`
 /// returns the fleet's CAs, or `None` if the fleet uses an external CA.
-pub async fn keep<F, Fut, L, Look>(env: &Env, files: &TlsFiles, tls: &TlsMaterial, ask: F, look: L)
+pub async fn run_renewal_loop<F, Fut, L, Look>(env: &Env, files: &TlsFiles, tls: &TlsMaterial, ask: F, look: L)
 where
     F: Fn(Vec<u8>) -> Fut,
     Fut: Future<Output = Result<String, ApiError>>,
     L: Fn() -> Look,
-    Look: Future<Output = Result<Option<Authorities>, ApiError>>,
+    Look: Future<Output = Result<Option<CaHistory>, ApiError>>,
 {
     let mut delays = delays();
     loop {
@@ -66,28 +66,28 @@ where
                 false
             }
         };
-        let facts = tls.facts();
-        let left_ms = facts.renews().millis_since(env.clock.now());
+        let facts = tls.certificate_metadata();
+        let left_ms = facts.renewal_time().millis_since(env.clock.now());
         if left_ms > 0 && !is_behind {
             // Check short-lived certificates more often.
             let look = Duration::from_millis(facts.ends.millis_since(facts.made) / 12);
-            let look = look.clamp(LOOK_MIN, LOOK_MAX);
+            let look = look.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX);
             pause(tls, Duration::from_millis(left_ms).min(look)).await;
             continue;
         }
-        match once(env, files, tls, &ask).await {
+        match renew_now(env, files, tls, &ask).await {
             Ok(()) => {
                 delays = self::delays();
-                let ends_ms = tls.facts().ends.as_millis();
+                let ends_ms = tls.certificate_metadata().ends.as_millis();
                 tracing::info!(
                     event = "certificate_renewed",
                     ends_ms,
-                    authority = tls.facts().authority,
+                    authority = tls.certificate_metadata().authority,
                     "certificate renewed"
                 );
                 // Avoid a busy loop if the coordinator does not have the new CA yet.
-                if is_behind && tls.facts().authority == facts.authority {
-                    tokio::time::sleep(LOOK_MIN).await;
+                if is_behind && tls.certificate_metadata().authority == facts.authority {
+                    tokio::time::sleep(CHECK_INTERVAL_MIN).await;
                 }
             }
             Err(error) => {
@@ -103,7 +103,7 @@ where
 async fn pause(tls: &TlsMaterial, time: Duration) {
     tokio::select! {
         () = tokio::time::sleep(time) => {}
-        () = tls.taken_over() => {}
+        () = tls.wait_for_replacement() => {}
     }
 }
 
@@ -118,30 +118,30 @@ pub async fn follow_authority(
     env: &Env,
     files: &TlsFiles,
     tls: &TlsMaterial,
-    said: &Authorities,
+    said: &CaHistory,
 ) -> Result<bool, ApiError> {
     // The first CA has no predecessor, so there are no links to follow.
     if said.number == 0 {
         return Ok(false);
     }
     let before = tls.trusted();
-    let from_now_on = follow(&before, said)?;
+    let from_now_on = resolve_trusted_roots(&before, said)?;
     if from_now_on != before {
         let (at, roots) = (files.clone(), from_now_on.clone());
         let written = env.blocking("replace-ca", move || at.replace_ca(&roots)).await;
         written.map_err(|error| ApiError::new(Code::Internal, error.to_string()))??;
-        tls.trust_from_now_on(from_now_on)?;
+        tls.set_trusted_roots(from_now_on)?;
         tracing::info!(
             event = "authority_followed",
             number = said.number,
             "switched to the fleet's new CA, which the previous CA signed"
         );
     }
-    Ok(tls.facts().authority < said.number)
+    Ok(tls.certificate_metadata().authority < said.number)
 }
 
 /// Fetches the fleet's CAs. Returns `None` if the fleet uses an external CA.
-pub async fn look(client: &FleetClient) -> Result<Option<Authorities>, ApiError> {
+pub async fn fetch_authorities(client: &FleetClient) -> Result<Option<CaHistory>, ApiError> {
     let said = client
         .call("fetching the CA", |channel| async move {
             // The list of principals that still use the previous CA is not needed here.
@@ -153,7 +153,7 @@ pub async fn look(client: &FleetClient) -> Result<Option<Authorities>, ApiError>
 }
 
 /// Requests a certificate for a new key under the client's current identity.
-pub async fn ask(client: &FleetClient, request: Vec<u8>) -> Result<String, ApiError> {
+pub async fn request_certificate(client: &FleetClient, request: Vec<u8>) -> Result<String, ApiError> {
     let request = v1::RenewCertificateRequest { request: request.into() };
     let renewed = client
         .call("renewing the certificate", |channel| {
@@ -178,7 +178,7 @@ fn delays() -> ExponentialBackoff {
 /// # Errors
 /// Fails if the fleet rejects the request, the new certificate is not for this principal, or a file
 /// cannot be written. The old certificate then stays in use.
-pub async fn once<F, Fut>(
+pub async fn renew_now<F, Fut>(
     env: &Env,
     files: &TlsFiles,
     tls: &TlsMaterial,
@@ -194,16 +194,16 @@ where
     let key = env.blocking("next-key", move || at.next_key()).await.map_err(panicked)??;
     let chain = ask(key.request()?).await?;
     // Validate the new certificate before replacing the working one.
-    let renewed = tls.certified(&chain, &key)?;
+    let renewed = tls.validate_replacement(&chain, &key)?;
     let at = files.clone();
     env.blocking("renew", move || at.replace(&chain)).await.map_err(panicked)??;
-    tls.use_from_now_on(renewed);
+    tls.set_certificate(renewed);
     Ok(())
 }
 
 impl TlsFiles {
     fn key_next(&self) -> PathBuf {
-        beside(&self.key)
+        staged_path(&self.key)
     }
 
     /// Returns the key for the next certificate: the one left by an interrupted attempt, or a new
@@ -214,10 +214,10 @@ impl TlsFiles {
             // Discard a partially written key.
             Ok(text) => match PrivateKey::from_pem(&text) {
                 Ok(key) => return Ok(key),
-                Err(_) => std::fs::remove_file(&path).map_err(|error| failed(&path, &error))?,
+                Err(_) => std::fs::remove_file(&path).map_err(|error| renewal_io_error(&path, &error))?,
             },
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(failed(&path, &error)),
+            Err(error) => return Err(renewal_io_error(&path, &error)),
         }
         let key = PrivateKey::generate()?;
         self.write_next_key(&key)?;
@@ -226,14 +226,14 @@ impl TlsFiles {
 
     /// Durably stores `key` as the key for the next certificate.
     pub fn write_next_key(&self, key: &PrivateKey) -> Result<(), ApiError> {
-        let path = write_beside(&self.key, key.to_pem().as_bytes())?;
+        let path = write_staged(&self.key, key.to_pem().as_bytes())?;
         sync_parent(&path)
     }
 
     /// Durably replaces the certificate with `chain` and the key with [`TlsFiles::next_key`]. On
     /// failure, either the old or the new pair is intact.
     pub fn replace(&self, chain: &str) -> Result<(), ApiError> {
-        let next = write_beside(&self.certificate, chain.as_bytes())?;
+        let next = write_staged(&self.certificate, chain.as_bytes())?;
         rename(&next, &self.certificate)?;
         self.adopt_next_key()
     }
@@ -241,7 +241,7 @@ impl TlsFiles {
     /// Durably replaces the trusted roots (DER). On failure, the old file is intact.
     pub fn replace_ca(&self, roots: &[Vec<u8>]) -> Result<(), ApiError> {
         let text: String = roots.iter().map(|root| certificate_pem(root)).collect();
-        write_whole(&self.ca, text.as_bytes())
+        write_atomically(&self.ca, text.as_bytes())
     }
 
     /// Completes a [`TlsFiles::replace`] that was interrupted after replacing the certificate.
@@ -250,12 +250,12 @@ impl TlsFiles {
     }
 
     /// Returns the PEM key left by an interrupted renewal.
-    pub fn left_key(&self) -> Option<Zeroizing<Vec<u8>>> {
+    pub fn staged_key(&self) -> Option<Zeroizing<Vec<u8>>> {
         std::fs::read(self.key_next()).ok().map(Zeroizing::new)
     }
 }
 
-fn beside(path: &Path) -> PathBuf {
+fn staged_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".next");
     path.with_file_name(name)
@@ -263,14 +263,14 @@ fn beside(path: &Path) -> PathBuf {
 
 /// Atomically and durably writes a file with mode 0600, preserving the previous file's owner. On
 /// failure, the previous file is intact.
-pub fn write_whole(path: &Path, content: &[u8]) -> Result<(), ApiError> {
-    let next = write_beside(path, content)?;
+pub fn write_atomically(path: &Path, content: &[u8]) -> Result<(), ApiError> {
+    let next = write_staged(path, content)?;
     rename(&next, path)
 }
 
 /// Writes the replacement for `path` next to it, with mode 0600.
-fn write_beside(path: &Path, content: &[u8]) -> Result<PathBuf, ApiError> {
-    let next = beside(path);
+fn write_staged(path: &Path, content: &[u8]) -> Result<PathBuf, ApiError> {
+    let next = staged_path(path);
     let write = || {
         // Always create a new file, so that root does not write through a symlink planted by the
         // directory's owner.
@@ -280,17 +280,17 @@ fn write_beside(path: &Path, content: &[u8]) -> Result<PathBuf, ApiError> {
         }
         let mut options = std::fs::OpenOptions::new();
         let mut file = options.write(true).create_new(true).mode(0o600).open(&next)?;
-        give_to_owner_of(path, &file)?;
+        copy_owner(path, &file)?;
         file.write_all(content)?;
         file.sync_all()
     };
-    write().map_err(|error| failed(&next, &error))?;
+    write().map_err(|error| renewal_io_error(&next, &error))?;
     Ok(next)
 }
 
 /// Copies the previous file's owner, because root may renew files for a service that runs as
 /// another user.
-fn give_to_owner_of(before: &Path, file: &File) -> std::io::Result<()> {
+fn copy_owner(before: &Path, file: &File) -> std::io::Result<()> {
     let owner = match std::fs::metadata(before) {
         Ok(found) => (found.uid(), found.gid()),
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -309,7 +309,7 @@ fn give_to_owner_of(before: &Path, file: &File) -> std::io::Result<()> {
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), ApiError> {
-    std::fs::rename(from, to).map_err(|error| failed(to, &error))?;
+    std::fs::rename(from, to).map_err(|error| renewal_io_error(to, &error))?;
     sync_parent(to)
 }
 
@@ -317,10 +317,10 @@ fn sync_parent(path: &Path) -> Result<(), ApiError> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     std::fs::File::open(parent.unwrap_or(Path::new(".")))
         .and_then(|directory| directory.sync_all())
-        .map_err(|error| failed(path, &error))
+        .map_err(|error| renewal_io_error(path, &error))
 }
 
-fn failed(path: &Path, error: &std::io::Error) -> ApiError {
+fn renewal_io_error(path: &Path, error: &std::io::Error) -> ApiError {
     ApiError::new(
         Code::LocalIo,
         format!("cannot renew the certificate: {}: {error}", path.display()),

@@ -7,32 +7,32 @@ use proto_types::env::{Clock, SystemClock, SystemRandom};
 use proto_types::{FleetId, NodeId};
 
 use super::*;
-use crate::authority::{Intermediate, Root, Term, certificate_pem};
-use crate::identity::{Identity, Party};
+use crate::authority::{IntermediateCa, RootCa, CertificateTerms, certificate_pem};
+use crate::identity::{Identity, Principal};
 
 const FLEET: FleetId = FleetId::from_bytes([7; 16]);
 
-struct Place {
+struct RenewalFixture {
     files: TlsFiles,
-    intermediate: Intermediate,
+    intermediate: IntermediateCa,
     directory: tempfile::TempDir,
 }
 
 fn identity(node: u64) -> Identity {
-    Identity { fleet: FLEET, party: Party::Coordinator(NodeId::new(node)) }
+    Identity { fleet: FLEET, party: Principal::Coordinator(NodeId::new(node)) }
 }
 
-impl Place {
+impl RenewalFixture {
     fn new() -> Self {
         crate::tls::install_crypto_provider();
         let now = SystemClock.now();
-        let root = Root::create(FLEET, 0, now, &SystemRandom).unwrap();
+        let root = RootCa::create(FLEET, 0, now, &SystemRandom).unwrap();
         let intermediate = root.intermediate(FLEET, 0, now, &SystemRandom).unwrap();
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| directory.path().join(name);
         let files = TlsFiles { ca: at("ca"), certificate: at("crt"), key: at("key") };
         let key = PrivateKey::generate().unwrap();
-        let term = Term { generation: 1, life_ms: 60_000 };
+        let term = CertificateTerms { generation: 1, life_ms: 60_000 };
         let certified =
             intermediate.certify(&identity(1), &key, &term, now, &SystemRandom).unwrap();
         std::fs::write(&files.ca, certificate_pem(root.certificate())).unwrap();
@@ -46,7 +46,7 @@ impl Place {
     }
 
     fn sign_for(&self, request: &[u8], node: u64, life_ms: u64) -> String {
-        let term = Term { generation: 1, life_ms };
+        let term = CertificateTerms { generation: 1, life_ms };
         let identity = identity(node);
         let signed = self.intermediate.certify_request(
             &identity,
@@ -68,13 +68,13 @@ impl Place {
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_is_used_and_on_the_disk_with_its_new_key() {
-    let place = Place::new();
+async fn a_renewal_stores_and_uses_new_certificate_and_key() {
+    let place = RenewalFixture::new();
     let env = Env::system();
     let tls = place.files.load().unwrap();
     let old = (tls.certificate(), std::fs::read(&place.files.key).unwrap());
     let ask = |request: Vec<u8>| std::future::ready(Ok(place.sign(&request, 1)));
-    once(&env, &place.files, &tls, &ask).await.unwrap();
+    renew_now(&env, &place.files, &tls, &ask).await.unwrap();
     let new = (tls.certificate(), std::fs::read(&place.files.key).unwrap());
     assert_ne!(old.0, new.0);
     assert_ne!(old.1, new.1, "a new key each time");
@@ -86,8 +86,8 @@ async fn a_renewed_certificate_is_used_and_on_the_disk_with_its_new_key() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_somebody_else_put_there_is_renewed_in_its_own_time() {
-    let place = Place::new();
+async fn a_replaced_certificate_is_renewed_on_its_own_schedule() {
+    let place = RenewalFixture::new();
     let env = Env::system();
     let tls = place.files.load().unwrap();
     let asked = std::cell::Cell::new(0);
@@ -96,13 +96,13 @@ async fn a_certificate_that_somebody_else_put_there_is_renewed_in_its_own_time()
         std::future::ready(Ok(place.sign(&request, 1)))
     };
     // This certificate is long-lived, so it is checked only every 50 seconds.
-    once(&env, &place.files, &tls, &ask).await.unwrap();
-    let kept = keep(&env, &place.files, &tls, ask, || std::future::ready(Ok(None)));
+    renew_now(&env, &place.files, &tls, &ask).await.unwrap();
+    let kept = run_renewal_loop(&env, &place.files, &tls, ask, || std::future::ready(Ok(None)));
     let replaced = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         let key = place.files.next_key().unwrap();
         place.files.replace(&place.sign_for(&key.request().unwrap(), 1, 6000)).unwrap();
-        assert!(tls.take_over(&place.files.load().unwrap()).unwrap());
+        assert!(tls.replace_from(&place.files.load().unwrap()).unwrap());
         while asked.get() < 2 {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -114,12 +114,12 @@ async fn a_certificate_that_somebody_else_put_there_is_renewed_in_its_own_time()
 }
 
 #[tokio::test]
-async fn what_is_not_this_partys_certificate_replaces_nothing() {
-    let place = Place::new();
+async fn what_fails_validation_does_not_replace_the_certificate() {
+    let place = RenewalFixture::new();
     let env = Env::system();
     let tls = place.files.load().unwrap();
     let before = tls.certificate();
-    let stranger = Place::new();
+    let stranger = RenewalFixture::new();
     let keys = RefCell::new(Vec::new());
     for kind in 0..3 {
         let ask = |request: Vec<u8>| {
@@ -132,7 +132,7 @@ async fn what_is_not_this_partys_certificate_replaces_nothing() {
             };
             async { Ok(chain) }
         };
-        let refused = once(&env, &place.files, &tls, &ask).await.unwrap_err();
+        let refused = renew_now(&env, &place.files, &tls, &ask).await.unwrap_err();
         assert_eq!(refused.code(), Code::Unauthenticated, "{kind}: {refused}");
         assert_eq!(tls.certificate(), before, "{kind}");
         assert_eq!(place.files.load().unwrap().certificate(), before, "{kind}");
@@ -142,15 +142,15 @@ async fn what_is_not_this_partys_certificate_replaces_nothing() {
 }
 
 #[tokio::test]
-async fn a_renewal_cut_off_at_any_moment_leaves_a_pair_that_fits() {
+async fn a_renewal_interrupted_anywhere_leaves_a_matching_pair() {
     for cut in 0..4 {
-        let place = Place::new();
+        let place = RenewalFixture::new();
         let before = place.files.load().unwrap().certificate();
         let key = place.files.next_key().unwrap();
         let chain = place.sign(&key.request().unwrap(), 1);
         match cut {
             0 => {}
-            1 => std::fs::write(beside(&place.files.certificate), &chain[..99]).unwrap(),
+            1 => std::fs::write(staged_path(&place.files.certificate), &chain[..99]).unwrap(),
             2 => std::fs::write(&place.files.certificate, &chain).unwrap(),
             _ => place.files.replace(&chain).unwrap(),
         }
@@ -159,19 +159,19 @@ async fn a_renewal_cut_off_at_any_moment_leaves_a_pair_that_fits() {
         // The next renewal succeeds from that state.
         let tls = place.files.load().unwrap();
         let ask = |request: Vec<u8>| std::future::ready(Ok(place.sign(&request, 1)));
-        once(&Env::system(), &place.files, &tls, &ask).await.unwrap();
+        renew_now(&Env::system(), &place.files, &tls, &ask).await.unwrap();
         assert_eq!(place.files.load().unwrap().certificate(), tls.certificate());
         assert_eq!(place.names(), ["ca", "crt", "key"], "{cut}");
     }
     // A partial key left by a full disk is discarded.
-    let place = Place::new();
+    let place = RenewalFixture::new();
     std::fs::write(place.files.key_next(), "-----BEGIN").unwrap();
     place.files.next_key().unwrap();
 }
 
 #[tokio::test]
-async fn what_is_renewed_belongs_to_whom_the_one_before_belonged() {
-    let place = Place::new();
+async fn what_is_renewed_keeps_its_file_owner() {
+    let place = RenewalFixture::new();
     let owner = |path: &Path| path.metadata().map(|found| (found.uid(), found.gid())).unwrap();
     let all = [&place.files.ca, &place.files.certificate, &place.files.key];
     // Only root can create files for another user. Other users renew their own.
@@ -186,7 +186,7 @@ async fn what_is_renewed_belongs_to_whom_the_one_before_belonged() {
     let ask = |request: Vec<u8>| std::future::ready(Ok(place.sign(&request, 1)));
     place.files.next_key().unwrap();
     assert_eq!(owner(&place.files.key_next()), expected, "an interrupted run's, too");
-    once(&Env::system(), &place.files, &tls, &ask).await.unwrap();
+    renew_now(&Env::system(), &place.files, &tls, &ask).await.unwrap();
     place.files.replace_ca(&tls.trusted()).unwrap();
     for path in all {
         assert_eq!(owner(path), expected, "{}", path.display());
@@ -195,11 +195,11 @@ async fn what_is_renewed_belongs_to_whom_the_one_before_belonged() {
 }
 
 #[test]
-fn a_renewal_writes_through_no_link() {
-    let place = Place::new();
+fn a_renewal_does_not_follow_symlinks() {
+    let place = RenewalFixture::new();
     let other = place.directory.path().join("other");
     std::fs::write(&other, "not ours").unwrap();
-    symlink(&other, beside(&place.files.ca)).unwrap();
+    symlink(&other, staged_path(&place.files.ca)).unwrap();
     place.files.replace_ca(&place.files.load().unwrap().trusted()).unwrap();
     assert_eq!(std::fs::read(&other).unwrap(), b"not ours");
     assert!(!place.files.ca.is_symlink());

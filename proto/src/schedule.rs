@@ -8,7 +8,7 @@ use jiff::{Timestamp, Zoned};
 use proto_types::LogTime;
 
 /// The syntax hint appended to errors about a pattern.
-const WRITE: &str = "use five cron fields (minute hour day month weekday), such as \"30 2 * * *\"";
+const SYNTAX_HINT: &str = "use five cron fields (minute hour day month weekday), such as \"30 2 * * *\"";
 
 /// A cron pattern in a time zone.
 #[derive(Debug, Clone)]
@@ -26,16 +26,16 @@ impl Schedule {
     /// never matches is also rejected.
     pub fn parse(pattern: &str, zone: &str) -> Result<Self, String> {
         let parser = CronParser::builder().seconds(Seconds::Optional).build();
-        let refused = |what: &str| format!("schedule: {pattern:?}: {what}; {WRITE}");
+        let refused = |what: &str| format!("schedule: {pattern:?}: {what}; {SYNTAX_HINT}");
         let cron = parser.parse(pattern).map_err(|error| refused(&error.to_string()))?;
         let fields: Vec<&str> = pattern.split_whitespace().collect();
-        if fields.len() > 5 && !names_seconds(&fields) {
+        if fields.len() > 5 && !starts_with_seconds(&fields) {
             return Err(refused(
                 "too many fields: the first would be read as seconds, so the schedule would run \
                  more often than intended",
             ));
         }
-        if let Some(wide) = wide_step(&fields) {
+        if let Some(wide) = oversized_step(&fields) {
             return Err(refused(&wide));
         }
         let zone = if zone == "UTC" {
@@ -55,8 +55,8 @@ impl Schedule {
     }
 
     /// Formats the next few run times after `now`, which are easier to check than the pattern.
-    pub fn told(&self, now: LogTime) -> String {
-        let times = std::iter::successors(self.next(now), |time| self.next(*time)).take(TOLD);
+    pub fn format_upcoming(&self, now: LogTime) -> String {
+        let times = std::iter::successors(self.next(now), |time| self.next(*time)).take(UPCOMING_COUNT);
         let told = times.filter_map(|time| self.zoned(time));
         let told = told.map(|time| time.strftime("%a %Y-%m-%d %H:%M:%S %:z").to_string());
         told.collect::<Vec<_>>().join(", ")
@@ -81,14 +81,14 @@ impl Schedule {
 }
 
 /// Number of upcoming run times to display.
-const TOLD: usize = 3;
+const UPCOMING_COUNT: usize = 3;
 
 /// Number of possible values for each field: minute, hour, day, month and weekday.
 const VALUES: [u32; 5] = [60, 24, 31, 12, 7];
 
 /// Describes a step that exceeds its field's range. For example, `*/90` for minutes would run every
 /// hour, because counting restarts each hour.
-fn wide_step(fields: &[&str]) -> Option<String> {
+fn oversized_step(fields: &[&str]) -> Option<String> {
     // A leading seconds field has as many values as the minutes field.
     let values = VALUES[..1].iter().filter(|_| fields.len() > 5).chain(&VALUES);
     fields.iter().zip(values).find_map(|(field, values)| {
@@ -107,7 +107,7 @@ fn wide_step(fields: &[&str]) -> Option<String> {
 ///
 /// `30 2 * * * *` and `30 2 1 * * *` most likely mean 02:30 with one field too many. A seventh
 /// field must be a wildcard, because a schedule limited to certain years would eventually stop.
-fn names_seconds(fields: &[&str]) -> bool {
+fn starts_with_seconds(fields: &[&str]) -> bool {
     let is_any = |field: &&str| matches!(*field, "*" | "?");
     let names_hour = fields[0].bytes().all(|b| b == b'0') && !is_any(&fields[2]);
     let is_of_seconds = fields[0].starts_with('*') && fields[1..].iter().all(is_any);
@@ -141,7 +141,7 @@ mod tests {
         }
         let weekly = Schedule::parse("0 4 * * SUN", "UTC").unwrap();
         assert_eq!(weekly.last(at("2026-11-21T14:05:00Z")), Some(at("2026-11-15T04:00:00Z")));
-        let told = zoned.told(at("2026-12-24T12:00:00Z"));
+        let told = zoned.format_upcoming(at("2026-12-24T12:00:00Z"));
         let expected = "Fri 2026-12-25 02:30:00 +01:00, Sat 2026-12-26 02:30:00 +01:00, Sun";
         assert!(told.starts_with(expected), "{told}");
         for (pattern, zone, key) in [
@@ -154,7 +154,7 @@ mod tests {
         }
     }
     #[test]
-    fn a_schedule_comes_due_as_it_looks_or_is_refused() {
+    fn a_schedule_runs_as_written_or_is_rejected() {
         let often = |pattern: &str| {
             let schedule = Schedule::parse(pattern, "UTC")?;
             let first = schedule.next(at("2026-12-24T14:05:00Z")).unwrap();
@@ -201,7 +201,7 @@ mod tests {
             ("0 30 2 31 2 *", "never runs"),
         ] {
             let refused = often(pattern).unwrap_err();
-            assert!(refused.contains(said) && refused.ends_with(WRITE), "{refused}");
+            assert!(refused.contains(said) && refused.ends_with(SYNTAX_HINT), "{refused}");
         }
     }
 }

@@ -13,17 +13,17 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::env::Connection;
-use crate::identity::{Identity, Party};
+use crate::identity::{Identity, Principal};
 
 /// TLS handshake timeout, which limits how long an idle client can hold a socket.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of concurrent handshakes. A lower limit would let a few idle clients block all
 /// others. The connection limits are the effective bound.
-const HANDSHAKES: usize = 1 << 16;
+const HANDSHAKES_MAX: usize = 1 << 16;
 
 /// Limits on concurrent connections, counted from the start of the handshake.
 #[derive(Debug, Clone, Copy)]
-pub struct Doors {
+pub struct ConnectionLimits {
     /// Maximum number of connections in total.
     pub all: usize,
     /// Maximum number of connections per IP address. An IPv6 /64 network counts as one address,
@@ -33,10 +33,10 @@ pub struct Doors {
 
 /// Number of connections reserved for coordinators and users. At most half of the total is
 /// reserved.
-const NOT_FOR_AGENTS: usize = 64;
+const RESERVED_CONNECTIONS: usize = 64;
 
 #[derive(Debug, Default)]
-struct Inside {
+struct ConnectionCounts {
     all: usize,
     agents: usize,
     by_address: HashMap<IpAddr, usize>,
@@ -44,11 +44,11 @@ struct Inside {
 
 /// Tracks the open connections. Clones share the counters.
 #[derive(Debug, Clone, Default)]
-pub struct Held(Arc<Mutex<Inside>>);
+pub struct ConnectionTracker(Arc<Mutex<ConnectionCounts>>);
 
 /// The usage of a connection limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Taken {
+pub struct ConnectionUsage {
     /// Number of open connections.
     pub held: usize,
     /// Maximum number of connections.
@@ -57,16 +57,16 @@ pub struct Taken {
 
 /// A permit for one connection, released on drop.
 #[derive(Debug)]
-struct Place {
-    inside: Arc<Mutex<Inside>>,
+struct ConnectionPermit {
+    inside: Arc<Mutex<ConnectionCounts>>,
     address: Option<IpAddr>,
 }
 
-fn lock(inside: &Mutex<Inside>) -> MutexGuard<'_, Inside> {
+fn lock(inside: &Mutex<ConnectionCounts>) -> MutexGuard<'_, ConnectionCounts> {
     inside.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn one_party(address: IpAddr) -> IpAddr {
+fn client_network(address: IpAddr) -> IpAddr {
     const NETWORK: u128 = u128::MAX << 64;
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & NETWORK).into(),
@@ -74,9 +74,9 @@ fn one_party(address: IpAddr) -> IpAddr {
     }
 }
 
-impl Place {
-    fn take(inside: &Arc<Mutex<Inside>>, doors: Doors, address: Option<IpAddr>) -> Option<Self> {
-        let address = address.map(one_party);
+impl ConnectionPermit {
+    fn try_acquire(inside: &Arc<Mutex<ConnectionCounts>>, doors: ConnectionLimits, address: Option<IpAddr>) -> Option<Self> {
+        let address = address.map(client_network);
         let mut now = lock(inside);
         let of_address = address.and_then(|address| now.by_address.get(&address).copied());
         if now.all >= doors.all || of_address.unwrap_or(0) >= doors.of_one_address {
@@ -91,7 +91,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut now = lock(&self.inside);
         now.all -= 1;
@@ -107,10 +107,10 @@ impl Drop for Place {
 
 /// A permit for one of the connections available to agents, released on drop.
 #[derive(Debug)]
-struct AgentPlace(Arc<Mutex<Inside>>);
+struct AgentConnectionPermit(Arc<Mutex<ConnectionCounts>>);
 
-impl AgentPlace {
-    fn take(inside: &Arc<Mutex<Inside>>, agents_max: usize) -> Option<Self> {
+impl AgentConnectionPermit {
+    fn try_acquire(inside: &Arc<Mutex<ConnectionCounts>>, agents_max: usize) -> Option<Self> {
         let mut now = lock(inside);
         if now.agents >= agents_max {
             return None;
@@ -121,7 +121,7 @@ impl AgentPlace {
     }
 }
 
-impl Drop for AgentPlace {
+impl Drop for AgentConnectionPermit {
     fn drop(&mut self) {
         lock(&self.0).agents -= 1;
     }
@@ -130,28 +130,28 @@ impl Drop for AgentPlace {
 fn is_agent(session: &ServerConnection) -> bool {
     let leaf = session.peer_certificates().and_then(|chain| chain.first());
     let identity = leaf.and_then(|leaf| Identity::from_certificate(leaf).ok());
-    identity.is_some_and(|identity| matches!(identity.party, Party::Agent(_)))
+    identity.is_some_and(|identity| matches!(identity.party, Principal::Agent(_)))
 }
 
-impl Doors {
+impl ConnectionLimits {
     /// Returns the maximum number of agent connections.
-    fn of_agents(self) -> usize {
-        self.all - NOT_FOR_AGENTS.min(self.all / 2)
+    fn agents_max(self) -> usize {
+        self.all - RESERVED_CONNECTIONS.min(self.all / 2)
     }
 
     /// Returns the usage of the total limit and of the agent limit.
-    pub fn taken(self, held: &Held) -> (Taken, Taken) {
+    pub fn usage(self, held: &ConnectionTracker) -> (ConnectionUsage, ConnectionUsage) {
         let now = lock(&held.0);
-        let agents = Taken { held: now.agents, max: self.of_agents() };
-        (Taken { held: now.all, max: self.all }, agents)
+        let agents = ConnectionUsage { held: now.agents, max: self.agents_max() };
+        (ConnectionUsage { held: now.all, max: self.all }, agents)
     }
 
     /// Closes agent connections that exceed the agent limit, so that coordinators and users can
     /// always connect. Agents can fail over to another coordinator.
-    pub fn without_crowd(
+    pub fn limit_agents(
         self,
         connections: impl Stream<Item = io::Result<TlsStream<Connection>>> + Send,
-        held: Held,
+        held: ConnectionTracker,
         refused: impl Fn(Option<IpAddr>) + Send,
     ) -> impl Stream<Item = io::Result<TlsStream<Connection>>> + Send {
         let inside = held.0;
@@ -159,11 +159,11 @@ impl Doors {
             let kept = connection.map(|mut connection| {
                 let (io, session) = connection.get_mut();
                 if is_agent(session) {
-                    let Some(place) = AgentPlace::take(&inside, self.of_agents()) else {
+                    let Some(place) = AgentConnectionPermit::try_acquire(&inside, self.agents_max()) else {
                         refused(io.remote().map(|remote| remote.ip()));
                         return None;
                     };
-                    io.hold(place);
+                    io.add_guard(place);
                 }
                 Some(connection)
             });
@@ -173,21 +173,21 @@ impl Doors {
 
     /// Yields the connections that are within the limits. The others are closed immediately and
     /// reported to `refused`.
-    pub fn admitted(
+    pub fn limit_connections(
         self,
         connections: impl Stream<Item = io::Result<Connection>> + Send,
-        held: Held,
+        held: ConnectionTracker,
         refused: impl Fn(Option<IpAddr>) + Send,
     ) -> impl Stream<Item = io::Result<Connection>> + Send {
         let inside = held.0;
         connections.filter_map(move |connection| {
             let admitted = connection.map(|connection| {
                 let address = connection.remote().map(|remote| remote.ip());
-                let place = Place::take(&inside, self, address);
+                let place = ConnectionPermit::try_acquire(&inside, self, address);
                 if place.is_none() {
                     refused(address);
                 }
-                place.map(|place| connection.with_place(place))
+                place.map(|place| connection.with_guard(place))
             });
             std::future::ready(admitted.transpose())
         })
@@ -195,7 +195,7 @@ impl Doors {
 }
 
 /// Performs the TLS handshakes and yields the connections that complete one.
-pub fn secured(
+pub fn accept_tls(
     connections: impl Stream<Item = io::Result<Connection>> + Send,
     config: Arc<ServerConfig>,
 ) -> impl Stream<Item = io::Result<TlsStream<Connection>>> + Send {
@@ -204,11 +204,11 @@ pub fn secured(
         .map(move |connection| {
             let acceptor = acceptor.clone();
             async move {
-                let accepted = tokio::time::timeout(HANDSHAKE, acceptor.accept(connection?));
+                let accepted = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(connection?));
                 accepted.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
             }
         })
-        .buffer_unordered(HANDSHAKES)
+        .buffer_unordered(HANDSHAKES_MAX)
         .filter_map(|handshake| async move {
             handshake
                 .inspect_err(|error| tracing::debug!(%error, "TLS handshake failed"))
@@ -222,17 +222,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agents_leave_places_to_coordinators_and_operators() {
+    fn agents_cannot_use_reserved_connections() {
         for (all, expected) in [(1, 1), (8, 4), (100, 50), (1000, 936), (8192, 8128)] {
-            assert_eq!(Doors { all, of_one_address: all }.of_agents(), expected, "{all}");
+            assert_eq!(ConnectionLimits { all, of_one_address: all }.agents_max(), expected, "{all}");
         }
     }
 
     #[test]
-    fn doors_are_closed_to_one_address_before_they_are_to_all() {
-        let inside = Arc::new(Mutex::new(Inside::default()));
-        let doors = Doors { all: 4, of_one_address: 2 };
-        let take = |address: &str| Place::take(&inside, doors, address.parse().ok());
+    fn doors_limit_connections_per_address_and_in_total() {
+        let inside = Arc::new(Mutex::new(ConnectionCounts::default()));
+        let doors = ConnectionLimits { all: 4, of_one_address: 2 };
+        let take = |address: &str| ConnectionPermit::try_acquire(&inside, doors, address.parse().ok());
         let first = [take("10.0.0.1"), take("10.0.0.1")];
         assert!(first.iter().all(Option::is_some));
         assert!(take("10.0.0.1").is_none());

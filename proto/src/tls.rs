@@ -15,13 +15,13 @@ use rustls::sign::CertifiedKey;
 use serde::Deserialize;
 use tokio::sync::Notify;
 
-use crate::authority::{Facts, PrivateKey, certificates_of};
+use crate::authority::{CertificateMetadata, PrivateKey, certificates_of};
 use crate::certificate_time;
 use crate::error::ApiError;
 use crate::identity::{Identity, coordinator_server_name};
 use crate::input_file::InputLimit;
-use crate::pinned::PinnedRoot;
-use crate::trust::Trust;
+use crate::tls_pinning::PinnedRoot;
+use crate::trust::ReloadableVerifier;
 
 /// Paths of the PEM files for mTLS.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -37,34 +37,34 @@ pub struct TlsFiles {
 
 /// The parsed certificate, key and trusted roots. Each can be replaced while in use.
 pub struct TlsMaterial {
-    trust: Arc<Trust>,
+    trust: Arc<ReloadableVerifier>,
     own: Arc<OwnCertificate>,
     identity: Identity,
     client: ClientTls,
-    /// Notified by [`TlsMaterial::take_over`].
+    /// Notified by [`TlsMaterial::replace_from`].
     taken_over: Notify,
 }
 
 /// The certificate to present in new handshakes.
 #[derive(Debug)]
-struct OwnCertificate(RwLock<Renewed>);
+struct OwnCertificate(RwLock<LoadedCertificate>);
 
 /// A parsed certificate chain and key, ready for use in a handshake.
 #[derive(Debug, Clone)]
-pub struct Renewed {
+pub struct LoadedCertificate {
     certified: Arc<CertifiedKey>,
-    facts: Facts,
+    facts: CertificateMetadata,
 }
 
 impl OwnCertificate {
-    fn now(&self) -> Renewed {
+    fn current(&self) -> LoadedCertificate {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
 impl ResolvesClientCert for OwnCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.now().certified)
+        Some(self.current().certified)
     }
     fn has_certs(&self) -> bool {
         true
@@ -73,7 +73,7 @@ impl ResolvesClientCert for OwnCertificate {
 
 impl ResolvesServerCert for OwnCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.now().certified)
+        Some(self.current().certified)
     }
 }
 
@@ -97,14 +97,14 @@ impl ClientTls {
         own: Option<(&[u8], &[u8])>,
         fleet: FleetId,
     ) -> Result<Self, ApiError> {
-        let trust = Trust::of(roots_of(ca_pem)?)?;
+        let trust = ReloadableVerifier::of(roots_of(ca_pem)?)?;
         let own = own.map(|(certificate_pem, key_pem)| certified(certificate_pem, key_pem));
         let own = own.transpose()?.map(|own| Arc::new(OwnCertificate(RwLock::new(own))));
-        Self::showing(trust, own, fleet)
+        Self::with_client_certificate(trust, own, fleet)
     }
 
-    fn showing(
-        trust: Arc<Trust>,
+    fn with_client_certificate(
+        trust: Arc<ReloadableVerifier>,
         own: Option<Arc<OwnCertificate>>,
         fleet: FleetId,
     ) -> Result<Self, ApiError> {
@@ -152,19 +152,19 @@ fn roots_of(ca_pem: &[u8]) -> Result<Vec<Vec<u8>>, ApiError> {
         .collect()
 }
 
-fn certified(certificate_pem: &[u8], key_pem: &[u8]) -> Result<Renewed, ApiError> {
+fn certified(certificate_pem: &[u8], key_pem: &[u8]) -> Result<LoadedCertificate, ApiError> {
     let chain = CertificateDer::pem_slice_iter(certificate_pem)
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| unusable("certificate", &error.to_string()))?;
     let leaf =
         chain.first().ok_or_else(|| unusable("certificate", "the file contains no certificate"))?;
-    let facts = Facts::of(leaf)?;
+    let facts = CertificateMetadata::of(leaf)?;
     let key = PrivateKeyDer::from_pem_slice(key_pem)
         .map_err(|error| unusable("key", &error.to_string()))?;
     let provider = rustls::crypto::ring::default_provider();
     let certified = CertifiedKey::from_der(chain, key, &provider)
         .map_err(|error| unusable("certificate's private key", &error.to_string()))?;
-    Ok(Renewed { certified: Arc::new(certified), facts })
+    Ok(LoadedCertificate { certified: Arc::new(certified), facts })
 }
 
 fn server_name(fleet: FleetId) -> Result<ServerName<'static>, ApiError> {
@@ -215,7 +215,7 @@ impl TlsFiles {
             Ok(own) => own,
             // A renewal may have been interrupted after replacing the certificate but before
             // replacing the key.
-            Err(error) => match self.left_key().map(|key| certified(&certificate_pem, &key)) {
+            Err(error) => match self.staged_key().map(|key| certified(&certificate_pem, &key)) {
                 Some(Ok(own)) => {
                     self.adopt_next_key()?;
                     own
@@ -223,7 +223,7 @@ impl TlsFiles {
                 _ => return Err(error.during(&self.names())),
             },
         };
-        let trust = roots_of(&ca_pem).and_then(Trust::of);
+        let trust = roots_of(&ca_pem).and_then(ReloadableVerifier::of);
         let trust = trust.map_err(|error| error.during(&self.names()))?;
         TlsMaterial::new(trust, own, identity)
     }
@@ -239,25 +239,25 @@ impl TlsMaterial {
         &self.identity
     }
 
-    fn new(trust: Arc<Trust>, own: Renewed, identity: Identity) -> Result<Self, ApiError> {
+    fn new(trust: Arc<ReloadableVerifier>, own: LoadedCertificate, identity: Identity) -> Result<Self, ApiError> {
         let own = Arc::new(OwnCertificate(RwLock::new(own)));
-        let client = ClientTls::showing(trust.clone(), Some(own.clone()), identity.fleet)?;
+        let client = ClientTls::with_client_certificate(trust.clone(), Some(own.clone()), identity.fleet)?;
         Ok(Self { trust, own, identity, client, taken_over: Notify::new() })
     }
 
     /// Returns the current certificate's metadata, such as its issue time and expiry.
-    pub fn facts(&self) -> Facts {
-        self.own.now().facts
+    pub fn certificate_metadata(&self) -> CertificateMetadata {
+        self.own.current().facts
     }
 
     /// Returns the current certificate (DER).
     pub fn certificate(&self) -> Vec<u8> {
-        self.own.now().certified.cert.first().map(|der| der.to_vec()).unwrap_or_default()
+        self.own.current().certified.cert.first().map(|der| der.to_vec()).unwrap_or_default()
     }
 
     /// Validates a replacement certificate. Fails with `UNAUTHENTICATED` unless it has the same
     /// identity, matches `key` and is currently trusted.
-    pub fn certified(&self, chain: &str, key: &PrivateKey) -> Result<Renewed, ApiError> {
+    pub fn validate_replacement(&self, chain: &str, key: &PrivateKey) -> Result<LoadedCertificate, ApiError> {
         let renewed = certified(chain.as_bytes(), key.to_pem().as_bytes())?;
         let all = certificates_of(chain.as_bytes())?;
         if Identity::from_certificate(&all[0])? != self.identity {
@@ -278,18 +278,18 @@ impl TlsMaterial {
     /// # Errors
     /// Fails with `UNAUTHENTICATED`, and changes nothing, if `roots` is empty or contains an
     /// invalid certificate.
-    pub fn trust_from_now_on(&self, roots: Vec<Vec<u8>>) -> Result<(), ApiError> {
-        self.trust.change(roots)
+    pub fn set_trusted_roots(&self, roots: Vec<Vec<u8>>) -> Result<(), ApiError> {
+        self.trust.set_roots(roots)
     }
 
     /// Presents this certificate in new handshakes. Open connections are not affected.
-    pub fn use_from_now_on(&self, renewed: Renewed) {
+    pub fn set_certificate(&self, renewed: LoadedCertificate) {
         *self.own.0.write().unwrap_or_else(PoisonError::into_inner) = renewed;
     }
 
     /// Waits until the certificate has been replaced externally since the last call. Used by the
     /// renewal loop.
-    pub(crate) async fn taken_over(&self) {
+    pub(crate) async fn wait_for_replacement(&self) {
         self.taken_over.notified().await;
     }
 
@@ -298,8 +298,8 @@ impl TlsMaterial {
     /// # Errors
     /// Fails with `UNAUTHENTICATED`, and changes nothing, if the certificate has a different
     /// identity or is not currently valid.
-    pub fn take_over(&self, other: &Self) -> Result<bool, ApiError> {
-        let new = other.own.now();
+    pub fn replace_from(&self, other: &Self) -> Result<bool, ApiError> {
+        let new = other.own.current();
         let chain = &new.certified.cert;
         if other.identity != self.identity {
             return Err(unusable("new certificate", "it was issued for a different identity"));
@@ -309,8 +309,8 @@ impl TlsMaterial {
         if other.certificate() == self.certificate() && other.trusted() == self.trusted() {
             return Ok(false);
         }
-        self.trust_from_now_on(other.trusted())?;
-        self.use_from_now_on(new);
+        self.set_trusted_roots(other.trusted())?;
+        self.set_certificate(new);
         self.taken_over.notify_one();
         Ok(true)
     }

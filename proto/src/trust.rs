@@ -16,22 +16,22 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, Sig
 use crate::error::ApiError;
 
 /// The currently trusted roots and the verifiers built from them.
-pub(crate) struct Trust(RwLock<Now>);
+pub(crate) struct ReloadableVerifier(RwLock<RootVerifiers>);
 
 #[derive(Clone)]
-struct Now {
+struct RootVerifiers {
     roots: Vec<Vec<u8>>,
     servers: Arc<dyn ServerCertVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
 }
 
-impl fmt::Debug for Trust {
+impl fmt::Debug for ReloadableVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Trust").finish_non_exhaustive()
     }
 }
 
-impl Now {
+impl RootVerifiers {
     fn of(roots: Vec<Vec<u8>>) -> Result<Self, ApiError> {
         let unusable = |why: String| crate::tls::unusable("ca", &why);
         let mut store = RootCertStore::empty();
@@ -58,32 +58,32 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-impl Trust {
+impl ReloadableVerifier {
     /// Creates a verifier for these roots (DER). Fails with `UNAUTHENTICATED` if `roots` is empty
     /// or contains an invalid certificate.
     pub(crate) fn of(roots: Vec<Vec<u8>>) -> Result<Arc<Self>, ApiError> {
-        Now::of(roots).map(|now| Arc::new(Self(RwLock::new(now))))
+        RootVerifiers::of(roots).map(|now| Arc::new(Self(RwLock::new(now))))
     }
 
-    /// Replaces the roots for new handshakes. Fails like [`Trust::of`], in which case nothing
+    /// Replaces the roots for new handshakes. Fails like [`ReloadableVerifier::of`], in which case nothing
     /// changes.
-    pub(crate) fn change(&self, roots: Vec<Vec<u8>>) -> Result<(), ApiError> {
-        let now = Now::of(roots)?;
+    pub(crate) fn set_roots(&self, roots: Vec<Vec<u8>>) -> Result<(), ApiError> {
+        let now = RootVerifiers::of(roots)?;
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = now;
         Ok(())
     }
 
     /// Returns the roots (DER), newest first.
     pub(crate) fn roots(&self) -> Vec<Vec<u8>> {
-        self.now().roots
+        self.current().roots
     }
 
-    fn now(&self) -> Now {
+    fn current(&self) -> RootVerifiers {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for ReloadableVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -92,7 +92,7 @@ impl ServerCertVerifier for Trust {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let servers = self.now().servers;
+        let servers = self.current().servers;
         servers.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
     }
 
@@ -102,7 +102,7 @@ impl ServerCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.now().servers.verify_tls12_signature(message, certificate, signature)
+        self.current().servers.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -111,15 +111,15 @@ impl ServerCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.now().servers.verify_tls13_signature(message, certificate, signature)
+        self.current().servers.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.now().servers.supported_verify_schemes()
+        self.current().servers.supported_verify_schemes()
     }
 }
 
-impl ClientCertVerifier for Trust {
+impl ClientCertVerifier for ReloadableVerifier {
     /// Clients without a certificate must be able to reach the `Join` service.
     fn client_auth_mandatory(&self) -> bool {
         false
@@ -136,7 +136,7 @@ impl ClientCertVerifier for Trust {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.now().clients.verify_client_cert(end_entity, intermediates, now)
+        self.current().clients.verify_client_cert(end_entity, intermediates, now)
     }
 
     fn verify_tls12_signature(
@@ -145,7 +145,7 @@ impl ClientCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.now().clients.verify_tls12_signature(message, certificate, signature)
+        self.current().clients.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -154,10 +154,10 @@ impl ClientCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.now().clients.verify_tls13_signature(message, certificate, signature)
+        self.current().clients.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.now().clients.supported_verify_schemes()
+        self.current().clients.supported_verify_schemes()
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::disk::{self, EntryKind};
-use crate::home::DataDir;
+use crate::data_dir::DataDir;
 
 const SUFFIX: &str = ".audit";
 const DAMAGED_SUFFIX: &str = ".damaged";
@@ -48,7 +48,7 @@ impl AuditFiles {
 
     /// Renames a segment's file with the suffix `.damaged` so that it can be inspected. An earlier
     /// quarantined file for the same segment is replaced.
-    pub fn put_aside(&self, number: u64) -> io::Result<PathBuf> {
+    pub fn quarantine(&self, number: u64) -> io::Result<PathBuf> {
         let path = self.path(number);
         let mut aside = path.clone().into_os_string();
         aside.push(DAMAGED_SUFFIX);

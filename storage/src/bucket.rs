@@ -11,7 +11,7 @@ mod directory;
 mod error;
 mod open;
 mod options;
-mod patience;
+mod timeouts;
 pub mod sim;
 mod transfer;
 
@@ -28,22 +28,22 @@ use object_store::{
 use proto_types::{Code, Sha256};
 use tokio::runtime::{EnterGuard, Handle};
 
-use error::{Action, Cause};
+use error::{BucketOperation, BucketErrorCause};
 pub use error::{BucketError, READ_ONLY_ADVICE};
 use open::Scheme;
-pub use open::{BucketSettings, SettingsError};
+pub use open::{BucketSettings, BucketSettingsError};
 pub use transfer::{ObjectReader, ObjectWriter};
 
 /// Chunk size for reading large objects, and the minimum part size of a multipart upload.
 pub const PART_BYTES: usize = 8 << 20;
 /// Maximum number of attempts for a put that conflicts with a concurrent put of the same name.
-const PUTS: u32 = 5;
+const PUT_ATTEMPTS: u32 = 5;
 /// Amount by which the delay between those attempts increases.
 const PUT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Size limits and the request timeout of an object store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub struct BucketLimits {
     /// Maximum number of parts per upload. S3 and Google allow 10,000, and Azure more.
     pub parts_max: u64,
     /// Maximum size of an object in bytes.
@@ -52,7 +52,7 @@ pub struct Limits {
     pub silence: Duration,
 }
 
-impl Default for Limits {
+impl Default for BucketLimits {
     fn default() -> Self {
         Self { parts_max: 10_000, object_bytes_max: 5 << 40, silence: Duration::from_secs(15) }
     }
@@ -61,17 +61,17 @@ impl Default for Limits {
 /// An object store and a key prefix under which all objects are kept. Cloning is cheap.
 #[derive(Clone)]
 pub struct Bucket {
-    way: Arc<RwLock<Way>>,
+    way: Arc<RwLock<StoreClient>>,
     prefix: Path,
-    waits: Waits,
+    waits: BlockingMode,
     shown: Arc<str>,
     scheme: Scheme,
-    limits: Limits,
+    limits: BucketLimits,
 }
 
 /// The client through which the store is accessed.
 #[derive(Clone)]
-struct Way {
+struct StoreClient {
     store: Arc<dyn ObjectStore>,
     /// Fallback client for a store that turns out not to support checksums.
     without_checksums: Option<Arc<dyn ObjectStore>>,
@@ -79,14 +79,14 @@ struct Way {
 
 /// Determines how a blocking call waits for a request.
 #[derive(Clone)]
-enum Waits {
+enum BlockingMode {
     /// Blocks on this runtime. The calling thread must be allowed to block.
     On(Handle),
     /// Never waits, because an in-memory store responds immediately.
     Never,
 }
 
-impl Waits {
+impl BlockingMode {
     fn block_on<F: Future>(&self, request: F) -> F::Output {
         match self {
             Self::On(runtime) => runtime.block_on(request),
@@ -123,7 +123,7 @@ impl fmt::Display for Bucket {
 
 /// The result of a conditional put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Put {
+pub enum PutOutcome {
     /// The object did not exist and was created.
     Created,
     /// An object with this name already existed and was left unchanged.
@@ -132,7 +132,7 @@ pub enum Put {
 
 /// An object in a listing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Listed {
+pub struct ListedObject {
     /// The name, relative to the prefix.
     pub name: String,
     /// The size in bytes.
@@ -141,38 +141,38 @@ pub struct Listed {
 
 impl Bucket {
     /// Wraps an existing store. All object names start with `prefix`.
-    pub fn over(store: Arc<dyn ObjectStore>, prefix: &str, runtime: Handle) -> Self {
+    pub fn from_store(store: Arc<dyn ObjectStore>, prefix: &str, runtime: Handle) -> Self {
         let shown = store.to_string();
-        let way = Way { store, without_checksums: None };
-        Self::new(way, Path::from(prefix), Waits::On(runtime), &shown)
+        let way = StoreClient { store, without_checksums: None };
+        Self::new(way, Path::from(prefix), BlockingMode::On(runtime), &shown)
     }
 
     /// Creates a bucket without provider-specific settings.
-    fn new(way: Way, prefix: Path, waits: Waits, shown: &str) -> Self {
+    fn new(way: StoreClient, prefix: Path, waits: BlockingMode, shown: &str) -> Self {
         let (way, shown) = (Arc::new(RwLock::new(way)), shown.into());
-        Self { way, prefix, waits, shown, scheme: Scheme::File, limits: Limits::default() }
+        Self { way, prefix, waits, shown, scheme: Scheme::File, limits: BucketLimits::default() }
     }
 
     /// Switches this bucket and its clones to the client of `other`, which must be the same
     /// location with different credentials. Requests in progress keep the previous client.
-    pub fn go_as(&self, other: &Self) {
-        let way = other.way();
+    pub fn use_credentials_of(&self, other: &Self) {
+        let way = other.client();
         *self.way.write().unwrap_or_else(PoisonError::into_inner) = way;
     }
 
-    fn way(&self) -> Way {
+    fn client(&self) -> StoreClient {
         self.way.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn store(&self) -> Arc<dyn ObjectStore> {
-        self.way().store
+        self.client().store
     }
 
     fn path(&self, name: &str) -> Path {
         name.split('/').fold(self.prefix.clone(), |path, part| path.join(part))
     }
 
-    fn failed(&self, action: Action, name: &str, cause: impl Into<Cause>) -> BucketError {
+    fn failed(&self, action: BucketOperation, name: &str, cause: impl Into<BucketErrorCause>) -> BucketError {
         let what = if name.is_empty() { self.to_string() } else { format!("{name} in {self}") };
         BucketError::new(action, what, self.scheme, cause.into())
     }
@@ -180,23 +180,23 @@ impl Bucket {
     /// Builds the error for a failed read. Without permission to list the whole bucket, S3 returns
     /// the same error for a missing object as for a forbidden one. A listing shows which it is, or
     /// which permission is missing.
-    fn unread(&self, name: &str, error: object_store::Error) -> BucketError {
+    fn read_error(&self, name: &str, error: object_store::Error) -> BucketError {
         if self.scheme != Scheme::S3
             || !matches!(error, object_store::Error::PermissionDenied { .. })
         {
-            return self.failed(Action::Read, name, error);
+            return self.failed(BucketOperation::Read, name, error);
         }
         let (path, store) = (self.path(name), self.store());
         match self.waits.block_on(store.list_with_delimiter(path.parent().as_ref())) {
             Ok(listed) if listed.objects.iter().any(|object| object.location == path) => {
-                self.failed(Action::Read, name, error)
+                self.failed(BucketOperation::Read, name, error)
             }
             Ok(_) => {
                 let absent =
-                    Cause::Own(Code::BundleNotFound, "the object does not exist".to_owned());
-                self.failed(Action::Read, name, absent)
+                    BucketErrorCause::Own(Code::BundleNotFound, "the object does not exist".to_owned());
+                self.failed(BucketOperation::Read, name, absent)
             }
-            Err(error) => self.failed(Action::List, "", error),
+            Err(error) => self.failed(BucketOperation::List, "", error),
         }
     }
 
@@ -206,15 +206,15 @@ impl Bucket {
         &self,
         request: impl AsyncFn(&dyn ObjectStore) -> object_store::Result<T>,
     ) -> object_store::Result<T> {
-        let Way { store, without_checksums } = self.way();
+        let StoreClient { store, without_checksums } = self.client();
         match (self.waits.block_on(request(&*store)), without_checksums) {
-            (Err(error), Some(store)) if error::knows_no_checksum(&error) => {
+            (Err(error), Some(store)) if error::is_checksum_unsupported(&error) => {
                 let written = self.waits.block_on(request(&*store))?;
                 tracing::info!(bucket = %self, "the object store does not support checksums; disabling them");
                 let mut way = self.way.write().unwrap_or_else(PoisonError::into_inner);
                 // Do not overwrite a client that was replaced with new credentials in the meantime.
                 if way.without_checksums.as_ref().is_some_and(|now| Arc::ptr_eq(now, &store)) {
-                    *way = Way { store, without_checksums: None };
+                    *way = StoreClient { store, without_checksums: None };
                 }
                 Ok(written)
             }
@@ -231,33 +231,33 @@ impl Bucket {
     }
 
     /// Puts an object of up to a few megabytes, unless one with this name exists.
-    pub fn put_new(&self, name: &str, bytes: impl Into<PutPayload>) -> Result<Put, BucketError> {
+    pub fn put_new(&self, name: &str, bytes: impl Into<PutPayload>) -> Result<PutOutcome, BucketError> {
         let bytes = bytes.into();
-        for tried in 0..PUTS {
+        for tried in 0..PUT_ATTEMPTS {
             self.waits.pause(PUT_PAUSE * tried);
             match self.put(name, &bytes, &PutMode::Create) {
-                Ok(()) => return Ok(Put::Created),
+                Ok(()) => return Ok(PutOutcome::Created),
                 // `object_store` also returns this for S3's 409 response, which means that a
                 // concurrent request conflicted and the put should be retried.
                 Err(object_store::Error::AlreadyExists { .. }) => {
                     if self.size(name)?.is_some() {
-                        return Ok(Put::Existed);
+                        return Ok(PutOutcome::Existed);
                     }
                 }
-                Err(error) => return Err(self.failed(Action::Write, name, error)),
+                Err(error) => return Err(self.failed(BucketOperation::Write, name, error)),
             }
         }
         let text = format!(
-            "the object store reported {PUTS} times that the object exists, but does not \
+            "the object store reported {PUT_ATTEMPTS} times that the object exists, but does not \
                  return it"
         );
-        Err(self.failed(Action::Write, name, Cause::Own(Code::Unavailable, text)))
+        Err(self.failed(BucketOperation::Write, name, BucketErrorCause::Own(Code::Unavailable, text)))
     }
 
     /// Returns an object's size, or `None` if it does not exist.
     pub fn size(&self, name: &str) -> Result<Option<u64>, BucketError> {
         let found = self.waits.block_on(self.store().head(&self.path(name)));
-        match found.map_err(|error| self.unread(name, error)) {
+        match found.map_err(|error| self.read_error(name, error)) {
             Ok(found) => Ok(Some(found.size)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
@@ -277,8 +277,8 @@ impl Bucket {
         while read.len() < bytes_max {
             let from = offset + read.len() as u64;
             let length = (bytes_max - read.len()).min(PART_BYTES) as u64;
-            let piece = self.waits.block_on(self.piece(&path, from, length));
-            let Some(piece) = piece.map_err(|error| self.unread(name, error))? else { break };
+            let piece = self.waits.block_on(self.get_range(&path, from, length));
+            let Some(piece) = piece.map_err(|error| self.read_error(name, error))? else { break };
             let is_last = (piece.len() as u64) < length;
             read.extend_from_slice(&piece);
             if is_last {
@@ -290,7 +290,7 @@ impl Bucket {
 
     /// Reads a range with one request. Returns `None` if the range starts at or after the object's
     /// end.
-    async fn piece(
+    async fn get_range(
         &self,
         path: &Path,
         from: u64,
@@ -321,8 +321,8 @@ impl Bucket {
         let mut hash = Sha256::new();
         let mut bytes = 0;
         loop {
-            let piece = self.waits.block_on(self.piece(&path, bytes, PART_BYTES as u64));
-            let Some(piece) = piece.map_err(|error| self.unread(name, error))? else { break };
+            let piece = self.waits.block_on(self.get_range(&path, bytes, PART_BYTES as u64));
+            let Some(piece) = piece.map_err(|error| self.read_error(name, error))? else { break };
             hash.update(&piece);
             bytes += piece.len() as u64;
             if piece.len() < PART_BYTES {
@@ -341,24 +341,24 @@ impl Bucket {
     pub fn delete(&self, name: &str) -> Result<(), BucketError> {
         match self.waits.block_on(self.store().delete(&self.path(name))) {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed(Action::Delete, name, error)),
+            Err(error) => Err(self.failed(BucketOperation::Delete, name, error)),
         }
     }
 
     /// Lists the objects under `directory`, or all objects if it is empty, sorted by name. This is
     /// for display and reports only: a listing never decides which objects are deleted.
-    pub fn list(&self, directory: &str) -> Result<Vec<Listed>, BucketError> {
+    pub fn list(&self, directory: &str) -> Result<Vec<ListedObject>, BucketError> {
         let prefix = if directory.is_empty() { self.prefix.clone() } else { self.path(directory) };
         let store = self.store();
         let listing = store.list(Some(&prefix)).try_collect::<Vec<_>>();
         let found = self
             .waits
             .block_on(listing)
-            .map_err(|error| self.failed(Action::List, directory, error))?;
-        let mut listed: Vec<Listed> = found
+            .map_err(|error| self.failed(BucketOperation::List, directory, error))?;
+        let mut listed: Vec<ListedObject> = found
             .into_iter()
             .filter_map(|meta| {
-                Some(Listed { name: self.name_of(&meta.location)?, bytes: meta.size })
+                Some(ListedObject { name: self.name_of(&meta.location)?, bytes: meta.size })
             })
             .collect();
         listed.sort();
@@ -370,21 +370,21 @@ impl Bucket {
     pub fn check_listable(&self) -> Result<(), BucketError> {
         let mut listing = self.store().list(Some(&self.prefix));
         let first = self.waits.block_on(listing.try_next());
-        first.map(drop).map_err(|error| self.failed(Action::List, "", error))
+        first.map(drop).map_err(|error| self.failed(BucketOperation::List, "", error))
     }
 
     /// Calls `each` with every object's name, size and version, fetching one page at a time. The
     /// version changes when the object is overwritten with different bytes. Some stores also change
     /// it for identical bytes.
-    pub fn show_all(&self, mut each: impl FnMut(&str, u64, u64)) -> Result<(), BucketError> {
+    pub fn for_each_object(&self, mut each: impl FnMut(&str, u64, u64)) -> Result<(), BucketError> {
         let store = self.store();
         let listing = store.list(Some(&self.prefix)).try_for_each(|meta| {
             if let Some(name) = self.name_of(&meta.location) {
-                each(&name, meta.size, mark_of(&meta));
+                each(&name, meta.size, version_hash(&meta));
             }
             std::future::ready(Ok(()))
         });
-        self.waits.block_on(listing).map_err(|error| self.failed(Action::List, "", error))
+        self.waits.block_on(listing).map_err(|error| self.failed(BucketOperation::List, "", error))
     }
 
     /// Returns the name relative to the prefix.
@@ -396,7 +396,7 @@ impl Bucket {
 }
 
 /// Returns a hash that identifies an object's version. It is stable only within this process.
-fn mark_of(meta: &ObjectMeta) -> u64 {
+fn version_hash(meta: &ObjectMeta) -> u64 {
     let mut hasher = DefaultHasher::new();
     match &meta.e_tag {
         Some(tag) => tag.hash(&mut hasher),
@@ -412,12 +412,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_is_put_once_read_in_pieces_and_listed_below_its_prefix() {
+    fn an_object_can_be_put_read_listed_and_deleted() {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-        let bucket = Bucket::over(store.clone(), "a/b", runtime.handle().clone());
-        assert_eq!(bucket.put_new("x/one", vec![1; 10]).unwrap(), Put::Created);
-        assert_eq!(bucket.put_new("x/one", vec![2; 99]).unwrap(), Put::Existed);
+        let bucket = Bucket::from_store(store.clone(), "a/b", runtime.handle().clone());
+        assert_eq!(bucket.put_new("x/one", vec![1; 10]).unwrap(), PutOutcome::Created);
+        assert_eq!(bucket.put_new("x/one", vec![2; 99]).unwrap(), PutOutcome::Existed);
         assert_eq!(bucket.size("x/one").unwrap(), Some(10));
         assert_eq!(bucket.read_range("x/one", 8, 10).unwrap(), [1, 1]);
         assert_eq!(bucket.read_range("x/one", 10, 10).unwrap(), [0_u8; 0]);
@@ -428,7 +428,7 @@ mod tests {
         assert_eq!(bucket.copy("x/one", "y", &digest).unwrap(), digest);
         let names: Vec<_> = bucket.list("").unwrap().into_iter().map(|o| o.name).collect();
         assert_eq!(names, ["x/one", "y"]);
-        let other = Bucket::over(store, "", runtime.handle().clone());
+        let other = Bucket::from_store(store, "", runtime.handle().clone());
         assert_eq!(other.list("").unwrap()[0].name, "a/b/x/one");
         bucket.delete("x/one").unwrap();
         bucket.delete("x/one").unwrap();
@@ -436,10 +436,10 @@ mod tests {
     }
 
     #[test]
-    fn a_long_object_is_written_in_parts_and_is_there_only_when_it_is_finished() {
+    fn a_multipart_object_appears_only_when_finished() {
         use std::io::{Read, Write};
         let runtime = tokio::runtime::Runtime::new().unwrap();
-        let bucket = Bucket::over(Arc::new(InMemory::new()), "", runtime.handle().clone());
+        let bucket = Bucket::from_store(Arc::new(InMemory::new()), "", runtime.handle().clone());
         let content: Vec<u8> = (0..PART_BYTES * 2 + 777).map(|i| (i % 251) as u8).collect();
         let mut writer = bucket.writer("long", content.len() as u64).unwrap();
         for piece in content.chunks(1_000_003) {

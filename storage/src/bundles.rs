@@ -9,7 +9,7 @@ mod bucket;
 pub mod conformance;
 mod faulty;
 mod file;
-mod pending;
+mod pending_journal;
 
 use std::fmt;
 use std::io;
@@ -19,8 +19,8 @@ use proto_types::{BundleId, ByteCount, Code, HeaderError, SignedHeader};
 
 use crate::bucket::BucketError;
 
-pub use bucket::{BucketBundleStore, ObjectSeen};
-pub use faulty::{Fault, FaultyBundleStore, Operation};
+pub use bucket::{BucketBundleStore, ObjectVersion};
+pub use faulty::{BundleFault, FaultyBundleStore, BundleOperation};
 pub use file::{BundleOptions, FileBundleStore};
 
 /// Stores immutable files named by the SHA-256 of their contents. Methods block, so call them on a
@@ -74,7 +74,7 @@ pub trait BundleStore: Send + Sync + fmt::Debug + 'static {
     fn abandon(&self, id: &BundleId) -> Result<(), BundleError>;
 
     /// Lists the incomplete uploads, including those from an earlier process.
-    fn partials(&self) -> Result<Vec<HeldBundle>, BundleError>;
+    fn partials(&self) -> Result<Vec<StoredBundle>, BundleError>;
 
     /// Returns a stored bundle's size, or `None` if it is not stored.
     fn size(&self, id: &BundleId) -> Result<Option<u64>, BundleError>;
@@ -123,25 +123,25 @@ pub trait BundleStore: Send + Sync + fmt::Debug + 'static {
     fn delete(&self, id: &BundleId) -> Result<(), BundleError>;
 
     /// Lists all stored bundles, ordered by ID.
-    fn list(&self) -> Result<Vec<HeldBundle>, BundleError>;
+    fn list(&self) -> Result<Vec<StoredBundle>, BundleError>;
 
     /// Durably moves a damaged copy to quarantine, so that the bundle is no longer stored and can
     /// be uploaded again. Fails with [`BundleError::NotFound`] if it is not stored.
     fn quarantine(&self, id: &BundleId) -> Result<(), BundleError>;
 
     /// Lists the quarantined copies.
-    fn quarantined(&self) -> Result<Vec<HeldBundle>, BundleError>;
+    fn quarantined(&self) -> Result<Vec<StoredBundle>, BundleError>;
 
     /// Durably deletes a quarantined copy. Succeeds if there is none.
     fn discard_quarantined(&self, id: &BundleId) -> Result<(), BundleError>;
 
     /// Returns the free and reserved space.
-    fn space(&self) -> Result<Space, BundleError>;
+    fn space(&self) -> Result<BundleStoreSpace, BundleError>;
 }
 
 /// The ID and size of a complete or partial bundle in a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HeldBundle {
+pub struct StoredBundle {
     /// The bundle's ID.
     pub id: BundleId,
     /// The size on disk in bytes.
@@ -150,16 +150,16 @@ pub struct HeldBundle {
 
 /// The space available for bundles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Space {
+pub struct BundleStoreSpace {
     /// Number of free bytes.
     pub free_bytes: u64,
     /// Number of bytes reserved for the Raft log. Uploads that would use them are rejected.
     pub reserve_bytes: u64,
 }
 
-impl Space {
+impl BundleStoreSpace {
     /// Returns `true` if `bytes` more can be written without using the reserve.
-    pub const fn has_room_for(self, bytes: u64) -> bool {
+    pub const fn has_space_for(self, bytes: u64) -> bool {
         self.free_bytes.saturating_sub(bytes) >= self.reserve_bytes && self.free_bytes >= bytes
     }
 }

@@ -51,7 +51,7 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
     /// Lists a directory's entries in sorted order. Fails with `NotFound` if it does not exist.
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>>;
+    fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>>;
 
     /// Returns `true` if the path exists.
     fn exists(&self, path: &Path) -> io::Result<bool>;
@@ -101,7 +101,7 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
 
     /// Evicts the file from the page cache: drops clean pages and starts writing dirty ones in the
     /// background, which shortens a later sync. This is only a hint and guarantees no durability.
-    fn leave_cache(&self) {}
+    fn evict_from_cache(&self) {}
 
     /// Reads at an offset. Returns fewer bytes than requested only at the end of the file.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
@@ -134,7 +134,7 @@ pub trait DiskLock: Send + Sync + fmt::Debug {}
 
 /// A directory entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Entry {
+pub struct DiskEntry {
     /// The file name, without its directory.
     pub name: OsString,
     /// The type of the entry.

@@ -4,7 +4,7 @@
 use std::io;
 
 use crate::disk;
-use crate::home::DataDir;
+use crate::data_dir::DataDir;
 
 const SUMMARY_FILE: &str = "HISTORY";
 const DIVERGED_FILE: &str = "DIVERGED";

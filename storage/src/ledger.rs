@@ -16,26 +16,26 @@ use std::path::PathBuf;
 
 use proto_types::{BundleId, Code, LeaseId, LogTime};
 
-use crate::bundles::HeldBundle;
+use crate::bundles::StoredBundle;
 use crate::disk;
 
 pub use memory::MemoryLedger;
-pub use sled_ledger::{LedgerOpened, SledLedger};
+pub use sled_ledger::{LedgerOpenOutcome, SledLedger};
 
 /// A coordinator's local bundle index. Values are small and calls are cheap, but the on-disk
 /// implementation blocks. Writes are guaranteed to be durable only after [`Ledger::flush`].
 pub trait Ledger: Send + Sync + fmt::Debug + 'static {
     /// Records that a bundle is stored.
-    fn put_bundle(&self, id: &BundleId, row: BundleRow) -> Result<(), LedgerError>;
+    fn put_bundle(&self, id: &BundleId, row: LedgerBundleRow) -> Result<(), LedgerError>;
 
     /// Records that a bundle is no longer stored. Succeeds if it was not recorded.
     fn remove_bundle(&self, id: &BundleId) -> Result<(), LedgerError>;
 
     /// Returns a stored bundle's row.
-    fn bundle(&self, id: &BundleId) -> Result<Option<BundleRow>, LedgerError>;
+    fn bundle(&self, id: &BundleId) -> Result<Option<LedgerBundleRow>, LedgerError>;
 
     /// Returns all stored bundles, ordered by ID.
-    fn bundles(&self) -> Result<Vec<(BundleId, BundleRow)>, LedgerError>;
+    fn bundles(&self) -> Result<Vec<(BundleId, LedgerBundleRow)>, LedgerError>;
 
     /// Records a successful scrub of a bundle. Does nothing if the bundle is not stored.
     fn mark_scrubbed(&self, id: &BundleId, at: LogTime) -> Result<(), LedgerError>;
@@ -46,7 +46,7 @@ pub trait Ledger: Send + Sync + fmt::Debug + 'static {
         &self,
         now: LogTime,
         count_max: usize,
-    ) -> Result<Vec<(BundleId, BundleRow)>, LedgerError> {
+    ) -> Result<Vec<(BundleId, LedgerBundleRow)>, LedgerError> {
         let mut bundles = self.bundles()?;
         bundles.sort_by_key(|(id, row)| (row.last_scrubbed.filter(|at| *at <= now), *id));
         bundles.truncate(count_max);
@@ -79,7 +79,7 @@ pub trait Ledger: Send + Sync + fmt::Debug + 'static {
 
     /// Reconciles the ledger with the bundle files on disk. A bundle keeps its scrub time if its
     /// length is unchanged. Called at every start.
-    fn rebuild_from(&self, held: &[HeldBundle]) -> Result<RebuildReport, LedgerError> {
+    fn rebuild_from(&self, held: &[StoredBundle]) -> Result<RebuildReport, LedgerError> {
         let mut held: BTreeMap<BundleId, u64> = held.iter().map(|b| (b.id, b.bytes)).collect();
         let mut report = RebuildReport::default();
         for (id, row) in self.bundles()? {
@@ -97,7 +97,7 @@ pub trait Ledger: Send + Sync + fmt::Debug + 'static {
             }
         }
         for (id, bytes) in held {
-            self.put_bundle(&id, BundleRow { bytes, last_scrubbed: None })?;
+            self.put_bundle(&id, LedgerBundleRow { bytes, last_scrubbed: None })?;
             report.added += 1;
         }
         self.flush()?;
@@ -107,7 +107,7 @@ pub trait Ledger: Send + Sync + fmt::Debug + 'static {
 
 /// The ledger's record of a stored bundle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BundleRow {
+pub struct LedgerBundleRow {
     /// The bundle's length in bytes.
     pub bytes: u64,
     /// Time of the last successful scrub. It is `None` for a row added by a rebuild.

@@ -6,13 +6,13 @@
 //! same code on [`disk::sim::SimDisk`]. The only exception is sled, which does its own file I/O.
 //! That is one reason why it stores only the ledger (decision 0001).
 
-pub mod acknowledged;
+pub mod log_marks;
 pub mod audit;
 pub mod bucket;
 pub mod bundles;
 pub mod disk;
 pub mod history;
-pub mod home;
+pub mod data_dir;
 pub mod ledger;
 pub mod log;
 pub mod raft_codec;

@@ -22,13 +22,13 @@ use std::path::{Path, PathBuf};
 use proto_types::{Code, FleetId, NodeId};
 
 use crate::disk::{self, Disk};
-use crate::home::{HomeIdentity, REJOIN};
+use crate::data_dir::{DataDirIdentity, REJOIN};
 
-pub(crate) use frame::{Record, RecordKind};
-pub(crate) use queue::{LogHandle, Submission, to_io_error};
-pub(crate) use recover::{Recovered, look};
-pub(crate) use segment::Location;
-pub use sync_times::{SyncFigure, SyncTimes};
+pub(crate) use frame::{WalRecord, WalRecordKind};
+pub(crate) use queue::{LogHandle, WalSubmission, to_io_error};
+pub(crate) use recover::{RecoveredLog, read_only_replay};
+pub(crate) use segment::RecordLocation;
+pub use sync_times::{SyncLatencyStats, SyncTimes};
 
 /// The format version of segments, frames and the marker.
 pub const LOG_VERSION: u8 = 1;
@@ -67,7 +67,7 @@ impl Default for LogOptions {
 
 /// A position in the log files. Positions sort in write order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Position {
+pub struct WalPosition {
     /// The segment number, starting at 1.
     pub segment: u64,
     /// Byte offset within the segment file.
@@ -163,7 +163,7 @@ impl LogError {
 
 /// Creates an empty log, removing any files from an earlier attempt. It must be called only while
 /// initializing a data directory, from which nothing can have been acknowledged.
-pub(crate) fn create(disk: &dyn Disk, dir: &Path, owner: HomeIdentity) -> Result<(), LogError> {
+pub(crate) fn create(disk: &dyn Disk, dir: &Path, owner: DataDirIdentity) -> Result<(), LogError> {
     for entry in disk.list(dir).map_err(LogError::io("list", dir))? {
         let path = dir.join(&entry.name);
         disk.remove(&path).map_err(LogError::io("remove", &path))?;

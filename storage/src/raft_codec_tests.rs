@@ -11,7 +11,7 @@ fn membership_of_three() -> Membership {
 }
 
 #[test]
-fn codec_entries_of_every_payload_come_back_equal() {
+fn codec_round_trips_every_entry_payload() {
     for payload in [
         EntryPayload::Blank,
         EntryPayload::Normal(Command::new(&b"\x01\x02\x03"[..])),
@@ -46,7 +46,7 @@ fn codec_bytes_of_version_1_are_frozen() {
 }
 
 #[test]
-fn codec_snapshot_meta_comes_back_equal_also_when_empty() {
+fn codec_round_trips_full_and_empty_snapshot_meta() {
     let full = SnapshotMeta {
         last_log_id: Some(id(1, 2, 3)),
         last_membership: StoredMembership::new(Some(id(1, 1, 1)), membership_of_three()),

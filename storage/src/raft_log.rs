@@ -16,15 +16,15 @@ use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
 use crate::disk::DiskFile;
-use crate::home::DataDir;
+use crate::data_dir::DataDir;
 use crate::log::{
-    Location, LogError, LogHandle, LogOptions, Record, RecordKind, Recovered, Submission,
+    RecordLocation, LogError, LogHandle, LogOptions, WalRecord, WalRecordKind, RecoveredLog, WalSubmission,
     SyncTimes, to_io_error,
 };
 use crate::raft_codec;
 use crate::raft_types::{Entry, LogId, TypeConfig, Vote};
 use crate::spawn::Driver;
-use memory::{Found, Memory};
+use memory::{EntryLookup, LogCache};
 
 /// Approximate size limit of a read for replication, which fills one AppendEntries request.
 const LIMITED_READ_BYTES: usize = 1 << 20;
@@ -34,7 +34,7 @@ const LIMITED_READ_BYTES: usize = 1 << 20;
 #[derive(Clone)]
 pub struct RaftLogStore {
     log: LogHandle,
-    memory: Arc<Mutex<Memory>>,
+    memory: Arc<Mutex<LogCache>>,
 }
 
 /// The range of entries in a log.
@@ -55,7 +55,7 @@ impl RaftLogStore {
     pub fn open(home: &DataDir, options: LogOptions, driver: Driver) -> Result<Self, LogError> {
         let (log, recovered) = LogHandle::open(home, options, driver)?;
         let memory =
-            load(recovered, options.cache_bytes).map_err(|source| not_understood(home, source))?;
+            load(recovered, options.cache_bytes).map_err(|source| undecodable_record_error(home, source))?;
         Ok(Self { log, memory: Arc::new(Mutex::new(memory)) })
     }
 
@@ -97,7 +97,7 @@ impl RaftLogStore {
 
     /// Applies a change and enqueues it under the same lock, so that the order on disk matches the
     /// order in memory.
-    fn submit(&self, change: impl FnOnce(&mut Memory) -> io::Result<Submission>) -> io::Result<()> {
+    fn submit(&self, change: impl FnOnce(&mut LogCache) -> io::Result<WalSubmission>) -> io::Result<()> {
         {
             let mut memory = self.lock();
             if let Some(reason) = self.log.poisoned() {
@@ -111,11 +111,11 @@ impl RaftLogStore {
     }
 
     /// Submits one record and waits until it is durable.
-    async fn submit_one(&self, record: Record, change: impl FnOnce(&mut Memory)) -> io::Result<()> {
+    async fn submit_one(&self, record: WalRecord, change: impl FnOnce(&mut LogCache)) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         self.submit(|memory| {
             change(memory);
-            Ok(Submission {
+            Ok(WalSubmission {
                 records: vec![record],
                 // The caller may have dropped the receiver.
                 done: Box::new(move |result| drop(sender.send(result.map(drop)))),
@@ -139,13 +139,13 @@ impl RaftLogStore {
             // Any record would work. The commit index is written periodically anyway.
             let committed = memory.committed.as_ref();
             let payload = committed.map_or_else(Vec::new, raft_codec::encode_log_id);
-            let done = move |result: Result<Vec<Location>, _>| {
+            let done = move |result: Result<Vec<RecordLocation>, _>| {
                 let number = result.map(|at| at.first().map_or(0, |location| location.segment));
                 // The caller may have dropped the receiver.
                 drop(sender.send(number));
             };
-            Ok(Submission {
-                records: vec![Record { kind: RecordKind::Committed, index: 0, payload }],
+            Ok(WalSubmission {
+                records: vec![WalRecord { kind: WalRecordKind::Committed, index: 0, payload }],
                 done: Box::new(done),
                 begins_segment: true,
             })
@@ -168,26 +168,26 @@ impl RaftLogStore {
     /// # Errors
     /// Fails if the entries do not follow the last entry, or on an I/O error. The node must then
     /// not be started until this call has been retried.
-    pub async fn append_whole(&self, vote: Vote, entries: Vec<Entry>) -> Result<(), io::Error> {
+    pub async fn append_atomically(&self, vote: Vote, entries: Vec<Entry>) -> Result<(), io::Error> {
         let (sender, receiver) = oneshot::channel();
         self.submit(move |memory| {
             let Some(last) = entries.last().map(|entry| entry.log_id) else {
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, "no entries to append"));
             };
-            let record = |kind, index, payload| Record { kind, index, payload };
-            let mut records = vec![record(RecordKind::Vote, 0, raft_codec::encode_vote(&vote))];
+            let record = |kind, index, payload| WalRecord { kind, index, payload };
+            let mut records = vec![record(WalRecordKind::Vote, 0, raft_codec::encode_vote(&vote))];
             records.extend(entries.iter().map(|entry| {
                 let payload = raft_codec::encode_entry(entry);
-                record(RecordKind::Entry, entry.log_id.index, payload)
+                record(WalRecordKind::Entry, entry.log_id.index, payload)
             }));
             let sizes: Vec<usize> = records.iter().skip(1).map(|r| r.payload.len()).collect();
-            records.push(record(RecordKind::Committed, 0, raft_codec::encode_log_id(&last)));
+            records.push(record(WalRecordKind::Committed, 0, raft_codec::encode_log_id(&last)));
             memory.append(entries, sizes.into_iter())?;
             memory.vote = Some(vote);
             memory.committed = Some(last);
             // The caller may have dropped the receiver.
-            let done = move |result: Result<Vec<Location>, _>| drop(sender.send(result.map(drop)));
-            Ok(Submission { records, done: Box::new(done), begins_segment: false })
+            let done = move |result: Result<Vec<RecordLocation>, _>| drop(sender.send(result.map(drop)));
+            Ok(WalSubmission { records, done: Box::new(done), begins_segment: false })
         })?;
         match receiver.await {
             Ok(result) => result.map_err(to_io_error),
@@ -197,14 +197,14 @@ impl RaftLogStore {
 
     /// Returns the unpurged entries in `[start, end)`, even if the start of the range was purged.
     /// Large ranges are returned only in part.
-    pub fn entries_left(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    pub fn unpurged_entries(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.read(start, end, LIMITED_READ_BYTES)
     }
 
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         enum Source {
             Cached(Entry),
-            Disk(Arc<dyn DiskFile>, Location),
+            Disk(Arc<dyn DiskFile>, RecordLocation),
         }
         // Look up the files under the lock: a segment stays open as long as memory holds one of its
         // entries.
@@ -218,8 +218,8 @@ impl RaftLogStore {
                     break;
                 }
                 sources.push(match found {
-                    Found::Cached(entry) => Source::Cached(entry.clone()),
-                    Found::OnDisk(location) => {
+                    EntryLookup::Cached(entry) => Source::Cached(entry.clone()),
+                    EntryLookup::OnDisk(location) => {
                         let file = self.log.file(location.segment).ok_or_else(|| {
                             io::Error::other("a live entry's log segment is not open")
                         })?;
@@ -243,7 +243,7 @@ impl RaftLogStore {
             .collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Memory> {
+    fn lock(&self) -> MutexGuard<'_, LogCache> {
         lock(&self.memory)
     }
 }
@@ -275,7 +275,7 @@ impl RaftLogReader<TypeConfig> for RaftLogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let entries = self.entries_left(start, end)?;
+        let entries = self.unpurged_entries(start, end)?;
         // A gap would stop the follower. If no entries are returned, it is sent a snapshot instead.
         let is_whole = entries.first().is_none_or(|first| first.log_id.index == start);
         Ok(if is_whole { entries } else { Vec::new() })
@@ -296,7 +296,7 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let payload = raft_codec::encode_vote(vote);
-        self.submit_one(Record { kind: RecordKind::Vote, index: 0, payload }, |memory| {
+        self.submit_one(WalRecord { kind: WalRecordKind::Vote, index: 0, payload }, |memory| {
             memory.vote = Some(*vote);
         })
         .await
@@ -325,7 +325,7 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        self.log.room().await;
+        self.log.wait_for_capacity().await;
         let mut records = Vec::with_capacity(entries.len());
         for entry in &entries {
             let payload = raft_codec::encode_entry(entry);
@@ -333,7 +333,7 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
                 let error = LogError::TooLarge { bytes: payload.len() };
                 return Err(to_io_error(Arc::new(error)));
             }
-            records.push(Record { kind: RecordKind::Entry, index: entry.log_id.index, payload });
+            records.push(WalRecord { kind: WalRecordKind::Entry, index: entry.log_id.index, payload });
         }
         let shared = Arc::clone(&self.memory);
         let cache_bytes = self.log.options().cache_bytes;
@@ -341,14 +341,14 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
         self.submit(move |memory| {
             let sizes = records.iter().map(|r| r.payload.len());
             let ticket = memory.append(entries, sizes)?;
-            let done = Box::new(move |result: Result<Vec<Location>, Arc<LogError>>| match result {
+            let done = Box::new(move |result: Result<Vec<RecordLocation>, Arc<LogError>>| match result {
                 Ok(locations) => {
-                    lock(&shared).written(ticket, first_index, &locations, cache_bytes);
+                    lock(&shared).mark_written(ticket, first_index, &locations, cache_bytes);
                     callback.io_completed(Ok(()));
                 }
                 Err(error) => callback.io_completed(Err(to_io_error(error))),
             });
-            Ok(Submission { records, done, begins_segment: false })
+            Ok(WalSubmission { records, done, begins_segment: false })
         })
     }
 
@@ -362,13 +362,13 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
                 committed.index
             )));
         }
-        let record = Record { kind: RecordKind::TruncateFrom, index: from, payload: Vec::new() };
+        let record = WalRecord { kind: WalRecordKind::TruncateFrom, index: from, payload: Vec::new() };
         self.submit_one(record, |memory| memory.truncate_from(from)).await
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         let payload = raft_codec::encode_log_id(&log_id);
-        let record = Record { kind: RecordKind::Purge, index: log_id.index, payload };
+        let record = WalRecord { kind: WalRecordKind::Purge, index: log_id.index, payload };
         self.submit_one(record, |memory| memory.purge(log_id)).await
     }
 }
@@ -391,11 +391,11 @@ impl LogContents {
     /// for the same reasons as [`RaftLogStore::open`].
     pub fn read(home: &DataDir) -> Result<Self, LogError> {
         let dir = home.log_dir();
-        let recovered = crate::log::look(&**home.disk(), &dir, home.identity())?;
-        Self::decode(recovered).map_err(|source| not_understood(home, source))
+        let recovered = crate::log::read_only_replay(&**home.disk(), &dir, home.identity())?;
+        Self::decode(recovered).map_err(|source| undecodable_record_error(home, source))
     }
 
-    fn decode(recovered: Recovered) -> Result<Self, raft_codec::CodecError> {
+    fn decode(recovered: RecoveredLog) -> Result<Self, raft_codec::CodecError> {
         let entries = recovered
             .entries
             .iter()
@@ -415,7 +415,7 @@ impl LogContents {
 
 /// Builds the error for a record that has a valid checksum but cannot be decoded, which means that
 /// a different build wrote it.
-fn not_understood(home: &DataDir, source: raft_codec::CodecError) -> LogError {
+fn undecodable_record_error(home: &DataDir, source: raft_codec::CodecError) -> LogError {
     LogError::Io {
         action: "decode a record in",
         path: home.log_dir(),
@@ -423,8 +423,8 @@ fn not_understood(home: &DataDir, source: raft_codec::CodecError) -> LogError {
     }
 }
 
-fn load(recovered: Recovered, cache_bytes: usize) -> Result<Memory, raft_codec::CodecError> {
-    let mut memory = Memory::default();
+fn load(recovered: RecoveredLog, cache_bytes: usize) -> Result<LogCache, raft_codec::CodecError> {
+    let mut memory = LogCache::default();
     memory.vote = recovered.vote.as_deref().map(raft_codec::decode_vote).transpose()?;
     let committed = recovered.committed.as_deref().map(raft_codec::decode_log_id).transpose()?;
     if let Some((_, payload)) = &recovered.purged {
@@ -444,6 +444,6 @@ fn load(recovered: Recovered, cache_bytes: usize) -> Result<Memory, raft_codec::
 }
 
 // Callbacks run outside the lock, so a panic in one cannot leave partial state.
-fn lock(memory: &Mutex<Memory>) -> MutexGuard<'_, Memory> {
+fn lock(memory: &Mutex<LogCache>) -> MutexGuard<'_, LogCache> {
     memory.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,7 +5,7 @@
 //! newest file is always reported, and opening fails if the log no longer reaches back to the
 //! previous snapshot. See `docs/formats-storage.md` for the format.
 
-mod form;
+mod file_format;
 mod store;
 mod stored;
 mod writer;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use proto_types::{Code, FleetId};
 
 use crate::disk;
-use crate::home::REJOIN;
+use crate::data_dir::REJOIN;
 use crate::raft_codec::CodecError;
 
 pub use store::SnapshotStore;

@@ -60,7 +60,7 @@ mod tests {
     use crate::disk::sim::SimDisk;
 
     #[test]
-    fn samples_come_back_but_for_a_line_that_was_cut() {
+    fn samples_round_trip_and_skip_truncated_line() {
         let (disk, dir) = (SimDisk::new(), Path::new("/d"));
         disk.create_dir_all(dir).unwrap();
         assert_eq!(read_samples(&disk, dir).unwrap(), []);

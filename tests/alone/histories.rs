@@ -2,20 +2,20 @@
 //! `cargo run --release -p tests --bin histories`.
 
 use tests::binary::workspace;
-use tests::histories::{self, Answer, Call, Kind, Reads, Verdict};
+use tests::histories::{self, HistoryCallOutcome, HistoryCall, HistoryCallKind, ReadConsistency, LinearizabilityVerdict};
 use tests::skip::skip;
 
 /// One call: kind, response, epoch, new backup, parent backup, start time, and end time (0 if there
 /// was no response).
-type Row = (Kind, Answer, u64, u64, u64, u64, u64);
+type CallRow = (HistoryCallKind, HistoryCallOutcome, u64, u64, u64, u64, u64);
 
 /// Runs the checker on `rows`. A backup's manifest and mark are derived from its number.
-fn verdict(rows: &[Row]) -> Verdict {
+fn verdict(rows: &[CallRow]) -> LinearizabilityVerdict {
     let place = tempfile::tempdir().expect("a directory");
     let file = place.path().join("history.jsonl");
-    let calls: Vec<Call> = (1..)
+    let calls: Vec<HistoryCall> = (1..)
         .zip(rows)
-        .map(|(client, (kind, answer, epoch, point, after, begun, ended))| Call {
+        .map(|(client, (kind, answer, epoch, point, after, begun, ended))| HistoryCall {
             cluster: "harbour".to_owned(),
             client,
             begun: *begun,
@@ -24,7 +24,7 @@ fn verdict(rows: &[Row]) -> Verdict {
             answer: *answer,
             epoch: *epoch,
             // Two backups with the same parent have the same sequence number but different marks.
-            sequence: if *kind == Kind::Commit { after / 10 + 1 } else { point / 10 },
+            sequence: if *kind == HistoryCallKind::Commit { after / 10 + 1 } else { point / 10 },
             manifest: format!("{point:02}"),
             mark: *point,
             parent: format!("{after:02}"),
@@ -35,9 +35,9 @@ fn verdict(rows: &[Row]) -> Verdict {
 }
 
 #[test]
-fn histories_that_are_wrong_are_found_to_be() {
-    use Answer::{Done, StaleEpoch, StaleHead, Unknown};
-    use Kind::{Commit, Open, Read, Start};
+fn histories_checker_detects_violations() {
+    use HistoryCallOutcome::{Done, StaleEpoch, StaleHead, Unknown};
+    use HistoryCallKind::{Commit, Open, Read, Start};
     if let Err(why) = histories::checker() {
         skip("histories_*", &why);
         return;
@@ -77,15 +77,15 @@ fn histories_that_are_wrong_are_found_to_be() {
             false,
         ),
     ] {
-        let rows: Vec<Row> = [start].into_iter().chain(rows).collect();
-        let expected = if is_right { Verdict::Linearizable } else { Verdict::NotLinearizable };
+        let rows: Vec<CallRow> = [start].into_iter().chain(rows).collect();
+        let expected = if is_right { LinearizabilityVerdict::Linearizable } else { LinearizabilityVerdict::NotLinearizable };
         assert_eq!(verdict(&rows), expected, "{what}");
     }
 }
 
 /// Required number of conclusive runs. The next constant limits the inconclusive ones.
 const RUNS: usize = 2;
-const VOID_MAX: usize = 6;
+const INCONCLUSIVE_RUNS_MAX: usize = 6;
 
 #[test]
 fn histories_of_two_fleets_under_faults_are_linearizable() {
@@ -93,19 +93,19 @@ fn histories_of_two_fleets_under_faults_are_linearizable() {
         skip("histories_of_two_fleets_*", &why);
         return;
     }
-    let _turn = crate::turn();
+    let _turn = crate::exclusive_lock();
     let keep = workspace().join("target/histories");
     let first = fastrand::u64(..1 << 40);
     let (mut good, mut void) = (0, Vec::new());
     for seed in first.. {
-        let run = histories::run(seed, Reads::Linearizable, &keep);
+        let run = histories::run(seed, ReadConsistency::Linearizable, &keep);
         assert!(run.wrong.is_empty(), "seed {seed}: {:#?}, kept in {:?}", run.wrong, run.kept);
-        if run.is_void() {
+        if run.is_inconclusive() {
             void.push(run.rate)
         } else {
             good += 1
         }
-        assert!(void.len() <= VOID_MAX, "too few answers a second: {void:?}");
+        assert!(void.len() <= INCONCLUSIVE_RUNS_MAX, "too few answers a second: {void:?}");
         if good == RUNS {
             break;
         }

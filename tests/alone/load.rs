@@ -3,19 +3,19 @@
 
 use std::time::Duration;
 
-use tests::load::{self, MEMORY_MAX, Options};
-use tests::netns::Net;
+use tests::load::{self, MEMORY_MAX, LoadTestOptions};
+use tests::netns::NamespaceNetwork;
 use tests::skip::skip;
 
 #[test]
-fn load_of_hostile_clients_neither_stops_commits_nor_fills_memory() {
-    if Net::make(1).is_none() {
+fn load_from_hostile_clients_spares_commits_and_memory() {
+    if NamespaceNetwork::create(1).is_none() {
         skip("load_*", "network namespaces are not permitted to this user");
         return;
     }
-    let _turn = crate::turn();
+    let _turn = crate::exclusive_lock();
     let lasts = Duration::from_secs(10);
-    let report = load::run(Options { lasts, crowd: 600, tell: false });
+    let report = load::run(LoadTestOptions { lasts, crowd: 600, tell: false });
     assert!(report.failed.is_empty(), "{:#?}", report.failed);
     assert!(
         report.commits > 20,

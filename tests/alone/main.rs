@@ -7,7 +7,7 @@ mod load;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Serializes the tests. The lock is released on drop.
-fn turn() -> MutexGuard<'static, ()> {
+fn exclusive_lock() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,20 +2,20 @@
 //! insufficient roles.
 
 use bytes::Bytes;
-use proto::identity::{Identity, Party as Who, Role};
+use proto::identity::{Identity, Principal as Who, Role};
 use proto::{ApiError, v1};
 use proto_types::env::SystemRandom;
 use proto_types::{BundleId, Code, FleetId, NodeId};
 use tests::client::assert_refused;
 use tests::pki::Pki;
 use tests::raw::read_bundle;
-use tests::sealed::Content;
+use tests::test_bundles::TestFileContent;
 use tests::wait::until;
-use tests::{Answer, Cli, Fleet, Party, RawCluster};
+use tests::{GrpcResultExt, Cli, Fleet, TestPrincipal, RawCluster};
 
 use crate::restart::bundles_of;
 
-async fn status(party: &Party, address: &str) -> Result<v1::GetStatusResponse, ApiError> {
+async fn status(party: &TestPrincipal, address: &str) -> Result<v1::GetStatusResponse, ApiError> {
     party
         .fleet(address)
         .get_status(v1::GetStatusRequest { stale: false, brief: false })
@@ -24,25 +24,25 @@ async fn status(party: &Party, address: &str) -> Result<v1::GetStatusResponse, A
 }
 
 #[tokio::test]
-async fn bad_input_strangers_and_other_clusters_get_nothing_and_hear_why() {
+async fn bad_credentials_are_rejected_with_a_reason() {
     let fleet = Fleet::start().await;
     let address = fleet.address(1);
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point = harbour.backup(&address, &[Content::file("a", b"harbour's own")]).await;
+    let point = harbour.backup(&address, &[TestFileContent::file("a", b"harbour's own")]).await;
     let other = RawCluster::register(&fleet, "other").await;
 
-    strangers(&fleet).await;
-    other_clusters(&fleet, &harbour, &other, &point).await;
-    roles(&fleet).await;
+    assert_unauthenticated_rejected(&fleet).await;
+    assert_other_cluster_denied(&fleet, &harbour, &other, &point).await;
+    assert_roles_enforced(&fleet).await;
     // Authorized clients are unaffected.
     status(&fleet.operator(Role::Viewer), &address).await.expect("viewers may look");
-    harbour.backup(&address, &[Content::file("a", b"and on")]).await;
-    fleet.assert_quiet(&[]);
+    harbour.backup(&address, &[TestFileContent::file("a", b"and on")]).await;
+    fleet.assert_no_logged_errors(&[]);
 }
 
-async fn strangers(fleet: &Fleet) {
+async fn assert_unauthenticated_rejected(fleet: &Fleet) {
     let address = fleet.address(1);
-    let nobody = Party::without_certificate(&fleet.pki.ca(), fleet.id);
+    let nobody = TestPrincipal::without_certificate(&fleet.pki.ca(), fleet.id);
     let refused = status(&nobody, &address).await;
     assert_refused(
         "no certificate",
@@ -56,14 +56,14 @@ async fn strangers(fleet: &Fleet) {
     let pki = Pki::create(&fleet.scratch("strange"), strange);
     let admin = Who::Operator { name: "eve".to_owned(), role: Role::Admin };
     let files = pki.issue("eve", admin.clone());
-    let refused = status(&Party::with(&files), &address).await;
+    let refused = status(&TestPrincipal::from_files(&files), &address).await;
     assert_refused("trusts another CA", refused, Code::WrongFleet, &["another fleet", "check"]);
-    let mixed = Party::trusting(&files, &fleet.pki.ca(), fleet.id);
+    let mixed = TestPrincipal::trusting(&files, &fleet.pki.ca(), fleet.id);
     let refused = status(&mixed, &address).await;
     assert_refused("signed by another CA", refused, Code::WrongFleet, &["another fleet"]);
     // A certificate from this fleet's CA that names another fleet.
     let named = fleet.pki.issue_identity("named", &Identity { fleet: strange, party: admin });
-    let refused = status(&Party::trusting(&named, &fleet.pki.ca(), fleet.id), &address).await;
+    let refused = status(&TestPrincipal::trusting(&named, &fleet.pki.ca(), fleet.id), &address).await;
     assert_refused(
         "names another fleet",
         refused,
@@ -76,7 +76,7 @@ async fn strangers(fleet: &Fleet) {
     done.assert_refused("a stranger's status", Code::WrongFleet, &["another fleet"]);
 }
 
-async fn other_clusters(
+async fn assert_other_cluster_denied(
     fleet: &Fleet,
     harbour: &RawCluster,
     other: &RawCluster,
@@ -113,7 +113,7 @@ async fn other_clusters(
     }
     // The error does not reveal that another cluster's upload exists.
     let lease = harbour.open_upload(&address).await.expect("a lease");
-    let files = other.seal(&[Content::file("a", b"not mine")]);
+    let files = other.seal(&[TestFileContent::file("a", b"not mine")]);
     let refused = other.upload(&address, &lease, &files.config).await;
     assert_refused("another's lease", refused, Code::LeaseGone, &["start a new upload"]);
     let request = v1::RenewUploadRequest {
@@ -128,7 +128,7 @@ async fn other_clusters(
         write_id: Some(other.party.write_id()),
         cluster_name: harbour.name.clone(),
         key_bundle_id: point.key_bundle_id.clone(),
-        wraps: other.seal(&[Content::file("a", b"not mine")]).wraps.file.into(),
+        wraps: other.seal(&[TestFileContent::file("a", b"not mine")]).wraps.file.into(),
     };
     let mut keys = v1::keys_client::KeysClient::new(other.party.channel(&address));
     let refused = keys.replace_wraps(request).await.answer();
@@ -155,10 +155,10 @@ async fn other_clusters(
     // Agents cannot act as users or coordinators.
     let refused = status(&harbour.party, &address).await;
     assert_refused("an agent's status", refused, Code::PermissionDenied, &["role viewer"]);
-    peer_call(fleet, &harbour.party, "an agent").await;
+    assert_peer_calls_denied(fleet, &harbour.party, "an agent").await;
 }
 
-async fn peer_call(fleet: &Fleet, party: &Party, who: &str) {
+async fn assert_peer_calls_denied(fleet: &Fleet, party: &TestPrincipal, who: &str) {
     let mut peer = v1::peer_client::PeerClient::new(party.channel(&fleet.address(1)));
     let request = v1::FetchBundleRequest { bundle_id: Bytes::from_static(&[5; 32]) };
     let refused = peer.fetch_bundle(request).await.answer();
@@ -167,7 +167,7 @@ async fn peer_call(fleet: &Fleet, party: &Party, who: &str) {
     assert_refused(who, refused, Code::PermissionDenied, &["coordinator's certificate"]);
 }
 
-async fn roles(fleet: &Fleet) {
+async fn assert_roles_enforced(fleet: &Fleet) {
     let address = fleet.address(3);
     for role in [Role::Viewer, Role::Operator] {
         let party = fleet.operator(role);
@@ -185,7 +185,7 @@ async fn roles(fleet: &Fleet) {
     let refused = tests::raw::scrub(&viewer, &address).await;
     assert_refused("scrubbing", refused, Code::PermissionDenied, &["scrub", "role operator"]);
     let admin = fleet.operator(Role::Admin);
-    peer_call(fleet, &admin, "an admin").await;
+    assert_peer_calls_denied(fleet, &admin, "an admin").await;
     let request = v1::OpenAgentSessionRequest {
         write_id: Some(admin.write_id()),
         instance_id: Bytes::from_static(&[1; 16]),
@@ -195,18 +195,18 @@ async fn roles(fleet: &Fleet) {
     assert_refused("an admin as agent", refused, Code::PermissionDenied, &["an agent's"]);
     // A coordinator's certificate does not grant user access.
     let node = fleet.pki.issue("rogue-node", Who::Coordinator(NodeId::new(9)));
-    let refused = status(&Party::with(&node), &address).await;
+    let refused = status(&TestPrincipal::from_files(&node), &address).await;
     assert_refused("a node's status", refused, Code::PermissionDenied, &["role viewer"]);
 }
 
 /// A revocation cannot take effect on an isolated coordinator until it reaches a peer that has it.
 #[tokio::test]
-async fn revoke_reaches_a_coordinator_that_was_cut_off_as_soon_as_it_hears_of_others() {
+async fn revoke_reaches_isolated_coordinator_after_reconnect() {
     let mut fleet = Fleet::start().await;
     let leader = fleet.leader().await;
     let [off, other] = Fleet::others(leader);
     let bob = Who::Operator { name: "bob".to_owned(), role: Role::Viewer };
-    let bob = Party::with(&fleet.pki.issue("operator-bob", bob));
+    let bob = TestPrincipal::from_files(&fleet.pki.issue("operator-bob", bob));
     let stale = async |fleet: &Fleet| {
         let request = v1::GetStatusRequest { stale: true, brief: false };
         bob.fleet(&fleet.address(off)).get_status(request).await.answer()

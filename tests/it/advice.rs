@@ -5,21 +5,21 @@ use std::process::Stdio;
 use proto::identity::Role;
 use proto_types::Code;
 use rustix::process::{Pid, Signal, kill_process};
-use tests::cli::Done;
-use tests::wait::until_so;
-use tests::{Agent, Cli, Shared};
+use tests::cli::CliOutput;
+use tests::wait::until_true;
+use tests::{Agent, Cli, SharedFleet};
 
 use crate::enroll::text;
 
-async fn for_people(cli: &Cli, words: &[&str]) -> Done {
-    Cli::finish(cli.command_for_people(words)).await
+async fn run_human_output(cli: &Cli, words: &[&str]) -> CliOutput {
+    Cli::finish(cli.table_command(words)).await
 }
 
 #[tokio::test]
-async fn advice_on_origin_and_freshness_ends_when_this_machine_knows_the_cluster() {
-    let fleet = Shared::fleet().await;
+async fn advice_on_verification_stops_once_cluster_is_pinned() {
+    let fleet = SharedFleet::fleet().await;
     let (source, cluster) = (fleet.scratch("source"), fleet.cluster());
-    let agent = Agent::enrol(&fleet, cluster, &source, &[]).await;
+    let agent = Agent::enroll(&fleet, cluster, &source, &[]).await;
     let mut moments = Vec::new();
     for content in ["soup", "stew"] {
         std::fs::write(source.join("menu"), content).expect("written");
@@ -33,7 +33,7 @@ async fn advice_on_origin_and_freshness_ends_when_this_machine_knows_the_cluster
     let unproven = async |at: &str| {
         let which = ["restore", "--cluster", cluster, "--at", at, "--dry-run"];
         let words = [&which[..], &["--to", text(&out), "--recovery-key", text(&key)]].concat();
-        let told = for_people(&cli, &words).await.success().stdout;
+        let told = run_human_output(&cli, &words).await.success().stdout;
         ["origin: unverified", "freshness: unverified"].map(|words| told.contains(words))
     };
     assert_eq!(unproven(&moments[1]).await, [true, true]);
@@ -55,23 +55,23 @@ async fn advice_on_origin_and_freshness_ends_when_this_machine_knows_the_cluster
 }
 
 #[tokio::test]
-async fn advice_names_the_cluster_that_was_meant() {
-    let fleet = Shared::fleet().await;
+async fn advice_suggests_similar_cluster_name() {
+    let fleet = SharedFleet::fleet().await;
     let name = format!("lighthouse-{}", fleet.cluster());
-    let agent = Agent::enrol(&fleet, &name, &fleet.scratch("source"), &[]).await;
+    let agent = Agent::enroll(&fleet, &name, &fleet.scratch("source"), &[]).await;
     let newest = format!("{name}@{}", agent.backup().await);
     let (cli, typo) = (&agent.cli, name.replace("light", "ligt"));
     for words in
         [&["backup", "list", "--cluster", &typo][..], &["backup", "show", &format!("{typo}@1")]]
     {
-        until_so("what was meant is named", async || {
-            let said = for_people(cli, words).await.stderr;
+        until_true("what was meant is named", async || {
+            let said = run_human_output(cli, words).await.stderr;
             assert_eq!(said.matches("cluster list").count(), 1, "{said}");
             said.contains(&format!("help: did you mean {name}? "))
         })
         .await;
     }
-    let said = for_people(cli, &["backup", "show", &format!("{name}@99")]).await.stderr;
+    let said = run_human_output(cli, &["backup", "show", &format!("{name}@99")]).await.stderr;
     assert_eq!(said.matches("backup list").count(), 1, "{said}");
 
     // A backup is selected by its ID, as for `backup show`, or by its cluster.
@@ -83,15 +83,15 @@ async fn advice_names_the_cluster_that_was_meant() {
 
     // Tables use local time.
     let _ = cli.json(&["backup", "hold", &newest, "--until", "2033-06-30T10:00:00Z"]).await;
-    let mut holds = cli.command_for_people(&["backup", "holds"]);
+    let mut holds = cli.table_command(&["backup", "holds"]);
     holds.env("TZ", "XXX-2");
     let holds = Cli::finish(holds).await.success().stdout;
     assert!(holds.contains("2033-06-30 12:00:00"), "{holds}");
 }
 
 #[tokio::test]
-async fn advice_of_a_backup_that_is_interrupted_or_loses_its_agent_is_about_the_agent() {
-    let fleet = Shared::fleet().await;
+async fn advice_on_interrupted_backup_names_the_agent() {
+    let fleet = SharedFleet::fleet().await;
     let place = fleet.scratch("source");
     let (begun, go) = (place.join("begun"), place.join("go"));
     // This source blocks until the test releases it.
@@ -100,14 +100,14 @@ async fn advice_of_a_backup_that_is_interrupted_or_loses_its_agent_is_about_the_
     );
     let tables =
         format!("[[sources]]\nkind = \"command\"\ncommand = [\"sh\", \"-c\", {script:?}]\n");
-    let mut agent = Agent::enrol_with(&fleet, fleet.cluster(), &place, &tables).await;
+    let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &place, &tables).await;
     let (cli, config) = (agent.cli.clone(), agent.config());
     let begin = async || {
-        let mut now = cli.command_for_people(&["backup", "now", "--config", text(&config)]);
+        let mut now = cli.table_command(&["backup", "now", "--config", text(&config)]);
         now.stdout(Stdio::null()).stderr(Stdio::piped());
         let child =
             tokio::process::Command::from(now).kill_on_drop(true).spawn().expect("it starts");
-        until_so("the source is read", async || begun.exists()).await;
+        until_true("the source is read", async || begun.exists()).await;
         child
     };
     let said = async |child: tokio::process::Child| {
@@ -121,8 +121,8 @@ async fn advice_of_a_backup_that_is_interrupted_or_loses_its_agent_is_about_the_
     assert!(told.contains("has started the backup, it continues"), "{told}");
     std::fs::write(&go, "").expect("written");
     let list = ["backup", "list", "--cluster", fleet.cluster()];
-    until_so("as was said", async || cli.json(&list).await[0]["sequence"] == 1).await;
-    until_so("the agent is free", async || agent.try_backup().await.exit == 0).await;
+    until_true("as was said", async || cli.json(&list).await[0]["sequence"] == 1).await;
+    until_true("the agent is free", async || agent.try_backup().await.exit == 0).await;
 
     for file in [&go, &begun] {
         std::fs::remove_file(file).expect("removed");

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use serde_json::Value;
-use tests::wait::until_so;
-use tests::{Agent, Shared, until};
+use tests::wait::until_true;
+use tests::{Agent, SharedFleet, until};
 
 /// Lists the backups of the agent's cluster, newest first.
 async fn points(agent: &Agent) -> Vec<Value> {
@@ -22,16 +22,16 @@ fn source(name: &str, path: &Path, more: &str) -> String {
 }
 
 #[tokio::test]
-async fn agent_without_a_schedule_backs_up_each_source_once_and_says_that_no_more_comes() {
+async fn agent_without_schedule_backs_up_once_and_warns() {
     const KIND: &str = "backups-not-scheduled";
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let [first, second] = ["first", "second"].map(|name| fleet.scratch(name));
     std::fs::write(first.join("conf"), "a = 1\n").expect("a file");
     let unsaid = "[backups]\nstale_after_hours = 30\n";
     let tables = unsaid.to_owned() + &source("first", &first, "");
-    let mut agent = Agent::enrol_with(&fleet, fleet.cluster(), &first, &tables).await;
-    until_so("a point that nobody asked for", async || points(&agent).await.len() == 1).await;
-    until_so("a finding says so", async || has_finding(&agent, KIND).await).await;
+    let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &first, &tables).await;
+    until_true("a point that nobody asked for", async || points(&agent).await.len() == 1).await;
+    until_true("a finding says so", async || has_finding(&agent, KIND).await).await;
     assert!(agent.log().tail().contains("no backups will run"), "{}", agent.log().tail());
 
     // A new source is backed up without a request, and adding a schedule clears the finding.
@@ -47,12 +47,12 @@ async fn agent_without_a_schedule_backs_up_each_source_once_and_says_that_no_mor
         (proofs == 2).then_some(())
     })
     .await;
-    until_so("the finding is over", async || !has_finding(&agent, KIND).await).await;
+    until_true("the finding is over", async || !has_finding(&agent, KIND).await).await;
 }
 
 #[tokio::test]
-async fn agent_finds_files_by_their_names_whatever_these_look_like() {
-    let fleet = Shared::fleet().await;
+async fn agent_matches_file_names_containing_glob_characters() {
+    let fleet = SharedFleet::fleet().await;
     let files = fleet.scratch("files");
     let names = ["site [eu].conf", "prod [eu].key", "{a,b}.conf", "other.conf"];
     for name in names {
@@ -61,7 +61,7 @@ async fn agent_finds_files_by_their_names_whatever_these_look_like() {
     let more = "include = [\"site [eu].conf\", \"{a,b}.conf\", \"*.key\", \"gone [1].conf\"]\n\
                 keys = [\"prod [eu].key\"]\n";
     let tables = source("conf", &files, more);
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &files, &tables).await;
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &files, &tables).await;
     agent.backup().await;
     for (name, is_there) in names.into_iter().zip([true, true, true, false]) {
         let to = fleet.scratch("restored").join(name);
@@ -83,16 +83,16 @@ async fn agent_finds_files_by_their_names_whatever_these_look_like() {
 }
 
 #[tokio::test]
-async fn agent_tells_that_a_source_is_empty_and_holds_its_last_full_point() {
+async fn agent_reports_emptied_source_and_holds_last_backup() {
     const KIND: &str = "source-emptied";
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let (files, away) = (fleet.scratch("files"), fleet.scratch("away").join("files"));
     std::fs::create_dir(files.join("volume")).expect("made");
     for name in ["volume/secret-plan", "volume/b"] {
         std::fs::write(files.join(name), name).expect("a file");
     }
     let tables = source("conf", &files, "");
-    let mut agent = Agent::enrol_with(&fleet, fleet.cluster(), &files, &tables).await;
+    let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &files, &tables).await;
     let unmount = || {
         std::fs::rename(files.join("volume"), &away).expect("moved");
         std::fs::create_dir(files.join("volume")).expect("made");

@@ -12,19 +12,19 @@ use std::time::Instant;
 
 use serde_json::json;
 use tests::fleet::NODES;
-use tests::grafana::{self, Query};
+use tests::grafana::{self, DashboardQuery};
 use tests::metrics::scrape;
-use tests::points::noise;
+use tests::crash_points::noise;
 use tests::ports::Port;
-use tests::prometheus::{self, Prometheus, Ranges, Series};
-use tests::sealed::Content;
+use tests::prometheus::{self, Prometheus, RuleRanges, Series};
+use tests::test_bundles::TestFileContent;
 use tests::skip::{faketime, skip};
 use tests::tmpfs::Tmpfs;
-use tests::wait::{PATIENCE, until, until_so};
-use tests::{Agent, Fleet, RawCluster, Settings};
+use tests::wait::{WAIT_TIMEOUT, until, until_true};
+use tests::{Agent, Fleet, RawCluster, TestFleetSettings};
 
 /// Panels that are empty on a healthy fleet. A fault below fills each of them.
-const EMPTY_WHEN_WELL: [&str; 2] = ["fleet/Findings", "cluster/Findings"];
+const EMPTY_WHEN_HEALTHY: [&str; 2] = ["fleet/Findings", "cluster/Findings"];
 /// Values for Grafana's user-selected and built-in variables.
 const VARIABLES: [(&str, &str); 6] = [
     ("$job", "strongroom"),
@@ -38,23 +38,23 @@ const FIRING: &str = "ALERTS{alertstate=\"firing\"}";
 const MIB: u64 = 1 << 20;
 
 /// The two Prometheus servers that scrape the fleet.
-struct Watchers {
+struct PrometheusPair {
     both: [Prometheus; 2],
-    queries: Vec<Query>,
+    queries: Vec<DashboardQuery>,
     fired: BTreeSet<String>,
 }
 
 /// Retries `ask` until it succeeds. Panics with its last error on timeout.
 async fn eventually(mut ask: impl AsyncFnMut() -> Result<(), String>) {
     let began = Instant::now();
-    tests::wait::until_in(PATIENCE * 2, "Prometheus agrees", async || match ask().await {
-        Err(why) if began.elapsed() > PATIENCE => panic!("{why}"),
+    tests::wait::until_with_timeout(WAIT_TIMEOUT * 2, "Prometheus agrees", async || match ask().await {
+        Err(why) if began.elapsed() > WAIT_TIMEOUT => panic!("{why}"),
         answer => answer.ok(),
     })
     .await;
 }
 
-impl Watchers {
+impl PrometheusPair {
     fn start(fleet: &Fleet, agent: &Port) -> Self {
         let targets = |job: &str| match job {
             "strongroom" => NODES.map(|node| fleet.node(node).metrics_address()).to_vec(),
@@ -74,18 +74,18 @@ impl Watchers {
         Self { both, queries, fired: BTreeSet::new() }
     }
 
-    fn look_back(&mut self, ranges: Ranges) {
-        self.both.iter_mut().for_each(|prometheus| prometheus.look_back(ranges));
+    fn look_back(&mut self, ranges: RuleRanges) {
+        self.both.iter_mut().for_each(|prometheus| prometheus.reload_rules(ranges));
     }
 
-    async fn ask(&self, expression: &str) -> Result<[Vec<Series>; 2], String> {
+    async fn query_both(&self, expression: &str) -> Result<[Vec<Series>; 2], String> {
         let (plain, labelled) =
-            tokio::join!(self.both[0].ask(expression), self.both[1].ask(expression));
+            tokio::join!(self.both[0].query(expression), self.both[1].query(expression));
         plain.zip(labelled).map(Into::into).ok_or_else(|| "Prometheus does not answer".to_owned())
     }
 
-    async fn is(&self, expression: &str, is_so: impl Fn(&[Series]) -> bool) -> Result<(), String> {
-        let answers = self.ask(expression).await?;
+    async fn check(&self, expression: &str, is_so: impl Fn(&[Series]) -> bool) -> Result<(), String> {
+        let answers = self.query_both(expression).await?;
         let agree = answers.iter().all(|answer| is_so(answer));
         agree.then_some(()).ok_or_else(|| format!("{expression} gives {answers:?}"))
     }
@@ -102,7 +102,7 @@ impl Watchers {
         let is_it = |alert: &Series| labels.iter().all(|(name, value)| alert.label(name) == *value);
         eventually(async || {
             fault().await;
-            self.is(&expression, |found| !found.is_empty() && found.iter().all(is_it)).await
+            self.check(&expression, |found| !found.is_empty() && found.iter().all(is_it)).await
         })
         .await;
         self.fired.insert(name);
@@ -112,8 +112,8 @@ impl Watchers {
         self.fires_by(rule, labels, async || {}).await;
     }
 
-    async fn are_silent(&self) {
-        eventually(async || self.is(FIRING, <[Series]>::is_empty).await).await;
+    async fn wait_until_no_alerts(&self) {
+        eventually(async || self.check(FIRING, <[Series]>::is_empty).await).await;
     }
 
     /// Waits until the panel's query at this index returns `value` for a series with these labels.
@@ -124,7 +124,7 @@ impl Watchers {
                 && (series.value - value).abs() < 0.5
         };
         let expression = &query.expect(place).expression;
-        eventually(async || self.is(expression, |found| found.iter().any(is_it)).await).await;
+        eventually(async || self.check(expression, |found| found.iter().any(is_it)).await).await;
     }
 
     /// Waits until every query returns numbers with the labels that its panel displays, and both
@@ -133,8 +133,8 @@ impl Watchers {
         assert!(self.queries.len() > 80, "{}", self.queries.len());
         for query in &self.queries {
             eventually(async || {
-                let answers = self.ask(&query.expression).await?;
-                let why = objection(query, &answers);
+                let answers = self.query_both(&query.expression).await?;
+                let why = query_problem(query, &answers);
                 why.map_or(Ok(()), |why| Err(format!("{why}: {query:?} gives {answers:?}")))
             })
             .await;
@@ -143,9 +143,9 @@ impl Watchers {
 }
 
 /// Returns the problem, if any, with a query's results on a healthy fleet.
-fn objection(query: &Query, [plain, labelled]: &[Vec<Series>; 2]) -> Option<&'static str> {
+fn query_problem(query: &DashboardQuery, [plain, labelled]: &[Vec<Series>; 2]) -> Option<&'static str> {
     let all = || plain.iter().chain(labelled);
-    if EMPTY_WHEN_WELL.contains(&query.place.as_str()) {
+    if EMPTY_WHEN_HEALTHY.contains(&query.place.as_str()) {
         return all().next().map(|_| "not empty");
     }
     if plain.is_empty() || labelled.is_empty() || all().any(|series| !series.value.is_finite()) {
@@ -170,7 +170,7 @@ fn objection(query: &Query, [plain, labelled]: &[Vec<Series>; 2]) -> Option<&'st
 }
 
 /// Checks a metrics page with `promtool check metrics`.
-async fn is_well_formed(address: &str) {
+async fn assert_well_formed(address: &str) {
     let page = scrape(address).await;
     let mut command = Command::new("promtool");
     let command = command.args(["check", "metrics"]).stdin(Stdio::piped()).stderr(Stdio::piped());
@@ -182,10 +182,10 @@ async fn is_well_formed(address: &str) {
 
 /// Enrolls the `mill` agent on an empty directory, takes one backup, and restarts it with metrics
 /// enabled.
-async fn mill(fleet: &Fleet, metrics: &Port) -> Agent {
+async fn start_mill_agent(fleet: &Fleet, metrics: &Port) -> Agent {
     let source = fleet.scratch("source");
     std::fs::create_dir_all(&source).expect("made");
-    let mut agent = Agent::enrol(fleet, "mill", &source, &[]).await;
+    let mut agent = Agent::enroll(fleet, "mill", &source, &[]).await;
     agent.backup().await;
     agent.kill();
     let config = std::fs::read_to_string(agent.config()).expect("a config");
@@ -196,11 +196,11 @@ async fn mill(fleet: &Fleet, metrics: &Port) -> Agent {
 }
 
 #[tokio::test]
-async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
+async fn alerts_and_panels_reflect_live_fleet() {
     if let Err(why) = prometheus::available().and_then(|()| faketime().map(drop)) {
         return skip("alerts_*", &why);
     }
-    let settings = Settings { disk_reserve_bytes: 32 * MIB, ..Settings::default() };
+    let settings = TestFleetSettings { disk_reserve_bytes: 32 * MIB, ..TestFleetSettings::default() };
     let mut fleet = Fleet::prepare(settings).await;
     let snapshots = fleet.scratch("shelf").join("snapshots");
     let section = format!(
@@ -220,12 +220,12 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
         disks.push(disk);
     }
     let agent_metrics = Port::reserve();
-    let mut watchers = Watchers::start(&fleet, &agent_metrics);
+    let mut watchers = PrometheusPair::start(&fleet, &agent_metrics);
     fleet.start_all();
     fleet.ready().await;
     let address = fleet.address(1);
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    harbour.backup(&address, &[Content::file("a", b"old")]).await;
+    harbour.backup(&address, &[TestFileContent::file("a", b"old")]).await;
     fleet.stop_all().await;
     watchers.fires("MetricsAbsent", &[]).await;
     watchers.fires("NoLeader", &[("job", "strongroom")]).await;
@@ -239,7 +239,7 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
         (confirmed.exit == 0 && confirmed.json()["was_frozen"] == true).then_some(())
     })
     .await;
-    let agent = mill(&fleet, &agent_metrics).await;
+    let agent = start_mill_agent(&fleet, &agent_metrics).await;
     let (of_harbour, of_mill) = ([("member_cluster", "harbour")], [("member_cluster", "mill")]);
     watchers.fires("ClusterNotBackedUp", &of_harbour).await;
     watchers.fires("AgentSilent", &of_harbour).await;
@@ -251,21 +251,21 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     // The silent agent of the other cluster raises a warning too, at an unspecified time.
     let warning = r#"ALERTS{alertstate="firing", alertname="StrongroomFindingWarning",
         member_cluster="mill", kind="source-empty"}"#;
-    eventually(async || watchers.is(warning, |found| found.len() == 1).await).await;
+    eventually(async || watchers.check(warning, |found| found.len() == 1).await).await;
     watchers.fired.insert("StrongroomFindingWarning".to_owned());
     watchers.shows(("fleet/Findings", 0), &is_empty, 1.0).await;
     watchers.shows(("cluster/Findings", 0), &is_empty[1..], 1.0).await;
     // The agent remembers its last good backup across the restart.
     let known = "time() - strongroom_agent_last_good_backup_timestamp_seconds < 600";
-    eventually(async || watchers.is(known, |found| found.len() == 1).await).await;
+    eventually(async || watchers.check(known, |found| found.len() == 1).await).await;
 
     // Make the fleet healthy.
     let file = agent.source.join("a");
     std::fs::write(&file, noise(20_000, 1)).expect("written");
     agent.backup().await;
     harbour.open_session(&address).await.expect("a session");
-    harbour.backup(&address, &[Content::file("a", &noise(50_000, 2))]).await;
-    watchers.are_silent().await;
+    harbour.backup(&address, &[TestFileContent::file("a", &noise(50_000, 2))]).await;
+    watchers.wait_until_no_alerts().await;
     watchers.all_panels_are_filled().await;
     let status = fleet.status(1).await;
     for cluster in &status.clusters {
@@ -278,14 +278,14 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     watchers.shows(("cluster/Last backup size", 0), &[], 20_000.0).await;
     let may_fail = ("fleet/Failure tolerance", 0);
     watchers.shows(may_fail, &[], 1.0).await;
-    is_well_formed(&fleet.node(1).metrics_address()).await;
-    is_well_formed(&agent_metrics.address()).await;
+    assert_well_formed(&fleet.node(1).metrics_address()).await;
+    assert_well_formed(&agent_metrics.address()).await;
     let page = scrape(&agent_metrics.address()).await;
     for metric in agent::METRICS.iter().chain(proto::metric::COMMON) {
         assert!(page.contains(&format!("# HELP {} ", metric.name)), "{}", metric.name);
     }
 
-    watchers.look_back(Ranges::Real);
+    watchers.look_back(RuleRanges::Real);
     // Exceed the cluster's quota.
     std::fs::write(&file, noise(300_000, 3)).expect("written");
     let fail = async || assert_ne!(agent.try_backup().await.exit, 0);
@@ -295,7 +295,7 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     agent.backup().await;
 
     let mut next = NODES.into_iter().cycle();
-    let elect = async || fleet.lead(next.next().expect("for ever")).await;
+    let elect = async || fleet.make_leader(next.next().expect("for ever")).await;
     watchers.fires_by("LeaderChangesOften", &[], elect).await;
 
     // Fill one disk until only half of its reserve is free.
@@ -308,7 +308,7 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     rustix::fs::fallocate(taken, rustix::fs::FallocateFlags::empty(), 0, bytes).expect("room");
     watchers.fires("DiskFullSoon", &of_third).await;
     watchers.fires("DiskNearlyFull", &of_third).await;
-    harbour.backup(&address, &[Content::file("a", &noise(50_000, 4))]).await;
+    harbour.backup(&address, &[TestFileContent::file("a", &noise(50_000, 4))]).await;
     watchers.fires("FindingCritical", &[("kind", "disk-full"), ("peer", "3")]).await;
     watchers.fires("BundlesMissing", &of_third).await;
     watchers.shows(("fleet/Time until disk full", 0), &[], 0.0).await;
@@ -331,14 +331,14 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     watchers.shows(state, &[("instance", &fleet.node(last).metrics_address())], 1.0).await;
     watchers.shows(state, &[("instance", &fleet.node(leader).metrics_address())], 0.0).await;
 
-    watchers.look_back(Ranges::Short);
+    watchers.look_back(RuleRanges::Short);
     fleet.start_all();
     fleet.ready().await;
     // Missing metrics would also silence the alerts, so check that they are present.
     watchers.shows(may_fail, &[], 1.0).await;
-    watchers.are_silent().await;
-    until_so("each has a leader", async || {
-        watchers.is("strongroom_raft_has_leader == 1", |found| found.len() == 3).await.is_ok()
+    watchers.wait_until_no_alerts().await;
+    until_true("each has a leader", async || {
+        watchers.check("strongroom_raft_has_leader == 1", |found| found.len() == 3).await.is_ok()
     })
     .await;
     let rules = prometheus::rules().into_iter();

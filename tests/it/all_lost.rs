@@ -7,29 +7,29 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use proto::identity::Party as Who;
+use proto::identity::Principal as Who;
 use proto_types::ClusterId;
 use tests::agent::SCHEDULE_NEVER;
 use tests::binary::strongroom;
-use tests::cli::forget_settings;
+use tests::cli::clear_inherited_env;
 use tests::ports::Port;
 use tests::process::Process;
 use tests::tree::{Tree, assert_same};
-use tests::wait::until_so;
-use tests::{Cli, Founded, Host, Runbook, until};
+use tests::wait::until_true;
+use tests::{Cli, BootstrappedFleet, CoordinatorHost, Runbook, until};
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
 /// A manually configured agent.
-struct Agent {
+struct ManualAgent {
     directory: PathBuf,
     process: Option<Process>,
 }
 
-impl Agent {
-    async fn set_up(fleet: &Founded, source: &Path) -> Self {
+impl ManualAgent {
+    async fn set_up(fleet: &BootstrappedFleet, source: &Path) -> Self {
         let directory = fleet.directory().join("agent");
         let made = fleet.json(0, &["agent", "init", "--dir", text(&directory)]).await;
         let signing = made["signing_public_key"].as_str().expect("a key").to_owned();
@@ -70,12 +70,12 @@ impl Agent {
                 "--config",
             ])
             .arg(self.directory.join("agent.toml"));
-        forget_settings(&mut command);
+        clear_inherited_env(&mut command);
         let log = self.directory.join("log.json");
         let mut process = Process::start("agent", &mut command, &log);
         let socket = self.directory.join("agent.sock");
         until("the agent's socket answers", async || {
-            assert!(process.ended().is_none(), "{}", tests::logs::Log::at(&log).tail());
+            assert!(process.exit_status().is_none(), "{}", tests::logs::ServerLog::at(&log).tail());
             std::os::unix::net::UnixStream::connect(&socket).ok().map(drop)
         })
         .await;
@@ -85,7 +85,7 @@ impl Agent {
     async fn backup(&self) -> u64 {
         let config = self.directory.join("agent.toml");
         let done = until("the agent takes a backup", async || {
-            let done = Cli::alone().run(&["backup", "now", "--config", text(&config)]).await;
+            let done = Cli::without_operator().run(&["backup", "now", "--config", text(&config)]).await;
             let is_busy = done.exit != 0 && done.error().0 == "BUSY";
             (!is_busy).then_some(done)
         })
@@ -95,14 +95,14 @@ impl Agent {
 }
 
 #[tokio::test]
-async fn operations_all_lost_is_followed_word_by_word() {
-    let one = |root: &Path| vec![Host::on_loopback(root, 1)];
-    let mut fleet = Founded::found(one).await;
+async fn operations_all_lost_runbook_works() {
+    let one = |root: &Path| vec![CoordinatorHost::on_loopback(root, 1)];
+    let mut fleet = BootstrappedFleet::bootstrap(one).await;
     let source = fleet.directory().join("source");
     std::fs::create_dir_all(source.join("keys")).expect("made");
     std::fs::write(source.join("keys/unseal"), "not for everybody").expect("made");
     std::fs::write(source.join("app.yaml"), "replicas: 3\n").expect("made");
-    let mut agent = Agent::set_up(&fleet, &source).await;
+    let mut agent = ManualAgent::set_up(&fleet, &source).await;
     agent.start().await;
     assert_eq!(agent.backup().await, 1);
     let first = Tree::read(&source);
@@ -110,7 +110,7 @@ async fn operations_all_lost_is_followed_word_by_word() {
     // snapshot.
     let again = ["operator", "add", "admin", "--role", "admin", "--again"];
     let token = fleet.json(0, &again).await["token"].as_str().expect("a token").to_owned();
-    let _ = fleet.operate(0, &["operator", "enroll", &token]).await.success();
+    let _ = fleet.run_as_admin(0, &["operator", "enroll", &token]).await.success();
     let snapshot = fleet.directory().join("fleet.snapshot");
     fleet.json(0, &["snapshot", "save", text(&snapshot), "--include-bundles"]).await;
     fleet.hosts[0].kill();
@@ -144,7 +144,7 @@ async fn operations_all_lost_is_followed_word_by_word() {
     assert!(page.run_in(&hosts[0], &variables).await.contains("intact"));
     page.run_in(&hosts[0], &variables).await;
     let log = agent.directory.join("log.json");
-    until_so("the agent hears that the fleet is empty", async || {
+    until_true("the agent hears that the fleet is empty", async || {
         std::fs::read_to_string(&log).is_ok_and(|said| said.contains("the fleet has no clusters"))
     })
     .await;
@@ -181,13 +181,13 @@ async fn operations_all_lost_is_followed_word_by_word() {
         "--recovery-key",
         text(&key),
     ];
-    Cli::alone().run(&arguments).await.success().json();
+    Cli::without_operator().run(&arguments).await.success().json();
     assert_same(&first, &Tree::read(&out));
 
     // The old fleet returns. It is listed first in both the agent's and a user's configuration.
     std::fs::rename(&away, fleet.hosts[0].directory()).expect("the host is back");
     fleet.hosts[0].start();
-    fleet.serves().await;
+    fleet.wait_until_serving().await;
     drop(agent.process.take());
     agent.start().await;
     assert_eq!(agent.backup().await, first_new + 1);
@@ -195,5 +195,5 @@ async fn operations_all_lost_is_followed_word_by_word() {
     let said = std::fs::read_to_string(&file).expect("read");
     std::fs::write(&file, said.replace(&addresses[0], fleet.hosts[0].address())).expect("written");
     let status = ["--operator-dir", text(&operator), "status"];
-    assert_eq!(Cli::alone().run(&status).await.success().json()["generation"], 1);
+    assert_eq!(Cli::without_operator().run(&status).await.success().json()["generation"], 1);
 }

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use proto::identity::{Party as Who, Role};
+use proto::identity::{Principal as Who, Role};
 use proto::v1;
 use proto::v1::audit_client::AuditClient;
 use proto_types::Code;
@@ -11,14 +11,14 @@ use serde_json::Value;
 use tests::client::assert_refused;
 use tests::metrics::scrape;
 use tests::raw::read_bundle;
-use tests::sealed::Content;
-use tests::wait::until_so;
-use tests::{Answer, Cli, Fleet, Party, RawCluster, Settings};
+use tests::test_bundles::TestFileContent;
+use tests::wait::until_true;
+use tests::{GrpcResultExt, Cli, Fleet, TestPrincipal, RawCluster, TestFleetSettings};
 
 use crate::restart::bundles_of;
 
 /// Number of entries in a closed segment.
-const SEGMENT: u64 = 1024;
+const SEGMENT_ENTRIES: u64 = 1024;
 /// An item name that must be visible only with a key (K1).
 const ITEM: &str = "very-secret-item-name";
 
@@ -40,7 +40,7 @@ async fn list(cli: &Cli, more: &[&str]) -> Vec<Value> {
 }
 
 /// Asserts that every running node has the same intact log. Returns the number of the last entry.
-async fn assert_whole(fleet: &Fleet, asked: u64) -> u64 {
+async fn assert_audit_intact(fleet: &Fleet, asked: u64) -> u64 {
     let seen = cli_at(fleet, asked, Role::Viewer).json(&["audit", "verify"]).await;
     assert_eq!(seen["verdict"], "good", "{seen}");
     let nodes = seen["nodes"].as_array().expect("nodes");
@@ -52,12 +52,12 @@ async fn assert_whole(fleet: &Fleet, asked: u64) -> u64 {
     seen["head"]["number"].as_u64().expect("a number")
 }
 
-async fn confirm_time(party: &Party, address: &str) -> Result<(), proto::ApiError> {
+async fn confirm_time(party: &TestPrincipal, address: &str) -> Result<(), proto::ApiError> {
     let request = v1::ConfirmTimeRequest { write_id: Some(party.write_id()) };
     party.fleet(address).confirm_time(request).await.answer().map(drop)
 }
 
-async fn register_refused(party: &Party, address: &str) {
+async fn register_refused(party: &TestPrincipal, address: &str) {
     let request = v1::RegisterClusterRequest {
         write_id: Some(party.write_id()),
         name: "sneaky".to_owned(),
@@ -69,23 +69,23 @@ async fn register_refused(party: &Party, address: &str) {
 }
 
 /// Returns the entries with this action and error code, newest first.
-fn all<'a>(entries: &'a [Value], act: &str, code: Option<&str>) -> Vec<&'a Value> {
+fn matching_entries<'a>(entries: &'a [Value], act: &str, code: Option<&str>) -> Vec<&'a Value> {
     entries.iter().filter(|e| e["act"] == act && e["code"].as_str() == code).collect()
 }
 
 /// Returns the only entry with this action and error code.
-fn one<'a>(entries: &'a [Value], act: &str, code: Option<&str>) -> &'a Value {
-    match all(entries, act, code)[..] {
+fn single_entry<'a>(entries: &'a [Value], act: &str, code: Option<&str>) -> &'a Value {
+    match matching_entries(entries, act, code)[..] {
         [entry] => entry,
         _ => panic!("not one {act} {code:?} in {entries:#?}"),
     }
 }
 
 #[tokio::test]
-async fn audit_of_acts_and_refusals_is_the_same_on_every_node_and_outlives_each() {
+async fn audit_log_is_replicated_and_survives_node_loss() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register_at(&fleet, "harbour", 2).await;
-    let point = harbour.backup(&fleet.address(1), &[Content::file(ITEM, b"and its content")]).await;
+    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file(ITEM, b"and its content")]).await;
     let (viewer, admin) = (fleet.operator(Role::Viewer), fleet.operator(Role::Admin));
     // These requests are refused before they reach the Raft log, each on a different node.
     register_refused(&viewer, &fleet.address(3)).await;
@@ -112,7 +112,7 @@ async fn audit_of_acts_and_refusals_is_the_same_on_every_node_and_outlives_each(
     fleet.admin_cli().json(&["node", "transfer-leader", &follower.to_string()]).await;
 
     let viewer_cli = cli_at(&fleet, 1, Role::Viewer);
-    until_so("the refusals are recorded", async || {
+    until_true("the refusals are recorded", async || {
         list(&viewer_cli, &["--refused"]).await.len() >= 3
     })
     .await;
@@ -123,13 +123,13 @@ async fn audit_of_acts_and_refusals_is_the_same_on_every_node_and_outlives_each(
         assert!(age < 600_000, "{entry}");
         assert!(!entry.to_string().contains(ITEM), "{entry}");
     }
-    let registered = one(&entries, "register-cluster", None);
+    let registered = single_entry(&entries, "register-cluster", None);
     let (actor, subject) = (&registered["actor"], &registered["subject"]);
     assert_eq!((&actor["kind"], &actor["name"]), (&"operator".into(), &"test".into()));
     assert_eq!((&actor["role"], &actor["via_node_id"]), (&"admin".into(), &2.into()));
     assert_eq!(actor["certificate_sha256"].as_str().expect("proved").len(), 64);
     assert_eq!(subject["cluster"], "harbour");
-    let committed = one(&entries, "commit-point", None);
+    let committed = single_entry(&entries, "commit-point", None);
     assert_eq!(
         (&committed["actor"]["kind"], &committed["actor"]["cluster"]),
         (&"agent".into(), &"harbour".into())
@@ -138,29 +138,29 @@ async fn audit_of_acts_and_refusals_is_the_same_on_every_node_and_outlives_each(
         (&committed["subject"]["sequence"], &committed["outcome"]),
         (&1.into(), &"accepted".into())
     );
-    let refused = one(&entries, "register-cluster", Some("PERMISSION_DENIED"));
+    let refused = single_entry(&entries, "register-cluster", Some("PERMISSION_DENIED"));
     assert_eq!(
         (&refused["actor"]["role"], &refused["actor"]["via_node_id"]),
         (&"viewer".into(), &3.into())
     );
-    let refused = one(&entries, "register-cluster", Some("ALREADY_EXISTS"));
+    let refused = single_entry(&entries, "register-cluster", Some("ALREADY_EXISTS"));
     assert_eq!(
         (&refused["actor"]["role"], &refused["outcome"]),
         (&"admin".into(), &"refused".into())
     );
-    let refused = one(&entries, "get-status", Some("PERMISSION_DENIED"));
+    let refused = single_entry(&entries, "get-status", Some("PERMISSION_DENIED"));
     assert_eq!(
         (&refused["actor"]["kind"], &refused["actor"]["via_node_id"]),
         (&"agent".into(), &2.into())
     );
-    let read = one(&entries, "read-bundle", None);
+    let read = single_entry(&entries, "read-bundle", None);
     assert_eq!(
         (&read["actor"]["role"], &read["subject"]["cluster"]),
         (&"viewer".into(), &"harbour".into())
     );
     // These are recorded before they run, once per attempt.
-    assert_eq!(all(&entries, "save-snapshot", None)[0]["actor"]["via_node_id"], follower);
-    assert_eq!(all(&entries, "transfer-leader", None)[0]["subject"]["node_id"], follower);
+    assert_eq!(matching_entries(&entries, "save-snapshot", None)[0]["actor"]["via_node_id"], follower);
+    assert_eq!(matching_entries(&entries, "transfer-leader", None)[0]["subject"]["node_id"], follower);
     // The first entry is the fleet's initialization, or the raise to the feature level that has the
     // audit log.
     let first = entries.last().expect("one");
@@ -168,18 +168,18 @@ async fn audit_of_acts_and_refusals_is_the_same_on_every_node_and_outlives_each(
     assert_eq!((&first["number"], &first["actor"]["kind"]), (&1.into(), &"coordinator".into()));
 
     // Every node returns the same intact log after being killed.
-    let mut before = assert_whole(&fleet, 1).await;
+    let mut before = assert_audit_intact(&fleet, 1).await;
     for node in tests::fleet::NODES {
         fleet.node_mut(node).kill();
         fleet.start_node(node).await;
         fleet.caught_up(node).await;
-        let head = assert_whole(&fleet, node).await;
+        let head = assert_audit_intact(&fleet, node).await;
         assert!(head >= before, "{head} after {before}");
         before = head;
         let seen = list(&cli_at(&fleet, node, Role::Viewer), &["--limit", "0"]).await;
         assert_eq!(&seen[seen.len() - entries.len()..], &entries[..], "through node {node}");
     }
-    filters(&fleet, &entries).await;
+    check_filters(&fleet, &entries).await;
     // An agent cannot read the audit log, and its attempts are recorded.
     let mut client = AuditClient::new(harbour.party.channel(&fleet.address(1)));
     let refused = client.list_acts(v1::ListActsRequest::default()).await.answer();
@@ -188,25 +188,25 @@ async fn audit_of_acts_and_refusals_is_the_same_on_every_node_and_outlives_each(
     assert_refused("an agent", refused, Code::PermissionDenied, &["role viewer"]);
     let refused = client.export_audit(v1::ExportAuditRequest {}).await.answer();
     assert_refused("an agent", refused, Code::PermissionDenied, &["role viewer"]);
-    until_so("that is in it", async || {
+    until_true("that is in it", async || {
         !list(&viewer_cli, &["--act", "list-acts", "--refused"]).await.is_empty()
     })
     .await;
     // A newly joined node gets the entire log.
     let new = fleet.add_node().await;
-    until_so("the new node has it", async || {
+    until_true("the new node has it", async || {
         let seen = viewer_cli.json(&["audit", "verify"]).await;
         let nodes = seen["nodes"].as_array().expect("nodes");
         nodes.iter().any(|node| node["node_id"] == new && node["verdict"] == "good")
     })
     .await;
-    let seen = Cli::alone().json(&["audit", "list", "--file", text(&saved), "--limit", "0"]).await;
+    let seen = Cli::without_operator().json(&["audit", "list", "--file", text(&saved), "--limit", "0"]).await;
     let in_snapshot = seen.as_array().expect("a list");
-    assert_eq!(one(in_snapshot, "commit-point", None)["hash"], committed["hash"]);
-    fleet.assert_quiet(&[]);
+    assert_eq!(single_entry(in_snapshot, "commit-point", None)["hash"], committed["hash"]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
-async fn filters(fleet: &Fleet, all: &[Value]) {
+async fn check_filters(fleet: &Fleet, all: &[Value]) {
     let cli = cli_at(fleet, 3, Role::Viewer);
     let agents = list(&cli, &["--actor", "agent harbour", "--limit", "0"]).await;
     assert!(!agents.is_empty() && agents.iter().all(|e| e["actor"]["kind"] == "agent"));
@@ -226,7 +226,7 @@ async fn filters(fleet: &Fleet, all: &[Value]) {
     assert!(!until.is_empty() && until.iter().all(is_before));
     assert!(!since.is_empty() && since.iter().all(|e| e["time"].as_str() >= Some(cut)));
     let slips = ["audit", "list", "--act", "commit-piont", "--actor", "agent"];
-    let told = Cli::finish(cli.command_for_people(&slips)).await.success().stderr;
+    let told = Cli::finish(cli.table_command(&slips)).await.success().stderr;
     assert!(told.contains("--act \"commit-piont\""), "{told}");
     assert!(!told.contains("--actor"), "{told}");
     let refused = cli.run(&["audit", "list", "--cluster", "nowhere"]).await;
@@ -270,8 +270,8 @@ fn flip(file: &Path, at: usize) {
     std::fs::write(file, bytes).expect("written");
 }
 
-async fn finding_stands(fleet: &Fleet, asked: u64, kind: &str, node: u64) {
-    until_so(&format!("{kind} of node {node} is told"), async || {
+async fn wait_for_finding(fleet: &Fleet, asked: u64, kind: &str, node: u64) {
+    until_true(&format!("{kind} of node {node} is told"), async || {
         let status = fleet.status(asked).await;
         status.findings.iter().any(|finding| finding.kind == kind && finding.node_id == node)
     })
@@ -279,17 +279,17 @@ async fn finding_stands(fleet: &Fleet, asked: u64, kind: &str, node: u64) {
 }
 
 #[tokio::test]
-async fn audit_segments_are_carried_recomputed_and_no_byte_of_them_changes_unseen() {
+async fn audit_segment_damage_is_detected_and_repaired() {
     let settings =
-        Settings { snapshot_every_entries: 300, snapshot_keep_entries: 50, ..Settings::default() };
+        TestFleetSettings { snapshot_every_entries: 300, snapshot_keep_entries: 50, ..TestFleetSettings::default() };
     let mut fleet = Fleet::start_with(settings).await;
-    fill(&fleet, 2 * SEGMENT + 100).await;
+    fill(&fleet, 2 * SEGMENT_ENTRIES + 100).await;
     for node in tests::fleet::NODES {
-        until_so(&format!("node {node} has its files"), async || segments(&fleet, node).len() == 2)
+        until_true(&format!("node {node} has its files"), async || segments(&fleet, node).len() == 2)
             .await;
     }
-    let head = assert_whole(&fleet, 2).await;
-    assert!(head > 2 * SEGMENT, "{head}");
+    let head = assert_audit_intact(&fleet, 2).await;
+    assert!(head > 2 * SEGMENT_ENTRIES, "{head}");
     let viewer = cli_at(&fleet, 1, Role::Viewer);
     let all = list(&viewer, &["--limit", "0"]).await;
     let numbers: Vec<u64> = all.iter().map(|e| e["number"].as_u64().expect("a number")).collect();
@@ -303,37 +303,37 @@ async fn audit_segments_are_carried_recomputed_and_no_byte_of_them_changes_unsee
     let good = std::fs::read(&file).expect("read");
     flip(&file, 7000);
     fleet.start_node(2).await;
-    finding_stands(&fleet, 1, "audit-segment-damaged", 2).await;
-    until_so("it is mended", async || std::fs::read(&file).is_ok_and(|now| now == good)).await;
-    assert_whole(&fleet, 2).await;
+    wait_for_finding(&fleet, 1, "audit-segment-damaged", 2).await;
+    until_true("it is mended", async || std::fs::read(&file).is_ok_and(|now| now == good)).await;
+    assert_audit_intact(&fleet, 2).await;
     // Corrupt a byte on a running node. Verification reports it, and the file is repaired.
     let file = segments(&fleet, 3)[0].clone();
     flip(&file, 9000);
     let at_3 = cli_at(&fleet, 3, Role::Viewer);
     let refused = at_3.run(&["audit", "verify", "--node", "3"]).await;
     refused.assert_refused("a changed byte", Code::Damaged, &["node 3", "segment 0"]);
-    until_so("it is mended", async || std::fs::read(&file).is_ok_and(|now| now == good)).await;
-    finding_stands(&fleet, 1, "audit-segment-damaged", 3).await;
-    assert_whole(&fleet, 3).await;
+    until_true("it is mended", async || std::fs::read(&file).is_ok_and(|now| now == good)).await;
+    wait_for_finding(&fleet, 1, "audit-segment-damaged", 3).await;
+    assert_audit_intact(&fleet, 3).await;
     // A deleted file is also restored.
     fleet.node_mut(1).stop().await;
     std::fs::remove_file(&segments(&fleet, 1)[1]).expect("removed");
     fleet.start_node(1).await;
-    until_so("it is back", async || segments(&fleet, 1).len() == 2).await;
+    until_true("it is back", async || segments(&fleet, 1).len() == 2).await;
 
     // A joining node gets a snapshot of the state, and fetches the files from its peers.
     let new = fleet.add_node().await;
-    until_so("the new node has the files", async || segments(&fleet, new).len() == 2).await;
-    until_so("and all of the log", async || {
+    until_true("the new node has the files", async || segments(&fleet, new).len() == 2).await;
+    until_true("and all of the log", async || {
         let seen = viewer.json(&["audit", "verify"]).await;
         seen["nodes"].as_array().expect("nodes").iter().all(|node| node["verdict"] == "good")
     })
     .await;
-    fleet.assert_quiet(&["audit_segment_damaged"]);
+    fleet.assert_no_logged_errors(&["audit_segment_damaged"]);
 }
 
 async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
-    let alone = Cli::alone();
+    let alone = Cli::without_operator();
     let scratch = fleet.scratch("files");
     let at = |name: &str| scratch.join(name).display().to_string();
     let (export, later) = (at("audit.jsonl"), at("later.jsonl"));
@@ -396,15 +396,15 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
 }
 
 #[tokio::test]
-async fn audit_of_a_flood_of_refusals_is_a_few_entries() {
+async fn audit_aggregates_flood_of_refusals() {
     let fleet = Fleet::start().await;
     let viewer = fleet.operator(Role::Viewer);
     let cli = cli_at(&fleet, 1, Role::Viewer);
-    let before = assert_whole(&fleet, 1).await;
+    let before = assert_audit_intact(&fleet, 1).await;
     for round in 0..300 {
         register_refused(&viewer, &fleet.address(1 + round % 3)).await;
     }
-    until_so("it is recorded", async || {
+    until_true("it is recorded", async || {
         !list(&cli, &["--act", "register-cluster", "--refused"]).await.is_empty()
     })
     .await;
@@ -426,10 +426,10 @@ async fn audit_of_a_flood_of_refusals_is_a_few_entries() {
     let by_state = list(&cli, &["--act", "open-upload", "--refused", "--limit", "0"]).await;
     // The test may span a minute boundary.
     assert!((1..=2).contains(&by_state.len()), "{by_state:#?}");
-    let after = assert_whole(&fleet, 1).await;
+    let after = assert_audit_intact(&fleet, 1).await;
     assert!(after - before < 12, "{before} to {after}");
     // Requests without a certificate are only counted in a metric.
-    let nobody = Party::without_certificate(&fleet.pki.ca(), fleet.id);
+    let nobody = TestPrincipal::without_certificate(&fleet.pki.ca(), fleet.id);
     let status = v1::GetStatusRequest { stale: true, brief: false };
     for _ in 0..5 {
         let refused = nobody.fleet(&fleet.address(3)).get_status(status).await.answer();
@@ -438,13 +438,13 @@ async fn audit_of_a_flood_of_refusals_is_a_few_entries() {
     let page = scrape(&fleet.node(3).metrics_address()).await;
     assert!(page.contains("\nstrongroom_unauthenticated_refusals_total 5\n"), "{page}");
     // Aggregated counts from the flood may have been recorded in the meantime.
-    let now = assert_whole(&fleet, 3).await;
+    let now = assert_audit_intact(&fleet, 3).await;
     assert!(now - after <= 2, "{after} to {now}");
     // A coordinator's certificate is audited like any other principal when it is denied.
     let node = fleet.pki.issue("rogue", Who::Coordinator(proto_types::NodeId::new(9)));
-    let refused = Party::with(&node).fleet(&fleet.address(1)).get_status(status).await.answer();
+    let refused = TestPrincipal::from_files(&node).fleet(&fleet.address(1)).get_status(status).await.answer();
     assert_refused("a node's status", refused, Code::PermissionDenied, &["role viewer"]);
-    until_so("it is recorded", async || {
+    until_true("it is recorded", async || {
         !list(&cli, &["--actor", "coordinator 9", "--refused"]).await.is_empty()
     })
     .await;
@@ -453,14 +453,14 @@ async fn audit_of_a_flood_of_refusals_is_a_few_entries() {
     let vote = v1::RaftMessage { payload: bytes::Bytes::new() };
     let refused = peer.vote(vote).await.answer();
     assert_refused("an agent", refused, Code::PermissionDenied, &["coordinator's certificate"]);
-    until_so("it is recorded", async || {
+    until_true("it is recorded", async || {
         !list(&cli, &["--act", "call-peer", "--refused"]).await.is_empty()
     })
     .await;
 }
 
 #[tokio::test]
-async fn audit_holds_what_was_done_by_force_at_a_stopped_node() {
+async fn audit_records_forced_recovery() {
     let mut fleet = Fleet::start().await;
     RawCluster::register(&fleet, "harbour").await;
     fleet.caught_up(1).await;
@@ -470,7 +470,7 @@ async fn audit_holds_what_was_done_by_force_at_a_stopped_node() {
     let config = fleet.node(1).config();
     let force = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&force[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
-    Cli::alone().json(&sure).await;
+    Cli::without_operator().json(&sure).await;
     fleet.start_node(1).await;
     let cli = cli_at(&fleet, 1, Role::Viewer);
     let forced = list(&cli, &["--act", "recover-by-force"]).await;

@@ -2,25 +2,25 @@
 
 use std::path::PathBuf;
 
-use proto::authority::{Intermediate, PrivateKey, Term};
-use proto::identity::{Identity, Party as Who, Role};
+use proto::authority::{IntermediateCa, PrivateKey, CertificateTerms};
+use proto::identity::{Identity, Principal as Who, Role};
 use proto::tls::TlsFiles;
 use proto::v1;
 use proto_types::Code;
 use proto_types::env::{Clock, SystemClock, SystemRandom};
 use serde_json::Value;
-use tests::wait::{until, until_so};
-use tests::{Answer, Founded, Party, Runbook};
+use tests::wait::{until, until_true};
+use tests::{GrpcResultExt, BootstrappedFleet, TestPrincipal, Runbook};
 
-use crate::enroll::{Enrolled, cluster_token, enroll_operator, loopback, operate, text};
+use crate::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, operate, text};
 
 /// Issues an admin certificate with a CA key stolen from a coordinator.
-fn thief(fleet: &Founded, authority: &(String, String)) -> TlsFiles {
+fn forge_admin_certificate(fleet: &BootstrappedFleet, authority: &(String, String)) -> TlsFiles {
     let (chain, key) = authority;
-    let authority = Intermediate::from_pem(chain.as_bytes(), key).expect("an authority");
+    let authority = IntermediateCa::from_pem(chain.as_bytes(), key).expect("an authority");
     let id = fleet.admin().load().expect("the operator's files").identity().fleet;
     let party = Who::Operator { name: "thief".to_owned(), role: Role::Admin };
-    let term = Term { generation: 0, life_ms: 86_400_000 };
+    let term = CertificateTerms { generation: 0, life_ms: 86_400_000 };
     let (key, now) = (PrivateKey::generate().expect("a key"), SystemClock.now());
     let identity = Identity { fleet: id, party };
     let certified = authority.certify(&identity, &key, &term, now, &SystemRandom);
@@ -31,24 +31,24 @@ fn thief(fleet: &Founded, authority: &(String, String)) -> TlsFiles {
     TlsFiles { ca: at("thief.ca"), certificate: at("thief.pem"), key: at("thief.key") }
 }
 
-async fn status(fleet: &Founded) -> Value {
+async fn status(fleet: &BootstrappedFleet) -> Value {
     fleet.json(0, &["fleet", "authority", "status"]).await
 }
 
-async fn overlaps(fleet: &Founded) -> bool {
+async fn overlaps(fleet: &BootstrappedFleet) -> bool {
     let found = fleet.json(0, &["finding", "list"]).await;
     let mut found = found.as_array().expect("a list").iter();
     found.any(|finding| finding["kind"] == "authority-overlaps")
 }
 
-fn left(status: &Value) -> Vec<String> {
+fn old_ca_users(status: &Value) -> Vec<String> {
     let left = status["left"].as_array().expect("a list").iter();
     left.map(|party| format!("{} {}", party["kind"], party["name"]).replace('"', "")).collect()
 }
 
 #[tokio::test]
-async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() {
-    let mut fleet = Founded::found(loopback(2)).await;
+async fn authority_rotation_keeps_backups_and_locks_out_thief() {
+    let mut fleet = BootstrappedFleet::bootstrap(loopback(2)).await;
     // With two-minute certificates, agents check for renewal every ten seconds.
     assert!(fleet.hosts[0].stop().await.success());
     let config = fleet.hosts[0].directory().join("coordinator.toml");
@@ -56,10 +56,10 @@ async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() 
     let lives = "\n[certificates]\nagent_seconds = 120\n";
     std::fs::write(&config, said + lives).expect("coordinator.toml");
     fleet.hosts[0].start();
-    fleet.serves().await;
-    let mut agents = ["harbour", "quay"].map(|name| Enrolled::in_directory(&fleet, name));
+    fleet.wait_until_serving().await;
+    let mut agents = ["harbour", "quay"].map(|name| EnrolledAgent::in_directory(&fleet, name));
     let ann = enroll_operator(&fleet, "ann", "viewer", &[]).await;
-    fleet.join_and_vote(1).await;
+    fleet.join_and_promote(1).await;
     for (agent, name) in agents.iter_mut().zip(["harbour", "quay"]) {
         let token = cluster_token(&fleet, &[name]).await;
         let _ = agent.enroll(&token, &[]).await.success();
@@ -70,7 +70,7 @@ async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() 
     drop(quay.process.take());
     let stolen =
         (fleet.hosts[0].text("tls/authority.pem"), fleet.hosts[0].text("tls/authority.key"));
-    let thief = Party::with(&thief(&fleet, &stolen));
+    let thief = TestPrincipal::from_files(&forge_admin_certificate(&fleet, &stolen));
     let address = fleet.hosts[1].address().to_owned();
     let request = v1::GetStatusRequest { stale: true, brief: false };
     let mut open = thief.fleet(&address);
@@ -91,33 +91,33 @@ async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() 
     let before = std::fs::read(&harbour.tls().ca).expect("ca.pem");
     let said = page.run_in(&host, &variables).await;
     assert!(said.contains("rotated to number 1"), "{said}");
-    until_so("all that runs has moved on", async || {
+    until_true("all that runs has moved on", async || {
         let _ = harbour.backup().await.success();
-        left(&status(&fleet).await) == ["agent quay", "operator ann"]
+        old_ca_users(&status(&fleet).await) == ["agent quay", "operator ann"]
     })
     .await;
     let shown = page.run_in(&host, &variables).await;
     assert!(shown.contains("used by      agent quay"), "{shown}");
-    let refused = fleet.operate(0, &["fleet", "authority", "end"]).await;
+    let refused = fleet.run_as_admin(0, &["fleet", "authority", "end"]).await;
     refused.assert_refused("somebody is left", Code::Conflict, &["authority status"]);
     // The user renews on the next command, and the agent when it starts.
     let _ = operate(&ann, &["status"]).await.success();
     quay.start().await;
-    until_so("everybody has", async || left(&status(&fleet).await).is_empty()).await;
-    until_so("people are told that it may be ended", async || overlaps(&fleet).await).await;
+    until_true("everybody has", async || old_ca_users(&status(&fleet).await).is_empty()).await;
+    until_true("people are told that it may be ended", async || overlaps(&fleet).await).await;
     let ended = page.run_in(&host, &variables).await;
     assert!(ended.contains("no longer trusted"), "{ended}");
 
-    until_so("nothing is left to do", async || !overlaps(&fleet).await).await;
+    until_true("nothing is left to do", async || !overlaps(&fleet).await).await;
 
     // The stolen certificate is rejected on the existing connection and on a new one.
     let refused = open.get_status(request).await.answer();
     // If the coordinator has closed the connection meanwhile, the new handshake fails instead.
     let code = refused.expect_err("the CA is no longer trusted").code();
     assert!(matches!(code, Code::Unauthenticated | Code::WrongFleet), "{code:?}");
-    let again = Party::with(&self::thief(&fleet, &stolen));
+    let again = TestPrincipal::from_files(&self::forge_admin_certificate(&fleet, &stolen));
     assert!(again.fleet(&address).get_status(request).await.answer().is_err());
-    until_so("agents trust the new root alone", async || {
+    until_true("agents trust the new root alone", async || {
         let now = std::fs::read(&harbour.tls().ca).expect("ca.pem");
         now != before && String::from_utf8_lossy(&now).matches("BEGIN").count() == 1
     })
@@ -135,7 +135,7 @@ async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() 
     }
     assert_eq!(fleet.json(0, &again).await["root_stays"], true);
     let _ = operate(&ann, &["status"]).await.success();
-    until_so("the other one has moved on", async || left(&status(&fleet).await) == ["agent quay"])
+    until_true("the other one has moved on", async || old_ca_users(&status(&fleet).await) == ["agent quay"])
         .await;
     let done = fleet.json(0, &["fleet", "authority", "end", "--leave-behind"]).await;
     assert_eq!(done["ended"], true);
@@ -158,7 +158,7 @@ async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() 
     for host in [0, 1] {
         fleet.hosts[host].start();
     }
-    fleet.serves().await;
+    fleet.wait_until_serving().await;
     let acts = fleet.json(0, &["audit", "list", "--act", "rotate-authority"]).await;
     assert_eq!(acts.as_array().map(Vec::len), Some(2));
     drop(harbour.process.take());

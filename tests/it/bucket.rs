@@ -14,12 +14,12 @@ use serde_json::Value;
 use storage::bucket::{Bucket, BucketSettings, PART_BYTES};
 use storage::bundles::{BucketBundleStore, BundleStore, conformance};
 use tests::raw::read_bundle;
-use tests::s3::Mood;
-use tests::sealed::Content;
-use tests::wait::{until_in, until_so};
-use tests::{Agent, Cli, Fleet, RawCluster, S3, Settings, until};
+use tests::s3::S3Availability;
+use tests::test_bundles::TestFileContent;
+use tests::wait::{until_with_timeout, until_true};
+use tests::{Agent, Cli, Fleet, RawCluster, S3, TestFleetSettings, until};
 
-use tests::points::noise;
+use tests::crash_points::noise;
 
 use crate::restart::bundles_of;
 
@@ -30,7 +30,7 @@ async fn fleet_with(s3: &S3) -> Fleet {
 
 /// Starts a fleet with a bucket on `s3` and the extra config sections in `more`.
 pub(crate) async fn fleet_with_more(s3: &S3, more: &str) -> Fleet {
-    let mut fleet = Fleet::prepare(Settings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
     for id in tests::fleet::NODES {
         let section = format!("[bucket]\n{}{more}[limits]", s3.config("url", "bundles"));
         fleet.node(id).edit_config("[limits]", &section);
@@ -41,8 +41,8 @@ pub(crate) async fn fleet_with_more(s3: &S3, more: &str) -> Fleet {
 }
 
 /// Polls `fleet bundles status` until `is_so` accepts it, and returns that status.
-pub(crate) async fn moved(fleet: &Fleet, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
-    until_in(Duration::from_secs(180), what, async || {
+pub(crate) async fn wait_for_bundle_status(fleet: &Fleet, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+    until_with_timeout(Duration::from_secs(180), what, async || {
         let status = fleet.admin_cli().json(&["fleet", "bundles", "status"]).await;
         is_so(&status).then_some(status)
     })
@@ -82,12 +82,12 @@ const MARKER: &str = "bundles/strongroom.json";
 
 /// Lists the objects that are bundles.
 pub(crate) fn objects(s3: &S3) -> Vec<String> {
-    lasting(s3).into_iter().filter(|name| name != MARKER).collect()
+    persistent_objects(s3).into_iter().filter(|name| name != MARKER).collect()
 }
 
 /// Lists all objects except the catalog and the probe objects that coordinators write for each
 /// other.
-fn lasting(s3: &S3) -> Vec<String> {
+fn persistent_objects(s3: &S3) -> Vec<String> {
     let all = s3.objects("bundles").into_iter();
     all.filter(|name| !name.starts_with("bundles/signs/") && !name.starts_with("bundles/catalog/"))
         .collect()
@@ -134,14 +134,14 @@ fn bucket_store_conforms_on_a_real_s3_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn bucket_a_fleet_moves_there_and_back_under_backups_and_leader_kills() {
+async fn bucket_migration_survives_backups_and_leader_kills() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
     let mut fleet = fleet_with(&s3).await;
     let mut points = vec![];
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     for seed in 0..6 {
-        let contents = [Content::file("a", &noise(60_000, seed))];
+        let contents = [TestFileContent::file("a", &noise(60_000, seed))];
         points.push(harbour.backup(&fleet.address(1), &contents).await);
     }
     // Run backups continuously, rotating through the nodes.
@@ -156,7 +156,7 @@ async fn bucket_a_fleet_moves_there_and_back_under_backups_and_leader_kills() {
             }
             let content = noise(30_000, 100 + turn);
             let address = &addresses[usize::try_from(turn).unwrap_or(0) % addresses.len()];
-            match harbour.try_backup(address, &[Content::file("a", &content)]).await {
+            match harbour.try_backup(address, &[TestFileContent::file("a", &content)]).await {
                 Ok(point) => points.push(point),
                 Err(error) => {
                     // After a kill, the agent may not know that its last commit succeeded.
@@ -174,13 +174,13 @@ async fn bucket_a_fleet_moves_there_and_back_under_backups_and_leader_kills() {
     let begun = fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
     assert_eq!(begun["home"], "bucket", "{begun}");
     // Kill the leader during the migration. The next leader continues it.
-    until_so("some bundles are there", async || objects(&s3).len() > 2).await;
+    until_true("some bundles are there", async || objects(&s3).len() > 2).await;
     let leader = fleet.leader().await;
     fleet.node_mut(leader).kill();
-    let there = moved(&fleet, "all bundles are in the bucket", |s| is_settled(s, "bucket")).await;
+    let there = wait_for_bundle_status(&fleet, "all bundles are in the bucket", |s| is_settled(s, "bucket")).await;
     assert_eq!(there["bundles"], there["in_bucket"], "{there}");
     fleet.start_node(leader).await;
-    until_so("the copies on disks are gone", async || files_on_disks(&fleet) == 0).await;
+    until_true("the copies on disks are gone", async || files_on_disks(&fleet) == 0).await;
     assert_readable(&fleet, &points).await;
     assert_eq!(fleet.status(1).await.nodes.iter().map(|n| n.missing_bundles).sum::<u64>(), 0);
 
@@ -188,7 +188,7 @@ async fn bucket_a_fleet_moves_there_and_back_under_backups_and_leader_kills() {
     assert_eq!((&begun["home"], &begun["settled"]), (&"disks".into(), &false.into()));
     let leader = fleet.leader().await;
     fleet.node_mut(leader).kill();
-    moved(&fleet, "all bundles are on disks again", |s| is_settled(s, "disks")).await;
+    wait_for_bundle_status(&fleet, "all bundles are on disks again", |s| is_settled(s, "disks")).await;
     fleet.start_node(leader).await;
     enough.store(true, Ordering::Relaxed);
     let (mut harbour, written) = writer.await.expect("no backup failed");
@@ -196,19 +196,19 @@ async fn bucket_a_fleet_moves_there_and_back_under_backups_and_leader_kills() {
     points.extend(written);
     // Objects from uploads that the kills interrupted are deleted when the next backup is
     // committed.
-    until_so("the agent knows its head", async || {
+    until_true("the agent knows its head", async || {
         harbour.open_session(&fleet.address(1)).await.is_ok()
     })
     .await;
-    points.push(harbour.backup(&fleet.address(1), &[Content::file("a", b"the last")]).await);
-    until_so("no object is left", async || objects(&s3).is_empty()).await;
+    points.push(harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"the last")]).await);
+    until_true("no object is left", async || objects(&s3).is_empty()).await;
     // Everything is readable without the bucket.
-    s3.set(Mood::Down);
+    s3.set_availability(S3Availability::Down);
     assert_readable(&fleet, &points).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn invariant_b2_what_ended_uploads_left_in_the_bucket_is_deleted_and_nothing_else() {
+async fn invariant_b2_only_abandoned_objects_are_deleted() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
     let fleet = fleet_with(&s3).await;
@@ -216,7 +216,7 @@ async fn invariant_b2_what_ended_uploads_left_in_the_bucket_is_deleted_and_nothi
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let address = fleet.address(2);
     // Upload the same content under two leases, and commit only the second.
-    let files = harbour.seal(&[Content::file("a", &noise(90_000, 1))]);
+    let files = harbour.seal(&[TestFileContent::file("a", &noise(90_000, 1))]);
     let first = harbour.open_upload(&address).await.expect("an upload opens");
     for sealed in files.all() {
         harbour.upload(&address, &first, sealed).await.expect("uploaded");
@@ -233,7 +233,7 @@ async fn invariant_b2_what_ended_uploads_left_in_the_bucket_is_deleted_and_nothi
         failed: true,
     };
     harbour.party.backup(&address).end_upload(end).await.expect("ended");
-    until_so("the first upload's objects are gone", async || {
+    until_true("the first upload's objects are gone", async || {
         let left = objects(&s3);
         !given_up.iter().any(|name| left.contains(name))
     })
@@ -246,7 +246,7 @@ async fn invariant_b2_what_ended_uploads_left_in_the_bucket_is_deleted_and_nothi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn bucket_that_is_away_refuses_in_words_and_works_again_by_itself() {
+async fn bucket_outage_fails_uploads_and_recovers_automatically() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
     let fleet = fleet_with(&s3).await;
@@ -260,10 +260,10 @@ async fn bucket_that_is_away_refuses_in_words_and_works_again_by_itself() {
     refused.assert_refused("another fleet's", Code::WrongFleet, &["separate bucket or prefix"]);
     s3.remove(MARKER);
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
-    let point = harbour.backup(&fleet.address(1), &[Content::file("a", b"before")]).await;
+    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"before")]).await;
 
-    s3.set(Mood::Down);
-    let files = harbour.seal(&[Content::file("a", b"while it is away")]);
+    s3.set_availability(S3Availability::Down);
+    let files = harbour.seal(&[TestFileContent::file("a", b"while it is away")]);
     let lease = harbour.open_upload(&fleet.address(1)).await.expect("an upload opens");
     let [sealed, ..] = files.all();
     let address = fleet.address(1);
@@ -271,8 +271,8 @@ async fn bucket_that_is_away_refuses_in_words_and_works_again_by_itself() {
     // The coordinator retries internally for a while.
     let refused = tokio::time::timeout(Duration::from_secs(1), trying).await;
     assert!(!matches!(refused, Ok(Ok(_))), "nothing was acknowledged");
-    s3.set(Mood::Good);
-    harbour.backup(&fleet.address(1), &[Content::file("a", b"after")]).await;
+    s3.set_availability(S3Availability::Good);
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"after")]).await;
     assert_readable(&fleet, &[point]).await;
 
     for node in fleet.running() {
@@ -291,17 +291,17 @@ async fn in_bucket(s3: &S3) -> (Fleet, RawCluster) {
     let fleet = fleet_with(s3).await;
     let harbour = RawCluster::register(&fleet, "harbour").await;
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
-    moved(&fleet, "settled", |s| is_settled(s, "bucket")).await;
+    wait_for_bundle_status(&fleet, "settled", |s| is_settled(s, "bucket")).await;
     (fleet, harbour)
 }
 
 /// Simulates an unmounted share, or an endpoint that has none of the objects.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn bucket_that_is_another_one_costs_no_bundle_and_takes_none() {
+async fn bucket_without_marker_loses_and_accepts_no_bundles() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
     let (fleet, mut harbour) = in_bucket(&s3).await;
-    let point = harbour.backup(&fleet.address(1), &[Content::file("a", b"before")]).await;
+    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"before")]).await;
 
     let kept: Vec<_> = s3.objects("bundles").into_iter().map(|n| (s3.read(&n), n)).collect();
     kept.iter().for_each(|(_, name)| s3.remove(name));
@@ -309,38 +309,38 @@ async fn bucket_that_is_another_one_costs_no_bundle_and_takes_none() {
     let id = bundles_of(&point)[0];
     let refused = read_bundle(&viewer, &fleet.address(3), id).await.expect_err("it is not there");
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
-    let files = harbour.seal(&[Content::file("a", b"into the void")]);
+    let files = harbour.seal(&[TestFileContent::file("a", b"into the void")]);
     let lease = harbour.open_upload(&fleet.address(1)).await.expect("an upload opens");
     let [sealed, ..] = files.all();
     let refused = harbour.upload(&fleet.address(1), &lease, sealed).await.expect_err("to nowhere");
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
-    until_in(Duration::from_secs(90), "a finding says so", async || {
+    until_with_timeout(Duration::from_secs(90), "a finding says so", async || {
         let findings = fleet.status(1).await.findings;
         findings.iter().any(|finding| finding.kind == "bucket-unreachable").then_some(())
     })
     .await;
-    assert_eq!(lasting(&s3), Vec::<String>::new(), "whoever looks writes nothing");
+    assert_eq!(persistent_objects(&s3), Vec::<String>::new(), "whoever looks writes nothing");
 
     kept.iter().for_each(|(content, name)| s3.put(name, content));
     assert_readable(&fleet, &[point]).await;
-    harbour.backup(&fleet.address(1), &[Content::file("a", b"after")]).await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"after")]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn bucket_fleet_knows_a_voter_that_lost_its_disk_though_it_held_no_bundle() {
+async fn bucket_fleet_detects_voter_with_lost_disk() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
     let mut fleet = fleet_with(&s3).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
-    moved(&fleet, "settled", |s| is_settled(s, "bucket")).await;
-    harbour.backup(&fleet.address(1), &[Content::file("a", b"in the bucket")]).await;
+    wait_for_bundle_status(&fleet, "settled", |s| is_settled(s, "bucket")).await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"in the bucket")]).await;
     let leader = fleet.leader().await;
     let lost = fleet.running().into_iter().find(|node| *node != leader).expect("one follows");
     fleet.node_mut(lost).kill();
     std::fs::remove_dir_all(fleet.node(lost).data()).expect("the disk is lost");
     fleet.node_mut(lost).start();
-    until("it ends", async || fleet.node_mut(lost).ended()).await;
+    until("it ends", async || fleet.node_mut(lost).exit_status()).await;
     let last = fleet.node(lost).log().tail();
     fleet.node_mut(lost).forget();
     assert!(last.contains("error[DAMAGED]") && last.contains("rejoin"), "{last}");
@@ -358,7 +358,7 @@ async fn bucket_credentials_that_change_are_used_without_a_restart() {
     let refused = fleet.admin_cli().run(&["fleet", "bundles", "--to", "bucket"]).await;
     refused.assert_refused("credentials that ended", Code::Unavailable, &["s3://vault/bundles"]);
     std::fs::write(s3.credentials(), right).expect("written");
-    until_so("the bucket takes what the file holds now", async || {
+    until_true("the bucket takes what the file holds now", async || {
         fleet.admin_cli().run(&["fleet", "bundles", "--to", "bucket"]).await.exit == 0
     })
     .await;
@@ -367,18 +367,18 @@ async fn bucket_credentials_that_change_are_used_without_a_restart() {
         let _ = fleet.node(node).log().wait_for("bucket_credentials_changed", |_| true).await;
     }
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point = harbour.backup(&fleet.address(3), &[Content::file("a", b"through any node")]).await;
+    let point = harbour.backup(&fleet.address(3), &[TestFileContent::file("a", b"through any node")]).await;
     assert_readable(&fleet, &[point]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn bucket_object_that_rots_is_a_finding_and_named_as_lost() {
+async fn bucket_corrupted_object_raises_finding() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
     let (fleet, mut harbour) = in_bucket(&s3).await;
-    let contents = [Content::file("a", &noise(50_000, 1))];
+    let contents = [TestFileContent::file("a", &noise(50_000, 1))];
     let point = harbour.backup(&fleet.address(1), &contents).await;
-    let second = harbour.backup(&fleet.address(1), &[Content::file("b", b"the second")]).await;
+    let second = harbour.backup(&fleet.address(1), &[TestFileContent::file("b", b"the second")]).await;
     let bundles = &fleet.admin_cli().json(&["fleet", "bundles", "status"]).await["bundles"];
     let scrubbed = fleet.admin_cli().json(&["node", "scrub", "--node", "2"]).await;
     assert_eq!((&scrubbed[0]["checked"], &scrubbed[0]["damaged"]), (bundles, &0.into()));
@@ -419,7 +419,7 @@ async fn bucket_object_that_rots_is_a_finding_and_named_as_lost() {
 /// Simulates external changes: a manual cleanup, a lifecycle expiration, or the restore of an older
 /// version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_called_proved() {
+async fn bucket_external_changes_mark_backups_incomplete() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
     // The schedule is yearly, but the first snapshot is saved immediately.
@@ -430,10 +430,10 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
         async || s3.objects("snapshots").into_iter().find(|name| name.ends_with("snapshot"));
     let first = until("a snapshot is saved", saved).await;
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
-    moved(&fleet, "settled", |s| is_settled(s, "bucket")).await;
+    wait_for_bundle_status(&fleet, "settled", |s| is_settled(s, "bucket")).await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("large"), noise(60_000, 1)).expect("written");
-    let agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     let facts = |list: Value| {
         let facts = list.as_array().expect("a list").iter().map(|point| {
             let seen = point["bucket_seen"].is_string();
@@ -483,7 +483,7 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
 
     // The object is accepted again once it is put back.
     s3.put(&name, &content);
-    until_so("it is taken back", async || {
+    until_true("it is taken back", async || {
         points().await == [point(2, whole), point(1, whole)] && told().await.is_none()
     })
     .await;
@@ -492,7 +492,7 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
     let changes: [fn(&mut Vec<u8>); 2] = [|bytes| bytes.truncate(1000), |bytes| bytes[5000] ^= 1];
     for change in changes {
         // An object that was put back has two names until the leader deletes the unused one.
-        moved(&fleet, "only needed objects are left", |s| is_settled(s, "bucket")).await;
+        wait_for_bundle_status(&fleet, "only needed objects are left", |s| is_settled(s, "bucket")).await;
         // A same-size overwrite is detected by comparison with the previous listing, so take one
         // first.
         assert_eq!(points().await, [point(2, whole), point(1, whole)]);
@@ -502,11 +502,11 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
         change(&mut changed);
         s3.put(&name, &changed);
         let changed_at = Timestamp::now();
-        let status = moved(&fleet, "listed again", |s| is_seen_since(s, changed_at)).await;
+        let status = wait_for_bundle_status(&fleet, "listed again", |s| is_seen_since(s, changed_at)).await;
         let in_bucket = status["in_bucket"].as_u64();
         assert_eq!(status["bundles"].as_u64(), in_bucket.map(|n| n + 1), "{status}");
         s3.put(&name, &content);
-        until_so("it is whole again", async || {
+        until_true("it is whole again", async || {
             points().await == [point(2, whole), point(1, whole)]
         })
         .await;
@@ -516,23 +516,23 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
     assert_ne!(first, second);
 
     // While the bucket is unreachable, no backup is reported as lost or as complete.
-    s3.set(Mood::Down);
+    s3.set_availability(S3Availability::Down);
     let unseen = (false, Some(0), false);
-    until_so("the listing fails", async || {
+    until_true("the listing fails", async || {
         facts(list().await) == [point(2, unseen), point(1, unseen)]
     })
     .await;
     let shown =
-        Cli::finish(fleet.admin_cli().command_for_people(&["backup", "list"])).await.success();
+        Cli::finish(fleet.admin_cli().table_command(&["backup", "list"])).await.success();
     assert!(shown.stdout.contains("unchecked") && !shown.stdout.contains("complete"), "{shown:?}");
-    s3.set(Mood::Good);
-    until_so("it is seen again", async || points().await == [point(2, whole), point(1, whole)])
+    s3.set_availability(S3Availability::Good);
+    until_true("it is seen again", async || points().await == [point(2, whole), point(1, whole)])
         .await;
 }
 
 /// Opens a bucket on a loopback server, requests the size of `a/b`, and returns the request's head
 /// in lowercase.
-fn asked(url: &str, options: &[(&str, &str)]) -> String {
+fn captured_request_head(url: &str, options: &[(&str, &str)]) -> String {
     proto::tls::install_crypto_provider();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address");
@@ -561,13 +561,13 @@ fn asked(url: &str, options: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn bucket_of_gcs_and_azure_is_made_from_their_own_credentials() {
+fn bucket_supports_gcs_and_azure_credentials() {
     let account = r#"{"private_key": "k", "private_key_id": "i", "client_email": "e", "disable_oauth": true}"#;
-    let head = asked("gs://vault/fleet", &[("GOOGLE_SERVICE_ACCOUNT_KEY", account)]);
+    let head = captured_request_head("gs://vault/fleet", &[("GOOGLE_SERVICE_ACCOUNT_KEY", account)]);
     assert!(head.starts_with("head /vault/fleet%2fa%2fb "), "{head}");
     let key = "bm90IGEgcmVhbCBrZXk=";
     let options = [("AZURE_STORAGE_ACCOUNT_NAME", "home"), ("AZURE_STORAGE_ACCOUNT_KEY", key)];
-    let head = asked("az://vault/fleet", &options);
+    let head = captured_request_head("az://vault/fleet", &options);
     assert!(head.starts_with("head /vault/fleet/a/b "), "{head}");
     assert!(head.contains("authorization: sharedkey home:"), "{head}");
 

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use proto_types::Code;
 use storage::bucket::{Bucket, BucketSettings};
-use tests::founded::{Founded, Host};
-use tests::s3::{Ask, Fault};
+use tests::bootstrapped_fleet::{BootstrappedFleet, CoordinatorHost};
+use tests::s3::{S3Operation, S3RequestFault};
 use tests::skip::skip;
 use tests::{Cli, S3, until};
 use tokio::runtime::Runtime;
 
-use crate::bucket::{fleet_with_more, is_seen_since, is_settled, moved};
+use crate::bucket::{fleet_with_more, is_seen_since, is_settled, wait_for_bundle_status};
 
 /// Appends the bucket's name to the endpoint in a config section.
 fn with_bucket_in_endpoint(section: &str) -> String {
@@ -22,7 +22,7 @@ async fn bucket_name_in_the_endpoint_is_refused_with_advice() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
     // A single coordinator has no peers, so nothing else lists the bucket before the move.
-    let mut fleet = Founded::prepare(|root| vec![Host::on_loopback(root, 1)]).await;
+    let mut fleet = BootstrappedFleet::prepare(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
     let _ = fleet.init(&[]).await.success();
     let config = fleet.hosts[0].directory().join("coordinator.toml");
     let text = format!(
@@ -33,12 +33,12 @@ async fn bucket_name_in_the_endpoint_is_refused_with_advice() {
     );
     std::fs::write(&config, text).expect("written");
     fleet.hosts[0].start();
-    fleet.serves().await;
+    fleet.wait_until_serving().await;
 
-    let moved = fleet.operate(0, &["fleet", "bundles", "--to", "bucket"]).await;
+    let moved = fleet.run_as_admin(0, &["fleet", "bundles", "--to", "bucket"]).await;
     let (config, out) = (config.to_str().expect("UTF-8"), directory.path().join("out"));
     let fetch = ["snapshot", "fetch", "--config", config, out.to_str().expect("UTF-8")];
-    for (done, section) in [(moved, "[bucket]"), (Cli::alone().run(&fetch).await, "[snapshots]")] {
+    for (done, section) in [(moved, "[bucket]"), (Cli::without_operator().run(&fetch).await, "[snapshots]")] {
         done.assert_refused(section, Code::Unavailable, &["from `endpoint`", section]);
         assert!(
             !["majority", "quorum"].iter().any(|word| done.stderr.contains(word)),
@@ -103,9 +103,9 @@ async fn bucket_is_listed_again_after_one_slow_listing() {
     let fleet = fleet_with_more(&s3, "").await;
     let cli = fleet.admin_cli();
     cli.json(&["fleet", "bundles", "--to", "bucket"]).await;
-    moved(&fleet, "settled", |status| is_settled(status, "bucket")).await;
+    wait_for_bundle_status(&fleet, "settled", |status| is_settled(status, "bucket")).await;
     let mut harbour = tests::RawCluster::register(&fleet, "harbour").await;
-    harbour.backup(&fleet.address(1), &[tests::sealed::Content::file("a", b"1")]).await;
+    harbour.backup(&fleet.address(1), &[tests::test_bundles::TestFileContent::file("a", b"1")]).await;
     let is_fresh = async || {
         let asked = jiff::Timestamp::now();
         is_seen_since(&cli.json(&["fleet", "bundles", "status"]).await, asked)
@@ -113,7 +113,7 @@ async fn bucket_is_listed_again_after_one_slow_listing() {
     // A loaded machine can make the neighboring listings slow too, so one successful attempt is enough.
     until("a fresh answer follows a slow listing", async || {
         let delay = Duration::from_millis(1200);
-        s3.rules().once = vec![(Ask::List, Fault::Slow(delay))];
+        s3.rules().once = vec![(S3Operation::List, S3RequestFault::Slow(delay))];
         let began = std::time::Instant::now();
         let was_slow = is_fresh().await && began.elapsed() >= delay && s3.rules().once.is_empty();
         (was_slow && is_fresh().await).then_some(())

@@ -9,20 +9,20 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::{BundleId, Code, LogIndex};
 use serde_json::{Value, json};
-use storage::bucket::{Bucket, BucketSettings, Limits, PART_BYTES, Put};
+use storage::bucket::{Bucket, BucketSettings, BucketLimits, PART_BYTES, PutOutcome};
 use storage::bundles::{BucketBundleStore, BundleError, BundleStore, conformance};
 use tests::binary::workspace;
 use tests::fleet::NODES;
-use tests::points::noise;
+use tests::crash_points::noise;
 use tests::raw::read_bundle;
-use tests::s3::{Ask, Fault};
-use tests::sealed::Content;
+use tests::s3::{S3Operation, S3RequestFault};
+use tests::test_bundles::TestFileContent;
 use tests::skip::skip;
 use tests::tmpfs::Tmpfs;
-use tests::{Answer, Cli, Fleet, RawCluster, S3, Settings, until};
+use tests::{GrpcResultExt, Cli, Fleet, RawCluster, S3, TestFleetSettings, until};
 use tokio::runtime::Runtime;
 
-use crate::bucket::{is_settled, moved, objects};
+use crate::bucket::{is_settled, wait_for_bundle_status, objects};
 use crate::restart::bundles_of;
 
 const TO_BUCKET: [&str; 4] = ["fleet", "bundles", "--to", "bucket"];
@@ -43,13 +43,13 @@ fn policy(prefix: &str, without: &str) -> Value {
 }
 
 /// A test S3 server and a runtime for using it without a fleet.
-struct Store {
+struct TestObjectStore {
     s3: S3,
     runtime: Runtime,
     _directory: tempfile::TempDir,
 }
 
-impl Store {
+impl TestObjectStore {
     fn start() -> Self {
         proto::tls::install_crypto_provider();
         let directory = tempfile::tempdir().expect("a directory");
@@ -63,7 +63,7 @@ impl Store {
         Bucket::open(&settings, self.runtime.handle().clone()).expect("settings that make sense")
     }
 
-    fn count(&self, ask: Ask) -> usize {
+    fn count(&self, ask: S3Operation) -> usize {
         self.s3.rules().asked.iter().filter(|asked| **asked == ask).count()
     }
 }
@@ -89,7 +89,7 @@ fn put_in_parts(bucket: &Bucket, name: &str) -> Result<(), String> {
 }
 
 async fn fleet_with(sections: &str) -> Fleet {
-    let mut fleet = Fleet::prepare(Settings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
     for id in NODES {
         fleet.node(id).edit_config("[limits]", &format!("{sections}[limits]"));
     }
@@ -110,7 +110,7 @@ async fn refusal_to_move(fleet: &Fleet) -> String {
 }
 
 /// Checks that the documented permissions are sufficient, and that errors name a missing one.
-async fn works_with_the_manuals_rights(s3: &S3) {
+async fn assert_documented_permissions_suffice(s3: &S3) {
     s3.allow(&policy("fleet", ""));
     let (bundles, snapshots) = (s3.config("url", "fleet/bundles"), s3.config("to", "fleet/saved"));
     let fleet = fleet_with(&format!("[bucket]\n{bundles}[snapshots]\n{YEARLY}\n{snapshots}")).await;
@@ -124,9 +124,9 @@ async fn works_with_the_manuals_rights(s3: &S3) {
     }
     s3.allow(&policy("fleet", ""));
     fleet.admin_cli().json(&TO_BUCKET).await;
-    moved(&fleet, "settled", |status| is_settled(status, "bucket")).await;
+    wait_for_bundle_status(&fleet, "settled", |status| is_settled(status, "bucket")).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point = harbour.backup(&fleet.address(1), &[Content::file("a", &noise(50_000, 1))]).await;
+    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(50_000, 1))]).await;
     let viewer = fleet.operator(Role::Viewer);
     for id in bundles_of(&point) {
         let bytes = read_bundle(&viewer, &fleet.address(2), id).await.expect("readable");
@@ -136,22 +136,22 @@ async fn works_with_the_manuals_rights(s3: &S3) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn bucket_with_object_lock_works_with_the_manuals_rights_and_names_a_missing_one() {
+async fn bucket_with_object_lock_needs_only_documented_permissions() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());
     s3.rules().wants_checksums = true;
-    works_with_the_manuals_rights(&s3).await;
+    assert_documented_permissions_suffice(&s3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn bucket_of_minio_with_object_lock_works_with_the_manuals_rights_and_keeps_what_is_deleted()
+async fn bucket_of_minio_object_lock_retains_deleted_objects()
 {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = match S3::minio(directory.path()) {
         Ok(s3) => s3,
         Err(why) => return skip("bucket_of_minio_*", &why),
     };
-    works_with_the_manuals_rights(&s3).await;
+    assert_documented_permissions_suffice(&s3).await;
     let runtime = tokio::runtime::Handle::current();
     let judged = tokio::task::spawn_blocking(move || {
         let open =
@@ -181,8 +181,8 @@ async fn bucket_of_minio_with_object_lock_works_with_the_manuals_rights_and_keep
 }
 
 #[test]
-fn bucket_tells_a_free_name_from_a_forbidden_one_and_both_from_wrong_credentials() {
-    let store = Store::start();
+fn bucket_distinguishes_missing_forbidden_and_bad_credentials() {
+    let store = TestObjectStore::start();
     store.s3.put("fleet/a/there", b"1");
     let mut own_prefix = policy("fleet", "");
     own_prefix["Statement"][0]["Condition"] = json!({"StringLike": {"s3:prefix": "fleet/*"}});
@@ -211,11 +211,11 @@ fn bucket_tells_a_free_name_from_a_forbidden_one_and_both_from_wrong_credentials
 }
 
 #[test]
-fn bucket_gets_checksums_unless_it_knows_none_or_is_said_to() {
-    let store = Store::start();
+fn bucket_gets_checksums_unless_unsupported_or_disabled() {
+    let store = TestObjectStore::start();
     store.s3.rules().wants_checksums = true;
     let bucket = store.bucket(|_| {});
-    assert_eq!(bucket.put_new("one", vec![1]).expect("with a checksum"), Put::Created);
+    assert_eq!(bucket.put_new("one", vec![1]).expect("with a checksum"), PutOutcome::Created);
     put_in_parts(&bucket, "two").expect("each part with one");
     let without = store.bucket(|settings| {
         let name = "AWS_REQUEST_CHECKSUM_CALCULATION".to_owned();
@@ -229,25 +229,25 @@ fn bucket_gets_checksums_unless_it_knows_none_or_is_said_to() {
     store.s3.rules().wants_checksums = false;
     store.s3.rules().knows_no_checksums = true;
     put_in_parts(&store.bucket(|_| {}), "four").expect("in parts");
-    let before = store.count(Ask::Put);
+    let before = store.count(S3Operation::Put);
     for name in ["five", "six"] {
-        assert_eq!(bucket.put_new(name, vec![1]).expect("without one"), Put::Created);
+        assert_eq!(bucket.put_new(name, vec![1]).expect("without one"), PutOutcome::Created);
     }
-    assert_eq!(store.count(Ask::Put) - before, 3, "it is found out once");
+    assert_eq!(store.count(S3Operation::Put) - before, 3, "it is found out once");
 }
 
 #[test]
-fn bucket_takes_an_object_that_usual_parts_cannot_hold_and_puts_it_aside_without_copying() {
-    let store = Store::start();
+fn bucket_uploads_and_quarantines_within_provider_limits() {
+    let store = TestObjectStore::start();
     store.s3.rules().parts_max = Some(1);
     store.s3.rules().copy_bytes_max = Some(PART_BYTES as u64);
-    let limits = Limits { parts_max: 1, object_bytes_max: 9 << 20, ..Limits::default() };
+    let limits = BucketLimits { parts_max: 1, object_bytes_max: 9 << 20, ..BucketLimits::default() };
     let bucket = store.bucket(|settings| settings.limits = limits);
     let refused = bucket.writer("endless", (9 << 20) + 1).expect_err("too long");
     assert_eq!((refused.code(), store.s3.rules().asked.len()), (Code::ResourceExhausted, 0));
     let mut writer = bucket.writer("longer-than-said", 1).expect("begun");
     let refused = writer.put(&vec![0; PART_BYTES + 1]).expect_err("no part is left for it");
-    assert_eq!((refused.code(), store.count(Ask::Abort)), (Code::ResourceExhausted, 1));
+    assert_eq!((refused.code(), store.count(S3Operation::Abort)), (Code::ResourceExhausted, 1));
 
     let bundles = bundles(bucket);
     let mut content = noise(PART_BYTES + 99, 1);
@@ -260,18 +260,18 @@ fn bucket_takes_an_object_that_usual_parts_cannot_hold_and_puts_it_aside_without
     assert_eq!(store.s3.objects("fleet"), [aside.as_str()]);
     assert!(store.s3.read(&aside) == content);
     // Server-side copy is never used, because Azure may respond before the copy is complete.
-    assert_eq!(store.count(Ask::Copy), 0);
+    assert_eq!(store.count(S3Operation::Copy), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn invariant_b3_damaged_object_that_cannot_be_put_aside_is_reported_and_stays() {
+async fn invariant_b3_failed_quarantine_reports_and_keeps_object() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());
     let fleet = fleet_with(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
     fleet.admin_cli().json(&TO_BUCKET).await;
-    moved(&fleet, "settled", |status| is_settled(status, "bucket")).await;
+    wait_for_bundle_status(&fleet, "settled", |status| is_settled(status, "bucket")).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    harbour.backup(&fleet.address(1), &[Content::file("a", &noise(50_000, 1))]).await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(50_000, 1))]).await;
     s3.rules().no_room_for = Some("quarantine");
     let name = objects(&s3).into_iter().max_by_key(|name| s3.read(name).len()).expect("some");
     let mut content = s3.read(&name);
@@ -288,18 +288,18 @@ async fn invariant_b3_damaged_object_that_cannot_be_put_aside_is_reported_and_st
 #[test]
 fn bucket_request_that_hangs_is_sent_again() {
     const SILENCE: Duration = Duration::from_millis(500);
-    let store = Store::start();
+    let store = TestObjectStore::start();
     let bucket = store.bucket(|settings| settings.limits.silence = SILENCE);
     store.s3.rules().once = vec![
-        (Ask::Put, Fault::Silent),
-        (Ask::Look, Fault::Silent),
-        (Ask::Read, Fault::Stalled),
-        (Ask::Delete, Fault::Unanswered),
-        (Ask::List, Fault::Stalled),
-        (Ask::Begin, Fault::Silent),
-        (Ask::Part, Fault::Silent),
+        (S3Operation::Put, S3RequestFault::Silent),
+        (S3Operation::Look, S3RequestFault::Silent),
+        (S3Operation::Read, S3RequestFault::Stalled),
+        (S3Operation::Delete, S3RequestFault::Unanswered),
+        (S3Operation::List, S3RequestFault::Stalled),
+        (S3Operation::Begin, S3RequestFault::Silent),
+        (S3Operation::Part, S3RequestFault::Silent),
         // Longer than the timeout for any other request.
-        (Ask::Join, Fault::Slow(SILENCE * 4)),
+        (S3Operation::Join, S3RequestFault::Slow(SILENCE * 4)),
     ];
     let bundles = bundles(bucket.clone());
     let id = put(&bundles, b"sealed").expect("in spite of it");
@@ -307,40 +307,40 @@ fn bucket_request_that_hangs_is_sent_again() {
     put_in_parts(&bucket, "long").expect("in spite of it");
     assert_eq!(store.s3.read("fleet/long"), b"part");
     assert_eq!(store.s3.rules().once, []);
-    assert_eq!(store.count(Ask::Join), 1, "joining is waited for");
+    assert_eq!(store.count(S3Operation::Join), 1, "joining is waited for");
 
-    store.s3.rules().once = vec![(Ask::Look, Fault::Silent); 3];
+    store.s3.rules().once = vec![(S3Operation::Look, S3RequestFault::Silent); 3];
     let error = bucket.size("long").expect_err("it ends").to_string();
     assert!(error.contains("timed out on all 3 attempts"), "{error}");
 }
 
 #[test]
-fn bucket_upload_whose_end_was_not_answered_is_there() {
-    let store = Store::start();
+fn bucket_upload_survives_lost_completion_response() {
+    let store = TestObjectStore::start();
     let bucket = store.bucket(|settings| settings.limits.silence = Duration::from_millis(200));
-    store.s3.rules().once = vec![(Ask::Join, Fault::Unanswered)];
+    store.s3.rules().once = vec![(S3Operation::Join, S3RequestFault::Unanswered)];
     put_in_parts(&bucket, "long").expect("it has become the object");
-    assert_eq!((store.s3.read("fleet/long"), store.count(Ask::Join)), (b"part".to_vec(), 2));
+    assert_eq!((store.s3.read("fleet/long"), store.count(S3Operation::Join)), (b"part".to_vec(), 2));
 }
 
 #[test]
-fn bucket_put_that_meets_another_is_tried_again() {
-    let store = Store::start();
+fn bucket_conflicting_put_is_retried() {
+    let store = TestObjectStore::start();
     let bucket = store.bucket(|_| {});
-    store.s3.rules().once = vec![(Ask::Put, Fault::Conflict)];
-    assert_eq!(bucket.put_new("one", vec![1]).expect("again"), Put::Created);
-    store.s3.rules().once = vec![(Ask::Put, Fault::Conflict)];
-    assert_eq!(bucket.put_new("one", vec![2]).expect("the other won"), Put::Existed);
+    store.s3.rules().once = vec![(S3Operation::Put, S3RequestFault::Conflict)];
+    assert_eq!(bucket.put_new("one", vec![1]).expect("again"), PutOutcome::Created);
+    store.s3.rules().once = vec![(S3Operation::Put, S3RequestFault::Conflict)];
+    assert_eq!(bucket.put_new("one", vec![2]).expect("the other won"), PutOutcome::Existed);
     assert_eq!(store.s3.read("fleet/one"), [1]);
-    store.s3.rules().once = vec![(Ask::Put, Fault::Conflict); 5];
+    store.s3.rules().once = vec![(S3Operation::Put, S3RequestFault::Conflict); 5];
     assert_eq!(bucket.put_new("two", vec![1]).expect_err("for ever").code(), Code::Unavailable);
 }
 
 #[tokio::test]
-async fn bucket_on_a_system_without_root_certificates_names_the_package_that_the_image_has() {
+async fn bucket_without_root_certificates_names_the_package() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());
-    let fleet = Fleet::prepare(Settings::default()).await;
+    let fleet = Fleet::prepare(TestFleetSettings::default()).await;
     fleet.node(1).edit_config("[limits]", &format!("[bucket]\n{}[limits]", s3.config("url", "b")));
     let (none, empty) = (fleet.scratch("no-roots"), directory.path().join("none.pem"));
     std::fs::write(&empty, "").expect("written");
@@ -357,7 +357,7 @@ async fn bucket_on_a_system_without_root_certificates_names_the_package_that_the
 
 /// Simulates systemd's `ProtectSystem=strict`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn bucket_or_snapshots_in_a_read_only_directory_name_the_line_for_the_unit() {
+async fn bucket_or_snapshots_in_a_read_only_directory_fail() {
     let directory = tempfile::tempdir().expect("a directory");
     let Some(share) = Tmpfs::mount(&directory.path().join("share"), 1) else {
         return skip("bucket_or_snapshots_in_a_read_only_*", "mounting a tmpfs is not permitted");
@@ -373,22 +373,22 @@ async fn bucket_or_snapshots_in_a_read_only_directory_name_the_line_for_the_unit
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn bucket_that_refuses_is_waited_for_with_pauses_and_few_lines() {
+async fn bucket_errors_cause_backoff_and_throttled_logs() {
     const WAITS: &str = "the agent is waiting and will resume";
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());
     let fleet = fleet_with(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
     fleet.admin_cli().json(&TO_BUCKET).await;
-    moved(&fleet, "settled", |status| is_settled(status, "bucket")).await;
+    wait_for_bundle_status(&fleet, "settled", |status| is_settled(status, "bucket")).await;
     let source = fleet.scratch("source");
-    let agent = tests::Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let agent = tests::Agent::enroll(&fleet, "harbour", &source, &[]).await;
     std::fs::write(source.join("a"), b"first").expect("written");
     agent.backup().await;
     s3.rules().no_room_for = Some("bundles/");
     s3.rules().asked.clear();
     std::fs::write(source.join("a"), noise(300_000, 1)).expect("written");
     let config = agent.config().display().to_string();
-    let now = Cli::finish(agent.cli.command_for_people(&["backup", "now", "--config", &config]));
+    let now = Cli::finish(agent.cli.table_command(&["backup", "now", "--config", &config]));
     let outage = async {
         let lines = || agent.log().text().lines().count();
         let is_logged = || {
@@ -401,7 +401,7 @@ async fn bucket_that_refuses_is_waited_for_with_pauses_and_few_lines() {
         // This sleep is the measurement window. Without backoff, several hundred attempts fit in
         // it.
         tokio::time::sleep(Duration::from_secs(3)).await;
-        let puts = s3.rules().asked[asked..].iter().filter(|ask| **ask == Ask::Put).count();
+        let puts = s3.rules().asked[asked..].iter().filter(|ask| **ask == S3Operation::Put).count();
         assert!(puts < 40 && lines() < told + 8, "{puts} puts: {}", agent.log().tail());
         s3.rules().no_room_for = None;
     };

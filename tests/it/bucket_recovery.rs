@@ -6,23 +6,23 @@ use std::path::{Path, PathBuf};
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::cli::Done;
+use tests::cli::CliOutput;
 use tests::fleet::NODES;
 use tests::tree::{Tree, assert_same};
-use tests::wait::until_so;
+use tests::wait::until_true;
 use tests::{Agent, Fleet};
 
-use crate::bucket::{is_settled, moved};
-use crate::retention::{agent_of, assert_restores, change, founded, numbers, text, until_left};
+use crate::bucket::{is_settled, wait_for_bundle_status};
+use crate::retention::{agent_of, assert_restores, change_and_back_up, start_fleet_keeping_last_two, backup_sequences, text, until_left};
 
 /// Starts a fleet that keeps its last two backups and uses a directory as its bucket.
 async fn fleet_with_bucket(bucket: &Path) -> Fleet {
-    founded(&format!("[bucket]\nurl = \"file://{}\"\n", text(bucket))).await
+    start_fleet_keeping_last_two(&format!("[bucket]\nurl = \"file://{}\"\n", text(bucket))).await
 }
 
 async fn move_to_bucket(fleet: &Fleet) {
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
-    moved(fleet, "the bundles are in the bucket", |status| is_settled(status, "bucket")).await;
+    wait_for_bundle_status(fleet, "the bundles are in the bucket", |status| is_settled(status, "bucket")).await;
 }
 
 async fn save_snapshot(fleet: &Fleet, name: &str) -> PathBuf {
@@ -43,7 +43,7 @@ async fn lose_coordinators(fleet: &mut Fleet) {
     fleet.ready().await;
 }
 
-async fn restore_snapshot(fleet: &Fleet, file: &Path, flags: &[&str]) -> Done {
+async fn restore_snapshot(fleet: &Fleet, file: &Path, flags: &[&str]) -> CliOutput {
     let key = fleet.recovery_files();
     let arguments = ["snapshot", "restore", text(file), "--recovery-key", text(&key)];
     fleet.admin_cli().run(&[&arguments[..], flags].concat()).await
@@ -80,20 +80,20 @@ async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
     assert_eq!(agent.backup().await, 1);
     let first = Tree::read(&agent.source);
     move_to_bucket(&fleet).await;
-    let second = change(&agent, 2).await;
+    let second = change_and_back_up(&agent, 2).await;
     let snapshot = save_snapshot(&fleet, "before").await;
 
-    change(&agent, 3).await;
-    change(&agent, 4).await;
-    let fifth = change(&agent, 5).await;
+    change_and_back_up(&agent, 3).await;
+    change_and_back_up(&agent, 4).await;
+    let fifth = change_and_back_up(&agent, 5).await;
     until_left(&cli, "harbour", &[4, 5]).await;
-    moved(&fleet, "backup 3 is deleted", |status| is_settled(status, "bucket")).await;
+    wait_for_bundle_status(&fleet, "backup 3 is deleted", |status| is_settled(status, "bucket")).await;
     cli.json(&["backup", "hold", "harbour@5", "--until", "1h"]).await;
     cli.json(&["cluster", "rotate-kek", "harbour"]).await;
     cli.json(&["cluster", "rotate-dek", "harbour"]).await;
     // The agent receives the rotation requests with this backup, and performs them in the next.
     agent.backup().await;
-    let late = Agent::enrol(&fleet, "late", &fleet.scratch("late"), &[]).await;
+    let late = Agent::enroll(&fleet, "late", &fleet.scratch("late"), &[]).await;
     std::fs::write(late.source.join("file"), "enrolled after the snapshot").expect("written");
     late.backup().await;
     // The newest backup of this cluster is a signed statement without bundles.
@@ -106,8 +106,8 @@ async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
     assert_newest(&fleet, &agent, &Tree::read(&agent.source)).await;
     assert_newest(&fleet, &late, &Tree::read(&late.source)).await;
     assert_eq!(restored["catalog"]["new_clusters"], json!(["late"]), "{restored}");
-    assert_eq!(numbers(&cli, "harbour").await.last(), Some(&newest));
-    moved(&fleet, "the old objects are deleted", |status| is_settled(status, "disks")).await;
+    assert_eq!(backup_sequences(&cli, "harbour").await.last(), Some(&newest));
+    wait_for_bundle_status(&fleet, "the old objects are deleted", |status| is_settled(status, "disks")).await;
     for (number, tree) in [(1, &first), (2, &second), (5, &fifth)] {
         assert_restores(&fleet, &agent, number, tree).await;
     }
@@ -132,24 +132,24 @@ async fn pruned_objects_stay_until_a_newer_snapshot_is_saved() {
     let fleet = fleet_with_bucket(bucket.path()).await;
     let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
     move_to_bucket(&fleet).await;
-    change(&agent, 1).await;
-    change(&agent, 2).await;
+    change_and_back_up(&agent, 1).await;
+    change_and_back_up(&agent, 2).await;
     let needed = files(bucket.path());
     save_snapshot(&fleet, "first").await;
     for number in 3..=5 {
-        change(&agent, number).await;
+        change_and_back_up(&agent, number).await;
     }
     until_left(&cli, "harbour", &[4, 5]).await;
-    let status = moved(&fleet, "backup 3 is deleted", |status| is_settled(status, "bucket")).await;
+    let status = wait_for_bundle_status(&fleet, "backup 3 is deleted", |status| is_settled(status, "bucket")).await;
     assert!(needed.is_subset(&files(bucket.path())));
     assert!(status["bytes_kept_for_snapshots"].as_u64() > Some(40_000), "{status}");
 
     save_snapshot(&fleet, "second").await;
-    let status = moved(&fleet, "backup 2 is deleted", |status| is_settled(status, "bucket")).await;
+    let status = wait_for_bundle_status(&fleet, "backup 2 is deleted", |status| is_settled(status, "bucket")).await;
     assert_eq!(status["objects_kept_for_snapshots"], 0);
     // All files except `strongroom.json` are bundles.
     assert_eq!(status["bundles"], files(bucket.path()).len() - 1);
-    until_so("the catalog is compacted", async || files(&bucket.path().join("catalog")).len() == 2)
+    until_true("the catalog is compacted", async || files(&bucket.path().join("catalog")).len() == 2)
         .await;
 }
 
@@ -159,13 +159,13 @@ async fn restore_names_an_intact_backup_when_bundles_are_lost() {
     let mut fleet = fleet_with_bucket(bucket.path()).await;
     let (mut agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
     move_to_bucket(&fleet).await;
-    let first = change(&agent, 1).await;
+    let first = change_and_back_up(&agent, 1).await;
     let snapshot = save_snapshot(&fleet, "before").await;
     cli.json(&["backup", "hold", "harbour@1", "--until", "1h"]).await;
     let before = files(bucket.path());
-    change(&agent, 2).await;
+    change_and_back_up(&agent, 2).await;
     let of_second = &files(bucket.path()) - &before;
-    change(&agent, 3).await;
+    change_and_back_up(&agent, 3).await;
     let of_third = &(&files(bucket.path()) - &before) - &of_second;
     agent.kill();
     lose_coordinators(&mut fleet).await;
@@ -211,12 +211,12 @@ async fn restore_names_an_intact_backup_when_bundles_are_lost() {
 async fn recovery_key_rotation_triggers_a_scheduled_snapshot() {
     let directory = tempfile::tempdir().expect("a directory");
     let to = format!("file://{}", text(directory.path()));
-    let fleet = founded(&format!("[snapshots]\nschedule = \"0 0 1 1 *\"\nto = {to:?}\n")).await;
+    let fleet = start_fleet_keeping_last_two(&format!("[snapshots]\nschedule = \"0 0 1 1 *\"\nto = {to:?}\n")).await;
     let cli = fleet.admin_cli();
     let last_good =
         async || cli.json(&["snapshot", "status"]).await["last_good"]["log_index"].as_u64();
     let first = tests::until("the first snapshot is saved", async || last_good().await).await;
     let (key, shares) = (fleet.recovery_files(), fleet.scratch("shares"));
     cli.json(&["key", "rotate", "--recovery-key", text(&key), "--out", text(&shares)]).await;
-    until_so("another snapshot is saved", async || last_good().await > Some(first)).await;
+    until_true("another snapshot is saved", async || last_good().await > Some(first)).await;
 }

@@ -9,11 +9,11 @@ use proto_types::{BundleId, Code};
 use tests::client::assert_refused;
 use tests::fleet::NODES;
 use tests::raw::{read_bundle, scrub};
-use tests::sealed::Content;
-use tests::wait::until_so;
-use tests::{Answer, Fleet, RawCluster, until};
+use tests::test_bundles::TestFileContent;
+use tests::wait::until_true;
+use tests::{GrpcResultExt, Fleet, RawCluster, until};
 
-use tests::points::noise;
+use tests::crash_points::noise;
 
 use crate::restart::bundles_of;
 
@@ -22,17 +22,17 @@ fn holders_on_disk(fleet: &Fleet, bundle: BundleId) -> Vec<u64> {
 }
 
 /// Returns a node's complete and partial files for a bundle.
-fn traces(fleet: &Fleet, node: u64, bundle: BundleId) -> Vec<PathBuf> {
+fn files_of_bundle(fleet: &Fleet, node: u64, bundle: BundleId) -> Vec<PathBuf> {
     let name = bundle.to_string();
     let files = fleet.node(node).bundle_files();
     files.into_iter().filter(|path| path.to_string_lossy().contains(&name)).collect()
 }
 
 #[tokio::test]
-async fn invariant_b1_a_point_needs_every_bundle_on_a_majority_whatever_the_commit_says() {
+async fn invariant_b1_commit_requires_bundles_on_quorum() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let files = cluster.seal(&[Content::file("a", &noise(50_000, 1))]);
+    let files = cluster.seal(&[TestFileContent::file("a", &noise(50_000, 1))]);
     let leader = fleet.leader().await;
     let address = fleet.address(leader);
     let lease = cluster.open_upload(&address).await.expect("a lease");
@@ -72,34 +72,34 @@ async fn invariant_b1_a_point_needs_every_bundle_on_a_majority_whatever_the_comm
         let holders = holders_on_disk(&fleet, bundle);
         assert!(holders.len() >= 2, "{bundle} is on {holders:?} only");
     }
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
 #[tokio::test]
-async fn invariant_b2_files_of_an_ended_upload_go_everywhere_and_of_a_live_one_nowhere() {
+async fn invariant_b2_only_abandoned_uploads_are_deleted() {
     let mut fleet = Fleet::start().await;
     let mut kept = RawCluster::register(&fleet, "kept").await;
     let live = RawCluster::register(&fleet, "live").await;
     let ended = RawCluster::register(&fleet, "ended").await;
     let address = fleet.address(1);
-    let point = kept.backup(&address, &[Content::file("a", b"kept")]).await;
+    let point = kept.backup(&address, &[TestFileContent::file("a", b"kept")]).await;
 
-    let live_files = live.seal(&[Content::file("a", &noise(40_000, 2))]);
+    let live_files = live.seal(&[TestFileContent::file("a", &noise(40_000, 2))]);
     let live_lease = live.open_upload(&address).await.expect("a lease");
     live.upload(&address, &live_lease, &live_files.config).await.expect("taken");
-    let ended_files = ended.seal(&[Content::file("a", &noise(2_000_000, 3))]);
+    let ended_files = ended.seal(&[TestFileContent::file("a", &noise(2_000_000, 3))]);
     let ended_lease = ended.open_upload(&address).await.expect("a lease");
     ended.upload(&address, &ended_lease, &ended_files.key).await.expect("taken");
     // Add a bundle that is only half uploaded.
     let half = ended_files.config.file.len() / 2;
     let sending =
-        ended.begin(&fleet.address(2), RawCluster::begin_of(&ended_lease, &ended_files.config, 0));
+        ended.begin(&fleet.address(2), RawCluster::begin_message(&ended_lease, &ended_files.config, 0));
     sending.send(&ended_files.config.file[..half]).await;
     let id = ended_files.config.id();
-    until_so("half of it is on node 2's disk", async || !traces(&fleet, 2, id).is_empty()).await;
-    sending.cut().await;
+    until_true("half of it is on node 2's disk", async || !files_of_bundle(&fleet, 2, id).is_empty()).await;
+    sending.abort().await;
     for node in NODES {
-        until_so("every node has the whole one", async || {
+        until_true("every node has the whole one", async || {
             fleet.node(node).bundle_path(ended_files.key.id()).is_file()
                 && fleet.node(node).bundle_path(live_files.config.id()).is_file()
         })
@@ -119,8 +119,8 @@ async fn invariant_b2_files_of_an_ended_upload_go_everywhere_and_of_a_live_one_n
     fleet.start_node(away).await;
     for node in NODES {
         for bundle in [ended_files.key.id(), ended_files.config.id()] {
-            until_so(&format!("node {node} has removed {}", bundle.short()), async || {
-                traces(&fleet, node, bundle).is_empty()
+            until_true(&format!("node {node} has removed {}", bundle.short()), async || {
+                files_of_bundle(&fleet, node, bundle).is_empty()
             })
             .await;
         }
@@ -141,20 +141,20 @@ async fn invariant_b2_files_of_an_ended_upload_go_everywhere_and_of_a_live_one_n
     }
     let request = live.commit_request(&live_lease, live.changed(&live_files));
     live.commit(&address, request).await.expect("committed");
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
 #[tokio::test]
-async fn invariant_b3_a_flipped_bit_is_found_on_read_and_on_scrub_and_healed_from_a_peer() {
+async fn invariant_b3_read_and_scrub_repair_flipped_bit() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let contents = [Content::file("a", &noise(700_000, 4))];
+    let contents = [TestFileContent::file("a", &noise(700_000, 4))];
     let point = cluster.backup(&fleet.address(1), &contents).await;
     let bundles = bundles_of(&point);
     for node in NODES {
         for bundle in &bundles {
             let path = fleet.node(node).bundle_path(*bundle);
-            until_so("every node has every bundle", async || path.is_file()).await;
+            until_true("every node has every bundle", async || path.is_file()).await;
         }
     }
     let operator = fleet.operator(Role::Operator);
@@ -199,18 +199,18 @@ async fn invariant_b3_a_flipped_bit_is_found_on_read_and_on_scrub_and_healed_fro
     for node in NODES {
         assert!(bundles.iter().all(|bundle| whole(&fleet, node, *bundle)), "node {node}");
     }
-    fleet.assert_quiet(&["damage_on_read", "scrub_found"]);
+    fleet.assert_no_logged_errors(&["damage_on_read", "scrub_found"]);
 }
 
 #[tokio::test]
-async fn invariant_b3_damage_on_all_nodes_is_a_clear_error_and_a_finding() {
+async fn invariant_b3_damage_on_all_nodes_raises_finding() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let point = cluster.backup(&fleet.address(1), &[Content::file("a", b"lost for ever")]).await;
+    let point = cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"lost for ever")]).await;
     let bundle = *bundles_of(&point).first().expect("a bundle");
     for node in NODES {
         let path = fleet.node(node).bundle_path(bundle);
-        until_so("every node has it", async || path.is_file()).await;
+        until_true("every node has it", async || path.is_file()).await;
     }
     fleet.stop_all().await;
     for node in NODES {
@@ -242,6 +242,6 @@ async fn invariant_b3_damage_on_all_nodes_is_a_clear_error_and_a_finding() {
     assert!(finding.subject.contains(&short) && finding.message.contains(&short));
     assert!(!finding.remedy.is_empty());
     // The cluster can still take backups.
-    cluster.backup(&fleet.address(3), &[Content::file("a", b"a new one")]).await;
-    fleet.assert_quiet(&["damage_on_read", "scrub_found"]);
+    cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"a new one")]).await;
+    fleet.assert_no_logged_errors(&["damage_on_read", "scrub_found"]);
 }

@@ -6,12 +6,12 @@ use std::time::Instant;
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::cli::Done;
-use tests::{Agent, Cli, Fleet, Shared};
+use tests::cli::CliOutput;
+use tests::{Agent, Cli, Fleet, SharedFleet};
 
-use crate::vault::{open, text};
+use crate::vault::{run_with_kek, text};
 
-async fn with_keys(agents: &[&Agent], mut command: Command) -> Done {
+async fn with_keys(agents: &[&Agent], mut command: Command) -> CliOutput {
     command.args(agents.iter().flat_map(|agent| ["--kek".into(), agent.kek()]));
     let done = Cli::finish(command).await;
     println!("{}{}", done.stdout, done.stderr);
@@ -19,12 +19,12 @@ async fn with_keys(agents: &[&Agent], mut command: Command) -> Done {
 }
 
 /// Runs a command with these agents' cluster keys and human-readable output.
-pub(crate) async fn for_people(agents: &[&Agent], arguments: &[&str]) -> Done {
-    with_keys(agents, agents[0].cli.command_for_people(arguments)).await
+pub(crate) async fn run_human_output(agents: &[&Agent], arguments: &[&str]) -> CliOutput {
+    with_keys(agents, agents[0].cli.table_command(arguments)).await
 }
 
 /// Runs a command with these agents' cluster keys and returns its JSON output.
-pub(crate) async fn for_programs(agents: &[&Agent], arguments: &[&str]) -> Value {
+pub(crate) async fn run_json_output(agents: &[&Agent], arguments: &[&str]) -> Value {
     with_keys(agents, agents[0].cli.command(arguments)).await.success().json()
 }
 
@@ -47,12 +47,12 @@ fn write(agent: &Agent, path: &str, content: impl AsRef<[u8]>) {
 
 /// Enrolls a cluster with a directory source in which `*.key` files are keys.
 async fn cluster(fleet: &Fleet, name: &str) -> Agent {
-    Agent::enrol(fleet, name, &fleet.scratch(&format!("{name}/source")), &["*.key"]).await
+    Agent::enroll(fleet, name, &fleet.scratch(&format!("{name}/source")), &["*.key"]).await
 }
 
 #[tokio::test]
-async fn changes_of_files_are_lines_and_those_of_keys_are_hidden() {
-    let fleet = Shared::fleet().await;
+async fn changes_show_file_diffs_and_hide_keys() {
+    let fleet = SharedFleet::fleet().await;
     let agent = cluster(&fleet, fleet.cluster()).await;
     let mut points = Vec::new();
     for (dish, fill) in [("soup", 1), ("stew", 2), ("pie\u{1b}[2J", 2)] {
@@ -68,25 +68,25 @@ async fn changes_of_files_are_lines_and_those_of_keys_are_hidden() {
     let private = agent.backup().await;
 
     let history = ["backup", "history", "menu", "--cluster", &agent.cluster];
-    let states = &for_programs(&[&agent], &history).await["items"][0]["states"];
+    let states = &run_json_output(&[&agent], &history).await["items"][0]["states"];
     assert!(states[0]["lines"][0].as_str().is_some_and(|line| line.ends_with("-> 0600")));
     assert_eq!(states[2]["lines"], json!(["@@ line 1", "  today", "- soup", "+ stew"]));
     assert_eq!(
         (&states[2]["or_earlier"], &states[3]["or_earlier"]),
         (&json!(false), &json!(false))
     );
-    let said = for_people(&[&agent], &history).await.success().stdout;
+    let said = run_human_output(&[&agent], &history).await.success().stdout;
     assert!(said.contains("\n    - soup\n    + stew\n") && !said.contains('\u{1b}'));
-    let brief = for_people(&[&agent], &[&history[..], &["--brief"]].concat()).await.success();
+    let brief = run_human_output(&[&agent], &[&history[..], &["--brief"]].concat()).await.success();
     assert!(!brief.stdout.contains("soup"));
     // Each version has its own key bundle.
     let keys =
-        for_people(&[&agent], &["backup", "history", "safe.key", "--cluster", &agent.cluster])
+        run_human_output(&[&agent], &["backup", "history", "safe.key", "--cluster", &agent.cluster])
             .await;
     assert_eq!(keys.stdout.matches("secret content differs (hidden)").count(), 2);
 
     let diff = ["backup", "diff", &points[0], &points[1]];
-    let changed = &for_programs(&[&agent], &diff).await["changed"];
+    let changed = &run_json_output(&[&agent], &diff).await["changed"];
     assert_eq!(entry(changed, "/new/path", "menu")["lines"][3], "+ stew");
     assert_eq!(entry(changed, "/new/path", "long")["more_lines"], 161);
     for (path, note) in [("safe.key", "hidden"), ("photo", "binary"), ("huge", "too large")] {
@@ -94,9 +94,9 @@ async fn changes_of_files_are_lines_and_those_of_keys_are_hidden() {
         assert!(change["note"].as_str().is_some_and(|said| said.contains(note)), "{change}");
         assert_eq!((&change["lines"], &change["content"]), (&json!([]), &json!(true)));
     }
-    let full = for_people(&[&agent], &[&diff[..], &["--full"]].concat()).await.success().stdout;
+    let full = run_human_output(&[&agent], &[&diff[..], &["--full"]].concat()).await.success().stdout;
     assert!(full.matches("    + 2\n").count() == 100 && !(full + &keys.stdout).contains("hunter"));
-    let nowhere = open(&agent, &[&diff[..], &["-n", "shop"]].concat()).await;
+    let nowhere = run_with_kek(&agent, &[&diff[..], &["-n", "shop"]].concat()).await;
     nowhere.assert_refused("no such namespace", Code::NothingMatches, &["-n shop"]);
 
     // A set of exports can have gaps, like a fleet that has pruned backups.
@@ -107,15 +107,15 @@ async fn changes_of_files_are_lines_and_those_of_keys_are_hidden() {
         from.extend(["--from".to_owned(), text(&file).to_owned()]);
     }
     let from: Vec<&str> = from.iter().map(String::as_str).collect();
-    let said = for_people(&[&agent], &from).await.success().stdout;
+    let said = run_human_output(&[&agent], &from).await.success().stdout;
     for part in ["\nbetween ", " or earlier ", "    - stew\n", "has 1 gap"] {
         assert!(said.contains(part), "{part}");
     }
 }
 
 #[tokio::test]
-async fn changes_between_two_clusters_are_those_of_contents() {
-    let fleet = Shared::fleet().await;
+async fn changes_between_clusters_compare_contents() {
+    let fleet = SharedFleet::fleet().await;
     let one = cluster(&fleet, fleet.cluster()).await;
     let other = cluster(&fleet, &format!("{}-twin", fleet.cluster())).await;
     for (agent, dish) in [(&one, "soup"), (&other, "stew")] {
@@ -128,7 +128,7 @@ async fn changes_between_two_clusters_are_those_of_contents() {
     }
     let (old, new) = (point(&one, one.backup().await), point(&other, other.backup().await));
     let diff = ["backup", "diff", &old, &new];
-    let said = for_people(&[&other, &one], &diff).await.success().stdout;
+    let said = run_human_output(&[&other, &one], &diff).await.success().stdout;
     let expected = "? file huge (may differ)\n    (not compared: large, and encrypted with different keys; same size, 33.0 MiB)\n\
                     ~ file menu (content)\n    @@ line 1\n    - soup\n    + stew\n\
                     ~ file other.key (content)\n    (secret content differs (hidden))\n\
@@ -138,16 +138,16 @@ async fn changes_between_two_clusters_are_those_of_contents() {
     let by_recovery =
         one.cli.json(&[&diff[..], &["--recovery-key", text(&recovery)]].concat()).await;
     assert_eq!(by_recovery["changed"].as_array().map(Vec::len), Some(3));
-    open(&one, &diff).await.assert_refused("one key of two", Code::WrongKey, &[&new]);
+    run_with_kek(&one, &diff).await.assert_refused("one key of two", Code::WrongKey, &[&new]);
 }
 
 #[tokio::test]
-async fn changes_over_clusters_are_grouped_and_none_is_left_out_in_silence() {
+async fn changes_group_clusters_and_report_unreadable_ones() {
     let fleet = Fleet::start().await;
     let mut agents = Vec::new();
     for (name, label) in [("dock", "env=prod"), ("quay", "env=prod"), ("lab", "env=test")] {
         let (source, labels) = (fleet.scratch(name), [label, "sea=north"]);
-        let agent = Agent::enrol_labelled(&fleet, name, &source, &labels).await;
+        let agent = Agent::enroll_labeled(&fleet, name, &source, &labels).await;
         write(&agent, "web/app.conf", format!("{name}\n1\n2\n3\nport = 1\n"));
         write(&agent, "till/prices", "1\n");
         let _ = agent.backup().await;
@@ -166,7 +166,7 @@ async fn changes_over_clusters_are_grouped_and_none_is_left_out_in_silence() {
     let _ = dock.backup().await;
 
     let ask = ["changes", "--since", &times[0], "--selector", "env=prod,sea"];
-    let answer = for_programs(&[quay, dock], &ask).await;
+    let answer = run_json_output(&[quay, dock], &ask).await;
     let groups = answer["groups"].as_array().expect("groups");
     let each = |list: &Value, key: &str| -> Value {
         list.as_array().expect("a list").iter().map(|one| one[key].clone()).collect()
@@ -184,14 +184,14 @@ async fn changes_over_clusters_are_grouped_and_none_is_left_out_in_silence() {
         (each(&answer["clusters"], "cluster"), &answer["left_out"]),
         (json!(["dock", "quay"]), &json!(1))
     );
-    let all = for_programs(&[quay, dock], &[&ask[..], &["--all"]].concat()).await;
+    let all = run_json_output(&[quay, dock], &[&ask[..], &["--all"]].concat()).await;
     assert_eq!(each(&all["groups"][0]["changes"], "path"), json!(["till", "till/prices"]));
-    let early = for_programs(&[quay, dock], &[&ask[..], &["--until", &times[1]]].concat()).await;
+    let early = run_json_output(&[quay, dock], &[&ask[..], &["--until", &times[1]]].concat()).await;
     assert_eq!(each(&early["groups"], "within"), json!(["web"]));
     assert_eq!(each(&early["groups"][0]["clusters"], "new_point"), json!(["dock@2"]));
 
     // Without one cluster's key, the others are still reported, and the unreadable one is named.
-    let part = for_people(&[dock, lab], &["changes", "--since", &times[0]]).await;
+    let part = run_human_output(&[dock, lab], &["changes", "--since", &times[0]]).await;
     assert_eq!(part.exit, i32::from(Code::Partial.exit_code()));
     for said in [
         "web  in 2 clusters\n",
@@ -218,7 +218,7 @@ async fn changes_over_clusters_are_grouped_and_none_is_left_out_in_silence() {
         (&["--cluster", "dock", "--source", "vault"], Code::NothingMatches, "--source vault"),
         (&["--since", "1h ago", "--until", "2h ago"], Code::InvalidArgument, "before --since"),
     ] {
-        let (found, message) = open(dock, &[&["changes"], arguments].concat()).await.error();
+        let (found, message) = run_with_kek(dock, &[&["changes"], arguments].concat()).await.error();
         assert!(
             found == code.as_str() && message.contains(said),
             "{arguments:?}: {found} {message}"
@@ -227,8 +227,8 @@ async fn changes_over_clusters_are_grouped_and_none_is_left_out_in_silence() {
 }
 
 #[tokio::test]
-async fn changes_are_told_across_a_loss_of_keys() {
-    let fleet = Shared::fleet().await;
+async fn changes_are_reported_across_key_lineages() {
+    let fleet = SharedFleet::fleet().await;
     let mut agent = cluster(&fleet, fleet.cluster()).await;
     write(&agent, "menu", "soup\n");
     write(&agent, "same", "as ever\n");
@@ -244,22 +244,22 @@ async fn changes_are_told_across_a_loss_of_keys() {
     let _ = agent.backup().await;
 
     let ask = ["changes", "--cluster", &agent.cluster];
-    let both = for_programs(&[&agent], &[&ask[..], &["--kek", text(&former)]].concat()).await;
+    let both = run_json_output(&[&agent], &[&ask[..], &["--kek", text(&former)]].concat()).await;
     let changes = both["groups"][0]["changes"].as_array().expect("changes");
     assert_eq!((changes.len(), &changes[0]["change"]), (1, &json!("changed")));
     assert_eq!(changes[0]["lines"], json!(["@@ line 1", "- soup", "+ stew"]));
-    let one = for_people(&[&agent], &ask).await;
+    let one = run_human_output(&[&agent], &ask).await;
     assert_eq!(one.exit, i32::from(Code::Partial.exit_code()));
     assert!(one.stdout.contains(&format!("NOT READ: {}: ", point(&agent, 1))));
 }
 
 /// Set `STRONGROOM_CHANGES=FILES,POINTS` to run this as a benchmark.
 #[tokio::test]
-async fn changes_of_many_points_are_each_found_once() {
+async fn changes_in_many_backups_are_reported_once() {
     let size = std::env::var("STRONGROOM_CHANGES").unwrap_or_else(|_| "100,25".to_owned());
     let numbers: Vec<usize> = size.split(',').map(|of| of.parse().expect("a number")).collect();
     let [files, points] = numbers[..] else { panic!("FILES,POINTS") };
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let agent = cluster(&fleet, fleet.cluster()).await;
     let name = |number: usize| format!("space-{:03}/object-{number:05}", number / 100);
     let content = |number: usize, round: usize| {
@@ -278,7 +278,7 @@ async fn changes_of_many_points_are_each_found_once() {
         let (mut times, mut answer) = (Vec::new(), Value::Null);
         for _ in 0..if files > 100 { 5 } else { 1 } {
             let began = Instant::now();
-            let done = open(&agent, arguments).await;
+            let done = run_with_kek(&agent, arguments).await;
             times.push(began.elapsed());
             answer = done.success().json();
         }

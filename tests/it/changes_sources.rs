@@ -1,40 +1,40 @@
 //! Tests of change tracking for a real Kubernetes API server, Vault and Consul, and for NeuVector.
 
-use counterpart::State;
+use counterpart::InitialState;
 use serde_json::{Value, json};
 use tests::consul::Consul;
 use tests::neuvector::NeuVector;
-use tests::vault::{Plan, Vault};
-use tests::{Agent, KubeServer, Shared};
+use tests::vault::{VaultClusterOptions, Vault};
+use tests::{Agent, KubeServer, SharedFleet};
 
-use crate::changes::{entry, for_people, for_programs, point};
+use crate::changes::{entry, run_human_output, run_json_output, point};
 use crate::neuvector::{change, enrol_with};
-use crate::vault::{enrol, proved, table, text};
+use crate::vault::{enroll_agent, back_up_complete, table, text};
 
 /// Returns the versions of one item, newest first.
 async fn states(agent: &Agent, name: &str) -> Value {
     let history = ["backup", "history", name, "--cluster", &agent.cluster];
-    for_programs(&[agent], &history).await["items"][0]["states"].take()
+    run_json_output(&[agent], &history).await["items"][0]["states"].take()
 }
 
 /// Returns the combined text and JSON output of `backup diff`, `backup history` and `changes` for
 /// two backups.
-async fn all_said(agent: &Agent, points: [u64; 2]) -> String {
+async fn combined_output(agent: &Agent, points: [u64; 2]) -> String {
     let ([old, new], mut said) = (points.map(|number| point(agent, number)), String::new());
     let history = ["backup", "history", "**", "--cluster", &agent.cluster];
     let changes = ["changes", "--all", "--cluster", &agent.cluster];
     for verb in [&["backup", "diff", &old, &new][..], &history, &changes] {
         let arguments = [verb, &["--full"]].concat();
-        said += &for_people(&[agent], &arguments).await.success().stdout;
-        said += &for_programs(&[agent], &arguments).await.to_string();
+        said += &run_human_output(&[agent], &arguments).await.success().stdout;
+        said += &run_json_output(&[agent], &arguments).await.to_string();
     }
     said
 }
 
 #[tokio::test]
-async fn kubernetes_changes_are_fields_by_application_and_no_value_of_a_secret() {
+async fn kubernetes_changes_are_grouped_and_hide_secret_values() {
     const SHOP: &str = "/api/v1/namespaces/shop";
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let directory = fleet.scratch("server");
     let Some(server) = KubeServer::start("kubernetes_changes_are_*", &directory).await else {
         return;
@@ -61,7 +61,7 @@ async fn kubernetes_changes_are_fields_by_application_and_no_value_of_a_secret()
          include = [\"core/*/shop/*\"]\nkeys = [\"core/ConfigMap/shop/unseal\"]\n",
         server.kubeconfig("admin")
     );
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables).await;
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &directory, &tables).await;
     let first = agent.backup().await;
     put(2).await;
     let second = agent.backup().await;
@@ -77,7 +77,7 @@ async fn kubernetes_changes_are_fields_by_application_and_no_value_of_a_secret()
         json!(["~ data.share: differs (hidden)"])
     );
     let changes =
-        for_programs(&[&agent], &["changes", "--cluster", &agent.cluster, "-n", "shop"]).await;
+        run_json_output(&[&agent], &["changes", "--cluster", &agent.cluster, "-n", "shop"]).await;
     let web = entry(&changes["groups"], "/app", "web");
     assert_eq!(
         (&web["within"], &web["changes"][1]["path"]),
@@ -89,16 +89,16 @@ async fn kubernetes_changes_are_fields_by_application_and_no_value_of_a_secret()
         (&web["changes"][0]["lines"], changes["groups"].as_array().map(Vec::len)),
         (&lines, Some(2))
     );
-    let said = all_said(&agent, [first, second]).await;
+    let said = combined_output(&agent, [first, second]).await;
     assert!(!said.contains("hunter") && !said.contains("aHVudGVy"));
 
     // Another cluster with the same objects differs only in its encryption keys.
     let name = format!("{}-twin", fleet.cluster());
-    let twin = Agent::enrol_with(&fleet, &name, &directory, &tables).await;
+    let twin = Agent::enroll_with(&fleet, &name, &directory, &tables).await;
     let theirs = point(&twin, twin.backup().await);
     for (ours, changed) in [(second, 0), (first, 3)] {
         let diff =
-            for_programs(&[&agent, &twin], &["backup", "diff", &point(&agent, ours), &theirs])
+            run_json_output(&[&agent, &twin], &["backup", "diff", &point(&agent, ours), &theirs])
                 .await;
         assert_eq!(diff["changed"].as_array().map(Vec::len), Some(changed));
         assert!(!diff.to_string().contains("hunter"));
@@ -106,15 +106,15 @@ async fn kubernetes_changes_are_fields_by_application_and_no_value_of_a_secret()
 }
 
 #[tokio::test]
-async fn vault_changes_name_fields_and_a_deleted_secret_comes_back_by_its_command() {
-    let Some(vault) = Vault::start("vault_changes_name_*", Plan::default()).await else { return };
-    let (fleet, agent) = enrol(&table(&vault).await).await;
+async fn vault_changes_name_fields_and_suggest_working_restore() {
+    let Some(vault) = Vault::start("vault_changes_name_*", VaultClusterOptions::default()).await else { return };
+    let (fleet, agent) = enroll_agent(&table(&vault).await).await;
     vault.put("secret/shop/db", json!({"password": "hunter-1", "user": "hunter", "port": 1})).await;
-    let first = proved(&agent).await;
+    let first = back_up_complete(&agent).await;
     vault.put("secret/shop/db", json!({"password": "hunter-2", "user": "hunter", "host": 1})).await;
-    let _ = proved(&agent).await;
+    let _ = back_up_complete(&agent).await;
     vault.call("DELETE", "secret/data/shop/db", Value::Null).await;
-    let last = proved(&agent).await;
+    let last = back_up_complete(&agent).await;
 
     let states = states(&agent, "secret/shop/db").await;
     let versions = "~ description: secret, versions 1 -> secret, versions 1-2";
@@ -125,14 +125,14 @@ async fn vault_changes_name_fields_and_a_deleted_secret_comes_back_by_its_comman
         "- data.port: (hidden)",
     ];
     assert_eq!(states[1]["lines"], json!(fields));
-    let changes = for_programs(&[&agent], &["changes", "--cluster", &agent.cluster]).await;
+    let changes = run_json_output(&[&agent], &["changes", "--cluster", &agent.cluster]).await;
     assert_eq!(
         entry(&changes["groups"], "/within", "secret/shop")["changes"][1]["lines"],
         json!(fields)
     );
     assert!(!changes["groups"].to_string().contains("vault.snap"));
     assert_eq!(changes["clusters"][0]["late_sources"], json!(["vault"]));
-    let said = all_said(&agent, [first, last]).await;
+    let said = combined_output(&agent, [first, last]).await;
     assert!(!said.contains("hunter") && !said.contains(&vault.keys[0]));
 
     let safety = fleet.scratch("safety");
@@ -146,15 +146,15 @@ async fn vault_changes_name_fields_and_a_deleted_secret_comes_back_by_its_comman
 async fn consul_changes_name_the_key_and_never_its_value() {
     let Some(consul) = Consul::start("consul_changes_name_*", false).await else { return };
     let table = format!("[[sources]]\nkind = \"consul\"\naddress = {:?}\n", consul.address());
-    let (fleet, agent) = enrol(&table).await;
+    let (fleet, agent) = enroll_agent(&table).await;
     consul.call("PUT", "kv/app/password", "hunter-1").await;
-    let first = proved(&agent).await;
+    let first = back_up_complete(&agent).await;
     consul.call("PUT", "kv/app/password", "hunter-2").await;
-    let last = proved(&agent).await;
+    let last = back_up_complete(&agent).await;
 
     let states = states(&agent, "kv/app/password").await;
     assert_eq!(states[0]["note"], "value differs (hidden)");
-    let said = all_said(&agent, [first, last]).await;
+    let said = combined_output(&agent, [first, last]).await;
     assert!(!said.contains("hunter") && !said.contains("aHVudGVy"), "{said}");
 
     let safety = fleet.scratch("safety");
@@ -165,13 +165,13 @@ async fn consul_changes_name_the_key_and_never_its_value() {
 }
 
 #[tokio::test]
-async fn neuvector_changes_show_the_values_of_the_policy_alone() {
-    let Some(neuvector) = NeuVector::install("neuvector_changes_show_*", State::Example).await
+async fn neuvector_changes_show_only_policy_values() {
+    let Some(neuvector) = NeuVector::install("neuvector_changes_show_*", InitialState::Example).await
     else {
         return;
     };
     let (_fleet, agent) = enrol_with(&neuvector, "").await;
-    let first = proved(&agent).await;
+    let first = back_up_complete(&agent).await;
     let sealed = neuvector.controller().await.seal("hunter-2");
     change(&neuvector, "policy/default/rule/3", |rule| rule["comment"] = "for the till".into())
         .await;
@@ -180,14 +180,14 @@ async fn neuvector_changes_show_the_values_of_the_policy_alone() {
         (registry["password"], registry["username"]) = (sealed.into(), "hunter".into());
     })
     .await;
-    let second = proved(&agent).await;
+    let second = back_up_complete(&agent).await;
 
     let registry = states(&agent, "object/config/registry/quay-hub").await;
     assert_eq!(
         registry[0]["lines"],
         json!(["~ password: differs (hidden)", "~ username: differs (hidden)"])
     );
-    let changes = for_programs(&[&agent], &["changes", "--cluster", &agent.cluster]).await;
+    let changes = run_json_output(&[&agent], &["changes", "--cluster", &agent.cluster]).await;
     let policy = &entry(&changes["groups"], "/within", "policy")["changes"];
     let rule = entry(policy, "/path", "object/config/policy/default/rule/3");
     assert_eq!(
@@ -195,7 +195,7 @@ async fn neuvector_changes_show_the_values_of_the_policy_alone() {
         Some(&json!("+ comment: \"for the till\""))
     );
     assert!(!changes["groups"].to_string().contains("user/admin"), "a login is no change");
-    assert!(!all_said(&agent, [first, second]).await.contains("hunter"));
+    assert!(!combined_output(&agent, [first, second]).await.contains("hunter"));
 
     // A backup in which the source failed is never suggested for a restore.
     let twice = neuvector.controller().await.seal(&neuvector.controller().await.seal("hunter-3"));
@@ -206,6 +206,6 @@ async fn neuvector_changes_show_the_values_of_the_policy_alone() {
     assert!(rule[0]["command"].as_str().is_some_and(|command| command.contains(&by_second)));
     let registry = states(&agent, "object/config/registry/quay-hub").await;
     assert!(registry[0]["command"].is_null() && registry[0]["caveat"].is_string());
-    let said = for_people(&[&agent], &["changes", "--cluster", &agent.cluster]).await.success();
+    let said = run_human_output(&[&agent], &["changes", "--cluster", &agent.cluster]).await.success();
     assert!(said.stdout.contains("changes in source neuvector may be missing"));
 }

@@ -4,10 +4,10 @@ use jiff::{SignedDuration, Timestamp};
 use proto_types::Code;
 use tests::process::Process;
 use tests::skip::{clock_ahead, clock_behind, faketime, skip};
-use tests::wait::until_so;
-use tests::{Cli, Founded};
+use tests::wait::until_true;
+use tests::{Cli, BootstrappedFleet};
 
-use crate::enroll::{Enrolled, cluster_token, loopback, text};
+use crate::enroll::{EnrolledAgent, cluster_token, loopback, text};
 
 /// Returns whether a message names the local clock and shows its wrong date.
 fn names_clock(message: &str, hours: i64) -> bool {
@@ -23,8 +23,8 @@ async fn clock_skew_is_named_by_cli_and_agent() {
     if let Err(why) = faketime() {
         return skip("clock_skew_*", &why);
     }
-    let fleet = Founded::found(loopback(1)).await;
-    let mut agent = Enrolled::in_directory(&fleet, "harbour");
+    let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
+    let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let _ = agent.enroll(&cluster_token(&fleet, &["harbour"]).await, &[]).await.success();
     agent.start().await;
     agent.process.take().expect("it runs").stop().await;
@@ -34,18 +34,18 @@ async fn clock_skew_is_named_by_cli_and_agent() {
         for arguments in
             [&["cluster", "list"][..], &["agent", "enroll", &token, "--dir", text(&new)]]
         {
-            let mut command = Cli::of(&fleet.operator()).command(arguments);
+            let mut command = Cli::with_operator_dir(&fleet.operator()).command(arguments);
             command.envs(clock.clone());
             let (code, message) = Cli::finish(command).await.error();
             assert_eq!(code, Code::Unauthenticated.as_str(), "{message}");
             assert!(names_clock(&message, hours), "{message}");
         }
         let mut command =
-            Cli::alone().command(&["--log", "json", "agent", "run", "--stop-with-stdin"]);
+            Cli::without_operator().command(&["--log", "json", "agent", "run", "--stop-with-stdin"]);
         command.arg("--config").arg(agent.directory.join("agent.toml")).envs(clock);
         let process = Process::start("agent", &mut command, &agent.directory.join("log.json"));
         let is_logged = async || agent.log().text().lines().any(|line| names_clock(line, hours));
-        until_so("the agent logs the cause", is_logged).await;
+        until_true("the agent logs the cause", is_logged).await;
         process.stop().await;
     }
 }

@@ -7,14 +7,14 @@ use std::path::Path;
 use std::process::Command;
 
 use tests::binary::strongroom;
-use tests::cli::forget_settings;
+use tests::cli::clear_inherited_env;
 use tests::fleet::NODES;
 use tests::skip::skip;
 use tests::tree::{Tree, assert_same};
 use tests::wait::until;
-use tests::{Agent, Cli, Fleet, Settings, gate, released};
+use tests::{Agent, Cli, Fleet, TestFleetSettings, fleet_slots, released};
 
-use crate::upgrade::Writing;
+use crate::upgrade::BackgroundWriter;
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
@@ -31,7 +31,7 @@ async fn restored(agent: &Agent, cli: &Cli, which: [&str; 2], to: &Path) -> Tree
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compatibility_a_released_fleet_is_upgraded_under_writes_and_released_clients_go_on() {
+async fn compatibility_a_released_fleet_upgrades_under_writes() {
     let directory = tempfile::tempdir().expect("a directory");
     for old in released::programs("compatibility_a_released_fleet_*", directory.path()) {
         upgrade_from(&old).await;
@@ -39,19 +39,19 @@ async fn compatibility_a_released_fleet_is_upgraded_under_writes_and_released_cl
 }
 
 async fn upgrade_from(old: &Path) {
-    let mut fleet = Fleet::prepare(Settings::default()).await;
-    NODES.into_iter().for_each(|id| fleet.node_mut(id).run_by(old));
+    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
     fleet.start_all();
     fleet.ready().await;
     let new_cli = fleet.admin_cli();
-    let old_cli = new_cli.by(old);
+    let old_cli = new_cli.with_program(old);
     let source = fleet.scratch("source");
     std::fs::create_dir_all(source.join("keys")).expect("made");
     std::fs::write(source.join("keys/unseal"), "not for everybody").expect("made");
     std::fs::write(source.join("app.yaml"), "replicas: 3\n").expect("made");
     let tables =
         format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\nkeys = [\"keys/**\"]\n");
-    let mut agent = Agent::enrol_by(old_cli.clone(), &fleet, "harbour", &source, &tables).await;
+    let mut agent = Agent::enroll_with_cli(old_cli.clone(), &fleet, "harbour", &source, &tables).await;
     assert_eq!(agent.backup().await, 1);
     let first = Tree::read(&source);
 
@@ -61,7 +61,7 @@ async fn upgrade_from(old: &Path) {
     old_cli.json(&["snapshot", "save", text(&snapshot), "--include-bundles"]).await;
     old_cli.json(&["backup", "export", "--point", "harbour@1", "--out", text(&export)]).await;
 
-    let writing = Writing::begin(&fleet, 3);
+    let writing = BackgroundWriter::begin(&fleet, 3);
     let leader = fleet.leader().await;
     let [one, other] = Fleet::others(leader);
     let new = strongroom();
@@ -69,15 +69,15 @@ async fn upgrade_from(old: &Path) {
     // before the last is upgraded, which is possible until the feature level rises.
     let steps = [(one, &*new), (leader, &*new), (one, old), (one, &*new), (other, &*new)];
     for (number, (node, program)) in (2..).zip(steps) {
-        writing.turn_to(Fleet::others(node)[0]).await;
+        writing.redirect_to(Fleet::others(node)[0]).await;
         assert!(fleet.node_mut(node).stop().await.success());
         std::fs::write(source.join("app.yaml"), format!("replicas: {number}\n")).expect("made");
         assert_eq!(agent.backup().await, number);
-        fleet.node_mut(node).run_by(program);
+        fleet.node_mut(node).set_program(program);
         fleet.start_node(node).await;
         fleet.caught_up(node).await;
         if program == old {
-            fleet.lead(node).await;
+            fleet.make_leader(node).await;
         }
         for cli in [&old_cli, &new_cli] {
             let points = cli.json(&["backup", "list"]).await;
@@ -104,9 +104,9 @@ async fn upgrade_from(old: &Path) {
     assert_eq!(inspected["verdict"], "good", "{inspected}");
     let (kek, to) = (agent.kek(), fleet.scratch("from-export"));
     let arguments = ["restore", "--from", text(&export), "--to", text(&to), "--kek", text(&kek)];
-    let _ = Cli::alone().run(&arguments).await.success();
+    let _ = Cli::without_operator().run(&arguments).await.success();
     assert_same(&first, &Tree::read(&to));
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 
     // Lose everything except that snapshot.
     fleet.stop_all().await;
@@ -126,12 +126,12 @@ async fn upgrade_from(old: &Path) {
 
 /// Opens the data directories, exports and snapshots of a released fleet, with its agent and keys.
 #[tokio::test(flavor = "multi_thread")]
-async fn compatibility_released_data_opens_whole_and_goes_on() {
+async fn compatibility_released_data_stays_intact_and_usable() {
     let all = match released::all() {
         Ok(all) => all,
         Err(why) => return skip("compatibility_released_data_*", &why),
     };
-    let _place = gate::enter().await;
+    let _place = fleet_slots::acquire().await;
     // The released configs use a fixed path and ports, which another test on this machine may be
     // using.
     let lock = File::create("/tmp/strongroom-released.lock").expect("a file can be made");
@@ -139,7 +139,7 @@ async fn compatibility_released_data_opens_whole_and_goes_on() {
     for released in all {
         let mut check = Command::new("bash");
         check.arg(released::check()).arg(strongroom()).arg(&released.directory);
-        forget_settings(&mut check);
+        clear_inherited_env(&mut check);
         let done = Cli::finish(check).await.success();
         assert!(done.stdout.contains("opens whole"), "{}", done.stdout);
     }

@@ -8,11 +8,11 @@ use std::process::Command;
 use futures::future::{join, join_all};
 use serde_json::{Value, json};
 use tests::binary::{strongroom, workspace};
-use tests::cli::{Done, Problems, forget_settings};
+use tests::cli::{CliOutput, TableTestFailures, clear_inherited_env};
 use tests::ports::Port;
 use tests::process::Process;
 use tests::skip::skip;
-use tests::{Cli, gate, metrics, released, until};
+use tests::{Cli, fleet_slots, metrics, released, until};
 
 /// Results that were changed on purpose: the release, the start of the call, this build's exit code, and
 /// the reason. Each is also listed in `docs/operations/upgrade.md`.
@@ -39,7 +39,7 @@ struct Step {
 }
 
 impl Step {
-    fn of(call: &str, done: &Done) -> Self {
+    fn of(call: &str, done: &CliOutput) -> Self {
         let error = (done.exit != 0).then(|| done.error());
         let is_unknown = error.as_ref().is_some_and(|(_, message)| {
             ["unrecognized subcommand", "unexpected argument '-"]
@@ -65,7 +65,7 @@ struct ScriptRun<'a> {
 }
 
 async fn run_script(client: &Path, coordinator: &Path) -> Vec<Step> {
-    let _place = gate::enter().await;
+    let _place = fleet_slots::acquire().await;
     let ports: Vec<Port> = (0..5).map(|_| Port::reserve()).collect();
     let mut variables: BTreeMap<_, _> =
         (1..).zip(&ports).map(|(n, port)| (format!("$PORT{n}"), port.address())).collect();
@@ -88,7 +88,7 @@ impl ScriptRun<'_> {
 
     fn command(&self, program: &Path, arguments: &str) -> Command {
         let mut command = Command::new(program);
-        forget_settings(&mut command);
+        clear_inherited_env(&mut command);
         command.current_dir(&self.directory).env("HOME", self.directory.path());
         command.env("STRONGROOM_OPERATOR_DIR", "c1/operator").args(["--output", "json"]);
         command.args(arguments.split(' ').map(|argument| self.expand(argument)));
@@ -231,13 +231,13 @@ async fn compatibility_exit_codes_json_fields_and_metrics_are_preserved() {
     let old_runs = programs.iter().map(|old| join(run_script(old, old), run_script(old, &new)));
     let (upgraded, old_runs) = join(run_script(&new, &new), join_all(old_runs)).await;
 
-    let mut problems = Problems::default();
+    let mut problems = TableTestFailures::default();
     for (release, (baseline, skewed)) in releases.iter().zip(&old_runs) {
         for (what, steps) in [("this build", &upgraded), ("new coordinators", skewed)] {
             for (old, new) in baseline.iter().zip(steps) {
                 let result = compare(&release.commit, old, new);
                 let context = format!("{} -> {what}: `{}`", release.commit, old.call);
-                problems.note(result.map_err(|problem| format!("{context}: {problem}")));
+                problems.record(result.map_err(|problem| format!("{context}: {problem}")));
             }
         }
     }

@@ -6,15 +6,15 @@ use proto_types::{Code, Level};
 use tests::fleet::NODES;
 use tests::skip::skip;
 use tests::tree::{Tree, assert_same};
-use tests::wait::until_so;
-use tests::{Agent, Fleet, Settings, released};
+use tests::wait::until_true;
+use tests::{Agent, Fleet, TestFleetSettings, released};
 
 use crate::retention::text;
 
 const POLICY: &str = "version: 1\npolicies:\n  - {name: all, clusters: {}, keep: {daily: 7}}\n";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compatibility_old_cli_saves_snapshots_or_gets_a_version_error() {
+async fn compatibility_old_cli_saves_snapshot_or_reports_version() {
     let releases = match released::all() {
         Ok(releases) => releases,
         Err(why) => return skip("compatibility_old_cli_*", &why),
@@ -26,10 +26,10 @@ async fn compatibility_old_cli_saves_snapshots_or_gets_a_version_error() {
 
 async fn save_at_level(level: u16, programs: &[PathBuf]) {
     let extra = format!("[upgrade]\nlevel_max = {level}\n");
-    let mut fleet = Fleet::start_with(Settings { extra, ..Settings::default() }).await;
-    until_so("the level rises", async || fleet.status(1).await.level == u32::from(level)).await;
+    let mut fleet = Fleet::start_with(TestFleetSettings { extra, ..TestFleetSettings::default() }).await;
+    until_true("the level rises", async || fleet.status(1).await.level == u32::from(level)).await;
     let (cli, source, files) = (fleet.admin_cli(), fleet.scratch("source"), fleet.scratch("files"));
-    let mut agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let mut agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     for content in ["first", "second"] {
         std::fs::write(source.join("app.yaml"), content).expect("written");
         agent.backup().await;
@@ -39,7 +39,7 @@ async fn save_at_level(level: u16, programs: &[PathBuf]) {
     let save = async |program: &Path, name: &str| {
         let file = files.join(name);
         let arguments = ["snapshot", "save", text(&file), "--include-bundles"];
-        (cli.by(program).run(&arguments).await, file)
+        (cli.with_program(program).run(&arguments).await, file)
     };
 
     // Without a policy, level 6 can represent the state.
@@ -61,13 +61,13 @@ async fn save_at_level(level: u16, programs: &[PathBuf]) {
         done.assert_refused("a policy", Code::UnsupportedVersion, &["newer strongroom"]);
         assert!(!file.exists());
         if level > 7 {
-            let done = cli.by(old).run(&["snapshot", "inspect", text(&newer)]).await;
+            let done = cli.with_program(old).run(&["snapshot", "inspect", text(&newer)]).await;
             done.assert_refused("a newer file", Code::UnsupportedVersion, &["newer strongroom"]);
         }
     }
     // A fleet that can still be rolled back saves files that the previous release reads.
     if let Some(old) = programs.iter().find(|old| level == 7 && text(old).ends_with("06320ed")) {
-        cli.by(old).json(&["snapshot", "inspect", text(&newer)]).await;
+        cli.with_program(old).json(&["snapshot", "inspect", text(&newer)]).await;
     }
 
     // The converted snapshot is enough after losing every coordinator.

@@ -6,11 +6,11 @@ use tests::Cli;
 use tests::consul::{Consul, GOSSIP_KEY};
 
 use crate::vault::{
-    assert_findings, back_up, enrol, item, open, outcome, proved, refused, restore, show, text,
+    assert_findings, back_up, enroll_agent, item, run_with_kek, outcome, back_up_complete, failing_backup, restore, show, text,
 };
 
 #[tokio::test]
-async fn consul_points_have_its_keys_and_come_back_in_part_whole_and_by_the_vendors_tool() {
+async fn consul_restores_partially_fully_and_with_consul_cli() {
     let test = "consul_points_have_its_keys_*";
     let Some(consul) = Consul::start(test, true).await else { return };
     for (key, value) in [
@@ -27,14 +27,14 @@ async fn consul_points_have_its_keys_and_come_back_in_part_whole_and_by_the_vend
         "[[sources]]\nkind = \"consul\"\naddress = {:?}\ntoken_file = {token:?}\n",
         consul.address()
     );
-    let (fleet, agent) = enrol(&table).await;
-    refused(&agent).await.assert_refused("a reader", Code::PermissionDenied, &["403"]);
+    let (fleet, agent) = enroll_agent(&table).await;
+    failing_backup(&agent).await.assert_refused("a reader", Code::PermissionDenied, &["403"]);
     assert_findings(&agent, &["out-of-reach", "token-refused"]).await;
     consul.file("token", &consul.token("half", "acl = \"write\"").await);
     assert_eq!(back_up(&agent).await.1, "unproved cannot read the gossip encryption keys");
     assert_findings(&agent, &["consul-gossip-key"]).await;
     consul.file("token", &consul.token("backup", "acl = \"write\"\nkeyring = \"read\"").await);
-    let point = proved(&agent).await;
+    let point = back_up_complete(&agent).await;
     assert_findings(&agent, &[]).await;
     let shown = show(&agent, point).await;
     assert_eq!(item(&shown, "kv/app/binary")["about"], "key of 2 bytes, flags 42");
@@ -67,7 +67,7 @@ async fn consul_points_have_its_keys_and_come_back_in_part_whole_and_by_the_vend
     assert_eq!(consul.get("other").await.0, "Mg==");
     let (safety, directory) =
         (report["report"]["safety_file"].as_str().expect("a safety file"), fleet.scratch("safety"));
-    open(
+    run_with_kek(
         &agent,
         &[
             "restore",
@@ -112,11 +112,11 @@ async fn consul_points_have_its_keys_and_come_back_in_part_whole_and_by_the_vend
 }
 
 #[tokio::test]
-async fn consul_without_acls_and_gossip_keys_needs_an_address_alone() {
+async fn consul_without_acls_needs_only_an_address() {
     let Some(consul) = Consul::start("consul_without_acls_*", false).await else { return };
     let (_fleet, agent) =
-        enrol(&format!("[[sources]]\nkind = \"consul\"\naddress = {:?}\n", consul.address())).await;
-    let point = proved(&agent).await;
+        enroll_agent(&format!("[[sources]]\nkind = \"consul\"\naddress = {:?}\n", consul.address())).await;
+    let point = back_up_complete(&agent).await;
     consul.call("DELETE", "kv/first", "").await;
     restore(&agent, point, &["--to-consul"]).await.assert_refused(
         "not told to overwrite",

@@ -6,18 +6,18 @@ use std::path::Path;
 use proto_types::Code;
 use tests::metrics::scrape;
 use tests::ports::Port;
-use tests::wait::until_so;
-use tests::{Cli, Founded, Host};
+use tests::wait::until_true;
+use tests::{Cli, BootstrappedFleet, CoordinatorHost};
 
-fn one_host(root: &Path) -> Vec<Host> {
-    vec![Host::on_loopback(root, 1)]
+fn one_host(root: &Path) -> Vec<CoordinatorHost> {
+    vec![CoordinatorHost::on_loopback(root, 1)]
 }
 
 #[tokio::test]
-async fn container_founds_a_fleet_by_environment_and_runs_it_at_every_start() {
-    let mut fleet = Founded::prepare(one_host).await;
+async fn container_init_from_environment_is_idempotent() {
+    let mut fleet = BootstrappedFleet::prepare(one_host).await;
     let recovery = fleet.directory().join("keys/recovery.pub");
-    let founding = |host: &Host, name: &str| {
+    let founding = |host: &CoordinatorHost, name: &str| {
         let mut command = host.command(&["--log", "json", "--log-level", "info"]);
         command.args(["fleet", "init", "--stop-with-stdin"]);
         command.env("STRONGROOM_INIT_RECOVERY_KEY", &recovery);
@@ -29,10 +29,10 @@ async fn container_founds_a_fleet_by_environment_and_runs_it_at_every_start() {
     };
     for again in ["false", "true"] {
         let command = founding(&fleet.hosts[0], "home");
-        fleet.hosts[0].start_by(command);
+        fleet.hosts[0].start_with_command(command);
         let log = fleet.hosts[0].log();
         log.wait_for("founded", |event| event.field("already") == again).await;
-        fleet.serves().await;
+        fleet.wait_until_serving().await;
         if again == "false" {
             let key = hex::encode([7; 32]);
             fleet.json(0, &["cluster", "register", "harbour", "--signing-key", &key]).await;
@@ -45,14 +45,14 @@ async fn container_founds_a_fleet_by_environment_and_runs_it_at_every_start() {
     other.assert_refused("another fleet's home", Code::WrongFleet, &["fleet home", "not other"]);
     // It is still the same fleet.
     fleet.hosts[0].start();
-    fleet.serves().await;
+    fleet.wait_until_serving().await;
     let clusters = fleet.json(0, &["cluster", "list"]).await.to_string();
     assert!(clusters.contains("harbour"), "{clusters}");
 }
 
 #[tokio::test]
 async fn container_runs_a_coordinator_by_environment_alone() {
-    let mut fleet = Founded::found(one_host).await;
+    let mut fleet = BootstrappedFleet::bootstrap(one_host).await;
     assert!(fleet.hosts[0].stop().await.success());
     let home = fleet.hosts[0].directory().to_owned();
     std::fs::remove_file(home.join("coordinator.toml")).expect("removed");
@@ -81,9 +81,9 @@ async fn container_runs_a_coordinator_by_environment_alone() {
     ] {
         command.env(format!("STRONGROOM_COORDINATOR_{key}"), value);
     }
-    fleet.hosts[0].start_by(command);
-    fleet.serves().await;
-    until_so("it says that it leads", async || {
+    fleet.hosts[0].start_with_command(command);
+    fleet.wait_until_serving().await;
+    until_true("it says that it leads", async || {
         scrape(&metrics.address()).await.contains("strongroom_raft_is_leader 1")
     })
     .await;

@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use proto_types::Code;
-use tests::cli::Problems;
-use tests::points::copy_tree;
-use tests::sealed::Content;
-use tests::{Cli, Fleet, RawCluster, Settings};
+use tests::cli::TableTestFailures;
+use tests::crash_points::copy_tree;
+use tests::test_bundles::TestFileContent;
+use tests::{Cli, Fleet, RawCluster, TestFleetSettings};
 
 /// Lists the files in a directory that have this suffix, oldest first.
 fn files(directory: &Path, ending: &str) -> Vec<PathBuf> {
@@ -34,50 +34,50 @@ fn flip(path: &Path) {
 }
 
 /// A copy of a data directory, restored after each kind of damage.
-struct Kept {
+struct DataDirCopy {
     data: PathBuf,
     copy: PathBuf,
 }
 
-impl Kept {
+impl DataDirCopy {
     fn of(data: &Path) -> Self {
         let copy = data.with_file_name("kept");
         copy_tree(data, &copy);
         Self { data: data.to_owned(), copy }
     }
-    fn put_back(&self) {
+    fn restore(&self) {
         std::fs::remove_dir_all(&self.data).expect("removed");
         copy_tree(&self.copy, &self.data);
     }
 }
 
 /// Starts node 3 and checks that it fails with `code` and a message containing `parts`.
-async fn refused(fleet: &Fleet, problems: &mut Problems, what: &str, code: Code, parts: &[&str]) {
+async fn check_start_refused(fleet: &Fleet, problems: &mut TableTestFailures, what: &str, code: Code, parts: &[&str]) {
     let mut command = fleet.node(3).command();
     command.args(["--output", "json"]);
     let done = Cli::finish(command).await;
-    problems.note(done.check_refused(what, code, parts));
+    problems.record(done.check_refused(what, code, parts));
 }
 
 #[tokio::test]
-async fn bad_input_damaged_log_state_or_identity_refuses_to_start_and_names_the_file() {
+async fn bad_input_damaged_data_directory_prevents_startup() {
     let settings =
-        Settings { snapshot_every_entries: 15, snapshot_keep_entries: 1, ..Settings::default() };
+        TestFleetSettings { snapshot_every_entries: 15, snapshot_keep_entries: 1, ..TestFleetSettings::default() };
     let mut fleet = Fleet::start_with(settings).await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     for round in 0..12 {
-        let content = [Content::file("a", format!("{round}").as_bytes())];
+        let content = [TestFileContent::file("a", format!("{round}").as_bytes())];
         cluster.backup(&fleet.address(3), &content).await;
     }
     let snapshots = fleet.node(3).data().join("snapshots");
-    tests::wait::until_so("node 3 has a snapshot", async || !files(&snapshots, "").is_empty())
+    tests::wait::until_true("node 3 has a snapshot", async || !files(&snapshots, "").is_empty())
         .await;
     assert!(fleet.node_mut(3).stop().await.success());
     let data = fleet.node(3).data().to_owned();
-    let kept = Kept::of(&data);
+    let kept = DataDirCopy::of(&data);
     let log = data.join("log");
     let rejoin = "rejoin as a new node";
-    let mut problems = Problems::default();
+    let mut problems = TableTestFailures::default();
 
     // Corrupt an acknowledged byte of the log.
     let segment = files(&log, ".wal").into_iter().chain(files(&log, ".log")).next_back();
@@ -86,7 +86,7 @@ async fn bad_input_damaged_log_state_or_identity_refuses_to_start_and_names_the_
     });
     flip(&segment);
     let shown = segment.display().to_string();
-    refused(
+    check_start_refused(
         &fleet,
         &mut problems,
         "a damaged log",
@@ -94,31 +94,31 @@ async fn bad_input_damaged_log_state_or_identity_refuses_to_start_and_names_the_
         &[&shown, "damaged at byte", rejoin],
     )
     .await;
-    kept.put_back();
+    kept.restore();
 
     // Truncate the log, losing acknowledged entries.
     let used = std::fs::read(&segment).expect("read");
     let end = used.iter().rposition(|byte| *byte != 0).expect("used");
     std::fs::write(&segment, &used[..end / 2]).expect("written");
-    refused(&fleet, &mut problems, "a log cut short", Code::Damaged, &[&shown, rejoin]).await;
-    kept.put_back();
+    check_start_refused(&fleet, &mut problems, "a log cut short", Code::Damaged, &[&shown, rejoin]).await;
+    kept.restore();
 
     // Delete the segment, then the marker, then the entire log.
     std::fs::remove_file(&segment).expect("removed");
-    refused(&fleet, &mut problems, "a segment gone", Code::Damaged, &[&shown, "missing", rejoin])
+    check_start_refused(&fleet, &mut problems, "a segment gone", Code::Damaged, &[&shown, "missing", rejoin])
         .await;
-    kept.put_back();
+    kept.restore();
     let marker = log.join("MARKER");
     std::fs::remove_file(&marker).expect("removed");
     let shown = marker.display().to_string();
-    refused(&fleet, &mut problems, "the marker gone", Code::Damaged, &[&shown, "missing", rejoin])
+    check_start_refused(&fleet, &mut problems, "the marker gone", Code::Damaged, &[&shown, "missing", rejoin])
         .await;
-    kept.put_back();
+    kept.restore();
     std::fs::remove_dir_all(&log).expect("removed");
     let shown = log.display().to_string();
-    refused(&fleet, &mut problems, "the log gone", Code::Damaged, &[&shown, rejoin]).await;
+    check_start_refused(&fleet, &mut problems, "the log gone", Code::Damaged, &[&shown, rejoin]).await;
     assert!(!log.exists(), "nothing was begun anew");
-    kept.put_back();
+    kept.restore();
 
     // Corrupt and then delete every snapshot. The log does not reach back far enough to replace
     // them.
@@ -126,37 +126,37 @@ async fn bad_input_damaged_log_state_or_identity_refuses_to_start_and_names_the_
         flip(&snapshot);
     }
     let shown = snapshots.display().to_string();
-    refused(&fleet, &mut problems, "damaged state", Code::Damaged, &[&shown, "damaged", rejoin])
+    check_start_refused(&fleet, &mut problems, "damaged state", Code::Damaged, &[&shown, "damaged", rejoin])
         .await;
-    kept.put_back();
+    kept.restore();
     std::fs::remove_dir_all(&snapshots).expect("removed");
-    refused(&fleet, &mut problems, "state gone", Code::Damaged, &[&shown, rejoin]).await;
-    kept.put_back();
+    check_start_refused(&fleet, &mut problems, "state gone", Code::Damaged, &[&shown, rejoin]).await;
+    kept.restore();
 
     // The identity file is unreadable, missing, or belongs to another node.
     let home = data.join("HOME");
     std::fs::write(&home, b"strongroom coordinator data directory\nversion 1\nnode").expect("");
     let shown = home.display().to_string();
-    refused(&fleet, &mut problems, "a damaged identity", Code::Damaged, &[&shown, rejoin]).await;
-    kept.put_back();
+    check_start_refused(&fleet, &mut problems, "a damaged identity", Code::Damaged, &[&shown, rejoin]).await;
+    kept.restore();
     std::fs::remove_file(&home).expect("removed");
     let shown = data.display().to_string();
-    refused(&fleet, &mut problems, "identity gone", Code::Damaged, &[&shown, "HOME", rejoin]).await;
-    kept.put_back();
+    check_start_refused(&fleet, &mut problems, "identity gone", Code::Damaged, &[&shown, "HOME", rejoin]).await;
+    kept.restore();
     std::fs::remove_dir_all(&data).expect("removed");
     copy_tree(fleet.node(2).data(), &data);
     let parts = [&shown[..], "belongs to node 2", "coordinator is node 3"];
-    refused(&fleet, &mut problems, "another node's data", Code::InvalidConfig, &parts).await;
-    kept.put_back();
+    check_start_refused(&fleet, &mut problems, "another node's data", Code::InvalidConfig, &parts).await;
+    kept.restore();
 
     // Delete everything, as after a disk loss. Its peers know this node, so it is not treated as
     // new.
     std::fs::remove_dir_all(&data).expect("removed");
     for start in ["the first start of a wiped node", "the second start of a wiped node"] {
         let parts = ["node 3 is empty", "Correct data_dir", rejoin];
-        refused(&fleet, &mut problems, start, Code::Damaged, &parts).await;
+        check_start_refused(&fleet, &mut problems, start, Code::Damaged, &parts).await;
     }
-    kept.put_back();
+    kept.restore();
 
     // A missing or corrupt ledger is rebuilt from the bundles.
     std::fs::remove_dir_all(data.join("ledger")).expect("removed");
@@ -171,12 +171,12 @@ async fn bad_input_damaged_log_state_or_identity_refuses_to_start_and_names_the_
     let status = fleet.status(1).await;
     let bundles: Vec<u64> = status.nodes.iter().map(|node| node.bundle_count).collect();
     assert_eq!(bundles, [48, 48, 48]);
-    cluster.backup(&fleet.address(3), &[Content::file("a", b"and on")]).await;
+    cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"and on")]).await;
     problems.assert_none();
 }
 
 #[tokio::test]
-async fn bad_input_a_directory_or_port_in_use_is_named() {
+async fn bad_input_busy_directory_or_port_is_named() {
     let mut fleet = Fleet::start().await;
     let address = fleet.address(1);
     let mut command = fleet.node(1).command();
@@ -206,25 +206,25 @@ async fn bad_input_a_directory_or_port_in_use_is_named() {
     // The running node is unaffected.
     fleet.node_mut(1).require_running();
     fleet.status(1).await;
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
 /// Simulates restoring a disk snapshot. Nothing in the directory shows that it is old.
 #[tokio::test]
-async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_overrules_nobody() {
+async fn damage_rolled_back_directory_is_detected_by_peers() {
     let mut fleet = Fleet::start().await;
     let leader = fleet.leader().await;
     let [old, _] = Fleet::others(leader);
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let address = fleet.address(leader);
-    harbour.backup(&address, &[Content::file("a", b"first")]).await;
+    harbour.backup(&address, &[TestFileContent::file("a", b"first")]).await;
     fleet.caught_up(old).await;
     assert!(fleet.node_mut(old).stop().await.success());
     let (data, kept) = (fleet.node(old).data().to_owned(), fleet.scratch("kept").join("data"));
-    tests::points::copy_tree(&data, &kept);
+    tests::crash_points::copy_tree(&data, &kept);
     fleet.start_node(old).await;
     for round in 0..3_u8 {
-        harbour.backup(&address, &[Content::file("a", &[round; 100])]).await;
+        harbour.backup(&address, &[TestFileContent::file("a", &[round; 100])]).await;
     }
     fleet.caught_up(old).await;
     let newest = proto::v1::GetPointRequest {
@@ -238,7 +238,7 @@ async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_ove
     let others = Fleet::others(old);
     for id in others {
         let marks = fleet.node(id).data().join("ACKNOWLEDGED");
-        tests::wait::until_so("what it acknowledged is noted", async || {
+        tests::wait::until_true("what it acknowledged is noted", async || {
             let lines = std::fs::read_to_string(&marks).unwrap_or_default();
             let line = lines.lines().find(|line| line.starts_with(&format!("{old} ")));
             line.and_then(|line| line.split(' ').nth(2)?.parse::<u64>().ok()) >= Some(reached)
@@ -248,11 +248,11 @@ async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_ove
     let set_back = |fleet: &mut Fleet| {
         fleet.node_mut(old).kill();
         std::fs::remove_dir_all(&data).expect("removed");
-        tests::points::copy_tree(&kept, &data);
+        tests::crash_points::copy_tree(&kept, &data);
     };
     set_back(&mut fleet);
     fleet.node_mut(old).start();
-    assert!(!fleet.node_mut(old).wait_end().await.success());
+    assert!(!fleet.node_mut(old).wait_for_exit().await.success());
     let told = fleet.node(old).log().tail();
     assert!(told.contains("rolled back") && told.contains("rejoin"), "{told}");
     assert!(!told.contains("node scrub"), "{told}");
@@ -262,10 +262,10 @@ async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_ove
     others.into_iter().for_each(|id| fleet.node_mut(id).start());
     let admin = fleet.operator(proto::identity::Role::Admin);
     for id in others {
-        fleet.serves(&admin, id).await;
+        fleet.wait_until_serving(&admin, id).await;
     }
     fleet.node_mut(old).start();
-    assert!(!fleet.node_mut(old).wait_end().await.success());
+    assert!(!fleet.node_mut(old).wait_for_exit().await.success());
     let told = fleet.node(old).log().tail();
     assert!(told.contains("rolled back"), "{told}");
 
@@ -276,7 +276,7 @@ async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_ove
         |fleet: &Fleet| fleet.node(old).log().events().iter().filter(|e| e.is("serving")).count();
     let before = starts(&fleet);
     fleet.node_mut(old).start();
-    tests::wait::until_so("it serves", async || starts(&fleet) > before).await;
+    tests::wait::until_true("it serves", async || starts(&fleet) > before).await;
     others.into_iter().for_each(|id| fleet.node_mut(id).start());
     fleet.ready().await;
     fleet.caught_up(old).await;

@@ -43,7 +43,7 @@ fn metrics() -> impl Iterator<Item = &'static Metric> {
 }
 
 /// Returns the metrics that an expression uses, or the first unknown name as an error.
-fn named(expression: &str) -> Result<BTreeSet<&'static str>, &str> {
+fn referenced_metrics(expression: &str) -> Result<BTreeSet<&'static str>, &str> {
     let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let ours = words.filter(|word| word.starts_with("strongroom_") || word.starts_with("process_"));
     ours.map(|word| {
@@ -57,12 +57,12 @@ fn named(expression: &str) -> Result<BTreeSet<&'static str>, &str> {
 }
 
 #[test]
-fn dashboards_and_rules_name_metrics_that_exist_and_leave_out_few() {
-    assert_eq!(named("1 + strongroom_cluster_pionts{}"), Err("strongroom_cluster_pionts"));
+fn dashboards_and_rules_match_exported_metrics() {
+    assert_eq!(referenced_metrics("1 + strongroom_cluster_pionts{}"), Err("strongroom_cluster_pionts"));
     let of_rules = rules().into_iter().map(|rule| text(&rule["expr"]).to_owned());
     let mut left: BTreeSet<_> = metrics().map(|metric| metric.name).collect();
     for expression in queries().into_iter().map(|query| query.expression).chain(of_rules) {
-        for name in named(&expression).expect("a metric") {
+        for name in referenced_metrics(&expression).expect("a metric") {
             left.remove(name);
         }
     }
@@ -70,7 +70,7 @@ fn dashboards_and_rules_name_metrics_that_exist_and_leave_out_few() {
 }
 
 #[test]
-fn dashboards_have_units_words_variables_and_a_place_for_each_panel() {
+fn dashboards_have_valid_panels_variables_and_layout() {
     let uids: BTreeSet<_> = dashboards().iter().map(|(_, d)| text(&d["uid"]).to_owned()).collect();
     assert_eq!(uids.len(), 3);
     for (name, dashboard) in dashboards() {
@@ -116,13 +116,13 @@ fn dashboards_have_units_words_variables_and_a_place_for_each_panel() {
 }
 
 #[test]
-fn dashboards_every_rule_has_a_runbook_a_test_and_a_word_when_its_metric_is_absent() {
+fn dashboards_rules_have_runbook_test_and_absence_alert() {
     let read = |path: &str| std::fs::read_to_string(tests::binary::workspace().join(path));
     let page = read("docs/operations/alerts.md").expect("the page");
     let tested = prometheus::file("strongroom.rules.test.yml");
     let rules = rules();
     let absent = rules.iter().find(|rule| rule["alert"] == "StrongroomMetricsAbsent");
-    let looked_for = named(text(&absent.expect("the rule")["expr"])).expect("metrics");
+    let looked_for = referenced_metrics(text(&absent.expect("the rule")["expr"])).expect("metrics");
     for rule in &rules {
         let name = text(&rule["alert"]);
         let runbook = format!("docs/operations/alerts.md#{}", name.to_lowercase());
@@ -137,7 +137,7 @@ fn dashboards_every_rule_has_a_runbook_a_test_and_a_word_when_its_metric_is_abse
             fires.starts_with(&[false, true]) && fires.ends_with(&[false]),
             "{name}: {fires:?}"
         );
-        for metric in named(text(&rule["expr"])).expect("metrics") {
+        for metric in referenced_metrics(text(&rule["expr"])).expect("metrics") {
             // Scraping agents is optional.
             assert!(
                 looked_for.contains(metric) || metric.starts_with("strongroom_agent_"),
@@ -148,7 +148,7 @@ fn dashboards_every_rule_has_a_runbook_a_test_and_a_word_when_its_metric_is_abse
 }
 
 #[test]
-fn dashboards_promtool_takes_the_config_and_the_rules_keep_their_real_times() {
+fn dashboards_promtool_accepts_config_and_rule_tests() {
     if let Err(why) = prometheus::available() {
         return skip("dashboards_promtool_*", &why);
     }

@@ -2,7 +2,7 @@
 //! color of its lowest threshold unless a value mapping matches `null`.
 
 use serde_json::Value;
-use tests::cli::Problems;
+use tests::cli::TableTestFailures;
 use tests::grafana::{dashboards, panels};
 use tests::prometheus::list;
 
@@ -30,7 +30,7 @@ fn check_fallback_series(place: &str, target: &Value) -> Result<(), String> {
 
 #[test]
 fn dashboards_without_data_are_never_green_or_blank() {
-    let mut problems = Problems::default();
+    let mut problems = TableTestFailures::default();
     for (name, dashboard) in dashboards() {
         for panel in panels(&dashboard) {
             let place = format!("{name}/{}", panel["title"]);
@@ -49,12 +49,12 @@ fn dashboards_without_data_are_never_green_or_blank() {
                             let mappings =
                                 property("mappings").map_or(&Value::Null, |found| &found["value"]);
                             let place = format!("{place}/{}", column["matcher"]["options"]);
-                            problems.note(check_mappings(&place, mappings));
+                            problems.record(check_mappings(&place, mappings));
                         }
                     }
                 }
                 _ => {
-                    problems.note(check_mappings(&place, &defaults["mappings"]));
+                    problems.record(check_mappings(&place, &defaults["mappings"]));
                     let lowest_color = &defaults["thresholds"]["steps"][0]["color"];
                     for target in list(&panel["targets"]) {
                         let has_default =
@@ -64,7 +64,7 @@ fn dashboards_without_data_are_never_green_or_blank() {
                             "{place}: its default is green"
                         );
                         if panel["options"]["textMode"] == "name" {
-                            problems.note(check_fallback_series(&place, target));
+                            problems.record(check_fallback_series(&place, target));
                         }
                     }
                 }

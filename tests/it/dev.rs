@@ -4,13 +4,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tests::cli::forget_settings;
-use tests::{binary, gate};
+use tests::cli::clear_inherited_env;
+use tests::{binary, fleet_slots};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{ChildStdout, Command};
 
 /// Long enough for the demo to finish on a heavily loaded machine.
-const PATIENCE: Duration = Duration::from_secs(300);
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Reads lines up to and including the first that starts with `end`.
 async fn read_until(lines: &mut Lines<BufReader<ChildStdout>>, end: &str) -> Vec<String> {
@@ -25,16 +25,16 @@ async fn read_until(lines: &mut Lines<BufReader<ChildStdout>>, end: &str) -> Vec
         }
         panic!("it ended: {printed:#?}");
     };
-    tokio::time::timeout(PATIENCE, all).await.expect("it goes on");
+    tokio::time::timeout(OUTPUT_TIMEOUT, all).await.expect("it goes on");
     printed
 }
 
 #[tokio::test]
-async fn dev_prints_commands_that_work_as_they_are_typed() {
-    let _place = gate::enter().await;
+async fn dev_prints_commands_that_work_verbatim() {
+    let _place = fleet_slots::acquire().await;
     let directory = tempfile::tempdir().expect("a directory can be made");
     let mut command = std::process::Command::new(binary::strongroom());
-    forget_settings(&mut command);
+    clear_inherited_env(&mut command);
     command.arg("dev").current_dir(&directory).stdin(Stdio::null()).stdout(Stdio::piped());
     let mut dev = Command::from(command).kill_on_drop(true).spawn().expect("it starts");
     let mut lines = BufReader::new(dev.stdout.take().expect("a pipe")).lines();
@@ -52,7 +52,7 @@ async fn dev_prints_commands_that_work_as_they_are_typed() {
     let long: Vec<_> = typed.iter().skip(2).filter(|line| line.len() > 100).collect();
     assert!(typed.len() >= 8 && long.is_empty(), "{long:?} of {typed:#?}");
     let mut shell = std::process::Command::new("bash");
-    forget_settings(&mut shell);
+    clear_inherited_env(&mut shell);
     shell.args(["-c", &format!("set -e\n{}", typed.join("\n"))]).current_dir("/");
     let done = tests::Cli::finish(shell).await;
     assert_eq!(done.exit, 0, "{typed:#?}\n{}{}", done.stdout, done.stderr);

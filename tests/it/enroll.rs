@@ -9,29 +9,29 @@ use std::time::Duration;
 use prost::Message;
 use proto::ApiError;
 use proto::authority::{PrivateKey, certificate_digest, certificates_of};
-use proto::identity::Party as Who;
+use proto::identity::Principal as Who;
 use proto::tls::{ClientTls, TlsFiles};
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto::v1::join_client::JoinClient;
 use proto_types::env::{Clock, Random, SystemClock, SystemRandom};
-use proto_types::{ClusterId, Code, FleetId, NodeId, enrol_token_hash};
+use proto_types::{ClusterId, Code, FleetId, NodeId, enroll_token_hash};
 use serde_json::Value;
 use tests::binary::strongroom;
-use tests::cli::{Cli, Done, forget_settings};
+use tests::cli::{Cli, CliOutput, clear_inherited_env};
 use tests::client::assert_refused;
-use tests::liar::Liar;
-use tests::logs::Log;
+use tests::malicious_coordinator::MaliciousCoordinator;
+use tests::logs::ServerLog;
 use tests::process::Process;
-use tests::wait::{until, until_so};
-use tests::{Answer, Founded, Host, Party, Runbook};
+use tests::wait::{until, until_true};
+use tests::{GrpcResultExt, BootstrappedFleet, CoordinatorHost, TestPrincipal, Runbook};
 use tonic::Status;
 use tonic_prost::ProstCodec;
 
 const REFUSED: &str = "the token is not valid: ask an admin for a new one";
 
-pub(crate) fn loopback(count: u64) -> impl FnOnce(&Path) -> Vec<Host> {
-    move |root| (1..=count).map(|number| Host::on_loopback(root, number)).collect()
+pub(crate) fn loopback(count: u64) -> impl FnOnce(&Path) -> Vec<CoordinatorHost> {
+    move |root| (1..=count).map(|number| CoordinatorHost::on_loopback(root, number)).collect()
 }
 
 pub(crate) fn text(path: &Path) -> &str {
@@ -39,19 +39,19 @@ pub(crate) fn text(path: &Path) -> &str {
 }
 
 /// An agent set up by `agent enroll`.
-pub(crate) struct Enrolled {
+pub(crate) struct EnrolledAgent {
     pub(crate) directory: PathBuf,
     pub(crate) process: Option<Process>,
 }
 
-impl Enrolled {
-    pub(crate) fn in_directory(fleet: &Founded, name: &str) -> Self {
+impl EnrolledAgent {
+    pub(crate) fn in_directory(fleet: &BootstrappedFleet, name: &str) -> Self {
         Self { directory: fleet.directory().join(name), process: None }
     }
 
-    pub(crate) async fn enroll(&self, token: &str, more: &[&str]) -> Done {
+    pub(crate) async fn enroll(&self, token: &str, more: &[&str]) -> CliOutput {
         let arguments = ["agent", "enroll", token, "--dir", text(&self.directory)];
-        Cli::alone().run(&[&arguments[..], more].concat()).await
+        Cli::without_operator().run(&[&arguments[..], more].concat()).await
     }
 
     pub(crate) fn tls(&self) -> TlsFiles {
@@ -59,8 +59,8 @@ impl Enrolled {
         TlsFiles { ca: at("ca.pem"), certificate: at("agent.pem"), key: at("agent.key") }
     }
 
-    pub(crate) fn log(&self) -> Log {
-        Log::at(&self.directory.join("log.json"))
+    pub(crate) fn log(&self) -> ServerLog {
+        ServerLog::at(&self.directory.join("log.json"))
     }
 
     /// Disables the backup schedule, adds a source and starts the agent.
@@ -69,11 +69,11 @@ impl Enrolled {
         let said = std::fs::read_to_string(&config).expect("agent.toml");
         let said = said.replace("schedule = \"30 2 * * *\"", "schedule = \"never\"");
         std::fs::write(&config, said).expect("agent.toml");
-        self.start_as_made().await;
+        self.start_with_generated_config().await;
     }
 
     /// Adds a source if the generated config has none, and starts the agent.
-    async fn start_as_made(&mut self) {
+    async fn start_with_generated_config(&mut self) {
         let config = self.directory.join("agent.toml");
         let mut said = std::fs::read_to_string(&config).expect("agent.toml");
         if !said.contains("\n[[sources]]") {
@@ -86,7 +86,7 @@ impl Enrolled {
         let mut command = Command::new(strongroom());
         command.args(["--log", "json", "agent", "run", "--stop-with-stdin", "--config"]);
         command.arg(&config);
-        forget_settings(&mut command);
+        clear_inherited_env(&mut command);
         self.process =
             Some(Process::start("agent", &mut command, &self.directory.join("log.json")));
         let socket = self.directory.join("state/agent.sock");
@@ -96,10 +96,10 @@ impl Enrolled {
         .await;
     }
 
-    pub(crate) async fn backup(&self) -> Done {
+    pub(crate) async fn backup(&self) -> CliOutput {
         let socket = self.directory.join("state/agent.sock");
         until("the agent takes a backup", async || {
-            let done = Cli::alone().run(&["backup", "now", "--socket", text(&socket)]).await;
+            let done = Cli::without_operator().run(&["backup", "now", "--socket", text(&socket)]).await;
             let is_busy = done.exit != 0 && done.error().0 == "BUSY";
             (!is_busy).then_some(done)
         })
@@ -108,29 +108,29 @@ impl Enrolled {
 }
 
 /// Creates a cluster enrollment token and returns it.
-pub(crate) async fn cluster_token(fleet: &Founded, more: &[&str]) -> String {
+pub(crate) async fn cluster_token(fleet: &BootstrappedFleet, more: &[&str]) -> String {
     let made = fleet.json(0, &[&["cluster", "enroll"][..], more].concat()).await;
     made["token"].as_str().expect("a token").to_owned()
 }
 
 /// A client that has only the CA pin from a token and calls the enrollment API directly.
-struct Stranger {
+struct RawEnrollmentClient {
     id: FleetId,
-    party: Party,
+    party: TestPrincipal,
     address: String,
 }
 
-impl Stranger {
-    fn of(fleet: &Founded) -> Self {
+impl RawEnrollmentClient {
+    fn of(fleet: &BootstrappedFleet) -> Self {
         let admin = fleet.admin().load().expect("the operator's files");
         let id = admin.identity().fleet;
         let root = certificates_of(&std::fs::read(fleet.admin().ca).expect("ca")).expect("a root");
         let tls = ClientTls::pinned(certificate_digest(&root[0]), id).expect("a client");
-        let party = Party::with_tls(tls);
+        let party = TestPrincipal::with_tls(tls);
         Self { id, party, address: fleet.hosts[0].address().to_owned() }
     }
 
-    async fn ask(&self, secret: [u8; 32], key: &PrivateKey) -> Result<v1::EnrolResponse, ApiError> {
+    async fn request_enrollment(&self, secret: [u8; 32], key: &PrivateKey) -> Result<v1::EnrolResponse, ApiError> {
         let request = v1::EnrolRequest {
             fleet_id: self.id.as_bytes().to_vec().into(),
             secret: secret.to_vec().into(),
@@ -154,11 +154,11 @@ fn refusals<'a>(entries: &'a Value, act: &str) -> Vec<&'a Value> {
 }
 
 #[tokio::test]
-async fn enroll_makes_an_agent_that_backs_up_and_each_token_is_good_once() {
-    let fleet = Founded::found(loopback(1)).await;
+async fn enroll_creates_working_agent_with_single_use_token() {
+    let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let token = cluster_token(&fleet, &["harbour", "--label", "env=prod"]).await;
     assert!(fleet.json(0, &["cluster", "list"]).await.as_array().expect("a list").is_empty());
-    let mut agent = Enrolled::in_directory(&fleet, "harbour");
+    let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let cut = agent.enroll(&token[..token.len() - 1], &[]).await;
     cut.assert_refused("a cut token", Code::InvalidArgument, &["truncated or mistyped"]);
     let named = agent.enroll(&token, &["--name", "quay"]).await;
@@ -174,7 +174,7 @@ async fn enroll_makes_an_agent_that_backs_up_and_each_token_is_good_once() {
     let listed = fleet.json(0, &["cluster", "list"]).await;
     assert_eq!(listed[0]["labels"]["env"], "prod");
     assert_eq!(listed[0]["signing_key_fingerprint"], enrolled["signing_key_fingerprint"]);
-    agent.start_as_made().await;
+    agent.start_with_generated_config().await;
     // The generated config has a schedule, so the first backup runs immediately.
     until("a point that nobody asked for", async || {
         let listed = fleet.json(0, &["backup", "list", "--cluster", "harbour"]).await;
@@ -185,19 +185,19 @@ async fn enroll_makes_an_agent_that_backs_up_and_each_token_is_good_once() {
     assert_eq!((&point["cluster"], &point["sequence"]), (&"harbour".into(), &2.into()));
 
     // Used, guessed, replayed and expired tokens all get the same error.
-    let other = Enrolled::in_directory(&fleet, "other");
+    let other = EnrolledAgent::in_directory(&fleet, "other");
     let used = other.enroll(&token, &[]).await;
     used.assert_refused("a used token", Code::PermissionDenied, &[REFUSED]);
     assert!(!other.directory.join("agent.toml").exists());
-    let stranger = Stranger::of(&fleet);
+    let stranger = RawEnrollmentClient::of(&fleet);
     let [key, another] = [(); 2].map(|()| PrivateKey::generate().expect("a key"));
-    let guessed = stranger.ask(secret(), &key).await;
+    let guessed = stranger.request_enrollment(secret(), &key).await;
     assert_refused("a guessed token", guessed, Code::PermissionDenied, &[REFUSED]);
-    let operator = Party::with(&fleet.admin());
+    let operator = TestPrincipal::from_files(&fleet.admin());
     let make = async |secret: &[u8; 32], name: &str, ttl_ms| {
         let request = v1::CreateEnrolTokenRequest {
             write_id: Some(operator.write_id()),
-            token_hash: enrol_token_hash(stranger.id, secret).to_vec().into(),
+            token_hash: enroll_token_hash(stranger.id, secret).to_vec().into(),
             cluster: name.to_owned(),
             count: 1,
             ttl_ms,
@@ -208,18 +208,18 @@ async fn enroll_makes_an_agent_that_backs_up_and_each_token_is_good_once() {
     };
     let known = secret();
     make(&known, "quay", 60_000).await;
-    let first = stranger.ask(known, &key).await.expect("enrolled");
-    let again = stranger.ask(known, &key).await.expect("enrolled");
+    let first = stranger.request_enrollment(known, &key).await.expect("enrolled");
+    let again = stranger.request_enrollment(known, &key).await.expect("enrolled");
     assert_eq!((&first.name, &first.cluster_id), (&"quay".to_owned(), &again.cluster_id));
-    let replayed = stranger.ask(known, &another).await;
+    let replayed = stranger.request_enrollment(known, &another).await;
     assert_refused("a replayed token", replayed, Code::PermissionDenied, &[REFUSED]);
     let late = secret();
     make(&late, "late", 1000).await;
-    until_so("the token is over", async || tokens(&fleet).await == 0).await;
-    let refused = stranger.ask(late, &key).await;
+    until_true("the token is over", async || token_count(&fleet).await == 0).await;
+    let refused = stranger.request_enrollment(late, &key).await;
     assert_refused("a late token", refused, Code::PermissionDenied, &[REFUSED]);
     // The audit log records who used which token, and every refusal.
-    until_so("refusals are recorded", async || {
+    until_true("refusals are recorded", async || {
         let entries = fleet.json(0, &["audit", "list"]).await;
         let done = entries.as_array().expect("a list");
         let accepted =
@@ -232,29 +232,29 @@ async fn enroll_makes_an_agent_that_backs_up_and_each_token_is_good_once() {
     .await;
 }
 
-async fn tokens(fleet: &Founded) -> usize {
-    let operator = Party::with(&fleet.admin());
+async fn token_count(fleet: &BootstrappedFleet) -> usize {
+    let operator = TestPrincipal::from_files(&fleet.admin());
     let mut client = EnrolmentClient::new(operator.channel(fleet.hosts[0].address()));
     let request = v1::ListEnrolmentsRequest { stale: false, ..Default::default() };
     client.list_enrolments(request).await.answer().expect("listed").tokens.len()
 }
 
 #[tokio::test]
-async fn enroll_notices_a_coordinator_with_a_recovery_key_of_its_own() {
-    let fleet = Founded::found(loopback(1)).await;
+async fn enroll_detects_substituted_recovery_key() {
+    let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let strange = fleet.directory().join("strange");
-    let made = Cli::alone().run(&["key", "init", "--out", text(&strange)]).await;
+    let made = Cli::without_operator().run(&["key", "init", "--out", text(&strange)]).await;
     let _ = made.success();
     let strange = strange.join("recovery.pub");
     let arguments = ["cluster", "enroll", "quay", "--recovery-key", text(&strange)];
-    let refused = fleet.operate(0, &arguments).await;
+    let refused = fleet.run_as_admin(0, &arguments).await;
     refused.assert_refused("another recovery key", Code::WrongKey, &["do not trust"]);
     // The reverse case: a coordinator offers a different recovery key.
     let certificate = fleet.certify("liar", Who::Coordinator(NodeId::new(1)));
     let honest = fleet.hosts[0].address().to_owned();
-    let liar = Liar::start(&certificate, &honest, &Party::with(&fleet.admin())).await;
+    let liar = MaliciousCoordinator::start(&certificate, &honest, &TestPrincipal::from_files(&fleet.admin())).await;
     let address = liar.address();
-    liar.tell(move |path, message| {
+    liar.rewrite_responses(move |path, message| {
         let mut answer = v1::GetStatusResponse::decode(message).ok()?;
         answer.nodes.iter_mut().for_each(|node| node.address.clone_from(&address));
         path.ends_with("/GetStatus").then(|| answer.encode_to_vec())
@@ -263,24 +263,24 @@ async fn enroll_notices_a_coordinator_with_a_recovery_key_of_its_own() {
     let misled = Cli::for_fleet(&directory, &[liar.address()], &fleet.admin());
     let token = misled.json(&["cluster", "enroll", "harbour"]).await["token"].clone();
     let token = token.as_str().expect("a token");
-    liar.tell(|path, message| {
+    liar.rewrite_responses(|path, message| {
         let mut answer = v1::EnrolResponse::decode(message).ok()?;
         answer.recovery_hpke = vec![0xab; 32].into();
         path.ends_with("/Enrol").then(|| answer.encode_to_vec())
     });
-    let agent = Enrolled::in_directory(&fleet, "harbour");
+    let agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let refused = agent.enroll(token, &[]).await;
     let parts = ["a recovery key that does not match the token", "do not trust"];
     refused.assert_refused("a recovery key of its own", Code::Unauthenticated, &parts);
     assert!(!agent.directory.join("agent.toml").exists());
     // The token is now bound to this agent's key, and works for it once the coordinator responds
     // honestly.
-    liar.tell(|_, _| None);
+    liar.rewrite_responses(|_, _| None);
     let _ = agent.enroll(token, &[]).await.success();
 }
 
 pub(crate) async fn enroll_operator(
-    fleet: &Founded,
+    fleet: &BootstrappedFleet,
     name: &str,
     role: &str,
     more: &[&str],
@@ -289,7 +289,7 @@ pub(crate) async fn enroll_operator(
     let made = fleet.json(0, &[&arguments[..], more].concat()).await;
     let token = made["token"].as_str().expect("a token");
     let directory = fleet.directory().join(format!("operator-{name}"));
-    let done = Cli::alone().run(&["operator", "enroll", token, "--dir", text(&directory)]).await;
+    let done = Cli::without_operator().run(&["operator", "enroll", token, "--dir", text(&directory)]).await;
     assert_eq!(done.success().json()["role"], role);
     directory
 }
@@ -299,14 +299,14 @@ fn operator_tls(directory: &Path) -> TlsFiles {
     TlsFiles { ca: at("ca.pem"), certificate: at("operator.pem"), key: at("operator.key") }
 }
 
-pub(crate) async fn operate(directory: &Path, arguments: &[&str]) -> Done {
+pub(crate) async fn operate(directory: &Path, arguments: &[&str]) -> CliOutput {
     let mut all = vec!["--operator-dir", text(directory)];
     all.extend(arguments);
-    Cli::alone().run(&all).await
+    Cli::without_operator().run(&all).await
 }
 
 /// Opens a health watch stream, which never ends on its own.
-async fn watch(party: &Party, address: &str) -> tonic::Streaming<()> {
+async fn watch(party: &TestPrincipal, address: &str) -> tonic::Streaming<()> {
     let mut client = tonic::client::Grpc::new(party.channel(address));
     client.ready().await.expect("it connects");
     let path = "/grpc.health.v1.Health/Watch".parse().expect("a path");
@@ -317,14 +317,14 @@ async fn watch(party: &Party, address: &str) -> tonic::Streaming<()> {
     stream
 }
 
-async fn ended(mut stream: tonic::Streaming<()>) -> Status {
+async fn wait_for_stream_error(mut stream: tonic::Streaming<()>) -> Status {
     let waiting = tokio::time::timeout(Duration::from_secs(10), stream.message()).await;
     waiting.expect("it ends within seconds").expect_err("it is cut off")
 }
 
 /// Checks an agent whose cluster is unknown, as after restoring a snapshot that predates the
 /// cluster.
-async fn agent_of_an_unknown_cluster(fleet: &Founded, address: &str) {
+async fn agent_of_an_unknown_cluster(fleet: &BootstrappedFleet, address: &str) {
     let late = Who::Agent(ClusterId::random(&SystemRandom));
     let process = v1::AgentProcess {
         directory_id: vec![7; 16].into(),
@@ -333,7 +333,7 @@ async fn agent_of_an_unknown_cluster(fleet: &Founded, address: &str) {
         ..Default::default()
     };
     let request = v1::AttendRequest { process: Some(process), ..Default::default() };
-    let agent = Party::with(&fleet.certify("late", late));
+    let agent = TestPrincipal::from_files(&fleet.certify("late", late));
     let refused = agent.backup(address).attend(request).await.answer();
     assert_refused("an unknown cluster", refused, Code::ClusterNotFound, &[]);
     let found = fleet.json(0, &["finding", "list"]).await;
@@ -345,11 +345,11 @@ async fn agent_of_an_unknown_cluster(fleet: &Founded, address: &str) {
 
 #[tokio::test]
 async fn revoke_ends_open_streams_and_every_new_request() {
-    let mut fleet = Founded::found(loopback(1)).await;
+    let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let address = fleet.hosts[0].address().to_owned();
     let bob = enroll_operator(&fleet, "bob", "admin", &[]).await;
     let ann = enroll_operator(&fleet, "ann", "viewer", &[]).await;
-    let (of_bob, of_ann) = (Party::with(&operator_tls(&bob)), Party::with(&operator_tls(&ann)));
+    let (of_bob, of_ann) = (TestPrincipal::from_files(&operator_tls(&bob)), TestPrincipal::from_files(&operator_tls(&ann)));
     let (cut, stays) = (watch(&of_bob, &address).await, watch(&of_ann, &address).await);
     let own = operate(&bob, &["operator", "revoke", "bob"]).await;
     own.assert_refused("oneself", Code::Conflict, &["your own certificate"]);
@@ -359,7 +359,7 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     typo.assert_refused("a typo", Code::NothingMatches, &["nothing was revoked", "mean ann?"]);
     let done = fleet.json(0, &["operator", "revoke", "bob"]).await;
     assert_eq!((&done["revoked"], &done["was_known"]), (&true.into(), &true.into()));
-    let status = ended(cut).await;
+    let status = wait_for_stream_error(cut).await;
     assert_eq!(ApiError::from(status).code(), Code::Unauthenticated);
     let refused = operate(&bob, &["status"]).await;
     refused.assert_refused("after it", Code::Unauthenticated, &["revoked or replaced"]);
@@ -372,12 +372,12 @@ async fn revoke_ends_open_streams_and_every_new_request() {
 
     // Revoke an agent in the middle of an upload.
     let token = cluster_token(&fleet, &["harbour"]).await;
-    let mut agent = Enrolled::in_directory(&fleet, "harbour");
+    let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let _ = agent.enroll(&token, &[]).await.success();
     agent_of_an_unknown_cluster(&fleet, &address).await;
     agent.start().await;
     let _ = agent.backup().await.success();
-    let of_agent = Party::with(&agent.tls());
+    let of_agent = TestPrincipal::from_files(&agent.tls());
     let uploading = upload_and_hold(&of_agent, &address);
     tokio::pin!(uploading);
     let held = tokio::time::timeout(Duration::from_millis(300), &mut uploading).await;
@@ -412,24 +412,24 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     // A revocation is part of the replicated state, so it survives a coordinator restart.
     assert!(fleet.hosts[0].stop().await.success());
     fleet.hosts[0].start();
-    fleet.serves().await;
+    fleet.wait_until_serving().await;
     let refused = operate(&bob, &["status"]).await;
     refused.assert_refused("after a restart", Code::Unauthenticated, &["revoked or replaced"]);
 }
 
 #[tokio::test]
 async fn revoke_through_one_coordinator_ends_streams_on_all_others() {
-    let mut fleet = Founded::found(loopback(3)).await;
+    let mut fleet = BootstrappedFleet::bootstrap(loopback(3)).await;
     for host in [1, 2] {
-        fleet.join_and_vote(host).await;
+        fleet.join_and_promote(host).await;
     }
-    let bob = Party::with(&operator_tls(&enroll_operator(&fleet, "bob", "viewer", &[]).await));
+    let bob = TestPrincipal::from_files(&operator_tls(&enroll_operator(&fleet, "bob", "viewer", &[]).await));
     let addresses: Vec<String> = fleet.hosts.iter().map(|host| host.address().to_owned()).collect();
     let mut open = Vec::new();
     for address in &addresses {
         open.push(watch(&bob, address).await);
     }
-    let admin = Party::with(&fleet.admin());
+    let admin = TestPrincipal::from_files(&fleet.admin());
     let request = v1::GetStatusRequest { stale: false, brief: false };
     let status = admin.fleet(&addresses[0]).get_status(request).await.answer().expect("a status");
     let follower = status.nodes.iter().find(|node| node.node_id != status.leader_id);
@@ -438,12 +438,12 @@ async fn revoke_through_one_coordinator_ends_streams_on_all_others() {
     let cli = Cli::for_fleet(&directory, std::slice::from_ref(asked), &fleet.admin());
     assert_eq!(cli.json(&["operator", "revoke", "bob"]).await["revoked"], true);
     for stream in open {
-        assert_eq!(ApiError::from(ended(stream).await).code(), Code::Unauthenticated);
+        assert_eq!(ApiError::from(wait_for_stream_error(stream).await).code(), Code::Unauthenticated);
     }
 }
 
 /// Opens an upload and never sends its first message.
-async fn upload_and_hold(agent: &Party, address: &str) -> Result<(), ApiError> {
+async fn upload_and_hold(agent: &TestPrincipal, address: &str) -> Result<(), ApiError> {
     let (sender, receiver) = tokio::sync::mpsc::channel::<v1::UploadBundleRequest>(1);
     let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
     let done = agent.backup(address).upload_bundle(stream).await.answer().map(drop);
@@ -453,7 +453,7 @@ async fn upload_and_hold(agent: &Party, address: &str) -> Result<(), ApiError> {
 
 #[tokio::test]
 async fn enroll_by_a_list_makes_each_token_once() {
-    let fleet = Founded::found(loopback(1)).await;
+    let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let list = fleet.directory().join("clusters.yaml");
     let said = "clusters:\n- name: harbour\n  labels: {env: prod}\n- name: quay\n";
     std::fs::write(&list, said).expect("written");
@@ -467,7 +467,7 @@ async fn enroll_by_a_list_makes_each_token_once() {
     assert_eq!(states().await, ["new", "new"]);
     let token = std::fs::read_to_string(out.join("harbour.token")).expect("a token");
     assert_eq!(states().await, ["open", "open"]);
-    let agent = Enrolled::in_directory(&fleet, "harbour");
+    let agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let _ = agent.enroll(&token, &[]).await.success();
     assert_eq!(states().await, ["enrolled", "open"]);
     assert_eq!(fleet.json(0, &["cluster", "list"]).await[0]["labels"]["env"], "prod");
@@ -476,12 +476,12 @@ async fn enroll_by_a_list_makes_each_token_once() {
 }
 
 #[tokio::test]
-async fn enroll_for_many_waits_for_approval_and_is_counted() {
-    let fleet = Founded::found(loopback(1)).await;
+async fn enroll_with_shared_token_needs_approval() {
+    let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let arguments = ["cluster", "token", "create", "--count", "2", "--label", "env=edge"];
     let made = fleet.json(0, &[&arguments[..], &["--expires", "7d"]].concat()).await;
     let token = made["token"].as_str().expect("a token").to_owned();
-    let agents = ["north", "south", "west"].map(|name| Enrolled::in_directory(&fleet, name));
+    let agents = ["north", "south", "west"].map(|name| EnrolledAgent::in_directory(&fleet, name));
     let unnamed = agents[0].enroll(&token, &[]).await;
     unnamed.assert_refused("without a name", Code::InvalidArgument, &["--name"]);
     for (agent, name) in agents.iter().zip(["north", "south"]) {
@@ -507,8 +507,8 @@ async fn enroll_for_many_waits_for_approval_and_is_counted() {
 
 /// Certificates last only seconds here, so any client that still works must have renewed.
 #[tokio::test]
-async fn renewal_keeps_agent_coordinator_and_operator_in_without_a_restart() {
-    let mut fleet = Founded::found(loopback(2)).await;
+async fn renewal_of_all_certificates_needs_no_restart() {
+    let mut fleet = BootstrappedFleet::bootstrap(loopback(2)).await;
     assert!(fleet.hosts[0].stop().await.success());
     let config = fleet.hosts[0].directory().join("coordinator.toml");
     let said = std::fs::read_to_string(&config).expect("coordinator.toml");
@@ -516,9 +516,9 @@ async fn renewal_keeps_agent_coordinator_and_operator_in_without_a_restart() {
                  coordinator_seconds = 24\n";
     std::fs::write(&config, said + lives).expect("coordinator.toml");
     fleet.hosts[0].start();
-    fleet.serves().await;
+    fleet.wait_until_serving().await;
     let token = cluster_token(&fleet, &["harbour"]).await;
-    let mut agent = Enrolled::in_directory(&fleet, "harbour");
+    let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let _ = agent.enroll(&token, &[]).await.success();
     agent.start().await;
     let token = fleet.token(1, &[]).await;
@@ -530,10 +530,10 @@ async fn renewal_keeps_agent_coordinator_and_operator_in_without_a_restart() {
     let first = files.clone().map(|path| std::fs::read(path).expect("a certificate"));
     let ends = first.clone().map(|pem| {
         let leaf = certificates_of(&pem).expect("certificates").remove(0);
-        proto::authority::Facts::of(&leaf).expect("facts").ends
+        proto::authority::CertificateMetadata::of(&leaf).expect("facts").ends
     });
     let last = *ends.iter().max().expect("three");
-    until_so("all first certificates have ended", async || {
+    until_true("all first certificates have ended", async || {
         // A user's certificate is renewed when it is used.
         let _ = operate(&ann, &["status"]).await.success();
         SystemClock.now() > last
@@ -545,7 +545,7 @@ async fn renewal_keeps_agent_coordinator_and_operator_in_without_a_restart() {
     let _ = agent.log().wait_for("certificate_renewed", |_| true).await;
     let _ = fleet.hosts[1].log().wait_for("certificate_renewed", |_| true).await;
     let _ = agent.backup().await.success();
-    until_so("the second coordinator is reached", async || {
+    until_true("the second coordinator is reached", async || {
         let nodes = fleet.json(0, &["node", "list"]).await;
         nodes["nodes"].as_array().expect("nodes").iter().all(|node| node["reachable"] == true)
     })
@@ -562,17 +562,17 @@ async fn renewal_keeps_agent_coordinator_and_operator_in_without_a_restart() {
 }
 
 /// Reissues a certificate with a lifetime of one second.
-fn nearly_ended(fleet: &Founded, files: &TlsFiles) {
-    use proto::authority::{Intermediate, Term};
+fn reissue_short_lived(fleet: &BootstrappedFleet, files: &TlsFiles) {
+    use proto::authority::{IntermediateCa, CertificateTerms};
     let host = &fleet.hosts[0];
-    let authority = Intermediate::from_pem(
+    let authority = IntermediateCa::from_pem(
         host.text("tls/authority.pem").as_bytes(),
         &host.text("tls/authority.key"),
     );
     let present = files.load().expect("certificates");
     let identity = present.identity().clone();
     let key = PrivateKey::generate().expect("a key");
-    let term = Term { generation: present.facts().generation, life_ms: 1000 };
+    let term = CertificateTerms { generation: present.certificate_metadata().generation, life_ms: 1000 };
     let now = SystemClock.now();
     let certified = authority.and_then(|a| a.certify(&identity, &key, &term, now, &SystemRandom));
     std::fs::write(&files.certificate, certified.expect("certified").chain).expect("written");
@@ -580,10 +580,10 @@ fn nearly_ended(fleet: &Founded, files: &TlsFiles) {
 }
 
 #[tokio::test]
-async fn certificates_that_ended_come_back_by_the_page() {
-    let mut fleet = Founded::found(loopback(1)).await;
+async fn certificates_expired_are_recovered_by_runbook() {
+    let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let token = cluster_token(&fleet, &["harbour"]).await;
-    let mut agent = Enrolled::in_directory(&fleet, "harbour");
+    let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let _ = agent.enroll(&token, &[]).await.success();
     agent.start().await;
     let _ = agent.backup().await.success();
@@ -596,20 +596,20 @@ async fn certificates_that_ended_come_back_by_the_page() {
     let node = TlsFiles { ca: at("ca.pem"), certificate: at("node.pem"), key: at("node.key") };
     let all = [node, fleet.admin(), agent.tls(), operator_tls(&ann)];
     for files in &all {
-        nearly_ended(&fleet, files);
+        reissue_short_lived(&fleet, files);
     }
-    let ends = |files: &TlsFiles| files.load().expect("certificates").facts().ends;
+    let ends = |files: &TlsFiles| files.load().expect("certificates").certificate_metadata().ends;
     let last = all.iter().map(ends).max().expect("four");
-    until_so("they have ended", async || SystemClock.now() > last).await;
+    until_true("they have ended", async || SystemClock.now() > last).await;
 
     let host = fleet.directory().join("runbook");
     std::fs::create_dir_all(&host).expect("a directory");
-    Runbook::place(&host, &directory);
+    Runbook::link_coordinator_dir(&host, &directory);
     let mut page = Runbook::for_new_hosts(&host, "certificates-ended.md");
     let operator = fleet.operator();
     let variables = [("OPERATOR", text(&operator)), ("NAME", "ann"), ("CLUSTER", "harbour")];
     page.run_in(&host, &variables).await;
-    until_so("the fleet serves", async || operate(&operator, &["status"]).await.exit == 0).await;
+    until_true("the fleet serves", async || operate(&operator, &["status"]).await.exit == 0).await;
     let seen = page.run_in(&host, &variables).await;
     assert!(seen.contains("coordinator-1"), "{seen}");
     let token_of = |printed: &str| {
@@ -618,7 +618,7 @@ async fn certificates_that_ended_come_back_by_the_page() {
     };
     let token = token_of(&page.run_in(&host, &variables).await);
     let enrolled = ["operator", "enroll", &token, "--dir", text(&ann)];
-    assert_eq!(Cli::alone().run(&enrolled).await.success().json()["again"], true);
+    assert_eq!(Cli::without_operator().run(&enrolled).await.success().json()["again"], true);
     let _ = operate(&ann, &["status"]).await.success();
     let token = token_of(&page.run_in(&host, &variables).await);
     page.finish();
@@ -629,7 +629,7 @@ async fn certificates_that_ended_come_back_by_the_page() {
 
     // The recovery key also renews the CA, using the replicated state if the first coordinator's
     // key file is missing.
-    let stopped = Cli::alone();
+    let stopped = Cli::without_operator();
     let seed = fleet.directory().join("keys/recovery.key");
     let config = directory.join("coordinator.toml");
     let renew = ["fleet", "renew", "--config", text(&config), "--recovery-key", text(&seed)];
@@ -642,7 +642,7 @@ async fn certificates_that_ended_come_back_by_the_page() {
     drop(page);
     let _ = stopped.run(&renew).await.success();
     fleet.hosts[0].start();
-    fleet.serves().await;
+    fleet.wait_until_serving().await;
     let done = until("the agent is let in again", async || {
         let done = agent.backup().await;
         (done.exit == 0).then_some(done)
@@ -652,10 +652,10 @@ async fn certificates_that_ended_come_back_by_the_page() {
 }
 
 #[tokio::test]
-async fn sabotage_of_one_admin_waits_for_another_and_is_cancelled() {
-    let fleet = Founded::found(loopback(1)).await;
+async fn sabotage_by_one_admin_is_delayed_and_cancelable() {
+    let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let token = cluster_token(&fleet, &["harbour"]).await;
-    let agent = Enrolled::in_directory(&fleet, "harbour");
+    let agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let _ = agent.enroll(&token, &[]).await.success();
     let bob = enroll_operator(&fleet, "bob", "admin", &[]).await;
     let ann = enroll_operator(&fleet, "ann", "operator", &[]).await;
@@ -663,7 +663,7 @@ async fn sabotage_of_one_admin_waits_for_another_and_is_cancelled() {
     refused.assert_refused("no admin", Code::PermissionDenied, &["role admin"]);
     let asked = fleet.json(0, &["cluster", "delete", "harbour"]).await;
     let act = asked["act"].as_u64().expect("a number").to_string();
-    let own = fleet.operate(0, &["pending", "approve", &act]).await;
+    let own = fleet.run_as_admin(0, &["pending", "approve", &act]).await;
     own.assert_refused("the same admin", Code::PermissionDenied, &["another admin"]);
     let approved = operate(&bob, &["pending", "approve", &act]).await.success().json();
     assert!(approved["due"].is_string(), "{approved}");

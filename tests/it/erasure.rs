@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use proto::identity::{Party as Who, Role};
+use proto::identity::{Principal as Who, Role};
 use proto::v1;
 use proto::v1::acts_client::ActsClient;
 use proto_types::env::{Clock, SystemClock};
@@ -11,16 +11,16 @@ use proto_types::{BundleId, Code};
 use tests::cli::Cli;
 use tests::fleet::NODES;
 use tests::raw::read_bundle;
-use tests::wait::{until, until_in};
-use tests::{Agent, Answer, Fleet, RawCluster};
+use tests::wait::{until, until_with_timeout};
+use tests::{Agent, GrpcResultExt, Fleet, RawCluster};
 
-use crate::inside::{Inside, SPEED, stands};
+use crate::in_process::{InProcessFleet, CLOCK_SPEED, has_active_finding};
 use crate::keys::{contains, files_below};
 
 const HOUR: i64 = 3600 * 1000;
 
 /// Returns the paths of the files under `directory` that contain `needle`.
-fn found(directory: &Path, needle: &[u8]) -> Vec<String> {
+fn files_containing(directory: &Path, needle: &[u8]) -> Vec<String> {
     let files = files_below(directory).into_iter();
     files
         .filter(|(_, bytes)| contains(bytes, needle))
@@ -35,12 +35,12 @@ fn middle(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
-    let mut inside = Inside::start().await;
+async fn erasure_removes_keys_from_every_node_and_confirms() {
+    let mut inside = InProcessFleet::start().await;
     let source = inside.fleet.scratch("source");
     std::fs::write(source.join("conf"), "something to keep\n").expect("a file");
-    let mut gone = Agent::enrol(&inside.fleet, "harbour", &source, &[]).await;
-    let mut stays = Agent::enrol(&inside.fleet, "quay", &source, &[]).await;
+    let mut gone = Agent::enroll(&inside.fleet, "harbour", &source, &[]).await;
+    let mut stays = Agent::enroll(&inside.fleet, "quay", &source, &[]).await;
     assert_eq!((gone.backup().await, stays.backup().await), (1, 1));
     // Create copies that erasure cannot reach: an export, and a snapshot with bundles.
     let out = inside.fleet.scratch("out");
@@ -62,10 +62,10 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
             needles.push((agent.cluster.clone(), kind, middle(&read)));
         }
     }
-    let directory = |inside: &Inside, node| inside.fleet.node(node).data().to_owned();
+    let directory = |inside: &InProcessFleet, node| inside.fleet.node(node).data().to_owned();
     for node in NODES {
         for (cluster, kind, needle) in &needles {
-            let places = found(&directory(&inside, node), needle);
+            let places = files_containing(&directory(&inside, node), needle);
             assert!(
                 places.iter().any(|place| place.ends_with(".wal")),
                 "the log of {node} carried {kind} of {cluster}: {places:?}"
@@ -77,7 +77,7 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
 
     // A hold blocks the deletion request. It expires long before the deletion is due. The fleet's
     // clocks run ahead of the CLI's.
-    let ends = inside.clock(1).right() + 15_000 * SPEED;
+    let ends = inside.clock(1).true_millis() + 15_000 * CLOCK_SPEED;
     let length = (ends - SystemClock.now().as_millis()).div_ceil(1000);
     let until = format!("{length}s");
     let held = gone.cli.json(&["backup", "hold", "harbour@1", "--until", &until]).await;
@@ -85,7 +85,7 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
     let asking = ["cluster", "delete", "harbour"];
     let refused = gone.cli.run(&asking).await;
     refused.assert_refused("a held point", Code::Conflict, &["backup holds"]);
-    let asked = until_in(std::time::Duration::from_secs(120), "the hold is over", async || {
+    let asked = until_with_timeout(std::time::Duration::from_secs(120), "the hold is over", async || {
         let done = gone.cli.run(&asking).await;
         (done.exit == 0).then(|| done.json())
     })
@@ -109,7 +109,7 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
     for days in 1..=3 {
         inside.stop_all().await;
         for node in NODES {
-            inside.clock(node).set_off(days * 23 * HOUR);
+            inside.clock(node).set_offset(days * 23 * HOUR);
         }
         inside.start_all().await;
         inside.log_time(1).await;
@@ -118,17 +118,17 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
     for hours in [4 * 23, 4 * 23 + 2] {
         inside.stop_all().await;
         for node in NODES {
-            inside.clock(node).set_off(hours * HOUR);
+            inside.clock(node).set_offset(hours * HOUR);
         }
         inside.start_only(&[1, 2]);
         inside.log_time(1).await;
         inside.status_when("the cluster is gone", |status| status.clusters.len() == 1).await;
     }
-    let told = |status: &v1::GetStatusResponse| stands(status, "keys-not-erased", 0);
+    let told = |status: &v1::GetStatusResponse| has_active_finding(status, "keys-not-erased", 0);
     inside.status_when("people are told", told).await;
     inside.start_only(&[3]);
     let address = inside.fleet.address(1);
-    let erased = until_in(std::time::Duration::from_secs(90), "every node says so", async || {
+    let erased = until_with_timeout(std::time::Duration::from_secs(90), "every node says so", async || {
         let request = v1::ListErasuresRequest { stale: false };
         let mut client = ActsClient::new(viewer.channel(&address));
         let listed = client.list_erasures(request).await.answer().ok()?;
@@ -141,7 +141,7 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
     assert_eq!((erased.requested_by.as_str(), erased.approved_by.as_str()), ("test", "second"));
     for node in NODES {
         for (cluster, kind, needle) in &needles {
-            let places = found(&directory(&inside, node), needle);
+            let places = files_containing(&directory(&inside, node), needle);
             let is_there = !places.is_empty();
             assert_eq!(is_there, cluster == "quay", "{kind} of {cluster} on {node}: {places:?}");
         }
@@ -163,7 +163,7 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
 
 /// Checks with real process clocks that a deletion waits the full 72 hours.
 #[tokio::test]
-async fn erasure_waits_three_days_of_the_clocks_of_real_coordinators() {
+async fn erasure_waits_three_days_on_real_clocks() {
     if let Err(why) = tests::skip::faketime() {
         return tests::skip::skip("erasure_waits_*", &why);
     }

@@ -7,13 +7,13 @@ use std::process::Command;
 
 use serde_json::json;
 use tests::cli::Cli;
-use tests::{Agent, Shared};
+use tests::{Agent, SharedFleet};
 
 use crate::warnings::warnings;
 
 #[tokio::test]
 async fn filters_without_a_match_are_reported() {
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let source = fleet.scratch("source");
     std::fs::create_dir(source.join("cache1")).expect("created");
     for name in ["a", "b"] {
@@ -22,7 +22,7 @@ async fn filters_without_a_match_are_reported() {
     let table = format!(
         "[[sources]]\nkind = \"directory\"\npath = {source:?}\nexclude = [\"cache*/\", \"*.tpm\"]\n"
     );
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &source, &table).await;
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &source, &table).await;
     agent.backup().await;
     let findings = agent.findings().await;
     assert_eq!(findings[0]["kind"], "source-pattern-unused", "{findings}");
@@ -42,7 +42,7 @@ async fn filters_without_a_match_are_reported() {
 
 #[tokio::test]
 async fn filters_printed_by_history_work_in_every_shell() {
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let source = fleet.scratch("source");
     let names: [&[u8]; 8] = [
         b"red\x1b[31m.conf",
@@ -57,7 +57,7 @@ async fn filters_printed_by_history_work_in_every_shell() {
     for name in names {
         std::fs::write(source.join(OsStr::from_bytes(name)), name).expect("written");
     }
-    let agent = Agent::enrol(&fleet, fleet.cluster(), &source, &[]).await;
+    let agent = Agent::enroll(&fleet, fleet.cluster(), &source, &[]).await;
     agent.backup().await;
     let kek = agent.kek();
     let history = [
@@ -70,7 +70,7 @@ async fn filters_printed_by_history_work_in_every_shell() {
         "--kek",
         kek.to_str().expect("UTF-8"),
     ];
-    let table = Cli::finish(agent.cli.command_for_people(&history)).await.success().stdout;
+    let table = Cli::finish(agent.cli.table_command(&history)).await.success().stdout;
     let commands = table.lines().filter_map(|line| Some(&line[line.find("strongroom restore")?..]));
     let commands: Vec<&str> = commands.filter(|command| command.contains("--include")).collect();
     assert_eq!(commands.len(), names.len(), "{table}");

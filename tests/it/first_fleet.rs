@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use tests::machines::Machines;
+use tests::machines::SimulatedMachines;
 use tests::ports::Port;
-use tests::wait::until_so;
-use tests::{Cli, KubeServer, gate};
+use tests::wait::until_true;
+use tests::{Cli, KubeServer, fleet_slots};
 
 const SECRET: &str = "/api/v1/namespaces/shop/secrets/db";
 
@@ -22,18 +22,18 @@ fn text(path: &Path) -> &str {
 }
 
 #[tokio::test]
-async fn operations_the_start_page_is_followed_word_by_word() {
+async fn operations_the_start_page_works_verbatim() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let root = directory.path();
     let test = "operations_the_start_page_*";
     let Some(server) = KubeServer::start(test, &root.join("server")).await else { return };
-    let _place = gate::enter().await;
+    let _place = fleet_slots::acquire().await;
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let secret = json!({"metadata": {"name": "db"}, "stringData": {"password": "as it was"}});
     server.create("/api/v1/namespaces/shop/secrets", &secret).await;
     let before = server.get(SECRET).await;
 
-    let mut page = Machines::follow("start.md", &root.join("machines"));
+    let mut page = SimulatedMachines::for_page("start.md", &root.join("machines"));
     let ports: [Port; 7] = std::array::from_fn(|_| Port::reserve());
     let written = ["10.0.0.1:7401", "10.0.0.2:7401", "10.0.0.3:7401"].into_iter().chain([
         "10.0.0.1:9464",
@@ -42,42 +42,42 @@ async fn operations_the_start_page_is_followed_word_by_word() {
         "10.0.1.1:9464",
     ]);
     for (written, port) in written.zip(&ports) {
-        page.place(written, &port.address());
+        page.substitute(written, &port.address());
     }
     let kubeconfig = server.kubeconfig("admin");
-    page.place("/etc/kubernetes/admin.conf", text(&kubeconfig));
+    page.substitute("/etc/kubernetes/admin.conf", text(&kubeconfig));
     std::fs::create_dir_all(page.root_of("10.0.0.1").join("root")).expect("made");
     let home = page.root_of("home");
     std::fs::create_dir_all(home.join(".kube")).expect("made");
     std::fs::copy(&kubeconfig, home.join(".kube/config")).expect("copied");
 
-    page.at_home().await;
+    page.run_on_workstation().await;
     page.on("10.0.0.1").await;
-    let tokens = page.at_home().await;
+    let tokens = page.run_on_workstation().await;
     let (two, three) = tokens.split_once("three").expect("two tokens");
     let join = page.take();
-    page.place("TOKEN", &token(two));
-    page.again_on(&join, "10.0.0.2").await;
+    page.substitute("TOKEN", &token(two));
+    page.run_block_on(&join, "10.0.0.2").await;
     // The guide says to repeat this step on the third host, with its own token and address.
-    page.place("TOKEN", &token(three));
+    page.substitute("TOKEN", &token(three));
     let mut same = join.clone();
     same.text = same.text.replace("10.0.0.2", "10.0.0.3");
-    page.again_on(&same, "10.0.0.3").await;
-    let status = page.at_home().await;
+    page.run_block_on(&same, "10.0.0.3").await;
+    let status = page.run_on_workstation().await;
     for name in ["two", "three"] {
         assert!(status.contains(name), "{status}");
     }
 
-    let enrolled = page.at_home().await;
-    page.place("TOKEN", &token(&enrolled));
+    let enrolled = page.run_on_workstation().await;
+    page.substitute("TOKEN", &token(&enrolled));
     page.on("10.0.1.1").await;
-    let operator = Cli::of(&home.join(".config/strongroom"));
+    let operator = Cli::with_operator_dir(&home.join(".config/strongroom"));
     let points = async || operator.json(&["backup", "list", "--cluster", "harbour"]).await;
-    until_so("the first backup is proved", async || points().await[0]["proved"] == true).await;
+    until_true("the first backup is proved", async || points().await[0]["proved"] == true).await;
     let first = points().await[0].clone();
     let at = first["committed"].as_str().expect("a time").to_owned();
     server.delete(SECRET).await;
-    until_so("a backup without the Secret", async || {
+    until_true("a backup without the Secret", async || {
         // An unchanged backup may have followed it.
         let points = points().await;
         let mut points = points.as_array().expect("a list").iter();
@@ -86,10 +86,10 @@ async fn operations_the_start_page_is_followed_word_by_word() {
     })
     .await;
 
-    page.place("14:05", &at);
-    let restored = page.at_home().await;
+    page.substitute("14:05", &at);
+    let restored = page.run_on_workstation().await;
     assert_eq!(server.get(SECRET).await["data"], before["data"], "{restored}");
-    let history = page.at_home().await;
+    let history = page.run_on_workstation().await;
     assert!(history.contains("deleted") && history.contains("strongroom restore "), "{history}");
     page.finish();
     for port in &ports[3..] {

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use coordinator::snapshot_file::{self, Entry, SnapshotFileError};
+use coordinator::snapshot_file::{self, SnapshotFileEntry, SnapshotFileError};
 use coordinator_core::{
     Command, InitFleet, LogContext, RaiseLevel, RecoveryPublicKey, Request, SetAuthority, State,
     Voters, apply, codec,
@@ -15,17 +15,17 @@ use proto_types::{Code, Level, LogIndex, LogTime};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tests::tree::{Tree, assert_same};
-use tests::wait::{until, until_so};
-use tests::{Agent, Answer, Cli, Fleet, Settings};
+use tests::wait::{until, until_true};
+use tests::{Agent, GrpcResultExt, Cli, Fleet, TestFleetSettings};
 
-use tests::points::noise;
+use tests::crash_points::noise;
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
 /// A fleet with one cluster, one backup that is in a snapshot, and one backup made after it.
-struct Before {
+struct SnapshotFixture {
     fleet: Fleet,
     agent: Agent,
     source: PathBuf,
@@ -33,7 +33,7 @@ struct Before {
     first: Tree,
 }
 
-impl Before {
+impl SnapshotFixture {
     async fn make(include_bundles: bool) -> Self {
         let fleet = Fleet::start().await;
         let source = fleet.scratch("source");
@@ -41,7 +41,7 @@ impl Before {
         std::fs::write(source.join("keys/unseal"), "not for everybody").expect("made");
         std::fs::write(source.join("big"), noise(20 << 20, 5)).expect("made");
         std::fs::write(source.join("app.yaml"), "replicas: 3\n").expect("made");
-        let agent = Agent::enrol(&fleet, "harbour", &source, &["keys/**"]).await;
+        let agent = Agent::enroll(&fleet, "harbour", &source, &["keys/**"]).await;
         assert_eq!(agent.backup().await, 1);
         let first = Tree::read(&source);
         let snapshot = fleet.scratch("snapshots").join("fleet.snapshot");
@@ -95,7 +95,7 @@ fn rows(list: &Value) -> Vec<(u64, String)> {
 
 /// Simulates a restore whose client is killed after sending all bundles and a small part of the
 /// state.
-async fn restore_and_break_off(fleet: &Fleet, snapshot: &Path) {
+async fn interrupt_restore(fleet: &Fleet, snapshot: &Path) {
     let open = || std::fs::File::open(snapshot).expect("the file");
     let found = snapshot_file::inspect(open()).expect("it is good").summary;
     let address = fleet.address(fleet.leader().await);
@@ -121,7 +121,7 @@ async fn restore_and_break_off(fleet: &Fleet, snapshot: &Path) {
     read.expect("it was good");
     let mut sent = 0;
     for (entry, bytes) in &contents {
-        let Entry::Bundle(id) = entry else { continue };
+        let SnapshotFileEntry::Bundle(id) = entry else { continue };
         use v1::upload_bundle_request::Part;
         let begin = v1::UploadBundleBegin {
             lease_id: begun.restore_id.clone(),
@@ -140,7 +140,7 @@ async fn restore_and_break_off(fleet: &Fleet, snapshot: &Path) {
     }
     assert_eq!(sent, found.bundles);
     use v1::send_state_request::Part;
-    let state = contents.iter().find(|(entry, _)| *entry == Entry::State).expect("the state");
+    let state = contents.iter().find(|(entry, _)| *entry == SnapshotFileEntry::State).expect("the state");
     let begin = v1::SendStateBegin { restore_id: begun.restore_id, offset: 0 };
     let parts = [Part::Begin(begin), Part::Data(state.1[..100].to_vec().into())];
     let parts = parts.map(|part| v1::SendStateRequest { part: Some(part) });
@@ -149,8 +149,8 @@ async fn restore_and_break_off(fleet: &Fleet, snapshot: &Path) {
 }
 
 #[tokio::test]
-async fn snapshot_restore_brings_a_lost_fleet_back_and_agents_go_on() {
-    let mut before = Before::make(true).await;
+async fn snapshot_restore_recovers_fleet_and_agents_resume() {
+    let mut before = SnapshotFixture::make(true).await;
     let key = before.fleet.recovery_files();
     // A restore never overwrites existing data.
     let refused = before.agent.cli.run(&before.restore(&key)).await;
@@ -178,7 +178,7 @@ async fn snapshot_restore_brings_a_lost_fleet_back_and_agents_go_on() {
     refused.assert_refused("a flipped bit", Code::Damaged, &["bad.snapshot"]);
 
     // Rerunning the command resumes an interrupted restore, and is harmless after a complete one.
-    restore_and_break_off(&before.fleet, &before.snapshot).await;
+    interrupt_restore(&before.fleet, &before.snapshot).await;
     let restored = before.agent.cli.json(&before.restore(&key)).await;
     assert_eq!((&restored["generation"], &restored["restored_before"]), (&1.into(), &false.into()));
     let again = before.agent.cli.json(&before.restore(&key)).await;
@@ -210,12 +210,12 @@ async fn snapshot_restore_brings_a_lost_fleet_back_and_agents_go_on() {
     before.fleet.start_all();
     before.fleet.ready().await;
     assert_eq!(before.agent.backup().await, 1_000_002);
-    before.fleet.assert_quiet(&[]);
+    before.fleet.assert_no_logged_errors(&[]);
 }
 
 #[tokio::test]
-async fn snapshot_restore_goes_on_through_the_loss_of_its_leader() {
-    let mut before = Before::make(true).await;
+async fn snapshot_restore_survives_leader_loss() {
+    let mut before = SnapshotFixture::make(true).await;
     let key = before.fleet.recovery_files();
     before.lose_everything().await;
     let leader = before.fleet.leader().await;
@@ -223,7 +223,7 @@ async fn snapshot_restore_goes_on_through_the_loss_of_its_leader() {
     let command = cli.command(&before.restore(&key));
     let restoring = tokio::spawn(Cli::finish(command));
     let asked = Fleet::others(leader)[0];
-    until_so("the first bundle has arrived", async || {
+    until_true("the first bundle has arrived", async || {
         let status = before.fleet.status(asked).await;
         status.generation > 0 || status.nodes.iter().any(|node| node.bundle_count > 0)
     })
@@ -242,8 +242,8 @@ async fn snapshot_restore_goes_on_through_the_loss_of_its_leader() {
 }
 
 #[tokio::test]
-async fn snapshot_restore_marks_what_is_nowhere_and_takes_it_from_old_disks() {
-    let mut before = Before::make(false).await;
+async fn snapshot_restore_recovers_missing_bundles_from_old_disks() {
+    let mut before = SnapshotFixture::make(false).await;
     let key = before.fleet.recovery_files();
     let kept = before.lose_everything().await;
     let restored = before.agent.cli.json(&before.restore(&key)).await;
@@ -279,7 +279,7 @@ async fn snapshot_restore_marks_what_is_nowhere_and_takes_it_from_old_disks() {
     let saved = before.agent.cli.json(&["snapshot", "save", file, "--include-bundles"]).await;
     assert_eq!((&saved["verdict"], &saved["absent_bundles"]), (&"good".into(), &gone));
     assert!(saved["bundles"].as_u64() > Some(0), "{saved}");
-    let inspecting = Cli::alone().command_for_people(&["snapshot", "inspect", file]);
+    let inspecting = Cli::without_operator().table_command(&["snapshot", "inspect", file]);
     let shown = Cli::finish(inspecting).await.success().stdout;
     let words = format!("intact, but missing {gone} bundle");
     assert!(shown.contains(&words), "{words} in {shown}");
@@ -343,7 +343,7 @@ async fn snapshot_restore_marks_what_is_nowhere_and_takes_it_from_old_disks() {
     assert_eq!(rows(&listed), [(1_000_001, "there".to_owned()), (1, "there".to_owned())]);
 }
 
-impl Before {
+impl SnapshotFixture {
     async fn lose_everything_again(&mut self) {
         self.fleet.stop_all().await;
         for id in tests::fleet::NODES {
@@ -380,14 +380,14 @@ fn with_a_damaged_authority(fleet: &Fleet) -> Vec<u8> {
         "fleet_name": "home", "leader": 1, "term": 1, "confirmed_index": 3, "index": 3,
         "log_time_ms": 5, "includes_bundles": false, "program": "0.1.0", "nodes": [1],
     });
-    let mut writer = snapshot_file::ProvingWriter::new(Vec::new()).expect("begun");
+    let mut writer = snapshot_file::VerifyingSnapshotWriter::new(Vec::new()).expect("begun");
     let mut sums = String::new();
     for (name, bytes) in [("meta.json", meta.to_string().into_bytes()), ("state.bin", encoded)] {
         writer.entry(name, bytes.len() as u64).expect("an entry");
         writer.data(&bytes).expect("written");
         sums.push_str(&format!("{}  {name}\n", hex::encode(Sha256::digest(&bytes))));
     }
-    let seal = snapshot_file::Seal {
+    let seal = snapshot_file::SnapshotFileSeal {
         leader: 1,
         term: 1,
         sealed_index: 4,
@@ -399,11 +399,11 @@ fn with_a_damaged_authority(fleet: &Fleet) -> Vec<u8> {
 
 /// No coordinator is running, so the error must be detected before the fleet is contacted.
 #[tokio::test]
-async fn snapshot_restore_opens_the_authority_before_anything_else() {
-    let fleet = Fleet::prepare(Settings::default()).await;
+async fn snapshot_restore_decrypts_ca_first() {
+    let fleet = Fleet::prepare(TestFleetSettings::default()).await;
     let file = fleet.scratch("snapshots").join("bad.snapshot");
     std::fs::write(&file, with_a_damaged_authority(&fleet)).expect("written");
-    let alone = Cli::alone().json(&["snapshot", "inspect", text(&file)]).await;
+    let alone = Cli::without_operator().json(&["snapshot", "inspect", text(&file)]).await;
     assert_eq!(alone["verdict"], "good");
     let key = fleet.recovery_files();
     let arguments = ["snapshot", "restore", text(&file), "--recovery-key", text(&key)];

@@ -3,12 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
-use tests::Founded;
+use tests::BootstrappedFleet;
 use tests::metrics::scrape;
 use tests::ports::Port;
-use tests::wait::until_so;
+use tests::wait::until_true;
 
-use crate::enroll::{Enrolled, cluster_token, enroll_operator, loopback, text};
+use crate::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, text};
 use crate::keys::{contains, files_below, keys_in};
 
 /// A description and a byte string that must not appear anywhere.
@@ -42,10 +42,10 @@ fn shares(directory: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn invariant_k1_a_full_run_leaves_nothing_secret_with_the_coordinators() {
-    let mut fleet = Founded::found(loopback(3)).await;
+async fn invariant_k1_coordinators_hold_no_secrets() {
+    let mut fleet = BootstrappedFleet::bootstrap(loopback(3)).await;
     for host in [1, 2] {
-        fleet.join_and_vote(host).await;
+        fleet.join_and_promote(host).await;
     }
     let ports = [0, 1, 2].map(|_| Port::reserve());
     for (host, port) in ports.iter().enumerate() {
@@ -55,7 +55,7 @@ async fn invariant_k1_a_full_run_leaves_nothing_secret_with_the_coordinators() {
         let said = format!("metrics_listen = {:?}\n{said}", port.address());
         std::fs::write(&config, said).expect("coordinator.toml");
         fleet.hosts[host].start();
-        fleet.serves().await;
+        fleet.wait_until_serving().await;
     }
     let mut needles: Vec<Needle> = Vec::new();
     let mut note = |word: &str| needles.push((word.to_owned(), word.as_bytes().to_vec()));
@@ -73,7 +73,7 @@ async fn invariant_k1_a_full_run_leaves_nothing_secret_with_the_coordinators() {
         let at = begins + usize::div_ceil(before, 3) * 4;
         note(&token[at..at + 36]);
     }
-    let mut agent = Enrolled::in_directory(&fleet, "harbour");
+    let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let _ = agent.enroll(&token, &[]).await.success();
     let source = agent.directory.with_extension("source");
     std::fs::create_dir_all(source.join("keys")).expect("a directory");
@@ -127,7 +127,7 @@ async fn invariant_k1_a_full_run_leaves_nothing_secret_with_the_coordinators() {
     needles.extend(key_needles(&seed));
     needles.extend(shares(&old).iter().chain(&shares(&new)).map(|share| share_needle(share)));
     let _ = agent.backup().await.success();
-    until_so("the rotation is over", async || {
+    until_true("the rotation is over", async || {
         fleet.json(0, &["key", "status"]).await["rotating"] == false
     })
     .await;

@@ -6,11 +6,11 @@ use std::process::{Command, Stdio};
 
 use proto_types::env::{Clock, SystemClock};
 use tests::binary::workspace;
-use tests::peers::{client, clients_available, tied};
-use tests::wait::until_so;
-use tests::{Cli, Founded};
+use tests::peers::{client, clients_available, tied_to_stdin};
+use tests::wait::until_true;
+use tests::{Cli, BootstrappedFleet};
 
-use crate::enroll::{Enrolled, cluster_token, enroll_operator, loopback, operate, text};
+use crate::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, operate, text};
 
 /// Fetches the schema with Python's reflection library, which supports only `v1alpha`.
 const REFLECTION: &str = "\
@@ -27,19 +27,19 @@ fn lines(path: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn grpc_clients_in_python_and_go_list_and_watch_through_a_restart_and_a_renewal() {
+async fn grpc_clients_watch_through_restart_and_renewal() {
     if let Err(why) = clients_available() {
         return tests::skip::skip("grpc_clients_*", &why);
     }
     let [python, go] = ["python", "go"].map(|language| client(language).expect("a client"));
-    let mut fleet = Founded::found(loopback(1)).await;
+    let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     assert!(fleet.hosts[0].stop().await.success());
     let config = fleet.hosts[0].directory().join("coordinator.toml");
     let said = std::fs::read_to_string(&config).expect("coordinator.toml");
     std::fs::write(&config, said + "\n[certificates]\noperator_seconds = 24\n").expect("written");
     fleet.hosts[0].start();
-    fleet.serves().await;
-    let mut agent = Enrolled::in_directory(&fleet, "harbour");
+    fleet.wait_until_serving().await;
+    let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let _ = agent.enroll(&cluster_token(&fleet, &["harbour"]).await, &[]).await.success();
     agent.start().await;
     let _ = agent.backup().await.success();
@@ -58,10 +58,10 @@ async fn grpc_clients_in_python_and_go_list_and_watch_through_a_restart_and_a_re
     let told = Cli::finish(asking).await.success().stdout;
     assert!(told.contains("strongroom.v1.Updates") && told.contains("v1/updates.proto"), "{told}");
 
-    let mut in_python = tied(&python);
+    let mut in_python = tied_to_stdin(&python);
     in_python.arg(workspace().join("deploy/examples/python/client.py"));
     in_python.env("PYTHONPATH", workspace().join("proto"));
-    let mut clients = [("python", in_python), ("go", tied(&go))].map(|(name, mut command)| {
+    let mut clients = [("python", in_python), ("go", tied_to_stdin(&go))].map(|(name, mut command)| {
         let out = fleet.directory().join(name);
         command.args([id, text(&dashboard), &nobody, &address]).stdin(Stdio::piped());
         command.stdout(std::fs::File::create(&out).expect("a file"));
@@ -74,10 +74,10 @@ async fn grpc_clients_in_python_and_go_list_and_watch_through_a_restart_and_a_re
             2 => {
                 fleet.hosts[0].kill();
                 fleet.hosts[0].start();
-                fleet.serves().await;
+                fleet.wait_until_serving().await;
             }
             3 => {
-                until_so("the first certificate has ended", async || {
+                until_true("the first certificate has ended", async || {
                     let _ = operate(&dashboard, &["status", "--wait"]).await.success();
                     SystemClock.now() > ends.plus_millis(5000)
                 })
@@ -90,7 +90,7 @@ async fn grpc_clients_in_python_and_go_list_and_watch_through_a_restart_and_a_re
             expected.push(format!("harbour@{}", first + round));
         }
         for (_, out) in &clients {
-            until_so(&format!("{} has {expected:?}", out.display()), async || {
+            until_true(&format!("{} has {expected:?}", out.display()), async || {
                 // Simulates the documented timer that renews the certificate.
                 let _ = operate(&dashboard, &["status", "--wait"]).await.success();
                 lines(out).len() >= expected.len()
@@ -106,7 +106,7 @@ async fn grpc_clients_in_python_and_go_list_and_watch_through_a_restart_and_a_re
 }
 
 #[test]
-fn grpc_page_shows_the_python_client_that_is_run() {
+fn grpc_page_matches_tested_python_client() {
     let read = |path| std::fs::read_to_string(workspace().join(path)).expect("a file");
     assert!(read("docs/grpc.md").contains(&read("deploy/examples/python/client.py")));
 }

@@ -12,8 +12,8 @@ use proto::v1::keys_client::KeysClient;
 use proto_types::Code;
 use proto_types::env::{Clock, SystemClock};
 use tests::client::assert_refused;
-use tests::sealed::Content;
-use tests::{Answer, Cli, Fleet, Founded, Party, RawCluster};
+use tests::test_bundles::TestFileContent;
+use tests::{GrpcResultExt, Cli, Fleet, BootstrappedFleet, TestPrincipal, RawCluster};
 
 use crate::enroll::loopback;
 
@@ -30,10 +30,10 @@ fn registration(name: &str, labels: HashMap<String, String>) -> v1::RegisterClus
 /// With maximum-size labels, a few thousand clusters take as much space as ten thousand typical
 /// ones.
 #[tokio::test]
-async fn grpc_lists_of_a_fleet_that_no_single_answer_holds() {
+async fn grpc_lists_handle_fleet_larger_than_one_message() {
     const CLUSTERS: usize = 2200;
-    let fleet = Founded::found(loopback(1)).await;
-    let (admin, address) = (Party::with(&fleet.admin()), fleet.hosts[0].address());
+    let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
+    let (admin, address) = (TestPrincipal::from_files(&fleet.admin()), fleet.hosts[0].address());
     let client = admin.fleet(address);
     let registered = futures::stream::iter(0..CLUSTERS).map(|n| {
         let (mut client, labels) = (client.clone(), [("note".to_owned(), "x".repeat(2000))].into());
@@ -65,9 +65,9 @@ async fn grpc_lists_of_a_fleet_that_no_single_answer_holds() {
     assert!(ids(&fleet.json(0, &["status"]).await["clusters"], "/cluster/cluster_id") == expected);
     assert!(ids(&fleet.json(0, &["cluster", "list"]).await, "/cluster_id") == expected);
     for verb in [&["key", "status"][..], &["finding", "list"], &["cluster", "enroll", "one-more"]] {
-        let _ = fleet.operate(0, verb).await.success();
+        let _ = fleet.run_as_admin(0, verb).await.success();
     }
-    let screen = Cli::finish(Cli::of(&fleet.operator()).command_for_people(&["status"])).await;
+    let screen = Cli::finish(Cli::with_operator_dir(&fleet.operator()).table_command(&["status"])).await;
     let screen = screen.success().stdout;
     assert!(
         crate::status::summary(&screen).starts_with("2200 of 2200 clusters have no")
@@ -77,8 +77,8 @@ async fn grpc_lists_of_a_fleet_that_no_single_answer_holds() {
 }
 
 #[tokio::test]
-async fn grpc_lists_have_filters_and_order_and_take_names_or_ids() {
-    let fleet = Fleet::start_calm().await;
+async fn grpc_lists_support_filters_ordering_names_and_ids() {
+    let fleet = Fleet::start_with_slow_elections().await;
     let (address, admin, cli) = (fleet.address(1), fleet.operator(Role::Admin), fleet.admin_cli());
     let mut client = admin.fleet(&address);
     let mut quay = RawCluster::register(&fleet, "quay").await;
@@ -90,9 +90,9 @@ async fn grpc_lists_have_filters_and_order_and_take_names_or_ids() {
         .answer()
         .expect("no write id is needed");
     cli.json(&["cluster", "label", &quay.id.to_string(), "env=prod"]).await;
-    quay.backup(&address, &[Content::file("a", &tests::points::noise(50_000, 1))]).await;
-    harbour.backup(&address, &[Content::file("a", b"1")]).await;
-    let last = harbour.backup(&address, &[Content::file("a", b"2")]).await;
+    quay.backup(&address, &[TestFileContent::file("a", &tests::crash_points::noise(50_000, 1))]).await;
+    harbour.backup(&address, &[TestFileContent::file("a", b"1")]).await;
+    let last = harbour.backup(&address, &[TestFileContent::file("a", b"2")]).await;
 
     use v1::ClusterOrder::{Largest, Name, OldestProved};
     let by = |order: v1::ClusterOrder| v1::ListClusterStatusesRequest {
@@ -201,7 +201,7 @@ async fn grpc_lists_have_filters_and_order_and_take_names_or_ids() {
     let page = enrolment.list_enrolments(request).await.answer().expect("a page");
     assert_eq!((page.parties.len(), page.total_size), (1, Some(2)));
 
-    findings(&fleet, &admin, &harbour).await;
+    check_finding_filters(&fleet, &admin, &harbour).await;
     let by_name = |name: &str| v1::TransferLeaderRequest { node_name: name.to_owned(), node_id: 0 };
     let refused = client.transfer_leader(by_name("nobody")).await.answer();
     assert_refused("an unknown name", refused, Code::InvalidArgument, &["nobody"]);
@@ -225,7 +225,7 @@ async fn grpc_lists_have_filters_and_order_and_take_names_or_ids() {
     assert_refused("both", refused, Code::InvalidArgument, &["the ID of another"]);
 }
 
-async fn findings(fleet: &Fleet, admin: &Party, harbour: &RawCluster) {
+async fn check_finding_filters(fleet: &Fleet, admin: &TestPrincipal, harbour: &RawCluster) {
     let address = fleet.address(1);
     let raised =
         [("a", v1::Severity::Info), ("b", v1::Severity::Critical), ("c", v1::Severity::Warning)];

@@ -11,16 +11,16 @@ use proto::v1::updates_client::UpdatesClient;
 use proto::{ApiError, v1};
 use proto_types::Code;
 use tests::client::assert_refused;
-use tests::fleet::{NODES, Settings};
-use tests::sealed::Content;
-use tests::wait::{PATIENCE, until, until_so};
-use tests::{Fleet, Party, RawCluster};
+use tests::fleet::{NODES, TestFleetSettings};
+use tests::test_bundles::TestFileContent;
+use tests::wait::{WAIT_TIMEOUT, until, until_true};
+use tests::{Fleet, TestPrincipal, RawCluster};
 use tonic::{Status, Streaming};
 use tonic_types::StatusExt;
 
-type Answers = Streaming<v1::WatchResponse>;
+type WatchStream = Streaming<v1::WatchResponse>;
 
-async fn watch(party: &Party, address: &str, request: v1::WatchRequest) -> Result<Answers, Status> {
+async fn watch(party: &TestPrincipal, address: &str, request: v1::WatchRequest) -> Result<WatchStream, Status> {
     Ok(UpdatesClient::new(party.channel(address)).watch(request).await?.into_inner())
 }
 
@@ -28,12 +28,12 @@ fn after(read: Option<v1::ReadInfo>) -> v1::WatchRequest {
     v1::WatchRequest { after: read, ..Default::default() }
 }
 
-async fn next(answers: &mut Answers) -> Result<v1::WatchResponse, ApiError> {
-    let answer = tokio::time::timeout(PATIENCE, answers.message()).await.expect("no silence");
+async fn next(answers: &mut WatchStream) -> Result<v1::WatchResponse, ApiError> {
+    let answer = tokio::time::timeout(WAIT_TIMEOUT, answers.message()).await.expect("no silence");
     Ok(answer?.expect("a watch never ends well"))
 }
 
-fn word(update: &v1::Update) -> String {
+fn describe_update(update: &v1::Update) -> String {
     let what = match update.what.as_ref().expect("something") {
         What::Cluster(row) => {
             let labels = BTreeMap::from_iter(&row.labels);
@@ -50,11 +50,11 @@ fn word(update: &v1::Update) -> String {
 }
 
 /// Collects update descriptions until an empty response at or after `index`.
-async fn words(mut answers: Answers, index: u64) -> Vec<String> {
+async fn collect_updates(mut answers: WatchStream, index: u64) -> Vec<String> {
     let mut words = Vec::new();
     loop {
         let answer = next(&mut answers).await.expect("an answer");
-        words.extend(answer.updates.iter().map(word));
+        words.extend(answer.updates.iter().map(describe_update));
         if answer.updates.is_empty() && answer.read.expect("a place").log_index >= index {
             return words;
         }
@@ -62,8 +62,8 @@ async fn words(mut answers: Answers, index: u64) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn grpc_watch_tells_what_happened_after_a_list_on_every_coordinator() {
-    let mut fleet = Fleet::start_calm().await;
+async fn grpc_watch_resumes_from_list_on_any_coordinator() {
+    let mut fleet = Fleet::start_with_slow_elections().await;
     let (address, cli, viewer) =
         (fleet.address(1), fleet.admin_cli(), fleet.operator(Role::Viewer));
     let mut quay = RawCluster::register(&fleet, "quay").await;
@@ -71,10 +71,10 @@ async fn grpc_watch_tells_what_happened_after_a_list_on_every_coordinator() {
     let live = watch(&viewer, &address, after(None)).await.expect("a watch");
 
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    harbour.backup(&address, &[Content::file("a", b"1")]).await;
+    harbour.backup(&address, &[TestFileContent::file("a", b"1")]).await;
     cli.json(&["cluster", "label", "harbour", "env=prod"]).await;
-    harbour.backup(&address, &[Content::file("a", b"2")]).await;
-    quay.backup(&address, &[Content::file("a", b"1")]).await;
+    harbour.backup(&address, &[TestFileContent::file("a", b"2")]).await;
+    quay.backup(&address, &[TestFileContent::file("a", b"1")]).await;
     cli.json(&["backup", "hold", "harbour@2", "--until", "2d"]).await;
     cli.json(&["cluster", "label", "harbour", "env=test"]).await;
     cli.json(&["cluster", "revoke", "harbour"]).await;
@@ -102,9 +102,9 @@ async fn grpc_watch_tells_what_happened_after_a_list_on_every_coordinator() {
         v1::WatchRequest { cluster: quay.id.to_string(), ..after(listed) },
     ];
     let told = NODES.into_iter().zip(asked).map(async |(node, request)| {
-        words(watch(&viewer, &fleet.address(node), request).await.expect("a watch"), end).await
+        collect_updates(watch(&viewer, &fleet.address(node), request).await.expect("a watch"), end).await
     });
-    let (told, live) = tokio::join!(futures::future::join_all(told), words(live, end));
+    let (told, live) = tokio::join!(futures::future::join_all(told), collect_updates(live, end));
     let of_clusters = |words: &[String]| -> Vec<String> {
         words.iter().filter(|word| !word.starts_with(' ')).cloned().collect()
     };
@@ -143,15 +143,15 @@ async fn grpc_watch_tells_what_happened_after_a_list_on_every_coordinator() {
 }
 
 #[tokio::test]
-async fn grpc_watch_from_before_a_coordinators_snapshot_is_refused_with_the_oldest_index() {
-    let settings = Settings { snapshot_every_entries: 10, ..Settings::default() };
+async fn grpc_watch_before_snapshot_returns_oldest_index() {
+    let settings = TestFleetSettings { snapshot_every_entries: 10, ..TestFleetSettings::default() };
     let mut fleet = Fleet::start_with(settings).await;
     let (address, viewer) = (fleet.address(1), fleet.operator(Role::Viewer));
     let listed = fleet.status(1).await.read.expect("a place");
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let refused = until("node 2 begins at a later snapshot", async || {
         for n in 0..8 {
-            harbour.backup(&address, &[Content::file("a", &[n])]).await;
+            harbour.backup(&address, &[TestFileContent::file("a", &[n])]).await;
         }
         assert!(fleet.node_mut(2).stop().await.success());
         fleet.start_node(2).await;
@@ -168,14 +168,14 @@ async fn grpc_watch_from_before_a_coordinators_snapshot_is_refused_with_the_olde
 }
 
 /// The new clusters that a watch client has received, and its resume position.
-struct Told {
+struct WatchProgress {
     read: Option<v1::ReadInfo>,
     /// The log index of each cluster. They are named `c0`, `c1` and so on.
     clusters: Vec<u64>,
 }
 
-impl Told {
-    async fn go_on(&self, party: &Party, address: &str) -> Answers {
+impl WatchProgress {
+    async fn resume(&self, party: &TestPrincipal, address: &str) -> WatchStream {
         until("the watch goes on", async || match watch(party, address, after(self.read)).await {
             Ok(answers) => Some(answers),
             Err(status) if ApiError::from(status.clone()).is_retryable() => None,
@@ -185,10 +185,10 @@ impl Told {
     }
 
     /// Receives updates until `clusters` clusters are known or the watch fails.
-    async fn listen(&mut self, answers: &mut Answers, clusters: usize) {
+    async fn listen(&mut self, answers: &mut WatchStream, clusters: usize) {
         let begun = Instant::now();
         while self.clusters.len() < clusters {
-            assert!(begun.elapsed() < PATIENCE, "c{} is not told", self.clusters.len());
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "c{} is not told", self.clusters.len());
             let Ok(answer) = next(answers).await else { return };
             let new = answer.updates.iter().filter(|u| matches!(u.what, Some(What::Cluster(_))));
             for update in new {
@@ -202,10 +202,10 @@ impl Told {
 
 /// At each kill, the watch is connected to the leader and writes are in progress.
 #[tokio::test]
-async fn grpc_watch_misses_nothing_and_tells_nothing_twice_through_a_hundred_killed_leaders() {
+async fn grpc_watch_delivers_exactly_once_across_leader_kills() {
     const KILLS: usize = 100;
     const WRITES: usize = 3;
-    let mut fleet = Fleet::prepare(Settings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
     for node in NODES {
         let quick = "[raft]\nheartbeat_ms = 75\nelection_timeout_min_ms = 200\nelection_timeout_max_ms = 400";
         fleet.node(node).edit_config("[raft]", quick);
@@ -213,7 +213,7 @@ async fn grpc_watch_misses_nothing_and_tells_nothing_twice_through_a_hundred_kil
     fleet.start_all();
     fleet.ready().await;
     let admin = fleet.operator(Role::Admin);
-    let client = admin.everywhere(fleet.addresses());
+    let client = admin.retrying_client(fleet.addresses());
     let register = async |n: usize| {
         let request = v1::RegisterClusterRequest {
             write_id: Some(client.next_write_id()),
@@ -230,10 +230,10 @@ async fn grpc_watch_misses_nothing_and_tells_nothing_twice_through_a_hundred_kil
         })
         .await
     };
-    let mut told = Told { read: fleet.status(1).await.read, clusters: Vec::new() };
+    let mut told = WatchProgress { read: fleet.status(1).await.read, clusters: Vec::new() };
     for first in (0..KILLS * WRITES).step_by(WRITES) {
         let leader = fleet.leader().await;
-        let mut answers = told.go_on(&admin, &fleet.address(leader)).await;
+        let mut answers = told.resume(&admin, &fleet.address(leader)).await;
         let writing = async {
             for n in first..first + WRITES {
                 register(n).await;
@@ -244,13 +244,13 @@ async fn grpc_watch_misses_nothing_and_tells_nothing_twice_through_a_hundred_kil
             fleet.node_mut(leader).kill();
             told.listen(&mut answers, usize::MAX).await;
             fleet.node_mut(leader).start();
-            fleet.serves(&admin, leader).await;
+            fleet.wait_until_serving(&admin, leader).await;
         };
         tokio::join!(writing, killing);
     }
     register(KILLS * WRITES).await;
-    until_so("the last one is told", async || {
-        let mut answers = told.go_on(&admin, &fleet.address(1)).await;
+    until_true("the last one is told", async || {
+        let mut answers = told.resume(&admin, &fleet.address(1)).await;
         told.listen(&mut answers, KILLS * WRITES + 1).await;
         told.clusters.len() > KILLS * WRITES
     })

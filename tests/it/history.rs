@@ -2,7 +2,7 @@
 
 use proto_types::Code;
 use serde_json::Value;
-use tests::{Agent, Cli, Shared};
+use tests::{Agent, Cli, SharedFleet};
 
 /// Returns each change with its first and last backup, newest first.
 fn states(history: &Value) -> Vec<(String, String, String)> {
@@ -15,12 +15,12 @@ fn states(history: &Value) -> Vec<(String, String, String)> {
 }
 
 #[tokio::test]
-async fn history_leads_back_to_what_is_gone() {
-    let fleet = Shared::fleet().await;
+async fn history_finds_deleted_file() {
+    let fleet = SharedFleet::fleet().await;
     let source = fleet.scratch("source");
     let menu = source.join("menu[1].txt");
     std::fs::write(source.join("prices"), "1").expect("written");
-    let agent = Agent::enrol(&fleet, fleet.cluster(), &source, &[]).await;
+    let agent = Agent::enroll(&fleet, fleet.cluster(), &source, &[]).await;
     let _ = agent.backup().await;
     std::fs::write(&menu, "soup").expect("written");
     let soup = agent.backup().await;
@@ -83,7 +83,7 @@ async fn history_leads_back_to_what_is_gone() {
     }
     let from: Vec<&str> = from.iter().map(String::as_str).collect();
     assert_eq!(
-        states(&Cli::alone().json(&from).await),
+        states(&Cli::without_operator().json(&from).await),
         [state("deleted", gone, gone), state("changed", stew, stew), state("added", soup, soup)]
     );
 }

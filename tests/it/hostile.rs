@@ -4,22 +4,22 @@
 use std::path::Path;
 
 use prost::Message;
-use proto::identity::{Party as Who, Role};
+use proto::identity::{Principal as Who, Role};
 use proto::v1;
 use proto_types::env::{Clock, SystemClock, SystemRandom};
 use proto_types::{Code, Epoch, NodeId, Sequence};
 use tests::agent::text;
 use tests::cli::Cli;
-use tests::liar::Liar;
+use tests::malicious_coordinator::MaliciousCoordinator;
 use tests::process::Process;
-use tests::sealed::{Content, Parent, PointFiles};
-use tests::wait::until_so;
-use tests::{Agent, Answer, Fleet, Party};
+use tests::test_bundles::{TestFileContent, ParentBundles, PointFiles};
+use tests::wait::until_true;
+use tests::{Agent, GrpcResultExt, Fleet, TestPrincipal};
 
 const GET_POINT: &str = "/strongroom.v1.Catalog/GetPoint";
 const OPEN_SESSION: &str = "/strongroom.v1.Backup/OpenAgentSession";
 
-fn shown(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
@@ -39,7 +39,7 @@ fn forge(fleet: &Fleet, agent: &Agent, second: &v1::Point) -> PointFiles {
     let random = &SystemRandom;
     let (kek, signing) = (bundle::Kek::generate(random), bundle::SigningKey::generate(random));
     let keyring = bundle::Keyring::create(0, &kek, &signing, SystemClock.now(), random);
-    let identity = bundle::Identity {
+    let identity = bundle::BundleIdentity {
         fleet: fleet.id,
         cluster: agent.id,
         lineage: second.lineage,
@@ -47,12 +47,12 @@ fn forge(fleet: &Fleet, agent: &Agent, second: &v1::Point) -> PointFiles {
         epoch: Epoch::new(second.epoch),
         created: SystemClock.now(),
     };
-    let contents = [Content::file("conf", b"what the coordinator wants\n")];
-    PointFiles::seal(&keyring, identity, Parent::NONE, &contents, &fleet.recovery_public())
+    let contents = [TestFileContent::file("conf", b"what the coordinator wants\n")];
+    PointFiles::seal(&keyring, identity, ParentBundles::NONE, &contents, &fleet.recovery_public())
 }
 
 /// Returns the catalog entry for a forged backup.
-fn forged_point(second: &v1::Point, files: &PointFiles) -> v1::Point {
+fn forged_catalog_entry(second: &v1::Point, files: &PointFiles) -> v1::Point {
     let bundles = files.all().map(|sealed| v1::BundleInfo {
         bundle_id: sealed.id_bytes(),
         kind: sealed.kind().to_owned(),
@@ -73,11 +73,11 @@ fn forged_point(second: &v1::Point, files: &PointFiles) -> v1::Point {
 }
 
 /// Inserts a malicious proxy between a stopped agent and the first coordinator.
-pub(crate) async fn between(fleet: &Fleet, agent: &Agent) -> Liar {
+pub(crate) async fn insert_proxy(fleet: &Fleet, agent: &Agent) -> MaliciousCoordinator {
     let certificate = fleet.pki.issue("between", Who::Coordinator(NodeId::new(1)));
     let config = std::fs::read_to_string(agent.config()).expect("agent.toml");
     let files = fleet.pki.issue("harbour-again", Who::Agent(agent.id));
-    let liar = Liar::start(&certificate, &fleet.address(1), &Party::with(&files)).await;
+    let liar = MaliciousCoordinator::start(&certificate, &fleet.address(1), &TestPrincipal::from_files(&files)).await;
     let from = config.find("coordinators = [").expect("coordinators");
     let to = from + config[from..].find('\n').expect("a line");
     let misled =
@@ -87,12 +87,12 @@ pub(crate) async fn between(fleet: &Fleet, agent: &Agent) -> Liar {
 }
 
 #[tokio::test]
-async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() {
+async fn invariant_k3_clients_detect_tampered_responses() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("conf"), "first\n").expect("a file");
-    let mut agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
-    let other = Agent::enrol(&fleet, "quay", &source, &[]).await;
+    let mut agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
+    let other = Agent::enroll(&fleet, "quay", &source, &[]).await;
     assert_eq!((agent.backup().await, other.backup().await), (1, 1));
     std::fs::write(source.join("conf"), "second\n").expect("a file");
     assert_eq!((agent.backup().await, other.backup().await), (2, 2));
@@ -106,7 +106,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     // key.
     let certificate = fleet.pki.issue("liar", Who::Coordinator(NodeId::new(1)));
     let admin = fleet.operator(Role::Admin);
-    let liar = Liar::start(&certificate, &fleet.address(1), &admin).await;
+    let liar = MaliciousCoordinator::start(&certificate, &fleet.address(1), &admin).await;
     let directory = fleet.scratch("misled");
     let misled = Cli::for_fleet(&directory, &[liar.address()], admin.files());
     std::fs::copy(
@@ -118,7 +118,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     let restore = async |name: &str| {
         let to = fleet.scratch("out").join(name);
         let arguments =
-            ["restore", "--cluster", "harbour", "--to", shown(&to), "--kek", shown(&kek)];
+            ["restore", "--cluster", "harbour", "--to", path_str(&to), "--kek", path_str(&kek)];
         (misled.run(&arguments).await, to)
     };
     let (done, to) = restore("honest").await;
@@ -151,7 +151,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     // It does not matter which check fails first.
     let noticed = [Code::Rollback, Code::WrongCluster, Code::BadSignature, Code::WrongKey];
     for (what, point) in lies {
-        liar.tell(move |path, message| {
+        liar.rewrite_responses(move |path, message| {
             let mut answer = v1::GetPointResponse::decode(message).ok()?;
             answer.point = Some(point.clone());
             (path == GET_POINT).then(|| answer.encode_to_vec())
@@ -164,15 +164,15 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     // A fully forged backup, encrypted with the real recovery key. Only its signature exposes it.
     let forged = forge(&fleet, &agent, &second);
     liar.forge(&forged.all());
-    let forged = forged_point(&second, &forged);
+    let forged = forged_catalog_entry(&second, &forged);
     let told = forged.clone();
-    liar.tell(move |path, message| {
+    liar.rewrite_responses(move |path, message| {
         let mut answer = v1::GetPointResponse::decode(message).ok()?;
         answer.point = Some(told.clone());
         (path == GET_POINT).then(|| answer.encode_to_vec())
     });
     let (to, recovery) = (fleet.scratch("out").join("forged"), fleet.recovery_files());
-    let by_recovery = ["--to", shown(&to), "--recovery-key", shown(&recovery)];
+    let by_recovery = ["--to", path_str(&to), "--recovery-key", path_str(&recovery)];
     let done = misled.run(&[&["restore", "--cluster", "harbour"][..], &by_recovery].concat()).await;
     let is_noticed = noticed.iter().any(|code| done.check_refused("forged", *code, &[]).is_ok());
     assert!(is_noticed && !to.exists(), "{done:?}");
@@ -180,24 +180,24 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     // Substitute the recovery key that a token would pin.
     let stranger = bundle::RecoverySecret::generate(&SystemRandom).public();
     let fingerprint = stranger.fingerprint();
-    liar.tell(move |path, message| {
+    liar.rewrite_responses(move |path, message| {
         let mut answer = v1::GetStatusResponse::decode(message).ok()?;
         answer.recovery_key_fingerprint = fingerprint.as_bytes().to_vec().into();
         path.ends_with("/GetStatus").then(|| answer.encode_to_vec())
     });
     let trusted = fleet.recovery_files().with_file_name("recovery.pub");
-    let enroll = ["cluster", "enroll", "new", "--recovery-key", shown(&trusted)];
+    let enroll = ["cluster", "enroll", "new", "--recovery-key", path_str(&trusted)];
     misled.run(&enroll).await.assert_refused("a recovery key", Code::WrongKey, &["do not trust"]);
 
     // Now test the agent through its own proxy. It records acknowledgments after a short delay.
     let notes = agent.directory().join("head.json");
-    until_so("the agent noted its newest point", async || {
+    until_true("the agent noted its newest point", async || {
         std::fs::read_to_string(&notes).is_ok_and(|noted| noted.contains("\"sequence\": 2"))
     })
     .await;
     agent.kill();
-    let liar = between(&fleet, &agent).await;
-    liar.tell(move |path, message| {
+    let liar = insert_proxy(&fleet, &agent).await;
+    liar.rewrite_responses(move |path, message| {
         let mut answer = v1::OpenAgentSessionResponse::decode(message).ok()?;
         answer.recovery_hpke = stranger.hpke.to_vec().into();
         answer.recovery_signing = stranger.signing.to_vec().into();
@@ -206,7 +206,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     std::fs::write(source.join("conf"), "third\n").expect("a file");
     let file = fleet.scratch("noticed").join("recovery-key.json");
     let process = Process::start("agent", &mut agent.run_command(), &file);
-    until_so("the agent notices a recovery key that it does not pin", async || {
+    until_true("the agent notices a recovery key that it does not pin", async || {
         std::fs::read_to_string(&file).is_ok_and(|said| said.contains("this agent pins"))
     })
     .await;
@@ -220,7 +220,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
         ("another cluster's bundles", of_quay),
         ("a key bundle of its own", forged),
     ] {
-        liar.tell(move |path, message| {
+        liar.rewrite_responses(move |path, message| {
             let mut answer = v1::OpenAgentSessionResponse::decode(message).ok()?;
             answer.head = Some(point.clone());
             (path == OPEN_SESSION).then(|| answer.encode_to_vec())
@@ -228,7 +228,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
         let file = fleet.scratch("noticed").join(format!("{}.json", what.replace(' ', "-")));
         let process = Process::start("agent", &mut agent.run_command(), &file);
         // The agent may exit or retry, as long as it reports the problem and commits nothing.
-        until_so(&format!("the agent notices {what}"), async || {
+        until_true(&format!("the agent notices {what}"), async || {
             let said = std::fs::read_to_string(&file).unwrap_or_default();
             said.contains("\"code\":\"")
         })
@@ -240,13 +240,13 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     // Hide the newest backup. The agent has its acknowledgment, so it reports the rollback and
     // continues.
     let dropped = first.clone();
-    liar.tell(move |path, message| {
+    liar.rewrite_responses(move |path, message| {
         let mut answer = v1::OpenAgentSessionResponse::decode(message).ok()?;
         answer.head = Some(dropped.clone());
         (path == OPEN_SESSION).then(|| answer.encode_to_vec())
     });
     agent.start().await;
-    until_so("the agent noticed that its newest point is gone", async || {
+    until_true("the agent noticed that its newest point is gone", async || {
         agent.log().events().iter().any(|event| {
             event.field("code") == Code::Rollback.as_str()
                 && !event.field("acknowledged").is_empty()
@@ -254,7 +254,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     })
     .await;
     // With honest responses, backups resume and the finding is visible.
-    liar.tell(|_, _| None);
+    liar.rewrite_responses(|_, _| None);
     assert!(agent.backup().await >= 3);
     let found = other.cli.json(&["finding", "list"]).await;
     let found = found.as_array().expect("a list").clone();
@@ -279,17 +279,17 @@ async fn dispute(agent: &Agent) -> Option<String> {
 }
 
 #[tokio::test]
-async fn invariant_k3_a_point_that_one_coordinator_acknowledges_alone_is_made_anew_at_another() {
+async fn invariant_k3_falsely_acknowledged_backup_is_repeated() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("conf"), "first\n").expect("a file");
-    let mut agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let mut agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     agent.backup().await;
     agent.kill();
-    let liar = between(&fleet, &agent).await;
+    let liar = insert_proxy(&fleet, &agent).await;
     liar.swallow_commits();
     // Test an inline backup, an uploaded one, and an unchanged one.
-    let large = tests::points::noise(50_000, 1);
+    let large = tests::crash_points::noise(50_000, 1);
     for (round, content) in [&b"second\n"[..], &large, &large].into_iter().enumerate() {
         if round < 2 {
             std::fs::write(source.join("conf"), content).expect("a file");
@@ -306,11 +306,11 @@ async fn invariant_k3_a_point_that_one_coordinator_acknowledges_alone_is_made_an
 }
 
 #[tokio::test]
-async fn invariant_k3_a_second_opinion_that_is_false_or_not_to_be_had_stops_no_backup() {
+async fn invariant_k3_failed_confirmation_never_blocks_backups() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("conf"), "first\n").expect("a file");
-    let mut agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let mut agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     agent.backup().await;
 
     // If the other configured coordinators do not respond, the backup is reported as unconfirmed.
@@ -328,8 +328,8 @@ async fn invariant_k3_a_second_opinion_that_is_false_or_not_to_be_had_stops_no_b
 
     // One coordinator denies a backup that the other two have.
     agent.kill();
-    let liar = between(&fleet, &agent).await;
-    liar.tell(|path, message| {
+    let liar = insert_proxy(&fleet, &agent).await;
+    liar.rewrite_responses(|path, message| {
         let mut answer = v1::GetKeyStatusResponse::decode(message).ok()?;
         answer.clusters.first_mut()?.cluster.as_mut()?.head_sequence = 1;
         path.ends_with("/GetKeyStatus").then(|| answer.encode_to_vec())

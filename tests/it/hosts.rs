@@ -3,33 +3,33 @@
 
 use std::path::Path;
 
-use proto::identity::Party as Who;
+use proto::identity::Principal as Who;
 use tests::agent::{SCHEDULE_NEVER, text};
-use tests::cli::{Cli, Done};
-use tests::netns::Net;
+use tests::cli::{Cli, CliOutput};
+use tests::netns::NamespaceNetwork;
 use tests::process::Process;
 use tests::skip::skip;
-use tests::wait::until_so;
-use tests::{Founded, Host, until};
+use tests::wait::until_true;
+use tests::{BootstrappedFleet, CoordinatorHost, until};
 
-use crate::snapshot::half_way;
-use tests::points::noise;
+use crate::snapshot::wait_for_partial_snapshot;
+use tests::crash_points::noise;
 
 const AGENT: u8 = 4;
 
-fn host(net: &Net, root: &Path, number: u8) -> Host {
-    let address = format!("{}:7401", Net::ip_of(number));
-    Host::in_namespace(root, u64::from(number), &net.host(number), &address)
+fn host(net: &NamespaceNetwork, root: &Path, number: u8) -> CoordinatorHost {
+    let address = format!("{}:7401", NamespaceNetwork::ip_of(number));
+    CoordinatorHost::in_namespace(root, u64::from(number), &net.host(number), &address)
 }
 
 /// An agent's directory and process on the fourth host.
-struct Agent {
-    host: Host,
+struct NamespacedAgent {
+    host: CoordinatorHost,
     _process: Process,
 }
 
-impl Agent {
-    async fn start(fleet: &Founded, host: Host, source: &Path) -> Self {
+impl NamespacedAgent {
+    async fn start(fleet: &BootstrappedFleet, host: CoordinatorHost, source: &Path) -> Self {
         let path = |path: &Path| path.to_str().expect("UTF-8").to_owned();
         let directory = path(host.directory());
         let made = host.run(&["agent", "init", "--dir", &directory]).await.success().json();
@@ -38,7 +38,7 @@ impl Agent {
         let registered = fleet.json(0, &arguments).await;
         let id = text(&registered, "cluster_id").parse().expect("an id");
         let tls = fleet.certify("agent", Who::Agent(id));
-        let addresses: Vec<_> = fleet.hosts.iter().map(Host::address).collect();
+        let addresses: Vec<_> = fleet.hosts.iter().map(CoordinatorHost::address).collect();
         let config = format!(
             "cluster = \"harbour\"\ncoordinators = {addresses:?}\nstate_dir = \".\"\n\
              recovery_key = \"{}\"\n[tls]\nca = \"{}\"\ncertificate = \"{}\"\nkey = \"{}\"\n\
@@ -56,7 +56,7 @@ impl Agent {
         Self { _process: Process::start("agent", &mut command, &log), host }
     }
 
-    async fn run(&self, arguments: &[&str]) -> Done {
+    async fn run(&self, arguments: &[&str]) -> CliOutput {
         let mut command = self.host.command(arguments);
         command.arg("--config").arg(self.host.directory().join("agent.toml"));
         Cli::finish(command).await
@@ -75,19 +75,19 @@ impl Agent {
 }
 
 #[tokio::test]
-async fn hosts_three_with_addresses_of_their_own_and_one_cut_off() {
-    let Some(net) = Net::make(AGENT) else {
+async fn hosts_three_survive_leader_partition() {
+    let Some(net) = NamespaceNetwork::create(AGENT) else {
         skip("hosts_three_*", "network namespaces are not permitted to this user");
         return;
     };
     let mut fleet =
-        Founded::found(|root| (1..=3).map(|number| host(&net, root, number)).collect()).await;
-    fleet.join_and_vote(1).await;
-    fleet.join_and_vote(2).await;
+        BootstrappedFleet::bootstrap(|root| (1..=3).map(|number| host(&net, root, number)).collect()).await;
+    fleet.join_and_promote(1).await;
+    fleet.join_and_promote(2).await;
     let source = fleet.directory().join("source");
     std::fs::create_dir(&source).expect("made");
     std::fs::write(source.join("a"), "before").expect("written");
-    let agent = Agent::start(&fleet, host(&net, fleet.directory(), AGENT), &source).await;
+    let agent = NamespacedAgent::start(&fleet, host(&net, fleet.directory(), AGENT), &source).await;
     assert_eq!(agent.backup().await, 1);
 
     // Partition the leader, which keeps running.
@@ -95,7 +95,7 @@ async fn hosts_three_with_addresses_of_their_own_and_one_cut_off() {
     let nodes = nodes.as_array().expect("nodes");
     let leader = nodes.iter().position(|node| node["leader"] == true).expect("a leader");
     let cut = u8::try_from(leader + 1).expect("three");
-    net.cut(cut);
+    net.disconnect(cut);
     let other = (leader + 1) % 3;
     std::fs::write(source.join("a"), "after").expect("written");
     assert_eq!(agent.backup().await, 2);
@@ -104,9 +104,9 @@ async fn hosts_three_with_addresses_of_their_own_and_one_cut_off() {
     let node = &status["nodes"][leader];
     assert_eq!((&node["node_id"], &node["reachable"]), (&u64::from(cut).into(), &false.into()));
 
-    net.mend(cut);
-    until_so("the one that was cut off has everything", async || {
-        let done = fleet.operate(other, &["node", "list"]).await;
+    net.reconnect(cut);
+    until_true("the one that was cut off has everything", async || {
+        let done = fleet.run_as_admin(other, &["node", "list"]).await;
         if done.exit != 0 {
             return false;
         }
@@ -129,23 +129,23 @@ async fn hosts_three_with_addresses_of_their_own_and_one_cut_off() {
 #[tokio::test]
 async fn invariant_s1_a_leader_cut_off_from_its_peers_seals_nothing() {
     const WHAT: &str = "invariant_s1_a_leader_cut_off_from_its_peers_seals_nothing";
-    let Some(net) = Net::make(AGENT) else {
+    let Some(net) = NamespaceNetwork::create(AGENT) else {
         skip(WHAT, "network namespaces are not permitted to this user");
         return;
     };
-    if let Err(why) = net.try_separate(&[]) {
+    if let Err(why) = net.try_partition(&[]) {
         skip(WHAT, &why);
         return;
     }
     let mut fleet =
-        Founded::found(|root| (1..=3).map(|number| host(&net, root, number)).collect()).await;
-    fleet.join_and_vote(1).await;
-    fleet.join_and_vote(2).await;
+        BootstrappedFleet::bootstrap(|root| (1..=3).map(|number| host(&net, root, number)).collect()).await;
+    fleet.join_and_promote(1).await;
+    fleet.join_and_promote(2).await;
     let source = fleet.directory().join("source");
     std::fs::create_dir(&source).expect("made");
     // Larger than all buffers between the leader's disk and the output file.
     std::fs::write(source.join("a"), noise(40 << 20, 7)).expect("written");
-    let agent = Agent::start(&fleet, host(&net, fleet.directory(), AGENT), &source).await;
+    let agent = NamespacedAgent::start(&fleet, host(&net, fleet.directory(), AGENT), &source).await;
     assert_eq!(agent.backup().await, 1);
 
     let leader = fleet.json(0, &["status"]).await["leader_id"].as_u64().expect("a leader");
@@ -163,12 +163,12 @@ async fn invariant_s1_a_leader_cut_off_from_its_peers_seals_nothing() {
     saver.arg(operator_at("saver", &[cut, others[0], others[1]]));
     saver.args(["snapshot", "save", "--include-bundles", "--limit", "6000000"]).arg(&out);
     let saving = tokio::spawn(Cli::finish(saver));
-    half_way(&out).await;
+    wait_for_partial_snapshot(&out).await;
     let both_ways = others.iter().flat_map(|other| [(cut, *other), (*other, cut)]);
-    net.separate(&both_ways.collect::<Vec<_>>());
+    net.partition(&both_ways.collect::<Vec<_>>());
     let operator = operator_at("writer", &others);
     let key = hex::encode([7; 32]);
-    until_so("the others have a leader, and write", async || {
+    until_true("the others have a leader, and write", async || {
         let mut writer = agent.host.command(&["--operator-dir"]);
         writer.arg(&operator).args(["cluster", "register", "quay", "--signing-key", &key]);
         Cli::finish(writer).await.exit == 0
@@ -180,5 +180,5 @@ async fn invariant_s1_a_leader_cut_off_from_its_peers_seals_nothing() {
     assert_ne!(saved["leader_id"], leader, "{saved}");
     assert!(saved["retries"].as_u64() >= Some(1), "{saved}");
     assert_eq!((&saved["verdict"], &saved["state"]["clusters"]), (&"good".into(), &2.into()));
-    net.separate(&[]);
+    net.partition(&[]);
 }

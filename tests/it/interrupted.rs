@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-use tests::cli::forget_settings;
-use tests::wait::{until, until_so};
+use tests::cli::clear_inherited_env;
+use tests::wait::{until, until_true};
 use tests::{Agent, Fleet};
 
 use crate::enroll::text;
@@ -19,21 +19,21 @@ async fn restore_and_signal(mut command: Command, to: &Path, signal: Signal) -> 
     let mut child: Child = command.spawn().expect("it starts");
     let has_begun =
         || std::fs::read_dir(to.join("many")).is_ok_and(|mut files| files.next().is_some());
-    until_so("it writes", async || has_begun()).await;
+    until_true("it writes", async || has_begun()).await;
     let process = Pid::from_raw(child.id().try_into().expect("an id")).expect("not 0");
     kill_process(process, signal).expect("an own process gets signals");
     until("it ends", async || child.try_wait().expect("a child")).await
 }
 
 #[tokio::test]
-async fn an_interrupted_restore_gives_its_point_back_and_ends_by_the_signal() {
+async fn an_interrupted_restore_releases_lease_and_reraises_signal() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
     std::fs::create_dir_all(source.join("many")).expect("made");
     for number in 0..6000 {
         std::fs::write(source.join(format!("many/{number}")), number.to_string()).expect("written");
     }
-    let agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     agent.backup().await;
     let reads = async |name: &str| {
         let file = fleet.scratch("snapshots").join(name);
@@ -42,7 +42,7 @@ async fn an_interrupted_restore_gives_its_point_back_and_ends_by_the_signal() {
     assert_eq!(reads("before").await, 0);
     let restore = |to: &Path| {
         let kek = agent.kek();
-        agent.cli.command_for_people(&[
+        agent.cli.table_command(&[
             "restore",
             "--cluster",
             "harbour",
@@ -66,7 +66,7 @@ async fn an_interrupted_restore_gives_its_point_back_and_ends_by_the_signal() {
     let mut ignoring = Command::new("sh");
     ignoring.args(["-c", "trap '' HUP; exec \"$0\" \"$@\""]).arg(command.get_program());
     ignoring.args(command.get_args()).process_group(0);
-    forget_settings(&mut ignoring);
+    clear_inherited_env(&mut ignoring);
     let ended = restore_and_signal(ignoring, &to, Signal::HUP).await;
     assert!(ended.success(), "{ended}");
     assert_eq!(reads("at the end").await, 0);

@@ -10,15 +10,15 @@ use proto_types::Code;
 use proto_types::env::{Clock, SystemClock, SystemRandom};
 use tests::client::assert_refused;
 use tests::metrics::scrape;
-use tests::raw::{Lease, read_bundle};
-use tests::sealed::{Content, PointFiles, Sealed};
-use tests::{Agent, Answer, Fleet, RawCluster, Runbook};
+use tests::raw::{RawUploadLease, read_bundle};
+use tests::test_bundles::{TestFileContent, PointFiles, TestBundle};
+use tests::{Agent, GrpcResultExt, Fleet, RawCluster, Runbook};
 
 use crate::restart::bundles_of;
 
-const A: fn() -> [Content; 1] = || [Content::file("a", b"something worth keeping")];
+const SAMPLE_CONTENTS: fn() -> [TestFileContent; 1] = || [TestFileContent::file("a", b"something worth keeping")];
 
-async fn upload_all(cluster: &RawCluster, address: &str, files: &[&Sealed]) -> Lease {
+async fn upload_all(cluster: &RawCluster, address: &str, files: &[&TestBundle]) -> RawUploadLease {
     let lease = cluster.open_upload(address).await.expect("a lease");
     for sealed in files {
         cluster.upload(address, &lease, sealed).await.expect("taken");
@@ -29,7 +29,7 @@ async fn upload_all(cluster: &RawCluster, address: &str, files: &[&Sealed]) -> L
 async fn commit(
     cluster: &RawCluster,
     address: &str,
-    lease: &Lease,
+    lease: &RawUploadLease,
     changed: v1::ChangedPoint,
 ) -> Result<v1::CommitPointResponse, proto::ApiError> {
     let request = cluster.commit_request(lease, changed);
@@ -47,7 +47,7 @@ fn without(files: &PointFiles, changed: &v1::ChangedPoint, kinds: &[&str]) -> v1
         .all()
         .into_iter()
         .filter(|sealed| kinds.contains(&sealed.kind()))
-        .map(Sealed::id_bytes)
+        .map(TestBundle::id_bytes)
         .collect();
     let mut changed = changed.clone();
     changed.added.retain(|id| !gone.contains(id));
@@ -55,11 +55,11 @@ fn without(files: &PointFiles, changed: &v1::ChangedPoint, kinds: &[&str]) -> v1
 }
 
 #[tokio::test]
-async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_stranger_is_refused() {
+async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let address = fleet.address(2);
-    let files = cluster.seal(&A());
+    let files = cluster.seal(&SAMPLE_CONTENTS());
     let lease = upload_all(&cluster, &address, &files.all()).await;
     let whole = cluster.changed(&files);
 
@@ -81,7 +81,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
     // B4: the key bundle lacks the key that encrypts the config bundle and manifest.
     let random = &SystemRandom;
     let other_keys = Keyring::create(0, &cluster.kek, &cluster.signing, SystemClock.now(), random);
-    let foreign = cluster.seal_under(&other_keys, &A());
+    let foreign = cluster.seal_under(&other_keys, &SAMPLE_CONTENTS());
     for sealed in [&foreign.config, &foreign.manifest] {
         cluster.upload(&address, &lease, sealed).await.expect("taken");
     }
@@ -101,7 +101,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
     // K3: everything is valid, but signed with an unknown key.
     let stranger = SigningKey::generate(random);
     let strangers = Keyring::create(0, &cluster.kek, &stranger, SystemClock.now(), random);
-    let forged = cluster.seal_under(&strangers, &A());
+    let forged = cluster.seal_under(&strangers, &SAMPLE_CONTENTS());
     for sealed in forged.all() {
         cluster.upload(&address, &lease, sealed).await.expect("sealed bytes like any other");
     }
@@ -122,7 +122,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
     let mut elsewhere = cluster.identity();
     elsewhere.cluster = proto_types::ClusterId::from_bytes([9; 16]);
     let recovery = fleet.recovery_public();
-    let moved = PointFiles::seal(&cluster.keyring, elsewhere, cluster.parent(), &A(), &recovery);
+    let moved = PointFiles::seal(&cluster.keyring, elsewhere, cluster.parent(), &SAMPLE_CONTENTS(), &recovery);
     for sealed in moved.all() {
         cluster.upload(&address, &lease, sealed).await.expect("sealed bytes like any other");
     }
@@ -132,7 +132,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
     // K3: encrypted for a recovery key other than the fleet's.
     let recovery = bundle::RecoverySecret::generate(random).public();
     let lost =
-        PointFiles::seal(&cluster.keyring, cluster.identity(), cluster.parent(), &A(), &recovery);
+        PointFiles::seal(&cluster.keyring, cluster.identity(), cluster.parent(), &SAMPLE_CONTENTS(), &recovery);
     for sealed in lost.all() {
         cluster.upload(&address, &lease, sealed).await.expect("sealed bytes like any other");
     }
@@ -142,7 +142,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
 
     // E1: once a newer agent is active, all requests from the older one are rejected.
     let old_epoch = cluster.epoch;
-    cluster.become_another();
+    cluster.new_instance();
     cluster.open_session(&fleet.address(3)).await.expect("a newer agent");
     assert!(cluster.epoch > old_epoch);
     let new_epoch = std::mem::replace(&mut cluster.epoch, old_epoch);
@@ -154,7 +154,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
 
     // The newer agent commits the first backup.
     cluster.epoch = new_epoch;
-    cluster.backup(&address, &A()).await;
+    cluster.backup(&address, &SAMPLE_CONTENTS()).await;
     assert_eq!(points(&fleet).await, 1);
 
     // K3: a manifest whose parent is not the current head is rejected.
@@ -164,24 +164,24 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
         &cluster.keyring,
         cluster.identity(),
         stale,
-        &A(),
+        &SAMPLE_CONTENTS(),
         &fleet.recovery_public(),
     );
     let lease = upload_all(&cluster, &address, &fork.all()).await;
     let refused = commit(&cluster, &address, &lease, cluster.changed(&fork)).await;
     assert_refused("a fork", refused, Code::Rollback, &["predecessor"]);
     assert_eq!(points(&fleet).await, 1);
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
 #[tokio::test]
-async fn invariant_e1_a_commit_that_is_overtaken_while_it_runs_hears_of_the_newer_agent() {
+async fn invariant_e1_overtaken_commit_gets_stale_epoch() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let address = fleet.address(2);
     let mut overtaken = 0;
     for round in 0..40_u8 {
-        let files = cluster.seal(&A());
+        let files = cluster.seal(&SAMPLE_CONTENTS());
         let lease = upload_all(&cluster, &address, &files.all()).await;
         let late = commit(&cluster, &address, &lease, cluster.changed(&files));
         let newer = v1::OpenAgentSessionRequest {
@@ -197,12 +197,12 @@ async fn invariant_e1_a_commit_that_is_overtaken_while_it_runs_hears_of_the_newe
             assert_refused("overtaken", late, Code::StaleEpoch, &[]);
             overtaken += 1;
         }
-        cluster.become_another();
+        cluster.new_instance();
         cluster.open_session(&address).await.expect("the newest agent");
     }
     assert!(overtaken > 0, "no commit was overtaken");
     assert_eq!(points(&fleet).await, 40 - overtaken);
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
 fn text(path: &Path) -> &str {
@@ -210,11 +210,11 @@ fn text(path: &Path) -> &str {
 }
 
 #[tokio::test]
-async fn operations_recovery_key_is_followed_word_by_word() {
+async fn operations_recovery_key_runbook_works() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("app.yaml"), "replicas: 3\n").expect("made");
-    let agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     assert_eq!(agent.backup().await, 1);
     let export = fleet.scratch("export").join("harbour-1.srx");
     agent.cli.json(&["backup", "export", "--point", "harbour@1", "--out", text(&export)]).await;
@@ -249,7 +249,7 @@ async fn operations_recovery_key_is_followed_word_by_word() {
     assert_eq!(keys(&recovered.join("kek.key")), keys(&agent.kek()));
     let signing = agent.directory().join("signing.key");
     assert_eq!(keys(&recovered.join("signing.key")), keys(&signing));
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
 /// Reads all files under a directory.
@@ -287,7 +287,7 @@ pub(crate) fn keys_in(file: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 #[tokio::test]
-async fn invariant_k1_no_coordinator_log_or_metric_holds_plaintext_names_contents_or_keys() {
+async fn invariant_k1_logs_and_metrics_hold_no_plaintext() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
     // These words occur nowhere else. Compression cannot hide them, because zstd stores short
@@ -299,7 +299,7 @@ async fn invariant_k1_no_coordinator_log_or_metric_holds_plaintext_names_content
     std::os::unix::fs::symlink("zqlinkgoal", source.join("link")).expect("made");
     // A FIFO causes a warning, which must not include the path.
     rustix::fs::mkfifoat(rustix::fs::CWD, source.join("zqnamefifo"), 0o600.into()).expect("made");
-    let agent = Agent::enrol(&fleet, "harbour", &source, &["keys/**"]).await;
+    let agent = Agent::enroll(&fleet, "harbour", &source, &["keys/**"]).await;
     assert_eq!(agent.backup().await, 1);
     std::fs::write(source.join("zqnameconfig.yaml"), "zqcontentplain again").expect("made");
     assert_eq!(agent.backup().await, 2);
@@ -361,20 +361,20 @@ async fn invariant_k1_no_coordinator_log_or_metric_holds_plaintext_names_content
     // Check that the search works by finding the key in its own file.
     let kek = std::fs::read(agent.kek()).expect("read");
     assert!(needles.iter().any(|(_, needle)| contains(&kek, needle)));
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
 #[tokio::test]
-async fn invariant_k3_sealed_bytes_are_served_as_they_were_sealed() {
+async fn invariant_k3_bundles_are_served_unmodified() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let files = cluster.seal(&A());
+    let files = cluster.seal(&SAMPLE_CONTENTS());
     let address = fleet.address(1);
     let lease = upload_all(&cluster, &address, &files.all()).await;
     let request = cluster.commit_request(&lease, cluster.changed(&files));
     let point = cluster.commit(&address, request).await.expect("committed");
     let viewer = fleet.operator(Role::Viewer);
-    let expect = bundle::Expect::of(fleet.id, cluster.id).signed_by(cluster.signing.public());
+    let expect = bundle::BundleExpectation::of(fleet.id, cluster.id).signed_by(cluster.signing.public());
     for sealed in files.all() {
         let read = read_bundle(&viewer, &fleet.address(3), sealed.id()).await.expect("read");
         assert_eq!(read, sealed.file);

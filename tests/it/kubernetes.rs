@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use tests::cli::Cli;
-use tests::{Agent, KubeServer, Shared};
+use tests::{Agent, KubeServer, SharedFleet};
 
 use crate::kubernetes_restore::restore;
 
@@ -19,17 +19,17 @@ pub(crate) fn source(server: &KubeServer, account: &str, more: &str) -> String {
 }
 
 /// Starts a fleet, an API server and an agent for that cluster.
-pub(crate) async fn world(test: &str, more: &str) -> Option<(Shared, KubeServer, Agent)> {
-    world_with(test, more, &[]).await
+pub(crate) async fn start_cluster(test: &str, more: &str) -> Option<(SharedFleet, KubeServer, Agent)> {
+    start_cluster_with(test, more, &[]).await
 }
 
 /// Starts a fleet, an agent, and an API server with extra flags.
-async fn world_with(test: &str, more: &str, flags: &[&str]) -> Option<(Shared, KubeServer, Agent)> {
+async fn start_cluster_with(test: &str, more: &str, flags: &[&str]) -> Option<(SharedFleet, KubeServer, Agent)> {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let server = KubeServer::start_with(test, &directory, flags).await?;
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let tables = source(&server, "admin", more);
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables).await;
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &directory, &tables).await;
     Some((fleet, server, agent))
 }
 
@@ -58,9 +58,9 @@ pub(crate) async fn items_of(agent: &Agent, sequence: u64) -> Vec<(String, bool)
 }
 
 #[tokio::test]
-async fn kubernetes_collects_what_people_write_and_an_unchanged_cluster_is_no_change() {
+async fn kubernetes_collects_user_objects_and_ignores_noise() {
     let keys = "keys = [\"core/Secret/shop/unseal\"]\nstatus = [\"core/Namespace/shop\"]\n";
-    let Some((_fleet, server, agent)) = world("kubernetes_collects_*", keys).await else { return };
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_collects_*", keys).await else { return };
     let namespace = json!({"metadata": {"name": "shop"}});
     server.create("/api/v1/namespaces", &namespace).await;
     let map = json!({"metadata": {"name": "app"}, "data": {"greeting": "hello"}});
@@ -100,7 +100,7 @@ async fn kubernetes_collects_what_people_write_and_an_unchanged_cluster_is_no_ch
     let app = "/api/v1/namespaces/shop/configmaps/app";
     let mut touched = server.get(app).await;
     touched["metadata"]["annotations"] = json!({"control-plane.alpha.kubernetes.io/leader": "{}"});
-    server.ask("PUT", app, Some(&touched)).await.expect("it is changed");
+    server.request("PUT", app, Some(&touched)).await.expect("it is changed");
     assert_eq!(agent.backup().await, 2);
     let listed = agent.cli.json(&["backup", "list", "--cluster", &agent.cluster]).await;
     let points = listed.as_array().or_else(|| listed["points"].as_array()).expect("points");
@@ -170,7 +170,7 @@ pub(crate) async fn account(server: &KubeServer, name: &str) -> PathBuf {
 
 /// Creates a ServiceAccount with exactly the permissions that `agent rbac` prints for a source with
 /// the extra settings in `more`. Returns its kubeconfig and the source's config table.
-pub(crate) async fn account_with_rights(
+pub(crate) async fn account_with_permissions(
     server: &KubeServer,
     cli: &Cli,
     name: &str,
@@ -209,12 +209,12 @@ pub(crate) async fn account_with_rights(
 }
 
 #[tokio::test]
-async fn kubernetes_printed_rights_are_enough_to_restore() {
-    let test = "kubernetes_printed_rights_are_enough_to_restore";
+async fn kubernetes_printed_permissions_are_enough_to_restore() {
+    let test = "kubernetes_printed_permissions_are_enough_to_restore";
     // Some distributions enable this plugin. Setting `blockOwnerDeletion` then requires permissions
     // on the owner.
     let strict = ["--enable-admission-plugins=OwnerReferencesPermissionEnforcement"];
-    let Some((_fleet, mut server, agent)) = world_with(test, "", &strict).await else { return };
+    let Some((_fleet, mut server, agent)) = start_cluster_with(test, "", &strict).await else { return };
     server.start_controllers();
     let (shop, rights) =
         ("/api/v1/namespaces/shop", "/apis/rbac.authorization.k8s.io/v1/namespaces/shop");
@@ -242,7 +242,7 @@ async fn kubernetes_printed_rights_are_enough_to_restore() {
     let mut pod = server.get(&debugged).await;
     pod["spec"]["ephemeralContainers"] = json!([{"name": "shell", "image": "sh:1"}]);
     let door = format!("{debugged}/ephemeralcontainers");
-    server.ask("PUT", &door, Some(&pod)).await.expect("it is debugged");
+    server.request("PUT", &door, Some(&pod)).await.expect("it is debugged");
     let owner = server.get(&format!("{shop}/configmaps/free")).await["metadata"]["uid"].clone();
     let owned = json!({"metadata": {"name": "owned", "ownerReferences": [{"apiVersion": "v1",
         "kind": "ConfigMap", "name": "free", "uid": owner, "blockOwnerDeletion": true}]}});
@@ -250,7 +250,7 @@ async fn kubernetes_printed_rights_are_enough_to_restore() {
     assert_eq!(agent.backup().await, 1);
 
     let (kubeconfig, _) =
-        account_with_rights(&server, &agent.cli, "restorer", "", &["--restore"]).await;
+        account_with_permissions(&server, &agent.cli, "restorer", "", &["--restore"]).await;
     server.delete(&format!("{debugged}?gracePeriodSeconds=0")).await;
     for path in ["configmaps/fixed", "secrets/db", "secrets/owned"] {
         server.delete(&format!("{shop}/{path}")).await;
@@ -281,7 +281,7 @@ async fn kubernetes_printed_rights_are_enough_to_restore() {
 }
 
 #[tokio::test]
-async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
+async fn kubernetes_printed_permissions_suffice_and_gaps_are_named() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let test = "kubernetes_printed_rights_*";
     let Some(server) = KubeServer::start(test, &directory).await else { return };
@@ -291,12 +291,12 @@ async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
     let settings = json!({"metadata": {"name": "settings"}, "data": {"k": "1"}});
     server.create("/api/v1/namespaces/strongroom/configmaps", &settings).await;
 
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let tables = format!(
         "[[sources]]\nkind = \"kubernetes\"\non_change = false\nkubeconfig = \"{}\"\n",
         kubeconfig.display()
     );
-    let mut agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables).await;
+    let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &directory, &tables).await;
     let (config, admin) = (agent.config(), server.kubeconfig("admin"));
     let text = |path: &Path| path.to_str().expect("test paths are UTF-8").to_owned();
     let (config, admin) = (text(&config), text(&admin));
@@ -392,7 +392,7 @@ async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
         listed.to_string().contains("source-forbidden")
     };
     let deadline = std::time::Duration::from_secs(120);
-    tests::wait::until_in(deadline, "with it all is followed", async || {
+    tests::wait::until_with_timeout(deadline, "with it all is followed", async || {
         (!of_rights().await).then_some(())
     })
     .await;

@@ -4,16 +4,16 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
-use tests::wait::{until, until_in};
-use tests::{Agent, Fault, KubeProxy, KubeServer, Shared};
+use tests::wait::{until, until_with_timeout};
+use tests::{Agent, KubeProxyFault, KubeProxy, KubeServer, SharedFleet};
 
 use crate::kubernetes::{items, items_of, newest};
 
 /// Maximum time from an acknowledged change until the test sees it in a backup: ten seconds, plus
 /// slack for other tests and for the three CLI calls that check it.
-const EXPOSED_MAX: Duration = Duration::from_secs(30);
+const CHANGE_TO_BACKUP_MAX: Duration = Duration::from_secs(30);
 
-async fn holds(agent: &Agent, path: &str) -> bool {
+async fn newest_contains(agent: &Agent, path: &str) -> bool {
     newest(agent).await > 0 && items(agent).await.iter().any(|(item, _)| item == path)
 }
 
@@ -23,23 +23,23 @@ fn tables(server: &KubeServer) -> String {
 }
 
 #[tokio::test]
-async fn kubernetes_a_change_is_in_a_point_within_seconds_and_quiet_asks_for_nothing() {
+async fn kubernetes_a_change_triggers_backup_without_polling() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let test = "kubernetes_a_change_is_in_a_point_*";
     let Some(mut server) = KubeServer::start(test, &directory).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
-    let fleet = Shared::fleet().await;
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables(&server)).await;
+    let fleet = SharedFleet::fleet().await;
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &directory, &tables(&server)).await;
     until("the first point is made by itself", async || {
-        holds(&agent, "core/Namespace/shop").await.then_some(())
+        newest_contains(&agent, "core/Namespace/shop").await.then_some(())
     })
     .await;
 
     let map = |name: &str, value: &str| json!({"metadata": {"name": name}, "data": {"k": value}});
     let maps = "/api/v1/namespaces/shop/configmaps";
     server.create(maps, &map("late", "1")).await;
-    until_in(EXPOSED_MAX, "the change is in a point", async || {
-        holds(&agent, "core/ConfigMap/shop/late").await.then_some(())
+    until_with_timeout(CHANGE_TO_BACKUP_MAX, "the change is in a point", async || {
+        newest_contains(&agent, "core/ConfigMap/shop/late").await.then_some(())
     })
     .await;
 
@@ -62,8 +62,8 @@ async fn kubernetes_a_change_is_in_a_point_within_seconds_and_quiet_asks_for_not
     storm.buffer_unordered(16).collect::<()>().await;
     let stormed = begun.elapsed().as_secs();
     server.create(maps, &map("last", "1")).await;
-    until_in(EXPOSED_MAX, "the end of the storm is in a point", async || {
-        holds(&agent, "core/ConfigMap/shop/last").await.then_some(())
+    until_with_timeout(CHANGE_TO_BACKUP_MAX, "the end of the storm is in a point", async || {
+        newest_contains(&agent, "core/ConfigMap/shop/last").await.then_some(())
     })
     .await;
     let made = newest(&agent).await - before;
@@ -72,15 +72,15 @@ async fn kubernetes_a_change_is_in_a_point_within_seconds_and_quiet_asks_for_not
     // After the server restarts, objects of a newly defined kind are backed up.
     server.kill_server();
     server.start_server().await;
-    server.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition()).await;
+    server.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &boat_crd()).await;
     let boat = json!({"apiVersion": "example.com/v1", "kind": "Boat",
         "metadata": {"name": "one"}, "spec": {"length": 7}});
     until("boats are served", async || {
-        server.ask("POST", "/apis/example.com/v1/namespaces/shop/boats", Some(&boat)).await.ok()
+        server.request("POST", "/apis/example.com/v1/namespaces/shop/boats", Some(&boat)).await.ok()
     })
     .await;
     until("the boat is in a point", async || {
-        holds(&agent, "example.com/Boat/shop/one").await.then_some(())
+        newest_contains(&agent, "example.com/Boat/shop/one").await.then_some(())
     })
     .await;
 }
@@ -88,21 +88,21 @@ async fn kubernetes_a_change_is_in_a_point_within_seconds_and_quiet_asks_for_not
 /// A server that has just started or accepted a CRD may omit kinds from discovery. They must not be
 /// treated as empty.
 #[tokio::test]
-async fn kubernetes_a_kind_that_the_server_does_not_name_yet_is_waited_for() {
+async fn kubernetes_a_kind_missing_from_discovery_is_awaited() {
     const BOAT: &str = "example.com/Boat/shop/one";
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let test = "kubernetes_a_kind_that_the_server_*";
     let Some(server) = KubeServer::start(test, &directory).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
-    server.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition()).await;
+    server.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &boat_crd()).await;
     let boat = json!({"apiVersion": "example.com/v1", "kind": "Boat", "metadata": {"name": "one"}});
     until("boats are served", async || {
-        server.ask("POST", "/apis/example.com/v1/namespaces/shop/boats", Some(&boat)).await.ok()
+        server.request("POST", "/apis/example.com/v1/namespaces/shop/boats", Some(&boat)).await.ok()
     })
     .await;
     let proxy = KubeProxy::start(&server).await;
     let hide = |times| {
-        let hidden = Fault::Replace("\"kind\":\"Boat\"".to_owned(), "\"is\":\"hidden\"".to_owned());
+        let hidden = KubeProxyFault::Replace("\"kind\":\"Boat\"".to_owned(), "\"is\":\"hidden\"".to_owned());
         proxy.add(&["GET /apis$"], times, hidden);
     };
     let kubeconfig = proxy.kubeconfig();
@@ -112,11 +112,11 @@ async fn kubernetes_a_kind_that_the_server_does_not_name_yet_is_waited_for() {
             kubeconfig.display()
         )
     };
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
 
     // A watching agent takes no backup until the kind appears.
     hide(3);
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables("")).await;
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &directory, &tables("")).await;
     until("a point", async || (newest(&agent).await > 0).then_some(())).await;
     assert!(items_of(&agent, 1).await.iter().any(|(path, _)| path == BOAT));
     assert!(proxy.seen(&["GET /apis"]).len() > 3);
@@ -125,7 +125,7 @@ async fn kubernetes_a_kind_that_the_server_does_not_name_yet_is_waited_for() {
     // A listing agent also waits, and marks the backup incomplete if the kind never appears.
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let agent =
-        Agent::enrol_with(&fleet, "island", &directory, &tables("on_change = false\n")).await;
+        Agent::enroll_with(&fleet, "island", &directory, &tables("on_change = false\n")).await;
     let listed = async || {
         agent.cli.json(&["backup", "list", "--cluster", "island", "--limit", "1"]).await.to_string()
     };
@@ -142,27 +142,27 @@ async fn kubernetes_a_kind_that_the_server_does_not_name_yet_is_waited_for() {
 /// Some kinds can be listed but not watched. They are backed up without repeated listing, and do
 /// not prevent watching the others.
 #[tokio::test]
-async fn kubernetes_a_kind_that_nobody_may_watch_is_listed_beside_those_that_are_followed() {
+async fn kubernetes_a_kind_without_watch_is_listed_once() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let test = "kubernetes_a_kind_that_nobody_*";
     let Some(server) = KubeServer::start(test, &directory).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let proxy = KubeProxy::start(&server).await;
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let tables = format!(
         "[[sources]]\nkind = \"kubernetes\"\nkubeconfig = \"{}\"\neverything = true\n\
          include = [\"core/ComponentStatus\", \"core/ConfigMap/shop/**\"]\n",
         proxy.kubeconfig().display()
     );
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables).await;
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &directory, &tables).await;
     until("the first point is made by itself", async || {
-        holds(&agent, "core/ComponentStatus/etcd-0").await.then_some(())
+        newest_contains(&agent, "core/ComponentStatus/etcd-0").await.then_some(())
     })
     .await;
     let map = json!({"metadata": {"name": "late"}, "data": {"k": "1"}});
     server.create("/api/v1/namespaces/shop/configmaps", &map).await;
-    until_in(EXPOSED_MAX, "the change is in a point", async || {
-        holds(&agent, "core/ConfigMap/shop/late").await.then_some(())
+    until_with_timeout(CHANGE_TO_BACKUP_MAX, "the change is in a point", async || {
+        newest_contains(&agent, "core/ConfigMap/shop/late").await.then_some(())
     })
     .await;
     assert!(items(&agent).await.iter().any(|(path, _)| path == "core/ComponentStatus/etcd-0"));
@@ -172,7 +172,7 @@ async fn kubernetes_a_kind_that_nobody_may_watch_is_listed_beside_those_that_are
 }
 
 /// Returns the capture time of each backup in Unix milliseconds.
-async fn taken(agent: &Agent) -> Vec<u64> {
+async fn capture_times(agent: &Agent) -> Vec<u64> {
     let listed = agent.cli.json(&["backup", "list", "--cluster", &agent.cluster]).await;
     let points = listed.as_array().or_else(|| listed["points"].as_array()).cloned();
     let taken = |point: &Value| point["taken_ms"].as_u64().expect("a time");
@@ -182,26 +182,26 @@ async fn taken(agent: &Agent) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn schedule_of_an_agent_makes_points_by_itself_and_one_for_all_that_were_missed() {
+async fn schedule_of_an_agent_catches_up_once() {
     const PERIOD_MS: u64 = 5000;
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let Some(server) = KubeServer::start("schedule_of_an_agent_*", &directory).await else {
         return;
     };
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let schedule = "[backups]\nschedule = \"*/5 * * * * *\"\njitter_seconds = 0\n";
     // Watching is disabled, so changes alone trigger no backup.
     let tables = schedule.to_owned() + &crate::kubernetes::source(&server, "admin", "");
-    let mut agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables).await;
-    until("the first points", async || (taken(&agent).await.len() >= 2).then_some(())).await;
+    let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &directory, &tables).await;
+    until("the first points", async || (capture_times(&agent).await.len() >= 2).then_some(())).await;
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "late"}})).await;
     until("the next one holds it", async || {
-        holds(&agent, "core/Namespace/late").await.then_some(())
+        newest_contains(&agent, "core/Namespace/late").await.then_some(())
     })
     .await;
 
     agent.kill();
-    let before = taken(&agent).await;
+    let before = capture_times(&agent).await;
     let last = *before.last().expect("points");
     until("some times are missed", async || {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).ok()?;
@@ -210,7 +210,7 @@ async fn schedule_of_an_agent_makes_points_by_itself_and_one_for_all_that_were_m
     .await;
     agent.start().await;
     let after = until("it goes on", async || {
-        let taken = taken(&agent).await;
+        let taken = capture_times(&agent).await;
         (taken.len() >= before.len() + 3).then_some(taken)
     })
     .await;
@@ -222,7 +222,7 @@ async fn schedule_of_an_agent_makes_points_by_itself_and_one_for_all_that_were_m
 }
 
 /// Returns a CRD for the `Boat` kind.
-pub(crate) fn definition() -> Value {
+pub(crate) fn boat_crd() -> Value {
     json!({
         "metadata": {"name": "boats.example.com"},
         "spec": {

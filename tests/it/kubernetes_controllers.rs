@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tests::wait::until_in;
-use tests::{Agent, Fault, KubeProxy, KubeServer, Shared, until};
+use tests::wait::until_with_timeout;
+use tests::{Agent, KubeProxyFault, KubeProxy, KubeServer, SharedFleet, until};
 use tokio::sync::Notify;
 
-use crate::kubernetes::{account_with_rights, items, newest};
+use crate::kubernetes::{account_with_permissions, items, newest};
 
 const MAPS: &str = "/api/v1/namespaces/nv/configmaps";
 const SECRETS: &str = "/api/v1/namespaces/nv/secrets";
@@ -34,7 +34,7 @@ async fn findings(agent: &Agent) -> Vec<(String, String)> {
     listed.as_array().expect("a list").iter().map(finding).collect()
 }
 
-async fn found(agent: &Agent, kind: &str) -> Option<String> {
+async fn finding_message(agent: &Agent, kind: &str) -> Option<String> {
     findings(agent).await.into_iter().find(|(known, _)| known == kind).map(|(_, message)| message)
 }
 
@@ -44,7 +44,7 @@ fn secret(key: &str) -> Value {
 }
 
 #[tokio::test]
-async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_the_lease() {
+async fn invariant_e1_a_controller_is_restored_once() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let test = "invariant_e1_a_controller_*";
     let Some(server) = KubeServer::start(test, &directory).await else { return };
@@ -61,7 +61,7 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
     server.create("/apis/apps/v1/namespaces/nv/deployments", &deployment).await;
     set_ready(&server, 3).await;
 
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let controllers = "[[sources.controllers]]\nname = \"guard\"\n\
          workload = \"apps/Deployment/nv/controller\"\n\
          objects = [\"core/ConfigMap/nv/rule-*\", \"core/Secret/nv/store\"]\n\
@@ -69,9 +69,9 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
          key_secret = \"core/Secret/nv/store\"\nauto_restore = \"on_empty\"\n";
     // Use exactly the permissions that `agent rbac` prints.
     let cli = fleet.admin_cli();
-    let (_, tables) = account_with_rights(&server, &cli, "guardian", controllers, &[]).await;
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables).await;
-    until_in(DEADLINE, "the advice that is not followed is told", async || {
+    let (_, tables) = account_with_permissions(&server, &cli, "guardian", controllers, &[]).await;
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &directory, &tables).await;
+    until_with_timeout(DEADLINE, "the advice that is not followed is told", async || {
         let kinds: Vec<String> = findings(&agent).await.into_iter().map(|found| found.0).collect();
         let weak = ["not-spread", "no-volume", "no-init-config"];
         weak.iter().all(|weak| kinds.contains(&format!("controller-{weak}"))).then_some(kinds)
@@ -84,7 +84,7 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
     });
 
     // These findings do not need a backup, so wait for one before deleting anything.
-    until_in(DEADLINE, "a point holds what the controller has", async || {
+    until_with_timeout(DEADLINE, "a point holds what the controller has", async || {
         let is_kept = newest(&agent).await > 0;
         (is_kept && items(&agent).await.iter().any(|(path, _)| path.ends_with("rule-3")))
             .then_some(())
@@ -97,11 +97,11 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
         server.delete(&format!("{MAPS}/rule-{number}")).await;
     }
     server.apply(&format!("{SECRETS}/store"), &secret("bmV3")).await;
-    until_in(DEADLINE, "that it stopped is told", async || {
-        found(&agent, "controller-stopped").await
+    until_with_timeout(DEADLINE, "that it stopped is told", async || {
+        finding_message(&agent, "controller-stopped").await
     })
     .await;
-    assert!(found(&agent, "controller-restored").await.is_none());
+    assert!(finding_message(&agent, "controller-restored").await.is_none());
 
     // The controller returns while another agent holds the Lease and renews it every second.
     let lease = |turn: u32| {
@@ -117,10 +117,10 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
         server.apply(&path, &lease(turn)).await;
         assert!(!server.has(&format!("{MAPS}/rule-1")).await, "restored beside another agent");
     }
-    assert!(found(&agent, "controller-stopped").await.is_none());
+    assert!(finding_message(&agent, "controller-stopped").await.is_none());
     // The other agent now stops renewing.
-    let told = until_in(DEADLINE, "the objects are back, and that is told", async || {
-        found(&agent, "controller-restored").await
+    let told = until_with_timeout(DEADLINE, "the objects are back, and that is told", async || {
+        finding_message(&agent, "controller-restored").await
     })
     .await;
     for number in 1..=3 {
@@ -149,13 +149,13 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
     let events = agent.log().events();
     let restored = events.iter().filter(|event| event.is("controller_restored")).count();
     assert_eq!(restored, 1);
-    until_in(DEADLINE, "the newest point holds them again", async || {
+    until_with_timeout(DEADLINE, "the newest point holds them again", async || {
         let has = |items: &[(String, bool)]| items.iter().any(|(path, _)| path.ends_with("rule-1"));
         (newest(&agent).await > 0 && has(&items(&agent).await)).then_some(())
     })
     .await;
-    until_in(DEADLINE, "it is empty no more", async || {
-        found(&agent, "controller-empty").await.is_none().then_some(())
+    until_with_timeout(DEADLINE, "it is empty no more", async || {
+        finding_message(&agent, "controller-empty").await.is_none().then_some(())
     })
     .await;
 }
@@ -172,7 +172,7 @@ fn workload(name: &str, replicas: u64, pod: &Value) -> Value {
 }
 
 /// Starts an API server with the namespace `nv` and a ready Deployment named `controller`.
-async fn nv(test: &str) -> Option<(Shared, KubeServer, KubeProxy, std::path::PathBuf)> {
+async fn start_controller_cluster(test: &str) -> Option<(SharedFleet, KubeServer, KubeProxy, std::path::PathBuf)> {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let server = KubeServer::start(test, &directory).await?;
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "nv"}})).await;
@@ -180,7 +180,7 @@ async fn nv(test: &str) -> Option<(Shared, KubeServer, KubeProxy, std::path::Pat
     server.create("/apis/apps/v1/namespaces/nv/deployments", &deployment).await;
     set_ready(&server, 3).await;
     let proxy = KubeProxy::start(&server).await;
-    Some((Shared::fleet().await, server, proxy, directory))
+    Some((SharedFleet::fleet().await, server, proxy, directory))
 }
 
 fn source(proxy: &KubeProxy, controllers: &str) -> String {
@@ -200,9 +200,9 @@ async fn has_finding(agent: &Agent, kind: &str, controller: &str) -> bool {
 }
 
 #[tokio::test]
-async fn kubernetes_controllers_that_would_not_survive_are_told_and_maintenance_is_not() {
+async fn kubernetes_controllers_at_risk_are_reported_unlike_maintenance() {
     let test = "kubernetes_controllers_that_would_not_*";
-    let Some((fleet, server, proxy, directory)) = nv(test).await else { return };
+    let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else { return };
     // This workload has a spread constraint and a volume, but only two replicas, both on one node.
     let apart = json!({"topologySpreadConstraints": [{"maxSkew": 1, "whenUnsatisfiable":
         "ScheduleAnyway", "topologyKey": "kubernetes.io/hostname"}]});
@@ -239,14 +239,14 @@ async fn kubernetes_controllers_that_would_not_survive_are_told_and_maintenance_
          [[sources.controllers]]\nname = \"away\"\nworkload = \"apps/Deployment/nv/away\"\n\
          [[sources.controllers]]\nname = \"guard\"\nworkload = \"apps/Deployment/nv/controller\"\n";
     let agent =
-        Agent::enrol_with(&fleet, fleet.cluster(), &directory, &source(&proxy, controllers)).await;
+        Agent::enroll_with(&fleet, fleet.cluster(), &directory, &source(&proxy, controllers)).await;
     for (kind, controller) in [
         ("controller-few-replicas", "store"),
         ("controller-on-one-node", "store"),
         ("controller-key-secret-not-kept", "store"),
         ("controller-missing", "away"),
     ] {
-        until_in(DEADLINE, kind, async || {
+        until_with_timeout(DEADLINE, kind, async || {
             has_finding(&agent, kind, controller).await.then_some(())
         })
         .await;
@@ -258,7 +258,7 @@ async fn kubernetes_controllers_that_would_not_survive_are_told_and_maintenance_
     // One workload is scaled to zero on purpose, and the other fails just afterward.
     set_store(0, 0).await;
     set_ready(&server, 0).await;
-    until_in(DEADLINE, "that it fell is told", async || {
+    until_with_timeout(DEADLINE, "that it fell is told", async || {
         has_finding(&agent, "controller-stopped", "guard").await.then_some(())
     })
     .await;
@@ -266,12 +266,12 @@ async fn kubernetes_controllers_that_would_not_survive_are_told_and_maintenance_
     assert!(!has_finding(&agent, "controller-few-replicas", "store").await);
 }
 
-const GUARD: &str = "[[sources.controllers]]\nname = \"guard\"\n\
+const GUARD_CONTROLLER_CONFIG: &str = "[[sources.controllers]]\nname = \"guard\"\n\
      workload = \"apps/Deployment/nv/controller\"\nauto_restore = \"on_empty\"\n\
      objects = [\"core/ConfigMap/nv/rule-*\", \"core/ServiceAccount/nv/robot\"]\n";
 const ACCOUNTS: &str = "/api/v1/namespaces/nv/serviceaccounts";
 
-/// Backs up the objects that [`GUARD`] monitors, then deletes them while the controller is down.
+/// Backs up the objects that [`GUARD_CONTROLLER_CONFIG`] monitors, then deletes them while the controller is down.
 async fn lose_everything(server: &KubeServer, agent: &Agent) {
     server.create(MAPS, &json!({"metadata": {"name": "rule-1"}, "data": {"deny": "all"}})).await;
     server.create(ACCOUNTS, &json!({"metadata": {"name": "robot"}})).await;
@@ -284,8 +284,8 @@ async fn lose_everything(server: &KubeServer, agent: &Agent) {
     })
     .await;
     set_ready(server, 0).await;
-    until_in(DEADLINE, "that it stopped is told", async || {
-        found(agent, "controller-stopped").await
+    until_with_timeout(DEADLINE, "that it stopped is told", async || {
+        finding_message(agent, "controller-stopped").await
     })
     .await;
     server.delete(&format!("{MAPS}/rule-1")).await;
@@ -293,14 +293,14 @@ async fn lose_everything(server: &KubeServer, agent: &Agent) {
 }
 
 #[tokio::test]
-async fn kubernetes_a_restore_by_itself_that_fails_is_told_and_tried_again() {
+async fn kubernetes_a_failed_auto_restore_is_retried() {
     let test = "kubernetes_a_restore_by_itself_*";
-    let Some((fleet, server, proxy, directory)) = nv(test).await else { return };
+    let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else { return };
     let agent =
-        Agent::enrol_with(&fleet, fleet.cluster(), &directory, &source(&proxy, GUARD)).await;
+        Agent::enroll_with(&fleet, fleet.cluster(), &directory, &source(&proxy, GUARD_CONTROLLER_CONFIG)).await;
     lose_everything(&server, &agent).await;
     // Without the hold, retention could prune this backup in favor of later ones.
-    until_in(DEADLINE, "the point that has it all is held", async || {
+    until_with_timeout(DEADLINE, "the point that has it all is held", async || {
         let holds = agent.cli.json(&["backup", "holds"]).await.to_string();
         holds.contains(&format!("\"{}@", agent.cluster)).then_some(())
     })
@@ -308,45 +308,45 @@ async fn kubernetes_a_restore_by_itself_that_fails_is_told_and_tried_again() {
     let refused = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
         "message": "admission webhook \"w\" denied the request: not now", "reason": "Forbidden",
         "code": 403});
-    proxy.add(&["POST", "/configmaps?"], 1, Fault::Refuse(403, refused));
+    proxy.add(&["POST", "/configmaps?"], 1, KubeProxyFault::Refuse(403, refused));
     set_ready(&server, 3).await;
-    let words = until_in(DEADLINE, "that it failed is told", async || {
-        found(&agent, "controller-restore-failed").await
+    let words = until_with_timeout(DEADLINE, "that it failed is told", async || {
+        finding_message(&agent, "controller-restore-failed").await
     })
     .await;
     assert!(words.contains("PARTIAL") && !words.contains("rule-1"), "{words}");
     // Everything except the rejected object has been restored.
     assert!(server.has(&format!("{ACCOUNTS}/robot")).await);
-    until_in(DEADLINE, "the rest is back", async || found(&agent, "controller-restored").await)
+    until_with_timeout(DEADLINE, "the rest is back", async || finding_message(&agent, "controller-restored").await)
         .await;
     assert_eq!(server.get(&format!("{MAPS}/rule-1")).await["data"]["deny"], "all");
-    until_in(DEADLINE, "the failure is over", async || {
-        found(&agent, "controller-restore-failed").await.is_none().then_some(())
+    until_with_timeout(DEADLINE, "the failure is over", async || {
+        finding_message(&agent, "controller-restore-failed").await.is_none().then_some(())
     })
     .await;
 }
 
 #[tokio::test]
-async fn invariant_e1_an_agent_that_is_overtaken_in_a_restore_begins_no_further_phase() {
+async fn invariant_e1_superseded_agent_stops_restore_between_phases() {
     let test = "invariant_e1_an_agent_that_is_overtaken_*";
-    let Some((fleet, server, proxy, directory)) = nv(test).await else { return };
+    let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else { return };
     let mut agent =
-        Agent::enrol_with(&fleet, fleet.cluster(), &directory, &source(&proxy, GUARD)).await;
+        Agent::enroll_with(&fleet, fleet.cluster(), &directory, &source(&proxy, GUARD_CONTROLLER_CONFIG)).await;
     lose_everything(&server, &agent).await;
     let go_on = Arc::new(Notify::new());
-    proxy.add(&["POST", "/configmaps?"], 1, Fault::Held(go_on.clone()));
+    proxy.add(&["POST", "/configmaps?"], 1, KubeProxyFault::Held(go_on.clone()));
     set_ready(&server, 3).await;
-    until_in(DEADLINE, "the first phase begins", async || {
+    until_with_timeout(DEADLINE, "the first phase begins", async || {
         (!proxy.seen(&["POST", "/configmaps?"]).is_empty()).then_some(())
     })
     .await;
     // A new installation elsewhere takes over as the cluster's agent. It has automatic restore
     // disabled.
-    let mut newer = agent.twin(|config| config.replace("\"on_empty\"", "\"never\""));
+    let mut newer = agent.second_installation(|config| config.replace("\"on_empty\"", "\"never\""));
     newer.start().await;
     newer.backup().await;
     go_on.notify_one();
-    until_in(DEADLINE, "the older one ends", async || agent.ended()).await;
+    until_with_timeout(DEADLINE, "the older one ends", async || agent.exit_status()).await;
     // The phase in progress finished, but the later phase for ServiceAccounts never started.
     assert!(server.has(&format!("{MAPS}/rule-1")).await);
     assert!(!server.has(&format!("{ACCOUNTS}/robot")).await, "{}", agent.log().tail());
@@ -355,25 +355,25 @@ async fn invariant_e1_an_agent_that_is_overtaken_in_a_restore_begins_no_further_
 
 /// Any agent raises a finding when its last backup is older than the configured limit.
 #[tokio::test]
-async fn kubernetes_points_too_old_are_told_by_an_agent_and_taken_back() {
+async fn kubernetes_points_too_old_finding_raises_and_clears() {
     if let Err(why) = tests::skip::faketime() {
         return tests::skip::skip("kubernetes_points_too_old_*", &why);
     }
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let files = fleet.scratch("files");
     std::fs::write(files.join("conf"), "a = 1\n").expect("a file");
     let tables = format!(
         "[backups]\nschedule = \"never\"\nstale_after_hours = 30\n[[sources]]\nkind = \"directory\"\npath = \"{}\"\n",
         files.display()
     );
-    let mut agent = Agent::enrol_with(&fleet, fleet.cluster(), &files, &tables).await;
+    let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &files, &tables).await;
     assert_eq!(agent.backup().await, 1);
-    let is_told = async |agent: &Agent| found(agent, "points-too-old").await;
+    let is_told = async |agent: &Agent| finding_message(agent, "points-too-old").await;
     for (hours_ahead, expected) in [(31, true), (29, false)] {
         agent.kill();
         agent.set_clock_ahead(hours_ahead);
         agent.start().await;
-        until_in(DEADLINE, "what is told fits the clock", async || {
+        until_with_timeout(DEADLINE, "what is told fits the clock", async || {
             (is_told(&agent).await.is_some() == expected).then_some(())
         })
         .await;
@@ -401,21 +401,21 @@ async fn lose_the_volume(agent: &mut Agent) {
 }
 
 #[tokio::test]
-async fn kubernetes_an_agent_on_an_empty_volume_restores_what_fell_and_not_what_was_taken_away() {
+async fn kubernetes_an_agent_without_state_restores_only_outages() {
     let test = "kubernetes_an_agent_on_an_empty_volume_*";
-    let Some((fleet, server, proxy, directory)) = nv(test).await else { return };
+    let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else { return };
     let mut agent =
-        Agent::enrol_with(&fleet, fleet.cluster(), &directory, &source(&proxy, GUARD)).await;
+        Agent::enroll_with(&fleet, fleet.cluster(), &directory, &source(&proxy, GUARD_CONTROLLER_CONFIG)).await;
     lose_everything(&server, &agent).await;
     lose_the_volume(&mut agent).await;
     set_ready(&server, 3).await;
     agent.start().await;
-    until_in(DEADLINE, "they are back", async || found(&agent, "controller-restored").await).await;
+    until_with_timeout(DEADLINE, "they are back", async || finding_message(&agent, "controller-restored").await).await;
     assert_eq!(server.get(&format!("{MAPS}/rule-1")).await["data"]["deny"], "all");
     assert!(server.has(&format!("{ACCOUNTS}/robot")).await);
 
     // Delete the objects deliberately while the controller is running.
-    until_in(DEADLINE, "all is well", async || {
+    until_with_timeout(DEADLINE, "all is well", async || {
         let is_kept = items(&agent).await.iter().any(|(path, _)| path.ends_with("robot"));
         let kinds = findings(&agent).await;
         let is_trouble = |kind: &str| ["controller-empty", "controller-stopped"].contains(&kind);
@@ -426,8 +426,8 @@ async fn kubernetes_an_agent_on_an_empty_volume_restores_what_fell_and_not_what_
     server.delete(&format!("{ACCOUNTS}/robot")).await;
     lose_the_volume(&mut agent).await;
     agent.start().await;
-    let told = until_in(DEADLINE, "a person is asked", async || {
-        found(&agent, "controller-in-doubt").await
+    let told = until_with_timeout(DEADLINE, "a person is asked", async || {
+        finding_message(&agent, "controller-in-doubt").await
     })
     .await;
     assert!(told.contains("but not in newer backups"), "{told}");

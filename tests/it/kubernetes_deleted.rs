@@ -5,26 +5,26 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tests::wait::until;
-use tests::{Fault, KubeProxy, KubeServer};
+use tests::{KubeProxyFault, KubeProxy, KubeServer};
 
-use crate::kubernetes::world;
+use crate::kubernetes::start_cluster;
 use crate::kubernetes_restore::{arguments_by, note, outcome, restore};
 
 const SHOP: &str = "/api/v1/namespaces/shop";
 const WORKLOADS: &str = "/apis/apps/v1/namespaces/shop";
 
 /// Removes an object's finalizers so that its deletion completes.
-async fn let_go(server: &KubeServer, path: &str) {
+async fn remove_finalizers(server: &KubeServer, path: &str) {
     let mut object = server.get(path).await;
     object["metadata"]["finalizers"] = json!([]);
-    server.ask("PUT", path, Some(&object)).await.expect("nobody keeps it");
+    server.request("PUT", path, Some(&object)).await.expect("nobody keeps it");
     assert!(!server.has(path).await, "{path}");
 }
 
 #[tokio::test]
-async fn kubernetes_what_was_being_deleted_stays_deleted_until_it_is_asked_for() {
+async fn kubernetes_terminating_objects_are_skipped_unless_included() {
     let test = "kubernetes_what_was_being_deleted_*";
-    let Some((_fleet, server, agent)) = world(test, "").await else { return };
+    let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     for name in ["shop", "gone"] {
         server.create("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await;
     }
@@ -55,7 +55,7 @@ async fn kubernetes_what_was_being_deleted_stays_deleted_until_it_is_asked_for()
     assert_eq!((&report["totals"]["refused"], &report["totals"]["create"]), (&json!(0), &json!(0)));
 
     for path in &held {
-        let_go(&server, path).await;
+        remove_finalizers(&server, path).await;
     }
     for path in [
         format!("{SHOP}/secrets/owned"),
@@ -66,7 +66,7 @@ async fn kubernetes_what_was_being_deleted_stays_deleted_until_it_is_asked_for()
     }
     let mut namespace = server.get(gone).await;
     namespace["spec"]["finalizers"] = json!([]);
-    server.ask("PUT", &format!("{gone}/finalize"), Some(&namespace)).await.expect("it is empty");
+    server.request("PUT", &format!("{gone}/finalize"), Some(&namespace)).await.expect("it is empty");
     let report = restore(&agent, &server, &[]).await.success().json();
     assert_eq!(outcome(&report, "core/Secret/shop/kept"), "created");
     for (path, why) in [
@@ -103,9 +103,9 @@ async fn kubernetes_what_was_being_deleted_stays_deleted_until_it_is_asked_for()
 }
 
 #[tokio::test]
-async fn kubernetes_a_restore_that_was_cut_off_while_it_made_something_anew_is_ended_by_the_next() {
+async fn kubernetes_a_restore_completes_an_interrupted_recreate() {
     let test = "kubernetes_a_restore_that_was_cut_off_*";
-    let Some((_fleet, mut server, agent)) = world(test, "").await else { return };
+    let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
     server.start_controllers();
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let workload = |name: &str, app: &str| {
@@ -138,7 +138,7 @@ async fn kubernetes_a_restore_that_was_cut_off_while_it_made_something_anew_is_e
         server.create(&format!("{SHOP}/secrets"), &secret).await;
 
         let proxy = KubeProxy::start(&server).await;
-        proxy.add(&parts, 1, Fault::Held(Arc::default()));
+        proxy.add(&parts, 1, KubeProxyFault::Held(Arc::default()));
         let more = ["-n", "shop", "--on-conflict", "recreate"];
         let arguments = arguments_by(&agent, &proxy.kubeconfig(), &more);
         let mut running = agent.cli.command(&arguments).spawn().expect("it starts");

@@ -5,21 +5,21 @@ use std::path::Path;
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::cli::Done;
+use tests::cli::CliOutput;
 use tests::{Agent, KubeServer};
 
-use crate::kubernetes::world;
+use crate::kubernetes::start_cluster;
 use crate::kubernetes_restore::restore;
 
 const MAP: &str = "/api/v1/namespaces/shop/configmaps/app";
 
-async fn both(agent: &Agent, server: &KubeServer, to: &Path, more: &[&str]) -> Done {
+async fn restore_both(agent: &Agent, server: &KubeServer, to: &Path, more: &[&str]) -> CliOutput {
     let to = ["--to", to.to_str().expect("test paths are UTF-8")];
     restore(agent, server, &[&to[..], more].concat()).await
 }
 
 #[tokio::test]
-async fn kubernetes_objects_and_files_come_back_by_one_command() {
+async fn kubernetes_objects_and_files_restore_together() {
     let machine = tempfile::tempdir().expect("a directory can be made");
     std::fs::create_dir(machine.path().join("pki")).expect("made");
     std::fs::write(machine.path().join("pki/ca.key"), "a key").expect("written");
@@ -28,7 +28,7 @@ async fn kubernetes_objects_and_files_come_back_by_one_command() {
         machine.path().display()
     );
     let test = "kubernetes_objects_and_files_*";
-    let Some((_fleet, server, agent)) = world(test, &files).await else { return };
+    let Some((_fleet, server, agent)) = start_cluster(test, &files).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let map = json!({"metadata": {"name": "app"}, "data": {"greeting": "hello"}});
     server.create("/api/v1/namespaces/shop/configmaps", &map).await;
@@ -39,26 +39,26 @@ async fn kubernetes_objects_and_files_come_back_by_one_command() {
         "data": {"greeting": "changed"}});
     server.apply(MAP, &changed).await;
     let out = agent.directory().join("out");
-    let refused = both(&agent, &server, &out, &[]).await;
+    let refused = restore_both(&agent, &server, &out, &[]).await;
     refused.assert_refused("a conflict", Code::Conflict, &["core/ConfigMap/shop/app"]);
     for (more, code, said) in [
         (&["--on-conflict", "recreate"][..], Code::InvalidArgument, "recreate"),
         (&["--kind", "ConfigMap"], Code::NothingMatches, "directory"),
         (&["--source", "machine"], Code::NothingMatches, "kubernetes"),
     ] {
-        let refused = both(&agent, &server, &out, more).await;
+        let refused = restore_both(&agent, &server, &out, more).await;
         refused.assert_refused(&format!("{more:?}"), code, &[said]);
     }
     assert!(!out.exists());
 
-    let looked = both(&agent, &server, &out, &["--dry-run"]).await.success().json();
+    let looked = restore_both(&agent, &server, &out, &["--dry-run"]).await.success().json();
     let targets = looked["targets"].as_array().expect("targets");
     let kinds: Vec<&Value> = targets.iter().map(|target| &target["target"]).collect();
     assert_eq!(kinds, ["directory", "kubernetes"], "files come first");
     assert_eq!(targets[1]["totals"]["conflict"], 1);
     assert!(!out.exists());
 
-    let done = both(&agent, &server, &out, &["--on-conflict", "overwrite"]).await;
+    let done = restore_both(&agent, &server, &out, &["--on-conflict", "overwrite"]).await;
     let report = done.success().json();
     assert_eq!(report["changed"], true);
     // A single file source is restored without a subdirectory for its name.
@@ -70,6 +70,6 @@ async fn kubernetes_objects_and_files_come_back_by_one_command() {
     assert!(cluster["safety_file"].is_string(), "{cluster}");
     assert!(files["compared"].as_u64() > Some(0) && cluster["compared"].as_u64() > Some(0));
 
-    let again = both(&agent, &server, &out, &[]).await.success().json();
+    let again = restore_both(&agent, &server, &out, &[]).await.success().json();
     assert_eq!(again["changed"], false, "{again}");
 }

@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::kubernetes::world;
+use crate::kubernetes::start_cluster;
 use crate::kubernetes_restore::{note, outcome, restore};
 
 #[tokio::test]
-async fn kubernetes_overwritten_objects_keep_the_finalizers_that_they_have() {
+async fn kubernetes_overwritten_objects_keep_current_finalizers() {
     let test = "kubernetes_overwritten_objects_keep_the_finalizers_*";
-    let Some((_fleet, server, agent)) = world(test, "").await else { return };
+    let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     let maps = "/api/v1/namespaces/default/configmaps";
     let [gone, since] = ["example.com/detach", "example.com/delete-the-bucket"];
     let cases = [
@@ -28,7 +28,7 @@ async fn kubernetes_overwritten_objects_keep_the_finalizers_that_they_have() {
         let mut map = server.get(&path).await;
         map["metadata"]["finalizers"] = now.clone();
         map["data"] = json!({"k": "2", "more": "1"});
-        server.ask("PUT", &path, Some(&map)).await.expect("it is changed");
+        server.request("PUT", &path, Some(&map)).await.expect("it is changed");
     }
     let report = restore(&agent, &server, &["--on-conflict", "overwrite"]).await.success().json();
     for (name, _, now) in &cases {

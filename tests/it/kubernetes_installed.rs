@@ -6,11 +6,11 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use tests::binary::{strongroom, workspace};
-use tests::cli::forget_settings;
+use tests::cli::clear_inherited_env;
 use tests::metrics::get;
 use tests::ports::Port;
 use tests::process::Process;
-use tests::{Cli, Founded, Host, KubeServer, until};
+use tests::{Cli, BootstrappedFleet, CoordinatorHost, KubeServer, until};
 
 fn objects() -> Vec<Value> {
     let path = workspace().join("deploy/kubernetes/agent.yaml");
@@ -48,17 +48,17 @@ async fn kubernetes_agent_manifest_is_accepted_by_a_real_server() {
         };
         let name = object["metadata"]["name"].as_str().expect("a name");
         let path = format!("{collection}/{name}?{strictly}");
-        let tried = server.ask("PATCH", &path, Some(&object)).await;
+        let tried = server.request("PATCH", &path, Some(&object)).await;
         tried.unwrap_or_else(|error| panic!("{path}: {error:?}"));
     }
     let template = &of_kind("Deployment")["spec"]["template"];
     let pod = json!({"metadata": {"name": "agent"}, "spec": template["spec"]});
     let path = format!("{}?{strictly}", inside(core, "pods"));
-    server.ask("POST", &path, Some(&pod)).await.expect("the pod is admitted");
+    server.request("POST", &path, Some(&pod)).await.expect("the pod is admitted");
 }
 
 #[tokio::test]
-async fn kubernetes_agent_manifest_s_commands_enrol_and_back_up() {
+async fn kubernetes_agent_manifest_commands_enroll_and_back_up() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let test = "kubernetes_agent_manifest_*";
     let Some(server) = KubeServer::start(test, &directory.path().join("server")).await else {
@@ -66,7 +66,7 @@ async fn kubernetes_agent_manifest_s_commands_enrol_and_back_up() {
     };
     let namespace = json!({"metadata": {"name": "strongroom"}});
     server.create("/api/v1/namespaces", &namespace).await;
-    let fleet = Founded::found(|root| vec![Host::on_loopback(root, 1)]).await;
+    let fleet = BootstrappedFleet::bootstrap(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
 
     // Map the pod's paths into the test's directory.
     let at = |name: &str| text(&directory.path().join(name)).to_owned();
@@ -105,7 +105,7 @@ async fn kubernetes_agent_manifest_s_commands_enrol_and_back_up() {
         let mut words = words.iter().map(|word| here(word.as_str().expect("a word")));
         let mut command = Command::new(words.next().expect("a program"));
         command.args(words);
-        forget_settings(&mut command);
+        clear_inherited_env(&mut command);
         command
     };
     // The pod's second start does not need the token.

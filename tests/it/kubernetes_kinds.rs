@@ -3,10 +3,10 @@
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::wait::{until, until_so};
+use tests::wait::{until, until_true};
 use tests::{Agent, KubeServer, released};
 
-use crate::kubernetes::{items, source, world};
+use crate::kubernetes::{items, source, start_cluster};
 use crate::kubernetes_restore::{arguments_by, restore};
 use crate::warnings::warnings;
 
@@ -28,7 +28,7 @@ async fn populate(server: &KubeServer) {
     let mouse =
         json!({"apiVersion": "zoo.example.com/v1", "kind": "Mouse", "metadata": {"name": "one"}});
     let url = "/apis/zoo.example.com/v1/namespaces/dock/mice";
-    until("the kind is served", async || server.ask("POST", url, Some(&mouse)).await.ok()).await;
+    until("the kind is served", async || server.request("POST", url, Some(&mouse)).await.ok()).await;
 }
 
 /// Returns the paths that a dry run with these flags would restore.
@@ -58,7 +58,7 @@ async fn finding_kinds(agent: &Agent) -> Vec<String> {
 async fn kubernetes_kinds_resolve_from_stored_discovery() {
     let test = "kubernetes_kinds_resolve_from_stored_discovery";
     // Without the CRD in the backup, only discovery data knows the names.
-    let Some((fleet, server, agent)) = world(test, "exclude = [\"crds\"]\n").await else { return };
+    let Some((fleet, server, agent)) = start_cluster(test, "exclude = [\"crds\"]\n").await else { return };
     populate(&server).await;
     let first = format!("{}@{}", agent.cluster, agent.backup().await);
     assert!(!items(&agent).await.iter().any(|(path, _)| path.contains("CustomResourceDefinition")));
@@ -88,11 +88,11 @@ async fn kubernetes_kinds_resolve_from_stored_discovery() {
 
     for program in released::programs(test, &fleet.scratch("released")) {
         let arguments = arguments_by(&agent, &server.kubeconfig("admin"), &["-n", "dock"]);
-        let _ = agent.cli.by(&program).run(&arguments).await.success();
+        let _ = agent.cli.with_program(&program).run(&arguments).await.success();
     }
 
     server.delete(&format!("{CRDS}/mice.zoo.example.com")).await;
-    until_so("the CRD is gone", async || !server.has("/apis/zoo.example.com/v1").await).await;
+    until_true("the CRD is gone", async || !server.has("/apis/zoo.example.com/v1").await).await;
     for _ in 0..2 {
         let _ = agent.try_backup().await;
         let secret = json!({"metadata": {"generateName": "more-"}});
@@ -107,7 +107,7 @@ async fn kubernetes_kinds_resolve_from_stored_discovery() {
 #[tokio::test]
 async fn kubernetes_label_selectors_choose_objects_in_backups() {
     let test = "kubernetes_label_selectors_choose_objects_in_backups";
-    let Some((_fleet, server, agent)) = world(test, "").await else { return };
+    let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     let first = format!("{}@{}", agent.cluster, agent.backup().await);
     populate(&server).await;
     let _ = agent.try_backup().await;
@@ -123,13 +123,13 @@ async fn kubernetes_label_selectors_choose_objects_in_backups() {
 #[tokio::test]
 async fn kubernetes_kinds_of_older_backups_come_from_crds() {
     let test = "kubernetes_kinds_of_older_backups_come_from_crds";
-    let fleet = tests::Shared::fleet().await;
+    let fleet = tests::SharedFleet::fleet().await;
     let Some(program) = released::programs(test, &fleet.scratch("released")).pop() else { return };
     let Some(server) = KubeServer::start(test, &fleet.scratch("server")).await else { return };
     populate(&server).await;
     let tables = source(&server, "admin", "");
-    let agent = Agent::enrol_by(
-        fleet.admin_cli().by(&program),
+    let agent = Agent::enroll_with_cli(
+        fleet.admin_cli().with_program(&program),
         &fleet,
         fleet.cluster(),
         &fleet.scratch("source"),
@@ -138,7 +138,7 @@ async fn kubernetes_kinds_of_older_backups_come_from_crds() {
     .await;
     agent.backup().await;
     let mut agent = agent;
-    agent.cli = agent.cli.by(&tests::binary::strongroom());
+    agent.cli = agent.cli.with_program(&tests::binary::strongroom());
     assert_eq!(planned(&agent, &server, &["--kind", "ms/one"]).await, [MOUSE]);
     let history =
         with_key(&agent, &["backup", "history", "mice", "--cluster", &agent.cluster]).await;
@@ -148,7 +148,7 @@ async fn kubernetes_kinds_of_older_backups_come_from_crds() {
 #[tokio::test]
 async fn kubernetes_kinds_filter_with_unmatched_label_fails() {
     let test = "kubernetes_kinds_filter_with_unmatched_label_fails";
-    let Some((_fleet, server, agent)) = world(test, "").await else { return };
+    let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     populate(&server).await;
     agent.backup().await;
     let nothing = restore(&agent, &server, &["-n", "dock", "--label", "app=nosuch"]).await;
@@ -163,7 +163,7 @@ async fn kubernetes_kinds_in_agent_config_use_kubectl_names() {
     let test = "kubernetes_kinds_in_agent_config_use_kubectl_names";
     let config = "include = [\"ms\", \"cm,secrets\"]\nexclude = [\"configmaps\", \"*/*/nosuch/**\"]\n\
                   keys = [\"secret/one\"]\nstatus = [\"typo\"]\n";
-    let Some((_fleet, server, mut agent)) = world(test, config).await else { return };
+    let Some((_fleet, server, mut agent)) = start_cluster(test, config).await else { return };
     populate(&server).await;
     let in_dock = async |agent: &Agent| {
         let paths = items(agent).await.into_iter().map(|(path, _)| path);
@@ -190,28 +190,28 @@ async fn kubernetes_kinds_in_agent_config_use_kubectl_names() {
         json!({"apiVersion": "zoo.example.com/v1", "kind": "Mouse", "metadata": {"name": "two"}});
     server.create("/apis/zoo.example.com/v1/namespaces/dock/mice", &mouse).await;
     let expected = ["core/Secret/dock/one", MOUSE, "zoo.example.com/Mouse/dock/two"];
-    until_so("the change is backed up", async || in_dock(&agent).await == expected).await;
+    until_true("the change is backed up", async || in_dock(&agent).await == expected).await;
     let skipped =
         || std::fs::read_to_string(agent.directory().join("skipped.txt")).unwrap_or_default();
-    until_so("the controller's mistyped pattern is reported", async || {
+    until_true("the controller's mistyped pattern is reported", async || {
         skipped().contains("controllers.objects: core/Secret/dock/typo")
     })
     .await;
     assert!(!skipped().contains("dock/one"), "{}", skipped());
     let is_reported =
         async || finding_kinds(&agent).await.contains(&"source-kind-excluded".to_owned());
-    until_so("the dropped kind is reported", is_reported).await;
+    until_true("the dropped kind is reported", is_reported).await;
 }
 
 #[tokio::test]
 async fn kubernetes_kinds_of_dead_aggregated_api_get_own_finding() {
     let test = "kubernetes_kinds_of_dead_aggregated_api_get_own_finding";
-    let Some((_fleet, server, agent)) = world(test, "").await else { return };
+    let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     // The Service does not exist, so the API server has no address to connect to.
     let service = json!({"metadata": {"name": "v1.dns.example.com"}, "spec": {
         "group": "dns.example.com", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 100,
         "insecureSkipTLSVerify": true, "service": {"name": "nobody", "namespace": "default"}}});
     server.create("/apis/apiregistration.k8s.io/v1/apiservices", &service).await;
-    until_so("the backup is incomplete", async || agent.try_backup().await.exit != 0).await;
+    until_true("the backup is incomplete", async || agent.try_backup().await.exit != 0).await;
     assert_eq!(finding_kinds(&agent).await, ["source-api-unavailable"]);
 }

@@ -4,20 +4,20 @@
 use serde_json::json;
 use tests::{KubeServer, Runbook};
 
-use crate::kubernetes::world;
+use crate::kubernetes::start_cluster;
 
 #[tokio::test]
-async fn operations_cluster_lost_is_followed_word_by_word() {
+async fn operations_cluster_lost_runbook_works() {
     let test = "operations_cluster_lost_*";
-    let Some((fleet, mut server, agent)) = world(test, "").await else { return };
+    let Some((fleet, mut server, agent)) = start_cluster(test, "").await else { return };
     let shop = "/api/v1/namespaces/shop";
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    server.create(definitions, &crate::kubernetes_change::definition()).await;
+    server.create(definitions, &crate::kubernetes_change::boat_crd()).await;
     let boat = json!({"apiVersion": "example.com/v1", "kind": "Boat",
         "metadata": {"name": "one"}, "spec": {"length": 7}});
     let boats = "/apis/example.com/v1/namespaces/shop/boats";
-    tests::until("boats are served", async || server.ask("POST", boats, Some(&boat)).await.ok())
+    tests::until("boats are served", async || server.request("POST", boats, Some(&boat)).await.ok())
         .await;
     let secret = json!({"metadata": {"name": "db"}, "data": {"password": "aHVudGVyMg=="}});
     server.create(&format!("{shop}/secrets"), &secret).await;

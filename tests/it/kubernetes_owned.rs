@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tests::KubeServer;
 use tests::wait::until;
 
-use crate::kubernetes::world;
+use crate::kubernetes::start_cluster;
 use crate::kubernetes_restore::{note, outcome, restore};
 
 const SHOP: &str = "/api/v1/namespaces/shop";
@@ -23,9 +23,9 @@ fn owned(name: &str, owner: &str, uid: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn kubernetes_what_an_object_owns_survives_that_it_is_made_anew() {
+async fn kubernetes_dependents_survive_owner_recreation() {
     let test = "kubernetes_what_an_object_owns_*";
-    let Some((_fleet, mut server, agent)) = world(test, "").await else { return };
+    let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let (maps, secrets) = (format!("{SHOP}/configmaps"), format!("{SHOP}/secrets"));
     let fixed = |name: &str, value: &str| json!({"metadata": {"name": name}, "immutable": true, "data": {"k": value}});
@@ -90,7 +90,7 @@ async fn kubernetes_what_an_object_owns_survives_that_it_is_made_anew() {
     let mut body = body.clone();
     body["metadata"]["ownerReferences"] =
         owned("child", "parent", &second)["metadata"]["ownerReferences"].clone();
-    server.ask("PUT", &child, Some(&body)).await.expect("it is changed");
+    server.request("PUT", &child, Some(&body)).await.expect("it is changed");
     let report = restore(&agent, &server, &both).await.success().json();
     assert_eq!(outcome(&report, "core/ConfigMap/shop/parent"), "recreated");
     let third = uid(&server, &path("parent")).await;
@@ -109,9 +109,9 @@ async fn kubernetes_what_an_object_owns_survives_that_it_is_made_anew() {
 }
 
 #[tokio::test]
-async fn kubernetes_workloads_and_services_come_back_also_beside_the_first_ones() {
+async fn kubernetes_workloads_and_services_restore_alongside_originals() {
     let test = "kubernetes_workloads_and_services_*";
-    let Some((_fleet, server, agent)) = world(test, "").await else { return };
+    let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     // The server accepts a duplicate environment variable, but cannot merge it.
     let variables = json!([{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]);
@@ -137,7 +137,7 @@ async fn kubernetes_workloads_and_services_come_back_also_beside_the_first_ones(
         "succeeded": 1, "conditions": [
             {"type": "SuccessCriteriaMet", "status": "True", "lastTransitionTime": "2026-12-01T00:00:01Z"},
             {"type": "Complete", "status": "True", "lastTransitionTime": "2026-12-01T00:00:01Z"}]});
-    server.ask("PUT", &format!("{jobs}/migrate/status"), Some(&done)).await.expect("a status");
+    server.request("PUT", &format!("{jobs}/migrate/status"), Some(&done)).await.expect("a status");
     assert_eq!(agent.backup().await, 1);
 
     let path = format!("{workloads}/web");
@@ -204,9 +204,9 @@ async fn kubernetes_workloads_and_services_come_back_also_beside_the_first_ones(
 }
 
 #[tokio::test]
-async fn kubernetes_objects_come_back_where_an_apply_alone_would_be_refused() {
+async fn kubernetes_objects_restore_where_plain_apply_fails() {
     let test = "kubernetes_objects_come_back_where_*";
-    let Some((_fleet, server, agent)) = world(test, "").await else { return };
+    let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let labels = json!({"app": "web"});
     let web = |strategy: Value| {
@@ -219,7 +219,7 @@ async fn kubernetes_objects_come_back_where_an_apply_alone_would_be_refused() {
     server.create(workloads, &web(json!({"type": "Recreate"}))).await;
     // This schema later loses a field.
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let mut boats = crate::kubernetes_change::definition();
+    let mut boats = crate::kubernetes_change::boat_crd();
     let spec = |fields: Value| {
         json!({"openAPIV3Schema": {"type": "object", "properties": {
         "spec": {"type": "object", "properties": fields}}}})
@@ -230,7 +230,7 @@ async fn kubernetes_objects_come_back_where_an_apply_alone_would_be_refused() {
     let all = "/apis/example.com/v1/namespaces/shop/boats";
     let boat = json!({"apiVersion": "example.com/v1", "kind": "Boat", "metadata": {"name": "one"},
         "spec": {"length": 7, "masts": 2}});
-    until("its kind is served", async || server.ask("POST", all, Some(&boat)).await.ok()).await;
+    until("its kind is served", async || server.request("POST", all, Some(&boat)).await.ok()).await;
     // An operator would regenerate this Secret with a new password if it found the Boat without it.
     let one = format!("{all}/one");
     let belongs = json!([{"apiVersion": "example.com/v1", "kind": "Boat", "name": "one",
@@ -253,18 +253,18 @@ async fn kubernetes_objects_come_back_where_an_apply_alone_would_be_refused() {
     // The server's defaults for `RollingUpdate` are invalid with `Recreate`.
     let rolling = web(json!({"type": "RollingUpdate"}));
     let path = format!("{workloads}/web");
-    server.ask("PUT", &path, Some(&rolling)).await.expect("it is changed");
+    server.request("PUT", &path, Some(&rolling)).await.expect("it is changed");
     boats["spec"]["versions"][0]["schema"] = spec(json!({"length": number}));
     let definition = format!("{definitions}/boats.example.com");
     boats["metadata"] = server.get(&definition).await["metadata"].clone();
-    server.ask("PUT", &definition, Some(&boats)).await.expect("it is changed");
+    server.request("PUT", &definition, Some(&boats)).await.expect("it is changed");
     server.delete(&one).await;
     server.delete(&format!("{secrets}/key")).await;
     server.delete(&format!("{SHOP}/configmaps/operator-lock")).await;
     until("the field is not known any more", async || {
         let mut probe = boat.clone();
         probe["metadata"]["name"] = json!("probe");
-        let made = server.ask("POST", &format!("{all}?dryRun=All"), Some(&probe)).await.ok()?;
+        let made = server.request("POST", &format!("{all}?dryRun=All"), Some(&probe)).await.ok()?;
         made["spec"]["masts"].is_null().then_some(())
     })
     .await;

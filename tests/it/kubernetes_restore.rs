@@ -7,32 +7,32 @@ use std::sync::Arc;
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::cli::Done;
+use tests::cli::CliOutput;
 use tests::tree::Tree;
 use tests::wait::until;
-use tests::{Agent, Fault, KubeProxy, KubeServer, Shared};
+use tests::{Agent, KubeProxyFault, KubeProxy, KubeServer, SharedFleet};
 
-use crate::kubernetes::world;
+use crate::kubernetes::start_cluster;
 
 /// Starts a fleet, an API server, and an agent that watches it.
-async fn followed(test: &str) -> Option<(Shared, KubeServer, Agent)> {
+async fn start_watched_cluster(test: &str) -> Option<(SharedFleet, KubeServer, Agent)> {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let server = KubeServer::start(test, &directory).await?;
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let kubeconfig = server.kubeconfig("admin");
     let table =
         format!("[[sources]]\nkind = \"kubernetes\"\nkubeconfig = \"{}\"\n", kubeconfig.display());
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &table).await;
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &directory, &table).await;
     Some((fleet, server, agent))
 }
 
 /// Restores the newest backup into `server` with the agent's cluster key.
-pub(crate) async fn restore(agent: &Agent, server: &KubeServer, more: &[&str]) -> Done {
+pub(crate) async fn restore(agent: &Agent, server: &KubeServer, more: &[&str]) -> CliOutput {
     agent.cli.run(&arguments(agent, server, more)).await
 }
 
 /// Restores the newest backup through `kubeconfig`, for example via a proxy or as another user.
-pub(crate) async fn restore_by(agent: &Agent, kubeconfig: &Path, more: &[&str]) -> Done {
+pub(crate) async fn restore_by(agent: &Agent, kubeconfig: &Path, more: &[&str]) -> CliOutput {
     agent.cli.run(&arguments_by(agent, kubeconfig, more)).await
 }
 
@@ -73,8 +73,8 @@ pub(crate) fn outcome(report: &Value, path: &str) -> String {
 const SHOP: &str = "/api/v1/namespaces/shop";
 
 #[tokio::test]
-async fn kubernetes_objects_come_back_and_what_is_in_the_way_is_kept_before() {
-    let Some((_fleet, server, agent)) = world("kubernetes_objects_come_back_*", "").await else {
+async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_objects_come_back_*", "").await else {
         return;
     };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
@@ -224,9 +224,9 @@ async fn kubernetes_objects_come_back_and_what_is_in_the_way_is_kept_before() {
 }
 
 #[tokio::test]
-async fn kubernetes_a_restored_volume_is_bound_to_its_restored_claim_and_not_released() {
+async fn kubernetes_a_restored_volume_binds_to_its_pvc() {
     let test = "kubernetes_a_restored_volume_*";
-    let Some((_fleet, mut server, agent)) = world(test, "").await else {
+    let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else {
         return;
     };
     server.start_controllers();
@@ -298,14 +298,14 @@ async fn kubernetes_a_restored_volume_is_bound_to_its_restored_claim_and_not_rel
 }
 
 #[tokio::test]
-async fn kubernetes_status_that_is_kept_comes_back_with_what_is_made() {
+async fn kubernetes_status_is_restored_on_created_objects() {
     let test = "kubernetes_status_that_is_kept_*";
     let policy = "status = [\"example.com/Boat\", \"example.com/Raft\"]\n";
-    let Some((_fleet, server, agent)) = world(test, policy).await else { return };
+    let Some((_fleet, server, agent)) = start_cluster(test, policy).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     // One kind has a status subresource. In the other, status is an ordinary field.
-    let mut boats = crate::kubernetes_change::definition();
+    let mut boats = crate::kubernetes_change::boat_crd();
     let mut rafts = boats.clone();
     boats["spec"]["versions"][0]["subresources"] = json!({"status": {}});
     rafts["metadata"]["name"] = json!("rafts.example.com");
@@ -318,7 +318,7 @@ async fn kubernetes_status_that_is_kept_comes_back_with_what_is_made() {
         let all = format!("/apis/example.com/v1/namespaces/shop/{plural}");
         let object = json!({"apiVersion": "example.com/v1", "kind": kind, "metadata": {"name": "one"},
             "spec": {"length": 7}, "status": kept});
-        until("its kind is served", async || server.ask("POST", &all, Some(&object)).await.ok())
+        until("its kind is served", async || server.request("POST", &all, Some(&object)).await.ok())
             .await;
         paths.push(format!("{all}/one"));
     }
@@ -326,7 +326,7 @@ async fn kubernetes_status_that_is_kept_comes_back_with_what_is_made() {
     assert_eq!((status(&paths[0]).await, status(&paths[1]).await), (Value::Null, kept.clone()));
     let mut boat = server.get(&paths[0]).await;
     boat["status"] = kept.clone();
-    server.ask("PUT", &format!("{}/status", paths[0]), Some(&boat)).await.expect("a status");
+    server.request("PUT", &format!("{}/status", paths[0]), Some(&boat)).await.expect("a status");
     assert_eq!(agent.backup().await, 1);
 
     for path in &paths {
@@ -342,7 +342,7 @@ async fn kubernetes_status_that_is_kept_comes_back_with_what_is_made() {
     for (said, expected) in [(&newer, &newer), (&json!({}), &kept)] {
         let mut boat = server.get(&paths[0]).await;
         boat["status"] = said.clone();
-        server.ask("PUT", &format!("{}/status", paths[0]), Some(&boat)).await.expect("a status");
+        server.request("PUT", &format!("{}/status", paths[0]), Some(&boat)).await.expect("a status");
         let report = restore(&agent, &server, &[]).await.success().json();
         assert_eq!(outcome(&report, "example.com/Boat/shop/one"), "unchanged");
         assert_eq!(status(&paths[0]).await, *expected);
@@ -357,9 +357,9 @@ async fn kubernetes_status_that_is_kept_comes_back_with_what_is_made() {
 /// A namespace can have an owner, such as a tenant, and the cluster deletes a token Secret whose
 /// ServiceAccount is missing.
 #[tokio::test]
-async fn kubernetes_what_belongs_to_others_comes_back_and_belongs_to_them_again() {
+async fn kubernetes_owned_namespace_and_token_are_restored() {
     let test = "kubernetes_what_belongs_to_others_*";
-    let Some((_fleet, mut server, agent)) = world(test, "").await else { return };
+    let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
     server.start_controllers();
     let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
     server.create(roles, &json!({"metadata": {"name": "tenant"}})).await;
@@ -376,7 +376,7 @@ async fn kubernetes_what_belongs_to_others_comes_back_and_belongs_to_them_again(
     server.create(&format!("{SHOP}/secrets"), &secret).await;
     let path = format!("{SHOP}/secrets/robot");
     let token = async || {
-        let found = server.ask("GET", &path, None).await.ok()?;
+        let found = server.request("GET", &path, None).await.ok()?;
         found["data"]["token"].as_str().map(str::to_owned)
     };
     let first = until("the account has a token", token).await;
@@ -414,11 +414,11 @@ async fn kubernetes_what_belongs_to_others_comes_back_and_belongs_to_them_again(
 }
 
 #[tokio::test]
-async fn kubernetes_restore_as_of_a_moment_leaves_alone_what_it_is_told_and_goes_on_after_a_kill() {
+async fn kubernetes_restore_at_time_handles_conflicts_and_resumes() {
     const MAPS: usize = 400;
     let test = "kubernetes_restore_as_of_a_moment_*";
     // The agent watches the cluster, so overwritten data is already in a backup.
-    let Some((_fleet, server, agent)) = followed(test).await else { return };
+    let Some((_fleet, server, agent)) = start_watched_cluster(test).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let secret = |password: &str| {
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "db"},
@@ -468,7 +468,7 @@ async fn kubernetes_restore_as_of_a_moment_leaves_alone_what_it_is_told_and_goes
     };
     assert_eq!(count().await, 0);
     let proxy = KubeProxy::start(&server).await;
-    let never = Fault::Held(Arc::default());
+    let never = KubeProxyFault::Held(Arc::default());
     proxy.add_after(20, &["POST", "/configmaps?"], 1, never);
     let arguments = arguments_by(&agent, &proxy.kubeconfig(), &at);
     let mut running = agent.cli.command(&arguments).spawn().expect("it starts");
@@ -536,7 +536,7 @@ async fn plurals(server: &KubeServer) -> Vec<(String, String, bool)> {
     let mut plurals = Vec::new();
     for (path, version) in versions {
         // Skip aggregated APIs whose server is not running.
-        let Ok(found) = server.ask("GET", &path, None).await else { continue };
+        let Ok(found) = server.request("GET", &path, None).await else { continue };
         for kind in found["resources"].as_array().expect("resources") {
             let text = |field: &str| kind[field].as_str().unwrap_or_default().to_owned();
             if !text("name").contains('/') {
@@ -548,7 +548,7 @@ async fn plurals(server: &KubeServer) -> Vec<(String, String, bool)> {
     plurals
 }
 
-async fn served(server: &KubeServer, group: &str, kinds: usize) -> Vec<(String, String, bool)> {
+async fn wait_until_served(server: &KubeServer, group: &str, kinds: usize) -> Vec<(String, String, bool)> {
     tests::wait::until("the defined kinds are served", async || {
         let plurals = plurals(server).await;
         let count = |group: &str| plurals.iter().filter(|(k, _, _)| k.starts_with(group)).count();
@@ -559,13 +559,13 @@ async fn served(server: &KubeServer, group: &str, kinds: usize) -> Vec<(String, 
 }
 
 #[tokio::test]
-async fn kubernetes_prometheus_comes_back_into_an_empty_cluster_with_the_recovery_key_only() {
+async fn kubernetes_prometheus_restores_with_only_recovery_key() {
     let test = "kubernetes_prometheus_*";
     let Some(data) = tests::skip::kube_prometheus() else {
         tests::skip::skip(test, "../shared/data/kube-prometheus is missing");
         return;
     };
-    let Some((fleet, server, agent)) = world(test, "").await else { return };
+    let Some((fleet, server, agent)) = start_cluster(test, "").await else { return };
     let mut objects = manifests(&data.join("manifests/setup"));
     objects.extend(manifests(&data.with_file_name("crds")));
     let plural = plurals(&server).await;
@@ -574,7 +574,7 @@ async fn kubernetes_prometheus_comes_back_into_an_empty_cluster_with_the_recover
         server.apply(&path_of(object, &plural), object).await;
     }
     assert!(definitions > 10, "{definitions} definitions");
-    let plural = served(&server, "monitoring.coreos.com/", 10).await;
+    let plural = wait_until_served(&server, "monitoring.coreos.com/", 10).await;
     let known = objects.clone();
     for object in manifests(&data.join("manifests")) {
         if known.contains(&object) {
@@ -639,7 +639,7 @@ async fn kubernetes_prometheus_comes_back_into_an_empty_cluster_with_the_recover
     assert!(made as usize >= objects.len() - 5, "{made} of {}", objects.len());
 
     // Compare the user-written fields of every object.
-    let plural = served(&empty, "monitoring.coreos.com/", 10).await;
+    let plural = wait_until_served(&empty, "monitoring.coreos.com/", 10).await;
     for object in &objects {
         let path = path_of(object, &plural);
         let (here, there) = (server.get(&path).await, empty.get(&path).await);
@@ -665,9 +665,9 @@ pub(crate) fn note(report: &Value, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn kubernetes_bad_input_is_an_error_of_its_object_and_the_rest_goes_on() {
+async fn kubernetes_bad_input_fails_only_affected_objects() {
     let test = "kubernetes_bad_input_*";
-    let Some((_fleet, mut server, agent)) = world(test, "").await else { return };
+    let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
     let map = |name: &str| json!({"metadata": {"name": name}, "data": {"k": "1"}});
     for namespace in ["shop", "stuck"] {
         let object = json!({"metadata": {"name": namespace}});
@@ -707,7 +707,7 @@ async fn kubernetes_bad_input_is_an_error_of_its_object_and_the_rest_goes_on() {
     stuck["status"]["conditions"] = json!([
         {"type": "NamespaceDeletionDiscoveryFailure", "status": "True", "message": "metrics is stale"},
         {"type": "NamespaceContentRemaining", "status": "False", "message": "all is removed"}]);
-    server.ask("PUT", "/api/v1/namespaces/stuck/status", Some(&stuck)).await.expect("its status");
+    server.request("PUT", "/api/v1/namespaces/stuck/status", Some(&stuck)).await.expect("its status");
     let policies = "/apis/admissionregistration.k8s.io/v1";
     let policy = json!({"metadata": {"name": "no-denied"}, "spec": {"failurePolicy": "Fail",
         "matchConstraints": {"resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"],
@@ -721,7 +721,7 @@ async fn kubernetes_bad_input_is_an_error_of_its_object_and_the_rest_goes_on() {
     server.create(&format!("{policies}/validatingadmissionpolicybindings"), &binding).await;
     tests::wait::until("the policy is enforced", async || {
         let tried = format!("{maps}?dryRun=All");
-        server.ask("POST", &tried, Some(&map("denied"))).await.err()
+        server.request("POST", &tried, Some(&map("denied"))).await.err()
     })
     .await;
 

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use proto::identity::Role;
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::cli::Done;
-use tests::{Agent, Cli, KubeServer, Shared};
+use tests::cli::CliOutput;
+use tests::{Agent, Cli, KubeServer, SharedFleet};
 
 use crate::enroll::text;
-use crate::kubernetes::world;
+use crate::kubernetes::start_cluster;
 
 const SHOP_DB: &str = "/api/v1/namespaces/shop/secrets/db";
 const LAB_DB: &str = "/api/v1/namespaces/lab/secrets/db";
@@ -46,7 +46,7 @@ fn kubeconfig(server: &KubeServer) -> PathBuf {
 }
 
 /// Runs `restore` with `KUBECONFIG` set, and with no target flag unless `arguments` has one.
-async fn restore(agent: &Agent, kubeconfig: &Path, arguments: &[&str]) -> Done {
+async fn restore(agent: &Agent, kubeconfig: &Path, arguments: &[&str]) -> CliOutput {
     let kek = agent.kek();
     let mut command = agent.cli.command(&[&["restore", "--kek", text(&kek)], arguments].concat());
     command.env("KUBECONFIG", kubeconfig);
@@ -62,7 +62,7 @@ fn paths(objects: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn kubernetes_named_objects_restore_into_the_current_context() {
-    let Some((_fleet, server, agent)) = world("kubernetes_named_objects_restore_*", "").await
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_named_objects_restore_*", "").await
     else {
         return;
     };
@@ -135,7 +135,7 @@ async fn kubernetes_named_objects_restore_into_the_current_context() {
 
 #[tokio::test]
 async fn kubernetes_selectors_support_every_operator() {
-    let Some((_fleet, server, agent)) = world("kubernetes_selectors_support_*", "").await else {
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_selectors_support_*", "").await else {
         return;
     };
     populate(&server).await;
@@ -163,9 +163,9 @@ async fn kubernetes_selectors_support_every_operator() {
 
 #[tokio::test]
 async fn first_restore_reports_verification_in_one_line() {
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let source = fleet.scratch("source");
-    let agent = Agent::enrol(&fleet, fleet.cluster(), &source, &[]).await;
+    let agent = Agent::enroll(&fleet, fleet.cluster(), &source, &[]).await;
     std::fs::write(source.join("menu"), "soup").expect("the source is writable");
     agent.backup().await;
     let viewer = fleet.operator(Role::Viewer);
@@ -173,7 +173,7 @@ async fn first_restore_reports_verification_in_one_line() {
     let (key, out) = (fleet.recovery_files(), fleet.scratch("out").join("restored"));
     let arguments =
         ["restore", agent.cluster.as_str(), "--to", text(&out), "--recovery-key", text(&key)];
-    let done = Cli::finish(cli.command_for_people(&arguments)).await.success();
+    let done = Cli::finish(cli.table_command(&arguments)).await.success();
     assert!(!done.stderr.contains("warning") && !done.stderr.contains("unverified"), "{done:?}");
     let lines: Vec<&str> = done.stdout.lines().filter(|line| line.contains("unverified")).collect();
     let [line] = lines[..] else { panic!("expected one line: {done:?}") };

@@ -5,12 +5,12 @@ use serde_json::{Value, json};
 use tests::KubeServer;
 use tests::wait::until;
 
-use crate::kubernetes::world;
+use crate::kubernetes::start_cluster;
 use crate::kubernetes_restore::{note, outcome, restore};
 
 /// Defines a kind with a status subresource, creates one object and sets its status. Returns the
 /// object's path.
-async fn make(
+async fn create_with_status(
     server: &KubeServer,
     group: &str,
     kind: &str,
@@ -30,17 +30,17 @@ async fn make(
     let object = json!({"apiVersion": format!("{group}/v1"), "kind": kind,
         "metadata": {"name": "one"}, "spec": spec});
     let mut made =
-        until("its kind is served", async || server.ask("POST", &all, Some(&object)).await.ok())
+        until("its kind is served", async || server.request("POST", &all, Some(&object)).await.ok())
             .await;
     made["status"] = status.clone();
     let path = format!("{all}/one");
-    server.ask("PUT", &format!("{path}/status"), Some(&made)).await.expect("a status");
+    server.request("PUT", &format!("{path}/status"), Some(&made)).await.expect("a status");
     path
 }
 
 #[tokio::test]
-async fn kubernetes_what_ran_to_its_end_does_not_run_again() {
-    let Some((_fleet, server, agent)) = world("kubernetes_what_ran_to_its_end_*", "").await else {
+async fn kubernetes_finished_runs_are_not_restored() {
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_what_ran_to_its_end_*", "").await else {
         return;
     };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
@@ -56,7 +56,7 @@ async fn kubernetes_what_ran_to_its_end_does_not_run_again() {
         ("ceph.rook.io", "CephCluster", json!({"phase": "Running"})),
         ("operators.coreos.com", "ClusterServiceVersion", succeeded),
     ] {
-        let path = make(&server, group, kind, &json!({"of": kind}), &status).await;
+        let path = create_with_status(&server, group, kind, &json!({"of": kind}), &status).await;
         paths.push((path, format!("{group}/{kind}/shop/one"), status));
     }
     assert_eq!(agent.backup().await, 1);
@@ -92,10 +92,10 @@ async fn kubernetes_what_ran_to_its_end_does_not_run_again() {
 }
 
 #[tokio::test]
-async fn kubernetes_jobs_that_ended_do_not_run_again_where_everything_is_kept() {
+async fn kubernetes_jobs_finished_are_skipped_despite_everything_setting() {
     let test = "kubernetes_jobs_that_ended_*";
     let policy = "everything = true\ninclude = [\"Job\"]\n";
-    let Some((_fleet, server, agent)) = world(test, policy).await else { return };
+    let Some((_fleet, server, agent)) = start_cluster(test, policy).await else { return };
     let jobs = "/apis/batch/v1/namespaces/default/jobs";
     let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
     for name in ["ended", "waiting"] {
@@ -108,7 +108,7 @@ async fn kubernetes_jobs_that_ended_do_not_run_again_where_everything_is_kept() 
     let condition = |of: &str| json!({"type": of, "status": "True", "lastProbeTime": time, "lastTransitionTime": time});
     job["status"] = json!({"startTime": time, "completionTime": time, "succeeded": 1,
         "conditions": [condition("SuccessCriteriaMet"), condition("Complete")]});
-    server.ask("PUT", &format!("{ended}/status"), Some(&job)).await.expect("a status");
+    server.request("PUT", &format!("{ended}/status"), Some(&job)).await.expect("a status");
     assert_eq!(agent.backup().await, 1);
     for name in ["ended", "waiting"] {
         let path = format!("{jobs}/{name}?propagationPolicy=Background");

@@ -8,7 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::Value;
 use tests::cli::Cli;
 use tests::wait::until;
-use tests::{Agent, Fleet, KubeServer, Shared};
+use tests::{Agent, Fleet, KubeServer, SharedFleet};
 
 use crate::kubernetes::{account, apply, newest};
 
@@ -19,7 +19,7 @@ fn text(path: &Path) -> &str {
 }
 
 /// Returns the decoded value of `key` in the Secret.
-async fn held(server: &KubeServer, key: &str) -> Option<String> {
+async fn secret_value(server: &KubeServer, key: &str) -> Option<String> {
     let secret = server.get(SECRET).await;
     let value = secret["data"][key].as_str()?;
     let bytes = BASE64_STANDARD.decode(value).expect("base64");
@@ -30,7 +30,7 @@ async fn held(server: &KubeServer, key: &str) -> Option<String> {
 /// Secret.
 async fn items(agent: &Agent, fleet: &Fleet, server: &KubeServer, point: u64) -> Vec<String> {
     let file = fleet.scratch("kek").join("kek.key");
-    std::fs::write(&file, held(server, "kek.key").await.expect("a KEK")).expect("a file");
+    std::fs::write(&file, secret_value(server, "kek.key").await.expect("a KEK")).expect("a file");
     let point = format!("{}@{point}", agent.cluster);
     let shown = agent.cli.json(&["backup", "show", &point, "--kek", text(&file)]).await;
     let items = shown["contents"].as_array().expect("contents").clone();
@@ -43,7 +43,7 @@ async fn grant(server: &KubeServer, config: &str, kubeconfig: &Path, directory: 
     std::fs::write(&file, config).expect("a file");
     let admin = server.kubeconfig("admin");
     let asking = ["agent", "rbac", "--config", text(&file), "--kubeconfig", text(&admin)];
-    let printed = Cli::alone().json(&asking).await;
+    let printed = Cli::without_operator().json(&asking).await;
     for object in printed["objects"].as_array().expect("objects") {
         apply(server, object).await;
     }
@@ -60,7 +60,7 @@ async fn grant(server: &KubeServer, config: &str, kubeconfig: &Path, directory: 
 }
 
 #[tokio::test]
-async fn kubernetes_store_secret_outlives_the_agents_volume_and_is_made_anew_when_lost() {
+async fn kubernetes_store_secret_survives_volume_loss_and_is_recreated() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let test = "kubernetes_store_secret_*";
     let Some(server) = KubeServer::start(test, &directory).await else { return };
@@ -76,11 +76,11 @@ async fn kubernetes_store_secret_outlives_the_agents_volume_and_is_made_anew_whe
     );
     grant(&server, &config, &kubeconfig, &directory).await;
 
-    let fleet = Shared::fleet().await;
-    let mut agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables).await;
+    let fleet = SharedFleet::fleet().await;
+    let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &directory, &tables).await;
     assert_eq!(agent.backup().await, 1);
     assert!(!agent.kek().exists(), "it moved into the Secret");
-    let first = held(&server, "kek.key").await.expect("a KEK");
+    let first = secret_value(&server, "kek.key").await.expect("a KEK");
     let taken = items(&agent, &fleet, &server, 1).await;
     assert!(taken.iter().any(|path| path == "core/Namespace/strongroom"), "{taken:?}");
     assert!(!taken.iter().any(|path| path.contains("store-secret")), "no object: {taken:?}");
@@ -88,7 +88,7 @@ async fn kubernetes_store_secret_outlives_the_agents_volume_and_is_made_anew_whe
     // A deleted Secret is recreated with a new key, which also decrypts the earlier backups.
     server.delete(SECRET).await;
     assert_eq!(agent.backup().await, 2);
-    let second = held(&server, "kek.key").await.expect("made by the agent");
+    let second = secret_value(&server, "kek.key").await.expect("made by the agent");
     assert_ne!(first, second);
     let found = agent.findings().await;
     assert!(found.to_string().contains("store-secret-created"), "{found}");
@@ -98,8 +98,8 @@ async fn kubernetes_store_secret_outlives_the_agents_volume_and_is_made_anew_whe
     agent.cli.json(&["cluster", "rotate-kek", &agent.cluster]).await;
     until("it is rotated", async || {
         agent.backup().await;
-        let now = held(&server, "kek.key").await.expect("a KEK");
-        (now != second && held(&server, "kek.next").await.is_none()).then_some(())
+        let now = secret_value(&server, "kek.key").await.expect("a KEK");
+        (now != second && secret_value(&server, "kek.next").await.is_none()).then_some(())
     })
     .await;
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tests::KubeServer;
 use tests::wait::until;
 
-use crate::kubernetes::world;
+use crate::kubernetes::start_cluster;
 use crate::kubernetes_restore::{note, outcome, restore};
 
 const API: &str = "/apis/snapshot.storage.k8s.io/v1";
@@ -21,12 +21,12 @@ fn definition(kind: &str, plural: &str, scope: &str) -> Value {
 
 /// Creates a `VolumeSnapshot`, and the `VolumeSnapshotContent` that the controller and CSI driver
 /// would create for it. Returns the API paths of both.
-async fn take(server: &KubeServer, name: &str) -> (String, String) {
+async fn create_snapshot(server: &KubeServer, name: &str) -> (String, String) {
     let snapshot = json!({"apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshot",
         "metadata": {"name": name}, "spec": {"source": {"persistentVolumeClaimName": "data"}}});
     let all = format!("{API}/namespaces/shop/volumesnapshots");
     let made =
-        until("its kind is served", async || server.ask("POST", &all, Some(&snapshot)).await.ok())
+        until("its kind is served", async || server.request("POST", &all, Some(&snapshot)).await.ok())
             .await;
     let uid = made["metadata"]["uid"].as_str().expect("a uid");
     let content = json!({"apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshotContent",
@@ -35,19 +35,19 @@ async fn take(server: &KubeServer, name: &str) -> (String, String) {
             "volumeSnapshotRef": {"namespace": "shop", "name": name, "uid": uid}}});
     let contents = format!("{API}/volumesnapshotcontents");
     let mut content = until("its kind is served", async || {
-        server.ask("POST", &contents, Some(&content)).await.ok()
+        server.request("POST", &contents, Some(&content)).await.ok()
     })
     .await;
     let path = format!("{contents}/snapcontent-{uid}");
     content["status"] = json!({"readyToUse": true, "snapshotHandle": format!("snap-of-{name}")});
-    server.ask("PUT", &format!("{path}/status"), Some(&content)).await.expect("a status");
+    server.request("PUT", &format!("{path}/status"), Some(&content)).await.expect("a status");
     (format!("{all}/{name}"), path)
 }
 
 #[tokio::test]
-async fn kubernetes_snapshots_of_volumes_come_back_as_the_storage_has_them() {
+async fn kubernetes_snapshots_of_volumes_are_restored_as_preprovisioned() {
     let test = "kubernetes_snapshots_of_volumes_*";
-    let Some((_fleet, server, agent)) = world(test, "").await else { return };
+    let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     for (kind, plural, scope) in [
@@ -56,9 +56,9 @@ async fn kubernetes_snapshots_of_volumes_come_back_as_the_storage_has_them() {
     ] {
         server.create(definitions, &definition(kind, plural, scope)).await;
     }
-    let (lost, lost_content) = take(&server, "lost").await;
-    let (bound, bound_content) = take(&server, "bound").await;
-    let (kept, _) = take(&server, "kept").await;
+    let (lost, lost_content) = create_snapshot(&server, "lost").await;
+    let (bound, bound_content) = create_snapshot(&server, "bound").await;
+    let (kept, _) = create_snapshot(&server, "kept").await;
     assert_eq!(agent.backup().await, 1);
 
     for path in [&lost, &lost_content, &bound] {
@@ -92,7 +92,7 @@ async fn kubernetes_snapshots_of_volumes_come_back_as_the_storage_has_them() {
     // Once the controller has bound the restored objects, they are unchanged, as is the snapshot
     // that was never deleted.
     content["spec"]["volumeSnapshotRef"]["uid"] = there["metadata"]["uid"].clone();
-    server.ask("PUT", &lost_content, Some(&content)).await.expect("it is bound");
+    server.request("PUT", &lost_content, Some(&content)).await.expect("it is bound");
     server.delete(&bound_content).await;
     let report = restore(&agent, &server, &[]).await.success().json();
     for path in [&lost, &lost_content, &kept] {

@@ -1,16 +1,16 @@
 //! Tests source keys that exceed the size limit of a key bundle.
 
-use tests::{Agent, Shared};
+use tests::{Agent, SharedFleet};
 
 #[tokio::test]
-async fn keys_beyond_a_key_bundle_stop_no_backup_and_come_back_as_secrets() {
+async fn keys_over_size_limit_are_backed_up_as_secrets() {
     const LINE: &str = "a key, 16 bytes\n";
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let source = fleet.scratch("source");
     // The chunks are identical: each counts toward the limit, but little data has to be encrypted.
     let large = LINE.repeat(32 << 16);
     std::fs::write(source.join("a.key"), &large).expect("a file");
-    let agent = Agent::enrol(&fleet, fleet.cluster(), &source, &["*.key"]).await;
+    let agent = Agent::enroll(&fleet, fleet.cluster(), &source, &["*.key"]).await;
     let is_told = async || agent.findings().await.to_string().contains("source-keys-too-large");
     std::fs::write(source.join("b.key"), &large).expect("a file");
     agent.backup().await;

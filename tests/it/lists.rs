@@ -6,8 +6,8 @@ use std::time::Duration;
 use proto_types::{BundleId, Code};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use tests::sealed::Content;
-use tests::wait::until_so;
+use tests::test_bundles::TestFileContent;
+use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet, RawCluster};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
@@ -24,17 +24,17 @@ fn column(rows: &Value, pointer: &str) -> Vec<String> {
 }
 
 async fn table(cli: &Cli, arguments: &[&str]) -> String {
-    Cli::finish(cli.command_for_people(arguments)).await.success().stdout
+    Cli::finish(cli.table_command(arguments)).await.success().stdout
 }
 
 #[tokio::test]
 async fn lists_select_clusters_by_label_or_name() {
-    let fleet = Fleet::start_calm().await;
+    let fleet = Fleet::start_with_slow_elections().await;
     let cli = fleet.admin_cli();
     for (name, label) in [("quay", "env=prod"), ("harbour", "env=lab"), ("pier", "tier=gold")] {
         let mut cluster = RawCluster::register(&fleet, name).await;
         for content in [b"1", b"2"] {
-            cluster.backup(&fleet.address(1), &[Content::file("a", content)]).await;
+            cluster.backup(&fleet.address(1), &[TestFileContent::file("a", content)]).await;
         }
         cli.json(&["cluster", "label", name, label]).await;
         cli.json(&["backup", "hold", &format!("{name}@1"), "--until", "1d"]).await;
@@ -99,7 +99,7 @@ async fn lists_select_clusters_by_label_or_name() {
     unknown.assert_refused("an unknown cluster", Code::ClusterNotFound, &["quai"]);
 
     let in_tokyo = async |arguments: &[&str]| {
-        let mut command = cli.command_for_people(arguments);
+        let mut command = cli.table_command(arguments);
         command.env("TZ", "JST-9");
         Cli::finish(command).await.success().stdout
     };
@@ -121,8 +121,8 @@ async fn lists_verify_all_continues_after_failures() {
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("a"), "2").expect("the file is written");
-    let mut quay = Agent::enrol(&fleet, "quay", &source, &[]).await;
-    let point = harbour.backup(&fleet.address(1), &[Content::file("a", b"1")]).await;
+    let mut quay = Agent::enroll(&fleet, "quay", &source, &[]).await;
+    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"1")]).await;
     quay.backup().await;
     quay.kill();
     let results =
@@ -145,7 +145,7 @@ async fn lists_verify_all_continues_after_failures() {
     let bundle = BundleId::from_slice(&point.manifest_id).expect("an ID");
     for node in 1..=3 {
         let path = fleet.node(node).bundle_path(bundle);
-        until_so("every coordinator has the bundle", async || path.is_file()).await;
+        until_true("every coordinator has the bundle", async || path.is_file()).await;
     }
     fleet.stop_all().await;
     (1..=3).for_each(|node| fleet.node(node).flip_bit(bundle));

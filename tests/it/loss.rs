@@ -5,18 +5,18 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use proto::identity::{Party as Who, Role};
+use proto::identity::{Principal as Who, Role};
 use proto_types::Code;
 use serde_json::Value;
 use tests::binary::strongroom;
-use tests::cli::forget_settings;
+use tests::cli::clear_inherited_env;
 use tests::ports::Port;
 use tests::process::Process;
 use tests::tree::{Tree, assert_same};
-use tests::wait::until_so;
-use tests::{Cli, Founded, Host, Runbook, S3, until};
+use tests::wait::until_true;
+use tests::{Cli, BootstrappedFleet, CoordinatorHost, Runbook, S3, until};
 
-use tests::points::noise;
+use tests::crash_points::noise;
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
@@ -39,12 +39,12 @@ fn token_in(printed: &str) -> String {
 }
 
 /// An enrolled agent process with a directory source.
-struct Running {
+struct RunningAgent {
     directory: PathBuf,
     _process: Process,
 }
 
-impl Running {
+impl RunningAgent {
     async fn start(directory: &Path, source: &Path) -> Self {
         let config = directory.join("agent.toml");
         let made = std::fs::read_to_string(&config).expect("agent.toml");
@@ -59,7 +59,7 @@ impl Running {
         let mut command = Command::new(strongroom());
         command.args(["--log", "json", "agent", "run", "--stop-with-stdin", "--config"]);
         command.arg(&config);
-        forget_settings(&mut command);
+        clear_inherited_env(&mut command);
         let process = Process::start("agent", &mut command, &directory.join("log.json"));
         let socket = directory.join("state/agent.sock");
         until("the agent's socket answers", async || {
@@ -72,7 +72,7 @@ impl Running {
     async fn backup(&self) -> Value {
         let socket = self.directory.join("state/agent.sock");
         let done = until("the agent takes a backup", async || {
-            let done = Cli::alone().run(&["backup", "now", "--socket", text(&socket)]).await;
+            let done = Cli::without_operator().run(&["backup", "now", "--socket", text(&socket)]).await;
             let is_busy = done.exit != 0 && done.error().0 == "BUSY";
             (!is_busy).then_some(done)
         })
@@ -82,32 +82,32 @@ impl Running {
 }
 
 /// Enrolls and starts an agent that backs up `source`.
-async fn enrolled(fleet: &Founded, source: &Path) -> Running {
+async fn start_enrolled_agent(fleet: &BootstrappedFleet, source: &Path) -> RunningAgent {
     let made = fleet.json(0, &["cluster", "enroll", "harbour"]).await;
     let token = made["token"].as_str().expect("a token");
     let directory = fleet.directory().join("agent");
-    Cli::alone().run(&["agent", "enroll", token, "--dir", text(&directory)]).await.success().json();
-    Running::start(&directory, source).await
+    Cli::without_operator().run(&["agent", "enroll", token, "--dir", text(&directory)]).await.success().json();
+    RunningAgent::start(&directory, source).await
 }
 
 /// Returns the paths of three of the recovery key's five shares.
-fn shares(fleet: &Founded) -> [PathBuf; 3] {
+fn shares(fleet: &BootstrappedFleet) -> [PathBuf; 3] {
     [2, 3, 5].map(|number| fleet.directory().join(format!("keys/share-{number}-of-5.txt")))
 }
 
-fn one_host(root: &Path) -> Vec<Host> {
-    vec![Host::on_loopback(root, 1)]
+fn one_host(root: &Path) -> Vec<CoordinatorHost> {
+    vec![CoordinatorHost::on_loopback(root, 1)]
 }
 
-fn three_hosts(root: &Path) -> Vec<Host> {
-    (1..=3).map(|number| Host::on_loopback(root, number)).collect()
+fn three_hosts(root: &Path) -> Vec<CoordinatorHost> {
+    (1..=3).map(|number| CoordinatorHost::on_loopback(root, number)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn operations_the_bucket_alone_brings_the_fleet_back() {
+async fn operations_fleet_is_restored_from_the_bucket_alone() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
-    let mut fleet = Founded::found(one_host).await;
+    let mut fleet = BootstrappedFleet::bootstrap(one_host).await;
     let bucket = fleet.directory().join("bucket.toml");
     std::fs::write(&bucket, format!("\n[bucket]\n{}", s3.config("url", "bundles"))).expect("made");
     let snapshots = fleet.directory().join("snapshots.toml");
@@ -120,16 +120,16 @@ async fn operations_the_bucket_alone_brings_the_fleet_back() {
     std::fs::write(&config, sections.map(|text| text.expect("readable")).concat())
         .expect("written");
     fleet.hosts[0].start();
-    fleet.serves().await;
+    fleet.wait_until_serving().await;
     fleet.json(0, &["fleet", "bundles", "--to", "bucket"]).await;
 
     let source = fleet.directory().join("source");
     make_source(&source);
-    let agent = enrolled(&fleet, &source).await;
+    let agent = start_enrolled_agent(&fleet, &source).await;
     assert_eq!(agent.backup().await["sequence"], 1);
     let points = fleet.json(0, &["backup", "list"]).await;
     let committed = points[0]["log_index"].as_u64().expect("an index");
-    until_so("a snapshot has the point", async || {
+    until_true("a snapshot has the point", async || {
         let status = fleet.json(0, &["snapshot", "status"]).await;
         status["last_good"]["log_index"].as_u64().is_some_and(|index| index > committed)
     })
@@ -174,28 +174,28 @@ async fn operations_the_bucket_alone_brings_the_fleet_back() {
     let arguments = ["--operator-dir", text(&operator), "restore", "--cluster", "harbour"];
     let key = fleet.directory().join("keys/recovery.key");
     let to = ["--to", text(&out), "--recovery-key", text(&key)];
-    Cli::alone().run(&[&arguments[..], &to].concat()).await.success().json();
+    Cli::without_operator().run(&[&arguments[..], &to].concat()).await.success().json();
     assert_same(&expected, &Tree::read(&out));
 }
 
 /// Loses one disk, then all coordinators but one. Each time, the replacements join and receive the
 /// fleet's shared settings.
 #[tokio::test]
-async fn operations_one_disk_is_lost_and_then_most_coordinators() {
-    let mut fleet = Founded::prepare(three_hosts).await;
+async fn operations_fleet_recovers_from_disk_and_quorum_loss() {
+    let mut fleet = BootstrappedFleet::prepare(three_hosts).await;
     let (root, settings) = (fleet.directory().to_owned(), fleet.directory().join("settings.toml"));
     let schedule = "[snapshots]\nschedule = \"0 0 1 1 *\"\n";
     std::fs::write(&settings, format!("{schedule}to = \"file://{}\"\n", text(&root)))
         .expect("written");
     let _ = fleet.init(&["--settings", text(&settings)]).await.success();
     fleet.hosts[0].start();
-    fleet.serves().await;
+    fleet.wait_until_serving().await;
     for host in [1, 2] {
-        fleet.join_and_vote(host).await;
+        fleet.join_and_promote(host).await;
     }
     let source = root.join("source");
     make_source(&source);
-    let agent = enrolled(&fleet, &source).await;
+    let agent = start_enrolled_agent(&fleet, &source).await;
     assert_eq!(agent.backup().await["sequence"], 1);
 
     let operator = fleet.operator();
@@ -230,7 +230,7 @@ async fn operations_one_disk_is_lost_and_then_most_coordinators() {
     fleet.hosts[1].kill();
     fleet.hosts[0].kill();
     let (left, name) = (root.join("left"), fleet.hosts[0].name().to_owned());
-    Runbook::place(&left, fleet.hosts[0].directory());
+    Runbook::link_coordinator_dir(&left, fleet.hosts[0].directory());
     let mut page = Runbook::for_new_hosts(&root.join("majority"), "majority-lost.md");
     let variables = [("STRONGROOM_OPERATOR_DIR", text(&operator)), ("NODE", &*name)];
     page.run_in(&left, &variables).await;
@@ -239,7 +239,7 @@ async fn operations_one_disk_is_lost_and_then_most_coordinators() {
     let mut twice = page.split(3);
     for (name, address) in ["five", "six"].into_iter().zip(&addresses[1..]) {
         joins(&mut twice, name, address).await;
-        twice.again();
+        twice.rewind();
     }
     page.run_in(&left, &variables).await;
     page.finish();
@@ -250,11 +250,11 @@ async fn operations_one_disk_is_lost_and_then_most_coordinators() {
 }
 
 #[tokio::test]
-async fn operations_a_lost_cluster_comes_back_with_its_keys_and_goes_on() {
-    let fleet = Founded::found(one_host).await;
+async fn operations_lost_cluster_is_restored_and_resumes_backups() {
+    let fleet = BootstrappedFleet::bootstrap(one_host).await;
     let source = fleet.directory().join("source");
     make_source(&source);
-    let agent = enrolled(&fleet, &source).await;
+    let agent = start_enrolled_agent(&fleet, &source).await;
     agent.backup().await;
     std::fs::write(source.join("app.yaml"), "replicas: 5\n").expect("changed");
     assert_eq!(agent.backup().await["sequence"], 2);
@@ -296,7 +296,7 @@ async fn operations_a_lost_cluster_comes_back_with_its_keys_and_goes_on() {
         let found = std::fs::read_to_string(agent_dir.join("state/kek.key")).expect("its KEK");
         assert_eq!(found, kek, "the cluster keeps its key");
     }
-    let agent = Running::start(&agent_dir, &target).await;
+    let agent = RunningAgent::start(&agent_dir, &target).await;
     assert_eq!(agent.backup().await["sequence"], 3, "it goes on from its newest point");
     let seen = page.run_in(&host, &variables).await;
     assert!(seen.contains("harbour@3"), "{seen}");
@@ -304,11 +304,11 @@ async fn operations_a_lost_cluster_comes_back_with_its_keys_and_goes_on() {
 }
 
 #[tokio::test]
-async fn operations_an_export_and_the_shares_are_enough_to_begin_again() {
-    let mut fleet = Founded::found(one_host).await;
+async fn operations_export_and_shares_suffice_for_recovery() {
+    let mut fleet = BootstrappedFleet::bootstrap(one_host).await;
     let source = fleet.directory().join("source");
     make_source(&source);
-    let agent = enrolled(&fleet, &source).await;
+    let agent = start_enrolled_agent(&fleet, &source).await;
     agent.backup().await;
     let expected = Tree::read(&source);
     let export = fleet.directory().join("harbour-1.srx");
@@ -349,28 +349,28 @@ async fn operations_an_export_and_the_shares_are_enough_to_begin_again() {
     let with_token = [&variables[..], &[("TOKEN", &*token)]].concat();
     page.run_in(&host, &with_token).await;
     page.finish();
-    let agent = Running::start(&agent_dir, &target).await;
+    let agent = RunningAgent::start(&agent_dir, &target).await;
     assert_eq!(agent.backup().await["sequence"], 1);
 }
 
 #[tokio::test]
-async fn operations_no_admin_is_left_and_the_shares_let_one_in() {
-    let fleet = Founded::found(one_host).await;
+async fn operations_shares_recover_lost_admin_access() {
+    let fleet = BootstrappedFleet::bootstrap(one_host).await;
     let stranger = fleet.certify("viewer", Who::Operator { name: "v".into(), role: Role::Viewer });
     let lost = fleet.directory().join("stolen");
     std::fs::rename(fleet.operator(), &lost).expect("it is lost, and somebody finds it");
     let host = fleet.directory().join("host");
-    Runbook::place(&host, fleet.hosts[0].directory());
+    Runbook::link_coordinator_dir(&host, fleet.hosts[0].directory());
     let config = fleet.hosts[0].directory().join("coordinator.toml");
     let (new, [one, two, three]) = (fleet.directory().join("new-admin"), shares(&fleet));
 
     // A coordinator's files with the shares of another recovery key are rejected.
     let keys = fleet.directory().join("other-keys");
-    let _ = Cli::alone().run(&["key", "init", "--out", text(&keys)]).await.success();
+    let _ = Cli::without_operator().run(&["key", "init", "--out", text(&keys)]).await.success();
     let mut arguments = vec!["operator", "recover", "--config", text(&config), "--dir", text(&new)];
     let others = [1, 2, 3].map(|number| keys.join(format!("share-{number}-of-5.txt")));
     arguments.extend(others.iter().flat_map(|share| ["--share", text(share)]));
-    let refused = Cli::alone().run(&arguments).await;
+    let refused = Cli::without_operator().run(&arguments).await;
     refused.assert_refused("another key", Code::WrongKey, &["the fleet's recovery key"]);
     // The correct shares are also rejected without a coordinator's certificate.
     let text_of = std::fs::read_to_string(&config).expect("readable");
@@ -382,7 +382,7 @@ async fn operations_no_admin_is_left_and_the_shares_let_one_in() {
     let [a, b, c] = [&one, &two, &three].map(|share| text(share));
     let right = ["--share", a, "--share", b, "--share", c, "--dir", text(&new)];
     let as_viewer = [&["operator", "recover", "--config", text(&other)], &right[..]].concat();
-    let refused = Cli::alone().run(&as_viewer).await;
+    let refused = Cli::without_operator().run(&as_viewer).await;
     refused.assert_refused(
         "no coordinator",
         Code::PermissionDenied,
@@ -406,7 +406,7 @@ async fn operations_no_admin_is_left_and_the_shares_let_one_in() {
 
     let by = |directory: &Path, more: &[&str]| {
         let arguments = [&["--operator-dir", text(directory)], more].concat();
-        Cli::finish(Cli::alone().command(&arguments))
+        Cli::finish(Cli::without_operator().command(&arguments))
     };
     let audit = by(&new, &["audit", "list", "--act", "recover-admin"]).await.success().json();
     assert_eq!(

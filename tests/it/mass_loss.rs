@@ -8,14 +8,14 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::consul::Consul;
 use tests::fleet::NODES;
-use tests::points::noise;
-use tests::vault::{Plan, Vault};
-use tests::wait::until_so;
-use tests::{Agent, Cli, Fleet, Settings, Shared};
+use tests::crash_points::noise;
+use tests::vault::{VaultClusterOptions, Vault};
+use tests::wait::until_true;
+use tests::{Agent, Cli, Fleet, TestFleetSettings, SharedFleet};
 
-use crate::kubernetes::world;
+use crate::kubernetes::start_cluster;
 use crate::retention::text;
-use crate::vault::{enrol, proved, table};
+use crate::vault::{enroll_agent, back_up_complete, table};
 
 const DELETION: &str = "source-mass-deletion";
 const OVERWRITE: &str = "source-mass-overwrite";
@@ -40,7 +40,7 @@ fn prose(number: u64) -> Vec<u8> {
 /// An agent whose first backup has 20 text files. Four of them are stored in the key bundle.
 async fn agent_with_files(fleet: &Fleet, cluster: &str) -> Agent {
     let source = fleet.scratch(&format!("{cluster}-files"));
-    let agent = Agent::enrol(fleet, cluster, &source, &["plan-[0-3].txt"]).await;
+    let agent = Agent::enroll(fleet, cluster, &source, &["plan-[0-3].txt"]).await;
     write(&agent, 0..20, prose);
     assert_eq!(agent.backup().await, 1);
     agent
@@ -83,7 +83,7 @@ fn count_files(directory: &Path) -> usize {
 
 #[tokio::test]
 async fn mass_overwrite_of_files_is_found_but_edits_are_not() {
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let mut agent = agent_with_files(&fleet, fleet.cluster()).await;
     write(&agent, 0..20, |number| [prose(number), b"one more line\n".to_vec()].concat());
     let edited = agent.backup().await;
@@ -110,7 +110,7 @@ async fn mass_overwrite_of_files_is_found_but_edits_are_not() {
 
 #[tokio::test]
 async fn slow_mass_overwrite_is_found_across_a_reinstallation() {
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let mut agent = agent_with_files(&fleet, fleet.cluster()).await;
     write(&agent, 0..4, |number| noise(200, number));
     agent.backup().await;
@@ -122,7 +122,7 @@ async fn slow_mass_overwrite_is_found_across_a_reinstallation() {
 
 #[tokio::test]
 async fn unreported_mass_deletion_is_raised_when_the_agent_starts() {
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let mut agent = agent_with_files(&fleet, fleet.cluster()).await;
     let ledger = agent.directory().join("losses.json");
     let before = std::fs::read(&ledger).expect("a ledger");
@@ -134,20 +134,20 @@ async fn unreported_mass_deletion_is_raised_when_the_agent_starts() {
     agent.kill();
     std::fs::write(&ledger, before).expect("written");
     agent.start().await;
-    until_so("the finding is raised", async || !losses(&agent).await.is_empty()).await;
+    until_true("the finding is raised", async || !losses(&agent).await.is_empty()).await;
     assert_loss(&agent, DELETION, 1).await;
 
     clear(&agent, DELETION, "directory").await;
     clear(&agent, "source-emptied", "directory").await;
     reinstall(&mut agent).await;
     let is_raised = async || agent.findings().await.to_string().contains("source-emptied");
-    until_so("both findings are raised", is_raised).await;
+    until_true("both findings are raised", is_raised).await;
     assert_loss(&agent, DELETION, 1).await;
 }
 
 #[tokio::test]
 async fn mass_deletion_uses_a_timed_hold_below_level_8() {
-    let mut fleet = Fleet::prepare(Settings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
     for id in NODES {
         fleet.node(id).edit_config("[limits]", "[upgrade]\nlevel_max = 7\n[limits]");
     }
@@ -170,10 +170,10 @@ async fn mass_deletion_uses_a_timed_hold_below_level_8() {
 
 #[tokio::test]
 async fn mass_loss_in_command_output_is_found() {
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let (directory, dump) = (fleet.scratch("dump"), fleet.scratch("dump").join("rows"));
     let tables = format!("[[sources]]\nkind = \"command\"\ncommand = [\"/bin/cat\", {dump:?}]\n");
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables).await;
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &directory, &tables).await;
     let back_up = async |content: Vec<u8>| {
         std::fs::write(&dump, content).expect("written");
         agent.backup().await
@@ -191,7 +191,7 @@ async fn mass_loss_in_command_output_is_found() {
 #[tokio::test]
 async fn mass_loss_in_kubernetes_is_found_but_a_release_is_not() {
     let test = "mass_loss_in_kubernetes_*";
-    let Some((_fleet, server, agent)) = world(test, "").await else { return };
+    let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     let shop = "/api/v1/namespaces/shop";
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let object = |number: u32, chart: &str, value: &str| {
@@ -202,7 +202,7 @@ async fn mass_loss_in_kubernetes_is_found_but_a_release_is_not() {
         for number in 0..6 {
             let (path, object) =
                 (format!("{shop}/{plural}/plan-{number}"), object(number, chart, value));
-            server.ask("PUT", &path, Some(&object)).await.expect("updated");
+            server.request("PUT", &path, Some(&object)).await.expect("updated");
         }
     };
     for (plural, number) in
@@ -227,13 +227,13 @@ async fn mass_loss_in_kubernetes_is_found_but_a_release_is_not() {
 
 #[tokio::test]
 async fn mass_loss_in_vault_is_found() {
-    let Some(vault) = Vault::start("mass_loss_in_vault_*", Plan::default()).await else { return };
-    let (_fleet, agent) = enrol(&table(&vault).await).await;
+    let Some(vault) = Vault::start("mass_loss_in_vault_*", VaultClusterOptions::default()).await else { return };
+    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
     let put = async |numbers: Range<u32>, value: &str| {
         for number in numbers {
             vault.put(&format!("secret/plan-{number}"), json!({"password": value})).await;
         }
-        proved(&agent).await
+        back_up_complete(&agent).await
     };
     let good = put(0..10, "first").await;
     let overwritten = put(0..8, "second").await;
@@ -242,7 +242,7 @@ async fn mass_loss_in_vault_is_found() {
     for number in 0..8 {
         vault.call("DELETE", &format!("secret/data/plan-{number}"), Value::Null).await;
     }
-    proved(&agent).await;
+    back_up_complete(&agent).await;
     assert_loss(&agent, DELETION, overwritten).await;
 }
 
@@ -250,7 +250,7 @@ async fn mass_loss_in_vault_is_found() {
 async fn mass_loss_in_consul_is_found() {
     let Some(consul) = Consul::start("mass_loss_in_consul_*", false).await else { return };
     let table = format!("[[sources]]\nkind = \"consul\"\naddress = {:?}\n", consul.address());
-    let (_fleet, agent) = enrol(&table).await;
+    let (_fleet, agent) = enroll_agent(&table).await;
     let put = async |folder: &str, value: &str| {
         for number in 0..10 {
             consul
@@ -270,12 +270,12 @@ async fn mass_loss_in_consul_is_found() {
 
 #[tokio::test]
 async fn cluster_key_deleted_while_stopped_is_reported_at_start() {
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let mut agent = agent_with_files(&fleet, fleet.cluster()).await;
     agent.kill();
     std::fs::remove_file(agent.kek()).expect("deleted");
     agent.start().await;
-    until_so("both findings are raised without a backup", async || {
+    until_true("both findings are raised without a backup", async || {
         let findings = agent.findings().await.to_string();
         ["store-secret-created", "key-lineage-begun"].iter().all(|kind| findings.contains(kind))
     })
@@ -286,7 +286,7 @@ async fn cluster_key_deleted_while_stopped_is_reported_at_start() {
 async fn slow_mass_deletion_survives_retention_and_restore_names_it() {
     let policy =
         "version: 1\npolicies:\n  - name: all\n    clusters: {}\n    keep: {last: 3, yearly: 1}\n";
-    let mut fleet = Fleet::prepare(Settings::default()).await;
+    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
     for id in NODES {
         std::fs::write(fleet.node(id).directory().join("policy.yaml"), policy).expect("written");
         fleet.node(id).edit_config("[raft]", "policy = \"policy.yaml\"\n[raft]");
@@ -315,7 +315,7 @@ async fn slow_mass_deletion_survives_retention_and_restore_names_it() {
     let kek = agent.kek();
     let arguments =
         ["restore", "--point", "harbour@5", "--dry-run", "--to", text(&to), "--kek", text(&kek)];
-    let partial = Cli::finish(agent.cli.command_for_people(&arguments)).await.success();
+    let partial = Cli::finish(agent.cli.table_command(&arguments)).await.success();
     assert!(partial.stderr.contains("--point harbour@1"), "{}", partial.stderr);
     let arguments: Vec<&str> = command.split(' ').skip_while(|word| *word != "restore").collect();
     assert_eq!(agent.cli.json(&arguments).await["held_backups"], Value::Null);

@@ -8,11 +8,11 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::Code;
 use tests::raw::read_bundle;
-use tests::sealed::Content;
-use tests::wait::until_so;
-use tests::{Answer, Fleet, RawCluster, Settings, until};
+use tests::test_bundles::TestFileContent;
+use tests::wait::until_true;
+use tests::{GrpcResultExt, Fleet, RawCluster, TestFleetSettings, until};
 
-use tests::points::noise;
+use tests::crash_points::noise;
 
 use crate::restart::bundles_of;
 
@@ -33,8 +33,8 @@ fn ids(nodes: &[v1::NodeStatus], of: impl Fn(&v1::NodeStatus) -> bool) -> Vec<u6
 }
 
 /// Waits for a node's process to exit and returns the tail of its log.
-async fn ended(fleet: &mut Fleet, node: u64) -> String {
-    until(&format!("node {node} ends"), async || fleet.node_mut(node).ended()).await;
+async fn wait_for_exit(fleet: &mut Fleet, node: u64) -> String {
+    until(&format!("node {node} ends"), async || fleet.node_mut(node).exit_status()).await;
     let tail = fleet.node(node).log().tail();
     fleet.node_mut(node).forget();
     tail
@@ -44,7 +44,7 @@ async fn ended(fleet: &mut Fleet, node: u64) -> String {
 async fn membership_three_to_five_to_three_under_load_loses_nothing() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let first = harbour.backup(&fleet.address(1), &[Content::file("a", &noise(200_000, 1))]).await;
+    let first = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(200_000, 1))]).await;
 
     // Take backups continuously through a node that remains a member.
     let address = fleet.address(3);
@@ -54,7 +54,7 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
         let mut points = vec![];
         while !stop.load(Ordering::Relaxed) {
             let content = noise(50_000, 100 + points.len() as u64);
-            let content = [Content::file("a", &content)];
+            let content = [TestFileContent::file("a", &content)];
             points.extend(harbour.backup_unless_busy(&address, &content).await);
         }
         points
@@ -70,11 +70,11 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
     assert!(status.change.is_none());
 
     // The leader is one of the removed nodes.
-    fleet.lead(1).await;
+    fleet.make_leader(1).await;
     for node in [1, 2] {
         let done = fleet.admin_cli().json(&["node", "remove", &node.to_string()]).await;
         assert_eq!(done["done"], true, "{done}");
-        let last = ended(&mut fleet, node).await;
+        let last = wait_for_exit(&mut fleet, node).await;
         assert!(last.contains("error[PERMISSION_DENIED]"), "{last}");
     }
     enough.store(true, Ordering::Relaxed);
@@ -85,7 +85,7 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
     let status = fleet.status(4).await;
     assert_eq!(ids(&status.nodes, |node| node.voter), [3, 4, 5]);
     for node in [3, 4, 5] {
-        until_so(&format!("node {node} holds all"), async || {
+        until_true(&format!("node {node} holds all"), async || {
             let status = fleet.status(3).await;
             status.nodes.iter().any(|n| n.node_id == node && n.missing_bundles == 0)
         })
@@ -99,14 +99,14 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
 
     // A removed node cannot rejoin by restarting.
     fleet.node_mut(1).start();
-    let last = ended(&mut fleet, 1).await;
+    let last = wait_for_exit(&mut fleet, 1).await;
     assert!(last.contains("`strongroom node add`"), "{last}");
 }
 
 #[tokio::test]
-async fn membership_of_fewer_than_three_voters_is_told_with_the_next_command() {
+async fn membership_below_three_voters_raises_finding_with_remedy() {
     let extra = "[findings]\nfew_voters_after_seconds = 1\n".to_owned();
-    let mut fleet = Fleet::start_with(Settings { extra, ..Settings::default() }).await;
+    let mut fleet = Fleet::start_with(TestFleetSettings { extra, ..TestFleetSettings::default() }).await;
     let remedy = async |fleet: &Fleet| {
         let findings = fleet.status(1).await.findings.into_iter();
         findings.filter(|finding| finding.kind == "few-voters").map(|found| found.remedy).next()
@@ -114,27 +114,27 @@ async fn membership_of_fewer_than_three_voters_is_told_with_the_next_command() {
     assert_eq!(fleet.admin_cli().json(&["node", "remove", "3"]).await["done"], true);
     let said = until("people hear of it", async || remedy(&fleet).await).await;
     assert!(said.contains("strongroom node token"), "{said}");
-    ended(&mut fleet, 3).await;
+    wait_for_exit(&mut fleet, 3).await;
     assert_eq!(fleet.add_node().await, 4);
-    until_so("they hear who waits to vote", async || {
+    until_true("they hear who waits to vote", async || {
         remedy(&fleet).await.is_some_and(|said| said.contains("node promote coordinator-4`"))
     })
     .await;
     assert_eq!(fleet.admin_cli().json(&["node", "promote", "4"]).await["done"], true);
-    until_so("it ends by itself", async || remedy(&fleet).await.is_none()).await;
+    until_true("it ends by itself", async || remedy(&fleet).await.is_none()).await;
 }
 
 #[tokio::test]
-async fn membership_a_wiped_node_comes_back_as_a_new_one() {
+async fn membership_wiped_node_rejoins_with_new_id() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let contents = [Content::file("a", &noise(300_000, 7))];
+    let contents = [TestFileContent::file("a", &noise(300_000, 7))];
     let point = harbour.backup(&fleet.address(1), &contents).await;
     fleet.node_mut(3).kill();
     std::fs::remove_dir_all(fleet.node(3).data()).expect("the disk is lost");
     // A wiped node must not vote again under its old ID.
     fleet.node_mut(3).start();
-    let last = ended(&mut fleet, 3).await;
+    let last = wait_for_exit(&mut fleet, 3).await;
     assert!(last.contains("error[DAMAGED]") && last.contains("rejoin"), "{last}");
 
     let cli = fleet.admin_cli();
@@ -144,7 +144,7 @@ async fn membership_a_wiped_node_comes_back_as_a_new_one() {
     assert_eq!(fleet.add_node().await, 4);
     let done = fleet.admin_cli().json(&["node", "promote", "4"]).await;
     assert_eq!(done["done"], true, "{done}");
-    until_so("node 4 holds all", async || {
+    until_true("node 4 holds all", async || {
         let status = fleet.status(1).await;
         status.nodes.iter().any(|n| n.node_id == 4 && n.voter && n.missing_bundles == 0)
     })
@@ -152,20 +152,20 @@ async fn membership_a_wiped_node_comes_back_as_a_new_one() {
     fleet.node_mut(1).kill();
     fleet.leader().await;
     assert_served(&fleet, 4, std::slice::from_ref(&point)).await;
-    harbour.backup(&fleet.address(4), &[Content::file("a", b"and on")]).await;
+    harbour.backup(&fleet.address(4), &[TestFileContent::file("a", b"and on")]).await;
 }
 
 #[tokio::test]
-async fn invariant_b1_a_node_votes_only_when_the_bundles_are_on_a_new_majority() {
+async fn invariant_b1_promotion_waits_for_bundles_on_new_quorum() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    harbour.backup(&fleet.address(1), &[Content::file("a", &noise(300_000, 7))]).await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(300_000, 7))]).await;
     // The stopped node's copies still count, because they are on its disk. The bundles of the
     // second backup, however, would be on only two of four voters.
     fleet.leader().await;
     fleet.node_mut(3).kill();
     fleet.leader().await;
-    harbour.backup(&fleet.address(1), &[Content::file("a", &noise(300_000, 8))]).await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(300_000, 8))]).await;
     let id = fleet.add_node().await;
     // Kill the new node before it can fetch any bundles.
     fleet.node_mut(id).kill();
@@ -182,25 +182,25 @@ async fn invariant_b1_a_node_votes_only_when_the_bundles_are_on_a_new_majority()
     let refused = cli.run(&["node", "remove", "3", "--wait", "0"]).await;
     refused.assert_refused("a second change", Code::Conflict, &["another membership change"]);
     fleet.node_mut(id).start();
-    until_so("node 4 votes", async || {
+    until_true("node 4 votes", async || {
         let status = fleet.status(1).await;
         status.change.is_none() && ids(&status.nodes, |node| node.voter) == [1, 2, 3, 4]
     })
     .await;
     // With one node down, the fourth voter completes the quorum of three.
-    harbour.backup(&fleet.address(1), &[Content::file("a", &noise(1000, 9))]).await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(1000, 9))]).await;
 }
 
 /// The promotion waits only for log replication, because there are no bundles.
 #[tokio::test]
-async fn membership_a_newcomer_votes_only_when_it_has_caught_up() {
+async fn membership_new_node_votes_only_after_catching_up() {
     let mut fleet = Fleet::start().await;
     let id = fleet.admit_node().await;
     let cli = fleet.admin_cli();
     let waiting = cli.clone();
     let promotion =
         tokio::spawn(async move { waiting.run(&["node", "promote", "4", "--wait", "3"]).await });
-    until_so("it has begun", async || fleet.status(1).await.change.is_some()).await;
+    until_true("it has begun", async || fleet.status(1).await.change.is_some()).await;
     // The CLI keeps waiting for the promotion when quorum is lost.
     for gone in [2, 3] {
         fleet.node_mut(gone).kill();
@@ -216,7 +216,7 @@ async fn membership_a_newcomer_votes_only_when_it_has_caught_up() {
     assert_eq!((change.sealed, change.bundles_waited_for), (false, 0));
     assert_eq!(ids(&status.nodes, |node| node.voter), [1, 2, 3]);
     fleet.node_mut(id).start();
-    until_so("node 4 votes", async || {
+    until_true("node 4 votes", async || {
         let status = fleet.status(1).await;
         status.change.is_none() && ids(&status.nodes, |node| node.voter) == [1, 2, 3, 4]
     })
@@ -224,11 +224,11 @@ async fn membership_a_newcomer_votes_only_when_it_has_caught_up() {
 }
 
 #[tokio::test]
-async fn membership_a_change_that_no_majority_could_carry_waits_and_can_be_given_up() {
+async fn membership_change_without_quorum_waits_until_abandoned() {
     // A node that has just failed still appears to be up.
-    let mut fleet = Fleet::start_calm().await;
+    let mut fleet = Fleet::start_with_slow_elections().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    harbour.backup(&fleet.address(1), &[Content::file("a", &noise(100_000, 7))]).await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(100_000, 7))]).await;
     let leader = fleet.leader().await;
     let [lost, mistaken] = Fleet::others(leader);
     fleet.node_mut(lost).kill();
@@ -239,19 +239,19 @@ async fn membership_a_change_that_no_majority_could_carry_waits_and_can_be_given
     refused.assert_refused("the wrong node", Code::DeadlineExceeded, &["abandon-change"]);
     let done = cli.json(&["node", "abandon-change"]).await;
     assert_eq!(done["abandoned"], true);
-    harbour.backup(&fleet.address(leader), &[Content::file("a", b"and on")]).await;
+    harbour.backup(&fleet.address(leader), &[TestFileContent::file("a", b"and on")]).await;
     // Remove the failed node.
     let done = cli.json(&["node", "remove", &lost.to_string()]).await;
     assert_eq!(done["done"], true, "{done}");
     // The node was down during its removal, and learns of it when it restarts.
     fleet.node_mut(lost).start();
-    let last = ended(&mut fleet, lost).await;
+    let last = wait_for_exit(&mut fleet, lost).await;
     assert!(last.contains("error[PERMISSION_DENIED]"), "{last}");
-    harbour.backup(&fleet.address(mistaken), &[Content::file("a", b"and on still")]).await;
+    harbour.backup(&fleet.address(mistaken), &[TestFileContent::file("a", b"and on still")]).await;
 }
 
 #[tokio::test]
-async fn membership_bad_input_is_refused_with_what_to_do() {
+async fn membership_bad_input_is_rejected_with_advice() {
     let fleet = Fleet::start().await;
     let cli = fleet.admin_cli();
     for (arguments, code, parts) in [
@@ -278,5 +278,5 @@ async fn membership_bad_input_is_refused_with_what_to_do() {
     };
     let refused = operator.fleet(&fleet.address(1)).remove_node(request).await.answer();
     tests::client::assert_refused("an operator", refused, Code::PermissionDenied, &["role admin"]);
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }

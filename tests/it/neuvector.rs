@@ -4,16 +4,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use counterpart::{EXAMPLE_BIND_PASSWORD, Fault, Identity, State};
+use counterpart::{EXAMPLE_BIND_PASSWORD, Fault, Identity, InitialState};
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::cli::Done;
+use tests::cli::CliOutput;
 use tests::neuvector::{NeuVector, RULES, SECRETS, STORE_SECRET, rule, secret};
-use tests::{Agent, Cli, Shared, until};
+use tests::{Agent, Cli, SharedFleet, until};
 
-use crate::kubernetes::account_with_rights;
+use crate::kubernetes::account_with_permissions;
 use crate::vault::{
-    assert_findings, back_up, enrol, item, open, proved, refused, restore, show, text,
+    assert_findings, back_up, enroll_agent, item, run_with_kek, back_up_complete, failing_backup, restore, show, text,
 };
 
 /// The `include` patterns that `docs/neuvector.md` gives for the Kubernetes source.
@@ -31,11 +31,11 @@ pub(crate) async fn table(neuvector: &NeuVector) -> String {
 
 /// Enrolls an agent that backs up NeuVector and its Kubernetes objects, with only the permissions
 /// that `agent rbac` prints.
-pub(crate) async fn enrol_with(neuvector: &NeuVector, more: &str) -> (Shared, Agent) {
+pub(crate) async fn enrol_with(neuvector: &NeuVector, more: &str) -> (SharedFleet, Agent) {
     let tables = format!("{OBJECTS}{}{more}", table(neuvector).await);
     let (_, tables) =
-        account_with_rights(&neuvector.server, &Cli::alone(), "agent", &tables, &[]).await;
-    let (fleet, agent) = enrol(&tables).await;
+        account_with_permissions(&neuvector.server, &Cli::without_operator(), "agent", &tables, &[]).await;
+    let (fleet, agent) = enroll_agent(&tables).await;
     until("the rights count", async || {
         (agent.try_backup().await.exit == 0 && back_up(&agent).await.1 == "proved").then_some(())
     })
@@ -44,7 +44,7 @@ pub(crate) async fn enrol_with(neuvector: &NeuVector, more: &str) -> (Shared, Ag
 }
 
 /// Runs `restore --to-neuvector` as the cluster admin.
-pub(crate) async fn back(neuvector: &NeuVector, agent: &Agent, point: u64, more: &[&str]) -> Done {
+pub(crate) async fn restore_to_neuvector(neuvector: &NeuVector, agent: &Agent, point: u64, more: &[&str]) -> CliOutput {
     restore(
         agent,
         point,
@@ -83,11 +83,11 @@ pub(crate) async fn change(neuvector: &NeuVector, key: &str, change: impl FnOnce
 }
 
 /// Returns the open finding of the given kind, if there is one.
-pub(crate) async fn found(agent: &Agent, kind: &str) -> Option<Value> {
+pub(crate) async fn find_finding(agent: &Agent, kind: &str) -> Option<Value> {
     agent.findings().await.as_array()?.iter().find(|finding| finding["kind"] == kind).cloned()
 }
 
-pub(crate) fn missed(endpoints: &[&str], times: u32) -> Fault {
+pub(crate) fn missed_locks(endpoints: &[&str], times: u32) -> Fault {
     Fault::MissedLocks {
         endpoints: endpoints.iter().map(|name| (*name).to_owned()).collect(),
         times,
@@ -95,7 +95,7 @@ pub(crate) fn missed(endpoints: &[&str], times: u32) -> Fault {
     }
 }
 
-async fn exports(neuvector: &NeuVector) -> usize {
+async fn export_count(neuvector: &NeuVector) -> usize {
     neuvector
         .controller()
         .await
@@ -106,17 +106,17 @@ async fn exports(neuvector: &NeuVector) -> usize {
 }
 
 #[tokio::test]
-async fn neuvector_points_are_proved_by_a_reader_and_short_exports_are_taken_again() {
-    let Some(neuvector) = NeuVector::install("neuvector_points_*", State::Example).await else {
+async fn neuvector_points_complete_with_reader_key_and_export_retries() {
+    let Some(neuvector) = NeuVector::install("neuvector_points_*", InitialState::Example).await else {
         return;
     };
     neuvector.server.create(RULES, &rule("edge", 443)).await;
     let (fleet, agent) = enrol_with(&neuvector, "slow_seconds = 3\n").await;
-    let point = proved(&agent).await;
+    let point = back_up_complete(&agent).await;
     let advice = ["neuvector-secret-alert", "neuvector-no-resources"];
     assert_findings(&agent, &advice).await;
     for weak in ["controller-no-volume", "controller-not-spread", "controller-no-init-config"] {
-        let told = until("the vendor's advice is told", async || found(&agent, weak).await).await;
+        let told = until("the vendor's advice is told", async || find_finding(&agent, weak).await).await;
         assert_eq!(told["subject"], "neuvector/controller");
     }
     let shown = show(&agent, point).await;
@@ -130,36 +130,36 @@ async fn neuvector_points_are_proved_by_a_reader_and_short_exports_are_taken_aga
     ] {
         assert_eq!(item(&shown, path)["secret"], is_key, "{path}");
     }
-    assert_eq!(show(&agent, proved(&agent).await).await["added_bytes"], 0);
+    assert_eq!(show(&agent, back_up_complete(&agent).await).await["added_bytes"], 0);
     let files = fleet.scratch("files");
     restore(&agent, point, &["--source", "neuvector", "--to", text(&files)]).await.success();
-    let server = Cli::alone().json(&["neuvector", "get", text(&files), "server/ldap1"]).await;
+    let server = Cli::without_operator().json(&["neuvector", "get", text(&files), "server/ldap1"]).await;
     assert_eq!(server["ldap"]["bind_password"], EXAMPLE_BIND_PASSWORD);
     assert_eq!(neuvector.controller().await.sessions(), 0);
 
     let slow = Fault::MissedLocks { endpoints: Vec::new(), times: 4, wait: Duration::from_secs(3) };
     for (fault, taken, proof, finding) in [
-        (missed(&["group", "admission_control"], 3), 4, "proved", None),
-        (missed(&["registry"], 1), 2, "proved", None),
+        (missed_locks(&["group", "admission_control"], 3), 4, "proved", None),
+        (missed_locks(&["registry"], 1), 2, "proved", None),
         (
-            missed(&["group"], 4),
+            missed_locks(&["group"], 4),
             4,
             "unproved the export is missing required endpoints",
             Some("neuvector-short"),
         ),
         (
-            missed(&["registry", "policy"], 4),
+            missed_locks(&["registry", "policy"], 4),
             4,
             "unproved the export is missing keys that the REST",
             Some("neuvector-lost"),
         ),
         (slow, 4, "unproved the export was slow", Some("neuvector-slow")),
     ] {
-        let before = exports(&neuvector).await;
+        let before = export_count(&neuvector).await;
         neuvector.controller().await.fault(fault.clone());
         let (point, said) = back_up(&agent).await;
         assert!(said.starts_with(proof), "{fault:?}: {said}");
-        assert_eq!(exports(&neuvector).await - before, taken, "{fault:?}");
+        assert_eq!(export_count(&neuvector).await - before, taken, "{fault:?}");
         assert_findings(&agent, &[&advice[..], finding.as_slice()].concat()).await;
         // Keys that are missing from an incomplete export are not treated as deleted.
         let shown = show(&agent, point).await;
@@ -169,10 +169,10 @@ async fn neuvector_points_are_proved_by_a_reader_and_short_exports_are_taken_aga
     }
     change(&neuvector, "registry/quay-hub", |registry| *registry = Value::Null).await;
     assert!(
-        item(&show(&agent, proved(&agent).await).await, "object/config/registry/quay-hub")
+        item(&show(&agent, back_up_complete(&agent).await).await, "object/config/registry/quay-hub")
             .is_null()
     );
-    let history = open(
+    let history = run_with_kek(
         &agent,
         &["backup", "history", "object/config/registry/quay-hub", "--cluster", &agent.cluster],
     )
@@ -184,14 +184,14 @@ async fn neuvector_points_are_proved_by_a_reader_and_short_exports_are_taken_aga
     let pinned =
         secret("neuvector-controller-secret", [("ssl-cert.pem".to_owned(), other.as_bytes())]);
     neuvector.server.apply(&format!("{SECRETS}/neuvector-controller-secret"), &pinned).await;
-    let (_fleet, alone) = enrol(&format!(
+    let (_fleet, alone) = enroll_agent(&format!(
         "{}kubeconfig = {:?}\nwait_seconds = 0\n",
         table(&neuvector).await,
         neuvector.admin()
     ))
     .await;
     let before = neuvector.controller().await.requests().len();
-    refused(&alone).await.assert_refused(
+    failing_backup(&alone).await.assert_refused(
         "not pinned",
         Code::Unavailable,
         &["does not match the one in its Secret"],
@@ -200,14 +200,14 @@ async fn neuvector_points_are_proved_by_a_reader_and_short_exports_are_taken_aga
 }
 
 #[tokio::test]
-async fn neuvector_troubles_of_the_store_secret_and_of_the_admins_key_are_told() {
-    let Some(neuvector) = NeuVector::install("neuvector_troubles_*", State::Example).await else {
+async fn neuvector_troubles_with_secret_or_admin_key_raise_findings() {
+    let Some(neuvector) = NeuVector::install("neuvector_troubles_*", InitialState::Example).await else {
         return;
     };
     let first = neuvector.keys().await;
     neuvector.server.delete(STORE_SECRET).await;
     let tables = format!("{}kubeconfig = {:?}\n", table(&neuvector).await, neuvector.admin());
-    let (fleet, agent) = enrol(&tables).await;
+    let (fleet, agent) = enroll_agent(&tables).await;
     let told = async |proof: &str, findings: &[&str]| {
         let (point, said) = back_up(&agent).await;
         assert!(said.starts_with(proof), "{findings:?}: {said}");
@@ -217,7 +217,7 @@ async fn neuvector_troubles_of_the_store_secret_and_of_the_admins_key_are_told()
         point
     };
     told("unproved the store Secret does not exist", &["secret-missing"]).await;
-    until("it was never kept", async || found(&agent, "controller-key-secret-not-kept").await)
+    until("it was never kept", async || find_finding(&agent, "controller-key-secret-not-kept").await)
         .await;
     neuvector.put_keys(&first).await;
     told("proved", &[]).await;
@@ -250,17 +250,17 @@ async fn neuvector_troubles_of_the_store_secret_and_of_the_admins_key_are_told()
     let kept =
         serde_json::from_slice(&std::fs::read(files.join("store-secret.json")).expect("a file"))
             .expect("JSON");
-    neuvector.server.ask("PUT", STORE_SECRET, Some(&kept)).await.expect("it is a Secret");
+    neuvector.server.request("PUT", STORE_SECRET, Some(&kept)).await.expect("it is a Secret");
     assert_eq!(neuvector.keys().await, rotated);
     neuvector.put_keys(&rotated).await;
     told("proved", &["secret-replaced"]).await;
     let history = ["backup", "history", "store-secret.json", "--cluster", &agent.cluster];
-    assert!(open(&agent, &history).await.success().stdout.contains("strongroom restore"));
+    assert!(run_with_kek(&agent, &history).await.success().stdout.contains("strongroom restore"));
 
     let twice = neuvector.controller().await.seal(&field);
     change(&neuvector, "registry/quay-hub", |registry| registry["password"] = twice.into()).await;
     let point = told("failed encrypted fields are damaged", &["secret-replaced", "damaged"]).await;
-    back(&neuvector, &agent, point, &[]).await.assert_refused(
+    restore_to_neuvector(&neuvector, &agent, point, &[]).await.assert_refused(
         "damaged",
         Code::Damaged,
         &["registry/quay-hub"],
@@ -279,41 +279,41 @@ async fn neuvector_troubles_of_the_store_secret_and_of_the_admins_key_are_told()
 }
 
 #[tokio::test]
-async fn neuvector_under_the_fixed_key_is_kept_as_a_secret_and_goes_only_into_a_newer_one() {
-    let Some(neuvector) = NeuVector::install("neuvector_under_the_fixed_*", State::Empty).await
+async fn neuvector_under_the_fixed_key_needs_newer_restore_target() {
+    let Some(neuvector) = NeuVector::install("neuvector_under_the_fixed_*", InitialState::Empty).await
     else {
         return;
     };
     neuvector.server.create(RULES, &rule("edge", 443)).await;
     neuvector.scale(0).await;
-    neuvector.next(|next| (next.state, next.version) = (Some(State::Example), "v5.4.6".to_owned()));
+    neuvector.configure_next_start(|next| (next.state, next.version) = (Some(InitialState::Example), "v5.4.6".to_owned()));
     neuvector.scale(3).await;
     neuvector.server.delete(STORE_SECRET).await;
     let (_fleet, agent) = enrol_with(&neuvector, "").await;
-    let old = proved(&agent).await;
+    let old = back_up_complete(&agent).await;
     assert_findings(&agent, &["fixed-key", "neuvector-old", "neuvector-no-resources"]).await;
     let shown = show(&agent, old).await;
     let is_key = |path: &str| item(&shown, &format!("object/config/{path}"))["secret"].clone();
     assert_eq!(["server/ldap1", "group/quay-web"].map(is_key), [true, false]);
     let advisory = ["5.4.7 or later", "GHSA-h773-7gf7-9m2x"];
-    back(&neuvector, &agent, old, &[]).await.assert_refused(
+    restore_to_neuvector(&neuvector, &agent, old, &[]).await.assert_refused(
         "into 5.4.6",
         Code::UnsupportedVersion,
         &advisory,
     );
 
-    neuvector.next(|next| next.version = "v5.6.0".to_owned());
+    neuvector.configure_next_start(|next| next.version = "v5.6.0".to_owned());
     neuvector.kill().await;
     neuvector.await_start(3).await;
-    back(&neuvector, &agent, old, &[]).await.success();
+    restore_to_neuvector(&neuvector, &agent, old, &[]).await.success();
     let sealed = state(&neuvector).await["server/ldap1"]["ldap"]["bind_password"].to_string();
     assert!(sealed.starts_with("\"a-1-"), "{sealed}");
-    let new = proved(&agent).await;
-    neuvector.next(|next| next.version = "v5.5.0".to_owned());
+    let new = back_up_complete(&agent).await;
+    neuvector.configure_next_start(|next| next.version = "v5.5.0".to_owned());
     neuvector.kill().await;
     neuvector.await_start(4).await;
     let words = ["are 5.5.0", "5.6.0 or later", advisory[1]];
-    back(&neuvector, &agent, new, &[]).await.assert_refused(
+    restore_to_neuvector(&neuvector, &agent, new, &[]).await.assert_refused(
         "into an older one",
         Code::UnsupportedVersion,
         &words,

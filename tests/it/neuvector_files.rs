@@ -9,17 +9,17 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::Cli;
 use tests::binary::workspace;
-use tests::cli::Done;
+use tests::cli::CliOutput;
 
 use crate::vault::text;
 
-fn real() -> Option<PathBuf> {
+fn real_exports_dir() -> Option<PathBuf> {
     tests::skip::data("neuvector")
         .inspect_err(|why| tests::skip::skip("neuvector_files_*", why))
         .ok()
 }
 
-fn own(name: &str) -> String {
+fn read_fixture(name: &str) -> String {
     std::fs::read_to_string(workspace().join("agent/neuvector/tests/fixtures").join(name))
         .expect("a fixture")
 }
@@ -38,24 +38,24 @@ fn unpacked(file: &Path) -> String {
 }
 
 /// Runs a `strongroom neuvector` command in `directory`.
-async fn run(directory: &Path, arguments: &str) -> Done {
-    let mut command = Cli::alone()
+async fn run(directory: &Path, arguments: &str) -> CliOutput {
+    let mut command = Cli::without_operator()
         .command(&[&["neuvector"], &*arguments.split(' ').collect::<Vec<_>>()].concat());
     command.current_dir(directory);
     Cli::finish(command).await
 }
 
-async fn shown(directory: &Path, arguments: &str) -> String {
+async fn run_for_text(directory: &Path, arguments: &str) -> String {
     let arguments = [&["neuvector"], &*arguments.split(' ').collect::<Vec<_>>()].concat();
-    let mut command = Cli::alone().command_for_people(&arguments);
+    let mut command = Cli::without_operator().table_command(&arguments);
     command.current_dir(directory);
     Cli::finish(command).await.success().stdout
 }
 
 /// Creates a temporary directory with `nv.gz`, `keys` and the given files.
-fn with(files: &[(&str, &[u8])]) -> tempfile::TempDir {
+fn fixture_dir_with(files: &[(&str, &[u8])]) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory can be made");
-    let (export, keys) = (gzip(own("example.conf").as_bytes()), own("store-secret.yaml"));
+    let (export, keys) = (gzip(read_fixture("example.conf").as_bytes()), read_fixture("store-secret.yaml"));
     for (name, bytes) in [("nv.gz", &export[..]), ("keys", keys.as_bytes())].iter().chain(files) {
         std::fs::write(directory.path().join(name), bytes).expect("a file can be made");
     }
@@ -63,8 +63,8 @@ fn with(files: &[(&str, &[u8])]) -> tempfile::TempDir {
 }
 
 #[tokio::test]
-async fn neuvector_files_of_real_controllers_have_their_verdicts_and_open_to_what_was_typed() {
-    let Some(data) = real() else { return };
+async fn neuvector_files_of_real_controllers_verify_and_decrypt() {
+    let Some(data) = real_exports_dir() else { return };
     let plain: Value =
         serde_json::from_slice(&std::fs::read(data.join("plaintexts.json")).expect("a file"))
             .expect("JSON");
@@ -117,7 +117,7 @@ async fn neuvector_files_of_real_controllers_have_their_verdicts_and_open_to_wha
         run(&data, "verify short/full.conf.gz").await.json()["lacking"],
         json!(["admission_control", "group"])
     );
-    let legacy = shown(&data, "verify legacy/full.multipart").await;
+    let legacy = run_for_text(&data, "verify legacy/full.multipart").await;
     assert!(
         legacy.contains("publicly known") && legacy.contains("5.4.7 or later before you restore"),
         "{legacy}"
@@ -155,8 +155,8 @@ async fn neuvector_files_of_real_controllers_have_their_verdicts_and_open_to_wha
 }
 
 #[tokio::test]
-async fn neuvector_files_are_split_into_what_real_controllers_write_on_their_volume() {
-    let Some(data) = real() else { return };
+async fn neuvector_files_split_matches_real_controller_volumes() {
+    let Some(data) = real_exports_dir() else { return };
     let out = tempfile::tempdir().expect("a directory can be made");
     let keys_of = |file: PathBuf| -> Vec<String> {
         std::fs::read_to_string(file)
@@ -193,8 +193,8 @@ async fn neuvector_files_are_split_into_what_real_controllers_write_on_their_vol
 }
 
 #[tokio::test]
-async fn neuvector_files_are_read_as_people_save_them_or_refused_with_the_cause() {
-    let (conf, keys) = (own("example.conf"), own("store-secret.yaml"));
+async fn neuvector_files_are_parsed_leniently_or_rejected_with_cause() {
+    let (conf, keys) = (read_fixture("example.conf"), read_fixture("store-secret.yaml"));
     let packed = gzip(conf.as_bytes());
     let part = |body: &[u8]| {
         [
@@ -227,7 +227,7 @@ async fn neuvector_files_are_read_as_people_save_them_or_refused_with_the_cause(
         ("without blank lines", gzip(conf.replace("\n\n", "\n").as_bytes()), "blank lines"),
         ("of an older version", gzip(older.as_bytes()), ""),
     ] {
-        let here = with(&[("file", &bytes)]);
+        let here = fixture_dir_with(&[("file", &bytes)]);
         let said = run(here.path(), "verify file --keys keys").await.success().json();
         assert_eq!(
             (&said["verdict"], &said["opened_fields"]),
@@ -250,7 +250,7 @@ async fn neuvector_files_are_read_as_people_save_them_or_refused_with_the_cause(
         list.into_bytes(),
         br#"{"stringData": {"1": "an invented key for the example!"}}"#.to_vec(),
     ] {
-        let here = with(&[("other", &secret)]);
+        let here = fixture_dir_with(&[("other", &secret)]);
         assert_eq!(
             run(here.path(), "verify nv.gz --keys other").await.success().json()["opened_fields"],
             2
@@ -279,11 +279,11 @@ async fn neuvector_files_are_read_as_people_save_them_or_refused_with_the_cause(
             "pass its directory",
         ),
     ] {
-        let done = run(with(&[("file", bytes)]).path(), "verify file --keys keys").await;
+        let done = run(fixture_dir_with(&[("file", bytes)]).path(), "verify file --keys keys").await;
         let (said, message) = done.error();
         assert!(said == code.as_str() && message.contains(words), "{words}: {said} {message}");
     }
-    run(with(&[]).path(), "verify nv.gz --keys nv.gz").await.assert_refused(
+    run(fixture_dir_with(&[]).path(), "verify nv.gz --keys nv.gz").await.assert_refused(
         "no Secret",
         Code::KeyMissing,
         &["not a NeuVector store Secret"],
@@ -291,8 +291,8 @@ async fn neuvector_files_are_read_as_people_save_them_or_refused_with_the_cause(
 }
 
 #[tokio::test]
-async fn neuvector_files_list_hides_values_get_shows_them_and_diff_tells_fields() {
-    let conf = own("example.conf");
+async fn neuvector_files_list_and_diff_hide_values_unlike_get() {
+    let conf = read_fixture("example.conf");
     let heads = |ids: [u8; 3]| {
         ids.map(|id| format!(r#"{{"cfg_type":2,"id":{id},"learned":false,"priority":0}}"#))
             .join(",")
@@ -302,9 +302,9 @@ async fn neuvector_files_list_hides_values_get_shows_them_and_diff_tells_fields(
         .replace("cn=lookup", "cn=other")
         .replace("\"login_count\":1", "\"login_count\":9")
         .replace("object/config/registry/quay-hub", "object/config/registry/quay-new");
-    let here = with(&[("new", newer.as_bytes())]);
+    let here = fixture_dir_with(&[("new", newer.as_bytes())]);
     let here = here.path();
-    let listed = shown(here, "list new --keys keys").await;
+    let listed = run_for_text(here, "list new --keys keys").await;
     for (row, is_there) in [
         ("deny quay-partners -> quay-db", true),
         ("bind_password", true),
@@ -316,7 +316,7 @@ async fn neuvector_files_list_hides_values_get_shows_them_and_diff_tells_fields(
     assert!(!listed.contains(counterpart::EXAMPLE_BIND_PASSWORD));
     std::fs::write(here.join("other"), r#"{"stringData": {"1": "another"}}"#)
         .expect("a file can be made");
-    let wrong = shown(here, "list new server --keys other").await;
+    let wrong = run_for_text(here, "list new server --keys other").await;
     assert!(
         wrong.contains("bind_password (cannot decrypt)") && !listed.contains("cannot decrypt"),
         "{wrong}"
@@ -362,7 +362,7 @@ async fn neuvector_files_list_hides_values_get_shows_them_and_diff_tells_fields(
     assert_eq!(json!(changes), expected);
     assert!(!diff.to_string().contains("cn=other"));
     assert!(
-        shown(here, "diff nv.gz new --show-values").await.contains("order: \"1 2 3\" -> \"3 1 7\"")
+        run_for_text(here, "diff nv.gz new --show-values").await.contains("order: \"1 2 3\" -> \"3 1 7\"")
     );
 
     run(here, "split nv.gz --to volume --keys keys").await.success();

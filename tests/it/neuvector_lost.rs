@@ -4,16 +4,16 @@
 
 use std::time::Duration;
 
-use counterpart::{EXAMPLE_PASSWORD, Fault, State};
+use counterpart::{EXAMPLE_PASSWORD, Fault, InitialState};
 use proto_types::Code;
 use serde_json::json;
 use tests::Runbook;
 use tests::neuvector::{DEFINITION, NeuVector, RULES, STORE_SECRET, rule};
-use tests::wait::{until_in, until_so};
+use tests::wait::{until_with_timeout, until_true};
 
-use crate::kubernetes::{account_with_rights, items};
-use crate::neuvector::{OBJECTS, back, change, enrol_with, found, state};
-use crate::vault::{enrol, proved, restore, text};
+use crate::kubernetes::{account_with_permissions, items};
+use crate::neuvector::{OBJECTS, restore_to_neuvector, change, enrol_with, find_finding, state};
+use crate::vault::{enroll_agent, back_up_complete, restore, text};
 
 /// Controllers count as stopped only after 15 s, each start takes seconds, and the test machine may
 /// be busy.
@@ -22,13 +22,13 @@ const INIT: &str = "/api/v1/namespaces/neuvector/configmaps/neuvector-init";
 
 async fn port_of(neuvector: &NeuVector, name: &str) -> String {
     let rule =
-        neuvector.server.ask("GET", &format!("{RULES}/{name}"), None).await.unwrap_or_default();
+        neuvector.server.request("GET", &format!("{RULES}/{name}"), None).await.unwrap_or_default();
     rule["spec"]["ingress"][0]["ports"].as_str().unwrap_or_default().to_owned()
 }
 
 #[tokio::test]
-async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
-    let Some(neuvector) = NeuVector::install("operations_neuvector_lost_*", State::Example).await
+async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
+    let Some(neuvector) = NeuVector::install("operations_neuvector_lost_*", InitialState::Example).await
     else {
         return;
     };
@@ -60,7 +60,7 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
             server.apply(&format!("{RULES}/edge"), &rule("edge", 443)).await;
             server.create(RULES, &rule("late", 22)).await;
         }
-        moments.push((proved(&agent).await, state(&neuvector).await));
+        moments.push((back_up_complete(&agent).await, state(&neuvector).await));
     }
     let (keys, (point, fourth)) = (neuvector.keys().await, moments.swap_remove(3));
     assert!(fourth.contains_key("group/crew-4") && !fourth.contains_key("group/crew-5"));
@@ -72,18 +72,18 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
     std::fs::create_dir_all(&files).expect("a directory can be made");
     std::fs::write(files.join("version.backup"), "{\"version\":\"v5.6.0\",\"kv_version\":\"1\"}\n")
         .expect("a file");
-    neuvector.next(|next| (next.fails, next.volume) = (true, Some(files.clone())));
+    neuvector.configure_next_start(|next| (next.fails, next.volume) = (true, Some(files.clone())));
     neuvector.kill().await;
     for path in [STORE_SECRET, DEFINITION, INIT] {
         server.delete(path).await;
     }
-    until_in(DEADLINE, "that they stopped is told", async || {
-        found(&agent, "controller-stopped").await
+    until_with_timeout(DEADLINE, "that they stopped is told", async || {
+        find_finding(&agent, "controller-stopped").await
     })
     .await;
-    neuvector.next(|next| next.fails = false);
-    let empty = until_in(DEADLINE, "that they are empty is told", async || {
-        found(&agent, "controller-empty").await
+    neuvector.configure_next_start(|next| next.fails = false);
+    let empty = until_with_timeout(DEADLINE, "that they are empty is told", async || {
+        find_finding(&agent, "controller-empty").await
     })
     .await;
     assert!(
@@ -99,7 +99,7 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
     // Restore with only the permissions that `agent rbac --restore` prints.
     let source = "include = [\"core/ConfigMap/none/none\"]\n[[sources]]\nkind = \"neuvector\"\napi_key_file = \"any\"\n";
     let (kubeconfig, _) =
-        account_with_rights(server, &agent.cli, "restorer", source, &["--restore"]).await;
+        account_with_permissions(server, &agent.cli, "restorer", source, &["--restore"]).await;
     let (kek, name, work) =
         (agent.kek(), format!("{}@{point}", agent.cluster), fleet.scratch("work"));
     let variables = [
@@ -131,10 +131,10 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
         neuvector.controller().await.imports().iter().map(Vec::len).collect::<Vec<_>>(),
         [3, 0]
     );
-    assert!(server.has(INIT).await && neuvector.outlives_a_restart().await);
-    proved(&agent).await;
-    until_so("it is not empty any more", async || {
-        found(&agent, "controller-empty").await.is_none()
+    assert!(server.has(INIT).await && neuvector.admission_survives_restart().await);
+    back_up_complete(&agent).await;
+    until_true("it is not empty any more", async || {
+        find_finding(&agent, "controller-empty").await.is_none()
     })
     .await;
 
@@ -158,8 +158,8 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
 }
 
 #[tokio::test]
-async fn invariant_e1_a_neuvector_that_is_seen_to_be_empty_is_restored_by_the_agent_and_no_other() {
-    let Some(neuvector) = NeuVector::install("invariant_e1_a_neuvector_*", State::Example).await
+async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
+    let Some(neuvector) = NeuVector::install("invariant_e1_a_neuvector_*", InitialState::Example).await
     else {
         return;
     };
@@ -167,10 +167,10 @@ async fn invariant_e1_a_neuvector_that_is_seen_to_be_empty_is_restored_by_the_ag
     server.create(RULES, &rule("edge", 80)).await;
     let (_fleet, agent) = enrol_with(&neuvector, "auto_restore = \"on_empty\"\n").await;
     let (point, then, keys) =
-        (proved(&agent).await, state(&neuvector).await, neuvector.keys().await);
-    until_in(DEADLINE, "the advice is told", async || found(&agent, "controller-not-spread").await)
+        (back_up_complete(&agent).await, state(&neuvector).await, neuvector.keys().await);
+    until_with_timeout(DEADLINE, "the advice is told", async || find_finding(&agent, "controller-not-spread").await)
         .await;
-    assert!(found(&agent, "controller-no-volume").await.is_none());
+    assert!(find_finding(&agent, "controller-no-volume").await.is_none());
     let asked = async |times: usize| {
         let looks = async || {
             neuvector
@@ -181,18 +181,18 @@ async fn invariant_e1_a_neuvector_that_is_seen_to_be_empty_is_restored_by_the_ag
                 .filter(|request| *request == "GET /v1/eula")
                 .count()
         };
-        until_so("the agent has looked", async || looks().await >= times).await;
+        until_true("the agent has looked", async || looks().await >= times).await;
     };
 
     // The controllers restart immediately with a new Secret, and the check for an empty
     // configuration fails.
     server.delete(STORE_SECRET).await;
     server.delete(&format!("{RULES}/edge")).await;
-    until_so("a point has the loss", async || {
+    until_true("a point has the loss", async || {
         !items(&agent).await.iter().any(|(path, _)| path.ends_with("/edge"))
     })
     .await;
-    neuvector.next(|next| next.faults = vec![Fault::EulaBroken(true)]);
+    neuvector.configure_next_start(|next| next.faults = vec![Fault::EulaBroken(true)]);
     neuvector.kill().await;
     neuvector.await_start(2).await;
     // Five checks take longer than the agent waits before it restores an empty controller.
@@ -202,10 +202,10 @@ async fn invariant_e1_a_neuvector_that_is_seen_to_be_empty_is_restored_by_the_ag
     );
 
     // The first import purges all users and then fails.
-    neuvector.next(|next| next.faults = vec![Fault::ImportFailsAfter { pairs: 1 }]);
+    neuvector.configure_next_start(|next| next.faults = vec![Fault::ImportFailsAfter { pairs: 1 }]);
     neuvector.controller().await.fault(Fault::EulaBroken(false));
-    let told = until_in(DEADLINE, "the restore is told", async || {
-        found(&agent, "controller-restored").await
+    let told = until_with_timeout(DEADLINE, "the restore is told", async || {
+        find_finding(&agent, "controller-restored").await
     })
     .await;
     assert!(
@@ -216,7 +216,7 @@ async fn invariant_e1_a_neuvector_that_is_seen_to_be_empty_is_restored_by_the_ag
     assert_eq!(state(&neuvector).await, then);
     assert_eq!((neuvector.keys().await, neuvector.starts()), (keys, 4));
     assert_eq!(port_of(&neuvector, "edge").await, "tcp/80");
-    assert!(neuvector.outlives_a_restart().await);
+    assert!(neuvector.admission_survives_restart().await);
     assert_eq!(neuvector.controller().await.imports().len(), 1);
     let lease = server
         .get("/apis/coordination.k8s.io/v1/namespaces/default/leases/strongroom-restore")
@@ -225,8 +225,8 @@ async fn invariant_e1_a_neuvector_that_is_seen_to_be_empty_is_restored_by_the_ag
 }
 
 #[tokio::test]
-async fn invariant_e1_a_neuvector_that_only_looks_new_is_left_alone_by_the_agent() {
-    let Some(neuvector) = NeuVector::install("invariant_e1_a_neuvector_*", State::Empty).await
+async fn invariant_e1_a_neuvector_with_data_is_not_overwritten() {
+    let Some(neuvector) = NeuVector::install("invariant_e1_a_neuvector_*", InitialState::Empty).await
     else {
         return;
     };
@@ -238,10 +238,10 @@ async fn invariant_e1_a_neuvector_that_only_looks_new_is_left_alone_by_the_agent
     }
     let volume = neuvector.directory().join("volume");
     neuvector.controller().await.write_volume(&volume);
-    neuvector.next(|next| next.volume = Some(volume));
+    neuvector.configure_next_start(|next| next.volume = Some(volume));
     neuvector.kill().await;
-    let failed = until_in(DEADLINE, "it has looked", async || {
-        found(&agent, "controller-restore-failed").await
+    let failed = until_with_timeout(DEADLINE, "it has looked", async || {
+        find_finding(&agent, "controller-restore-failed").await
     })
     .await;
     assert!(failed["message"].to_string().contains("CONFLICT"), "{failed}");
@@ -250,8 +250,8 @@ async fn invariant_e1_a_neuvector_that_only_looks_new_is_left_alone_by_the_agent
 }
 
 #[tokio::test]
-async fn neuvector_whose_objects_alone_are_watched_over_keeps_the_secret_that_it_started_with() {
-    let Some(neuvector) = NeuVector::install("neuvector_whose_objects_*", State::Empty).await
+async fn neuvector_whose_objects_are_auto_restored_keeps_its_secret() {
+    let Some(neuvector) = NeuVector::install("neuvector_whose_objects_*", InitialState::Empty).await
     else {
         return;
     };
@@ -262,51 +262,51 @@ async fn neuvector_whose_objects_alone_are_watched_over_keeps_the_secret_that_it
          vendor = \"neuvector\"\nauto_restore = \"on_empty\"\n",
         neuvector.admin()
     );
-    let (_fleet, agent) = enrol(&tables).await;
-    proved(&agent).await;
-    neuvector.next(|next| next.fails = true);
+    let (_fleet, agent) = enroll_agent(&tables).await;
+    back_up_complete(&agent).await;
+    neuvector.configure_next_start(|next| next.fails = true);
     neuvector.kill().await;
-    until_in(DEADLINE, "that they stopped is told", async || {
-        found(&agent, "controller-stopped").await
+    until_with_timeout(DEADLINE, "that they stopped is told", async || {
+        find_finding(&agent, "controller-stopped").await
     })
     .await;
     for path in [STORE_SECRET, &format!("{RULES}/edge"), &INIT.replace("init", "custom-rules")] {
         neuvector.server.delete(path).await;
     }
-    neuvector.next(|next| next.fails = false);
-    until_in(DEADLINE, "the restore is told", async || found(&agent, "controller-restored").await)
+    neuvector.configure_next_start(|next| next.fails = false);
+    until_with_timeout(DEADLINE, "the restore is told", async || find_finding(&agent, "controller-restored").await)
         .await;
     assert_eq!(port_of(&neuvector, "edge").await, "tcp/80");
     let keys = neuvector.keys().await;
     neuvector.put_keys(&keys).await;
-    assert!(neuvector.outlives_a_restart().await);
+    assert!(neuvector.admission_survives_restart().await);
 }
 
 #[tokio::test]
-async fn neuvector_goes_into_another_cluster_only_by_name_and_its_secret_is_there_first() {
+async fn neuvector_restore_into_another_cluster_requires_its_name() {
     let test = "neuvector_goes_into_another_*";
-    let Some(lost) = NeuVector::install(test, State::Example).await else { return };
+    let Some(lost) = NeuVector::install(test, InitialState::Example).await else { return };
     lost.server.create(RULES, &rule("edge", 80)).await;
     let (_fleet, mut agent) = enrol_with(&lost, "").await;
-    let (point, then, keys) = (proved(&agent).await, state(&lost).await, lost.keys().await);
+    let (point, then, keys) = (back_up_complete(&agent).await, state(&lost).await, lost.keys().await);
     agent.kill();
     drop(lost);
-    let new = NeuVector::install(test, State::Empty).await.expect("it started once");
+    let new = NeuVector::install(test, InitialState::Empty).await.expect("it started once");
     new.scale(0).await;
-    back(&new, &agent, point, &[]).await.assert_refused(
+    restore_to_neuvector(&new, &agent, point, &[]).await.assert_refused(
         "unnamed",
         Code::WrongCluster,
         &["--into-cluster test", "SAML"],
     );
     let named = ["--into-cluster", "test"];
     // The existing Secret has a different key, and it is unknown what data that key encrypts.
-    back(&new, &agent, point, &named).await.assert_refused(
+    restore_to_neuvector(&new, &agent, point, &named).await.assert_refused(
         "another key",
         Code::WrongKey,
         &["key 1"],
     );
     new.server.delete(STORE_SECRET).await;
-    back(&new, &agent, point, &named).await.assert_refused(
+    restore_to_neuvector(&new, &agent, point, &named).await.assert_refused(
         "none runs",
         Code::Unavailable,
         &["are in place"],
@@ -314,12 +314,12 @@ async fn neuvector_goes_into_another_cluster_only_by_name_and_its_secret_is_ther
     assert_eq!((new.keys().await, port_of(&new, "edge").await), (keys, "tcp/80".to_owned()));
     new.scale(3).await;
     let part = [&named[..], &["--include", "group/quay-web"]].concat();
-    back(&new, &agent, point, &part).await.assert_refused(
+    restore_to_neuvector(&new, &agent, point, &part).await.assert_refused(
         "a part",
         Code::Conflict,
         &["have no configuration"],
     );
-    let report = back(&new, &agent, point, &named).await.success().json();
+    let report = restore_to_neuvector(&new, &agent, point, &named).await.success().json();
     assert!(report["warnings"].to_string().contains("in another cluster"), "{report}");
     assert_eq!((state(&new).await, new.starts()), (then.clone(), 2));
 
@@ -329,7 +329,7 @@ async fn neuvector_goes_into_another_cluster_only_by_name_and_its_secret_is_ther
     new.kill().await;
     new.await_start(3).await;
     new.put_keys(&keys).await;
-    assert!(!new.outlives_a_restart().await);
+    assert!(!new.admission_survives_restart().await);
     let admin = new.admin();
     let both = [
         "--to-neuvector",
@@ -340,7 +340,7 @@ async fn neuvector_goes_into_another_cluster_only_by_name_and_its_secret_is_ther
         text(&admin),
     ];
     restore(&agent, point, &[&both[..], &named].concat()).await.success();
-    assert!(new.starts() == 4 && new.outlives_a_restart().await);
+    assert!(new.starts() == 4 && new.admission_survives_restart().await);
 
     // Authenticate with a password when no API key is left.
     for key in ["apikey/reader", "apikey/admin"] {
@@ -349,7 +349,7 @@ async fn neuvector_goes_into_another_cluster_only_by_name_and_its_secret_is_ther
     let password = new.directory().join("password");
     std::fs::write(&password, format!("\u{feff}{EXAMPLE_PASSWORD}\r\n"))
         .expect("a file can be made");
-    back(
+    restore_to_neuvector(
         &new,
         &agent,
         point,

@@ -1,13 +1,13 @@
 //! Tests restoring into a running NeuVector: partial restores by import and through the REST API,
 //! and full restores with import faults.
 
-use counterpart::{Fault, State};
+use counterpart::{Fault, InitialState};
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::neuvector::NeuVector;
 
-use crate::neuvector::{back, change, enrol_with, missed, state, table};
-use crate::vault::{enrol, open, outcome, proved, restore, text};
+use crate::neuvector::{restore_to_neuvector, change, enrol_with, missed_locks, state, table};
+use crate::vault::{enroll_agent, run_with_kek, outcome, back_up_complete, restore, text};
 
 const ORDER: &str = "policy/default/ziprules";
 const DENY: &str = "admission_control/default/rule/validate/deny/1000";
@@ -55,13 +55,13 @@ async fn lose_group(neuvector: &NeuVector) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn neuvector_parts_come_back_to_the_byte_in_their_places_and_nothing_newer_goes() {
-    let Some(neuvector) = NeuVector::install("neuvector_parts_*", State::Example).await else {
+async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
+    let Some(neuvector) = NeuVector::install("neuvector_parts_*", InitialState::Example).await else {
         return;
     };
     let (_fleet, agent) = enrol_with(&neuvector, "").await;
-    let (point, then) = (proved(&agent).await, neuvector.controller().await.pairs());
-    let part = async |more: &[&str]| back(&neuvector, &agent, point, more).await;
+    let (point, then) = (back_up_complete(&agent).await, neuvector.controller().await.pairs());
+    let part = async |more: &[&str]| restore_to_neuvector(&neuvector, &agent, point, more).await;
     let assert_as_then = async |key: &str| {
         let key = format!("object/config/{key}");
         assert_eq!(neuvector.controller().await.pairs().get(&key), Some(&then[&key]), "{key}");
@@ -78,7 +78,7 @@ async fn neuvector_parts_come_back_to_the_byte_in_their_places_and_nothing_newer
     assert!(neuvector.controller().await.has_session(&session));
 
     // Merging the rule order with an incomplete export would disable rules.
-    neuvector.controller().await.fault(missed(&["policy"], 4));
+    neuvector.controller().await.fault(missed_locks(&["policy"], 4));
     part(&["--include", "group/quay-db"]).await.assert_refused(
         "short",
         Code::Unavailable,
@@ -144,7 +144,7 @@ async fn neuvector_parts_come_back_to_the_byte_in_their_places_and_nothing_newer
         "--safety-dir",
         text(agent.directory()),
     ];
-    open(&agent, &[&undo[..], &OVERWRITE, &["--include", "server/ldap1"]].concat()).await.success();
+    run_with_kek(&agent, &[&undo[..], &OVERWRITE, &["--include", "server/ldap1"]].concat()).await.success();
     assert_eq!(state(&neuvector).await["server/ldap1"]["ldap"]["port"], 1);
 
     // Encrypted fields are restored only if the live store Secret can decrypt them.
@@ -171,15 +171,15 @@ async fn neuvector_parts_come_back_to_the_byte_in_their_places_and_nothing_newer
 }
 
 #[tokio::test]
-async fn neuvector_parts_by_rest_keep_sessions_and_say_what_will_differ() {
-    let Some(neuvector) = NeuVector::install("neuvector_parts_by_rest_*", State::Example).await
+async fn neuvector_parts_by_rest_keep_sessions_and_report_differences() {
+    let Some(neuvector) = NeuVector::install("neuvector_parts_by_rest_*", InitialState::Example).await
     else {
         return;
     };
     let (_fleet, agent) = enrol_with(&neuvector, "").await;
-    let (point, then) = (proved(&agent).await, state(&neuvector).await);
+    let (point, then) = (back_up_complete(&agent).await, state(&neuvector).await);
     let part = async |more: &[&str]| {
-        back(&neuvector, &agent, point, &[&["--keep-sessions"], more].concat()).await
+        restore_to_neuvector(&neuvector, &agent, point, &[&["--keep-sessions"], more].concat()).await
     };
     lose_group(&neuvector).await;
     remove(&neuvector, &[DENY, "server/ldap1", "registry/quay-hub"]).await;
@@ -216,13 +216,13 @@ async fn neuvector_parts_by_rest_keep_sessions_and_say_what_will_differ() {
 }
 
 #[tokio::test]
-async fn neuvector_whole_is_imported_until_a_second_export_is_equal() {
-    let Some(neuvector) = NeuVector::install("neuvector_whole_*", State::Example).await else {
+async fn neuvector_full_restore_retries_import_until_export_matches() {
+    let Some(neuvector) = NeuVector::install("neuvector_whole_*", InitialState::Example).await else {
         return;
     };
     let (_fleet, agent) = enrol_with(&neuvector, "").await;
-    let (point, then) = (proved(&agent).await, state(&neuvector).await);
-    let whole = async |more: &[&str]| back(&neuvector, &agent, point, more).await;
+    let (point, then) = (back_up_complete(&agent).await, state(&neuvector).await);
+    let whole = async |more: &[&str]| restore_to_neuvector(&neuvector, &agent, point, more).await;
     assert_eq!(whole(&[]).await.success().json()["changed"], false);
     assert!(neuvector.controller().await.imports().is_empty());
     lose_group(&neuvector).await;
@@ -249,7 +249,7 @@ async fn neuvector_whole_is_imported_until_a_second_export_is_equal() {
         (Fault::NoResponse { polls: 3 }, 1),
         (Fault::ImportFailsAfter { pairs: 20 }, 2),
         (Fault::ImportSkips { endpoint: "registry".to_owned() }, 2),
-        (missed(&["group"], 2), 1),
+        (missed_locks(&["group"], 2), 1),
     ] {
         lose_group(&neuvector).await;
         let (before, session) = {
@@ -286,12 +286,12 @@ async fn neuvector_whole_is_imported_until_a_second_export_is_equal() {
         table(&neuvector).await,
         neuvector.admin()
     );
-    let (_fleet, of_policy) = enrol(&tables).await;
-    let (policy, mut then) = (proved(&of_policy).await, state(&neuvector).await);
+    let (_fleet, of_policy) = enroll_agent(&tables).await;
+    let (policy, mut then) = (back_up_complete(&of_policy).await, state(&neuvector).await);
     lose_group(&neuvector).await;
     remove(&neuvector, &["registry/quay-hub"]).await;
     then.remove("registry/quay-hub");
-    back(&neuvector, &of_policy, policy, &OVERWRITE).await.success();
+    restore_to_neuvector(&neuvector, &of_policy, policy, &OVERWRITE).await.success();
     assert_eq!(state(&neuvector).await, then);
 
     // The API keys have changed, so those in the backup are rejected. A key passed on the command

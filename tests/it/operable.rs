@@ -11,23 +11,23 @@ use proto::metric::COMMON;
 use proto::v1;
 use tests::fleet::NODES;
 use tests::metrics::scrape;
-use tests::sealed::Content;
-use tests::wait::until_so;
-use tests::{Agent, Answer, Cli, Fleet, RawCluster};
+use tests::test_bundles::TestFileContent;
+use tests::wait::until_true;
+use tests::{Agent, GrpcResultExt, Cli, Fleet, RawCluster};
 use tonic_health::pb::health_client::HealthClient;
 use tonic_reflection::pb::v1 as reflection;
 
-use tests::points::noise;
+use tests::crash_points::noise;
 
 #[tokio::test]
 async fn operable_health_reflection_metrics_and_json() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    cluster.backup(&fleet.address(1), &[Content::file("a", &noise(50_000, 31))]).await;
+    cluster.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(50_000, 31))]).await;
     health_and_reflection(&fleet).await;
     every_metric(&fleet).await;
     json_everywhere(&fleet).await;
-    fleet.assert_quiet(&["scrub_found"]);
+    fleet.assert_no_logged_errors(&["scrub_found"]);
 }
 
 async fn health_and_reflection(fleet: &Fleet) {
@@ -66,13 +66,13 @@ async fn health_and_reflection(fleet: &Fleet) {
 
 /// Returns all metrics except those for scheduled snapshots and open findings, which this fleet
 /// does not have. `schedule.rs` and `alerts.rs` test those.
-fn listed() -> impl Iterator<Item = &'static coordinator::telemetry::Metric> {
+fn expected_metrics() -> impl Iterator<Item = &'static coordinator::telemetry::Metric> {
     let elsewhere = ["strongroom_snapshot", "strongroom_findings_standing"];
     let all = METRICS.iter().chain(COMMON);
     all.filter(move |metric| !elsewhere.iter().any(|name| metric.name.starts_with(name)))
 }
 
-const fn word(kind: MetricKind) -> &'static str {
+const fn metric_type_name(kind: MetricKind) -> &'static str {
     match kind {
         MetricKind::Counter => "counter",
         MetricKind::Gauge => "gauge",
@@ -92,27 +92,27 @@ async fn every_metric(fleet: &Fleet) {
     let point = operator.catalog(&address).get_point(list).await.answer().expect("a read");
     let bundle = crate::restart::bundles_of(&point.point.expect("a point"))[0];
     let path = fleet.node(1).bundle_path(bundle);
-    until_so("node 1 has the bundle", async || path.is_file()).await;
+    until_true("node 1 has the bundle", async || path.is_file()).await;
     std::fs::remove_file(path).expect("removed");
     tests::raw::scrub(&operator, &address).await.expect("a report");
     tests::raw::read_bundle(&operator, &address, bundle).await.expect("read");
 
     let mut pages = String::new();
-    until_so("every metric is there", async || {
+    until_true("every metric is there", async || {
         pages.clear();
         for node in NODES {
             pages.push_str(&scrape(&fleet.node(node).metrics_address()).await);
         }
         // Cluster and finding metrics are refreshed only periodically.
         let harbour = "strongroom_newest_point_timestamp_seconds{cluster=\"harbour\",member_cluster=\"harbour\"} 1";
-        listed().all(|metric| pages.contains(&format!("# TYPE {} ", metric.name)))
+        expected_metrics().all(|metric| pages.contains(&format!("# TYPE {} ", metric.name)))
             && pages.contains(harbour)
             && pages.contains("strongroom_cluster_points{member_cluster=\"harbour\"} 1")
             && pages.contains("strongroom_findings{severity=\"critical\"} 0")
     })
     .await;
-    for metric in listed() {
-        let line = format!("# TYPE {} {}", metric.name, word(metric.kind));
+    for metric in expected_metrics() {
+        let line = format!("# TYPE {} {}", metric.name, metric_type_name(metric.kind));
         assert!(pages.contains(&line), "{line:?} is not on the pages");
         assert!(pages.contains(&format!("# HELP {} ", metric.name)), "{} has no help", metric.name);
     }
@@ -133,7 +133,7 @@ async fn every_metric(fleet: &Fleet) {
 async fn json_everywhere(fleet: &Fleet) {
     let source = fleet.scratch("source");
     std::fs::write(source.join("a"), "1").expect("made");
-    let agent = Agent::enrol(fleet, "quay", &source, &[]).await;
+    let agent = Agent::enroll(fleet, "quay", &source, &[]).await;
     assert_eq!(agent.backup().await, 1);
     std::fs::write(source.join("a"), "2").expect("made");
     assert_eq!(agent.backup().await, 2);
@@ -169,10 +169,10 @@ async fn json_everywhere(fleet: &Fleet) {
 }
 
 #[tokio::test]
-async fn operable_sigterm_ends_well_in_seconds_and_hands_leadership_over_without_a_failed_write() {
+async fn operable_sigterm_transfers_leadership_without_failed_writes() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    cluster.backup(&fleet.address(1), &[Content::file("a", b"1")]).await;
+    cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"1")]).await;
     for _ in 0..2 {
         let leader = fleet.leader().await;
         let follower = Fleet::others(leader)[1];
@@ -220,18 +220,18 @@ async fn operable_sigterm_ends_well_in_seconds_and_hands_leadership_over_without
     let events = tests::fleet::NODES.map(|node| fleet.node(node).log().events());
     let mut handed = events.iter().flatten().filter(|event| event.is("leadership_handed_over"));
     assert!(handed.any(|event| event.field("moved") == "true"));
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
 #[tokio::test]
-async fn operable_a_node_that_stops_takes_an_upload_under_way_to_its_end() {
+async fn operable_stopping_node_finishes_active_upload() {
     let mut fleet = Fleet::start().await;
     let harbour = RawCluster::register(&fleet, "harbour").await;
     let follower = Fleet::others(fleet.leader().await)[0];
     let address = fleet.address(follower);
     let lease = harbour.open_upload(&address).await.expect("a lease");
-    let sealed = harbour.seal(&[Content::file("a", &tests::points::noise(3 << 20, 5))]).config;
-    let sending = harbour.begin(&address, RawCluster::begin_of(&lease, &sealed, 0));
+    let sealed = harbour.seal(&[TestFileContent::file("a", &tests::crash_points::noise(3 << 20, 5))]).config;
+    let sending = harbour.begin(&address, RawCluster::begin_message(&lease, &sealed, 0));
     let (first, rest) = sealed.file.split_at(1 << 20);
     sending.send(first).await;
     let log = fleet.node(follower).log();
@@ -253,8 +253,8 @@ async fn operable_points_are_listed_in_pages_newest_first() {
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let mut quay = RawCluster::register(&fleet, "quay").await;
     for n in 0..2_u8 {
-        harbour.backup(&address, &[Content::file("a", &[n])]).await;
-        quay.backup(&address, &[Content::file("a", &[n])]).await;
+        harbour.backup(&address, &[TestFileContent::file("a", &[n])]).await;
+        quay.backup(&address, &[TestFileContent::file("a", &[n])]).await;
     }
     let viewer = fleet.operator(Role::Viewer);
     let mut catalog = viewer.catalog(&fleet.address(2));
@@ -264,7 +264,7 @@ async fn operable_points_are_listed_in_pages_newest_first() {
     let names: Vec<String> = first.points.iter().map(name).collect();
     assert_eq!(names, ["quay@2", "harbour@2", "quay@1"]);
     // A backup committed between two requests does not shift the pages.
-    harbour.backup(&address, &[Content::file("a", b"new")]).await;
+    harbour.backup(&address, &[TestFileContent::file("a", b"new")]).await;
     request.page_token = first.next_page_token;
     let last = catalog.list_points(request.clone()).await.answer().expect("a page");
     assert_eq!(last.points.iter().map(name).collect::<Vec<_>>(), ["harbour@1"]);
@@ -280,16 +280,16 @@ async fn operable_points_are_listed_in_pages_newest_first() {
     let all = cli.json(&["backup", "list"]).await;
     assert!(all.as_array().is_some_and(|all| all.len() > 4), "{all}");
     assert_eq!(cli.json(&["backup", "list", "--limit", "0"]).await, all);
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
 #[test]
-fn metrics_page_says_what_coordinators_and_agents_tell() {
+fn metrics_page_matches_exported_metrics() {
     let page = std::fs::read_to_string(tests::binary::workspace().join("docs/metrics.md"));
     let page = page.expect("docs/metrics.md");
     let all = || METRICS.iter().chain(agent::METRICS).chain(COMMON);
     for metric in all() {
-        let row = format!("| `{}` | {} | {} |", metric.name, word(metric.kind), metric.help);
+        let row = format!("| `{}` | {} | {} |", metric.name, metric_type_name(metric.kind), metric.help);
         assert!(page.lines().any(|line| line == row), "docs/metrics.md lacks\n{row}");
     }
     // Every metric that the page mentions exists.

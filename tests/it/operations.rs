@@ -10,12 +10,12 @@ use proto::v1;
 use proto_types::{BundleId, Code};
 use serde_json::Value;
 use tests::ports::Port;
-use tests::sealed::Content;
+use tests::test_bundles::TestFileContent;
 use tests::tree::{Tree, assert_same};
-use tests::wait::until_so;
-use tests::{Agent, Answer, Cli, Fleet, RawCluster, Runbook, until};
+use tests::wait::until_true;
+use tests::{Agent, GrpcResultExt, Cli, Fleet, RawCluster, Runbook, until};
 
-use tests::points::noise;
+use tests::crash_points::noise;
 
 use crate::restart::bundles_of;
 
@@ -39,10 +39,10 @@ fn largest_bundle(node: &tests::fleet::Node) -> PathBuf {
 
 /// Runs `backup export --offline` on a data directory and returns the result, which may be an
 /// error.
-async fn export(data: &Path, more: &[&str]) -> tests::cli::Done {
+async fn export(data: &Path, more: &[&str]) -> tests::cli::CliOutput {
     let mut arguments = vec!["backup", "export", "--offline", text(data)];
     arguments.extend(more);
-    Cli::alone().run(&arguments).await
+    Cli::without_operator().run(&arguments).await
 }
 
 fn names(list: &Value) -> Vec<String> {
@@ -51,17 +51,17 @@ fn names(list: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn invariant_a1_one_directory_of_three_brings_back_what_it_holds() {
+async fn invariant_a1_one_data_directory_restores_its_backups() {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");
     make_source(&source);
-    let agent = Agent::enrol(&fleet, "harbour", &source, &["keys/**"]).await;
+    let agent = Agent::enroll(&fleet, "harbour", &source, &["keys/**"]).await;
     agent.backup().await;
     std::fs::write(source.join("conf/app.yaml"), "replicas: 5\n").expect("changed");
     assert_eq!(agent.backup().await, 2);
     let expected = Tree::read(&source);
     fleet.caught_up(2).await;
-    until_so("node 2 holds all", async || {
+    until_true("node 2 holds all", async || {
         let status = fleet.status(1).await;
         status.nodes.iter().any(|n| n.node_id == 2 && n.missing_bundles == 0)
     })
@@ -101,11 +101,11 @@ async fn invariant_a1_one_directory_of_three_brings_back_what_it_holds() {
 }
 
 #[tokio::test]
-async fn invariant_a1_an_offline_export_reads_from_the_log_what_a_power_cut_took_of_the_files() {
+async fn invariant_a1_offline_export_reads_unsynced_bundles_from_log() {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("app.yaml"), "replicas: 5\n").expect("a small file");
-    let agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     assert_eq!(agent.backup().await, 1);
     let request = v1::GetPointRequest {
         cluster_name: "harbour".to_owned(),
@@ -131,15 +131,15 @@ async fn invariant_a1_an_offline_export_reads_from_the_log_what_a_power_cut_took
 }
 
 #[tokio::test]
-async fn invariant_a1_an_offline_export_names_what_the_directory_lacks() {
+async fn invariant_a1_offline_export_reports_missing_bundles() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let mut quay = RawCluster::register(&fleet, "quay").await;
     let address = fleet.address(1);
-    harbour.backup(&address, &[Content::file("a", &noise(50_000, 1))]).await;
-    let second = harbour.backup(&address, &[Content::file("b", &noise(50_000, 2))]).await;
-    let third = harbour.backup(&address, &[Content::file("c", &noise(50_000, 3))]).await;
-    quay.backup(&address, &[Content::file("q", b"quay")]).await;
+    harbour.backup(&address, &[TestFileContent::file("a", &noise(50_000, 1))]).await;
+    let second = harbour.backup(&address, &[TestFileContent::file("b", &noise(50_000, 2))]).await;
+    let third = harbour.backup(&address, &[TestFileContent::file("c", &noise(50_000, 3))]).await;
+    quay.backup(&address, &[TestFileContent::file("q", b"quay")]).await;
     fleet.stop_all().await;
     let own = |point: &v1::Point, older: &v1::Point| -> Vec<BundleId> {
         let before = bundles_of(older);
@@ -189,11 +189,11 @@ async fn invariant_a1_an_offline_export_names_what_the_directory_lacks() {
 }
 
 #[tokio::test]
-async fn invariant_a1_an_offline_export_passes_over_a_damaged_log_and_says_so() {
-    let settings = tests::Settings {
+async fn invariant_a1_offline_export_skips_and_reports_damaged_log() {
+    let settings = tests::TestFleetSettings {
         snapshot_every_entries: 8,
         snapshot_keep_entries: 2,
-        ..tests::Settings::default()
+        ..tests::TestFleetSettings::default()
     };
     let mut fleet = Fleet::start_with(settings).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -212,7 +212,7 @@ async fn invariant_a1_an_offline_export_passes_over_a_damaged_log_and_says_so() 
     let mut first = None;
     until("a snapshot of node 1 covers a point", async || {
         points += 1;
-        let contents = [Content::file("a", &noise(2_000, points))];
+        let contents = [TestFileContent::file("a", &noise(2_000, points))];
         let point = harbour.backup(&fleet.address(1), &contents).await;
         let first = *first.get_or_insert(point.log_index);
         (points > 3 && covered(&fleet) >= first).then_some(())
@@ -242,27 +242,27 @@ async fn invariant_a1_an_offline_export_passes_over_a_damaged_log_and_says_so() 
     let config = fleet.node(1).config();
     let sure = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&sure[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
-    let refused = Cli::alone().run(&sure).await;
+    let refused = Cli::without_operator().run(&sure).await;
     refused.assert_refused("a damaged directory", Code::Damaged, &["backup export --offline"]);
 }
 
 /// Waits for a node's process to exit and returns the tail of its log.
-async fn ended(fleet: &mut Fleet, node: u64) -> String {
-    until(&format!("node {node} ends"), async || fleet.node_mut(node).ended()).await;
+async fn wait_for_exit(fleet: &mut Fleet, node: u64) -> String {
+    until(&format!("node {node} ends"), async || fleet.node_mut(node).exit_status()).await;
     let tail = fleet.node(node).log().tail();
     fleet.node_mut(node).forget();
     tail
 }
 
 #[tokio::test]
-async fn recover_from_one_of_three_and_the_lost_ones_stay_out() {
+async fn recover_from_one_node_excludes_the_lost_nodes() {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");
     make_source(&source);
-    let agent = Agent::enrol(&fleet, "harbour", &source, &["keys/**"]).await;
+    let agent = Agent::enroll(&fleet, "harbour", &source, &["keys/**"]).await;
     agent.backup().await;
     fleet.caught_up(1).await;
-    until_so("node 1 holds all", async || {
+    until_true("node 1 holds all", async || {
         let status = fleet.status(2).await;
         status.nodes.iter().any(|n| n.node_id == 1 && n.missing_bundles == 0)
     })
@@ -271,17 +271,17 @@ async fn recover_from_one_of_three_and_the_lost_ones_stay_out() {
     let config = fleet.node(1).config();
     let force = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&force[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
-    let refused = Cli::alone().run(&sure).await;
+    let refused = Cli::without_operator().run(&sure).await;
     refused.assert_refused("a running node", Code::Busy, &[]);
     fleet.node_mut(1).stop().await;
-    let refused = Cli::alone().run(&sure).await;
+    let refused = Cli::without_operator().run(&sure).await;
     refused.assert_refused("an unneeded recovery", Code::Conflict, &["a quorum is available"]);
 
     for id in [2, 3] {
         fleet.node_mut(id).kill();
     }
     // Their disks are kept, because they are restarted later.
-    let refused = Cli::alone().run(&force).await;
+    let refused = Cli::without_operator().run(&force).await;
     refused.assert_refused("nobody typed the name", Code::Conflict, &["nothing was changed"]);
     let mut page = Runbook::open(&fleet, "majority-lost.md", &[fleet.address(1)]);
     page.start(fleet.node(1)).await;
@@ -308,7 +308,7 @@ async fn recover_from_one_of_three_and_the_lost_ones_stay_out() {
         fleet.node_mut(id).start();
     }
     for (id, before) in [2, 3].into_iter().zip(before) {
-        let last = ended(&mut fleet, id).await;
+        let last = wait_for_exit(&mut fleet, id).await;
         assert!(last.contains("error[PERMISSION_DENIED]"), "node {id}: {last}");
         assert_eq!(elections(&fleet, id), before, "node {id} led: {last}");
     }
@@ -328,7 +328,7 @@ async fn recover_from_one_of_three_and_the_lost_ones_stay_out() {
     }
     let clear = ["finding", "clear", "--kind", "recovered-by-force", "--subject", "1"];
     admin.json(&clear).await;
-    until_so("the new ones hold all", async || {
+    until_true("the new ones hold all", async || {
         let status = fleet.status(1).await;
         status.nodes.len() == 3 && status.nodes.iter().all(|n| n.voter && n.missing_bundles == 0)
     })
@@ -341,7 +341,7 @@ async fn recover_from_one_of_three_and_the_lost_ones_stay_out() {
 }
 
 #[tokio::test]
-async fn recover_those_who_were_only_silent_find_out_within_seconds() {
+async fn recover_makes_paused_nodes_exit_soon_after_resuming() {
     let mut fleet = Fleet::start().await;
     fleet.caught_up(1).await;
     fleet.node_mut(1).stop().await;
@@ -352,7 +352,7 @@ async fn recover_those_who_were_only_silent_find_out_within_seconds() {
     let config = fleet.node(1).config();
     let sure = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&sure[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
-    assert_eq!(Cli::alone().json(&sure).await["recovered"], true);
+    assert_eq!(Cli::without_operator().json(&sure).await["recovered"], true);
     fleet.start_node(1).await;
     for id in [2, 3] {
         fleet.node_mut(id).resume();
@@ -360,29 +360,29 @@ async fn recover_those_who_were_only_silent_find_out_within_seconds() {
     // Node 1 rejects their messages, so they check their membership well before the periodic check.
     let soon = std::time::Duration::from_secs(25);
     for id in [2, 3] {
-        let ended = async || fleet.node_mut(id).ended();
-        tests::wait::until_in(soon, &format!("node {id} ends"), ended).await;
+        let ended = async || fleet.node_mut(id).exit_status();
+        tests::wait::until_with_timeout(soon, &format!("node {id} ends"), ended).await;
         let last = fleet.node(id).log().tail();
         assert!(last.contains("error[PERMISSION_DENIED]"), "node {id}: {last}");
         fleet.node_mut(id).forget();
     }
     let mut harbour = RawCluster::register_at(&fleet, "harbour", 1).await;
-    harbour.backup(&fleet.address(1), &[Content::file("a", b"alone")]).await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"alone")]).await;
 }
 
 #[tokio::test]
-async fn recover_says_what_nobody_holds_any_more() {
+async fn recover_reports_lost_bundles_and_backups() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let address = fleet.address(2);
-    let first = harbour.backup(&address, &[Content::file("a", &noise(50_000, 1))]).await;
-    let second = harbour.backup(&address, &[Content::file("b", &noise(50_000, 2))]).await;
+    let first = harbour.backup(&address, &[TestFileContent::file("a", &noise(50_000, 1))]).await;
+    let second = harbour.backup(&address, &[TestFileContent::file("b", &noise(50_000, 2))]).await;
     let source = fleet.scratch("source");
     make_source(&source);
-    let mut agent = Agent::enrol(&fleet, "quay", &source, &["keys/**"]).await;
+    let mut agent = Agent::enroll(&fleet, "quay", &source, &["keys/**"]).await;
     agent.backup().await;
     fleet.caught_up(1).await;
-    until_so("node 1 holds all", async || {
+    until_true("node 1 holds all", async || {
         let status = fleet.status(2).await;
         status.nodes.iter().any(|n| n.node_id == 1 && n.missing_bundles == 0)
     })
@@ -398,11 +398,11 @@ async fn recover_says_what_nobody_holds_any_more() {
     let config = fleet.node(1).config();
     let sure = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&sure[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
-    let answer = Cli::alone().json(&sure).await;
+    let answer = Cli::without_operator().json(&sure).await;
     assert_eq!(answer["removed"], serde_json::json!([2, 3]), "{answer}");
     assert_eq!((&answer["lost_bundles"], &answer["lost_points"]), (&2.into(), &2.into()));
     // A second recovery does nothing.
-    let again = Cli::alone().json(&sure).await;
+    let again = Cli::without_operator().json(&sure).await;
     assert_eq!(again["recovered"], false, "{again}");
 
     fleet.start_node(1).await;
@@ -436,7 +436,7 @@ fn new_port() -> (Port, String) {
 }
 
 #[tokio::test]
-async fn operations_a_node_moves_while_writes_go_on() {
+async fn operations_node_moves_without_failed_writes() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let leader = fleet.leader().await;
@@ -449,7 +449,7 @@ async fn operations_a_node_moves_while_writes_go_on() {
         let mut written = 0_u64;
         while !stop.load(Ordering::Relaxed) {
             let content = noise(20_000, 100 + written);
-            let done = harbour.try_backup(&address, &[Content::file("a", &content)]).await;
+            let done = harbour.try_backup(&address, &[TestFileContent::file("a", &content)]).await;
             done.unwrap_or_else(|e| panic!("backup {written} failed: {}: {e}", e.code()));
             written += 1;
         }
@@ -462,12 +462,12 @@ async fn operations_a_node_moves_while_writes_go_on() {
     page.start(fleet.node(leader)).await;
     let (port, address) = new_port();
     page.run_on(fleet.node(leader), &[("ADDRESS", &address)]).await;
-    fleet.node_mut(leader).moved_to(port);
+    fleet.node_mut(leader).set_port(port);
     let admin = fleet.operator(Role::Admin);
-    fleet.serves(&admin, leader).await;
+    fleet.wait_until_serving(&admin, leader).await;
     page.run(&[]).await;
     page.finish();
-    until_so("it is reached where it is now, and has caught up", async || {
+    until_true("it is reached where it is now, and has caught up", async || {
         let status = fleet.status(other).await;
         let moved = status.nodes.iter().find(|node| node.node_id == leader);
         moved.is_some_and(|node| {
@@ -480,7 +480,7 @@ async fn operations_a_node_moves_while_writes_go_on() {
     assert!(written > 3, "{written} backups meanwhile");
     // The moved node is a normal voter: with another node down, it completes the quorum.
     fleet.node_mut(other).kill();
-    let all = [Content::file("z", b"on")];
+    let all = [TestFileContent::file("z", b"on")];
     until("a backup through the one that moved", async || {
         harbour.try_backup(&address, &all).await.ok()
     })
@@ -498,7 +498,7 @@ async fn operations_a_node_moves_while_writes_go_on() {
 
 /// Writes free-space samples for a disk that has been filling for three days and will be full in
 /// about four.
-fn filling(data: &Path) {
+fn write_filling_disk_samples(data: &Path) {
     let space = rustix::fs::statvfs(data).expect("a file system says how full it is");
     let free = space.f_bavail * space.f_frsize;
     let now =
@@ -511,26 +511,26 @@ fn filling(data: &Path) {
 }
 
 #[tokio::test]
-async fn operations_a_disk_that_fills_is_told_days_ahead_and_a_larger_one_takes_its_place() {
+async fn operations_filling_disk_is_forecast_and_replaced() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    harbour.backup(&fleet.address(2), &[Content::file("a", &noise(100_000, 7))]).await;
+    harbour.backup(&fleet.address(2), &[TestFileContent::file("a", &noise(100_000, 7))]).await;
     assert!(fleet.node_mut(1).stop().await.success());
     let data = fleet.node(1).data().to_owned();
-    filling(&data);
+    write_filling_disk_samples(&data);
     let mut page = Runbook::open(&fleet, "disk-full.md", &fleet.addresses());
     page.start(fleet.node(1)).await;
     let told = async |fleet: &Fleet| {
         let found = fleet.status(2).await.findings.into_iter();
         found.map(|finding| (finding.kind, finding.message)).collect::<Vec<_>>()
     };
-    until_so("the finding comes before the disk is full", async || !told(&fleet).await.is_empty())
+    until_true("the finding comes before the disk is full", async || !told(&fleet).await.is_empty())
         .await;
     let [(kind, message)] = &told(&fleet).await[..] else { panic!("one finding") };
     assert_eq!(kind, "disk-filling");
     assert!(message.contains("the disk of node 1 will be full in about 3 days"), "{message}");
     let status =
-        Cli::finish(fleet.admin_cli().command_for_people(&["status"])).await.success().stdout;
+        Cli::finish(fleet.admin_cli().table_command(&["status"])).await.success().stdout;
     assert!(status.contains("the disk of node 1 will be full in about "), "{status}");
     // The policy that the finding suggests can be used as printed.
     let remedy = fleet.status(2).await.findings.remove(0).remedy;
@@ -547,8 +547,8 @@ async fn operations_a_disk_that_fills_is_told_days_ahead_and_a_larger_one_takes_
     std::os::unix::fs::symlink(&larger, &data).expect("a link");
     std::fs::remove_file(larger.join("SPACE")).expect("it was copied with the rest");
     page.run_on(fleet.node(1), &[]).await;
-    fleet.serves(&fleet.operator(Role::Admin), 1).await;
-    until_so("it is over", async || told(&fleet).await.is_empty()).await;
+    fleet.wait_until_serving(&fleet.operator(Role::Admin), 1).await;
+    until_true("it is over", async || told(&fleet).await.is_empty()).await;
     let told = page.run(&[]).await;
     assert!(told.contains("coordinator-1"), "{told}");
     page.finish();
@@ -558,7 +558,7 @@ async fn operations_a_disk_that_fills_is_told_days_ahead_and_a_larger_one_takes_
 async fn operations_a_fleet_moves_as_a_whole() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point = harbour.backup(&fleet.address(1), &[Content::file("a", &noise(100_000, 7))]).await;
+    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(100_000, 7))]).await;
     let old = fleet.addresses();
     fleet.stop_all().await;
     let mut page = Runbook::open(&fleet, "fleet-moves.md", &old);
@@ -586,13 +586,13 @@ async fn operations_a_fleet_moves_as_a_whole() {
     page.finish();
     let expected: Vec<String> = ports.iter().map(|(_, address)| address.clone()).collect();
     for (id, (port, _)) in tests::fleet::NODES.into_iter().zip(ports) {
-        fleet.node_mut(id).moved_to(port);
+        fleet.node_mut(id).set_port(port);
     }
     let status = fleet.status(1).await;
     let known: Vec<String> = status.nodes.iter().map(|node| node.address.clone()).collect();
     assert_eq!(known, expected);
     assert!(status.nodes.iter().all(|node| node.reachable), "{:?}", status.nodes);
-    harbour.backup(&fleet.address(3), &[Content::file("b", b"and on")]).await;
+    harbour.backup(&fleet.address(3), &[TestFileContent::file("b", b"and on")]).await;
     let viewer = fleet.operator(Role::Viewer);
     for id in bundles_of(&point) {
         let bytes = tests::raw::read_bundle(&viewer, &fleet.address(2), id).await;
@@ -601,7 +601,7 @@ async fn operations_a_fleet_moves_as_a_whole() {
 }
 
 #[test]
-fn operations_every_page_is_followed_by_a_test() {
+fn operations_every_runbook_has_a_test() {
     let directory = tests::binary::workspace().join("docs/operations");
     let source = |name: &str| {
         let path = tests::binary::workspace().join("tests/it").join(name);
@@ -688,7 +688,7 @@ fn operations_pages_name_findings_and_metrics_that_exist() {
 }
 
 #[test]
-fn operations_units_run_what_the_documented_commands_make() {
+fn operations_systemd_units_use_documented_config_paths() {
     let root = tests::binary::workspace();
     let page = std::fs::read_to_string(root.join("docs/start.md")).expect("a page can be read");
     let page = page.replace("\\\n", " ");
@@ -719,7 +719,7 @@ async fn recover_with_two_survivors_names_the_better_one() {
     fleet.caught_up(1).await;
     fleet.node_mut(1).stop().await;
     let mut harbour = RawCluster::register_at(&fleet, "harbour", 2).await;
-    harbour.backup(&fleet.address(2), &[Content::file("a", b"later")]).await;
+    harbour.backup(&fleet.address(2), &[TestFileContent::file("a", b"later")]).await;
     for id in [3, 4, 5] {
         fleet.node_mut(id).kill();
     }

@@ -16,7 +16,7 @@ fn run(command: &mut Command) -> (String, String) {
 }
 
 /// Asserts that `program` is installed and runs, and that `files` are world-readable.
-fn assert_holds(root: &Path, program: &str, files: &[&str]) {
+fn assert_installed(root: &Path, program: &str, files: &[&str]) {
     for (file, mode) in [(&program, 0o755)].into_iter().chain(files.iter().map(|f| (f, 0o644))) {
         let found = std::fs::metadata(root.join(file)).unwrap_or_else(|e| panic!("{file}: {e}"));
         assert_eq!(found.permissions().mode() & 0o7777, mode, "{file}");
@@ -25,7 +25,7 @@ fn assert_holds(root: &Path, program: &str, files: &[&str]) {
     assert!(version.starts_with("strongroom "), "{version}");
 }
 
-fn assert_pages_are_read(directory: &Path) {
+fn assert_man_pages_render(directory: &Path) {
     for (page, words) in [
         ("strongroom", ["strongroom-restore(1)", "  7  wrong or missing key"]),
         ("strongroom-backup-hold", ["--until <DURATION|TIME> <CLUSTER@NUMBER>", "COMMON OPTIONS"]),
@@ -38,7 +38,7 @@ fn assert_pages_are_read(directory: &Path) {
 }
 
 #[test]
-fn package_and_tarball_hold_the_program_its_units_and_its_user() {
+fn package_and_tarball_contain_binary_units_and_user() {
     let directory = tempfile::tempdir().expect("a directory");
     let [made, from_tarball, from_package] =
         ["made", "tarball", "package"].map(|name| directory.path().join(name));
@@ -70,9 +70,9 @@ fn package_and_tarball_hold_the_program_its_units_and_its_user() {
         "share/man/man1/strongroom.1.gz",
         "share/zsh/site-functions/_strongroom",
     ];
-    assert_holds(&from_tarball, "strongroom", &files);
+    assert_installed(&from_tarball, "strongroom", &files);
     match shells() {
-        Ok(()) => assert_pages_are_read(&from_tarball.join("share/man/man1")),
+        Ok(()) => assert_man_pages_render(&from_tarball.join("share/man/man1")),
         Err(why) => skip("package_*: of the manual pages", &why),
     }
 
@@ -97,7 +97,7 @@ fn package_and_tarball_hold_the_program_its_units_and_its_user() {
         // The package refers users to this page during an upgrade.
         "usr/share/doc/strongroom/docs/operations/upgrade.md",
     ];
-    assert_holds(&from_package, "usr/bin/strongroom", &files);
+    assert_installed(&from_package, "usr/bin/strongroom", &files);
     for script in ["postinst", "prerm", "postrm"] {
         run(Command::new("sh").arg("-n").arg(from_package.join("DEBIAN").join(script)));
     }

@@ -12,7 +12,7 @@ const AGENT: &str = "cluster = \"harbour\"\ncoordinators = [\"127.0.0.1:1\"]\nst
                      recovery_key = \"recovery\"\ntls = { ca = \"ca\", certificate = \"cert\", key = \"key\" }\n";
 
 /// Returns the valid keys that the program lists in its error for the unknown key in `text`.
-async fn known(file: &str, directory: &Path, text: &str) -> BTreeSet<String> {
+async fn valid_config_keys(file: &str, directory: &Path, text: &str) -> BTreeSet<String> {
     let path = directory.join(file);
     std::fs::write(&path, text).expect("written");
     let path = path.to_str().expect("test paths are UTF-8");
@@ -22,7 +22,7 @@ async fn known(file: &str, directory: &Path, text: &str) -> BTreeSet<String> {
         "operator" => ["status", "--operator-dir", operator].to_vec(),
         _ => [program, "run", "--config", path].to_vec(),
     };
-    let (code, message) = Cli::alone().run(&arguments).await.error();
+    let (code, message) = Cli::without_operator().run(&arguments).await.error();
     assert_eq!(code, "INVALID_CONFIG", "{text}: {message}");
     let (_, list) = message.split_once("nobody_knows").expect("it names the key");
     let (_, list) = ["valid keys are ", "expected "]
@@ -73,7 +73,7 @@ async fn operations_every_key_of_the_config_files_is_explained() {
                 true => format!("{heading}\n"),
             };
             let mut expected =
-                known(file, directory.path(), &format!("{above}nobody_knows = 1\n")).await;
+                valid_config_keys(file, directory.path(), &format!("{above}nobody_knows = 1\n")).await;
             // Nested tables have their own sections.
             let inner = |key: &String| match above.is_empty() {
                 true => tables.contains(key),
@@ -141,7 +141,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn tidy_links_between_the_pages_lead_somewhere() {
+fn tidy_links_between_pages_resolve() {
     let mut seen = 0;
     for page in pages() {
         let text = std::fs::read_to_string(&page).expect("a page can be read");

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use proto::identity::Role;
 use proto::v1;
 use proto_types::Code;
-use tests::fleet::{LEADER_PATIENCE, NODES};
+use tests::fleet::{LEADER_WAIT_TIMEOUT, NODES};
 use tests::raw::read_bundle;
-use tests::sealed::Content;
-use tests::{Answer, Fleet, RawCluster};
+use tests::test_bundles::TestFileContent;
+use tests::{GrpcResultExt, Fleet, RawCluster};
 
 use crate::restart::bundles_of;
 
@@ -23,7 +23,7 @@ fn newest_of(cluster: &RawCluster, stale: bool) -> v1::GetPointRequest {
 }
 
 #[tokio::test]
-async fn invariant_r4_a_write_through_any_node_is_read_through_the_others_at_once() {
+async fn invariant_r4_writes_are_immediately_visible_on_all_nodes() {
     let fleet = Fleet::start().await;
     let viewer = fleet.operator(Role::Viewer);
     let mut cluster = RawCluster::register_at(&fleet, "harbour", 2).await;
@@ -34,7 +34,7 @@ async fn invariant_r4_a_write_through_any_node_is_read_through_the_others_at_onc
         for node in NODES {
             // Send each step to a different node than the previous one.
             let at = |step: u64| fleet.address(1 + (node + step) % 3);
-            let content = [Content::file("a", format!("{round} {node}").as_bytes())];
+            let content = [TestFileContent::file("a", format!("{round} {node}").as_bytes())];
             let files = cluster.seal(&content);
             let lease = cluster.open_upload(&at(0)).await.expect("a lease through any node");
             for (step, sealed) in (1..).zip(files.all()) {
@@ -56,16 +56,16 @@ async fn invariant_r4_a_write_through_any_node_is_read_through_the_others_at_onc
             }
         }
     }
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
 #[tokio::test]
-async fn invariant_r2_what_was_acknowledged_survives_the_node_that_acknowledged_it() {
+async fn invariant_r2_acknowledged_write_survives_acknowledging_node() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let viewer = fleet.operator(Role::Viewer);
     for node in NODES {
-        let content = [Content::file("a", format!("through {node}").as_bytes())];
+        let content = [TestFileContent::file("a", format!("through {node}").as_bytes())];
         let point = cluster.backup(&fleet.address(node), &content).await;
         fleet.node_mut(node).kill();
         fleet.leader().await;
@@ -77,16 +77,16 @@ async fn invariant_r2_what_was_acknowledged_survives_the_node_that_acknowledged_
         }
         fleet.start_node(node).await;
     }
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
 /// Asserts how the only surviving node of three responds.
-async fn assert_alone(fleet: &Fleet, cluster: &RawCluster, survivor: u64) {
+async fn assert_no_quorum_responses(fleet: &Fleet, cluster: &RawCluster, survivor: u64) {
     let viewer = fleet.operator(Role::Viewer);
     let admin = fleet.operator(Role::Admin);
     let address = fleet.address(survivor);
     // Time to find a leader and get its response, plus a margin for a busy machine.
-    let bound = LEADER_PATIENCE * 2 + Duration::from_secs(5);
+    let bound = LEADER_WAIT_TIMEOUT * 2 + Duration::from_secs(5);
 
     let started = Instant::now();
     let read = viewer.catalog(&address).get_point(newest_of(cluster, false)).await.answer();
@@ -129,10 +129,10 @@ async fn assert_alone(fleet: &Fleet, cluster: &RawCluster, survivor: u64) {
 }
 
 #[tokio::test]
-async fn invariant_r4_without_a_majority_reads_and_writes_are_refused_in_time_and_stale_says_so() {
+async fn invariant_r4_without_quorum_only_stale_reads_succeed() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    cluster.backup(&fleet.address(1), &[Content::file("a", b"1")]).await;
+    cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"1")]).await;
     for node in NODES {
         fleet.caught_up(node).await;
     }
@@ -142,12 +142,12 @@ async fn invariant_r4_without_a_majority_reads_and_writes_are_refused_in_time_an
     for node in Fleet::others(leader) {
         fleet.node_mut(node).kill();
     }
-    assert_alone(&fleet, &cluster, leader).await;
+    assert_no_quorum_responses(&fleet, &cluster, leader).await;
     for node in Fleet::others(leader) {
         fleet.node_mut(node).start();
     }
     fleet.ready().await;
-    cluster.backup(&fleet.address(leader), &[Content::file("a", b"2")]).await;
+    cluster.backup(&fleet.address(leader), &[TestFileContent::file("a", b"2")]).await;
     for node in NODES {
         fleet.caught_up(node).await;
     }
@@ -157,10 +157,10 @@ async fn invariant_r4_without_a_majority_reads_and_writes_are_refused_in_time_an
     let [survivor, other] = Fleet::others(leader);
     fleet.node_mut(leader).pause();
     fleet.node_mut(other).pause();
-    assert_alone(&fleet, &cluster, survivor).await;
+    assert_no_quorum_responses(&fleet, &cluster, survivor).await;
     fleet.node_mut(leader).resume();
     fleet.node_mut(other).resume();
-    let point = cluster.backup(&fleet.address(survivor), &[Content::file("a", b"3")]).await;
+    let point = cluster.backup(&fleet.address(survivor), &[TestFileContent::file("a", b"3")]).await;
     assert_eq!(point.sequence, 3);
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }

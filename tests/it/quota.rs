@@ -3,24 +3,24 @@
 use proto_types::Code;
 use tests::client::assert_refused;
 use tests::fleet::NODES;
-use tests::sealed::Content;
-use tests::wait::until_so;
-use tests::{Fleet, RawCluster, Settings};
+use tests::test_bundles::TestFileContent;
+use tests::wait::until_true;
+use tests::{Fleet, RawCluster, TestFleetSettings};
 
-use tests::points::noise;
+use tests::crash_points::noise;
 
 #[tokio::test]
-async fn bad_input_beyond_the_bytes_of_a_cluster_is_refused_before_it_is_taken() {
-    let mut fleet = Fleet::prepare(Settings::default()).await;
+async fn bad_input_upload_over_quota_is_rejected_before_transfer() {
+    let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
     for node in NODES {
         fleet.node(node).edit_config("[limits]\n", "[limits]\ncluster_bytes_max = 200000\n");
     }
     fleet.start_all();
     fleet.ready().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    harbour.backup(&fleet.address(1), &[Content::file("a", &noise(150_000, 1))]).await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(150_000, 1))]).await;
 
-    let files = harbour.seal(&[Content::file("b", &noise(100_000, 2))]);
+    let files = harbour.seal(&[TestFileContent::file("b", &noise(100_000, 2))]);
     let lease = harbour.open_upload(&fleet.address(2)).await.expect("a lease adds no bytes");
     let refused = harbour.upload(&fleet.address(2), &lease, &files.config).await;
     assert_refused(
@@ -33,14 +33,14 @@ async fn bad_input_beyond_the_bytes_of_a_cluster_is_refused_before_it_is_taken()
 
     // Each cluster has its own quota, and a small backup still fits.
     let mut quay = RawCluster::register(&fleet, "quay").await;
-    quay.backup(&fleet.address(2), &[Content::file("a", &noise(150_000, 3))]).await;
-    harbour.backup(&fleet.address(3), &[Content::file("c", b"small")]).await;
-    fleet.assert_quiet(&[]);
+    quay.backup(&fleet.address(2), &[TestFileContent::file("a", &noise(150_000, 3))]).await;
+    harbour.backup(&fleet.address(3), &[TestFileContent::file("c", b"small")]).await;
+    fleet.assert_no_logged_errors(&[]);
 }
 
 #[tokio::test]
 async fn a_damaged_snapshot_is_a_finding() {
-    let settings = Settings { snapshot_every_entries: 15, ..Settings::default() };
+    let settings = TestFleetSettings { snapshot_every_entries: 15, ..TestFleetSettings::default() };
     let mut fleet = Fleet::start_with(settings).await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let snapshots = fleet.node(3).data().join("snapshots");
@@ -58,7 +58,7 @@ async fn a_damaged_snapshot_is_a_finding() {
         round += 1;
         assert!(round < 60, "no second snapshot");
         cluster
-            .backup(&fleet.address(3), &[Content::file("a", format!("{round}").as_bytes())])
+            .backup(&fleet.address(3), &[TestFileContent::file("a", format!("{round}").as_bytes())])
             .await;
     }
     assert!(fleet.node_mut(3).stop().await.success());
@@ -73,14 +73,14 @@ async fn a_damaged_snapshot_is_a_finding() {
         let status = fleet.status(1).await;
         status.findings.iter().any(|f| f.kind == "snapshot-damaged" && f.node_id == 3)
     };
-    until_so("the finding stands", async || stands().await).await;
+    until_true("the finding stands", async || stands().await).await;
     assert!(!newest.exists(), "it was put aside");
-    until_so("the file is removed", async || {
+    until_true("the file is removed", async || {
         std::fs::read_dir(&snapshots)
             .expect("listed")
             .all(|e| e.expect("an entry").path().extension().is_none_or(|e| e != "damaged"))
     })
     .await;
     assert!(stands().await, "until a person clears it");
-    fleet.assert_quiet(&["snapshot_damaged"]);
+    fleet.assert_no_logged_errors(&["snapshot_damaged"]);
 }

@@ -5,11 +5,11 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::BundleId;
 use tests::fleet::NODES;
-use tests::points::noise;
+use tests::crash_points::noise;
 use tests::raw::read_bundle;
-use tests::sealed::Content;
-use tests::wait::until_so;
-use tests::{Answer, Fleet, RawCluster, Settings, until};
+use tests::test_bundles::TestFileContent;
+use tests::wait::until_true;
+use tests::{GrpcResultExt, Fleet, RawCluster, TestFleetSettings, until};
 
 /// Returns the IDs of all bundles that a backup needs.
 pub(crate) fn bundles_of(point: &v1::Point) -> Vec<BundleId> {
@@ -19,7 +19,7 @@ pub(crate) fn bundles_of(point: &v1::Point) -> Vec<BundleId> {
 }
 
 /// Asserts that every node knows these backups and serves all their bundles intact.
-pub(crate) async fn assert_all_there(fleet: &Fleet, cluster: &RawCluster, points: &[v1::Point]) {
+pub(crate) async fn assert_all_nodes_serve(fleet: &Fleet, cluster: &RawCluster, points: &[v1::Point]) {
     let viewer = fleet.operator(Role::Viewer);
     for node in NODES {
         let address = fleet.address(node);
@@ -46,8 +46,8 @@ async fn two_backups(fleet: &Fleet, cluster: &mut RawCluster) -> Vec<v1::Point> 
     let mut points = Vec::new();
     for (node, seed) in [(1, 10), (2, 20)] {
         let contents = [
-            Content::file("conf/app.yaml", &noise(300_000, seed)),
-            Content::secret("keys/unseal", &noise(100, seed + 1)),
+            TestFileContent::file("conf/app.yaml", &noise(300_000, seed)),
+            TestFileContent::secret("keys/unseal", &noise(100, seed + 1)),
         ];
         points.push(cluster.backup(&fleet.address(node), &contents).await);
     }
@@ -55,7 +55,7 @@ async fn two_backups(fleet: &Fleet, cluster: &mut RawCluster) -> Vec<v1::Point> 
 }
 
 #[tokio::test]
-async fn restart_of_each_node_and_of_all_loses_nothing_acknowledged() {
+async fn restart_of_any_nodes_loses_no_acknowledged_data() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let mut points = two_backups(&fleet, &mut cluster).await;
@@ -68,46 +68,46 @@ async fn restart_of_each_node_and_of_all_loses_nothing_acknowledged() {
             assert!(fleet.node_mut(node).stop().await.success());
         }
         let other = fleet.address(Fleet::others(node)[0]);
-        let content = [Content::file("a", format!("without {node}").as_bytes())];
+        let content = [TestFileContent::file("a", format!("without {node}").as_bytes())];
         points.push(cluster.backup(&other, &content).await);
         fleet.start_node(node).await;
         fleet.caught_up(node).await;
     }
-    assert_all_there(&fleet, &cluster, &points).await;
+    assert_all_nodes_serve(&fleet, &cluster, &points).await;
 
     // Stop all nodes gracefully.
     fleet.stop_all().await;
     fleet.start_all();
     fleet.ready().await;
-    assert_all_there(&fleet, &cluster, &points).await;
+    assert_all_nodes_serve(&fleet, &cluster, &points).await;
 
     // Kill all nodes right after an acknowledgment, as in a power failure.
-    points.push(cluster.backup(&fleet.address(3), &[Content::file("a", b"last words")]).await);
+    points.push(cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"last words")]).await);
     for node in NODES {
         fleet.node_mut(node).kill();
     }
     fleet.start_all();
     fleet.ready().await;
-    assert_all_there(&fleet, &cluster, &points).await;
+    assert_all_nodes_serve(&fleet, &cluster, &points).await;
 
     // The cluster's sequence numbers continue.
-    let next = cluster.backup(&fleet.address(1), &[Content::file("a", b"and on")]).await;
+    let next = cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"and on")]).await;
     assert_eq!(next.sequence, 7);
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
 #[tokio::test]
-async fn restart_leader_killed_in_the_middle_of_an_upload_that_still_ends_acknowledged() {
+async fn restart_upload_completes_after_leader_is_killed() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let first = cluster.backup(&fleet.address(1), &[Content::file("a", b"first")]).await;
+    let first = cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"first")]).await;
     let leader = fleet.leader().await;
     let leader_address = fleet.address(leader);
 
-    let files = cluster.seal(&[Content::file("big", &noise(800_000, 7)), Content::file("a", b"2")]);
+    let files = cluster.seal(&[TestFileContent::file("big", &noise(800_000, 7)), TestFileContent::file("a", b"2")]);
     let lease = cluster.open_upload(&leader_address).await.expect("a lease");
     let half = files.config.file.len() / 2;
-    let sending = cluster.begin(&leader_address, RawCluster::begin_of(&lease, &files.config, 0));
+    let sending = cluster.begin(&leader_address, RawCluster::begin_message(&lease, &files.config, 0));
     sending.send(&files.config.file[..half]).await;
     // The leader's log shows that the upload has started but not finished.
     let id = files.config.id().to_string();
@@ -143,38 +143,38 @@ async fn restart_leader_killed_in_the_middle_of_an_upload_that_still_ends_acknow
     fleet.caught_up(leader).await;
     for bundle in bundles_of(&second) {
         let path = fleet.node(leader).bundle_path(bundle);
-        until_so("the killed node has the bundle", async || path.is_file()).await;
+        until_true("the killed node has the bundle", async || path.is_file()).await;
     }
-    assert_all_there(&fleet, &cluster, &[first, second]).await;
-    fleet.assert_quiet(&[]);
+    assert_all_nodes_serve(&fleet, &cluster, &[first, second]).await;
+    fleet.assert_no_logged_errors(&[]);
 }
 
 #[tokio::test]
-async fn restart_after_a_long_absence_installs_a_snapshot_and_repairs_bundles() {
+async fn restart_after_downtime_installs_snapshot_and_repairs_bundles() {
     let settings =
-        Settings { snapshot_every_entries: 20, snapshot_keep_entries: 1, ..Settings::default() };
+        TestFleetSettings { snapshot_every_entries: 20, snapshot_keep_entries: 1, ..TestFleetSettings::default() };
     let mut fleet = Fleet::start_with(settings).await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let mut points =
-        vec![cluster.backup(&fleet.address(1), &[Content::file("a", b"before")]).await];
+        vec![cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"before")]).await];
     fleet.caught_up(3).await;
     assert!(fleet.node_mut(3).stop().await.success());
 
     for round in 0..20_u64 {
-        let content = [Content::file("a", &noise(20_000, round))];
+        let content = [TestFileContent::file("a", &noise(20_000, round))];
         points.push(cluster.backup(&fleet.address(1 + round % 2), &content).await);
     }
     // The other nodes have purged the log entries that node 3 needs.
     let snapshots = fleet.node(1).data().join("snapshots");
     let files = || std::fs::read_dir(&snapshots).map_or(0, Iterator::count);
-    until_so("node 1 has made a snapshot", async || files() > 0).await;
+    until_true("node 1 has made a snapshot", async || files() > 0).await;
     assert_eq!(std::fs::read_dir(fleet.node(3).data().join("snapshots")).unwrap().count(), 0);
 
     fleet.start_node(3).await;
     fleet.caught_up(3).await;
     let got = std::fs::read_dir(fleet.node(3).data().join("snapshots")).unwrap().count();
     assert!(got > 0, "node 3 caught up without a snapshot");
-    until_so("node 3 misses no bundle", async || {
+    until_true("node 3 misses no bundle", async || {
         let status = fleet.status(1).await;
         status.nodes.iter().all(|node| node.missing_bundles == 0)
     })
@@ -183,6 +183,6 @@ async fn restart_after_a_long_absence_installs_a_snapshot_and_repairs_bundles() 
         assert!(fleet.node(3).bundle_path(bundle).is_file(), "{bundle} was not repaired");
     }
     // Node 3 now serves everything from its own disk.
-    assert_all_there(&fleet, &cluster, &points).await;
-    fleet.assert_quiet(&[]);
+    assert_all_nodes_serve(&fleet, &cluster, &points).await;
+    fleet.assert_no_logged_errors(&[]);
 }

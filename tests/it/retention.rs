@@ -9,12 +9,12 @@ use proto::v1;
 use proto_types::{BundleId, Code};
 use serde_json::{Value, json};
 use tests::fleet::NODES;
-use tests::points::noise;
+use tests::crash_points::noise;
 use tests::tree::{Tree, assert_same};
-use tests::wait::until_so;
-use tests::{Agent, Answer, Cli, Fleet, RawCluster, S3, Settings, until};
+use tests::wait::until_true;
+use tests::{Agent, GrpcResultExt, Cli, Fleet, RawCluster, S3, TestFleetSettings, until};
 
-use crate::bucket::{is_settled, moved};
+use crate::bucket::{is_settled, wait_for_bundle_status};
 use crate::restart::bundles_of;
 
 /// A policy that keeps exactly the last two backups, at any time of day.
@@ -31,9 +31,9 @@ pub(crate) fn without_grace(fleet: &Fleet, node: u64) {
 }
 
 /// Starts a fleet that is initialized with the policy [`LAST_TWO`].
-pub(crate) async fn founded(more: &str) -> Fleet {
+pub(crate) async fn start_fleet_keeping_last_two(more: &str) -> Fleet {
     let settings =
-        Settings { snapshot_every_entries: 20, snapshot_keep_entries: 2, ..Settings::default() };
+        TestFleetSettings { snapshot_every_entries: 20, snapshot_keep_entries: 2, ..TestFleetSettings::default() };
     let mut fleet = Fleet::prepare(settings).await;
     for id in NODES {
         let node = fleet.node(id);
@@ -43,7 +43,7 @@ pub(crate) async fn founded(more: &str) -> Fleet {
     }
     fleet.start_all();
     fleet.ready().await;
-    until_so("the policy counts", async || {
+    until_true("the policy counts", async || {
         fleet.admin_cli().json(&["policy", "show"]).await["in_force"]["file"] == "first.yaml"
     })
     .await;
@@ -51,21 +51,21 @@ pub(crate) async fn founded(more: &str) -> Fleet {
 }
 
 /// Returns the sequence numbers of a cluster's backups, oldest first.
-pub(crate) async fn numbers(cli: &Cli, cluster: &str) -> Vec<u64> {
+pub(crate) async fn backup_sequences(cli: &Cli, cluster: &str) -> Vec<u64> {
     let points = cli.json(&["backup", "list", "--cluster", cluster]).await;
     let points = points.as_array().expect("a list").iter().rev();
     points.filter_map(|point| point["sequence"].as_u64()).collect()
 }
 
 pub(crate) async fn until_left(cli: &Cli, cluster: &str, left: &[u64]) {
-    until_so(&format!("points {left:?} are left"), async || numbers(cli, cluster).await == left)
+    until_true(&format!("points {left:?} are left"), async || backup_sequences(cli, cluster).await == left)
         .await;
 }
 
 /// Returns the IDs of all bundles that the backups of `harbour` need.
-async fn needed(fleet: &Fleet, node: u64) -> BTreeSet<BundleId> {
+async fn needed_bundles(fleet: &Fleet, node: u64) -> BTreeSet<BundleId> {
     let (viewer, mut all) = (fleet.operator(Role::Viewer), BTreeSet::new());
-    for number in numbers(&fleet.admin_cli(), "harbour").await {
+    for number in backup_sequences(&fleet.admin_cli(), "harbour").await {
         let which = Some(v1::get_point_request::Which::Sequence(number));
         let request = v1::GetPointRequest { cluster_name: "harbour".into(), which, stale: false };
         let found = viewer.catalog(&fleet.address(node)).get_point(request).await.answer();
@@ -74,11 +74,11 @@ async fn needed(fleet: &Fleet, node: u64) -> BTreeSet<BundleId> {
     all
 }
 
-pub(crate) async fn until_disks_hold_what_is_needed(fleet: &Fleet) {
-    let needed = needed(fleet, fleet.running()[0]).await;
+pub(crate) async fn until_disks_hold_only_needed_bundles(fleet: &Fleet) {
+    let needed = needed_bundles(fleet, fleet.running()[0]).await;
     for node in fleet.running().into_iter().map(|node| fleet.node(node)) {
         let wanted: BTreeSet<PathBuf> = needed.iter().map(|id| node.bundle_path(*id)).collect();
-        until_so("a disk has what is needed and no more", async || {
+        until_true("a disk has what is needed and no more", async || {
             node.bundle_files().into_iter().collect::<BTreeSet<_>>() == wanted
         })
         .await;
@@ -86,7 +86,7 @@ pub(crate) async fn until_disks_hold_what_is_needed(fleet: &Fleet) {
 }
 
 /// Rewrites the large file, takes a backup, and returns the source's contents.
-pub(crate) async fn change(agent: &Agent, number: u64) -> Tree {
+pub(crate) async fn change_and_back_up(agent: &Agent, number: u64) -> Tree {
     std::fs::write(agent.source.join("large"), noise(40_000, number)).expect("written");
     assert_eq!(agent.backup().await, number);
     Tree::read(&agent.source)
@@ -101,19 +101,19 @@ pub(crate) async fn assert_restores(fleet: &Fleet, agent: &Agent, number: u64, e
 pub(crate) async fn agent_of(fleet: &Fleet) -> Agent {
     let source = fleet.scratch("source");
     std::fs::write(source.join("lasting"), "from the first point on\n").expect("written");
-    Agent::enrol(fleet, "harbour", &source, &[]).await
+    Agent::enroll(fleet, "harbour", &source, &[]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back() {
-    let mut fleet = founded("").await;
+async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
+    let mut fleet = start_fleet_keeping_last_two("").await;
     let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
     // Keep an upload open, because a large fleet always has one in progress.
     let busy = RawCluster::register(&fleet, "busy").await;
     let _upload = busy.open_upload(&fleet.address(1)).await.expect("a lease");
-    let mut trees = vec![change(&agent, 1).await, change(&agent, 2).await];
+    let mut trees = vec![change_and_back_up(&agent, 1).await, change_and_back_up(&agent, 2).await];
     cli.json(&["backup", "hold", "harbour@2", "--until", "1h"]).await;
-    trees.push(change(&agent, 3).await);
+    trees.push(change_and_back_up(&agent, 3).await);
     let request = v1::OpenReadLeaseRequest {
         write_id: Some(fleet.operator(Role::Admin).write_id()),
         cluster_name: "harbour".to_owned(),
@@ -125,10 +125,10 @@ async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back(
     let lease = reader.catalog(&fleet.address(1)).open_read_lease(request).await.answer();
     let lease_id = lease.expect("a lease").lease_id;
     for number in 4..=7 {
-        trees.push(change(&agent, number).await);
+        trees.push(change_and_back_up(&agent, number).await);
     }
     until_left(&cli, "harbour", &[2, 3, 6, 7]).await;
-    until_disks_hold_what_is_needed(&fleet).await;
+    until_disks_hold_only_needed_bundles(&fleet).await;
     let shown = cli.json(&["policy", "show", "--cluster", "harbour", "--points"]).await;
     let why = |at: usize| shown["cluster"]["verdicts"][at]["reasons"][0].as_str().expect("words");
     assert_eq!(
@@ -148,26 +148,26 @@ async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back(
     })
     .await;
     for number in 8..=14 {
-        trees.push(change(&agent, number).await);
+        trees.push(change_and_back_up(&agent, number).await);
     }
     until_left(&cli, "harbour", &[2, 13, 14]).await;
     // An upload that started before a node restarted may have lost its bundle claims on that node,
     // so end it.
     let mut busy = busy;
-    busy.become_another();
+    busy.new_instance();
     busy.open_session(&fleet.address(Fleet::others(away)[0])).await.expect("its uploads end");
     fleet.start_node(away).await;
     fleet.caught_up(away).await;
-    until_disks_hold_what_is_needed(&fleet).await;
+    until_disks_hold_only_needed_bundles(&fleet).await;
     for number in [2_u8, 13, 14] {
         assert_restores(&fleet, &agent, number.into(), &trees[usize::from(number) - 1]).await;
     }
     let kek = agent.kek();
     let history = ["backup", "history", "large", "--cluster", "harbour", "--kek", text(&kek)];
-    let narrow = Cli::finish(agent.cli.command_for_people(&history)).await.success().stdout;
+    let narrow = Cli::finish(agent.cli.table_command(&history)).await.success().stdout;
     assert!(narrow.contains("-o wide") && !narrow.contains("strongroom restore"), "{narrow}");
     let history = [&history[..], &["-o", "wide"]].concat();
-    let told = Cli::finish(agent.cli.command_for_people(&history)).await.success().stdout;
+    let told = Cli::finish(agent.cli.table_command(&history)).await.success().stdout;
     assert!(told.contains("between") && told.contains("or earlier"), "times across gaps: {told}");
     assert_eq!(told.matches("strongroom restore --point").count(), 3, "{told}");
     let to = fleet.scratch("never");
@@ -210,22 +210,22 @@ async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_b2_points_that_go_leave_the_bucket() {
+async fn invariant_b2_pruning_deletes_bundles_from_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
-    let mut fleet = founded(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
+    let mut fleet = start_fleet_keeping_last_two(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
     let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
-    change(&agent, 1).await;
+    change_and_back_up(&agent, 1).await;
     cli.json(&["fleet", "bundles", "--to", "bucket"]).await;
     for number in 2..=4 {
-        change(&agent, number).await;
+        change_and_back_up(&agent, number).await;
     }
-    let last = change(&agent, 5).await;
+    let last = change_and_back_up(&agent, 5).await;
     until_left(&cli, "harbour", &[4, 5]).await;
     let status: Value =
-        moved(&fleet, "all is deleted", |status| is_settled(status, "bucket")).await;
+        wait_for_bundle_status(&fleet, "all is deleted", |status| is_settled(status, "bucket")).await;
     assert_eq!(status["objects_to_delete"], json!(0));
-    let needed = needed(&fleet, 1).await;
+    let needed = needed_bundles(&fleet, 1).await;
     let objects = crate::bucket::objects(&s3);
     assert_eq!(objects.len(), needed.len(), "{objects:?}");
     assert!(needed.iter().all(|id| objects.iter().any(|name| name.contains(&id.to_string()))));
@@ -245,12 +245,12 @@ async fn invariant_b2_points_that_go_leave_the_bucket() {
     let key = fleet.recovery_files();
     cli.json(&["snapshot", "restore", text(&snapshot), "--recovery-key", text(&key)]).await;
     let is_back = |status: &Value| status["home"] == "disks" && status["settled"] == true;
-    moved(&fleet, "all is on the disks", is_back).await;
+    wait_for_bundle_status(&fleet, "all is on the disks", is_back).await;
     let back = cli.run(&["fleet", "bundles", "--to", "bucket"]).await;
     back.assert_refused("a trial", Code::Conflict, &["[trial]"]);
     // Allow time for the rounds in which a normal fleet would delete the objects.
     assert_restores(&fleet, &agent, 5, &last).await;
-    fleet.lead(Fleet::others(fleet.leader().await)[0]).await;
+    fleet.make_leader(Fleet::others(fleet.leader().await)[0]).await;
     cli.json(&["node", "scrub"]).await;
     let status = cli.json(&["fleet", "bundles", "status"]).await;
     assert_eq!(

@@ -4,17 +4,17 @@
 use std::path::Path;
 
 use coordinator_core::RETENTION_LEVEL;
-use proto::identity::{Party as Who, Role};
+use proto::identity::{Principal as Who, Role};
 use proto_types::{Code, Level};
 use serde_json::json;
 use tests::fleet::NODES;
-use tests::founded::{Founded, Host};
+use tests::bootstrapped_fleet::{BootstrappedFleet, CoordinatorHost};
 use tests::skip::{clock_ahead, faketime, skip};
-use tests::wait::until_so;
-use tests::{Agent, Cli, Fleet, Settings, released, until};
+use tests::wait::until_true;
+use tests::{Agent, Cli, Fleet, TestFleetSettings, released, until};
 
 use crate::retention::{
-    assert_restores, change, numbers, text, until_disks_hold_what_is_needed, until_left,
+    assert_restores, change_and_back_up, backup_sequences, text, until_disks_hold_only_needed_bundles, until_left,
     without_grace,
 };
 
@@ -38,13 +38,13 @@ fn operator(fleet: &Fleet, name: &str, role: Role) -> Cli {
     Cli::for_fleet(&fleet.scratch(name), &fleet.addresses(), &files)
 }
 
-async fn for_people(cli: &Cli, arguments: &[&str]) -> String {
-    let said = Cli::finish(cli.command_for_people(arguments)).await.success().stdout;
+async fn text_output(cli: &Cli, arguments: &[&str]) -> String {
+    let said = Cli::finish(cli.table_command(arguments)).await.success().stdout;
     said.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compatibility_a_released_fleet_keeps_all_until_two_admins_and_three_days_say_otherwise() {
+async fn compatibility_a_released_fleet_keeps_backups_until_policy_applies() {
     let test = "compatibility_a_released_fleet_keeps_*";
     if let Err(why) = faketime() {
         return skip(test, &why);
@@ -58,20 +58,20 @@ async fn compatibility_a_released_fleet_keeps_all_until_two_admins_and_three_day
 async fn first_policy_after(old: &Path) {
     // Take Raft snapshots often, so that the released binary writes backups into them.
     let settings =
-        Settings { snapshot_every_entries: 10, snapshot_keep_entries: 2, ..Settings::default() };
+        TestFleetSettings { snapshot_every_entries: 10, snapshot_keep_entries: 2, ..TestFleetSettings::default() };
     let mut fleet = Fleet::prepare(settings).await;
-    NODES.into_iter().for_each(|id| fleet.node_mut(id).run_by(old));
+    NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
     fleet.start_all();
     fleet.ready().await;
     let (ann, bo) = (operator(&fleet, "ann", Role::Admin), operator(&fleet, "bo", Role::Admin));
     let source = fleet.scratch("source");
     let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
-    let agent = Agent::enrol_by(ann.by(old), &fleet, "harbour", &source, &tables).await;
+    let agent = Agent::enroll_with_cli(ann.with_program(old), &fleet, "harbour", &source, &tables).await;
     std::fs::write(source.join("lasting"), "from the first point on\n").expect("written");
     for number in 1..=3 {
-        change(&agent, number).await;
+        change_and_back_up(&agent, number).await;
     }
-    let fourth = change(&agent, 4).await;
+    let fourth = change_and_back_up(&agent, 4).await;
     assert_eq!(agent.backup().await, 5, "one that says only that nothing changed");
     let file = fleet.scratch("files").join("fleet.yaml");
     std::fs::write(&file, FLEET).expect("written");
@@ -79,19 +79,19 @@ async fn first_policy_after(old: &Path) {
     let predates_retention = fleet.status(1).await.level < u32::from(RETENTION_LEVEL.get());
     for node in NODES {
         if node == 3 && predates_retention {
-            fleet.lead(1).await;
+            fleet.make_leader(1).await;
             let early = ann.run(&label).await;
             early.assert_refused("one is still old", Code::LevelTooLow, &[]);
         }
         assert!(fleet.node_mut(node).stop().await.success());
-        fleet.node_mut(node).run_by(&tests::binary::strongroom());
+        fleet.node_mut(node).set_program(&tests::binary::strongroom());
         without_grace(&fleet, node);
         fleet.start_node(node).await;
         fleet.caught_up(node).await;
     }
     let newest = u32::from(Level::NEWEST.get());
-    until_so("the level rises", async || fleet.status(1).await.level == newest).await;
-    assert!(for_people(&ann, &["policy", "show"]).await.starts_with("no retention policy"));
+    until_true("the level rises", async || fleet.status(1).await.level == newest).await;
+    assert!(text_output(&ann, &["policy", "show"]).await.starts_with("no retention policy"));
 
     let failed = ann.run(&["policy", "apply", file]).await;
     let said = ["fleet.yaml line 11: test failed: harbour has last: 1, expected 2"];
@@ -99,7 +99,7 @@ async fn first_policy_after(old: &Path) {
     let other = operator(&fleet, "otto", Role::Operator);
     other.run(&label).await.assert_refused("no admin", Code::PermissionDenied, &[]);
     assert_eq!(ann.json(&label).await["counts"], true);
-    assert!(for_people(&other, &["policy", "check", file]).await.ends_with("1 test passed"));
+    assert!(text_output(&other, &["policy", "check", file]).await.ends_with("1 test passed"));
     let refused = other.run(&["policy", "apply", file]).await;
     refused.assert_refused("no admin", Code::PermissionDenied, &[]);
     let diff = other.json(&["policy", "diff", file]).await;
@@ -108,7 +108,7 @@ async fn first_policy_after(old: &Path) {
         (&json!(true), &json!([[1, 3]]))
     );
     let diff =
-        for_people(&other, &["policy", "diff", file, "--cluster", "harbour", "--points"]).await;
+        text_output(&other, &["policy", "diff", file, "--cluster", "harbour", "--points"]).await;
     assert!(diff.contains("everything -> last: 2, yearly: 1 5 3 1-3"), "{diff}");
     assert!(diff.contains("(backup 5) is newer in the same year"), "{diff}");
 
@@ -119,11 +119,11 @@ async fn first_policy_after(old: &Path) {
     let own = ann.run(&["pending", "approve", &act]).await;
     own.assert_refused("her own", Code::PermissionDenied, &[]);
     assert!(
-        for_people(&bo, &["pending", "approve", &act]).await.contains("3 backups would be pruned")
+        text_output(&bo, &["pending", "approve", &act]).await.contains("3 backups would be pruned")
     );
     // After downtime, log time advances by at most one day, so move the clock in steps.
     for day in 1..=4 {
-        assert_eq!(numbers(&ann, "harbour").await, [1, 2, 3, 4, 5]);
+        assert_eq!(backup_sequences(&ann, "harbour").await, [1, 2, 3, 4, 5]);
         fleet.stop_all().await;
         NODES.into_iter().for_each(|id| fleet.node_mut(id).set_clock_ahead(23 * day));
         fleet.start_all();
@@ -136,14 +136,14 @@ async fn first_policy_after(old: &Path) {
         .await;
     }
     until_left(&ann, "harbour", &[4, 5]).await;
-    until_disks_hold_what_is_needed(&fleet).await;
+    until_disks_hold_only_needed_bundles(&fleet).await;
     // The released agent and CLI still work.
     assert_restores(&fleet, &agent, 5, &fourth).await;
-    let sixth = change(&agent, 6).await;
+    let sixth = change_and_back_up(&agent, 6).await;
     until_left(&ann, "harbour", &[5, 6]).await;
     assert_restores(&fleet, &agent, 6, &sixth).await;
 
-    let shown = for_people(&other, &["policy", "show", "--cluster", "harbour"]).await;
+    let shown = text_output(&other, &["policy", "show", "--cluster", "harbour"]).await;
     assert!(
         shown.contains("last: 2 production fleet.yaml line 9 1 in everywhere (line 6)"),
         "{shown}"
@@ -160,8 +160,8 @@ async fn first_policy_after(old: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retention_a_new_fleet_has_its_policy_and_its_only_admin_needs_nobody() {
-    let mut founded = Founded::prepare(|root| vec![Host::on_loopback(root, 1)]).await;
+async fn retention_a_new_fleet_sole_admin_needs_no_approval() {
+    let mut founded = BootstrappedFleet::prepare(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
     let file = founded.directory().join("fleet.yaml");
     std::fs::write(&file, FLEET.replace("keep: {last: 1,", "rpo: 1h\n    keep: {"))
         .expect("written");
@@ -171,7 +171,7 @@ async fn retention_a_new_fleet_has_its_policy_and_its_only_admin_needs_nobody() 
     let made = founded.init(&["--policy", "default"]).await.success().json();
     assert!(made["keeps"].as_str().is_some_and(|keeps| keeps.contains("daily: 30")), "{made}");
     founded.hosts[0].start();
-    founded.serves().await;
+    founded.wait_until_serving().await;
     let key = "11".repeat(32);
     founded.json(0, &["cluster", "register", "harbour", "--signing-key", &key]).await;
     let shown = until("the policy counts and the first admin is known", async || {
@@ -186,7 +186,7 @@ async fn retention_a_new_fleet_has_its_policy_and_its_only_admin_needs_nobody() 
     let less = format!("\u{feff}{less}");
     std::fs::write(&file, less.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
         .expect("written");
-    let offline = Cli::alone().json(&["policy", "check", "--offline", text(&file)]).await;
+    let offline = Cli::without_operator().json(&["policy", "check", "--offline", text(&file)]).await;
     assert_eq!((&offline["tests"], &offline["tests_run"]), (&json!(1), &json!(false)));
     let applied = founded.json(0, &["policy", "apply", text(&file)]).await;
     assert!(applied["counts"] == false && applied["due"].is_string(), "{applied}");
@@ -195,7 +195,7 @@ async fn retention_a_new_fleet_has_its_policy_and_its_only_admin_needs_nobody() 
     if let Err(why) = faketime() {
         return skip("retention_a_new_fleet_*", &why);
     }
-    let file_in_force = async |founded: &Founded| {
+    let file_in_force = async |founded: &BootstrappedFleet| {
         founded.json(0, &["policy", "show"]).await["in_force"]["file"].take()
     };
     // After downtime, log time advances by at most one day, so move the clock in steps.
@@ -203,21 +203,21 @@ async fn retention_a_new_fleet_has_its_policy_and_its_only_admin_needs_nobody() 
         assert_eq!(file_in_force(&founded).await, shown["in_force"]["file"]);
         assert!(founded.hosts[0].stop().await.success());
         founded.hosts[0].start_with(clock_ahead(23 * day));
-        founded.serves().await;
+        founded.wait_until_serving().await;
         // Write an entry to advance log time.
         founded.json(0, &["cluster", "label", "harbour", &format!("day={day}")]).await;
     }
-    until_so("the act is done", async || file_in_force(&founded).await == "fleet.yaml").await;
+    until_true("the act is done", async || file_in_force(&founded).await == "fleet.yaml").await;
     assert_eq!(founded.json(0, &["pending", "list"]).await["acts"], json!([]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retention_a_fleet_founded_again_has_the_policy_of_its_snapshot_or_none() {
+async fn retention_reinitialized_fleet_takes_policy_from_snapshot() {
     for policy in [&["--policy", "default"][..], &[]] {
-        let mut founded = Founded::prepare(|root| vec![Host::on_loopback(root, 1)]).await;
+        let mut founded = BootstrappedFleet::prepare(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
         let _ = founded.init(policy).await.success();
         founded.hosts[0].start();
-        founded.serves().await;
+        founded.wait_until_serving().await;
         let before = until("the policy counts, if there is one", async || {
             let in_force = founded.json(0, &["policy", "show"]).await["in_force"].take();
             (in_force.is_null() == policy.is_empty()).then_some(in_force)
@@ -238,17 +238,17 @@ async fn retention_a_fleet_founded_again_has_the_policy_of_its_snapshot_or_none(
         assert_eq!(both.exit, 2, "{}", both.stderr);
         let _ = host.run(&again).await.success();
         founded.hosts[0].start();
-        founded.serves().await;
+        founded.wait_until_serving().await;
         founded.json(0, &["snapshot", "restore", snapshot, "--recovery-key", key]).await;
         assert_eq!(founded.json(0, &["policy", "show"]).await["in_force"], before);
     }
 }
 
 #[tokio::test]
-async fn retention_a_file_named_default_is_not_passed_over_for_the_default() {
+async fn retention_file_named_default_is_rejected_as_ambiguous() {
     let directory = tempfile::tempdir().expect("a directory");
     let check = async |file: &str| {
-        let mut command = Cli::alone().command(&["policy", "check", "--offline", file]);
+        let mut command = Cli::without_operator().command(&["policy", "check", "--offline", file]);
         command.current_dir(directory.path());
         Cli::finish(command).await
     };

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use coordinator::policy_file::PolicyFile;
-use coordinator_core::{Candidate, Proof, ProofState, Reason, stay};
+use coordinator_core::{RetentionCandidate, Proof, ProofState, KeepReason, evaluate_rules};
 use jiff::Timestamp;
 use proto_types::LogTime;
 use serde_json::Value;
@@ -70,7 +70,7 @@ async fn retention_keeps_what_real_restic_keeps() {
     let ours = TIMES.map(|time| {
         let local: jiff::civil::DateTime = time.parse().expect("a time");
         let millis = local.to_zoned(zone.clone()).expect("it exists").timestamp().as_millisecond();
-        Candidate { committed: LogTime::from_millis(millis.cast_unsigned()), proofs: &proofs }
+        RetentionCandidate { committed: LogTime::from_millis(millis.cast_unsigned()), proofs: &proofs }
     });
     for rules in POLICIES {
         let flags: Vec<String> =
@@ -93,10 +93,10 @@ async fn retention_keeps_what_real_restic_keeps() {
         );
         let policies = PolicyFile::parse("file", &text).expect("a policy file").policies;
         let mut kept = BTreeSet::new();
-        stay(&ours, policies.list[0].keep, &policies.zone, &mut |at, reason| {
+        evaluate_rules(&ours, policies.list[0].keep, &policies.zone, &mut |at, reason| {
             kept.insert(at);
             // restic also keeps the oldest snapshot, but only since version 0.17.
-            if matches!(reason, Reason::Oldest(_)) {
+            if matches!(reason, KeepReason::Oldest(_)) {
                 theirs.insert(at);
             }
         });

@@ -8,13 +8,13 @@ use proto::v1;
 use proto_types::BundleId;
 use serde_json::{Value, json};
 use tests::fleet::NODES;
-use tests::points::noise;
+use tests::crash_points::noise;
 use tests::tree::Tree;
-use tests::wait::until_so;
-use tests::{Agent, Answer, Cli, Fleet, S3, released, until};
+use tests::wait::until_true;
+use tests::{Agent, GrpcResultExt, Cli, Fleet, S3, released, until};
 
-use crate::bucket::{is_settled, moved};
-use crate::retention::{agent_of, assert_restores, founded, numbers, until_left};
+use crate::bucket::{is_settled, wait_for_bundle_status};
+use crate::retention::{agent_of, assert_restores, start_fleet_keeping_last_two, backup_sequences, until_left};
 
 /// Returns the ID of a backup's largest bundle, which is the config bundle that it added to those
 /// of its parent.
@@ -40,8 +40,8 @@ async fn assert_survives_damage(fleet: &Fleet, agent: &Agent, damage: impl Async
     assert_eq!(agent.backup().await, 2);
     damage(largest_bundle(fleet, 2).await).await;
     assert_eq!(agent.backup().await, 3);
-    until_so("the damage is found without a scrub or a restore", async || {
-        assert!(numbers(&cli, "harbour").await.contains(&1), "the last good backup was pruned");
+    until_true("the damage is found without a scrub or a restore", async || {
+        assert!(backup_sequences(&cli, "harbour").await.contains(&1), "the last good backup was pruned");
         cli.json(&["status"]).await["absent_bundles"] != 0
     })
     .await;
@@ -62,12 +62,12 @@ async fn assert_survives_damage(fleet: &Fleet, agent: &Agent, damage: impl Async
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invariant_b5_bit_flip_on_all_disks_keeps_the_older_backup() {
-    let fleet = founded("").await;
+    let fleet = start_fleet_keeping_last_two("").await;
     let agent = agent_of(&fleet).await;
     agent.backup().await;
     assert_survives_damage(&fleet, &agent, async |bundle| {
         let has_it = |node| fleet.node(node).bundle_path(bundle).exists();
-        until_so("every disk has the bundle", async || NODES.into_iter().all(has_it)).await;
+        until_true("every disk has the bundle", async || NODES.into_iter().all(has_it)).await;
         NODES.into_iter().for_each(|node| fleet.node(node).flip_bit(bundle));
     })
     .await;
@@ -77,11 +77,11 @@ async fn invariant_b5_bit_flip_on_all_disks_keeps_the_older_backup() {
 async fn invariant_b5_bit_flip_in_the_bucket_keeps_the_older_backup() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
-    let fleet = founded(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
+    let fleet = start_fleet_keeping_last_two(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
     let agent = agent_of(&fleet).await;
     agent.backup().await;
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
-    moved(&fleet, "the bundles are in the bucket", |status| is_settled(status, "bucket")).await;
+    wait_for_bundle_status(&fleet, "the bundles are in the bucket", |status| is_settled(status, "bucket")).await;
     assert_survives_damage(&fleet, &agent, async |bundle| {
         let files = walkdir::WalkDir::new(directory.path()).into_iter().flatten();
         let is_object = |file: &walkdir::DirEntry| {
@@ -113,7 +113,7 @@ fn delete(source: &Path, numbers: std::ops::Range<u32>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invariant_b6_last_good_backup_survives_every_agent_release() {
-    let fleet = founded("").await;
+    let fleet = start_fleet_keeping_last_two("").await;
     let cli = fleet.admin_cli();
     let mut programs = vec![tests::binary::strongroom()];
     match released::all() {
@@ -127,7 +127,7 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
         fill(&source);
         let full = Tree::read(&source);
         let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
-        let mut agent = Agent::enrol_by(cli.by(program), fleet, &cluster, &source, &tables).await;
+        let mut agent = Agent::enroll_with_cli(cli.with_program(program), fleet, &cluster, &source, &tables).await;
         // A clock this far ahead used to make the coordinators reject the agent's hold.
         agent.kill();
         agent.set_clock_ahead(48);
@@ -137,7 +137,7 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
             delete(&source, step * 4..step * 4 + 4);
             agent.backup().await;
         }
-        until_so("a finding holds backup 1", async || !holding(cli, &cluster).await.is_empty())
+        until_true("a finding holds backup 1", async || !findings_holding_first_backup(cli, &cluster).await.is_empty())
             .await;
 
         // A reinstalled agent has lost its state files.
@@ -147,7 +147,7 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
         for _ in 0..3 {
             agent.backup().await;
         }
-        until_so("other backups are pruned", async || !numbers(cli, &cluster).await.contains(&7))
+        until_true("other backups are pruned", async || !backup_sequences(cli, &cluster).await.contains(&7))
             .await;
         assert_restores(fleet, &agent, 1, &full).await;
         let status = cli.json(&["status"]).await;
@@ -162,13 +162,13 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
 
     let policy = fleet.node(1).directory().join("first.yaml");
     for arguments in [&["status"][..], &["policy", "apply", crate::retention::text(&policy)]] {
-        let warnings = Cli::finish(cli.command_for_people(arguments)).await.success().stderr;
+        let warnings = Cli::finish(cli.table_command(arguments)).await.success().stderr;
         for (index, (cluster, _)) in agents.iter().enumerate() {
             assert_eq!(warnings.contains(cluster), index > 0, "{cluster}: {warnings}");
         }
     }
     for (cluster, _) in &agents {
-        for finding in holding(cli, cluster).await {
+        for finding in findings_holding_first_backup(cli, cluster).await {
             let field = |name: &str| finding[name].as_str().expect("text");
             let mut clear = vec!["finding", "clear", "--cluster", cluster, "--kind", field("kind")];
             clear.extend(
@@ -185,15 +185,15 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
             assert!(hold["finding"].is_null() && cluster != "cluster-0", "{hold}");
             continue;
         }
-        until_so("the released backup is pruned", async || {
-            !numbers(cli, cluster).await.contains(&1)
+        until_true("the released backup is pruned", async || {
+            !backup_sequences(cli, cluster).await.contains(&1)
         })
         .await;
     }
 }
 
 /// Returns the open findings of a cluster that hold its backup 1.
-async fn holding(cli: &Cli, cluster: &str) -> Vec<Value> {
+async fn findings_holding_first_backup(cli: &Cli, cluster: &str) -> Vec<Value> {
     let findings = cli.json(&["status"]).await["findings"].clone();
     let holds_first = |finding: &&Value| {
         finding["cluster"] == cluster
@@ -207,14 +207,14 @@ async fn status_shows_empty_backups_stopped_agents_and_clock_skew() {
     let fleet = Fleet::start().await;
     let (cli, source) = (fleet.admin_cli(), fleet.scratch("source"));
     std::fs::create_dir(source.join("mount-point")).expect("made");
-    let agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     agent.backup().await;
     let status = cli.json(&["status"]).await;
     assert_eq!(status["clusters_behind"], json!(["harbour"]), "{status}");
     fill(&source);
     agent.backup().await;
 
-    let mut skewed = cli.command_for_people(&["status"]);
+    let mut skewed = cli.table_command(&["status"]);
     skewed.envs(tests::skip::clock_ahead(48));
     let skewed = Cli::finish(skewed).await.success();
     assert!(
@@ -238,7 +238,7 @@ async fn status_shows_empty_backups_stopped_agents_and_clock_skew() {
         rustix::process::Pid::from_raw(agent.process_id().cast_signed()).expect("a process");
     rustix::process::kill_process(process, rustix::process::Signal::TERM).expect("it runs");
     for node in NODES {
-        until_so("every coordinator knows that the agent stopped", async || {
+        until_true("every coordinator knows that the agent stopped", async || {
             let cluster = fleet.status(node).await.clusters[0].cluster.clone();
             cluster.and_then(|cluster| cluster.agent).is_some_and(|agent| agent.stopped)
         })

@@ -4,11 +4,11 @@
 use std::path::PathBuf;
 
 use proto_types::Code;
-use tests::points::{copy_tree, noise};
-use tests::sealed::Content;
+use tests::crash_points::{copy_tree, noise};
+use tests::test_bundles::TestFileContent;
 use tests::tree::{Tree, assert_same};
-use tests::wait::until_so;
-use tests::{Agent, Cli, Fleet, RawCluster, Runbook, Settings};
+use tests::wait::until_true;
+use tests::{Agent, Cli, Fleet, RawCluster, Runbook, TestFleetSettings};
 
 const RESTORED: [u64; 2] = [2, 3];
 
@@ -26,7 +26,7 @@ async fn take_images(fleet: &mut Fleet) {
 /// Stops all coordinators, and runs nodes 2 and 3 from their images until their term is the highest.
 async fn restore_images(fleet: &mut Fleet) {
     fleet.caught_up(1).await;
-    until_so("node 1 has all bundles", async || {
+    until_true("node 1 has all bundles", async || {
         fleet.status(1).await.nodes.iter().any(|it| it.node_id == 1 && it.missing_bundles == 0)
     })
     .await;
@@ -39,7 +39,7 @@ async fn restore_images(fleet: &mut Fleet) {
     }
     fleet.ready().await;
     while fleet.status(2).await.term <= term {
-        fleet.lead(if fleet.leader().await == 2 { 3 } else { 2 }).await;
+        fleet.make_leader(if fleet.leader().await == 2 { 3 } else { 2 }).await;
     }
 }
 
@@ -47,14 +47,14 @@ async fn restore_images(fleet: &mut Fleet) {
 async fn assert_node_1_stops(fleet: &mut Fleet) {
     let bundles = fleet.node(1).bundle_files();
     fleet.node_mut(1).start();
-    assert_eq!(fleet.node_mut(1).wait_end().await.code(), Some(6));
+    assert_eq!(fleet.node_mut(1).wait_for_exit().await.code(), Some(6));
     let log = fleet.node(1).log().tail();
     assert!(log.contains("disks-rolled-back.md") && !log.contains("node scrub"), "{log}");
     assert!(bundles.iter().all(|file| file.exists()));
 
     let before = Tree::read(fleet.node(1).data());
     fleet.node_mut(1).start();
-    assert_eq!(fleet.node_mut(1).wait_end().await.code(), Some(6));
+    assert_eq!(fleet.node_mut(1).wait_for_exit().await.code(), Some(6));
     assert_same(&before, &Tree::read(fleet.node(1).data()));
 }
 
@@ -64,7 +64,7 @@ async fn invariant_r5_runbook_recovers_the_newer_backups() {
     let source = fleet.scratch("source");
     let write = |seed| std::fs::write(source.join("data"), noise(50_000, seed)).expect("written");
     write(1);
-    let agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     agent.backup().await;
     take_images(&mut fleet).await;
     for seed in 2..=4 {
@@ -80,7 +80,7 @@ async fn invariant_r5_runbook_recovers_the_newer_backups() {
     let config = fleet.node(1).config();
     let config = config.to_str().expect("test paths are UTF-8");
     let recover = ["coordinator", "recover", "--force-single", "--config", config];
-    let refused = Cli::alone().run(&recover).await;
+    let refused = Cli::without_operator().run(&recover).await;
     refused.assert_refused("the others run", Code::Conflict, &["diverged"]);
 
     // The runbook can only stop coordinators that its `systemctl` has started.
@@ -109,12 +109,12 @@ async fn invariant_r5_runbook_recovers_the_newer_backups() {
 #[tokio::test]
 async fn invariant_r5_leader_snapshot_does_not_replace_newer_state() {
     let settings =
-        Settings { snapshot_every_entries: 8, snapshot_keep_entries: 2, ..Settings::default() };
+        TestFleetSettings { snapshot_every_entries: 8, snapshot_keep_entries: 2, ..TestFleetSettings::default() };
     let mut fleet = Fleet::start_with(settings).await;
     let back_up = async |fleet: &Fleet, name: &str, count: u8| {
         let mut cluster = RawCluster::register_at(fleet, name, 2).await;
         for round in 0..count {
-            cluster.backup(&fleet.address(2), &[Content::file("a", &[round; 100])]).await;
+            cluster.backup(&fleet.address(2), &[TestFileContent::file("a", &[round; 100])]).await;
         }
     };
     take_images(&mut fleet).await;
@@ -126,6 +126,6 @@ async fn invariant_r5_leader_snapshot_does_not_replace_newer_state() {
 
     let (data, out) = (fleet.node(1).data(), fleet.scratch("exported"));
     let [data, to] = [data, &out].map(|path| path.to_str().expect("test paths are UTF-8"));
-    Cli::alone().json(&["backup", "export", "--offline", data, "--out", to]).await;
+    Cli::without_operator().json(&["backup", "export", "--offline", data, "--out", to]).await;
     assert!(out.join("harbour-6.srx").is_file());
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 use tests::process::Process;
 use tests::skip::skip;
 use tests::wait::until;
-use tests::{Agent, Shared};
+use tests::{Agent, SharedFleet};
 
 /// Wraps a command so that it runs with the mount of `ProcSubset=pid`, under the process ID of the wrapper.
 fn sandboxed(inner: &Command) -> Command {
@@ -15,19 +15,19 @@ fn sandboxed(inner: &Command) -> Command {
         .args(["--mount", "sh", "-c", script, "sh"])
         .arg(inner.get_program())
         .args(inner.get_args());
-    tests::cli::forget_settings(&mut command);
+    tests::cli::clear_inherited_env(&mut command);
     command
 }
 
 #[tokio::test]
-async fn sandboxed_agent_is_not_mistaken_for_a_copy_after_a_crash() {
+async fn sandboxed_agent_restart_is_not_mistaken_for_a_copy() {
     if !sandboxed(&Command::new("true")).output().is_ok_and(|done| done.status.success()) {
         return skip("sandboxed_agent_*", "mounting /proc is not permitted to this user");
     }
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let files = fleet.scratch("files");
     std::fs::write(files.join("conf"), "a = 1\n").expect("a file");
-    let mut agent = Agent::enrol(&fleet, fleet.cluster(), &files, &[]).await;
+    let mut agent = Agent::enroll(&fleet, fleet.cluster(), &files, &[]).await;
     agent.kill();
     // Start as a new installation, so that the agent does not wait for the instance that ran
     // outside the sandbox.

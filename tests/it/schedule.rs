@@ -8,19 +8,19 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::Code;
 use tests::metrics::value;
-use tests::s3::Mood;
-use tests::sealed::Content;
-use tests::wait::{until_in, until_so};
-use tests::{Answer, Fleet, RawCluster, S3, Settings, until};
+use tests::s3::S3Availability;
+use tests::test_bundles::TestFileContent;
+use tests::wait::{until_with_timeout, until_true};
+use tests::{GrpcResultExt, Fleet, RawCluster, S3, TestFleetSettings, until};
 
-use tests::points::noise;
+use tests::crash_points::noise;
 
 const BEGAN: &str = "scheduled_snapshot_began";
 const SAVED: &str = "scheduled_snapshot_saved";
 const FAILED: &str = "scheduled_snapshot_failed";
 
-async fn prepared(section: &str) -> Fleet {
-    let fleet = Fleet::prepare(Settings::default()).await;
+async fn prepare_fleet(section: &str) -> Fleet {
+    let fleet = Fleet::prepare(TestFleetSettings::default()).await;
     for id in tests::fleet::NODES {
         fleet.node(id).edit_config("[limits]", &format!("[snapshots]\n{section}[limits]"));
     }
@@ -28,7 +28,7 @@ async fn prepared(section: &str) -> Fleet {
 }
 
 async fn fleet_with(section: &str) -> Fleet {
-    let mut fleet = prepared(section).await;
+    let mut fleet = prepare_fleet(section).await;
     fleet.start_all();
     fleet.ready().await;
     fleet
@@ -36,13 +36,13 @@ async fn fleet_with(section: &str) -> Fleet {
 
 /// Waits until the last good snapshot satisfies `is_so`, and returns it. A failed snapshot is
 /// retried only after five minutes, so failures are printed to explain a timeout.
-async fn good(
+async fn wait_for_good_snapshot(
     fleet: &Fleet,
     what: &str,
     is_so: impl Fn(&v1::ScheduledSnapshot) -> bool,
 ) -> v1::ScheduledSnapshot {
     let mut problem = String::new();
-    until_in(Duration::from_secs(60), what, async || {
+    until_with_timeout(Duration::from_secs(60), what, async || {
         let status = fleet.status(fleet.running()[0]).await;
         let last = status.last_snapshot.unwrap_or_default();
         if last.problem != problem {
@@ -68,7 +68,7 @@ fn sha256(path: &Path) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn schedule_saves_to_a_directory_reads_back_keeps_few_and_touches_nothing_else() {
+async fn schedule_saves_to_directory_and_prunes_only_own_files() {
     let directory = tempfile::tempdir().expect("a directory");
     let place = directory.path().display();
     let section = format!(
@@ -81,8 +81,8 @@ async fn schedule_saves_to_a_directory_reads_back_keeps_few_and_touches_nothing_
     std::fs::write(&leftover, "of a leader that died").expect("write");
     let mut fleet = fleet_with(&section).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point = harbour.backup(&fleet.address(1), &[Content::file("a", &noise(50_000, 1))]).await;
-    let row = good(&fleet, "one with the point", |row| row.log_index > point.log_index).await;
+    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(50_000, 1))]).await;
+    let row = wait_for_good_snapshot(&fleet, "one with the point", |row| row.log_index > point.log_index).await;
     // The snapshot may already have been pruned, or be pruned at any moment.
     let kept = tempfile::tempdir().expect("a directory");
     let path = kept.path().join(&row.name);
@@ -100,8 +100,8 @@ async fn schedule_saves_to_a_directory_reads_back_keeps_few_and_touches_nothing_
     // The next leader continues the schedule, and old snapshots are pruned.
     let leader = fleet.leader().await;
     fleet.node_mut(leader).kill();
-    good(&fleet, "one of the next leader", |next| next.term > row.term).await;
-    good(&fleet, "and another", |next| next.due_ms > row.due_ms + 6_000).await;
+    wait_for_good_snapshot(&fleet, "one of the next leader", |next| next.term > row.term).await;
+    wait_for_good_snapshot(&fleet, "and another", |next| next.due_ms > row.due_ms + 6_000).await;
     assert!(snapshots().len() <= 3, "{:?}", snapshots());
     assert_eq!(std::fs::read_to_string(&foreign).expect("still there"), "mine");
     assert!(!leftover.exists());
@@ -135,14 +135,14 @@ async fn schedule_saves_to_a_directory_reads_back_keeps_few_and_touches_nothing_
 
 /// Stalled readers each hold a snapshot stream open. The schedule has a stream of its own.
 #[tokio::test]
-async fn schedule_saves_while_others_take_every_stream_there_is() {
+async fn schedule_saves_when_all_streams_are_busy() {
     let directory = tempfile::tempdir().expect("a directory");
     let section =
         format!("schedule = \"*/2 * * * * *\"\nto = \"file://{}\"\n", directory.path().display());
     let fleet = fleet_with(&section).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     // Store more data than all buffers on the path can hold.
-    let contents = [1, 2].map(|n| Content::file(&format!("file-{n}"), &noise(12 << 20, n)));
+    let contents = [1, 2].map(|n| TestFileContent::file(&format!("file-{n}"), &noise(12 << 20, n)));
     harbour.backup(&fleet.address(1), &contents).await;
     let leader = fleet.address(fleet.leader().await);
     let operator = fleet.operator(Role::Operator);
@@ -161,14 +161,14 @@ async fn schedule_saves_while_others_take_every_stream_there_is() {
     };
     assert_eq!(refused.code(), Code::ResourceExhausted);
     let last = fleet.status(1).await.last_good_snapshot.map_or(0, |row| row.due_ms);
-    good(&fleet, "two more by schedule", |row| row.due_ms > last + 2_000).await;
+    wait_for_good_snapshot(&fleet, "two more by schedule", |row| row.due_ms > last + 2_000).await;
     drop(held);
 }
 
 /// Credentials can arrive late and be rotated, so each snapshot uses the current contents of the
 /// file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn schedule_reads_credentials_anew_for_each_snapshot() {
+async fn schedule_rereads_credentials_for_each_snapshot() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
     let right = std::fs::read(s3.credentials()).expect("readable");
@@ -185,7 +185,7 @@ async fn schedule_reads_credentials_anew_for_each_snapshot() {
     };
     failed("cannot read").await;
     std::fs::write(s3.credentials(), &right).expect("written");
-    good(&fleet, "one with the credentials that came", |_| true).await;
+    wait_for_good_snapshot(&fleet, "one with the credentials that came", |_| true).await;
     std::fs::write(s3.credentials(), "AWS_ACCESS_KEY_ID=old\nAWS_SECRET_ACCESS_KEY=old\n")
         .expect("written");
     failed("").await;
@@ -221,11 +221,11 @@ async fn schedule_reads_credentials_anew_for_each_snapshot() {
 /// A brief loss of quorum is not a fault of the snapshot target, so the retry does not wait five
 /// minutes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn schedule_begins_anew_when_the_leader_did_not_lead_to_the_end() {
+async fn schedule_retries_promptly_after_brief_quorum_loss() {
     let directory = tempfile::tempdir().expect("a directory");
     let schedule = "schedule = \"*/2 * * * * *\"\ninclude_bundles = true";
     let to = directory.path().display();
-    let mut fleet = prepared(&format!("{schedule}\nto = \"file://{to}\"\n")).await;
+    let mut fleet = prepare_fleet(&format!("{schedule}\nto = \"file://{to}\"\n")).await;
     // With the default timeout, the paused followers would elect another leader, which would save
     // the snapshot normally.
     let leader = 1;
@@ -235,10 +235,10 @@ async fn schedule_begins_anew_when_the_leader_did_not_lead_to_the_end() {
     }
     fleet.start_all();
     fleet.ready().await;
-    fleet.lead(leader).await;
+    fleet.make_leader(leader).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     // Store enough data that the snapshot can be interrupted.
-    let contents = [1, 2].map(|n| Content::file(&format!("file-{n}"), &noise(12 << 20, n)));
+    let contents = [1, 2].map(|n| TestFileContent::file(&format!("file-{n}"), &noise(12 << 20, n)));
     harbour.backup(&fleet.address(leader), &contents).await;
     let log = fleet.node(leader).log();
     // Waits for the first of these events at or after position `from` in the log, and returns its
@@ -252,7 +252,7 @@ async fn schedule_begins_anew_when_the_leader_did_not_lead_to_the_end() {
         .await
     };
     // Retry if the snapshot finished before the followers were paused.
-    until_so("one that was begun anew is saved", async || {
+    until_true("one that was begun anew is saved", async || {
         let (begin, _) = next(log.events().len(), &[BEGAN]).await;
         for node in Fleet::others(leader) {
             fleet.node_mut(node).pause();
@@ -267,12 +267,12 @@ async fn schedule_begins_anew_when_the_leader_did_not_lead_to_the_end() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn schedule_saves_to_a_bucket_and_a_killed_leader_leaves_nothing_that_counts() {
+async fn schedule_killed_leader_leaves_no_partial_object_in_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
     // The S3 server hangs before anything is saved, so the first leader is killed during a
     // snapshot.
-    s3.set(Mood::Stuck);
+    s3.set_availability(S3Availability::Stuck);
     let section = format!("schedule = \"0 0 1 1 *\"\n{}", s3.config("to", "snapshots"));
     let mut fleet = fleet_with(&section).await;
     let leader = fleet.leader().await;
@@ -282,8 +282,8 @@ async fn schedule_saves_to_a_bucket_and_a_killed_leader_leaves_nothing_that_coun
     })
     .await;
     fleet.node_mut(leader).kill();
-    s3.set(Mood::Good);
-    let row = good(&fleet, "the next leader saves it", |_| true).await;
+    s3.set_availability(S3Availability::Good);
+    let row = wait_for_good_snapshot(&fleet, "the next leader saves it", |_| true).await;
     let objects = s3.objects("snapshots");
     assert_eq!(objects, [format!("snapshots/{}", row.name)]);
     let saved = directory.path().join("saved");
@@ -295,5 +295,5 @@ async fn schedule_saves_to_a_bucket_and_a_killed_leader_leaves_nothing_that_coun
     let metrics = fleet.node(fleet.running()[0]).metrics_address();
     let age = || value(&metrics, "strongroom_snapshot_age_seconds");
     let first = until("its age is a metric", age).await;
-    until_so("it grows older", async || age().await > Some(first)).await;
+    until_true("it grows older", async || age().await > Some(first)).await;
 }

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use proto::identity::Role;
 use tests::skip::{shells, skip};
-use tests::wait::until_so;
-use tests::{Agent, Cli, Shared};
+use tests::wait::until_true;
+use tests::{Agent, Cli, SharedFleet};
 
 use crate::enroll::text;
 
 /// Builds a command that uses `home` as its home and working directory, with `strongroom` on its
 /// `PATH`.
-fn at_home(program: &str, home: &Path) -> Command {
+fn command_in_home(program: &str, home: &Path) -> Command {
     let ours = tests::binary::strongroom();
     let path = format!("{}:/usr/bin:/bin", text(ours.parent().expect("a directory")));
     let mut command = Command::new(program);
@@ -34,24 +34,24 @@ async fn completed(shell: &str, home: &Path, lines: &[String]) -> Vec<String> {
         ),
     };
     let typed: String = lines.iter().map(|line| format!("{line}\t\x01echo >> lines \n")).collect();
-    let mut script = at_home("script", home);
+    let mut script = command_in_home("script", home);
     script.args(["-qec", start, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::null());
     let mut child = script.spawn().expect("it starts");
     let mut keys = child.stdin.take().expect("a pipe");
     write!(keys, "{first}; : > lines\n{typed}exit\n").expect("typed");
-    until_so("the shell ends", async || child.try_wait().expect("a child").is_some()).await;
+    until_true("the shell ends", async || child.try_wait().expect("a child").is_some()).await;
     let lines = std::fs::read_to_string(home.join("lines")).expect("written");
     lines.lines().map(str::to_owned).collect()
 }
 
 #[tokio::test]
-async fn shells_complete_verbs_options_paths_clusters_and_points() {
+async fn shells_complete_commands_flags_paths_clusters_and_backups() {
     if let Err(why) = shells() {
         return skip("shells_complete_*", &why);
     }
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let name = format!("quay-{}-east", fleet.cluster());
-    let agent = Agent::enrol(&fleet, &name, &fleet.scratch("source"), &[]).await;
+    let agent = Agent::enroll(&fleet, &name, &fleet.scratch("source"), &[]).await;
     for _ in 0..2 {
         agent.backup().await;
     }
@@ -94,8 +94,8 @@ async fn shells_complete_verbs_options_paths_clusters_and_points() {
     let asked = format!(
         "strongroom completion fish | source; complete -C 'strongroom backup show {name}@'"
     );
-    until_so("fish offers the points, newest first", async || {
-        let mut fish = at_home("fish", &home);
+    until_true("fish offers the points, newest first", async || {
+        let mut fish = command_in_home("fish", &home);
         fish.args(["--no-config", "-c", &asked]);
         let offered = Cli::finish(fish).await.success().stdout;
         let points =
@@ -104,8 +104,8 @@ async fn shells_complete_verbs_options_paths_clusters_and_points() {
     })
     .await;
     // Bash replaces only the part of the word that starts at the `@`.
-    until_so("bash is offered what it replaces", async || {
-        let mut asks = at_home("strongroom", &home);
+    until_true("bash is offered what it replaces", async || {
+        let mut asks = command_in_home("strongroom", &home);
         let line = format!("strongroom backup show {name}@");
         asks.env("STRONGROOM_COMPLETE", "bash").args(["--", &line, "@"]);
         Cli::finish(asks).await.stdout == "@2\n@1\n"
@@ -118,7 +118,7 @@ async fn shells_complete_verbs_options_paths_clusters_and_points() {
     let away = [mute.local_addr().expect("an address").to_string(), "127.0.0.1:1".to_owned()];
     let _ = Cli::for_fleet(&home.join("away"), &away, viewer.files());
     for directory in ["~/away", "nowhere"] {
-        let mut asks = at_home("strongroom", &home);
+        let mut asks = command_in_home("strongroom", &home);
         let line = format!("strongroom --operator-dir {directory} restore --cluster ");
         asks.env("STRONGROOM_COMPLETE", "bash").args(["--", &line, ""]);
         let since = Instant::now();

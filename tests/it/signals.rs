@@ -4,58 +4,58 @@
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tests::sealed::Content;
-use tests::wait::{until, until_so};
+use tests::test_bundles::TestFileContent;
+use tests::wait::{until, until_true};
 use tests::{Agent, Fleet, RawCluster};
 
-fn send(process: u32, signal: Signal) {
+fn send_signal(process: u32, signal: Signal) {
     let process = Pid::from_raw(process.try_into().expect("a process id")).expect("not 0");
     kill_process(process, signal).expect("an own process gets signals");
 }
 
 #[tokio::test]
-async fn signals_of_a_services_life_end_nothing_and_a_reload_looks_at_log_config_and_certificate() {
+async fn signals_trigger_reloads_without_terminating_the_process() {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");
     std::fs::create_dir_all(&source).expect("made");
-    let agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     let servers = [
         (fleet.node(1).process_id(), fleet.node(1).log(), fleet.node(1).config()),
         (agent.process_id(), agent.log(), agent.config()),
     ];
     for (process, log, config) in &servers {
         for signal in [Signal::USR2, Signal::ALARM, Signal::PROF, Signal::XFSZ, Signal::XCPU] {
-            send(*process, signal);
+            send_signal(*process, signal);
         }
-        until_so("it says of each that it heard it", async || {
+        until_true("it says of each that it heard it", async || {
             log.named("signal_ignored").len() == 5
         })
         .await;
         // `SIGHUP` comes from a closed terminal or a reload. Nothing has changed yet.
-        send(*process, Signal::HUP);
+        send_signal(*process, Signal::HUP);
         log.wait_for("config_unchanged", |_| true).await;
         log.wait_for("certificate_unchanged", |_| true).await;
 
         // Log rotation.
         let path = config.with_file_name("log.json");
         std::fs::rename(&path, path.with_extension("1")).expect("renamed");
-        send(*process, Signal::USR1);
+        send_signal(*process, Signal::USR1);
         log.wait_for("log_reopened", |_| true).await;
 
         // An invalid config, which would prevent a restart, is reported. So is a valid config that
         // has changed.
         let text = std::fs::read_to_string(config).expect("a config");
         std::fs::write(config, format!("typo = 1\n{text}")).expect("written");
-        send(*process, Signal::HUP);
+        send_signal(*process, Signal::HUP);
         log.wait_for("config_refused", |event| event.field("error").contains("typo")).await;
         std::fs::write(config, format!("# new\n{text}")).expect("written");
-        send(*process, Signal::HUP);
+        send_signal(*process, Signal::HUP);
         log.wait_for("config_changed", |_| true).await;
     }
     // Replace the certificate with a new one for the same principal, as external tooling would.
-    let node = proto::identity::Party::Coordinator(proto_types::NodeId::new(1));
+    let node = proto::identity::Principal::Coordinator(proto_types::NodeId::new(1));
     let _ = fleet.pki.issue("node-1", node);
-    send(fleet.node(1).process_id(), Signal::HUP);
+    send_signal(fleet.node(1).process_id(), Signal::HUP);
     fleet.node(1).log().wait_for("certificate_reread", |_| true).await;
     agent.backup().await;
 
@@ -71,8 +71,8 @@ async fn signals_of_a_services_life_end_nothing_and_a_reload_looks_at_log_config
     drop(third.stderr.take());
     fleet.node_mut(2).kill();
     let mut cluster = RawCluster::register(&fleet, "quay").await;
-    cluster.backup(&fleet.address(3), &[Content::file("a", b"with the first")]).await;
-    send(third.id(), Signal::TERM);
+    cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"with the first")]).await;
+    send_signal(third.id(), Signal::TERM);
     let ended = until("it ends in order", async || third.try_wait().expect("a child")).await;
     assert!(ended.success(), "{ended}");
 }

@@ -3,14 +3,14 @@
 
 use std::process::{Child, Command, Stdio};
 
-use tests::sim::{self, Report};
+use tests::sim::{self, SimReport};
 
 /// Simulated duration of the fault phase per seed, in milliseconds. It is short because test builds
 /// are not optimized.
 const FAULTS_MS: u64 = 15_000;
 
 /// Runs a seed on its own thread, because a simulation's random state is thread-local.
-fn run(seed: u64) -> std::thread::JoinHandle<Report> {
+fn run(seed: u64) -> std::thread::JoinHandle<SimReport> {
     std::thread::spawn(move || sim::run(seed, FAULTS_MS, false))
 }
 
@@ -43,9 +43,9 @@ fn simulation_the_same_seed_gives_the_same_log() {
 }
 
 #[test]
-fn simulation_a_leader_that_lost_its_majority_keeps_nobody_from_electing() {
+fn simulation_leader_without_quorum_does_not_block_elections() {
     // Every simulation needs its own thread.
-    let took = std::thread::spawn(|| sim::part_the_leader(1)).join().unwrap();
+    let took = std::thread::spawn(|| sim::partition_leader(1)).join().unwrap();
     assert!(matches!(took, Ok(..20_000)), "{took:?}");
 }
 
@@ -56,7 +56,7 @@ fn simulation_eight_seeds_lose_nothing_and_heal() {
     for seeds in (3..=10).collect::<Vec<u64>>().chunks(2) {
         let runs: Vec<_> = seeds.iter().map(|seed| run(*seed)).collect();
         for report in runs.into_iter().map(|run| run.join().unwrap()) {
-            assert_eq!(report.failure, None, "again: {}\n{}", report.again(), report.tail);
+            assert_eq!(report.failure, None, "again: {}\n{}", report.reproduce_command(), report.tail);
             assert!(report.totals.0 > 0, "seed {} acknowledged nothing", report.seed);
             pruned += report.pruned;
         }

@@ -8,22 +8,22 @@ use proto::identity::Role;
 use proto::v1;
 use proto::v1::snapshot_part::Part;
 use proto_types::Code;
-use tests::sealed::Content;
-use tests::wait::until_so;
-use tests::{Agent, Answer, Cli, Fleet, RawCluster};
+use tests::test_bundles::TestFileContent;
+use tests::wait::until_true;
+use tests::{Agent, GrpcResultExt, Cli, Fleet, RawCluster};
 
-use crate::inside::Inside;
-use tests::points::noise;
+use crate::in_process::InProcessFleet;
+use tests::crash_points::noise;
 
 /// Amount of test data. It exceeds all buffers between the leader's disk and the output file.
 const BYTES: usize = 40 << 20;
 
 /// Starts a fleet with enough data to keep a throttled reader busy for several seconds.
-async fn loaded() -> (Fleet, RawCluster) {
+async fn start_fleet_with_data() -> (Fleet, RawCluster) {
     let fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let contents: Vec<Content> =
-        (0..4_u64).map(|n| Content::file(&format!("file-{n}"), &noise(BYTES / 4, 3 + n))).collect();
+    let contents: Vec<TestFileContent> =
+        (0..4_u64).map(|n| TestFileContent::file(&format!("file-{n}"), &noise(BYTES / 4, 3 + n))).collect();
     harbour.backup(&fleet.address(1), &contents).await;
     (fleet, harbour)
 }
@@ -44,8 +44,8 @@ fn partial(out: &Path) -> Option<PathBuf> {
     })
 }
 
-pub(crate) async fn half_way(out: &Path) {
-    until_so("the first megabytes are in the file", async || {
+pub(crate) async fn wait_for_partial_snapshot(out: &Path) {
+    until_true("the first megabytes are in the file", async || {
         let meta = partial(out).and_then(|path| std::fs::metadata(path).ok());
         meta.is_some_and(|meta| meta.len() > 2 << 20)
     })
@@ -53,8 +53,8 @@ pub(crate) async fn half_way(out: &Path) {
 }
 
 #[tokio::test]
-async fn snapshot_is_saved_through_any_node_and_inspected_without_one() {
-    let (mut fleet, _) = loaded().await;
+async fn snapshot_saves_through_any_node_and_inspects_offline() {
+    let (mut fleet, _) = start_fleet_with_data().await;
     let leader = fleet.leader().await;
     let follower = Fleet::others(leader)[0];
     let scratch = fleet.scratch("snapshots");
@@ -82,7 +82,7 @@ async fn snapshot_is_saved_through_any_node_and_inspected_without_one() {
     refused.assert_refused("a viewer", Code::PermissionDenied, &["role operator"]);
 
     fleet.stop_all().await;
-    let alone = Cli::alone();
+    let alone = Cli::without_operator();
     let seen = alone.json(&["snapshot", "inspect", &out("a.snapshot")]).await;
     assert_eq!(seen["sums_sha256"], saved["sums_sha256"]);
     // A flipped bit and truncation are both detected.
@@ -120,7 +120,7 @@ async fn save_while(
     addresses.insert(0, first);
     let cli = cli_at(fleet, name, &addresses);
     let shown = out.display().to_string();
-    let command = cli.command_for_people(&[
+    let command = cli.table_command(&[
         "snapshot",
         "save",
         &shown,
@@ -130,11 +130,11 @@ async fn save_while(
         &(10 << 20).to_string(),
     ]);
     let saving = tokio::spawn(Cli::finish(command));
-    half_way(&out).await;
+    wait_for_partial_snapshot(&out).await;
     happens(fleet, leader).await;
     let done = saving.await.expect("it ends").success();
     assert!(done.stderr.contains("retrying with the new leader"), "{done:?}");
-    let seen = Cli::alone().json(&["snapshot", "inspect", &shown]).await;
+    let seen = Cli::without_operator().json(&["snapshot", "inspect", &shown]).await;
     assert_eq!(seen["verdict"], "good");
     let digest = seen["state_sha256"].as_str().expect("a digest");
     assert!(done.stdout.contains(digest), "{done:?}");
@@ -142,14 +142,14 @@ async fn save_while(
 }
 
 #[tokio::test]
-async fn invariant_s1_a_leader_paused_past_an_election_seals_nothing() {
-    let (mut fleet, _) = loaded().await;
+async fn invariant_s1_paused_leader_cannot_finish_snapshot() {
+    let (mut fleet, _) = start_fleet_with_data().await;
     let (saved, old) = save_while(&mut fleet, 0, "paused", async |fleet, leader| {
         fleet.node_mut(leader).pause();
         // The others elect a new leader, and the old one resumes with the stream still open.
         let others = Fleet::others(leader);
         let viewer = fleet.operator(Role::Viewer);
-        until_so("another leads", async || {
+        until_true("another leads", async || {
             let mut client = viewer.fleet(&fleet.address(others[0]));
             let request = proto::v1::GetStatusRequest { stale: true, brief: false };
             let status = client.get_status(request).await.answer();
@@ -163,21 +163,21 @@ async fn invariant_s1_a_leader_paused_past_an_election_seals_nothing() {
 }
 
 #[tokio::test]
-async fn invariant_s1_a_leader_that_was_deposed_and_leads_again_seals_nothing() {
-    let (mut fleet, _) = loaded().await;
+async fn invariant_s1_reelected_leader_cannot_finish_earlier_snapshot() {
+    let (mut fleet, _) = start_fleet_with_data().await;
     // The same node leads again, but in a later term than the one in which the snapshot started.
     save_while(&mut fleet, 0, "again", async |fleet, leader| {
         let other = Fleet::others(leader)[0];
         for node in [other, leader] {
-            fleet.lead(node).await;
+            fleet.make_leader(node).await;
         }
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_s1_a_new_leader_first_applies_what_was_acknowledged_before_it_led() {
-    let mut inside = Inside::start().await;
+async fn invariant_s1_new_leader_applies_acknowledged_entries_first() {
+    let mut inside = InProcessFleet::start().await;
     inside.lead(1).await;
     RawCluster::register(&inside.fleet, "early").await;
     // Node 2 appends the next entries to its log but does not apply them.
@@ -190,7 +190,7 @@ async fn invariant_s1_a_new_leader_first_applies_what_was_acknowledged_before_it
         .await
         .answer()
         .expect("done");
-    let client = admin.everywhere(vec![inside.fleet.address(2)]);
+    let client = admin.retrying_client(vec![inside.fleet.address(2)]);
     let mut saving = tokio::spawn(async move { tests::sim::snapshot::save(&client).await });
     let hasty = tokio::time::timeout(Duration::from_secs(1), &mut saving).await;
     assert!(hasty.is_err(), "it has not applied what it must have: {:?}", hasty.map(|_| ()));
@@ -202,8 +202,8 @@ async fn invariant_s1_a_new_leader_first_applies_what_was_acknowledged_before_it
 }
 
 #[tokio::test]
-async fn invariant_s1_a_leader_that_is_killed_leaves_no_good_file() {
-    let (mut fleet, _) = loaded().await;
+async fn invariant_s1_snapshot_restarts_after_leader_is_killed() {
+    let (mut fleet, _) = start_fleet_with_data().await;
     let leader = fleet.leader().await;
     let via = Fleet::others(leader)[1];
     let (saved, old) = save_while(&mut fleet, via, "killed", async |fleet, leader| {
@@ -217,10 +217,10 @@ async fn invariant_s1_a_leader_that_is_killed_leaves_no_good_file() {
 /// snapshot. The old wrapped keys must stay until the reader has them.
 #[tokio::test]
 async fn invariant_b2_bundles_stay_while_a_snapshot_reads_them() {
-    let fleet = Fleet::start_calm().await;
+    let fleet = Fleet::start_with_slow_elections().await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("big"), noise(BYTES, 3)).expect("made");
-    let agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     assert_eq!(agent.backup().await, 1);
     let leader = fleet.leader().await;
     let operator = fleet.operator(Role::Operator);
@@ -248,7 +248,7 @@ async fn invariant_b2_bundles_stay_while_a_snapshot_reads_them() {
     assert!(matches!(last, Some(Part::Seal(_))), "{last:?}");
     std::fs::write(source.join("small"), "new").expect("made");
     agent.backup().await;
-    until_so("the wraps are replaced", async || {
+    until_true("the wraps are replaced", async || {
         let status = agent.cli.json(&["key", "status"]).await;
         status["owed"].as_array().expect("a list").is_empty()
     })

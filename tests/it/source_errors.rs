@@ -3,20 +3,20 @@
 
 use proto_types::Code;
 use tests::ports::Port;
-use tests::{Agent, Shared};
+use tests::{Agent, SharedFleet};
 
 use crate::keys::{contains, files_below};
 
 #[tokio::test]
 async fn invariant_k1_command_stderr_is_reported_only_locally() {
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let place = fleet.scratch("source");
     let reason = "pg_dump: error: permission denied for table payroll";
     let script = format!("seq 1000 2000 >&2; printf '\\033[2J' >&2; echo {reason} >&2; exit 3");
     let sources = format!(
         "[[sources]]\nkind = 'command'\nname = 'shop'\ncommand = ['sh', '-c', {script:?}]\n"
     );
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &place, &sources).await;
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &place, &sources).await;
     agent.backup().await;
     // The second backup is committed as unchanged.
     let done = agent.try_backup().await;
@@ -36,7 +36,7 @@ async fn invariant_k1_command_stderr_is_reported_only_locally() {
 
 #[tokio::test]
 async fn oversized_ca_or_token_of_a_source_is_refused() {
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let (place, port) = (fleet.scratch("source"), Port::reserve());
     let token = place.join("token");
     std::fs::write(&token, "token").expect("written");
@@ -48,7 +48,7 @@ async fn oversized_ca_or_token_of_a_source_is_refused() {
     };
     let sources = source("a", "vault", &format!("ca = '/dev/zero'\ntoken_file = {token:?}"))
         + &source("b", "consul", "token_file = '/dev/zero'");
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &place, &sources).await;
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &place, &sources).await;
     let message = tests::wait::until("the agent is not busy", async || {
         let (code, message) = agent.try_backup().await.error();
         (code != "BUSY").then_some(message)

@@ -1,20 +1,20 @@
 //! Tests process startup with invalid config files and keys. The error names the file, line, key
 //! and fix, and the exit code matches the stable error code.
 
-use proto::identity::{Party as Who, Role};
+use proto::identity::{Principal as Who, Role};
 use proto_types::{Code, NodeId};
-use tests::cli::Problems;
-use tests::wait::until_so;
-use tests::{Agent, Cli, Fleet, Settings};
+use tests::cli::TableTestFailures;
+use tests::wait::until_true;
+use tests::{Agent, Cli, Fleet, TestFleetSettings};
 
 /// A test case: its description, the config text to replace, the replacement, and the substrings
 /// that the error must contain.
-type Row = (&'static str, &'static str, &'static str, &'static [&'static str]);
+type InvalidConfigCase = (&'static str, &'static str, &'static str, &'static [&'static str]);
 
 #[tokio::test]
-async fn bad_input_a_coordinators_config_is_refused_with_place_and_remedy() {
-    let fleet = Fleet::prepare(Settings::default()).await;
-    let rows: &[Row] = &[
+async fn bad_input_coordinator_config_errors_give_location_and_fix() {
+    let fleet = Fleet::prepare(TestFleetSettings::default()).await;
+    let rows: &[InvalidConfigCase] = &[
         (
             "an unknown key",
             "data_dir = \"data\"",
@@ -53,20 +53,20 @@ async fn bad_input_a_coordinators_config_is_refused_with_place_and_remedy() {
     ];
     let original = std::fs::read_to_string(fleet.node(1).config()).expect("read");
     let path = fleet.node(1).config().display().to_string();
-    let mut problems = Problems::default();
+    let mut problems = TableTestFailures::default();
     for (what, from, to, parts) in rows {
         fleet.node(1).edit_config(from, to);
         let mut command = fleet.node(1).command();
         command.args(["--output", "json"]);
         let done = Cli::finish(command).await;
         let parts: Vec<&str> = [&path[..]].into_iter().chain(parts.iter().copied()).collect();
-        problems.note(done.check_refused(what, Code::InvalidConfig, &parts));
+        problems.record(done.check_refused(what, Code::InvalidConfig, &parts));
         std::fs::write(fleet.node(1).config(), &original).expect("written");
         assert!(!fleet.node(1).data().exists(), "{what}: nothing was begun");
     }
     problems.assert_none();
     // A missing config file, and another node's certificate.
-    let done = Cli::alone().run(&["coordinator", "run", "--config", "/nowhere/c.toml"]).await;
+    let done = Cli::without_operator().run(&["coordinator", "run", "--config", "/nowhere/c.toml"]).await;
     done.assert_refused("no file", Code::InvalidConfig, &["/nowhere/c.toml", "check the path"]);
     let _ = fleet.pki.issue("node-1", Who::Coordinator(NodeId::new(2)));
     let mut command = fleet.node(1).command();
@@ -82,11 +82,11 @@ async fn bad_input_a_coordinators_config_is_refused_with_place_and_remedy() {
 }
 
 #[tokio::test]
-async fn bad_input_an_agents_config_and_keys_are_refused_with_place_and_remedy() {
+async fn bad_input_agent_config_and_key_errors_are_actionable() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("a"), "b").expect("made");
-    let mut agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let mut agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     assert_eq!(agent.backup().await, 1);
     agent.kill();
     let config = agent.config();
@@ -140,7 +140,7 @@ async fn bad_input_an_agents_config_and_keys_are_refused_with_place_and_remedy()
 
     // Errors in the operator directory.
     let empty = fleet.scratch("empty").display().to_string();
-    let done = Cli::alone().run(&["--operator-dir", &empty, "status"]).await;
+    let done = Cli::without_operator().run(&["--operator-dir", &empty, "status"]).await;
     done.assert_refused("no operator.toml", Code::InvalidConfig, &["operator.toml", "--operator"]);
     let admin = fleet.operator(Role::Admin);
     let odd = fleet.scratch("odd");
@@ -158,7 +158,7 @@ async fn backup_now_waits_while_the_agent_opens_its_session() {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("a"), "b").expect("made");
-    let mut agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let mut agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     assert_eq!(agent.backup().await, 1);
     agent.kill();
     for node in 1..=3 {
@@ -172,10 +172,10 @@ async fn backup_now_waits_while_the_agent_opens_its_session() {
         let all = std::fs::read_to_string("/proc/net/unix").expect("Linux lists its sockets");
         all.lines().any(|line| parts.iter().all(|part| line.contains(part)))
     };
-    until_so("nobody is connected to the agent", async || !is_connected()).await;
+    until_true("nobody is connected to the agent", async || !is_connected()).await;
     // Keep the coordinators paused until the CLI has connected to the agent.
     let resumed = async {
-        until_so("the agent is asked", async || is_connected()).await;
+        until_true("the agent is asked", async || is_connected()).await;
         for node in 1..=3 {
             fleet.node_mut(node).resume();
         }

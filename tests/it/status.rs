@@ -4,12 +4,12 @@
 use std::time::{Duration, Instant};
 
 use proto_types::Code;
-use tests::sealed::Content;
+use tests::test_bundles::TestFileContent;
 use tests::{Cli, Fleet, RawCluster};
 
 /// Time limit for `status`: two seconds plus a margin for a busy machine. A client that waits for a
 /// leader takes 15 seconds.
-const SOON: Duration = Duration::from_secs(8);
+const STATUS_TIME_LIMIT: Duration = Duration::from_secs(8);
 
 /// Returns the summary, which is the last line of the output.
 pub(crate) fn summary(output: &str) -> &str {
@@ -22,24 +22,24 @@ async fn status_ends_with_summary_and_names_unreachable_coordinators() {
     let cli = fleet.admin_cli();
     let screen = async |more: &[&str]| {
         let begun = Instant::now();
-        let done = Cli::finish(cli.command_for_people(&[&["status"], more].concat())).await;
+        let done = Cli::finish(cli.table_command(&[&["status"], more].concat())).await;
         (done, begun.elapsed())
     };
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let mut quay = RawCluster::register(&fleet, "quay").await;
-    harbour.backup(&fleet.address(1), &[Content::file("a", b"1")]).await;
+    harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"1")]).await;
     let text = screen(&["--wait"]).await.0.success().stdout;
     let end = "critical cluster quay: no backups yet\n  help: run `strongroom backup now` on the agent's host\n\n\
                1 of 2 clusters has no complete backup from the last 24 hours: quay\n";
     assert!(text.ends_with(end), "{text}");
-    quay.backup(&fleet.address(1), &[Content::file("a", b"1")]).await;
+    quay.backup(&fleet.address(1), &[TestFileContent::file("a", b"1")]).await;
     let status = cli.json(&["status", "--wait"]).await;
     assert_eq!(status["summary"], "all 2 clusters have a complete backup from the last 24 hours");
     assert_eq!(status["clusters_behind"], serde_json::json!([]));
 
     // The first coordinator that the CLI tries hangs, but a quorum remains.
     fleet.caught_up(3).await;
-    fleet.lead(3).await;
+    fleet.make_leader(3).await;
     fleet.node_mut(1).pause();
     let absent = format!("warning coordinator-1 at {} is unreachable", fleet.address(1));
     let text = tests::wait::until("the others answer", async || {
@@ -55,7 +55,7 @@ async fn status_ends_with_summary_and_names_unreachable_coordinators() {
     // Retry, because the last coordinator may also be slow on a busy machine.
     let done = tests::wait::until("it is told soon", async || {
         let (done, took) = screen(&[]).await;
-        (took < SOON && !done.stdout.is_empty()).then_some(done)
+        (took < STATUS_TIME_LIMIT && !done.stdout.is_empty()).then_some(done)
     })
     .await;
     assert!(
@@ -71,7 +71,7 @@ async fn status_ends_with_summary_and_names_unreachable_coordinators() {
     fleet.node_mut(3).kill();
     let begun = Instant::now();
     let done = cli.run(&["status"]).await;
-    assert!(begun.elapsed() < SOON && done.stdout.is_empty(), "{done:?}");
+    assert!(begun.elapsed() < STATUS_TIME_LIMIT && done.stdout.is_empty(), "{done:?}");
     let addresses = fleet.addresses();
     let parts = ["no coordinator is reachable", &addresses[0], &addresses[1], &addresses[2]];
     done.assert_refused("all are down", Code::Unavailable, &parts);

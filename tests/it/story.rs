@@ -8,18 +8,18 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 use tests::binary::workspace;
-use tests::points::noise;
-use tests::skip::{kube_prometheus, say, skip};
-use tests::story::{big_file, many_files, tell};
+use tests::crash_points::noise;
+use tests::skip::{kube_prometheus, print_uncaptured, skip};
+use tests::story::{big_file, many_files, run_and_verify};
 
 #[tokio::test]
 async fn story_once_on_kube_prometheus() {
     let source = kube_prometheus().unwrap_or_else(|| {
         skip("story_once_on_kube_prometheus", "../shared/data/kube-prometheus is missing");
-        say("story_once_on_kube_prometheus runs on deploy/examples instead");
+        print_uncaptured("story_once_on_kube_prometheus runs on deploy/examples instead");
         workspace().join("deploy/examples")
     });
-    tell(&source).await;
+    run_and_verify(&source).await;
 }
 
 fn file(directory: &Path, name: &[u8], content: &[u8], mode: u32) -> PathBuf {
@@ -60,7 +60,7 @@ async fn story_once_on_a_nasty_directory() {
     symlink(OsString::from_vec(vec![0xff, b'x']), root.join("odd target")).expect("linked");
     let marked = file(&root, b"marked", b"with attributes", 0o644);
     if xattr::set(&marked, "user.colour", b"blue\0\xff").is_err() {
-        say("story_once_on_a_nasty_directory: this file system keeps no extended attributes");
+        print_uncaptured("story_once_on_a_nasty_directory: this file system keeps no extended attributes");
     }
     let old = std::time::UNIX_EPOCH + std::time::Duration::new(1, 999_999_999);
     let times = std::fs::FileTimes::new().set_modified(old);
@@ -71,7 +71,7 @@ async fn story_once_on_a_nasty_directory() {
         .expect("a time is set");
     std::fs::set_permissions(root.join("empty/very"), std::fs::Permissions::from_mode(0o1777))
         .expect("a mode is set");
-    tell(&root).await;
+    run_and_verify(&root).await;
 }
 
 #[tokio::test]
@@ -81,6 +81,6 @@ async fn story_once_refuses_an_empty_directory() {
     let (source, out, data) = (path("source"), path("out"), path("state"));
     std::fs::create_dir(&source).expect("made");
     let arguments = ["dev", "--once", "--source", &source, "--restore-to", &out, "--data", &data];
-    let done = tests::Cli::alone().run(&arguments).await;
+    let done = tests::Cli::without_operator().run(&arguments).await;
     done.assert_refused("an empty source", proto_types::Code::NothingMatches, &[]);
 }

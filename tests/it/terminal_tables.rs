@@ -6,13 +6,13 @@ use std::path::Path;
 
 use serde_json::json;
 use tests::binary::workspace;
-use tests::cli::Problems;
+use tests::cli::TableTestFailures;
 use tests::ports::Port;
-use tests::wait::until_so;
-use tests::{Cli, Founded, terminal, web};
+use tests::wait::until_true;
+use tests::{Cli, BootstrappedFleet, terminal, web};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::enroll::{Enrolled, cluster_token, loopback, text};
+use crate::enroll::{EnrolledAgent, cluster_token, loopback, text};
 
 /// The commands to test. `DIR` is replaced with the test's directory. Commands that change the
 /// fleet are run separately, and `cluster erased` is tested in `erasure.rs`.
@@ -99,17 +99,17 @@ async fn serve_app_binding(port: &Port, kubeconfig: &Path) -> AbortOnDropHandle<
                 "spec": {"type": "kubevault.com/vault", "clientConfig":
                     {"service": {"name": "vault", "scheme": "https", "port": 8200}}}}]}),
         };
-        Some(web::whole(200, answer.to_string()))
+        Some(web::complete_response(200, answer.to_string()))
     })
     .await
 }
 
 /// Fills a fleet so that no table is empty. Returns the running agent and the number of a pending policy change.
-async fn populate(fleet: &Founded) -> (Enrolled, String) {
+async fn populate(fleet: &BootstrappedFleet) -> (EnrolledAgent, String) {
     let directory = fleet.directory();
     let write =
         |name: &str, content: &str| std::fs::write(directory.join(name), content).expect(name);
-    let mut agent = Enrolled::in_directory(fleet, "harbour");
+    let mut agent = EnrolledAgent::in_directory(fleet, "harbour");
     let token = cluster_token(fleet, &["harbour", "--label", "env=production"]).await;
     let _ = agent.enroll(&token, &[]).await.success();
     let source = directory.join("files");
@@ -135,7 +135,7 @@ async fn populate(fleet: &Founded) -> (Enrolled, String) {
     fleet.json(0, &["backup", "export", "harbour@3", "--out", text(&export)]).await;
 
     let shared = fleet.json(0, &["cluster", "token", "create", "--count", "2"]).await;
-    let waiting = Enrolled::in_directory(fleet, "quay");
+    let waiting = EnrolledAgent::in_directory(fleet, "quay");
     let token = shared["token"].as_str().expect("a token");
     assert_ne!(waiting.enroll(token, &["--name", "quay", "--wait", "1s"]).await.exit, 0);
     write("clusters.yaml", "clusters: [{name: harbour}, {name: pier}, {name: wharf}]\n");
@@ -146,14 +146,14 @@ async fn populate(fleet: &Founded) -> (Enrolled, String) {
     fleet.json(0, &["policy", "apply", text(&directory.join("short.yaml"))]).await;
     let has_finding =
         async || fleet.json(0, &["finding", "list"]).await.to_string().contains("database");
-    until_so("the failed source is reported", has_finding).await;
+    until_true("the failed source is reported", has_finding).await;
     (agent, fleet.json(0, &["pending", "list"]).await["acts"][0]["act"].to_string())
 }
 
 #[tokio::test]
 async fn terminal_tables_show_the_same_rows_at_every_width() {
-    let fleet = Founded::found(loopback(1)).await;
-    let cli = Cli::of(&fleet.operator());
+    let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
+    let cli = Cli::with_operator_dir(&fleet.operator());
     // Run this first, because a policy takes effect immediately only while there is no cluster.
     let apply = async |width| terminal::output(&cli, &["policy", "apply", "default"], width).await;
     let mut results = vec![("policy apply", terminal::same_rows(apply).await)];
@@ -182,10 +182,10 @@ async fn terminal_tables_show_the_same_rows_at_every_width() {
         results.push((line, terminal::same_rows(run).await));
     }
 
-    let (mut problems, mut printed) = (Problems::default(), String::new());
+    let (mut problems, mut printed) = (TableTestFailures::default(), String::new());
     for (line, result) in results {
         let result = result.map(|piped| printed.push_str(&piped));
-        problems.note(result.map_err(|why| format!("{line} at {why}")));
+        problems.record(result.map_err(|why| format!("{line} at {why}")));
     }
     problems.assert_none();
     let lines: Vec<BTreeSet<&str>> =

@@ -32,7 +32,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
         .collect()
 }
 
-const OURS: [&str; 13] = [
+const WORKSPACE_PACKAGES: [&str; 13] = [
     "proto",
     "proto-types",
     "bundle",
@@ -80,7 +80,7 @@ fn invariant_l1_edges_between_packages_point_down_only() {
         let ours: BTreeSet<&str> = dependencies[package]
             .iter()
             .map(String::as_str)
-            .filter(|name| OURS.contains(name))
+            .filter(|name| WORKSPACE_PACKAGES.contains(name))
             .collect();
         let allowed: BTreeSet<&str> = allowed.iter().copied().collect();
         let extra: Vec<_> = ours.difference(&allowed).collect();
@@ -89,7 +89,7 @@ fn invariant_l1_edges_between_packages_point_down_only() {
 }
 
 #[test]
-fn invariant_l1_libraries_stay_behind_their_doors() {
+fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
     let doors: [(&str, &[&str]); 19] = [
         // Only `storage` accesses object stores, and it selects reqwest's TLS backend. The agent
         // uses reqwest for Vault and Consul.
@@ -164,20 +164,20 @@ fn invariant_l1_openraft_stays_in_the_raft_modules() {
 
 /// Each directory in `agent/src/sources` is one source kind.
 #[test]
-fn tidy_a_kind_of_source_is_known_to_its_folder_and_to_the_lists() {
+fn tidy_source_kinds_stay_in_their_modules() {
     let knowing = [
         // The registries of source kinds and restore targets.
         "agent/src/sources.rs",
-        "cli/src/verbs/restore/targets.rs",
+        "cli/src/commands/restore/targets.rs",
         // Kubernetes-only flags and commands.
-        "cli/src/verbs/restore/kubernetes.rs",
-        "cli/src/verbs/agent/rbac.rs",
-        "cli/src/verbs/restore/operands.rs",
+        "cli/src/commands/restore/kubernetes.rs",
+        "cli/src/commands/agent/rbac.rs",
+        "cli/src/commands/restore/operands.rs",
         "agent/src/history/labels.rs",
         // Groups the commands by name.
         "cli/src/help.rs",
         // Commands for Consul snapshot files.
-        "cli/src/verbs/consul.rs",
+        "cli/src/commands/consul.rs",
         // Item display, and the example config.
         "agent/src/inspect.rs",
         "cli/src/dev/",
@@ -213,7 +213,7 @@ fn tidy_a_kind_of_source_is_known_to_its_folder_and_to_the_lists() {
 }
 
 #[test]
-fn tidy_no_macros_of_convenience_in_product_code() {
+fn tidy_no_banned_macros_in_product_code() {
     let banned = [
         (concat!("todo", "!("), "finish it"),
         (concat!("unimplemented", "!("), "finish it"),
@@ -242,7 +242,7 @@ fn tidy_no_macros_of_convenience_in_product_code() {
 }
 
 #[test]
-fn tidy_every_test_that_the_threat_model_names_is_there() {
+fn tidy_tests_named_in_threat_model_exist() {
     let page = std::fs::read_to_string(root().join("docs/threat-model.md")).expect("readable");
     let mut tests = BTreeSet::new();
     for package in ["proto", "bundle", "storage", "coordinator", "agent", "cli", "tests"] {

@@ -5,19 +5,19 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::{BundleId, Code};
 use tests::client::assert_refused;
-use tests::raw::Lease;
+use tests::raw::RawUploadLease;
 use tests::wait::until;
-use tests::{Answer, RawCluster};
+use tests::{GrpcResultExt, RawCluster};
 
-use crate::inside::{Inside, stands};
+use crate::in_process::{InProcessFleet, has_active_finding};
 
 const SECOND: i64 = 1000;
 const HOUR: i64 = 3600 * SECOND;
 
 /// Returns how far log time is ahead of the real time, in milliseconds.
-async fn off(inside: &Inside, node: u64) -> i64 {
+async fn log_time_offset_ms(inside: &InProcessFleet, node: u64) -> i64 {
     let log_time = inside.log_time(node).await;
-    let right = inside.clock(node).right();
+    let right = inside.clock(node).true_millis();
     i64::try_from(log_time).expect("small") - i64::try_from(right).expect("small")
 }
 
@@ -27,21 +27,21 @@ fn assert_near(off_ms: i64, expected_ms: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_t1_one_clock_that_is_off_has_no_effect_even_where_it_leads() {
-    let mut inside = Inside::prepare().await;
-    inside.clock(1).set_off(HOUR);
+async fn invariant_t1_skewed_leader_clock_has_no_effect() {
+    let mut inside = InProcessFleet::prepare().await;
+    inside.clock(1).set_offset(HOUR);
     inside.start_all().await;
     inside.lead(1).await;
-    assert_near(off(&inside, 1).await, 0);
+    assert_near(log_time_offset_ms(&inside, 1).await, 0);
     // Once the skew is reported, make the clock slow instead of fast. Check with this node and with
     // another as the leader.
-    let status = inside.status_when("it is found", |s| stands(s, "clock-skewed", 1)).await;
+    let status = inside.status_when("it is found", |s| has_active_finding(s, "clock-skewed", 1)).await;
     let skewed = status.findings.iter().filter(|finding| finding.kind == "clock-skewed").count();
     assert_eq!(skewed, 1, "{:?}", status.findings);
-    inside.clock(1).set_off(-HOUR);
-    assert_near(off(&inside, 1).await, 0);
+    inside.clock(1).set_offset(-HOUR);
+    assert_near(log_time_offset_ms(&inside, 1).await, 0);
     inside.lead(2).await;
-    assert_near(off(&inside, 2).await, 0);
+    assert_near(log_time_offset_ms(&inside, 2).await, 0);
     let status = inside.status_when("everybody is heard", |s| {
         s.nodes.iter().all(|node| node.clock_offset_ms.is_some())
     });
@@ -49,14 +49,14 @@ async fn invariant_t1_one_clock_that_is_off_has_no_effect_even_where_it_leads() 
     assert_near(status.nodes[0].clock_offset_ms.expect("told"), -HOUR);
     assert_eq!(status.time_frozen_since_ms, 0);
     // The finding clears automatically once the clock is fixed.
-    inside.clock(1).set_off(0);
+    inside.clock(1).set_offset(0);
     inside.status_when("it is mended", |s| s.findings.is_empty()).await;
     inside.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_t1_a_jump_freezes_the_end_of_leases_until_an_admin_confirms_it() {
-    let mut inside = Inside::start().await;
+async fn invariant_t1_jump_freezes_lease_expiry_until_confirmed() {
+    let mut inside = InProcessFleet::start().await;
     let cluster = RawCluster::register(&inside.fleet, "harbour").await;
     let address = inside.fleet.address(1);
     let open = async |ttl_ms: u64| {
@@ -68,10 +68,10 @@ async fn invariant_t1_a_jump_freezes_the_end_of_leases_until_an_admin_confirms_i
         };
         let opened = cluster.party.backup(&address).open_upload(request).await.answer();
         let opened = opened.expect("a lease");
-        Lease { id: opened.lease_id, index: opened.log_index }
+        RawUploadLease { id: opened.lease_id, index: opened.log_index }
     };
     let bundle = BundleId::of(b"none of it is there");
-    let lives = async |lease: &Lease| match cluster.offset(&address, lease, bundle).await {
+    let lives = async |lease: &RawUploadLease| match cluster.offset(&address, lease, bundle).await {
         Ok(_) => Some(true),
         Err(error) if error.code() == Code::LeaseGone => Some(false),
         Err(_) => None,
@@ -81,21 +81,21 @@ async fn invariant_t1_a_jump_freezes_the_end_of_leases_until_an_admin_confirms_i
 
     // Two of three clocks jump, so it is unknown which are correct.
     for node in [2, 3] {
-        inside.clock(node).set_off(HOUR);
+        inside.clock(node).set_offset(HOUR);
     }
-    let status = inside.status_when("time is frozen", |s| stands(s, "clock-jumped", 0)).await;
+    let status = inside.status_when("time is frozen", |s| has_active_finding(s, "clock-jumped", 0)).await;
     assert!(status.time_frozen_since_ms > 0);
     let finding = status.findings.iter().find(|f| f.kind == "clock-jumped").expect("it stands");
     assert!(finding.message.contains("(nodes 2, 3)"), "{}", finding.message);
     assert_eq!(finding.severity(), v1::Severity::Critical);
-    assert_near(off(&inside, 1).await, 0);
+    assert_near(log_time_offset_ms(&inside, 1).await, 0);
     // A new leader keeps time frozen, even if its own clock jumped.
     inside.lead(2).await;
-    assert_near(off(&inside, 2).await, 0);
+    assert_near(log_time_offset_ms(&inside, 2).await, 0);
 
     // The lease stays valid although its TTL has passed on every clock.
-    let opened = inside.clock(1).right();
-    until("its time is over", async || (inside.clock(1).right() > opened + 70_000).then_some(()))
+    let opened = inside.clock(1).true_millis();
+    until("its time is over", async || (inside.clock(1).true_millis() > opened + 70_000).then_some(()))
         .await;
     inside.log_time(1).await;
     assert!(until("an answer", async || lives(&lease).await).await);
@@ -110,8 +110,8 @@ async fn invariant_t1_a_jump_freezes_the_end_of_leases_until_an_admin_confirms_i
     let request = v1::ConfirmTimeRequest { write_id: Some(admin.write_id()) };
     let confirmed = admin.fleet(&address).confirm_time(request).await.answer().expect("confirmed");
     assert!(confirmed.was_frozen);
-    assert_near(off(&inside, 1).await, HOUR);
-    let status = inside.status_when("it is over", |s| !stands(s, "clock-jumped", 0)).await;
+    assert_near(log_time_offset_ms(&inside, 1).await, HOUR);
+    let status = inside.status_when("it is over", |s| !has_active_finding(s, "clock-jumped", 0)).await;
     assert_eq!(status.time_frozen_since_ms, 0);
     // Leases expire again. The one that was open during the jump does not, because it had no chance
     // to be renewed in the skipped time.
@@ -122,24 +122,24 @@ async fn invariant_t1_a_jump_freezes_the_end_of_leases_until_an_admin_confirms_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_t1_a_fleet_that_was_off_believes_a_day_and_no_more() {
-    let mut inside = Inside::start().await;
+async fn invariant_t1_downtime_over_one_day_freezes_time() {
+    let mut inside = InProcessFleet::start().await;
     inside.log_time(1).await;
     inside.stop_all().await;
     for node in tests::fleet::NODES {
-        inside.clock(node).set_off(23 * HOUR);
+        inside.clock(node).set_offset(23 * HOUR);
     }
     inside.start_all().await;
-    assert_near(off(&inside, 1).await, 23 * HOUR);
+    assert_near(log_time_offset_ms(&inside, 1).await, 23 * HOUR);
     let status = inside.status_when("somebody leads", |status| status.leader_id > 0).await;
     assert_eq!(status.time_frozen_since_ms, 0, "nearly a day is believed");
 
     inside.stop_all().await;
     for node in tests::fleet::NODES {
-        inside.clock(node).set_off(23 * HOUR + 25 * HOUR);
+        inside.clock(node).set_offset(23 * HOUR + 25 * HOUR);
     }
     inside.start_all().await;
-    let status = inside.status_when("time is frozen", |s| stands(s, "clock-jumped", 0)).await;
+    let status = inside.status_when("time is frozen", |s| has_active_finding(s, "clock-jumped", 0)).await;
     let finding = status.findings.iter().find(|f| f.kind == "clock-jumped").expect("it stands");
     // If the first leader failed before it raised the finding, the second one measures the jump
     // from the time that the first one set.
@@ -147,7 +147,7 @@ async fn invariant_t1_a_fleet_that_was_off_believes_a_day_and_no_more() {
         .iter()
         .any(|since| finding.message.contains(since));
     assert!(is_told && finding.message.contains(" ahead "), "{}", finding.message);
-    assert_near(off(&inside, 2).await, 23 * HOUR);
+    assert_near(log_time_offset_ms(&inside, 2).await, 23 * HOUR);
 
     // Clocks that move backward do not count as a jump. Log time stops advancing and a finding
     // reports it.
@@ -157,10 +157,10 @@ async fn invariant_t1_a_fleet_that_was_off_believes_a_day_and_no_more() {
     assert!(client.confirm_time(request).await.answer().expect("confirmed").was_frozen);
     inside.stop_all().await;
     for node in tests::fleet::NODES {
-        inside.clock(node).set_off(0);
+        inside.clock(node).set_offset(0);
     }
     inside.start_all().await;
-    let status = inside.status_when("it is told", |s| stands(s, "clock-behind", 0)).await;
+    let status = inside.status_when("it is told", |s| has_active_finding(s, "clock-behind", 0)).await;
     assert_eq!(status.time_frozen_since_ms, 0);
     let (one, two) = (inside.log_time(1).await, inside.log_time(2).await);
     assert_eq!(one, two, "it stands still");
@@ -168,31 +168,31 @@ async fn invariant_t1_a_fleet_that_was_off_believes_a_day_and_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_t1_who_enrols_while_time_is_frozen_gets_a_certificate_that_lasts() {
-    let mut inside = Inside::prepare().await;
+async fn invariant_t1_enrollment_while_frozen_issues_valid_certificate() {
+    let mut inside = InProcessFleet::prepare().await;
     for node in tests::fleet::NODES {
-        inside.clock(node).set_off(-200 * 24 * HOUR);
+        inside.clock(node).set_offset(-200 * 24 * HOUR);
     }
     inside.start_all().await;
     inside.log_time(1).await;
     inside.stop_all().await;
     // Restart after 200 days, which is twice the lifetime of an agent certificate.
     for node in tests::fleet::NODES {
-        inside.clock(node).set_off(0);
+        inside.clock(node).set_offset(0);
     }
     inside.start_all().await;
-    inside.status_when("time is frozen", |s| stands(s, "clock-jumped", 0)).await;
+    inside.status_when("time is frozen", |s| has_active_finding(s, "clock-jumped", 0)).await;
     let source = inside.fleet.scratch("source");
     std::fs::write(source.join("conf"), "something to keep\n").expect("a file");
-    let agent = tests::Agent::enrol(&inside.fleet, "harbour", &source, &[]).await;
+    let agent = tests::Agent::enroll(&inside.fleet, "harbour", &source, &[]).await;
     assert_eq!(agent.backup().await, 1);
     inside.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_t1_snapshots_are_due_by_log_time_and_kept_while_it_is_frozen() {
+async fn invariant_t1_snapshot_schedule_and_pruning_follow_log_time() {
     let place = tempfile::tempdir().expect("a directory");
-    let mut inside = Inside::prepare().await;
+    let mut inside = InProcessFleet::prepare().await;
     let section = format!(
         "[snapshots]\nschedule = \"*/2 * * * * *\"\nto = \"file://{}\"\nkeep_last = 1\n\
          keep_days = 0\n[limits]",
@@ -202,25 +202,25 @@ async fn invariant_t1_snapshots_are_due_by_log_time_and_kept_while_it_is_frozen(
         inside.fleet.node(node).edit_config("[limits]", &section);
     }
     // If the leader used its own clock, it would save one snapshot and then none for a year.
-    inside.clock(1).set_off(365 * 24 * HOUR);
+    inside.clock(1).set_offset(365 * 24 * HOUR);
     inside.start_all().await;
     inside.lead(1).await;
-    let since = inside.clock(2).right();
+    let since = inside.clock(2).true_millis();
     let is_saved = |s: &v1::GetStatusResponse| {
         s.leader_id == 1 && s.last_good_snapshot.as_ref().is_some_and(|row| row.due_ms > since)
     };
     let status = inside.status_when("one is saved", is_saved).await;
     let due = status.last_good_snapshot.expect("it is there").due_ms;
-    let off = due.abs_diff(inside.clock(2).right());
+    let off = due.abs_diff(inside.clock(2).true_millis());
     assert!(off < 60_000, "due {off} ms from the right time");
     let saved = || std::fs::read_dir(place.path()).expect("listed").count();
     until("old ones go", async || (saved() <= 2).then_some(())).await;
 
-    inside.clock(1).set_off(0);
+    inside.clock(1).set_offset(0);
     for node in [2, 3] {
-        inside.clock(node).set_off(HOUR);
+        inside.clock(node).set_offset(HOUR);
     }
-    inside.status_when("time is frozen", |s| stands(s, "clock-jumped", 0)).await;
+    inside.status_when("time is frozen", |s| has_active_finding(s, "clock-jumped", 0)).await;
     until("none goes any more", async || (saved() > 4).then_some(())).await;
     let admin = inside.fleet.operator(Role::Admin);
     let request = v1::ConfirmTimeRequest { write_id: Some(admin.write_id()) };

@@ -8,11 +8,11 @@ use proto::v1;
 use proto_types::{BundleId, Code};
 use tests::client::assert_refused;
 use tests::fleet::NODES;
-use tests::sealed::{Content, Sealed};
-use tests::wait::until_so;
-use tests::{Answer, Fleet, RawCluster, Settings};
+use tests::test_bundles::{TestFileContent, TestBundle};
+use tests::wait::until_true;
+use tests::{GrpcResultExt, Fleet, RawCluster, TestFleetSettings};
 
-use tests::points::noise;
+use tests::crash_points::noise;
 
 use crate::restart::bundles_of;
 
@@ -24,22 +24,22 @@ fn is_anywhere(fleet: &Fleet, bundle: BundleId) -> bool {
 }
 
 #[tokio::test]
-async fn bad_input_on_the_way_in_is_refused_and_nothing_is_stored_or_lost() {
-    let settings = Settings {
+async fn bad_input_uploads_are_rejected_without_side_effects() {
+    let settings = TestFleetSettings {
         bundle_bytes_max: BUNDLE_BYTES_MAX,
         request_bytes_max: REQUEST_BYTES_MAX,
-        ..Settings::default()
+        ..TestFleetSettings::default()
     };
     let fleet = Fleet::start_with(settings).await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let first = cluster.backup(&fleet.address(1), &[Content::file("a", b"kept")]).await;
+    let first = cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"kept")]).await;
 
-    stops_half_way_twice(&fleet, &cluster).await;
-    repeated(&fleet, &cluster).await;
-    lies(&fleet, &cluster).await;
+    check_interrupted_upload(&fleet, &cluster).await;
+    check_repeated_upload(&fleet, &cluster).await;
+    check_digest_mismatch(&fleet, &cluster).await;
     unknown_bundles(&fleet, &cluster).await;
     too_large(&fleet, &cluster).await;
-    makes_no_sense(&fleet, &cluster).await;
+    check_invalid_fields(&fleet, &cluster).await;
 
     // The cluster's backups are unchanged, and new backups still work.
     let request = v1::ListPointsRequest::default();
@@ -47,15 +47,15 @@ async fn bad_input_on_the_way_in_is_refused_and_nothing_is_stored_or_lost() {
     let points = catalog.list_points(request).await.answer().expect("a read").points;
     assert_eq!(points.len(), 1);
     assert_eq!(points[0].manifest_id, first.manifest_id);
-    let second = cluster.backup(&fleet.address(3), &[Content::file("a", b"and on")]).await;
+    let second = cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"and on")]).await;
     assert_eq!(second.sequence, 2);
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }
 
 /// Interrupts an upload twice and resumes it each time from the node's offset.
-async fn stops_half_way_twice(fleet: &Fleet, cluster: &RawCluster) {
+async fn check_interrupted_upload(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(2);
-    let sealed = cluster.seal(&[Content::file("big", &noise(900_000, 11))]).config;
+    let sealed = cluster.seal(&[TestFileContent::file("big", &noise(900_000, 11))]).config;
     let lease = cluster.open_upload(&address).await.expect("a lease");
     let third = sealed.file.len() / 3;
     for cut in [third, 2 * third] {
@@ -63,7 +63,7 @@ async fn stops_half_way_twice(fleet: &Fleet, cluster: &RawCluster) {
             cluster.offset(&address, &lease, sealed.id()).await.expect("an offset");
         assert!(!complete);
         let offset = usize::try_from(offset).expect("small");
-        let begin = RawCluster::begin_of(&lease, &sealed, offset as u64);
+        let begin = RawCluster::begin_message(&lease, &sealed, offset as u64);
         let sending = cluster.begin(&address, begin);
         sending.send(&sealed.file[offset..cut]).await;
         // A stream that is closed cleanly but early gets an error with the offset to resume from.
@@ -80,12 +80,12 @@ async fn stops_half_way_twice(fleet: &Fleet, cluster: &RawCluster) {
         );
     }
     // Resuming past the stored offset is rejected.
-    let gap = RawCluster::begin_of(&lease, &sealed, 2 * third as u64 + 10);
+    let gap = RawCluster::begin_message(&lease, &sealed, 2 * third as u64 + 10);
     let sending = cluster.begin(&address, gap);
     sending.send(&sealed.file[2 * third + 10..]).await;
     assert_refused("a gap", sending.finish().await, Code::Unavailable, &["resume from the end"]);
     // Sending only the remaining bytes completes the upload.
-    let sending = cluster.begin(&address, RawCluster::begin_of(&lease, &sealed, 2 * third as u64));
+    let sending = cluster.begin(&address, RawCluster::begin_message(&lease, &sealed, 2 * third as u64));
     sending.send(&sealed.file[2 * third..]).await;
     let holders = sending.finish().await.expect("complete").holders;
     assert!(holders.len() >= 2, "{holders:?}");
@@ -93,35 +93,35 @@ async fn stops_half_way_twice(fleet: &Fleet, cluster: &RawCluster) {
         cluster.offset(&address, &lease, sealed.id()).await.expect("an offset");
     assert_eq!((offset, complete), (sealed.file.len() as u64, true));
     for node in NODES {
-        until_so("every node has it whole", async || {
+        until_true("every node has it whole", async || {
             std::fs::read(fleet.node(node).bundle_path(sealed.id()))
                 .is_ok_and(|bytes| BundleId::of(&bytes) == sealed.id())
         })
         .await;
     }
-    end(fleet, cluster, &lease).await;
+    end_upload_lease(fleet, cluster, &lease).await;
 }
 
 /// Uploads the same bundle repeatedly through two nodes. It is stored once and acknowledged each
 /// time.
-async fn repeated(fleet: &Fleet, cluster: &RawCluster) {
-    let sealed = cluster.seal(&[Content::file("b", &noise(30_000, 12))]).config;
+async fn check_repeated_upload(fleet: &Fleet, cluster: &RawCluster) {
+    let sealed = cluster.seal(&[TestFileContent::file("b", &noise(30_000, 12))]).config;
     let lease = cluster.open_upload(&fleet.address(1)).await.expect("a lease");
     for node in [1, 1, 2] {
-        let holders = cluster.upload_patiently(&fleet.address(node), &lease, &sealed).await;
+        let holders = cluster.upload_with_retries(&fleet.address(node), &lease, &sealed).await;
         assert!(holders.contains(&node) && holders.len() >= 2, "{holders:?}");
     }
-    end(fleet, cluster, &lease).await;
+    end_upload_lease(fleet, cluster, &lease).await;
 }
 
 /// Uploads content that does not match the announced digest or length.
-async fn lies(fleet: &Fleet, cluster: &RawCluster) {
+async fn check_digest_mismatch(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(1);
-    let sealed = cluster.seal(&[Content::file("c", &noise(30_000, 13))]).config;
+    let sealed = cluster.seal(&[TestFileContent::file("c", &noise(30_000, 13))]).config;
     let lease = cluster.open_upload(&address).await.expect("a lease");
     let mut other = sealed.file.clone();
     other[100] ^= 1;
-    let sending = cluster.begin(&address, RawCluster::begin_of(&lease, &sealed, 0));
+    let sending = cluster.begin(&address, RawCluster::begin_message(&lease, &sealed, 0));
     sending.send(&other).await;
     assert_refused(
         "another digest",
@@ -137,20 +137,20 @@ async fn lies(fleet: &Fleet, cluster: &RawCluster) {
     );
     let mut longer = sealed.file.clone();
     longer.extend_from_slice(b"and more");
-    let sending = cluster.begin(&address, RawCluster::begin_of(&lease, &sealed, 0));
+    let sending = cluster.begin(&address, RawCluster::begin_message(&lease, &sealed, 0));
     sending.send(&longer).await;
     assert_refused("longer", sending.finish().await, Code::DigestMismatch, &["longer than"]);
     assert!(!is_anywhere(fleet, sealed.id()));
     // The correct content is accepted once the node has released the failed upload.
-    cluster.upload_patiently(&address, &lease, &sealed).await;
-    end(fleet, cluster, &lease).await;
+    cluster.upload_with_retries(&address, &lease, &sealed).await;
+    end_upload_lease(fleet, cluster, &lease).await;
 }
 
 /// Commits with a bundle that was never uploaded, with a wrong sequence number, and after the lease
 /// has ended.
 async fn unknown_bundles(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(3);
-    let files = cluster.seal(&[Content::file("d", b"never sent")]);
+    let files = cluster.seal(&[TestFileContent::file("d", b"never sent")]);
     let lease = cluster.open_upload(&address).await.expect("a lease");
     for sealed in [&files.key, &files.wraps, &files.manifest] {
         cluster.upload(&address, &lease, sealed).await.expect("taken");
@@ -169,7 +169,7 @@ async fn unknown_bundles(fleet: &Fleet, cluster: &RawCluster) {
     cluster.upload(&address, &lease, &files.config).await.expect("taken");
     let refused = cluster.party.backup(&address).commit_point(request).await.answer();
     assert_refused("not the next point", refused, Code::StaleHead, &["newest backup"]);
-    end(fleet, cluster, &lease).await;
+    end_upload_lease(fleet, cluster, &lease).await;
     let request = cluster.commit_request(&lease, cluster.changed(&files));
     let refused = cluster.party.backup(&address).commit_point(request).await.answer();
     assert_refused("after its lease", refused, Code::LeaseGone, &[]);
@@ -179,8 +179,8 @@ async fn unknown_bundles(fleet: &Fleet, cluster: &RawCluster) {
 async fn too_large(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(1);
     let lease = cluster.open_upload(&address).await.expect("a lease");
-    let sealed: Sealed = cluster.seal(&[Content::file("e", &noise(5_000, 14))]).config;
-    let mut begin = RawCluster::begin_of(&lease, &sealed, 0);
+    let sealed: TestBundle = cluster.seal(&[TestFileContent::file("e", &noise(5_000, 14))]).config;
+    let mut begin = RawCluster::begin_message(&lease, &sealed, 0);
     begin.bytes = BUNDLE_BYTES_MAX + 1;
     let refused = cluster.begin(&address, begin).finish().await;
     assert_refused(
@@ -205,11 +205,11 @@ async fn too_large(fleet: &Fleet, cluster: &RawCluster) {
     };
     let refused = cluster.party.backup(&address).report_findings(request).await.answer();
     assert_refused("a message over the limit", refused, Code::TooLarge, &["2097152"]);
-    end(fleet, cluster, &lease).await;
+    end_upload_lease(fleet, cluster, &lease).await;
 }
 
 /// Sends requests with invalid field values.
-async fn makes_no_sense(fleet: &Fleet, cluster: &RawCluster) {
+async fn check_invalid_fields(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(2);
     let mut backup = cluster.party.backup(&address);
     let short = v1::OpenAgentSessionRequest {
@@ -239,7 +239,7 @@ async fn makes_no_sense(fleet: &Fleet, cluster: &RawCluster) {
     assert_refused("an upload of nothing", headless, Code::InvalidArgument, &["lease_id"]);
 }
 
-async fn end(fleet: &Fleet, cluster: &RawCluster, lease: &tests::raw::Lease) {
+async fn end_upload_lease(fleet: &Fleet, cluster: &RawCluster, lease: &tests::raw::RawUploadLease) {
     let request = v1::EndUploadRequest {
         write_id: Some(cluster.party.write_id()),
         lease_id: lease.id.clone(),
@@ -253,7 +253,7 @@ async fn end(fleet: &Fleet, cluster: &RawCluster, lease: &tests::raw::Lease) {
 async fn bad_input_a_repeated_write_is_done_once() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let files = cluster.seal(&[Content::file("a", b"once")]);
+    let files = cluster.seal(&[TestFileContent::file("a", b"once")]);
     let address = fleet.address(1);
     let lease = cluster.open_upload(&address).await.expect("a lease");
     for sealed in files.all() {
@@ -294,5 +294,5 @@ async fn bad_input_a_repeated_write_is_done_once() {
     };
     let refused = admin.fleet(&address).register_cluster(request).await.answer();
     assert_refused("a name twice", refused, Code::AlreadyExists, &["twice", "another name"]);
-    fleet.assert_quiet(&[]);
+    fleet.assert_no_logged_errors(&[]);
 }

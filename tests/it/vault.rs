@@ -4,9 +4,9 @@ use std::path::Path;
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::cli::Done;
-use tests::vault::{Plan, SAMPLE_POLICY, VERSIONS, Vault};
-use tests::{Agent, Cli, Shared};
+use tests::cli::CliOutput;
+use tests::vault::{VaultClusterOptions, SAMPLE_POLICY, VERSIONS, Vault};
+use tests::{Agent, Cli, SharedFleet};
 
 /// Returns the Vault policy from `docs/vault.md` that permits taking and restoring snapshots.
 pub(crate) fn policy() -> String {
@@ -24,9 +24,9 @@ pub(crate) fn text(path: &Path) -> &str {
 }
 
 /// Enrolls an agent with these `[[sources]]` tables in the shared fleet.
-pub(crate) async fn enrol(tables: &str) -> (Shared, Agent) {
-    let fleet = Shared::fleet().await;
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &fleet.scratch("source"), tables).await;
+pub(crate) async fn enroll_agent(tables: &str) -> (SharedFleet, Agent) {
+    let fleet = SharedFleet::fleet().await;
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &fleet.scratch("source"), tables).await;
     (fleet, agent)
 }
 
@@ -42,15 +42,15 @@ pub(crate) async fn table(vault: &Vault) -> String {
 }
 
 /// Runs a CLI command with the agent's cluster key.
-pub(crate) async fn open(agent: &Agent, arguments: &[&str]) -> Done {
+pub(crate) async fn run_with_kek(agent: &Agent, arguments: &[&str]) -> CliOutput {
     agent.cli.run(&[arguments, &["--kek", text(&agent.kek())]].concat()).await
 }
 
 /// Restores one of the agent's backups. Safety files are written to the agent's directory.
-pub(crate) async fn restore(agent: &Agent, point: u64, arguments: &[&str]) -> Done {
+pub(crate) async fn restore(agent: &Agent, point: u64, arguments: &[&str]) -> CliOutput {
     let (point, safety) = (format!("{}@{point}", agent.cluster), agent.directory().join("safety"));
     std::fs::create_dir_all(&safety).expect("a directory can be made");
-    open(
+    run_with_kek(
         agent,
         &[&["restore", "--point", &point, "--safety-dir", text(&safety)], arguments].concat(),
     )
@@ -59,7 +59,7 @@ pub(crate) async fn restore(agent: &Agent, point: u64, arguments: &[&str]) -> Do
 
 /// Returns the JSON output of `backup show`.
 pub(crate) async fn show(agent: &Agent, point: u64) -> Value {
-    open(agent, &["backup", "show", &format!("{}@{point}", agent.cluster)]).await.success().json()
+    run_with_kek(agent, &["backup", "show", &format!("{}@{point}", agent.cluster)]).await.success().json()
 }
 
 /// Returns the item at `path` in the output of `backup show`, or `Null` if there is none.
@@ -84,15 +84,15 @@ pub(crate) async fn back_up(agent: &Agent) -> (u64, String) {
 }
 
 /// Takes a backup, asserts that it is complete, and returns its sequence number.
-pub(crate) async fn proved(agent: &Agent) -> u64 {
+pub(crate) async fn back_up_complete(agent: &Agent) -> u64 {
     let (point, proof) = back_up(agent).await;
     assert_eq!(proof, "proved", "{}", agent.log().tail());
     point
 }
 
 /// Runs a backup that is expected to fail, retrying while the agent is busy.
-pub(crate) async fn refused(agent: &Agent) -> Done {
-    let is_busy = |done: &Done| done.exit != 0 && done.error().0 == "BUSY";
+pub(crate) async fn failing_backup(agent: &Agent) -> CliOutput {
+    let is_busy = |done: &CliOutput| done.exit != 0 && done.error().0 == "BUSY";
     tests::until("the agent tries a backup", async || {
         Some(agent.try_backup().await).filter(|done| !is_busy(done))
     })
@@ -104,7 +104,7 @@ pub(crate) async fn assert_findings(agent: &Agent, expected: &[&str]) {
     let mut expected: Vec<String> = expected.iter().map(|kind| format!("source-{kind}")).collect();
     expected.sort();
     let (began, patience) = (std::time::Instant::now(), std::time::Duration::from_secs(30));
-    tests::wait::until_so("the findings are told", async || {
+    tests::wait::until_true("the findings are told", async || {
         let all = agent.findings().await;
         let kinds =
             all.as_array().expect("a list").iter().filter_map(|finding| finding["kind"].as_str());
@@ -127,22 +127,22 @@ pub(crate) fn outcome<'r>(report: &'r Value, path: &str) -> &'r str {
 }
 
 #[tokio::test]
-async fn vault_points_of_each_version_are_proved_speak_of_secrets_and_go_back_by_the_vendors_tool()
+async fn vault_points_of_each_version_are_complete_and_restorable()
 {
     for version in VERSIONS {
         let has_tls = version == VERSIONS[1];
-        let plan = Plan { version: Some(version), has_tls, ..Plan::default() };
+        let plan = VaultClusterOptions { version: Some(version), has_tls, ..VaultClusterOptions::default() };
         let Some(vault) = Vault::start("vault_points_of_each_version_*", plan).await else {
             return;
         };
         let tls = format!("ca = {:?}\nserver_name = \"vault.test\"\n", vault.path("ca.pem"));
-        let (fleet, agent) = enrol(&(table(&vault).await + if has_tls { &tls } else { "" })).await;
+        let (fleet, agent) = enroll_agent(&(table(&vault).await + if has_tls { &tls } else { "" })).await;
         vault.put("secret/shop/db", json!({"password": "hunter-1"})).await;
         vault.put("legacy/mail", json!({"password": "hunter-a"})).await;
-        let first = proved(&agent).await;
+        let first = back_up_complete(&agent).await;
         vault.put("secret/shop/db", json!({"password": "hunter-2"})).await;
         vault.put("legacy/mail", json!({"password": "hunter-b"})).await;
-        let second = proved(&agent).await;
+        let second = back_up_complete(&agent).await;
         assert_findings(&agent, &[]).await;
 
         let shown = show(&agent, second).await;
@@ -150,7 +150,7 @@ async fn vault_points_of_each_version_are_proved_speak_of_secrets_and_go_back_by
         assert_eq!(item(&shown, "secret/")["about"], "mount of kv version 2");
         assert_eq!(item(&shown, "keys.json")["secret"], true);
         let [old, new] = [first, second].map(|point| format!("{}@{point}", agent.cluster));
-        let diff = open(&agent, &["backup", "diff", &old, &new]).await.success().json();
+        let diff = run_with_kek(&agent, &["backup", "diff", &old, &new]).await.success().json();
         let changed = diff["changed"]
             .as_array()
             .expect("changes")
@@ -162,7 +162,7 @@ async fn vault_points_of_each_version_are_proved_speak_of_secrets_and_go_back_by
             "{version}"
         );
         let history =
-            open(&agent, &["backup", "history", "secret/shop/db", "--cluster", &agent.cluster])
+            run_with_kek(&agent, &["backup", "history", "secret/shop/db", "--cluster", &agent.cluster])
                 .await;
         assert!(
             history
@@ -180,7 +180,7 @@ async fn vault_points_of_each_version_are_proved_speak_of_secrets_and_go_back_by
         let out = fleet.scratch("out");
         restore(&agent, first, &["--to", text(&out)]).await.success();
         let [file, keys] = ["vault.snap", "keys.json"].map(|name| out.join(name));
-        let got = Cli::alone()
+        let got = Cli::without_operator()
             .json(&["vault", "get", text(&file), "legacy/mail", "--keys", text(&keys)])
             .await;
         assert_eq!(got["password"], "hunter-a");
@@ -188,7 +188,7 @@ async fn vault_points_of_each_version_are_proved_speak_of_secrets_and_go_back_by
             vault.command(&["operator", "raft", "snapshot", "restore", text(&file)]).await;
         command.envs(has_tls.then(|| ("VAULT_CACERT", vault.path("ca.pem"))));
         Cli::finish(command).await.success();
-        tests::wait::until_so("it is as before", async || {
+        tests::wait::until_true("it is as before", async || {
             vault.get("legacy/mail").await["password"] == "hunter-a"
         })
         .await;
@@ -199,15 +199,15 @@ async fn vault_points_of_each_version_are_proved_speak_of_secrets_and_go_back_by
 }
 
 #[tokio::test]
-async fn vault_troubles_are_findings_that_end_with_their_cause() {
-    let Some(mut vault) = Vault::start("vault_troubles_*", Plan::default()).await else { return };
-    let (_fleet, agent) = enrol(&(table(&vault).await + "wait_seconds = 1\n")).await;
+async fn vault_troubles_raise_findings_that_clear_when_fixed() {
+    let Some(mut vault) = Vault::start("vault_troubles_*", VaultClusterOptions::default()).await else { return };
+    let (_fleet, agent) = enroll_agent(&(table(&vault).await + "wait_seconds = 1\n")).await;
     let good = std::fs::read_to_string(vault.path("token")).expect("a token");
     vault.file("token", &vault.token("sample", SAMPLE_POLICY).await);
-    proved(&agent).await;
+    back_up_complete(&agent).await;
     assert_findings(&agent, &["vault-cannot-restore"]).await;
     vault.file("token", &vault.token("none", "path \"x\" { capabilities = [\"read\"] }").await);
-    refused(&agent).await.assert_refused(
+    failing_backup(&agent).await.assert_refused(
         "a token without the right",
         Code::PermissionDenied,
         &["403"],
@@ -244,7 +244,7 @@ async fn vault_troubles_are_findings_that_end_with_their_cause() {
     vault.call("POST", "sys/seal", Value::Null).await;
     let config = agent.config();
     let told =
-        Cli::finish(agent.cli.command_for_people(&["backup", "now", "--config", text(&config)]))
+        Cli::finish(agent.cli.table_command(&["backup", "now", "--config", text(&config)]))
             .await
             .stderr;
     assert!(
@@ -255,14 +255,14 @@ async fn vault_troubles_are_findings_that_end_with_their_cause() {
     assert!(agent.log().text().contains("source is not ready"));
     vault.unseal(0).await;
     vault.leader().await;
-    proved(&agent).await;
+    back_up_complete(&agent).await;
     assert_findings(&agent, &[]).await;
 }
 
 #[tokio::test]
-async fn vault_with_auto_unseal_is_kept_unproved_comes_back_and_is_refused_when_its_seal_fails() {
+async fn vault_with_auto_unseal_is_incomplete_but_restorable() {
     let test = "vault_with_auto_unseal_*";
-    let Some(service) = Vault::start(test, Plan::default()).await else { return };
+    let Some(service) = Vault::start(test, VaultClusterOptions::default()).await else { return };
     service.call("POST", "sys/mounts/transit", json!({"type": "transit"})).await;
     service.call("POST", "transit/keys/seal", json!({})).await;
     let token = service.token("seal", "path \"transit/*\" { capabilities = [\"update\"] }").await;
@@ -270,9 +270,9 @@ async fn vault_with_auto_unseal_is_kept_unproved_comes_back_and_is_refused_when_
         "seal \"transit\" {{\naddress = {:?}\ntoken = {token:?}\nkey_name = \"seal\"\nmount_path = \"transit/\"\n}}",
         service.address(0)
     );
-    let plan = Plan { more, ..Plan::default() };
+    let plan = VaultClusterOptions { more, ..VaultClusterOptions::default() };
     let vault = Vault::start(test, plan.clone()).await.expect("it started once");
-    let (_fleet, agent) = enrol(&table(&vault).await).await;
+    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
     let (point, proof) = back_up(&agent).await;
     assert!(
         proof.starts_with("unproved intact, but not decrypted: Vault uses auto-unseal"),
@@ -293,13 +293,13 @@ async fn vault_with_auto_unseal_is_kept_unproved_comes_back_and_is_refused_when_
     assert_eq!(fresh.get("secret/first").await["is"], "there");
 
     service.call("POST", "auth/token/revoke", json!({"token": token})).await;
-    refused(&agent).await.assert_refused("200 and a cut body", Code::Unavailable, &["truncated"]);
+    failing_backup(&agent).await.assert_refused("200 and a cut body", Code::Unavailable, &["truncated"]);
     assert_findings(&agent, &["out-of-reach", "snapshot-spoilt"]).await;
 }
 
 #[tokio::test]
-async fn vault_that_is_waited_for_keeps_no_agent_from_stopping() {
-    let (nobody, fleet) = (tests::ports::Port::reserve(), Shared::fleet().await);
+async fn vault_that_is_unreachable_does_not_block_agent_shutdown() {
+    let (nobody, fleet) = (tests::ports::Port::reserve(), SharedFleet::fleet().await);
     let files = fleet.scratch("source");
     std::fs::write(files.join("token"), "any").expect("written");
     let table = format!(
@@ -307,9 +307,9 @@ async fn vault_that_is_waited_for_keeps_no_agent_from_stopping() {
         nobody.address(),
         files.join("token")
     );
-    let mut agent = Agent::enrol_with(&fleet, fleet.cluster(), &files, &table).await;
+    let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &files, &table).await;
     let stopping = async {
-        tests::wait::until_so("it waits", async || {
+        tests::wait::until_true("it waits", async || {
             agent.log().text().contains("source is not ready")
         })
         .await;
@@ -317,7 +317,7 @@ async fn vault_that_is_waited_for_keeps_no_agent_from_stopping() {
         rustix::process::kill_process(id.expect("a process"), rustix::process::Signal::TERM)
             .expect("sent");
     };
-    assert_ne!(futures::future::join(refused(&agent), stopping).await.0.exit, 0);
-    assert!(tests::until("it has stopped", async || agent.ended()).await.success());
+    assert_ne!(futures::future::join(failing_backup(&agent), stopping).await.0.exit, 0);
+    assert!(tests::until("it has stopped", async || agent.exit_status()).await.success());
     assert!(!agent.log().text().contains("panicked"), "{}", agent.log().tail());
 }

@@ -9,8 +9,8 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::Cli;
 use tests::binary::workspace;
-use tests::cli::Done;
-use tests::vault::made;
+use tests::cli::CliOutput;
+use tests::vault::synthetic;
 
 /// Returns the fixture directory and, if it is available, the directory of real data.
 pub(crate) fn data_sets(test: &str, product: &str) -> Vec<PathBuf> {
@@ -29,24 +29,24 @@ fn each(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().expect("an object").iter()
 }
 
-async fn run_as(is_json: bool, directory: &Path, arguments: &[&str]) -> Done {
-    let cli = Cli::alone();
+async fn run_as(is_json: bool, directory: &Path, arguments: &[&str]) -> CliOutput {
+    let cli = Cli::without_operator();
     let mut command =
-        if is_json { cli.command(arguments) } else { cli.command_for_people(arguments) };
+        if is_json { cli.command(arguments) } else { cli.table_command(arguments) };
     command.current_dir(directory);
     Cli::finish(command).await
 }
 
-async fn run(directory: &Path, arguments: &[&str]) -> Done {
+async fn run(directory: &Path, arguments: &[&str]) -> CliOutput {
     run_as(true, directory, arguments).await
 }
 
-async fn shown(directory: &Path, arguments: &[&str]) -> String {
+async fn run_for_text(directory: &Path, arguments: &[&str]) -> String {
     run_as(false, directory, arguments).await.success().stdout
 }
 
 #[tokio::test]
-async fn vault_snapshot_files_give_every_version_that_the_api_gave() {
+async fn vault_snapshot_files_match_api_for_every_version() {
     let mut versions = 0;
     for set in data_sets("vault_snapshot_files_*", "vault") {
         for (file, expected) in each(&read(&set.join("expected.json"))) {
@@ -103,7 +103,7 @@ async fn vault_snapshot_files_give_every_version_that_the_api_gave() {
 }
 
 #[tokio::test]
-async fn vault_snapshot_files_say_what_would_open_them() {
+async fn vault_snapshot_files_report_required_keys() {
     for set in data_sets("vault_snapshot_files_*", "vault") {
         let verified = async |file| run(&set, &["vault", "verify", file]).await.success().json();
         let (first, rekeyed) = (verified("one-term.snap").await, verified("rekeyed.snap").await);
@@ -169,7 +169,7 @@ async fn vault_snapshot_files_say_what_would_open_them() {
 }
 
 #[tokio::test]
-async fn vault_snapshot_files_are_compared_and_values_shown_only_when_asked_for() {
+async fn vault_snapshot_files_diff_hides_values_by_default() {
     for set in data_sets("vault_snapshot_files_*", "vault") {
         let diff = [
             "vault",
@@ -182,7 +182,7 @@ async fn vault_snapshot_files_are_compared_and_values_shown_only_when_asked_for(
             "shares-2.json",
         ];
         assert_eq!(
-            shown(&set, &diff).await,
+            run_for_text(&set, &diff).await,
             "+ secret/after-rotate (versions 1)\n~ secret/app/db (versions 1-3 -> 1-4)\n    ~ password\n\
              secrets: 1 added, 0 removed, 1 changed\nVault was rekeyed: the newer snapshot requires different unseal keys\n"
         );
@@ -202,13 +202,13 @@ async fn vault_snapshot_files_are_compared_and_values_shown_only_when_asked_for(
             "--keys",
             "shares-2.json",
         ];
-        let password = shown(&set, &get).await;
+        let password = run_for_text(&set, &get).await;
         assert!(
-            shown(&set, &[&diff[..], &["--show-values"]].concat())
+            run_for_text(&set, &[&diff[..], &["--show-values"]].concat())
                 .await
                 .contains(&format!("-3 -> {password}\n"))
         );
-        let listed = shown(&set, &["vault", "ls", "rekeyed.snap", "--keys", "shares-2.json"]).await;
+        let listed = run_for_text(&set, &["vault", "ls", "rekeyed.snap", "--keys", "shares-2.json"]).await;
         assert!(
             listed.contains("2 items")
                 && listed.contains("1 deleted")
@@ -223,32 +223,32 @@ async fn vault_snapshot_files_are_compared_and_values_shown_only_when_asked_for(
 }
 
 #[tokio::test]
-async fn vault_files_in_the_layout_of_openbao_open_with_their_namespaces() {
+async fn vault_files_from_openbao_decrypt_with_namespaces() {
     let directory = tempfile::tempdir().expect("a directory can be made");
-    let mount = |path, uuid, namespace| made::mount(path, uuid, namespace).to_string();
+    let mount = |path, uuid, namespace| synthetic::mount(path, uuid, namespace).to_string();
     let open = vec![
-        made::sealed("core/mounts/m1", mount("secret/", "m1", "root")),
-        made::sealed(
+        synthetic::barrier_record("core/mounts/m1", mount("secret/", "m1", "root")),
+        synthetic::barrier_record(
             "core/namespaces/u1",
             json!({"id": "Ab1", "uuid": "u1", "path": "team/"}).to_string(),
         ),
-        made::sealed("logical/m1/db", r#"{"of":"root"}"#),
-        made::sealed("namespaces/u1/core/mounts/m2", mount("secret/", "m2", "Ab1")),
-        made::sealed("namespaces/u1/logical/m2/core/keyring", r#"{"of":"team"}"#),
+        synthetic::barrier_record("logical/m1/db", r#"{"of":"root"}"#),
+        synthetic::barrier_record("namespaces/u1/core/mounts/m2", mount("secret/", "m2", "Ab1")),
+        synthetic::barrier_record("namespaces/u1/logical/m2/core/keyring", r#"{"of":"team"}"#),
     ];
     let apart = vec![
-        made::clear("namespaces/u2/core/seal-config", b"{}".to_vec()),
-        made::clear("namespaces/u2/logical/m3/db", [&[0, 0, 0, 1, 2][..], &[7; 40]].concat()),
+        synthetic::plaintext_record("namespaces/u2/core/seal-config", b"{}".to_vec()),
+        synthetic::plaintext_record("namespaces/u2/logical/m3/db", [&[0, 0, 0, 1, 2][..], &[7; 40]].concat()),
     ];
     // An entry that was encrypted for a different path.
-    let moved = made::sealed("logical/m1/dc", "{}");
+    let moved = synthetic::barrier_record("logical/m1/dc", "{}");
     let at = moved.windows(2).position(|pair| pair == b"dc").expect("its name");
     let moved = vec![[&moved[..at], b"dd", &moved[at + 2..]].concat()];
     for (name, more) in [("open.snap", vec![]), ("apart.snap", apart), ("moved.snap", moved)] {
-        std::fs::write(directory.path().join(name), made::archive([open.clone(), more].concat()))
+        std::fs::write(directory.path().join(name), synthetic::archive([open.clone(), more].concat()))
             .expect("written");
     }
-    std::fs::write(directory.path().join("key"), hex::encode(made::UNSEAL_KEY)).expect("written");
+    std::fs::write(directory.path().join("key"), hex::encode(synthetic::UNSEAL_KEY)).expect("written");
     let run = async |arguments: &[&str]| {
         run(directory.path(), &[&["vault"], arguments, &["--keys", "key"]].concat()).await
     };
@@ -265,7 +265,7 @@ async fn vault_files_in_the_layout_of_openbao_open_with_their_namespaces() {
 }
 
 #[tokio::test]
-async fn consul_snapshot_files_give_every_key_that_the_api_gave() {
+async fn consul_snapshot_files_match_api_for_every_key() {
     for set in data_sets("consul_snapshot_files_*", "consul") {
         for (file, expected) in each(&read(&set.join("expected.json"))) {
             let listed = run(&set, &["consul", "list", file]).await.success().json();
@@ -279,8 +279,8 @@ async fn consul_snapshot_files_give_every_key_that_the_api_gave() {
             for (name, key) in each(&expected["kv"]) {
                 let got = run(&set, &["consul", "get", file, name]).await.success().json();
                 each(key).for_each(|(field, value)| assert_eq!(got[field], *value, "{name}"));
-                let raw = Cli::alone()
-                    .command_for_people(&["consul", "get", file, name])
+                let raw = Cli::without_operator()
+                    .table_command(&["consul", "get", file, name])
                     .current_dir(&set)
                     .output();
                 assert_eq!(

@@ -10,13 +10,13 @@ use futures::future::{Either, select};
 use proto_types::Code;
 use serde_json::{Map, Value, json};
 use tests::consul::Consul;
-use tests::vault::stub::{Stub, these};
-use tests::vault::{Plan, SAMPLE_POLICY, Vault};
-use tests::wait::until_so;
+use tests::vault::stub::{VaultStub, fixed_snapshot};
+use tests::vault::{VaultClusterOptions, SAMPLE_POLICY, Vault};
+use tests::wait::until_true;
 use tests::{Agent, Cli, KubeServer, Runbook};
 
 use crate::vault::{
-    assert_findings, back_up, enrol, item, outcome, proved, refused, restore, show, text,
+    assert_findings, back_up, enroll_agent, item, outcome, back_up_complete, failing_backup, restore, show, text,
 };
 
 const PREFIX: &str = "k8s.kubevault.com.demo.vault";
@@ -38,7 +38,7 @@ async fn cluster(test: &str) -> Option<KubeServer> {
             "group": group, "scope": "Namespaced", "names": {"plural": plural, "kind": kind},
             "versions": [{"name": version, "served": true, "storage": true, "schema": schema}]}});
         server.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
-        until_so("the kind is served", async || {
+        until_true("the kind is served", async || {
             server.has(&format!("/apis/{group}/{version}/{plural}")).await
         })
         .await;
@@ -128,8 +128,8 @@ async fn put_all(server: &KubeServer, vault: &Vault, url: &str) {
 }
 
 /// Returns the unseal keys stored under `prefix` in the unsealer's Secret.
-async fn unsealers(server: &KubeServer, prefix: &str) -> Vec<String> {
-    let secret = server.ask("GET", KEYS, None).await.unwrap_or_default();
+async fn stored_unseal_keys(server: &KubeServer, prefix: &str) -> Vec<String> {
+    let secret = server.request("GET", KEYS, None).await.unwrap_or_default();
     let key = |number| {
         BASE64_STANDARD
             .decode(secret["data"][format!("{prefix}-unseal-key-{number}")].as_str()?)
@@ -146,13 +146,13 @@ fn source(server: &KubeServer, more: &str) -> String {
 }
 
 #[tokio::test]
-async fn kubevault_needs_its_app_binding_alone_and_gets_older_keys_back_with_an_older_state() {
+async fn kubevault_needs_its_app_binding_alone_and_restores_keys() {
     let test = "kubevault_needs_its_app_binding_alone_*";
     let Some(server) = cluster(test).await else { return };
-    let Some(mut vault) = Vault::start(test, Plan::default()).await else { return };
+    let Some(mut vault) = Vault::start(test, VaultClusterOptions::default()).await else { return };
     put_all(&server, &vault, &vault.address(0)).await;
     let admin = server.kubeconfig("admin");
-    let found = Cli::alone().json(&["source", "discover", "--kubeconfig", text(&admin)]).await;
+    let found = Cli::without_operator().json(&["source", "discover", "--kubeconfig", text(&admin)]).await;
     let pasted = found["applications"][0]["config"].as_str().expect("a table");
     assert_eq!(
         pasted,
@@ -169,8 +169,8 @@ async fn kubevault_needs_its_app_binding_alone_and_gets_older_keys_back_with_an_
     let of_objects = format!(
         "[[sources]]\nkind = \"kubernetes\"\nname = \"a-cluster\"\nkubeconfig = {own:?}\non_change = false\ninclude = [\"core/Secret/demo/*\"]\n"
     );
-    let (_fleet, agent) = enrol(&(of_objects + pasted)).await;
-    refused(&agent).await.assert_refused(
+    let (_fleet, agent) = enroll_agent(&(of_objects + pasted)).await;
+    failing_backup(&agent).await.assert_refused(
         "without rights",
         Code::PermissionDenied,
         &["appbindings (demo/vault)"],
@@ -203,8 +203,8 @@ async fn kubevault_needs_its_app_binding_alone_and_gets_older_keys_back_with_an_
     for object in printed {
         put(&server, object).await;
     }
-    until_so("the rights count", async || agent.try_backup().await.exit == 0).await;
-    let point = proved(&agent).await;
+    until_true("the rights count", async || agent.try_backup().await.exit == 0).await;
+    let point = back_up_complete(&agent).await;
     assert_findings(&agent, &["vault-cannot-restore", "vault-wipe-out"]).await;
     let shown = show(&agent, point).await;
     let is_key = |path| item(&shown, path)["secret"].clone();
@@ -217,7 +217,7 @@ async fn kubevault_needs_its_app_binding_alone_and_gets_older_keys_back_with_an_
     let older = vault.rekey().await;
     put(&server, &unseal_secret(&vault.keys, &vault.root)).await;
     vault.put("secret/first", json!({"is": "newer"})).await;
-    proved(&agent).await;
+    back_up_complete(&agent).await;
     let back = ["--to-vault", "--kubeconfig", text(&admin), "--on-conflict", "overwrite"];
     vault.tap.refuse_restores(true);
     restore(&agent, point, &back).await.assert_refused(
@@ -225,12 +225,12 @@ async fn kubevault_needs_its_app_binding_alone_and_gets_older_keys_back_with_an_
         Code::Unavailable,
         &["previous keys were restored"],
     );
-    assert_eq!(unsealers(&server, PREFIX).await, vault.keys);
+    assert_eq!(stored_unseal_keys(&server, PREFIX).await, vault.keys);
     vault.tap.refuse_restores(false);
     let report = restore(&agent, point, &back).await.success().json();
     assert_eq!(outcome(&report, "the Secret demo/vault-keys"), "overwritten");
     assert!(server.get(KEYS).await["data"]["other"].is_string());
-    vault.keys = unsealers(&server, PREFIX).await;
+    vault.keys = stored_unseal_keys(&server, PREFIX).await;
     assert_eq!(vault.keys, older);
     vault.kill(0);
     vault.start_node(0).await;
@@ -239,7 +239,7 @@ async fn kubevault_needs_its_app_binding_alone_and_gets_older_keys_back_with_an_
 }
 
 #[tokio::test]
-async fn kubevault_objects_as_they_are_give_a_proved_point_or_a_finding() {
+async fn kubevault_objects_yield_complete_backup_or_finding() {
     let test = "kubevault_objects_as_they_are_*";
     let Some(server) = cluster(test).await else { return };
     let set = crate::vault_files::data_sets(test, "vault").pop().expect("one at least");
@@ -265,9 +265,9 @@ async fn kubevault_objects_as_they_are_give_a_proved_point_or_a_finding() {
     }
     // Override the address, because the Service's address is not reachable outside the cluster.
     let stub =
-        Stub::start(these(std::fs::read(set.join("one-term.snap")).expect("a snapshot"))).await;
+        VaultStub::start(fixed_snapshot(std::fs::read(set.join("one-term.snap")).expect("a snapshot"))).await;
     let (_fleet, agent) =
-        enrol(&source(&server, &format!("address = {:?}\nwait_seconds = 2\n", stub.address())))
+        enroll_agent(&source(&server, &format!("address = {:?}\nwait_seconds = 2\n", stub.address())))
             .await;
     server.delete(KEYS).await;
     assert!(
@@ -276,13 +276,13 @@ async fn kubevault_objects_as_they_are_give_a_proved_point_or_a_finding() {
     assert_findings(&agent, &["vault-keys-at-risk", "vault-keys-out-of-reach"]).await;
     put(&server, &objects[3]).await;
     assert_eq!(
-        item(&show(&agent, proved(&agent).await).await, "secret/app/db")["about"],
+        item(&show(&agent, back_up_complete(&agent).await).await, "secret/app/db")["about"],
         "secret, versions 1-3"
     );
     assert_findings(&agent, &["vault-wipe-out"]).await;
 
     put(&server, &vault_server(&json!({"raft": {}}), "Critical")).await;
-    proved(&agent).await;
+    back_up_complete(&agent).await;
     assert_findings(&agent, &["not-ready", "vault-wipe-out"]).await;
     assert!(agent.log().text().contains("VaultServer vault is Critical, not Ready"));
     put(&server, &objects[0]).await;
@@ -299,9 +299,9 @@ async fn kubevault_objects_as_they_are_give_a_proved_point_or_a_finding() {
         ("deploymentMode", "RemoteRelay", "vault-relay"),
     ] {
         put(&server, &changed(key, value.into())).await;
-        refused(&agent).await.assert_refused(value, Code::InvalidConfig, &[value]);
+        failing_backup(&agent).await.assert_refused(value, Code::InvalidConfig, &[value]);
         assert_findings(&agent, &["out-of-reach", finding]).await;
-        let found = Cli::alone()
+        let found = Cli::without_operator()
             .json(&["source", "discover", "--kubeconfig", text(&server.kubeconfig("admin"))])
             .await;
         assert!(
@@ -319,12 +319,12 @@ async fn kubevault_objects_as_they_are_give_a_proved_point_or_a_finding() {
         &object("appcatalog.appscode.com/v1alpha1", "AppBinding", "vault", json!({"spec": spec})),
     )
     .await;
-    proved(&agent).await;
+    back_up_complete(&agent).await;
     assert_findings(&agent, &[]).await;
 }
 
 #[tokio::test]
-async fn kubevault_with_consul_as_backend_keeps_consuls_snapshot_with_vaults_keys() {
+async fn kubevault_with_consul_as_backend_stores_snapshot_and_keys() {
     let test = "kubevault_with_consul_as_backend_*";
     let Some(server) = cluster(test).await else { return };
     let Some(consul) = Consul::start(test, true).await else { return };
@@ -334,7 +334,7 @@ async fn kubevault_with_consul_as_backend_keeps_consuls_snapshot_with_vaults_key
         consul.root
     );
     let Some(mut vault) =
-        Vault::start(test, Plan { storage: Some(storage), ..Plan::default() }).await
+        Vault::start(test, VaultClusterOptions { storage: Some(storage), ..VaultClusterOptions::default() }).await
     else {
         return;
     };
@@ -349,13 +349,13 @@ async fn kubevault_with_consul_as_backend_keeps_consuls_snapshot_with_vaults_key
     ] {
         put(&server, &object).await;
     }
-    let (fleet, agent) = enrol(&source(&server, "")).await;
-    let point = proved(&agent).await;
+    let (fleet, agent) = enroll_agent(&source(&server, "")).await;
+    let point = back_up_complete(&agent).await;
     let out = fleet.scratch("out");
     restore(&agent, point, &["--to", text(&out)]).await.success();
     let [file, keys] = ["consul.snap", "keys.json"].map(|name| out.join(name));
     assert_eq!(
-        Cli::alone()
+        Cli::without_operator()
             .json(&["vault", "get", text(&file), "secret/first", "--keys", text(&keys)])
             .await["is"],
         "there"
@@ -378,18 +378,18 @@ async fn kubevault_with_consul_as_backend_keeps_consuls_snapshot_with_vaults_key
     consul.call("DELETE", "kv/of?recurse", "").await;
     restore(&agent, point, &["--to-consul", "--on-conflict", "overwrite"]).await.success();
     vault.start_node(0).await;
-    assert_eq!(vault.standing(0).await.expect("it answers")["initialized"], true);
-    vault.give(0, &vault.keys[..3]).await;
-    assert_eq!(vault.standing(0).await.expect("it answers")["sealed"], false);
+    assert_eq!(vault.seal_status(0).await.expect("it answers")["initialized"], true);
+    vault.submit_unseal_keys(0, &vault.keys[..3]).await;
+    assert_eq!(vault.seal_status(0).await.expect("it answers")["sealed"], false);
 }
 
 /// Emulates KubeVault's unsealer sidecar: submits the keys from the Secret to every sealed node.
-async fn unseal_on(server: &KubeServer, vault: &Vault, prefix: &str) {
+async fn run_unsealer(server: &KubeServer, vault: &Vault, prefix: &str) {
     loop {
         for node in 0..3 {
-            let standing = vault.standing(node).await.unwrap_or_default();
+            let standing = vault.seal_status(node).await.unwrap_or_default();
             if standing["initialized"] == true && standing["sealed"] == true {
-                vault.give(node, &unsealers(server, prefix).await).await;
+                vault.submit_unseal_keys(node, &stored_unseal_keys(server, prefix).await).await;
             }
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -400,17 +400,17 @@ async fn unseal_on(server: &KubeServer, vault: &Vault, prefix: &str) {
 async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
     let test = "operations_vault_lost_*";
     let Some(server) = cluster(test).await else { return };
-    let Some(lost) = Vault::start(test, Plan { nodes: 2, ..Plan::default() }).await else { return };
+    let Some(lost) = Vault::start(test, VaultClusterOptions { nodes: 2, ..VaultClusterOptions::default() }).await else { return };
     // A Service may route to a standby node.
     put_all(&server, &lost, &lost.address(1 - lost.leader().await)).await;
-    let (fleet, agent): (_, Agent) = enrol(&source(&server, "")).await;
-    let (point, root, keys) = (proved(&agent).await, lost.root.clone(), lost.keys.clone());
+    let (fleet, agent): (_, Agent) = enroll_agent(&source(&server, "")).await;
+    let (point, root, keys) = (back_up_complete(&agent).await, lost.root.clone(), lost.keys.clone());
     drop(lost);
     server.delete(KEYS).await;
 
     // In a new cluster, the keys have a different prefix.
     let (prefix, plan) =
-        ("k8s.new-uid.demo.vault", Plan { nodes: 3, retries_join: true, ..Plan::default() });
+        ("k8s.new-uid.demo.vault", VaultClusterOptions { nodes: 3, retries_join: true, ..VaultClusterOptions::default() });
     let mut fresh = Vault::empty(test, plan).await.expect("it started once");
     put(&server, &binding(&fresh.address(0), prefix, "raft")).await;
     let (kek, admin, safety) = (agent.kek(), server.kubeconfig("admin"), fleet.scratch("safety"));
@@ -428,7 +428,7 @@ async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
     assert!(page.run(&variables).await.contains(" complete"));
     assert!(page.run(&variables).await.contains("2 to create"));
     let printed =
-        match select(Box::pin(page.run(&variables)), Box::pin(unseal_on(&server, &fresh, prefix)))
+        match select(Box::pin(page.run(&variables)), Box::pin(run_unsealer(&server, &fresh, prefix)))
             .await
         {
             Either::Left((printed, _)) => printed,
@@ -438,12 +438,12 @@ async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
     let printed = page.run(&variables).await;
     assert!(printed.contains("0 of the secrets and mounts"), "{printed}");
     page.finish();
-    assert_eq!(unsealers(&server, prefix).await, keys);
+    assert_eq!(stored_unseal_keys(&server, prefix).await, keys);
 
     // The restored three-node Vault survives the loss of its leader, and the keys in the Secret
     // unseal that node again.
     (fresh.root, fresh.keys) = (root, keys);
-    fresh.all_vote().await;
+    fresh.wait_for_all_voters().await;
     let leader = fresh.leader().await;
     fresh.kill(leader);
     assert_eq!(fresh.get("secret/first").await["is"], "there");

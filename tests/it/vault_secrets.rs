@@ -2,16 +2,16 @@
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::vault::{Plan, Vault};
+use tests::vault::{VaultClusterOptions, Vault};
 
-use crate::vault::{enrol, open, outcome, proved, restore, table, text};
+use crate::vault::{enroll_agent, run_with_kek, outcome, back_up_complete, restore, table, text};
 
 #[tokio::test]
-async fn vault_secrets_come_back_one_by_one_and_nothing_else_is_touched() {
-    let Some(vault) = Vault::start("vault_secrets_come_back_*", Plan::default()).await else {
+async fn vault_secrets_restore_individually_without_touching_others() {
+    let Some(vault) = Vault::start("vault_secrets_come_back_*", VaultClusterOptions::default()).await else {
         return;
     };
-    let (_fleet, agent) = enrol(&table(&vault).await).await;
+    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
     for number in 1..=4 {
         vault.put("secret/shop/db", json!({"password": format!("hunter-{number}")})).await;
     }
@@ -35,7 +35,7 @@ async fn vault_secrets_come_back_one_by_one_and_nothing_else_is_touched() {
     }
     vault.call("DELETE", "secret/data/shop/gone", Value::Null).await;
     vault.call("POST", "secret/config", json!({"max_versions": 30})).await;
-    let point = proved(&agent).await;
+    let point = back_up_complete(&agent).await;
     let into = async |arguments: &[&str]| {
         restore(&agent, point, &[&["--to-vault"], arguments].concat()).await
     };
@@ -89,7 +89,7 @@ async fn vault_secrets_come_back_one_by_one_and_nothing_else_is_touched() {
 
     let safety = report["report"]["safety_file"].as_str().expect("a safety file");
     let directory = agent.directory().join("safety");
-    let looked = open(
+    let looked = run_with_kek(
         &agent,
         &["restore", "--from", safety, "--to", text(&directory.join("out")), "--diff"],
     )
@@ -100,7 +100,7 @@ async fn vault_secrets_come_back_one_by_one_and_nothing_else_is_touched() {
             && !looked.stdout.contains("hunter")
             && !looked.stdout.contains(&vault.root)
     );
-    open(
+    run_with_kek(
         &agent,
         &[
             "restore",
@@ -173,22 +173,22 @@ async fn vault_secrets_come_back_one_by_one_and_nothing_else_is_touched() {
 }
 
 #[tokio::test]
-async fn vault_secrets_that_somebody_writes_after_the_plan_stay_theirs() {
-    let Some(vault) = Vault::start("vault_secrets_that_somebody_writes_*", Plan::default()).await
+async fn vault_secrets_written_after_planning_are_not_overwritten() {
+    let Some(vault) = Vault::start("vault_secrets_that_somebody_writes_*", VaultClusterOptions::default()).await
     else {
         return;
     };
-    let (_fleet, agent) = enrol(&table(&vault).await).await;
+    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
     let paths = ["secret/first", "legacy/first"];
     vault.put(paths[1], json!({"is": "there"})).await;
-    let point = proved(&agent).await;
+    let point = back_up_complete(&agent).await;
     for (path, in_api) in paths.into_iter().zip(["secret/data/first", "legacy/first"]) {
         vault.put(path, json!({"is": "newer"})).await;
-        let read = vault.tap.next_read(in_api);
+        let read = vault.tap.intercept_read(in_api);
         let writing = async {
             let flowing = read.await.expect("the plan reads it");
             vault.put(path, json!({"is": "newest"})).await;
-            flowing.pass().await;
+            flowing.forward_all().await;
         };
         let arguments = ["--to-vault", "--include", path, "--on-conflict", "overwrite"];
         let (done, ()) = futures::future::join(restore(&agent, point, &arguments), writing).await;
@@ -198,9 +198,9 @@ async fn vault_secrets_that_somebody_writes_after_the_plan_stay_theirs() {
 }
 
 #[tokio::test]
-async fn vault_secrets_keep_their_versions_settings_and_numbers_or_the_restore_says_that_not() {
-    let Some(vault) = Vault::start("vault_secrets_keep_*", Plan::default()).await else { return };
-    let (fleet, agent) = enrol(&table(&vault).await).await;
+async fn vault_secrets_keep_versions_and_settings_or_report_loss() {
+    let Some(vault) = Vault::start("vault_secrets_keep_*", VaultClusterOptions::default()).await else { return };
+    let (fleet, agent) = enroll_agent(&table(&vault).await).await;
     let metadata = async |path: &str| {
         vault.call("GET", &format!("secret/metadata/{path}"), Value::Null).await["data"].take()
     };
@@ -219,7 +219,7 @@ async fn vault_secrets_keep_their_versions_settings_and_numbers_or_the_restore_s
     for number in 1..=3 {
         vault.put("secret/app/db", json!({"is": number})).await;
     }
-    let point = proved(&agent).await;
+    let point = back_up_complete(&agent).await;
     let into = async |arguments: &[&str]| {
         restore(&agent, point, &[&["--to-vault"], arguments].concat()).await
     };
@@ -233,7 +233,7 @@ async fn vault_secrets_keep_their_versions_settings_and_numbers_or_the_restore_s
         vault.call("DELETE", &format!("secret/metadata/{path}"), Value::Null).await;
     }
     vault.put("secret/app/db", json!({"is": "newer"})).await;
-    let history = open(&agent, &["backup", "history", "secret/app", "--cluster", &agent.cluster])
+    let history = run_with_kek(&agent, &["backup", "history", "secret/app", "--cluster", &agent.cluster])
         .await
         .success();
     assert!(

@@ -4,26 +4,26 @@
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::Agent;
-use tests::cli::Done;
-use tests::vault::{Plan, SAMPLE_POLICY, VERSIONS, Vault};
+use tests::cli::CliOutput;
+use tests::vault::{VaultClusterOptions, SAMPLE_POLICY, VERSIONS, Vault};
 
-use crate::vault::{enrol, open, outcome, proved, restore, table, text};
+use crate::vault::{enroll_agent, run_with_kek, outcome, back_up_complete, restore, table, text};
 
-async fn overwrite(agent: &Agent, point: u64, more: &[&str]) -> Done {
+async fn overwrite(agent: &Agent, point: u64, more: &[&str]) -> CliOutput {
     restore(agent, point, &[&["--to-vault", "--on-conflict", "overwrite"], more].concat()).await
 }
 
-fn sent(vault: &Vault) -> Vec<String> {
+fn write_requests(vault: &Vault) -> Vec<String> {
     vault.tap.calls().into_iter().filter(|call| !call.starts_with("GET")).collect()
 }
 
 #[tokio::test]
-async fn vault_state_goes_back_without_force_and_an_older_generation_only_with_its_keys() {
-    let Some(mut vault) = Vault::start("vault_state_goes_back_*", Plan::default()).await else {
+async fn vault_state_restore_forces_only_for_older_keys() {
+    let Some(mut vault) = Vault::start("vault_state_goes_back_*", VaultClusterOptions::default()).await else {
         return;
     };
-    let (_fleet, agent) = enrol(&table(&vault).await).await;
-    let point = proved(&agent).await;
+    let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
+    let point = back_up_complete(&agent).await;
     vault.put("secret/first", json!({"is": "newer"})).await;
     vault.put("legacy/later", json!({"is": "there"})).await;
 
@@ -43,7 +43,7 @@ async fn vault_state_goes_back_without_force_and_an_older_generation_only_with_i
         Code::PermissionDenied,
         &["`update`"],
     );
-    assert_eq!(sent(&vault), [""; 0]);
+    assert_eq!(write_requests(&vault), [""; 0]);
 
     // Restore with the token that took the backup.
     let report = overwrite(&agent, point, &["--vault-token-file", text(&vault.path("token"))])
@@ -54,14 +54,14 @@ async fn vault_state_goes_back_without_force_and_an_older_generation_only_with_i
         (outcome(&report, "vault.snap"), &report["report"]["forced"]),
         ("overwritten", &json!(false))
     );
-    assert_eq!(sent(&vault), ["POST snapshot"]);
+    assert_eq!(write_requests(&vault), ["POST snapshot"]);
     // The state is visible immediately, because the restore waits for it.
     let (status, _) =
-        vault.ask(0, "GET", "legacy/later", &vault.root, &Value::Null).await.expect("it serves");
+        vault.request(0, "GET", "legacy/later", &vault.root, &Value::Null).await.expect("it serves");
     assert_eq!(status, 404);
     let safety = report["report"]["safety_file"].as_str().expect("a safety file");
     let directory = agent.directory().join("safety");
-    open(
+    run_with_kek(
         &agent,
         &[
             "restore",
@@ -79,7 +79,7 @@ async fn vault_state_goes_back_without_force_and_an_older_generation_only_with_i
     assert_eq!(vault.get("legacy/later").await["is"], "there");
 
     let older = vault.rekey().await;
-    let _ = sent(&vault);
+    let _ = write_requests(&vault);
     overwrite(&agent, point, &[]).await.assert_refused(
         "keys that go nowhere",
         Code::KeyMissing,
@@ -92,7 +92,7 @@ async fn vault_state_goes_back_without_force_and_an_older_generation_only_with_i
         overwrite(&agent, point, &["--keys-to", text(&file)]).await.success().json()["report"]["forced"],
         true
     );
-    assert_eq!(sent(&vault), ["POST snapshot-force"]);
+    assert_eq!(write_requests(&vault), ["POST snapshot-force"]);
     let written: Value =
         serde_json::from_slice(&std::fs::read(&file).expect("keys")).expect("JSON");
     assert_eq!(written["unseal_keys_hex"], json!(older));
@@ -106,15 +106,15 @@ async fn vault_state_goes_back_without_force_and_an_older_generation_only_with_i
 }
 
 #[tokio::test]
-async fn vault_state_goes_into_another_vault_only_when_told_and_into_an_empty_one_by_one_command() {
+async fn vault_state_restore_needs_flag_only_for_other_vault() {
     let test = "vault_state_goes_into_another_*";
     let Some(lost) =
-        Vault::start(test, Plan { version: Some(VERSIONS[2]), ..Plan::default() }).await
+        Vault::start(test, VaultClusterOptions { version: Some(VERSIONS[2]), ..VaultClusterOptions::default() }).await
     else {
         return;
     };
-    let (_fleet, agent) = enrol(&table(&lost).await).await;
-    let (point, root) = (proved(&agent).await, lost.root.clone());
+    let (_fleet, agent) = enroll_agent(&table(&lost).await).await;
+    let (point, root) = (back_up_complete(&agent).await, lost.root.clone());
     drop(lost);
     overwrite(&agent, point, &[]).await.assert_refused(
         "nobody is there",
@@ -123,8 +123,8 @@ async fn vault_state_goes_into_another_vault_only_when_told_and_into_an_empty_on
     );
 
     for (shares, threshold) in [(1, 1), (5, 3)] {
-        let mut other = Vault::empty(test, Plan::default()).await.expect("it started once");
-        other.initialise(shares, threshold).await;
+        let mut other = Vault::empty(test, VaultClusterOptions::default()).await.expect("it started once");
+        other.initialize(shares, threshold).await;
         let (address, keys) = (other.address(0), other.keys_file());
         let there = ["--vault-address", &address, "--vault-keys", text(&keys)];
         for more in [&[][..], &["--include", "secret/first"]] {
@@ -150,10 +150,10 @@ async fn vault_state_goes_into_another_vault_only_when_told_and_into_an_empty_on
 
     // These nodes do not join each other automatically.
     let mut fresh =
-        Vault::empty(test, Plan { nodes: 2, ..Plan::default() }).await.expect("it started once");
+        Vault::empty(test, VaultClusterOptions { nodes: 2, ..VaultClusterOptions::default() }).await.expect("it started once");
     let there = ["--to-vault", "--vault-address", &fresh.addresses().join(",")];
     restore(&agent, point, &[&there[..], &["--dry-run"]].concat()).await.success();
-    assert_eq!(fresh.standing(0).await.expect("it answers")["initialized"], false);
+    assert_eq!(fresh.seal_status(0).await.expect("it answers")["initialized"], false);
     fresh.tap.refuse_restores(true);
     restore(&agent, point, &there).await.assert_refused(
         "too slow",
@@ -161,7 +161,7 @@ async fn vault_state_goes_into_another_vault_only_when_told_and_into_an_empty_on
         &["http_read_timeout"],
     );
     // The second node has not joined a Vault whose keys are about to change.
-    assert_eq!(fresh.standing(1).await.expect("it answers")["initialized"], false);
+    assert_eq!(fresh.seal_status(1).await.expect("it answers")["initialized"], false);
     // The first node is now initialized, and the restart seals it again.
     fresh.tap.refuse_restores(false);
     fresh.kill(0);
@@ -170,7 +170,7 @@ async fn vault_state_goes_into_another_vault_only_when_told_and_into_an_empty_on
         outcome(&restore(&agent, point, &there).await.success().json(), "vault.snap"),
         "created"
     );
-    assert_eq!(fresh.standing(1).await.expect("it answers")["sealed"], false);
+    assert_eq!(fresh.seal_status(1).await.expect("it answers")["sealed"], false);
     fresh.root = root;
     assert_eq!(fresh.get("secret/first").await["is"], "there");
     let left = std::fs::read_dir(agent.directory().join("safety")).expect("listed").flatten();

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tests::cli::Cli;
-use tests::{Fleet, Shared};
+use tests::{Fleet, SharedFleet};
 
 /// Returns the `warnings` array of a JSON object, or an empty list if it is absent.
 pub(crate) fn warnings(object: &Value) -> Vec<String> {
@@ -11,7 +11,7 @@ pub(crate) fn warnings(object: &Value) -> Vec<String> {
 
 #[tokio::test]
 async fn warnings_reach_json_for_objects_lists_and_errors() {
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let cli = fleet.admin_cli();
     let key = "ef".repeat(32);
     let register = async |name: &str| {
@@ -37,7 +37,7 @@ async fn warnings_reach_json_for_objects_lists_and_errors() {
 
 #[tokio::test]
 async fn warnings_are_absent_for_comma_separated_labels() {
-    let fleet = Shared::fleet().await;
+    let fleet = SharedFleet::fleet().await;
     let (cli, name, key) = (fleet.admin_cli(), fleet.cluster(), "cd".repeat(32));
     let label = ["--label", "a=1,b=2,city=Berlin, Mitte"];
     let register = ["cluster", "register", name, "--signing-key", &key];
@@ -89,7 +89,7 @@ async fn warnings_name_policy_selectors_without_clusters() {
         }
     }
     // Without coordinators the file is still valid, but its selectors are unchecked.
-    let alone = Cli::of(&fleet.scratch("empty"));
+    let alone = Cli::with_operator_dir(&fleet.scratch("empty"));
     assert_eq!(warnings(&alone.json(&["policy", "check", path]).await).len(), 1);
     assert!(warnings(&alone.json(&["policy", "check", path, "--offline"]).await).is_empty());
 }

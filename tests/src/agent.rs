@@ -4,13 +4,13 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use proto::identity::{Party as Who, Role};
+use proto::identity::{Principal as Who, Role};
 use proto_types::ClusterId;
 use serde_json::Value;
 
-use crate::cli::{Cli, Done, forget_settings};
+use crate::cli::{Cli, CliOutput, clear_inherited_env};
 use crate::fleet::Fleet;
-use crate::logs::Log;
+use crate::logs::ServerLog;
 use crate::process::Process;
 use crate::wait::until;
 
@@ -45,46 +45,46 @@ fn admin_of(fleet: &Fleet, cluster: &str) -> Cli {
 impl Agent {
     /// Creates the keys, registers the cluster, writes the config and starts an agent that backs up
     /// `source`. Files that match the `keys` patterns go into the key bundle.
-    pub async fn enrol(fleet: &Fleet, cluster: &str, source: &Path, keys: &[&str]) -> Self {
+    pub async fn enroll(fleet: &Fleet, cluster: &str, source: &Path, keys: &[&str]) -> Self {
         let quoted: Vec<String> = keys.iter().map(|text| format!("{text:?}")).collect();
         let tables = format!(
             "[[sources]]\nkind = \"directory\"\npath = \"{}\"\nkeys = [{}]\n",
             source.display(),
             quoted.join(", ")
         );
-        Self::enrol_with(fleet, cluster, source, &tables).await
+        Self::enroll_with(fleet, cluster, source, &tables).await
     }
 
     /// Enrolls an agent with the given TOML source tables. `source` is one of their directories, or
     /// any path if there is none.
-    pub async fn enrol_with(fleet: &Fleet, cluster: &str, source: &Path, tables: &str) -> Self {
-        Self::enrol_by(admin_of(fleet, cluster), fleet, cluster, source, tables).await
+    pub async fn enroll_with(fleet: &Fleet, cluster: &str, source: &Path, tables: &str) -> Self {
+        Self::enroll_with_cli(admin_of(fleet, cluster), fleet, cluster, source, tables).await
     }
 
     /// Enrolls an agent with the given CLI. The agent runs the same binary as that CLI.
-    pub async fn enrol_by(
+    pub async fn enroll_with_cli(
         cli: Cli,
         fleet: &Fleet,
         cluster: &str,
         source: &Path,
         tables: &str,
     ) -> Self {
-        Self::enrol_as(cli, fleet, (cluster, &[]), source, tables).await
+        Self::enroll_as(cli, fleet, (cluster, &[]), source, tables).await
     }
 
     /// Enrolls an agent for a directory and gives its cluster `labels`, each in the form
     /// `KEY=VALUE`.
-    pub async fn enrol_labelled(
+    pub async fn enroll_labeled(
         fleet: &Fleet,
         cluster: &str,
         source: &Path,
         labels: &[&str],
     ) -> Self {
         let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
-        Self::enrol_as(admin_of(fleet, cluster), fleet, (cluster, labels), source, &tables).await
+        Self::enroll_as(admin_of(fleet, cluster), fleet, (cluster, labels), source, &tables).await
     }
 
-    async fn enrol_as(
+    async fn enroll_as(
         cli: Cli,
         fleet: &Fleet,
         (cluster, labels): (&str, &[&str]),
@@ -140,8 +140,8 @@ impl Agent {
     }
 
     /// Returns the agent's log.
-    pub fn log(&self) -> Log {
-        Log::at(&self.directory.join("log.json"))
+    pub fn log(&self) -> ServerLog {
+        ServerLog::at(&self.directory.join("log.json"))
     }
 
     /// Returns the path of the config file.
@@ -155,7 +155,7 @@ impl Agent {
         command
             .args(["--log", "json", "agent", "run", "--stop-with-stdin", "--config"])
             .arg(self.config());
-        forget_settings(&mut command);
+        clear_inherited_env(&mut command);
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command
     }
@@ -167,7 +167,7 @@ impl Agent {
 
     /// Creates a second installation for the same cluster, with the same keys and a config
     /// transformed by `change`. It is not started.
-    pub fn twin(&self, change: impl FnOnce(String) -> String) -> Self {
+    pub fn second_installation(&self, change: impl FnOnce(String) -> String) -> Self {
         let twin = self.copied();
         std::fs::remove_file(twin.directory.join("instance")).expect("an agent has one");
         let config = std::fs::read_to_string(self.config()).expect("a config");
@@ -179,7 +179,7 @@ impl Agent {
     /// started.
     pub fn copied(&self) -> Self {
         let directory = self.directory.with_extension("twin");
-        crate::points::copy_tree(&self.directory, &directory);
+        crate::crash_points::copy_tree(&self.directory, &directory);
         Self {
             cluster: self.cluster.clone(),
             id: self.id,
@@ -197,8 +197,8 @@ impl Agent {
     }
 
     /// Returns the exit status, or `None` if the agent has not exited.
-    pub fn ended(&mut self) -> Option<std::process::ExitStatus> {
-        self.process.as_mut().and_then(Process::ended)
+    pub fn exit_status(&mut self) -> Option<std::process::ExitStatus> {
+        self.process.as_mut().and_then(Process::exit_status)
     }
 
     /// Starts the agent and waits for its socket. Panics if the agent exits first.
@@ -208,8 +208,8 @@ impl Agent {
         let mut process = Process::start("agent", &mut command, &log_path);
         let socket = self.directory.join("agent.sock");
         until("the agent's socket answers", async || {
-            if let Some(status) = process.ended() {
-                panic!("the agent ended with {status}: {}", Log::at(&log_path).tail());
+            if let Some(status) = process.exit_status() {
+                panic!("the agent ended with {status}: {}", ServerLog::at(&log_path).tail());
             }
             std::os::unix::net::UnixStream::connect(&socket).ok().map(drop)
         })
@@ -246,7 +246,7 @@ impl Agent {
     }
 
     /// Requests a backup once and returns the result, whether or not it succeeds.
-    pub async fn try_backup(&self) -> Done {
+    pub async fn try_backup(&self) -> CliOutput {
         let config = self.config();
         let config = config.to_str().expect("test paths are UTF-8");
         self.cli.run(&["backup", "now", "--config", config]).await
@@ -254,7 +254,7 @@ impl Agent {
 
     /// Restores into `to` with this agent's cluster key. `which` holds extra arguments, such as
     /// `--at TIME` or `--point ID`.
-    pub async fn restore(&self, which: &[&str], to: &Path) -> Done {
+    pub async fn restore(&self, which: &[&str], to: &Path) -> CliOutput {
         let (kek, to) = (self.kek(), to.to_owned());
         let mut arguments = vec!["restore", "--cluster", &self.cluster];
         arguments.extend(which);

@@ -12,21 +12,21 @@ mod writers;
 
 use std::time::Instant;
 
-pub use check::{Canary, Found, Save, check};
-pub use plan::{Happening, Plan};
+pub use check::{Canary, SnapshotCanaries, SaveInterval, check};
+pub use plan::{CanaryFault, CanaryRoundPlan};
 
 use crate::fleet::Fleet;
 use crate::raw::RawCluster;
-use crate::sealed::Content;
-use round::Range;
-use writers::Writers;
+use crate::test_bundles::TestFileContent;
+use round::CanaryRoundSetup;
+use writers::CanaryWriters;
 
 /// Number of clusters that write continuously.
 const WRITERS: usize = 3;
 
 /// Options for a canary run.
 #[derive(Debug, Clone, Copy)]
-pub struct Options {
+pub struct CanaryOptions {
     /// Number of snapshots to save.
     pub snapshots: u32,
     /// Seed that determines the targets and timing of the faults.
@@ -41,7 +41,7 @@ pub struct Options {
 
 /// Results of a canary run.
 #[derive(Debug, Clone, Default)]
-pub struct Report {
+pub struct CanaryReport {
     /// Seed of the run.
     pub seed: u64,
     /// Number of files that `snapshot inspect` accepts.
@@ -61,22 +61,22 @@ pub struct Report {
 /// Saves a series of snapshots from three coordinator processes and checks each one.
 ///
 /// Panics if the coordinators cannot start or do not recover from a fault.
-pub async fn run(options: Options) -> Report {
+pub async fn run(options: CanaryOptions) -> CanaryReport {
     let mut fleet = Fleet::start().await;
     fill(&fleet, options.filler_bytes).await;
-    let mut writers = Writers::default();
+    let mut writers = CanaryWriters::default();
     for number in 1..=WRITERS {
         writers.begin(&fleet, &format!("writer-{number}")).await;
     }
-    let mut report = Report { seed: options.seed, ..Report::default() };
+    let mut report = CanaryReport { seed: options.seed, ..CanaryReport::default() };
     let mut found = Vec::new();
     for round in 0..options.snapshots {
         if options.only.is_some_and(|only| only != round) {
             continue;
         }
-        let plan = Plan::draw(options.seed, round);
+        let plan = CanaryRoundPlan::generate(options.seed, round);
         let began = Instant::now();
-        let range = Range { directory: fleet.scratch("canary"), filler: options.filler_bytes };
+        let range = CanaryRoundSetup { directory: fleet.scratch("canary"), filler: options.filler_bytes };
         let ended = round::run(&mut fleet, &writers, plan, &range).await;
         if options.tell {
             eprintln!("round {round}: {plan:?}: {ended} ({:.1} s)", began.elapsed().as_secs_f64());
@@ -96,16 +96,16 @@ pub async fn run(options: Options) -> Report {
     // Check again, now including the writes that were still unacknowledged when the file was first
     // inspected.
     for (round, (file, save)) in &found {
-        let wrong = in_short(check(file, save, &canaries));
+        let wrong = truncate_violations(check(file, save, &canaries));
         report.wrong.extend(wrong.iter().map(|what| format!("round {round}, at the end: {what}")));
     }
-    report.wrong.extend(writers::lost(&fleet, &canaries).await);
+    report.wrong.extend(writers::find_lost_writes(&fleet, &canaries).await);
     report
 }
 
 /// Keeps only the first few violations. A snapshot from the wrong point in time lacks many backups,
 /// and the rest add no information.
-fn in_short(mut wrong: Vec<String>) -> Vec<String> {
+fn truncate_violations(mut wrong: Vec<String>) -> Vec<String> {
     let rest = wrong.len().saturating_sub(3);
     wrong.truncate(3);
     if rest > 0 {
@@ -118,11 +118,11 @@ fn in_short(mut wrong: Vec<String>) -> Vec<String> {
 async fn fill(fleet: &Fleet, bytes: usize) {
     let mut harbour = RawCluster::register(fleet, "harbour").await;
     let mut random = fastrand::Rng::with_seed(11);
-    let contents: Vec<Content> = (0..4)
+    let contents: Vec<TestFileContent> = (0..4)
         .map(|number| {
             let mut noise = vec![0; bytes / 4];
             random.fill(&mut noise);
-            Content::file(&format!("file-{number}"), &noise)
+            TestFileContent::file(&format!("file-{number}"), &noise)
         })
         .collect();
     harbour.backup(&fleet.address(1), &contents).await;

@@ -22,7 +22,7 @@ pub struct Cli {
 
 /// Exit code and output of a finished command.
 #[derive(Debug, Clone)]
-pub struct Done {
+pub struct CliOutput {
     pub exit: i32,
     pub stdout: String,
     pub stderr: String,
@@ -30,7 +30,7 @@ pub struct Done {
 
 /// Prevents `command` from inheriting the test process's strongroom, Vault and Consul environment
 /// variables.
-pub fn forget_settings(command: &mut Command) {
+pub fn clear_inherited_env(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if ["STRONGROOM_", "VAULT_", "CONSUL_"]
             .iter()
@@ -43,17 +43,17 @@ pub fn forget_settings(command: &mut Command) {
 
 impl Cli {
     /// Creates a runner with no user directory.
-    pub const fn alone() -> Self {
+    pub const fn without_operator() -> Self {
         Self { operator: None, program: None }
     }
 
     /// Creates a runner for an existing user directory.
-    pub fn of(directory: &Path) -> Self {
+    pub fn with_operator_dir(directory: &Path) -> Self {
         Self { operator: Some(directory.to_owned()), program: None }
     }
 
     /// Returns a runner for the same user that runs a different build of the product.
-    pub fn by(&self, program: &Path) -> Self {
+    pub fn with_program(&self, program: &Path) -> Self {
         Self { program: Some(program.to_owned()), ..self.clone() }
     }
 
@@ -83,13 +83,13 @@ impl Cli {
     }
 
     /// Builds a command with human-readable table output.
-    pub fn command_for_people<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Command {
+    pub fn table_command<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Command {
         self.command_as("table", arguments)
     }
 
     fn command_as<S: AsRef<OsStr>>(&self, output: &str, arguments: &[S]) -> Command {
         let mut command = Command::new(self.program());
-        forget_settings(&mut command);
+        clear_inherited_env(&mut command);
         command.args(["--output", output]);
         if let Some(operator) = &self.operator {
             command.arg("--operator-dir").arg(operator);
@@ -100,12 +100,12 @@ impl Cli {
 
     /// Runs a CLI command with JSON output to completion. Panics on a timeout or if a signal
     /// terminates it.
-    pub async fn run<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Done {
+    pub async fn run<S: AsRef<OsStr>>(&self, arguments: &[S]) -> CliOutput {
         Self::finish(self.command(arguments)).await
     }
 
     /// Runs `command` to completion. Panics on a timeout or if a signal terminates it.
-    pub async fn finish(command: Command) -> Done {
+    pub async fn finish(command: Command) -> CliOutput {
         let shown = format!("{command:?}");
         let mut command = tokio::process::Command::from(command);
         command.stdin(std::process::Stdio::null()).kill_on_drop(true);
@@ -113,7 +113,7 @@ impl Cli {
             .await
             .unwrap_or_else(|_| panic!("does not end: {shown}"))
             .unwrap_or_else(|error| panic!("cannot run {shown}: {error}"));
-        Done {
+        CliOutput {
             exit: output.status.code().unwrap_or_else(|| panic!("{}: {shown}", output.status)),
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
             stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -126,7 +126,7 @@ impl Cli {
     }
 }
 
-impl Done {
+impl CliOutput {
     /// Asserts that the command succeeded, and returns `self`.
     #[track_caller]
     pub fn success(self) -> Self {
@@ -190,11 +190,11 @@ impl Done {
 
 /// Collects the failures of a table-driven test, to be asserted at the end.
 #[derive(Debug, Default)]
-pub struct Problems(Vec<String>);
+pub struct TableTestFailures(Vec<String>);
 
-impl Problems {
+impl TableTestFailures {
     /// Records the outcome of one row.
-    pub fn note(&mut self, row: Result<(), String>) {
+    pub fn record(&mut self, row: Result<(), String>) {
         self.0.extend(row.err());
     }
     /// Asserts that no row failed. The panic message lists all failures.

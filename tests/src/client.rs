@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use proto::channel::{Deadlines, lazy_channel};
+use proto::channel::{ChannelTimeouts, lazy_channel};
 use proto::env::{Env, TcpNet};
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::tls::{ClientTls, TlsFiles};
@@ -18,17 +18,17 @@ use proto_types::{FleetId, SessionId};
 use tonic::transport::Channel;
 
 /// A principal that calls coordinators, with a session for writes.
-pub struct Party {
+pub struct TestPrincipal {
     tls: ClientTls,
     files: Option<TlsFiles>,
     session: SessionId,
     sequence: AtomicU64,
 }
 
-impl Party {
+impl TestPrincipal {
     /// Creates a principal from a certificate. Panics if the files are not a strongroom
     /// certificate.
-    pub fn with(files: &TlsFiles) -> Self {
+    pub fn from_files(files: &TlsFiles) -> Self {
         proto::tls::install_crypto_provider();
         let material = files.load().expect("a test's certificate can be read");
         Self::new(material.client(), Some(files.clone()))
@@ -68,7 +68,7 @@ impl Party {
 
     /// Returns a channel to one coordinator.
     pub fn channel(&self, address: &str) -> Channel {
-        lazy_channel(Arc::new(TcpNet), address, self.tls.clone(), Deadlines::default())
+        lazy_channel(Arc::new(TcpNet), address, self.tls.clone(), ChannelTimeouts::default())
     }
 
     /// Returns a new write ID.
@@ -96,7 +96,7 @@ impl Party {
 
     /// Returns the production client for all of `addresses`, which retries. Panics if the principal
     /// has no certificate.
-    pub fn everywhere(&self, addresses: Vec<String>) -> Arc<FleetClient> {
+    pub fn retrying_client(&self, addresses: Vec<String>) -> Arc<FleetClient> {
         let tls = self.files().load().expect("a test's certificate can be read");
         FleetClient::new(Env::system(), addresses, &tls, RetryPolicy::default())
             .expect("a client can be made")
@@ -104,12 +104,12 @@ impl Party {
 }
 
 /// Converts the result of a gRPC call into its message or an API error.
-pub trait Answer<T> {
+pub trait GrpcResultExt<T> {
     /// Returns the response message, or the API error with its stable code.
     fn answer(self) -> Result<T, ApiError>;
 }
 
-impl<T> Answer<T> for Result<tonic::Response<T>, tonic::Status> {
+impl<T> GrpcResultExt<T> for Result<tonic::Response<T>, tonic::Status> {
     fn answer(self) -> Result<T, ApiError> {
         self.map(tonic::Response::into_inner).map_err(ApiError::from)
     }

@@ -51,7 +51,7 @@ impl Consul {
         }
         let file = directory.path().join("consul.json");
         std::fs::write(&file, config.to_string()).expect("a file can be made");
-        let mut command = peers::tied(&program);
+        let mut command = peers::tied_to_stdin(&program);
         let process = Process::start(
             "consul",
             command.args(["agent", "-config-file"]).arg(file),
@@ -102,7 +102,7 @@ impl Consul {
                 .request(method.parse().expect("a method"), &url)
                 .body(body.as_ref().to_vec());
             let (status, answer) =
-                web::ask(request.header("x-consul-token", &self.root), 15).await?;
+                web::request_json(request.header("x-consul-token", &self.root), 15).await?;
             (status == 200 || status == 404).then_some(answer)
         })
         .await

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bundle::{RecoveryPublic, RecoveryPublicFile, RecoverySecret, ShareDigests};
-use proto::identity::{Party as Who, Role};
+use proto::identity::{Principal as Who, Role};
 use proto::v1;
 use proto_types::env::SystemRandom;
 use proto_types::{FleetId, NodeId};
@@ -21,11 +21,11 @@ use tempfile::TempDir;
 pub use node::Node;
 
 use crate::cli::Cli;
-use crate::client::{Answer, Party};
-use crate::gate::{self, Place};
-use crate::netns::Net;
+use crate::client::{GrpcResultExt, TestPrincipal};
+use crate::fleet_slots::{self, FleetSlot};
+use crate::netns::NamespaceNetwork;
 use crate::pki::Pki;
-use crate::skip::say;
+use crate::skip::print_uncaptured;
 use crate::wait::until;
 
 /// IDs of the initial nodes.
@@ -33,7 +33,7 @@ pub const NODES: [u64; 3] = [1, 2, 3];
 
 /// Coordinator settings that a test can override.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct TestFleetSettings {
     /// Number of log entries between Raft snapshots.
     pub snapshot_every_entries: u64,
     /// Number of log entries to keep after a snapshot.
@@ -48,10 +48,10 @@ pub struct Settings {
     pub extra: String,
     /// Network in which each node runs on the host with the same number. If `None`, the nodes run
     /// on loopback.
-    pub hosts: Option<Arc<Net>>,
+    pub hosts: Option<Arc<NamespaceNetwork>>,
 }
 
-impl Default for Settings {
+impl Default for TestFleetSettings {
     fn default() -> Self {
         Self {
             snapshot_every_entries: 5000,
@@ -67,7 +67,7 @@ impl Default for Settings {
 
 /// The documented maximum time that a request waits for a leader: four times
 /// `election_timeout_max_ms`. The leader's response may then take as long again.
-pub const LEADER_PATIENCE: Duration = Duration::from_millis(4 * 1200);
+pub const LEADER_WAIT_TIMEOUT: Duration = Duration::from_millis(4 * 1200);
 
 /// A test fleet, running or stopped.
 pub struct Fleet {
@@ -76,23 +76,23 @@ pub struct Fleet {
     /// The fleet's CA.
     pub pki: Pki,
     nodes: Vec<Node>,
-    settings: Settings,
+    settings: TestFleetSettings,
     directory: Option<TempDir>,
     /// Whether to keep the directory because a test failed.
     is_kept: AtomicBool,
     /// Number of user certificates issued.
     operators: AtomicU64,
-    _place: Place,
+    _place: FleetSlot,
 }
 
 impl Fleet {
     /// Starts a fleet and waits until every node serves requests.
     pub async fn start() -> Self {
-        Self::start_with(Settings::default()).await
+        Self::start_with(TestFleetSettings::default()).await
     }
 
     /// Starts a fleet with custom settings and waits until every node serves requests.
-    pub async fn start_with(settings: Settings) -> Self {
+    pub async fn start_with(settings: TestFleetSettings) -> Self {
         let mut fleet = Self::prepare(settings).await;
         fleet.start_all();
         fleet.ready().await;
@@ -101,8 +101,8 @@ impl Fleet {
 
     /// Starts a fleet with election timeouts of several seconds. Load spikes on the machine do not
     /// cause a leader change, but a lost node is detected late.
-    pub async fn start_calm() -> Self {
-        let mut fleet = Self::prepare(Settings::default()).await;
+    pub async fn start_with_slow_elections() -> Self {
+        let mut fleet = Self::prepare(TestFleetSettings::default()).await;
         let calm = "[raft]\nelection_timeout_min_ms = 3000\nelection_timeout_max_ms = 6000";
         for node in NODES {
             fleet.node(node).edit_config("[raft]", calm);
@@ -113,8 +113,8 @@ impl Fleet {
     }
 
     /// Creates all of a fleet's files without starting any node.
-    pub async fn prepare(settings: Settings) -> Self {
-        let place = gate::enter().await;
+    pub async fn prepare(settings: TestFleetSettings) -> Self {
+        let place = fleet_slots::acquire().await;
         proto::tls::install_crypto_provider();
         let directory = tempfile::Builder::new().prefix("srt-").tempdir().expect("a directory");
         let id = FleetId::random(&SystemRandom);
@@ -152,7 +152,7 @@ impl Fleet {
     pub async fn admit_node(&mut self) -> u64 {
         let id = self.nodes.iter().map(|node| node.id).max().unwrap_or(0) + 1;
         let seeds: Vec<String> =
-            self.nodes.iter().filter(|node| node.runs()).map(Node::address).collect();
+            self.nodes.iter().filter(|node| node.is_running()).map(Node::address).collect();
         self.prepare_node(id, &seeds);
         let admin = self.operator(Role::Admin);
         let request = v1::AddNodeRequest {
@@ -171,7 +171,7 @@ impl Fleet {
         let node = Node::new(self.directory(), id, &self.settings);
         let who = Who::Coordinator(NodeId::new(id));
         let tls = self.pki.issue(&format!("node-{id}"), who);
-        let settings = Settings {
+        let settings = TestFleetSettings {
             extra: format!("join = true\n{}", self.settings.extra),
             ..self.settings.clone()
         };
@@ -181,13 +181,13 @@ impl Fleet {
 
     /// Returns the IDs of the running nodes.
     pub fn running(&self) -> Vec<u64> {
-        self.nodes.iter().filter(|node| node.runs()).map(|node| node.id).collect()
+        self.nodes.iter().filter(|node| node.is_running()).map(|node| node.id).collect()
     }
 
     /// Returns a CLI runner for an admin that connects to the running nodes.
     pub fn admin_cli(&self) -> Cli {
         let addresses: Vec<String> =
-            self.nodes.iter().filter(|node| node.runs()).map(Node::address).collect();
+            self.nodes.iter().filter(|node| node.is_running()).map(Node::address).collect();
         let admin = self.operator(Role::Admin);
         Cli::for_fleet(&self.scratch("admin"), &addresses, admin.files())
     }
@@ -195,7 +195,7 @@ impl Fleet {
     /// Starts every stopped node.
     pub fn start_all(&mut self) {
         for node in &mut self.nodes {
-            if !node.runs() {
+            if !node.is_running() {
                 node.start();
             }
         }
@@ -205,15 +205,15 @@ impl Fleet {
     pub async fn ready(&mut self) {
         let admin = self.operator(Role::Admin);
         for id in NODES {
-            if self.node(id).runs() {
-                self.serves(&admin, id).await;
+            if self.node(id).is_running() {
+                self.wait_until_serving(&admin, id).await;
             }
         }
     }
 
     /// Waits until a node answers a linearizable read and the fleet is initialized. Panics on a
     /// timeout or if the node exits.
-    pub async fn serves(&mut self, admin: &Party, id: u64) {
+    pub async fn wait_until_serving(&mut self, admin: &TestPrincipal, id: u64) {
         let address = self.address(id);
         let mut client = admin.fleet(&address);
         let node = self.node_mut(id);
@@ -270,13 +270,13 @@ impl Fleet {
     pub async fn start_node(&mut self, id: u64) {
         self.node_mut(id).start();
         let admin = self.operator(Role::Admin);
-        self.serves(&admin, id).await;
+        self.wait_until_serving(&admin, id).await;
     }
 
     /// Stops each node in turn with SIGTERM, and asserts that it exits successfully.
     pub async fn stop_all(&mut self) {
         for id in NODES {
-            if self.node(id).runs() {
+            if self.node(id).is_running() {
                 let status: ExitStatus = self.node_mut(id).stop().await;
                 assert!(status.success(), "node {id} ended with {status}");
             }
@@ -305,7 +305,7 @@ impl Fleet {
     pub async fn leader(&self) -> u64 {
         let viewer = self.operator(Role::Viewer);
         let running: Vec<u64> =
-            self.nodes.iter().filter(|node| node.runs()).map(|node| node.id).collect();
+            self.nodes.iter().filter(|node| node.is_running()).map(|node| node.id).collect();
         until("the fleet has a leader", async || {
             let mut leaders = Vec::new();
             for id in &running {
@@ -322,7 +322,7 @@ impl Fleet {
     }
 
     /// Transfers leadership to a node and waits until it is the leader.
-    pub async fn lead(&self, id: u64) {
+    pub async fn make_leader(&self, id: u64) {
         let admin = self.operator(Role::Admin);
         until(&format!("node {id} leads"), async || {
             let request = v1::TransferLeaderRequest { node_id: id, ..Default::default() };
@@ -353,11 +353,11 @@ impl Fleet {
     }
 
     /// Creates a user with the given role.
-    pub fn operator(&self, role: Role) -> Party {
+    pub fn operator(&self, role: Role) -> TestPrincipal {
         let who = Who::Operator { name: "test".to_owned(), role };
         // Use new files, because earlier ones may still be in use.
         let number = self.operators.fetch_add(1, Ordering::Relaxed);
-        Party::with(&self.pki.issue(&format!("operator-{}-{number}", role.as_str()), who))
+        TestPrincipal::from_files(&self.pki.issue(&format!("operator-{}-{number}", role.as_str()), who))
     }
 
     /// Keeps the fleet's directory on drop, for debugging a failed test.
@@ -404,7 +404,7 @@ impl Fleet {
     }
 
     /// Asserts that no node panicked or logged an ERROR event other than those named in `allowed`.
-    pub fn assert_quiet(&self, allowed: &[&str]) {
+    pub fn assert_no_logged_errors(&self, allowed: &[&str]) {
         for node in &self.nodes {
             for event in node.log().events() {
                 // openraft logs this when a heartbeat response arrives after the leader has stepped down.
@@ -434,9 +434,9 @@ impl Drop for Fleet {
         }
         if let Some(directory) = self.directory.take() {
             let kept = directory.keep();
-            say(&format!("the failed test's fleet is kept in {}", kept.display()));
+            print_uncaptured(&format!("the failed test's fleet is kept in {}", kept.display()));
             for node in &self.nodes {
-                say(&format!("end of the log of node {}:\n{}", node.id, node.log().tail()));
+                print_uncaptured(&format!("end of the log of node {}:\n{}", node.id, node.log().tail()));
             }
         }
     }

@@ -25,7 +25,7 @@ pub fn panels(dashboard: &Value) -> Vec<&Value> {
 
 /// The query of a panel or a variable.
 #[derive(Debug, Clone)]
-pub struct Query {
+pub struct DashboardQuery {
     /// Location of the query: `DASHBOARD/TITLE` or `DASHBOARD/$VARIABLE`.
     pub place: String,
     /// The PromQL expression, with Grafana variables unexpanded.
@@ -35,7 +35,7 @@ pub struct Query {
 }
 
 /// Returns the queries of all dashboards. Panics if a variable's query does not use `label_values`.
-pub fn queries() -> Vec<Query> {
+pub fn queries() -> Vec<DashboardQuery> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let mut all = Vec::new();
     for (name, dashboard) in dashboards() {
@@ -44,7 +44,7 @@ pub fn queries() -> Vec<Query> {
                 let query = text(&variable["query"]);
                 let inner = query.strip_prefix("label_values(").and_then(|q| q.strip_suffix(')'));
                 let (series, label) = inner.and_then(|q| q.rsplit_once(", ")).expect(&query);
-                all.push(Query {
+                all.push(DashboardQuery {
                     place: format!("{name}/${}", text(&variable["name"])),
                     expression: format!("group by ({label}) ({series})"),
                     labels: vec![label.to_owned()],
@@ -56,7 +56,7 @@ pub fn queries() -> Vec<Query> {
             for target in list(&panel["targets"]) {
                 let legend = text(&target["legendFormat"]);
                 let shown = legend.split("{{").filter_map(|part| Some(part.split_once("}}")?.0));
-                all.push(Query {
+                all.push(DashboardQuery {
                     place: format!("{name}/{}", text(&panel["title"])),
                     expression: text(&target["expr"]),
                     labels: shown.chain(joined).map(str::to_owned).collect(),

@@ -16,15 +16,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use check::{Verdict, check, checker};
-pub use fault::{Fault, Plan};
-pub use history::{Answer, Call, Kind, write};
+pub use check::{LinearizabilityVerdict, check, checker};
+pub use fault::{NodeFault, HistoryFaultPlan};
+pub use history::{HistoryCallOutcome, HistoryCall, HistoryCallKind, write};
 
-use crate::fleet::{Fleet, NODES, Settings};
-use crate::netns::Net;
-use client::Clients;
-use fault::Faults;
-use history::History;
+use crate::fleet::{Fleet, NODES, TestFleetSettings};
+use crate::netns::NamespaceNetwork;
+use client::HistoryClients;
+use fault::HistoryFaultInjector;
+use history::CallHistory;
 
 /// Host number of the clients' network namespace, which can reach all nodes during any partition.
 const CLIENTS: u8 = 4;
@@ -34,11 +34,11 @@ pub const RATE_MIN: f64 = if cfg!(debug_assertions) { 25.0 } else { 50.0 };
 
 /// Results of one run.
 #[derive(Debug)]
-pub struct Run {
+pub struct LinearizabilityRun {
     /// Seed that reproduces the run's plan.
     pub seed: u64,
     /// The injected faults.
-    pub plan: Plan,
+    pub plan: HistoryFaultPlan,
     /// Number of calls that received a response.
     pub answered: usize,
     /// Number of writes whose outcome is unknown.
@@ -53,9 +53,9 @@ pub struct Run {
     pub kept: Option<PathBuf>,
 }
 
-impl Run {
+impl LinearizabilityRun {
     /// Returns whether the run found no violation but had too few responses to be conclusive.
-    pub fn is_void(&self) -> bool {
+    pub fn is_inconclusive(&self) -> bool {
         self.wrong.is_empty() && self.rate < RATE_MIN
     }
 }
@@ -63,14 +63,14 @@ impl Run {
 /// Checks that network namespaces, a packet filter and the checker are available. The error
 /// explains which one is missing.
 pub fn available() -> Result<(), String> {
-    let net = Net::make(2).ok_or("network namespaces are not permitted to this user")?;
-    net.try_separate(&[(1, 2)]).map_err(|why| format!("no packet filter: {why}"))?;
+    let net = NamespaceNetwork::create(2).ok_or("network namespaces are not permitted to this user")?;
+    net.try_partition(&[(1, 2)]).map_err(|why| format!("no packet filter: {why}"))?;
     checker().map(drop)
 }
 
 /// Consistency level of the clients' reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reads {
+pub enum ReadConsistency {
     /// Reads are confirmed by a quorum (invariant R4).
     Linearizable,
     /// Reads return the local state of the queried node. This simulates a bug that the checker must
@@ -79,22 +79,22 @@ pub enum Reads {
 }
 
 /// Performs one run, which takes about five seconds. If it fails, its files are saved under `keep`.
-pub fn run(seed: u64, reads: Reads, keep: &Path) -> Run {
-    let net = Arc::new(Net::make(CLIENTS).expect("network namespaces are permitted"));
+pub fn run(seed: u64, reads: ReadConsistency, keep: &Path) -> LinearizabilityRun {
+    let net = Arc::new(NamespaceNetwork::create(CLIENTS).expect("network namespaces are permitted"));
     let (inside, keep) = (net.clone(), keep.to_owned());
     net.on_host(CLIENTS, move || run_inside(seed, reads, inside, keep))
 }
 
-async fn run_inside(seed: u64, reads: Reads, net: Arc<Net>, keep: PathBuf) -> Run {
-    let plan = Plan::draw(seed);
-    let settings = Settings { hosts: Some(net.clone()), ..Settings::default() };
+async fn run_inside(seed: u64, reads: ReadConsistency, net: Arc<NamespaceNetwork>, keep: PathBuf) -> LinearizabilityRun {
+    let plan = HistoryFaultPlan::generate(seed);
+    let settings = TestFleetSettings { hosts: Some(net.clone()), ..TestFleetSettings::default() };
     let mut fleet = Fleet::start_with(settings).await;
-    let history = Arc::new(History::begin());
-    let clients = Clients::begin(&fleet, seed, reads, &history).await;
+    let history = Arc::new(CallHistory::begin());
+    let clients = HistoryClients::begin(&fleet, seed, reads, &history).await;
     let began = Instant::now();
-    let mut faults = Faults::new(&net);
+    let mut faults = HistoryFaultInjector::new(&net);
     for step in plan.steps {
-        faults.happen(&mut fleet, step).await;
+        faults.inject(&mut fleet, step).await;
     }
     let lasted = began.elapsed();
     let answered = history.answered();
@@ -111,16 +111,16 @@ async fn run_inside(seed: u64, reads: Reads, net: Arc<Net>, keep: PathBuf) -> Ru
     let file = place.join("history.jsonl");
     history::write(&calls, &file);
     match check(&file, Some(&place.join("history.html"))) {
-        Verdict::Linearizable => {}
+        LinearizabilityVerdict::Linearizable => {}
         verdict => wrong.push(format!("{verdict:?}")),
     }
-    let mut run = Run {
+    let mut run = LinearizabilityRun {
         seed,
         plan,
         answered,
-        unknown: calls.iter().filter(|call| call.answer == Answer::Unknown).count(),
+        unknown: calls.iter().filter(|call| call.answer == HistoryCallOutcome::Unknown).count(),
         rate: rate(answered, lasted),
-        leaders: faults.leaders(),
+        leaders: faults.leader_changes(),
         wrong,
         kept: None,
     };
@@ -136,7 +136,7 @@ fn rate(answered: usize, lasted: Duration) -> f64 {
 }
 
 /// Saves the history, its visualization, the violations and the nodes' logs.
-fn keep_files(fleet: &Fleet, history: &Path, to: &Path, run: &Run) -> PathBuf {
+fn keep_files(fleet: &Fleet, history: &Path, to: &Path, run: &LinearizabilityRun) -> PathBuf {
     std::fs::create_dir_all(to).expect("a directory can be made");
     let mut files = vec![history.join("history.jsonl"), history.join("history.html")];
     files.retain(|file| file.exists());

@@ -17,19 +17,19 @@ use tokio::task::JoinSet;
 use tonic::client::GrpcService;
 use tonic::transport::Channel;
 
-use crate::client::Party;
+use crate::client::TestPrincipal;
 
 /// Delay between a client's attempts, so that the test stresses the coordinators rather than this
 /// machine.
-const PACE: Duration = Duration::from_millis(20);
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An HTTP body of arbitrary bytes, which need not be valid gRPC.
-struct Raw {
+struct RawRequestBody {
     pieces: VecDeque<Bytes>,
     ends: bool,
 }
 
-impl http_body::Body for Raw {
+impl http_body::Body for RawRequestBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -47,14 +47,14 @@ impl http_body::Body for Raw {
 }
 
 /// Returns the gRPC frame header for a message of length `bytes`.
-fn head(bytes: u32) -> Bytes {
+fn grpc_frame_header(bytes: u32) -> Bytes {
     let mut head = vec![0];
     head.extend(bytes.to_be_bytes());
     head.into()
 }
 
 /// Sends a body to a path and waits for the response headers. Returns whether they arrived.
-async fn post(channel: &mut Channel, path: &str, body: Raw) -> bool {
+async fn post(channel: &mut Channel, path: &str, body: RawRequestBody) -> bool {
     let request = http::Request::post(format!("http://coordinator{path}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
@@ -71,9 +71,9 @@ async fn post(channel: &mut Channel, path: &str, body: Raw) -> bool {
 
 /// A set of hostile client tasks, which are aborted on drop.
 #[derive(Default)]
-pub struct Attack(JoinSet<()>);
+pub struct HostileClients(JoinSet<()>);
 
-impl Attack {
+impl HostileClients {
     fn each<F: Future<Output = ()> + Send + 'static>(
         mut self,
         count: usize,
@@ -95,7 +95,7 @@ impl Attack {
                         // Wait until the coordinator closes the connection.
                         let _ = stream.read(&mut [0; 16]).await;
                     }
-                    tokio::time::sleep(PACE).await;
+                    tokio::time::sleep(ATTEMPT_INTERVAL).await;
                 }
             }
         })
@@ -103,7 +103,7 @@ impl Attack {
 
     /// Adds connections that send random bytes.
     #[must_use]
-    pub fn rubbish(self, address: &str, count: usize) -> Self {
+    pub fn garbage(self, address: &str, count: usize) -> Self {
         let address = address.to_owned();
         self.each(count, move |number| {
             let address = address.clone();
@@ -116,7 +116,7 @@ impl Attack {
                         let _ = stream.write_all(&bytes).await;
                         let _ = stream.read(&mut bytes).await;
                     }
-                    tokio::time::sleep(PACE).await;
+                    tokio::time::sleep(ATTEMPT_INTERVAL).await;
                 }
             }
         })
@@ -124,7 +124,7 @@ impl Attack {
 
     /// Adds separate connections that each send a permitted request periodically.
     #[must_use]
-    pub fn crowd(self, party: &Party, address: &str, cluster: &str, count: usize) -> Self {
+    pub fn many_connections(self, party: &TestPrincipal, address: &str, cluster: &str, count: usize) -> Self {
         const ASKS_EVERY: Duration = Duration::from_secs(5);
         let cluster = cluster.to_owned();
         self.each(count, move |_| {
@@ -149,7 +149,7 @@ impl Attack {
     #[must_use]
     pub fn slow_readers(
         self,
-        party: &Party,
+        party: &TestPrincipal,
         address: &str,
         bundle: BundleId,
         count: usize,
@@ -169,7 +169,7 @@ impl Attack {
                             std::future::pending::<()>().await;
                         }
                     }
-                    tokio::time::sleep(PACE).await;
+                    tokio::time::sleep(ATTEMPT_INTERVAL).await;
                 }
             }
         })
@@ -178,9 +178,9 @@ impl Attack {
     /// Adds requests that announce a message of length `bytes`, send most of it, and never finish.
     /// They share one connection.
     #[must_use]
-    pub fn unended(
+    pub fn unfinished_requests(
         self,
-        party: &Party,
+        party: &TestPrincipal,
         address: &str,
         path: &str,
         bytes: u32,
@@ -194,11 +194,11 @@ impl Attack {
             async move {
                 loop {
                     let piece = Bytes::from_static(&[0; PIECE]);
-                    let mut pieces = VecDeque::from([head(bytes)]);
+                    let mut pieces = VecDeque::from([grpc_frame_header(bytes)]);
                     let whole = usize::try_from(bytes).expect("fits") / PIECE;
                     pieces.extend(std::iter::repeat_n(piece, whole.saturating_sub(1)));
-                    post(&mut channel, &path, Raw { pieces, ends: false }).await;
-                    tokio::time::sleep(PACE).await;
+                    post(&mut channel, &path, RawRequestBody { pieces, ends: false }).await;
+                    tokio::time::sleep(ATTEMPT_INTERVAL).await;
                 }
             }
         })
@@ -206,7 +206,7 @@ impl Attack {
 
     /// Adds requests with messages far above the size limit.
     #[must_use]
-    pub fn oversize(self, party: &Party, address: &str, path: &str, count: usize) -> Self {
+    pub fn oversize(self, party: &TestPrincipal, address: &str, path: &str, count: usize) -> Self {
         let channel = party.channel(address);
         let path = path.to_owned();
         self.each(count, move |_| {
@@ -214,10 +214,10 @@ impl Attack {
             async move {
                 let piece = Bytes::from(vec![0; 1 << 20]);
                 loop {
-                    let mut pieces = VecDeque::from([head(u32::MAX)]);
+                    let mut pieces = VecDeque::from([grpc_frame_header(u32::MAX)]);
                     pieces.extend(std::iter::repeat_n(piece.clone(), 64));
-                    post(&mut channel, &path, Raw { pieces, ends: true }).await;
-                    tokio::time::sleep(PACE).await;
+                    post(&mut channel, &path, RawRequestBody { pieces, ends: true }).await;
+                    tokio::time::sleep(ATTEMPT_INTERVAL).await;
                 }
             }
         })
@@ -225,7 +225,7 @@ impl Attack {
 
     /// Adds clients that send random bytes as the message to each of `paths` in turn.
     #[must_use]
-    pub fn malformed(self, party: &Party, address: &str, paths: &[String], count: usize) -> Self {
+    pub fn malformed(self, party: &TestPrincipal, address: &str, paths: &[String], count: usize) -> Self {
         let paths = paths.to_vec();
         self.each(count, move |number| {
             let (mut channel, paths) = (party.channel(address), paths.clone());
@@ -236,10 +236,10 @@ impl Attack {
                         let mut bytes = vec![0; random.usize(0..2000)];
                         random.fill(&mut bytes);
                         let length = u32::try_from(bytes.len()).expect("small");
-                        let pieces = VecDeque::from([head(length), bytes.into()]);
-                        post(&mut channel, path, Raw { pieces, ends: true }).await;
+                        let pieces = VecDeque::from([grpc_frame_header(length), bytes.into()]);
+                        post(&mut channel, path, RawRequestBody { pieces, ends: true }).await;
                     }
-                    tokio::time::sleep(PACE).await;
+                    tokio::time::sleep(ATTEMPT_INTERVAL).await;
                 }
             }
         })

@@ -9,11 +9,11 @@ use ::kube::config::{KubeConfigOptions, Kubeconfig};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use serde_json::{Value, json};
 
-use crate::logs::Log;
+use crate::logs::ServerLog;
 use crate::peers;
 use crate::ports::Port;
 use crate::process::Process;
-use crate::wait::until_in;
+use crate::wait::until_with_timeout;
 
 /// A server starts in seconds, but both cores may be busy.
 const START_DEADLINE: Duration = Duration::from_secs(90);
@@ -128,9 +128,9 @@ impl KubeServer {
         command.args(&self.arguments);
         let mut process = Process::start("kube-apiserver", &mut command, &self.path("server.log"));
         let client = self.client_of(ADMIN).await;
-        let ready = until_in(START_DEADLINE, "the API server is ready", async || {
-            if let Some(status) = process.ended() {
-                panic!("it ended with {status}: {}", Log::at(&self.path("server.log")).tail());
+        let ready = until_with_timeout(START_DEADLINE, "the API server is ready", async || {
+            if let Some(status) = process.exit_status() {
+                panic!("it ended with {status}: {}", ServerLog::at(&self.path("server.log")).tail());
             }
             let ready = http::Request::get("/readyz").body(Vec::new()).expect("a request");
             client.request_text(ready).await.ok()?;
@@ -217,7 +217,7 @@ impl KubeServer {
 
     /// Sends a request as the admin. Returns the status code and message as an error if the status
     /// is not 2xx. Panics if the server does not respond.
-    pub async fn ask(
+    pub async fn request(
         &self,
         method: &str,
         path: &str,
@@ -243,17 +243,17 @@ impl KubeServer {
 
     /// Reads an object. Panics if it does not exist.
     pub async fn get(&self, path: &str) -> Value {
-        self.ask("GET", path, None).await.unwrap_or_else(|error| panic!("GET {path}: {error:?}"))
+        self.request("GET", path, None).await.unwrap_or_else(|error| panic!("GET {path}: {error:?}"))
     }
 
     /// Returns whether an object exists.
     pub async fn has(&self, path: &str) -> bool {
-        self.ask("GET", path, None).await.is_ok()
+        self.request("GET", path, None).await.is_ok()
     }
 
     /// Creates an object in a collection. Panics if the server rejects it.
     pub async fn create(&self, collection: &str, object: &Value) -> Value {
-        self.ask("POST", collection, Some(object))
+        self.request("POST", collection, Some(object))
             .await
             .unwrap_or_else(|error| panic!("POST {collection}: {error:?}"))
     }
@@ -262,14 +262,14 @@ impl KubeServer {
     /// server rejects it.
     pub async fn apply(&self, path: &str, object: &Value) -> Value {
         let path = format!("{path}?fieldManager=tests&force=true");
-        self.ask("PATCH", &path, Some(object))
+        self.request("PATCH", &path, Some(object))
             .await
             .unwrap_or_else(|error| panic!("PATCH {path}: {error:?}"))
     }
 
     /// Deletes an object. Panics if the server rejects the request.
     pub async fn delete(&self, path: &str) {
-        self.ask("DELETE", path, None).await.unwrap_or_else(|error| panic!("{path}: {error:?}"));
+        self.request("DELETE", path, None).await.unwrap_or_else(|error| panic!("{path}: {error:?}"));
     }
 
     /// Returns the UID of the `kube-system` namespace.

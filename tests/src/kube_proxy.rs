@@ -21,7 +21,7 @@ use crate::kube::KubeServer;
 
 /// A fault to apply to a request instead of forwarding it unchanged.
 #[derive(Debug, Clone)]
-pub enum Fault {
+pub enum KubeProxyFault {
     /// Responds with this status code and a JSON or plain-text body.
     Refuse(u16, Value),
     /// Starts a watch that reports that its resource version is too old.
@@ -32,7 +32,7 @@ pub enum Fault {
     Replace(String, String),
 }
 
-impl Fault {
+impl KubeProxyFault {
     /// Returns the server's response to a list request whose continue token has expired.
     pub fn expired_token() -> Self {
         let message = "The provided continue parameter is too old to display a consistent list \
@@ -46,17 +46,17 @@ fn status(code: u16, reason: &str, message: &str) -> Value {
         "message": message, "reason": reason, "code": code})
 }
 
-struct Rule {
+struct KubeFaultRule {
     parts: Vec<String>,
     /// Number of matching requests to forward before the fault applies.
     passing: usize,
     left: usize,
-    fault: Fault,
+    fault: KubeProxyFault,
 }
 
-struct State {
+struct KubeProxyState {
     client: Client,
-    rules: Mutex<Vec<Rule>>,
+    rules: Mutex<Vec<KubeFaultRule>>,
     rewrites: Mutex<Vec<(String, String)>>,
     forgotten: Mutex<Vec<http::HeaderName>>,
     seen: Mutex<Vec<String>>,
@@ -66,7 +66,7 @@ struct State {
 pub struct KubeProxy {
     address: String,
     directory: PathBuf,
-    state: Arc<State>,
+    state: Arc<KubeProxyState>,
     cut: watch::Sender<()>,
 }
 
@@ -79,7 +79,7 @@ impl KubeProxy {
     pub async fn start(server: &KubeServer) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let address = listener.local_addr().expect("it listens").to_string();
-        let state = Arc::new(State {
+        let state = Arc::new(KubeProxyState {
             client: server.client().clone(),
             rules: Mutex::default(),
             rewrites: Mutex::default(),
@@ -131,14 +131,14 @@ impl KubeProxy {
 
     /// Applies `fault` to the next `times` requests that contain all of `parts`, such as `GET`,
     /// `/configmaps` or `watch=`. A part that ends with `$` must match at the end.
-    pub fn add(&self, parts: &[&str], times: usize, fault: Fault) {
+    pub fn add(&self, parts: &[&str], times: usize, fault: KubeProxyFault) {
         self.add_after(0, parts, times, fault);
     }
 
     /// Like `add`, but forwards the first `passing` matching requests unchanged.
-    pub fn add_after(&self, passing: usize, parts: &[&str], times: usize, fault: Fault) {
+    pub fn add_after(&self, passing: usize, parts: &[&str], times: usize, fault: KubeProxyFault) {
         let parts = parts.iter().map(|part| (*part).to_owned()).collect();
-        lock(&self.state.rules).push(Rule { parts, passing, left: times, fault });
+        lock(&self.state.rules).push(KubeFaultRule { parts, passing, left: times, fault });
     }
 
     /// Replaces `from` with `to` in the path and query of all later requests.
@@ -148,7 +148,7 @@ impl KubeProxy {
 
     /// Strips a header from all later requests. Without `accept`, the server responds like an older
     /// one that lacks the requested format.
-    pub fn forget(&self, header: http::HeaderName) {
+    pub fn strip_header(&self, header: http::HeaderName) {
         lock(&self.state.forgotten).push(header);
     }
 
@@ -164,7 +164,7 @@ impl KubeProxy {
     }
 }
 
-impl State {
+impl KubeProxyState {
     async fn answer(
         &self,
         mut request: Request<Incoming>,
@@ -199,19 +199,19 @@ impl State {
             request.headers_mut().remove(header);
         }
         match fault {
-            None => self.client.send(whole(request).await?.map(Body::from)).await,
-            Some(Fault::Held(told)) => {
+            None => self.client.send(buffer_request(request).await?.map(Body::from)).await,
+            Some(KubeProxyFault::Held(told)) => {
                 told.notified().await;
-                self.client.send(whole(request).await?.map(Body::from)).await
+                self.client.send(buffer_request(request).await?.map(Body::from)).await
             }
-            Some(Fault::Refuse(code, Value::String(text))) => Ok(json_answer(code, &text)),
-            Some(Fault::Refuse(code, body)) => Ok(json_answer(code, &body.to_string())),
-            Some(Fault::ExpiredWatch) => {
+            Some(KubeProxyFault::Refuse(code, Value::String(text))) => Ok(json_answer(code, &text)),
+            Some(KubeProxyFault::Refuse(code, body)) => Ok(json_answer(code, &body.to_string())),
+            Some(KubeProxyFault::ExpiredWatch) => {
                 let message = "too old resource version: 1 (2)";
                 let event = json!({"type": "ERROR", "object": status(410, "Expired", message)});
                 Ok(json_answer(200, &format!("{event}\n")))
             }
-            Some(Fault::Replace(from, to)) => {
+            Some(KubeProxyFault::Replace(from, to)) => {
                 // Text replacement needs a JSON response rather than protobuf.
                 let is_binary = |accept: &http::HeaderValue| {
                     accept.to_str().is_ok_and(|accept| accept.contains("protobuf"))
@@ -219,7 +219,7 @@ impl State {
                 if request.headers().get(http::header::ACCEPT).is_some_and(is_binary) {
                     request.headers_mut().remove(http::header::ACCEPT);
                 }
-                let text = self.client.request_text(whole(request).await?).await?;
+                let text = self.client.request_text(buffer_request(request).await?).await?;
                 Ok(json_answer(200, &text.replace(&from, &to)))
             }
         }
@@ -227,7 +227,7 @@ impl State {
 }
 
 /// Buffers a request body. Requests are small, whereas responses are streamed.
-async fn whole(request: Request<Incoming>) -> Result<Request<Vec<u8>>, ::kube::Error> {
+async fn buffer_request(request: Request<Incoming>) -> Result<Request<Vec<u8>>, ::kube::Error> {
     let (parts, body) = request.into_parts();
     let body = body.collect().await.map_err(::kube::Error::HyperError)?;
     Ok(Request::from_parts(parts, body.to_bytes().to_vec()))

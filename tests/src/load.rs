@@ -11,13 +11,13 @@ use proto::fleet_client::RetryPolicy;
 use proto::v1::backup_client::BackupClient;
 use proto_types::BundleId;
 
-use crate::client::Party;
-use crate::fleet::{Fleet, NODES, Settings};
-use crate::histories::register::Register;
-use crate::hostile::{Attack, paths};
-use crate::netns::Net;
+use crate::client::TestPrincipal;
+use crate::fleet::{Fleet, NODES, TestFleetSettings};
+use crate::histories::register::ClusterRegister;
+use crate::hostile::{HostileClients, paths};
+use crate::netns::NamespaceNetwork;
 use crate::raw::RawCluster;
-use crate::sealed::Content;
+use crate::test_bundles::TestFileContent;
 
 /// The project's memory limit for a coordinator, in bytes.
 pub const MEMORY_MAX: u64 = 256 << 20;
@@ -28,24 +28,24 @@ const HONEST: u8 = 4;
 /// Host number of the hostile clients.
 const HOSTILE: u8 = 5;
 /// Interval between resource samples.
-const LOOKS_EVERY: Duration = Duration::from_millis(500);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay between a legitimate client's commits.
-const PACE: Duration = Duration::from_millis(100);
+const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 /// Size of the data that slow readers request. It exceeds any flow-control window.
 const BIG_BYTES: usize = 24 << 20;
 
 /// A sample of a process's resource usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Holds {
+pub struct ProcessResourceUsage {
     /// Resident memory, in bytes.
     pub memory: u64,
     /// Number of open files, including sockets.
     pub files: usize,
 }
 
-impl Holds {
+impl ProcessResourceUsage {
     /// Samples a process. Panics if it is not running.
-    pub fn of(process: u32) -> Self {
+    pub fn sample(process: u32) -> Self {
         let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS");
         let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
@@ -56,7 +56,7 @@ impl Holds {
 
 /// Intensity and duration of a load test.
 #[derive(Debug, Clone, Copy)]
-pub struct Options {
+pub struct LoadTestOptions {
     /// Duration of the hostile load.
     pub lasts: Duration,
     /// Number of connections that only send permitted requests.
@@ -67,7 +67,7 @@ pub struct Options {
 
 /// Results of a load test.
 #[derive(Debug, Default)]
-pub struct Report {
+pub struct LoadTestReport {
     /// Number of commits acknowledged during the test.
     pub commits: usize,
     /// Highest commit latency.
@@ -75,21 +75,21 @@ pub struct Report {
     /// Errors of commits that were rejected or timed out.
     pub failed: Vec<String>,
     /// Resource usage of each node.
-    pub nodes: [NodeHeld; 3],
+    pub nodes: [NodeResourceHistory; 3],
 }
 
 /// A node's resource usage over time.
 #[derive(Debug, Default, Clone)]
-pub struct NodeHeld {
+pub struct NodeResourceHistory {
     /// Sample from before the hostile load.
-    pub before: Holds,
+    pub before: ProcessResourceUsage,
     /// Samples from during the hostile load.
-    pub looks: Vec<Holds>,
+    pub looks: Vec<ProcessResourceUsage>,
     /// Sample from after all hostile clients have disconnected.
-    pub after: Holds,
+    pub after: ProcessResourceUsage,
 }
 
-impl NodeHeld {
+impl NodeResourceHistory {
     /// Returns the peak memory use, in bytes.
     pub fn peak(&self) -> u64 {
         self.looks.iter().map(|look| look.memory).max().unwrap_or_default()
@@ -97,7 +97,7 @@ impl NodeHeld {
 
     /// Returns the median memory use and file count over a part of the run, given in tenths. Panics
     /// if that part has no samples.
-    pub fn median(&self, tenths: std::ops::Range<usize>) -> Holds {
+    pub fn median(&self, tenths: std::ops::Range<usize>) -> ProcessResourceUsage {
         let count = self.looks.len();
         let part = &self.looks[count * tenths.start / 10..count * tenths.end / 10];
         let middle = |mut values: Vec<u64>| {
@@ -105,7 +105,7 @@ impl NodeHeld {
             values[values.len() / 2]
         };
         let files = middle(part.iter().map(|look| look.files as u64).collect());
-        Holds {
+        ProcessResourceUsage {
             memory: middle(part.iter().map(|look| look.memory).collect()),
             files: usize::try_from(files).expect("few"),
         }
@@ -114,12 +114,12 @@ impl NodeHeld {
 
 /// Runs a fleet with legitimate and hostile clients. Panics if the fleet cannot start or a node
 /// exits.
-pub fn run(options: Options) -> Report {
-    let net = Arc::new(Net::make(HOSTILE).expect("network namespaces are permitted"));
+pub fn run(options: LoadTestOptions) -> LoadTestReport {
+    let net = Arc::new(NamespaceNetwork::create(HOSTILE).expect("network namespaces are permitted"));
     let hostile = net.runtime(HOSTILE);
     let (enemies, hosts) = (hostile.handle().clone(), net.clone());
     let report = net.on_host(HONEST, move || async move {
-        let settings = Settings { hosts: Some(hosts), ..Settings::default() };
+        let settings = TestFleetSettings { hosts: Some(hosts), ..TestFleetSettings::default() };
         let mut fleet = Fleet::start_with(settings).await;
         run_with(&mut fleet, &enemies, options).await
     });
@@ -127,45 +127,45 @@ pub fn run(options: Options) -> Report {
     report
 }
 
-async fn run_with(fleet: &mut Fleet, enemies: &tokio::runtime::Handle, options: Options) -> Report {
+async fn run_with(fleet: &mut Fleet, enemies: &tokio::runtime::Handle, options: LoadTestOptions) -> LoadTestReport {
     // A cluster with a compromised agent and a large backup.
     let mut taken = RawCluster::register(fleet, "taken-over").await;
     let mut noise = vec![0; BIG_BYTES / 2];
     let contents = ["one", "two"].map(|name| {
         fastrand::fill(&mut noise);
-        Content::file(name, &noise)
+        TestFileContent::file(name, &noise)
     });
     let point = taken.backup(&fleet.address(1), &contents).await;
     let big = point.bundles.iter().max_by_key(|bundle| bundle.bytes).expect("bundles");
     let big = BundleId::from_slice(&big.bundle_id).expect("an id");
     drop((noise, contents));
 
-    let tally = Arc::new(Tally::default());
+    let tally = Arc::new(LoadWriterState::default());
     let mut writers = Vec::new();
     for number in 0..3 {
         // Use the same retry policy as agents.
         let policy = RetryPolicy::default();
-        let register = Register::create(fleet, &format!("honest-{number}"), policy).await;
+        let register = ClusterRegister::create(fleet, &format!("honest-{number}"), policy).await;
         writers.push(tokio::spawn(write(register, tally.clone())));
     }
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let mut report = Report::default();
+    let mut report = LoadTestReport::default();
     for id in NODES {
-        report.nodes[at(id)].before = Holds::of(fleet.node(id).process_id());
+        report.nodes[node_index(id)].before = ProcessResourceUsage::sample(fleet.node(id).process_id());
     }
     tally.count.store(true, Ordering::SeqCst);
     let attacks = {
         let _there = enemies.enter();
-        let nobody = Party::without_certificate(&fleet.pki.ca(), fleet.id);
+        let nobody = TestPrincipal::without_certificate(&fleet.pki.ca(), fleet.id);
         attacks(fleet, &taken, &nobody, big, options.crowd)
     };
     let began = Instant::now();
     while began.elapsed() < options.lasts {
-        tokio::time::sleep(LOOKS_EVERY).await;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
         for id in NODES {
             fleet.node_mut(id).require_running();
-            let holds = Holds::of(fleet.node(id).process_id());
-            report.nodes[at(id)].looks.push(holds);
+            let holds = ProcessResourceUsage::sample(fleet.node(id).process_id());
+            report.nodes[node_index(id)].looks.push(holds);
         }
         if options.tell {
             let nodes = report.nodes.each_ref().map(|node| node.looks.last().copied());
@@ -176,11 +176,11 @@ async fn run_with(fleet: &mut Fleet, enemies: &tokio::runtime::Handle, options: 
         }
     }
     drop(attacks);
-    crate::wait::until_so("the nodes have closed what was the attackers'", async || {
+    crate::wait::until_true("the nodes have closed what was the attackers'", async || {
         NODES.into_iter().all(|id| {
-            let now = Holds::of(fleet.node(id).process_id());
-            report.nodes[at(id)].after = now;
-            now.files <= report.nodes[at(id)].before.files + 16
+            let now = ProcessResourceUsage::sample(fleet.node(id).process_id());
+            report.nodes[node_index(id)].after = now;
+            now.files <= report.nodes[node_index(id)].before.files + 16
         })
     })
     .await;
@@ -195,7 +195,7 @@ async fn run_with(fleet: &mut Fleet, enemies: &tokio::runtime::Handle, options: 
     report
 }
 
-fn at(node: u64) -> usize {
+fn node_index(node: u64) -> usize {
     usize::try_from(node).expect("three nodes") - 1
 }
 
@@ -203,25 +203,25 @@ fn at(node: u64) -> usize {
 fn attacks(
     fleet: &Fleet,
     taken: &RawCluster,
-    nobody: &Party,
+    nobody: &TestPrincipal,
     big: BundleId,
     crowd: usize,
-) -> Vec<Attack> {
+) -> Vec<HostileClients> {
     const UPLOAD: &str = "/strongroom.v1.Backup/UploadBundle";
     const COMMIT: &str = "/strongroom.v1.Backup/CommitPoint";
     const JOIN: &str = "/strongroom.v1.Join/JoinFleet";
     let paths = paths();
     let (party, mut attacks) = (&taken.party, Vec::new());
     for address in fleet.addresses() {
-        let attack = Attack::default()
+        let attack = HostileClients::default()
             .silent(&address, 100)
-            .rubbish(&address, 4)
-            .crowd(party, &address, &taken.name, crowd / NODES.len())
+            .garbage(&address, 4)
+            .many_connections(party, &address, &taken.name, crowd / NODES.len())
             .slow_readers(party, &address, big, 20)
-            .unended(party, &address, COMMIT, 4 << 20, 200)
-            .unended(party, &address, UPLOAD, 4 << 20, 200)
-            .unended(nobody, &address, JOIN, 16 << 10, 200)
-            .unended(nobody, &address, COMMIT, 4 << 20, 50)
+            .unfinished_requests(party, &address, COMMIT, 4 << 20, 200)
+            .unfinished_requests(party, &address, UPLOAD, 4 << 20, 200)
+            .unfinished_requests(nobody, &address, JOIN, 16 << 10, 200)
+            .unfinished_requests(nobody, &address, COMMIT, 4 << 20, 50)
             .oversize(party, &address, COMMIT, 2)
             .oversize(nobody, &address, JOIN, 2)
             .malformed(party, &address, &paths, 2)
@@ -233,31 +233,31 @@ fn attacks(
 
 /// State and results shared by the legitimate clients.
 #[derive(Default)]
-struct Tally {
+struct LoadWriterState {
     count: AtomicBool,
     over: AtomicBool,
-    written: Mutex<Written>,
+    written: Mutex<LoadCommitResults>,
 }
 
-impl Tally {
-    fn lock(&self) -> MutexGuard<'_, Written> {
+impl LoadWriterState {
+    fn lock(&self) -> MutexGuard<'_, LoadCommitResults> {
         self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[derive(Default)]
-struct Written {
+struct LoadCommitResults {
     took: Vec<Duration>,
     failed: Vec<String>,
 }
 
 /// Commits small backups as an agent does. Every fourth one has new content.
-async fn write(register: Register, tally: Arc<Tally>) {
+async fn write(register: ClusterRegister, tally: Arc<LoadWriterState>) {
     let mut head = register.raw.head.clone().expect("there is a first point");
     let mut number = 0_u64;
     while !tally.over.load(Ordering::SeqCst) {
         number += 1;
-        let request = register.next(&head, register.raw.epoch, number.is_multiple_of(4));
+        let request = register.next_commit_request(&head, register.raw.epoch, number.is_multiple_of(4));
         let began = Instant::now();
         let answer = register.patient.call("a commit", |channel| {
             let request = request.clone();
@@ -276,6 +276,6 @@ async fn write(register: Register, tally: Arc<Tally>) {
                 return;
             }
         }
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(COMMIT_INTERVAL).await;
     }
 }

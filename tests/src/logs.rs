@@ -7,9 +7,9 @@ use serde_json::Value;
 
 /// One line of a server's log.
 #[derive(Debug, Clone)]
-pub struct Event(Value);
+pub struct ServerLogEvent(Value);
 
-impl Event {
+impl ServerLogEvent {
     /// Returns the event's stable name, or an empty string if it has none.
     pub fn name(&self) -> &str {
         self.0["event"].as_str().unwrap_or("")
@@ -38,9 +38,9 @@ impl Event {
 
 /// A server's log file.
 #[derive(Debug, Clone)]
-pub struct Log(PathBuf);
+pub struct ServerLog(PathBuf);
 
-impl Log {
+impl ServerLog {
     /// Creates a reader for the log at `path`, which need not exist yet.
     pub fn at(path: &Path) -> Self {
         Self(path.to_owned())
@@ -52,17 +52,17 @@ impl Log {
     }
 
     /// Returns all events, skipping partially written lines.
-    pub fn events(&self) -> Vec<Event> {
-        self.text().lines().filter_map(|line| serde_json::from_str(line).ok().map(Event)).collect()
+    pub fn events(&self) -> Vec<ServerLogEvent> {
+        self.text().lines().filter_map(|line| serde_json::from_str(line).ok().map(ServerLogEvent)).collect()
     }
 
     /// Returns the events with this name.
-    pub fn named(&self, name: &str) -> Vec<Event> {
+    pub fn named(&self, name: &str) -> Vec<ServerLogEvent> {
         self.events().into_iter().filter(|event| event.name() == name).collect()
     }
 
     /// Waits for an event with this name that satisfies `is`. Panics on a timeout.
-    pub async fn wait_for(&self, name: &str, is: impl Fn(&Event) -> bool) -> Event {
+    pub async fn wait_for(&self, name: &str, is: impl Fn(&ServerLogEvent) -> bool) -> ServerLogEvent {
         let what = format!("event {name} in {}", self.0.display());
         crate::wait::until(&what, async || self.named(name).into_iter().find(|event| is(event)))
             .await

@@ -8,8 +8,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cli::{Cli, forget_settings};
-use crate::runbook::{Block, blocks, kill, tools, units};
+use crate::cli::{Cli, clear_inherited_env};
+use crate::runbook::{RunbookBlock, blocks, kill, install_tools, units};
 
 /// Fake `scp [-r] FROM TO` for the simulated machines, where one operand is `root@MACHINE:PATH`.
 const SCP: &str = r#"#!/usr/bin/env bash
@@ -34,35 +34,35 @@ exec "${@/#\//$machine/}"
 "#;
 
 /// A documentation page being executed on initially empty machines and the reader's workstation.
-pub struct Machines {
+pub struct SimulatedMachines {
     page: String,
     root: PathBuf,
-    blocks: std::vec::IntoIter<Block>,
+    blocks: std::vec::IntoIter<RunbookBlock>,
     /// Substitutions, as pairs of the text in the page and its replacement.
     places: Vec<(String, String)>,
 }
 
-impl Machines {
+impl SimulatedMachines {
     /// Opens a page under `docs`, with its machines under `root`.
-    pub fn follow(page: &str, root: &Path) -> Self {
+    pub fn for_page(page: &str, root: &Path) -> Self {
         let path = crate::binary::workspace().join("docs").join(page);
         let text = std::fs::read_to_string(&path).expect("the page can be read");
         let bin = root.join("bin");
         std::fs::create_dir_all(&bin).expect("a directory can be made");
-        tools(&bin);
+        install_tools(&bin);
         for (name, text) in [("scp", SCP), ("ssh", SSH)] {
             let path = bin.join(name);
             std::fs::write(&path, text).expect("a file can be made");
             std::fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).expect("a mode");
         }
-        let blocks: Vec<Block> = blocks(&text).into();
+        let blocks: Vec<RunbookBlock> = blocks(&text).into();
         assert!(!blocks.is_empty(), "{page} has no commands");
         let (page, root) = (page.to_owned(), root.to_owned());
         Self { page, root, blocks: blocks.into_iter(), places: Vec::new() }
     }
 
     /// Replaces `written` with `here` in all later commands.
-    pub fn place(&mut self, written: &str, here: &str) {
+    pub fn substitute(&mut self, written: &str, here: &str) {
         self.places.retain(|(before, _)| before != written);
         self.places.push((written.to_owned(), here.to_owned()));
     }
@@ -73,7 +73,7 @@ impl Machines {
     }
 
     /// Runs the page's next command block on the reader's workstation.
-    pub async fn at_home(&mut self) -> String {
+    pub async fn run_on_workstation(&mut self) -> String {
         let block = self.take();
         let home = self.root_of("home");
         self.run(&block, &home, &home).await
@@ -82,11 +82,11 @@ impl Machines {
     /// Runs the page's next command block as root on a machine.
     pub async fn on(&mut self, machine: &str) -> String {
         let block = self.take();
-        self.again_on(&block, machine).await
+        self.run_block_on(&block, machine).await
     }
 
     /// Runs a block on a machine, for steps that the page says to repeat.
-    pub async fn again_on(&mut self, block: &Block, machine: &str) -> String {
+    pub async fn run_block_on(&mut self, block: &RunbookBlock, machine: &str) -> String {
         let root = self.root_of(machine);
         let mut here = block.clone();
         here.text = here.text.replace("/var/lib/", &format!("{}/var/lib/", root.display()));
@@ -94,16 +94,16 @@ impl Machines {
     }
 
     /// Returns the next command block. Panics if there is none.
-    pub fn take(&mut self) -> Block {
+    pub fn take(&mut self) -> RunbookBlock {
         self.blocks.next().unwrap_or_else(|| panic!("{} has no commands left", self.page))
     }
 
-    async fn run(&self, block: &Block, machine: &Path, home: &Path) -> String {
+    async fn run(&self, block: &RunbookBlock, machine: &Path, home: &Path) -> String {
         std::fs::create_dir_all(home).expect("a directory can be made");
         let places = self.places.iter();
         let text = places.fold(block.text.clone(), |text, (from, to)| text.replace(from, to));
         let mut command = Command::new("bash");
-        forget_settings(&mut command);
+        clear_inherited_env(&mut command);
         let path = std::env::var("PATH").unwrap_or_default();
         command
             .args(["-c", &format!("set -euo pipefail\n{text}")])
@@ -129,7 +129,7 @@ impl Machines {
     }
 }
 
-impl Drop for Machines {
+impl Drop for SimulatedMachines {
     fn drop(&mut self) {
         for machine in std::fs::read_dir(&self.root).into_iter().flatten().flatten() {
             kill(&machine.path());

@@ -10,13 +10,13 @@ pub async fn scrape(address: &str) -> String {
 
 /// Returns the response body for a path on a metrics address. Panics if the status is not 200.
 pub async fn get(address: &str, path: &str) -> std::io::Result<String> {
-    let answer = answer(address, path).await?;
+    let answer = raw_response(address, path).await?;
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     Ok(answer.split_once("\r\n\r\n").map_or("", |(_, body)| body).to_owned())
 }
 
 /// Returns the raw HTTP response, whatever its status.
-pub async fn answer(address: &str, path: &str) -> std::io::Result<String> {
+pub async fn raw_response(address: &str, path: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;

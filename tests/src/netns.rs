@@ -15,7 +15,7 @@ use tokio::runtime::Runtime;
 
 /// A set of hosts on one bridge. The namespaces are deleted on drop.
 #[derive(Debug)]
-pub struct Net {
+pub struct NamespaceNetwork {
     prefix: String,
     hosts: u8,
 }
@@ -31,10 +31,10 @@ fn ip(words: &str) -> bool {
     run.is_ok_and(|status| status.success())
 }
 
-impl Net {
+impl NamespaceNetwork {
     /// Creates `hosts` hosts, numbered from 1. Returns `None` if that is not permitted or `ip` is
     /// missing.
-    pub fn make(hosts: u8) -> Option<Self> {
+    pub fn create(hosts: u8) -> Option<Self> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let net = Self { prefix: format!("srt-{}-{number}", std::process::id()), hosts };
@@ -42,7 +42,7 @@ impl Net {
     }
 
     fn build(&self) -> bool {
-        let wire = self.wire();
+        let wire = self.bridge_namespace();
         ip(&format!("netns add {wire}"))
             && ip(&format!("-n {wire} link add wire type bridge"))
             && ip(&format!("-n {wire} link set wire up"))
@@ -59,7 +59,7 @@ impl Net {
             })
     }
 
-    fn wire(&self) -> String {
+    fn bridge_namespace(&self) -> String {
         format!("{}-wire", self.prefix)
     }
 
@@ -74,13 +74,13 @@ impl Net {
     }
 
     /// Disconnects a host from the bridge. Its traffic is silently dropped in both directions.
-    pub fn cut(&self, number: u8) {
-        assert!(ip(&format!("-n {} link set port{number} down", self.wire())), "host {number}");
+    pub fn disconnect(&self, number: u8) {
+        assert!(ip(&format!("-n {} link set port{number} down", self.bridge_namespace())), "host {number}");
     }
 
     /// Reconnects a host to the bridge.
-    pub fn mend(&self, number: u8) {
-        assert!(ip(&format!("-n {} link set port{number} up", self.wire())), "host {number}");
+    pub fn reconnect(&self, number: u8) {
+        assert!(ip(&format!("-n {} link set port{number} up", self.bridge_namespace())), "host {number}");
     }
 
     fn enter(&self, number: u8) -> impl Fn() + Send + Sync + 'static {
@@ -121,7 +121,7 @@ impl Net {
     /// all packets from the first.
     ///
     /// Returns an error if no packet filter is available.
-    pub fn try_separate(&self, pairs: &[(u8, u8)]) -> Result<(), String> {
+    pub fn try_partition(&self, pairs: &[(u8, u8)]) -> Result<(), String> {
         (1..=self.hosts).try_for_each(|host| {
             let silent = pairs.iter().filter(|(_, deaf)| *deaf == host);
             let mut rules = "flush ruleset\ntable ip t {\nchain c {\n".to_owned();
@@ -151,17 +151,17 @@ impl Net {
         if done.status.success() { Ok(()) } else { Err(format!("nft: {words}")) }
     }
 
-    /// Like [`Net::try_separate`], but panics on failure.
-    pub fn separate(&self, pairs: &[(u8, u8)]) {
-        self.try_separate(pairs).unwrap_or_else(|why| panic!("{why}"));
+    /// Like [`NamespaceNetwork::try_partition`], but panics on failure.
+    pub fn partition(&self, pairs: &[(u8, u8)]) {
+        self.try_partition(pairs).unwrap_or_else(|why| panic!("{why}"));
     }
 }
 
-impl Drop for Net {
+impl Drop for NamespaceNetwork {
     fn drop(&mut self) {
         for number in 1..=self.hosts {
             ip(&format!("netns delete {}", self.host(number)));
         }
-        ip(&format!("netns delete {}", self.wire()));
+        ip(&format!("netns delete {}", self.bridge_namespace()));
     }
 }

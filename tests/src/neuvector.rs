@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use counterpart::{Controller, Fault, Identity, Keys, Start, State};
+use counterpart::{Controller, Fault, Identity, Keys, ControllerOptions, InitialState};
 use serde_json::{Map, Value, json};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::KubeServer;
-use crate::wait::until_so;
+use crate::wait::until_true;
 
 /// API path of the Secrets in NeuVector's namespace.
 pub const SECRETS: &str = "/api/v1/namespaces/neuvector/secrets";
@@ -36,9 +36,9 @@ const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/neuvector/deployments/neuvect
 const NAME: &str = "neuvector-controller-pod";
 
 /// Configuration for the next start of the controllers.
-pub struct Next {
+pub struct ControllerStartConfig {
     /// Initial state, used once. If `None`, the controllers start from their volume, or empty.
-    pub state: Option<State>,
+    pub state: Option<InitialState>,
     /// Directory that holds the volume's files.
     pub volume: Option<PathBuf>,
     /// NeuVector version, such as `v5.6.0`.
@@ -49,11 +49,11 @@ pub struct Next {
     pub faults: Vec<Fault>,
 }
 
-struct Node {
+struct NeuVectorDeploymentSimulator {
     server: Arc<KubeServer>,
     ip: IpAddr,
     identity: Identity,
-    next: Mutex<Next>,
+    next: Mutex<ControllerStartConfig>,
     controller: RwLock<Option<Controller>>,
     starts: AtomicUsize,
 }
@@ -62,7 +62,7 @@ struct Node {
 pub struct NeuVector {
     /// The cluster's API server.
     pub server: Arc<KubeServer>,
-    node: Arc<Node>,
+    node: Arc<NeuVectorDeploymentSimulator>,
     _loop: AbortOnDropHandle<()>,
 }
 
@@ -84,7 +84,7 @@ pub fn rule(name: &str, port: u16) -> Value {
 impl NeuVector {
     /// Installs NeuVector in a new cluster. Reports the test as skipped and returns `None` if no
     /// API server is available.
-    pub async fn install(test: &str, state: State) -> Option<Self> {
+    pub async fn install(test: &str, state: InitialState) -> Option<Self> {
         let directory = tempfile::tempdir().expect("a directory can be made").keep();
         let server = Arc::new(KubeServer::start(test, &directory).await?);
         let identity = Identity::new();
@@ -104,15 +104,15 @@ impl NeuVector {
             "names": {"plural": "nvclustersecurityrules", "kind": "NvClusterSecurityRule"},
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}});
         server.apply(DEFINITION, &definition).await;
-        until_so("the kind is served", async || server.has(RULES).await).await;
-        let next = Next {
+        until_true("the kind is served", async || server.has(RULES).await).await;
+        let next = ControllerStartConfig {
             state: Some(state),
             volume: None,
             version: "v5.6.0".to_owned(),
             fails: false,
             faults: Vec::new(),
         };
-        let node = Arc::new(Node {
+        let node = Arc::new(NeuVectorDeploymentSimulator {
             server: server.clone(),
             ip: counterpart::free_ip(),
             identity,
@@ -142,8 +142,8 @@ impl NeuVector {
     }
 
     /// Changes the configuration for the next start of the controllers.
-    pub fn next(&self, change: impl FnOnce(&mut Next)) {
-        change(&mut self.node.next());
+    pub fn configure_next_start(&self, change: impl FnOnce(&mut ControllerStartConfig)) {
+        change(&mut self.node.start_config());
     }
 
     /// Returns the number of cold starts, in which no controller was already running.
@@ -153,7 +153,7 @@ impl NeuVector {
 
     /// Waits until the controllers have completed `starts` cold starts and are ready.
     pub async fn await_start(&self, starts: usize) {
-        until_so("the controllers are ready", async || self.starts() >= starts).await;
+        until_true("the controllers are ready", async || self.starts() >= starts).await;
     }
 
     /// Scales the Deployment, and waits until the pods are gone or ready.
@@ -162,7 +162,7 @@ impl NeuVector {
         self.node.scale(replicas).await;
         match replicas {
             0 => {
-                until_so("they have stopped", async || self.node.controller.read().await.is_none())
+                until_true("they have stopped", async || self.node.controller.read().await.is_none())
                     .await
             }
             _ => self.await_start(starts + 1).await,
@@ -183,7 +183,7 @@ impl NeuVector {
     pub async fn put_keys(&self, keys: &Keys) {
         let entries = keys.iter().map(|(number, key)| (number.to_string(), &key[..]));
         let new = secret("neuvector-store-secret", entries);
-        if self.server.ask("PUT", STORE_SECRET, Some(&new)).await.is_err() {
+        if self.server.request("PUT", STORE_SECRET, Some(&new)).await.is_err() {
             self.server.create(SECRETS, &new).await;
         }
         self.node
@@ -203,7 +203,7 @@ impl NeuVector {
     }
 
     /// Returns whether admission control is still available after a rolling restart.
-    pub async fn outlives_a_restart(&self) -> bool {
+    pub async fn admission_survives_restart(&self) -> bool {
         self.controller().await.restart().await;
         tokio::net::TcpStream::connect((self.node.ip, 20443)).await.is_ok()
     }
@@ -219,8 +219,8 @@ impl NeuVector {
     }
 }
 
-impl Node {
-    fn next(&self) -> std::sync::MutexGuard<'_, Next> {
+impl NeuVectorDeploymentSimulator {
+    fn start_config(&self) -> std::sync::MutexGuard<'_, ControllerStartConfig> {
         self.next.lock().expect("nobody panicked")
     }
 
@@ -237,7 +237,7 @@ impl Node {
     }
 
     async fn keys(&self) -> Option<Keys> {
-        let secret = self.server.ask("GET", STORE_SECRET, None).await.ok()?;
+        let secret = self.server.request("GET", STORE_SECRET, None).await.ok()?;
         let key = |(number, text): (&String, &Value)| {
             Some((number.parse().ok()?, BASE64_STANDARD.decode(text.as_str()?).ok()?))
         };
@@ -266,7 +266,7 @@ impl Node {
             self.delete_pods().await;
             self.set_ready(0).await;
         }
-        if replicas > 0 && !self.next().fails {
+        if replicas > 0 && !self.start_config().fails {
             *controller = Some(self.start(replicas).await);
             self.starts.fetch_add(1, Ordering::SeqCst);
         }
@@ -274,9 +274,9 @@ impl Node {
 
     async fn start(&self, replicas: u64) -> Controller {
         let (state, version, faults) = {
-            let mut next = self.next();
-            let state = next.state.take().or(next.volume.clone().map(State::Volume));
-            (state.unwrap_or(State::Empty), next.version.clone(), std::mem::take(&mut next.faults))
+            let mut next = self.start_config();
+            let state = next.state.take().or(next.volume.clone().map(InitialState::Volume));
+            (state.unwrap_or(InitialState::Empty), next.version.clone(), std::mem::take(&mut next.faults))
         };
         let names: Vec<String> = (0..replicas).map(|number| format!("{NAME}-{number}")).collect();
         for name in &names {
@@ -292,11 +292,11 @@ impl Node {
             let entries = [("1".to_owned(), &key[..]), ("resetByNV".to_owned(), b"true")];
             let _ = self
                 .server
-                .ask("POST", SECRETS, Some(&secret("neuvector-store-secret", entries)))
+                .request("POST", SECRETS, Some(&secret("neuvector-store-secret", entries)))
                 .await;
         }
         let (identity, keys) = (self.identity.clone(), self.keys().await.unwrap_or_default());
-        let start = Start {
+        let start = ControllerOptions {
             ip: self.ip,
             identity,
             keys,
@@ -312,7 +312,7 @@ impl Node {
             // The pod may have been deleted already.
             let _ = self
                 .server
-                .ask(
+                .request(
                     "PATCH",
                     &format!("{PODS}/{name}/status?fieldManager=tests&force=true"),
                     Some(&status),

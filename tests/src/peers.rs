@@ -48,11 +48,11 @@ fn program(name: &'static str) -> Result<PathBuf, String> {
 
 /// Returns a command that runs a Kubernetes component until its standard input closes.
 pub fn command(name: &'static str) -> Result<Command, String> {
-    Ok(tied(&program(name)?))
+    Ok(tied_to_stdin(&program(name)?))
 }
 
 /// Returns a command that runs any program until its standard input closes.
-pub fn tied(program: &Path) -> Command {
+pub fn tied_to_stdin(program: &Path) -> Command {
     let mut command = Command::new(workspace().join("tests/peers/run"));
     command.arg(program);
     command

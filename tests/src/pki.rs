@@ -36,7 +36,7 @@ impl Pki {
     }
 
     /// Issues a certificate for a principal, in files named after `name`.
-    pub fn issue(&self, name: &str, party: proto::identity::Party) -> TlsFiles {
+    pub fn issue(&self, name: &str, party: proto::identity::Principal) -> TlsFiles {
         self.issue_identity(name, &Identity { fleet: self.fleet, party })
     }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::wait::{PATIENCE, until_in};
+use crate::wait::{WAIT_TIMEOUT, until_with_timeout};
 
 /// Maximum time for a graceful shutdown. The last of two voters tries to transfer leadership, waits
 /// for a quorum, and lets in-flight requests finish.
@@ -54,7 +54,7 @@ impl Process {
     }
 
     /// Returns the exit status if the process has exited.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("a child can be waited for")
     }
 
@@ -66,7 +66,7 @@ impl Process {
 
     /// Sends a signal, unless the process has already exited.
     pub fn signal(&mut self, signal: Signal) {
-        if self.ended().is_some() {
+        if self.exit_status().is_some() {
             return;
         }
         let id = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
@@ -83,7 +83,7 @@ impl Process {
     /// Waits for the process to exit. Panics after `deadline`.
     pub async fn wait(&mut self, deadline: Duration) -> ExitStatus {
         let what = format!("{} ended", self.name);
-        until_in(deadline, &what, async || self.ended()).await
+        until_with_timeout(deadline, &what, async || self.exit_status()).await
     }
 }
 
@@ -99,7 +99,7 @@ impl Drop for Process {
 ///
 /// Locks and sockets are released by the last thread, which need not be the one that was killed.
 /// Without this wait, the next process could find the socket still briefly accepting connections.
-pub(crate) fn wait_gone(program: Pid) {
+pub(crate) fn wait_for_all_threads(program: Pid) {
     let threads = format!("/proc/{}/task", program.as_raw_nonzero());
     let lives = || {
         let mut threads = std::fs::read_dir(&threads).into_iter().flatten().flatten();
@@ -109,7 +109,7 @@ pub(crate) fn wait_gone(program: Pid) {
         })
     };
     let started = Instant::now();
-    while lives() && started.elapsed() < PATIENCE {
+    while lives() && started.elapsed() < WAIT_TIMEOUT {
         std::thread::sleep(Duration::from_millis(2));
     }
 }

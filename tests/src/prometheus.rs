@@ -46,7 +46,7 @@ pub fn list(value: &Value) -> &[Value] {
 
 /// The range selector durations to use in rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ranges {
+pub enum RuleRanges {
     /// The shipped durations, so faults accumulate however slowly a test causes them.
     Real,
     /// Five seconds, which simulates that hours have passed since the faults.
@@ -54,10 +54,10 @@ pub enum Ranges {
 }
 
 /// Writes the rules with every `for` shortened to one second. Thresholds are unchanged.
-fn write_rules(directory: &Path, ranges: Ranges) {
+fn write_rules(directory: &Path, ranges: RuleRanges) {
     let rules = rules().into_iter().map(|mut rule| {
         rule["for"] = "1s".into();
-        if ranges == Ranges::Short {
+        if ranges == RuleRanges::Short {
             let mut parts = rule["expr"].as_str().expect("an expression").split('[');
             let first = parts.next().unwrap_or_default().to_owned();
             let short = parts.fold(first, |text, part| {
@@ -110,7 +110,7 @@ impl Prometheus {
         // JSON is valid YAML.
         let path = directory.join("prometheus.yml");
         std::fs::write(&path, config.to_string()).expect("a file can be made");
-        write_rules(directory, Ranges::Short);
+        write_rules(directory, RuleRanges::Short);
         let port = Port::reserve();
         let mut command = Command::new("prometheus");
         command
@@ -122,17 +122,17 @@ impl Prometheus {
     }
 
     /// Reloads the rules with the given ranges. The initial ranges are short.
-    pub fn look_back(&mut self, ranges: Ranges) {
+    pub fn reload_rules(&mut self, ranges: RuleRanges) {
         write_rules(&self.directory, ranges);
         self.process.signal(Signal::HUP);
     }
 
     /// Evaluates an instant query and returns the series sorted by labels, or `None` if the server
     /// is not ready. Panics if the query is invalid.
-    pub async fn ask(&self, expression: &str) -> Option<Vec<Series>> {
+    pub async fn query(&self, expression: &str) -> Option<Vec<Series>> {
         let url = format!("http://{}/api/v1/query", self.port.address());
         let url = reqwest::Url::parse_with_params(&url, [("query", expression)]).expect("a URL");
-        let (status, answer) = web::ask(self.client.get(url), 10).await?;
+        let (status, answer) = web::request_json(self.client.get(url), 10).await?;
         if status == 503 {
             return None;
         }

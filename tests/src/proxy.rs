@@ -10,23 +10,23 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::ports::Port;
 
 /// Forwards connections to one address. It stops with the test's runtime.
-pub struct Proxy {
+pub struct BlackholeProxy {
     port: Port,
-    state: Arc<State>,
+    state: Arc<BlackholeProxyState>,
 }
 
-struct State {
+struct BlackholeProxyState {
     to: String,
     is_silent: AtomicBool,
     accepted: AtomicUsize,
 }
 
-impl Proxy {
+impl BlackholeProxy {
     /// Starts a proxy in front of `to`.
-    pub async fn before(to: &str) -> Self {
+    pub async fn start(to: &str) -> Self {
         let port = Port::reserve();
         let listener = TcpListener::bind(port.address()).await.expect("a reserved port is free");
-        let state = Arc::new(State {
+        let state = Arc::new(BlackholeProxyState {
             to: to.to_owned(),
             is_silent: AtomicBool::new(false),
             accepted: AtomicUsize::new(0),
@@ -47,7 +47,7 @@ impl Proxy {
     }
 
     /// Discards all further traffic, including that of new connections.
-    pub fn fall_silent(&self) {
+    pub fn blackhole(&self) {
         self.state.is_silent.store(true, Ordering::SeqCst);
     }
 
@@ -62,7 +62,7 @@ impl Proxy {
     }
 }
 
-async fn forward(client: TcpStream, state: Arc<State>) {
+async fn forward(client: TcpStream, state: Arc<BlackholeProxyState>) {
     let silent = Arc::new(AtomicBool::new(state.is_silent.load(Ordering::SeqCst)));
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = if silent.load(Ordering::SeqCst) {
@@ -89,7 +89,7 @@ async fn pump(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: Option<tokio::net::tcp::OwnedWriteHalf>,
     silent: Arc<AtomicBool>,
-    state: Arc<State>,
+    state: Arc<BlackholeProxyState>,
 ) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(read @ 1..) = from.read(&mut buffer).await {

@@ -3,19 +3,19 @@
 
 use std::time::{Duration, Instant};
 
-use bundle::{Identity, Kek, Keyring, RecoveryPublic, SigningKey};
+use bundle::{BundleIdentity, Kek, Keyring, RecoveryPublic, SigningKey};
 use bytes::Bytes;
-use proto::identity::{Party as Who, Role};
+use proto::identity::{Principal as Who, Role};
 use proto::{ApiError, v1};
 use proto_types::env::{Clock, Random, SystemClock, SystemRandom};
 use proto_types::{BundleId, ClusterId, Epoch, FleetId, PointStatement, Sequence};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::client::{Answer, Party};
+use crate::client::{GrpcResultExt, TestPrincipal};
 use crate::fleet::Fleet;
-use crate::sealed::{Content, Parent, PointFiles, Sealed};
-use crate::wait::PATIENCE;
+use crate::test_bundles::{TestFileContent, ParentBundles, PointFiles, TestBundle};
+use crate::wait::WAIT_TIMEOUT;
 
 /// Size of one upload chunk, in bytes.
 pub const PIECE_BYTES: usize = 1 << 20;
@@ -26,7 +26,7 @@ const TTL_MS: u64 = 3_600_000;
 const LEASE_TRIES: u32 = 3;
 
 /// Repeats a request while it fails with a retryable error.
-async fn patiently<T>(
+async fn retry_transient<T>(
     what: &str,
     mut ask: impl AsyncFnMut() -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
@@ -46,7 +46,7 @@ pub struct RawCluster {
     pub signing: SigningKey,
     pub keyring: Keyring,
     /// The principal that holds the agent's certificate.
-    pub party: Party,
+    pub party: TestPrincipal,
     /// Epoch of the agent's session.
     pub epoch: u64,
     /// The last backup known to be committed.
@@ -59,14 +59,14 @@ pub struct RawCluster {
 
 /// The lease of an upload in progress.
 #[derive(Debug, Clone)]
-pub struct Lease {
+pub struct RawUploadLease {
     pub id: Bytes,
     /// Log index at which the lease was opened.
     pub index: u64,
 }
 
 /// An open upload stream that the test feeds chunk by chunk.
-pub struct Sending {
+pub struct RawUploadStream {
     pieces: mpsc::Sender<v1::UploadBundleRequest>,
     answer: tokio::task::JoinHandle<Result<v1::UploadBundleResponse, ApiError>>,
 }
@@ -90,13 +90,13 @@ impl RawCluster {
             ..Default::default()
         };
         let address = fleet.address(node);
-        let registered = patiently("the cluster is registered", async || {
+        let registered = retry_transient("the cluster is registered", async || {
             admin.fleet(&address).register_cluster(request.clone()).await.answer()
         });
         let cluster = registered.await.expect("it is registered").cluster.expect("a cluster");
         let id = ClusterId::from_slice(&cluster.cluster_id).expect("a cluster id");
         let keyring = Keyring::create(0, &kek, &signing, SystemClock.now(), random);
-        let party = Party::with(&fleet.pki.issue(&format!("raw-{name}"), Who::Agent(id)));
+        let party = TestPrincipal::from_files(&fleet.pki.issue(&format!("raw-{name}"), Who::Agent(id)));
         let mut instance = [0; 16];
         random.fill(&mut instance);
         let mut raw = Self {
@@ -113,7 +113,7 @@ impl RawCluster {
             recovery: fleet.recovery_public(),
             instance,
         };
-        let opened = patiently("a session opens", async || raw.open_session(&address).await);
+        let opened = retry_transient("a session opens", async || raw.open_session(&address).await);
         opened.await.expect("a session opens");
         raw
     }
@@ -133,7 +133,7 @@ impl RawCluster {
     }
 
     /// Switches to a new agent instance ID, as after a move to another machine.
-    pub fn become_another(&mut self) {
+    pub fn new_instance(&mut self) {
         SystemRandom.fill(&mut self.instance);
     }
 
@@ -149,8 +149,8 @@ impl RawCluster {
     }
 
     /// Returns the identity for the next backup's bundles.
-    pub fn identity(&self) -> Identity {
-        Identity {
+    pub fn identity(&self) -> BundleIdentity {
+        BundleIdentity {
             fleet: self.fleet,
             cluster: self.id,
             lineage: 0,
@@ -161,26 +161,26 @@ impl RawCluster {
     }
 
     /// Returns the parent of the next backup.
-    pub fn parent(&self) -> Parent {
+    pub fn parent(&self) -> ParentBundles {
         let id = |bytes: &[u8]| BundleId::from_slice(bytes).expect("a bundle id");
-        self.head.as_ref().map_or(Parent::NONE, |head| Parent {
+        self.head.as_ref().map_or(ParentBundles::NONE, |head| ParentBundles {
             manifest: id(&head.manifest_id),
             key_bundle: id(&head.key_bundle_id),
         })
     }
 
     /// Encrypts the next backup with this cluster's keys.
-    pub fn seal(&self, contents: &[Content]) -> PointFiles {
+    pub fn seal(&self, contents: &[TestFileContent]) -> PointFiles {
         self.seal_under(&self.keyring, contents)
     }
 
     /// Encrypts the next backup with another keyring.
-    pub fn seal_under(&self, keyring: &Keyring, contents: &[Content]) -> PointFiles {
+    pub fn seal_under(&self, keyring: &Keyring, contents: &[TestFileContent]) -> PointFiles {
         PointFiles::seal(keyring, self.identity(), self.parent(), contents, &self.recovery)
     }
 
     /// Opens an upload lease for the next backup, retrying if an election interferes.
-    pub async fn open_upload(&self, address: &str) -> Result<Lease, ApiError> {
+    pub async fn open_upload(&self, address: &str) -> Result<RawUploadLease, ApiError> {
         let request = v1::OpenUploadRequest {
             write_id: Some(self.party.write_id()),
             epoch: self.epoch,
@@ -195,14 +195,14 @@ impl RawCluster {
                 opened => break opened?,
             }
         };
-        Ok(Lease { id: opened.lease_id, index: opened.log_index })
+        Ok(RawUploadLease { id: opened.lease_id, index: opened.log_index })
     }
 
     /// Returns how many bytes of a bundle a coordinator has, and whether the bundle is complete.
     pub async fn offset(
         &self,
         address: &str,
-        lease: &Lease,
+        lease: &RawUploadLease,
         bundle: BundleId,
     ) -> Result<(u64, bool), ApiError> {
         let request = v1::GetUploadOffsetRequest {
@@ -214,7 +214,7 @@ impl RawCluster {
     }
 
     /// Starts a bundle upload and leaves the stream open.
-    pub fn begin(&self, address: &str, begin: v1::UploadBundleBegin) -> Sending {
+    pub fn begin(&self, address: &str, begin: v1::UploadBundleBegin) -> RawUploadStream {
         let (pieces, receiver) = mpsc::channel(64);
         let first =
             v1::UploadBundleRequest { part: Some(v1::upload_bundle_request::Part::Begin(begin)) };
@@ -223,11 +223,11 @@ impl RawCluster {
         let answer = tokio::spawn(async move {
             client.upload_bundle(ReceiverStream::new(receiver)).await.answer()
         });
-        Sending { pieces, answer }
+        RawUploadStream { pieces, answer }
     }
 
     /// Builds the first message of a bundle upload that starts at `offset`.
-    pub fn begin_of(lease: &Lease, sealed: &Sealed, offset: u64) -> v1::UploadBundleBegin {
+    pub fn begin_message(lease: &RawUploadLease, sealed: &TestBundle, offset: u64) -> v1::UploadBundleBegin {
         v1::UploadBundleBegin {
             lease_id: lease.id.clone(),
             lease_log_index: lease.index,
@@ -242,21 +242,21 @@ impl RawCluster {
     pub async fn upload(
         &self,
         address: &str,
-        lease: &Lease,
-        sealed: &Sealed,
+        lease: &RawUploadLease,
+        sealed: &TestBundle,
     ) -> Result<Vec<u64>, ApiError> {
-        let sending = self.begin(address, Self::begin_of(lease, sealed, 0));
+        let sending = self.begin(address, Self::begin_message(lease, sealed, 0));
         sending.send(&sealed.file).await;
         Ok(sending.finish().await?.holders)
     }
 
     /// Like `upload`, but retries transient errors, such as a copy that is still arriving at the
     /// node or a peer. Panics on other errors.
-    pub async fn upload_patiently(
+    pub async fn upload_with_retries(
         &self,
         address: &str,
-        lease: &Lease,
-        sealed: &Sealed,
+        lease: &RawUploadLease,
+        sealed: &TestBundle,
     ) -> Vec<u64> {
         crate::wait::until("the upload is acknowledged", async || {
             match self.upload(address, lease, sealed).await {
@@ -286,7 +286,7 @@ impl RawCluster {
     /// Builds the request that commits this content as the next backup.
     pub fn commit_request(
         &self,
-        lease: &Lease,
+        lease: &RawUploadLease,
         changed: v1::ChangedPoint,
     ) -> v1::CommitPointRequest {
         v1::CommitPointRequest {
@@ -357,7 +357,7 @@ impl RawCluster {
     pub async fn try_backup(
         &mut self,
         address: &str,
-        contents: &[Content],
+        contents: &[TestFileContent],
     ) -> Result<v1::Point, ApiError> {
         let files = self.seal(contents);
         let lease = self.open_upload(address).await?;
@@ -370,7 +370,7 @@ impl RawCluster {
 
     /// Performs a full backup, retrying transient errors as agents do. Panics if it does not
     /// succeed.
-    pub async fn backup(&mut self, address: &str, contents: &[Content]) -> v1::Point {
+    pub async fn backup(&mut self, address: &str, contents: &[TestFileContent]) -> v1::Point {
         crate::wait::until("a backup is acknowledged", async || {
             self.backup_unless_busy(address, contents).await
         })
@@ -382,7 +382,7 @@ impl RawCluster {
     pub async fn backup_unless_busy(
         &mut self,
         address: &str,
-        contents: &[Content],
+        contents: &[TestFileContent],
     ) -> Option<v1::Point> {
         let number = self.next_sequence();
         match self.try_backup(address, contents).await {
@@ -390,7 +390,7 @@ impl RawCluster {
             Err(error) if error.is_retryable() => {
                 let begun = Instant::now();
                 while let Err(error) = self.open_session(address).await {
-                    let goes_away = error.is_retryable() && begun.elapsed() < PATIENCE;
+                    let goes_away = error.is_retryable() && begun.elapsed() < WAIT_TIMEOUT;
                     assert!(goes_away, "no session: {}: {error}", error.code());
                     tokio::time::sleep(Duration::from_millis(25)).await;
                 }
@@ -408,7 +408,7 @@ impl RawCluster {
     }
 }
 
-impl Sending {
+impl RawUploadStream {
     /// Sends bytes in chunks. Stops early if the coordinator has closed the stream, in which case
     /// its response gives the reason.
     pub async fn send(&self, bytes: &[u8]) {
@@ -427,7 +427,7 @@ impl Sending {
     }
 
     /// Aborts the upload, as a crashing agent does.
-    pub async fn cut(self) {
+    pub async fn abort(self) {
         self.answer.abort();
         // The cancellation error is expected.
         let _ = self.answer.await;
@@ -436,7 +436,7 @@ impl Sending {
 
 /// Reads an entire bundle from one coordinator.
 pub async fn read_bundle(
-    party: &Party,
+    party: &TestPrincipal,
     address: &str,
     bundle: BundleId,
 ) -> Result<Vec<u8>, ApiError> {
@@ -454,7 +454,7 @@ pub async fn read_bundle(
 }
 
 /// Scrubs all bundles on a node and returns the final progress report.
-pub async fn scrub(party: &Party, address: &str) -> Result<v1::ScrubProgress, ApiError> {
+pub async fn scrub(party: &TestPrincipal, address: &str) -> Result<v1::ScrubProgress, ApiError> {
     let request = v1::ScrubNodeRequest { node_id: 0, ..Default::default() };
     let mut stream = party.fleet(address).scrub_node(request).await.answer()?;
     let mut last = None;

@@ -8,11 +8,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::binary::{strongroom, workspace};
-use crate::skip::{say, skip};
+use crate::skip::{print_uncaptured, skip};
 
 /// A released version.
 #[derive(Debug, Clone)]
-pub struct Released {
+pub struct ReleasedVersion {
     /// The commit that the release was built from.
     pub commit: String,
     /// Directory that holds the release's binary and stored data.
@@ -20,13 +20,13 @@ pub struct Released {
     packed: PathBuf,
 }
 
-fn place() -> PathBuf {
+fn releases_directory() -> PathBuf {
     workspace().with_file_name("shared").join("released")
 }
 
 /// Returns the path of the script that uses a newer binary to read all data stored by a release.
 pub fn check() -> PathBuf {
-    place().join("check")
+    releases_directory().join("check")
 }
 
 /// Unpacks the binaries of all releases into `directory`. If there are none, reports `test` as
@@ -38,21 +38,21 @@ pub fn programs(test: &str, directory: &Path) -> Vec<PathBuf> {
         Ok(all) => all.iter().map(|released| released.unpack(directory)).collect(),
         Err(why) => {
             skip(test, &why);
-            say(&format!("{test} takes this build for a released one instead"));
+            print_uncaptured(&format!("{test} takes this build for a released one instead"));
             vec![strongroom()]
         }
     }
 }
 
 /// Returns all available releases, sorted by commit hash, or an error if there are none.
-pub fn all() -> Result<Vec<Released>, String> {
+pub fn all() -> Result<Vec<ReleasedVersion>, String> {
     let name = format!("strongroom-{}-linux.zst", std::env::consts::ARCH);
-    let Ok(entries) = std::fs::read_dir(place()) else {
+    let Ok(entries) = std::fs::read_dir(releases_directory()) else {
         return Err("../shared/released is missing".to_owned());
     };
-    let mut found: Vec<Released> = entries
+    let mut found: Vec<ReleasedVersion> = entries
         .map(|entry| entry.expect("an entry"))
-        .map(|entry| Released {
+        .map(|entry| ReleasedVersion {
             commit: entry.file_name().to_string_lossy().into_owned(),
             packed: entry.path().join(&name),
             directory: entry.path(),
@@ -63,7 +63,7 @@ pub fn all() -> Result<Vec<Released>, String> {
     if found.is_empty() { Err(format!("../shared/released has no {name}")) } else { Ok(found) }
 }
 
-impl Released {
+impl ReleasedVersion {
     /// Unpacks the release's binary into `directory`.
     pub fn unpack(&self, directory: &Path) -> PathBuf {
         let path = directory.join(format!("strongroom-{}", self.commit));

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::binary::{strongroom, workspace};
-use crate::cli::{Cli, forget_settings};
+use crate::cli::{Cli, clear_inherited_env};
 use crate::fleet::{Fleet, Node};
-use crate::process::wait_gone;
+use crate::process::wait_for_all_threads;
 
 /// The fake `systemctl`. If the tests run as root, so do the runbooks, and the `nobody` account
 /// represents the unit's user. Files that root leaves for the service must then belong to that
@@ -61,9 +61,9 @@ esac
 /// A runbook page that is being executed.
 pub struct Runbook {
     page: String,
-    all: VecDeque<Block>,
+    all: VecDeque<RunbookBlock>,
     /// Blocks that have not run yet.
-    blocks: VecDeque<Block>,
+    blocks: VecDeque<RunbookBlock>,
     bin: PathBuf,
     operator: PathBuf,
     /// Host directories with the PID files of the processes that the page started.
@@ -72,7 +72,7 @@ pub struct Runbook {
 
 /// A block of commands from a page.
 #[derive(Debug, Clone)]
-pub struct Block {
+pub struct RunbookBlock {
     /// Line number at which the block starts.
     pub line: usize,
     /// The commands.
@@ -96,7 +96,7 @@ impl Runbook {
         }
         let bin = directory.join("bin");
         std::fs::create_dir_all(&bin).expect("a directory can be made");
-        tools(&bin);
+        install_tools(&bin);
         let blocks = blocks(&text);
         assert!(!blocks.is_empty(), "{page} has no block of commands");
         let (page, all) = (page.to_owned(), blocks.clone());
@@ -110,7 +110,7 @@ impl Runbook {
             .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
         let bin = directory.join("bin");
         std::fs::create_dir_all(&bin).expect("a directory can be made");
-        tools(&bin);
+        install_tools(&bin);
         let blocks = blocks(&text);
         assert!(!blocks.is_empty(), "{page} has no block of commands");
         let operator = directory.join("operator");
@@ -124,7 +124,7 @@ impl Runbook {
         let block = self.next();
         std::fs::create_dir_all(host).expect("a directory can be made");
         self.hosts.push(host.to_owned());
-        let at = |name: &str| on(host, &documented(name)).display().to_string();
+        let at = |name: &str| host_path(host, &documented_path(name)).display().to_string();
         let (config, data) = (at("CONFIG"), at("DATA_DIR"));
         let mut all = vec![("RUNBOOK_HOST", host.to_str().expect("a plain path"))];
         all.extend([("CONFIG", &*config), ("DATA_DIR", &*data)]);
@@ -134,12 +134,12 @@ impl Runbook {
 
     /// Returns a host's coordinator directory, at the path that the pages and the unit use.
     pub fn coordinator_of(host: &Path) -> PathBuf {
-        let config = on(host, &documented("CONFIG"));
+        let config = host_path(host, &documented_path("CONFIG"));
         config.parent().expect("a file has a directory").to_owned()
     }
 
     /// Links a host's coordinator directory to an existing directory.
-    pub fn place(host: &Path, directory: &Path) {
+    pub fn link_coordinator_dir(host: &Path, directory: &Path) {
         let link = Self::coordinator_of(host);
         if !link.is_symlink() {
             std::fs::create_dir_all(link.parent().expect("not the root")).expect("a directory");
@@ -153,7 +153,7 @@ impl Runbook {
     }
 
     /// Returns the next block. Panics if there is none.
-    fn next(&mut self) -> Block {
+    fn next(&mut self) -> RunbookBlock {
         self.blocks.pop_front().unwrap_or_else(|| panic!("{} has no block left", self.page))
     }
 
@@ -182,27 +182,27 @@ impl Runbook {
     /// Starts a host's coordinator through `systemctl`, so that the page can stop it.
     pub async fn start(&mut self, node: &Node) {
         let text = "systemctl start strongroom-coordinator\n".to_owned();
-        self.run_block(&Block { line: 0, text }, Some(node), &[]).await;
+        self.run_block(&RunbookBlock { line: 0, text }, Some(node), &[]).await;
     }
 
     async fn run_block(
         &mut self,
-        block: &Block,
+        block: &RunbookBlock,
         node: Option<&Node>,
         variables: &[(&str, &str)],
     ) -> String {
         let mut command = Command::new("bash");
         command.args(["-c", &format!("set -euo pipefail\n{}", block.text)]);
-        forget_settings(&mut command);
+        clear_inherited_env(&mut command);
         let path = std::env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("{}:{path}", self.bin.display()));
         command.env("STRONGROOM_OPERATOR_DIR", &self.operator);
         command.env("RUNBOOK_UNITS", units());
         if let Some(node) = node {
             self.hosts.push(node.directory().to_owned());
-            Self::place(node.directory(), node.directory());
+            Self::link_coordinator_dir(node.directory(), node.directory());
             command.env("RUNBOOK_HOST", node.directory());
-            command.env("CONFIG", on(node.directory(), &documented("CONFIG")));
+            command.env("CONFIG", host_path(node.directory(), &documented_path("CONFIG")));
             command.env("DATA_DIR", node.data());
             command.env("NODE", format!("coordinator-{}", node.id));
         }
@@ -224,7 +224,7 @@ impl Runbook {
     /// Splits off the next `blocks` blocks as a separate runbook, for steps that the page says to
     /// repeat. Panics if fewer remain.
     pub fn split(&mut self, blocks: usize) -> Self {
-        let blocks: VecDeque<Block> = (0..blocks).map(|_| self.next()).collect();
+        let blocks: VecDeque<RunbookBlock> = (0..blocks).map(|_| self.next()).collect();
         Self {
             page: self.page.clone(),
             all: blocks.clone(),
@@ -236,7 +236,7 @@ impl Runbook {
     }
 
     /// Asserts that all blocks have run, and restarts from the first.
-    pub fn again(&mut self) {
+    pub fn rewind(&mut self) {
         self.finish();
         self.blocks = self.all.clone();
     }
@@ -257,7 +257,7 @@ impl Drop for Runbook {
 }
 
 /// Installs the programs that the blocks expect on their `PATH`.
-pub(crate) fn tools(bin: &Path) {
+pub(crate) fn install_tools(bin: &Path) {
     symlink(strongroom(), bin.join("strongroom")).expect("a link");
     let systemctl = bin.join("systemctl");
     std::fs::write(&systemctl, SYSTEMCTL).expect("a file can be made");
@@ -269,7 +269,7 @@ pub(crate) fn units() -> PathBuf {
 }
 
 /// Returns the path on the coordinator's host that the runbook index documents for a variable.
-fn documented(variable: &str) -> String {
+fn documented_path(variable: &str) -> String {
     let index = workspace().join("docs/operations/README.md");
     let text = std::fs::read_to_string(index).expect("the index can be read");
     let row = text.lines().find(|line| line.starts_with(&format!("| `{variable}` |")));
@@ -279,7 +279,7 @@ fn documented(variable: &str) -> String {
 }
 
 /// Resolves an absolute path against a host's root directory.
-fn on(host: &Path, path: &str) -> PathBuf {
+fn host_path(host: &Path, path: &str) -> PathBuf {
     host.join(path.trim_start_matches('/'))
 }
 
@@ -292,18 +292,18 @@ pub(crate) fn kill(host: &Path) {
     if let Some(pid) = pid {
         // The process may have exited already.
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
-        wait_gone(pid);
+        wait_for_all_threads(pid);
         let _ = std::fs::remove_file(host.join("pid"));
     }
 }
 
 /// Returns the fenced `sh` blocks in order.
-pub(crate) fn blocks(text: &str) -> VecDeque<Block> {
+pub(crate) fn blocks(text: &str) -> VecDeque<RunbookBlock> {
     let mut found = VecDeque::new();
-    let mut open: Option<Block> = None;
+    let mut open: Option<RunbookBlock> = None;
     for (line, content) in (1..).zip(text.lines()) {
         match (&mut open, content) {
-            (None, "```sh") => open = Some(Block { line, text: String::new() }),
+            (None, "```sh") => open = Some(RunbookBlock { line, text: String::new() }),
             (Some(_), "```") => found.extend(open.take()),
             (Some(block), content) => {
                 block.text.push_str(content);
@@ -318,10 +318,10 @@ pub(crate) fn blocks(text: &str) -> VecDeque<Block> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Command, blocks, documented, kill, units};
+    use super::{Command, blocks, documented_path, kill, units};
 
     #[test]
-    fn what_a_host_ran_has_ended_when_it_is_killed() {
+    fn kill_waits_until_host_process_exits() {
         let host = tempfile::tempdir().unwrap();
         for _ in 0..20 {
             let mut child = Command::new("sleep").arg("60").spawn().unwrap();
@@ -334,18 +334,18 @@ mod tests {
     }
 
     #[test]
-    fn the_pages_and_the_unit_mean_the_same_config_file() {
+    fn runbooks_and_unit_use_same_config_file() {
         let unit = std::fs::read_to_string(units().join("strongroom-coordinator.service")).unwrap();
-        let config = documented("CONFIG");
+        let config = documented_path("CONFIG");
         assert!(unit.contains(&format!("\nConditionPathExists={config}\n")), "{config}");
         assert!(unit.contains(&format!(" --config {config}\n")), "{config}");
         // The service cannot write anywhere else.
         let directory = config.strip_suffix("/coordinator.toml").unwrap();
-        assert!(documented("DATA_DIR").starts_with(directory), "{directory}");
+        assert!(documented_path("DATA_DIR").starts_with(directory), "{directory}");
     }
 
     #[test]
-    fn a_page_s_blocks_are_found_in_their_order() {
+    fn shell_blocks_are_parsed_in_order() {
         let text = "a\n```sh\none\ntwo\n```\n```toml\nx = 1\n```\n```sh\nthree\n```\n";
         let found: Vec<(usize, String)> =
             blocks(text).into_iter().map(|block| (block.line, block.text)).collect();

@@ -24,13 +24,13 @@ use tokio::sync::{oneshot, watch};
 use crate::ports::Port;
 use minio::Minio;
 pub use minio::program as minio_program;
-use objects::Objects;
-use rules::Ruled;
-pub use rules::{Ask, Fault, Rules};
+use objects::S3ObjectAccess;
+use rules::EmulatedS3Service;
+pub use rules::{S3Operation, S3RequestFault, S3EmulationRules};
 
 /// Environment variable with the path of a MinIO binary. If it is set, all tests that need no
 /// emulated rules use MinIO.
-const OTHER: &str = "STRONGROOM_S3";
+const MINIO_PATH_VARIABLE: &str = "STRONGROOM_S3";
 
 const BUCKET: &str = "vault";
 const REGION: &str = "local";
@@ -41,7 +41,7 @@ const SECRET: &str = "a-secret-that-nothing-may-print";
 
 /// Availability of the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mood {
+pub enum S3Availability {
     /// Serves requests.
     Good,
     /// Closes every connection.
@@ -53,20 +53,20 @@ pub enum Mood {
 /// A running S3 server. It stops when dropped.
 pub struct S3 {
     port: Port,
-    objects: Objects,
+    objects: S3ObjectAccess,
     credentials: PathBuf,
-    mood: watch::Sender<Mood>,
+    mood: watch::Sender<S3Availability>,
     end: Option<oneshot::Sender<()>>,
     thread: Option<std::thread::JoinHandle<()>>,
     other: Option<Minio>,
-    rules: Arc<Mutex<Rules>>,
+    rules: Arc<Mutex<S3EmulationRules>>,
     is_restricted: AtomicBool,
 }
 
 /// The backend that serves requests.
 #[derive(Clone)]
-enum Behind {
-    Files(Ruled),
+enum S3Backend {
+    Files(EmulatedS3Service),
     /// The `host:port` of a MinIO server.
     Other(String),
 }
@@ -74,35 +74,35 @@ enum Behind {
 impl S3 {
     /// Starts a server that stores its objects in `directory`.
     pub fn start(directory: &Path) -> Self {
-        Self::before(directory, std::env::var_os(OTHER).map(PathBuf::from))
+        Self::start_backend(directory, std::env::var_os(MINIO_PATH_VARIABLE).map(PathBuf::from))
     }
 
     /// Starts a server that is never MinIO, so that [`S3::rules`] apply.
     pub fn with_rules(directory: &Path) -> Self {
-        Self::before(directory, None)
+        Self::start_backend(directory, None)
     }
 
     /// Starts MinIO with a bucket that has Object Lock. Returns an error if MinIO is not installed.
     pub fn minio(directory: &Path) -> Result<Self, String> {
-        Ok(Self::before(directory, Some(minio_program()?)))
+        Ok(Self::start_backend(directory, Some(minio_program()?)))
     }
 
-    fn before(directory: &Path, minio: Option<PathBuf>) -> Self {
+    fn start_backend(directory: &Path, minio: Option<PathBuf>) -> Self {
         let root = directory.join("s3");
         std::fs::create_dir_all(root.join(BUCKET)).expect("a directory can be made");
         let credentials = directory.join("credentials");
         write_credentials(&credentials, ACCESS);
         let other = minio.map(|program| Minio::start(&program, &root));
-        let rules = Arc::<Mutex<Rules>>::default();
+        let rules = Arc::<Mutex<S3EmulationRules>>::default();
         let (behind, objects) = match &other {
-            None => (Behind::files(root.clone(), rules.clone()), Objects::Files(root.join(BUCKET))),
+            None => (S3Backend::files(root.clone(), rules.clone()), S3ObjectAccess::Files(root.join(BUCKET))),
             Some(minio) => {
                 let settings = settings(&format!("http://{}", minio.address()), "", ACCESS);
-                (Behind::Other(minio.address()), Objects::Asked(Box::new(settings)))
+                (S3Backend::Other(minio.address()), S3ObjectAccess::Asked(Box::new(settings)))
             }
         };
         let port = Port::reserve();
-        let (mood, moods) = watch::channel(Mood::Good);
+        let (mood, moods) = watch::channel(S3Availability::Good);
         let (end, ended) = oneshot::channel();
         let (ready, is_ready) = std::sync::mpsc::channel();
         let thread = {
@@ -116,7 +116,7 @@ impl S3 {
     }
 
     /// Returns the emulated rules and the request log. Panics if the backend is MinIO.
-    pub fn rules(&self) -> MutexGuard<'_, Rules> {
+    pub fn rules(&self) -> MutexGuard<'_, S3EmulationRules> {
         assert!(self.other.is_none(), "MinIO has rules of its own");
         rules::lock(&self.rules)
     }
@@ -177,7 +177,7 @@ impl S3 {
     }
 
     /// Changes the server's availability and closes all open connections.
-    pub fn set(&self, mood: Mood) {
+    pub fn set_availability(&self, mood: S3Availability) {
         self.mood.send_replace(mood);
     }
 
@@ -232,18 +232,18 @@ impl Drop for S3 {
     }
 }
 
-impl Behind {
-    fn files(root: PathBuf, rules: Arc<Mutex<Rules>>) -> Self {
+impl S3Backend {
+    fn files(root: PathBuf, rules: Arc<Mutex<S3EmulationRules>>) -> Self {
         let files = FileSystem::new(&root).expect("the directory is there");
         let mut accounts = SimpleAuth::from_single(ACCESS, SECRET);
         accounts.register(RESTRICTED.to_owned(), SECRET.into());
         let mut builder = S3ServiceBuilder::new(files);
         builder.set_auth(accounts);
-        Self::Files(Ruled { service: builder.build(), root, rules })
+        Self::Files(EmulatedS3Service { service: builder.build(), root, rules })
     }
 
     /// Serves a connection until it closes. Connection errors are for the client to handle.
-    async fn answer(self, mut socket: TcpStream) {
+    async fn serve_connection(self, mut socket: TcpStream) {
         match self {
             Self::Files(ruled) => {
                 let service = hyper::service::service_fn(|request| ruled.clone().answer(request));
@@ -260,8 +260,8 @@ impl Behind {
 
 fn serve(
     address: &str,
-    behind: &Behind,
-    mood: watch::Receiver<Mood>,
+    behind: &S3Backend,
+    mood: watch::Receiver<S3Availability>,
     ended: oneshot::Receiver<()>,
     ready: &std::sync::mpsc::Sender<()>,
 ) {
@@ -277,9 +277,9 @@ fn serve(
                 tokio::spawn(async move {
                     let answer = async {
                         match now {
-                            Mood::Good => behind.answer(socket).await,
-                            Mood::Down => drop(socket),
-                            Mood::Stuck => std::future::pending().await,
+                            S3Availability::Good => behind.serve_connection(socket).await,
+                            S3Availability::Down => drop(socket),
+                            S3Availability::Stuck => std::future::pending().await,
                         }
                     };
                     tokio::select! {

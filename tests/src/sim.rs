@@ -19,21 +19,21 @@ pub mod retention;
 pub mod rollback;
 pub mod snapshot;
 pub mod trace;
-pub mod work;
+pub mod blocking;
 pub mod workload;
 pub mod world;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use faults::Faults;
+use faults::SimFaultInjector;
 use net::HostId;
-use operator::Order;
+use operator::SimAdminRequest;
 use retention::RetentionPolicy;
-use storage::disk::sim::Loss;
-use trace::Listener;
+use storage::disk::sim::CrashLoss;
+use trace::TraceSubscriber;
 use tracing::dispatcher::{self, Dispatch};
-use world::World;
+use world::SimWorld;
 
 #[cfg(not(any(tokio_unstable, doc)))]
 compile_error!(
@@ -44,11 +44,11 @@ compile_error!(
 /// Default duration of the fault phase, in simulated milliseconds.
 pub const FAULTS_MS: u64 = 40_000;
 /// Fault-free time in which the fleet initializes.
-const PEACE_MS: u64 = 4_000;
+const STARTUP_MS: u64 = 4_000;
 /// Time within which the fleet must heal after the faults stop.
 const HEAL_MS: u64 = 120_000;
 /// Interval between checks of all disks.
-const LOOK_MS: u64 = 5_000;
+const DISK_CHECK_INTERVAL_MS: u64 = 5_000;
 
 /// The last phase of a seed, after the fleet has healed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +73,7 @@ fn scenario(seed: u64) -> (Option<RetentionPolicy>, Option<Disaster>) {
 
 /// Results of one seed.
 #[derive(Debug, Clone)]
-pub struct Report {
+pub struct SimReport {
     pub seed: u64,
     /// Duration of the fault phase, in simulated milliseconds.
     pub faults_ms: u64,
@@ -95,23 +95,23 @@ pub struct Report {
 
 /// Runs one seed with `faults_ms` simulated milliseconds of faults. If `is_printed` is set, the log
 /// goes to standard output.
-pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> Report {
+pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> SimReport {
     proto::tls::install_crypto_provider();
-    trace::speak_for("world");
-    trace::hear_panics();
+    trace::set_current_host("world");
+    trace::install_panic_hook();
     let (policy, disaster) = scenario(seed);
-    let mut world = World::new(seed, is_printed, None, policy);
+    let mut world = SimWorld::new(seed, is_printed, None, policy);
     // Seed the randomness that libraries use internally, for retry jitter and election timeouts.
     // This must follow the generation of the directory names.
     fastrand::seed(seed);
     storage::raft_runtime::seed_elections(Some(seed));
-    let listener = Dispatch::new(Listener(world.trace.clone()));
+    let listener = Dispatch::new(TraceSubscriber(world.trace.clone()));
     dispatcher::with_default(&listener, || {
-        let mut faults = Faults::default();
+        let mut faults = SimFaultInjector::default();
         let run = AssertUnwindSafe(|| {
-            let healed = fail_and_heal(&mut world, &mut faults, PEACE_MS + faults_ms);
+            let healed = fail_and_heal(&mut world, &mut faults, STARTUP_MS + faults_ms);
             if let Some(disaster) = disaster.filter(|_| world.oracle.failure().is_none()) {
-                let (name, cause): (_, fn(&mut World)) = match disaster {
+                let (name, cause): (_, fn(&mut SimWorld)) = match disaster {
                     Disaster::Corruption => {
                         ("corruption of all copies", corruption::corrupt_new_bundles)
                     }
@@ -131,7 +131,7 @@ pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> Report {
         if let Some(panic) = trace::take_panic() {
             world.oracle.fail(panic);
         }
-        let report = Report {
+        let report = SimReport {
             seed,
             faults_ms,
             failure: world.oracle.failure(),
@@ -152,27 +152,27 @@ pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> Report {
 ///
 /// Returns the simulated milliseconds until the next commit, or an error if there is none within a
 /// minute or another check fails.
-pub fn part_the_leader(seed: u64) -> Result<u64, String> {
+pub fn partition_leader(seed: u64) -> Result<u64, String> {
     const LEADER: HostId = 1;
     proto::tls::install_crypto_provider();
-    trace::speak_for("world");
-    trace::hear_panics();
-    let mut world = World::new(seed, false, Some(5), None);
+    trace::set_current_host("world");
+    trace::install_panic_hook();
+    let mut world = SimWorld::new(seed, false, Some(5), None);
     fastrand::seed(seed);
     storage::raft_runtime::seed_elections(Some(seed));
-    let listener = Dispatch::new(Listener(world.trace.clone()));
+    let listener = Dispatch::new(TraceSubscriber(world.trace.clone()));
     dispatcher::with_default(&listener, || {
-        run_until(&mut world, PEACE_MS, |_| false);
-        world.desk.order(Order::Transfer(LEADER));
-        run_until(&mut world, 2 * PEACE_MS, |_| false);
-        world.kill_member(5, Loss::Nothing, u64::MAX);
+        run_until(&mut world, STARTUP_MS, |_| false);
+        world.desk.submit(SimAdminRequest::Transfer(LEADER));
+        run_until(&mut world, 2 * STARTUP_MS, |_| false);
+        world.kill_member(5, CrashLoss::Nothing, u64::MAX);
         for other in [2, 3] {
             world.network.cut(LEADER, other, true);
             world.network.cut(other, LEADER, true);
         }
         // Commits that were in flight have completed a second after the partition.
         let parted = world.now;
-        let again = |world: &World| {
+        let again = |world: &SimWorld| {
             let clusters =
                 world.agents.iter().map(|agent| world.oracle.points(&agent.site.cluster));
             clusters.flat_map(|points| points.into_values().map(|point| point.at)).max()
@@ -192,7 +192,7 @@ pub fn part_the_leader(seed: u64) -> Result<u64, String> {
 
 /// Runs the simulation until `is_so` holds or the time `end` is reached. Returns whether the
 /// condition held.
-fn run_until(world: &mut World, end: u64, is_so: impl Fn(&World) -> bool) -> bool {
+fn run_until(world: &mut SimWorld, end: u64, is_so: impl Fn(&SimWorld) -> bool) -> bool {
     while world.now < end && world.oracle.failure().is_none() {
         world.step();
         if world.now.is_multiple_of(500) && is_so(world) {
@@ -202,34 +202,34 @@ fn run_until(world: &mut World, end: u64, is_so: impl Fn(&World) -> bool) -> boo
     false
 }
 
-impl Report {
+impl SimReport {
     /// Returns the command that reproduces this run.
-    pub fn again(&self) -> String {
+    pub fn reproduce_command(&self) -> String {
         let (seed, faults) = (self.seed, self.faults_ms / 1000);
         format!("cargo run --release -p tests --bin sim -- --seed {seed} --faults {faults} --trace")
     }
 }
 
-fn fail_and_heal(world: &mut World, faults: &mut Faults, end: u64) -> u64 {
+fn fail_and_heal(world: &mut SimWorld, faults: &mut SimFaultInjector, end: u64) -> u64 {
     let mut looked = 0;
     while world.now < end && world.oracle.failure().is_none() {
-        if world.now > PEACE_MS {
+        if world.now > STARTUP_MS {
             faults.step(world);
         }
         for done in world.step() {
-            faults.hear(world, &done);
+            faults.on_operator_result(world, &done);
         }
-        if world.now >= looked + LOOK_MS {
+        if world.now >= looked + DISK_CHECK_INTERVAL_MS {
             looked = world.now;
-            world.look_at_disks();
+            world.check_disks();
         }
     }
     faults.end(world);
     let begun = world.now;
-    world.desk.order(Order::ConfirmTime);
+    world.desk.submit(SimAdminRequest::ConfirmTime);
     while world.oracle.failure().is_none() {
         for done in world.step() {
-            faults.hear(world, &done);
+            faults.on_operator_result(world, &done);
         }
         // The check is more expensive than a step, so it only runs periodically.
         let Some(missing) = world.now.is_multiple_of(500).then(|| world.not_healed(begun)) else {
@@ -246,30 +246,30 @@ fn fail_and_heal(world: &mut World, faults: &mut Faults, end: u64) -> u64 {
     let healed = world.now - begun;
     world.trace.note(format!("healed after {healed} ms"));
     world.open_points();
-    obeyed(world, "points could not be opened in time");
+    wait_for_operator(world, "points could not be opened in time");
     // A scrub finds the remaining bit rot that no read has detected. After it, no damaged copy is
     // exempt from the checks.
     world.scrub();
-    obeyed(world, "bundles could not be read again in time");
+    wait_for_operator(world, "bundles could not be read again in time");
     if world.oracle.failure().is_none() {
         world.rotten.clear();
-        world.look_at_disks();
-        world.look_for_plaintext();
+        world.check_disks();
+        world.check_no_plaintext();
     }
     healed
 }
 
 /// Runs until the simulated user has completed all requests.
-fn obeyed(world: &mut World, otherwise: &str) {
+fn wait_for_operator(world: &mut SimWorld, otherwise: &str) {
     wait_until(world, otherwise, |world| world.desk.is_idle());
 }
 
-fn run_for(world: &mut World, millis: u64) {
+fn run_for(world: &mut SimWorld, millis: u64) {
     run_until(world, world.now + millis, |_| false);
 }
 
 /// Runs until `is_done`, and fails with `otherwise` if that takes too long.
-fn wait_until(world: &mut World, otherwise: &str, is_done: impl Fn(&mut World) -> bool) {
+fn wait_until(world: &mut SimWorld, otherwise: &str, is_done: impl Fn(&mut SimWorld) -> bool) {
     let limit = world.now + HEAL_MS;
     while world.oracle.failure().is_none() && !is_done(world) {
         world.step();

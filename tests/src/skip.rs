@@ -8,7 +8,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use crate::binary::workspace;
-use crate::netns::Net;
+use crate::netns::NamespaceNetwork;
 use crate::tmpfs::Tmpfs;
 
 /// Returns the directory of real kube-prometheus manifests, which is kept next to the repository.
@@ -47,7 +47,7 @@ pub fn conditions() -> [Result<(), String>; 14] {
         Tmpfs::mount(&here.path().join("probe"), 1).map(drop).ok_or_else(|| {
             "bad_input_no_space_*, bucket_or_snapshots_in_*: mounting a tmpfs is not permitted to this user".to_owned()
         }),
-        Net::make(1).map(drop).ok_or_else(|| {
+        NamespaceNetwork::create(1).map(drop).ok_or_else(|| {
             "hosts_three_*: network namespaces are not permitted to this user".to_owned()
         }),
         faketime().map(drop).map_err(|why| {
@@ -137,11 +137,11 @@ pub fn skip(test: &str, why: &str) {
         std::env::var_os("STRONGROOM_E2E").is_none_or(|value| value != "required"),
         "{test} cannot run: {why}, and STRONGROOM_E2E=required"
     );
-    say(&format!("skipped: {test}: {why}"));
+    print_uncaptured(&format!("skipped: {test}: {why}"));
 }
 
 /// Prints a line to standard error, bypassing the test runner's output capture.
-pub fn say(line: &str) {
+pub fn print_uncaptured(line: &str) {
     // A failed write means that the output has no reader.
     let _ = writeln!(std::io::stderr(), "{line}");
 }

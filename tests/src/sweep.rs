@@ -7,7 +7,7 @@ pub mod agent;
 pub mod archives;
 pub mod coordinator;
 pub mod nodes;
-pub mod whole;
+pub mod full;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -20,11 +20,11 @@ const WHOLE_BYTES_MAX: usize = 64 << 10;
 const SAMPLES: usize = 4_000;
 
 /// A file's new content, or `None` to delete it.
-pub type Change = (PathBuf, Option<Vec<u8>>);
+pub type SweepFileChange = (PathBuf, Option<Vec<u8>>);
 
 /// How a reader handled a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum CorruptionOutcome {
     /// The reader reported the damage and used nothing from the file.
     Refused,
     /// The reader reported the damage, and fetched the data elsewhere or recreated it.
@@ -37,7 +37,7 @@ pub enum Verdict {
 
 /// A file to corrupt.
 #[derive(Debug, Clone)]
-pub struct Subject {
+pub struct SweepTarget {
     pub path: PathBuf,
     /// The original contents.
     pub bytes: Vec<u8>,
@@ -51,7 +51,7 @@ pub struct Subject {
     pub free_name: Option<PathBuf>,
 }
 
-impl Subject {
+impl SweepTarget {
     /// Creates a target with no fields, related files or earlier versions.
     pub fn new(path: &Path, bytes: Vec<u8>) -> Self {
         let path = path.to_owned();
@@ -59,15 +59,15 @@ impl Subject {
     }
 
     /// Returns all faults for this file. Only every `step`-th single-byte fault is included.
-    pub fn faults(&self, step: usize) -> Vec<(String, Vec<Change>)> {
+    pub fn faults(&self, step: usize) -> Vec<(String, Vec<SweepFileChange>)> {
         let put = |bytes: Vec<u8>| vec![(self.path.clone(), Some(bytes))];
         let mut faults = Vec::new();
-        for at in self.places().into_iter().step_by(step) {
+        for at in self.offsets().into_iter().step_by(step) {
             let mut bytes = self.bytes.clone();
             bytes[at] ^= 1 << (at % 8);
             faults.push((format!("byte {at}"), put(bytes)));
         }
-        for length in lengths(self.bytes.len()) {
+        for length in truncation_lengths(self.bytes.len()) {
             faults.push((format!("cut to {length}"), put(self.bytes[..length].to_vec())));
         }
         for from in (0..self.bytes.len()).step_by(4096.max(self.bytes.len() / 64)) {
@@ -101,7 +101,7 @@ impl Subject {
     }
 
     /// Returns the offsets of the bytes to corrupt.
-    fn places(&self) -> BTreeSet<usize> {
+    fn offsets(&self) -> BTreeSet<usize> {
         let length = self.bytes.len();
         if length <= WHOLE_BYTES_MAX {
             return (0..length).collect();
@@ -114,7 +114,7 @@ impl Subject {
 
 /// Returns one truncation length of each class: empty, inside and at the end of a header, at block
 /// boundaries, and nearly complete.
-fn lengths(length: usize) -> BTreeSet<usize> {
+fn truncation_lengths(length: usize) -> BTreeSet<usize> {
     let mut lengths = BTreeSet::from([0, 1, 8, 31, 63, 64, 65, 511, 512, 513, length / 2]);
     lengths.extend((0..length).step_by(4096.max(length / 32)));
     lengths.extend([1, 2, 8, 57, 512].map(|less| length.saturating_sub(less)));
@@ -124,7 +124,7 @@ fn lengths(length: usize) -> BTreeSet<usize> {
 
 /// Outcomes of all faults for one kind of file.
 #[derive(Debug, Clone, Default)]
-pub struct Row {
+pub struct SweepRow {
     /// The kind of file.
     pub kind: String,
     /// Number of files tested.
@@ -143,31 +143,31 @@ pub struct Row {
     pub false_alarms: u64,
 }
 
-impl Row {
-    pub fn of(kind: &str) -> Self {
+impl SweepRow {
+    pub fn new(kind: &str) -> Self {
         Self { kind: kind.to_owned(), ..Self::default() }
     }
 
     /// Records the outcome of one fault.
-    pub fn count(&mut self, fault: &str, verdict: Verdict) {
+    pub fn count(&mut self, fault: &str, verdict: CorruptionOutcome) {
         self.injected += 1;
         match verdict {
-            Verdict::Refused => self.refused += 1,
-            Verdict::Repaired => self.repaired += 1,
-            Verdict::Harmless => self.harmless += 1,
-            Verdict::Unnoticed(what) => self.unnoticed.push(format!("{fault}: {what}")),
+            CorruptionOutcome::Refused => self.refused += 1,
+            CorruptionOutcome::Repaired => self.repaired += 1,
+            CorruptionOutcome::Harmless => self.harmless += 1,
+            CorruptionOutcome::Unnoticed(what) => self.unnoticed.push(format!("{fault}: {what}")),
         }
     }
 
     /// Checks the intact file first, then injects each fault in turn.
     pub fn sweep(
         &mut self,
-        subject: &Subject,
+        subject: &SweepTarget,
         step: usize,
-        mut look: impl FnMut(&[Change]) -> Verdict,
+        mut look: impl FnMut(&[SweepFileChange]) -> CorruptionOutcome,
     ) {
         self.files += 1;
-        if look(&[]) != Verdict::Harmless {
+        if look(&[]) != CorruptionOutcome::Harmless {
             self.false_alarms += 1;
         }
         for (fault, changes) in subject.faults(step) {
@@ -195,7 +195,7 @@ impl Row {
 }
 
 /// Formats the rows as a table for `docs/proof.md`.
-pub fn table(rows: &[Row]) -> String {
+pub fn table(rows: &[SweepRow]) -> String {
     let mut text = "| kind of file | files | faults | refused | repaired | harmless | unnoticed | \
                     false alarms |\n|---|---|---|---|---|---|---|---|\n"
         .to_owned();
@@ -236,8 +236,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_of_a_short_file_are_every_byte_and_every_class() {
-        let mut subject = Subject::new(Path::new("a"), vec![1, 2, 3]);
+    fn faults_cover_every_byte_of_short_file() {
+        let mut subject = SweepTarget::new(Path::new("a"), vec![1, 2, 3]);
         subject.other = Some(("b".into(), vec![4]));
         subject.older = vec![vec![1, 2]];
         subject.free_name = Some("c".into());
@@ -267,10 +267,10 @@ mod tests {
     }
 
     #[test]
-    fn faults_of_a_long_file_are_every_byte_of_its_fields_and_a_sample() {
-        let mut subject = Subject::new(Path::new("a"), vec![7; 1_000_000]);
+    fn faults_cover_fields_and_sample_of_long_file() {
+        let mut subject = SweepTarget::new(Path::new("a"), vec![7; 1_000_000]);
         subject.fields = vec![10..20, 999_995..1_000_010];
-        let places = subject.places();
+        let places = subject.offsets();
         assert!((10..20).chain(999_995..1_000_000).all(|at| places.contains(&at)));
         assert_eq!(places.len(), 4_000 + 15);
     }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::cli::{Cli, forget_settings};
+use crate::cli::{Cli, clear_inherited_env};
 
 /// The terminal widths that are tested.
 pub const WIDTHS: [u16; 4] = [60, 80, 120, 200];
@@ -12,14 +12,14 @@ const ATTEMPTS: usize = 5;
 /// Runs a command and returns its standard output, from a pseudo-terminal of the given width or
 /// from a pipe. Panics if the command prints nothing.
 pub async fn output(cli: &Cli, arguments: &[&str], width: Option<u16>) -> String {
-    let mut command = cli.command_for_people(arguments);
+    let mut command = cli.table_command(arguments);
     if let Some(width) = width {
         let words = std::iter::once(command.get_program()).chain(command.get_args());
         let words: Vec<String> = words.map(|word| format!("'{}'", word.display())).collect();
         let line = format!("stty cols {width} rows 24; exec {} 2>/dev/null", words.join(" "));
         command = Command::new("script");
         command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh").env("NO_COLOR", "1");
-        forget_settings(&mut command);
+        clear_inherited_env(&mut command);
     }
     let done = Cli::finish(command).await;
     assert!(!done.stdout.is_empty(), "{arguments:?} at {width:?}: {}", done.stderr);

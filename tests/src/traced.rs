@@ -10,32 +10,32 @@ use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
-use storage::disk::steps::{self, Action};
+use storage::disk::steps::{self, FileAction};
 
-use crate::process::{Process, wait_gone};
+use crate::process::{Process, wait_for_all_threads};
 
 /// System calls that are delayed and reported. Writes are excluded, because the data that a killed
 /// process wrote is kept.
-const CALLS: &str = "fsync,fdatasync,syncfs,rename,renameat,renameat2,unlink,unlinkat,mkdir,mkdirat,\
+const TRACED_SYSCALLS: &str = "fsync,fdatasync,syncfs,rename,renameat,renameat2,unlink,unlinkat,mkdir,mkdirat,\
                      link,linkat,symlink,symlinkat,ftruncate";
 /// Delay of each call, in microseconds. It is long enough for the test to see the call and kill the
 /// process.
-const HELD_MICROS: u64 = 15_000;
+const SYSCALL_DELAY_MICROS: u64 = 15_000;
 /// Maximum time to wait for a step.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A file system operation that a program was about to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
+pub struct TracedStep {
     thread: i32,
-    pub action: Action,
+    pub action: FileAction,
     /// The affected file or directory.
     pub path: PathBuf,
     /// The new path, for a rename.
     pub to: Option<PathBuf>,
 }
 
-impl Step {
+impl TracedStep {
     /// Returns the step's name, in the format used for a coordinator's durable steps.
     pub fn name(&self) -> String {
         steps::name(self.action, &self.path, self.to.as_deref())
@@ -43,19 +43,19 @@ impl Step {
 }
 
 /// Selects the step before which a program is killed.
-pub type Last<'a> = Box<dyn FnMut(&Step) -> bool + Send + 'a>;
+pub type KillPredicate<'a> = Box<dyn FnMut(&TracedStep) -> bool + Send + 'a>;
 
 /// How a traced program ended.
 #[derive(Debug)]
-pub enum Ended {
+pub enum TracedExit {
     /// It was killed before this step.
-    Before(Step),
+    Before(TracedStep),
     /// It exited on its own.
     Alone(ExitStatus),
 }
 
 /// A program running under strace.
-pub struct Traced {
+pub struct TracedProcess {
     process: Option<Process>,
     /// The strace output file, of which `read` bytes have been consumed.
     trace: PathBuf,
@@ -65,7 +65,7 @@ pub struct Traced {
     line_told: bool,
 }
 
-impl Traced {
+impl TracedProcess {
     /// Starts a command under strace. Its output goes to `log`, and the trace to a file next to it.
     /// Panics if strace is missing.
     pub fn start(name: &str, command: &Command, log: &Path) -> Self {
@@ -73,8 +73,8 @@ impl Traced {
         std::fs::write(&trace, b"").expect("a file can be made");
         let mut traced = Command::new("strace");
         traced.args(["-f", "-qq", "-y", "-s", "0", "-o"]).arg(&trace);
-        traced.args(["-e", &format!("trace={CALLS}")]);
-        traced.args(["-e", &format!("inject={CALLS}:delay_enter={HELD_MICROS}")]);
+        traced.args(["-e", &format!("trace={TRACED_SYSCALLS}")]);
+        traced.args(["-e", &format!("inject={TRACED_SYSCALLS}:delay_enter={SYSCALL_DELAY_MICROS}")]);
         traced.arg("--").arg(command.get_program()).args(command.get_args());
         for (variable, value) in command.get_envs() {
             match value {
@@ -90,7 +90,7 @@ impl Traced {
     }
 
     /// Returns the steps that have started since the last call.
-    fn news(&mut self) -> Vec<Step> {
+    fn read_new_steps(&mut self) -> Vec<TracedStep> {
         let mut file = std::fs::File::open(&self.trace).expect("strace's file");
         file.seek(SeekFrom::Start(self.read)).expect("a plain file");
         let mut bytes = Vec::new();
@@ -114,34 +114,34 @@ impl Traced {
 
     /// Kills the program just before the first step for which `is_last` returns true. Panics if it
     /// neither reaches that step nor exits in time.
-    pub async fn kill_before(mut self, mut is_last: Last<'_>) -> Ended {
+    pub async fn kill_before(mut self, mut is_last: KillPredicate<'_>) -> TracedExit {
         let started = Instant::now();
         loop {
-            let last = self.news().into_iter().find(|step| is_last(step));
+            let last = self.read_new_steps().into_iter().find(|step| is_last(step));
             if let Some(step) = last {
                 let thread = Pid::from_raw(step.thread).expect("a thread has a number");
-                let program = program_of(thread);
+                let program = process_of(thread);
                 // The process may have just exited.
                 let _ = kill_process(thread, Signal::KILL);
                 let mut process = self.process.take().expect("it runs");
-                while process.ended().is_none() {
-                    assert!(started.elapsed() < 2 * PATIENCE, "it outlives SIGKILL");
+                while process.exit_status().is_none() {
+                    assert!(started.elapsed() < 2 * STEP_TIMEOUT, "it outlives SIGKILL");
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
                 // strace sometimes exits before the program does.
-                wait_gone(program.unwrap_or(thread));
-                return Ended::Before(step);
+                wait_for_all_threads(program.unwrap_or(thread));
+                return TracedExit::Before(step);
             }
-            if let Some(status) = self.process.as_mut().expect("it runs").ended() {
-                return Ended::Alone(status);
+            if let Some(status) = self.process.as_mut().expect("it runs").exit_status() {
+                return TracedExit::Alone(status);
             }
-            assert!(started.elapsed() < PATIENCE, "no such step in {PATIENCE:?}");
+            assert!(started.elapsed() < STEP_TIMEOUT, "no such step in {STEP_TIMEOUT:?}");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
 }
 
-impl Drop for Traced {
+impl Drop for TracedProcess {
     fn drop(&mut self) {
         // Killing strace alone would leave the program running.
         let Some(process) = &self.process else { return };
@@ -151,13 +151,13 @@ impl Drop for Traced {
         let children = children.split_whitespace().filter_map(|child| child.parse().ok());
         for child in children.filter_map(Pid::from_raw) {
             let _ = kill_process(child, Signal::KILL);
-            wait_gone(child);
+            wait_for_all_threads(child);
         }
     }
 }
 
 /// Returns the process that a live thread belongs to.
-fn program_of(thread: Pid) -> Option<Pid> {
+fn process_of(thread: Pid) -> Option<Pid> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", thread.as_raw_nonzero()));
     let status = status.ok()?;
     let group = status.lines().find_map(|line| line.strip_prefix("Tgid:"))?;
@@ -165,25 +165,25 @@ fn program_of(thread: Pid) -> Option<Pid> {
 }
 
 /// Parses a line of strace output, or the partial line that strace writes before the call proceeds.
-fn parse(line: &str) -> Option<Step> {
+fn parse(line: &str) -> Option<TracedStep> {
     let (thread, rest) = line.trim_start().split_once(' ')?;
     let (call, arguments) = rest.trim_start().split_once('(')?;
     let action = match call {
-        "fsync" | "fdatasync" => Action::Sync,
-        "syncfs" => Action::SyncFileSystem,
-        "rename" | "renameat" | "renameat2" => Action::Rename,
-        "unlink" | "unlinkat" => Action::Remove,
-        "mkdir" | "mkdirat" => Action::MakeDirectory,
-        "link" | "linkat" | "symlink" | "symlinkat" => Action::Create,
-        "ftruncate" => Action::Truncate,
+        "fsync" | "fdatasync" => FileAction::Sync,
+        "syncfs" => FileAction::SyncFileSystem,
+        "rename" | "renameat" | "renameat2" => FileAction::Rename,
+        "unlink" | "unlinkat" => FileAction::Remove,
+        "mkdir" | "mkdirat" => FileAction::MakeDirectory,
+        "link" | "linkat" | "symlink" | "symlinkat" => FileAction::Create,
+        "ftruncate" => FileAction::Truncate,
         _ => return None,
     };
     let mut paths = paths(arguments).into_iter();
     let path = paths.next()?;
-    let to = if action == Action::Rename { Some(paths.next()?) } else { None };
-    let is_directory = action == Action::Sync && path.is_dir();
-    let action = if is_directory { Action::SyncDirectory } else { action };
-    Some(Step { thread: thread.parse().ok()?, action, path, to })
+    let to = if action == FileAction::Rename { Some(paths.next()?) } else { None };
+    let is_directory = action == FileAction::Sync && path.is_dir();
+    let action = if is_directory { FileAction::SyncDirectory } else { action };
+    Some(TracedStep { thread: thread.parse().ok()?, action, path, to })
 }
 
 /// Extracts a call's paths, from descriptors such as `3</the/path>` and from quoted strings. A
@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn traced_lines_say_what_is_about_to_be_done() {
+    fn traced_lines_parse_into_steps() {
         let read = |line: &str| {
             let step = parse(line)?;
             Some((step.thread, step.name()))

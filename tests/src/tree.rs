@@ -12,10 +12,10 @@ use sha2::{Digest, Sha256};
 
 /// A snapshot of a directory tree. The root has the empty path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tree(BTreeMap<Vec<u8>, Entry>);
+pub struct Tree(BTreeMap<Vec<u8>, FileTreeEntry>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Entry {
+struct FileTreeEntry {
     kind: u32,
     mode: u32,
     owner: (u32, u32),
@@ -44,7 +44,7 @@ impl Tree {
                 let first = first_names.entry((metadata.dev(), metadata.ino()));
                 same_file_as = Some(first.or_insert_with(|| name.clone()).clone());
             }
-            let entry = Entry {
+            let entry = FileTreeEntry {
                 kind: metadata.mode() & 0o170_000,
                 mode: metadata.mode() & 0o7777,
                 owner: (metadata.uid(), metadata.gid()),

@@ -3,8 +3,8 @@
 //! Submodules provide a proxy for each node that can delay or cut snapshot downloads, synthetic
 //! snapshots that no server here could produce, and a stub server that serves them.
 
-pub mod front;
-pub mod made;
+pub mod proxy;
+pub mod synthetic;
 pub mod stub;
 
 use std::path::{Path, PathBuf};
@@ -16,9 +16,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::ports::Port;
 use crate::process::Process;
-use crate::wait::{until, until_so};
+use crate::wait::{until, until_true};
 use crate::{peers, web};
-use front::Tap;
+use proxy::VaultInterceptor;
 
 /// The tested Vault versions, newest first.
 pub const VERSIONS: [&str; 3] = ["2.0.1", "1.21.4", "1.19.0"];
@@ -28,7 +28,7 @@ path "sys/storage/raft/snapshot-force" { capabilities = ["read"] }"#;
 
 /// Configuration of a test Vault cluster.
 #[derive(Clone, Default)]
-pub struct Plan {
+pub struct VaultClusterOptions {
     /// The Vault version, or `None` for the newest.
     pub version: Option<&'static str>,
     /// Number of nodes. At least one is started.
@@ -43,7 +43,7 @@ pub struct Plan {
     pub more: String,
 }
 
-struct Node {
+struct VaultTestNode {
     /// Ports of the API listener, the cluster listener and the proxy.
     ports: [Port; 3],
     process: Option<Process>,
@@ -52,13 +52,13 @@ struct Node {
 
 /// A running Vault cluster.
 pub struct Vault {
-    nodes: Vec<Node>,
+    nodes: Vec<VaultTestNode>,
     directory: TempDir,
     program: PathBuf,
-    plan: Plan,
+    plan: VaultClusterOptions,
     client: reqwest::Client,
     /// Intercepts snapshot downloads.
-    pub tap: Tap,
+    pub tap: VaultInterceptor,
     /// The unseal keys, in hex.
     pub keys: Vec<String>,
     /// The root token.
@@ -68,18 +68,18 @@ pub struct Vault {
 impl Vault {
     /// Starts the nodes without initializing them. Reports the test as skipped and returns `None`
     /// if Vault is unavailable.
-    pub async fn empty(test: &str, plan: Plan) -> Option<Self> {
+    pub async fn empty(test: &str, plan: VaultClusterOptions) -> Option<Self> {
         let program = peers::server("vault", plan.version.unwrap_or(VERSIONS[0]));
         let program = program.inspect_err(|why| crate::skip::skip(test, why)).ok()?;
         let (directory, tap) =
-            (tempfile::tempdir().expect("a directory can be made"), Tap::default());
+            (tempfile::tempdir().expect("a directory can be made"), VaultInterceptor::default());
         let ca = plan.has_tls.then(|| certify(directory.path()));
         let mut nodes = Vec::new();
         for _ in 0..plan.nodes.max(1) {
             let ports = [(); 3].map(|()| Port::reserve());
             let front =
                 if plan.has_tls { None } else { Some(tap.serve(&ports[2], &ports[0]).await) };
-            nodes.push(Node { ports, process: None, _front: front });
+            nodes.push(VaultTestNode { ports, process: None, _front: front });
         }
         let (client, keys, root) = (web::client(ca.as_deref()), Vec::new(), String::new());
         let mut vault = Self { nodes, directory, program, plan, client, tap, keys, root };
@@ -91,9 +91,9 @@ impl Vault {
 
     /// Starts an initialized, unsealed cluster with a threshold of 3 of 5 keys, KV version 2 at
     /// `secret/`, and KV version 1 at `legacy/`.
-    pub async fn start(test: &str, plan: Plan) -> Option<Self> {
+    pub async fn start(test: &str, plan: VaultClusterOptions) -> Option<Self> {
         let mut vault = Self::empty(test, plan).await?;
-        vault.initialise(5, 3).await;
+        vault.initialize(5, 3).await;
         vault
             .call("POST", "sys/mounts/secret", json!({"type": "kv", "options": {"version": "2"}}))
             .await;
@@ -103,21 +103,21 @@ impl Vault {
     }
 
     /// Initializes the first node, joins the others to it, and unseals all of them.
-    pub async fn initialise(&mut self, shares: u8, threshold: u8) {
+    pub async fn initialize(&mut self, shares: u8, threshold: u8) {
         let counts = match self.plan.more.contains("seal ") {
             true => json!({"recovery_shares": 1, "recovery_threshold": 1}),
             false => json!({"secret_shares": shares, "secret_threshold": threshold}),
         };
         let (status, made) =
-            self.ask(0, "POST", "sys/init", "", &counts).await.expect("it answers");
+            self.request(0, "POST", "sys/init", "", &counts).await.expect("it answers");
         assert_eq!(status, 200, "{made}");
         self.keys = serde_json::from_value(made["keys"].clone()).unwrap_or_default();
         made["root_token"].as_str().expect("a root token").clone_into(&mut self.root);
         self.unseal(0).await;
         for node in 1..self.nodes.len() {
             let join = json!({"leader_api_addr": self.address(0)});
-            until_so("the node joins", async || {
-                self.ask(node, "POST", "sys/storage/raft/join", "", &join)
+            until_true("the node joins", async || {
+                self.request(node, "POST", "sys/storage/raft/join", "", &join)
                     .await
                     .is_some_and(|(status, _)| status == 200)
             })
@@ -128,10 +128,10 @@ impl Vault {
     }
 
     /// Waits until all nodes are voters, so that a quorum needs more than the first node.
-    pub async fn all_vote(&self) {
+    pub async fn wait_for_all_voters(&self) {
         let quick = json!({"server_stabilization_time": "1s"});
         self.call("POST", "sys/storage/raft/autopilot/configuration", quick).await;
-        until_so("all nodes vote", async || {
+        until_true("all nodes vote", async || {
             let found = self.call("GET", "sys/storage/raft/configuration", Value::Null).await;
             let servers =
                 found["data"]["config"]["servers"].as_array().cloned().unwrap_or_default();
@@ -172,11 +172,11 @@ impl Vault {
             cluster = cluster.address(),
         );
         let file = self.file(&format!("node-{node}.hcl"), &config);
-        let mut command = peers::tied(&self.program);
+        let mut command = peers::tied_to_stdin(&self.program);
         command.args(["server", "-config"]).arg(file).env("GOMAXPROCS", "2");
         self.nodes[node].process =
             Some(Process::start("vault", &mut command, &self.path(&format!("node-{node}.log"))));
-        until("Vault answers", async || self.standing(node).await).await;
+        until("Vault answers", async || self.seal_status(node).await).await;
     }
 
     /// Returns the URL at which clients and peers reach a node.
@@ -222,7 +222,7 @@ impl Vault {
     }
 
     /// Sends a request directly to one node, bypassing its proxy.
-    pub async fn ask(
+    pub async fn request(
         &self,
         node: usize,
         method: &str,
@@ -241,31 +241,31 @@ impl Vault {
         } else {
             15
         };
-        web::ask(if body.is_null() { request } else { request.body(body.to_string()) }, seconds)
+        web::request_json(if body.is_null() { request } else { request.body(body.to_string()) }, seconds)
             .await
     }
 
     /// Returns a node's `sys/seal-status` response.
-    pub async fn standing(&self, node: usize) -> Option<Value> {
-        self.ask(node, "GET", "sys/seal-status", "", &Value::Null)
+    pub async fn seal_status(&self, node: usize) -> Option<Value> {
+        self.request(node, "GET", "sys/seal-status", "", &Value::Null)
             .await
             .map(|(_, standing)| standing)
     }
 
     /// Submits each of these unseal keys to a node once.
-    pub async fn give(&self, node: usize, keys: &[String]) {
+    pub async fn submit_unseal_keys(&self, node: usize, keys: &[String]) {
         for key in keys {
-            self.ask(node, "POST", "sys/unseal", "", &json!({"key": key})).await;
+            self.request(node, "POST", "sys/unseal", "", &json!({"key": key})).await;
         }
     }
 
     /// Submits unseal keys until the node is unsealed.
     pub async fn unseal(&self, node: usize) {
-        until_so("the node is unsealed", async || {
-            let standing = self.standing(node).await.unwrap_or_default();
+        until_true("the node is unsealed", async || {
+            let standing = self.seal_status(node).await.unwrap_or_default();
             if standing["sealed"] == true {
                 let threshold = usize::try_from(standing["t"].as_u64().unwrap_or(0)).unwrap_or(0);
-                self.give(node, &self.keys[..threshold.min(self.keys.len())]).await;
+                self.submit_unseal_keys(node, &self.keys[..threshold.min(self.keys.len())]).await;
             }
             standing["sealed"] == false
         })
@@ -273,16 +273,16 @@ impl Vault {
     }
 
     /// Returns whether a node reports that it is the active node.
-    pub async fn claims_office(&self, node: usize) -> bool {
-        let health = self.ask(node, "GET", "sys/health", "", &Value::Null).await;
+    pub async fn is_active(&self, node: usize) -> bool {
+        let health = self.request(node, "GET", "sys/health", "", &Value::Null).await;
         health.is_some_and(|(status, _)| status == 200)
     }
 
     /// Waits for an active node other than `not`, and returns it.
-    pub async fn leader_but(&self, not: Option<usize>) -> usize {
+    pub async fn leader_except(&self, not: Option<usize>) -> usize {
         until("a node leads", async || {
             for node in (0..self.nodes.len()).filter(|node| Some(*node) != not) {
-                if self.claims_office(node).await {
+                if self.is_active(node).await {
                     return Some(node);
                 }
             }
@@ -293,7 +293,7 @@ impl Vault {
 
     /// Waits for an active node and returns it.
     pub async fn leader(&self) -> usize {
-        self.leader_but(None).await
+        self.leader_except(None).await
     }
 
     /// Sends a request to the leader with the root token, and retries until it succeeds or
@@ -301,7 +301,7 @@ impl Vault {
     pub async fn call(&self, method: &str, path: &str, body: Value) -> Value {
         until(&format!("{method} {path} is done"), async || {
             let (status, answer) =
-                self.ask(self.leader().await, method, path, &self.root, &body).await?;
+                self.request(self.leader().await, method, path, &self.root, &body).await?;
             (status < 300 || status == 404).then_some(answer)
         })
         .await

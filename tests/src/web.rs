@@ -27,7 +27,7 @@ pub fn client(ca: Option<&str>) -> reqwest::Client {
 
 /// Sends a request and returns the status and JSON body, or `None` if there is no response within
 /// `seconds`.
-pub async fn ask(request: reqwest::RequestBuilder, seconds: u64) -> Option<(u16, Value)> {
+pub async fn request_json(request: reqwest::RequestBuilder, seconds: u64) -> Option<(u16, Value)> {
     let response = request.timeout(Duration::from_secs(seconds)).send().await.ok()?;
     let status = response.status().as_u16();
     Some((status, serde_json::from_slice(&response.bytes().await.ok()?).unwrap_or_default()))
@@ -35,21 +35,21 @@ pub async fn ask(request: reqwest::RequestBuilder, seconds: u64) -> Option<(u16,
 
 /// Sends a response body in chunks. Sending an error breaks the connection, and dropping the sender
 /// ends the body normally.
-pub type Parts = mpsc::Sender<std::io::Result<Bytes>>;
+pub type ResponseBodySender = mpsc::Sender<std::io::Result<Bytes>>;
 /// A response with a streamed body.
-pub type Answer = http::Response<mpsc::Receiver<std::io::Result<Bytes>>>;
+pub type StreamedHttpResponse = http::Response<mpsc::Receiver<std::io::Result<Bytes>>>;
 
 /// Returns a streaming response and the sender for its body.
-pub fn flowing(status: u16) -> (Answer, Parts) {
+pub fn streaming_response(status: u16) -> (StreamedHttpResponse, ResponseBodySender) {
     let (parts, body) = mpsc::channel(2);
-    let mut answer = Answer::new(body);
+    let mut answer = StreamedHttpResponse::new(body);
     *answer.status_mut() = status.try_into().unwrap_or_default();
     (answer, parts)
 }
 
 /// Returns a response with a complete body.
-pub fn whole(status: u16, body: impl Into<Bytes>) -> Answer {
-    let (answer, parts) = flowing(status);
+pub fn complete_response(status: u16, body: impl Into<Bytes>) -> StreamedHttpResponse {
+    let (answer, parts) = streaming_response(status);
     parts.try_send(Ok(body.into())).expect("there is room for one");
     answer
 }
@@ -61,7 +61,7 @@ pub async fn serve<F>(
     answer: impl Fn(http::Request<Bytes>) -> F + Send + Sync + 'static,
 ) -> AbortOnDropHandle<()>
 where
-    F: Future<Output = Option<Answer>> + Send + 'static,
+    F: Future<Output = Option<StreamedHttpResponse>> + Send + 'static,
 {
     let listener = TcpListener::bind(port.address()).await.expect("the port is free");
     let answer = Arc::new(answer);

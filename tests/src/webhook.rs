@@ -20,7 +20,7 @@ use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
 /// Starts a webhook that denies objects called `name` with the message `words`, and returns its
 /// `clientConfig`. It stops with the test's runtime.
-pub async fn refusing(name: &'static str, words: &'static str) -> Value {
+pub async fn start_denying(name: &'static str, words: &'static str) -> Value {
     let made = generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).expect("a certificate");
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).expect("a key");
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))

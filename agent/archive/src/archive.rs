@@ -11,7 +11,7 @@ use flate2::bufread::GzDecoder;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::Flaw;
+use crate::ArchiveError;
 
 pub(crate) const SEALED_SUMS: &str = "SHA256SUMS.sealed";
 /// Maximum size of a member other than `state.bin`. The servers themselves read 8 KiB of these
@@ -25,7 +25,7 @@ pub(crate) const BUFFER: usize = 256 << 10;
 /// The contents of `meta.json`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Meta {
+pub struct RaftSnapshotMeta {
     /// Raft index of the newest write that the state is guaranteed to include.
     pub index: u64,
     /// Raft term of that write.
@@ -54,7 +54,7 @@ pub struct Server {
     pub address: String,
 }
 
-impl Meta {
+impl RaftSnapshotMeta {
     /// Returns the members of the Raft cluster.
     pub fn servers(&self) -> &[Server] {
         self.configuration.servers.as_deref().unwrap_or_default()
@@ -64,7 +64,7 @@ impl Meta {
 /// An archive whose members passed their checksums.
 #[derive(Debug, Clone)]
 pub struct Archive {
-    pub meta: Meta,
+    pub meta: RaftSnapshotMeta,
     /// Creation time in Unix seconds, according to the server's clock.
     pub taken: u64,
     /// How the packaging differs from a server-written archive, if it does.
@@ -76,25 +76,25 @@ pub struct Archive {
 }
 
 /// Reads the tar stream of a snapshot file, decompressing it if necessary.
-pub(crate) enum Tar<R> {
+pub(crate) enum TarReader<R> {
     Packed(Box<GzDecoder<BufReader<R>>>),
     /// Uncompressed, as a browser may save it.
     Plain(BufReader<R>),
 }
 
-impl<R: Read> Tar<R> {
-    pub(crate) fn of(from: R) -> Result<Self, Flaw> {
+impl<R: Read> TarReader<R> {
+    pub(crate) fn of(from: R) -> Result<Self, ArchiveError> {
         let mut from = BufReader::with_capacity(BUFFER, from);
-        let head = from.fill_buf().map_err(Flaw::Unreadable)?;
+        let head = from.fill_buf().map_err(ArchiveError::Unreadable)?;
         match head {
             [0x1f] | [0x1f, 0x8b, ..] => Ok(Self::Packed(Box::new(GzDecoder::new(from)))),
             _ if is_tar(head) => Ok(Self::Plain(from)),
-            _ => Err(Flaw::Other(looks_like(head))),
+            _ => Err(ArchiveError::Other(describe_content(head))),
         }
     }
 }
 
-impl<R: Read> Read for Tar<R> {
+impl<R: Read> Read for TarReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match self {
             Self::Packed(from) => from.read(into),
@@ -107,7 +107,7 @@ fn is_tar(head: &[u8]) -> bool {
     head.get(257..262) == Some(b"ustar")
 }
 
-fn looks_like(head: &[u8]) -> &'static str {
+fn describe_content(head: &[u8]) -> &'static str {
     let text = head.trim_ascii_start();
     match head {
         [] => {
@@ -130,20 +130,20 @@ fn looks_like(head: &[u8]) -> &'static str {
 }
 
 /// A reader that counts bytes, optionally hashes them, and records EOF.
-struct Counted<R> {
+struct CountingReader<R> {
     from: R,
     bytes: u64,
     sum: Option<Sha256>,
     is_over: bool,
 }
 
-impl<R> Counted<R> {
+impl<R> CountingReader<R> {
     const fn new(from: R, sum: Option<Sha256>) -> Self {
         Self { from, bytes: 0, sum, is_over: false }
     }
 }
 
-impl<R: Read> Read for Counted<R> {
+impl<R: Read> Read for CountingReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let read = self.from.read(into)?;
         self.bytes += read as u64;
@@ -154,22 +154,22 @@ impl<R: Read> Read for Counted<R> {
 }
 
 #[derive(Default)]
-struct Members {
+struct ArchiveMembers {
     small: BTreeMap<&'static str, Vec<u8>>,
-    state: Option<State>,
+    state: Option<StateMember>,
     taken: u64,
     /// Offset of the end of the last member in the tar stream.
     end: u64,
     order: Vec<&'static str>,
 }
 
-struct State {
+struct StateMember {
     at: u64,
     bytes: u64,
     sum: [u8; 32],
     /// The state parser's error. It is deferred because a checksum mismatch is the more useful
     /// diagnosis.
-    flaw: Option<Flaw>,
+    flaw: Option<ArchiveError>,
 }
 
 const NAMES: [&str; 4] = ["meta.json", "state.bin", "SHA256SUMS", SEALED_SUMS];
@@ -178,30 +178,30 @@ const NAMES: [&str; 4] = ["meta.json", "state.bin", "SHA256SUMS", SEALED_SUMS];
 /// the callback is valid only if this returns `Ok`.
 pub(crate) fn read(
     from: impl Read,
-    state: &mut dyn FnMut(&mut dyn BufRead) -> Result<(), Flaw>,
-) -> Result<Archive, Flaw> {
-    let mut tar = tar::Archive::new(Counted::new(Tar::of(from)?, None));
+    state: &mut dyn FnMut(&mut dyn BufRead) -> Result<(), ArchiveError>,
+) -> Result<Archive, ArchiveError> {
+    let mut tar = tar::Archive::new(CountingReader::new(TarReader::of(from)?, None));
     let members = members(&mut tar, state);
     let mut rest = tar.into_inner();
     let mut members = match members {
-        Err(Flaw::Damaged(_)) if rest.is_over && rest.bytes > 0 => {
-            return Err(Flaw::Cut("inside the tar archive"));
+        Err(ArchiveError::Damaged(_)) if rest.is_over && rest.bytes > 0 => {
+            return Err(ArchiveError::Cut("inside the tar archive"));
         }
         members => members?,
     };
-    let repacked = end(&mut rest, &members)?;
-    let mut small = |name| members.small.remove(name).ok_or(Flaw::Lacks(name));
+    let repacked = check_trailer(&mut rest, &members)?;
+    let mut small = |name| members.small.remove(name).ok_or(ArchiveError::Lacks(name));
     let (meta, sums, sealed_sums) = (small(NAMES[0])?, small(NAMES[2]), small(SEALED_SUMS).ok());
-    let state = members.state.ok_or(Flaw::Lacks("state.bin"))?;
+    let state = members.state.ok_or(ArchiveError::Lacks("state.bin"))?;
     let sums = sums?;
     check_sums(&sums, &Sha256::digest(&meta), &state.sum)?;
-    let meta: Meta = serde_json::from_slice(&meta)
-        .map_err(|_| Flaw::Other("an archive whose meta.json is not Raft snapshot metadata"))?;
+    let meta: RaftSnapshotMeta = serde_json::from_slice(&meta)
+        .map_err(|_| ArchiveError::Other("an archive whose meta.json is not Raft snapshot metadata"))?;
     if meta.version != 1 {
-        return Err(Flaw::Unknown("meta.json has a format version other than 1"));
+        return Err(ArchiveError::Unknown("meta.json has a format version other than 1"));
     }
     if meta.size != state.bytes {
-        return Err(Flaw::Damaged("the size of state.bin does not match meta.json"));
+        return Err(ArchiveError::Damaged("the size of state.bin does not match meta.json"));
     }
     if let Some(flaw) = state.flaw {
         return Err(flaw);
@@ -211,55 +211,55 @@ pub(crate) fn read(
 
 fn members<R: Read>(
     tar: &mut tar::Archive<R>,
-    read_state: &mut dyn FnMut(&mut dyn BufRead) -> Result<(), Flaw>,
-) -> Result<Members, Flaw> {
-    let mut members = Members::default();
-    let between = Flaw::at("before the last archive member");
+    read_state: &mut dyn FnMut(&mut dyn BufRead) -> Result<(), ArchiveError>,
+) -> Result<ArchiveMembers, ArchiveError> {
+    let mut members = ArchiveMembers::default();
+    let between = ArchiveError::at("before the last archive member");
     for entry in tar.entries().map_err(&between)? {
         let mut entry = match entry.map_err(&between) {
-            Err(Flaw::Damaged(what)) if members.order.is_empty() && what.contains("tar") => {
-                return Err(Flaw::Other("gzip data that does not contain a tar archive"));
+            Err(ArchiveError::Damaged(what)) if members.order.is_empty() && what.contains("tar") => {
+                return Err(ArchiveError::Other("gzip data that does not contain a tar archive"));
             }
             entry => entry?,
         };
         let name = entry.path_bytes().into_owned();
         let Some(name) = NAMES.into_iter().find(|known| known.as_bytes() == name) else {
             return Err(match members.order.is_empty() {
-                true => Flaw::Other("an archive of unrelated files"),
-                false => Flaw::Damaged("the archive has an unexpected member"),
+                true => ArchiveError::Other("an archive of unrelated files"),
+                false => ArchiveError::Damaged("the archive has an unexpected member"),
             });
         };
         if members.order.contains(&name) || !entry.header().entry_type().is_file() {
-            return Err(Flaw::Damaged("an archive member is duplicated or is not a regular file"));
+            return Err(ArchiveError::Damaged("an archive member is duplicated or is not a regular file"));
         }
         members.order.push(name);
         members.taken = members.taken.max(entry.header().mtime().unwrap_or(0));
         let (at, size) = (entry.raw_file_position(), entry.size());
         members.end = at.saturating_add(size.div_ceil(BLOCK).saturating_mul(BLOCK));
         if name == "state.bin" {
-            let within = Flaw::at("inside state.bin");
-            let summed = Counted::new(&mut entry, Some(Sha256::new()));
+            let within = ArchiveError::at("inside state.bin");
+            let summed = CountingReader::new(&mut entry, Some(Sha256::new()));
             let mut from = BufReader::with_capacity(BUFFER, summed);
             let flaw = match read_state(&mut from) {
-                Err(flaw @ Flaw::Unreadable(_)) => return Err(flaw),
+                Err(flaw @ ArchiveError::Unreadable(_)) => return Err(flaw),
                 read => read.err(),
             };
             io::copy(&mut from, &mut io::sink()).map_err(&within)?;
-            let Counted { bytes, sum, .. } = from.into_inner();
+            let CountingReader { bytes, sum, .. } = from.into_inner();
             if bytes < size {
                 return Err(within(io::ErrorKind::UnexpectedEof.into()));
             }
             let sum = sum.unwrap_or_default().finalize().into();
-            members.state = Some(State { at, bytes, sum, flaw });
+            members.state = Some(StateMember { at, bytes, sum, flaw });
         } else if size > SMALL_BYTES_MAX {
-            return Err(Flaw::Damaged(
+            return Err(ArchiveError::Damaged(
                 "an archive member other than state.bin is larger than 1 MiB",
             ));
         } else {
             let mut bytes = Vec::new();
             entry.read_to_end(&mut bytes).map_err(&between)?;
             if (bytes.len() as u64) < size {
-                return Err(Flaw::Cut("inside an archive member"));
+                return Err(ArchiveError::Cut("inside an archive member"));
             }
             members.small.insert(name, bytes);
         }
@@ -269,25 +269,25 @@ fn members<R: Read>(
 
 /// Validates the data after the last member. Returns how the packaging differs from a
 /// server-written archive, if it does.
-fn end<R: Read>(
-    rest: &mut Counted<Tar<R>>,
-    members: &Members,
-) -> Result<Option<&'static str>, Flaw> {
+fn check_trailer<R: Read>(
+    rest: &mut CountingReader<TarReader<R>>,
+    members: &ArchiveMembers,
+) -> Result<Option<&'static str>, ArchiveError> {
     let mut after = Vec::new();
     let read = rest.by_ref().take(PADDING_MAX).read_to_end(&mut after);
-    read.map_err(Flaw::at("before the end of the gzip stream"))?;
+    read.map_err(ArchiveError::at("before the end of the gzip stream"))?;
     if !rest.is_over || after.iter().any(|byte| *byte != 0) {
-        return Err(Flaw::Damaged("unexpected data follows the tar archive"));
+        return Err(ArchiveError::Damaged("unexpected data follows the tar archive"));
     }
     let padding = rest.bytes.saturating_sub(members.end);
     if padding < 2 * BLOCK {
-        return Err(Flaw::Cut("before the end of the tar archive"));
+        return Err(ArchiveError::Cut("before the end of the tar archive"));
     }
-    let Tar::Packed(gzip) = &mut rest.from else {
+    let TarReader::Packed(gzip) = &mut rest.from else {
         return Ok(Some("it is not gzip-compressed"));
     };
-    if !gzip.get_mut().fill_buf().map_err(Flaw::Unreadable)?.is_empty() {
-        return Err(Flaw::Damaged("unexpected data follows the gzip stream"));
+    if !gzip.get_mut().fill_buf().map_err(ArchiveError::Unreadable)?.is_empty() {
+        return Err(ArchiveError::Damaged("unexpected data follows the gzip stream"));
     }
     Ok(match padding == 2 * BLOCK {
         true if NAMES.starts_with(&members.order) => None,
@@ -298,19 +298,19 @@ fn end<R: Read>(
     })
 }
 
-fn check_sums(sums: &[u8], meta: &[u8], state: &[u8]) -> Result<(), Flaw> {
+fn check_sums(sums: &[u8], meta: &[u8], state: &[u8]) -> Result<(), ArchiveError> {
     let text = String::from_utf8_lossy(sums);
     let lines: Vec<Vec<&str>> =
         text.lines().map(|line| line.split_whitespace().collect()).collect();
     let has = |name: &str, sum: &[u8]| lines.iter().any(|line| *line == [&hex::encode(sum), name]);
     if !has("meta.json", meta) {
-        return Err(Flaw::Damaged("the checksum of meta.json does not match SHA256SUMS"));
+        return Err(ArchiveError::Damaged("the checksum of meta.json does not match SHA256SUMS"));
     }
     if !has("state.bin", state) {
-        return Err(Flaw::Damaged("the checksum of state.bin does not match SHA256SUMS"));
+        return Err(ArchiveError::Damaged("the checksum of state.bin does not match SHA256SUMS"));
     }
     match lines.len() {
         2 => Ok(()),
-        _ => Err(Flaw::Damaged("SHA256SUMS lists more than two files")),
+        _ => Err(ArchiveError::Damaged("SHA256SUMS lists more than two files")),
     }
 }

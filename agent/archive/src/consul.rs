@@ -4,8 +4,8 @@
 use rmpv::Value;
 use zeroize::Zeroizing;
 
-use crate::records::Record;
-use crate::{Flaw, Mark, Product, Snapshot, mark};
+use crate::records::StateRecord;
+use crate::{ArchiveError, ContentFingerprint, Product, Snapshot, fingerprint_parts};
 
 const TOKEN: u8 = 17;
 /// ID of the `global-management` policy.
@@ -13,7 +13,7 @@ const MANAGEMENT: &[u8] = b"00000000-0000-0000-0000-000000000001";
 
 /// An entry of the Consul KV store.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Key {
+pub struct ConsulSnapshotKvEntry {
     /// Full key. Folder keys end with `/`.
     pub name: Vec<u8>,
     /// Arbitrary bytes.
@@ -35,7 +35,7 @@ fn bytes<'v>(record: &'v Value, name: &str) -> &'v [u8] {
     field(record, name).and_then(Value::as_slice).unwrap_or_default()
 }
 
-impl Key {
+impl ConsulSnapshotKvEntry {
     pub(crate) fn of(record: Value) -> Option<Self> {
         let number = |name| field(&record, name).map_or(Some(0), Value::as_u64);
         Some(Self {
@@ -47,8 +47,8 @@ impl Key {
     }
 
     /// Returns the fingerprint of the value and flags.
-    pub fn mark(&self) -> Mark {
-        mark(&[&self.value, &self.flags.to_be_bytes()])
+    pub fn fingerprint(&self) -> ContentFingerprint {
+        fingerprint_parts(&[&self.value, &self.flags.to_be_bytes()])
     }
 }
 
@@ -75,15 +75,15 @@ impl Snapshot {
     /// deleted.
     ///
     /// Fails for a Vault snapshot.
-    pub fn consul(&self, see: &mut dyn FnMut(Key)) -> Result<Option<Zeroizing<String>>, Flaw> {
+    pub fn consul(&self, see: &mut dyn FnMut(ConsulSnapshotKvEntry)) -> Result<Option<Zeroizing<String>>, ArchiveError> {
         if self.product != Product::Consul {
-            return Err(Flaw::OtherProduct(self.product));
+            return Err(ArchiveError::OtherProduct(self.product));
         }
         let mut oldest: Option<(u64, Zeroizing<String>)> = None;
-        self.each(&mut |record| {
+        self.for_each_record(&mut |record| {
             match record {
-                Record::Key(key) => see(key),
-                Record::Other(TOKEN, token) if is_management(&token) => {
+                StateRecord::Key(key) => see(key),
+                StateRecord::Other(TOKEN, token) if is_management(&token) => {
                     let made = field(&token, "CreateIndex").and_then(Value::as_u64);
                     let made = made.unwrap_or(u64::MAX);
                     if oldest.as_ref().is_none_or(|(before, _)| made < *before) {
@@ -91,7 +91,7 @@ impl Snapshot {
                         oldest = Some((made, Zeroizing::new(secret.into_owned())));
                     }
                 }
-                Record::Other(..) | Record::Header | Record::Entry { .. } => {}
+                StateRecord::Other(..) | StateRecord::Header | StateRecord::Entry { .. } => {}
             }
             Ok(())
         })?;

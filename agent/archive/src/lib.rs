@@ -7,24 +7,24 @@
 
 mod archive;
 pub mod consul;
-mod flaw;
-mod pieces;
+mod error;
+mod chunker;
 mod records;
 mod snapshot;
 pub mod spool;
 pub mod vault;
 
-pub use archive::{Archive, Meta, Server};
-pub use flaw::Flaw;
-pub use pieces::{PIECE_BYTES_MAX, Pieces};
-pub use snapshot::{Bytes, Product, Snapshot};
+pub use archive::{Archive, RaftSnapshotMeta, Server};
+pub use error::ArchiveError;
+pub use chunker::{PIECE_BYTES_MAX, SnapshotChunker};
+pub use snapshot::{SnapshotBytes, Product, Snapshot};
 
 /// A truncated SHA-256 hash for detecting changes. It reveals nothing about content that cannot be
 /// guessed.
-pub type Mark = [u8; 16];
+pub type ContentFingerprint = [u8; 16];
 
 /// Hashes the parts, each prefixed with its length.
-pub(crate) fn mark(parts: &[&[u8]]) -> Mark {
+pub(crate) fn fingerprint_parts(parts: &[&[u8]]) -> ContentFingerprint {
     use sha2::Digest;
     let mut hasher = sha2::Sha256::new();
     for part in parts {

@@ -7,17 +7,17 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::archive::{self, Archive, SEALED_SUMS};
-use crate::records::{Record, Records};
-use crate::vault::outline::Core;
-use crate::{Flaw, Pieces};
+use crate::records::{StateRecord, StateRecordReader};
+use crate::vault::outline::VaultCoreEntries;
+use crate::{ArchiveError, SnapshotChunker};
 
 /// Storage from which a snapshot can be read repeatedly, because the state may not fit in memory.
-pub trait Bytes: Send + Sync {
+pub trait SnapshotBytes: Send + Sync {
     /// Opens a reader at the start of the snapshot.
     fn open(&self) -> io::Result<Box<dyn Read + Send>>;
 }
 
-impl Bytes for Vec<u8> {
+impl SnapshotBytes for Vec<u8> {
     fn open(&self) -> io::Result<Box<dyn Read + Send>> {
         Ok(Box::new(io::Cursor::new(self.clone())))
     }
@@ -53,38 +53,38 @@ pub struct Snapshot {
     pub records: u64,
     /// Number of records by type. Only Consul records have types.
     pub types: BTreeMap<u8, u64>,
-    pub(crate) core: Core,
-    bytes: Arc<dyn Bytes>,
+    pub(crate) core: VaultCoreEntries,
+    bytes: Arc<dyn SnapshotBytes>,
 }
 
 impl Snapshot {
     /// Validates the archive and its checksums in one pass, without parsing the state. Stops at the
     /// first error.
-    pub fn check_archive(from: &mut dyn Read) -> Result<(), Flaw> {
+    pub fn check_archive(from: &mut dyn Read) -> Result<(), ArchiveError> {
         archive::read(from, &mut |_| Ok(())).map(drop)
     }
 
     /// Reads and validates the whole snapshot. Repacking is not an error and is reported in
     /// [`Archive::repacked`].
-    pub fn check(bytes: Arc<dyn Bytes>) -> Result<Self, Flaw> {
+    pub fn check(bytes: Arc<dyn SnapshotBytes>) -> Result<Self, ArchiveError> {
         Self::check_with(bytes, &mut |_| {})
     }
 
     /// Like [`Self::check`], but also calls `see` with each Vault storage key.
-    pub fn check_with(bytes: Arc<dyn Bytes>, see: &mut dyn FnMut(&str)) -> Result<Self, Flaw> {
-        let (mut records, mut types, mut core) = (0, BTreeMap::new(), Core::default());
+    pub fn check_with(bytes: Arc<dyn SnapshotBytes>, see: &mut dyn FnMut(&str)) -> Result<Self, ArchiveError> {
+        let (mut records, mut types, mut core) = (0, BTreeMap::new(), VaultCoreEntries::default());
         let (product, archive) = each(&*bytes, &mut |record| {
             match &record {
-                Record::Header => return Ok(()),
-                Record::Entry { key, value } => {
+                StateRecord::Header => return Ok(()),
+                StateRecord::Entry { key, value } => {
                     see(key);
                     core.add(key, value);
                 }
-                Record::Key(key) => {
+                StateRecord::Key(key) => {
                     *types.entry(2).or_default() += 1;
                     core.add(&String::from_utf8_lossy(&key.name), &key.value);
                 }
-                Record::Other(kind, _) => *types.entry(*kind).or_default() += 1,
+                StateRecord::Other(kind, _) => *types.entry(*kind).or_default() += 1,
             }
             records += 1;
             Ok(())
@@ -92,9 +92,9 @@ impl Snapshot {
         let snapshot = Self { product, archive, records, types, core, bytes };
         match (product, &snapshot.archive.sealed_sums) {
             (Product::Vault, Some(sealed)) if !sealed.is_empty() => drop(snapshot.vault(None)?),
-            (Product::Vault, _) => return Err(Flaw::Lacks(SEALED_SUMS)),
+            (Product::Vault, _) => return Err(ArchiveError::Lacks(SEALED_SUMS)),
             (Product::Consul, Some(_)) => {
-                return Err(Flaw::Damaged(
+                return Err(ArchiveError::Damaged(
                     "the archive has a member that Consul snapshots do not have",
                 ));
             }
@@ -105,42 +105,42 @@ impl Snapshot {
 
     /// Checks that the snapshot is packaged exactly as servers of `product` write it. Other
     /// snapshots must not be sent to a server.
-    pub fn require_exact(&self, product: Product) -> Result<(), Flaw> {
+    pub fn require_exact(&self, product: Product) -> Result<(), ArchiveError> {
         match self.archive.repacked {
-            _ if self.product != product => Err(Flaw::OtherProduct(self.product)),
-            Some(how) => Err(Flaw::Repacked(how)),
+            _ if self.product != product => Err(ArchiveError::OtherProduct(self.product)),
+            Some(how) => Err(ArchiveError::Repacked(how)),
             None => Ok(()),
         }
     }
 
     /// Returns the raw snapshot file.
-    pub fn bytes(&self) -> &dyn Bytes {
+    pub fn bytes(&self) -> &dyn SnapshotBytes {
         &*self.bytes
     }
 
     /// Splits the archive into chunks, most of which stay the same after a small change to the
     /// state.
-    pub fn pieces(&self) -> Result<Pieces, Flaw> {
-        Pieces::new(self.bytes.open().map_err(Flaw::Unreadable)?, &self.archive)
+    pub fn chunks(&self) -> Result<SnapshotChunker, ArchiveError> {
+        SnapshotChunker::new(self.bytes.open().map_err(ArchiveError::Unreadable)?, &self.archive)
     }
 
     /// Rereads the snapshot, calling `see` for each record. Fails if the snapshot has changed since
     /// it was validated.
-    pub(crate) fn each(&self, see: &mut dyn FnMut(Record) -> Result<(), Flaw>) -> Result<(), Flaw> {
+    pub(crate) fn for_each_record(&self, see: &mut dyn FnMut(StateRecord) -> Result<(), ArchiveError>) -> Result<(), ArchiveError> {
         match each(&*self.bytes, see)?.1.sums == self.archive.sums {
             true => Ok(()),
-            false => Err(Flaw::Damaged("the file changed while it was being read")),
+            false => Err(ArchiveError::Damaged("the file changed while it was being read")),
         }
     }
 }
 
 fn each(
-    bytes: &dyn Bytes,
-    see: &mut dyn FnMut(Record) -> Result<(), Flaw>,
-) -> Result<(Product, Archive), Flaw> {
+    bytes: &dyn SnapshotBytes,
+    see: &mut dyn FnMut(StateRecord) -> Result<(), ArchiveError>,
+) -> Result<(Product, Archive), ArchiveError> {
     let mut product = Product::Vault;
-    let archive = archive::read(bytes.open().map_err(Flaw::Unreadable)?, &mut |state| {
-        let mut records = Records::new(state)?;
+    let archive = archive::read(bytes.open().map_err(ArchiveError::Unreadable)?, &mut |state| {
+        let mut records = StateRecordReader::new(state)?;
         product = records.product;
         while let Some(record) = records.next()? {
             see(record)?;

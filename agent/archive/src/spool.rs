@@ -13,12 +13,12 @@ const TAG: usize = 16;
 
 /// Encrypts or decrypts consecutive frames.
 #[derive(Clone)]
-struct Frames {
+struct SpoolCipher {
     cipher: Aes256Gcm,
     done: u64,
 }
 
-impl Frames {
+impl SpoolCipher {
     fn nonce(&mut self) -> [u8; 12] {
         let mut nonce = [0; 12];
         nonce[4..].copy_from_slice(&self.done.to_be_bytes());
@@ -43,26 +43,26 @@ impl Frames {
 }
 
 /// Encrypts data and writes it to a spool.
-pub struct Sealer<W> {
+pub struct SpoolWriter<W> {
     to: W,
-    frames: Frames,
+    frames: SpoolCipher,
     frame: Zeroizing<Vec<u8>>,
     bytes: u64,
 }
 
 /// The key that decrypts one spool.
 #[derive(Clone)]
-pub struct Key {
-    frames: Frames,
+pub struct SpoolKey {
+    frames: SpoolCipher,
     bytes: u64,
 }
 
-impl<W: Write> Sealer<W> {
+impl<W: Write> SpoolWriter<W> {
     /// Creates a writer with a fresh key that encrypts nothing else (invariant K2).
     pub fn new(to: W, random: &dyn Random) -> Self {
         let mut key = Zeroizing::new([0; 32]);
         random.fill(&mut *key);
-        let frames = Frames { cipher: Aes256Gcm::new((&*key).into()), done: 0 };
+        let frames = SpoolCipher { cipher: Aes256Gcm::new((&*key).into()), done: 0 };
         Self { to, frames, frame: Zeroizing::new(Vec::with_capacity(FRAME + TAG)), bytes: 0 }
     }
 
@@ -88,31 +88,31 @@ impl<W: Write> Sealer<W> {
     }
 
     /// Writes the last frame and returns the underlying writer and the key.
-    pub fn finish(mut self) -> io::Result<(W, Key)> {
+    pub fn finish(mut self) -> io::Result<(W, SpoolKey)> {
         if !self.frame.is_empty() {
             self.seal()?;
         }
-        Ok((self.to, Key { frames: Frames { done: 0, ..self.frames }, bytes: self.bytes }))
+        Ok((self.to, SpoolKey { frames: SpoolCipher { done: 0, ..self.frames }, bytes: self.bytes }))
     }
 }
 
-impl Key {
+impl SpoolKey {
     /// Returns a reader that decrypts the spool in `from`.
-    pub fn opener(&self, from: Box<dyn Read + Send>) -> Box<dyn Read + Send> {
+    pub fn decrypting_reader(&self, from: Box<dyn Read + Send>) -> Box<dyn Read + Send> {
         let frame = Zeroizing::new(Vec::with_capacity(FRAME));
-        Box::new(Opener { from, frames: self.frames.clone(), left: self.bytes, frame, given: 0 })
+        Box::new(SpoolReader { from, frames: self.frames.clone(), left: self.bytes, frame, given: 0 })
     }
 }
 
-struct Opener {
+struct SpoolReader {
     from: Box<dyn Read + Send>,
-    frames: Frames,
+    frames: SpoolCipher,
     left: u64,
     frame: Zeroizing<Vec<u8>>,
     given: usize,
 }
 
-impl Opener {
+impl SpoolReader {
     fn open(&mut self) -> io::Result<()> {
         let length = usize::try_from(self.left).map_or(FRAME, |left| left.min(FRAME));
         self.frame.resize(length, 0);
@@ -125,7 +125,7 @@ impl Opener {
     }
 }
 
-impl Read for Opener {
+impl Read for SpoolReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.given == self.frame.len() && self.left > 0 {
             self.given = 0;

@@ -14,10 +14,10 @@ pub(crate) mod outline;
 mod secret;
 mod unseal;
 
-pub use catalog::{Catalog, Opened};
+pub use catalog::{VaultCatalog, DecryptedVault};
 pub use changes::{FieldChange, changes, field_changes, is_same};
-pub use keys::{Keys, KeysError, Share};
-pub use mounts::Mount;
-pub use outline::{Outline, Seal};
-pub use secret::{Keeping, Secret, State, Version};
-pub use unseal::OpenError;
+pub use keys::{UnsealKeySet, UnsealKeyParseError, UnsealKeyShare};
+pub use mounts::VaultMount;
+pub use outline::{VaultOutline, VaultSealConfig};
+pub use secret::{KvSettings, KvSecret, KvVersionState, KvSecretVersion};
+pub use unseal::VaultDecryptError;

@@ -5,7 +5,7 @@ use sha2::{Digest, Sha512};
 use zeroize::Zeroizing;
 
 use crate::Export;
-use crate::field::stretched;
+use crate::encrypted_field::derive_pbkdf2_key;
 
 /// An API key in its HTTP header format, `NAME:SECRET`.
 #[derive(Clone, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub struct ApiKey(Zeroizing<String>);
 
 /// The status of an API key according to an export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum ApiKeyStatus {
     /// The export has no key with this name, or the secret differs.
     Unknown,
     /// The key has expired.
@@ -47,19 +47,19 @@ impl ApiKey {
     }
 
     /// Returns the key's status at `now`, in Unix seconds. Takes about 100 ms.
-    pub fn standing(&self, export: &Export, now: u64) -> Standing {
+    pub fn status_in(&self, export: &Export, now: u64) -> ApiKeyStatus {
         let stored = export.value(&self.key());
         let end = stored["expiration_timestamp"].as_u64();
         let end = end.filter(|_| stored["expiration_type"] != "never").unwrap_or(u64::MAX);
         let is_primary = export.header.exported_from_role == "master";
         match stored["role"].as_str() {
             _ if !is_hash_of(self.parts().1, stored["secret_key_hash"].as_str()) => {
-                Standing::Unknown
+                ApiKeyStatus::Unknown
             }
-            _ if end <= now => Standing::Ended,
-            Some("fedAdmin") => Standing::Admin(end),
-            Some("admin") if !is_primary => Standing::Admin(end),
-            _ => Standing::Lesser,
+            _ if end <= now => ApiKeyStatus::Ended,
+            Some("fedAdmin") => ApiKeyStatus::Admin(end),
+            Some("admin") if !is_primary => ApiKeyStatus::Admin(end),
+            _ => ApiKeyStatus::Lesser,
         }
     }
 }
@@ -72,7 +72,7 @@ pub fn has_password(export: &Export, user: &str, password: &str) -> bool {
 fn is_hash_of(secret: &str, hash: Option<&str>) -> bool {
     match hash.unwrap_or_default().split('-').collect::<Vec<_>>()[..] {
         ["s", salt, hash] => hex::decode(salt)
-            .is_ok_and(|salt| hex::encode(*stretched(secret.as_bytes(), &salt)) == hash),
+            .is_ok_and(|salt| hex::encode(*derive_pbkdf2_key(secret.as_bytes(), &salt)) == hash),
         [old] => hex::encode(Sha512::digest(secret)) == old,
         _ => false,
     }

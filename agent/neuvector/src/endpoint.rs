@@ -14,7 +14,7 @@ pub const SECTIONS: [&str; 3] = [POLICY, USER, CONFIG];
 
 /// The naming scheme of an endpoint's keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum KeyLayout {
     /// A single key, which is exported even if it is unset.
     Single,
     /// Everything after the endpoint is one name, even if it contains slashes.
@@ -31,25 +31,25 @@ pub struct Endpoint {
     pub name: &'static str,
     /// The section with which the endpoint is exported, and purged by an import.
     pub section: &'static str,
-    pub(crate) shape: Shape,
+    pub(crate) shape: KeyLayout,
     /// Whether even a fresh installation has a key in this endpoint.
     pub(crate) is_always: bool,
 }
 
 impl Endpoint {
     /// Returns whether the values are rules and groups, which contain no secrets.
-    pub fn is_open(&self) -> bool {
+    pub fn has_no_secrets(&self) -> bool {
         self.section == POLICY && self.name != "federation"
     }
 }
 
-const fn of(name: &'static str, section: &'static str, shape: Shape, is_always: bool) -> Endpoint {
+const fn of(name: &'static str, section: &'static str, shape: KeyLayout, is_always: bool) -> Endpoint {
     Endpoint { name, section, shape, is_always }
 }
 
 /// All endpoints in export order, which is also the order that an import requires.
 pub const ALL: [Endpoint; 28] = {
-    use Shape::{Flat, Nested, Single};
+    use KeyLayout::{Flat, Nested, Single};
     [
         of("federation", POLICY, Nested, true),
         of("user_role", USER, Flat, false),
@@ -83,7 +83,7 @@ pub const ALL: [Endpoint; 28] = {
 };
 
 /// Endpoints that have one key per group, named after the group.
-pub(crate) const OF_GROUP: [&str; 7] =
+pub(crate) const PER_GROUP: [&str; 7] =
     ["group", "process_profile", "file_monitor", "file_rule", "dlp_group", "waf_group", "script"];
 
 /// Splits a key into its endpoint and the remainder.
@@ -92,13 +92,13 @@ pub fn split(key: &str) -> (&str, &str) {
 }
 
 /// Returns the position of a key's endpoint in an export. Unknown endpoints sort last.
-pub(crate) fn place(key: &str) -> usize {
+pub(crate) fn export_position(key: &str) -> usize {
     ALL.iter().position(|endpoint| endpoint.name == split(key).0).unwrap_or(ALL.len())
 }
 
 /// Returns the key's endpoint, or `None` if it exists only in other NeuVector versions.
 pub fn of_key(key: &str) -> Option<&'static Endpoint> {
-    ALL.get(place(key))
+    ALL.get(export_position(key))
 }
 
 /// Returns the item path of a key in a backup: the prefixed key, escaped where it would not be a
@@ -110,7 +110,7 @@ pub fn path_of(key: &str) -> String {
         _ => part.replace('%', "%25").replace('/', "%2F"),
     };
     let parts: Vec<String> = match of_key(key).map(|endpoint| endpoint.shape) {
-        Some(Shape::Flat) => vec![name(rest)],
+        Some(KeyLayout::Flat) => vec![name(rest)],
         _ => rest.split('/').map(name).collect(),
     };
     format!("{PREFIX}{endpoint}/{}", parts.join("/"))
@@ -130,7 +130,7 @@ pub fn key_of(path: &str) -> Option<String> {
 /// Resolves a user-supplied name to keys or key folders. Accepts a key with or without its prefix,
 /// and the short names `rules/ID`, `admission/ID` and `response/ID`. Returns an empty list for an
 /// unknown prefix.
-pub fn meant(name: &str) -> Vec<String> {
+pub fn resolve_name(name: &str) -> Vec<String> {
     let name = name.trim_start_matches('/');
     let (first, rest) = split(name);
     let below = |folder: &str| format!("{folder}/{rest}").trim_end_matches('/').to_owned();

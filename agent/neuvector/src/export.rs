@@ -10,20 +10,20 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::endpoint::{self, PREFIX, SECTIONS, Shape};
-use crate::{Flaw, Version, file, order};
+use crate::endpoint::{self, PREFIX, SECTIONS, KeyLayout};
+use crate::{NeuVectorFileError, NeuVectorVersion, container, order};
 
 /// The file on a volume that records which NeuVector version wrote the other files.
 pub const VERSION_FILE: &str = "version.backup";
 
 /// Values of `cfg_type`, which records the origin of an object.
 pub(crate) const LEARNED: u64 = 1;
-pub(crate) const BY_PEOPLE: u64 = 2;
-pub(crate) const BY_RESOURCE: u64 = 3;
+pub(crate) const USER_DEFINED: u64 = 2;
+pub(crate) const CRD_DEFINED: u64 = 3;
 pub(crate) const FEDERATED: u64 = 4;
 
 /// Returns a value's `cfg_type`, or 0 if it has none.
-pub(crate) fn maker(value: &Value) -> u64 {
+pub(crate) fn cfg_type_of(value: &Value) -> u64 {
     value["cfg_type"].as_u64().unwrap_or(0)
 }
 
@@ -54,13 +54,13 @@ fn or_none<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<String>, D::
 
 impl Header {
     /// Returns the release version, or `None` for a development build.
-    pub fn release(&self) -> Option<Version> {
-        Version::parse(&self.version)
+    pub fn release(&self) -> Option<NeuVectorVersion> {
+        NeuVectorVersion::parse(&self.version)
     }
 
     /// Returns whether the controller encrypts with the store Secret.
     pub fn has_own_key(&self) -> bool {
-        self.release().map_or(self.dek_encrypted.is_some(), |of| of >= Version::OWN_KEY)
+        self.release().map_or(self.dek_encrypted.is_some(), |of| of >= NeuVectorVersion::OWN_KEY)
     }
 
     /// Returns whether the export contains all of `section`.
@@ -86,10 +86,10 @@ pub struct Export {
 
 impl Export {
     /// Parses an export that is gzipped, wrapped in a multipart body, or uncompressed.
-    pub fn read(bytes: &[u8]) -> Result<Self, Flaw> {
-        let (text, remark) = file::text_of(bytes)?;
+    pub fn read(bytes: &[u8]) -> Result<Self, NeuVectorFileError> {
+        let (text, remark) = container::text_of(bytes)?;
         let (first, rest) = text.split_once('\n').unwrap_or((&text, ""));
-        let header = serde_json::from_str(first).map_err(|_| file::what_else(&text))?;
+        let header = serde_json::from_str(first).map_err(|_| container::diagnose_non_export(&text))?;
         let mut export = Self { header, pairs: BTreeMap::new(), remarks: Vec::from_iter(remark) };
         export.add_lines(rest, 2)?;
         Ok(export)
@@ -98,17 +98,17 @@ impl Export {
     /// Builds an export from the files of a controller volume, keyed by file name.
     ///
     /// Fails if a file is damaged or [`VERSION_FILE`] is missing.
-    pub fn of_volume(files: &BTreeMap<String, Vec<u8>>) -> Result<Self, Flaw> {
+    pub fn of_volume(files: &BTreeMap<String, Vec<u8>>) -> Result<Self, NeuVectorFileError> {
         let header = files.get(VERSION_FILE).and_then(|bytes| proto_types::file_text(bytes));
         let header = header.and_then(|text| serde_json::from_str::<Header>(&text).ok());
         let header =
-            header.ok_or_else(|| Flaw::Damaged(format!("{VERSION_FILE} is missing or invalid")))?;
+            header.ok_or_else(|| NeuVectorFileError::Damaged(format!("{VERSION_FILE} is missing or invalid")))?;
         let mut export = Self { header, pairs: BTreeMap::new(), remarks: Vec::new() };
         for (name, bytes) in files.iter().filter(|(name, _)| *name != VERSION_FILE) {
             let text = proto_types::file_text(bytes);
-            let text = text.ok_or_else(|| Flaw::Damaged(format!("{name} is not a text file")))?;
+            let text = text.ok_or_else(|| NeuVectorFileError::Damaged(format!("{name} is not a text file")))?;
             export.add_lines(&text, 1).map_err(|flaw| match flaw {
-                Flaw::Damaged(why) => Flaw::Damaged(format!("{name}: {why}")),
+                NeuVectorFileError::Damaged(why) => NeuVectorFileError::Damaged(format!("{name}: {why}")),
                 flaw => flaw,
             })?;
         }
@@ -122,7 +122,7 @@ impl Export {
         Ok(export)
     }
 
-    fn add_lines(&mut self, text: &str, first: usize) -> Result<(), Flaw> {
+    fn add_lines(&mut self, text: &str, first: usize) -> Result<(), NeuVectorFileError> {
         let mut lines = text.lines().map(str::trim).zip(first..).peekable();
         while let Some((line, number)) = lines.next() {
             if line.is_empty() {
@@ -134,13 +134,13 @@ impl Export {
             }
             let key = line.strip_prefix(PREFIX).filter(|key| !endpoint::split(key).0.is_empty());
             let key = key.ok_or_else(|| {
-                Flaw::Damaged(format!("line {number} is not a configuration key"))
+                NeuVectorFileError::Damaged(format!("line {number} is not a configuration key"))
             })?;
             let shape = endpoint::of_key(key).map(|endpoint| endpoint.shape);
             let value = match value {
                 Some((value, _)) => value,
-                None if shape.is_some_and(|shape| shape != Shape::Single) || key == "system" => {
-                    return Err(Flaw::Damaged(format!("the key on line {number} has no value")));
+                None if shape.is_some_and(|shape| shape != KeyLayout::Single) || key == "system" => {
+                    return Err(NeuVectorFileError::Damaged(format!("the key on line {number} has no value")));
                 }
                 None => {
                     self.remark("the blank lines that NeuVector requires were removed");
@@ -150,7 +150,7 @@ impl Export {
             let is_json = || serde_json::from_str::<IgnoredAny>(value).is_ok();
             if shape.is_some() && !value.is_empty() && !is_json() {
                 let number = number + 1;
-                return Err(Flaw::Damaged(format!(
+                return Err(NeuVectorFileError::Damaged(format!(
                     "line {number} is truncated or is not valid JSON"
                 )));
             }
@@ -174,22 +174,22 @@ impl Export {
     }
 
     /// Returns the keys that start with `start`.
-    pub(crate) fn below<'e>(&'e self, start: &'e str) -> impl Iterator<Item = &'e String> {
+    pub(crate) fn keys_with_prefix<'e>(&'e self, start: &'e str) -> impl Iterator<Item = &'e String> {
         let from = self.pairs.range(start.to_owned()..).map(|(key, _)| key);
         from.take_while(move |key| key.starts_with(start))
     }
 
     /// Returns whether the export has any key in the endpoint.
     pub fn has_endpoint(&self, name: &str) -> bool {
-        self.pairs.contains_key(name) || self.below(&format!("{name}/")).next().is_some()
+        self.pairs.contains_key(name) || self.keys_with_prefix(&format!("{name}/")).next().is_some()
     }
 
     /// Returns the endpoints that must have been omitted or are incomplete. A controller that fails
     /// to acquire an endpoint's lock skips it and still reports success.
-    pub fn lacking(&self) -> Vec<&'static str> {
-        let is_old = self.header.release().is_some_and(|release| release < Version::FIVE);
+    pub fn missing_endpoints(&self) -> Vec<&'static str> {
+        let is_old = self.header.release().is_some_and(|release| release < NeuVectorVersion::FIVE);
         let lacks = |of: &&endpoint::Endpoint| match of.name {
-            "policy" => order::is_half(self),
+            "policy" => order::is_policy_incomplete(self),
             name if is_old && !["user", "system", "group"].contains(&name) => false,
             name => of.is_always && !self.has_endpoint(name),
         };
@@ -199,7 +199,7 @@ impl Export {
 
     /// Returns the optional endpoints that have no keys. An export does not show whether they are
     /// empty or were skipped.
-    pub fn empty(&self) -> Vec<&'static str> {
+    pub fn empty_endpoints(&self) -> Vec<&'static str> {
         let may_be = endpoint::ALL.iter().filter(|of| !of.is_always && self.header.has(of.section));
         may_be.map(|of| of.name).filter(|name| !self.has_endpoint(name)).collect()
     }
@@ -209,17 +209,17 @@ impl Export {
     ///
     /// With `trusts_init`, also excludes keys that the init ConfigMap could have produced. It can
     /// create local users, roles and servers, and set the mode of learned groups.
-    pub fn made_by_people(&self, trusts_init: bool) -> impl Iterator<Item = &String> {
+    pub fn user_created_keys(&self, trusts_init: bool) -> impl Iterator<Item = &String> {
         self.pairs.keys().filter(move |key| {
             let ((endpoint, name), value) = (endpoint::split(key), self.value(key));
-            let is_theirs = maker(&value) == BY_PEOPLE;
+            let is_theirs = cfg_type_of(&value) == USER_DEFINED;
             let is_set = |field: &str| value[field].as_str().is_some_and(|text| !text.is_empty());
             match endpoint {
                 "apikey" | "registry" | "sigstore_roots_of_trust" | "script" | "cloud" => true,
                 // Logging in through an authentication server creates a user.
                 "user" => is_set("server") || !trusts_init && name != "admin",
                 "user_role" | "server" => !trusts_init,
-                "group" if maker(&value) == LEARNED => {
+                "group" if cfg_type_of(&value) == LEARNED => {
                     !trusts_init && is_set("policy_mode") && value["policy_mode"] != "Discover"
                 }
                 "group" => is_theirs && value["reserved"] != true,
@@ -233,7 +233,7 @@ impl Export {
                     .as_array()
                     .into_iter()
                     .flatten()
-                    .any(|rule| maker(rule) == BY_PEOPLE),
+                    .any(|rule| cfg_type_of(rule) == USER_DEFINED),
                 _ => false,
             }
         })
@@ -241,12 +241,12 @@ impl Export {
 
     /// Returns whether any policy comes from a custom resource.
     pub fn has_resources(&self) -> bool {
-        self.pairs.values().any(|value| maker(&parsed(value)) == BY_RESOURCE)
+        self.pairs.values().any(|value| cfg_type_of(&parsed(value)) == CRD_DEFINED)
     }
 
     fn lines(&self, is_wanted: impl Fn(&str) -> bool) -> String {
         let mut pairs: Vec<_> = self.pairs.iter().filter(|(key, _)| is_wanted(key)).collect();
-        pairs.sort_by_cached_key(|(key, _)| endpoint::place(key));
+        pairs.sort_by_cached_key(|(key, _)| endpoint::export_position(key));
         pairs.into_iter().flat_map(|(key, value)| [PREFIX, key, "\n", value, "\n"]).collect()
     }
 

@@ -3,30 +3,30 @@
 //!
 //! This crate performs no I/O. `docs/formats.md` describes the format.
 
-mod about;
+mod summary;
 mod access;
 pub mod endpoint;
 mod export;
-mod field;
-mod file;
-mod flaw;
-mod ids;
-mod likeness;
+mod encrypted_field;
+mod container;
+mod error;
+mod rule_ids;
+mod compare;
 mod order;
-mod part;
+mod partial_restore;
 pub mod rest;
-mod secret;
+mod store_secret;
 mod sensor;
-mod verdict;
+mod validation;
 mod version;
 
-pub use about::{about, in_order};
-pub use access::{ApiKey, Standing, has_password};
+pub use summary::{summarize_key, ordered_keys};
+pub use access::{ApiKey, ApiKeyStatus, has_password};
 pub use export::{Export, Header, VERSION_FILE};
-pub use field::{Field, Opener, Seal, Shut};
-pub use flaw::{BYTES_MAX, Flaw};
-pub use likeness::{Change, Likeness, Side, changes};
-pub use part::{Part, Piece, Reason};
-pub use secret::{KEY_BYTES, SECRET_NAME, StoreSecret};
-pub use verdict::{State, Verdict};
-pub use version::{ADVISORY, Version};
+pub use encrypted_field::{EncryptedField, FieldDecryptor, FieldEncryption, FieldDecryptError};
+pub use error::{BYTES_MAX, NeuVectorFileError};
+pub use compare::{NeuVectorFieldChange, KeyComparison, ExportPair, changes};
+pub use partial_restore::{PartialRestore, PartialRestoreEntry, InclusionReason};
+pub use store_secret::{KEY_BYTES, SECRET_NAME, StoreSecret};
+pub use validation::{ExportStatus, ExportValidation};
+pub use version::{ADVISORY, NeuVectorVersion};

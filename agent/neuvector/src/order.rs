@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use serde_json::value::RawValue;
 
 use crate::Export;
-use crate::export::{BY_PEOPLE, BY_RESOURCE, FEDERATED, maker, parsed};
+use crate::export::{USER_DEFINED, CRD_DEFINED, FEDERATED, cfg_type_of, parsed};
 
 pub(crate) const NETWORK_RULES: &str = "policy/default/rule/";
 const NETWORK_LIST: &str = "policy/default/ziprules";
@@ -36,24 +36,24 @@ pub(crate) fn is_list(key: &str) -> bool {
 
 /// Returns whether there are network rules without an order list, or an order list that names
 /// user-defined rules without any rules. The list had a different name before 3.2.1.
-pub(crate) fn is_half(export: &Export) -> bool {
+pub(crate) fn is_policy_incomplete(export: &Export) -> bool {
     let lists = [NETWORK_LIST, "policy/default/rules"];
-    match export.below(NETWORK_RULES).next() {
+    match export.keys_with_prefix(NETWORK_RULES).next() {
         Some(_) => !lists.iter().any(|list| export.pairs.contains_key(*list)),
-        None => heads(export, NETWORK_LIST).iter().any(|head| head.maker == BY_PEOPLE),
+        None => heads(export, NETWORK_LIST).iter().any(|head| head.maker == USER_DEFINED),
     }
 }
 
 /// An entry of an order list.
 #[derive(Debug, Clone)]
-pub(crate) struct Head {
+pub(crate) struct RuleListEntry {
     pub(crate) id: u64,
     pub(crate) maker: u64,
     /// The entry's raw JSON.
     text: String,
 }
 
-impl Head {
+impl RuleListEntry {
     pub(crate) fn renumbered(&self, id: u64) -> Self {
         let mut value = parsed(&self.text);
         value["id"] = id.into();
@@ -65,28 +65,28 @@ impl Head {
     const fn rank(&self) -> u8 {
         match self.maker {
             FEDERATED => 0,
-            BY_RESOURCE => 1,
+            CRD_DEFINED => 1,
             _ => 2,
         }
     }
 }
 
-pub(crate) fn heads(export: &Export, list: &str) -> Vec<Head> {
+pub(crate) fn heads(export: &Export, list: &str) -> Vec<RuleListEntry> {
     let all = export.pairs.get(list).and_then(|text| serde_json::from_str(text).ok());
     let head = |text: &RawValue| {
         let value = parsed(text.get());
-        Some(Head { id: value["id"].as_u64()?, maker: maker(&value), text: text.get().to_owned() })
+        Some(RuleListEntry { id: value["id"].as_u64()?, maker: cfg_type_of(&value), text: text.get().to_owned() })
     };
     Vec::<&RawValue>::into_iter(all.unwrap_or_default()).filter_map(head).collect()
 }
 
-pub(crate) fn text(heads: &[Head]) -> String {
+pub(crate) fn text(heads: &[RuleListEntry]) -> String {
     format!("[{}]", heads.iter().map(|head| &*head.text).collect::<Vec<_>>().join(","))
 }
 
 /// Returns the chosen rules that are missing from `live` or have moved relative to their neighbors
 /// in `past`.
-pub(crate) fn out_of_place(live: &[Head], past: &[Head], chosen: &BTreeSet<u64>) -> BTreeSet<u64> {
+pub(crate) fn out_of_place(live: &[RuleListEntry], past: &[RuleListEntry], chosen: &BTreeSet<u64>) -> BTreeSet<u64> {
     let places: HashMap<u64, usize> = live.iter().map(|head| head.id).zip(0..).collect();
     let mut next = usize::MAX;
     let mut before: Vec<usize> = Vec::with_capacity(past.len());
@@ -109,14 +109,14 @@ pub(crate) fn out_of_place(live: &[Head], past: &[Head], chosen: &BTreeSet<u64>)
 
 /// Returns the live list with each rule in `moved` placed after its predecessor in `past`. All
 /// other rules keep their order.
-pub(crate) fn merged(live: &[Head], past: &[Head], moved: &BTreeSet<u64>) -> Vec<Head> {
-    let staying: Vec<&Head> = live.iter().filter(|head| !moved.contains(&head.id)).collect();
+pub(crate) fn merged(live: &[RuleListEntry], past: &[RuleListEntry], moved: &BTreeSet<u64>) -> Vec<RuleListEntry> {
+    let staying: Vec<&RuleListEntry> = live.iter().filter(|head| !moved.contains(&head.id)).collect();
     let places: HashMap<u64, usize> = staying.iter().map(|head| head.id).zip(0..).collect();
     // Rules without a predecessor go before their first remaining successor.
     let mut gap = past.iter().find_map(|head| places.get(&head.id)).copied().unwrap_or(0);
     let past_higher = [0, 1, 2]
         .map(|rank| staying.iter().rposition(|head| head.rank() < rank).map_or(0, |at| at + 1));
-    let mut gaps: Vec<Vec<&Head>> = vec![Vec::new(); staying.len() + 1];
+    let mut gaps: Vec<Vec<&RuleListEntry>> = vec![Vec::new(); staying.len() + 1];
     for head in past {
         match places.get(&head.id) {
             Some(place) => gap = place + 1,

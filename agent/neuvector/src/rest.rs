@@ -2,11 +2,11 @@
 //! users out.
 //!
 //! An export contains objects in their storage format. The API takes a different format and cannot
-//! set every field. [`way`] plans the calls, and [`is_back`] checks a second export against what
+//! set every field. [`way`] plans the calls, and [`verify_restored`] checks a second export against what
 //! those calls can achieve.
 
 mod access;
-mod back;
+mod verify;
 mod group;
 mod profile;
 mod rule;
@@ -15,12 +15,12 @@ mod tests;
 
 use serde_json::{Map, Value};
 
-pub use back::is_back;
+pub use verify::verify_restored;
 
 /// A request to a controller. Does not implement `Debug`, because the body may contain plaintext
 /// passwords.
 #[derive(Clone, PartialEq)]
-pub struct Call {
+pub struct RestCall {
     /// `POST` or `PATCH`.
     pub method: &'static str,
     /// Request path, such as `/v1/group`. Names in it are not escaped.
@@ -31,7 +31,7 @@ pub struct Call {
 
 /// An object to restore.
 #[derive(Clone, Copy)]
-pub struct Object<'a> {
+pub struct RestObject<'a> {
     /// Key without `object/config/`, such as `policy/default/rule/3`.
     pub key: &'a str,
     /// The value in the export, with its fields decrypted.
@@ -47,25 +47,25 @@ pub struct Object<'a> {
 
 /// The API calls that restore an object.
 #[derive(Clone, Default)]
-pub struct Way {
+pub struct RestCallPlan {
     /// Calls to send, in order. Empty if the controller does the work automatically.
     ///
     /// A controller registers a new group and creates its profiles shortly after it responds. Until
     /// then, a call for that group can return 404 and may be retried.
-    pub calls: Vec<Call>,
+    pub calls: Vec<RestCall>,
     /// Expected differences from the backup, shown to the user before the restore.
     pub differs: Vec<&'static str>,
     /// Whether the controller assigns the ID, so the object may end up under a different key.
     pub has_new_id: bool,
 }
 
-impl Way {
+impl RestCallPlan {
     fn send(&mut self, method: &'static str, path: impl Into<String>, body: Value) {
-        self.calls.push(Call { method, path: path.into(), body });
+        self.calls.push(RestCall { method, path: path.into(), body });
     }
 
     /// Adds a call that creates a named object in its collection, or updates it if it exists.
-    fn put(&mut self, object: &Object<'_>, collection: &str, name: &str, config: Value) {
+    fn put(&mut self, object: &RestObject<'_>, collection: &str, name: &str, config: Value) {
         let body = serde_json::json!({"config": config});
         match object.live {
             None => self.send("POST", collection, body),
@@ -81,9 +81,9 @@ type Refusal = &'static str;
 /// on the profile that the controller creates for a new group.
 ///
 /// The error is the reason why the REST API cannot restore the object.
-pub fn way(object: &Object<'_>) -> Result<Way, &'static str> {
+pub fn plan_calls(object: &RestObject<'_>) -> Result<RestCallPlan, &'static str> {
     let kind =
-        Kind::of(object.key).ok_or("this kind of object can only be restored by an import")?;
+        RestObjectKind::of(object.key).ok_or("this kind of object can only be restored by an import")?;
     if !object.wanted.is_object() {
         return Err("its value in the backup is not a JSON object");
     }
@@ -95,33 +95,33 @@ pub fn way(object: &Object<'_>) -> Result<Way, &'static str> {
         }
     }
     match kind {
-        Kind::Group(name) => group::way(object, name),
-        Kind::Processes(group) => profile::processes(object, group),
-        Kind::Files(group) => profile::files(object, group),
-        Kind::FileRule => Ok(Way::default()),
-        Kind::Sensors { family, group } => Ok(profile::sensors(object, family, group)),
-        Kind::Network(id) => rule::network(object, id),
-        Kind::Admission { list, id } => rule::admission(object, list, id),
-        Kind::Response(id) => rule::response(object, id),
-        Kind::Server(name) => access::server(object, name),
-        Kind::Registry(name) => access::registry(object, name),
+        RestObjectKind::Group(name) => group::plan_group(object, name),
+        RestObjectKind::Processes(group) => profile::processes(object, group),
+        RestObjectKind::Files(group) => profile::files(object, group),
+        RestObjectKind::FileRule => Ok(RestCallPlan::default()),
+        RestObjectKind::Sensors { family, group } => Ok(profile::sensors(object, family, group)),
+        RestObjectKind::Network(id) => rule::network(object, id),
+        RestObjectKind::Admission { list, id } => rule::admission(object, list, id),
+        RestObjectKind::Response(id) => rule::response(object, id),
+        RestObjectKind::Server(name) => access::server(object, name),
+        RestObjectKind::Registry(name) => access::registry(object, name),
     }
 }
 
 /// Returns the sort key for sending calls: groups first, then their profiles, then rules, then
 /// everything else.
-pub fn turn(key: &str) -> u8 {
-    match Kind::of(key) {
-        Some(Kind::Group(_)) => 0,
-        Some(Kind::Processes(_) | Kind::Files(_) | Kind::FileRule | Kind::Sensors { .. }) => 1,
-        Some(Kind::Network(_) | Kind::Admission { .. } | Kind::Response(_)) => 2,
-        Some(Kind::Server(_) | Kind::Registry(_)) | None => 3,
+pub fn restore_priority(key: &str) -> u8 {
+    match RestObjectKind::of(key) {
+        Some(RestObjectKind::Group(_)) => 0,
+        Some(RestObjectKind::Processes(_) | RestObjectKind::Files(_) | RestObjectKind::FileRule | RestObjectKind::Sensors { .. }) => 1,
+        Some(RestObjectKind::Network(_) | RestObjectKind::Admission { .. } | RestObjectKind::Response(_)) => 2,
+        Some(RestObjectKind::Server(_) | RestObjectKind::Registry(_)) | None => 3,
     }
 }
 
 /// The type of object that a key identifies.
 #[derive(Clone, Copy)]
-enum Kind<'a> {
+enum RestObjectKind<'a> {
     Group(&'a str),
     Processes(&'a str),
     Files(&'a str),
@@ -134,7 +134,7 @@ enum Kind<'a> {
     Registry(&'a str),
 }
 
-impl<'a> Kind<'a> {
+impl<'a> RestObjectKind<'a> {
     fn of(key: &'a str) -> Option<Self> {
         let (folder, name) = key.rsplit_once('/')?;
         if matches!(name, "" | "." | "..") {
@@ -212,10 +212,10 @@ fn with_texts(to: Value, from: &Value, fields: &[&str]) -> Value {
 
 /// Returns whether the restored object would have different creator namespaces. They limit its
 /// scope and visibility, and the API sets them once, from the caller.
-fn has_other_maker(object: &Object<'_>) -> bool {
+fn has_other_creator_domains(object: &RestObject<'_>) -> bool {
     let live = object.live.unwrap_or(&Value::Null);
     list(object.wanted, "creater_domains") != list(live, "creater_domains")
 }
 
-const OTHER_MAKER: Refusal =
+const OTHER_CREATOR_DOMAINS: Refusal =
     "it is scoped to its creator's namespaces, which the REST API cannot set";

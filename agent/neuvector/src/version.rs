@@ -7,9 +7,9 @@ pub const ADVISORY: &str = "GHSA-h773-7gf7-9m2x";
 
 /// A NeuVector release version. Development builds have none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version([u32; 3]);
+pub struct NeuVectorVersion([u32; 3]);
 
-impl Version {
+impl NeuVectorVersion {
     /// The first release that encrypts with the store Secret.
     pub const OWN_KEY: Self = Self([5, 4, 7]);
     /// The first release that has all mandatory endpoints.
@@ -28,7 +28,7 @@ impl Version {
     }
 }
 
-impl fmt::Display for Version {
+impl fmt::Display for NeuVectorVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [major, minor, patch] = self.0;
         write!(f, "{major}.{minor}.{patch}")

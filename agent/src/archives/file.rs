@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use agent_archive::{Bytes, Flaw, Snapshot};
+use agent_archive::{SnapshotBytes, ArchiveError, Snapshot};
 use proto::input_file::InputLimit;
 
 use super::Spool;
@@ -15,18 +15,18 @@ use super::Spool;
 const PIPED_BYTES_MAX: usize = 64 << 30;
 
 /// Reads a shared file from the start, independently of concurrent readers.
-pub(super) struct FromStart {
+pub(super) struct SharedFileReader {
     file: Arc<File>,
     at: u64,
 }
 
-impl FromStart {
+impl SharedFileReader {
     pub(super) const fn of(file: Arc<File>) -> Self {
         Self { file, at: 0 }
     }
 }
 
-impl Read for FromStart {
+impl Read for SharedFileReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read_at(into, self.at)?;
         self.at += read as u64;
@@ -34,11 +34,11 @@ impl Read for FromStart {
     }
 }
 
-struct Whole(Arc<File>);
+struct SnapshotFileBytes(Arc<File>);
 
-impl Bytes for Whole {
+impl SnapshotBytes for SnapshotFileBytes {
     fn open(&self) -> io::Result<Box<dyn Read + Send>> {
-        Ok(Box::new(FromStart::of(self.0.clone())))
+        Ok(Box::new(SharedFileReader::of(self.0.clone())))
     }
 }
 
@@ -58,19 +58,19 @@ impl Read for SpoolingReader {
 
 /// Reads and validates a snapshot. Input from a pipe is spooled, encrypted, to the temporary
 /// directory. Blocking.
-pub fn open_file(path: &Path) -> Result<Snapshot, Flaw> {
-    let file = File::open(path).map_err(Flaw::Unreadable)?;
-    if file.metadata().map_err(Flaw::Unreadable)?.is_file() {
-        return Snapshot::check(Arc::new(Whole(Arc::new(file))));
+pub fn open_file(path: &Path) -> Result<Snapshot, ArchiveError> {
+    let file = File::open(path).map_err(ArchiveError::Unreadable)?;
+    if file.metadata().map_err(ArchiveError::Unreadable)?.is_file() {
+        return Snapshot::check(Arc::new(SnapshotFileBytes(Arc::new(file))));
     }
-    let spool = Spool::begin(&std::env::temp_dir()).map_err(Flaw::Unreadable)?;
+    let spool = Spool::begin(&std::env::temp_dir()).map_err(ArchiveError::Unreadable)?;
     let mut input = SpoolingReader { from: file.take(PIPED_BYTES_MAX as u64), spool };
     // Validate while reading, so that invalid input is rejected before it fills the disk.
     let checked = Snapshot::check_archive(&mut input);
     if input.from.limit() == 0 {
         let limit = InputLimit::new(PIPED_BYTES_MAX, "a snapshot from a pipe");
-        return Err(Flaw::Unreadable(limit.exceeded()));
+        return Err(ArchiveError::Unreadable(limit.exceeded()));
     }
     checked?;
-    Snapshot::check(input.spool.finish().map_err(Flaw::Unreadable)?)
+    Snapshot::check(input.spool.finish().map_err(ArchiveError::Unreadable)?)
 }

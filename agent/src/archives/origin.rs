@@ -4,18 +4,18 @@
 use bundle::{Item, ItemKind};
 use serde::{Deserialize, Serialize};
 
-use super::Endpoint;
-use super::taken::{ORIGIN, attribute};
+use super::ServerEndpoint;
+use super::snapshot_source::{ORIGIN, attribute};
 
 /// The origin of a snapshot, stored in the source's root item.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Origin {
+pub(crate) struct SnapshotOrigin {
     /// Vault endpoints, if the source is a Vault.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) vault: Vec<Endpoint>,
+    pub(crate) vault: Vec<ServerEndpoint>,
     /// Consul endpoints, if the snapshot is from Consul.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) consul: Vec<Endpoint>,
+    pub(crate) consul: Vec<ServerEndpoint>,
     /// The AppBinding, as `NAMESPACE/NAME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) app_binding: Option<String>,
@@ -27,7 +27,7 @@ pub(crate) struct Origin {
     pub(crate) generation: Option<String>,
 }
 
-impl Origin {
+impl SnapshotOrigin {
     /// Reads the origin from a source's root item. Returns `None` for all other items.
     pub(crate) fn of(item: &Item) -> Option<Self> {
         let is_root = item.kind == ItemKind::Record && item.key.path.is_empty();

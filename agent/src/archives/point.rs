@@ -10,40 +10,40 @@ use bundle::{Item, ItemKind};
 use proto_types::Code;
 use zeroize::Zeroizing;
 
-use super::taken::file_of;
-use super::{Origin, ServerError, Spool, TOKEN, Token, blocking, refusal, token_of};
+use super::snapshot_source::file_of;
+use super::{SnapshotOrigin, ServerError, Spool, TOKEN, Token, blocking, refusal, token_of};
 use crate::opened::OpenedPoint;
 use crate::progress::Progress;
 use crate::restore::{
-    Choice, Fit, Kept, Request, RestoreError, SafetyFile, content_of, contents, path_among,
+    RestoreItemSelection, TargetFit, SafetyCopy, RestoreOptions, RestoreError, SafetyFile, read_pieces, contents, qualified_path,
 };
 use crate::sources::{Source, list_all};
 
 /// Number of chunks fetched per batch: at most 16 MiB.
-const PIECES_AT_ONCE: usize = 16;
+const CHUNKS_PER_BATCH: usize = 16;
 
 /// Returns `Fit::Home` if the item is a source root whose origin satisfies `is_home`.
-pub(crate) fn fit(item: &Item, is_home: fn(&Origin) -> bool) -> Fit {
-    if Origin::of(item).is_some_and(|origin| is_home(&origin)) { Fit::Home } else { Fit::Never }
+pub(crate) fn fit(item: &Item, is_home: fn(&SnapshotOrigin) -> bool) -> TargetFit {
+    if SnapshotOrigin::of(item).is_some_and(|origin| is_home(&origin)) { TargetFit::Home } else { TargetFit::Never }
 }
 
 /// One snapshot source within a backup.
-pub(crate) struct Share<'p> {
+pub(crate) struct BackedUpSource<'p> {
     pub(crate) point: &'p OpenedPoint,
-    pub(crate) origin: Origin,
-    pub(crate) request: Request,
+    pub(crate) origin: SnapshotOrigin,
+    pub(crate) request: RestoreOptions,
     root: &'p Item,
 }
 
-impl<'p> Share<'p> {
+impl<'p> BackedUpSource<'p> {
     /// Finds the single source that matches the request and `is_home`.
     pub(crate) fn of(
         point: &'p OpenedPoint,
-        request: Request,
-        is_home: fn(&Origin) -> bool,
+        request: RestoreOptions,
+        is_home: fn(&SnapshotOrigin) -> bool,
     ) -> Result<Self, RestoreError> {
-        let items = point.manifest().items.iter().filter(|item| request.choice.names(item));
-        let roots = items.filter_map(|item| Some((item, Origin::of(item).filter(is_home)?)));
+        let items = point.manifest().items.iter().filter(|item| request.choice.matches_name(item));
+        let roots = items.filter_map(|item| Some((item, SnapshotOrigin::of(item).filter(is_home)?)));
         match <[_; 1]>::try_from(roots.collect::<Vec<_>>()) {
             Ok([(root, origin)]) => Ok(Self { point, origin, request, root }),
             Err(roots) if roots.is_empty() => Err(RestoreError::NothingMatches),
@@ -58,13 +58,13 @@ impl<'p> Share<'p> {
 
     /// Returns whether the whole source is selected, rather than some entries of its snapshot.
     pub(crate) fn is_whole(&self) -> bool {
-        self.request.choice.is_whole()
+        self.request.choice.selects_everything()
     }
 
     /// Returns a predicate that tests whether a path in the snapshot is selected.
-    pub(crate) fn chooser(&self) -> impl Fn(&[u8]) -> bool + Send + use<> {
-        let Choice { include, exclude, .. } = self.request.choice.clone();
-        let source = (self.point.manifest().proofs.len() > 1).then(|| path_among(self.root, true));
+    pub(crate) fn path_filter(&self) -> impl Fn(&[u8]) -> bool + Send + use<> {
+        let RestoreItemSelection { include, exclude, .. } = self.request.choice.clone();
+        let source = (self.point.manifest().proofs.len() > 1).then(|| qualified_path(self.root, true));
         move |path| {
             let among = source.as_ref().map(|source| [source, &b"/"[..], path].concat());
             let [is_in, is_out] = [&include, &exclude].map(|patterns| {
@@ -80,7 +80,7 @@ impl<'p> Share<'p> {
         let records = self.items().filter(|(_, item)| item.kind == ItemKind::Record);
         let mut paths =
             records.map(|(_, item)| &item.key.path).filter(|p| !p.is_empty()).peekable();
-        let is_chosen = self.chooser();
+        let is_chosen = self.path_filter();
         match paths.peek().is_none() || paths.any(|path| is_chosen(path)) {
             true => Ok(()),
             false => Err(RestoreError::NothingMatches),
@@ -120,8 +120,8 @@ impl<'p> Share<'p> {
             return Err(refusal(Code::InvalidArgument, "the backup has no snapshot", remedy));
         };
         let mut spool = Spool::begin(&std::env::temp_dir()).map_err(ServerError::Spool)?;
-        for pieces in item.content.chunks(PIECES_AT_ONCE) {
-            let bytes = content_of(self.point, pieces).await?;
+        for pieces in item.content.chunks(CHUNKS_PER_BATCH) {
+            let bytes = read_pieces(self.point, pieces).await?;
             let written = blocking(move || spool.write_all(&bytes).map(|()| spool)).await;
             spool = written.map_err(ServerError::Spool)?;
         }
@@ -136,13 +136,13 @@ impl<'p> Share<'p> {
 }
 
 /// Writes a safety file with the target's current state (invariant P1).
-pub(crate) async fn keep(
+pub(crate) async fn write_safety_file(
     point: &OpenedPoint,
     directory: &Path,
     target: &str,
     taken: impl Source + 'static,
     progress: &Arc<dyn Progress>,
-) -> Result<Option<Kept>, RestoreError> {
+) -> Result<Option<SafetyCopy>, RestoreError> {
     let file = SafetyFile::begin(point, directory, target.as_ref(), progress).await?;
     let made = point.env().blocking("write a safety file", move || {
         let (entries, _) = list_all(&taken).map_err(|e| RestoreError::SafetySeal(e.into()))?;
@@ -157,5 +157,5 @@ pub(crate) async fn keep(
         }
         file.finish(output)
     });
-    Ok(Some(Kept::File(made.await??)))
+    Ok(Some(SafetyCopy::File(made.await??)))
 }

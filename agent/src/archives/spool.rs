@@ -6,28 +6,28 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use agent_archive::Bytes;
-use agent_archive::spool::{Key, Sealer};
+use agent_archive::SnapshotBytes;
+use agent_archive::spool::{SpoolKey, SpoolWriter};
 use proto_types::env::SystemRandom;
 
-use super::file::FromStart;
+use super::file::SharedFileReader;
 
 /// A snapshot spool that is being written.
-pub(crate) struct Spool(Sealer<File>);
+pub(crate) struct Spool(SpoolWriter<File>);
 
-struct Spooled {
+struct SpooledSnapshot {
     file: Arc<File>,
-    key: Key,
+    key: SpoolKey,
 }
 
 impl Spool {
     pub(crate) fn begin(directory: &Path) -> io::Result<Self> {
-        Ok(Self(Sealer::new(tempfile::tempfile_in(directory)?, &SystemRandom)))
+        Ok(Self(SpoolWriter::new(tempfile::tempfile_in(directory)?, &SystemRandom)))
     }
 
-    pub(crate) fn finish(self) -> io::Result<Arc<dyn Bytes>> {
+    pub(crate) fn finish(self) -> io::Result<Arc<dyn SnapshotBytes>> {
         let (file, key) = self.0.finish()?;
-        Ok(Arc::new(Spooled { file: Arc::new(file), key }))
+        Ok(Arc::new(SpooledSnapshot { file: Arc::new(file), key }))
     }
 }
 
@@ -42,8 +42,8 @@ impl Write for Spool {
     }
 }
 
-impl Bytes for Spooled {
+impl SnapshotBytes for SpooledSnapshot {
     fn open(&self) -> io::Result<Box<dyn Read + Send>> {
-        Ok(self.key.opener(Box::new(FromStart::of(self.file.clone()))))
+        Ok(self.key.decrypting_reader(Box::new(SharedFileReader::of(self.file.clone()))))
     }
 }

@@ -7,9 +7,9 @@ use proto_types::file_text;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
-use super::{Endpoint, ServerError, Token};
-use crate::shown;
-use crate::sources::{Said, Table};
+use super::{ServerEndpoint, ServerError, Token};
+use crate::escape;
+use crate::sources::{SettingsFingerprint, SourceTable};
 
 /// One address, or the addresses of several nodes.
 #[derive(Deserialize)]
@@ -21,13 +21,13 @@ pub(crate) enum Addresses {
 
 impl Addresses {
     /// Validates the addresses, reporting invalid ones to `table`.
-    pub(crate) fn checked(given: Option<Self>, table: &mut Table<'_>) -> Vec<String> {
+    pub(crate) fn checked(given: Option<Self>, table: &mut SourceTable<'_>) -> Vec<String> {
         let addresses = match given {
             None => Vec::new(),
             Some(Self::One(address)) => vec![address],
             Some(Self::Several(addresses)) => addresses,
         };
-        for error in addresses.iter().filter_map(|address| super::server::url(address).err()) {
+        for error in addresses.iter().filter_map(|address| super::http_client::url(address).err()) {
             table.problem("address", error);
         }
         addresses
@@ -49,7 +49,7 @@ pub struct TlsFiles {
 
 fn read(limit: InputLimit, path: &Path) -> Result<Zeroizing<String>, ServerError> {
     let problem = |what: &dyn std::fmt::Display| {
-        ServerError::Config(format!("cannot read {}: {what}", shown::path(path)))
+        ServerError::Config(format!("cannot read {}: {what}", escape::path(path)))
     };
     let bytes = limit.read(path).map_err(|error| problem(&error))?;
     file_text(&bytes).map(Zeroizing::new).ok_or_else(|| problem(&"not a text file"))
@@ -57,7 +57,7 @@ fn read(limit: InputLimit, path: &Path) -> Result<Zeroizing<String>, ServerError
 
 impl TlsFiles {
     /// Validates the settings and resolves paths relative to the config's base directory.
-    pub(crate) fn checked(self, table: &mut Table<'_>) -> Self {
+    pub(crate) fn checked(self, table: &mut SourceTable<'_>) -> Self {
         if self.certificate.is_some() != self.key.is_some() {
             table.problem("certificate", "set both `certificate` and `key`, or neither");
         }
@@ -67,14 +67,14 @@ impl TlsFiles {
     }
 
     /// Records all settings on which a backup depends.
-    pub(crate) fn say(&self, said: &mut Said) {
-        said.is("ca", self.ca.as_deref().unwrap_or("".as_ref()));
-        said.is("server_name", self.server_name.as_deref().unwrap_or_default());
+    pub(crate) fn record_settings(&self, said: &mut SettingsFingerprint) {
+        said.add("ca", self.ca.as_deref().unwrap_or("".as_ref()));
+        said.add("server_name", self.server_name.as_deref().unwrap_or_default());
     }
 
     /// Returns `endpoint` with these settings applied. The files are read on every call, because
     /// they may be renewed.
-    pub(crate) fn over(&self, mut endpoint: Endpoint) -> Result<Endpoint, ServerError> {
+    pub(crate) fn apply_to(&self, mut endpoint: ServerEndpoint) -> Result<ServerEndpoint, ServerError> {
         if let Some(ca) = &self.ca {
             (endpoint.ca, endpoint.is_unverified) =
                 (Some(read(InputLimit::PEM, ca)?.to_string()), false);
@@ -100,6 +100,6 @@ pub(crate) fn token_of(text: &str) -> Option<Token> {
 /// Reads a token from a file, which must contain nothing else.
 pub fn read_token(path: &Path) -> Result<Zeroizing<String>, ServerError> {
     token_of(&read(InputLimit::CREDENTIAL, path)?).ok_or_else(|| {
-        ServerError::Config(format!("{} must contain only a token", shown::path(path)))
+        ServerError::Config(format!("{} must contain only a token", escape::path(path)))
     })
 }

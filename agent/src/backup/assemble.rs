@@ -3,16 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use bundle::{Item, ItemKey, ItemKind, Location, Piece};
+use bundle::{Item, ItemKey, ItemKind, BlobLocation, Piece};
 use proto_types::BundleId;
 
-use super::changes::{Changes, keep};
-use super::decide::Usage;
+use super::changes::{ItemListChanges, retain_by_index};
+use super::decide::BundleUsage;
 use super::findings::was_read;
-use super::harvest::{self, Harvest};
-use super::previous::Previous;
+use super::item_collector::{self, ItemCollector};
+use super::previous::PreviousBackup;
 use super::seal::SealOutput;
-use crate::sources::{Attributes, Bond, Entry, Place, Trouble, Troubles, Unknown, Version, above};
+use crate::sources::{EntryAttributes, AtomicGroup, Entry, StorageClass, SourceIssue, SourceIssues, UnknownPaths, EntryVersion, ancestors};
 
 /// Maximum number of bundles retained for items that could not be listed. The same limit applies
 /// separately to items that were listed but could not be read.
@@ -21,18 +21,18 @@ const CARRIED_BUNDLES_MAX: usize = 48;
 /// How a listed entry is handled. There can be very many, so data of the previous backup is
 /// referenced by index and not copied.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Fate {
+pub(crate) enum EntryDisposition {
     /// Unchanged from the previous backup's item at this index.
-    Same { item: u32, place: Place, bond: Option<Bond> },
+    Same { item: u32, place: StorageClass, bond: Option<AtomicGroup> },
     /// Could not be listed, and is carried over from the previous backup. It cannot be reread.
     Carried { item: u32 },
     /// Must be read. `entry` indexes the survey's entries.
-    Read { entry: u32, last: Last, bond: Option<Bond> },
+    Read { entry: u32, last: PreviousItemMatch, bond: Option<AtomicGroup> },
 }
 
 /// The previous backup's item at the path of an entry that must be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Last {
+pub(crate) enum PreviousItemMatch {
     Nothing,
     /// An item with different metadata.
     Other(u32),
@@ -41,12 +41,12 @@ pub(crate) enum Last {
     Alike(u32),
 }
 
-impl Fate {
+impl EntryDisposition {
     /// Returns the index of the previous item that is certainly or probably identical.
     fn alike(&self) -> Option<usize> {
         match self {
             Self::Same { item, .. } | Self::Carried { item } => Some(*item as usize),
-            Self::Read { last: Last::Alike(item), .. } => Some(*item as usize),
+            Self::Read { last: PreviousItemMatch::Alike(item), .. } => Some(*item as usize),
             Self::Read { .. } => None,
         }
     }
@@ -55,12 +55,12 @@ impl Fate {
     fn last(&self) -> Option<u32> {
         match self {
             Self::Same { item, .. } | Self::Carried { item } => Some(*item),
-            Self::Read { last: Last::Alike(item) | Last::Other(item), .. } => Some(*item),
-            Self::Read { last: Last::Nothing, .. } => None,
+            Self::Read { last: PreviousItemMatch::Alike(item) | PreviousItemMatch::Other(item), .. } => Some(*item),
+            Self::Read { last: PreviousItemMatch::Nothing, .. } => None,
         }
     }
 
-    fn bond(&self) -> Option<Bond> {
+    fn bond(&self) -> Option<AtomicGroup> {
         match self {
             Self::Same { bond, .. } | Self::Read { bond, .. } => *bond,
             Self::Carried { .. } => None,
@@ -76,44 +76,44 @@ impl Fate {
 }
 
 /// One source's entries, sorted by path, and how each is handled.
-pub(crate) struct Survey {
+pub(crate) struct SourceSurvey {
     pub(crate) source: String,
-    pub(crate) fates: Vec<Fate>,
+    pub(crate) fates: Vec<EntryDisposition>,
     /// Entries to read, until [`Self::take_entries`] removes them.
     entries: Vec<Entry>,
     /// Whether the source is unreachable.
     pub(crate) is_failed: bool,
     /// Whether the source was not listed, and its items come from the previous backup.
     pub(crate) is_as_last: bool,
-    /// See [`crate::sources::Listing::metadata`].
+    /// See [`crate::sources::SourceListing::metadata`].
     pub(crate) metadata: Vec<u8>,
     /// Cursor into the previous backup's items.
     at: usize,
 }
 
-impl Survey {
+impl SourceSurvey {
     /// Carries over all items of an unreachable source. An unreachable source must not be treated
     /// as having deleted them.
-    pub(crate) fn of_last(source: &str, previous: Option<&Previous>) -> Self {
+    pub(crate) fn of_unreachable(source: &str, previous: Option<&PreviousBackup>) -> Self {
         // Items whose data is no longer stored cannot be carried over.
         let items = items_of(previous.filter(|previous| !previous.is_absent));
         let of_source = (0_u32..).zip(items).filter(|(_, item)| item.key.source == source);
-        let fates = of_source.map(|(item, _)| Fate::Carried { item }).collect();
+        let fates = of_source.map(|(item, _)| EntryDisposition::Carried { item }).collect();
         let metadata = metadata_of(previous, source).to_vec();
         Self { fates, metadata, is_failed: true, is_as_last: true, ..Self::begin(source, None) }
     }
 
     /// Reuses the previous items of a source that this run skips. Returns `None` if the previous
     /// backup did not read the source.
-    pub(crate) fn as_last(source: &str, previous: &Previous) -> Option<Self> {
+    pub(crate) fn of_skipped(source: &str, previous: &PreviousBackup) -> Option<Self> {
         let mut proofs = previous.current.proofs.iter();
         let proof = proofs.find(|proof| proof.source == source)?;
         let is_known = !previous.is_absent && was_read(&proof.state);
-        is_known.then(|| Self { is_failed: false, ..Self::of_last(source, Some(previous)) })
+        is_known.then(|| Self { is_failed: false, ..Self::of_unreachable(source, Some(previous)) })
     }
 
     /// Starts comparing a source with the previous backup.
-    pub(crate) fn begin(source: &str, previous: Option<&Previous>) -> Self {
+    pub(crate) fn begin(source: &str, previous: Option<&PreviousBackup>) -> Self {
         let at = items_of(previous).partition_point(|item| item.key.source.as_str() < source);
         Self {
             source: source.to_owned(),
@@ -127,7 +127,7 @@ impl Survey {
     }
 
     /// Compares the next entry. Entries must arrive in path order.
-    pub(crate) fn add(&mut self, mut entry: Entry, previous: Option<&Previous>) {
+    pub(crate) fn add(&mut self, mut entry: Entry, previous: Option<&PreviousBackup>) {
         let items = items_of(previous);
         let is_before = |item: &Item| item.key.source == self.source && item.key.path < entry.path;
         while items.get(self.at).is_some_and(is_before) {
@@ -140,17 +140,17 @@ impl Survey {
             entry.size = item.size;
         }
         let last = match (item, u32::try_from(self.at)) {
-            (Some(item), Ok(at)) if looks_like(item, &entry) => Last::Alike(at),
-            (Some(_), Ok(at)) => Last::Other(at),
-            _ => Last::Nothing,
+            (Some(item), Ok(at)) if looks_like(item, &entry) => PreviousItemMatch::Alike(at),
+            (Some(_), Ok(at)) => PreviousItemMatch::Other(at),
+            _ => PreviousItemMatch::Nothing,
         };
-        if let (Last::Alike(at), Some(item), Some(previous)) = (last, item, previous)
+        if let (PreviousItemMatch::Alike(at), Some(item), Some(previous)) = (last, item, previous)
             && entry.version.is_some()
             && previous.hints.get(self.at).copied().flatten() == entry.version
-            && keeps_its_place(item, entry.place == Place::KeyBundle)
+            && is_in_expected_bundle(item, entry.place == StorageClass::KeyBundle)
         {
             let Entry { place, bond, .. } = entry;
-            self.fates.push(Fate::Same { item: at, place, bond });
+            self.fates.push(EntryDisposition::Same { item: at, place, bond });
         } else {
             self.fates.push(read(&mut self.entries, entry, last));
         }
@@ -167,9 +167,9 @@ impl Survey {
     /// with their parent directories, if the source still `chooses` them.
     pub(crate) fn carry_over(
         &mut self,
-        unknown: &Unknown,
+        unknown: &UnknownPaths,
         chooses: impl Fn(&[u8]) -> bool,
-        previous: Option<&Previous>,
+        previous: Option<&PreviousBackup>,
     ) {
         // Items whose data is no longer stored cannot be carried over.
         let Some(previous) = previous.filter(|known| !unknown.is_empty() && !known.is_absent)
@@ -177,10 +177,10 @@ impl Survey {
             return;
         };
         let (items, entries) = (&previous.current.items, &self.entries);
-        let path_of = |fate: &Fate| fate.path(items, entries);
+        let path_of = |fate: &EntryDisposition| fate.path(items, entries);
         let is_listed =
             |path: &[u8]| self.fates.binary_search_by(|fate| path_of(fate).cmp(path)).is_ok();
-        let mut pinned = Pinned::new(CARRIED_BUNDLES_MAX);
+        let mut pinned = PinnedBundles::new(CARRIED_BUNDLES_MAX);
         let mut missing = BTreeSet::new();
         for (index, item) in items.iter().enumerate() {
             let path = &item.key.path[..];
@@ -188,20 +188,20 @@ impl Survey {
                 && unknown.covers(path)
                 && !is_listed(path)
                 && chooses(path)
-                && pinned.admits(item)
+                && pinned.try_pin(item)
             {
                 missing.insert(index);
-                let above = above(path).filter(|above| !is_listed(above));
-                missing.extend(above.filter_map(|above| previous.place_of(&self.source, above)));
+                let above = ancestors(path).filter(|above| !is_listed(above));
+                missing.extend(above.filter_map(|above| previous.index_of(&self.source, above)));
             }
         }
         let missing = missing.into_iter().filter_map(|item| u32::try_from(item).ok());
-        self.fates.extend(missing.map(|item| Fate::Carried { item }));
+        self.fates.extend(missing.map(|item| EntryDisposition::Carried { item }));
         self.fates.sort_by(|a, b| path_of(a).cmp(path_of(b)));
     }
 
     /// Marks every item with blobs in one of `bundles` for rereading.
-    pub(crate) fn read_again(&mut self, previous: &Previous, bundles: &BTreeSet<BundleId>) {
+    pub(crate) fn read_again(&mut self, previous: &PreviousBackup, bundles: &BTreeSet<BundleId>) {
         self.read_those(previous, |item| {
             let mut pieces = item.content.iter().filter_map(Piece::config_blob);
             pieces.any(|(bundle, _)| bundles.contains(&bundle))
@@ -209,55 +209,55 @@ impl Survey {
     }
 
     /// Marks every item for rereading.
-    pub(crate) fn read_all(&mut self, previous: &Previous) {
+    pub(crate) fn read_all(&mut self, previous: &PreviousBackup) {
         self.read_those(previous, |_| true);
     }
 
-    fn read_those(&mut self, previous: &Previous, is_wanted: impl Fn(&Item) -> bool) {
+    fn read_those(&mut self, previous: &PreviousBackup, is_wanted: impl Fn(&Item) -> bool) {
         for fate in &mut self.fates {
-            let Fate::Same { item: at, place, bond } = *fate else { continue };
+            let EntryDisposition::Same { item: at, place, bond } = *fate else { continue };
             let item = &previous.current.items[at as usize];
             if is_wanted(item) {
                 // The listing matched the previous item.
                 let version = previous.hints[at as usize];
                 let entry = Entry { place, bond, ..entry_of(item, version) };
-                *fate = read(&mut self.entries, entry, Last::Alike(at));
+                *fate = read(&mut self.entries, entry, PreviousItemMatch::Alike(at));
             }
         }
     }
 }
 
 /// Queues an entry for reading.
-fn read(entries: &mut Vec<Entry>, entry: Entry, last: Last) -> Fate {
+fn read(entries: &mut Vec<Entry>, entry: Entry, last: PreviousItemMatch) -> EntryDisposition {
     let bond = entry.bond;
     entries.push(entry);
     let place = u32::try_from(entries.len() - 1).expect("no memory has room for 2^32 entries");
-    Fate::Read { entry: place, last, bond }
+    EntryDisposition::Read { entry: place, last, bond }
 }
 
-pub(crate) fn items_of(previous: Option<&Previous>) -> &[Item] {
+pub(crate) fn items_of(previous: Option<&PreviousBackup>) -> &[Item] {
     previous.map(|previous| previous.current.items.as_slice()).unwrap_or_default()
 }
 
 /// Returns a source's metadata in the previous backup, or an empty slice.
-pub(crate) fn metadata_of<'p>(previous: Option<&'p Previous>, source: &str) -> &'p [u8] {
+pub(crate) fn metadata_of<'p>(previous: Option<&'p PreviousBackup>, source: &str) -> &'p [u8] {
     previous.and_then(|previous| previous.current.metadata.get(source)).map_or(&[], Vec::as_slice)
 }
 
 /// Bundles that hold items which cannot be reread, and so cannot be repacked. A backup may depend
 /// on at most 128 bundles in total.
-struct Pinned {
+struct PinnedBundles {
     bundles: BTreeSet<BundleId>,
     max: usize,
 }
 
-impl Pinned {
+impl PinnedBundles {
     const fn new(max: usize) -> Self {
         Self { bundles: BTreeSet::new(), max }
     }
 
     /// Adds the item's bundles if they fit within the limit, and returns whether they did.
-    fn admits(&mut self, item: &Item) -> bool {
+    fn try_pin(&mut self, item: &Item) -> bool {
         let own = || item.content.iter().filter_map(Piece::config_blob).map(|(bundle, _)| bundle);
         let more = own().filter(|bundle| !self.bundles.contains(bundle)).collect::<BTreeSet<_>>();
         let has_room = self.bundles.len() + more.len() <= self.max;
@@ -269,31 +269,31 @@ impl Pinned {
 }
 
 /// Reconstructs the entry from which an item was made.
-fn entry_of(item: &Item, version: Option<Version>) -> Entry {
+fn entry_of(item: &Item, version: Option<EntryVersion>) -> Entry {
     Entry {
         path: item.key.path.clone(),
         kind: item.kind,
         size: item.size,
-        attributes: Attributes {
+        attributes: EntryAttributes {
             mode: item.mode,
             uid: item.uid,
             gid: item.gid,
             modified: item.modified,
         },
         version,
-        place: Place::Config,
+        place: StorageClass::Config,
         bond: None,
     }
 }
 
 /// Returns whether nothing needs to be read and nothing was deleted.
-pub(crate) fn is_unchanged(surveys: &[Survey], previous: &Previous) -> bool {
+pub(crate) fn is_unchanged(surveys: &[SourceSurvey], previous: &PreviousBackup) -> bool {
     let mut fates = surveys.iter().flat_map(|survey| &survey.fates);
-    fates.all(|fate| !matches!(fate, Fate::Read { .. })) && is_alike(surveys, previous)
+    fates.all(|fate| !matches!(fate, EntryDisposition::Read { .. })) && is_probably_unchanged(surveys, previous)
 }
 
 /// Returns whether everything appears to match the previous backup, without reading it.
-pub(crate) fn is_alike(surveys: &[Survey], previous: &Previous) -> bool {
+pub(crate) fn is_probably_unchanged(surveys: &[SourceSurvey], previous: &PreviousBackup) -> bool {
     let mut fates = surveys.iter().flat_map(|survey| &survey.fates);
     fates.all(|fate| fate.alike().is_some())
         && surveys.iter().map(|survey| survey.fates.len()).sum::<usize>()
@@ -301,16 +301,16 @@ pub(crate) fn is_alike(surveys: &[Survey], previous: &Previous) -> bool {
 }
 
 /// Returns the number of key bundle bytes used by items that are not reread.
-pub(crate) fn kept_secret_bytes(surveys: &[Survey], previous: Option<&Previous>) -> u64 {
+pub(crate) fn kept_secret_bytes(surveys: &[SourceSurvey], previous: Option<&PreviousBackup>) -> u64 {
     let fates = surveys.iter().flat_map(|survey| &survey.fates);
-    let kept = fates.filter(|fate| !matches!(fate, Fate::Read { .. })).filter_map(Fate::last);
+    let kept = fates.filter(|fate| !matches!(fate, EntryDisposition::Read { .. })).filter_map(EntryDisposition::last);
     let pieces = kept.flat_map(|item| &items_of(previous)[item as usize].content);
-    let is_secret = |piece: &&Piece| matches!(piece, Piece::Blob { location: Location::Key, .. });
+    let is_secret = |piece: &&Piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. });
     pieces.filter(is_secret).map(Piece::plain_len).sum()
 }
 
 /// Estimates the number of items in a delta against the base manifest.
-pub(crate) fn delta_items(surveys: &[Survey], previous: &Previous) -> u64 {
+pub(crate) fn delta_items(surveys: &[SourceSurvey], previous: &PreviousBackup) -> u64 {
     let items = &previous.current.items;
     let already: BTreeSet<(&str, &[u8])> = previous.base.drift.keys().map(names).collect();
     // Track which paths of the previous backup still exist, changed or not.
@@ -320,7 +320,7 @@ pub(crate) fn delta_items(surveys: &[Survey], previous: &Previous) -> u64 {
         for fate in &survey.fates {
             let (place, is_fresh) = match (fate.alike(), fate) {
                 (Some(item), _) => (Some(item), false),
-                (None, Fate::Read { last: Last::Other(item), .. }) => (Some(*item as usize), true),
+                (None, EntryDisposition::Read { last: PreviousItemMatch::Other(item), .. }) => (Some(*item as usize), true),
                 (None, _) => (None, true),
             };
             if let Some(stays) = place.and_then(|item| stays.get_mut(item)) {
@@ -346,14 +346,14 @@ fn names(key: &ItemKey) -> (&str, &[u8]) {
 /// items because most of their pieces usually stay. The next full manifest corrects a wrong
 /// estimate.
 pub(crate) fn usages(
-    surveys: &[Survey],
+    surveys: &[SourceSurvey],
     items: &[Item],
     totals: &BTreeMap<BundleId, u64>,
-) -> Vec<Usage> {
+) -> Vec<BundleUsage> {
     let mut live: BTreeMap<BundleId, HashMap<u64, u64>> = BTreeMap::new();
     let fates = surveys.iter().flat_map(|survey| &survey.fates);
     let has_pieces = |item: &usize| items[*item].content.len() > 1;
-    let last = |fate: &Fate| fate.last().map(|item| item as usize).filter(has_pieces);
+    let last = |fate: &EntryDisposition| fate.last().map(|item| item as usize).filter(has_pieces);
     for item in fates.filter_map(|fate| fate.alike().or_else(|| last(fate))) {
         for (bundle, blob) in items[item].content.iter().filter_map(Piece::config_blob) {
             // Count a record that several items share only once.
@@ -362,7 +362,7 @@ pub(crate) fn usages(
     }
     totals
         .iter()
-        .map(|(bundle, total)| Usage {
+        .map(|(bundle, total)| BundleUsage {
             bundle: *bundle,
             live: live.get(bundle).map_or(0, |records| records.values().sum()),
             total: *total,
@@ -373,16 +373,16 @@ pub(crate) fn usages(
 /// Computes the new backup's changes from the read results. Entries that vanished in the meantime
 /// are omitted, and unreadable ones keep their previous content.
 pub(crate) fn assemble(
-    surveys: &[Survey],
+    surveys: &[SourceSurvey],
     output: &mut SealOutput,
-    previous: Option<&Previous>,
-) -> Changes {
-    let mut assembly = Assembly {
+    previous: Option<&PreviousBackup>,
+) -> ItemListChanges {
+    let mut assembly = ChangesBuilder {
         previous,
-        pinned: Pinned::new(CARRIED_BUNDLES_MAX),
+        pinned: PinnedBundles::new(CARRIED_BUNDLES_MAX),
         at: 0,
         carried: Vec::new(),
-        changes: Changes::default(),
+        changes: ItemListChanges::default(),
     };
     let harvests = std::mem::take(&mut output.harvests);
     for ((survey, harvest), troubles) in surveys.iter().zip(harvests).zip(&output.troubles) {
@@ -392,25 +392,25 @@ pub(crate) fn assemble(
 }
 
 /// Walks the previous item list and records how the new one differs.
-struct Assembly<'a> {
-    previous: Option<&'a Previous>,
-    pinned: Pinned,
+struct ChangesBuilder<'a> {
+    previous: Option<&'a PreviousBackup>,
+    pinned: PinnedBundles,
     /// Cursor into the previous item list.
     at: u32,
     /// Carried-over items that needed a modification.
     carried: Vec<Item>,
-    changes: Changes,
+    changes: ItemListChanges,
 }
 
-impl Assembly<'_> {
-    fn add(&mut self, survey: &Survey, mut harvest: Harvest, troubles: &Troubles) {
+impl ChangesBuilder<'_> {
+    fn add(&mut self, survey: &SourceSurvey, mut harvest: ItemCollector, troubles: &SourceIssues) {
         let last = items_of(self.previous);
         let is_known = self.previous.is_some_and(|previous| !previous.is_absent);
-        let broken = broken(survey, &harvest.missed);
+        let broken = incomplete_groups(survey, &harvest.missed);
         // A partial atomic group is useless.
         let whole = broken.iter().filter(|bond| is_known && has_all(survey, **bond));
-        let whole: HashSet<Bond> = whole.copied().collect();
-        let paths = |is_meant: fn(Trouble) -> bool| -> HashSet<&[u8]> {
+        let whole: HashSet<AtomicGroup> = whole.copied().collect();
+        let paths = |is_meant: fn(SourceIssue) -> bool| -> HashSet<&[u8]> {
             let meant = troubles.iter().filter(|(trouble, _)| is_meant(*trouble));
             meant.map(|(_, path)| &path[..]).collect()
         };
@@ -418,9 +418,9 @@ impl Assembly<'_> {
         let unreadable = paths(|trouble| trouble.details().is_there);
         let mut is_new = vec![false; harvest.items.len()];
         let missed = std::mem::take(&mut harvest.missed);
-        let mut reads = harvest::places(&missed);
+        let mut reads = item_collector::item_indexes(&missed);
         for fate in &survey.fates {
-            let is_read = matches!(fate, Fate::Read { .. });
+            let is_read = matches!(fate, EntryDisposition::Read { .. });
             let read = if is_read { reads.next().flatten() } else { None };
             let bond = fate.bond().filter(|bond| broken.contains(bond));
             if bond.is_some_and(|bond| !whole.contains(&bond)) {
@@ -432,21 +432,21 @@ impl Assembly<'_> {
                     let is_sure = !troubled.contains(&item.key.path[..]);
                     let version = harvest.versions[place].filter(|_| is_sure);
                     match fate.last().filter(|at| last[*at as usize] == *item) {
-                        Some(at) => self.stay(at, version),
+                        Some(at) => self.keep_item(at, version),
                         None => is_new[place] = true,
                     }
                     harvest.versions[place] = version;
                 }
-                (Fate::Same { item, .. }, None) => self.stay(*item, self.hint(*item)),
-                (Fate::Carried { item }, None) if survey.is_as_last => {
-                    self.stay(*item, self.hint(*item));
+                (EntryDisposition::Same { item, .. }, None) => self.keep_item(*item, self.hint(*item)),
+                (EntryDisposition::Carried { item }, None) if survey.is_as_last => {
+                    self.keep_item(*item, self.hint(*item));
                 }
-                (Fate::Carried { item }, None) => self.carry(*item, self.hint(*item)),
-                (Fate::Read { .. }, None) => {
+                (EntryDisposition::Carried { item }, None) => self.carry(*item, self.hint(*item)),
+                (EntryDisposition::Read { .. }, None) => {
                     if let Some(at) = fate.last().filter(|_| is_known)
                         && let item = &last[at as usize]
                         && (bond.is_some() || unreadable.contains(&item.key.path[..]))
-                        && (self.pinned.admits(item) || bond.is_some())
+                        && (self.pinned.try_pin(item) || bond.is_some())
                     {
                         // Clear the version so that the next run rereads it.
                         self.carry(at, None);
@@ -454,17 +454,17 @@ impl Assembly<'_> {
                 }
             }
         }
-        keep(&mut harvest.items, |place| is_new[place]);
-        keep(&mut harvest.versions, |place| is_new[place]);
+        retain_by_index(&mut harvest.items, |place| is_new[place]);
+        retain_by_index(&mut harvest.versions, |place| is_new[place]);
         self.changes.append(harvest);
     }
 
-    fn hint(&self, at: u32) -> Option<Version> {
+    fn hint(&self, at: u32) -> Option<EntryVersion> {
         self.previous.and_then(|previous| previous.hints[at as usize])
     }
 
     /// Keeps a previous item in the new backup.
-    fn stay(&mut self, at: u32, hint: Option<Version>) {
+    fn keep_item(&mut self, at: u32, hint: Option<EntryVersion>) {
         self.changes.gone.extend(self.at..at);
         self.at = at + 1;
         if hint != self.hint(at) {
@@ -474,15 +474,15 @@ impl Assembly<'_> {
 
     /// Keeps a previous item whose neighbors may have changed. Drops its hard link, which would
     /// otherwise give it another item's content.
-    fn carry(&mut self, at: u32, hint: Option<Version>) {
+    fn carry(&mut self, at: u32, hint: Option<EntryVersion>) {
         let item = &items_of(self.previous)[at as usize];
         match item.hard_link {
             Some(_) => self.carried.push(Item { hard_link: None, ..item.clone() }),
-            None => self.stay(at, hint),
+            None => self.keep_item(at, hint),
         }
     }
 
-    fn finish(mut self) -> Changes {
+    fn finish(mut self) -> ItemListChanges {
         let end = u32::try_from(items_of(self.previous).len()).unwrap_or(u32::MAX);
         self.changes.gone.extend(self.at..end);
         self.changes.insert(self.carried);
@@ -492,14 +492,14 @@ impl Assembly<'_> {
 
 /// Returns the atomic groups with an entry that was listed but could not be read. `missed` holds
 /// the numbers of those entries.
-fn broken(survey: &Survey, missed: &[u32]) -> HashSet<Bond> {
-    let reads = survey.fates.iter().filter(|fate| matches!(fate, Fate::Read { .. }));
-    let missed = reads.zip(harvest::places(missed)).filter(|(_, place)| place.is_none());
+fn incomplete_groups(survey: &SourceSurvey, missed: &[u32]) -> HashSet<AtomicGroup> {
+    let reads = survey.fates.iter().filter(|fate| matches!(fate, EntryDisposition::Read { .. }));
+    let missed = reads.zip(item_collector::item_indexes(missed)).filter(|(_, place)| place.is_none());
     missed.filter_map(|(fate, _)| fate.bond()).collect()
 }
 
 /// Returns whether the previous backup has every member of the atomic group.
-fn has_all(survey: &Survey, bond: Bond) -> bool {
+fn has_all(survey: &SourceSurvey, bond: AtomicGroup) -> bool {
     let mut fates = survey.fates.iter().filter(|fate| fate.bond() == Some(bond));
     fates.all(|fate| fate.last().is_some())
 }
@@ -507,7 +507,7 @@ fn has_all(survey: &Survey, bond: Bond) -> bool {
 /// Returns whether an entry has the same kind, size and attributes as the item.
 fn looks_like(item: &Item, entry: &Entry) -> bool {
     let has_content = !matches!(entry.kind, ItemKind::Directory | ItemKind::Symlink);
-    let Attributes { mode, uid, gid, modified } = entry.attributes;
+    let EntryAttributes { mode, uid, gid, modified } = entry.attributes;
     item.kind == entry.kind
         && (!has_content || item.size == entry.size)
         && (item.mode, item.uid, item.gid, item.modified) == (mode, uid, gid, modified)
@@ -515,9 +515,9 @@ fn looks_like(item: &Item, entry: &Entry) -> bool {
 
 /// Returns whether an item's content is in the bundle type (key or config) that the config now
 /// requires.
-fn keeps_its_place(item: &Item, secret: bool) -> bool {
+fn is_in_expected_bundle(item: &Item, secret: bool) -> bool {
     item.content.iter().all(|piece| match piece {
-        Piece::Blob { location, .. } => (*location == Location::Key) == secret,
+        Piece::Blob { location, .. } => (*location == BlobLocation::Key) == secret,
         Piece::Hole { .. } => true,
     })
 }

@@ -1,14 +1,14 @@
-use bundle::{FileTime, Form, Keyring, Manifest, SigningKey, Totals, Xattr};
+use bundle::{FileTime, ManifestForm, Keyring, Manifest, SigningKey, ManifestTotals, Xattr};
 use proto_types::env::SystemRandom;
 use proto_types::{DekId, LogTime, Sequence};
 use std::sync::Arc;
 
 use super::*;
-use crate::backup::base::Base;
-use crate::backup::previous::Head;
-use crate::sources::End;
+use crate::backup::base::BaseManifest;
+use crate::backup::previous::BackupHead;
+use crate::sources::EntryMetadata;
 
-const HINT: Version = Version::new([4; Version::BYTES]);
+const HINT: EntryVersion = EntryVersion::new([4; EntryVersion::BYTES]);
 const A: BundleId = BundleId::from_bytes([0xa; 32]);
 const B: BundleId = BundleId::from_bytes([0xb; 32]);
 
@@ -18,9 +18,9 @@ fn entry(path: &str) -> Entry {
         path: path.into(),
         kind: ItemKind::File,
         size: 10,
-        attributes: Attributes { mode: 0o644, uid: 1, gid: 2, modified },
+        attributes: EntryAttributes { mode: 0o644, uid: 1, gid: 2, modified },
         version: Some(HINT),
-        place: Place::Config,
+        place: StorageClass::Config,
         bond: None,
     }
 }
@@ -28,7 +28,7 @@ fn entry(path: &str) -> Entry {
 fn item(path: &str, bundle: BundleId, blob: u8) -> Item {
     let id = bundle::BlobId::from_bytes([blob; 32]);
     let location =
-        Location::Config { bundle, dek: DekId::ZERO, offset: 16 + u64::from(blob), sealed_len: 84 };
+        BlobLocation::Config { bundle, dek: DekId::ZERO, offset: 16 + u64::from(blob), sealed_len: 84 };
     Item {
         key: ItemKey { source: "directory".into(), path: path.into() },
         kind: ItemKind::File,
@@ -44,7 +44,7 @@ fn item(path: &str, bundle: BundleId, blob: u8) -> Item {
     }
 }
 
-fn previous(base: Vec<Item>, current: Vec<Item>) -> Previous {
+fn previous(base: Vec<Item>, current: Vec<Item>) -> PreviousBackup {
     let kek = bundle::Kek::generate(&SystemRandom);
     let signing = SigningKey::generate(&SystemRandom);
     let keyring = Keyring::create(0, &kek, &signing, LogTime::ZERO, &SystemRandom);
@@ -52,8 +52,8 @@ fn previous(base: Vec<Item>, current: Vec<Item>) -> Previous {
         Arc::new(Manifest {
             sequence: Sequence::new(1),
             key_bundle: A,
-            form: Form::Full,
-            totals: Totals::of(&items),
+            form: ManifestForm::Full,
+            totals: ManifestTotals::of(&items),
             items,
             proofs: vec![],
             metadata: Default::default(),
@@ -62,11 +62,11 @@ fn previous(base: Vec<Item>, current: Vec<Item>) -> Previous {
     let (base, hints) = (manifest(base), vec![Some(HINT); current.len()]);
     let current = manifest(current);
     let delta = bundle::delta(A, &base, &current).unwrap();
-    let head = Head { sequence: Sequence::new(2), manifest: A, key_bundle: A, wraps: A };
-    Previous {
+    let head = BackupHead { sequence: Sequence::new(2), manifest: A, key_bundle: A, wraps: A };
+    PreviousBackup {
         head,
         keyring: Arc::new(keyring),
-        base: Base::of(A, base.sequence, None, base.items.iter()).before(&delta, &base.items),
+        base: BaseManifest::of(A, base.sequence, None, base.items.iter()).before(&delta, &base.items),
         hints,
         current,
         needs: BTreeSet::new(),
@@ -75,23 +75,23 @@ fn previous(base: Vec<Item>, current: Vec<Item>) -> Previous {
     }
 }
 
-fn survey(source: &str, entries: Vec<Entry>, previous: Option<&Previous>) -> Survey {
-    let mut survey = Survey::begin(source, previous);
+fn survey(source: &str, entries: Vec<Entry>, previous: Option<&PreviousBackup>) -> SourceSurvey {
+    let mut survey = SourceSurvey::begin(source, previous);
     entries.into_iter().for_each(|entry| survey.add(entry, previous));
     survey
 }
 
 /// Returns the previous item index of each entry that is not reread.
-fn kept(survey: &Survey) -> Vec<Option<u32>> {
+fn kept(survey: &SourceSurvey) -> Vec<Option<u32>> {
     let kept = survey.fates.iter().map(|fate| match fate {
-        Fate::Same { item, .. } | Fate::Carried { item } => Some(*item),
-        Fate::Read { .. } => None,
+        EntryDisposition::Same { item, .. } | EntryDisposition::Carried { item } => Some(*item),
+        EntryDisposition::Read { .. } => None,
     });
     kept.collect()
 }
 
 #[test]
-fn survey_reuses_only_what_stood_still() {
+fn survey_reuses_only_unchanged_items() {
     let same = previous(vec![], vec![item("a", A, 1), item("b", A, 2)]);
     let reuse = |entries: Vec<Entry>| kept(&survey("directory", entries, Some(&same)));
     assert_eq!(reuse(vec![entry("a"), entry("b")]), [Some(0), Some(1)]);
@@ -107,15 +107,15 @@ fn survey_reuses_only_what_stood_still() {
     assert_eq!(moved(|_| {}), Some(0));
     assert_eq!(moved(|e| e.size = 11), None);
     assert_eq!(moved(|e| e.attributes.mode = 0o600), None);
-    assert_eq!(moved(|e| e.version = Some(Version::new([5; Version::BYTES]))), None);
+    assert_eq!(moved(|e| e.version = Some(EntryVersion::new([5; EntryVersion::BYTES]))), None);
     assert_eq!(moved(|e| e.version = None), None);
     assert_eq!(moved(|e| e.kind = ItemKind::Symlink), None);
     // The key patterns changed, so the content must move into the key bundle.
-    assert_eq!(moved(|e| e.place = Place::KeyBundle), None);
+    assert_eq!(moved(|e| e.place = StorageClass::KeyBundle), None);
 }
 
 #[test]
-fn survey_without_hints_still_knows_what_is_likely() {
+fn survey_without_version_cache_still_estimates_delta() {
     let mut forgot = previous(vec![item("a", A, 1)], vec![item("a", A, 1), item("b", B, 2)]);
     forgot.hints = vec![None; 2];
     let both = survey("directory", vec![entry("a"), entry("b")], Some(&forgot));
@@ -126,8 +126,8 @@ fn survey_without_hints_still_knows_what_is_likely() {
     let one = survey("directory", vec![entry("a")], Some(&forgot));
     let sizes = BTreeMap::from([(A, 1000), (B, 500)]);
     let usages = usages(&[one], &forgot.current.items, &sizes);
-    assert_eq!(usages[0], Usage { bundle: A, live: 100, total: 1000 });
-    assert_eq!(usages[1], Usage { bundle: B, live: 0, total: 500 });
+    assert_eq!(usages[0], BundleUsage { bundle: A, live: 100, total: 1000 });
+    assert_eq!(usages[1], BundleUsage { bundle: B, live: 0, total: 500 });
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn survey_counts_each_item_of_a_delta_once() {
 }
 
 #[test]
-fn survey_reads_again_what_is_in_repacked_bundles() {
+fn survey_rereads_items_in_repacked_bundles() {
     let known = previous(vec![], vec![item("a", A, 1), item("b", B, 2)]);
     let mut survey = survey("directory", vec![entry("a"), entry("b")], Some(&known));
     survey.read_again(&known, &BTreeSet::from([B]));
@@ -159,15 +159,15 @@ fn survey_reads_again_what_is_in_repacked_bundles() {
     assert_eq!(survey.take_entries(), [entry("a"), entry("b")], "as they were listed, in order");
 }
 
-fn unknown() -> Unknown {
-    let mut unknown = Unknown::default();
+fn unknown() -> UnknownPaths {
+    let mut unknown = UnknownPaths::default();
     unknown.add(b"b".to_vec());
     unknown.except(b"b/listed".to_vec());
     unknown
 }
 
 #[test]
-fn backup_keeps_what_nobody_can_ask_for() {
+fn backup_carries_over_unlistable_items() {
     for (path, expected) in [("b", true), ("b/c", true), ("bc", false), ("b/listed/x", false)] {
         assert_eq!(unknown().covers(path.as_bytes()), expected, "{path}");
     }
@@ -189,8 +189,8 @@ fn backup_keeps_what_nobody_can_ask_for() {
     assert_eq!(kept(&survey), [None, Some(1), Some(2), None, None]);
 
     // An unreadable item is kept, and a deleted one is not.
-    let trouble = (Trouble::UNREADABLE, b"b/d".to_vec());
-    let mut output = sealed(harvest(&mut survey, |_| false), vec![trouble]);
+    let trouble = (SourceIssue::UNREADABLE, b"b/d".to_vec());
+    let mut output = sealed(simulate_read(&mut survey, |_| false), vec![trouble]);
     let changes = assemble(&[survey], &mut output, Some(&known));
     let (items, hints) = list(changes, Some(&known));
     let found: Vec<&[u8]> = items.iter().map(|item| &item.key.path[..]).collect();
@@ -201,7 +201,7 @@ fn backup_keeps_what_nobody_can_ask_for() {
 }
 
 #[test]
-fn backup_keeps_no_more_bundles_for_what_cannot_be_read_than_a_point_may_need() {
+fn backup_limits_bundles_retained_for_unreadable_items() {
     let bundle = |number: u8| BundleId::from_bytes([number; 32]);
     let path = |number: u8| format!("b/{number:03}");
     let items = (0..100).map(|number| item(&path(number), bundle(number), 1)).collect();
@@ -212,24 +212,24 @@ fn backup_keeps_no_more_bundles_for_what_cannot_be_read_than_a_point_may_need() 
 }
 
 /// Simulates reading some of a survey's entries, all of which are now empty.
-fn harvest(survey: &mut Survey, is_read: impl Fn(&Entry) -> bool) -> Harvest {
-    let mut harvest = Harvest::default();
+fn simulate_read(survey: &mut SourceSurvey, is_read: impl Fn(&Entry) -> bool) -> ItemCollector {
+    let mut harvest = ItemCollector::default();
     for entry in survey.take_entries() {
         let place = harvest.begin(&survey.source, entry.kind);
         harvest.begin_reading(place, 1);
         match is_read(&entry) {
             true => {
-                harvest.end_reading(place, End::of(entry.version));
-                harvest.name(place, entry.path);
+                harvest.end_reading(place, EntryMetadata::of(entry.version));
+                harvest.set_path(place, entry.path);
             }
-            false => harvest.miss(place),
+            false => harvest.mark_missed(place),
         }
     }
-    harvest.settle(|_, _| None).unwrap()
+    harvest.resolve_locations(|_, _| None).unwrap()
 }
 
 /// Returns the new backup's items and their cached versions.
-fn list(changes: Changes, last: Option<&Previous>) -> (Vec<Item>, Vec<Option<Version>>) {
+fn list(changes: ItemListChanges, last: Option<&PreviousBackup>) -> (Vec<Item>, Vec<Option<EntryVersion>>) {
     let mut list = last.map(|last| (last.current.items.clone(), last.hints.clone()));
     let (items, hints) = list.get_or_insert_default();
     changes.apply(items, hints);
@@ -237,7 +237,7 @@ fn list(changes: Changes, last: Option<&Previous>) -> (Vec<Item>, Vec<Option<Ver
 }
 
 /// Builds the read result for one source.
-fn sealed(harvest: Harvest, troubles: Troubles) -> SealOutput {
+fn sealed(harvest: ItemCollector, troubles: SourceIssues) -> SealOutput {
     SealOutput {
         bundle: None,
         harvests: vec![harvest],
@@ -248,11 +248,11 @@ fn sealed(harvest: Harvest, troubles: Troubles) -> SealOutput {
 }
 
 #[test]
-fn backup_holds_what_belongs_together_as_it_was_read_at_one_time_or_not_at_all() {
-    let bond = Bond::new(1);
+fn backup_stores_atomic_group_completely_or_omits_it() {
+    let bond = AtomicGroup::new(1);
     let bonded = |path: &str, version: u8| Entry {
         bond,
-        version: Some(Version::new([version; 16])),
+        version: Some(EntryVersion::new([version; 16])),
         ..entry(path)
     };
     // The keys are unchanged and the state is new.
@@ -267,7 +267,7 @@ fn backup_holds_what_belongs_together_as_it_was_read_at_one_time_or_not_at_all()
         (None, false, &[]),
     ] {
         let mut survey = survey("directory", entries(), last);
-        let read = harvest(&mut survey, |entry| entry.path == b"state" && is_read);
+        let read = simulate_read(&mut survey, |entry| entry.path == b"state" && is_read);
         let changes = assemble(&[survey], &mut sealed(read, vec![]), last);
         let (items, _) = list(changes, last);
         let found: Vec<(&str, u64)> = items
@@ -279,29 +279,29 @@ fn backup_holds_what_belongs_together_as_it_was_read_at_one_time_or_not_at_all()
 }
 
 #[test]
-fn backup_has_no_second_list_of_what_was_read_and_is_as_it_was() {
+fn backup_does_not_duplicate_reread_identical_items() {
     let empty = |path: &str| Item { size: 0, content: vec![], ..item(path, A, 1) };
     let mut last = vec![empty("a"), empty("b"), empty("c")];
-    let private = crate::sources::Attributes::PRIVATE;
+    let private = crate::sources::EntryAttributes::PRIVATE;
     for item in &mut last {
         (item.mode, item.uid, item.gid, item.modified) =
             (private.mode, private.uid, private.gid, private.modified);
     }
     let known = previous(vec![], last);
-    let moved = Some(Version::new([5; Version::BYTES]));
+    let moved = Some(EntryVersion::new([5; EntryVersion::BYTES]));
     let as_last = |path: &str| Entry { size: 0, attributes: private, ..entry(path) };
     let entries = || vec![as_last("a"), Entry { version: moved, ..as_last("b") }, as_last("c")];
     let mut touched = survey("directory", entries(), Some(&known));
     assert_eq!(kept(&touched), [Some(0), None, Some(2)]);
-    let read = harvest(&mut touched, |_| true);
+    let read = simulate_read(&mut touched, |_| true);
     let changes = assemble(&[touched], &mut sealed(read, vec![]), Some(&known));
-    assert_eq!(changes, Changes { hints: vec![(1, moved)], ..Changes::default() });
+    assert_eq!(changes, ItemListChanges { hints: vec![(1, moved)], ..ItemListChanges::default() });
 
     // An item that changed while being read is marked for rereading, but is not recorded as a
     // change.
     let mut touched = survey("directory", entries(), Some(&known));
-    let read = harvest(&mut touched, |_| true);
-    let trouble = (Trouble::CHANGED_WHILE_READ, b"b".to_vec());
+    let read = simulate_read(&mut touched, |_| true);
+    let trouble = (SourceIssue::CHANGED_WHILE_READ, b"b".to_vec());
     let changes = assemble(&[touched], &mut sealed(read, vec![trouble]), Some(&known));
-    assert_eq!(changes, Changes { hints: vec![(1, None)], ..Changes::default() });
+    assert_eq!(changes, ItemListChanges { hints: vec![(1, None)], ..ItemListChanges::default() });
 }

@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bundle::{Form, Item, ItemKey, Manifest, ManifestError, Piece, SourceMetadata};
+use bundle::{ManifestForm, Item, ItemKey, Manifest, ManifestError, Piece, SourceMetadata};
 use proto_types::{BundleId, DekId, Sequence};
 
-use super::changes::Changes;
+use super::changes::ItemListChanges;
 
 /// A full manifest, represented relative to a newer backup.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Base {
+pub(crate) struct BaseManifest {
     pub(crate) id: BundleId,
     pub(crate) sequence: Sequence,
     /// Number of items.
@@ -27,7 +27,7 @@ pub(crate) struct Base {
     pub(crate) metadata: SourceMetadata,
 }
 
-impl Base {
+impl BaseManifest {
     /// Creates a base from a full manifest's items, relative to its own backup. `dek` is the data
     /// key of the manifest file.
     pub(crate) fn of<'a>(
@@ -53,8 +53,8 @@ impl Base {
     /// items.
     pub(crate) fn before(self, delta: &Manifest, items: &[Item]) -> Self {
         let removed: &[ItemKey] = match &delta.form {
-            Form::Full => &[],
-            Form::Delta { removed, .. } => removed,
+            ManifestForm::Full => &[],
+            ManifestForm::Delta { removed, .. } => removed,
         };
         let keys = delta.items.iter().map(|item| &item.key).chain(removed);
         let own = |key: &ItemKey| {
@@ -65,21 +65,21 @@ impl Base {
     }
 
     /// Returns the base relative to the next backup, which applies `changes` to the items `last`.
-    pub(crate) fn after(&self, last: &[Item], changes: &Changes) -> Self {
+    pub(crate) fn after(&self, last: &[Item], changes: &ItemListChanges) -> Self {
         let mut base = self.clone();
         let mut gone = changes.gone.iter().map(|place| &last[*place as usize]).peekable();
         for new in &changes.items {
             while let Some(old) = gone.next_if(|old| old.key < new.key) {
-                base.note(Some(old), None);
+                base.record_change(Some(old), None);
             }
-            base.note(gone.next_if(|old| old.key == new.key), Some(new));
+            base.record_change(gone.next_if(|old| old.key == new.key), Some(new));
         }
-        gone.for_each(|old| base.note(Some(old), None));
+        gone.for_each(|old| base.record_change(Some(old), None));
         base
     }
 
     /// Records that the previous backup's `old` item becomes `new`.
-    fn note(&mut self, old: Option<&Item>, new: Option<&Item>) {
+    fn record_change(&mut self, old: Option<&Item>, new: Option<&Item>) {
         let Some(key) = old.or(new).map(|item| &item.key) else { return };
         match self.drift.get(key) {
             Some(own) if own.as_ref() == new => {
@@ -99,7 +99,7 @@ impl Base {
         &self,
         point: &Manifest,
         last: &[Item],
-        changes: &Changes,
+        changes: &ItemListChanges,
     ) -> Result<Manifest, ManifestError> {
         let own = self.drift.values().flatten().cloned().collect();
         let new = self.drift.keys().filter_map(|key| changes.find(last, key)).cloned().collect();

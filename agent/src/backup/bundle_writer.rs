@@ -17,12 +17,12 @@ const BUFFER_BYTES: usize = 1 << 20;
 
 /// The finished bundle and its path, if anything was written, and the position of each blob in
 /// order.
-pub(super) type Written = (Option<(SealedBundle, PathBuf)>, Vec<Record>);
+pub(super) type BundleWriteOutput = (Option<(SealedBundle, PathBuf)>, Vec<BlobPosition>);
 
 /// Position of a blob in the bundle. It is kept small because there can be very many, and all use
 /// the same key.
 #[derive(Clone, Copy)]
-pub(super) struct Record {
+pub(super) struct BlobPosition {
     pub(super) offset: u64,
     pub(super) sealed_len: u32,
 }
@@ -30,7 +30,7 @@ pub(super) struct Record {
 /// Handle to the writer thread.
 pub(super) struct BundleWriter<'scope> {
     batches: SyncSender<Vec<SealedBlob>>,
-    thread: ScopedJoinHandle<'scope, Result<Written, BackupError>>,
+    thread: ScopedJoinHandle<'scope, Result<BundleWriteOutput, BackupError>>,
 }
 
 impl<'scope> BundleWriter<'scope> {
@@ -53,7 +53,7 @@ impl<'scope> BundleWriter<'scope> {
     }
 
     /// Waits until everything is written.
-    pub(super) fn finish(self) -> Result<Written, BackupError> {
+    pub(super) fn finish(self) -> Result<BundleWriteOutput, BackupError> {
         drop(self.batches);
         self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
@@ -63,14 +63,14 @@ fn write(
     input: &SealInput,
     batches: &Receiver<Vec<SealedBlob>>,
     blobs: usize,
-) -> Result<Written, BackupError> {
+) -> Result<BundleWriteOutput, BackupError> {
     let file = crate::home::create_private(&input.spool)?;
     let buffer = Buffer::with_capacity(BUFFER_BYTES, file);
     let mut sealer = ConfigSealer::new(input.format, buffer, &input.keyring, input.identity)?;
     let mut places = Vec::with_capacity(blobs);
     for blob in batches.iter().flatten() {
         let BlobRef { offset, sealed_len, .. } = sealer.append(&blob)?;
-        places.push(Record { offset, sealed_len });
+        places.push(BlobPosition { offset, sealed_len });
     }
     // No fsync is needed: after a crash the spool is cleared, and nothing refers to it.
     let (sealed, _file) = sealer.finish()?;

@@ -4,25 +4,25 @@
 use bundle::{Item, ItemKey};
 use proto_types::BundleId;
 
-use super::harvest::Harvest;
-use super::hints::{self, Name};
-use crate::sources::Version;
+use super::item_collector::ItemCollector;
+use super::version_cache::{self, ItemNameHash};
+use crate::sources::EntryVersion;
 
 /// The changes from the previous backup's items to the new backup's. Indexes refer to the previous
 /// list.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Changes {
+pub(crate) struct ItemListChanges {
     /// Added and modified items, sorted.
     pub(crate) items: Vec<Item>,
     /// The version to cache for each of `items`.
-    pub(crate) versions: Vec<Option<Version>>,
+    pub(crate) versions: Vec<Option<EntryVersion>>,
     /// Sorted indexes of removed and modified items.
     pub(crate) gone: Vec<u32>,
     /// Indexes of unchanged items whose cached version changes, with the new version.
-    pub(crate) hints: Vec<(u32, Option<Version>)>,
+    pub(crate) hints: Vec<(u32, Option<EntryVersion>)>,
 }
 
-impl Changes {
+impl ItemListChanges {
     /// Returns whether both lists are byte-identical, so that an "unchanged" statement can replace
     /// a manifest.
     pub(crate) fn is_same_list(&self) -> bool {
@@ -30,8 +30,8 @@ impl Changes {
     }
 
     /// Iterates over the new backup's items, in order.
-    pub(crate) fn list<'a>(&'a self, last: &'a [Item]) -> List<'a> {
-        List { last, at: 0, gone: &self.gone, new: &self.items }
+    pub(crate) fn list<'a>(&'a self, last: &'a [Item]) -> MergedItems<'a> {
+        MergedItems { last, at: 0, gone: &self.gone, new: &self.items }
     }
 
     /// Returns the new backup's item with this key.
@@ -49,23 +49,23 @@ impl Changes {
     }
 
     /// Returns the updates to the version cache. If a name occurs twice, the later entry wins.
-    pub(crate) fn notes(&self, last: &[Item]) -> Vec<(Name, Option<Version>)> {
+    pub(crate) fn cache_updates(&self, last: &[Item]) -> Vec<(ItemNameHash, Option<EntryVersion>)> {
         let gone = self.gone.iter().map(|place| (&last[*place as usize].key, None));
         let stay = self.hints.iter().map(|(place, hint)| (&last[*place as usize].key, *hint));
         let new = self.items.iter().map(|item| &item.key).zip(self.versions.iter().copied());
         let mut notes = Vec::with_capacity(self.gone.len() + self.hints.len() + self.items.len());
-        notes.extend(gone.chain(stay).chain(new).map(|(key, hint)| (hints::name(key), hint)));
+        notes.extend(gone.chain(stay).chain(new).map(|(key, hint)| (version_cache::item_name_hash(key), hint)));
         notes
     }
 
     /// Applies the changes in place to the previous items and their cached versions.
-    pub(crate) fn apply(self, items: &mut Vec<Item>, hints: &mut Vec<Option<Version>>) {
+    pub(crate) fn apply(self, items: &mut Vec<Item>, hints: &mut Vec<Option<EntryVersion>>) {
         for (place, hint) in self.hints {
             hints[place as usize] = hint;
         }
         if !self.gone.is_empty() {
-            keep(items, |place| !is_among(&self.gone, place));
-            keep(hints, |place| !is_among(&self.gone, place));
+            retain_by_index(items, |place| !is_among(&self.gone, place));
+            retain_by_index(hints, |place| !is_among(&self.gone, place));
         }
         if items.is_empty() {
             (*items, *hints) = (self.items, self.versions);
@@ -88,7 +88,7 @@ impl Changes {
     }
 
     /// Appends the items read from the next source.
-    pub(super) fn append(&mut self, mut harvest: Harvest) {
+    pub(super) fn append(&mut self, mut harvest: ItemCollector) {
         if self.items.is_empty() {
             // Avoid a copy if there is only one source.
             (self.items, self.versions) = (harvest.items, harvest.versions);
@@ -117,21 +117,21 @@ fn is_among(places: &[u32], place: usize) -> bool {
 }
 
 /// Retains the elements whose index satisfies `stays`.
-pub(super) fn keep<T>(list: &mut Vec<T>, stays: impl Fn(usize) -> bool) {
+pub(super) fn retain_by_index<T>(list: &mut Vec<T>, stays: impl Fn(usize) -> bool) {
     let mut places = 0..;
     list.retain(|_| places.next().is_some_and(&stays));
 }
 
 /// Iterates over the new backup's items by merging the retained previous items with the new ones.
 #[derive(Clone)]
-pub(crate) struct List<'a> {
+pub(crate) struct MergedItems<'a> {
     last: &'a [Item],
     at: usize,
     gone: &'a [u32],
     new: &'a [Item],
 }
 
-impl<'a> Iterator for List<'a> {
+impl<'a> Iterator for MergedItems<'a> {
     type Item = &'a Item;
 
     fn next(&mut self) -> Option<&'a Item> {

@@ -1,8 +1,8 @@
-use bundle::{FileTime, Form, ItemKind, Manifest, Totals};
+use bundle::{FileTime, ManifestForm, ItemKind, Manifest, ManifestTotals};
 use proto_types::Sequence;
 
 use super::*;
-use crate::backup::base::Base;
+use crate::backup::base::BaseManifest;
 
 fn item(path: u8, mode: u32) -> Item {
     Item {
@@ -29,15 +29,15 @@ fn lists() -> impl Iterator<Item = Vec<Item>> + Clone {
     })
 }
 
-fn hint(item: &Item) -> Option<Version> {
+fn hint(item: &Item) -> Option<EntryVersion> {
     let mode = u8::try_from(item.mode).unwrap();
-    Some(Version::new([item.key.path[0] + mode; Version::BYTES]))
+    Some(EntryVersion::new([item.key.path[0] + mode; EntryVersion::BYTES]))
 }
 
-fn changes(last: &[Item], new: &[Item]) -> Changes {
+fn changes(last: &[Item], new: &[Item]) -> ItemListChanges {
     let items: Vec<Item> = new.iter().filter(|item| !last.contains(item)).cloned().collect();
     let gone = last.iter().zip(0..).filter(|(item, _)| !new.contains(item));
-    Changes {
+    ItemListChanges {
         versions: items.iter().map(hint).collect(),
         items,
         gone: gone.map(|(_, place)| place).collect(),
@@ -49,8 +49,8 @@ fn manifest(items: Vec<Item>) -> Manifest {
     Manifest {
         sequence: Sequence::new(1),
         key_bundle: BundleId::ZERO,
-        form: Form::Full,
-        totals: Totals::of(&items),
+        form: ManifestForm::Full,
+        totals: ManifestTotals::of(&items),
         items,
         proofs: vec![],
         metadata: Default::default(),
@@ -58,7 +58,7 @@ fn manifest(items: Vec<Item>) -> Manifest {
 }
 
 #[test]
-fn changes_lead_from_every_list_to_every_other() {
+fn changes_transform_any_list_into_any_other() {
     for last in lists() {
         for new in lists() {
             let changes = changes(&last, &new);
@@ -79,27 +79,27 @@ fn changes_lead_from_every_list_to_every_other() {
 }
 
 #[test]
-fn changes_tell_what_to_remember_instead() {
+fn changes_produce_version_cache_updates() {
     let last = [item(b'a', 1), item(b'b', 1), item(b'c', 1)];
     let changes =
-        Changes { hints: vec![(0, None)], ..changes(&last, &[item(b'a', 1), item(b'b', 2)]) };
-    let name = |place: usize| hints::name(&last[place].key);
+        ItemListChanges { hints: vec![(0, None)], ..changes(&last, &[item(b'a', 1), item(b'b', 2)]) };
+    let name = |place: usize| version_cache::item_name_hash(&last[place].key);
     let expected =
         [(name(1), None), (name(2), None), (name(0), None), (name(1), hint(&item(b'b', 2)))];
-    assert_eq!(changes.notes(&last), expected);
+    assert_eq!(changes.cache_updates(&last), expected);
     let (mut items, mut hints) = (last.to_vec(), last.iter().map(hint).collect());
     changes.apply(&mut items, &mut hints);
     assert_eq!(hints, [None, hint(&item(b'b', 2))]);
 }
 
 #[test]
-fn a_base_gives_the_same_deltas_as_its_whole_list() {
+fn a_base_yields_same_deltas_as_full_manifest() {
     let id = BundleId::from_bytes([7; 32]);
     for own in lists() {
         let own = manifest(own);
         let seen_from = |point: &Manifest| {
             let delta = bundle::delta(id, &own, point).unwrap();
-            Base::of(id, own.sequence, None, own.items.iter()).before(&delta, &own.items)
+            BaseManifest::of(id, own.sequence, None, own.items.iter()).before(&delta, &own.items)
         };
         for last in lists() {
             let before = seen_from(&manifest(last.clone()));

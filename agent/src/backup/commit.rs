@@ -15,33 +15,33 @@ use proto::v1::backup_client::BackupClient;
 use proto_types::{BundleId, Code, PointStatement, Sequence};
 
 use super::BackupError;
-use super::changes::Changes;
-use super::files::{self, Made};
-use super::findings::Troubles;
-use super::hints::Name;
+use super::changes::ItemListChanges;
+use super::files::{self, PreparedBackup};
+use super::findings::SourceIssueCounts;
+use super::version_cache::ItemNameHash;
 use super::loss::{CommittedChange, ItemDiff};
-use super::previous::Previous;
-use super::run::{Keep, Outcome, Run};
-use super::second_opinion::Committed;
-use crate::home::Home;
+use super::previous::PreviousBackup;
+use super::run::{CacheUpdate, BackupRunOutcome, BackupRun};
+use super::confirmation::CommittedBackup;
+use crate::home::AgentHome;
 use crate::progress::{Phase, Progress, ProgressEvent};
-use crate::sources::Version;
-use crate::upload::{Lease, Limiter, UploadFile, Uploader};
+use crate::sources::EntryVersion;
+use crate::upload::{AgentUploadLease, BandwidthLimiter, UploadFile, Uploader};
 
 /// Lease duration, which is how long the uploads of a crashed agent stay pinned. A running agent
 /// renews its lease.
 const LEASE_MILLIS: u64 = 10 * 60 * 1000;
 
-impl Run<'_> {
+impl BackupRun<'_> {
     /// Uploads the new bundles and commits them. The config bundle holds most of the data, so its
     /// upload starts while the small files are built. A small backup is sent inline in the commit
     /// request.
     pub(super) async fn upload_and_commit(
         &self,
         config: Option<UploadFile>,
-        making: impl Future<Output = Result<Made, BackupError>> + Send,
-        previous: Option<&Previous>,
-    ) -> Result<(Made, v1::Point), BackupError> {
+        making: impl Future<Output = Result<PreparedBackup, BackupError>> + Send,
+        previous: Option<&PreviousBackup>,
+    ) -> Result<(PreparedBackup, v1::Point), BackupError> {
         let limit = match self.request.limit_bytes_per_second {
             0 => self.engine.config.upload.limit_bytes_per_second,
             limit => limit,
@@ -56,7 +56,7 @@ impl Run<'_> {
         }
         let made = making.await?;
         if is_carried(&made.uploads) {
-            match self.commit_carried(&made, previous).await {
+            match self.commit_inline(&made, previous).await {
                 Err(BackupError::Api(error))
                     if matches!(error.code(), Code::UploadFirst | Code::LevelTooLow) =>
                 {
@@ -72,18 +72,18 @@ impl Run<'_> {
     async fn upload_then_commit(
         &self,
         ahead: Vec<UploadFile>,
-        making: impl Future<Output = Result<Made, BackupError>> + Send,
-        previous: Option<&Previous>,
+        making: impl Future<Output = Result<PreparedBackup, BackupError>> + Send,
+        previous: Option<&PreviousBackup>,
         limit: u64,
-    ) -> Result<(Made, v1::Point), BackupError> {
+    ) -> Result<(PreparedBackup, v1::Point), BackupError> {
         let (lease, renew_every) = self.open_lease(previous).await?;
         let uploader = Uploader {
             client: self.engine.client.clone(),
             lease: lease.clone(),
-            limiter: Limiter::new(limit, self.engine.env.clock.clone()),
+            limiter: BandwidthLimiter::new(limit, self.engine.env.clock.clone()),
             waits: self.engine.uploads.clone(),
         };
-        let sent = Sent::new(&*self.progress);
+        let sent = UploadProgress::new(&*self.progress);
         let uploading = async {
             let making = async {
                 let made = making.await?;
@@ -98,7 +98,7 @@ impl Run<'_> {
         let result = async {
             let made = tokio::select! {
                 uploaded = uploading => uploaded?,
-                ended = self.keep_lease(&lease, renew_every) => return Err(ended),
+                ended = self.renew_lease_loop(&lease, renew_every) => return Err(ended),
             };
             let point = self.commit_changed(&made, previous, &lease).await?;
             Ok((made, point))
@@ -112,8 +112,8 @@ impl Run<'_> {
 
     async fn open_lease(
         &self,
-        previous: Option<&Previous>,
-    ) -> Result<(Lease, Duration), BackupError> {
+        previous: Option<&PreviousBackup>,
+    ) -> Result<(AgentUploadLease, Duration), BackupError> {
         let request = v1::OpenUploadRequest {
             write_id: Some(self.engine.client.next_write_id()),
             epoch: self.session.epoch.get(),
@@ -128,13 +128,13 @@ impl Run<'_> {
                 async move { BackupClient::new(channel).open_upload(request).await }
             })
             .await?;
-        let lease = Lease { id: response.lease_id, log_index: response.log_index };
+        let lease = AgentUploadLease { id: response.lease_id, log_index: response.log_index };
         // The lease survives two failed renewals.
         Ok((lease, Duration::from_millis(response.ttl_ms / 3)))
     }
 
     /// Renews the lease until the future is dropped. Returns only on a non-retryable error.
-    async fn keep_lease(&self, lease: &Lease, renew_every: Duration) -> BackupError {
+    async fn renew_lease_loop(&self, lease: &AgentUploadLease, renew_every: Duration) -> BackupError {
         loop {
             tokio::time::sleep(renew_every).await;
             let request = v1::RenewUploadRequest {
@@ -162,19 +162,19 @@ impl Run<'_> {
 
     async fn commit_changed(
         &self,
-        made: &Made,
-        previous: Option<&Previous>,
-        lease: &Lease,
+        made: &PreparedBackup,
+        previous: Option<&PreviousBackup>,
+        lease: &AgentUploadLease,
     ) -> Result<v1::Point, BackupError> {
         let changed = changed(made, self.parent_needs(previous), Vec::new());
         self.commit_content(lease.id.clone(), made, previous, changed).await
     }
 
     /// Commits with the bundles inline, in a single call.
-    async fn commit_carried(
+    async fn commit_inline(
         &self,
-        made: &Made,
-        previous: Option<&Previous>,
+        made: &PreparedBackup,
+        previous: Option<&PreviousBackup>,
     ) -> Result<v1::Point, BackupError> {
         let paths: Vec<PathBuf> = made.uploads.iter().map(|file| file.path.clone()).collect();
         let read = self.engine.env.blocking("read the spool", move || {
@@ -193,8 +193,8 @@ impl Run<'_> {
     async fn commit_content(
         &self,
         lease_id: Bytes,
-        made: &Made,
-        previous: Option<&Previous>,
+        made: &PreparedBackup,
+        previous: Option<&PreviousBackup>,
         changed: v1::ChangedPoint,
     ) -> Result<v1::Point, BackupError> {
         self.require_same_kek()?;
@@ -211,7 +211,7 @@ impl Run<'_> {
 
     pub(super) async fn commit_unchanged(
         &self,
-        known: &Previous,
+        known: &PreviousBackup,
     ) -> Result<v1::Point, BackupError> {
         let statement = PointStatement {
             fleet: self.session.fleet,
@@ -240,10 +240,10 @@ impl Run<'_> {
         &self,
         lease_id: Bytes,
         sequence: Sequence,
-        previous: Option<&Previous>,
+        previous: Option<&PreviousBackup>,
         content: v1::commit_point_request::Content,
         proofs: Vec<v1::SourceProof>,
-        totals: bundle::Totals,
+        totals: bundle::ManifestTotals,
     ) -> Result<v1::Point, BackupError> {
         self.progress
             .on(ProgressEvent { items: totals.items, ..ProgressEvent::begin(Phase::Committing) });
@@ -272,10 +272,10 @@ impl Run<'_> {
                 async move { BackupClient::new(channel).commit_point(request).await }
             })
             .await?;
-        self.engine.confirm(&Committed { sequence, manifest }, &by).await?;
-        self.session.hear_level(response.level);
-        self.engine.note_wanted(response.key_orders, response.recovery_generation);
-        self.engine.client.hear(response.coordinators).await;
+        self.engine.confirm(&CommittedBackup { sequence, manifest }, &by).await?;
+        self.session.update_level(response.level);
+        self.engine.record_key_requests(response.key_orders, response.recovery_generation);
+        self.engine.client.update_members(response.coordinators).await;
         let point = response.point.ok_or(BackupError::Answer("committed backup"))?;
         if point.sequence != sequence.get() {
             return Err(BackupError::Answer("sequence number for the committed backup"));
@@ -285,7 +285,7 @@ impl Run<'_> {
 
     /// Releases the lease so that the uploaded bundles can be garbage-collected. Otherwise the
     /// lease expires.
-    async fn end_lease(&self, lease: &Lease) {
+    async fn end_lease(&self, lease: &AgentUploadLease) {
         let request = v1::EndUploadRequest {
             write_id: Some(self.engine.client.next_write_id()),
             lease_id: lease.id.clone(),
@@ -308,23 +308,23 @@ impl Run<'_> {
     /// versions, which are still worth caching.
     pub(super) fn acknowledge_unchanged(
         &self,
-        previous: Option<Previous>,
-        changes: Changes,
+        previous: Option<PreviousBackup>,
+        changes: ItemListChanges,
         point: v1::Point,
-        troubles: Troubles,
-    ) -> Result<Outcome, BackupError> {
+        troubles: SourceIssueCounts,
+    ) -> Result<BackupRunOutcome, BackupError> {
         let mut previous = previous.ok_or(BackupError::Lost)?;
         previous.head.sequence = Sequence::new(point.sequence);
-        let notes = changes.notes(&previous.current.items);
+        let notes = changes.cache_updates(&previous.current.items);
         for (place, hint) in changes.hints {
             previous.hints[place as usize] = hint;
         }
         let manifest = previous.head.manifest;
-        let keep: Option<Keep> = match notes.is_empty() {
+        let keep: Option<CacheUpdate> = match notes.is_empty() {
             true => None,
-            false => Some(Box::new(self.remember(Some(manifest), manifest, notes))),
+            false => Some(Box::new(self.version_cache_writer(Some(manifest), manifest, notes))),
         };
-        Ok(Outcome {
+        Ok(BackupRunOutcome {
             point,
             previous,
             troubles,
@@ -338,12 +338,12 @@ impl Run<'_> {
     /// Updates local state after a backup is acknowledged.
     pub(super) fn acknowledge(
         &self,
-        made: Made,
+        made: PreparedBackup,
         keyring: Arc<Keyring>,
-        old: Option<Previous>,
+        old: Option<PreviousBackup>,
         point: v1::Point,
-        troubles: Troubles,
-    ) -> Outcome {
+        troubles: SourceIssueCounts,
+    ) -> BackupRunOutcome {
         let mut head = made.head;
         head.sequence = Sequence::new(point.sequence);
         let kept = [head.manifest, head.key_bundle, head.wraps, made.base.id];
@@ -354,14 +354,14 @@ impl Run<'_> {
         let (mut items, mut hints) =
             old.map(|old| (Arc::unwrap_or_clone(old.current).items, old.hints)).unwrap_or_default();
         let changes = Arc::unwrap_or_clone(made.changes);
-        let notes = changes.notes(&items);
+        let notes = changes.cache_updates(&items);
         let gone = changes.gone.iter().map(|place| &items[*place as usize]);
         let change = before.map(|before| CommittedChange {
             before,
             diff: ItemDiff::between(gone, &changes.items),
         });
         changes.apply(&mut items, &mut hints);
-        let previous = Previous {
+        let previous = PreviousBackup {
             head,
             keyring,
             recovery: self.engine.recovery.fingerprint(),
@@ -371,15 +371,15 @@ impl Run<'_> {
             needs: made.needs,
             is_absent: false,
         };
-        let remember = self.remember(since, previous.head.manifest, notes);
+        let remember = self.version_cache_writer(since, previous.head.manifest, notes);
         let home = self.engine.home.clone();
         let keep = move || {
-            if let Err(error) = keep_files(&home, &sent, &kept) {
+            if let Err(error) = cache_bundles(&home, &sent, &kept) {
                 tracing::warn!(%error, "cannot cache the encrypted bundles; they will be downloaded when needed");
             }
             remember();
         };
-        Outcome {
+        BackupRunOutcome {
             point,
             previous,
             troubles,
@@ -392,15 +392,15 @@ impl Run<'_> {
 
     /// Returns a closure that writes the version cache updates and the ID of the manifest to which
     /// they now belong.
-    fn remember(
+    fn version_cache_writer(
         &self,
         since: Option<BundleId>,
         manifest: BundleId,
-        notes: Vec<(Name, Option<Version>)>,
+        notes: Vec<(ItemNameHash, Option<EntryVersion>)>,
     ) -> impl FnOnce() + Send + 'static {
         let hints = self.engine.hints.clone();
         move || {
-            if let Err(error) = hints.note(since, manifest, notes) {
+            if let Err(error) = hints.update(since, manifest, notes) {
                 tracing::warn!(%error, "cannot write the cache");
             }
         }
@@ -408,13 +408,13 @@ impl Run<'_> {
 }
 
 /// Tracks the upload progress across a backup's files.
-struct Sent<'a> {
+struct UploadProgress<'a> {
     progress: &'a dyn Progress,
     bytes: AtomicU64,
     bytes_total: AtomicU64,
 }
 
-impl<'a> Sent<'a> {
+impl<'a> UploadProgress<'a> {
     const fn new(progress: &'a dyn Progress) -> Self {
         Self { progress, bytes: AtomicU64::new(0), bytes_total: AtomicU64::new(0) }
     }
@@ -437,7 +437,7 @@ impl<'a> Sent<'a> {
 async fn upload(
     uploader: &Uploader,
     files: impl Iterator<Item = &UploadFile> + Clone,
-    sent: &Sent<'_>,
+    sent: &UploadProgress<'_>,
 ) -> Result<(), BackupError> {
     let bytes = files.clone().map(|file| file.sealed.bytes).sum();
     sent.bytes_total.fetch_add(bytes, Ordering::Relaxed);
@@ -452,8 +452,8 @@ async fn upload(
 
 /// Moves the `kept` bundles from the spool into the local cache, and deletes all other cached
 /// bundles.
-fn keep_files(
-    home: &Home,
+fn cache_bundles(
+    home: &AgentHome,
     sent: &[(PathBuf, BundleId)],
     kept: &[BundleId],
 ) -> Result<(), std::io::Error> {
@@ -472,7 +472,7 @@ fn keep_files(
 /// Lists the bundles that a backup adds and drops. `carried` has the contents of all added bundles,
 /// or is empty.
 fn changed(
-    made: &Made,
+    made: &PreparedBackup,
     parent_needs: Option<&BTreeSet<BundleId>>,
     carried: Vec<Bytes>,
 ) -> v1::ChangedPoint {

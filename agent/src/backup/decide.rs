@@ -18,7 +18,7 @@ const BUNDLES_KEPT_MAX: usize = 16;
 
 /// Inputs for choosing between a full manifest and a delta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Shape {
+pub(crate) struct DeltaStats {
     /// Number of items in the base manifest.
     pub(crate) base_items: u64,
     /// Number of items that a delta would list, including removals.
@@ -61,7 +61,7 @@ impl FullReason {
 }
 
 /// Returns the reason for a full manifest, or `None` for a delta.
-pub(crate) fn form(base: Option<Shape>, asked: bool) -> Option<FullReason> {
+pub(crate) fn full_manifest_reason(base: Option<DeltaStats>, asked: bool) -> Option<FullReason> {
     let Some(shape) = base else { return Some(FullReason::First) };
     if asked {
         Some(FullReason::Asked)
@@ -80,7 +80,7 @@ pub(crate) fn form(base: Option<Shape>, asked: bool) -> Option<FullReason> {
 
 /// Usage of a config bundle that the previous backup needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Usage {
+pub(crate) struct BundleUsage {
     pub(crate) bundle: BundleId,
     /// Estimated bytes of records that are still needed.
     pub(crate) live: u64,
@@ -90,11 +90,11 @@ pub(crate) struct Usage {
 
 /// Selects the bundles whose items a full manifest rereads and re-encrypts: those that are less
 /// than half live, then those with the fewest live bytes until few enough remain.
-pub(crate) fn repack(usages: &[Usage]) -> BTreeSet<BundleId> {
-    let half_dead = |usage: &&Usage| usage.live.saturating_mul(2) < usage.total;
+pub(crate) fn repack(usages: &[BundleUsage]) -> BTreeSet<BundleId> {
+    let half_dead = |usage: &&BundleUsage| usage.live.saturating_mul(2) < usage.total;
     let mut gone: BTreeSet<BundleId> =
         usages.iter().filter(half_dead).map(|usage| usage.bundle).collect();
-    let mut kept: Vec<&Usage> = usages.iter().filter(|usage| !half_dead(usage)).collect();
+    let mut kept: Vec<&BundleUsage> = usages.iter().filter(|usage| !half_dead(usage)).collect();
     // Reserve one slot for the bundle that receives the repacked items.
     let room = BUNDLES_KEPT_MAX - 1;
     if kept.len() > room {
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decide_that_a_source_is_owed_until_it_was_read() {
+    fn decide_source_needs_backup_until_read() {
         let proof = |source: &str, state| Proof { source: source.to_owned(), state };
         let away = || "out of reach".to_owned();
         for (state, expected) in [
@@ -133,7 +133,7 @@ mod tests {
         }
     }
 
-    const SMALL: Shape = Shape {
+    const SMALL: DeltaStats = DeltaStats {
         base_items: 100,
         delta_items: 3,
         points_since_base: 5,
@@ -147,33 +147,33 @@ mod tests {
             (None, false, Some(FullReason::First)),
             (Some(SMALL), false, None),
             (Some(SMALL), true, Some(FullReason::Asked)),
-            (Some(Shape { delta_items: 24, ..SMALL }), false, None),
-            (Some(Shape { delta_items: 25, ..SMALL }), false, Some(FullReason::Changed)),
+            (Some(DeltaStats { delta_items: 24, ..SMALL }), false, None),
+            (Some(DeltaStats { delta_items: 25, ..SMALL }), false, Some(FullReason::Changed)),
             (
-                Some(Shape { base_items: 0, delta_items: 0, ..SMALL }),
+                Some(DeltaStats { base_items: 0, delta_items: 0, ..SMALL }),
                 false,
                 Some(FullReason::Changed),
             ),
-            (Some(Shape { delta_items: 25, is_changed: false, ..SMALL }), false, None),
-            (Some(Shape { points_since_base: 63, ..SMALL }), false, None),
-            (Some(Shape { points_since_base: 64, ..SMALL }), false, Some(FullReason::Old)),
-            (Some(Shape { bundles: 48, ..SMALL }), false, None),
-            (Some(Shape { bundles: 49, ..SMALL }), false, Some(FullReason::Bundles)),
+            (Some(DeltaStats { delta_items: 25, is_changed: false, ..SMALL }), false, None),
+            (Some(DeltaStats { points_since_base: 63, ..SMALL }), false, None),
+            (Some(DeltaStats { points_since_base: 64, ..SMALL }), false, Some(FullReason::Old)),
+            (Some(DeltaStats { bundles: 48, ..SMALL }), false, None),
+            (Some(DeltaStats { bundles: 49, ..SMALL }), false, Some(FullReason::Bundles)),
         ] {
-            assert_eq!(form(base, asked), expected, "{base:?} {asked}");
+            assert_eq!(full_manifest_reason(base, asked), expected, "{base:?} {asked}");
         }
     }
 
     #[test]
-    fn decide_what_a_full_manifest_repacks() {
+    fn decide_repacks_sparse_and_excess_bundles() {
         let id = |n: u8| BundleId::from_bytes([n; 32]);
-        let usage = |n, live, total| Usage { bundle: id(n), live, total };
+        let usage = |n, live, total| BundleUsage { bundle: id(n), live, total };
         assert_eq!(repack(&[]), BTreeSet::new());
         assert_eq!(
             repack(&[usage(1, 50, 100), usage(2, 49, 100), usage(3, 0, 10)]),
             BTreeSet::from([id(2), id(3)])
         );
-        let many: Vec<Usage> = (0..40).map(|n| usage(n, 100 + u64::from(n), 150)).collect();
+        let many: Vec<BundleUsage> = (0..40).map(|n| usage(n, 100 + u64::from(n), 150)).collect();
         let gone = repack(&many);
         assert_eq!(gone.len(), 25);
         assert!(gone.contains(&id(0)) && gone.contains(&id(24)) && !gone.contains(&id(25)));

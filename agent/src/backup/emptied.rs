@@ -18,12 +18,12 @@ use proto_types::{BundleId, Code, FindingKind, Sequence, count};
 use serde::{Deserialize, Serialize};
 
 use super::engine::Engine;
-use super::previous::{Head, Previous};
+use super::previous::{BackupHead, PreviousBackup};
 use crate::finding_kinds::source;
 use crate::sources::SourceConfig;
 use crate::{findings, home, point_store};
-use census::{Census, Kinds, Part};
-use losses::Held;
+use census::{SourceCensus, SourceKinds, SourcePart};
+use losses::ItemCountSample;
 
 const FILE: &str = "emptied.json";
 const VERSION: u32 = 1;
@@ -34,7 +34,7 @@ const HOLD_MILLIS: u64 = 7 * 24 * HOUR_MILLIS;
 pub(super) const HOLD_LEFT_MILLIS: u64 = 6 * 24 * HOUR_MILLIS;
 /// Minimum interval between queries for open findings, because change-triggered backups can run
 /// seconds apart.
-pub(super) const ASK_MILLIS: u64 = 10 * 60_000;
+pub(super) const FINDINGS_POLL_MILLIS: u64 = 10 * 60_000;
 /// Maximum number of backups named in a finding's message.
 const POINTS_MAX: usize = 8;
 /// The coordinators hold at most this many backups per finding.
@@ -42,9 +42,9 @@ pub(super) const HELD_MAX: usize = 64;
 
 /// A detected loss of content in a source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Loss {
+struct ContentLoss {
     source: String,
-    part: Part,
+    part: SourcePart,
     /// Sequence number of the last backup that had the content.
     point: u64,
     held: u64,
@@ -58,33 +58,33 @@ struct Loss {
     gone: Vec<Vec<u8>>,
 }
 
-impl Loss {
+impl ContentLoss {
     const fn kind(&self) -> &'static FindingKind {
         match self.part {
-            Part::Whole if self.held == 0 => &source::EMPTY,
-            Part::Whole => &source::EMPTIED,
-            Part::Keys => &source::KEYS_GONE,
-            Part::Top(_) => &source::PART_EMPTIED,
-            Part::Bytes => &source::FILES_EMPTIED,
-            Part::Dropped => &source::DROPPED,
-            Part::Cluster => &source::OTHER_CLUSTER,
+            SourcePart::Whole if self.held == 0 => &source::EMPTY,
+            SourcePart::Whole => &source::EMPTIED,
+            SourcePart::Keys => &source::KEYS_GONE,
+            SourcePart::Top(_) => &source::PART_EMPTIED,
+            SourcePart::Bytes => &source::FILES_EMPTIED,
+            SourcePart::Dropped => &source::DROPPED,
+            SourcePart::Cluster => &source::OTHER_CLUSTER,
         }
     }
 
     /// Returns whether the loss persists in a backup that has `left` of this part.
-    fn stands(&self, left: u64, census: &Census, manifest: &Manifest) -> bool {
+    fn persists(&self, left: u64, census: &SourceCensus, manifest: &Manifest) -> bool {
         let is_back = |path: &Vec<u8>| census::has(manifest, &self.source, path);
         match self.part {
-            Part::Whole if self.held == 0 => left == 0,
-            Part::Whole if !self.gone.is_empty() && !self.gone.iter().any(is_back) => true,
-            Part::Whole | Part::Keys => losses::is_loss(self.held, left, false),
-            Part::Top(_) => losses::is_loss(self.held, left, true),
-            Part::Bytes => losses::is_loss_of_bytes(self.held, left),
-            Part::Cluster => {
+            SourcePart::Whole if self.held == 0 => left == 0,
+            SourcePart::Whole if !self.gone.is_empty() && !self.gone.iter().any(is_back) => true,
+            SourcePart::Whole | SourcePart::Keys => losses::is_loss(self.held, left, false),
+            SourcePart::Top(_) => losses::is_loss(self.held, left, true),
+            SourcePart::Bytes => losses::is_loss_of_bytes(self.held, left),
+            SourcePart::Cluster => {
                 let now = census.clusters.get(&self.source);
                 now.is_some_and(|now| !self.gone.contains(now))
             }
-            Part::Dropped => false,
+            SourcePart::Dropped => false,
         }
     }
 
@@ -96,14 +96,14 @@ impl Loss {
 
 /// State that is persisted across agent restarts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Notes {
+struct EmptiedSourceState {
     version: u32,
-    losses: Vec<Loss>,
+    losses: Vec<ContentLoss>,
     /// Resolved findings that have not been cleared on the coordinators yet.
     over: BTreeSet<(String, String)>,
     /// Approximate item and key counts of each source in the newest backup. An agent that exits
     /// between a commit and saving this state leaves a backup that still has to be compared.
-    newest: Vec<(String, Part, u64)>,
+    newest: Vec<(String, SourcePart, u64)>,
     /// Cluster identity of each source that is a cluster.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     clusters: BTreeMap<String, Vec<u8>>,
@@ -115,15 +115,15 @@ struct Notes {
 
 /// Checks each new backup for emptied sources.
 #[derive(Debug, Default)]
-pub(super) struct Watch {
+pub(super) struct EmptiedSourceDetector {
     path: PathBuf,
-    kinds: Kinds,
-    seen: BTreeMap<(String, Part), Vec<Held>>,
-    census: Census,
+    kinds: SourceKinds,
+    seen: BTreeMap<(String, SourcePart), Vec<ItemCountSample>>,
+    census: SourceCensus,
     /// The most recently checked manifest.
     manifest: Option<BundleId>,
-    notes: Notes,
-    written: Notes,
+    notes: EmptiedSourceState,
+    written: EmptiedSourceState,
     asked_millis: Option<u64>,
     /// Whether the coordinators hold the backups named by open findings, which makes timed holds
     /// unnecessary.
@@ -133,24 +133,24 @@ pub(super) struct Watch {
     before_deletions: BTreeMap<String, (u64, u64)>,
 }
 
-impl Watch {
+impl EmptiedSourceDetector {
     /// Loads the persisted state. If it is unreadable, only the comparison with the previous backup
     /// is lost.
     pub(super) fn load(directory: &Path, sources: &[SourceConfig]) -> Self {
-        let path = crate::notes::place(directory, FILE, VERSION);
+        let path = crate::state_files::versioned_path(directory, FILE, VERSION);
         let read = std::fs::read(&path).ok();
-        let notes = read.and_then(|bytes| serde_json::from_slice::<Notes>(&bytes).ok());
+        let notes = read.and_then(|bytes| serde_json::from_slice::<EmptiedSourceState>(&bytes).ok());
         let notes = notes.filter(|notes| notes.version == VERSION).unwrap_or_default();
-        let notes = Notes { version: VERSION, ..notes };
+        let notes = EmptiedSourceState { version: VERSION, ..notes };
         let mut seen = BTreeMap::new();
         // Older agents that did not count bytes also did not report sources that were always empty.
         let is_told =
-            |of: &str| notes.newest.iter().any(|(s, part, _)| s == of && *part == Part::Bytes);
+            |of: &str| notes.newest.iter().any(|(s, part, _)| s == of && *part == SourcePart::Bytes);
         for (source, part, items) in notes.newest.clone() {
-            if items == 0 && part == Part::Whole && !is_told(&source) {
+            if items == 0 && part == SourcePart::Whole && !is_told(&source) {
                 continue;
             }
-            seen.insert((source, part), vec![Held { point: 0, at_millis: 0, items }]);
+            seen.insert((source, part), vec![ItemCountSample { point: 0, at_millis: 0, items }]);
         }
         let kinds = sources.iter().filter_map(|source| Some((source.name.clone(), source.kind?)));
         Self {
@@ -170,9 +170,9 @@ impl Watch {
 
     /// Seeds a reinstalled agent with the second-newest backup, because its predecessor may not
     /// have reported the losses since then.
-    pub(super) fn recall(&mut self, head: &Head, manifest: &Manifest, now: u64) {
+    pub(super) fn seed(&mut self, head: &BackupHead, manifest: &Manifest, now: u64) {
         if self.is_new() {
-            self.look(head.sequence, head.manifest, manifest, now);
+            self.observe(head.sequence, head.manifest, manifest, now);
         }
     }
 
@@ -183,7 +183,7 @@ impl Watch {
 
     /// Forgets the cluster identities if the key lineage has changed. An open finding stays until a
     /// user clears it.
-    fn know_by(&mut self, lineage: u32) {
+    fn set_lineage(&mut self, lineage: u32) {
         if self.notes.lineage != lineage {
             self.notes.lineage = lineage;
             self.notes.clusters.clear();
@@ -191,7 +191,7 @@ impl Watch {
     }
 
     /// Compares a backup with the preceding ones.
-    pub(super) fn look(&mut self, point: Sequence, id: BundleId, manifest: &Manifest, now: u64) {
+    pub(super) fn observe(&mut self, point: Sequence, id: BundleId, manifest: &Manifest, now: u64) {
         let point = point.get();
         if self.manifest == Some(id) {
             // Same manifest, so this is now the newest backup with that content.
@@ -205,107 +205,107 @@ impl Watch {
             let noted = self.seen.values_mut().flatten();
             noted.for_each(|held| held.point = point.saturating_sub(1));
         }
-        let census = Census::of(manifest, &self.kinds);
-        self.look_where(point, now, &census);
-        let mut lost: Vec<&(String, Part)> = Vec::new();
+        let census = SourceCensus::of(manifest, &self.kinds);
+        self.check_cluster_identity(point, now, &census);
+        let mut lost: Vec<&(String, SourcePart)> = Vec::new();
         for (key, items) in &census.counts {
             let (source, part) = key;
             // An unreachable source has not lost anything.
             if census.failed.contains(source) {
                 continue;
             }
-            if *part == Part::Whole && *items == 0 && !self.seen.contains_key(key) {
+            if *part == SourcePart::Whole && *items == 0 && !self.seen.contains_key(key) {
                 // The source was read only partially, so it may not be empty.
                 if census.partial.contains(source) {
                     continue;
                 }
-                self.lose(key, Held { point, at_millis: now, items: 0 }, 0, Vec::new());
+                self.record_loss(key, ItemCountSample { point, at_millis: now, items: 0 }, 0, Vec::new());
             }
             let gone = match part {
-                Part::Whole => self.census.replaced(source, &census, manifest),
-                Part::Bytes => self.census.gutted(source, manifest),
-                Part::Keys | Part::Top(_) | Part::Dropped | Part::Cluster => Vec::new(),
+                SourcePart::Whole => self.census.replaced(source, &census, manifest),
+                SourcePart::Bytes => self.census.truncated_files(source, manifest),
+                SourcePart::Keys | SourcePart::Top(_) | SourcePart::Dropped | SourcePart::Cluster => Vec::new(),
             };
             let seen = self.seen.entry(key.clone()).or_default();
-            if *part == Part::Keys && self.census.is_reclassified(source, manifest) {
+            if *part == SourcePart::Keys && self.census.is_reclassified(source, manifest) {
                 seen.clear();
             }
-            let now = Held { point, at_millis: now, items: *items };
-            let full = losses::follow(seen, now, |most| match part {
-                Part::Whole => !gone.is_empty() || losses::is_loss(most, *items, false),
-                Part::Keys => losses::is_loss(most, *items, false),
-                Part::Top(_) => losses::is_loss(most, *items, true),
-                Part::Bytes => !gone.is_empty() && losses::is_loss_of_bytes(most, *items),
-                Part::Dropped | Part::Cluster => false,
+            let now = ItemCountSample { point, at_millis: now, items: *items };
+            let full = losses::track_count(seen, now, |most| match part {
+                SourcePart::Whole => !gone.is_empty() || losses::is_loss(most, *items, false),
+                SourcePart::Keys => losses::is_loss(most, *items, false),
+                SourcePart::Top(_) => losses::is_loss(most, *items, true),
+                SourcePart::Bytes => !gone.is_empty() && losses::is_loss_of_bytes(most, *items),
+                SourcePart::Dropped | SourcePart::Cluster => false,
             });
             // The whole source sorts first, and its loss covers its parts. The same goes for a
             // directory.
             let is_said = || lost.iter().any(|(of, lost)| of == source && lost.covers(part));
             if let Some(full) = full.filter(|_| !is_said()) {
                 lost.push(key);
-                self.lose(key, full, *items, gone);
+                self.record_loss(key, full, *items, gone);
             }
         }
         let is_in_config =
-            |source: &str| census.counts.contains_key(&(source.to_owned(), Part::Whole));
+            |source: &str| census.counts.contains_key(&(source.to_owned(), SourcePart::Whole));
         let dropped = self.seen.iter().filter_map(|((source, part), seen)| {
-            let last = *seen.last().filter(|_| *part == Part::Whole && !is_in_config(source))?;
+            let last = *seen.last().filter(|_| *part == SourcePart::Whole && !is_in_config(source))?;
             let mut losses = self.notes.losses.iter();
             let was_emptied = losses.any(|l| l.source == *source && l.part == *part && l.held > 0);
             (last.items > 0 || was_emptied).then(|| (source.clone(), last))
         });
         for (source, last) in dropped.collect::<Vec<_>>() {
-            self.lose(&(source, Part::Dropped), last, 0, Vec::new());
+            self.record_loss(&(source, SourcePart::Dropped), last, 0, Vec::new());
         }
         self.seen
             .retain(|key, _| census.counts.contains_key(key) || census.failed.contains(&key.0));
-        let left = |loss: &Loss| census.counts.get(&(loss.source.clone(), loss.part.clone()));
-        let stands = |loss: &Loss| {
+        let left = |loss: &ContentLoss| census.counts.get(&(loss.source.clone(), loss.part.clone()));
+        let stands = |loss: &ContentLoss| {
             let is_failed = census.failed.contains(&loss.source);
-            let is_dropped = loss.part == Part::Dropped && !is_in_config(&loss.source);
-            let is_elsewhere = loss.part == Part::Cluster && loss.stands(0, &census, manifest);
+            let is_dropped = loss.part == SourcePart::Dropped && !is_in_config(&loss.source);
+            let is_elsewhere = loss.part == SourcePart::Cluster && loss.persists(0, &census, manifest);
             is_failed
                 || is_dropped
                 || is_elsewhere
-                || left(loss).is_some_and(|left| loss.stands(*left, &census, manifest))
+                || left(loss).is_some_and(|left| loss.persists(*left, &census, manifest))
         };
         let over = self.notes.losses.extract_if(.., |loss| !stands(loss));
         let over: Vec<(String, String)> = over.map(|loss| loss.key()).collect();
-        self.end(over);
-        self.note_newest();
+        self.resolve_findings(over);
+        self.update_saved_counts();
         (self.census, self.manifest) = (census, Some(id));
     }
 
     /// Checks that each source is still the same cluster, because switching the kubeconfig context
     /// can point it elsewhere. A different cluster is not compared with the original.
-    fn look_where(&mut self, point: u64, now: u64, census: &Census) {
-        let sources = census.counts.keys().filter(|(_, part)| *part == Part::Whole);
+    fn check_cluster_identity(&mut self, point: u64, now: u64, census: &SourceCensus) {
+        let sources = census.counts.keys().filter(|(_, part)| *part == SourcePart::Whole);
         for (source, _) in sources.filter(|(source, _)| !census.failed.contains(source)) {
             let Some(cluster) = census.clusters.get(source) else { continue };
             let before = self.notes.clusters.insert(source.clone(), cluster.clone());
             let Some(before) = before.filter(|before| before != cluster) else { continue };
-            let whole = (source.clone(), Part::Whole);
+            let whole = (source.clone(), SourcePart::Whole);
             let last = self.seen.get(&whole).and_then(|seen| seen.last().copied());
-            let is_back = |loss: &Loss| {
-                loss.source == *source && loss.part == Part::Cluster && loss.gone.contains(cluster)
+            let is_back = |loss: &ContentLoss| {
+                loss.source == *source && loss.part == SourcePart::Cluster && loss.gone.contains(cluster)
             };
             if !self.notes.losses.iter().any(is_back) {
-                let before_it = Held { point: point.saturating_sub(1), at_millis: now, items: 1 };
+                let before_it = ItemCountSample { point: point.saturating_sub(1), at_millis: now, items: 1 };
                 let left = census.counts.get(&whole).copied().unwrap_or(0);
-                let part = (source.clone(), Part::Cluster);
-                self.lose(&part, last.unwrap_or(before_it), left, vec![before]);
+                let part = (source.clone(), SourcePart::Cluster);
+                self.record_loss(&part, last.unwrap_or(before_it), left, vec![before]);
             }
             self.seen.retain(|(of, _), _| of != source);
         }
     }
 
     /// Updates the persisted counts, skipping small changes to avoid a write.
-    fn note_newest(&mut self) {
-        let kept = self.seen.iter().filter(|((_, part), _)| !matches!(part, Part::Top(_)));
+    fn update_saved_counts(&mut self) {
+        let kept = self.seen.iter().filter(|((_, part), _)| !matches!(part, SourcePart::Top(_)));
         let newest = kept.filter_map(|((source, part), seen)| {
             seen.last().map(|held| (source.clone(), part.clone(), held.items))
         });
-        let newest: Vec<(String, Part, u64)> = newest.collect();
+        let newest: Vec<(String, SourcePart, u64)> = newest.collect();
         let noted = &self.notes.newest;
         let is_close = noted.len() == newest.len()
             && noted.iter().zip(&newest).all(|(old, new)| {
@@ -316,10 +316,10 @@ impl Watch {
         }
     }
 
-    fn lose(
+    fn record_loss(
         &mut self,
-        (source, part): &(String, Part),
-        full: Held,
+        (source, part): &(String, SourcePart),
+        full: ItemCountSample,
         left: u64,
         mut gone: Vec<Vec<u8>>,
     ) {
@@ -328,20 +328,20 @@ impl Watch {
         });
         // If the source was emptied in steps and the first finding was not cleared, keep the
         // earlier backup.
-        let before: Vec<Loss> = before.collect();
-        let is_of_all = |loss: &&Loss| loss.part == *part || loss.part == Part::Whole;
+        let before: Vec<ContentLoss> = before.collect();
+        let is_of_all = |loss: &&ContentLoss| loss.part == *part || loss.part == SourcePart::Whole;
         let before_full = before.iter().filter(is_of_all).find(|loss| loss.held > full.items);
         let (point, held, until_ms) = before_full
             .map_or((full.point, full.items, 0), |loss| (loss.point, loss.held, loss.until_ms));
-        let earlier = self.before_deletions.get(source).filter(|_| *part == Part::Whole);
+        let earlier = self.before_deletions.get(source).filter(|_| *part == SourcePart::Whole);
         let (point, held, until_ms) = match earlier {
             Some(&(earlier, items)) if held > 0 && earlier < point => (earlier, items.max(held), 0),
             _ => (point, held, until_ms),
         };
-        let ended = before.iter().filter(|loss| loss.part != *part).map(Loss::key).collect();
-        let names = gone.iter().map(|path| Part::Top(path.clone()).shown()).collect::<Vec<_>>();
+        let ended = before.iter().filter(|loss| loss.part != *part).map(ContentLoss::key).collect();
+        let names = gone.iter().map(|path| SourcePart::Top(path.clone()).shown()).collect::<Vec<_>>();
         match held {
-            _ if *part == Part::Cluster => {
+            _ if *part == SourcePart::Cluster => {
                 tracing::warn!(source, point, "source now points to a different cluster");
             }
             0 => tracing::warn!(source, point, "source has nothing to back up"),
@@ -366,15 +366,15 @@ impl Watch {
         }
         gone.extend(before.into_iter().filter(|l| l.part == *part).flat_map(|loss| loss.gone));
         let (source, part) = (source.clone(), part.clone());
-        let loss = Loss { source, part, point, held, left, told: false, until_ms, gone };
+        let loss = ContentLoss { source, part, point, held, left, told: false, until_ms, gone };
         self.notes.over.remove(&loss.key());
         self.notes.losses.push(loss);
-        self.end(ended);
+        self.resolve_findings(ended);
     }
 
     /// Marks findings as resolved. A finding that other losses still share is reported again
     /// instead.
-    fn end(&mut self, keys: Vec<(String, String)>) {
+    fn resolve_findings(&mut self, keys: Vec<(String, String)>) {
         for key in keys {
             let mut others = self.notes.losses.iter_mut().filter(|loss| loss.key() == key);
             match others.next() {
@@ -387,10 +387,10 @@ impl Watch {
     }
 
     /// Returns the findings that have not been reported yet.
-    fn untold(&self) -> Vec<v1::Finding> {
+    fn unreported_findings(&self) -> Vec<v1::Finding> {
         let losses = &self.notes.losses;
-        let keys: BTreeSet<_> = losses.iter().filter(|l| !l.told).map(Loss::key).collect();
-        let of = |key: &(String, String)| -> Vec<&Loss> {
+        let keys: BTreeSet<_> = losses.iter().filter(|l| !l.told).map(ContentLoss::key).collect();
+        let of = |key: &(String, String)| -> Vec<&ContentLoss> {
             losses.iter().filter(|loss| loss.key() == *key).collect()
         };
         keys.iter().filter_map(|key| finding(&of(key))).collect()
@@ -398,8 +398,8 @@ impl Watch {
 
     /// Forgets the losses whose findings a user has cleared, which accepts the source's current
     /// content.
-    fn accept(&mut self, standing: &[v1::Finding]) {
-        let stands = |loss: &Loss| {
+    fn forget_cleared(&mut self, standing: &[v1::Finding]) {
+        let stands = |loss: &ContentLoss| {
             let (kind, subject) = loss.key();
             standing.iter().any(|finding| finding.kind == kind && finding.subject == subject)
         };
@@ -419,7 +419,7 @@ impl Watch {
 
 /// Builds the finding for losses that share one. It never names anything inside the source
 /// (invariant K1).
-fn finding(losses: &[&Loss]) -> Option<v1::Finding> {
+fn finding(losses: &[&ContentLoss]) -> Option<v1::Finding> {
     let first = losses.first()?;
     let points: BTreeSet<u64> = losses.iter().map(|loss| loss.point).collect();
     let points: Vec<String> = points.iter().rev().take(POINTS_MAX).map(u64::to_string).collect();
@@ -428,7 +428,7 @@ fn finding(losses: &[&Loss]) -> Option<v1::Finding> {
     // Coordinators parse the backup numbers after "last full point: ", "last point with that: " and
     // "last point of the first one: ". Do not reword these phrases.
     let message = match &first.part {
-        Part::Top(_) => format!(
+        SourcePart::Top(_) => format!(
             "{} now empty; {} had {}; last full point: {points}; see the agent's log for names",
             match losses.len() {
                 1 => "1 directory or namespace is".to_owned(),
@@ -437,32 +437,32 @@ fn finding(losses: &[&Loss]) -> Option<v1::Finding> {
             if losses.len() == 1 { "it" } else { "they" },
             count(held, "item")
         ),
-        Part::Keys => {
+        SourcePart::Keys => {
             format!(
                 "the source had {} and now has {left}; last full point: {points}",
                 count(held, "key")
             )
         }
-        Part::Bytes => format!(
+        SourcePart::Bytes => format!(
             "large files are now almost empty: the source had {held} bytes and now has {left}; \
              last full point: {points}; see the agent's log for names"
         ),
-        Part::Dropped => format!(
+        SourcePart::Dropped => format!(
             "the source was removed from agent.toml; it had {}; last point with that: {points}",
             count(held, "item")
         ),
-        Part::Cluster => {
+        SourcePart::Cluster => {
             format!(
                 "the source now points to a different cluster; last point of the first one: {points}"
             )
         }
-        Part::Whole if held == 0 => format!("the source has been empty since backup {points}"),
-        Part::Whole if left > 0 && !first.gone.is_empty() => format!(
+        SourcePart::Whole if held == 0 => format!("the source has been empty since backup {points}"),
+        SourcePart::Whole if left > 0 && !first.gone.is_empty() => format!(
             "the source lost all of its {} and now has {}; last full point: {points}",
             count(held, "item"),
             count(left, "new item")
         ),
-        Part::Whole => {
+        SourcePart::Whole => {
             format!(
                 "the source had {} and now has {left}; last full point: {points}",
                 count(held, "item")
@@ -476,28 +476,28 @@ fn finding(losses: &[&Loss]) -> Option<v1::Finding> {
 
 impl Engine {
     /// Checks the newest backup for losses, if that backup is known.
-    pub(super) fn look_for_losses(&mut self) {
+    pub(super) fn check_for_losses(&mut self) {
         let now = self.env.clock.now().as_millis();
-        if let Some(Previous { head, current, .. }) = &self.previous {
+        if let Some(PreviousBackup { head, current, .. }) = &self.previous {
             if let Some(session) = &self.session {
-                self.emptied.know_by(session.lineage);
+                self.emptied.set_lineage(session.lineage);
             }
             self.emptied.before_deletions = self.loss.before_deletions();
-            self.emptied.look(head.sequence, head.manifest, current, now);
+            self.emptied.observe(head.sequence, head.manifest, current, now);
         }
     }
 
     /// Reports new and resolved losses, and places holds on the last backups with the content.
     /// Failures are retried with the next backup.
-    pub(super) async fn tell_losses(&mut self) {
-        self.keep_losses().await;
-        if let Err(error) = self.try_tell_losses().await {
+    pub(super) async fn report_losses(&mut self) {
+        self.save_losses().await;
+        if let Err(error) = self.try_report_losses().await {
             tracing::warn!(%error, "cannot report an emptied source");
         }
-        self.keep_losses().await;
+        self.save_losses().await;
     }
 
-    async fn keep_losses(&mut self) {
+    async fn save_losses(&mut self) {
         if self.emptied.notes == self.emptied.written {
             return;
         }
@@ -511,32 +511,32 @@ impl Engine {
         }
     }
 
-    async fn try_tell_losses(&mut self) -> Result<(), ApiError> {
+    async fn try_report_losses(&mut self) -> Result<(), ApiError> {
         let (elapsed, now) = (self.env.clock.elapsed_millis(), self.env.clock.now().as_millis());
         let is_told = self.emptied.notes.losses.iter().any(|loss| loss.told);
-        let is_long_ago = |asked: u64| elapsed.saturating_sub(asked) >= ASK_MILLIS;
+        let is_long_ago = |asked: u64| elapsed.saturating_sub(asked) >= FINDINGS_POLL_MILLIS;
         // Extend a hold only if the finding is known to be open, so that no backup is held forever.
         let mut is_known = false;
         if is_told && self.emptied.asked_millis.is_none_or(is_long_ago) {
             let response = self.open_findings().await?;
             self.emptied.coordinators_hold = response.holds_points;
             if response.answered {
-                self.emptied.accept(&response.standing);
+                self.emptied.forget_cleared(&response.standing);
                 is_known = true;
             }
             self.emptied.asked_millis = Some(elapsed);
         }
         let over = self.emptied.notes.over.iter();
         let over = over.map(|(kind, subject)| findings::clear(kind, subject));
-        let (raise, clear) = (self.emptied.untold(), over.collect::<Vec<_>>());
+        let (raise, clear) = (self.emptied.unreported_findings(), over.collect::<Vec<_>>());
         if !raise.is_empty() || !clear.is_empty() {
-            self.tell(raise, clear).await?;
+            self.send_findings(raise, clear).await?;
             self.emptied.notes.over.clear();
             self.emptied.notes.losses.iter_mut().for_each(|loss| loss.told = true);
         }
         // A namespace that is being deleted is briefly empty, which does not justify a hold.
-        let is_first = |loss: &Loss| loss.until_ms == 0 && !matches!(loss.part, Part::Top(_));
-        let is_due = |loss: &&Loss| {
+        let is_first = |loss: &ContentLoss| loss.until_ms == 0 && !matches!(loss.part, SourcePart::Top(_));
+        let is_due = |loss: &&ContentLoss| {
             let left = loss.until_ms.saturating_sub(now);
             loss.held > 0 && left < HOLD_LEFT_MILLIS && (is_known || is_first(loss))
         };
@@ -570,7 +570,7 @@ impl Engine {
 
     /// Returns the cluster's open findings without their messages, or `None` if the coordinators do
     /// not provide them.
-    pub(crate) async fn standing(&self) -> Result<Option<Vec<v1::Finding>>, ApiError> {
+    pub(crate) async fn list_open_findings(&self) -> Result<Option<Vec<v1::Finding>>, ApiError> {
         let response = self.open_findings().await?;
         Ok(response.answered.then_some(response.standing))
     }

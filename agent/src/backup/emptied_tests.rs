@@ -1,5 +1,5 @@
 use bundle::{
-    BlobId, FileTime, Form, Item, ItemKey, ItemKind, Location, Piece, Proof, ProofState, Totals,
+    BlobId, FileTime, ManifestForm, Item, ItemKey, ItemKind, BlobLocation, Piece, Proof, ProofState, ManifestTotals,
 };
 use proto::v1::Severity;
 
@@ -39,8 +39,8 @@ fn manifest(number: u64, source: &str, paths: &[&str]) -> Manifest {
     Manifest {
         sequence: Sequence::new(number),
         key_bundle: BundleId::ZERO,
-        form: Form::Full,
-        totals: Totals::of(&items),
+        form: ManifestForm::Full,
+        totals: ManifestTotals::of(&items),
         items,
         proofs: vec![Proof { source: source.to_owned(), state: ProofState::Proved }],
         metadata: Default::default(),
@@ -48,25 +48,25 @@ fn manifest(number: u64, source: &str, paths: &[&str]) -> Manifest {
 }
 
 /// Returns a detector whose source `conf` is a Kubernetes source.
-fn watch_of_cluster() -> Watch {
+fn cluster_detector() -> EmptiedSourceDetector {
     let kinds = [("conf".to_owned(), &crate::kubernetes::KIND)].into();
-    Watch { kinds, ..Watch::default() }
+    EmptiedSourceDetector { kinds, ..EmptiedSourceDetector::default() }
 }
 
 fn cluster(number: u8) -> Piece {
-    Piece::Blob { id: BlobId::from_bytes([number; 32]), plain_len: 1, location: Location::Key }
+    Piece::Blob { id: BlobId::from_bytes([number; 32]), plain_len: 1, location: BlobLocation::Key }
 }
 
 #[test]
-fn emptied_is_no_source_whose_content_could_not_be_read() {
-    let mut watch = watch_of_cluster();
+fn emptied_ignores_unreadable_source() {
+    let mut watch = cluster_detector();
     let mut kinds = Vec::new();
     for (number, state) in
         (1..).zip([ProofState::Unproved("1 incomplete".to_owned()), ProofState::Proved])
     {
         let mut point = manifest(number, "shop", &[]);
         point.proofs[0].state = state;
-        watch.look(Sequence::new(number), BundleId::of(&number.to_be_bytes()), &point, number);
+        watch.observe(Sequence::new(number), BundleId::of(&number.to_be_bytes()), &point, number);
         kinds.push(watch.notes.losses.iter().map(|loss| loss.kind().name).collect::<Vec<_>>());
     }
     assert_eq!(kinds, [vec![], vec!["source-empty"]]);
@@ -74,19 +74,19 @@ fn emptied_is_no_source_whose_content_could_not_be_read() {
 
 /// Returns the kind and message of each open finding after backups with these contents, taken a
 /// minute apart.
-fn told(points: &[Vec<&str>]) -> Vec<(String, String)> {
-    let mut watch = watch_of_cluster();
+fn findings_after(points: &[Vec<&str>]) -> Vec<(String, String)> {
+    let mut watch = cluster_detector();
     for (number, paths) in (1..).zip(points) {
         let id = BundleId::of(&[number]);
         let number = u64::from(number);
         let point = manifest(number, "conf", paths);
-        watch.look(Sequence::new(number), id, &point, number * 60_000);
+        watch.observe(Sequence::new(number), id, &point, number * 60_000);
     }
-    watch.untold().into_iter().map(|found| (found.kind, found.message)).collect()
+    watch.unreported_findings().into_iter().map(|found| (found.kind, found.message)).collect()
 }
 
 #[test]
-fn emptied_sources_and_parts_are_told_and_are_over_when_the_content_is_back() {
+fn emptied_finding_is_raised_until_content_returns() {
     const SHOP: [&str; 6] = [
         "core/ConfigMap/shop/a",
         "core/ConfigMap/shop/b",
@@ -136,19 +136,19 @@ fn emptied_sources_and_parts_are_told_and_are_over_when_the_content_is_back() {
             say("the source had 26 items and now has 6; last full point: 1"),
         ),
     ] {
-        let messages: Vec<String> = told(&points).into_iter().map(|(_, message)| message).collect();
+        let messages: Vec<String> = findings_after(&points).into_iter().map(|(_, message)| message).collect();
         assert_eq!(messages, expected, "{points:?}");
     }
 }
 
 #[test]
-fn emptied_is_no_cluster_that_another_takes_the_place_of() {
+fn emptied_is_not_reported_for_replaced_cluster() {
     let (one, two) = ("cluster.json=1", "cluster.json=2");
     let others = (0..20).map(|n| format!("core/ConfigMap/other/{n}")).collect::<Vec<_>>();
     let first: Vec<&str> = others.iter().map(String::as_str).chain([one]).collect();
     let second = vec!["core/ConfigMap/shop/a", two];
     let told =
-        |points: &[Vec<&str>]| told(points).into_iter().map(|(kind, _)| kind).collect::<Vec<_>>();
+        |points: &[Vec<&str>]| findings_after(points).into_iter().map(|(kind, _)| kind).collect::<Vec<_>>();
     const OTHER: &str = "source-other-cluster";
     assert_eq!(told(&[first.clone(), second.clone()]), [OTHER]);
     // The finding stays open while the other cluster is in place, and is resolved when the first
@@ -156,10 +156,10 @@ fn emptied_is_no_cluster_that_another_takes_the_place_of() {
     assert_eq!(told(&[first.clone(), second.clone(), second.clone()]), [OTHER]);
     assert!(told(&[first.clone(), second.clone(), first.clone()]).is_empty());
     // Clearing the finding accepts the new cluster.
-    let mut watch = watch_of_cluster();
-    let look = |watch: &mut Watch, number: u8, paths: &[&str]| {
+    let mut watch = cluster_detector();
+    let look = |watch: &mut EmptiedSourceDetector, number: u8, paths: &[&str]| {
         let point = manifest(u64::from(number), "conf", paths);
-        watch.look(
+        watch.observe(
             Sequence::new(number.into()),
             BundleId::of(&[number]),
             &point,
@@ -168,27 +168,27 @@ fn emptied_is_no_cluster_that_another_takes_the_place_of() {
     };
     look(&mut watch, 1, &first);
     look(&mut watch, 2, &second);
-    let found = watch.untold();
+    let found = watch.unreported_findings();
     assert_eq!(found[0].severity(), Severity::Critical);
     assert!(found[0].message.ends_with("last point of the first one: 1"), "{}", found[0].message);
     watch.notes.losses.iter_mut().for_each(|loss| loss.told = true);
-    watch.accept(&[]);
+    watch.forget_cleared(&[]);
     look(&mut watch, 3, &[&second[..], &["core/ConfigMap/shop/b"]].concat());
-    assert!(watch.untold().is_empty());
+    assert!(watch.unreported_findings().is_empty());
     look(&mut watch, 4, &first);
-    assert_eq!(watch.untold().len(), 1);
+    assert_eq!(watch.unreported_findings().len(), 1);
 
     // After lost keys are recreated, the same cluster has a different identity.
-    let mut watch = watch_of_cluster();
-    watch.know_by(1);
+    let mut watch = cluster_detector();
+    watch.set_lineage(1);
     look(&mut watch, 1, &[two, "core/ConfigMap/shop/a"]);
-    watch.know_by(2);
+    watch.set_lineage(2);
     look(&mut watch, 2, &[one, "core/ConfigMap/shop/a"]);
-    assert!(watch.untold().is_empty());
+    assert!(watch.unreported_findings().is_empty());
 }
 
 #[test]
-fn emptied_is_what_has_nothing_of_its_own_however_little_that_was() {
+fn emptied_is_detected_even_for_small_sources() {
     const EMPTIED: &str = "source-emptied";
     const FILES: &str = "source-files-emptied";
     const PART: &str = "source-part-emptied";
@@ -232,47 +232,47 @@ fn emptied_is_what_has_nothing_of_its_own_however_little_that_was() {
         (vec![mounted.clone(), unmounted, mounted.clone()], vec![]),
         (vec![mounted.clone(), vec!["data/"]], vec![EMPTIED]),
     ] {
-        let kinds: Vec<String> = told(&points).into_iter().map(|(kind, _)| kind).collect();
+        let kinds: Vec<String> = findings_after(&points).into_iter().map(|(kind, _)| kind).collect();
         assert_eq!(kinds, expected, "{points:?}");
     }
-    let [(_, message)] = &told(&[mounted.clone(), emptied])[..] else { panic!("one") };
+    let [(_, message)] = &findings_after(&[mounted.clone(), emptied])[..] else { panic!("one") };
     assert!(message.starts_with("1 directory or namespace is now empty; it had 9 items"));
-    let [(_, message)] = &told(&[vault, vec!["README"]])[..] else { panic!("one") };
+    let [(_, message)] = &findings_after(&[vault, vec!["README"]])[..] else { panic!("one") };
     let expected = "the source lost all of its 4 items and now has 1 new item; last full point: 1";
     assert_eq!(message, expected);
 }
 
 #[test]
-fn emptied_sources_are_seen_by_the_next_agent_and_end_by_a_persons_word() {
+fn emptied_is_detected_after_restart_until_user_clears() {
     let temp = tempfile::tempdir().unwrap();
-    let look = |watch: &mut Watch, number: u8, paths: &[&str]| {
+    let look = |watch: &mut EmptiedSourceDetector, number: u8, paths: &[&str]| {
         let point = manifest(number.into(), "conf", paths);
-        watch.look(Sequence::new(number.into()), BundleId::of(&[number]), &point, 0);
+        watch.observe(Sequence::new(number.into()), BundleId::of(&[number]), &point, 0);
     };
-    let mut watch = Watch::load(temp.path(), &[]);
+    let mut watch = EmptiedSourceDetector::load(temp.path(), &[]);
     look(&mut watch, 1, &["x", "y"]);
     let notes = serde_json::to_vec(&watch.notes).unwrap();
     std::fs::write(temp.path().join(FILE), notes).unwrap();
     // The agent committed the empty backup but exited before saving its state.
-    let mut watch = Watch::load(temp.path(), &[]);
+    let mut watch = EmptiedSourceDetector::load(temp.path(), &[]);
     look(&mut watch, 2, &[]);
-    let found = watch.untold();
+    let found = watch.unreported_findings();
     assert_eq!((found.len(), &*found[0].kind), (1, "source-emptied"));
     watch.notes.losses[0].told = true;
-    watch.accept(&found);
+    watch.forget_cleared(&found);
     assert_eq!(watch.notes.losses.len(), 1, "it stands");
-    watch.accept(&[]);
+    watch.forget_cleared(&[]);
     look(&mut watch, 3, &[]);
-    assert_eq!((watch.notes.losses.len(), watch.untold().len()), (0, 0));
+    assert_eq!((watch.notes.losses.len(), watch.unreported_findings().len()), (0, 0));
 }
 
 #[test]
-fn emptied_is_said_of_a_source_that_the_config_lost_until_it_is_back() {
-    let mut watch = watch_of_cluster();
+fn emptied_reports_dropped_source_until_it_returns() {
+    let mut watch = cluster_detector();
     let mut look = |number: u8, source: &str, paths: &[&str]| {
         let point = manifest(number.into(), source, paths);
-        watch.look(Sequence::new(number.into()), BundleId::of(&[number]), &point, 0);
-        let told = watch.untold().into_iter();
+        watch.observe(Sequence::new(number.into()), BundleId::of(&[number]), &point, 0);
+        let told = watch.unreported_findings().into_iter();
         told.map(|told| (told.kind, told.subject, told.message)).collect::<Vec<_>>()
     };
     let told = |name: &str, held: &str, point: usize| {

@@ -25,30 +25,30 @@ use proto_types::{
 use tokio::sync::oneshot;
 
 use super::decide;
-use super::emptied::Watch;
-use super::findings::{self, RolledBack, Troubles};
-use super::hints::Hints;
-use super::keys::{Blind, Wanted};
+use super::emptied::EmptiedSourceDetector;
+use super::findings::{self, DetectedRollback, SourceIssueCounts};
+use super::version_cache::VersionCache;
+use super::keys::{UndecryptableParent, KeyRotationRequests};
 use super::loss::LossDetector;
 use super::lost_keys::listed_bundles;
-use super::notebook::Notebook;
-use super::previous::{Head, Previous, Shelf};
-use super::run::{Keep, Outcome, Run};
-use super::second_opinion::Opinions;
-use super::tables::Tables;
+use super::ack_journal::AckJournal;
+use super::previous::{BackupHead, PreviousBackup, BundleLoader};
+use super::run::{CacheUpdate, BackupRunOutcome, BackupRun};
+use super::confirmation::ConfirmationTracker;
+use super::config_digests::SourceConfigDigests;
 use super::{BackupError, opening};
 use crate::config::Config;
-use crate::guards::Points;
-use crate::heads::KnownHeads;
-use crate::home::Home;
+use crate::guards::BackupNotifier;
+use crate::pin_store::KnownHeads;
+use crate::home::AgentHome;
 use crate::opened::check_head;
-use crate::point_store::{Offered, PointInfo};
+use crate::point_store::{RecencyClaim, PointInfo};
 use crate::progress::{Phase, Progress, ProgressEvent};
-use crate::sources::{Followers, SeenPoint};
-use crate::waits::Waits;
+use crate::sources::{ChangeWatchers, ObservedPoint};
+use crate::retry_log::RetryLog;
 
 /// Maximum number of immediate follow-up backups when items are renamed during a backup.
-const AGAIN_MAX: usize = 3;
+const FOLLOW_UP_BACKUPS_MAX: usize = 3;
 
 /// Options for one backup.
 #[derive(Debug, Clone, Copy, Default)]
@@ -85,14 +85,14 @@ pub struct EngineStatus {
 }
 
 /// Session parameters that the coordinators returned when they made this agent the active one.
-pub(super) struct Session {
+pub(super) struct AgentSession {
     pub(super) fleet: FleetId,
     pub(super) cluster: ClusterId,
     pub(super) lineage: u32,
     /// The cluster's registered signing key.
     pub(super) signer: SigningPublicKey,
     /// The newest backup, if this agent cannot decrypt it.
-    pub(super) blind: Option<Blind>,
+    pub(super) blind: Option<UndecryptableParent>,
     pub(super) epoch: Epoch,
     /// The fleet's feature level.
     level: AtomicU16,
@@ -100,10 +100,10 @@ pub(super) struct Session {
     pub(super) next_sequence: Sequence,
 }
 
-impl Session {
+impl AgentSession {
     /// Stores the feature level reported by a coordinator. It rises after the last coordinator is
     /// upgraded.
-    pub(super) fn hear_level(&self, level: u32) {
+    pub(super) fn update_level(&self, level: u32) {
         // 0 means that the coordinator did not report a level.
         if let Ok(level @ 1..) = u16::try_from(level) {
             self.level.store(level, Ordering::Relaxed);
@@ -118,7 +118,7 @@ impl Session {
 
 /// The credentials that the agent needs to decrypt its own backups and to prove that it is the
 /// active instance.
-pub(crate) struct Access {
+pub(crate) struct AgentBackupAccess {
     pub(crate) client: Arc<FleetClient>,
     pub(crate) cluster_name: String,
     pub(crate) epoch: Epoch,
@@ -131,51 +131,51 @@ pub(crate) struct Access {
 pub struct Engine {
     pub(super) config: Config,
     pub(super) env: Env,
-    pub(super) home: Arc<Home>,
+    pub(super) home: Arc<AgentHome>,
     pub(super) client: Arc<FleetClient>,
     /// The pinned recovery key: the configured one or a successor.
     pub(super) recovery: RecoveryPublic,
     pub(super) configured_recovery: RecoveryPublic,
-    pub(super) hints: Arc<Hints>,
+    pub(super) hints: Arc<VersionCache>,
     /// Watchers of the sources that report their changes.
-    pub(super) followers: Followers,
+    pub(super) followers: ChangeWatchers,
     /// Notifies subscribers of new backups.
-    points: Arc<Points>,
+    points: Arc<BackupNotifier>,
     /// Kept across errors, because reopening the session would fence off a newer agent.
-    pub(super) session: Option<Session>,
+    pub(super) session: Option<AgentSession>,
     /// Whether `previous` is known to match the coordinators' newest backup. It is `false` while a
     /// backup runs.
     pub(super) synced: bool,
     /// The newest backup that was decrypted or acknowledged. `None` before the first backup, or if
     /// it must be fetched from the coordinators.
-    pub(super) previous: Option<Previous>,
+    pub(super) previous: Option<PreviousBackup>,
     /// Key changes requested by users.
-    pub(super) wanted: Mutex<Wanted>,
+    pub(super) wanted: Mutex<KeyRotationRequests>,
     /// Number of recovery keys that preceded the pinned one.
     pub(super) known_generation: u32,
     /// Whether older key bundles may still be wrapped for a former recovery key.
     pub(super) owes_wraps: bool,
     /// The findings last reported to the coordinators, or `None` if unknown.
-    pub(super) reported: Option<(Troubles, Option<RolledBack>)>,
+    pub(super) reported: Option<(SourceIssueCounts, Option<DetectedRollback>)>,
     /// Unreported findings that a later backup would not detect again.
-    pub(super) untold: Troubles,
+    pub(super) untold: SourceIssueCounts,
     /// Detects emptied sources.
-    pub(super) emptied: Watch,
+    pub(super) emptied: EmptiedSourceDetector,
     pub(super) loss: LossDetector,
     /// The current source settings, and those with which the last backups were made.
-    tables: Tables,
+    tables: SourceConfigDigests,
     /// Records the newest backup that the coordinators acknowledged to this agent.
-    notebook: Notebook,
+    notebook: AckJournal,
     /// Completes when the local cache has been updated with the last backup.
     keeping: Option<oneshot::Receiver<()>>,
-    pub(super) rolled_back: Option<RolledBack>,
+    pub(super) rolled_back: Option<DetectedRollback>,
     /// Confirmations of acknowledged backups by other coordinators.
-    pub(super) opinions: Opinions,
+    pub(super) opinions: ConfirmationTracker,
     runs: u64,
     /// Whether the last backup missed an item that existed throughout it.
     has_missed: bool,
     /// Tracks uploads that the coordinators are not accepting.
-    pub(super) uploads: Waits,
+    pub(super) uploads: RetryLog,
     pub(super) status: EngineStatus,
 }
 
@@ -186,28 +186,28 @@ impl Engine {
     pub fn new(
         config: Config,
         env: Env,
-        home: Home,
+        home: AgentHome,
         client: Arc<FleetClient>,
         recovery: RecoveryPublic,
     ) -> Result<Self, BackupError> {
         let configured_recovery = recovery;
         let recovery = home.pinned_recovery(configured_recovery)?;
-        let hints = Hints::open(&home.hints()).map_err(|error| {
+        let hints = VersionCache::open(&home.version_cache_path()).map_err(|error| {
             ApiError::new(Code::LocalIo, format!("cannot open the agent's cache: {error}"))
         })?;
-        let notebook = Notebook::new(env.clone(), KnownHeads::load(&home.heads())?);
+        let notebook = AckJournal::new(env.clone(), KnownHeads::load(&home.heads())?);
         let mut config = config;
         // Manifests are sorted by source.
         config.sources.sort_by(|a, b| a.name.cmp(&b.name));
         let followers = config
             .sources
             .iter()
-            .filter_map(|source| Some((source.name.clone(), source.settings.follower(&env)?)));
+            .filter_map(|source| Some((source.name.clone(), source.settings.change_watcher(&env)?)));
         let followers = followers.collect();
-        let emptied = Watch::load(&config.state_dir, &config.sources);
+        let emptied = EmptiedSourceDetector::load(&config.state_dir, &config.sources);
         let loss = LossDetector::load(&config.state_dir, !emptied.is_new());
-        let tables = Tables::load(&config.state_dir, &config.sources);
-        let uploads = Waits::new("upload", env.clock.clone());
+        let tables = SourceConfigDigests::load(&config.state_dir, &config.sources);
+        let uploads = RetryLog::new("upload", env.clock.clone());
         Ok(Self {
             uploads,
             points: Arc::default(),
@@ -226,14 +226,14 @@ impl Engine {
             synced: false,
             previous: None,
             reported: None,
-            untold: Troubles::new(),
+            untold: SourceIssueCounts::new(),
             emptied,
             loss,
             tables,
             notebook,
             keeping: None,
             rolled_back: None,
-            opinions: Opinions::default(),
+            opinions: ConfirmationTracker::default(),
             runs: 0,
             has_missed: false,
             status: EngineStatus::default(),
@@ -251,12 +251,12 @@ impl Engine {
     }
 
     /// Returns the watchers of the sources that report their changes.
-    pub(crate) const fn followers(&self) -> &Followers {
+    pub(crate) const fn followers(&self) -> &ChangeWatchers {
         &self.followers
     }
 
     /// Returns the notifier for new backups.
-    pub(crate) const fn points(&self) -> &Arc<Points> {
+    pub(crate) const fn points(&self) -> &Arc<BackupNotifier> {
         &self.points
     }
 
@@ -277,8 +277,8 @@ impl Engine {
 
     /// Returns the credentials for decrypting the agent's own backups, or `None` until there is a
     /// session and a backup.
-    pub(crate) fn access(&self) -> Option<Access> {
-        Some(Access {
+    pub(crate) fn access(&self) -> Option<AgentBackupAccess> {
+        Some(AgentBackupAccess {
             client: self.client.clone(),
             cluster_name: self.config.cluster.clone(),
             epoch: self.session.as_ref()?.epoch,
@@ -289,11 +289,11 @@ impl Engine {
     }
 
     /// Announces the newest backup to subscribers.
-    fn tell_point(&self, committed_ms: u64, is_partial: bool) {
+    fn announce_point(&self, committed_ms: u64, is_partial: bool) {
         if let Some(previous) = &self.previous {
             let (sequence, manifest) = (previous.head.sequence, previous.current.clone());
             let committed = LogTime::from_millis(committed_ms);
-            self.points.add(SeenPoint { sequence, committed, manifest, is_partial });
+            self.points.add(ObservedPoint { sequence, committed, manifest, is_partial });
         }
     }
 
@@ -303,7 +303,7 @@ impl Engine {
     /// Fails if the coordinators are unreachable or refuse, or if their keys differ from the pinned
     /// ones.
     pub async fn ensure_session(&mut self) -> Result<(), BackupError> {
-        self.kept().await;
+        self.wait_for_caching().await;
         if self.synced {
             return Ok(());
         }
@@ -312,20 +312,20 @@ impl Engine {
             Some(_) => self.newest_point().await?,
         };
         self.status.head_sequence = head.as_ref().map_or(0, |head| head.sequence);
-        let opened = self.open_or_begin_anew(head.as_ref()).await;
+        let opened = self.open_or_start_lineage(head.as_ref()).await;
         self.report_key_notices().await;
         self.previous = opened?;
         if let Some(previous) = &self.previous {
-            self.home.store_secret().settle(&previous.keyring)?;
+            self.home.store_secret().promote_if_acknowledged(&previous.keyring)?;
         }
-        self.tell_point(head.as_ref().map_or(0, |head| head.committed_ms), false);
-        self.note_rollback();
+        self.announce_point(head.as_ref().map_or(0, |head| head.committed_ms), false);
+        self.detect_rollback();
         // An agent may have stopped between a commit and its report.
         if let Some(head) = &head {
             self.check_for_loss(head, None).await;
-            self.look_for_losses();
+            self.check_for_losses();
             if self.emptied.has_unreported_loss() {
-                self.tell_losses().await;
+                self.report_losses().await;
             }
         }
         self.synced = true;
@@ -335,16 +335,16 @@ impl Engine {
     /// Detects whether the coordinators have lost or are withholding backups that they acknowledged
     /// to this agent (invariant K3). A rollback needs investigation, but backups continue so that
     /// the cluster stays protected.
-    fn note_rollback(&mut self) {
+    fn detect_rollback(&mut self) {
         let Some(session) = &self.session else { return };
-        let Some(seen) = self.notebook.seen(session.cluster) else { return };
-        let offered = self.previous.as_ref().map(Previous::seen);
+        let Some(seen) = self.notebook.newest_acknowledged(session.cluster) else { return };
+        let offered = self.previous.as_ref().map(PreviousBackup::seen);
         // A backup that cannot be decrypted is unverified, but it does exist.
         let blind = session.blind.as_ref().map(|blind| blind.head.sequence);
         let rolled_back = match offered {
             None if blind.is_some_and(|head| head >= seen.sequence) => false,
             None => true,
-            Some(offered) => check_head(Some(seen), offered, Offered::Newest).is_err(),
+            Some(offered) => check_head(Some(seen), offered, RecencyClaim::Newest).is_err(),
         };
         if rolled_back {
             let offered = offered.map_or(Sequence::new(0), |offered| offered.sequence);
@@ -354,37 +354,37 @@ impl Engine {
                 offered = offered.get(),
                 "the latest backup that the coordinators report is not the one they acknowledged"
             );
-            self.rolled_back = Some(RolledBack { acknowledged: seen.sequence, offered });
+            self.rolled_back = Some(DetectedRollback { acknowledged: seen.sequence, offered });
         }
     }
 
     /// Records an acknowledged backup for later rollback detection.
-    async fn note_head(&mut self) {
+    async fn record_head(&mut self) {
         let (Some(session), Some(previous)) = (&self.session, &self.previous) else { return };
         let (fleet, cluster, seen) = (session.fleet, session.cluster, previous.seen());
-        self.notebook.note(fleet, cluster, &self.config.cluster, seen).await;
+        self.notebook.record(fleet, cluster, &self.config.cluster, seen).await;
     }
 
     /// Shuts down gracefully, flushing deferred writes.
     pub async fn close(&mut self) {
-        self.kept().await;
+        self.wait_for_caching().await;
         self.notebook.close().await;
     }
 
     /// Opens the session and returns the newest backup.
     async fn open_session(&mut self) -> Result<Option<v1::Point>, BackupError> {
-        let response = match self.ask_for_session().await {
+        let response = match self.request_session().await {
             // After many failed writes, coordinators that received none of them treat new writes as
             // stale.
             Err(error) if error.code() == Code::SessionExpired => {
                 self.client.new_session();
-                self.ask_for_session().await?
+                self.request_session().await?
             }
             asked => asked?,
         };
         let session = self.check_session(&response)?;
-        self.note_wanted(response.key_orders, 0);
-        self.client.hear(response.coordinators).await;
+        self.record_key_requests(response.key_orders, 0);
+        self.client.update_members(response.coordinators).await;
         self.owes_wraps = !response.key_bundles_owed.is_empty();
         // Open findings may predate this agent, so report everything again if there are any.
         self.reported = response.without_findings.then(Default::default);
@@ -395,11 +395,11 @@ impl Engine {
         Ok(response.head)
     }
 
-    async fn ask_for_session(&self) -> Result<v1::OpenAgentSessionResponse, ApiError> {
+    async fn request_session(&self) -> Result<v1::OpenAgentSessionResponse, ApiError> {
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(self.client.next_write_id()),
             instance_id: Bytes::copy_from_slice(self.home.instance().as_bytes()),
-            agent: Some(crate::attendance::version()),
+            agent: Some(crate::heartbeat::version()),
         };
         let opening = self.client.call("opening the agent's session", |channel| {
             let request = request.clone();
@@ -437,10 +437,10 @@ impl Engine {
         }
     }
 
-    pub(super) async fn open_previous(&self, point: &v1::Point) -> Result<Previous, BackupError> {
+    pub(super) async fn open_previous(&self, point: &v1::Point) -> Result<PreviousBackup, BackupError> {
         let session = self.session.as_ref().ok_or(BackupError::Lost)?;
         let info = PointInfo::from_wire(session.fleet, point.clone())?;
-        let mut previous = self.shelf(session).open(Head::from_wire(point)?).await?;
+        let mut previous = self.shelf(session).open(BackupHead::from_wire(point)?).await?;
         info.check_manifest(previous.current.sequence, &self.home.signing_key().public())
             .map_err(opening("cannot verify the previous backup"))?;
         let (hints, current) = (self.hints.clone(), previous.current.clone());
@@ -467,7 +467,7 @@ impl Engine {
     fn check_session(
         &mut self,
         response: &v1::OpenAgentSessionResponse,
-    ) -> Result<Session, BackupError> {
+    ) -> Result<AgentSession, BackupError> {
         let cluster = response.cluster.as_ref().ok_or(BackupError::Answer("cluster"))?;
         if cluster.name != self.config.cluster {
             return Err(BackupError::OtherCluster {
@@ -481,7 +481,7 @@ impl Engine {
         if signer == ours {
             if self.home.signing_key_is_new() {
                 // The new key was registered before a crash.
-                self.home.keep_signing_key()?;
+                self.home.promote_signing_key()?;
             }
         } else if !self.home.signing_key_is_new() {
             let (registered, ours) = (signer.fingerprint(), ours.fingerprint());
@@ -497,7 +497,7 @@ impl Engine {
         self.follow_recovery(self.client.fleet(), found, &response.former_recovery_keys)?;
         let fleet = FleetId::from_slice(&response.fleet_id);
         let id = ClusterId::from_slice(&cluster.cluster_id);
-        let session = Session {
+        let session = AgentSession {
             fleet: fleet.map_err(|_| BackupError::Answer("fleet ID"))?,
             cluster: id.map_err(|_| BackupError::Answer("cluster ID"))?,
             lineage: cluster.lineage,
@@ -507,12 +507,12 @@ impl Engine {
             level: AtomicU16::new(Level::OLDEST.get()),
             next_sequence: Sequence::new(cluster.next_sequence.max(1)),
         };
-        session.hear_level(response.level);
+        session.update_level(response.level);
         Ok(session)
     }
 
-    pub(super) fn shelf<'a>(&'a self, session: &Session) -> Shelf<'a> {
-        Shelf {
+    pub(super) fn shelf<'a>(&'a self, session: &AgentSession) -> BundleLoader<'a> {
+        BundleLoader {
             home: &self.home,
             client: &self.client,
             cluster_name: &self.config.cluster,
@@ -529,14 +529,14 @@ impl Engine {
         request: BackupRequest,
         progress: Arc<dyn Progress>,
     ) -> Result<v1::Point, BackupError> {
-        let mut point = self.run_believed(request, progress.clone()).await?;
+        let mut point = self.run_confirmed(request, progress.clone()).await?;
         // An item was renamed during the backup. The next backup finds it under its new name.
-        for _ in 0..AGAIN_MAX {
+        for _ in 0..FOLLOW_UP_BACKUPS_MAX {
             if !std::mem::take(&mut self.has_missed) {
                 break;
             }
             match self
-                .run_believed(
+                .run_confirmed(
                     BackupRequest { full: false, is_sequel: true, ..request },
                     progress.clone(),
                 )
@@ -549,10 +549,10 @@ impl Engine {
             }
         }
         // An acknowledgement can carry key change requests. Apply them immediately.
-        if self.keys_wanted() {
-            self.ask_for_recovery();
+        if self.is_key_change_pending() {
+            self.refresh_recovery_key();
             match self
-                .run_believed(BackupRequest { full: false, is_sequel: true, ..request }, progress)
+                .run_confirmed(BackupRequest { full: false, is_sequel: true, ..request }, progress)
                 .await
             {
                 Ok(with_keys) => point = with_keys,
@@ -562,7 +562,7 @@ impl Engine {
             }
         }
         if self.owes_wraps {
-            self.renew_wraps().await;
+            self.rewrap_keys().await;
         }
         Ok(point)
     }
@@ -580,27 +580,27 @@ impl Engine {
 
     /// Runs one backup. If a second coordinator denies the result, retries once at that
     /// coordinator.
-    async fn run_believed(
+    async fn run_confirmed(
         &mut self,
         request: BackupRequest,
         progress: Arc<dyn Progress>,
     ) -> Result<v1::Point, BackupError> {
         let mut first_at: Option<String> = None;
         loop {
-            let result = self.run_mended(request, progress.clone()).await;
+            let result = self.run_with_retry(request, progress.clone()).await;
             let is_denied = matches!(result, Err(BackupError::Denied { .. }));
             if is_denied {
-                self.doubt_session();
+                self.drop_unconfirmed_session();
             }
             if self.session.is_some() && (is_denied || result.is_ok()) {
-                self.tell_dispute().await;
+                self.report_dispute().await;
             }
             match (&result, &first_at) {
                 (Err(BackupError::Denied { by, .. }), None) => first_at = Some(by.clone()),
                 // Switch back. Otherwise a coordinator that denies a backup and then rejects every
                 // request would capture the agent permanently.
                 (Err(_), Some(first)) if !is_denied => {
-                    self.client.turn_to(first);
+                    self.client.prefer(first);
                     return result;
                 }
                 _ => return result,
@@ -609,7 +609,7 @@ impl Engine {
     }
 
     /// Runs one backup, and retries once after a recoverable error.
-    async fn run_mended(
+    async fn run_with_retry(
         &mut self,
         request: BackupRequest,
         progress: Arc<dyn Progress>,
@@ -671,7 +671,7 @@ impl Engine {
         // Distrust the cached state until an acknowledgement arrives. This also covers cancellation
         // of this future.
         self.synced = false;
-        self.look_for_losses();
+        self.check_for_losses();
         let previous = self.previous.take();
         let session = self.session.as_ref().ok_or(BackupError::Lost)?;
         self.runs += 1;
@@ -679,7 +679,7 @@ impl Engine {
         let is_partial = request.changes_only
             && self.reported.is_some()
             && self.config.sources.iter().any(|source| source.settings.is_costly());
-        let run = Run {
+        let run = BackupRun {
             engine: self,
             session,
             request,
@@ -690,7 +690,7 @@ impl Engine {
         let outcome = match run.run(previous).await {
             Ok(outcome) => outcome,
             Err(error) => {
-                clear(&spool);
+                clear_spool(&spool);
                 if let BackupError::Sources(errors) = &error {
                     self.report(findings::of_errors(errors)).await;
                 }
@@ -698,49 +698,49 @@ impl Engine {
             }
         };
         let items = outcome.point.items;
-        let point = self.take_over(outcome, spool, is_partial).await?;
+        let point = self.finish_backup(outcome, spool, is_partial).await?;
         progress.on(ProgressEvent { items, ..ProgressEvent::begin(Phase::Done) });
         Ok(point)
     }
 
     /// Handles an acknowledged backup: reports findings, and updates the local cache in the
     /// background.
-    async fn take_over(
+    async fn finish_backup(
         &mut self,
-        outcome: Outcome,
+        outcome: BackupRunOutcome,
         spool: PathBuf,
         is_partial: bool,
     ) -> Result<v1::Point, BackupError> {
-        let Outcome { point, previous, troubles, has_missed, read_failures, keep, change } =
+        let BackupRunOutcome { point, previous, troubles, has_missed, read_failures, keep, change } =
             outcome;
         self.has_missed = has_missed;
         self.status.head_sequence = point.sequence;
         self.status.incomplete = findings::incomplete(&troubles);
         self.status.read_failures = read_failures;
-        self.tables.note(&previous.current.proofs, &self.env).await;
+        self.tables.record(&previous.current.proofs, &self.env).await;
         self.previous = Some(previous);
-        self.tell_point(point.committed_ms, is_partial);
+        self.announce_point(point.committed_ms, is_partial);
         if let Some(session) = &mut self.session {
             session.blind = None;
         }
         match keep {
-            Some(keep) => self.keep(keep, spool),
+            Some(keep) => self.start_caching(keep, spool),
             // The common case: there is no spool, or nothing in it is needed.
-            None => clear(&spool),
+            None => clear_spool(&spool),
         }
-        let settled = self.settle_keys().await;
-        self.note_head().await;
+        let settled = self.commit_key_changes().await;
+        self.record_head().await;
         self.report(troubles).await;
         self.check_for_loss(&point, change).await;
-        self.look_for_losses();
-        self.tell_losses().await;
+        self.check_for_losses();
+        self.report_losses().await;
         self.synced = true;
         settled?;
         Ok(point)
     }
 
-    /// Starts caching the uploaded bundles in the background. [`Self::kept`] waits for completion.
-    fn keep(&mut self, keep: Keep, spool: PathBuf) {
+    /// Starts caching the uploaded bundles in the background. [`Self::wait_for_caching`] waits for completion.
+    fn start_caching(&mut self, keep: CacheUpdate, spool: PathBuf) {
         let (env, home) = (self.env.clone(), self.home.clone());
         let (ended, kept) = oneshot::channel();
         self.keeping = Some(kept);
@@ -749,7 +749,7 @@ impl Engine {
                 tracing::warn!(%error, "cannot update the cache; the next backup will download and read more data");
             }
             let clearing = move || {
-                clear(&spool);
+                clear_spool(&spool);
                 // Hold the home directory's lock until now, because another agent's spools could
                 // have the same names.
                 drop(home);
@@ -763,7 +763,7 @@ impl Engine {
     }
 
     /// Waits until the local cache has been updated with the last backup.
-    pub async fn kept(&mut self) {
+    pub async fn wait_for_caching(&mut self) {
         if let Some(kept) = &mut self.keeping {
             // An error means that the task ended without signaling.
             let _ = kept.await;
@@ -774,7 +774,7 @@ impl Engine {
 
 const SPOOL_TRIES: usize = 10;
 
-fn clear(spool: &Path) {
+fn clear_spool(spool: &Path) {
     let mut cleared = std::fs::remove_dir_all(spool);
     for _ in 0..SPOOL_TRIES {
         match &cleared {

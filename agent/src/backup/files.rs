@@ -9,29 +9,29 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bundle::{
-    Form, Identity, KeyNeeds, Keyring, Manifest, Proof, ProofState, RecoveryPublic, Secrets,
-    SourceMetadata, Totals,
+    ManifestForm, BundleIdentity, KeyRequirements, Keyring, Manifest, Proof, ProofState, RecoveryPublic, KeyBundleSecrets,
+    SourceMetadata, ManifestTotals,
 };
 use proto::env::Env;
 use proto::v1;
 use proto_types::{BundleId, BundleKind};
 
-use super::assemble::{Survey, items_of};
-use super::base::Base;
-use super::changes::Changes;
-use super::findings::{self, Troubles};
-use super::previous::{Head, Previous, Shelf, needs_of};
+use super::assemble::{SourceSurvey, items_of};
+use super::base::BaseManifest;
+use super::changes::ItemListChanges;
+use super::findings::{self, SourceIssueCounts};
+use super::previous::{BackupHead, PreviousBackup, BundleLoader, needs_of};
 use super::{BackupError, opening};
 use crate::home::create_private;
 use crate::upload::UploadFile;
 
 /// Returns each source's status, with the reason if it is not complete.
-pub(super) fn proofs(surveys: &[Survey], troubles: &Troubles) -> Vec<Proof> {
+pub(super) fn proofs(surveys: &[SourceSurvey], troubles: &SourceIssueCounts) -> Vec<Proof> {
     surveys
         .iter()
         .map(|survey| Proof {
             source: survey.source.clone(),
-            state: match findings::unproved(troubles, &survey.source) {
+            state: match findings::incomplete_reason(troubles, &survey.source) {
                 Some(reason)
                     if survey.is_failed || findings::has_failed(troubles, &survey.source) =>
                 {
@@ -46,7 +46,7 @@ pub(super) fn proofs(surveys: &[Survey], troubles: &Troubles) -> Vec<Proof> {
 
 /// Returns the metadata of the sources that have any. It is stored with a new manifest, but never
 /// causes one.
-pub(super) fn metadata(surveys: &[Survey]) -> SourceMetadata {
+pub(super) fn metadata(surveys: &[SourceSurvey]) -> SourceMetadata {
     let described = surveys.iter().filter(|survey| !survey.metadata.is_empty());
     described.map(|survey| (survey.source.clone(), survey.metadata.clone())).collect()
 }
@@ -71,30 +71,30 @@ pub(super) fn wire_proofs(proofs: &[Proof]) -> Vec<v1::SourceProof> {
 }
 
 /// A new backup that is encrypted, verified and ready to upload.
-pub(super) struct Made {
-    pub(super) identity: Identity,
-    pub(super) head: Head,
-    pub(super) base: Base,
+pub(super) struct PreparedBackup {
+    pub(super) identity: BundleIdentity,
+    pub(super) head: BackupHead,
+    pub(super) base: BaseManifest,
     /// The manifest without its items, which are in the previous backup and `changes`.
     pub(super) point: Manifest,
-    pub(super) changes: Arc<Changes>,
+    pub(super) changes: Arc<ItemListChanges>,
     pub(super) needs: BTreeSet<BundleId>,
     pub(super) uploads: Vec<UploadFile>,
 }
 
 /// Builds the manifest and key files of a backup.
-pub(super) struct Files<'a> {
+pub(super) struct BackupFileBuilder<'a> {
     pub(super) env: &'a Env,
-    pub(super) shelf: Shelf<'a>,
+    pub(super) shelf: BundleLoader<'a>,
     pub(super) recovery: &'a RecoveryPublic,
     pub(super) keyring: &'a Arc<Keyring>,
-    pub(super) identity: Identity,
+    pub(super) identity: BundleIdentity,
     /// The previous backup, which need not be decryptable.
-    pub(super) parent: Option<&'a Head>,
+    pub(super) parent: Option<&'a BackupHead>,
     pub(super) spool: &'a Path,
 }
 
-struct Keys {
+struct KeyBundleFiles {
     bundle: BundleId,
     wraps: BundleId,
     bundle_bytes: Vec<u8>,
@@ -102,32 +102,32 @@ struct Keys {
     uploads: Vec<UploadFile>,
 }
 
-impl Files<'_> {
+impl BackupFileBuilder<'_> {
     /// Encrypts and verifies all files.
     #[allow(clippy::too_many_arguments)] // each is another part of the point
     pub(super) async fn make(
         &self,
         config: Option<UploadFile>,
-        secrets: Secrets,
-        changes: Changes,
+        secrets: KeyBundleSecrets,
+        changes: ItemListChanges,
         proofs: Vec<Proof>,
         metadata: SourceMetadata,
-        previous: Option<&Previous>,
+        previous: Option<&PreviousBackup>,
         full: bool,
         keys_changed: bool,
-    ) -> Result<Made, BackupError> {
+    ) -> Result<PreparedBackup, BackupError> {
         let mut uploads = Vec::from_iter(config);
         let last = items_of(previous);
         let mut point = Manifest {
             sequence: self.identity.sequence,
             key_bundle: BundleId::ZERO,
-            form: Form::Full,
-            totals: Totals::of(changes.list(last)),
+            form: ManifestForm::Full,
+            totals: ManifestTotals::of(changes.list(last)),
             items: Vec::new(),
             proofs,
             metadata,
         };
-        let mut needs = KeyNeeds::of(changes.list(last));
+        let mut needs = KeyRequirements::of(changes.list(last));
         // The data keys of the manifest itself and of its base are needed too.
         needs.deks.insert(self.keyring.current_dek());
         let base = previous.filter(|_| !full).map(|known| known.base.after(last, &changes));
@@ -160,7 +160,7 @@ impl Files<'_> {
                 self.manifest(predecessor, point.clone(), last, changes.clone()).await?
             }
         };
-        let head = Head {
+        let head = BackupHead {
             sequence: self.identity.sequence,
             manifest: sealed.id(),
             key_bundle: keys.bundle,
@@ -168,22 +168,22 @@ impl Files<'_> {
         };
         let base = base.unwrap_or_else(|| {
             let dek = Some(self.keyring.current_dek());
-            let base = Base::of(sealed.id(), point.sequence, dek, changes.list(last));
-            Base { metadata: point.metadata.clone(), ..base }
+            let base = BaseManifest::of(sealed.id(), point.sequence, dek, changes.list(last));
+            BaseManifest { metadata: point.metadata.clone(), ..base }
         });
         let needs = needs_of(&head, &base, &named);
         uploads.push(sealed);
-        Ok(Made { identity: self.identity, head, base, point, changes, needs, uploads })
+        Ok(PreparedBackup { identity: self.identity, head, base, point, changes, needs, uploads })
     }
 
     /// Reuses the previous backup's key bundle.
-    async fn old_keys(&self, previous: &Previous) -> Result<Keys, BackupError> {
+    async fn old_keys(&self, previous: &PreviousBackup) -> Result<KeyBundleFiles, BackupError> {
         let head = &previous.head;
-        Ok(Keys {
+        Ok(KeyBundleFiles {
             bundle: head.key_bundle,
             wraps: head.wraps,
-            bundle_bytes: self.shelf.sealed(head, head.key_bundle, BundleKind::Key).await?,
-            wraps_bytes: self.shelf.sealed(head, head.wraps, BundleKind::Wraps).await?,
+            bundle_bytes: self.shelf.load_sealed(head, head.key_bundle, BundleKind::Key).await?,
+            wraps_bytes: self.shelf.load_sealed(head, head.wraps, BundleKind::Wraps).await?,
             uploads: Vec::new(),
         })
     }
@@ -192,10 +192,10 @@ impl Files<'_> {
     /// needed.
     async fn new_keys(
         &self,
-        mut secrets: Secrets,
+        mut secrets: KeyBundleSecrets,
         needed: &BTreeSet<bundle::BlobId>,
-        previous: Option<&Previous>,
-    ) -> Result<Keys, BackupError> {
+        previous: Option<&PreviousBackup>,
+    ) -> Result<KeyBundleFiles, BackupError> {
         let missing = needed.iter().any(|id| secrets.get(id).is_none());
         if let Some(previous) = previous.filter(|_| missing) {
             let old = self.old_keys(previous).await?;
@@ -246,7 +246,7 @@ impl Files<'_> {
             file.write_all(bytes).map_err(bundle::SealError::Write)?;
             uploads.push(UploadFile { path, sealed });
         }
-        Ok(Keys { bundle, wraps, bundle_bytes, wraps_bytes, uploads })
+        Ok(KeyBundleFiles { bundle, wraps, bundle_bytes, wraps_bytes, uploads })
     }
 
     /// Encrypts a manifest, with either its own items or the result of applying `changes` to the
@@ -256,7 +256,7 @@ impl Files<'_> {
         predecessor: BundleId,
         manifest: Manifest,
         last: Option<Arc<Manifest>>,
-        changes: Arc<Changes>,
+        changes: Arc<ItemListChanges>,
     ) -> Result<UploadFile, BackupError> {
         let path = self.spool.join("manifest");
         let (keyring, identity) = (self.keyring.clone(), self.identity);

@@ -9,7 +9,7 @@ use proto_types::{FindingEnd, Sequence};
 
 use crate::finding_kinds::{AGENT_DISK_FULL, HEAD_ROLLED_BACK, source};
 use crate::findings::{clear, raise};
-use crate::sources::{Extent, SourceError, Trouble};
+use crate::sources::{IssueScope, SourceError, SourceIssue};
 use crate::stored_text;
 
 /// Maximum number of findings that the coordinators accept in one report.
@@ -19,18 +19,18 @@ const REPORT_MAX: usize = 64;
 const OUT_OF_REACH: &str = "out of reach";
 
 /// Number of occurrences of each issue, per source.
-pub(crate) type Troubles = BTreeMap<(String, Trouble), u64>;
+pub(crate) type SourceIssueCounts = BTreeMap<(String, SourceIssue), u64>;
 
 /// A detected rollback: the coordinators reported a newest backup that is older than, or different
 /// from, the one they acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RolledBack {
+pub(crate) struct DetectedRollback {
     pub(crate) acknowledged: Sequence,
     pub(crate) offered: Sequence,
 }
 
 /// Adds a source's issues to the counts.
-pub(crate) fn count(troubles: &mut Troubles, source: &str, found: &[(Trouble, Vec<u8>)]) {
+pub(crate) fn count(troubles: &mut SourceIssueCounts, source: &str, found: &[(SourceIssue, Vec<u8>)]) {
     for (trouble, _) in found {
         tracing::debug!(
             source,
@@ -42,42 +42,42 @@ pub(crate) fn count(troubles: &mut Troubles, source: &str, found: &[(Trouble, Ve
 }
 
 /// Returns the issues of sources that failed entirely.
-pub(crate) fn of_errors(errors: &[SourceError]) -> Troubles {
+pub(crate) fn of_errors(errors: &[SourceError]) -> SourceIssueCounts {
     let of = |error: &'_ SourceError| {
         let source = error.source_name().to_owned();
-        error.troubles().map(|trouble| ((source.clone(), trouble), 1)).collect::<Vec<_>>()
+        error.issues().map(|trouble| ((source.clone(), trouble), 1)).collect::<Vec<_>>()
     };
     errors.iter().flat_map(of).collect()
 }
 
 /// Formats issues with their paths, one per line, for the list in the agent's directory.
-pub(crate) fn lines(source: &str, found: &[(Trouble, Vec<u8>)]) -> String {
-    let line = |(trouble, path): &(Trouble, Vec<u8>)| {
+pub(crate) fn lines(source: &str, found: &[(SourceIssue, Vec<u8>)]) -> String {
+    let line = |(trouble, path): &(SourceIssue, Vec<u8>)| {
         format!("{source}\t{}\t{}\n", trouble.details().finding.name, path.escape_ascii())
     };
     found.iter().map(line).collect()
 }
 
 /// Returns the reason why a source is incomplete, or `None` if it is complete.
-pub(crate) fn unproved(troubles: &Troubles, source: &str) -> Option<String> {
+pub(crate) fn incomplete_reason(troubles: &SourceIssueCounts, source: &str) -> Option<String> {
     let of = |trouble| troubles.get(&(source.to_owned(), trouble)).copied();
-    if of(Trouble::OUT_OF_REACH).is_some() {
+    if of(SourceIssue::UNREACHABLE).is_some() {
         return Some(format!("{OUT_OF_REACH}: as the last point has it"));
     }
-    let reason = |trouble: Trouble| {
+    let reason = |trouble: SourceIssue| {
         let what = trouble.details().unproved?;
         of(trouble).map(|count| match trouble.extent() {
-            Extent::Items => format!("{count} {what}"),
-            Extent::Source | Extent::Failure => what.to_owned(),
+            IssueScope::Items => format!("{count} {what}"),
+            IssueScope::Source | IssueScope::Failure => what.to_owned(),
         })
     };
-    let reasons: Vec<String> = Trouble::all().filter_map(reason).collect();
+    let reasons: Vec<String> = SourceIssue::all().filter_map(reason).collect();
     (!reasons.is_empty()).then(|| reasons.join(", "))
 }
 
 /// Returns whether the data read from a source is known to be unusable.
-pub(crate) fn has_failed(troubles: &Troubles, source: &str) -> bool {
-    troubles.keys().any(|(of, trouble)| of == source && trouble.extent() == Extent::Failure)
+pub(crate) fn has_failed(troubles: &SourceIssueCounts, source: &str) -> bool {
+    troubles.keys().any(|(of, trouble)| of == source && trouble.extent() == IssueScope::Failure)
 }
 
 /// Returns whether a backup read the source, rather than carrying it over from the previous backup.
@@ -86,24 +86,24 @@ pub(crate) fn was_read(state: &ProofState) -> bool {
 }
 
 /// Summarizes, per source, why a backup is incomplete. Returns an empty string if it is complete.
-pub(crate) fn incomplete(troubles: &Troubles) -> String {
+pub(crate) fn incomplete(troubles: &SourceIssueCounts) -> String {
     let sources: BTreeSet<&str> = troubles.keys().map(|(source, _)| source.as_str()).collect();
     let reason = |source: &str| {
-        Some(format!("{source}: {}", stored_text::reason(&unproved(troubles, source)?)))
+        Some(format!("{source}: {}", stored_text::reason(&incomplete_reason(troubles, source)?)))
     };
     sources.into_iter().filter_map(reason).collect::<Vec<_>>().join("; ")
 }
 
 /// Keeps only the issues that appear while an item is read. The next backup does not reread the
 /// item, so it would miss them.
-pub(crate) fn seen_once(mut troubles: Troubles) -> Troubles {
+pub(crate) fn seen_once(mut troubles: SourceIssueCounts) -> SourceIssueCounts {
     troubles.retain(|(_, trouble), _| trouble.details().finding.end == FindingEnd::ByPerson);
     troubles
 }
 
 /// Splits the findings to raise and clear into batches that the coordinators accept. Returns at
 /// least one batch, which may be empty.
-pub(crate) fn parts(
+pub(crate) fn report_batches(
     raise: Vec<v1::Finding>,
     clear: Vec<v1::Finding>,
 ) -> Vec<(Vec<v1::Finding>, Vec<v1::Finding>)> {
@@ -119,15 +119,15 @@ pub(crate) fn parts(
 
 /// Returns the findings to raise, and all other kinds for these sources as findings to clear.
 pub(crate) fn report(
-    troubles: &Troubles,
-    rolled_back: Option<RolledBack>,
+    troubles: &SourceIssueCounts,
+    rolled_back: Option<DetectedRollback>,
     sources: &[String],
 ) -> (Vec<v1::Finding>, Vec<v1::Finding>) {
     // The agent never clears this finding. A user decides whether the rollback is explained.
     let mut raised: Vec<v1::Finding> = rolled_back.map(head_rolled_back).into_iter().collect();
     let mut cleared = Vec::new();
     for source in sources {
-        for trouble in Trouble::all() {
+        for trouble in SourceIssue::all() {
             match troubles.get(&(source.clone(), trouble)) {
                 Some(count) => {
                     raised.push(raise(trouble.details().finding, source, message(trouble, *count)))
@@ -144,7 +144,7 @@ pub(crate) fn report(
 
 /// Returns the open findings that would never be reevaluated: those of sources removed from the
 /// config, and a full disk, whose report an earlier agent could not record.
-pub(crate) fn of_others(
+pub(crate) fn orphaned_findings(
     standing: Vec<v1::Finding>,
     sources: &[String],
 ) -> impl Iterator<Item = v1::Finding> {
@@ -161,7 +161,7 @@ pub(crate) fn of_others(
     })
 }
 
-fn head_rolled_back(RolledBack { acknowledged, offered }: RolledBack) -> v1::Finding {
+fn head_rolled_back(DetectedRollback { acknowledged, offered }: DetectedRollback) -> v1::Finding {
     let message = format!(
         "the coordinators reported backup {offered} as this cluster's latest after acknowledging \
          backup {acknowledged}: backups were lost or are being withheld"
@@ -169,10 +169,10 @@ fn head_rolled_back(RolledBack { acknowledged, offered }: RolledBack) -> v1::Fin
     raise(&HEAD_ROLLED_BACK, "", message)
 }
 
-fn message(trouble: Trouble, count: u64) -> String {
+fn message(trouble: SourceIssue, count: u64) -> String {
     let [one, several] = trouble.details().words;
     match count {
-        _ if trouble.extent() != Extent::Items => one.to_owned(),
+        _ if trouble.extent() != IssueScope::Items => one.to_owned(),
         1 => format!("1 {one}"),
         count => format!("{count} {several}"),
     }
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn findings_go_in_reports_that_the_fleet_takes() {
+    fn findings_are_batched_within_report_limit() {
         let findings = |count| vec![v1::Finding::default(); count];
         for (raise, clear, expected) in [
             (0, 0, vec![(0, 0)]),
@@ -191,14 +191,14 @@ mod tests {
             (1, 64, vec![(1, 63), (0, 1)]),
             (130, 10, vec![(64, 0), (64, 0), (2, 10)]),
         ] {
-            let parts = parts(findings(raise), findings(clear));
+            let parts = report_batches(findings(raise), findings(clear));
             let lengths: Vec<_> = parts.iter().map(|(r, c)| (r.len(), c.len())).collect();
             assert_eq!(lengths, expected, "{raise} {clear}");
         }
     }
 
     #[test]
-    fn findings_of_sources_that_the_config_has_no_more_are_over() {
+    fn findings_of_removed_sources_are_cleared() {
         let standing = [
             ("source-special-file", "old"),
             ("source-emptied", "old"),
@@ -214,18 +214,18 @@ mod tests {
             ..v1::Finding::default()
         });
         let sources = ["conf".to_owned()];
-        let over = of_others(standing.to_vec(), &sources);
+        let over = orphaned_findings(standing.to_vec(), &sources);
         assert_eq!(over.collect::<Vec<_>>(), standing[..3]);
     }
 
     #[test]
     fn invariant_k1_findings_carry_counts_and_no_paths() {
-        let mut troubles = Troubles::new();
+        let mut troubles = SourceIssueCounts::new();
         let found = [
-            (Trouble::UNREADABLE, b"secret/name".to_vec()),
-            (Trouble::UNREADABLE, b"secret/other".to_vec()),
-            (Trouble::CHANGED_WHILE_READ, b"secret/fifo".to_vec()),
-            (Trouble::PATTERN_UNMATCHED, b"include: secret/name".to_vec()),
+            (SourceIssue::UNREADABLE, b"secret/name".to_vec()),
+            (SourceIssue::UNREADABLE, b"secret/other".to_vec()),
+            (SourceIssue::CHANGED_WHILE_READ, b"secret/fifo".to_vec()),
+            (SourceIssue::PATTERN_UNMATCHED, b"include: secret/name".to_vec()),
         ];
         count(&mut troubles, "conf", &found);
         let sources = ["conf".to_owned(), "keys".to_owned()];
@@ -244,17 +244,17 @@ mod tests {
         assert!(raise[2].message.starts_with("1 pattern that selects"), "{}", raise[2].message);
         assert!(raise.iter().all(|f| !f.message.contains("secret") && !f.remedy.is_empty()));
         // Every kind for both sources, except those raised and the three that only a user clears.
-        assert_eq!(clear.len(), 2 * (Trouble::all().count() - 3) - raise.len());
+        assert_eq!(clear.len(), 2 * (SourceIssue::all().count() - 3) - raise.len());
         assert_eq!(
-            unproved(&troubles, "conf").as_deref(),
+            incomplete_reason(&troubles, "conf").as_deref(),
             Some("2 unreadable, 1 changed while read")
         );
-        assert_eq!(unproved(&troubles, "keys"), None);
+        assert_eq!(incomplete_reason(&troubles, "keys"), None);
         assert!(incomplete(&troubles).starts_with("conf: 2 items could not be read, 1 file "));
-        let harmless = Troubles::from([(("conf".to_owned(), Trouble::PATTERN_UNUSED), 1)]);
+        let harmless = SourceIssueCounts::from([(("conf".to_owned(), SourceIssue::PATTERN_UNUSED), 1)]);
         assert_eq!(incomplete(&harmless), "");
-        let silent = Troubles::from([(("conf".to_owned(), Trouble::OUT_OF_REACH), 1)]);
-        assert_eq!(unproved(&silent, "conf").unwrap(), "out of reach: as the last point has it");
+        let silent = SourceIssueCounts::from([(("conf".to_owned(), SourceIssue::UNREACHABLE), 1)]);
+        assert_eq!(incomplete_reason(&silent, "conf").unwrap(), "out of reach: as the last point has it");
         assert!(incomplete(&silent).starts_with("conf: could not be read"));
     }
 }

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use super::*;
 use crate::progress::NoProgress;
 use crate::sources::directory::DirectoryConfig;
-use crate::sources::{DirectorySource, FixedKey, Listing, Reading, SourceError, list_all};
+use crate::sources::{DirectorySource, FixedKeyDetector, SourceListing, EntryReader, SourceError, list_all};
 
 /// The key that is hard-coded in the vendor's program.
 const FIXED: &[u8] = b"a key that everybody has";
@@ -23,15 +23,15 @@ fn tag(sealed: &[u8]) -> [u8; 8] {
 
 /// Returns `name=ENC(hex)`, where the hex is the value XORed with the vendor's keystream, followed
 /// by its tag.
-fn vendor_seals(name: &str, value: &str) -> String {
+fn vendor_encrypt(name: &str, value: &str) -> String {
     let sealed: Vec<u8> = value.bytes().zip(stream(value.len())).map(|(a, b)| a ^ b).collect();
     format!("{name}=ENC({}{})\n", hex::encode(&sealed), hex::encode(tag(&sealed)))
 }
 
-struct Vendor(DirectorySource);
+struct FixedKeySource(DirectorySource);
 
-impl FixedKey for Vendor {
-    fn is_in(&self, entry: &Entry, piece: &[u8]) -> bool {
+impl FixedKeyDetector for FixedKeySource {
+    fn detects(&self, entry: &Entry, piece: &[u8]) -> bool {
         let text = String::from_utf8_lossy(piece);
         entry.path.ends_with(b".conf")
             && text.lines().any(|line| {
@@ -42,27 +42,27 @@ impl FixedKey for Vendor {
     }
 }
 
-impl Source for Vendor {
+impl Source for FixedKeySource {
     fn name(&self) -> &str {
         self.0.name()
     }
-    fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<Listing, SourceError> {
+    fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<SourceListing, SourceError> {
         self.0.list(found)
     }
-    fn read(&self, entry: &Entry) -> Result<Box<dyn Reading + '_>, ReadError> {
+    fn read(&self, entry: &Entry) -> Result<Box<dyn EntryReader + '_>, ReadError> {
         self.0.read(entry)
     }
-    fn fixed_key(&self) -> Option<&dyn FixedKey> {
+    fn fixed_key(&self) -> Option<&dyn FixedKeyDetector> {
         Some(self)
     }
 }
 
 #[tokio::test]
-async fn fixed_key_values_are_taken_for_secrets_and_reported() {
+async fn fixed_key_values_are_stored_as_secrets_and_reported() {
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path().join("data");
     std::fs::create_dir(&root).unwrap();
-    let sealed = vendor_seals("ldap", "hunter2");
+    let sealed = vendor_encrypt("ldap", "hunter2");
     // A value encrypted with another key, and text that only resembles an encrypted value.
     let other = "ldap=ENC(00112233445566778899aabbccddeeff)\n";
     // A value that spans a piece boundary.
@@ -78,7 +78,7 @@ async fn fixed_key_values_are_taken_for_secrets_and_reported() {
     let none = crate::patterns::Patterns::default;
     let config = DirectoryConfig { path: root, keys: none(), include: none(), exclude: none() };
     let source: Arc<dyn Source> =
-        Arc::new(Vendor(DirectorySource::open("vendor", &config).unwrap()));
+        Arc::new(FixedKeySource(DirectorySource::open("vendor", &config).unwrap()));
     let env = Env::system();
     let (kek, signing) = (Kek::generate(&*env.random), SigningKey::generate(&*env.random));
     let keyring = Arc::new(Keyring::create(0, &kek, &signing, LogTime::ZERO, &*env.random));
@@ -87,7 +87,7 @@ async fn fixed_key_values_are_taken_for_secrets_and_reported() {
         format: BundleFormat::V2,
         env,
         keyring: keyring.clone(),
-        identity: Identity {
+        identity: BundleIdentity {
             fleet: FleetId::ZERO,
             cluster: ClusterId::ZERO,
             lineage: 0,
@@ -103,7 +103,7 @@ async fn fixed_key_values_are_taken_for_secrets_and_reported() {
     };
     let output = tokio::task::spawn_blocking(move || seal(&input, vec![(source, entries)]));
     let output = output.await.unwrap().unwrap();
-    let fixed = |name: &str| (Trouble::FIXED_KEY, name.as_bytes().to_vec());
+    let fixed = |name: &str| (SourceIssue::FIXED_KEY, name.as_bytes().to_vec());
     assert_eq!(output.troubles[0], [fixed("old.conf"), fixed("x.conf")]);
     // Only the affected files are in the key bundle, unmodified and encrypted with the cluster's
     // own keys.

@@ -11,12 +11,12 @@ use proto_types::BundleId;
 
 use super::BackupError;
 use super::engine::Engine;
-use super::previous::{Head, Previous};
-use super::run::Run;
+use super::previous::{BackupHead, PreviousBackup};
+use super::run::BackupRun;
 
 /// The key rotation requests for this cluster that the agent has received.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct KeyRotationRequests {
     pub(super) orders: v1::KeyOrders,
     /// Number of recovery keys that preceded the fleet's current one.
     pub(super) generation: u32,
@@ -27,7 +27,7 @@ pub(super) struct Wanted {
     fulfilled: (u64, u64),
 }
 
-impl Wanted {
+impl KeyRotationRequests {
     /// Returns whether the running backup must rotate the KEK.
     const fn kek(&self) -> bool {
         self.planned.0 > self.orders.kek_done && self.planned.0 > self.fulfilled.0
@@ -37,56 +37,56 @@ impl Wanted {
         self.planned.1 > self.orders.dek_done && self.planned.1 > self.fulfilled.1
     }
     /// Returns whether there are requests that no backup has fulfilled.
-    const fn is_open(&self) -> bool {
+    const fn has_pending(&self) -> bool {
         let kek = self.orders.kek > self.orders.kek_done && self.orders.kek > self.fulfilled.0;
         let dek = self.orders.dek > self.orders.dek_done && self.orders.dek > self.fulfilled.1;
         kek || dek
     }
-    const fn is_told(&self) -> bool {
+    const fn is_reported(&self) -> bool {
         self.fulfilled.0 <= self.orders.kek_done && self.fulfilled.1 <= self.orders.dek_done
     }
 }
 
 /// The newest backup, when its keys are lost. The next backup still succeeds it, but shares nothing
 /// with it.
-pub(super) struct Blind {
-    pub(super) head: Head,
+pub(super) struct UndecryptableParent {
+    pub(super) head: BackupHead,
     pub(super) needs: BTreeSet<BundleId>,
 }
 
 impl Engine {
-    pub(super) fn with_wanted<T>(&self, work: impl FnOnce(&mut Wanted) -> T) -> T {
+    pub(super) fn with_key_requests<T>(&self, work: impl FnOnce(&mut KeyRotationRequests) -> T) -> T {
         work(&mut self.wanted.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Records the key requests from a coordinator's response.
-    pub(super) fn note_wanted(&self, orders: Option<v1::KeyOrders>, generation: u32) {
-        self.with_wanted(|wanted| {
+    pub(super) fn record_key_requests(&self, orders: Option<v1::KeyOrders>, generation: u32) {
+        self.with_key_requests(|wanted| {
             wanted.orders = orders.unwrap_or_default();
             wanted.generation = wanted.generation.max(generation);
         });
     }
 
     /// Returns whether a key change is pending that should not wait for the next backup.
-    pub(super) fn keys_wanted(&self) -> bool {
+    pub(super) fn is_key_change_pending(&self) -> bool {
         // If the cluster key changed during the commit, the backup still needs the previous key.
-        let is_changed = self.home.store_secret().is_as_used().is_ok_and(|same| !same);
+        let is_changed = self.home.store_secret().is_unchanged().is_ok_and(|same| !same);
         is_changed
             || self
-                .with_wanted(|wanted| wanted.is_open() || wanted.generation > self.known_generation)
+                .with_key_requests(|wanted| wanted.has_pending() || wanted.generation > self.known_generation)
     }
 
     /// Drops the session if there is a newer recovery key. The next session response has the key
     /// and its signer.
-    pub(super) fn ask_for_recovery(&mut self) {
-        if self.with_wanted(|wanted| wanted.generation) > self.known_generation {
+    pub(super) fn refresh_recovery_key(&mut self) {
+        if self.with_key_requests(|wanted| wanted.generation) > self.known_generation {
             (self.session, self.synced) = (None, false);
         }
     }
 
     /// Polls the coordinators for key change requests and checks the cluster key. Returns whether a
     /// backup is needed to apply a change, which is always `false` before the first session.
-    pub async fn hear_of_keys(&mut self) -> Result<bool, BackupError> {
+    pub async fn poll_key_requests(&mut self) -> Result<bool, BackupError> {
         let Some(session) = &self.session else { return Ok(false) };
         let cluster = session.cluster;
         let found = self
@@ -100,10 +100,10 @@ impl Engine {
             keys.cluster.as_ref().is_some_and(|row| row.cluster_id == cluster.as_bytes()[..])
         };
         let Some(ours) = found.clusters.iter().find(is_ours) else { return Ok(false) };
-        self.note_wanted(ours.orders, u32::try_from(found.former.len()).unwrap_or(u32::MAX));
-        let wanted = self.keys_wanted();
+        self.record_key_requests(ours.orders, u32::try_from(found.former.len()).unwrap_or(u32::MAX));
+        let wanted = self.is_key_change_pending();
         if wanted {
-            self.ask_for_recovery();
+            self.refresh_recovery_key();
         }
         Ok(wanted)
     }
@@ -112,10 +112,10 @@ impl Engine {
     /// requested new one, which is durable before anything is encrypted with it.
     pub(super) fn prepare_keys(&self) -> Result<(), BackupError> {
         let random = &*self.env.random;
-        if let Some(change) = self.home.look_at_kek(random)? {
+        if let Some(change) = self.home.check_kek(random)? {
             tracing::warn!(?change, "store_secret_changed");
         }
-        let new_kek = self.with_wanted(|wanted| {
+        let new_kek = self.with_key_requests(|wanted| {
             wanted.planned = (wanted.orders.kek, wanted.orders.dek);
             wanted.kek()
         });
@@ -126,12 +126,12 @@ impl Engine {
     }
 
     /// Runs after an acknowledged backup. Installs its KEK and reports the fulfilled requests.
-    pub(super) async fn settle_keys(&mut self) -> Result<(), BackupError> {
+    pub(super) async fn commit_key_changes(&mut self) -> Result<(), BackupError> {
         let Some(previous) = &self.previous else { return Ok(()) };
-        self.home.store_secret().settle(&previous.keyring)?;
-        let done = self.with_wanted(|wanted| {
+        self.home.store_secret().promote_if_acknowledged(&previous.keyring)?;
+        let done = self.with_key_requests(|wanted| {
             wanted.fulfilled = wanted.planned;
-            (!wanted.is_told()).then_some(wanted.fulfilled)
+            (!wanted.is_reported()).then_some(wanted.fulfilled)
         });
         let Some((kek, dek)) = done else { return Ok(()) };
         let request = v1::RecordKeysRequest {
@@ -150,7 +150,7 @@ impl Engine {
         match told {
             Ok(_) => {
                 tracing::info!(kek, dek, "keys_changed");
-                self.with_wanted(|wanted| {
+                self.with_key_requests(|wanted| {
                     wanted.orders.kek_done = wanted.orders.kek_done.max(kek);
                     wanted.orders.dek_done = wanted.orders.dek_done.max(dek);
                 });
@@ -162,9 +162,9 @@ impl Engine {
     }
 }
 
-impl Run<'_> {
+impl BackupRun<'_> {
     /// Returns the newest backup, which is the parent of the next one.
-    pub(super) fn parent<'a>(&'a self, previous: Option<&'a Previous>) -> Option<&'a Head> {
+    pub(super) fn parent<'a>(&'a self, previous: Option<&'a PreviousBackup>) -> Option<&'a BackupHead> {
         let blind = self.session.blind.as_ref();
         previous.map(|previous| &previous.head).or_else(|| blind.map(|blind| &blind.head))
     }
@@ -172,7 +172,7 @@ impl Run<'_> {
     /// Returns the bundles that the newest backup needs.
     pub(super) fn parent_needs<'a>(
         &'a self,
-        previous: Option<&'a Previous>,
+        previous: Option<&'a PreviousBackup>,
     ) -> Option<&'a BTreeSet<BundleId>> {
         let blind = self.session.blind.as_ref();
         previous.map(|previous| &previous.needs).or_else(|| blind.map(|blind| &blind.needs))
@@ -181,7 +181,7 @@ impl Run<'_> {
     /// Enforces invariant B4: the KEK that wraps the keys must be the one currently stored, even if
     /// it was replaced during the backup.
     pub(super) fn require_same_kek(&self) -> Result<(), BackupError> {
-        if self.engine.home.store_secret().is_as_used()? {
+        if self.engine.home.store_secret().is_unchanged()? {
             Ok(())
         } else {
             Err(BackupError::KekChanged)
@@ -189,18 +189,18 @@ impl Run<'_> {
     }
 
     /// Returns whether a new key bundle is needed even if no item changed.
-    pub(super) fn keys_due(&self, previous: &Previous) -> bool {
+    pub(super) fn keys_due(&self, previous: &PreviousBackup) -> bool {
         let sealing = self.engine.home.store_secret().sealing();
         previous.keyring.generation_of(&sealing) != Some(previous.keyring.kek_generation())
             || previous.recovery != self.engine.recovery.fingerprint()
-            || self.engine.with_wanted(|wanted| wanted.dek())
+            || self.engine.with_key_requests(|wanted| wanted.dek())
     }
 
     /// Returns the keyring to encrypt with, and whether it changed and so requires a new key
     /// bundle.
     pub(super) fn keyring(
         &self,
-        previous: Option<&mut Previous>,
+        previous: Option<&mut PreviousBackup>,
     ) -> Result<(Arc<Keyring>, bool), BackupError> {
         let engine = self.engine;
         let random = &*engine.env.random;
@@ -211,7 +211,7 @@ impl Run<'_> {
             let keyring = Keyring::create(lineage, &sealing, &signing, self.started, random);
             return Ok((Arc::new(keyring), true));
         };
-        let ordered = engine.with_wanted(|wanted| wanted.dek());
+        let ordered = engine.with_key_requests(|wanted| wanted.dek());
         let new_dek = ordered || previous.keyring.dek_due(self.started);
         if !new_dek && !self.keys_due(previous) {
             return Ok((previous.keyring.clone(), false));

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bundle::{BlobId, Location, Manifest, Piece};
+use bundle::{BlobId, BlobLocation, Manifest, Piece};
 use proto_types::BundleId;
 
 /// An index into the previous backup's items. There can be very many blobs, so full IDs are looked
@@ -13,25 +13,25 @@ use proto_types::BundleId;
 pub(crate) struct KnownBlobs {
     last: Option<Arc<Manifest>>,
     /// Sorted.
-    places: Vec<Place>,
+    places: Vec<BlobIndexEntry>,
 }
 
 /// A blob ID prefix, an item index and a piece index.
-type Place = (u64, u32, u32);
+type BlobIndexEntry = (u64, u32, u32);
 
 impl KnownBlobs {
     /// Indexes a backup's blobs, except those in the `except` bundles.
     pub(crate) fn of(last: Arc<Manifest>, except: &BTreeSet<BundleId>) -> Self {
         let id_of = |piece: &Piece| match piece {
-            Piece::Blob { id, location: Location::Config { bundle, .. }, .. } => {
+            Piece::Blob { id, location: BlobLocation::Config { bundle, .. }, .. } => {
                 (!except.contains(bundle)).then_some(*id)
             }
-            Piece::Blob { location: Location::Key, .. } | Piece::Hole { .. } => None,
+            Piece::Blob { location: BlobLocation::Key, .. } | Piece::Hole { .. } => None,
         };
-        let mut places: Vec<Place> = Vec::with_capacity(last.items.len());
+        let mut places: Vec<BlobIndexEntry> = Vec::with_capacity(last.items.len());
         for (item, at) in last.items.iter().zip(0..) {
             let pieces = item.content.iter().zip(0..);
-            places.extend(pieces.filter_map(|(p, piece)| Some((beginning(id_of(p)?), at, piece))));
+            places.extend(pieces.filter_map(|(p, piece)| Some((id_prefix(id_of(p)?), at, piece))));
         }
         places.sort_unstable();
         let mut known = Self { last: Some(last), places: Vec::new() };
@@ -49,19 +49,19 @@ impl KnownBlobs {
 
     /// Returns the piece for a blob, if it is known.
     pub(crate) fn get(&self, id: BlobId) -> Option<Piece> {
-        let begin = beginning(id);
+        let begin = id_prefix(id);
         let from = self.places.partition_point(|(at, ..)| *at < begin);
         let like = self.places[from..].iter().take_while(|(at, ..)| *at == begin);
         let found = like.filter(|place| self.id(**place) == Some(id)).last();
         found.and_then(|place| self.piece(*place))
     }
 
-    fn piece(&self, (_, item, piece): Place) -> Option<Piece> {
+    fn piece(&self, (_, item, piece): BlobIndexEntry) -> Option<Piece> {
         let item = self.last.as_ref()?.items.get(item as usize)?;
         item.content.get(piece as usize).copied()
     }
 
-    fn id(&self, place: Place) -> Option<BlobId> {
+    fn id(&self, place: BlobIndexEntry) -> Option<BlobId> {
         match self.piece(place)? {
             Piece::Blob { id, .. } => Some(id),
             Piece::Hole { .. } => None,
@@ -69,14 +69,14 @@ impl KnownBlobs {
     }
 }
 
-fn beginning(id: BlobId) -> u64 {
+fn id_prefix(id: BlobId) -> u64 {
     let bytes = id.as_bytes();
     u64::from_be_bytes(std::array::from_fn(|place| bytes[place]))
 }
 
 #[cfg(test)]
 mod tests {
-    use bundle::{BlobRef, FileTime, Form, Item, ItemKey, ItemKind, Totals};
+    use bundle::{BlobRef, FileTime, ManifestForm, Item, ItemKey, ItemKind, ManifestTotals};
     use proto_types::{DekId, Sequence};
 
     use super::*;
@@ -114,8 +114,8 @@ mod tests {
     }
 
     #[test]
-    fn known_blobs_are_found_where_they_stay() {
-        let secret = Piece::Blob { id: id(5), plain_len: 1, location: Location::Key };
+    fn known_blobs_are_found_in_retained_bundles() {
+        let secret = Piece::Blob { id: id(5), plain_len: 1, location: BlobLocation::Key };
         let items = vec![
             item("a", vec![piece(A, 1, 16), Piece::Hole { len: 4 }, piece(A, 2, 100)]),
             item("b", vec![piece(B, 3, 16), secret]),
@@ -124,8 +124,8 @@ mod tests {
         let last = Arc::new(Manifest {
             sequence: Sequence::new(1),
             key_bundle: A,
-            form: Form::Full,
-            totals: Totals::of(&items),
+            form: ManifestForm::Full,
+            totals: ManifestTotals::of(&items),
             items,
             proofs: vec![],
             metadata: Default::default(),

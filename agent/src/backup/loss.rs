@@ -23,11 +23,11 @@ use serde::{Deserialize, Serialize};
 
 use super::BackupError;
 use super::engine::Engine;
-use super::previous::{Head, Previous};
+use super::previous::{BackupHead, PreviousBackup};
 use crate::sources::loss::{Comparison, Damage, FILE_RULES, HEAD_BYTES, compare};
-use crate::sources::{Kind, SourceConfig};
+use crate::sources::{SourceKind, SourceConfig};
 use diff::Sample;
-use ledger::{SourceLedger, Step};
+use ledger::{SourceLedger, SourceTransition};
 use reader::{BackupReader, list_backups};
 
 pub(super) use diff::ItemDiff;
@@ -46,7 +46,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The content of `losses.json`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct Ledger {
+struct LossLedger {
     version: u32,
     /// The newest backup that is recorded, and its manifest ID.
     sequence: u64,
@@ -60,7 +60,7 @@ struct Ledger {
 #[derive(Debug)]
 pub(super) struct LossDetector {
     path: PathBuf,
-    ledger: Ledger,
+    ledger: LossLedger,
     is_saved: bool,
     /// Whether the state directory is from a release that did not detect mass loss.
     is_upgrade: bool,
@@ -71,12 +71,12 @@ pub(super) struct LossDetector {
 impl LossDetector {
     /// Loads the ledger. `has_run` says whether an agent has made backups from this directory.
     pub(super) fn load(directory: &Path, has_run: bool) -> Self {
-        let path = crate::notes::place(directory, FILE, VERSION);
+        let path = crate::state_files::versioned_path(directory, FILE, VERSION);
         let bytes = std::fs::read(&path).ok();
         let is_upgrade = has_run && bytes.is_none();
-        let ledger = bytes.and_then(|bytes| serde_json::from_slice::<Ledger>(&bytes).ok());
+        let ledger = bytes.and_then(|bytes| serde_json::from_slice::<LossLedger>(&bytes).ok());
         let ledger = ledger.filter(|ledger| ledger.version == VERSION).unwrap_or_default();
-        let ledger = Ledger { version: VERSION, ..ledger };
+        let ledger = LossLedger { version: VERSION, ..ledger };
         Self { path, ledger, is_saved: true, is_upgrade, refreshed_millis: None }
     }
 
@@ -89,11 +89,11 @@ impl LossDetector {
             .collect()
     }
 
-    fn is_at(&self, head: &Head) -> bool {
+    fn is_at(&self, head: &BackupHead) -> bool {
         self.ledger.manifest == head.manifest.to_string()
     }
 
-    fn advance(&mut self, head: &Head) {
+    fn advance(&mut self, head: &BackupHead) {
         self.is_saved &= self.is_at(head);
         self.ledger.sequence = head.sequence.get();
         self.ledger.manifest = head.manifest.to_string();
@@ -106,14 +106,14 @@ impl LossDetector {
 
 /// The difference between a backup that was just committed and its predecessor.
 pub(super) struct CommittedChange {
-    pub(super) before: Head,
+    pub(super) before: BackupHead,
     pub(super) diff: ItemDiff,
 }
 
 /// A backup to record, with its difference from an earlier one.
 struct Transition {
-    before: Head,
-    after: Head,
+    before: BackupHead,
+    after: BackupHead,
     at_ms: u64,
     diff: ItemDiff,
     manifest: Arc<Manifest>,
@@ -164,7 +164,7 @@ impl Engine {
         newest: &v1::Point,
         change: Option<CommittedChange>,
     ) -> Result<(), BackupError> {
-        let Some(Previous { head, current, .. }) = &self.previous else { return Ok(()) };
+        let Some(PreviousBackup { head, current, .. }) = &self.previous else { return Ok(()) };
         let (head, manifest) = (head.clone(), current.clone());
         let is_recorded = self.loss.is_at(&head);
         // A finding that was cleared must not cover new losses.
@@ -202,10 +202,10 @@ impl Engine {
         let is_last = |it: &v1::Point| it.sequence <= recorded || it.committed_ms < window_start;
         let mut listed = list_backups(&self.shelf(session), is_last).await?;
         listed.retain(|it| it.lineage == newest.lineage && it.sequence <= newest.sequence);
-        let open = self.standing().await?.unwrap_or_default();
-        let mut before: Option<(Head, Arc<Manifest>)> = None;
+        let open = self.list_open_findings().await?.unwrap_or_default();
+        let mut before: Option<(BackupHead, Arc<Manifest>)> = None;
         for point in backups_to_replay(listed) {
-            let after = Head::from_wire(&point)?;
+            let after = BackupHead::from_wire(&point)?;
             let manifest = if point.sequence == newest.sequence {
                 Some(newest_manifest.clone())
             } else {
@@ -216,7 +216,7 @@ impl Engine {
                 continue;
             };
             if point.sequence == newest.sequence && !newest.unchanged {
-                self.emptied.recall(&before, &earlier, self.env.clock.now().as_millis());
+                self.emptied.seed(&before, &earlier, self.env.clock.now().as_millis());
             }
             let diff = ItemDiff::between(earlier.items.iter(), &manifest.items);
             drop(earlier);
@@ -229,7 +229,7 @@ impl Engine {
         Ok(())
     }
 
-    async fn read_manifest(&self, head: &Head) -> Result<Option<Arc<Manifest>>, BackupError> {
+    async fn read_manifest(&self, head: &BackupHead) -> Result<Option<Arc<Manifest>>, BackupError> {
         let shelf = self.shelf(self.session.as_ref().ok_or(BackupError::Lost)?);
         let keyring = self.newest_keyring().ok_or(BackupError::Lost)?;
         let manifest = BackupReader::new(&shelf, head.clone(), keyring).manifest().await;
@@ -246,9 +246,9 @@ impl Engine {
         let Transition { before, after, at_ms, diff, manifest } = transition;
         let keyring = self.newest_keyring().ok_or(BackupError::Lost)?;
         let hash_key = *keyring.blob_id(b"strongroom loss detection").as_bytes();
-        let sources: Vec<(String, Option<&'static Kind>)> =
+        let sources: Vec<(String, Option<&'static SourceKind>)> =
             self.checked_sources().map(|source| (source.name.clone(), source.kind)).collect();
-        let rules = |kind: Option<&'static Kind>| kind.map_or(&FILE_RULES, |kind| &kind.loss);
+        let rules = |kind: Option<&'static SourceKind>| kind.map_or(&FILE_RULES, |kind| &kind.loss);
         let mut samples = Vec::new();
         for (source, kind) in &sources {
             samples.extend(diff.samples(source, rules(*kind).comparison, &manifest));
@@ -264,7 +264,7 @@ impl Engine {
         }
         let [before, after] = readers.map(|reader| reader.head().clone());
         for (source, kind) in &sources {
-            self.loss.ledger.sources.entry(source.clone()).or_default().record(&Step {
+            self.loss.ledger.sources.entry(source.clone()).or_default().record(&SourceTransition {
                 source,
                 rules: rules(*kind),
                 identity: kind.and_then(|kind| kind.identity),

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use bundle::{Expect, FormerRecovery, OpenError, RecoveryPublic};
+use bundle::{BundleExpectation, PreviousRecoveryKey, OpenError, RecoveryPublic};
 use bytes::Bytes;
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
@@ -14,10 +14,10 @@ use proto::v1::keys_client::KeysClient;
 use proto_types::{BundleId, BundleKind, Code, FleetId, LineageStatement, SigningPublicKey};
 
 use super::engine::Engine;
-use super::keys::Blind;
-use super::previous::{Head, Previous};
+use super::keys::UndecryptableParent;
+use super::previous::{BackupHead, PreviousBackup};
 use super::{BackupError, opening};
-use crate::key_notices::Notice;
+use crate::key_notices::KeyNotice;
 
 fn is_wrong_kek(error: &BackupError) -> bool {
     matches!(error, BackupError::Open { source, .. } if matches!(**source, OpenError::WrongKek(_)))
@@ -38,10 +38,10 @@ pub(super) fn listed_bundles(point: &v1::Point) -> Result<BTreeSet<BundleId>, Ba
 
 impl Engine {
     /// Decrypts the newest backup, or starts a new lineage after it.
-    pub(super) async fn open_or_begin_anew(
+    pub(super) async fn open_or_start_lineage(
         &mut self,
         head: Option<&v1::Point>,
-    ) -> Result<Option<Previous>, BackupError> {
+    ) -> Result<Option<PreviousBackup>, BackupError> {
         let session = self.session.as_mut().ok_or(BackupError::Lost)?;
         session.blind = None;
         let (lineage, registered) = (session.lineage, session.signer);
@@ -53,7 +53,7 @@ impl Engine {
             return Ok(None);
         };
         if registered != ours {
-            match self.find_signing_key(point, &registered).await {
+            match self.recover_signing_key(point, &registered).await {
                 Ok(()) => {}
                 Err(error) if is_wrong_kek(&error) => self.begin_lineage().await?,
                 Err(error) => return Err(error),
@@ -78,29 +78,29 @@ impl Engine {
         if point.lineage == session.lineage {
             return self.open_previous(point).await.map(Some);
         }
-        let blind = Blind { head: Head::from_wire(point)?, needs: listed_bundles(point)? };
+        let blind = UndecryptableParent { head: BackupHead::from_wire(point)?, needs: listed_bundles(point)? };
         let session = self.session.as_mut().ok_or(BackupError::Lost)?;
         session.blind = Some(blind);
         Ok(None)
     }
 
     /// Recovers the cluster's signing key from its newest key bundle.
-    async fn find_signing_key(
+    async fn recover_signing_key(
         &self,
         point: &v1::Point,
         registered: &SigningPublicKey,
     ) -> Result<(), BackupError> {
         let session = self.session.as_ref().ok_or(BackupError::Lost)?;
         let shelf = self.shelf(session);
-        let head = Head::from_wire(point)?;
-        let expect = Expect::of(session.fleet, session.cluster).signed_by(*registered);
-        let wraps = shelf.sealed(&head, head.wraps, BundleKind::Wraps).await?;
+        let head = BackupHead::from_wire(point)?;
+        let expect = BundleExpectation::of(session.fleet, session.cluster).signed_by(*registered);
+        let wraps = shelf.load_sealed(&head, head.wraps, BundleKind::Wraps).await?;
         let wraps = self
             .home
             .store_secret()
             .open_wraps(&wraps, &expect.with_id(head.wraps))
             .map_err(opening("the wrapped keys of the previous backup"))?;
-        let keys = shelf.sealed(&head, head.key_bundle, BundleKind::Key).await?;
+        let keys = shelf.load_sealed(&head, head.key_bundle, BundleKind::Key).await?;
         let keys =
             bundle::open_key_bundle(&keys, &wraps.content_key, &expect.with_id(head.key_bundle))
                 .map_err(opening("the key bundle of the previous backup"))?;
@@ -112,8 +112,8 @@ impl Engine {
                 ours: found.public().fingerprint(),
             });
         }
-        self.home.add_notice(Notice::SigningKeyFound)?;
-        self.home.keep_found_signing_key(found)?;
+        self.home.add_notice(KeyNotice::SigningKeyFound)?;
+        self.home.install_recovered_signing_key(found)?;
         tracing::warn!("signing_key_found");
         Ok(())
     }
@@ -131,21 +131,21 @@ impl Engine {
             });
             let page = listing.await?;
             if let Some(point) = page.points.iter().find(|point| point.absent_bundles == 0) {
-                break Head::from_wire(point)?;
+                break BackupHead::from_wire(point)?;
             }
             if page.next_page_token.is_empty() {
                 return Ok(true);
             }
             request.page_token = page.next_page_token;
         };
-        let wraps = self.shelf(session).sealed(&head, head.wraps, BundleKind::Wraps).await?;
-        let expect = Expect::of(session.fleet, session.cluster).with_id(head.wraps);
+        let wraps = self.shelf(session).load_sealed(&head, head.wraps, BundleKind::Wraps).await?;
+        let expect = BundleExpectation::of(session.fleet, session.cluster).with_id(head.wraps);
         Ok(self.home.store_secret().open_wraps(&wraps, &expect).is_ok())
     }
 
     /// Begins a new lineage after a loss of keys, and raises a finding for it.
     async fn begin_lineage(&mut self) -> Result<(), BackupError> {
-        self.home.add_notice(Notice::LineageBegun)?;
+        self.home.add_notice(KeyNotice::LineageBegun)?;
         self.register_lineage().await
     }
 
@@ -174,7 +174,7 @@ impl Engine {
             })
             .await?;
         if self.home.signing_key_is_new() {
-            self.home.keep_signing_key()?;
+            self.home.promote_signing_key()?;
         }
         tracing::warn!(
             lineage = response.lineage,
@@ -208,7 +208,7 @@ impl Engine {
         let steps = former
             .iter()
             .map(|row| {
-                Ok(FormerRecovery {
+                Ok(PreviousRecoveryKey {
                     key: RecoveryPublic { hpke: half(&row.hpke)?, signing: half(&row.signing)? },
                     signature: row.signature[..].try_into().map_err(|_| other())?,
                 })
@@ -217,7 +217,7 @@ impl Engine {
         if !self.recovery.leads_to(fleet, &steps, &found) {
             return Err(other());
         }
-        self.home.keep_recovery(&self.configured_recovery, &found)?;
+        self.home.save_recovery_successor(&self.configured_recovery, &found)?;
         tracing::warn!(
             before = %self.recovery.fingerprint(),
             now = %found.fingerprint(),

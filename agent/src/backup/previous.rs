@@ -6,29 +6,29 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bundle::{Expect, Keyring, Manifest, OpenedManifest};
+use bundle::{BundleExpectation, Keyring, Manifest, OpenedManifest};
 use proto::fleet_client::FleetClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleId, BundleKind, ClusterId, FleetId, KeyFingerprint, Sequence};
 use tokio::sync::oneshot;
 
-use super::base::Base;
+use super::base::BaseManifest;
 use super::{BackupError, opening};
-use crate::heads::SeenHead;
-use crate::home::Home;
+use crate::pin_store::SeenHead;
+use crate::home::AgentHome;
 use crate::point_store::{FleetPointStore, PointSelector, PointStore, read_small};
-use crate::sources::Version;
+use crate::sources::EntryVersion;
 
 /// Identifies the newest acknowledged backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct BackupHead {
     pub(crate) sequence: Sequence,
     pub(crate) manifest: BundleId,
     pub(crate) key_bundle: BundleId,
     pub(crate) wraps: BundleId,
 }
 
-impl Head {
+impl BackupHead {
     pub(crate) fn from_wire(point: &v1::Point) -> Result<Self, BackupError> {
         let id =
             |bytes: &[u8], what| BundleId::from_slice(bytes).map_err(|_| BackupError::Answer(what));
@@ -42,17 +42,17 @@ impl Head {
 }
 
 /// The newest backup, decrypted.
-pub(crate) struct Previous {
-    pub(crate) head: Head,
+pub(crate) struct PreviousBackup {
+    pub(crate) head: BackupHead,
     pub(crate) keyring: Arc<Keyring>,
     /// The recovery key for which its keys are wrapped.
     pub(crate) recovery: KeyFingerprint,
-    pub(crate) base: Base,
+    pub(crate) base: BaseManifest,
     /// All items of the backup. This is the only long-lived reference, because the next backup's
     /// list is built from it in place.
     pub(crate) current: Arc<Manifest>,
     /// The cached version of each item in `current`, if known.
-    pub(crate) hints: Vec<Option<Version>>,
+    pub(crate) hints: Vec<Option<EntryVersion>>,
     /// Every bundle that the backup needs.
     pub(crate) needs: BTreeSet<BundleId>,
     /// Whether the coordinators lack some of those bundles, because they were restored from a
@@ -61,25 +61,25 @@ pub(crate) struct Previous {
 }
 
 /// Loads the encrypted bundles of the newest backup.
-pub(crate) struct Shelf<'a> {
-    pub(crate) home: &'a Home,
+pub(crate) struct BundleLoader<'a> {
+    pub(crate) home: &'a AgentHome,
     pub(crate) client: &'a Arc<FleetClient>,
     pub(crate) cluster_name: &'a str,
     pub(crate) fleet: FleetId,
     pub(crate) cluster: ClusterId,
 }
 
-impl Shelf<'_> {
+impl BundleLoader<'_> {
     /// Returns the fleet, cluster and signer that every bundle of this cluster must match.
-    pub(crate) fn expect(&self) -> Expect {
-        Expect::of(self.fleet, self.cluster).signed_by(self.home.signing_key().public())
+    pub(crate) fn expect(&self) -> BundleExpectation {
+        BundleExpectation::of(self.fleet, self.cluster).signed_by(self.home.signing_key().public())
     }
 
     /// Returns an encrypted bundle of `head`: the cached copy if it is intact, otherwise the
     /// coordinators' copy.
-    pub(crate) async fn sealed(
+    pub(crate) async fn load_sealed(
         &self,
-        head: &Head,
+        head: &BackupHead,
         id: BundleId,
         kind: BundleKind,
     ) -> Result<Vec<u8>, BackupError> {
@@ -123,16 +123,16 @@ impl Shelf<'_> {
     }
 
     /// Decrypts the newest backup.
-    pub(crate) async fn open(&self, head: Head) -> Result<Previous, BackupError> {
+    pub(crate) async fn open(&self, head: BackupHead) -> Result<PreviousBackup, BackupError> {
         let expect = self.expect();
-        let wraps = self.sealed(&head, head.wraps, BundleKind::Wraps).await?;
+        let wraps = self.load_sealed(&head, head.wraps, BundleKind::Wraps).await?;
         let wraps = self
             .home
             .store_secret()
             .open_wraps(&wraps, &expect.with_id(head.wraps))
             .map_err(opening("the wrapped keys of the previous backup"))?;
         let recovery = wraps.names.recovery_key;
-        let keys = self.sealed(&head, head.key_bundle, BundleKind::Key).await?;
+        let keys = self.load_sealed(&head, head.key_bundle, BundleKind::Key).await?;
         let keys =
             bundle::open_key_bundle(&keys, &wraps.content_key, &expect.with_id(head.key_bundle))
                 .map_err(opening("the key bundle of the previous backup"))?;
@@ -148,22 +148,22 @@ impl Shelf<'_> {
         };
         let needs = needs_of(&head, &base, &named);
         let (current, hints, is_absent) = (Arc::new(current), vec![], false);
-        Ok(Previous { head, keyring, recovery, base, current, hints, needs, is_absent })
+        Ok(PreviousBackup { head, keyring, recovery, base, current, hints, needs, is_absent })
     }
 
     async fn manifest(
         &self,
-        head: &Head,
+        head: &BackupHead,
         id: BundleId,
         keyring: &Keyring,
     ) -> Result<OpenedManifest, BackupError> {
-        let bytes = self.sealed(head, id, BundleKind::Manifest).await?;
+        let bytes = self.load_sealed(head, id, BundleKind::Manifest).await?;
         bundle::open_manifest(&bytes, keyring, &self.expect().with_id(id))
             .map_err(opening("the manifest of the previous backup"))
     }
 }
 
-impl Previous {
+impl PreviousBackup {
     /// Returns the record of this backup that is kept for rollback detection.
     pub(crate) fn seen(&self) -> SeenHead {
         SeenHead {
@@ -175,7 +175,7 @@ impl Previous {
     }
 
     /// Returns the index of a source's item in `current`.
-    pub(crate) fn place_of(&self, source: &str, path: &[u8]) -> Option<usize> {
+    pub(crate) fn index_of(&self, source: &str, path: &[u8]) -> Option<usize> {
         let of = |item: &bundle::Item| {
             (item.key.source.as_str(), item.key.path.as_slice()).cmp(&(source, path))
         };
@@ -190,17 +190,17 @@ impl Previous {
     }
 }
 
-fn of_file(id: BundleId, opened: &OpenedManifest) -> Base {
+fn of_file(id: BundleId, opened: &OpenedManifest) -> BaseManifest {
     let dek = opened.file.header.header().dek_ids.first().copied();
-    let base = Base::of(id, opened.manifest.sequence, dek, opened.manifest.items.iter());
-    Base { metadata: opened.manifest.metadata.clone(), ..base }
+    let base = BaseManifest::of(id, opened.manifest.sequence, dek, opened.manifest.items.iter());
+    BaseManifest { metadata: opened.manifest.metadata.clone(), ..base }
 }
 
 /// Returns every bundle that a backup needs: its own three files, its base manifest, and the config
 /// bundles of both manifests.
 pub(crate) fn needs_of(
-    head: &Head,
-    base: &Base,
+    head: &BackupHead,
+    base: &BaseManifest,
     delta_bundles: &BTreeSet<BundleId>,
 ) -> BTreeSet<BundleId> {
     let mut needs = &base.bundles | delta_bundles;

@@ -7,11 +7,11 @@ use proto::v1::backup_client::BackupClient;
 use proto_types::Epoch;
 
 use super::engine::Engine;
-use super::findings::{self, Troubles};
+use super::findings::{self, SourceIssueCounts};
 
 impl Engine {
     /// Raises and clears findings if they differ from the last report.
-    pub(super) async fn report(&mut self, mut troubles: Troubles) {
+    pub(super) async fn report(&mut self, mut troubles: SourceIssueCounts) {
         for (trouble, count) in std::mem::take(&mut self.untold) {
             troubles.entry(trouble).or_insert(count);
         }
@@ -27,12 +27,12 @@ impl Engine {
         // were removed from the config.
         let asked = match self.reported.take() {
             Some(_) => Ok(None),
-            None => self.standing().await,
+            None => self.list_open_findings().await,
         };
         let told = match asked {
             Ok(standing) => {
-                clear.extend(findings::of_others(standing.unwrap_or_default(), &sources));
-                self.tell(raise, clear).await
+                clear.extend(findings::orphaned_findings(standing.unwrap_or_default(), &sources));
+                self.send_findings(raise, clear).await
             }
             Err(error) => Err(error),
         };
@@ -57,7 +57,7 @@ impl Engine {
         if raise.is_empty() {
             return;
         }
-        match self.tell(raise, Vec::new()).await {
+        match self.send_findings(raise, Vec::new()).await {
             Ok(()) => self.home.clear_notices(),
             Err(error) => {
                 tracing::warn!(%error, "cannot report a key change; retrying with the next backup")
@@ -66,24 +66,24 @@ impl Engine {
     }
 
     /// Raises and clears findings as the active agent.
-    pub(crate) async fn tell(
+    pub(crate) async fn send_findings(
         &self,
         raise: Vec<v1::Finding>,
         clear: Vec<v1::Finding>,
     ) -> Result<(), ApiError> {
-        tell(&self.client, Epoch::new(self.status.epoch), raise, clear).await
+        send_findings(&self.client, Epoch::new(self.status.epoch), raise, clear).await
     }
 }
 
 /// Raises and clears findings as the agent of `epoch`. With no findings, this only checks that the
 /// agent is still the active one (invariant E1).
-pub(crate) async fn tell(
+pub(crate) async fn send_findings(
     client: &FleetClient,
     epoch: Epoch,
     raise: Vec<v1::Finding>,
     clear: Vec<v1::Finding>,
 ) -> Result<(), ApiError> {
-    for (raise, clear) in findings::parts(raise, clear) {
+    for (raise, clear) in findings::report_batches(raise, clear) {
         let write_id = Some(client.next_write_id());
         let epoch = epoch.get();
         let request = v1::ReportFindingsRequest { write_id, epoch, raise, clear, ask: false };

@@ -5,33 +5,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bundle::Identity;
+use bundle::BundleIdentity;
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto_types::{BundleId, LogTime, Sequence};
 use tokio_util::sync::CancellationToken;
 
 use super::BackupError;
-use super::assemble::{self, Survey};
-use super::changes::Changes;
-use super::decide::{self, FullReason, Shape};
-use super::engine::{BackupRequest, Engine, Session};
-use super::files::{self, Files};
-use super::findings::{self, Troubles};
+use super::assemble::{self, SourceSurvey};
+use super::changes::ItemListChanges;
+use super::decide::{self, FullReason, DeltaStats};
+use super::engine::{BackupRequest, Engine, AgentSession};
+use super::files::{self, BackupFileBuilder};
+use super::findings::{self, SourceIssueCounts};
 use super::known_blobs::KnownBlobs;
 use super::loss::CommittedChange;
-use super::previous::Previous;
-use super::seal::{self, SealInput, ToRead};
+use super::previous::PreviousBackup;
+use super::seal::{self, SealInput, SourceReadList};
 use crate::progress::{Phase, Progress, ProgressEvent};
 use crate::sources::{
-    HeldSource, Opening, Source, SourceConfig, SourceError, Trouble, Troubles as Paths,
+    MemorySource, SourceOpenContext, Source, SourceConfig, SourceError, SourceIssue, SourceIssues as Paths,
 };
 use crate::upload::UploadFile;
 
 /// One backup run.
-pub(super) struct Run<'a> {
+pub(super) struct BackupRun<'a> {
     pub(super) engine: &'a Engine,
-    pub(super) session: &'a Session,
+    pub(super) session: &'a AgentSession,
     pub(super) request: BackupRequest,
     pub(super) progress: Arc<dyn Progress>,
     pub(super) spool: PathBuf,
@@ -40,46 +40,46 @@ pub(super) struct Run<'a> {
 
 /// A source, its comparison with the previous backup and its listing issues, or the reason why it
 /// cannot be read.
-type Surveyed = Result<(Arc<dyn Source>, Survey, Paths), SourceError>;
+type SurveyResult = Result<(Arc<dyn Source>, SourceSurvey, Paths), SourceError>;
 
 /// Closes the sources however the backup ends, including cancellation during a read.
-struct Closer(Vec<Arc<dyn Source>>);
+struct SourceCloseGuard(Vec<Arc<dyn Source>>);
 
-impl Drop for Closer {
+impl Drop for SourceCloseGuard {
     fn drop(&mut self) {
         self.0.iter().for_each(|source| source.close());
     }
 }
 
 /// The result of a successful backup run.
-pub(super) struct Outcome {
+pub(super) struct BackupRunOutcome {
     /// The acknowledged backup.
     pub(super) point: v1::Point,
     /// The decrypted state of that backup, which the next run builds on.
-    pub(super) previous: Previous,
+    pub(super) previous: PreviousBackup,
     /// Issues that occurred.
-    pub(super) troubles: Troubles,
+    pub(super) troubles: SourceIssueCounts,
     /// Whether the backup missed an item that existed throughout the run.
     pub(super) has_missed: bool,
     /// Why sources could not be read, for local output only (invariant K1).
     pub(super) read_failures: Vec<String>,
     /// The pending cache update, or `None` if the local cache is current.
-    pub(super) keep: Option<Keep>,
+    pub(super) keep: Option<CacheUpdate>,
     /// `None` for an unchanged backup, and for one without a readable predecessor.
     pub(super) change: Option<CommittedChange>,
 }
 
 /// Caches the encrypted files and item versions locally. Without them, the next backup downloads
 /// and reads more. Blocking, and must run before the spool is deleted.
-pub(super) type Keep = Box<dyn FnOnce() + Send>;
+pub(super) type CacheUpdate = Box<dyn FnOnce() + Send>;
 
-impl Run<'_> {
+impl BackupRun<'_> {
     /// Counts issues for the findings, and lists their paths in a local file.
-    fn note(
+    fn record_issues(
         &self,
-        troubles: &mut Troubles,
+        troubles: &mut SourceIssueCounts,
         source: &str,
-        found: &[(Trouble, Vec<u8>)],
+        found: &[(SourceIssue, Vec<u8>)],
     ) -> Result<(), BackupError> {
         if found.is_empty() {
             return Ok(());
@@ -88,7 +88,7 @@ impl Run<'_> {
         let home = &self.engine.home;
         home.add_skipped(&findings::lines(source, found))?;
         let (patterns, items): (Vec<_>, Vec<_>) =
-            found.iter().partition(|(trouble, _)| trouble.is_of_config());
+            found.iter().partition(|(trouble, _)| trouble.is_config_issue());
         if !items.is_empty() {
             tracing::warn!(
                 source,
@@ -99,18 +99,18 @@ impl Run<'_> {
         }
         // Change-triggered backups can run seconds apart, so they do not repeat this warning.
         for (_, pattern) in patterns.into_iter().filter(|_| !self.request.changes_only) {
-            let pattern = crate::shown::plain(&String::from_utf8_lossy(pattern));
+            let pattern = crate::escape::plain(&String::from_utf8_lossy(pattern));
             tracing::warn!(source, pattern, "a pattern in the config matches nothing");
         }
         Ok(())
     }
 
     /// Adds the reasons why sources could not be read to `skipped.txt`, and returns them for `backup now`.
-    fn note_read_failures(&self, sources: &[Arc<dyn Source>]) -> Result<Vec<String>, BackupError> {
+    fn record_read_failures(&self, sources: &[Arc<dyn Source>]) -> Result<Vec<String>, BackupError> {
         let mut failures = Vec::new();
         for source in sources {
             let Some(reason) = source.read_failure() else { continue };
-            let (name, kind) = (source.name(), Trouble::INCOMPLETE.details().finding.name);
+            let (name, kind) = (source.name(), SourceIssue::INCOMPLETE.details().finding.name);
             self.engine.home.add_skipped(&format!("{name}\t{kind}\t{reason}\n"))?;
             failures.push(format!("{name}: {reason}"));
         }
@@ -118,31 +118,31 @@ impl Run<'_> {
     }
 
     /// Runs the backup from listing to acknowledgement.
-    pub(super) async fn run(&self, previous: Option<Previous>) -> Result<Outcome, BackupError> {
+    pub(super) async fn run(&self, previous: Option<PreviousBackup>) -> Result<BackupRunOutcome, BackupError> {
         self.progress.on(ProgressEvent::begin(Phase::Scanning));
         self.engine.home.clear_skipped()?;
-        let (mut troubles, mut surveys) = (Troubles::new(), Vec::new());
+        let (mut troubles, mut surveys) = (SourceIssueCounts::new(), Vec::new());
         let (mut sources, mut errors) = (Vec::new(), Vec::new());
         let previous = previous.map(Arc::new);
         for surveyed in self.survey(previous.clone()).await? {
             match surveyed {
                 Ok((source, survey, found)) => {
-                    self.note(&mut troubles, source.name(), &found)?;
+                    self.record_issues(&mut troubles, source.name(), &found)?;
                     if survey.is_as_last {
-                        self.recall(&mut troubles, &survey.source);
+                        self.carry_over_issues(&mut troubles, &survey.source);
                     }
                     surveys.push(survey);
                     sources.push(source);
                 }
                 Err(error) => {
                     surveys.push(self.carry_over(&error, &mut troubles, previous.as_deref())?);
-                    let nothing = HeldSource::new(error.source_name(), BTreeMap::new());
+                    let nothing = MemorySource::new(error.source_name(), BTreeMap::new());
                     sources.push(Arc::new(nothing) as Arc<dyn Source>);
                     errors.push(error);
                 }
             }
         }
-        let _closer = Closer(sources.clone());
+        let _closer = SourceCloseGuard(sources.clone());
         let previous = previous.map(|p| Arc::into_inner(p).ok_or(BackupError::Lost)).transpose()?;
         if errors.len() == sources.len() {
             return Err(BackupError::Sources(errors));
@@ -154,15 +154,15 @@ impl Run<'_> {
             && files::proofs(&surveys, &troubles) == known.current.proofs
         {
             let point = self.commit_unchanged(known).await?;
-            return self.acknowledge_unchanged(previous, Changes::default(), point, troubles);
+            return self.acknowledge_unchanged(previous, ItemListChanges::default(), point, troubles);
         }
         // Boxed, because most backups do not get here and every enclosing future would grow by its
         // size.
-        Box::pin(self.changed(sources, surveys, troubles, previous)).await
+        Box::pin(self.back_up_changes(sources, surveys, troubles, previous)).await
     }
 
     /// Copies the previously reported issues of a source that is carried over.
-    fn recall(&self, troubles: &mut Troubles, source: &str) {
+    fn carry_over_issues(&self, troubles: &mut SourceIssueCounts, source: &str) {
         let told = self.engine.reported.iter().flat_map(|(told, _)| told);
         let of_source = told.filter(|((of, _), _)| of == source);
         troubles.extend(of_source.map(|(trouble, count)| (trouble.clone(), *count)));
@@ -170,7 +170,7 @@ impl Run<'_> {
 
     /// Lists every source and compares it with the previous backup. A failure of one source does
     /// not affect the others.
-    async fn survey(&self, previous: Option<Arc<Previous>>) -> Result<Vec<Surveyed>, BackupError> {
+    async fn survey(&self, previous: Option<Arc<PreviousBackup>>) -> Result<Vec<SurveyResult>, BackupError> {
         let config = &self.engine.config;
         let (configs, state_dir) = (config.sources.clone(), config.state_dir.clone());
         let followers = self.request.changes_only.then(|| self.engine.followers.clone());
@@ -183,14 +183,14 @@ impl Run<'_> {
             let previous = previous.as_deref();
             if is_known
                 && config.settings.is_costly()
-                && let Some(survey) = previous.and_then(|p| Survey::as_last(&config.name, p))
+                && let Some(survey) = previous.and_then(|p| SourceSurvey::of_skipped(&config.name, p))
             {
-                let nothing = HeldSource::new(&config.name, BTreeMap::new());
+                let nothing = MemorySource::new(&config.name, BTreeMap::new());
                 return Ok((Arc::new(nothing) as Arc<dyn Source>, survey, Vec::new()));
             }
             let source = config.settings.open(
                 &config.name,
-                &Opening {
+                &SourceOpenContext {
                     state_dir: &state_dir,
                     sources: &configs,
                     items: previous.map_or(&[][..], |previous| &previous.current.items),
@@ -203,9 +203,9 @@ impl Run<'_> {
                     spool: &spool,
                 },
             )?;
-            let mut survey = Survey::begin(&config.name, previous);
+            let mut survey = SourceSurvey::begin(&config.name, previous);
             let listing = source.list(&mut |entry| survey.add(entry, previous))?;
-            survey.carry_over(&listing.unknown, |path| source.chooses(path), previous);
+            survey.carry_over(&listing.unknown, |path| source.selects(path), previous);
             survey.metadata = listing.metadata;
             Ok((source, survey, listing.troubles))
         };
@@ -218,24 +218,24 @@ impl Run<'_> {
     fn carry_over(
         &self,
         error: &SourceError,
-        troubles: &mut Troubles,
-        previous: Option<&Previous>,
-    ) -> Result<Survey, BackupError> {
+        troubles: &mut SourceIssueCounts,
+        previous: Option<&PreviousBackup>,
+    ) -> Result<SourceSurvey, BackupError> {
         let source = error.source_name();
         tracing::warn!(source, code = %error.code(), %error, "source is unreachable");
         let found: Paths =
-            error.troubles().map(|of| (of, error.to_string().into_bytes())).collect();
-        self.note(troubles, source, &found)?;
-        Ok(Survey::of_last(source, previous))
+            error.issues().map(|of| (of, error.to_string().into_bytes())).collect();
+        self.record_issues(troubles, source, &found)?;
+        Ok(SourceSurvey::of_unreachable(source, previous))
     }
 
-    async fn changed(
+    async fn back_up_changes(
         &self,
         sources: Vec<Arc<dyn Source>>,
-        mut surveys: Vec<Survey>,
-        mut troubles: Troubles,
-        mut previous: Option<Previous>,
-    ) -> Result<Outcome, BackupError> {
+        mut surveys: Vec<SourceSurvey>,
+        mut troubles: SourceIssueCounts,
+        mut previous: Option<PreviousBackup>,
+    ) -> Result<BackupRunOutcome, BackupError> {
         crate::home::make_directory(&self.spool)?;
         let full = self.decide(&surveys, previous.as_ref());
         let repacked = self.choose_repacked(&mut surveys, previous.as_ref(), full).await?;
@@ -249,8 +249,8 @@ impl Run<'_> {
             }
             _ => KnownBlobs::default(),
         };
-        let entries = surveys.iter_mut().map(Survey::take_entries);
-        let to_read: Vec<ToRead> = sources.iter().cloned().zip(entries).collect();
+        let entries = surveys.iter_mut().map(SourceSurvey::take_entries);
+        let to_read: Vec<SourceReadList> = sources.iter().cloned().zip(entries).collect();
         let bytes_total =
             to_read.iter().flat_map(|(_, entries)| entries).map(|entry| entry.size).sum();
         let kept = assemble::kept_secret_bytes(&surveys, previous.as_ref());
@@ -270,20 +270,20 @@ impl Run<'_> {
             .env
             .blocking("read and encrypt", move || seal::seal(&input, to_read))
             .await??;
-        let lost_one = |survey: &Survey| SourceError::lost(&survey.source);
+        let lost_one = |survey: &SourceSurvey| SourceError::stopped_responding(&survey.source);
         for ((survey, found), lost) in surveys.iter_mut().zip(&output.troubles).zip(&output.lost) {
             if *lost {
                 *survey = self.carry_over(&lost_one(survey), &mut troubles, previous.as_ref())?;
             } else {
-                self.note(&mut troubles, &survey.source, found)?;
+                self.record_issues(&mut troubles, &survey.source, found)?;
             }
         }
-        let read_failures = self.note_read_failures(&sources)?;
+        let read_failures = self.record_read_failures(&sources)?;
         if surveys.iter().all(|survey| survey.is_failed) {
             return Err(BackupError::Sources(surveys.iter().map(lost_one).collect()));
         }
         let has_missed =
-            self.prove(&sources, &mut surveys, &mut troubles, previous.as_ref()).await?;
+            self.verify_sources(&sources, &mut surveys, &mut troubles, previous.as_ref()).await?;
         let changes = assemble::assemble(&surveys, &mut output, previous.as_ref());
         let proofs = files::proofs(&surveys, &troubles);
         if let Some(known) = &previous
@@ -295,9 +295,9 @@ impl Run<'_> {
             // Only the item versions changed, and those are worth caching.
             let point = self.commit_unchanged(known).await?;
             let outcome = self.acknowledge_unchanged(previous, changes, point, troubles)?;
-            return Ok(Outcome { read_failures, ..outcome });
+            return Ok(BackupRunOutcome { read_failures, ..outcome });
         }
-        let files = Files {
+        let files = BackupFileBuilder {
             env: &self.engine.env,
             shelf: self.engine.shelf(self.session),
             recovery: &self.engine.recovery,
@@ -319,24 +319,24 @@ impl Run<'_> {
             files.make(config.clone(), secrets, changes, proofs, metadata, known, full, rotated);
         let (made, point) = self.upload_and_commit(config, Box::pin(making), known).await?;
         let outcome = self.acknowledge(made, keyring, previous, point, troubles);
-        Ok(Outcome { has_missed, read_failures, ..outcome })
+        Ok(BackupRunOutcome { has_missed, read_failures, ..outcome })
     }
 
     /// Has each source verify the data that was read. Returns whether a follow-up backup is needed.
-    async fn prove(
+    async fn verify_sources(
         &self,
         sources: &[Arc<dyn Source>],
-        surveys: &mut [Survey],
-        troubles: &mut Troubles,
-        previous: Option<&Previous>,
+        surveys: &mut [SourceSurvey],
+        troubles: &mut SourceIssueCounts,
+        previous: Option<&PreviousBackup>,
     ) -> Result<bool, BackupError> {
         let mut is_owed_another = false;
         for (source, survey) in sources.iter().zip(surveys).filter(|(_, s)| !s.is_failed) {
             let source = source.clone();
-            let proving = self.engine.env.blocking("verify a source", move || source.prove());
+            let proving = self.engine.env.blocking("verify a source", move || source.check_complete());
             match proving.await? {
                 Ok(proof) => {
-                    self.note(troubles, &survey.source, &proof.troubles)?;
+                    self.record_issues(troubles, &survey.source, &proof.troubles)?;
                     is_owed_another |= proof.is_owed_another;
                 }
                 Err(error) => *survey = self.carry_over(&error, troubles, previous)?,
@@ -345,8 +345,8 @@ impl Run<'_> {
         Ok(is_owed_another)
     }
 
-    fn decide(&self, surveys: &[Survey], previous: Option<&Previous>) -> Option<FullReason> {
-        let shape = previous.map(|previous| Shape {
+    fn decide(&self, surveys: &[SourceSurvey], previous: Option<&PreviousBackup>) -> Option<FullReason> {
+        let shape = previous.map(|previous| DeltaStats {
             base_items: previous.base.items,
             delta_items: assemble::delta_items(surveys, previous),
             points_since_base: previous
@@ -356,9 +356,9 @@ impl Run<'_> {
                 .get()
                 .saturating_sub(previous.base.sequence.get()),
             bundles: previous.config_bundles().len() + 1,
-            is_changed: !assemble::is_alike(surveys, previous),
+            is_changed: !assemble::is_probably_unchanged(surveys, previous),
         });
-        let reason = decide::form(shape, self.request.full);
+        let reason = decide::full_manifest_reason(shape, self.request.full);
         if let Some(reason) = reason {
             tracing::info!(reason = reason.as_str(), "writing a full manifest for this backup");
         }
@@ -368,8 +368,8 @@ impl Run<'_> {
     /// Selects the bundles that a full manifest repacks, and marks their items for rereading.
     async fn choose_repacked(
         &self,
-        surveys: &mut [Survey],
-        previous: Option<&Previous>,
+        surveys: &mut [SourceSurvey],
+        previous: Option<&PreviousBackup>,
         full: Option<FullReason>,
     ) -> Result<BTreeSet<BundleId>, BackupError> {
         let (Some(previous), Some(_)) = (previous, full) else { return Ok(BTreeSet::new()) };
@@ -389,7 +389,7 @@ impl Run<'_> {
     /// Returns the stored sizes of the config bundles that the previous backup needs.
     async fn bundle_sizes(
         &self,
-        previous: &Previous,
+        previous: &PreviousBackup,
     ) -> Result<BTreeMap<BundleId, u64>, BackupError> {
         let request = v1::GetPointRequest {
             cluster_name: self.engine.config.cluster.clone(),
@@ -414,13 +414,13 @@ impl Run<'_> {
     }
 
     /// Returns the sequence number of the next backup.
-    pub(super) fn next_sequence(&self, previous: Option<&Previous>) -> Sequence {
+    pub(super) fn next_sequence(&self, previous: Option<&PreviousBackup>) -> Sequence {
         let next = previous.map_or(Sequence::new(1), |previous| previous.head.sequence.next());
         next.max(self.session.next_sequence)
     }
 
-    fn identity(&self, previous: Option<&Previous>) -> Identity {
-        Identity {
+    fn identity(&self, previous: Option<&PreviousBackup>) -> BundleIdentity {
+        BundleIdentity {
             fleet: self.session.fleet,
             cluster: self.session.cluster,
             lineage: self.session.lineage,

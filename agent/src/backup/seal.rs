@@ -13,19 +13,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Scope;
 
 use bundle::{
-    BlobId, BlobSealer, Encoding, Identity, Keyring, Location, Piece, SealedBlob, SealedBundle,
-    Secrets,
+    BlobId, BlobSealer, Encoding, BundleIdentity, Keyring, BlobLocation, Piece, SealedBlob, SealedBundle,
+    KeyBundleSecrets,
 };
 use proto::env::Env;
 use proto_types::{BundleFormat, ClusterId};
 use zeroize::Zeroizing;
 
 use super::BackupError;
-use super::bundle_writer::{BundleWriter, Record};
-use super::harvest::{self, Harvest, Slot};
+use super::bundle_writer::{BundleWriter, BlobPosition};
+use super::item_collector::{self, ItemCollector, PieceSlot};
 use super::known_blobs::KnownBlobs;
 use crate::progress::{Phase, Progress, ProgressEvent};
-use crate::sources::{Entry, PieceData, Place, ReadError, Source, Trouble, Troubles};
+use crate::sources::{Entry, PieceData, StorageClass, ReadError, Source, SourceIssue, SourceIssues};
 
 /// Plaintext size at which a batch is dispatched.
 const BATCH_BYTES: usize = 2 << 20;
@@ -36,13 +36,13 @@ const BATCHES_IN_FLIGHT: usize = 4;
 /// Maximum number of read attempts for a file that keeps changing.
 const READS_MAX: u8 = 3;
 /// Maximum length of a value encrypted with a vendor's hard-coded key, in its text encoding.
-const SEAM_BYTES: usize = 16 << 10;
+const BOUNDARY_WINDOW_BYTES: usize = 16 << 10;
 /// Maximum size of one backup's secrets, which are held in memory and fetched with every restore.
 /// The excess is stored, padded, in the config bundle.
 pub(crate) const SECRET_BYTES_MAX: u64 = 64 << 20;
 
 /// A source and the entries to read from it.
-pub(crate) type ToRead = (Arc<dyn Source>, Vec<Entry>);
+pub(crate) type SourceReadList = (Arc<dyn Source>, Vec<Entry>);
 
 /// Inputs of the encryption pipeline.
 pub(crate) struct SealInput {
@@ -50,7 +50,7 @@ pub(crate) struct SealInput {
     pub(crate) format: BundleFormat,
     pub(crate) env: Env,
     pub(crate) keyring: Arc<Keyring>,
-    pub(crate) identity: Identity,
+    pub(crate) identity: BundleIdentity,
     pub(crate) known: Arc<KnownBlobs>,
     /// Path of the bundle file, which is created only if needed.
     pub(crate) spool: PathBuf,
@@ -67,33 +67,33 @@ pub(crate) struct SealOutput {
     /// The finished config bundle and its path, or `None` if there was nothing new to encrypt.
     pub(crate) bundle: Option<(SealedBundle, PathBuf)>,
     /// The items read from each source, in input order.
-    pub(crate) harvests: Vec<Harvest>,
+    pub(crate) harvests: Vec<ItemCollector>,
     /// The read issues of each source.
-    pub(crate) troubles: Vec<Troubles>,
+    pub(crate) troubles: Vec<SourceIssues>,
     /// Whether each source became unreachable, in which case its results are discarded.
     pub(crate) lost: Vec<bool>,
     /// The secrets that were read.
-    pub(crate) secrets: Secrets,
+    pub(crate) secrets: KeyBundleSecrets,
 }
 
 /// The blobs that this backup encrypts, so that each is encrypted only once. The key is half of the
 /// blob ID, which is an HMAC and so does not collide. The value is the blob's number in the config
 /// bundle, once it is appended.
-type Claims = Mutex<HashMap<[u8; 16], Option<NonZeroU32>>>;
+type BlobClaims = Mutex<HashMap<[u8; 16], Option<NonZeroU32>>>;
 
 fn half(id: BlobId) -> [u8; 16] {
     let bytes = id.as_bytes();
     std::array::from_fn(|place| bytes[place])
 }
 
-fn lock(claims: &Claims) -> MutexGuard<'_, HashMap<[u8; 16], Option<NonZeroU32>>> {
+fn lock(claims: &BlobClaims) -> MutexGuard<'_, HashMap<[u8; 16], Option<NonZeroU32>>> {
     claims.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Reads and encrypts the given entries of each source.
-pub(crate) fn seal(input: &SealInput, sources: Vec<ToRead>) -> Result<SealOutput, BackupError> {
+pub(crate) fn seal(input: &SealInput, sources: Vec<SourceReadList>) -> Result<SealOutput, BackupError> {
     std::thread::scope(|scope| {
-        let mut line = Line::new(scope, input, &sources);
+        let mut line = SealPipeline::new(scope, input, &sources);
         for (index, (source, mut entries)) in sources.into_iter().enumerate() {
             entries.reverse();
             while let Some(entry) = entries.pop() {
@@ -112,42 +112,42 @@ pub(crate) fn seal(input: &SealInput, sources: Vec<ToRead>) -> Result<SealOutput
     })
 }
 
-struct Job {
-    slot: Slot,
+struct SealJob {
+    slot: PieceSlot,
     bytes: Zeroizing<Vec<u8>>,
     encoding: Encoding,
 }
 
-struct Done {
-    slot: Slot,
+struct SealJobResult {
+    slot: PieceSlot,
     id: BlobId,
     /// `None` if the blob is already stored or another job encrypts it.
     sealed: Option<SealedBlob>,
 }
 
 /// The parts into which one source piece is split, with their destinations.
-type Parts = [Option<(PieceData, Place)>; 2];
+type PieceParts = [Option<(PieceData, StorageClass)>; 2];
 
-type Batch = (u64, Result<Vec<Done>, bundle::SealError>);
+type Batch = (u64, Result<Vec<SealJobResult>, bundle::SealError>);
 
-struct Line<'scope, 'env> {
+struct SealPipeline<'scope, 'env> {
     scope: &'scope Scope<'scope, 'env>,
     input: &'env SealInput,
     entries: usize,
-    harvests: Vec<Harvest>,
-    troubles: Vec<Troubles>,
+    harvests: Vec<ItemCollector>,
+    troubles: Vec<SourceIssues>,
     lost: Vec<bool>,
-    secrets: Secrets,
+    secrets: KeyBundleSecrets,
     secret_bytes: u64,
-    batch: Vec<Job>,
+    batch: Vec<SealJob>,
     batch_bytes: usize,
     /// Number of the next batch to dispatch.
     next_batch: u64,
     /// Number of the next batch to append. Keeping the order keeps neighboring files adjacent in
     /// the bundle, so that restoring a directory takes few reads.
     next_append: u64,
-    early: BTreeMap<u64, Vec<Done>>,
-    claims: Arc<Claims>,
+    early: BTreeMap<u64, Vec<SealJobResult>>,
+    claims: Arc<BlobClaims>,
     /// Number of blobs passed to the writer.
     sealed: u32,
     sender: SyncSender<Batch>,
@@ -157,18 +157,18 @@ struct Line<'scope, 'env> {
     event: ProgressEvent,
 }
 
-impl<'scope, 'env> Line<'scope, 'env> {
-    fn new(scope: &'scope Scope<'scope, 'env>, input: &'env SealInput, sources: &[ToRead]) -> Self {
+impl<'scope, 'env> SealPipeline<'scope, 'env> {
+    fn new(scope: &'scope Scope<'scope, 'env>, input: &'env SealInput, sources: &[SourceReadList]) -> Self {
         let (sender, receiver) = sync_channel(BATCHES_IN_FLIGHT);
         let entries = sources.iter().map(|(_, entries)| entries.len()).sum();
         Self {
             scope,
             input,
             entries,
-            harvests: sources.iter().map(|(_, e)| Harvest::with_capacity(e.len())).collect(),
+            harvests: sources.iter().map(|(_, e)| ItemCollector::with_capacity(e.len())).collect(),
             troubles: sources.iter().map(|_| Vec::new()).collect(),
             lost: vec![false; sources.len()],
-            secrets: Secrets::new(),
+            secrets: KeyBundleSecrets::new(),
             secret_bytes: 0,
             batch: Vec::new(),
             batch_bytes: 0,
@@ -192,26 +192,26 @@ impl<'scope, 'env> Line<'scope, 'env> {
         let item = self.harvests[index].begin(source.name(), entry.kind);
         let result = self.read_entry(index, item, source, &entry)?;
         if let Err(error) = result {
-            self.harvests[index].miss(item);
+            self.harvests[index].mark_missed(item);
             match error {
                 // The rest of its atomic group then keeps the previous backup's content.
                 ReadError::Vanished if entry.bond.is_some() => {
-                    self.trouble(index, Trouble::UNREADABLE, &entry);
+                    self.record_issue(index, SourceIssue::UNREADABLE, &entry);
                 }
                 ReadError::Vanished => {}
-                ReadError::Because(trouble) => self.trouble(index, trouble, &entry),
-                ReadError::Unreadable(_) => self.trouble(index, Trouble::UNREADABLE, &entry),
+                ReadError::Because(trouble) => self.record_issue(index, trouble, &entry),
+                ReadError::Unreadable(_) => self.record_issue(index, SourceIssue::UNREADABLE, &entry),
                 ReadError::OutOfReach => self.lost[index] = true,
             }
         } else {
-            self.harvests[index].name(item, entry.path);
+            self.harvests[index].set_path(item, entry.path);
         }
         self.event.items += 1;
         self.input.progress.on(self.event);
         Ok(())
     }
 
-    fn trouble(&mut self, index: usize, trouble: Trouble, entry: &Entry) {
+    fn record_issue(&mut self, index: usize, trouble: SourceIssue, entry: &Entry) {
         self.troubles[index].push((trouble, entry.path.clone()));
     }
 
@@ -241,18 +241,18 @@ impl<'scope, 'env> Line<'scope, 'env> {
             let cut_before = cut.len();
             let mut is_in_key_bundle = false;
             loop {
-                let data = match content.piece() {
+                let data = match content.next_piece() {
                     Ok(Some(data)) => data,
                     Ok(None) => break,
                     Err(error) => return Ok(Err(error)),
                 };
                 let fixed = match (&data, source.fixed_key()) {
                     (PieceData::Bytes(bytes), Some(vendor)) => {
-                        let seam = seam(&mut before, bytes);
-                        if piece > 0 && vendor.is_in(entry, &seam) {
+                        let seam = boundary_window(&mut before, bytes);
+                        if piece > 0 && vendor.detects(entry, &seam) {
                             cut.extend([piece - 1, piece]);
                         }
-                        cut.contains(&piece) || vendor.is_in(entry, bytes)
+                        cut.contains(&piece) || vendor.detects(entry, bytes)
                     }
                     _ => {
                         before = Zeroizing::default();
@@ -260,30 +260,30 @@ impl<'scope, 'env> Line<'scope, 'env> {
                     }
                 };
                 if fixed && !std::mem::replace(&mut under_fixed_key, true) && reading == 1 {
-                    self.trouble(source_index, Trouble::FIXED_KEY, entry);
+                    self.record_issue(source_index, SourceIssue::FIXED_KEY, entry);
                 }
-                let place = if fixed { Place::KeyBundle } else { entry.place };
+                let place = if fixed { StorageClass::KeyBundle } else { entry.place };
                 let is_hole = matches!(data, PieceData::Hole(_));
-                let (parts, is_beyond) = self.fit(data, place, is_in_key_bundle);
+                let (parts, is_beyond) = self.split_to_fit(data, place, is_in_key_bundle);
                 if is_beyond && !std::mem::replace(&mut is_told, true) {
-                    self.trouble(source_index, Trouble::KEYS_TOO_LARGE, entry);
+                    self.record_issue(source_index, SourceIssue::KEYS_TOO_LARGE, entry);
                 }
-                is_in_key_bundle |= place == Place::KeyBundle && !is_hole;
+                is_in_key_bundle |= place == StorageClass::KeyBundle && !is_hole;
                 for (data, place) in parts.into_iter().flatten() {
-                    let slot = Slot { source: source_index, item, piece: taken, reading };
-                    let part = self.take(slot, data, place)?;
+                    let slot = PieceSlot { source: source_index, item, piece: taken, reading };
+                    let part = self.add_piece(slot, data, place)?;
                     self.harvests[source_index].add(item, part);
                     taken += 1;
                 }
                 piece += 1;
             }
-            let end = match content.end() {
+            let end = match content.finish() {
                 Ok(end) => end,
                 Err(error) => return Ok(Err(error)),
             };
             let has_changed = end.has_changed;
             if let Some(trouble) = end.trouble {
-                self.trouble(source_index, trouble, entry);
+                self.record_issue(source_index, trouble, entry);
             }
             self.harvests[source_index].end_reading(item, end);
             // Read again if a value was newly found across a boundary, because its first piece was
@@ -292,7 +292,7 @@ impl<'scope, 'env> Line<'scope, 'env> {
                 return Ok(Ok(()));
             }
             if has_changed && reading == READS_MAX {
-                self.trouble(source_index, Trouble::CHANGED_WHILE_READ, entry);
+                self.record_issue(source_index, SourceIssue::CHANGED_WHILE_READ, entry);
             }
         }
         Ok(Ok(()))
@@ -302,8 +302,8 @@ impl<'scope, 'env> Line<'scope, 'env> {
     ///
     /// The first byte of such an item still goes into the key bundle. A piece there marks the item
     /// as secret, so that its content is never displayed.
-    fn fit(&self, data: PieceData, place: Place, is_known: bool) -> (Parts, bool) {
-        let room = self.input.secret_room.filter(|_| place == Place::KeyBundle);
+    fn split_to_fit(&self, data: PieceData, place: StorageClass, is_known: bool) -> (PieceParts, bool) {
+        let room = self.input.secret_room.filter(|_| place == StorageClass::KeyBundle);
         let lacks_room =
             |more: usize| room.is_some_and(|room| self.secret_bytes + more as u64 > room);
         match data {
@@ -312,13 +312,13 @@ impl<'scope, 'env> Line<'scope, 'env> {
                 let part = |bytes: &[u8], place| {
                     (!bytes.is_empty()).then(|| (PieceData::Bytes(bytes.to_vec().into()), place))
                 };
-                ([part(first, Place::KeyBundle), part(rest, Place::Secret)], true)
+                ([part(first, StorageClass::KeyBundle), part(rest, StorageClass::Secret)], true)
             }
             data => ([Some((data, place)), None], false),
         }
     }
 
-    fn take(&mut self, slot: Slot, data: PieceData, place: Place) -> Result<Piece, BackupError> {
+    fn add_piece(&mut self, slot: PieceSlot, data: PieceData, place: StorageClass) -> Result<Piece, BackupError> {
         let bytes = match data {
             PieceData::Hole(len) => {
                 self.event.bytes_done += len;
@@ -328,21 +328,21 @@ impl<'scope, 'env> Line<'scope, 'env> {
         };
         self.event.bytes_done += bytes.len() as u64;
         let plain_len = plain_len(&bytes)?;
-        if place == Place::KeyBundle && self.input.secret_room.is_some() {
+        if place == StorageClass::KeyBundle && self.input.secret_room.is_some() {
             self.secret_bytes += bytes.len() as u64;
             let id = self.secrets.insert(&self.input.keyring, &bytes);
-            return Ok(Piece::Blob { id, plain_len, location: Location::Key });
+            return Ok(Piece::Blob { id, plain_len, location: BlobLocation::Key });
         }
         self.batch_bytes += bytes.len();
         let encoding = match place {
-            Place::Config => Encoding::Compress,
-            Place::Secret | Place::KeyBundle => Encoding::Secret,
+            StorageClass::Config => Encoding::Compress,
+            StorageClass::Secret | StorageClass::KeyBundle => Encoding::Secret,
         };
-        self.batch.push(Job { slot, bytes, encoding });
+        self.batch.push(SealJob { slot, bytes, encoding });
         if self.batch_bytes >= BATCH_BYTES || self.batch.len() >= BATCH_BLOBS {
             self.send()?;
         }
-        Ok(harvest::waiting(plain_len))
+        Ok(item_collector::placeholder_piece(plain_len))
     }
 
     fn send(&mut self) -> Result<(), BackupError> {
@@ -356,7 +356,7 @@ impl<'scope, 'env> Line<'scope, 'env> {
         self.batch_bytes = 0;
         let number = self.next_batch;
         self.next_batch += 1;
-        let worker = Worker {
+        let worker = SealWorker {
             format: self.input.format,
             keyring: self.input.keyring.clone(),
             identity: self.input.identity,
@@ -387,11 +387,11 @@ impl<'scope, 'env> Line<'scope, 'env> {
         Ok(())
     }
 
-    fn append(&mut self, batch: Vec<Done>) -> Result<(), BackupError> {
+    fn append(&mut self, batch: Vec<SealJobResult>) -> Result<(), BackupError> {
         let mut new = Vec::with_capacity(batch.len());
         let mut claims = lock(&self.claims);
         for done in batch {
-            self.harvests[done.slot.source].identify(done.slot, done.id);
+            self.harvests[done.slot.source].set_blob_id(done.slot, done.id);
             if let Some(blob) = done.sealed {
                 self.sealed += 1;
                 claims.insert(half(done.id), NonZeroU32::new(self.sealed));
@@ -423,12 +423,12 @@ impl<'scope, 'env> Line<'scope, 'env> {
         let place = |blob: BlobId, plain_len| {
             self.input.known.get(blob).or_else(|| {
                 let number = claims.get(&half(blob))?.as_ref()?.get() as usize;
-                let Record { offset, sealed_len } = *records.get(number - 1)?;
-                let location = Location::Config { bundle: id?, dek, offset, sealed_len };
+                let BlobPosition { offset, sealed_len } = *records.get(number - 1)?;
+                let location = BlobLocation::Config { bundle: id?, dek, offset, sealed_len };
                 Some(Piece::Blob { id: blob, plain_len, location })
             })
         };
-        let harvests = self.harvests.into_iter().map(|harvest| harvest.settle(place));
+        let harvests = self.harvests.into_iter().map(|harvest| harvest.resolve_locations(place));
         Ok(SealOutput {
             bundle,
             harvests: harvests.collect::<Result<_, _>>()?,
@@ -439,19 +439,19 @@ impl<'scope, 'env> Line<'scope, 'env> {
     }
 }
 
-struct Worker {
+struct SealWorker {
     format: BundleFormat,
     keyring: Arc<Keyring>,
-    identity: Identity,
+    identity: BundleIdentity,
     known: Arc<KnownBlobs>,
-    claims: Arc<Claims>,
+    claims: Arc<BlobClaims>,
     env: Env,
 }
 
-impl Worker {
+impl SealWorker {
     /// Encrypts a batch. Consumes the worker, so that it holds no references once the result is
     /// delivered.
-    fn seal(self, jobs: Vec<Job>) -> Result<Vec<Done>, bundle::SealError> {
+    fn seal(self, jobs: Vec<SealJob>) -> Result<Vec<SealJobResult>, bundle::SealError> {
         let cluster: ClusterId = self.identity.cluster;
         let mut sealer = BlobSealer::new(self.format, &self.keyring, self.identity.fleet, cluster);
         jobs.into_iter()
@@ -464,7 +464,7 @@ impl Worker {
                 } else {
                     None
                 };
-                Ok(Done { slot: job.slot, id, sealed })
+                Ok(SealJobResult { slot: job.slot, id, sealed })
             })
             .collect()
     }
@@ -487,13 +487,13 @@ fn plain_len(bytes: &[u8]) -> Result<u32, BackupError> {
 
 /// Returns the end of the previous piece joined to the start of this one, and saves this piece's
 /// end for the next call.
-fn seam(before: &mut Zeroizing<Vec<u8>>, piece: &[u8]) -> Zeroizing<Vec<u8>> {
-    let mut seam = Zeroizing::new(Vec::with_capacity(2 * SEAM_BYTES));
+fn boundary_window(before: &mut Zeroizing<Vec<u8>>, piece: &[u8]) -> Zeroizing<Vec<u8>> {
+    let mut seam = Zeroizing::new(Vec::with_capacity(2 * BOUNDARY_WINDOW_BYTES));
     if !before.is_empty() {
         seam.extend_from_slice(before);
-        seam.extend_from_slice(&piece[..piece.len().min(SEAM_BYTES)]);
+        seam.extend_from_slice(&piece[..piece.len().min(BOUNDARY_WINDOW_BYTES)]);
     }
-    *before = Zeroizing::new(piece[piece.len().saturating_sub(SEAM_BYTES)..].to_vec());
+    *before = Zeroizing::new(piece[piece.len().saturating_sub(BOUNDARY_WINDOW_BYTES)..].to_vec());
     seam
 }
 

@@ -37,7 +37,7 @@ const JITTER_SECONDS_MAX: u64 = 24 * 3600;
 
 impl RawBackups {
     /// Returns whether the config explicitly disables the schedule, as opposed to omitting it.
-    pub(super) fn is_declined(&self) -> bool {
+    pub(super) fn is_disabled(&self) -> bool {
         self.schedule.as_ref().is_some_and(|schedule| schedule.trim().eq_ignore_ascii_case(NEVER))
     }
 
@@ -51,7 +51,7 @@ impl RawBackups {
         if self.stale_after_hours == 0 {
             problems.push("backups.stale_after_hours: 0: use at least 1".to_owned());
         }
-        if self.is_declined() {
+        if self.is_disabled() {
             return None;
         }
         match Schedule::parse(self.schedule.as_deref()?, &self.time_zone) {

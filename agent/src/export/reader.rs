@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bundle::Expect;
+use bundle::BundleExpectation;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
@@ -16,45 +16,45 @@ use proto::input_file;
 use proto_types::{BundleId, Code, check_cluster_name};
 use sha2::{Digest, Sha256};
 
-use super::partial::{self, Damage};
+use super::salvage::{self, ExportDamage};
 use super::{
-    BLOCK_BYTES, Description, END_BYTES, ExportError, ExportKind, FORMAT, POINT_NAME, SUMS_NAME,
+    BLOCK_BYTES, ExportDescription, END_BYTES, ExportError, ExportKind, FORMAT, POINT_NAME, SUMS_NAME,
     VERSION, bundle_name,
 };
-use crate::point_store::{Offered, PointInfo, PointStore, StoreError};
+use crate::point_store::{RecencyClaim, PointInfo, PointStore, StoreError};
 
 /// Maximum size of `point.json` and `SHA256SUMS`, enough for tens of thousands of bundles.
 pub(super) const TEXT_BYTES_MAX: u64 = 16 << 20;
 const CHUNK_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct TarEntryRange {
     pub(super) offset: u64,
     pub(super) bytes: u64,
 }
 
 /// An open export file and the locations of its entries.
-pub(super) struct Contents {
+pub(super) struct ExportIndex {
     path: PathBuf,
     file: File,
     file_bytes: u64,
-    description: Description,
-    point: Place,
-    sums: Place,
-    bundles: BTreeMap<BundleId, Place>,
+    description: ExportDescription,
+    point: TarEntryRange,
+    sums: TarEntryRange,
+    bundles: BTreeMap<BundleId, TarEntryRange>,
 }
 
-impl Contents {
+impl ExportIndex {
     /// Creates the index of a damaged file from the computed entry locations.
     pub(super) fn located(
         path: &Path,
         file: File,
         file_bytes: u64,
-        description: Description,
-        point: Place,
-        bundles: BTreeMap<BundleId, Place>,
+        description: ExportDescription,
+        point: TarEntryRange,
+        bundles: BTreeMap<BundleId, TarEntryRange>,
     ) -> Self {
-        let sums = Place { offset: file_bytes, bytes: 0 };
+        let sums = TarEntryRange { offset: file_bytes, bytes: 0 };
         Self { path: path.to_owned(), file, file_bytes, description, point, sums, bundles }
     }
 
@@ -62,7 +62,7 @@ impl Contents {
         &self.file
     }
 
-    pub(super) const fn bundles(&self) -> &BTreeMap<BundleId, Place> {
+    pub(super) const fn bundles(&self) -> &BTreeMap<BundleId, TarEntryRange> {
         &self.bundles
     }
 
@@ -76,11 +76,11 @@ impl Contents {
         let file = input_file::open_regular(path).map_err(io("open"))?;
         let file_bytes = file.metadata().map_err(io("read"))?.len();
         // Check the version first, because a newer format may have any layout.
-        require_known(path, &file, file_bytes)?;
-        let places = Places::find(path, &file, file_bytes)?;
+        require_supported_version(path, &file, file_bytes)?;
+        let places = TarEntryRanges::find(path, &file, file_bytes)?;
         let text = read_text(path, &file, POINT_NAME, places.point)?;
         let stranger = |what| ExportError::NotAnExport { path: path.to_owned(), what };
-        let head: Head = serde_json::from_slice(&text)
+        let head: ExportFormatHeader = serde_json::from_slice(&text)
             .map_err(|_| stranger("its point.json has an unknown format"))?;
         if head.format != FORMAT {
             return Err(stranger("its point.json has an unknown format"));
@@ -93,12 +93,12 @@ impl Contents {
         if head.version != VERSION {
             return Err(damaged("has an incorrect version number"));
         }
-        let description: Description =
+        let description: ExportDescription =
             serde_json::from_slice(&text).map_err(|_| damaged("cannot be read"))?;
         // The name is unsigned and becomes part of file names.
         check_cluster_name(&description.point.cluster_name)
             .map_err(|_| damaged("has an invalid cluster name"))?;
-        let Places { point, sums, bundles } = places;
+        let TarEntryRanges { point, sums, bundles } = places;
         Ok(Self { path: path.to_owned(), file, file_bytes, description, point, sums, bundles })
     }
 
@@ -107,7 +107,7 @@ impl Contents {
         self.verify_sums()?;
         let info = &self.description.point;
         for (id, place) in &self.bundles {
-            let section = Section { file: &self.file, offset: place.offset, left: place.bytes };
+            let section = FileRangeReader { file: &self.file, offset: place.offset, left: place.bytes };
             let failed = |source| ExportError::Bundle {
                 path: self.path.clone(),
                 id: *id,
@@ -116,22 +116,22 @@ impl Contents {
             // The name is the hash, so this also verifies the checksum. Ownership is checked only
             // for intact bundles.
             let reader = io::BufReader::with_capacity(1 << 20, section);
-            let expect = Expect::anything().with_id(*id);
+            let expect = BundleExpectation::anything().with_id(*id);
             let verified = match bundle::verify_file(reader, &expect) {
-                Err(error) if error.code() == Code::UnsupportedVersion && !self.is_whole(*id) => {
+                Err(error) if error.code() == Code::UnsupportedVersion && !self.is_intact(*id) => {
                     return Err(self.damaged(&bundle_name(*id), "does not match its checksum"));
                 }
                 verified => verified.map_err(failed)?,
             };
-            Expect::of(info.fleet, info.cluster).check(&verified.header).map_err(failed)?;
+            BundleExpectation::of(info.fleet, info.cluster).check(&verified.header).map_err(failed)?;
         }
         Ok(())
     }
 
     /// Returns whether a bundle's hash matches its name, regardless of its format.
-    pub(super) fn is_whole(&self, id: BundleId) -> bool {
+    pub(super) fn is_intact(&self, id: BundleId) -> bool {
         let Some(place) = self.bundles.get(&id) else { return false };
-        let mut section = Section { file: &self.file, offset: place.offset, left: place.bytes };
+        let mut section = FileRangeReader { file: &self.file, offset: place.offset, left: place.bytes };
         let (mut hash, mut piece) = (Sha256::new(), vec![0; 64 << 10]);
         while let Ok(length @ 1..) = section.read(&mut piece) {
             hash.update(&piece[..length]);
@@ -176,23 +176,23 @@ impl Contents {
 
 /// The fields that `point.json` has in every format version.
 #[derive(serde::Deserialize)]
-struct Head {
+struct ExportFormatHeader {
     format: String,
     version: u32,
 }
 
 /// Rejects a file whose first entry declares a newer version, unless the checksum shows that the
 /// entry is damaged.
-pub(super) fn require_known(path: &Path, file: &File, file_bytes: u64) -> Result<(), ExportError> {
-    let header = partial::stretch(file, 0, BLOCK_BYTES);
+pub(super) fn require_supported_version(path: &Path, file: &File, file_bytes: u64) -> Result<(), ExportError> {
+    let header = salvage::read_range(file, 0, BLOCK_BYTES);
     let header = header.first_chunk::<{ BLOCK_BYTES as usize }>();
     let bytes = header.and_then(|header| tar::Header::from_byte_slice(header).entry_size().ok());
-    let text = partial::stretch(file, BLOCK_BYTES, bytes.unwrap_or(0).min(TEXT_BYTES_MAX));
-    let head = serde_json::from_slice::<Head>(&text).ok();
+    let text = salvage::read_range(file, BLOCK_BYTES, bytes.unwrap_or(0).min(TEXT_BYTES_MAX));
+    let head = serde_json::from_slice::<ExportFormatHeader>(&text).ok();
     let Some(head) = head.filter(|head| head.format == FORMAT && head.version > VERSION) else {
         return Ok(());
     };
-    let sum = partial::sum_of_description(file, file_bytes);
+    let sum = salvage::sum_of_description(file, file_bytes);
     match sum.is_none_or(|sum| sum[..] == Sha256::digest(&text)[..]) {
         true => Err(ExportError::Version { path: path.to_owned(), found: head.version }),
         false => Ok(()),
@@ -202,7 +202,7 @@ pub(super) fn require_known(path: &Path, file: &File, file_bytes: u64) -> Result
 /// Rejection reason for an unrelated file.
 const FOREIGN: &str = "it does not begin with point.json";
 /// Magic bytes of compression formats that may have been applied in transit, with advice for each.
-const PACKED: [(&[u8], &str); 5] = [
+const COMPRESSION_MAGIC: [(&[u8], &str); 5] = [
     (b"\x1f\x8b", "it is compressed with gzip; decompress it with gunzip"),
     (b"\x28\xb5\x2f\xfd", "it is compressed with zstd; decompress it with unzstd"),
     (b"\xfd7zXZ", "it is compressed with xz; decompress it with unxz"),
@@ -212,7 +212,7 @@ const PACKED: [(&[u8], &str); 5] = [
 
 /// Returns why a file is not an export, or `None` if it starts with the name `point.json` or a
 /// truncated form of it.
-pub(super) fn foreign(file: &File) -> Option<&'static str> {
+pub(super) fn non_export_reason(file: &File) -> Option<&'static str> {
     let mut name = [0; POINT_NAME.len()];
     let read = file.read_at(&mut name, 0).unwrap_or(0);
     match &name[..read] {
@@ -220,19 +220,19 @@ pub(super) fn foreign(file: &File) -> Option<&'static str> {
         begin if POINT_NAME.as_bytes().starts_with(begin) => None,
         begin => {
             let packed =
-                PACKED.iter().find(|(mark, _)| begin.starts_with(mark)).map(|(_, what)| *what);
+                COMPRESSION_MAGIC.iter().find(|(mark, _)| begin.starts_with(mark)).map(|(_, what)| *what);
             Some(packed.unwrap_or(FOREIGN))
         }
     }
 }
 
-struct Places {
-    point: Place,
-    sums: Place,
-    bundles: BTreeMap<BundleId, Place>,
+struct TarEntryRanges {
+    point: TarEntryRange,
+    sums: TarEntryRange,
+    bundles: BTreeMap<BundleId, TarEntryRange>,
 }
 
-impl Places {
+impl TarEntryRanges {
     fn find(path: &Path, file: &File, file_bytes: u64) -> Result<Self, ExportError> {
         let cut = || ExportError::CutShort { path: path.to_owned(), bytes: file_bytes };
         let stranger = |what| ExportError::NotAnExport { path: path.to_owned(), what };
@@ -241,7 +241,7 @@ impl Places {
             entry: entry.to_owned(),
             what,
         };
-        if let Some(what) = foreign(file) {
+        if let Some(what) = non_export_reason(file) {
             return Err(stranger(what));
         }
         if file_bytes < BLOCK_BYTES {
@@ -263,7 +263,7 @@ impl Places {
             })?;
             let name = entry.path_bytes().into_owned();
             let name = String::from_utf8_lossy(&name).into_owned();
-            let place = Place { offset: entry.raw_file_position(), bytes: entry.size() };
+            let place = TarEntryRange { offset: entry.raw_file_position(), bytes: entry.size() };
             end = place.offset.saturating_add(place.bytes.next_multiple_of(BLOCK_BYTES));
             if end > file_bytes {
                 return Err(cut());
@@ -300,7 +300,7 @@ impl Places {
     }
 }
 
-fn read_text(path: &Path, file: &File, name: &str, place: Place) -> Result<Vec<u8>, ExportError> {
+fn read_text(path: &Path, file: &File, name: &str, place: TarEntryRange) -> Result<Vec<u8>, ExportError> {
     if place.bytes > TEXT_BYTES_MAX {
         return Err(ExportError::Damaged {
             path: path.to_owned(),
@@ -318,13 +318,13 @@ fn read_text(path: &Path, file: &File, name: &str, place: Place) -> Result<Vec<u
 }
 
 /// Reads a byte range of a file.
-pub(super) struct Section<'a> {
+pub(super) struct FileRangeReader<'a> {
     pub(super) file: &'a File,
     pub(super) offset: u64,
     pub(super) left: u64,
 }
 
-impl Read for Section<'_> {
+impl Read for FileRangeReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let want = usize::try_from(self.left).map_or(buffer.len(), |left| left.min(buffer.len()));
         let len = self.file.read_at(&mut buffer[..want], self.offset)?;
@@ -336,8 +336,8 @@ impl Read for Section<'_> {
 
 /// A backup stored in an export file.
 pub struct ExportPointStore {
-    contents: Arc<Contents>,
-    damage: Arc<Damage>,
+    contents: Arc<ExportIndex>,
+    damage: Arc<ExportDamage>,
     env: Env,
 }
 
@@ -350,7 +350,7 @@ impl ExportPointStore {
         let path = path.to_owned();
         let contents = env
             .blocking("verify an export", move || {
-                let contents = Contents::read(&path)?;
+                let contents = ExportIndex::read(&path)?;
                 contents.verify()?;
                 Ok::<_, ExportError>(contents)
             })
@@ -364,7 +364,7 @@ impl ExportPointStore {
     /// Fails if the description, a manifest or the keys are damaged.
     pub async fn open_partial(path: &Path, env: &Env) -> Result<Self, ExportError> {
         let path = path.to_owned();
-        let salvaged = env.blocking("salvage a damaged export", move || partial::salvage(&path));
+        let salvaged = env.blocking("salvage a damaged export", move || salvage::salvage(&path));
         let (contents, damage) = salvaged.await??;
         Ok(Self { contents: Arc::new(contents), damage: Arc::new(damage), env: env.clone() })
     }
@@ -380,9 +380,9 @@ impl PointStore for ExportPointStore {
         &self.contents.description.point
     }
 
-    fn offered_as(&self) -> Offered {
+    fn offered_as(&self) -> RecencyClaim {
         // A file has no knowledge of later backups, so it does not claim to be the newest.
-        Offered::Exactly
+        RecencyClaim::Exactly
     }
 
     fn is_safety_file(&self) -> bool {
@@ -437,7 +437,7 @@ impl PointStore for ExportPointStore {
         &self.damage.bundles
     }
 
-    fn suspect(&self, _bundle: BundleId) -> BoxFuture<'_, ()> {
+    fn report_damaged(&self, _bundle: BundleId) -> BoxFuture<'_, ()> {
         // There is no other copy.
         Box::pin(std::future::ready(()))
     }

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
 use super::{
-    Description, ExportError, ExportKind, FORMAT, POINT_NAME, SUMS_NAME, VERSION, bundle_name,
+    ExportDescription, ExportError, ExportKind, FORMAT, POINT_NAME, SUMS_NAME, VERSION, bundle_name,
     reader,
 };
 use crate::point_store::{ChannelReader, PointInfo, SharedStore, pump};
@@ -50,7 +50,7 @@ pub async fn write_export(
     let total = info.bundles.iter().map(|entry| entry.bytes).sum();
     let writing = env.blocking("write an export", move || {
         let mut writer = ExportWriter::create(&out, ExportKind::RecoveryPoint, &info)?;
-        let mut source = Counted { inner: ChannelReader::new(receiver), done: 0, total, progress };
+        let mut source = ExportProgressReader { inner: ChannelReader::new(receiver), done: 0, total, progress };
         for entry in &info.bundles {
             writer.add(entry.id, entry.bytes, &mut source)?;
         }
@@ -66,14 +66,14 @@ pub async fn write_export(
     written
 }
 
-struct Counted<R> {
+struct ExportProgressReader<R> {
     inner: R,
     done: u64,
     total: u64,
     progress: Arc<dyn Progress>,
 }
 
-impl<R: Read> Read for Counted<R> {
+impl<R: Read> Read for ExportProgressReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         let len = self.inner.read(buffer)?;
         self.done += len as u64;
@@ -132,7 +132,7 @@ impl ExportWriter {
             bundles: 0,
         };
         let description =
-            Description { format: FORMAT.to_owned(), version: VERSION, kind, point: info.clone() };
+            ExportDescription { format: FORMAT.to_owned(), version: VERSION, kind, point: info.clone() };
         let mut text = serde_json::to_vec_pretty(&description)
             .map_err(|error| writer.io("write")(error.into()))?;
         text.push(b'\n');
@@ -166,7 +166,7 @@ impl ExportWriter {
             .and_then(|buffer| buffer.into_inner().map_err(Into::into))
             .and_then(|file| file.sync_all())
             .map_err(self.io("write"))?;
-        let contents = reader::Contents::read(&self.partial)?;
+        let contents = reader::ExportIndex::read(&self.partial)?;
         contents.verify()?;
         std::fs::rename(&self.partial, &self.out).map_err(self.io("rename"))?;
         let parent = match self.out.parent() {

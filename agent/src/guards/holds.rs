@@ -6,21 +6,21 @@ use std::collections::BTreeMap;
 use proto::env::Env;
 use proto_types::Sequence;
 
-use crate::local::Local;
+use crate::local::LocalAgentService;
 
 /// Retry delay after a hold could not be placed.
-const AGAIN_MILLIS: u64 = 10_000;
+const HOLD_RETRY_MILLIS: u64 = 10_000;
 /// A hold is renewed after its duration divided by this value.
 const RENEW_PART: u64 = 7;
 
 /// The next renewal time of each hold in elapsed milliseconds, keyed by backup and duration.
 #[derive(Default)]
-pub(super) struct Holds(BTreeMap<(Sequence, u64), u64>);
+pub(super) struct GuardHolds(BTreeMap<(Sequence, u64), u64>);
 
-impl Holds {
+impl GuardHolds {
     /// Places or renews the holds that are due. `wanted` has each backup and its hold duration in
     /// milliseconds.
-    pub(super) async fn keep(&mut self, wanted: Vec<(Sequence, u64)>, service: &Local, env: &Env) {
+    pub(super) async fn renew(&mut self, wanted: Vec<(Sequence, u64)>, service: &LocalAgentService, env: &Env) {
         self.0.retain(|hold, _| wanted.contains(hold));
         for (point, millis) in wanted {
             let now = env.clock.elapsed_millis();
@@ -31,7 +31,7 @@ impl Holds {
                 Ok(()) => millis / RENEW_PART,
                 Err(error) => {
                     tracing::warn!(%error, %point, "cannot hold a backup that an automatic restore may need");
-                    if error.is_retryable() { AGAIN_MILLIS } else { millis / RENEW_PART }
+                    if error.is_retryable() { HOLD_RETRY_MILLIS } else { millis / RENEW_PART }
                 }
             };
             self.0.insert((point, millis), now + rest);

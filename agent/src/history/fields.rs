@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 use similar::{Algorithm, DiffTag, capture_diff_slices};
 
-use super::lines::of_texts;
+use super::lines::line_diff;
 
 /// Maximum list length for aligning elements. Longer lists are compared by index.
 const ALIGNED_MAX: usize = 1000;
 
 /// The old and the new value, each `None` if absent.
-pub(crate) type Values<'v> = [Option<&'v Value>; 2];
+pub(crate) type JsonValuePair<'v> = [Option<&'v Value>; 2];
 
 /// Returns the path of the field `name` under `path`.
-pub(crate) fn within(path: &str, name: &str) -> String {
+pub(crate) fn child_path(path: &str, name: &str) -> String {
     let is_word = |c: char| c.is_ascii_alphanumeric() || "_-".contains(c);
     match path {
         _ if name.is_empty() || !name.chars().all(is_word) => {
@@ -27,7 +27,7 @@ pub(crate) fn within(path: &str, name: &str) -> String {
 
 /// Pairs up the fields of two objects, one of which may be absent. Returns `None` if either is not
 /// an object, or both are empty.
-pub(crate) fn fields_of(values: Values<'_>) -> Option<Vec<(&str, Values<'_>)>> {
+pub(crate) fn fields_of(values: JsonValuePair<'_>) -> Option<Vec<(&str, JsonValuePair<'_>)>> {
     let maps: Vec<&Map<String, Value>> =
         values.iter().flatten().map(|value| value.as_object()).collect::<Option<_>>()?;
     let names: BTreeSet<&str> =
@@ -37,13 +37,13 @@ pub(crate) fn fields_of(values: Values<'_>) -> Option<Vec<(&str, Values<'_>)>> {
 }
 
 /// Appends diff lines that include the values.
-pub(crate) fn shown(path: &str, values: Values<'_>, lines: &mut Vec<String>) {
+pub(crate) fn diff_values(path: &str, values: JsonValuePair<'_>, lines: &mut Vec<String>) {
     let [old, new] = values;
     if old == new {
         return;
     }
     if let Some(fields) = fields_of(values) {
-        return fields.into_iter().for_each(|(name, both)| shown(&within(path, name), both, lines));
+        return fields.into_iter().for_each(|(name, both)| diff_values(&child_path(path, name), both, lines));
     }
     let lists =
         values.map(|value| value.map_or(Some(&[][..]), |of| of.as_array().map(Vec::as_slice)));
@@ -53,7 +53,7 @@ pub(crate) fn shown(path: &str, values: Values<'_>, lines: &mut Vec<String>) {
         // Multi-line text, such as a file in a ConfigMap.
         (_, [Some(old), Some(new)]) if [old, new].iter().any(|of| of.trim_end().contains('\n')) => {
             lines.push(format!("@ {path}"));
-            lines.extend(of_texts(old, new));
+            lines.extend(line_diff(old, new));
         }
         _ => {
             lines.extend(old.map(|value| format!("- {path}: {value}")));
@@ -63,7 +63,7 @@ pub(crate) fn shown(path: &str, values: Values<'_>, lines: &mut Vec<String>) {
 }
 
 /// Appends a line that reports a difference without revealing the values.
-pub(crate) fn hidden(path: &str, [old, new]: Values<'_>, lines: &mut Vec<String>) {
+pub(crate) fn diff_redacted(path: &str, [old, new]: JsonValuePair<'_>, lines: &mut Vec<String>) {
     match (old, new) {
         _ if old == new => {}
         (None, _) => lines.push(format!("+ {path}: (hidden)")),
@@ -85,7 +85,7 @@ fn of_lists(path: &str, [old, new]: [&[Value]; 2], lines: &mut Vec<String>) {
     if let (true, Some(were), Some(are)) = (is_short, names_of(old), names_of(new)) {
         for name in were.iter().chain(are.iter().filter(|name| !were.contains(name))) {
             let both = [old, new].map(|list| list.iter().find(|one| one["name"] == *name));
-            shown(&format!("{path}[{name}]"), both, lines);
+            diff_values(&format!("{path}[{name}]"), both, lines);
         }
         let [before, after] = [(&were, &are), (&are, &were)].map(|(one, other)| {
             let staying = one.iter().copied().filter(|name| other.contains(name));
@@ -108,7 +108,7 @@ fn of_lists(path: &str, [old, new]: [&[Value]; 2], lines: &mut Vec<String>) {
         loop {
             let (was, is) = (were.next(), are.next());
             let Some(place) = is.or(was) else { break };
-            shown(
+            diff_values(
                 &format!("{path}[{place}]"),
                 [was.map(|at| &old[at]), is.map(|at| &new[at])],
                 lines,
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_that_differ_are_lines_with_their_places() {
+    fn fields_that_differ_are_listed_with_paths() {
         let named =
             |names: &[&str]| names.iter().map(|name| json!({"name": name})).collect::<Value>();
         for (old, new, expected) in [
@@ -140,7 +140,7 @@ mod tests {
             (json!("a\nb\n"), json!("a\nc\n"), &["@ v", "@@ line 1", "  a", "- b", "+ c"]),
         ] {
             let mut lines = Vec::new();
-            shown("v", [Some(&old), Some(&new)], &mut lines);
+            diff_values("v", [Some(&old), Some(&new)], &mut lines);
             assert_eq!(lines, expected, "{old} {new}");
         }
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use proto_types::{LogTime, Sequence};
 
-use super::{Change, Home, Pair, Told};
+use super::{ItemChangeKind, ItemGrouping, ItemPair, RenderedChange};
 
 /// Maximum gap between consecutive changes in one burst.
 const PAUSE_MILLIS_MAX: u64 = 60_000;
@@ -16,7 +16,7 @@ const ROLLOUT_PAUSE_MILLIS_MAX: u64 = 60 * 60_000;
 
 /// One change in one cluster.
 #[derive(Debug, Clone)]
-pub struct Event<'e> {
+pub struct ChangeEvent<'e> {
     pub cluster: &'e str,
     /// The last backup without the change and the first with it.
     pub points: [Sequence; 2],
@@ -24,38 +24,38 @@ pub struct Event<'e> {
     pub at: LogTime,
     /// Commit time of the last backup without the change, if backups between the two were pruned.
     pub after: Option<LogTime>,
-    pub change: Change,
+    pub change: ItemChangeKind,
     /// The changed item.
-    pub pair: &'e Pair,
+    pub pair: &'e ItemPair,
     /// The rendered change.
-    pub told: &'e Told,
+    pub told: &'e RenderedChange,
 }
 
 /// Changes to one application or folder in one cluster at about the same time, newest first. Never
 /// empty.
-pub type Burst<'e> = Vec<Event<'e>>;
+pub type ChangeBurst<'e> = Vec<ChangeEvent<'e>>;
 
-type Place<'e> = (&'e str, &'e Home);
+type ChangeLocation<'e> = (&'e str, &'e ItemGrouping);
 
-impl<'e> Event<'e> {
-    fn place(&self) -> Place<'e> {
+impl<'e> ChangeEvent<'e> {
+    fn place(&self) -> ChangeLocation<'e> {
         (&self.pair.item.key.source, &self.told.home)
     }
 }
 
 /// Groups events, newest first. Each group has the identical bursts of different clusters, newest
 /// first.
-pub fn groups(mut events: Vec<Event<'_>>) -> Vec<Vec<Burst<'_>>> {
+pub fn groups(mut events: Vec<ChangeEvent<'_>>) -> Vec<Vec<ChangeBurst<'_>>> {
     events.sort_by(|one, other| {
         let order = (other.at, other.points[1]).cmp(&(one.at, one.points[1]));
         order.then_with(|| {
             (one.cluster, &one.pair.item.key).cmp(&(other.cluster, &other.pair.item.key))
         })
     });
-    let mut bursts: Vec<Burst<'_>> = Vec::new();
-    let mut open: BTreeMap<(&str, Place<'_>), usize> = BTreeMap::new();
+    let mut bursts: Vec<ChangeBurst<'_>> = Vec::new();
+    let mut open: BTreeMap<(&str, ChangeLocation<'_>), usize> = BTreeMap::new();
     for event in events {
-        let is_near = |burst: &Burst<'_>| {
+        let is_near = |burst: &ChangeBurst<'_>| {
             let (newest, oldest) = (&burst[0], &burst[burst.len() - 1]);
             oldest.at.millis_since(event.at) <= PAUSE_MILLIS_MAX
                 && newest.at.millis_since(event.at) <= BURST_MILLIS_MAX
@@ -69,7 +69,7 @@ pub fn groups(mut events: Vec<Event<'_>>) -> Vec<Vec<Burst<'_>>> {
             }
         }
     }
-    let mut groups: Vec<Vec<Burst<'_>>> = Vec::new();
+    let mut groups: Vec<Vec<ChangeBurst<'_>>> = Vec::new();
     let mut alike: HashMap<_, Vec<usize>> = HashMap::new();
     for burst in bursts {
         // Ignore which backup has each change, but preserve the order of changes to one item.
@@ -107,13 +107,13 @@ mod tests {
     fn grouped(changes: &[(&str, u64, &str, &str, u8)]) -> Vec<String> {
         let parts = changes.iter().map(|(_, _, app, path, mark)| {
             let item = item("prod", path, ItemKind::File, 1);
-            let home = Home { within: None, app: Some((*app).to_owned()) };
-            let told = Told { home, mark: [*mark; 32], ..Told::default() };
-            (Pair { item, before: None, change: Change::Changed }, told)
+            let home = ItemGrouping { within: None, app: Some((*app).to_owned()) };
+            let told = RenderedChange { home, mark: [*mark; 32], ..RenderedChange::default() };
+            (ItemPair { item, before: None, change: ItemChangeKind::Changed }, told)
         });
-        let parts: Vec<(Pair, Told)> = parts.collect();
+        let parts: Vec<(ItemPair, RenderedChange)> = parts.collect();
         let events =
-            changes.iter().zip(&parts).map(|((cluster, second, ..), (pair, told))| Event {
+            changes.iter().zip(&parts).map(|((cluster, second, ..), (pair, told))| ChangeEvent {
                 cluster,
                 points: [second - 1, *second].map(Sequence::new),
                 at: LogTime::from_millis(second * 1000),
@@ -122,16 +122,16 @@ mod tests {
                 pair,
                 told,
             });
-        let burst = |burst: &Burst<'_>| {
+        let burst = |burst: &ChangeBurst<'_>| {
             let paths = burst.iter().map(|of| String::from_utf8_lossy(&of.pair.item.key.path));
             format!("{}:{}", burst[0].cluster, paths.collect::<String>())
         };
-        let group = |group: &Vec<Burst<'_>>| group.iter().map(burst).collect::<Vec<_>>().join(" ");
+        let group = |group: &Vec<ChangeBurst<'_>>| group.iter().map(burst).collect::<Vec<_>>().join(" ");
         groups(events.collect()).iter().map(group).collect()
     }
 
     #[test]
-    fn changes_of_one_application_at_one_moment_are_one_group() {
+    fn changes_close_in_time_group_by_application() {
         let changes = [
             ("quay", 10, "web", "a", 1),
             ("quay", 500, "web", "b", 1),

@@ -8,16 +8,16 @@ use bundle::{Item, ItemKey};
 
 /// A list of items, sorted by key. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Items {
+pub struct LayeredItems {
     base: Arc<Vec<Item>>,
     own: Arc<Vec<Item>>,
     removed: Arc<Vec<ItemKey>>,
 }
 
 /// The items that two lists have for one key.
-type Both<'i> = (Option<&'i Item>, Option<&'i Item>);
+type ItemsAtKey<'i> = (Option<&'i Item>, Option<&'i Item>);
 
-impl Items {
+impl LayeredItems {
     /// Creates the list of a full manifest.
     pub(super) fn full(items: Vec<Item>) -> Self {
         Self { base: Arc::new(items), ..Self::default() }
@@ -29,7 +29,7 @@ impl Items {
     }
 
     /// Returns this delta applied to `base`.
-    pub(super) fn over(&self, base: &Self) -> Self {
+    pub(super) fn with_base(&self, base: &Self) -> Self {
         Self { base: base.base.clone(), ..self.clone() }
     }
 
@@ -42,7 +42,7 @@ impl Items {
     /// Iterates over all items in key order.
     pub fn iter(&self) -> impl Iterator<Item = &Item> {
         let stays = |item: &&Item| self.removed.binary_search(&item.key).is_err();
-        together(self.base.iter().filter(stays), self.own.iter()).filter_map(|(of, own)| own.or(of))
+        merge_join(self.base.iter().filter(stays), self.own.iter()).filter_map(|(of, own)| own.or(of))
     }
 
     pub fn len(&self) -> usize {
@@ -58,14 +58,14 @@ impl Items {
     pub(super) fn candidates<'i>(
         &'i self,
         newer: &'i Self,
-    ) -> Box<dyn Iterator<Item = Both<'i>> + 'i> {
+    ) -> Box<dyn Iterator<Item = ItemsAtKey<'i>> + 'i> {
         if !Arc::ptr_eq(&self.base, &newer.base) {
-            return Box::new(together(self.iter(), newer.iter()));
+            return Box::new(merge_join(self.iter(), newer.iter()));
         }
         if Arc::ptr_eq(&self.own, &newer.own) {
             return Box::new(std::iter::empty());
         }
-        let own = together(self.own.iter(), newer.own.iter()).filter(|(old, new)| old != new);
+        let own = merge_join(self.own.iter(), newer.own.iter()).filter(|(old, new)| old != new);
         let mut keys: Vec<&ItemKey> =
             own.filter_map(|(old, new)| Some(&old.or(new)?.key)).collect();
         for (one, other) in [(self, newer), (newer, self)] {
@@ -83,10 +83,10 @@ pub(crate) fn find<'i>(items: &'i [Item], key: &ItemKey) -> Option<&'i Item> {
 }
 
 /// Merge-joins two sorted lists by key.
-fn together<'i>(
+fn merge_join<'i>(
     one: impl Iterator<Item = &'i Item>,
     other: impl Iterator<Item = &'i Item>,
-) -> impl Iterator<Item = Both<'i>> {
+) -> impl Iterator<Item = ItemsAtKey<'i>> {
     let (mut one, mut other) = (one.peekable(), other.peekable());
     std::iter::from_fn(move || {
         let order = match (one.peek(), other.peek()) {

@@ -2,12 +2,12 @@
 
 use bundle::{Item, ItemKind};
 
-use super::Reader;
+use super::HistoryReader;
 use crate::kubernetes::ObjectFilter;
 use crate::label_selector::LabelSelector;
 use crate::opened::PointError;
 use crate::point_store::PointInfo;
-use crate::restore::Filter;
+use crate::restore::RestoreFilter;
 
 /// Bounds the number of decrypted objects in memory.
 const OBJECTS_AT_ONCE: usize = 500;
@@ -16,7 +16,7 @@ const OBJECTS_AT_ONCE: usize = 500;
 ///
 /// Fails if the coordinators are unreachable.
 pub async fn matching_labels<'i>(
-    reader: &Reader<'_>,
+    reader: &HistoryReader<'_>,
     mut items: Vec<(&PointInfo, &'i Item)>,
     selector: &LabelSelector,
 ) -> Result<Vec<(&'i Item, Option<String>)>, PointError> {
@@ -26,7 +26,7 @@ pub async fn matching_labels<'i>(
     for batch in items.chunks(OBJECTS_AT_ONCE) {
         for ((_, item), content) in batch.iter().zip(reader.contents(batch).await?) {
             match content {
-                Ok(content) if !filter.takes(&content) => {}
+                Ok(content) if !filter.matches_content(&content) => {}
                 content => found.push((*item, content.err())),
             }
         }

@@ -8,7 +8,7 @@ use proto_types::{ByteCount, Sequence};
 use serde::Serialize;
 use similar::{ChangeTag, TextDiff};
 
-use super::reader::Content;
+use super::reader::ItemPlaintext;
 
 /// Maximum lines per change and characters per line, unless full output is requested.
 const LINES_MAX: usize = 40;
@@ -18,14 +18,14 @@ const CHARS_KEPT: usize = 60;
 const CONTEXT_LINES: usize = 2;
 /// Time limit for a diff. Very different texts are slow to diff, and get a less precise result
 /// after this.
-const COMPARING_MAX: Duration = Duration::from_secs(1);
+const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The note shown in place of secret content.
 pub(crate) const HIDDEN: &str = "secret content differs (hidden)";
 
 /// The result of comparing two contents.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Likeness {
+pub enum ContentComparison {
     Same,
     /// The contents differ only in ways that change automatically.
     Restless,
@@ -37,7 +37,7 @@ pub enum Likeness {
 
 /// The namespace or folder and the application to which an item belongs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-pub struct Home {
+pub struct ItemGrouping {
     /// The item's namespace or top-level folder.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub within: Option<String>,
@@ -48,7 +48,7 @@ pub struct Home {
 
 /// One change, rendered for display. Contains no secret values.
 #[derive(Debug, Clone, Default, Serialize)]
-pub struct Told {
+pub struct RenderedChange {
     /// Each line starts with `-` (old), `+` (new), `~` (differs), `?` (may differ), `@` (location)
     /// or a space.
     pub lines: Vec<String>,
@@ -60,13 +60,13 @@ pub struct Told {
     pub note: Option<String>,
     /// Result of the content comparison.
     #[serde(skip)]
-    pub likeness: Likeness,
+    pub likeness: ContentComparison,
     /// Whether attributes other than the modification time differ.
     #[serde(skip)]
     pub has_other_attributes: bool,
     /// The item's group, if requested.
     #[serde(skip)]
-    pub home: Home,
+    pub home: ItemGrouping,
     /// Fingerprint that is equal for identical changes, regardless of their position in the item.
     #[serde(skip)]
     pub mark: [u8; 32],
@@ -79,27 +79,27 @@ const fn is_zero(number: &usize) -> bool {
     *number == 0
 }
 
-impl Told {
+impl RenderedChange {
     /// Creates a change with diff lines.
     pub(crate) fn of(lines: Vec<String>) -> Self {
         Self { lines, ..Self::default() }
     }
 
     /// Creates a change with a note instead of diff lines.
-    pub(crate) fn noted(likeness: Likeness, note: impl Into<String>) -> Self {
+    pub(crate) fn with_note(likeness: ContentComparison, note: impl Into<String>) -> Self {
         Self { likeness, note: Some(note.into()), ..Self::default() }
     }
 
     /// Returns whether a user may have made the change, because more than timestamps, counters or
     /// snapshot bytes differ.
-    pub fn is_act(&self) -> bool {
-        self.has_other_attributes || matches!(self.likeness, Likeness::Differs | Likeness::Unknown)
+    pub fn is_significant(&self) -> bool {
+        self.has_other_attributes || matches!(self.likeness, ContentComparison::Differs | ContentComparison::Unknown)
     }
 
     /// Computes the fingerprint, then truncates the lines unless `is_full` is set.
     pub(super) fn finished(mut self, is_full: bool) -> Self {
         let is_telling = |line: &&String| !line.starts_with(' ') && !line.starts_with("@@");
-        self.mark = mark(&[], self.lines.iter().filter(is_telling));
+        self.mark = fingerprint_lines(&[], self.lines.iter().filter(is_telling));
         if !is_full {
             self.more_lines = self.lines.len().saturating_sub(LINES_MAX);
             self.lines.truncate(LINES_MAX);
@@ -110,13 +110,13 @@ impl Told {
 
     /// Prepends the attribute lines and includes them in the fingerprint.
     pub(super) fn add_attributes(&mut self, lines: Vec<String>) {
-        self.mark = mark(&self.mark, lines.iter().chain(&self.note));
+        self.mark = fingerprint_lines(&self.mark, lines.iter().chain(&self.note));
         self.has_other_attributes = !lines.is_empty();
         self.lines.splice(0..0, lines);
     }
 }
 
-fn mark<'l>(before: &[u8], lines: impl Iterator<Item = &'l String>) -> [u8; 32] {
+fn fingerprint_lines<'l>(before: &[u8], lines: impl Iterator<Item = &'l String>) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(before);
     // This byte never occurs in UTF-8, so it separates the lines.
@@ -151,25 +151,25 @@ fn shortened(lines: &[String], place: usize) -> String {
 }
 
 /// An item whose content differs between two backups.
-pub(crate) struct Differing {
+pub(crate) struct DifferingItem {
     /// The item in the newer backup.
     pub(crate) item: Item,
     /// The old and the new content.
-    pub(crate) contents: [Content; 2],
+    pub(crate) contents: [ItemPlaintext; 2],
     /// Whether the item is stored as a key.
     pub(crate) is_key: bool,
 }
 
 /// Other items of the same source that a renderer needs from a backup.
 #[derive(Default)]
-pub(crate) struct Beside {
+pub(crate) struct DiffContext {
     /// The source's root record.
     pub(crate) root: Option<Item>,
-    /// The files listed in [`Telling::beside`] that exist.
-    pub(crate) files: Vec<(&'static str, Content)>,
+    /// The files listed in [`DiffRenderer::beside`] that exist.
+    pub(crate) files: Vec<(&'static str, ItemPlaintext)>,
 }
 
-impl Beside {
+impl DiffContext {
     pub(crate) fn file(&self, name: &str) -> Option<&[u8]> {
         self.files.iter().find(|(of, _)| *of == name).map(|(_, content)| &content[..])
     }
@@ -177,47 +177,47 @@ impl Beside {
 
 /// Renders the changes to the items of one source kind.
 #[derive(Debug)]
-pub(crate) struct Telling {
+pub(crate) struct DiffRenderer {
     /// Returns whether this renderer handles an item, given the root record of its source.
     pub(crate) knows: fn(&Item, Option<&Item>) -> bool,
     /// Files of the same source that rendering needs.
     pub(crate) beside: &'static [&'static str],
     /// Renders each of the given items of one source, using context from the older and the newer
     /// backup.
-    pub(crate) tell: fn(&[Differing], &[Beside; 2]) -> Vec<Told>,
+    pub(crate) tell: fn(&[DifferingItem], &[DiffContext; 2]) -> Vec<RenderedChange>,
     /// Returns an item's group. The content argument is empty unless `home_reads` is set.
-    pub(crate) home: fn(&Item, &[u8]) -> Home,
+    pub(crate) home: fn(&Item, &[u8]) -> ItemGrouping,
     pub(crate) home_reads: bool,
 }
 
 /// The fallback renderer, for items that no source kind handles.
-pub(super) static FILES: Telling = Telling {
+pub(super) static FILE_RENDERER: DiffRenderer = DiffRenderer {
     knows: |_, _| true,
     beside: &[],
-    tell: |all, _| all.iter().map(of_file).collect(),
+    tell: |all, _| all.iter().map(render_file_diff).collect(),
     home: |item, _| in_folder(item, 1),
     home_reads: false,
 };
 
 /// Groups an item by the first `depth` folders of its path.
-pub(crate) fn in_folder(item: &Item, depth: usize) -> Home {
+pub(crate) fn in_folder(item: &Item, depth: usize) -> ItemGrouping {
     let path = String::from_utf8_lossy(&item.key.path);
     let mut parts: Vec<&str> = path.split('/').collect();
     if item.kind != bundle::ItemKind::Directory {
         parts.pop();
     }
     parts.truncate(depth);
-    Home { within: Some(parts.join("/")).filter(|folder| !folder.is_empty()), app: None }
+    ItemGrouping { within: Some(parts.join("/")).filter(|folder| !folder.is_empty()), app: None }
 }
 
-fn of_file(file: &Differing) -> Told {
+fn render_file_diff(file: &DifferingItem) -> RenderedChange {
     let [old, new] = file.contents.each_ref().map(|bytes| text_of(bytes));
     match old.zip(new) {
-        _ if file.is_key => Told::noted(Likeness::Differs, HIDDEN),
-        Some((old, new)) => Told::of(of_texts(old, new)),
+        _ if file.is_key => RenderedChange::with_note(ContentComparison::Differs, HIDDEN),
+        Some((old, new)) => RenderedChange::of(line_diff(old, new)),
         None => {
             let sizes = sizes(file.contents.each_ref().map(|bytes| bytes.len() as u64));
-            Told::noted(Likeness::Differs, format!("binary content differs, {sizes}"))
+            RenderedChange::with_note(ContentComparison::Differs, format!("binary content differs, {sizes}"))
         }
     }
 }
@@ -235,8 +235,8 @@ fn text_of(bytes: &[u8]) -> Option<&str> {
 }
 
 /// Returns a line diff with context.
-pub(super) fn of_texts(old: &str, new: &str) -> Vec<String> {
-    let diff = TextDiff::configure().timeout(COMPARING_MAX).diff_lines(old, new);
+pub(super) fn line_diff(old: &str, new: &str) -> Vec<String> {
+    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old, new);
     let is_end_other = old.ends_with('\n') != new.ends_with('\n');
     let mut lines = Vec::new();
     for hunk in diff.grouped_ops(CONTEXT_LINES) {
@@ -266,35 +266,35 @@ mod tests {
     use super::super::tests::item;
     use super::*;
 
-    fn told(old: &[u8], new: &[u8], is_key: bool) -> Told {
+    fn render_change(old: &[u8], new: &[u8], is_key: bool) -> RenderedChange {
         let contents = [old, new].map(|bytes| bytes.to_vec().into());
         let item = item("a", "b", ItemKind::File, 1);
-        of_file(&Differing { item, contents, is_key }).finished(false)
+        render_file_diff(&DifferingItem { item, contents, is_key }).finished(false)
     }
 
     #[test]
-    fn a_file_has_lines_unless_it_is_secret_or_binary() {
-        let lines = told(b"1\n2\n3\n4\nsoup\n", b"1\n2\n3\n4\nstew\n", false).lines;
+    fn a_file_is_diffed_unless_secret_or_binary() {
+        let lines = render_change(b"1\n2\n3\n4\nsoup\n", b"1\n2\n3\n4\nstew\n", false).lines;
         assert_eq!(lines, ["@@ line 3", "  3", "  4", "- soup", "+ stew"]);
         assert_eq!(
-            told(b"a", b"a\n", false).lines[1..],
+            render_change(b"a", b"a\n", false).lines[1..],
             ["- a [no newline at end of file]", "+ a"]
         );
         for (told, note) in [
-            (told(b"soup\n", b"stew\n", true), HIDDEN),
-            (told(b"soup\n", b"\0", false), "binary content differs, 5 B -> 1 B"),
-            (told(b"\xff", b"\xfe", false), "binary content differs, same size, 1 B"),
+            (render_change(b"soup\n", b"stew\n", true), HIDDEN),
+            (render_change(b"soup\n", b"\0", false), "binary content differs, 5 B -> 1 B"),
+            (render_change(b"\xff", b"\xfe", false), "binary content differs, same size, 1 B"),
         ] {
             assert_eq!((told.lines.len(), told.note.as_deref()), (0, Some(note)));
         }
     }
 
     #[test]
-    fn what_is_cut_down_still_shows_the_difference() {
-        let many = told(b"", "line\n".repeat(100).as_bytes(), false);
+    fn truncated_diff_still_shows_the_difference() {
+        let many = render_change(b"", "line\n".repeat(100).as_bytes(), false);
         assert_eq!((many.lines.len(), many.more_lines), (LINES_MAX, 101 - LINES_MAX));
         let long = |word: &str| format!("name{0}{word}{0}\n", "ü".repeat(5000));
-        let lines = told(long("soup").as_bytes(), long("stew").as_bytes(), false).lines;
+        let lines = render_change(long("soup").as_bytes(), long("stew").as_bytes(), false).lines;
         for (line, word) in lines[1..].iter().zip(["soup", "stew"]) {
             assert!(line[2..].starts_with("name") && line.contains(word), "{line}");
             assert!(line.chars().count() <= CHARS_MAX + 10, "{line}");
@@ -302,8 +302,8 @@ mod tests {
     }
 
     #[test]
-    fn the_same_lines_in_another_place_have_the_same_mark() {
-        let mark = |old: &[u8], new: &[u8]| told(old, new, false).mark;
+    fn the_same_diff_elsewhere_has_same_fingerprint() {
+        let mark = |old: &[u8], new: &[u8]| render_change(old, new, false).mark;
         assert_eq!(mark(b"a\n", b"b\n"), mark(b"1\n2\n3\na\n", b"1\n2\n3\nb\n"));
         assert_ne!(mark(b"a\n", b"b\n"), mark(b"a\n", b"c\n"));
     }

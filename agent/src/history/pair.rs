@@ -1,15 +1,15 @@
 //! Compares an item between two backups, using only their manifests. Performs no I/O.
 
-use bundle::{Item, ItemKind, Location, Piece};
+use bundle::{Item, ItemKind, BlobLocation, Piece};
 
-use crate::archives::about;
+use crate::archives::record_summary;
 use crate::point_store::PointInfo;
 use crate::stored_text;
 
 /// How an item differs from the earlier backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Change {
+pub enum ItemChangeKind {
     Added,
     /// The content differs.
     Changed,
@@ -22,13 +22,13 @@ pub enum Change {
 
 /// An item that may differ between two backups.
 #[derive(Debug, Clone)]
-pub struct Pair {
+pub struct ItemPair {
     /// The item in the newer backup, or in the older one if it was deleted.
     pub item: Item,
     /// The item in the older backup, if both have it.
     pub before: Option<Item>,
     /// The kind of change according to the manifests.
-    pub change: Change,
+    pub change: ItemChangeKind,
 }
 
 /// Returns whether equal contents have equal blob IDs in both backups.
@@ -38,10 +38,10 @@ pub(crate) fn have_same_keys(one: &PointInfo, other: &PointInfo) -> bool {
 
 /// Returns whether any of the item's content is in the key bundle.
 pub(super) fn is_key(item: &Item) -> bool {
-    item.content.iter().any(|piece| matches!(piece, Piece::Blob { location: Location::Key, .. }))
+    item.content.iter().any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. }))
 }
 
-impl Pair {
+impl ItemPair {
     /// Compares the two items. Returns `None` if they are equal or not selected by `wanted`.
     pub(crate) fn of(
         (old, new): (Option<&Item>, Option<&Item>),
@@ -49,13 +49,13 @@ impl Pair {
         wanted: &dyn Fn(&Item) -> bool,
     ) -> Option<Self> {
         let change = match (old, new) {
-            (None, _) => Change::Added,
-            (_, None) => Change::Deleted,
+            (None, _) => ItemChangeKind::Added,
+            (_, None) => ItemChangeKind::Deleted,
             (Some(old), Some(new)) if !old.same_content(new) => {
                 let may_be_same = !has_same_keys && old.size == new.size && new.size > 0;
-                if may_be_same { Change::Sealed } else { Change::Changed }
+                if may_be_same { ItemChangeKind::Sealed } else { ItemChangeKind::Changed }
             }
-            (Some(old), Some(new)) if !old.same_metadata(new) => Change::Attributes,
+            (Some(old), Some(new)) if !old.same_metadata(new) => ItemChangeKind::Attributes,
             _ => return None,
         };
         let item = new.or(old).filter(|item| wanted(item) || old.is_some_and(wanted))?.clone();
@@ -65,7 +65,7 @@ impl Pair {
     /// Returns the item in the older and in the newer backup.
     pub fn sides(&self) -> [Option<&Item>; 2] {
         match self.change {
-            Change::Deleted => [Some(&self.item), None],
+            ItemChangeKind::Deleted => [Some(&self.item), None],
             _ => [self.before.as_ref(), Some(&self.item)],
         }
     }
@@ -75,12 +75,12 @@ impl Pair {
         let (Some(old), new) = (&self.before, &self.item) else { return Vec::new() };
         let said = |item: &Item| {
             [
-                ("kind", crate::inspect::word_of(item.kind).to_owned()),
+                ("kind", crate::inspect::item_kind_name(item.kind).to_owned()),
                 ("mode", format!("{:04o}", item.mode)),
                 ("owner", format!("{}:{}", item.uid, item.gid)),
                 ("link", String::from_utf8_lossy(&item.link_target).into_owned()),
                 ("hard link", if item.hard_link.is_some() { "yes" } else { "no" }.to_owned()),
-                ("description", stored_text::description(&about(item).unwrap_or_default())),
+                ("description", stored_text::description(&record_summary(item).unwrap_or_default())),
             ]
         };
         let differing = said(old).into_iter().zip(said(new)).filter(|(old, new)| old != new);

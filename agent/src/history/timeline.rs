@@ -7,12 +7,12 @@ use bundle::{Item, ItemKey, Proof, ProofState};
 use proto_types::{BundleId, LogTime};
 
 use super::pair::have_same_keys;
-use super::{Change, Items, Pair, Seen, Wanted, beside};
+use super::{ItemChangeKind, LayeredItems, ItemPair, BackupView, HistoryItemFilter, context_items};
 use crate::point_store::PointInfo;
 
 /// A backup's metadata, without its items.
 #[derive(Debug, Clone)]
-pub struct Point {
+pub struct TimelinePoint {
     /// Metadata reported by the store.
     pub info: PointInfo,
     /// The status of each source, according to the manifest.
@@ -20,7 +20,7 @@ pub struct Point {
     predecessor: Option<BundleId>,
 }
 
-impl Point {
+impl TimelinePoint {
     /// Returns whether the backup has its own manifest, which names `manifest` as its predecessor.
     fn comes_after(&self, manifest: BundleId) -> bool {
         !self.info.is_unchanged() && self.predecessor == Some(manifest)
@@ -34,20 +34,20 @@ impl Point {
 
 /// The changes between two consecutive backups that were read.
 #[derive(Debug, Clone)]
-pub struct Step {
+pub struct TimelineStep {
     /// Index of the newer backup. The older one has the next index.
     pub newer: usize,
     /// The differing items, in key order.
-    pub pairs: Vec<Pair>,
+    pub pairs: Vec<ItemPair>,
     /// Context items from the older and the newer backup, which rendering needs.
     pub beside: [Vec<Item>; 2],
 }
 
 /// A run of consecutive backups in which an item was unchanged or absent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stretch<'t> {
+pub struct ItemVersionRun<'t> {
     /// The change that started the run.
-    pub change: Change,
+    pub change: ItemChangeKind,
     /// Index of the run's first backup among those that were read.
     pub first: usize,
     /// Index of the run's last backup.
@@ -63,33 +63,33 @@ pub struct Stretch<'t> {
 /// one item list is kept.
 pub struct Timeline {
     /// Every backup that was read, newest first.
-    pub points: Vec<Point>,
+    pub points: Vec<TimelinePoint>,
     /// The steps in which a selected item changed, newest first.
-    pub steps: Vec<Step>,
-    oldest: Items,
-    wanted: Wanted,
+    pub steps: Vec<TimelineStep>,
+    oldest: LayeredItems,
+    wanted: HistoryItemFilter,
 }
 
 impl Timeline {
     /// Creates an empty timeline.
-    pub fn new(wanted: Wanted) -> Self {
-        Self { points: Vec::new(), steps: Vec::new(), oldest: Items::default(), wanted }
+    pub fn new(wanted: HistoryItemFilter) -> Self {
+        Self { points: Vec::new(), steps: Vec::new(), oldest: LayeredItems::default(), wanted }
     }
 
     /// Adds a backup that is older than all added so far.
-    pub fn add_older(&mut self, Seen { info, items, proofs, predecessor, .. }: Seen) {
+    pub fn add_older(&mut self, BackupView { info, items, proofs, predecessor, .. }: BackupView) {
         if let Some(newer) = self.points.last() {
             let has_same_keys = have_same_keys(&info, &newer.info);
             let candidates = items.candidates(&self.oldest);
-            let pairs: Vec<Pair> = candidates
-                .filter_map(|both| Pair::of(both, has_same_keys, &*self.wanted))
+            let pairs: Vec<ItemPair> = candidates
+                .filter_map(|both| ItemPair::of(both, has_same_keys, &*self.wanted))
                 .collect();
             if !pairs.is_empty() {
-                let beside = [&items, &self.oldest].map(|of| beside(&pairs, |key| of.get(key)));
-                self.steps.push(Step { newer: self.points.len() - 1, pairs, beside });
+                let beside = [&items, &self.oldest].map(|of| context_items(&pairs, |key| of.get(key)));
+                self.steps.push(TimelineStep { newer: self.points.len() - 1, pairs, beside });
             }
         }
-        self.points.push(Point { info, proofs, predecessor });
+        self.points.push(TimelinePoint { info, proofs, predecessor });
         self.oldest = items;
     }
 
@@ -130,24 +130,24 @@ impl Timeline {
     }
 
     /// Returns the runs of every item in any backup, newest first.
-    pub fn stretches(&self) -> BTreeMap<&ItemKey, Vec<Stretch<'_>>> {
+    pub fn version_runs(&self) -> BTreeMap<&ItemKey, Vec<ItemVersionRun<'_>>> {
         let of_steps = self.steps.iter().enumerate().flat_map(|(number, step)| {
             let pairs = step.pairs.iter().enumerate();
             pairs.map(move |(at, pair)| (pair.change, step.newer, &pair.item, Some((number, at))))
         });
         let there = self.oldest.iter().filter(|item| (self.wanted)(item));
-        let there = there.map(|item| (Change::Added, self.points.len() - 1, item, None));
-        let mut all: BTreeMap<&ItemKey, Vec<Stretch<'_>>> = BTreeMap::new();
+        let there = there.map(|item| (ItemChangeKind::Added, self.points.len() - 1, item, None));
+        let mut all: BTreeMap<&ItemKey, Vec<ItemVersionRun<'_>>> = BTreeMap::new();
         for (change, first, item, pair) in of_steps.chain(there) {
             let stretches = all.entry(&item.key).or_default();
             let last = stretches.last().map_or(0, |newer| newer.first + 1);
-            stretches.push(Stretch { change, first, last, item, pair });
+            stretches.push(ItemVersionRun { change, first, last, item, pair });
         }
         all
     }
 
     /// Returns an index for choosing the backup from which to restore each run.
-    pub fn ways_back(&self) -> WaysBack<'_> {
+    pub fn restore_candidates(&self) -> RestoreCandidateIndex<'_> {
         let mut places: HashMap<&str, [Vec<usize>; 2]> = HashMap::new();
         for (place, point) in self.points.iter().enumerate() {
             for proof in &point.proofs {
@@ -159,13 +159,13 @@ impl Timeline {
                 }
             }
         }
-        WaysBack { points: &self.points, places }
+        RestoreCandidateIndex { points: &self.points, places }
     }
 }
 
 /// The best backup of a run from which to restore its item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WayBack<'t> {
+pub enum RestoreCandidate<'t> {
     /// The newest backup in which the source is complete.
     Proved(usize),
     /// There is no complete one. Holds the newest incomplete backup and the reason.
@@ -176,14 +176,14 @@ pub enum WayBack<'t> {
 
 /// For each source, the indexes of the backups in which it is complete and of those in which it is
 /// incomplete.
-pub struct WaysBack<'t> {
-    points: &'t [Point],
+pub struct RestoreCandidateIndex<'t> {
+    points: &'t [TimelinePoint],
     places: HashMap<&'t str, [Vec<usize>; 2]>,
 }
 
-impl<'t> WaysBack<'t> {
+impl<'t> RestoreCandidateIndex<'t> {
     /// Returns the best backup for one run.
-    pub fn of(&self, stretch: &Stretch<'_>) -> WayBack<'t> {
+    pub fn of(&self, stretch: &ItemVersionRun<'_>) -> RestoreCandidate<'t> {
         let source = stretch.item.key.source.as_str();
         let newest = |places: &Vec<usize>| {
             let found = places.get(places.partition_point(|place| *place < stretch.last));
@@ -192,9 +192,9 @@ impl<'t> WaysBack<'t> {
         let best = self.places.get(source).and_then(|places| places.iter().find_map(newest));
         let place = best.unwrap_or(stretch.last);
         match self.points[place].proof(source) {
-            Some(ProofState::Proved) | None => WayBack::Proved(place),
-            Some(ProofState::Unproved(why)) => WayBack::Unproved(place, why),
-            Some(ProofState::Failed(why)) => WayBack::Failed(why),
+            Some(ProofState::Proved) | None => RestoreCandidate::Proved(place),
+            Some(ProofState::Unproved(why)) => RestoreCandidate::Unproved(place, why),
+            Some(ProofState::Failed(why)) => RestoreCandidate::Failed(why),
         }
     }
 }

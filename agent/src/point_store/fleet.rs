@@ -17,12 +17,12 @@ use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime, SigningPublicKey}
 use tonic::Streaming;
 
 use super::lease::ReadLease;
-use super::{Offered, PointInfo, PointSelector, PointStore, StoreError};
+use super::{RecencyClaim, PointInfo, PointSelector, PointStore, StoreError};
 
 /// Time without data after which a coordinator is abandoned.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+const READ_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum consecutive retries that deliver no data before an error is returned.
-const FRUITLESS_TRIES_MAX: u32 = 20;
+const RETRIES_WITHOUT_DATA_MAX: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// A backup stored on the coordinators.
@@ -31,7 +31,7 @@ pub struct FleetPointStore {
     info: PointInfo,
     signing_key: SigningPublicKey,
     lease: ReadLease,
-    offered_as: Offered,
+    offered_as: RecencyClaim,
 }
 
 impl FleetPointStore {
@@ -143,7 +143,7 @@ impl PointStore for FleetPointStore {
         &self.info
     }
 
-    fn offered_as(&self) -> Offered {
+    fn offered_as(&self) -> RecencyClaim {
         self.offered_as
     }
 
@@ -156,16 +156,16 @@ impl PointStore for FleetPointStore {
         let end = (length > 0).then(|| offset.saturating_add(length));
         let address = Arc::default();
         let state =
-            Reading { store: self, bundle, offset, end, stream: None, address, fruitless: 0 };
+            ResumableBundleRead { store: self, bundle, offset, end, stream: None, address, fruitless: 0 };
         stream::try_unfold(state, |mut reading| async move {
             Ok(reading.next().await?.map(|chunk| (chunk, reading)))
         })
         .boxed()
     }
 
-    fn suspect(&self, bundle: BundleId) -> BoxFuture<'_, ()> {
+    fn report_damaged(&self, bundle: BundleId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.client.turn();
+            self.client.fail_over();
             // Reading the whole bundle makes the coordinator verify its copy and repair it from a
             // peer.
             let mut stream = self.read(bundle, 0, 0);
@@ -190,7 +190,7 @@ impl PointStore for FleetPointStore {
 }
 
 /// A bundle read that resumes after a broken stream.
-struct Reading<'a> {
+struct ResumableBundleRead<'a> {
     store: &'a FleetPointStore,
     bundle: BundleId,
     offset: u64,
@@ -202,9 +202,9 @@ struct Reading<'a> {
     fruitless: u32,
 }
 
-impl Reading<'_> {
+impl ResumableBundleRead<'_> {
     async fn next(&mut self) -> Result<Option<Bytes>, StoreError> {
-        self.store.lease.note_use();
+        self.store.lease.record_use();
         while self.end.is_none_or(|end| self.offset < end) {
             match self.try_next().await {
                 Ok(chunk) => {
@@ -219,7 +219,7 @@ impl Reading<'_> {
                         sequence: *sequence,
                     });
                 }
-                Err(error) if error.is_retryable() && self.fruitless < FRUITLESS_TRIES_MAX => {
+                Err(error) if error.is_retryable() && self.fruitless < RETRIES_WITHOUT_DATA_MAX => {
                     tracing::debug!(bundle = %self.bundle, %error, "retrying the read on another coordinator");
                     self.fruitless += 1;
                     self.stream = None;
@@ -254,14 +254,14 @@ impl Reading<'_> {
                 let (channel, address) = self.store.client.channel();
                 self.address = address;
                 let mut client = CatalogClient::new(channel);
-                let response = tokio::time::timeout(SILENCE_MAX, client.read_bundle(request))
+                let response = tokio::time::timeout(READ_IDLE_TIMEOUT, client.read_bundle(request))
                     .await
                     .map_err(silent)??;
                 self.stream.insert(response.into_inner())
             }
         };
         let message =
-            tokio::time::timeout(SILENCE_MAX, stream.message()).await.map_err(silent)??;
+            tokio::time::timeout(READ_IDLE_TIMEOUT, stream.message()).await.map_err(silent)??;
         let message = message.ok_or_else(|| {
             ApiError::new(
                 Code::Unavailable,

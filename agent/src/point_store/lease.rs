@@ -25,12 +25,12 @@ const IDLE_MS_MAX: u64 = 4 * 60 * 60 * 1000;
 
 /// A lease on one backup, which is renewed until it is ended or dropped.
 pub(super) struct ReadLease {
-    held: Arc<Held>,
+    held: Arc<ReadLeaseState>,
     renewals: CancellationToken,
     is_given_back: AtomicBool,
 }
 
-struct Held {
+struct ReadLeaseState {
     client: Arc<FleetClient>,
     /// The request that opened the lease, without its write ID.
     request: v1::OpenReadLeaseRequest,
@@ -49,18 +49,18 @@ impl ReadLease {
         let opened = open(&client, &request).await?;
         let read_millis = AtomicU64::new(client.env().clock.elapsed_millis());
         let id = Mutex::new(opened.lease_id.clone());
-        let held = Arc::new(Held { client, request, id, read_millis });
+        let held = Arc::new(ReadLeaseState { client, request, id, read_millis });
         let renewals = CancellationToken::new();
         let (kept, ended, ttl_ms) = (held.clone(), renewals.clone(), opened.ttl_ms);
         let task = async move {
-            ended.run_until_cancelled(kept.keep(ttl_ms)).await;
+            ended.run_until_cancelled(kept.renew_loop(ttl_ms)).await;
         };
         held.client.env().spawn.task("read-lease", Box::pin(task));
         Ok(Self { held, renewals, is_given_back: AtomicBool::new(false) })
     }
 
     /// Records that the backup is being read.
-    pub(super) fn note_use(&self) {
+    pub(super) fn record_use(&self) {
         self.held.read_millis.store(self.held.now(), Ordering::Relaxed);
     }
 
@@ -97,7 +97,7 @@ impl Drop for ReadLease {
     }
 }
 
-impl Held {
+impl ReadLeaseState {
     fn now(&self) -> u64 {
         self.client.env().clock.elapsed_millis()
     }
@@ -107,7 +107,7 @@ impl Held {
     }
 
     /// Renews the lease each time a third of its duration has passed.
-    async fn keep(&self, ttl_ms: u64) {
+    async fn renew_loop(&self, ttl_ms: u64) {
         let every = Duration::from_millis((ttl_ms / 3).max(1));
         loop {
             tokio::time::sleep(every).await;
@@ -117,7 +117,7 @@ impl Held {
             let kept = match self.renew().await {
                 // This machine was suspended, or there was no quorum for minutes. The backup may
                 // still exist.
-                Err(error) if error.code() == Code::LeaseGone => self.take_anew().await,
+                Err(error) if error.code() == Code::LeaseGone => self.reacquire().await,
                 kept => kept,
             };
             if let Err(error) = kept {
@@ -140,7 +140,7 @@ impl Held {
         Ok(())
     }
 
-    async fn take_anew(&self) -> Result<(), ApiError> {
+    async fn reacquire(&self) -> Result<(), ApiError> {
         let opened = open(&self.client, &self.request).await?;
         *self.id.lock().unwrap_or_else(PoisonError::into_inner) = opened.lease_id;
         Ok(())

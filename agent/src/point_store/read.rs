@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_join_neighbours_and_leave_strangers_apart() {
+    fn ranges_merge_only_nearby_records() {
         let (a, b) = (BundleId::from_bytes([1; 32]), BundleId::from_bytes([2; 32]));
         let first = blob(16, 84, 84);
         let next = first.record_range().end;

@@ -10,32 +10,32 @@ use crate::opened::{OpenedPoint, PointError};
 use crate::point_store::coalesce;
 
 /// Item content, keyed by index in the manifest.
-pub(crate) type Contents = HashMap<usize, Zeroizing<Vec<u8>>>;
+pub(crate) type ItemContents = HashMap<usize, Zeroizing<Vec<u8>>>;
 
 /// Reads the content of the items at the given manifest indexes.
 pub(crate) async fn contents(
     point: &OpenedPoint,
     places: &[usize],
-) -> Result<Contents, PointError> {
+) -> Result<ItemContents, PointError> {
     let items = &point.manifest().items;
-    of_pieces(point, places.iter().map(|place| (*place, &items[*place].content[..])).collect())
+    read_item_pieces(point, places.iter().map(|place| (*place, &items[*place].content[..])).collect())
         .await
 }
 
 /// Reads consecutive pieces of an item that is too large to hold in memory.
-pub(crate) async fn content_of(
+pub(crate) async fn read_pieces(
     point: &OpenedPoint,
     pieces: &[Piece],
 ) -> Result<Zeroizing<Vec<u8>>, PointError> {
-    Ok(of_pieces(point, vec![(0, pieces)]).await?.remove(&0).unwrap_or_default())
+    Ok(read_item_pieces(point, vec![(0, pieces)]).await?.remove(&0).unwrap_or_default())
 }
 
-async fn of_pieces(
+async fn read_item_pieces(
     point: &OpenedPoint,
     all: Vec<(usize, &[Piece])>,
-) -> Result<Contents, PointError> {
+) -> Result<ItemContents, PointError> {
     let mut wanted = Vec::new();
-    let mut contents = Contents::new();
+    let mut contents = ItemContents::new();
     for (place, pieces) in all {
         // A single blob is moved into place. Several blobs are copied to their offsets in one
         // buffer.

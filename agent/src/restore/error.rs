@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use proto::env::BlockingPanicked;
 use proto_types::Code;
 
-use super::plan::Policy;
-use super::report::Kept;
+use super::plan::ConflictPolicy;
+use super::report::SafetyCopy;
 use crate::backup::BackupError;
 use crate::export::ExportError;
 use crate::opened::PointError;
-use crate::shown;
+use crate::escape;
 
 /// An error that prevented or interrupted a restore.
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +21,7 @@ pub enum RestoreError {
     #[error("the {target} target does not support --on-conflict {}; nothing was changed", policy.as_str())]
     UnknownPolicy {
         /// The requested conflict policy.
-        policy: Policy,
+        policy: ConflictPolicy,
         /// The kind of the target.
         target: &'static str,
     },
@@ -62,10 +62,10 @@ pub enum RestoreError {
     #[error("{0}; the items restored so far remain, and running the restore again resumes it")]
     Fenced(String),
     /// The restore failed after it was partly applied.
-    #[error("{source}{}", so_far(kept, equal))]
+    #[error("{source}{}", describe_progress(kept, equal))]
     Unfinished {
         /// Locations of the saved copies of overwritten data.
-        kept: Vec<Kept>,
+        kept: Vec<SafetyCopy>,
         /// Targets that already match the backup.
         equal: Vec<String>,
         source: Box<RestoreError>,
@@ -92,16 +92,16 @@ const fn advice(is_fixed: bool) -> &'static str {
     }
 }
 
-fn so_far(kept: &[Kept], equal: &[String]) -> String {
+fn describe_progress(kept: &[SafetyCopy], equal: &[String]) -> String {
     let kept = kept.iter().map(|kept| match kept {
-        Kept::File(file) => {
-            format!("; the data overwritten so far is saved in {}", shown::path(file))
+        SafetyCopy::File(file) => {
+            format!("; the data overwritten so far is saved in {}", escape::path(file))
         }
-        Kept::Point(point) => {
-            format!("; the data overwritten so far is saved in backup {}", shown::plain(point))
+        SafetyCopy::Point(point) => {
+            format!("; the data overwritten so far is saved in backup {}", escape::plain(point))
         }
     });
-    let equal = equal.iter().map(|to| format!("; {} was restored", shown::plain(to)));
+    let equal = equal.iter().map(|to| format!("; {} was restored", escape::plain(to)));
     kept.chain(equal).collect()
 }
 
@@ -140,9 +140,9 @@ impl RestoreError {
     /// Returns the safety files that were written before the failure.
     pub fn safety_files(&self) -> Vec<PathBuf> {
         let Self::Unfinished { kept, .. } = self else { return Vec::new() };
-        let file = |kept: &Kept| match kept {
-            Kept::File(file) => Some(file.clone()),
-            Kept::Point(_) => None,
+        let file = |kept: &SafetyCopy| match kept {
+            SafetyCopy::File(file) => Some(file.clone()),
+            SafetyCopy::Point(_) => None,
         };
         kept.iter().filter_map(file).collect()
     }

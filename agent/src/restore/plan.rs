@@ -4,7 +4,7 @@ use serde::Serialize;
 
 /// How to handle an item that already exists at the target with different content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Policy {
+pub enum ConflictPolicy {
     /// Leave the existing item unchanged.
     Skip,
     /// Save a copy of the existing item, then overwrite it.
@@ -16,7 +16,7 @@ pub enum Policy {
     Fail,
 }
 
-impl Policy {
+impl ConflictPolicy {
     /// Returns the value of `--on-conflict` for this policy.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -31,7 +31,7 @@ impl Policy {
 /// The planned action for one item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Action {
+pub enum RestoreAction {
     /// The item does not exist and will be created.
     Create,
     /// The item differs and will be overwritten.
@@ -49,7 +49,7 @@ pub enum Action {
     Refused,
 }
 
-impl Action {
+impl RestoreAction {
     /// Returns whether the action creates or overwrites the item.
     pub const fn writes(self) -> bool {
         matches!(self, Self::Create | Self::Overwrite)
@@ -58,7 +58,7 @@ impl Action {
 
 /// The reason for skipping a selected item that could be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LeftOut {
+pub enum OmissionReason {
     /// The item is restored only when it is selected by name.
     Unnamed,
     /// The item was being deleted when the backup was taken. An earlier backup has it intact.
@@ -67,12 +67,12 @@ pub enum LeftOut {
 
 /// The target-independent view of one item in a restore plan.
 #[derive(Debug, Clone, Copy)]
-pub struct Planned<'a> {
+pub struct PlannedItemView<'a> {
     /// The item's name at the target, as arbitrary bytes. Empty for the target itself.
     pub path: &'a [u8],
     /// The item's kind, such as `file` or `object`.
     pub kind: &'static str,
-    pub action: Action,
+    pub action: RestoreAction,
     /// Human-readable reason for the action.
     pub reason: &'a str,
     /// Machine-readable reason, if the target defines one.
@@ -88,14 +88,14 @@ pub struct Planned<'a> {
     /// Whether the existing item is protected from every conflict policy.
     pub is_fixed: bool,
     /// The reason for skipping an item that has no conflict.
-    pub left_out: Option<LeftOut>,
+    pub left_out: Option<OmissionReason>,
     /// Ordering group. Lower waves are restored first.
     pub wave: usize,
 }
 
 /// Item counts per action in a restore plan.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct Totals {
+pub struct PlanTotals {
     /// Items to create.
     pub create: u64,
     /// Items to overwrite.
@@ -114,19 +114,19 @@ pub struct Totals {
     pub bytes: u64,
 }
 
-impl Totals {
+impl PlanTotals {
     /// Computes the totals of a plan.
-    pub fn of<'a>(planned: impl IntoIterator<Item = Planned<'a>>) -> Self {
+    pub fn of<'a>(planned: impl IntoIterator<Item = PlannedItemView<'a>>) -> Self {
         let mut totals = Self::default();
         for planned in planned {
             let number = match planned.action {
-                Action::Create => &mut totals.create,
-                Action::Overwrite => &mut totals.overwrite,
-                Action::Adjust => &mut totals.adjust,
-                Action::Unchanged => &mut totals.unchanged,
-                Action::Skip => &mut totals.skip,
-                Action::Conflict => &mut totals.conflict,
-                Action::Refused => &mut totals.refused,
+                RestoreAction::Create => &mut totals.create,
+                RestoreAction::Overwrite => &mut totals.overwrite,
+                RestoreAction::Adjust => &mut totals.adjust,
+                RestoreAction::Unchanged => &mut totals.unchanged,
+                RestoreAction::Skip => &mut totals.skip,
+                RestoreAction::Conflict => &mut totals.conflict,
+                RestoreAction::Refused => &mut totals.refused,
             };
             *number += 1;
             totals.bytes += if planned.is_written { planned.bytes } else { 0 };
@@ -147,13 +147,13 @@ impl Totals {
 
 /// A human-readable description of how one item would change. It never contains secrets.
 #[derive(Debug, Clone)]
-pub struct Difference {
+pub struct ItemDifference {
     /// The item's name, with invalid UTF-8 replaced.
     pub path: String,
-    pub action: Action,
-    /// See [`Planned::reason`].
+    pub action: RestoreAction,
+    /// See [`PlannedItemView::reason`].
     pub reason: String,
-    /// See [`Planned::cause`].
+    /// See [`PlannedItemView::cause`].
     pub cause: Option<&'static str>,
     /// One sentence for each change that has no line diff.
     pub changes: Vec<String>,
@@ -163,7 +163,7 @@ pub struct Difference {
 
 /// A link that is restored without its target, although the backup contains the target.
 #[derive(Debug, Clone, Serialize)]
-pub struct Dangling {
+pub struct DanglingLink {
     /// The link's path at the restore target.
     pub link: String,
     /// The missing paths that the link resolves through.

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 /// The result of restoring one item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Outcome {
+pub enum ItemOutcome {
     Created,
     Overwritten,
     /// The item was deleted and created again.
@@ -26,7 +26,7 @@ pub enum Outcome {
     NotCompared,
 }
 
-impl Outcome {
+impl ItemOutcome {
     /// Returns whether the item should match the backup but is not confirmed to.
     pub const fn is_bad(self) -> bool {
         matches!(self, Self::Failed | Self::NotEqual | Self::NotCompared)
@@ -38,18 +38,18 @@ impl Outcome {
 pub struct ItemReport {
     /// The item's name at the target, with invalid UTF-8 replaced.
     pub path: String,
-    pub outcome: Outcome,
+    pub outcome: ItemOutcome,
     /// The reason for the outcome, or a necessary deviation from the backup.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
-    /// See [`super::Planned::wave`].
+    /// See [`super::PlannedItemView::wave`].
     #[serde(skip)]
     pub wave: usize,
 }
 
 /// The location of the saved copy of overwritten data (invariant P1).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Kept {
+pub enum SafetyCopy {
     /// An encrypted safety file, which can be restored like a backup.
     File(PathBuf),
     /// A backup on the coordinators, as `cluster@number`.
@@ -58,12 +58,12 @@ pub enum Kept {
 
 /// The result of a restore at one target.
 #[derive(Debug, Clone, Default)]
-pub struct Report {
+pub struct TargetReport {
     /// Items sorted by name. A target with few items lists all of them; other targets list at least
     /// the items with problems.
     pub items: Vec<ItemReport>,
     /// The location of the saved copy, if anything was overwritten.
-    pub kept: Option<Kept>,
+    pub kept: Option<SafetyCopy>,
     /// Number of items compared with the backup after the restore.
     pub compared: u64,
     /// Bytes of content written.
@@ -76,19 +76,19 @@ pub struct Report {
     pub advice: Vec<String>,
 }
 
-impl Report {
+impl TargetReport {
     /// Returns the number of items with this outcome.
-    pub fn count(&self, outcome: Outcome) -> usize {
+    pub fn count(&self, outcome: ItemOutcome) -> usize {
         self.items.iter().filter(|item| item.outcome == outcome).count()
     }
 
     /// Returns `PARTIAL` or `NOT_EQUAL` if any item has a problem.
     pub fn problem(&self) -> Option<Code> {
-        if self.count(Outcome::Failed) > 0 {
+        if self.count(ItemOutcome::Failed) > 0 {
             Some(Code::Partial)
-        } else if self.count(Outcome::NotEqual) > 0 {
+        } else if self.count(ItemOutcome::NotEqual) > 0 {
             Some(Code::NotEqual)
-        } else if self.count(Outcome::NotCompared) > 0 {
+        } else if self.count(ItemOutcome::NotCompared) > 0 {
             Some(Code::Partial)
         } else {
             None
@@ -104,8 +104,8 @@ impl Report {
     /// Returns the path of the safety file, if one was written.
     pub fn safety_file(&self) -> Option<&Path> {
         match &self.kept {
-            Some(Kept::File(file)) => Some(file),
-            Some(Kept::Point(_)) | None => None,
+            Some(SafetyCopy::File(file)) => Some(file),
+            Some(SafetyCopy::Point(_)) | None => None,
         }
     }
 }

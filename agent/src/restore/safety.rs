@@ -10,7 +10,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bundle::{Form, Identity, Item, Manifest, Proof, ProofState, Totals};
+use bundle::{ManifestForm, BundleIdentity, Item, Manifest, Proof, ProofState, ManifestTotals};
 use proto_types::{BundleFormat, BundleKind, LogTime};
 
 use super::RestoreError;
@@ -89,7 +89,7 @@ impl SafetyFile {
         };
         let keys = small(info.key_bundle, BundleKind::Key).await?;
         let wraps = small(info.wraps, BundleKind::Wraps).await?;
-        let identity = Identity {
+        let identity = BundleIdentity {
             fleet: info.fleet,
             cluster: info.cluster,
             lineage: point.keyring().lineage(),
@@ -132,8 +132,8 @@ impl SafetyFile {
         let manifest = Manifest {
             sequence: identity.sequence,
             key_bundle: self.info.key_bundle,
-            form: Form::Full,
-            totals: Totals::of(&items),
+            form: ManifestForm::Full,
+            totals: ManifestTotals::of(&items),
             items,
             proofs: vec![Proof {
                 source: Self::SOURCE.to_owned(),

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use bundle::{FileTime, Form, Item, ItemKey, ItemKind, Manifest, Proof, ProofState};
+use bundle::{FileTime, ManifestForm, Item, ItemKey, ItemKind, Manifest, Proof, ProofState};
 use proto_types::{BundleId, Code, Sequence};
 
 use super::*;
@@ -29,8 +29,8 @@ pub(crate) fn point(items: &[(&str, &str, ItemKind)]) -> Manifest {
     Manifest {
         sequence: Sequence::new(1),
         key_bundle: BundleId::ZERO,
-        form: Form::Full,
-        totals: bundle::Totals::of(&items),
+        form: ManifestForm::Full,
+        totals: bundle::ManifestTotals::of(&items),
         items,
         proofs: sources.into_iter().map(proof).collect(),
         metadata: Default::default(),
@@ -38,15 +38,15 @@ pub(crate) fn point(items: &[(&str, &str, ItemKind)]) -> Manifest {
 }
 
 /// A fake target that records its steps. The restore driver knows nothing about its kind.
-struct MadeUp {
+struct FakeTargetRestore {
     to: &'static str,
-    action: Action,
+    action: RestoreAction,
     /// The step that fails.
     fails: &'static str,
     steps: Arc<Mutex<Vec<String>>>,
 }
 
-impl MadeUp {
+impl FakeTargetRestore {
     fn step(&self, step: &str) -> Result<(), RestoreError> {
         self.steps.lock().unwrap().push(format!("{step} {}", self.to));
         match step == self.fails {
@@ -56,17 +56,17 @@ impl MadeUp {
     }
 }
 
-impl Part for MadeUp {
+impl TargetRestore for FakeTargetRestore {
     fn target(&self) -> &'static str {
         "made-up"
     }
 
-    fn to(&self) -> String {
+    fn destination(&self) -> String {
         self.to.to_owned()
     }
 
-    fn planned(&self) -> Box<dyn Iterator<Item = Planned<'_>> + '_> {
-        Box::new(std::iter::once(Planned {
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
+        Box::new(std::iter::once(PlannedItemView {
             path: b"item",
             kind: "thing",
             action: self.action,
@@ -82,104 +82,104 @@ impl Part for MadeUp {
         }))
     }
 
-    fn differences(&self) -> Step<'_, Vec<Difference>> {
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
         Box::pin(async move { Ok(Vec::new()) })
     }
 
-    fn keep<'a>(&'a mut self, _run: &'a Run<'_>) -> Step<'a, Option<Kept>> {
+    fn save_existing<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
             self.step("keep")?;
-            Ok((self.action == Action::Overwrite).then(|| Kept::File(self.to.into())))
+            Ok((self.action == RestoreAction::Overwrite).then(|| SafetyCopy::File(self.to.into())))
         })
     }
 
-    fn apply<'a>(&'a mut self, _run: &'a Run<'_>) -> Step<'a, ()> {
+    fn apply<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move { self.step("apply") })
     }
 
-    fn compare<'a>(&'a mut self, _run: &'a Run<'_>) -> Step<'a, Report> {
+    fn compare<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
         Box::pin(async move {
             self.step("compare")?;
-            Ok(Report { compared: 1, ..Report::default() })
+            Ok(TargetReport { compared: 1, ..TargetReport::default() })
         })
     }
 }
 
 /// Restores to two targets and returns the result with the steps in the order in which they ran.
 async fn restore(
-    parts: [(Action, &'static str); 2],
-) -> (Result<Vec<Report>, RestoreError>, String) {
+    parts: [(RestoreAction, &'static str); 2],
+) -> (Result<Vec<TargetReport>, RestoreError>, String) {
     let steps = Arc::new(Mutex::new(Vec::new()));
-    let part = |(to, (action, fails)): (&'static str, (Action, &'static str))| {
-        Box::new(MadeUp { to, action, fails, steps: steps.clone() }) as Box<dyn Part>
+    let part = |(to, (action, fails)): (&'static str, (RestoreAction, &'static str))| {
+        Box::new(FakeTargetRestore { to, action, fails, steps: steps.clone() }) as Box<dyn TargetRestore>
     };
-    let mut plan = Plan::of(["a", "b"].into_iter().zip(parts).map(part).collect());
-    let done = plan.execute(&Run::shown_to(Arc::new(NoProgress))).await;
+    let mut plan = RestorePlan::of(["a", "b"].into_iter().zip(parts).map(part).collect());
+    let done = plan.execute(&RestoreRun::with_progress(Arc::new(NoProgress))).await;
     let steps = steps.lock().unwrap().join(", ");
     (done, steps)
 }
 
 #[tokio::test]
-async fn invariant_p1_nothing_is_written_anywhere_before_all_is_planned_and_kept() {
-    let (done, steps) = restore([(Action::Overwrite, ""), (Action::Create, "")]).await;
+async fn invariant_p1_all_targets_are_saved_before_any_write() {
+    let (done, steps) = restore([(RestoreAction::Overwrite, ""), (RestoreAction::Create, "")]).await;
     assert_eq!(steps, "keep a, keep b, apply a, apply b, compare a, compare b");
     let kept: Vec<_> = done.unwrap().into_iter().map(|report| report.kept).collect();
-    assert_eq!(kept, [Some(Kept::File("a".into())), None]);
+    assert_eq!(kept, [Some(SafetyCopy::File("a".into())), None]);
 
-    let (done, steps) = restore([(Action::Create, ""), (Action::Conflict, "")]).await;
+    let (done, steps) = restore([(RestoreAction::Create, ""), (RestoreAction::Conflict, "")]).await;
     let error = done.unwrap_err();
     assert_eq!((error.code(), steps.as_str()), (Code::Conflict, ""));
     assert!(error.to_string().contains("item (it is different)"), "{error}");
 
-    let (done, steps) = restore([(Action::Overwrite, ""), (Action::Overwrite, "keep")]).await;
+    let (done, steps) = restore([(RestoreAction::Overwrite, ""), (RestoreAction::Overwrite, "keep")]).await;
     assert_eq!((done.is_err(), steps.as_str()), (true, "keep a, keep b"));
 }
 
 #[tokio::test]
-async fn what_was_done_before_a_target_failed_is_compared_and_told() {
-    let (done, steps) = restore([(Action::Overwrite, ""), (Action::Create, "apply")]).await;
+async fn what_completed_before_failure_is_compared_and_reported() {
+    let (done, steps) = restore([(RestoreAction::Overwrite, ""), (RestoreAction::Create, "apply")]).await;
     assert_eq!(steps, "keep a, keep b, apply a, apply b, compare a");
     let error = done.unwrap_err();
     assert_eq!(error.code(), Code::StaleEpoch);
     assert_eq!(error.safety_files(), [std::path::PathBuf::from("a")]);
     assert!(error.to_string().ends_with("is saved in a; a was restored"), "{error}");
     // If nothing was changed, the error is returned unwrapped.
-    let (done, steps) = restore([(Action::Create, "apply"), (Action::Create, "")]).await;
+    let (done, steps) = restore([(RestoreAction::Create, "apply"), (RestoreAction::Create, "")]).await;
     assert_eq!(steps, "keep a, keep b, apply a");
     assert!(matches!(done, Err(RestoreError::Fenced(_))), "{done:?}");
 }
 
 /// A fake target that is native to one item kind or, with `None`, accepts copies of all items.
-struct Taker(Option<ItemKind>);
+struct FakeTarget(Option<ItemKind>);
 
-impl Target for Taker {
+impl RestoreTarget for FakeTarget {
     fn kind(&self) -> &'static str {
         "made-up"
     }
 
-    fn knows(&self, policy: Policy) -> bool {
-        policy == Policy::Fail
+    fn supports_policy(&self, policy: ConflictPolicy) -> bool {
+        policy == ConflictPolicy::Fail
     }
 
-    fn fit(&self, item: &Item) -> Fit {
+    fn fit(&self, item: &Item) -> TargetFit {
         match self.0 {
-            None => Fit::Copy,
-            Some(kind) if kind == item.kind => Fit::Home,
-            Some(_) => Fit::Never,
+            None => TargetFit::Copy,
+            Some(kind) if kind == item.kind => TargetFit::Home,
+            Some(_) => TargetFit::Never,
         }
     }
 
-    fn plan<'a>(&'a self, _: &'a OpenedPoint, _: Request) -> Step<'a, Box<dyn Part + 'a>> {
+    fn plan<'a>(&'a self, _: &'a OpenedPoint, _: RestoreOptions) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move { Err(RestoreError::NothingMatches) })
     }
 }
 
-fn takers(kinds: &[Option<ItemKind>]) -> Vec<Box<dyn Target>> {
-    kinds.iter().map(|kind| Box::new(Taker(*kind)) as Box<dyn Target>).collect()
+fn fake_targets(kinds: &[Option<ItemKind>]) -> Vec<Box<dyn RestoreTarget>> {
+    kinds.iter().map(|kind| Box::new(FakeTarget(*kind)) as Box<dyn RestoreTarget>).collect()
 }
 
 #[test]
-fn each_source_goes_to_the_target_of_its_kind_and_the_rest_to_who_takes_all() {
+fn each_source_goes_to_its_best_fitting_target() {
     let point = point(&[
         ("cluster", "about", ItemKind::File),
         ("cluster", "thing", ItemKind::Object),
@@ -188,7 +188,7 @@ fn each_source_goes_to_the_target_of_its_kind_and_the_rest_to_who_takes_all() {
     ]);
     let shares = |kinds: &[Option<ItemKind>], chosen: Option<&str>| {
         let chosen = chosen.map(|source| BTreeSet::from([source.to_owned()]));
-        let shares = share::shares(&point, chosen.as_ref(), &takers(kinds));
+        let shares = source_assignment::assign_sources(&point, chosen.as_ref(), &fake_targets(kinds));
         let share = |share: BTreeSet<String>| share.into_iter().collect::<Vec<_>>().join(" ");
         shares.into_iter().map(share).collect::<Vec<_>>()
     };
@@ -200,10 +200,10 @@ fn each_source_goes_to_the_target_of_its_kind_and_the_rest_to_who_takes_all() {
 }
 
 #[test]
-fn a_policy_that_a_target_does_not_know_is_refused() {
-    let targets = takers(&[None]);
-    assert!(check_policy(Policy::Fail, &targets).is_ok());
-    let refused = check_policy(Policy::Recreate, &targets).unwrap_err();
+fn a_target_rejects_unsupported_conflict_policy() {
+    let targets = fake_targets(&[None]);
+    assert!(check_policy(ConflictPolicy::Fail, &targets).is_ok());
+    let refused = check_policy(ConflictPolicy::Recreate, &targets).unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     assert!(refused.to_string().contains("recreate"), "{refused}");
 }

@@ -17,14 +17,14 @@ use proto_types::count;
 use tokio::runtime::Handle;
 
 use super::{
-    Attributes, End, Entry, Listing, PieceData, Pieces, Place, ReadError, Reading, Source,
-    SourceError, Trouble, by_content,
+    EntryAttributes, EntryMetadata, Entry, SourceListing, PieceData, PieceReader, StorageClass, ReadError, EntryReader, Source,
+    SourceError, SourceIssue, by_content,
 };
 pub use config::CommandConfig;
 pub(crate) use config::KIND;
-use process::{Process, Traces};
+use process::{CommandProcess, ProcessCleanup};
 
-const INCOMPLETE: ReadError = ReadError::Because(Trouble::INCOMPLETE);
+const INCOMPLETE: ReadError = ReadError::Because(SourceIssue::INCOMPLETE);
 /// Number of lines of standard error to report when the command fails.
 const STDERR_LINES: usize = 5;
 
@@ -35,7 +35,7 @@ pub(crate) struct CommandSource {
     /// Directory for temporary output.
     directory: PathBuf,
     runtime: Handle,
-    traces: Traces,
+    traces: ProcessCleanup,
     /// Why the command failed in this backup.
     failure: OnceLock<String>,
 }
@@ -45,25 +45,25 @@ impl Source for CommandSource {
         &self.name
     }
 
-    fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<Listing, SourceError> {
+    fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<SourceListing, SourceError> {
         found(Entry {
             path: self.config.file.clone().into_bytes(),
             kind: ItemKind::File,
             size: 0,
-            attributes: Attributes::PRIVATE,
+            attributes: EntryAttributes::PRIVATE,
             // Changes cannot be detected without running the command.
             version: None,
-            place: if self.config.is_key { Place::KeyBundle } else { Place::Config },
+            place: if self.config.is_key { StorageClass::KeyBundle } else { StorageClass::Config },
             bond: None,
         });
-        Ok(Listing::default())
+        Ok(SourceListing::default())
     }
 
-    fn read(&self, _entry: &Entry) -> Result<Box<dyn Reading + '_>, ReadError> {
-        let begun = Process::begin(&self.config, &self.directory, &self.runtime, &self.traces);
+    fn read(&self, _entry: &Entry) -> Result<Box<dyn EntryReader + '_>, ReadError> {
+        let begun = CommandProcess::spawn(&self.config, &self.directory, &self.runtime, &self.traces);
         let mut process = begun.map_err(|error| self.failed(error, ""))?;
-        let from = process.output().map_err(|error| self.failed(error, &process.said()))?;
-        Ok(Box::new(Output { source: self, process, pieces: Pieces::new(from, by_content()) }))
+        let from = process.output().map_err(|error| self.failed(error, &process.stderr_tail()))?;
+        Ok(Box::new(CommandOutputReader { source: self, process, pieces: PieceReader::new(from, by_content()) }))
     }
 
     fn read_failure(&self) -> Option<String> {
@@ -82,7 +82,7 @@ impl CommandSource {
         // A command that the agent killed has not failed.
         if !self.traces.is_closed() {
             self.failure.get_or_init(|| describe_failure(&problem, said));
-            let said = crate::shown::plain(said);
+            let said = crate::escape::plain(said);
             tracing::warn!(source = self.name, %problem, said, "source command failed");
         }
         INCOMPLETE
@@ -95,35 +95,35 @@ fn describe_failure(problem: &dyn Display, stderr: &str) -> String {
     let last = &lines[lines.len().saturating_sub(STDERR_LINES)..];
     let stderr =
         if last.is_empty() { String::new() } else { format!("; stderr: {}", last.join(" | ")) };
-    crate::shown::plain(&format!("the command failed: {problem}{stderr}"))
+    crate::escape::plain(&format!("the command failed: {problem}{stderr}"))
 }
 
 /// Reads the program's output.
-struct Output<'s> {
+struct CommandOutputReader<'s> {
     source: &'s CommandSource,
-    process: Process<'s>,
-    pieces: Pieces<Box<dyn Read + Send>>,
+    process: CommandProcess<'s>,
+    pieces: PieceReader<Box<dyn Read + Send>>,
 }
 
-impl Output<'_> {
+impl CommandOutputReader<'_> {
     fn failed(&mut self, problem: impl Display) -> ReadError {
-        self.source.failed(problem, &self.process.said())
+        self.source.failed(problem, &self.process.stderr_tail())
     }
 }
 
-impl Reading for Output<'_> {
-    fn piece(&mut self) -> Result<Option<PieceData>, ReadError> {
+impl EntryReader for CommandOutputReader<'_> {
+    fn next_piece(&mut self) -> Result<Option<PieceData>, ReadError> {
         self.pieces.piece().map_err(|error| self.failed(error))
     }
 
-    fn end(&mut self) -> Result<End, ReadError> {
-        self.process.end().map_err(|error| self.failed(error))?;
+    fn finish(&mut self) -> Result<EntryMetadata, ReadError> {
+        self.process.wait().map_err(|error| self.failed(error))?;
         let (bytes, min_bytes) = (self.pieces.bytes(), self.source.config.min_bytes);
         if bytes < min_bytes {
             let bytes = count(bytes, "byte");
             return Err(self.failed(format!("the output is {bytes}, but min_bytes is {min_bytes}")));
         }
-        Ok(End::of(None))
+        Ok(EntryMetadata::of(None))
     }
 }
 

@@ -6,7 +6,7 @@ pub mod finding_kinds;
 mod keys;
 pub mod restore;
 mod source;
-pub(crate) mod take;
+pub(crate) mod snapshot;
 
 pub use config::ConsulConfig;
 pub(crate) use config::KIND;

@@ -6,11 +6,11 @@
 mod config;
 mod content;
 pub mod finding_kinds;
-mod in_order;
+mod ordered_walk;
 mod links;
-mod moves;
+mod rename_tracker;
 pub mod restore;
-mod troubles;
+mod issues;
 
 use std::collections::HashMap;
 use std::ffi::CStr;
@@ -23,17 +23,17 @@ use proto_types::{LogTime, Sha256};
 use rustix::fs::{AtFlags, Dir, FileType, statat};
 
 use super::{
-    Attributes, End, Entry, Held, Listing, Place, Proof, ReadError, Reading, Source, SourceError,
-    Trouble, Version, unmatched,
+    EntryAttributes, EntryMetadata, Entry, InMemoryContent, SourceListing, StorageClass, SourceCheck, ReadError, EntryReader, Source, SourceError,
+    SourceIssue, EntryVersion, unmatched,
 };
-use crate::beneath::{Root, split};
+use crate::beneath::{ConfinedRoot, split};
 use crate::home::io_code;
-use crate::patterns::{Hits, Patterns, Selection};
+use crate::patterns::{PatternHits, Patterns, Selection};
 pub use config::DirectoryConfig;
 pub(crate) use config::KIND;
-use content::FileReading;
-use moves::Moves;
-use troubles::{ATTRIBUTES_UNREADABLE, SPECIAL};
+use content::FileReader;
+use rename_tracker::RenameTracker;
+use issues::{ATTRIBUTES_UNREADABLE, SPECIAL};
 
 /// Linux's size limit for an extended attribute name list or value.
 const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
@@ -46,7 +46,7 @@ const COARSE_TICK_MILLIS: u64 = 2000;
 
 /// A file system timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Timestamp {
+pub struct StatTimestamp {
     /// Seconds since the Unix epoch. May be negative.
     pub seconds: i64,
     /// Nanoseconds within the second.
@@ -55,7 +55,7 @@ pub struct Timestamp {
 
 /// The `stat` metadata of a file, directory or symbolic link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stat {
+pub struct FileStat {
     /// Size in bytes.
     pub size: u64,
     /// Permission bits, without the file type.
@@ -63,35 +63,35 @@ pub struct Stat {
     pub uid: u32,
     pub gid: u32,
     /// Modification time (`mtime`).
-    pub modified: Timestamp,
+    pub modified: StatTimestamp,
     /// Status change time (`ctime`).
-    pub changed: Timestamp,
+    pub changed: StatTimestamp,
     pub device: u64,
     pub inode: u64,
     /// Number of hard links.
     pub links: u64,
 }
 
-impl Stat {
-    const fn attributes(&self) -> Attributes {
-        let Timestamp { seconds, nanoseconds } = self.modified;
+impl FileStat {
+    const fn attributes(&self) -> EntryAttributes {
+        let StatTimestamp { seconds, nanoseconds } = self.modified;
         let modified = FileTime { seconds, nanos: nanoseconds };
-        Attributes { mode: self.mode, uid: self.uid, gid: self.gid, modified }
+        EntryAttributes { mode: self.mode, uid: self.uid, gid: self.gid, modified }
     }
 
     /// Returns the inode followed by a hash of the fields that reflect changes. The device is
     /// excluded, because it changes each time a network file system is mounted.
-    fn version(&self) -> Version {
+    fn version(&self) -> EntryVersion {
         let Self { size, mode, modified, changed, inode, .. } = self;
         let mut state = blake3::Hasher::new();
         state.update(&size.to_le_bytes()).update(&mode.to_le_bytes());
         for time in [modified, changed] {
             state.update(&time.seconds.to_le_bytes()).update(&time.nanoseconds.to_le_bytes());
         }
-        let mut bytes = [0; Version::BYTES];
+        let mut bytes = [0; EntryVersion::BYTES];
         bytes[..8].copy_from_slice(&inode.to_le_bytes());
         bytes[8..].copy_from_slice(&state.finalize().as_bytes()[..8]);
-        Version::new(bytes)
+        EntryVersion::new(bytes)
     }
 
     /// Returns an ID shared by all hard links to the file. It is stable across backups, so that an
@@ -109,13 +109,13 @@ impl Stat {
 }
 
 /// Extracts the inode from a version.
-fn inode_of(version: Version) -> u64 {
+fn inode_of(version: EntryVersion) -> u64 {
     let bytes = version.as_bytes();
     u64::from_le_bytes(std::array::from_fn(|place| bytes[place]))
 }
 
 /// Returns whether the change is old enough that any later change would get a different timestamp.
-fn is_settled(changed: Timestamp, listed: LogTime) -> bool {
+fn is_settled(changed: StatTimestamp, listed: LogTime) -> bool {
     let seconds = u64::try_from(changed.seconds).unwrap_or(0);
     let millis = seconds.saturating_mul(1000) + u64::from(changed.nanoseconds / 1_000_000);
     let tick = if changed.nanoseconds == 0 { COARSE_TICK_MILLIS } else { TICK_MILLIS };
@@ -126,7 +126,7 @@ fn is_settled(changed: Timestamp, listed: LogTime) -> bool {
 pub struct DirectorySource {
     name: String,
     path: PathBuf,
-    root: Root,
+    root: ConfinedRoot,
     keys: Patterns,
     selection: Selection,
     /// The selection after the walk has shown which patterns are literal names.
@@ -137,24 +137,24 @@ pub struct DirectorySource {
     places: Vec<PathBuf>,
     /// The listing time, by the clock that timestamps files. Entries changed later are read again.
     listed: LogTime,
-    moves: Moves,
+    moves: RenameTracker,
     /// Metadata of the entries that were read, if recording is enabled.
-    seen: Option<Mutex<HashMap<Vec<u8>, Stat>>>,
+    seen: Option<Mutex<HashMap<Vec<u8>, FileStat>>>,
 }
 
 /// The result of a walk, including the exclude patterns that matched.
 #[derive(Default)]
-struct Walk {
+struct WalkResult {
     entries: Vec<Entry>,
-    listing: Listing,
-    left_out: Hits,
+    listing: SourceListing,
+    left_out: PatternHits,
 }
 
 impl DirectorySource {
     /// Opens the root of the tree. Fails if it is missing or not a directory.
     pub fn open(name: &str, config: &DirectoryConfig) -> Result<Self, SourceError> {
-        let root = Root::open(&config.path)
-            .map_err(|error| out_of_reach(name, &config.path, error.into()))?;
+        let root = ConfinedRoot::open(&config.path)
+            .map_err(|error| open_error(name, &config.path, error.into()))?;
         Ok(Self {
             name: name.to_owned(),
             path: config.path.clone(),
@@ -168,13 +168,13 @@ impl DirectorySource {
             hidden: None,
             places: Vec::new(),
             listed: LogTime::ZERO,
-            moves: Moves::default(),
+            moves: RenameTracker::default(),
             seen: None,
         })
     }
 
     /// Enables reporting of links whose targets are outside all of these roots.
-    pub(super) fn among(self, places: Vec<PathBuf>) -> Self {
+    pub(super) fn with_source_roots(self, places: Vec<PathBuf>) -> Self {
         Self { places, ..self }
     }
 
@@ -184,18 +184,18 @@ impl DirectorySource {
     }
 
     /// Enables recording of each entry's metadata as it is read.
-    pub(crate) fn remembering(self) -> Self {
+    pub(crate) fn with_stat_recording(self) -> Self {
         Self { seen: Some(Mutex::default()), ..self }
     }
 
     /// Returns the recorded metadata by path.
-    pub(crate) fn seen(&self) -> HashMap<Vec<u8>, Stat> {
+    pub(crate) fn recorded_stats(&self) -> HashMap<Vec<u8>, FileStat> {
         let seen =
             self.seen.as_ref().map(|seen| seen.lock().unwrap_or_else(PoisonError::into_inner));
         seen.map(|seen| seen.clone()).unwrap_or_default()
     }
 
-    fn note(&self, path: &[u8], stat: &Stat) {
+    fn record_stat(&self, path: &[u8], stat: &FileStat) {
         if let Some(seen) = &self.seen {
             let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
             seen.insert(path.to_vec(), *stat);
@@ -206,8 +206,8 @@ impl DirectorySource {
     /// would contain the keys that decrypt it, and the previous backup's spool files.
     ///
     /// Fails if the directory cannot be inspected or is the root of the source.
-    pub fn without(self, own: &Path) -> Result<Self, SourceError> {
-        let failed = |error| out_of_reach(&self.name, &self.path, error);
+    pub fn excluding_state_dir(self, own: &Path) -> Result<Self, SourceError> {
+        let failed = |error| open_error(&self.name, &self.path, error);
         let hidden = rustix::fs::stat(own).map(|raw| identity(&raw));
         let hidden = hidden.map_err(|error| failed(error.into()))?;
         let root = rustix::fs::fstat(self.root.fd()).map_err(|error| failed(error.into()))?;
@@ -230,27 +230,27 @@ impl DirectorySource {
             rustix::fs::fstat(self.root.fd())?
         } else {
             let (parent, name) = split(path);
-            statat(self.root.passage(parent)?, name, AtFlags::SYMLINK_NOFOLLOW)?
+            statat(self.root.open_for_traversal(parent)?, name, AtFlags::SYMLINK_NOFOLLOW)?
         };
         let kind = entry_kind(&raw).ok_or(std::io::ErrorKind::Unsupported)?;
-        let place = self.place(path, kind);
+        let place = self.storage_class(path, kind);
         Ok(entry(path.to_vec(), kind, &raw, place))
     }
 
     /// Returns how the entry's content is stored.
-    fn place(&self, path: &[u8], kind: ItemKind) -> Place {
+    fn storage_class(&self, path: &[u8], kind: ItemKind) -> StorageClass {
         match kind == ItemKind::File && self.keys.matches(path) {
-            true => Place::KeyBundle,
-            false => Place::Config,
+            true => StorageClass::KeyBundle,
+            false => StorageClass::Config,
         }
     }
 
     fn error(&self, error: rustix::io::Errno) -> SourceError {
-        out_of_reach(&self.name, &self.path, error.into())
+        open_error(&self.name, &self.path, error.into())
     }
 
-    fn walk(&self) -> Result<Walk, SourceError> {
-        let mut walk = Walk::default();
+    fn walk(&self) -> Result<WalkResult, SourceError> {
+        let mut walk = WalkResult::default();
         let mut pending = self.list_directory(b"", &mut walk).map_err(|error| self.error(error))?;
         while let Some(path) = pending.pop() {
             match self.list_directory(&path, &mut walk) {
@@ -263,7 +263,7 @@ impl DirectorySource {
     }
 
     /// Lists one directory and returns its subdirectories.
-    fn list_directory(&self, path: &[u8], walk: &mut Walk) -> rustix::io::Result<Vec<Vec<u8>>> {
+    fn list_directory(&self, path: &[u8], walk: &mut WalkResult) -> rustix::io::Result<Vec<Vec<u8>>> {
         let exclude = &self.selection().exclude;
         let fd = self.root.directory(path)?;
         let mut below = Vec::new();
@@ -282,7 +282,7 @@ impl DirectorySource {
                 Ok(raw) if is_directory(&raw) && exclude.matches_directory(&child) => {
                     walk.left_out.all.extend(exclude.find_directory(&child));
                 }
-                Ok(raw) => self.take(child, &raw, walk, &mut below),
+                Ok(raw) => self.visit_entry(child, &raw, walk, &mut below),
                 Err(rustix::io::Errno::NOENT) => {}
                 Err(_) => walk.listing.note_unknown(child),
             }
@@ -290,11 +290,11 @@ impl DirectorySource {
         Ok(below)
     }
 
-    fn take(
+    fn visit_entry(
         &self,
         path: Vec<u8>,
         raw: &rustix::fs::Stat,
-        walk: &mut Walk,
+        walk: &mut WalkResult,
         below: &mut Vec<Vec<u8>>,
     ) {
         if self.hidden == Some(identity(raw)) {
@@ -310,14 +310,14 @@ impl DirectorySource {
             below.push(path.clone());
         }
         if self.selection().chooses(&path) {
-            let place = self.place(&path, kind);
+            let place = self.storage_class(&path, kind);
             walk.entries.push(entry(path, kind, raw, place));
         }
     }
 
     /// Adds the ancestors of selected entries, which a restore needs. Directories that were only
     /// traversed stay excluded.
-    fn add_parents(&self, walk: &mut Walk) -> Result<(), SourceError> {
+    fn add_parents(&self, walk: &mut WalkResult) -> Result<(), SourceError> {
         let chosen: std::collections::BTreeSet<Vec<u8>> =
             walk.entries.iter().map(|entry| entry.path.clone()).collect();
         let mut missing = std::collections::BTreeSet::new();
@@ -334,10 +334,10 @@ impl DirectorySource {
         for path in missing {
             match self.root.directory(&path).and_then(|fd| rustix::fs::fstat(&fd)) {
                 Ok(raw) => {
-                    walk.entries.push(entry(path, ItemKind::Directory, &raw, Place::Config));
+                    walk.entries.push(entry(path, ItemKind::Directory, &raw, StorageClass::Config));
                 }
                 Err(error) if path.is_empty() => return Err(self.error(error)),
-                Err(_) => walk.listing.troubles.push((Trouble::UNREADABLE, path)),
+                Err(_) => walk.listing.troubles.push((SourceIssue::UNREADABLE, path)),
             }
         }
         Ok(())
@@ -349,20 +349,20 @@ impl Source for DirectorySource {
         &self.name
     }
 
-    fn chooses(&self, path: &[u8]) -> bool {
+    fn selects(&self, path: &[u8]) -> bool {
         self.selection().chooses(path)
     }
 
-    fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<Listing, SourceError> {
-        self.moves.begin();
+    fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<SourceListing, SourceError> {
+        self.moves.reset();
         let mut hand_over = |entry: Entry| {
             self.moves.add(&entry);
             found(entry);
         };
-        if !self.is_in_order() {
-            let mut walk = self.look()?;
+        if !self.can_stream() {
+            let mut walk = self.walk_sorted()?;
             let entries = std::mem::take(&mut walk.entries);
-            let listing = self.judge(walk, &entries);
+            let listing = self.build_listing(walk, &entries);
             entries.into_iter().for_each(hand_over);
             return Ok(listing);
         }
@@ -370,56 +370,56 @@ impl Source for DirectorySource {
         let walk = self.walk_in_order(&mut |entry| {
             let is_first = entry.kind == ItemKind::File && entry.size > 0 && !has_files;
             has_files |= is_first;
-            if is_first || entry.kind == ItemKind::Symlink || entry.place == Place::KeyBundle {
+            if is_first || entry.kind == ItemKind::Symlink || entry.place == StorageClass::KeyBundle {
                 notable.push(entry.clone());
             }
             hand_over(entry);
         })?;
-        Ok(self.judge(walk, &notable))
+        Ok(self.build_listing(walk, &notable))
     }
 
-    fn read(&self, entry: &Entry) -> Result<Box<dyn Reading + '_>, ReadError> {
-        let read = self.begin(entry);
+    fn read(&self, entry: &Entry) -> Result<Box<dyn EntryReader + '_>, ReadError> {
+        let read = self.open_entry(entry);
         match &read {
-            Ok((_, stat)) => self.moves.read(entry, Some(stat)),
-            Err(ReadError::Vanished) => self.moves.read(entry, None),
+            Ok((_, stat)) => self.moves.record_read(entry, Some(stat)),
+            Err(ReadError::Vanished) => self.moves.record_read(entry, None),
             Err(_) => {}
         }
         let (reading, stat) = read?;
-        self.note(&entry.path, &stat);
+        self.record_stat(&entry.path, &stat);
         Ok(reading)
     }
 
     /// Walks the tree again if a listed file was missing or replaced when it was read.
-    fn prove(&self) -> Result<Proof, SourceError> {
+    fn check_complete(&self) -> Result<SourceCheck, SourceError> {
         if self.moves.is_empty() {
-            return Ok(Proof::default());
+            return Ok(SourceCheck::default());
         }
         // If the root has disappeared, the next backup reports it.
-        let Ok(Walk { entries, .. }) = self.look() else { return Ok(Proof::default()) };
+        let Ok(WalkResult { entries, .. }) = self.walk_sorted() else { return Ok(SourceCheck::default()) };
         let missed = self.moves.missed(&entries);
         let is_owed_another = !missed.is_empty();
-        let troubles = missed.into_iter().map(|path| (Trouble::CHANGED_WHILE_READ, path)).collect();
-        Ok(Proof { troubles, is_owed_another })
+        let troubles = missed.into_iter().map(|path| (SourceIssue::CHANGED_WHILE_READ, path)).collect();
+        Ok(SourceCheck { troubles, is_owed_another })
     }
 }
 
 impl DirectorySource {
     /// Builds the listing from a walk. If `include` selects everything, `entries` only needs to
     /// contain the links, the key files and one non-empty file.
-    fn judge(&self, walk: Walk, entries: &[Entry]) -> Listing {
-        let Walk { mut listing, left_out, .. } = walk;
+    fn build_listing(&self, walk: WalkResult, entries: &[Entry]) -> SourceListing {
+        let WalkResult { mut listing, left_out, .. } = walk;
         // Patterns may match entries that could not be listed.
         if listing.unknown.is_empty() {
             let left_out = &left_out.all;
             listing.troubles.extend(unmatched(entries, &self.selection, &self.keys, left_out));
         }
-        listing.troubles.extend(links::troubles(&self.path, entries, &self.places));
+        listing.troubles.extend(links::outside_link_issues(&self.path, entries, &self.places));
         listing
     }
 
     /// Walks the whole tree and returns its entries sorted by path.
-    fn look(&self) -> Result<Walk, SourceError> {
+    fn walk_sorted(&self) -> Result<WalkResult, SourceError> {
         let mut walk = self.walk()?;
         // Only the walk reveals which patterns are literal names.
         let exclude = &self.selection.exclude;
@@ -435,7 +435,7 @@ impl DirectorySource {
     }
 
     /// Opens an entry and returns its reader with its current metadata.
-    fn begin(&self, entry: &Entry) -> Result<(Box<dyn Reading + '_>, Stat), ReadError> {
+    fn open_entry(&self, entry: &Entry) -> Result<(Box<dyn EntryReader + '_>, FileStat), ReadError> {
         match entry.kind {
             ItemKind::Directory => {
                 let fd = self.root.directory(&entry.path)?;
@@ -444,12 +444,12 @@ impl DirectorySource {
                     Err(ReadError::Vanished) => return Err(ReadError::Vanished),
                     xattrs => xattrs,
                 };
-                Ok((self.whole(&stat, Vec::new(), xattrs), stat))
+                Ok((self.empty_reader(&stat, Vec::new(), xattrs), stat))
             }
             // Linux supports user extended attributes only on files and directories.
             ItemKind::Symlink => {
                 let (target, stat) = self.link(entry)?;
-                Ok((self.whole(&stat, target, Ok(Vec::new())), stat))
+                Ok((self.empty_reader(&stat, target, Ok(Vec::new())), stat))
             }
             ItemKind::File | ItemKind::Object | ItemKind::Record | ItemKind::Other(_) => {
                 let file = self.root.file(&entry.path).map_err(|error| match error {
@@ -461,33 +461,33 @@ impl DirectorySource {
                 if FileType::from_raw_mode(raw.st_mode) != FileType::RegularFile {
                     return Err(ReadError::Vanished);
                 }
-                Ok((Box::new(FileReading::new(file, &raw, self.listed)), stat(&raw)))
+                Ok((Box::new(FileReader::new(file, &raw, self.listed)), stat(&raw)))
             }
         }
     }
 
     /// Returns a reader for an entry without content.
-    fn whole(
+    fn empty_reader(
         &self,
-        stat: &Stat,
+        stat: &FileStat,
         link_target: Vec<u8>,
         xattrs: Result<Vec<Xattr>, ReadError>,
-    ) -> Box<dyn Reading> {
+    ) -> Box<dyn EntryReader> {
         let is_settled = is_settled(stat.changed, self.listed);
-        Box::new(Held::new(
+        Box::new(InMemoryContent::new(
             Default::default(),
-            End {
+            EntryMetadata {
                 attributes: stat.attributes(),
                 version: is_settled.then(|| stat.version()),
                 link_target,
                 trouble: xattrs.is_err().then_some(ATTRIBUTES_UNREADABLE),
                 xattrs: xattrs.unwrap_or_default(),
-                ..End::of(None)
+                ..EntryMetadata::of(None)
             },
         ))
     }
 
-    fn link(&self, entry: &Entry) -> Result<(Vec<u8>, Stat), ReadError> {
+    fn link(&self, entry: &Entry) -> Result<(Vec<u8>, FileStat), ReadError> {
         let (parent, name) = split(&entry.path);
         let directory = self.root.directory(parent)?;
         let stat = stat(&statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW)?);
@@ -499,13 +499,13 @@ impl DirectorySource {
     }
 }
 
-fn out_of_reach(name: &str, path: &Path, error: std::io::Error) -> SourceError {
-    let path = crate::shown::path(path);
+fn open_error(name: &str, path: &Path, error: std::io::Error) -> SourceError {
+    let path = crate::escape::path(path);
     let words = format!("cannot open the source {name} at {path}: {error}");
     SourceError::new(name, io_code(&error), words)
 }
 
-fn entry(path: Vec<u8>, kind: ItemKind, raw: &rustix::fs::Stat, place: Place) -> Entry {
+fn entry(path: Vec<u8>, kind: ItemKind, raw: &rustix::fs::Stat, place: StorageClass) -> Entry {
     let stat = stat(raw);
     Entry {
         path,
@@ -547,15 +547,15 @@ const fn identity(raw: &rustix::fs::Stat) -> (u64, u64) {
 }
 
 /// Converts a raw `stat` result.
-pub(crate) fn stat(raw: &rustix::fs::Stat) -> Stat {
+pub(crate) fn stat(raw: &rustix::fs::Stat) -> FileStat {
     let nanoseconds = |value| u32::try_from(value).unwrap_or(0);
-    Stat {
+    FileStat {
         size: u64::try_from(raw.st_size).unwrap_or(0),
         mode: raw.st_mode & 0o7777,
         uid: raw.st_uid,
         gid: raw.st_gid,
-        modified: Timestamp { seconds: raw.st_mtime, nanoseconds: nanoseconds(raw.st_mtime_nsec) },
-        changed: Timestamp { seconds: raw.st_ctime, nanoseconds: nanoseconds(raw.st_ctime_nsec) },
+        modified: StatTimestamp { seconds: raw.st_mtime, nanoseconds: nanoseconds(raw.st_mtime_nsec) },
+        changed: StatTimestamp { seconds: raw.st_ctime, nanoseconds: nanoseconds(raw.st_ctime_nsec) },
         device: raw.st_dev,
         inode: raw.st_ino,
         links: raw.st_nlink,

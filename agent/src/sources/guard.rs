@@ -11,13 +11,13 @@ use proto_types::{FindingKind, LogTime, Sequence};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use super::{Follower, SourceConfig};
+use super::{ChangeWatcher, SourceConfig};
 use crate::backup::BackupError;
-use crate::local::Local;
+use crate::local::LocalAgentService;
 
 /// A backup that was acknowledged by, or found on, the coordinators.
 #[derive(Clone)]
-pub(crate) struct SeenPoint {
+pub(crate) struct ObservedPoint {
     pub(crate) sequence: Sequence,
     pub(crate) committed: LogTime,
     pub(crate) manifest: Arc<Manifest>,
@@ -27,22 +27,22 @@ pub(crate) struct SeenPoint {
 }
 
 /// Receives each new backup immediately, even while its guard is busy.
-pub(crate) trait Listener: Send + Sync {
+pub(crate) trait PointListener: Send + Sync {
     /// Handles a new backup.
-    fn point(&self, point: &SeenPoint);
+    fn on_point(&self, point: &ObservedPoint);
 }
 
 /// Monitors a condition, reports findings about it and may take corrective action.
-pub(crate) trait Guard: Send + Sync {
+pub(crate) trait SourceGuard: Send + Sync {
     /// Returns the name used in findings and saved state: the source's name, `/`, and the guard's
     /// own name.
     fn label(&self) -> String;
 
     /// Returns the listener that receives new backups for this guard.
-    fn listener(&self) -> Arc<dyn Listener>;
+    fn listener(&self) -> Arc<dyn PointListener>;
 
     /// Returns the current findings. `now` is a monotonic time in milliseconds.
-    fn look(&mut self, now: u64) -> Vec<v1::Finding>;
+    fn current_findings(&mut self, now: u64) -> Vec<v1::Finding>;
 
     /// Returns the finding kinds that are resolved when the guard stops reporting them.
     fn kinds(&self) -> &'static [&'static FindingKind];
@@ -52,23 +52,23 @@ pub(crate) trait Guard: Send + Sync {
 
     /// Returns the backups that the guard may need to restore, each with a hold duration in
     /// milliseconds.
-    fn wanted(&self) -> Vec<(Sequence, u64)>;
+    fn points_to_hold(&self) -> Vec<(Sequence, u64)>;
 
     /// Returns the state to persist across agent restarts.
-    fn notes(&self) -> Value;
+    fn persistent_state(&self) -> Value;
 
     /// Performs any action that is due, which can take minutes. Errors are fatal to the agent.
-    fn act<'a>(&'a mut self, service: &'a Local) -> BoxFuture<'a, Result<(), BackupError>>;
+    fn act<'a>(&'a mut self, service: &'a LocalAgentService) -> BoxFuture<'a, Result<(), BackupError>>;
 }
 
 /// The context from which a source creates its guards.
-pub(crate) struct Watch<'a> {
+pub(crate) struct GuardContext<'a> {
     /// The source's name.
     pub(crate) source: &'a str,
     /// All sources of the agent.
     pub(crate) sources: &'a [SourceConfig],
     /// The source's change watcher.
-    pub(crate) follower: Option<&'a dyn Follower>,
+    pub(crate) follower: Option<&'a dyn ChangeWatcher>,
     /// The state persisted by previous guards, by label.
     pub(crate) notes: &'a BTreeMap<String, Value>,
     /// The agent's state directory.

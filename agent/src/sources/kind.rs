@@ -19,31 +19,31 @@ use toml::Spanned;
 use toml::de::{DeValue, Error, ValueDeserializer};
 
 use super::loss::LossRules;
-use super::{Follower, Guard, KINDS, Source, SourceError, Trouble, Watch};
-use crate::history::lines::Telling;
-use crate::kubernetes::{KindCatalog, SecretPlace};
+use super::{ChangeWatcher, SourceGuard, KINDS, Source, SourceError, SourceIssue, GuardContext};
+use crate::history::lines::DiffRenderer;
+use crate::kubernetes::{KindCatalog, SecretLocation};
 use crate::patterns::{PatternError, Patterns};
 use crate::progress::Progress;
 
 /// Item counts by group name.
-pub(crate) type Parts<'i> = BTreeMap<&'i [u8], u64>;
+pub(crate) type GroupCounts<'i> = BTreeMap<&'i [u8], u64>;
 
 /// The registry entry for a kind of source.
 #[derive(Debug)]
-pub(crate) struct Kind {
+pub(crate) struct SourceKind {
     /// The value of `kind` in `agent.toml`.
     pub(crate) name: &'static str,
     /// Parses the source's table. Invalid values are recorded as problems; an error means that the
     /// table does not deserialize.
-    pub(crate) read: fn(&mut Table<'_>) -> Result<Arc<dyn Settings>, Error>,
+    pub(crate) read: fn(&mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error>,
     /// Issues specific to this kind.
-    pub(crate) troubles: &'static [Trouble],
+    pub(crate) troubles: &'static [SourceIssue],
     /// Describes its items, if they are not files.
-    pub(crate) items: Option<Items>,
+    pub(crate) items: Option<SourceItemType>,
     /// Renders diffs of its items, if they differ from file diffs.
-    pub(crate) telling: Option<&'static Telling>,
+    pub(crate) telling: Option<&'static DiffRenderer>,
     /// Counts items per logical group, such as a namespace.
-    pub(crate) parts: Option<fn(&[Item]) -> Parts<'_>>,
+    pub(crate) parts: Option<fn(&[Item]) -> GroupCounts<'_>>,
     /// The path of the item that identifies which instance the source reads.
     pub(crate) identity: Option<&'static [u8]>,
     /// How its items count toward mass deletion and mass overwrite.
@@ -54,16 +54,16 @@ pub(crate) struct Kind {
 
 /// Describes items that only one kind of source produces.
 #[derive(Debug)]
-pub(crate) struct Items {
+pub(crate) struct SourceItemType {
     /// Their item kind in a manifest, which does not record the kind of a source.
     pub(crate) kind: ItemKind,
     /// Returns whether the user-supplied name refers to the item at this path.
-    pub(crate) is_called: fn(&[u8], Name<'_>) -> bool,
+    pub(crate) is_called: fn(&[u8], ItemNameQuery<'_>) -> bool,
 }
 
 /// An item name as supplied by a user.
 #[derive(Clone, Copy)]
-pub(crate) struct Name<'n> {
+pub(crate) struct ItemNameQuery<'n> {
     pub(crate) text: &'n str,
     /// The text compiled as a pattern.
     pub(crate) pattern: &'n Patterns,
@@ -73,10 +73,10 @@ pub(crate) struct Name<'n> {
     pub(crate) kinds: &'n KindCatalog,
 }
 
-impl Kind {
+impl SourceKind {
     /// Returns the description of items of this item's kind. Returns `None` for files, directories
     /// and links, which any source can have.
-    pub(crate) fn items_like(item: &Item) -> Option<&'static Items> {
+    pub(crate) fn item_type_of(item: &Item) -> Option<&'static SourceItemType> {
         let mut all = KINDS.into_iter().filter_map(|kind| kind.items.as_ref());
         all.find(|items| items.kind == item.kind)
     }
@@ -99,21 +99,21 @@ impl Kind {
 }
 
 /// A `[[sources]]` table being parsed, without `kind` and `name`.
-pub(crate) struct Table<'c> {
+pub(crate) struct SourceTable<'c> {
     pub(crate) value: Spanned<DeValue<'c>>,
     /// The base directory for relative paths.
     pub(crate) base: &'c Path,
     /// The agent's state directory, which is never backed up.
     pub(crate) state_dir: &'c Path,
     /// The Secret that holds the cluster key. It is stored in key bundles automatically.
-    pub(crate) store_secret: Option<&'c SecretPlace>,
+    pub(crate) store_secret: Option<&'c SecretLocation>,
     /// Validation problems, each with its key and a suggested fix.
     pub(crate) problems: &'c mut Vec<String>,
 }
 
-impl Table<'_> {
+impl SourceTable<'_> {
     /// Deserializes the table.
-    pub(crate) fn keys<T: DeserializeOwned>(&self) -> Result<T, Error> {
+    pub(crate) fn deserialize<T: DeserializeOwned>(&self) -> Result<T, Error> {
         T::deserialize(ValueDeserializer::from(self.value.clone()))
     }
 
@@ -140,23 +140,23 @@ impl Table<'_> {
 }
 
 /// The validated settings of one source.
-pub(crate) trait Settings: Any + Debug + Send + Sync {
+pub(crate) trait SourceSettings: Any + Debug + Send + Sync {
     /// Adds every setting that affects a backup's content to the fingerprint. Unset values are
     /// omitted, so a key added in a later version does not change the fingerprint unless it is
     /// used.
-    fn say(&self, said: &mut Said);
+    fn fingerprint(&self, said: &mut SettingsFingerprint);
 
     /// Opens the source for one backup. Call it within a Tokio runtime, but not on an async thread.
     /// Fails if the source is unreachable.
-    fn open(&self, name: &str, opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError>;
+    fn open(&self, name: &str, opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError>;
 
     /// Returns whether the source is watched, so that each change is backed up within seconds.
-    fn is_followed(&self) -> bool {
+    fn is_watched(&self) -> bool {
         false
     }
 
     /// Returns the change watcher, if the source is watched.
-    fn follower(&self, _env: &Env) -> Option<Arc<dyn Follower>> {
+    fn change_watcher(&self, _env: &Env) -> Option<Arc<dyn ChangeWatcher>> {
         None
     }
 
@@ -168,18 +168,18 @@ pub(crate) trait Settings: Any + Debug + Send + Sync {
 
     /// Returns the Kubernetes Secret that holds keys needed for this source's data. The source that
     /// backs up that Secret treats it as a key. Blocking.
-    fn key_secret(&self, _opening: &Opening<'_>) -> Option<SecretPlace> {
+    fn key_secret(&self, _opening: &SourceOpenContext<'_>) -> Option<SecretLocation> {
         None
     }
 
     /// Creates the source's guards. Blocking.
-    fn guards(&self, _watch: &Watch<'_>) -> Vec<Box<dyn Guard>> {
+    fn guards(&self, _watch: &GuardContext<'_>) -> Vec<Box<dyn SourceGuard>> {
         Vec::new()
     }
 }
 
 /// The context in which a backup opens a source.
-pub(crate) struct Opening<'a> {
+pub(crate) struct SourceOpenContext<'a> {
     /// The agent's state directory, which is never backed up.
     pub(crate) state_dir: &'a Path,
     /// All sources of the agent.
@@ -189,7 +189,7 @@ pub(crate) struct Opening<'a> {
     /// This source's metadata in the previous backup; empty if it has none.
     pub(crate) metadata: &'a [u8],
     /// The source's change watcher, if changes triggered this backup.
-    pub(crate) follower: Option<Arc<dyn Follower>>,
+    pub(crate) follower: Option<Arc<dyn ChangeWatcher>>,
     /// Whether a change triggered the backup, as opposed to a backup of all sources.
     pub(crate) is_partial: bool,
     pub(crate) progress: &'a dyn Progress,
@@ -201,7 +201,7 @@ pub(crate) struct Opening<'a> {
     pub(crate) spool: &'a Path,
 }
 
-impl Opening<'_> {
+impl SourceOpenContext<'_> {
     /// Blocks on a slow open operation until it completes or the backup is cancelled.
     pub(crate) fn run<S: Source + 'static>(
         &self,
@@ -209,7 +209,7 @@ impl Opening<'_> {
         open: impl Future<Output = Result<S, SourceError>>,
     ) -> Result<Arc<dyn Source>, SourceError> {
         let opened = Handle::current().block_on(self.over.run_until_cancelled(open));
-        Ok(Arc::new(opened.ok_or_else(|| SourceError::lost(name))??))
+        Ok(Arc::new(opened.ok_or_else(|| SourceError::stopped_responding(name))??))
     }
 }
 
@@ -219,15 +219,15 @@ pub struct SourceConfig {
     /// The name used in manifests, findings and restores. Defaults to the kind.
     pub name: String,
     /// `None` for a source that cannot be configured in `agent.toml`.
-    pub(crate) kind: Option<&'static Kind>,
-    pub(crate) settings: Arc<dyn Settings>,
+    pub(crate) kind: Option<&'static SourceKind>,
+    pub(crate) settings: Arc<dyn SourceSettings>,
 }
 
 impl SourceConfig {
     /// Wraps an already open source, for programs that embed the agent as a library. `agent.toml`
     /// cannot configure such a source.
-    pub fn of_open(source: Arc<dyn Source>) -> Self {
-        Self { name: source.name().to_owned(), kind: None, settings: Arc::new(Open(source)) }
+    pub fn from_open_source(source: Arc<dyn Source>) -> Self {
+        Self { name: source.name().to_owned(), kind: None, settings: Arc::new(PreopenedSource(source)) }
     }
 
     /// Returns the settings if they are of type `T`.
@@ -237,18 +237,18 @@ impl SourceConfig {
 }
 
 /// Settings that return the same open source for every backup.
-struct Open(Arc<dyn Source>);
+struct PreopenedSource(Arc<dyn Source>);
 
-impl Debug for Open {
+impl Debug for PreopenedSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Open").field(&self.0.name()).finish()
     }
 }
 
-impl Settings for Open {
-    fn say(&self, _said: &mut Said) {}
+impl SourceSettings for PreopenedSource {
+    fn fingerprint(&self, _said: &mut SettingsFingerprint) {}
 
-    fn open(&self, _name: &str, _opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError> {
+    fn open(&self, _name: &str, _opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError> {
         Ok(self.0.clone())
     }
 }
@@ -260,10 +260,10 @@ pub fn configs_of<T: 'static>(sources: &[SourceConfig]) -> impl Iterator<Item = 
 
 /// Accumulates length-prefixed keys and values to fingerprint a source's settings.
 #[derive(Default)]
-pub(crate) struct Said(Vec<u8>);
+pub(crate) struct SettingsFingerprint(Vec<u8>);
 
-impl Said {
-    pub(crate) fn is(&mut self, key: &str, value: impl AsRef<OsStr>) {
+impl SettingsFingerprint {
+    pub(crate) fn add(&mut self, key: &str, value: impl AsRef<OsStr>) {
         let value = value.as_ref().as_bytes();
         if value.is_empty() {
             return;
@@ -274,8 +274,8 @@ impl Said {
         }
     }
 
-    pub(crate) fn are(&mut self, key: &str, patterns: &Patterns) {
-        patterns.globs().iter().for_each(|glob| self.is(key, glob));
+    pub(crate) fn add_patterns(&mut self, key: &str, patterns: &Patterns) {
+        patterns.globs().iter().for_each(|glob| self.add(key, glob));
     }
 
     /// Returns the fingerprint as a hex-encoded SHA-256 digest.

@@ -7,14 +7,14 @@ use std::io::{ErrorKind, Read};
 use fastcdc::v2020::FastCDC;
 use zeroize::Zeroizing;
 
-use super::{End, ReadError, Reading};
+use super::{EntryMetadata, ReadError, EntryReader};
 
 /// Maximum size of a piece. Files are split at multiples of this size.
 pub const PIECE_BYTES: u64 = 1 << 20;
 const PIECE: usize = 1 << 20;
 /// Average piece size for content-defined chunking.
-const MEAN: usize = 1 << 18;
-const LEAST: usize = 1 << 16;
+const AVERAGE_PIECE_BYTES: usize = 1 << 18;
+const MIN_PIECE_BYTES: usize = 1 << 16;
 
 /// One piece of an entry's content.
 pub enum PieceData {
@@ -26,35 +26,35 @@ pub enum PieceData {
 
 /// Chooses piece boundaries. Receives the next [`PIECE_BYTES`] bytes, or the rest of the stream,
 /// and returns the length of the next piece. A source can use it to split at record boundaries.
-pub type Cut = Box<dyn FnMut(&[u8]) -> usize + Send>;
+pub type PieceSplitter = Box<dyn FnMut(&[u8]) -> usize + Send>;
 
 /// Splits into fixed-size pieces, which suits data that is modified in place.
-pub fn evenly() -> Cut {
+pub fn fixed_size() -> PieceSplitter {
     Box::new(<[u8]>::len)
 }
 
 /// Splits at content-defined boundaries. An insertion or deletion changes only the pieces that
 /// contain it.
-pub fn by_content() -> Cut {
+pub fn by_content() -> PieceSplitter {
     Box::new(|bytes| {
-        let cut = FastCDC::new(bytes, LEAST, MEAN, PIECE).next();
+        let cut = FastCDC::new(bytes, MIN_PIECE_BYTES, AVERAGE_PIECE_BYTES, PIECE).next();
         cut.map_or(bytes.len(), |piece| piece.length)
     })
 }
 
 /// Splits a reader into pieces.
-pub struct Pieces<R> {
+pub struct PieceReader<R> {
     from: R,
-    cut: Cut,
+    cut: PieceSplitter,
     /// Buffered bytes that are not part of a piece yet.
     rest: Zeroizing<Vec<u8>>,
     is_over: bool,
     bytes: u64,
 }
 
-impl<R: Read> Pieces<R> {
+impl<R: Read> PieceReader<R> {
     /// Creates a splitter that reads from `from`.
-    pub fn new(from: R, cut: Cut) -> Self {
+    pub fn new(from: R, cut: PieceSplitter) -> Self {
         Self { from, cut, rest: Zeroizing::default(), is_over: false, bytes: 0 }
     }
 
@@ -106,20 +106,20 @@ impl<R: Read> Pieces<R> {
 }
 
 /// Reads content that is already in memory.
-pub(crate) struct Held {
+pub(crate) struct InMemoryContent {
     bytes: Zeroizing<Vec<u8>>,
     offset: usize,
-    end: End,
+    end: EntryMetadata,
 }
 
-impl Held {
-    pub(crate) const fn new(bytes: Zeroizing<Vec<u8>>, end: End) -> Self {
+impl InMemoryContent {
+    pub(crate) const fn new(bytes: Zeroizing<Vec<u8>>, end: EntryMetadata) -> Self {
         Self { bytes, offset: 0, end }
     }
 }
 
-impl Reading for Held {
-    fn piece(&mut self) -> Result<Option<PieceData>, ReadError> {
+impl EntryReader for InMemoryContent {
+    fn next_piece(&mut self) -> Result<Option<PieceData>, ReadError> {
         let left = self.bytes.get(self.offset..).unwrap_or_default();
         // Most content fits in one piece and needs no copy.
         let piece = if self.offset == 0 && left.len() <= PIECE {
@@ -131,7 +131,7 @@ impl Reading for Held {
         Ok((!piece.is_empty()).then_some(PieceData::Bytes(piece)))
     }
 
-    fn end(&mut self) -> Result<End, ReadError> {
+    fn finish(&mut self) -> Result<EntryMetadata, ReadError> {
         Ok(self.end.clone())
     }
 }
@@ -142,8 +142,8 @@ mod tests {
 
     use super::*;
 
-    fn pieces(bytes: &[u8], cut: Cut) -> Vec<Vec<u8>> {
-        let mut pieces = Pieces::new(bytes, cut);
+    fn pieces(bytes: &[u8], cut: PieceSplitter) -> Vec<Vec<u8>> {
+        let mut pieces = PieceReader::new(bytes, cut);
         let mut found = Vec::new();
         while let Some(PieceData::Bytes(piece)) = pieces.piece().unwrap() {
             found.push(piece.to_vec());
@@ -159,25 +159,25 @@ mod tests {
     }
 
     #[test]
-    fn pieces_hold_all_there_is_in_order() {
+    fn pieces_concatenate_to_the_input() {
         for bytes in [0, 1, PIECE - 1, PIECE, PIECE + 1, 3 * PIECE + 5] {
             let dump = &dump(200_000)[..bytes];
-            let even = pieces(dump, evenly());
+            let even = pieces(dump, fixed_size());
             assert_eq!(even.concat(), dump);
             assert!(even.iter().rev().skip(1).all(|piece| piece.len() == PIECE), "{bytes}");
             assert_eq!(pieces(dump, by_content()).concat(), dump);
-            let held = Held::new(Zeroizing::new(dump.to_vec()), End::of(None));
+            let held = InMemoryContent::new(Zeroizing::new(dump.to_vec()), EntryMetadata::of(None));
             assert_eq!(read(held).concat(), dump);
         }
     }
 
     #[test]
-    fn pieces_go_on_where_a_source_cuts_nothing_off() {
+    fn pieces_advance_when_the_splitter_returns_zero() {
         assert_eq!(pieces(b"abc", Box::new(|_| 0)), [b"a", b"b", b"c"]);
     }
 
-    fn read(mut reading: Held) -> Vec<Vec<u8>> {
-        let next = || match reading.piece().unwrap() {
+    fn read(mut reading: InMemoryContent) -> Vec<Vec<u8>> {
+        let next = || match reading.next_piece().unwrap() {
             Some(PieceData::Bytes(piece)) => Some(piece.to_vec()),
             Some(PieceData::Hole(_)) | None => None,
         };
@@ -185,14 +185,14 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_a_dump_stay_equal_behind_a_line_that_was_put_in() {
+    fn pieces_after_an_inserted_line_are_unchanged() {
         let before = dump(200_000);
         let after = [b"INSERT one more;\n", &before[..]].concat();
         let known: HashSet<Vec<u8>> = pieces(&before, by_content()).into_iter().collect();
         let found = pieces(&after, by_content());
         let new = found.iter().filter(|piece| !known.contains(*piece)).count();
         assert!(found.len() > 10 && new <= 2, "{new} of {}", found.len());
-        let even: HashSet<Vec<u8>> = pieces(&before, evenly()).into_iter().collect();
-        assert!(pieces(&after, evenly()).iter().all(|piece| !even.contains(piece)));
+        let even: HashSet<Vec<u8>> = pieces(&before, fixed_size()).into_iter().collect();
+        assert!(pieces(&after, fixed_size()).iter().all(|piece| !even.contains(piece)));
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Entry, Place, Trouble, Troubles};
+use super::{Entry, StorageClass, SourceIssue, SourceIssues};
 use crate::patterns::{Patterns, Selection};
 
 /// Returns an issue for each pattern that matches nothing. Patterns that may be precautions (all of
@@ -14,27 +14,27 @@ pub(crate) fn unmatched(
     selection: &Selection,
     keys: &Patterns,
     left_out: &BTreeSet<usize>,
-) -> Troubles {
+) -> SourceIssues {
     let Selection { include, exclude } = selection;
     let taken = entries.iter().map(|entry| &entry.path[..]);
-    let in_keys = entries.iter().filter(|entry| entry.place == Place::KeyBundle);
+    let in_keys = entries.iter().filter(|entry| entry.place == StorageClass::KeyBundle);
     let told = |trouble, key: &str, patterns: &Patterns, number: usize| {
         let glob = patterns.globs().get(number).map_or("", String::as_str);
         (trouble, format!("{key}: {glob}").into_bytes())
     };
     let mut troubles = Vec::new();
     for number in include.unmatched(taken) {
-        troubles.push(told(Trouble::PATTERN_UNMATCHED, "include", include, number));
+        troubles.push(told(SourceIssue::PATTERN_UNMATCHED, "include", include, number));
     }
     for number in keys.unmatched(in_keys.map(|entry| &entry.path[..])) {
         let trouble = match keys.may_be_a_name(number) {
-            true => Trouble::PATTERN_UNMATCHED,
-            false => Trouble::PATTERN_UNUSED,
+            true => SourceIssue::PATTERN_UNMATCHED,
+            false => SourceIssue::PATTERN_UNUSED,
         };
         troubles.push(told(trouble, "keys", keys, number));
     }
     for number in (0..exclude.globs().len()).filter(|number| !left_out.contains(number)) {
-        troubles.push(told(Trouble::PATTERN_UNUSED, "exclude", exclude, number));
+        troubles.push(told(SourceIssue::PATTERN_UNUSED, "exclude", exclude, number));
     }
     troubles
 }
@@ -66,12 +66,12 @@ mod tests {
             listing.troubles.iter().map(|(t, path)| (*t, text(path))).collect::<Vec<_>>()
         };
         let expected = [
-            (Trouble::PATTERN_UNMATCHED, "include: site.conf"),
-            (Trouble::PATTERN_UNMATCHED, "include: left*"),
-            (Trouble::PATTERN_UNMATCHED, "keys: left [out]"),
-            (Trouble::PATTERN_UNUSED, "keys: *.pem"),
-            (Trouble::PATTERN_UNUSED, "exclude: *.tmp"),
-            (Trouble::PATTERN_UNUSED, "exclude: temp"),
+            (SourceIssue::PATTERN_UNMATCHED, "include: site.conf"),
+            (SourceIssue::PATTERN_UNMATCHED, "include: left*"),
+            (SourceIssue::PATTERN_UNMATCHED, "keys: left [out]"),
+            (SourceIssue::PATTERN_UNUSED, "keys: *.pem"),
+            (SourceIssue::PATTERN_UNUSED, "exclude: *.tmp"),
+            (SourceIssue::PATTERN_UNUSED, "exclude: temp"),
         ];
         assert_eq!(found(&config), expected.map(|(trouble, text)| (trouble, text.to_owned())));
     }

@@ -7,18 +7,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use agent::backup::BackupRequest;
 use agent::export::{ExportPointStore, write_export};
-use agent::heads::KnownHeads;
+use agent::pin_store::KnownHeads;
 use agent::opened::OpenedPoint;
 use agent::point_store::PointSelector;
 use agent::progress::{NoProgress, Phase, Progress, ProgressEvent};
 use proto::v1;
 use proto_types::{BundleId, Code};
 
-use crate::story::Story;
+use crate::story::AgentFixture;
 use crate::tree;
 
 /// Waits until the file timestamps are old enough to be trusted for change detection.
-fn settle(root: &std::path::Path) {
+fn wait_for_stable_timestamps(root: &std::path::Path) {
     let path = root.to_owned();
     // The ctime cannot be set, so wait until the clock is well past it.
     let changed = || std::os::unix::fs::MetadataExt::ctime_nsec(&std::fs::metadata(&path).unwrap());
@@ -56,11 +56,11 @@ fn newest_change(root: &std::path::Path) -> i128 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_first_delta_unchanged_and_back() {
-    let mut story = Story::begin().await;
+async fn backup_full_unchanged_and_delta_all_restore() {
+    let mut story = AgentFixture::begin().await;
     let source = story.source();
     tree::rich(&source);
-    settle(&source);
+    wait_for_stable_timestamps(&source);
 
     let first = story.backup().await;
     assert_eq!(first.sequence, 1);
@@ -79,7 +79,7 @@ async fn backup_first_delta_unchanged_and_back() {
     tree::write(&source, "conf/deep/er/b.yaml", b"kind: Secret\nname: changed\n");
     std::fs::remove_file(source.join("dangling")).unwrap();
     symlink("elsewhere", source.join("new-link")).unwrap();
-    settle(&source);
+    wait_for_stable_timestamps(&source);
     let third = story.backup().await;
     assert!(!third.unchanged);
     assert_eq!(third.base_manifest_id, first.manifest_id, "a delta against the full one");
@@ -95,15 +95,15 @@ async fn backup_first_delta_unchanged_and_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_touched_files_are_read_and_still_unchanged() {
-    let mut story = Story::begin().await;
+    let mut story = AgentFixture::begin().await;
     let source = story.source();
     tree::rich(&source);
-    settle(&source);
+    wait_for_stable_timestamps(&source);
     story.backup().await;
     // Change only the ctime.
     tree::mode(&source, "big", 0o600);
     tree::mode(&source, "big", 0o400);
-    settle(&source);
+    wait_for_stable_timestamps(&source);
     let before = story.fleet.lock().uploaded;
     let point = story.backup().await;
     assert!(point.unchanged);
@@ -111,14 +111,14 @@ async fn backup_touched_files_are_read_and_still_unchanged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_goes_on_after_the_agent_lost_all_but_its_keys() {
-    let mut story = Story::begin().await;
+async fn backup_continues_after_cache_loss_or_damage() {
+    let mut story = AgentFixture::begin().await;
     let source = story.source();
     tree::rich(&source);
-    settle(&source);
+    wait_for_stable_timestamps(&source);
     story.backup().await;
     tree::write(&source, "conf/new", b"new");
-    settle(&source);
+    wait_for_stable_timestamps(&source);
     story.backup().await;
 
     // A restarted agent trusts its cache and downloads nothing.
@@ -150,8 +150,8 @@ async fn backup_goes_on_after_the_agent_lost_all_but_its_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_an_empty_directory_has_no_config_bundle() {
-    let mut story = Story::begin().await;
-    settle(&story.source());
+    let mut story = AgentFixture::begin().await;
+    wait_for_stable_timestamps(&story.source());
     let point = story.backup().await;
     assert_eq!(point.items, 1);
     assert_eq!(story.fleet.lock().bundles.len(), 3);
@@ -162,15 +162,15 @@ async fn backup_of_an_empty_directory_has_no_config_bundle() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_b4_secrets_are_in_the_key_bundle_only_and_carried_on() {
-    let mut story = Story::begin().await;
+async fn invariant_b4_secrets_stay_in_the_key_bundle() {
+    let mut story = AgentFixture::begin().await;
     let source = story.source();
     tree::rich(&source);
     tree::write(&source, "secrets/other.key", b"another secret");
-    settle(&source);
+    wait_for_stable_timestamps(&source);
     let first = story.backup().await;
     tree::write(&source, "secrets/unseal.key", b"rotated");
-    settle(&source);
+    wait_for_stable_timestamps(&source);
     let second = story.backup().await;
     assert_ne!(second.key_bundle_id, first.key_bundle_id);
     {
@@ -194,18 +194,18 @@ async fn invariant_b4_secrets_are_in_the_key_bundle_only_and_carried_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_full_is_made_when_much_changed_and_repacks() {
-    let mut story = Story::begin().await;
+async fn backup_after_large_change_is_full_and_repacks() {
+    let mut story = AgentFixture::begin().await;
     let source = story.source();
     for n in 0..40 {
         tree::write(&source, &format!("f{n:02}"), &tree::noise(3000, n));
     }
-    settle(&source);
+    wait_for_stable_timestamps(&source);
     let first = story.backup().await;
     for n in 0..4 {
         tree::write(&source, &format!("f{n:02}"), &tree::noise(3000, 100 + n));
     }
-    settle(&source);
+    wait_for_stable_timestamps(&source);
     let delta = story.backup().await;
     assert_eq!(delta.base_manifest_id, first.manifest_id);
     // Over a quarter of the items changed and over half of the first bundle is unused, so it is
@@ -213,7 +213,7 @@ async fn backup_full_is_made_when_much_changed_and_repacks() {
     for n in 4..30 {
         tree::write(&source, &format!("f{n:02}"), &tree::noise(3000, 200 + n));
     }
-    settle(&source);
+    wait_for_stable_timestamps(&source);
     let full = story.backup().await;
     assert!(full.base_manifest_id.is_empty());
     {
@@ -242,7 +242,7 @@ async fn backup_full_is_made_when_much_changed_and_repacks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invariant_e1_an_older_agent_can_commit_nothing() {
-    let mut story = Story::begin().await;
+    let mut story = AgentFixture::begin().await;
     story.backup().await;
     story.fleet.lock().epoch += 1;
     tree::write(&story.source(), "x", b"y");
@@ -252,8 +252,8 @@ async fn invariant_e1_an_older_agent_can_commit_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_refuses_keys_that_are_not_the_pinned_ones() {
-    let mut story = Story::begin().await;
+async fn backup_rejects_keys_that_are_not_pinned() {
+    let mut story = AgentFixture::begin().await;
     let right = story.fleet.lock().recovery;
     let other = bundle::RecoverySecret::generate(&*story.env.random).public();
     story.fleet.lock().recovery = Some(other);
@@ -272,8 +272,8 @@ async fn backup_refuses_keys_that_are_not_the_pinned_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_tells_what_it_could_not_keep_and_takes_it_back() {
-    let mut story = Story::with_keys(&[]).await;
+async fn backup_raises_and_clears_findings_for_skipped_files() {
+    let mut story = AgentFixture::with_keys(&[]).await;
     let source = story.source();
     tree::write(&source, "file", b"kept");
     let fifo = source.join("secret-name-of-a-fifo");
@@ -309,8 +309,8 @@ async fn backup_tells_what_it_could_not_keep_and_takes_it_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_takes_back_a_finding_that_it_does_not_know_to_stand() {
-    let mut story = Story::with_keys(&[]).await;
+async fn backup_clears_a_finding_after_a_lost_response() {
+    let mut story = AgentFixture::with_keys(&[]).await;
     tree::write(&story.source(), "file", b"kept");
     let fifo = story.source().join("fifo");
     rustix::fs::mknodat(rustix::fs::CWD, &fifo, rustix::fs::FileType::Fifo, 0o600.into(), 0)
@@ -324,8 +324,8 @@ async fn backup_takes_back_a_finding_that_it_does_not_know_to_stand() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_of_all_around_the_agent_has_nothing_of_its_state() {
-    let mut story = Story::begin().await;
+async fn backup_of_parent_directory_excludes_agent_state() {
+    let mut story = AgentFixture::begin().await;
     story.tables = "[[sources]]\nkind = \"directory\"\nname = \"above\"\npath = \"source/..\"\n";
     story.start_agent();
     tree::write(&story.source(), "file", b"kept");
@@ -339,9 +339,9 @@ async fn backup_of_all_around_the_agent_has_nothing_of_its_state() {
 }
 
 /// The system clock, advanced by a number of days.
-struct Ahead(u64);
+struct DaysAheadClock(u64);
 
-impl proto_types::env::Clock for Ahead {
+impl proto_types::env::Clock for DaysAheadClock {
     fn now(&self) -> proto_types::LogTime {
         let days = 24 * 60 * 60 * 1000;
         proto_types::env::SystemClock.now().plus_millis(self.0 * days)
@@ -352,18 +352,18 @@ impl proto_types::env::Clock for Ahead {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_b4_a_new_data_key_comes_with_a_key_bundle_that_holds_the_old_one() {
-    let mut story = Story::begin().await;
+async fn invariant_b4_data_key_rotation_keeps_the_old_key() {
+    let mut story = AgentFixture::begin().await;
     let source = story.source();
     tree::rich(&source);
-    settle(&source);
+    wait_for_stable_timestamps(&source);
     let first = story.backup().await;
-    story.env.clock = std::sync::Arc::new(Ahead(31));
+    story.env.clock = std::sync::Arc::new(DaysAheadClock(31));
     story.start_agent();
     // Nothing new is encrypted, so no new key is needed.
     assert!(story.backup().await.unchanged);
     tree::write(&source, "conf/new", b"sealed under the new key");
-    settle(&source);
+    wait_for_stable_timestamps(&source);
     let third = story.backup().await;
     assert_ne!(third.key_bundle_id, first.key_bundle_id);
     {
@@ -381,7 +381,7 @@ async fn invariant_b4_a_new_data_key_comes_with_a_key_bundle_that_holds_the_old_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_and_restore_renew_their_leases_while_they_work() {
-    let mut story = Story::begin().await;
+    let mut story = AgentFixture::begin().await;
     let noise: Vec<u8> =
         (0..300_000_u32).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
     std::fs::write(story.source().join("large"), noise).unwrap();
@@ -399,8 +399,8 @@ async fn backup_and_restore_renew_their_leases_while_they_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reader_keeps_its_point_while_it_does_other_things_and_no_longer_than_it_lives() {
-    let mut story = Story::with_keys(&[]).await;
+async fn a_reader_renews_its_lease_until_it_ends() {
+    let mut story = AgentFixture::with_keys(&[]).await;
     tree::write(&story.source(), "file", b"content");
     story.backup().await;
     story.fleet.lock().faults.lease_millis = Some(60);
@@ -430,8 +430,8 @@ async fn a_reader_keeps_its_point_while_it_does_other_things_and_no_longer_than_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_k3_an_agent_notices_that_acknowledged_points_are_gone() {
-    let mut story = Story::with_keys(&[]).await;
+async fn invariant_k3_agent_detects_lost_acknowledged_backups() {
+    let mut story = AgentFixture::with_keys(&[]).await;
     for text in ["one", "two", "three"] {
         tree::write(&story.source(), "file", text.as_bytes());
         story.backup().await;
@@ -455,8 +455,8 @@ async fn invariant_k3_an_agent_notices_that_acknowledged_points_are_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_k3_an_unchanged_point_is_believed_only_with_the_clusters_signature() {
-    let mut story = Story::begin().await;
+async fn invariant_k3_unchanged_backup_requires_a_valid_signature() {
+    let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "file", b"content");
     story.backup().await;
     let good = story.backup().await;
@@ -483,7 +483,7 @@ async fn invariant_k3_an_unchanged_point_is_believed_only_with_the_clusters_sign
         let selector = PointSelector::Newest;
         let store = story.store(selector).await;
         let opened =
-            OpenedPoint::open(store, &story.kek(), &mut KnownHeads::nothing(), &story.env).await;
+            OpenedPoint::open(store, &story.kek(), &mut KnownHeads::in_memory(), &story.env).await;
         assert_eq!(opened.err().map(|error| error.code()), Some(code), "{what}");
         // The agent does not build on the forged backup either.
         story.start_agent();
@@ -493,15 +493,15 @@ async fn invariant_k3_an_unchanged_point_is_believed_only_with_the_clusters_sign
 }
 
 /// Returns whether a backup lists every bundle that its manifest references.
-async fn lists_all(story: &Story, sequence: u64) -> bool {
+async fn lists_all(story: &AgentFixture, sequence: u64) -> bool {
     let point = story.open(sequence).await;
     let listed: Vec<BundleId> = point.info().bundles.iter().map(|entry| entry.id).collect();
     point.manifest().config_bundles().iter().all(|id| listed.contains(id))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_of_what_came_back_lists_the_bundle_that_has_it() {
-    let mut story = Story::begin().await;
+async fn backup_lists_the_bundle_of_a_reappearing_file() {
+    let mut story = AgentFixture::begin().await;
     let source = story.source();
     for number in 0..12 {
         tree::write(&source, &format!("f{number}"), format!("content {number}").as_bytes());
@@ -540,7 +540,7 @@ async fn backup_of_what_came_back_lists_the_bundle_that_has_it() {
     let store = story.store(PointSelector::Newest).await;
     write_export(&store, &file, &story.env, Arc::new(NoProgress)).await.unwrap();
     let store = ExportPointStore::open(&file, &story.env).await.unwrap();
-    let mut heads = KnownHeads::nothing();
+    let mut heads = KnownHeads::in_memory();
     let exported =
         OpenedPoint::open(Arc::new(store), &story.kek(), &mut heads, &story.env).await.unwrap();
     assert_eq!(exported.lost(), ["f0"]);
@@ -554,12 +554,12 @@ async fn backup_of_what_came_back_lists_the_bundle_that_has_it() {
 }
 
 /// Renames files after they are listed and before they are read.
-struct Renaming {
+struct RenameDuringBackup {
     source: PathBuf,
     is_done: AtomicBool,
 }
 
-impl Progress for Renaming {
+impl Progress for RenameDuringBackup {
     fn on(&self, event: ProgressEvent) {
         if event.phase == Phase::Sealing
             && event.items > 0
@@ -577,18 +577,18 @@ impl Progress for Renaming {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_has_what_is_renamed_while_it_runs() {
-    let mut story = Story::begin().await;
+async fn backup_includes_files_renamed_while_it_runs() {
+    let mut story = AgentFixture::begin().await;
     let source = story.source();
     std::fs::create_dir(source.join("z")).unwrap();
     std::fs::create_dir_all(source.join("v/w")).unwrap();
     for path in ["a", "log", "log.1", "v/one", "v/w/two", "z/precious"] {
         tree::write(&source, path, path.as_bytes());
     }
-    let renaming = Renaming { source: source.clone(), is_done: AtomicBool::new(false) };
+    let renaming = RenameDuringBackup { source: source.clone(), is_done: AtomicBool::new(false) };
     let engine = story.engine.as_mut().unwrap();
     let point = engine.run(BackupRequest::default(), Arc::new(renaming)).await.unwrap();
-    engine.kept().await;
+    engine.wait_for_caching().await;
     assert!(source.join("u/w/two").exists() && point.sequence > 1);
     let back = story.path("back");
     story.restore(point.sequence, &back).await;
@@ -601,9 +601,9 @@ async fn backup_has_what_is_renamed_while_it_runs() {
 
 /// In a source with few items, any change affects a quarter of them and triggers a full manifest.
 #[tokio::test(flavor = "multi_thread")]
-async fn of_a_large_file_that_is_alone_only_what_changed_is_sent() {
+async fn of_a_single_large_file_only_changes_are_uploaded() {
     const MIB: usize = 1 << 20;
-    let mut story = Story::with_keys(&[]).await;
+    let mut story = AgentFixture::with_keys(&[]).await;
     let mut bytes = tree::noise(6 * MIB, 1);
     tree::write(&story.source(), "db", &bytes);
     story.backup().await;

@@ -7,7 +7,7 @@ use agent::backup::BackupRequest;
 use agent::progress::NoProgress;
 use proto::v1::{self, ProofState};
 
-use crate::story::Story;
+use crate::story::AgentFixture;
 use crate::tree;
 
 /// A command that counts its runs and reads its exit code from a file.
@@ -24,13 +24,13 @@ fn proof(point: &v1::Point) -> ProofState {
     point.proofs.iter().find(|proof| proof.source == "database").unwrap().state()
 }
 
-fn runs(story: &Story) -> usize {
+fn runs(story: &AgentFixture) -> usize {
     std::fs::read_to_string(story.path("runs")).unwrap().lines().count()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn command_output_is_kept_whole_or_as_it_was() {
-    let mut story = Story::with_keys(&[]).await;
+async fn command_failure_keeps_the_previous_output() {
+    let mut story = AgentFixture::with_keys(&[]).await;
     story.tables = DUMP;
     story.start_agent();
     let put = |name: &str, text: &str| std::fs::write(story.path(name), text).unwrap();
@@ -80,8 +80,8 @@ command = ["sh", "-c", "echo secret > {output}; sleep 100 & echo $! {output} > b
 /// A stopping agent does not wait for the command, and Ctrl-C does not reach the command's separate
 /// process group.
 #[tokio::test(flavor = "multi_thread")]
-async fn command_ends_with_a_backup_that_is_interrupted_and_leaves_nothing_unsealed() {
-    let mut story = Story::with_keys(&[]).await;
+async fn command_is_killed_on_interrupt_and_leaves_no_plaintext() {
+    let mut story = AgentFixture::with_keys(&[]).await;
     story.tables = SLOW;
     story.start_agent();
     let running = story.path("running");

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use agent::OpenedPoint;
 use agent::export::{ExportError, ExportPointStore, write_export};
-use agent::heads::KnownHeads;
+use agent::pin_store::KnownHeads;
 use agent::point_store::PointSelector;
 use agent::progress::NoProgress;
 use proto_types::Code;
 
-use crate::story::{Story, options, restore};
+use crate::story::{AgentFixture, options, restore};
 use crate::tree;
 
-async fn exported(story: &Story, out: &Path) {
+async fn exported(story: &AgentFixture, out: &Path) {
     let store = story.store(PointSelector::Newest).await;
     let report = write_export(&store, out, &story.env, Arc::new(NoProgress)).await.unwrap();
     assert_eq!(report.bytes, std::fs::metadata(out).unwrap().len());
@@ -21,8 +21,8 @@ async fn exported(story: &Story, out: &Path) {
 }
 
 /// Creates a small backup whose export has few tar blocks.
-async fn small() -> Story {
-    let mut story = Story::begin().await;
+async fn small() -> AgentFixture {
+    let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "a.yaml", b"kind: ConfigMap");
     std::fs::create_dir(story.source().join("secrets")).unwrap();
     tree::write(&story.source(), "secrets/key", b"s3cr3t");
@@ -32,7 +32,7 @@ async fn small() -> Story {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invariant_a1_an_export_restores_with_no_coordinator() {
-    let mut story = Story::begin().await;
+    let mut story = AgentFixture::begin().await;
     tree::rich(&story.source());
     story.backup().await;
     // Use a delta backup, so that the export must include its base.
@@ -44,7 +44,7 @@ async fn invariant_a1_an_export_restores_with_no_coordinator() {
     story.fleet.nodes.iter().for_each(tokio::task::JoinHandle::abort);
 
     let store = Arc::new(ExportPointStore::open(&file, &story.env).await.unwrap());
-    let mut heads = KnownHeads::nothing();
+    let mut heads = KnownHeads::in_memory();
     let point = OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await.unwrap();
     let to = story.path("to");
     restore(&point, &options(&to)).await.unwrap();
@@ -52,7 +52,7 @@ async fn invariant_a1_an_export_restores_with_no_coordinator() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn export_is_a_plain_tar_with_sums_and_never_overwrites() {
+async fn export_is_a_checksummed_tar_and_never_overwrites() {
     let story = small().await;
     let file = story.path("point.strongroom");
     exported(&story, &file).await;
@@ -130,7 +130,7 @@ async fn export_cut_short_at_any_block_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn export_with_a_flipped_bit_is_refused_or_says_the_same() {
+async fn export_with_flipped_bit_is_rejected_or_unaffected() {
     let story = small().await;
     let file = story.path("point.strongroom");
     exported(&story, &file).await;
@@ -160,8 +160,8 @@ async fn export_with_a_flipped_bit_is_refused_or_says_the_same() {
 
 /// Whatever the damage, restored items are correct and all other items are reported as lost.
 #[tokio::test(flavor = "multi_thread")]
-async fn export_that_is_damaged_gives_what_is_whole_and_names_the_rest() {
-    let mut story = Story::begin().await;
+async fn export_damage_loses_only_the_reported_items() {
+    let mut story = AgentFixture::begin().await;
     let noise = |seed: u8| -> Vec<u8> {
         let block =
             |at: u32| proto_types::Sha256::digest([&[seed][..], &at.to_le_bytes()].concat());
@@ -185,7 +185,7 @@ async fn export_that_is_damaged_gives_what_is_whole_and_names_the_rest() {
             return 0;
         }
         let store = Arc::new(ExportPointStore::open_partial(&bad, &story.env).await.unwrap());
-        let mut heads = KnownHeads::nothing();
+        let mut heads = KnownHeads::in_memory();
         let point =
             OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await.unwrap();
         assert!(point.lost().len() <= lost_max, "{:?}", point.lost());
@@ -234,13 +234,13 @@ async fn export_that_is_some_other_file_is_refused() {
 /// The fixture was written with format version 1 from a cluster's third backup: a full backup, a
 /// delta, and an unchanged backup. Never modify it; see docs/formats-export.md.
 #[tokio::test(flavor = "multi_thread")]
-async fn export_of_version_1_opens_for_ever() {
+async fn export_of_version_1_stays_readable() {
     proto::tls::install_crypto_provider();
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     let env = proto::env::Env::system();
-    let opener = agent::Opener::from_recovery_file(&fixtures.join("recovery.key")).unwrap();
+    let opener = agent::DecryptionKey::from_recovery_file(&fixtures.join("recovery.key")).unwrap();
     let store = ExportPointStore::open(&fixtures.join("export-v1.tar"), &env).await.unwrap();
-    let mut heads = KnownHeads::nothing();
+    let mut heads = KnownHeads::in_memory();
     let point = OpenedPoint::open(Arc::new(store), &opener, &mut heads, &env).await.unwrap();
     assert_eq!(point.info().sequence.get(), 3);
     assert_eq!(point.manifest_sequence().get(), 2);

@@ -20,8 +20,8 @@ use proto::ApiError;
 use proto::env::{Env, incoming};
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::generation::Generation;
-use proto::identity::{Identity, Party, Role};
-use proto::serving::secured;
+use proto::identity::{Identity, Principal, Role};
+use proto::serving::accept_tls;
 use proto::tls::TlsFiles;
 use proto::v1;
 use proto::v1::backup_server::{Backup, BackupServer};
@@ -39,7 +39,7 @@ pub(crate) const CLUSTER_NAME: &str = "prod-eu";
 
 /// The state shared by the fake coordinators, including the faults to inject.
 #[derive(Default)]
-pub(crate) struct State {
+pub(crate) struct FakeFleetState {
     pub(crate) signing_key: Vec<u8>,
     pub(crate) recovery: Option<bundle::RecoveryPublic>,
     pub(crate) epoch: u64,
@@ -55,7 +55,7 @@ pub(crate) struct State {
     /// Total bytes received over all upload streams.
     pub(crate) uploaded: u64,
     pub(crate) read: u64,
-    pub(crate) faults: Faults,
+    pub(crate) faults: FakeFleetFaults,
     /// Key rotations that users have requested.
     pub(crate) orders: v1::KeyOrders,
     /// Previous recovery keys, as reported to the agent.
@@ -70,7 +70,7 @@ pub(crate) struct State {
 
 /// Faults to inject. Counters and lists are consumed as the faults occur.
 #[derive(Default)]
-pub(crate) struct Faults {
+pub(crate) struct FakeFleetFaults {
     /// Break the next upload streams after these numbers of bytes.
     pub(crate) break_uploads: Vec<u64>,
     /// Number of commits that succeed but lose their response.
@@ -96,37 +96,37 @@ pub(crate) struct Faults {
 }
 
 #[derive(Clone)]
-pub(crate) struct Node {
+pub(crate) struct FakeCoordinator {
     id: u64,
-    pub(crate) state: Arc<Mutex<State>>,
+    pub(crate) state: Arc<Mutex<FakeFleetState>>,
     partial: Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>,
 }
 
-pub(crate) struct Fleet {
-    pub(crate) state: Arc<Mutex<State>>,
+pub(crate) struct FakeFleet {
+    pub(crate) state: Arc<Mutex<FakeFleetState>>,
     pub(crate) addresses: Vec<String>,
     pub(crate) nodes: Vec<tokio::task::JoinHandle<()>>,
     pki: tempfile::TempDir,
 }
 
-impl Fleet {
+impl FakeFleet {
     /// Starts `nodes` coordinators.
     pub(crate) async fn start(nodes: u64) -> Self {
         proto::tls::install_crypto_provider();
         let pki = tempfile::tempdir().unwrap();
         make_pki(pki.path(), nodes);
-        let state = Arc::new(Mutex::new(State::default()));
+        let state = Arc::new(Mutex::new(FakeFleetState::default()));
         let mut fleet = Self { state, addresses: vec![], nodes: vec![], pki };
         for id in 1..=nodes {
             let listener = Env::system().net.listen("127.0.0.1:0").await.unwrap();
             let address: SocketAddr = listener.local_address().unwrap();
-            let node = Node { id, state: fleet.state.clone(), partial: Arc::default() };
+            let node = FakeCoordinator { id, state: fleet.state.clone(), partial: Arc::default() };
             let tls = fleet.tls(&format!("node-{id}")).load().unwrap().server().unwrap();
             let server = tonic::transport::Server::builder()
                 .add_service(BackupServer::new(node.clone()))
                 .add_service(KeysServer::new(node.clone()))
                 .add_service(CatalogServer::new(node))
-                .serve_with_incoming(Box::pin(secured(incoming(listener), tls)));
+                .serve_with_incoming(Box::pin(accept_tls(incoming(listener), tls)));
             fleet.nodes.push(tokio::spawn(async move {
                 let _ = server.await;
             }));
@@ -146,10 +146,10 @@ impl Fleet {
 
     pub(crate) fn operator(&self, env: &Env) -> Arc<FleetClient> {
         let tls = self.tls("operator").load().unwrap();
-        FleetClient::new(env.clone(), self.addresses.clone(), &tls, quick()).unwrap()
+        FleetClient::new(env.clone(), self.addresses.clone(), &tls, quick_retries()).unwrap()
     }
 
-    pub(crate) fn lock(&self) -> std::sync::MutexGuard<'_, State> {
+    pub(crate) fn lock(&self) -> std::sync::MutexGuard<'_, FakeFleetState> {
         self.state.lock().unwrap()
     }
 
@@ -164,7 +164,7 @@ impl Fleet {
 }
 
 /// Returns a retry policy with short timeouts, for failure tests.
-pub(crate) fn quick() -> RetryPolicy {
+pub(crate) fn quick_retries() -> RetryPolicy {
     RetryPolicy {
         call_timeout: Duration::from_secs(5),
         total_timeout: Duration::from_secs(10),
@@ -181,10 +181,10 @@ fn make_pki(directory: &Path, nodes: u64) {
     let ca = params.self_signed(&ca_key).unwrap();
     write("ca.pem".into(), ca.pem());
     let issuer = rcgen::Issuer::from_params(&params, &ca_key);
-    let mut parties: Vec<(String, Party)> =
-        (1..=nodes).map(|id| (format!("node-{id}"), Party::Coordinator(NodeId::new(id)))).collect();
-    parties.push(("agent".into(), Party::Agent(CLUSTER)));
-    let operator = Party::Operator { name: "ann".into(), role: Role::Admin };
+    let mut parties: Vec<(String, Principal)> =
+        (1..=nodes).map(|id| (format!("node-{id}"), Principal::Coordinator(NodeId::new(id)))).collect();
+    parties.push(("agent".into(), Principal::Agent(CLUSTER)));
+    let operator = Principal::Operator { name: "ann".into(), role: Role::Admin };
     parties.push(("operator".into(), operator));
     for (name, party) in parties {
         let names = Identity { fleet: FLEET, party }.dns_names();
@@ -200,7 +200,7 @@ pub(crate) fn refuse<T>(code: Code, message: &str) -> Result<T, Status> {
     Err(ApiError::new(code, message).into())
 }
 
-impl State {
+impl FakeFleetState {
     pub(super) fn cluster(&self) -> v1::Cluster {
         let head = self.points.last();
         v1::Cluster {
@@ -356,8 +356,8 @@ impl State {
     }
 }
 
-impl Node {
-    fn note(&self, call: &'static str) -> std::sync::MutexGuard<'_, State> {
+impl FakeCoordinator {
+    fn record_call(&self, call: &'static str) -> std::sync::MutexGuard<'_, FakeFleetState> {
         let mut state = self.state.lock().unwrap();
         state.calls.push(call);
         state
@@ -365,12 +365,12 @@ impl Node {
 }
 
 #[tonic::async_trait]
-impl Backup for Node {
+impl Backup for FakeCoordinator {
     async fn open_agent_session(
         &self,
         request: Request<v1::OpenAgentSessionRequest>,
     ) -> Result<Response<v1::OpenAgentSessionResponse>, Status> {
-        let mut state = self.note("open_agent_session");
+        let mut state = self.record_call("open_agent_session");
         if let Some(code) = state.faults.refuse_sessions.pop() {
             return refuse(code, "refused by the test");
         }
@@ -399,7 +399,7 @@ impl Backup for Node {
         &self,
         request: Request<v1::OpenUploadRequest>,
     ) -> Result<Response<v1::OpenUploadResponse>, Status> {
-        let mut state = self.note("open_upload");
+        let mut state = self.record_call("open_upload");
         if request.into_inner().epoch != state.epoch {
             return refuse(Code::StaleEpoch, "a newer agent is active");
         }
@@ -413,7 +413,7 @@ impl Backup for Node {
         &self,
         request: Request<v1::RenewUploadRequest>,
     ) -> Result<Response<v1::RenewUploadResponse>, Status> {
-        let state = self.note("renew_upload");
+        let state = self.record_call("renew_upload");
         if !state.leases.contains(&request.into_inner().lease_id[..]) {
             return refuse(Code::LeaseGone, "no such lease");
         }
@@ -425,7 +425,7 @@ impl Backup for Node {
         request: Request<v1::GetUploadOffsetRequest>,
     ) -> Result<Response<v1::GetUploadOffsetResponse>, Status> {
         let id = request.into_inner().bundle_id.to_vec();
-        let state = self.note("get_upload_offset");
+        let state = self.record_call("get_upload_offset");
         let complete = state.bundles.contains_key(&id);
         let partial = self.partial.lock().unwrap();
         let offset = partial.get(&id).map_or(0, |bytes| bytes.len() as u64);
@@ -437,7 +437,7 @@ impl Backup for Node {
         request: Request<Streaming<v1::UploadBundleRequest>>,
     ) -> Result<Response<v1::UploadBundleResponse>, Status> {
         let (refusal, mut left) = {
-            let mut state = self.note("upload_bundle");
+            let mut state = self.record_call("upload_bundle");
             (state.faults.refuse_uploads.pop(), state.faults.break_uploads.pop())
         };
         if let Some(code) = refusal {
@@ -491,7 +491,7 @@ impl Backup for Node {
                 return refuse(Code::DigestMismatch, "other bytes");
             }
             assert_eq!(bytes.len() as u64, begin.bytes);
-            let file = bundle::verify_bytes(&bytes, &bundle::Expect::of(FLEET, CLUSTER)).unwrap();
+            let file = bundle::verify_bytes(&bytes, &bundle::BundleExpectation::of(FLEET, CLUSTER)).unwrap();
             assert_eq!(file.header.header().kind.as_str(), begin.kind);
             let mut state = self.state.lock().unwrap();
             state.headers.insert(id.clone(), file.header);
@@ -505,7 +505,7 @@ impl Backup for Node {
         request: Request<v1::CommitPointRequest>,
     ) -> Result<Response<v1::CommitPointResponse>, Status> {
         let request = request.into_inner();
-        let mut state = self.note("commit_point");
+        let mut state = self.record_call("commit_point");
         let write = request.write_id.clone().unwrap();
         let key = (write.session_id.to_vec(), write.sequence);
         let point = match state.commits.get(&key) {
@@ -532,7 +532,7 @@ impl Backup for Node {
         &self,
         request: Request<v1::EndUploadRequest>,
     ) -> Result<Response<v1::EndUploadResponse>, Status> {
-        self.note("end_upload").leases.remove(&request.into_inner().lease_id[..]);
+        self.record_call("end_upload").leases.remove(&request.into_inner().lease_id[..]);
         Ok(Response::new(v1::EndUploadResponse {}))
     }
 
@@ -549,7 +549,7 @@ impl Backup for Node {
         request: Request<v1::ReportFindingsRequest>,
     ) -> Result<Response<v1::ReportFindingsResponse>, Status> {
         let request = request.into_inner();
-        let mut state = self.note("report_findings");
+        let mut state = self.record_call("report_findings");
         let standing = state.findings.values().filter(|_| request.ask).cloned().collect();
         let answer =
             v1::ReportFindingsResponse { answered: request.ask, standing, holds_points: false };
@@ -571,7 +571,7 @@ type ReadStream =
     Pin<Box<dyn Stream<Item = Result<v1::ReadBundleResponse, Status>> + Send + 'static>>;
 
 #[tonic::async_trait]
-impl Catalog for Node {
+impl Catalog for FakeCoordinator {
     type ReadBundleStream = ReadStream;
 
     async fn list_points(
@@ -588,7 +588,7 @@ impl Catalog for Node {
     ) -> Result<Response<v1::GetPointResponse>, Status> {
         use v1::get_point_request::Which;
         let request = request.into_inner();
-        let mut state = self.note("get_point");
+        let mut state = self.record_call("get_point");
         if request.cluster_name != CLUSTER_NAME {
             return refuse(Code::ClusterNotFound, "no such cluster");
         }
@@ -601,7 +601,7 @@ impl Catalog for Node {
         if sequence == 0 || sequence > newest {
             let mut refused = Status::from(ApiError::new(Code::PointNotFound, "no such point"));
             if let Some(generation) = state.generations.get(&self.id) {
-                generation.tell(refused.metadata_mut());
+                generation.add_to_metadata(refused.metadata_mut());
             }
             return Err(refused);
         }
@@ -617,7 +617,7 @@ impl Catalog for Node {
         &self,
         request: Request<v1::OpenReadLeaseRequest>,
     ) -> Result<Response<v1::OpenReadLeaseResponse>, Status> {
-        let mut state = self.note("open_read_lease");
+        let mut state = self.record_call("open_read_lease");
         state.read_ttl_ms = request.get_ref().ttl_ms;
         let ttl_ms = state.faults.lease_millis.unwrap_or(60_000);
         Ok(Response::new(v1::OpenReadLeaseResponse { lease_id: vec![9; 16].into(), ttl_ms }))
@@ -627,7 +627,7 @@ impl Catalog for Node {
         &self,
         _request: Request<v1::RenewReadLeaseRequest>,
     ) -> Result<Response<v1::RenewReadLeaseResponse>, Status> {
-        let mut state = self.note("renew_read_lease");
+        let mut state = self.record_call("renew_read_lease");
         if state.faults.forget_reads > 0 {
             state.faults.forget_reads -= 1;
             return refuse(Code::LeaseGone, "take a new one");
@@ -639,7 +639,7 @@ impl Catalog for Node {
         &self,
         _request: Request<v1::EndReadLeaseRequest>,
     ) -> Result<Response<v1::EndReadLeaseResponse>, Status> {
-        drop(self.note("end_read_lease"));
+        drop(self.record_call("end_read_lease"));
         Ok(Response::new(v1::EndReadLeaseResponse {}))
     }
 
@@ -648,7 +648,7 @@ impl Catalog for Node {
         request: Request<v1::ReadBundleRequest>,
     ) -> Result<Response<ReadStream>, Status> {
         let request = request.into_inner();
-        let mut state = self.note("read_bundle");
+        let mut state = self.record_call("read_bundle");
         let Some(bytes) = state.bundles.get(&request.bundle_id[..]).cloned() else {
             return refuse(Code::BundleNotFound, "no such bundle");
         };

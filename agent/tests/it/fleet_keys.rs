@@ -5,10 +5,10 @@ use proto::v1::keys_server::Keys;
 use proto_types::Code;
 use tonic::{Request, Response, Status};
 
-use super::{Node, refuse};
+use super::{FakeCoordinator, refuse};
 
 #[tonic::async_trait]
-impl Keys for Node {
+impl Keys for FakeCoordinator {
     async fn record_keys(
         &self,
         request: Request<v1::RecordKeysRequest>,

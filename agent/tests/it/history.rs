@@ -1,46 +1,46 @@
 //! Integration test for backups that are pruned after the history lists them and before it reads
 //! them.
 
-use agent::heads::KnownHeads;
-use agent::history::{self, Comparison, Detail, Reader, Side};
+use agent::pin_store::KnownHeads;
+use agent::history::{self, BackupComparison, DiffDetail, HistoryReader, ComparedBackup};
 use agent::point_store::PointInfo;
 use agent::progress::NoProgress;
 
-use crate::story::Story;
+use crate::story::AgentFixture;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_passes_over_points_that_go_while_it_reads() {
-    let mut story = Story::begin().await;
+async fn history_skips_backups_pruned_while_it_reads() {
+    let mut story = AgentFixture::begin().await;
     let mut wires = Vec::new();
     for dish in ["soup", "stew", "pie", "fish", "rice"] {
         std::fs::write(story.source().join("menu"), format!("{dish}\n")).unwrap();
         wires.insert(0, story.try_backup(true).await.unwrap());
     }
-    let (newest, kek, heads) = (story.open(5).await, story.kek(), KnownHeads::nothing());
+    let (newest, kek, heads) = (story.open(5).await, story.kek(), KnownHeads::in_memory());
     let info = |wire| PointInfo::from_wire(newest.info().fleet, wire).unwrap();
     let mut points: Vec<PointInfo> = wires.into_iter().map(info).collect();
-    let reader = Reader::with(&newest, vec![&kek], &heads);
+    let reader = HistoryReader::with(&newest, vec![&kek], &heads);
     // Remove backup 3 before its manifest is read, and backup 1 before its content is read.
     let of_first = story.open(1).await.manifest().config_bundles();
     for id in of_first.into_iter().chain([points[2].manifest]) {
         story.fleet.lock().bundles.remove(&id.as_bytes()[..]).unwrap();
     }
-    let named = history::Named::new("menu", None, &[]);
-    let wanted: history::Wanted = std::sync::Arc::new(move |item| named.is(item));
+    let named = history::ItemNameMatcher::new("menu", None, &[]);
+    let wanted: history::HistoryItemFilter = std::sync::Arc::new(move |item| named.matches(item));
     let (timeline, mut unread) =
         history::timeline(&reader, &points, (&wanted, None), &NoProgress).await.unwrap();
     let gaps: Vec<bool> = (0..4).map(|place| timeline.follows_gap(place)).collect();
     assert_eq!(gaps, [false, true, false, false]);
 
     let comparisons = timeline.steps.iter().map(|step| {
-        let side = |place: usize| Side {
+        let side = |place: usize| ComparedBackup {
             reader: &reader,
             info: &timeline.points[place].info,
             beside: &[],
         };
-        Comparison { sides: [side(step.newer + 1), side(step.newer)], pairs: &step.pairs }
+        BackupComparison { sides: [side(step.newer + 1), side(step.newer)], pairs: &step.pairs }
     });
-    let told = history::tell(&comparisons.collect::<Vec<_>>(), Detail::default()).await.unwrap();
+    let told = history::render_changes(&comparisons.collect::<Vec<_>>(), DiffDetail::default()).await.unwrap();
     assert_eq!(told[1][0].lines, ["@@ line 1", "- stew", "+ fish"]);
     assert!(
         told[2][0].note.as_ref().unwrap().starts_with("cannot read it from backup 1"),

@@ -7,22 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use agent::backup::{BackupError, BackupRequest};
-use agent::heads::KnownHeads;
+use agent::pin_store::KnownHeads;
 use agent::point_store::PointSelector;
 use agent::progress::{Phase, Progress, ProgressEvent};
-use agent::{OpenedPoint, Opener};
+use agent::{OpenedPoint, DecryptionKey};
 use bundle::Kek;
 use proto::v1;
 use proto_types::env::{Clock, SystemClock, SystemRandom};
 use proto_types::{Code, LogTime};
 
-use crate::story::{Story, options, restore};
+use crate::story::{AgentFixture, options, restore};
 use crate::tree;
 
 /// Runs a callback once, when a backup reaches a phase.
-struct At<F>(Phase, AtomicBool, F);
+struct PhaseHook<F>(Phase, AtomicBool, F);
 
-impl<F: Fn() + Send + Sync + 'static> Progress for At<F> {
+impl<F: Fn() + Send + Sync + 'static> Progress for PhaseHook<F> {
     fn on(&self, event: ProgressEvent) {
         if event.phase == self.0 && !self.1.swap(true, Ordering::SeqCst) {
             self.2();
@@ -31,11 +31,11 @@ impl<F: Fn() + Send + Sync + 'static> Progress for At<F> {
 }
 
 async fn backup_with(
-    story: &mut Story,
+    story: &mut AgentFixture,
     phase: Phase,
     work: impl Fn() + Send + Sync + 'static,
 ) -> Result<v1::Point, BackupError> {
-    let at = Arc::new(At(phase, AtomicBool::new(false), work));
+    let at = Arc::new(PhaseHook(phase, AtomicBool::new(false), work));
     // With a bandwidth limit, even a small backup is uploaded before its commit.
     let limit_bytes_per_second = if phase == Phase::Uploading { 1 << 30 } else { 0 };
     let request = BackupRequest { limit_bytes_per_second, ..BackupRequest::default() };
@@ -46,26 +46,26 @@ async fn backup_with(
 
 /// Asserts that the stored KEK restores the newest backup, and that its keyring decrypts every
 /// older backup.
-async fn every_point_opens(story: &Story) {
+async fn assert_every_point_decrypts(story: &AgentFixture) {
     let newest = story.store(PointSelector::Newest).await;
     let sequence = newest.point().sequence.get();
     let opened =
-        OpenedPoint::open(newest, &story.kek(), &mut KnownHeads::nothing(), &story.env).await;
+        OpenedPoint::open(newest, &story.kek(), &mut KnownHeads::in_memory(), &story.env).await;
     let opened = opened.unwrap();
     let to = story.path(&format!("newest-{sequence}"));
     let _ = std::fs::remove_dir_all(&to);
     restore(&opened, &options(&to)).await.unwrap();
     tree::assert_equal(&story.source(), &to);
-    let opener = Opener::Keyring(opened.keyring().clone());
+    let opener = DecryptionKey::Keyring(opened.keyring().clone());
     for sequence in 1..=sequence {
         let selector = PointSelector::Sequence(proto_types::Sequence::new(sequence));
         let store = story.store(selector).await;
-        let older = OpenedPoint::open(store, &opener, &mut KnownHeads::nothing(), &story.env).await;
+        let older = OpenedPoint::open(store, &opener, &mut KnownHeads::in_memory(), &story.env).await;
         assert!(older.is_ok(), "point {sequence}: {:?}", older.err().map(|e| e.to_string()));
     }
 }
 
-fn write_source(story: &Story, text: &str) {
+fn write_source(story: &AgentFixture, text: &str) {
     for directory in ["conf", "secrets"] {
         std::fs::create_dir_all(story.source().join(directory)).unwrap();
     }
@@ -73,13 +73,13 @@ fn write_source(story: &Story, text: &str) {
     tree::write(&story.source(), "secrets/token", format!("secret of {text}").as_bytes());
 }
 
-fn kek_path(story: &Story) -> PathBuf {
+fn kek_path(story: &AgentFixture) -> PathBuf {
     story.path("state/kek.key")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_b4_a_kek_changed_by_a_hand_at_any_step_opens_the_point_that_follows() {
-    let mut story = Story::begin().await;
+async fn invariant_b4_manually_replaced_kek_decrypts_next_backup() {
+    let mut story = AgentFixture::begin().await;
     write_source(&story, "first");
     story.backup().await;
     let phases =
@@ -92,15 +92,15 @@ async fn invariant_b4_a_kek_changed_by_a_hand_at_any_step_opens_the_point_that_f
             backup_with(&mut story, phase, move || std::fs::write(&path, &written).unwrap()).await;
         point.unwrap();
         assert_eq!(std::fs::read_to_string(kek_path(&story)).unwrap(), text, "it is kept");
-        every_point_opens(&story).await;
+        assert_every_point_decrypts(&story).await;
     }
     let key = ("store-secret-changed".to_owned(), String::new());
     assert!(story.fleet.lock().findings.contains_key(&key));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_b4_a_kek_that_vanishes_while_a_point_is_sent_is_made_anew() {
-    let mut story = Story::begin().await;
+async fn invariant_b4_kek_lost_during_upload_is_regenerated() {
+    let mut story = AgentFixture::begin().await;
     write_source(&story, "first");
     story.backup().await;
     write_source(&story, "second");
@@ -108,12 +108,12 @@ async fn invariant_b4_a_kek_that_vanishes_while_a_point_is_sent_is_made_anew() {
     backup_with(&mut story, Phase::Uploading, move || std::fs::remove_file(&path).unwrap())
         .await
         .unwrap();
-    every_point_opens(&story).await;
+    assert_every_point_decrypts(&story).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_b4_keys_ordered_between_config_and_key_bundle_are_changed_with_the_next_point() {
-    let mut story = Story::begin().await;
+async fn invariant_b4_rotation_requested_mid_backup_applies_next() {
+    let mut story = AgentFixture::begin().await;
     write_source(&story, "first");
     story.backup().await;
     let before = std::fs::read_to_string(kek_path(&story)).unwrap();
@@ -130,14 +130,14 @@ async fn invariant_b4_keys_ordered_between_config_and_key_bundle_are_changed_wit
     assert!(!story.path("state/kek.next").exists());
     let done = story.fleet.lock().orders;
     assert_eq!((done.kek_done, done.dek_done), (1, 1));
-    every_point_opens(&story).await;
+    assert_every_point_decrypts(&story).await;
     assert!(story.backup().await.unchanged, "once ordered, once done");
 }
 
 /// The system clock, advanced by a number of milliseconds.
-struct Later(u64);
+struct OffsetClock(u64);
 
-impl Clock for Later {
+impl Clock for OffsetClock {
     fn now(&self) -> LogTime {
         SystemClock.now().plus_millis(self.0)
     }
@@ -147,12 +147,12 @@ impl Clock for Later {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_key_of_thirty_days_is_followed_by_another() {
-    let mut story = Story::begin().await;
+async fn data_key_rotates_after_thirty_days() {
+    let mut story = AgentFixture::begin().await;
     write_source(&story, "at first");
     let mut key_bundles = Vec::new();
     for (days, content) in [(0, "first"), (29, "second"), (31, "third"), (32, "fourth")] {
-        story.env.clock = Arc::new(Later(days * 24 * 3_600_000));
+        story.env.clock = Arc::new(OffsetClock(days * 24 * 3_600_000));
         story.start_agent();
         // Do not change a secret, because that alone would require a new key bundle.
         tree::write(&story.source(), "conf/a.yaml", content.as_bytes());
@@ -161,14 +161,14 @@ async fn data_key_of_thirty_days_is_followed_by_another() {
     assert_eq!(key_bundles[0], key_bundles[1], "a key of 29 days is in use");
     assert_ne!(key_bundles[1], key_bundles[2], "one of 31 days has a successor");
     assert_eq!(key_bundles[2], key_bundles[3]);
-    every_point_opens(&story).await;
+    assert_every_point_decrypts(&story).await;
 }
 
 /// Another agent becomes active just before this one commits a rotated KEK. The rotation has no
 /// effect, and the stored KEK still decrypts the newest backup (E1).
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_b4_of_two_agents_the_older_one_changes_no_key() {
-    let mut story = Story::begin().await;
+async fn invariant_b4_fenced_agent_changes_no_key() {
+    let mut story = AgentFixture::begin().await;
     write_source(&story, "first");
     story.backup().await;
     let before = std::fs::read_to_string(kek_path(&story)).unwrap();
@@ -182,20 +182,20 @@ async fn invariant_b4_of_two_agents_the_older_one_changes_no_key() {
     });
     assert_eq!(fenced.await.unwrap_err().code(), Code::StaleEpoch);
     assert_eq!(std::fs::read_to_string(kek_path(&story)).unwrap(), before);
-    every_point_opens(&story).await;
+    assert_every_point_decrypts(&story).await;
     // After a restart, the older agent is active again and finishes the prepared rotation.
     story.start_agent();
     story.backup().await;
     assert_ne!(std::fs::read_to_string(kek_path(&story)).unwrap(), before);
     assert!(!story.path("state/kek.next").exists());
-    every_point_opens(&story).await;
+    assert_every_point_decrypts(&story).await;
 }
 
 /// A rotation is committed, but the response is lost or the agent crashes before it promotes the
 /// new KEK.
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_b4_a_crash_between_commit_and_the_new_keks_place_loses_no_key() {
-    let mut story = Story::begin().await;
+async fn invariant_b4_crash_before_kek_promotion_loses_no_key() {
+    let mut story = AgentFixture::begin().await;
     write_source(&story, "first");
     story.backup().await;
     let before = std::fs::read_to_string(kek_path(&story)).unwrap();
@@ -208,11 +208,11 @@ async fn invariant_b4_a_crash_between_commit_and_the_new_keks_place_loses_no_key
     assert!(story.try_backup(false).await.is_err(), "the answer is lost for good");
     assert_eq!(story.fleet.lock().points.len(), 2, "and the point is there");
     story.fleet.lock().faults.lose_commit_answers = 0;
-    every_point_opens(&story).await;
+    assert_every_point_decrypts(&story).await;
     story.backup().await;
     let after = std::fs::read_to_string(kek_path(&story)).unwrap();
     assert_ne!(after, before);
-    every_point_opens(&story).await;
+    assert_every_point_decrypts(&story).await;
 
     // Recreate the files left by a crash right after the acknowledgment.
     story.engine = None;
@@ -224,7 +224,7 @@ async fn invariant_b4_a_crash_between_commit_and_the_new_keks_place_loses_no_key
     assert_eq!(story.fleet.lock().points.len(), points + 1);
     assert_eq!(std::fs::read_to_string(kek_path(&story)).unwrap(), after);
     assert!(!story.path("state/kek.next").exists());
-    every_point_opens(&story).await;
+    assert_every_point_decrypts(&story).await;
 
     // After a crash before the commit, the next backup finishes the prepared rotation.
     story.engine = None;
@@ -233,13 +233,13 @@ async fn invariant_b4_a_crash_between_commit_and_the_new_keks_place_loses_no_key
     story.start_agent();
     assert!(!story.backup().await.unchanged, "its key bundle comes with it");
     assert_eq!(std::fs::read_to_string(kek_path(&story)).unwrap(), prepared);
-    every_point_opens(&story).await;
+    assert_every_point_decrypts(&story).await;
 }
 
 /// The agent encrypts nothing to a recovery key that the coordinators substitute (K3).
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_k3_a_recovery_key_that_the_pinned_one_did_not_name_is_refused() {
-    let mut story = Story::begin().await;
+async fn invariant_k3_unsigned_recovery_key_is_rejected() {
+    let mut story = AgentFixture::begin().await;
     write_source(&story, "first");
     story.backup().await;
     let random = &SystemRandom;
@@ -290,8 +290,8 @@ async fn invariant_k3_a_recovery_key_that_the_pinned_one_did_not_name_is_refused
     write_source(&story, "second");
     story.backup().await;
     let store = story.store(PointSelector::Newest).await;
-    let opener = Opener::Recovery(stranger);
-    OpenedPoint::open(store, &opener, &mut KnownHeads::nothing(), &story.env).await.unwrap();
+    let opener = DecryptionKey::Recovery(stranger);
+    OpenedPoint::open(store, &opener, &mut KnownHeads::in_memory(), &story.env).await.unwrap();
     // The agent remembers the new key, so the chain is no longer required.
     story.fleet.lock().former = vec![];
     story.start_agent();
@@ -301,7 +301,7 @@ async fn invariant_k3_a_recovery_key_that_the_pinned_one_did_not_name_is_refused
 /// Simulates a malicious coordinator that replaces the newest key bundle with its own keyring, for
 /// this cluster or another. The keyring is wrapped to the fleet's recovery key and an arbitrary
 /// KEK.
-fn replace_keys(story: &Story, cluster: proto_types::ClusterId, signing: &bundle::SigningKey) {
+fn replace_keys(story: &AgentFixture, cluster: proto_types::ClusterId, signing: &bundle::SigningKey) {
     let random = &SystemRandom;
     let recovery = agent::home::load_recovery_public(&story.path("recovery.pub")).unwrap();
     let kek = Kek::generate(random);
@@ -310,7 +310,7 @@ fn replace_keys(story: &Story, cluster: proto_types::ClusterId, signing: &bundle
     let mut state = story.fleet.lock();
     let state = &mut *state;
     let point = state.points.last_mut().unwrap();
-    let identity = bundle::Identity {
+    let identity = bundle::BundleIdentity {
         fleet: crate::fleet::FLEET,
         cluster,
         lineage: 0,
@@ -319,7 +319,7 @@ fn replace_keys(story: &Story, cluster: proto_types::ClusterId, signing: &bundle
         created: now,
     };
     let none = proto_types::BundleId::ZERO;
-    let secrets = bundle::Secrets::new();
+    let secrets = bundle::KeyBundleSecrets::new();
     let (keys, content_key, key_bytes) =
         bundle::seal_key_bundle(Vec::new(), &keyring, &secrets, &identity, none, &recovery, random)
             .unwrap();
@@ -351,13 +351,13 @@ fn replace_keys(story: &Story, cluster: proto_types::ClusterId, signing: &bundle
 /// If a coordinator substitutes its own key bundle or another cluster's, the agent neither builds
 /// on it nor starts a new lineage, and a reader gets an error (K3).
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_k3_a_key_bundle_of_a_coordinators_own_is_noticed_by_agent_and_reader() {
+async fn invariant_k3_forged_key_bundle_is_detected() {
     let stranger = bundle::SigningKey::generate(&SystemRandom);
     let elsewhere = proto_types::ClusterId::from_bytes([9; 16]);
     for (cluster, own_key, expected) in
         [(crate::fleet::CLUSTER, false, Code::BadSignature), (elsewhere, true, Code::WrongCluster)]
     {
-        let mut story = Story::begin().await;
+        let mut story = AgentFixture::begin().await;
         write_source(&story, "first");
         story.backup().await;
         let path = story.path("state/signing.key");
@@ -373,7 +373,7 @@ async fn invariant_k3_a_key_bundle_of_a_coordinators_own_is_noticed_by_agent_and
         assert_eq!(story.fleet.lock().points.len(), 1, "nothing is built on it");
         assert!(!story.path("state/notices").exists(), "no key of its own was given up for it");
         // A reader with a pinned signing key and the matching recovery key also detects it.
-        let mut heads = KnownHeads::nothing();
+        let mut heads = KnownHeads::in_memory();
         let id = crate::fleet::CLUSTER;
         heads.pin(crate::fleet::FLEET, id, crate::fleet::CLUSTER_NAME, own.public()).unwrap();
         let store = story.store(PointSelector::Newest).await;

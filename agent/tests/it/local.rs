@@ -10,7 +10,7 @@ use proto_types::Code;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-use crate::story::Story;
+use crate::story::AgentFixture;
 use crate::tree;
 
 async fn until<T>(what: &str, mut fact: impl AsyncFnMut() -> Option<T>) -> T {
@@ -24,7 +24,7 @@ async fn until<T>(what: &str, mut fact: impl AsyncFnMut() -> Option<T>) -> T {
     }
 }
 
-async fn connect(story: &Story) -> LocalAgentClient<Channel> {
+async fn connect(story: &AgentFixture) -> LocalAgentClient<Channel> {
     let socket = story.path("state/agent.sock");
     let channel = until("the socket", async || unix_channel(&socket).await.ok()).await;
     let mut client = LocalAgentClient::new(channel);
@@ -37,7 +37,7 @@ async fn connect(story: &Story) -> LocalAgentClient<Channel> {
 }
 
 fn start(
-    story: &mut Story,
+    story: &mut AgentFixture,
 ) -> (CancellationToken, tokio::task::JoinHandle<Result<(), AgentError>>) {
     story.engine = None;
     let stop = CancellationToken::new();
@@ -64,8 +64,8 @@ async fn last(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn local_backup_now_streams_progress_and_ends_with_the_point() {
-    let mut story = Story::begin().await;
+async fn local_backup_now_streams_progress_then_the_backup() {
+    let mut story = AgentFixture::begin().await;
     tree::rich(&story.source());
     let (stop, running) = start(&mut story);
     let mut client = connect(&story).await;
@@ -93,7 +93,7 @@ async fn local_backup_now_streams_progress_and_ends_with_the_point() {
 /// The agent's directory may have a long path.
 #[tokio::test(flavor = "multi_thread")]
 async fn local_socket_with_a_long_path_answers() {
-    let mut story = Story::begin().await;
+    let mut story = AgentFixture::begin().await;
     story.engine = None;
     let mut config = story.config();
     let directory = story.path(&"long".repeat(40));
@@ -111,8 +111,8 @@ async fn local_socket_with_a_long_path_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn local_one_backup_at_a_time_and_a_stop_interrupts_it() {
-    let mut story = Story::begin().await;
+async fn local_backup_is_exclusive_and_interrupted_by_stop() {
+    let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "big", &tree::noise(1 << 20, 1));
     let (stop, running) = start(&mut story);
     let mut client = connect(&story).await;
@@ -136,8 +136,8 @@ async fn local_one_backup_at_a_time_and_a_stop_interrupts_it() {
 
 /// A requested backup must capture the current state, which a running backup may have missed.
 #[tokio::test(flavor = "multi_thread")]
-async fn local_backup_now_follows_one_that_nobody_asked_for() {
-    let mut story = Story::with_keys(&[]).await;
+async fn local_backup_now_queues_behind_an_automatic_backup() {
+    let mut story = AgentFixture::with_keys(&[]).await;
     tree::write(&story.source(), "conf", b"a = 1");
     story.backup().await;
     // The agent backs up a new source automatically.
@@ -172,8 +172,8 @@ async fn local_backup_now_follows_one_that_nobody_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn local_errors_reach_whoever_asked_and_a_stale_epoch_stops_the_agent() {
-    let mut story = Story::with_keys(&[]).await;
+async fn local_errors_reach_caller_and_stale_epoch_stops_agent() {
+    let mut story = AgentFixture::with_keys(&[]).await;
     tree::write(&story.source(), "conf", b"a = 1");
     let (_stop, running) = start(&mut story);
     let mut client = connect(&story).await;
@@ -198,8 +198,8 @@ async fn local_errors_reach_whoever_asked_and_a_stale_epoch_stops_the_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn local_the_agent_waits_for_a_fleet_that_is_out_of_reach() {
-    let mut story = Story::begin().await;
+async fn local_agent_tolerates_an_unreachable_coordinator() {
+    let mut story = AgentFixture::begin().await;
     story.engine = None;
     let mut config = story.config();
     // Use a port that was just free, so nothing is listening on it.
@@ -215,8 +215,8 @@ async fn local_the_agent_waits_for_a_fleet_that_is_out_of_reach() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn local_the_agent_waits_for_what_is_mended_elsewhere() {
-    let mut story = Story::begin().await;
+async fn local_agent_retries_rejected_sessions() {
+    let mut story = AgentFixture::begin().await;
     // These errors occur before the fleet is restored, while a certificate is expired, and after a
     // session expires.
     story.fleet.lock().faults.refuse_sessions =
@@ -231,8 +231,8 @@ async fn local_the_agent_waits_for_what_is_mended_elsewhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn local_backup_now_says_what_it_waits_for() {
-    let mut story = Story::begin().await;
+async fn local_backup_now_reports_why_it_waits() {
+    let mut story = AgentFixture::begin().await;
     // Too large to be sent inline with the commit.
     tree::write(&story.source(), "big", &tree::noise(64 << 10, 1));
     let (stop, running) = start(&mut story);
@@ -264,7 +264,7 @@ async fn local_backup_now_says_what_it_waits_for() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn local_two_agents_in_one_directory_are_refused() {
-    let mut story = Story::begin().await;
+    let mut story = AgentFixture::begin().await;
     let (stop, running) = start(&mut story);
     connect(&story).await;
     let second = agent::run(story.config(), story.env.clone(), CancellationToken::new());

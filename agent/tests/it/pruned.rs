@@ -4,12 +4,12 @@ use agent::point_store::PointSelector;
 use futures::TryStreamExt;
 use proto_types::Code;
 
-use crate::story::Story;
+use crate::story::AgentFixture;
 use crate::tree;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reading_a_pruned_backup_names_cause_and_next_step() {
-    let mut story = Story::begin().await;
+    let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "a", b"content");
     story.backup().await;
     let store = story.store(PointSelector::Newest).await;

@@ -5,21 +5,21 @@ use std::path::Path;
 use std::sync::Arc;
 
 use agent::export::ExportPointStore;
-use agent::heads::KnownHeads;
+use agent::pin_store::KnownHeads;
 use agent::point_store::PointSelector;
 use agent::progress::NoProgress;
-use agent::restore::{Action, Policy, Totals};
-use agent::{OpenedPoint, Opener};
-use bundle::{Freshness, Identity, Kek, Keyring, Origin, SigningKey};
+use agent::restore::{RestoreAction, ConflictPolicy, PlanTotals};
+use agent::{OpenedPoint, DecryptionKey};
+use bundle::{Freshness, BundleIdentity, Kek, Keyring, BundleOrigin, SigningKey};
 use bytes::Bytes;
 use proto_types::{ClusterId, Code, Epoch, LogTime, Sequence};
 
 use crate::fleet::{CLUSTER, CLUSTER_NAME, FLEET};
-use crate::story::{Story, lines, options, plan, restore, run};
+use crate::story::{AgentFixture, lines, options, plan, restore, run};
 use crate::tree;
 
-async fn rich() -> Story {
-    let mut story = Story::begin().await;
+async fn rich() -> AgentFixture {
+    let mut story = AgentFixture::begin().await;
     tree::rich(&story.source());
     story.backup().await;
     story
@@ -30,11 +30,11 @@ async fn invariant_a1_the_recovery_key_alone_opens_everything() {
     let story = rich().await;
     std::fs::remove_dir_all(story.path("state")).unwrap();
     let store = story.store(PointSelector::Newest).await;
-    let mut heads = KnownHeads::nothing();
+    let mut heads = KnownHeads::in_memory();
     let point = OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await.unwrap();
     // Anyone can encrypt to a public key, so without a pinned signing key only the fingerprint can
     // be compared.
-    assert_eq!(point.origin(), Origin::Unproven(point.signer().fingerprint()));
+    assert_eq!(point.origin(), BundleOrigin::Unproven(point.signer().fingerprint()));
     assert_eq!(point.freshness(), Some(Freshness::Unproven));
     assert!(heads.cluster(CLUSTER).is_none(), "what is not proven is no measure of later ones");
     let to = story.path("new/place");
@@ -65,7 +65,7 @@ async fn restore_again_finds_nothing_to_do() {
     story.restore(1, &to).await;
     let point = story.open(1).await;
     let plan = plan(&point, &options(&to)).await;
-    let totals = Totals::of(lines(&plan));
+    let totals = PlanTotals::of(lines(&plan));
     assert!(totals.changes_nothing(), "{totals:?}");
     assert_eq!(totals.unchanged, point.manifest().totals.items);
     // An interrupted restore is completed. A file named like one of our temporary files may belong
@@ -103,7 +103,7 @@ async fn invariant_p1_a_conflict_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_p1_what_is_overwritten_comes_back_from_the_safety_file() {
+async fn invariant_p1_safety_file_restores_overwritten_data() {
     let story = rich().await;
     let to = story.path("to");
     story.restore(1, &to).await;
@@ -117,7 +117,7 @@ async fn invariant_p1_what_is_overwritten_comes_back_from_the_safety_file() {
     let changed = tree::describe(&to);
 
     let point = story.open(1).await;
-    let overwrite = options(&to).on_conflict(Policy::Overwrite);
+    let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
     let report = restore(&point, &overwrite).await.unwrap();
     assert_eq!(report.totals.overwrite, 4);
     std::fs::remove_file(to.join("extra")).unwrap();
@@ -133,7 +133,7 @@ async fn invariant_p1_what_is_overwritten_comes_back_from_the_safety_file() {
     let store = agent::export::ExportPointStore::open(&safety, &story.env).await.unwrap();
     assert_eq!(store.kind(), agent::export::ExportKind::Safety);
     // The machine that wrote the safety file has seen the backup whose sequence number it carries.
-    let mut heads = KnownHeads::nothing();
+    let mut heads = KnownHeads::in_memory();
     let newest = story.store(PointSelector::Newest).await;
     OpenedPoint::open(newest, &story.kek(), &mut heads, &story.env).await.unwrap();
     assert!(heads.cluster(CLUSTER).unwrap().head.is_some());
@@ -148,14 +148,14 @@ async fn invariant_p1_what_is_overwritten_comes_back_from_the_safety_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_skips_what_differs_when_told_so() {
+async fn restore_with_skip_policy_keeps_differing_files() {
     let story = rich().await;
     let to = story.path("to");
     std::fs::create_dir(&to).unwrap();
     tree::write(&to, "big", b"mine");
     tree::write(&to, "conf", b"a file where a directory should be");
     let point = story.open(1).await;
-    let skip = options(&to).on_conflict(Policy::Skip);
+    let skip = options(&to).on_conflict(ConflictPolicy::Skip);
     let report = restore(&point, &skip).await.unwrap();
     assert_eq!(std::fs::read(to.join("big")).unwrap(), b"mine");
     assert!(to.join("conf").is_file());
@@ -173,7 +173,7 @@ async fn restore_never_writes_through_a_link_in_the_target() {
     tree::write(&outside, "a.yaml", b"untouched");
     let before = tree::describe(&outside);
     for (on_conflict, code) in
-        [(Policy::Fail, Some(Code::Conflict)), (Policy::Skip, None), (Policy::Overwrite, None)]
+        [(ConflictPolicy::Fail, Some(Code::Conflict)), (ConflictPolicy::Skip, None), (ConflictPolicy::Overwrite, None)]
     {
         let to = story.path(&format!("to-{on_conflict:?}"));
         std::fs::create_dir(&to).unwrap();
@@ -183,7 +183,7 @@ async fn restore_never_writes_through_a_link_in_the_target() {
         let result = restore(&point, &options(&to).on_conflict(on_conflict)).await;
         assert_eq!(result.err().map(|error| error.code()), code, "{on_conflict:?}");
         assert_eq!(tree::describe(&outside), before, "{on_conflict:?}");
-        if on_conflict == Policy::Overwrite {
+        if on_conflict == ConflictPolicy::Overwrite {
             tree::assert_equal(&story.source(), &to);
         }
     }
@@ -197,7 +197,7 @@ async fn restore_never_removes_a_directory_with_contents() {
     tree::write(&to, "big/precious", b"x");
     std::fs::create_dir(to.join("link")).unwrap();
     let point = story.open(1).await;
-    let overwrite = options(&to).on_conflict(Policy::Overwrite);
+    let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
     let error = restore(&point, &overwrite).await.unwrap_err();
     assert_eq!(error.code(), Code::Conflict);
     assert!(to.join("big/precious").exists());
@@ -208,8 +208,8 @@ async fn restore_never_removes_a_directory_with_contents() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_a_part_reads_little() {
-    let mut story = Story::begin().await;
+async fn restore_of_one_file_reads_little_data() {
+    let mut story = AgentFixture::begin().await;
     let source = story.source();
     std::fs::create_dir(source.join("d")).unwrap();
     tree::write(&source, "big", &tree::noise(16 << 20, 3));
@@ -219,18 +219,18 @@ async fn restore_a_part_reads_little() {
     let point = story.open(1).await;
     story.fleet.lock().read = 0;
     let to = story.path("to");
-    let part = options(&to).choosing(&["*.yaml"], &["two*"]);
+    let part = options(&to).with_patterns(&["*.yaml"], &["two*"]);
     restore(&point, &part).await.unwrap();
     assert_eq!(std::fs::read(to.join("d/one.yaml")).unwrap(), b"the one that is needed");
     assert!(!to.join("d/two.yaml").exists() && !to.join("big").exists());
     assert!(story.fleet.lock().read < 1000, "{}", story.fleet.lock().read);
-    let none = options(&to).choosing(&["*.nothing"], &[]);
+    let none = options(&to).with_patterns(&["*.nothing"], &[]);
     let error = restore(&point, &none).await.unwrap_err();
     assert_eq!(error.code(), Code::NothingMatches);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_b3_a_damaged_copy_is_found_and_another_is_read() {
+async fn invariant_b3_damaged_copy_falls_back_to_another() {
     let story = rich().await;
     let point = story.open(1).await;
     story.fleet.lock().faults.damage_ranges = 2;
@@ -248,13 +248,13 @@ async fn invariant_b3_a_damaged_copy_is_found_and_another_is_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_that_fails_says_where_the_safety_file_is() {
+async fn restore_failure_reports_the_safety_file_path() {
     let story = rich().await;
     let to = story.path("to");
     std::fs::create_dir(&to).unwrap();
     tree::write(&to, "big", b"mine");
     let point = story.open(1).await;
-    let overwrite = options(&to).on_conflict(Policy::Overwrite);
+    let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
     let mut plan = plan(&point, &overwrite).await;
     // This file appears after planning, so it is not in the safety file.
     tree::write(&to, "link", b"appeared");
@@ -269,7 +269,7 @@ async fn restore_that_fails_says_where_the_safety_file_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_waits_for_no_other_into_the_same_target() {
+async fn restore_into_a_locked_target_fails_immediately() {
     let story = rich().await;
     let to = story.path("to");
     std::fs::create_dir(&to).unwrap();
@@ -286,7 +286,7 @@ async fn restore_waits_for_no_other_into_the_same_target() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_that_does_not_equal_the_point_says_so() {
+async fn restore_reports_a_mismatch_with_the_backup() {
     let story = rich().await;
     let to = story.path("to");
     story.restore(1, &to).await;
@@ -301,7 +301,7 @@ async fn restore_that_does_not_equal_the_point_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_does_not_replace_what_appeared_after_the_plan() {
+async fn restore_keeps_files_created_after_planning() {
     let story = rich().await;
     let to = story.path("to");
     let point = story.open(1).await;
@@ -324,7 +324,7 @@ async fn restore_diff_shows_text_and_hides_secrets() {
     tree::mode(&to, "big", 0o777);
     let before = tree::describe(&to);
     let point = story.open(1).await;
-    let overwrite = options(&to).on_conflict(Policy::Overwrite);
+    let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
     let plan = plan(&point, &overwrite).await;
     let diffs = plan.parts().next().unwrap().differences().await.unwrap();
     assert_eq!(tree::describe(&to), before, "a diff changes nothing");
@@ -336,42 +336,42 @@ async fn restore_diff_shows_text_and_hides_secrets() {
     assert_eq!(secret.changes[0], "secret content differs (not shown)");
     assert!(!format!("{diffs:?}").contains("s3cr3t"));
     let big = of("big");
-    assert_eq!((big.action, big.cause), (Action::Overwrite, Some("attributes-differ")));
+    assert_eq!((big.action, big.cause), (RestoreAction::Overwrite, Some("attributes-differ")));
     assert_eq!(big.changes[0], "mode 0777 -> 0400");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_that_are_wrong_are_told_before_anything_is_decrypted() {
+async fn keys_that_are_wrong_fail_before_decryption() {
     let story = rich().await;
     let random = &*story.env.random;
-    let open = |opener: Opener| {
+    let open = |opener: DecryptionKey| {
         let story = &story;
         async move {
             let store = story.store(PointSelector::Newest).await;
-            let mut heads = KnownHeads::nothing();
+            let mut heads = KnownHeads::in_memory();
             OpenedPoint::open(store, &opener, &mut heads, &story.env).await.err().unwrap()
         }
     };
-    assert_eq!(open(Opener::Kek(Kek::generate(random))).await.code(), Code::WrongKey);
+    assert_eq!(open(DecryptionKey::Kek(Kek::generate(random))).await.code(), Code::WrongKey);
     let stranger = bundle::RecoverySecret::generate(random);
-    let error = open(Opener::Recovery(stranger)).await;
+    let error = open(DecryptionKey::Recovery(stranger)).await;
     assert_eq!(error.code(), Code::WrongKey);
     assert!(error.to_string().contains("recovery key"), "{error}");
-    let missing = Opener::from_kek_file(&story.path("nowhere")).err().unwrap();
+    let missing = DecryptionKey::from_kek_file(&story.path("nowhere")).err().unwrap();
     assert_eq!(missing.code(), Code::KeyMissing);
     std::fs::write(story.path("short"), "strongroom-store-secret-v1\nkey 00ff\n").unwrap();
-    let short = Opener::from_kek_file(&story.path("short")).err().unwrap();
+    let short = DecryptionKey::from_kek_file(&story.path("short")).err().unwrap();
     assert_eq!(short.code(), Code::KeyTooShort);
-    let swapped = Opener::from_kek_file(&story.path("recovery.key")).err().unwrap();
+    let swapped = DecryptionKey::from_kek_file(&story.path("recovery.key")).err().unwrap();
     assert_eq!(swapped.code(), Code::WrongKey);
 }
 
 /// Replaces the first backup's manifest with a forged one.
-fn forge(story: &Story, cluster: ClusterId) {
+fn forge(story: &AgentFixture, cluster: ClusterId) {
     let random = &*story.env.random;
     let (kek, signing) = (Kek::generate(random), SigningKey::generate(random));
     let keyring = Keyring::create(0, &kek, &signing, LogTime::ZERO, random);
-    let identity = Identity {
+    let identity = BundleIdentity {
         fleet: FLEET,
         cluster,
         lineage: 0,
@@ -382,9 +382,9 @@ fn forge(story: &Story, cluster: ClusterId) {
     let manifest = bundle::Manifest {
         sequence: Sequence::new(1),
         key_bundle: proto_types::BundleId::from_bytes([1; 32]),
-        form: bundle::Form::Full,
+        form: bundle::ManifestForm::Full,
         items: vec![],
-        totals: bundle::Totals::default(),
+        totals: bundle::ManifestTotals::default(),
         proofs: vec![],
         metadata: Default::default(),
     };
@@ -408,7 +408,7 @@ async fn invariant_k3_foreign_and_forged_manifests_are_refused() {
         forge(&story, cluster);
         for opener in [story.kek(), story.recovery()] {
             let store = story.store(PointSelector::Newest).await;
-            let mut heads = KnownHeads::nothing();
+            let mut heads = KnownHeads::in_memory();
             let error = OpenedPoint::open(store, &opener, &mut heads, &story.env).await;
             assert_eq!(error.err().unwrap().code(), code);
         }
@@ -416,14 +416,14 @@ async fn invariant_k3_foreign_and_forged_manifests_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_k3_an_older_manifest_offered_as_new_is_refused() {
+async fn invariant_k3_rolled_back_manifest_is_rejected() {
     let mut story = rich().await;
     tree::write(&story.source(), "conf/new", b"new");
     story.backup().await;
     let mut heads = KnownHeads::load(&story.path("pins.json")).unwrap();
     let store = story.store(PointSelector::Newest).await;
     let point = OpenedPoint::open(store, &story.kek(), &mut heads, &story.env).await.unwrap();
-    assert_eq!(point.origin(), Origin::Proven, "only who has the KEK can make its wrap");
+    assert_eq!(point.origin(), BundleOrigin::Proven, "only who has the KEK can make its wrap");
     heads.pin(FLEET, CLUSTER, CLUSTER_NAME, *point.signer()).unwrap();
     heads.save().unwrap();
 
@@ -437,7 +437,7 @@ async fn invariant_k3_an_older_manifest_offered_as_new_is_refused() {
     let store = story.store(PointSelector::Sequence(Sequence::new(1))).await;
     let opened = OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await;
     let opened = opened.unwrap();
-    assert_eq!((opened.origin(), opened.freshness()), (Origin::Proven, None));
+    assert_eq!((opened.origin(), opened.freshness()), (BundleOrigin::Proven, None));
 
     // Offer the old manifest under the new sequence number.
     {
@@ -446,7 +446,7 @@ async fn invariant_k3_an_older_manifest_offered_as_new_is_refused() {
         state.needs[1] = state.needs[0].clone();
     }
     let store = story.store(PointSelector::Newest).await;
-    let mut nothing = KnownHeads::nothing();
+    let mut nothing = KnownHeads::in_memory();
     let error = OpenedPoint::open(store, &story.kek(), &mut nothing, &story.env).await;
     assert_eq!(error.err().unwrap().code(), Code::Rollback);
 }
@@ -458,7 +458,7 @@ async fn inspect_verifies_shows_and_compares() {
     std::fs::remove_file(story.source().join("dangling")).unwrap();
     story.backup().await;
     let store = story.store(PointSelector::Newest).await;
-    let mut heads = KnownHeads::nothing();
+    let mut heads = KnownHeads::in_memory();
     let nobody = || Arc::new(NoProgress);
     let mut report =
         agent::inspect::verify_sealed(&store, &heads, &story.env, nobody()).await.unwrap();
@@ -471,7 +471,7 @@ async fn inspect_verifies_shows_and_compares() {
     let old = story.open(1).await;
     let diff =
         agent::inspect::diff([&old, &new], &agent::history::everything(), false).await.unwrap();
-    let paths = |items: &[agent::inspect::ShownItem]| -> Vec<String> {
+    let paths = |items: &[agent::inspect::ItemListing]| -> Vec<String> {
         items.iter().map(|item| item.path.clone()).collect()
     };
     assert_eq!(paths(&diff.added), ["conf/new"]);
@@ -494,7 +494,7 @@ async fn inspect_verifies_shows_and_compares() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_gives_the_target_itself_its_mode_and_times() {
-    let mut story = Story::begin().await;
+    let mut story = AgentFixture::begin().await;
     let source = story.source();
     tree::write(&source, "file", b"x");
     tree::mode(&source, ".", 0o750);
@@ -510,7 +510,7 @@ async fn restore_gives_the_target_itself_its_mode_and_times() {
     tree::mode(&empty, ".", 0o755);
     let adjusting = plan(&point, &options(&empty)).await;
     let planned = lines(&adjusting)[0];
-    assert_eq!((planned.action, planned.reason), (Action::Adjust, "attributes differ"));
+    assert_eq!((planned.action, planned.reason), (RestoreAction::Adjust, "attributes differ"));
     assert_eq!(planned.changes[0], "mode 0755 -> 0750");
     assert!(planned.changes[1].ends_with(" -> 2001-09-09T01:46:40Z"), "{planned:?}");
     story.restore(1, &empty).await;
@@ -525,17 +525,17 @@ async fn restore_gives_the_target_itself_its_mode_and_times() {
     let error = restore(&point, &options(&theirs)).await.unwrap_err();
     assert_eq!(error.code(), Code::Conflict, "{error}");
     assert_eq!(tree::describe(&theirs), before);
-    let skip = options(&theirs).on_conflict(Policy::Skip);
+    let skip = options(&theirs).on_conflict(ConflictPolicy::Skip);
     restore(&point, &skip).await.unwrap();
     assert_eq!(tree_mode(&theirs, "."), 0o755);
-    let overwrite = options(&theirs).on_conflict(Policy::Overwrite);
+    let overwrite = options(&theirs).on_conflict(ConflictPolicy::Overwrite);
     let report = restore(&point, &overwrite).await.unwrap();
     let line = |root: &Path| tree::describe(root)[Path::new("")].clone();
     assert_eq!(line(&theirs), line(&source));
     // The previous attributes are saved (invariant P1).
     let safety = report.safety_file.expect("a safety file");
     let store = ExportPointStore::open(&safety, &story.env).await.unwrap();
-    let mut heads = KnownHeads::nothing();
+    let mut heads = KnownHeads::in_memory();
     let kept =
         OpenedPoint::open(Arc::new(store), &story.kek(), &mut heads, &story.env).await.unwrap();
     restore(&kept, &overwrite).await.unwrap();
@@ -543,7 +543,7 @@ async fn restore_gives_the_target_itself_its_mode_and_times() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_plan_says_which_attributes_differ() {
+async fn restore_plan_lists_differing_attributes() {
     let story = rich().await;
     let to = story.path("to");
     story.restore(1, &to).await;
@@ -557,9 +557,9 @@ async fn restore_plan_says_which_attributes_differ() {
     let (zero, conf) = (of("conf/zero"), of("conf"));
     assert_eq!(
         (zero.action, zero.changes),
-        (Action::Conflict, &["mode 0600 -> 4755".to_owned()][..])
+        (RestoreAction::Conflict, &["mode 0600 -> 4755".to_owned()][..])
     );
-    assert_eq!((conf.action, conf.changes.len()), (Action::Adjust, 1));
+    assert_eq!((conf.action, conf.changes.len()), (RestoreAction::Adjust, 1));
     let modified = "modified 2001-09-09T01:47:40Z -> 2001-09-09T01:46:40";
     assert!(conf.changes[0].starts_with(modified), "{conf:?}");
     if attributes {
@@ -585,8 +585,8 @@ fn access_list() -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_brings_lost_access_lists_and_capabilities_back() {
-    let mut story = Story::begin().await;
+async fn restore_recreates_lost_acls_and_capabilities() {
+    let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "shared", b"for two");
     tree::write(&story.source(), "server", b"a program");
     let (source, to) = (story.source(), story.path("to"));
@@ -609,9 +609,9 @@ async fn restore_brings_lost_access_lists_and_capabilities_back() {
         xattr::remove(to.join(path), name).unwrap();
     }
     let point = story.open(1).await;
-    let found = Totals::of(lines(&plan(&point, &options(&to)).await)).conflict;
+    let found = PlanTotals::of(lines(&plan(&point, &options(&to)).await)).conflict;
     assert_eq!(found, given.len() as u64, "{given:?}");
-    let overwrite = options(&to).on_conflict(Policy::Overwrite);
+    let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
     restore(&point, &overwrite).await.unwrap();
     for (path, name, value) in &given {
         assert_eq!(has(path, name).as_ref(), Some(value), "{name}");
@@ -625,7 +625,7 @@ async fn restore_brings_lost_access_lists_and_capabilities_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_sets_the_attributes_of_all_names_of_a_file() {
+async fn restore_sets_attributes_of_all_hard_links() {
     let story = rich().await;
     let to = story.path("to");
     story.restore(1, &to).await;
@@ -634,7 +634,7 @@ async fn restore_sets_the_attributes_of_all_names_of_a_file() {
     tree::mode(&to, "hard", 0o600);
     tree::times(&to, "hard", 1, 1);
     let point = story.open(1).await;
-    let overwrite = options(&to).on_conflict(Policy::Overwrite);
+    let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
     let report = restore(&point, &overwrite).await.unwrap();
     assert_eq!(report.totals.overwrite, 3);
     tree::assert_equal(&story.source(), &to);

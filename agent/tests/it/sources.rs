@@ -6,7 +6,7 @@ use std::fs;
 use proto::v1::{self, ProofState};
 use proto_types::Code;
 
-use crate::story::Story;
+use crate::story::AgentFixture;
 use crate::tree;
 
 const OTHER: &str =
@@ -17,9 +17,9 @@ fn proofs(point: &v1::Point) -> Vec<(&str, ProofState)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_b4_a_source_out_of_reach_keeps_what_it_had_and_the_others_go_on() {
+async fn invariant_b4_unreachable_source_keeps_data_and_others_continue() {
     use ProofState::{Failed, Proved};
-    let mut story = Story::with_keys(&[]).await;
+    let mut story = AgentFixture::with_keys(&[]).await;
     story.tables = OTHER;
     story.start_agent();
     let (source, vault, away) = (story.source(), story.path("vault"), story.path("away"));
@@ -80,8 +80,8 @@ async fn invariant_b4_a_source_out_of_reach_keeps_what_it_had_and_the_others_go_
 
 /// Kubernetes sources use an item with this name to identify their cluster.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_called_cluster_json_is_a_file_like_any_other() {
-    let mut story = Story::with_keys(&[]).await;
+async fn a_file_named_cluster_json_is_not_special() {
+    let mut story = AgentFixture::with_keys(&[]).await;
     for content in ["one", "two", "three"] {
         tree::write(&story.source(), "cluster.json", content.as_bytes());
         story.backup().await;

@@ -5,32 +5,32 @@ use std::sync::Arc;
 
 use agent::backup::{BackupError, BackupRequest, Engine};
 use agent::config::Config;
-use agent::heads::KnownHeads;
-use agent::home::Home;
+use agent::pin_store::KnownHeads;
+use agent::home::AgentHome;
 use agent::patterns::Patterns;
 use agent::point_store::{FleetPointStore, PointSelector, SharedStore};
 use agent::progress::NoProgress;
-use agent::restore::{Plan, Planned, Policy, Request, RestoreError, Run, Target, Totals};
-use agent::sources::directory::restore::Directory;
-use agent::{OpenedPoint, Opener};
+use agent::restore::{RestorePlan, PlannedItemView, ConflictPolicy, RestoreOptions, RestoreError, RestoreRun, RestoreTarget, PlanTotals};
+use agent::sources::directory::restore::DirectoryTarget;
+use agent::{OpenedPoint, DecryptionKey};
 use bundle::RecoverySecret;
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
 use proto::v1::{self, ReadPurpose};
 
-use crate::fleet::{CLUSTER_NAME, Fleet, quick};
+use crate::fleet::{CLUSTER_NAME, FakeFleet, quick_retries};
 
-pub(crate) struct Story {
+pub(crate) struct AgentFixture {
     pub(crate) temp: tempfile::TempDir,
     pub(crate) env: Env,
-    pub(crate) fleet: Fleet,
+    pub(crate) fleet: FakeFleet,
     pub(crate) keys: &'static [&'static str],
     /// Additional TOML tables for the agent's configuration.
     pub(crate) tables: &'static str,
     pub(crate) engine: Option<Engine>,
 }
 
-impl Story {
+impl AgentFixture {
     /// Starts three fake coordinators and the agent of a registered cluster, with an empty source
     /// directory.
     pub(crate) async fn begin() -> Self {
@@ -40,7 +40,7 @@ impl Story {
     pub(crate) async fn with_keys(keys: &'static [&'static str]) -> Self {
         let temp = tempfile::tempdir().unwrap();
         let env = Env::system();
-        let fleet = Fleet::start(3).await;
+        let fleet = FakeFleet::start(3).await;
         std::fs::create_dir(temp.path().join("source")).unwrap();
         let recovery = RecoverySecret::generate(&*env.random);
         std::fs::write(temp.path().join("recovery.key"), recovery.to_text().as_bytes()).unwrap();
@@ -76,7 +76,7 @@ impl Story {
 
     pub(crate) fn agent_client(&self) -> Arc<FleetClient> {
         let tls = self.fleet.tls("agent").load().unwrap();
-        FleetClient::new(self.env.clone(), self.fleet.addresses.clone(), &tls, quick()).unwrap()
+        FleetClient::new(self.env.clone(), self.fleet.addresses.clone(), &tls, quick_retries()).unwrap()
     }
 
     /// Starts the agent, or restarts it as after a crash.
@@ -86,7 +86,7 @@ impl Story {
 
     pub(crate) fn start_agent_with(&mut self, config: Config) {
         self.engine = None;
-        let home = Home::open(&self.path("state"), &*self.env.random).unwrap();
+        let home = AgentHome::open(&self.path("state"), &*self.env.random).unwrap();
         let recovery = agent::home::load_recovery_public(&self.path("recovery.pub")).unwrap();
         let client = self.agent_client();
         let engine = Engine::new(config, self.env.clone(), home, client, recovery);
@@ -98,7 +98,7 @@ impl Story {
         let engine = self.engine.as_mut().unwrap();
         let done = engine.run(request, Arc::new(NoProgress)).await;
         // Wait for pending writes, because tests inspect and reopen the agent's directory.
-        engine.kept().await;
+        engine.wait_for_caching().await;
         done
     }
 
@@ -112,20 +112,20 @@ impl Story {
         Arc::new(store.await.unwrap())
     }
 
-    pub(crate) fn kek(&self) -> Opener {
-        Opener::from_kek_file(&self.path("state/kek.key")).unwrap()
+    pub(crate) fn kek(&self) -> DecryptionKey {
+        DecryptionKey::from_kek_file(&self.path("state/kek.key")).unwrap()
     }
-    pub(crate) fn recovery(&self) -> Opener {
-        Opener::from_recovery_file(&self.path("recovery.key")).unwrap()
+    pub(crate) fn recovery(&self) -> DecryptionKey {
+        DecryptionKey::from_recovery_file(&self.path("recovery.key")).unwrap()
     }
 
     pub(crate) async fn open(&self, sequence: u64) -> OpenedPoint {
         let selector = PointSelector::Sequence(proto_types::Sequence::new(sequence));
         let store = self.store(selector).await;
-        OpenedPoint::open(store, &self.kek(), &mut KnownHeads::nothing(), &self.env).await.unwrap()
+        OpenedPoint::open(store, &self.kek(), &mut KnownHeads::in_memory(), &self.env).await.unwrap()
     }
 
-    pub(crate) async fn restore(&self, sequence: u64, to: &Path) -> Restored {
+    pub(crate) async fn restore(&self, sequence: u64, to: &Path) -> TestRestoreSummary {
         let point = self.open(sequence).await;
         restore(&point, &options(to)).await.unwrap()
     }
@@ -133,17 +133,17 @@ impl Story {
 
 /// Options for a restore into a directory.
 #[derive(Clone)]
-pub(crate) struct Options {
+pub(crate) struct TestRestoreOptions {
     pub(crate) to: PathBuf,
-    pub(crate) request: Request,
+    pub(crate) request: RestoreOptions,
 }
 
-impl Options {
-    pub(crate) fn on_conflict(&self, on_conflict: Policy) -> Self {
-        Self { request: Request { on_conflict, ..self.request.clone() }, ..self.clone() }
+impl TestRestoreOptions {
+    pub(crate) fn on_conflict(&self, on_conflict: ConflictPolicy) -> Self {
+        Self { request: RestoreOptions { on_conflict, ..self.request.clone() }, ..self.clone() }
     }
 
-    pub(crate) fn choosing(&self, include: &[&str], exclude: &[&str]) -> Self {
+    pub(crate) fn with_patterns(&self, include: &[&str], exclude: &[&str]) -> Self {
         let mut options = self.clone();
         options.request.choice.include = Patterns::new(include).unwrap();
         options.request.choice.exclude = Patterns::new(exclude).unwrap();
@@ -153,8 +153,8 @@ impl Options {
 
 /// Result of a restore whose verification succeeded.
 #[derive(Debug)]
-pub(crate) struct Restored {
-    pub(crate) totals: Totals,
+pub(crate) struct TestRestoreSummary {
+    pub(crate) totals: PlanTotals,
     pub(crate) compared: u64,
     pub(crate) bytes_written: u64,
     pub(crate) safety_file: Option<PathBuf>,
@@ -162,33 +162,33 @@ pub(crate) struct Restored {
     pub(crate) owners: bool,
 }
 
-pub(crate) fn options(to: &Path) -> Options {
-    Options { to: to.to_owned(), request: Request::default() }
+pub(crate) fn options(to: &Path) -> TestRestoreOptions {
+    TestRestoreOptions { to: to.to_owned(), request: RestoreOptions::default() }
 }
 
-pub(crate) async fn plan<'p>(point: &'p OpenedPoint, options: &Options) -> Plan<'p> {
-    let directory = Directory { to: options.to.clone() };
-    Plan::of(vec![Box::new(directory.files(point, &options.request).await.unwrap())])
+pub(crate) async fn plan<'p>(point: &'p OpenedPoint, options: &TestRestoreOptions) -> RestorePlan<'p> {
+    let directory = DirectoryTarget { to: options.to.clone() };
+    RestorePlan::of(vec![Box::new(directory.plan_files(point, &options.request).await.unwrap())])
 }
 
-pub(crate) fn lines<'a>(plan: &'a Plan<'_>) -> Vec<Planned<'a>> {
+pub(crate) fn lines<'a>(plan: &'a RestorePlan<'_>) -> Vec<PlannedItemView<'a>> {
     plan.parts().flat_map(|part| part.planned()).collect()
 }
 
-pub(crate) fn run() -> Run<'static> {
-    Run::shown_to(Arc::new(NoProgress))
+pub(crate) fn run() -> RestoreRun<'static> {
+    RestoreRun::with_progress(Arc::new(NoProgress))
 }
 
 pub(crate) async fn restore(
     point: &OpenedPoint,
-    options: &Options,
-) -> Result<Restored, RestoreError> {
-    let targets: [Box<dyn Target>; 1] = [Box::new(Directory { to: options.to.clone() })];
-    let mut plan = Plan::make(point, &options.request, &targets).await?;
+    options: &TestRestoreOptions,
+) -> Result<TestRestoreSummary, RestoreError> {
+    let targets: [Box<dyn RestoreTarget>; 1] = [Box::new(DirectoryTarget { to: options.to.clone() })];
+    let mut plan = RestorePlan::make(point, &options.request, &targets).await?;
     let report = plan.execute(&run()).await?.remove(0);
     assert_eq!(report.problem(), None, "{report:?}");
-    Ok(Restored {
-        totals: Totals::of(lines(&plan)),
+    Ok(TestRestoreSummary {
+        totals: PlanTotals::of(lines(&plan)),
         compared: report.compared,
         bytes_written: report.bytes_written,
         safety_file: report.safety_file().map(Path::to_owned),

@@ -8,31 +8,31 @@ use std::process::Command;
 use std::sync::Arc;
 
 use agent::export::{ExportPointStore, write_export};
-use agent::heads::KnownHeads;
+use agent::pin_store::KnownHeads;
 use agent::point_store::PointSelector;
 use agent::progress::NoProgress;
-use agent::restore::{Action, Policy};
-use agent::{OpenedPoint, Opener};
+use agent::restore::{RestoreAction, ConflictPolicy};
+use agent::{OpenedPoint, DecryptionKey};
 use proto::env::Env;
 use proto_types::Code;
 
-use crate::story::{Story, lines, options, plan, restore};
+use crate::story::{AgentFixture, lines, options, plan, restore};
 use crate::tree;
 
 /// Environment variable that passes the working directory to the child process.
-const PLACE: &str = "STRONGROOM_TEST_UNPRIVILEGED";
+const WORK_DIR_ENV: &str = "STRONGROOM_TEST_UNPRIVILEGED";
 const NOBODY: u32 = 65_534;
-const CLOSED: [&str; 5] = ["closed", "closed-too", "empty", "write-only", "secrets/key"];
+const UNREADABLE_FILES: [&str; 5] = ["closed", "closed-too", "empty", "write-only", "secrets/key"];
 /// Directories with restricted modes. The owner cannot list or traverse the first one.
-const SHUT: [(&str, u32); 3] = [("dark", 0), ("drop", 0o300), ("listed", 0o600)];
+const RESTRICTED_DIRECTORIES: [(&str, u32); 3] = [("dark", 0), ("drop", 0o300), ("listed", 0o600)];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_that_nobody_may_read_are_compared_without_root() {
+async fn files_without_read_permission_are_compared_without_root() {
     if !rustix::process::geteuid().is_root() {
         // Only root can back up files with mode 0000 and switch users.
         return;
     }
-    let mut story = Story::begin().await;
+    let mut story = AgentFixture::begin().await;
     let source = story.source();
     std::fs::create_dir(source.join("secrets")).unwrap();
     tree::write(&source, "closed", &tree::noise(2_500_000, 5));
@@ -41,16 +41,16 @@ async fn files_that_nobody_may_read_are_compared_without_root() {
     tree::write(&source, "write-only", b"appended to");
     tree::write(&source, "secrets/key", b"s3cr3t");
     tree::write(&source, "open", b"to all");
-    for (path, _) in SHUT {
+    for (path, _) in RESTRICTED_DIRECTORIES {
         std::fs::create_dir(source.join(path)).unwrap();
         tree::write(&source, &format!("{path}/within"), path.as_bytes());
     }
     let _ = xattr::set(source.join("closed"), "user.origin", b"\x00bin");
-    for path in CLOSED {
+    for path in UNREADABLE_FILES {
         tree::mode(&source, path, 0);
     }
     tree::mode(&source, "write-only", 0o200);
-    for (path, mode) in SHUT {
+    for (path, mode) in RESTRICTED_DIRECTORIES {
         tree::mode(&source, path, mode);
     }
     story.backup().await;
@@ -68,7 +68,7 @@ async fn files_that_nobody_may_read_are_compared_without_root() {
     std::fs::set_permissions(story.temp.path(), std::fs::Permissions::from_mode(0o711)).unwrap();
     let done = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "unprivileged::restores_as_somebody_else"])
-        .env(PLACE, &place)
+        .env(WORK_DIR_ENV, &place)
         .uid(NOBODY)
         .gid(NOBODY)
         .current_dir("/")
@@ -77,14 +77,14 @@ async fn files_that_nobody_may_read_are_compared_without_root() {
     let said = String::from_utf8_lossy(&done.stdout);
     assert!(done.status.success() && said.contains("1 passed"), "{said}");
     // Verify the restored files as root.
-    let within = SHUT.map(|(path, _)| format!("{path}/within"));
-    for path in CLOSED.into_iter().chain(["open"]).chain(within.iter().map(String::as_str)) {
+    let within = RESTRICTED_DIRECTORIES.map(|(path, _)| format!("{path}/within"));
+    for path in UNREADABLE_FILES.into_iter().chain(["open"]).chain(within.iter().map(String::as_str)) {
         let (from, to) = (source.join(path), place.join("to").join(path));
         assert_eq!(std::fs::read(&from).unwrap(), std::fs::read(&to).unwrap(), "{path}");
         let (from, to) = (from.metadata().unwrap(), to.metadata().unwrap());
         assert_eq!((from.mode(), from.mtime_nsec()), (to.mode(), to.mtime_nsec()), "{path}");
     }
-    for (path, mode) in SHUT {
+    for (path, mode) in RESTRICTED_DIRECTORIES {
         let there = place.join("to").join(path).metadata().unwrap();
         assert_eq!(there.mode() & 0o7777, mode, "{path}");
     }
@@ -93,13 +93,13 @@ async fn files_that_nobody_may_read_are_compared_without_root() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restores_as_somebody_else() {
     // This is the child process of the test above, which runs it as another user.
-    let Some(place) = std::env::var_os(PLACE).map(PathBuf::from) else { return };
+    let Some(place) = std::env::var_os(WORK_DIR_ENV).map(PathBuf::from) else { return };
     assert_eq!(rustix::process::geteuid().as_raw(), NOBODY);
     let env = Env::system();
-    let opener = Opener::from_kek_file(&place.join("kek.key")).unwrap();
+    let opener = DecryptionKey::from_kek_file(&place.join("kek.key")).unwrap();
     let file = place.join("point.strongroom");
     let store = Arc::new(ExportPointStore::open(&file, &env).await.unwrap());
-    let mut heads = KnownHeads::nothing();
+    let mut heads = KnownHeads::in_memory();
     let point = OpenedPoint::open(store, &opener, &mut heads, &env).await.unwrap();
     let to = place.join("to");
     let report = restore(&point, &options(&to)).await.unwrap();
@@ -108,13 +108,13 @@ async fn restores_as_somebody_else() {
 
     // On a second run, unreadable files are neither considered equal nor overwritten.
     let closed = |path: &Path| std::fs::File::open(path).is_err();
-    assert!(CLOSED.iter().all(|path| closed(&to.join(path))));
-    let overwrite = options(&to).on_conflict(Policy::Overwrite);
+    assert!(UNREADABLE_FILES.iter().all(|path| closed(&to.join(path))));
+    let overwrite = options(&to).on_conflict(ConflictPolicy::Overwrite);
     let again = plan(&point, &overwrite).await;
-    let conflicts = lines(&again).into_iter().filter(|line| line.action == Action::Conflict);
+    let conflicts = lines(&again).into_iter().filter(|line| line.action == RestoreAction::Conflict);
     let causes: Vec<_> = conflicts.map(|line| line.cause).collect();
     // Files in directories that cannot be traversed are unreadable too.
-    assert_eq!(causes, [Some("unreadable"); CLOSED.len() + 2]);
+    assert_eq!(causes, [Some("unreadable"); UNREADABLE_FILES.len() + 2]);
     let refused = restore(&point, &overwrite).await.unwrap_err();
     assert_eq!(refused.code(), Code::Conflict);
     // Unreadable files are never overwritten, so the error does not suggest it.
@@ -122,7 +122,7 @@ async fn restores_as_somebody_else() {
     // Everything else is restored.
     std::fs::remove_file(to.join("open")).unwrap();
     std::fs::remove_file(to.join("drop/within")).unwrap();
-    let skip = options(&to).on_conflict(Policy::Skip);
+    let skip = options(&to).on_conflict(ConflictPolicy::Skip);
     let report = restore(&point, &skip).await.unwrap();
     assert_eq!(report.totals.create, 2);
     assert!(to.join("open").exists() && to.join("drop/within").exists());
@@ -130,7 +130,7 @@ async fn restores_as_somebody_else() {
     // restored.
     std::fs::set_permissions(to.join("write-only"), std::fs::Permissions::from_mode(0o600))
         .unwrap();
-    let part = overwrite.choosing(&["write-only"], &[]);
+    let part = overwrite.with_patterns(&["write-only"], &[]);
     let report = restore(&point, &part).await.unwrap();
     assert_eq!((report.totals.overwrite, report.bytes_written), (1, 0));
     assert!(closed(&to.join("write-only")));

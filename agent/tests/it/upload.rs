@@ -2,12 +2,12 @@
 
 use proto_types::Code;
 
-use crate::story::Story;
+use crate::story::AgentFixture;
 use crate::tree;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn upload_that_breaks_twice_goes_on_where_it_stopped() {
-    let mut story = Story::begin().await;
+async fn upload_resumes_after_repeated_interruptions() {
+    let mut story = AgentFixture::begin().await;
     let source = story.source();
     tree::write(&source, "big", &tree::noise(8 << 20, 5));
     // The largest bundle's upload breaks each time it starts. Small bundles may use up some of
@@ -22,7 +22,7 @@ async fn upload_that_breaks_twice_goes_on_where_it_stopped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_resumes_at_the_same_node_without_sending_again() {
-    let mut story = Story::begin().await;
+    let mut story = AgentFixture::begin().await;
     story.fleet.addresses.truncate(1);
     story.start_agent();
     tree::write(&story.source(), "big", &tree::noise(8 << 20, 5));
@@ -34,7 +34,7 @@ async fn upload_resumes_at_the_same_node_without_sending_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_moves_on_when_a_coordinator_dies() {
-    let mut story = Story::begin().await;
+    let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "big", &tree::noise(4 << 20, 5));
     story.backup().await;
     story.fleet.nodes[0].abort();
@@ -43,8 +43,8 @@ async fn upload_moves_on_when_a_coordinator_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn upload_refused_for_good_fails_clearly_and_the_next_backup_succeeds() {
-    let mut story = Story::begin().await;
+async fn upload_rejection_fails_cleanly_and_next_backup_succeeds() {
+    let mut story = AgentFixture::begin().await;
     // Too large to be sent inline with the commit.
     tree::write(&story.source(), "a", &tree::noise(32 << 10, 1));
     story.fleet.lock().faults.refuse_uploads = vec![Code::PermissionDenied; 4];
@@ -59,8 +59,8 @@ async fn upload_refused_for_good_fails_clearly_and_the_next_backup_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn upload_whose_lease_ended_is_begun_anew_at_once() {
-    let mut story = Story::begin().await;
+async fn upload_restarts_immediately_after_lease_expiry() {
+    let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "a", &tree::noise(32 << 10, 1));
     story.fleet.lock().faults.refuse_uploads = vec![Code::LeaseGone];
     assert_eq!(story.backup().await.sequence, 1);
@@ -68,8 +68,8 @@ async fn upload_whose_lease_ended_is_begun_anew_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commit_whose_answer_is_lost_counts_once() {
-    let mut story = Story::begin().await;
+async fn commit_with_lost_response_is_applied_once() {
+    let mut story = AgentFixture::begin().await;
     tree::write(&story.source(), "a", b"b");
     story.fleet.lock().faults.lose_commit_answers = 2;
     assert_eq!(story.backup().await.sequence, 1);
@@ -78,8 +78,8 @@ async fn commit_whose_answer_is_lost_counts_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invariant_e1_an_agent_does_not_take_its_epoch_back_after_an_error() {
-    let mut story = Story::begin().await;
+async fn invariant_e1_agent_does_not_reclaim_epoch_after_error() {
+    let mut story = AgentFixture::begin().await;
     story.backup().await;
     tree::write(&story.source(), "a", &tree::noise(32 << 10, 1));
     story.fleet.lock().faults.refuse_uploads = vec![Code::LeaseGone; 4];

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use agent::backup::{BackupRequest, Engine};
 use agent::config::Config;
-use agent::home::Home;
+use agent::home::AgentHome;
 use agent::progress::NoProgress;
 use anyhow::{Context, Result};
 use proto::env::Env;
@@ -14,9 +14,9 @@ use proto::v1;
 use proto_types::ClusterId;
 use proto_types::env::SystemRandom;
 
-use super::rates::Writer;
-use crate::progress::say;
-use crate::strongroom::{Fleet, directory_source};
+use super::rates::DurableWriter;
+use crate::progress::print_progress;
+use crate::strongroom::{BenchFleet, directory_source};
 
 /// Size of the file in bytes.
 pub(super) const ITEM_BYTES: usize = 1024;
@@ -28,8 +28,8 @@ pub(super) fn name(number: usize) -> String {
 
 /// Registers clusters, and creates their keys, certificates and configuration. Each lists the
 /// coordinators in a rotated order to spread the load.
-pub(super) async fn enrol(fleet: &Fleet, numbers: std::ops::Range<usize>) -> Result<()> {
-    say(&format!("enrolling {} clusters", numbers.len()));
+pub(super) async fn enroll(fleet: &BenchFleet, numbers: std::ops::Range<usize>) -> Result<()> {
+    print_progress(&format!("enrolling {} clusters", numbers.len()));
     let operator = fleet.client(fleet.addresses())?;
     for number in numbers {
         let name = name(number);
@@ -64,38 +64,38 @@ pub(super) async fn enrol(fleet: &Fleet, numbers: std::ops::Range<usize>) -> Res
 }
 
 /// An agent's configuration, state directory and client.
-pub(super) struct Opened {
+pub(super) struct BenchAgentParts {
     pub(super) config: Config,
-    pub(super) home: Home,
+    pub(super) home: AgentHome,
     pub(super) client: Arc<FleetClient>,
 }
 
-/// Opens an agent created by [`enrol`]. If `first` is set, that coordinator is tried first.
-pub(super) fn open(fleet: &Fleet, number: usize, first: Option<&str>) -> Result<Opened> {
+/// Opens an agent created by [`enroll`]. If `first` is set, that coordinator is tried first.
+pub(super) fn open(fleet: &BenchFleet, number: usize, first: Option<&str>) -> Result<BenchAgentParts> {
     let directory = fleet.agent_directory(&name(number));
     let mut config = Config::load(&directory.join("agent.toml"))?;
     if let Some(first) = first {
         config.coordinators.sort_by_key(|address| address != first);
     }
-    let home = Home::open(&config.state_dir, &SystemRandom)?;
+    let home = AgentHome::open(&config.state_dir, &SystemRandom)?;
     let tls = config.tls.load()?;
     let policy = RetryPolicy::default();
     let client = FleetClient::new(Env::system(), config.coordinators.clone(), &tls, policy)?;
-    Ok(Opened { config, home, client })
+    Ok(BenchAgentParts { config, home, client })
 }
 
 /// An agent that runs backups in a loop.
-pub(super) struct BackingUp {
+pub(super) struct BackupWriter {
     engine: Engine,
     file: PathBuf,
     /// Whether the file changes before each backup.
     changes: bool,
 }
 
-impl BackingUp {
+impl BackupWriter {
     /// Starts an agent, opens its session and makes its first backup.
-    pub(super) async fn start(fleet: &Fleet, number: usize, first: Option<&str>) -> Result<Self> {
-        let Opened { config, home, client } = open(fleet, number, first)?;
+    pub(super) async fn start(fleet: &BenchFleet, number: usize, first: Option<&str>) -> Result<Self> {
+        let BenchAgentParts { config, home, client } = open(fleet, number, first)?;
         let file = fleet.agent_directory(&name(number)).join("source/item");
         let recovery = agent::home::load_recovery_public(&config.recovery_key)?;
         let engine = Engine::new(config, Env::system(), home, client, recovery)?;
@@ -111,7 +111,7 @@ impl BackingUp {
     }
 }
 
-impl Writer for BackingUp {
+impl DurableWriter for BackupWriter {
     async fn write(&mut self) -> Result<()> {
         if self.changes {
             let mut item = [0; ITEM_BYTES];

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use agent::home::Home;
+use agent::home::AgentHome;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use proto::fleet_client::FleetClient;
@@ -14,23 +14,23 @@ use proto_types::env::{Clock, SystemClock};
 use proto_types::{BundleId, ClusterId, Epoch, FleetId, PointStatement, Sequence};
 use tokio::task::JoinSet;
 
-use super::CROWD;
-use super::agents::{self, Opened};
+use super::CLUSTER_COUNT;
+use super::agents::{self, BenchAgentParts};
 use crate::interrupt;
-use crate::strongroom::Fleet;
+use crate::strongroom::BenchFleet;
 
 /// Commits unchanged backups for one cluster.
-pub(super) struct Stating {
-    home: Home,
+pub(super) struct UnchangedPointWriter {
+    home: AgentHome,
     client: Arc<FleetClient>,
     statement: PointStatement,
     head: v1::Point,
 }
 
-impl Stating {
+impl UnchangedPointWriter {
     /// Takes over the session of a stopped agent that has at least one backup.
-    pub(super) async fn start(fleet: &Fleet, number: usize, first: Option<&str>) -> Result<Self> {
-        let Opened { home, client, .. } = agents::open(fleet, number, first)?;
+    pub(super) async fn start(fleet: &BenchFleet, number: usize, first: Option<&str>) -> Result<Self> {
+        let BenchAgentParts { home, client, .. } = agents::open(fleet, number, first)?;
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(client.next_write_id()),
             instance_id: home.instance().as_bytes().to_vec().into(),
@@ -58,7 +58,7 @@ impl Stating {
     }
 
     /// Commits one backup.
-    pub(super) async fn state(&mut self) -> Result<()> {
+    pub(super) async fn commit(&mut self) -> Result<()> {
         self.statement.sequence = self.statement.sequence.next();
         self.statement.taken = SystemClock.now();
         let signature = self.home.signing_key().sign_statement(&self.statement);
@@ -90,7 +90,7 @@ impl Stating {
         let mut longest = Duration::ZERO;
         let mut last = Instant::now();
         loop {
-            self.state().await?;
+            self.commit().await?;
             let now = Instant::now();
             longest = longest.max(now - last);
             last = now;
@@ -102,14 +102,14 @@ impl Stating {
 }
 
 /// Commits backups for all clusters until the fleet has `points` of them.
-pub(super) async fn load(fleet: &Fleet, points: usize) -> Result<()> {
-    let share = (points / CROWD + 1) as u64;
+pub(super) async fn load(fleet: &BenchFleet, points: usize) -> Result<()> {
+    let share = (points / CLUSTER_COUNT + 1) as u64;
     let mut tasks = JoinSet::new();
-    for number in 0..CROWD {
-        let mut cluster = Stating::start(fleet, number, None).await?;
+    for number in 0..CLUSTER_COUNT {
+        let mut cluster = UnchangedPointWriter::start(fleet, number, None).await?;
         tasks.spawn(async move {
             while cluster.statement.sequence.get() < share {
-                cluster.state().await?;
+                cluster.commit().await?;
             }
             anyhow::Ok(())
         });

@@ -3,15 +3,15 @@
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use proto::channel::{Deadlines, lazy_channel};
+use proto::channel::{ChannelTimeouts, lazy_channel};
 use proto::env::Env;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
-use super::rates::Writer;
-use crate::etcd::Cluster;
+use super::rates::DurableWriter;
+use crate::etcd::EtcdCluster;
 
 /// The fields of `etcdserverpb.PutRequest` that the benchmark uses.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -27,29 +27,29 @@ struct PutRequest {
 struct PutResponse {}
 
 /// A client that puts values sequentially, each under a new key.
-pub(super) struct Putting {
+pub(super) struct EtcdPutWriter {
     client: Grpc<Channel>,
     prefix: String,
     next: u64,
     bytes: usize,
 }
 
-impl Putting {
+impl EtcdPutWriter {
     /// Creates a client for the node at a zero-based index.
     pub(super) fn start(
-        cluster: &Cluster,
+        cluster: &EtcdCluster,
         node: usize,
         prefix: String,
         bytes: usize,
     ) -> Result<Self> {
         let address = cluster.addresses().swap_remove(node);
         let tls = cluster.tls().load()?.client();
-        let channel = lazy_channel(Env::system().net, &address, tls, Deadlines::default());
+        let channel = lazy_channel(Env::system().net, &address, tls, ChannelTimeouts::default());
         Ok(Self { client: Grpc::new(channel), prefix, next: 0, bytes })
     }
 }
 
-impl Writer for Putting {
+impl DurableWriter for EtcdPutWriter {
     async fn write(&mut self) -> Result<()> {
         let mut value = vec![0; self.bytes];
         fastrand::fill(&mut value);

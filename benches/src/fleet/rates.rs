@@ -6,21 +6,21 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use tokio::task::JoinSet;
 
-use super::CROWD;
-use super::agents::{BackingUp, ITEM_BYTES};
-use super::puts::Putting;
-use crate::etcd::{self, Cluster};
-use crate::figure::{Better, Figure, Report, Runs};
+use super::CLUSTER_COUNT;
+use super::agents::{BackupWriter, ITEM_BYTES};
+use super::puts::EtcdPutWriter;
+use crate::etcd::{self, EtcdCluster};
+use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
 use crate::interrupt;
-use crate::progress::say;
-use crate::strongroom::Fleet;
+use crate::progress::print_progress;
+use crate::strongroom::BenchFleet;
 
 const RUNS: usize = 3;
 const WARM_UP: Duration = Duration::from_secs(1);
 const WINDOW: Duration = Duration::from_secs(4);
 
 /// A client that makes sequential durable writes.
-pub(super) trait Writer: Send + 'static {
+pub(super) trait DurableWriter: Send + 'static {
     /// Makes one write, and returns when it is acknowledged.
     fn write(&mut self) -> impl Future<Output = Result<()>> + Send;
 }
@@ -29,10 +29,10 @@ const fn figure(name: &'static str, target: Option<f64>, note: &'static str) -> 
     Figure {
         name,
         unit: "per second",
-        better: Better::More,
+        better: BetterDirection::More,
         target,
         peer_name: "etcd",
-        how: etcd::HOW,
+        how: etcd::INSTALL_HINT,
         note,
     }
 }
@@ -52,7 +52,7 @@ const FIGURES: [(usize, Figure, Figure); 2] = [
         figure("unchanged_by_one_agent", Some(0.5), NOTE_UNCHANGED),
     ),
     (
-        CROWD,
+        CLUSTER_COUNT,
         figure("commits_by_64_agents", Some(0.05), NOTE),
         figure("unchanged_by_64_agents", Some(0.5), NOTE_UNCHANGED),
     ),
@@ -60,16 +60,16 @@ const FIGURES: [(usize, Figure, Figure); 2] = [
 
 /// Runs the benchmark and reports the results.
 pub(super) async fn measure(
-    fleet: &Fleet,
-    peer: Option<&Cluster>,
-    report: &mut Report,
+    fleet: &BenchFleet,
+    peer: Option<&EtcdCluster>,
+    report: &mut BenchmarkReport,
 ) -> Result<()> {
     for (count, commits, unchanged) in FIGURES {
         let leader = fleet.addresses().swap_remove(fleet.leader()?);
         let first = (count == 1).then_some(leader.as_str());
         let mut agents = Vec::new();
         for number in 0..count {
-            agents.push(BackingUp::start(fleet, number, first).await?);
+            agents.push(BackupWriter::start(fleet, number, first).await?);
         }
         let mut clients = Vec::new();
         if let Some(peer) = peer {
@@ -77,12 +77,12 @@ pub(super) async fn measure(
             for number in 0..count {
                 let node = if count == 1 { leader } else { number % peer.addresses().len() };
                 let prefix = format!("{count}-{number}");
-                clients.push(Putting::start(peer, node, prefix, ITEM_BYTES)?);
+                clients.push(EtcdPutWriter::start(peer, node, prefix, ITEM_BYTES)?);
             }
         }
-        let (mut changed, mut same) = (Runs::default(), Runs::default());
+        let (mut changed, mut same) = (RunSamples::default(), RunSamples::default());
         for run in 0..RUNS {
-            say(&format!("commits by {count}, run {} of {RUNS}", run + 1));
+            print_progress(&format!("commits by {count}, run {} of {RUNS}", run + 1));
             for changes in [true, false] {
                 agents = agents.into_iter().map(|agent| agent.changing(changes)).collect();
                 let measured = rate(agents).await?;
@@ -104,7 +104,7 @@ pub(super) async fn measure(
 }
 
 /// Runs all writers for a fixed window, and returns the acknowledged writes per second.
-async fn rate<W: Writer>(writers: Vec<W>) -> Result<(f64, Vec<W>)> {
+async fn rate<W: DurableWriter>(writers: Vec<W>) -> Result<(f64, Vec<W>)> {
     rustix::fs::sync();
     let from = Instant::now() + WARM_UP;
     let until = from + WINDOW;

@@ -6,41 +6,41 @@ use anyhow::{Result, bail};
 use proto::v1;
 use tokio::runtime::Runtime;
 
-use super::saving::Size;
-use crate::figure::{Report, Runs};
+use super::snapshot_save::BenchmarkSize;
+use crate::figure::{BenchmarkReport, RunSamples};
 use crate::interrupt;
-use crate::progress::say;
-use crate::strongroom::{Fleet, NODES};
+use crate::progress::print_progress;
+use crate::strongroom::{BenchFleet, NODES};
 
 const RUNS: usize = 5;
 const LIMIT_S: f64 = 5.0;
-const ASK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Runs the benchmark and reports the result.
 pub(super) fn measure(
     runtime: &Runtime,
-    fleet: &mut Fleet,
-    size: Size,
-    report: &mut Report,
+    fleet: &mut BenchFleet,
+    size: BenchmarkSize,
+    report: &mut BenchmarkReport,
 ) -> Result<()> {
-    let mut runs = Runs { ours: Vec::new(), peer: vec![LIMIT_S] };
+    let mut runs = RunSamples { ours: Vec::new(), peer: vec![LIMIT_S] };
     for run in 0..RUNS {
-        say(&format!("restart with {} backups, run {} of {RUNS}", size.points, run + 1));
-        fleet.wait_whole()?;
+        print_progress(&format!("restart with {} backups, run {} of {RUNS}", size.points, run + 1));
+        fleet.wait_healthy()?;
         let node = (fleet.leader()? + 1) % NODES;
         fleet.stop_node(node)?;
         rustix::fs::sync();
         let began = Instant::now();
         fleet.start_node(node)?;
-        runtime.block_on(answers(fleet, node, began))?;
+        runtime.block_on(wait_for_read(fleet, node, began))?;
         runs.ours.push(began.elapsed().as_secs_f64());
     }
     report.add(size.restart, &runs)
 }
 
 /// Polls the node, with a new connection each time, until it responds.
-async fn answers(fleet: &Fleet, node: usize, began: Instant) -> Result<()> {
+async fn wait_for_read(fleet: &BenchFleet, node: usize, began: Instant) -> Result<()> {
     let address = fleet.addresses().swap_remove(node);
     loop {
         interrupt::check()?;
@@ -54,6 +54,6 @@ async fn answers(fleet: &Fleet, node: usize, began: Instant) -> Result<()> {
         if began.elapsed() > DEADLINE {
             bail!("coordinator {} did not respond within {DEADLINE:?}", node + 1);
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -12,40 +12,40 @@ use proto_types::{BundleId, ByteCount};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use super::agents::{self, BackingUp};
-use super::rates::Writer;
-use super::{CROWD, growing, points};
-use crate::figure::{Better, Figure, Report, Runs};
-use crate::progress::say;
-use crate::strongroom::{Fleet, NODES, json};
+use super::agents::{self, BackupWriter};
+use super::rates::DurableWriter;
+use super::{CLUSTER_COUNT, synthetic_state, points};
+use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
+use crate::progress::print_progress;
+use crate::strongroom::{BenchFleet, NODES, json};
 use crate::{interrupt, process};
 pub(super) use year::measure as measure_year;
 
 /// Number of log entries after which every coordinator has taken a snapshot.
 const FIRST_SNAPSHOT: usize = 11_000;
-const BEFORE: Duration = Duration::from_secs(10);
+const BASELINE_WINDOW: Duration = Duration::from_secs(10);
 const DEADLINE: Duration = Duration::from_secs(1800);
 
 const fn figure(name: &'static str, unit: &'static str, peer_name: &'static str) -> Figure {
     let note = "2,000 clusters with 200 daily backups each, every tenth with two unshared files; \
                 a policy of 7 days, 4 weeks and 3 months takes effect; one agent commits \
                 continuously";
-    Figure { name, unit, better: Better::Less, target: None, peer_name, how: "", note }
+    Figure { name, unit, better: BetterDirection::Less, target: None, peer_name, how: "", note }
 }
 
 /// Runs the benchmark and reports the results.
 pub(super) fn measure(
     runtime: &Runtime,
-    fleet: &mut Fleet,
+    fleet: &mut BenchFleet,
     directory: &Path,
-    report: &mut Report,
+    report: &mut BenchmarkReport,
 ) -> Result<()> {
-    for number in 0..CROWD {
-        runtime.block_on(BackingUp::start(fleet, number, None))?;
+    for number in 0..CLUSTER_COUNT {
+        runtime.block_on(BackupWriter::start(fleet, number, None))?;
     }
     runtime.block_on(points::load(fleet, FIRST_SNAPSHOT))?;
-    let found = growing::stopped(fleet, directory)?;
-    say("creating 2,000 clusters with 200 backups each");
+    let found = synthetic_state::stop_and_read_state(fleet, directory)?;
+    print_progress("creating 2,000 clusters with 200 backups each");
     let made = history::make(found.state.fleet().context("no fleet")?)?;
     let copies = directory.join("copies");
     for at in 0..NODES {
@@ -58,12 +58,12 @@ pub(super) fn measure(
             write_bundle(&copies.join(at.to_string()), id, bytes)?;
         }
     }
-    growing::plant(fleet, &made.state, &[], &found.summary.meta, made.index)?;
-    runtime.block_on(agents::enrol(fleet, CROWD..CROWD + 1))?;
-    let mut agent = runtime.block_on(BackingUp::start(fleet, CROWD, None))?;
+    synthetic_state::install_state(fleet, &made.state, &[], &found.summary.meta, made.index)?;
+    runtime.block_on(agents::enroll(fleet, CLUSTER_COUNT..CLUSTER_COUNT + 1))?;
+    let mut agent = runtime.block_on(BackupWriter::start(fleet, CLUSTER_COUNT, None))?;
     rustix::fs::sync();
     let began = Instant::now();
-    let before = runtime.block_on(commit_until(&mut agent, || began.elapsed() > BEFORE))?;
+    let before = runtime.block_on(commit_until(&mut agent, || began.elapsed() > BASELINE_WINDOW))?;
 
     let verb =
         |words: &[&str]| process::run(fleet.operator().args(["--output", "json"]).args(words));
@@ -73,7 +73,7 @@ pub(super) fn measure(
         .get("points_going")
         .and_then(Value::as_u64)
         .context("no points_going field")?;
-    say(&format!("pruning {going} backups and {} files on each disk", made.going.len()));
+    print_progress(&format!("pruning {going} backups and {} files on each disk", made.going.len()));
     verb(&["pending", "approve", &act])?;
     let began = Instant::now();
     let (meanwhile, gone) = std::thread::scope(|scope| {
@@ -82,20 +82,20 @@ pub(super) fn measure(
         (meanwhile, waiting.join())
     });
     let (meanwhile, (points_gone, files_gone)) = (meanwhile?, gone.ok().context("panicked")??);
-    say(&format!("coordinator memory is {}", ByteCount::new(fleet.peak_resident_bytes()?)));
+    print_progress(&format!("coordinator memory is {}", ByteCount::new(fleet.peak_resident_bytes()?)));
     let began = Instant::now();
     process::run(std::process::Command::new("find").arg(&copies).args(["-type", "f", "-delete"]))?;
     rustix::fs::sync();
     let bare = began.elapsed();
 
-    let one = |ours: f64, peer: f64| Runs { ours: vec![ours], peer: vec![peer] };
+    let one = |ours: f64, peer: f64| RunSamples { ours: vec![ours], peer: vec![peer] };
     let seconds = |ours: Duration, peer: Duration| one(ours.as_secs_f64(), peer.as_secs_f64());
     let minute = Duration::from_secs(60);
     report.add(figure("retention_shown", "s", "limit"), &seconds(shown.wall, minute / 6))?;
     report.add(figure("retention_points_gone", "s", "limit"), &seconds(points_gone, minute))?;
     report.add(figure("retention_files_gone", "s", "find -delete"), &seconds(files_gone, bare))?;
     let rate = figure("retention_commits_meanwhile", "per second", "before");
-    report.add(Figure { better: Better::More, ..rate }, &one(meanwhile.0, before.0))?;
+    report.add(Figure { better: BetterDirection::More, ..rate }, &one(meanwhile.0, before.0))?;
     let wait = figure("retention_longest_commit_meanwhile", "s", "before");
     report.add(wait, &seconds(meanwhile.1, before.1))
 }
@@ -113,7 +113,7 @@ fn bundle_path(data: &Path, id: &BundleId) -> std::path::PathBuf {
 
 /// Commits until `is_over` returns true. Returns the commits per second and the longest commit.
 async fn commit_until(
-    agent: &mut BackingUp,
+    agent: &mut BackupWriter,
     is_over: impl Fn() -> bool,
 ) -> Result<(f64, Duration)> {
     let (began, mut commits, mut longest) = (Instant::now(), 0_u32, Duration::ZERO);
@@ -128,8 +128,8 @@ async fn commit_until(
 
 /// Returns the time until the last backup is pruned, and until the last file is deleted.
 fn wait_until_gone(
-    fleet: &Fleet,
-    made: &history::Made,
+    fleet: &BenchFleet,
+    made: &history::GeneratedHistory,
     began: Instant,
 ) -> Result<(Duration, Duration)> {
     let rest = Duration::from_secs(1);

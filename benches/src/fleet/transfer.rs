@@ -8,21 +8,21 @@ use proto::v1;
 use proto_types::Code;
 use tokio::runtime::Runtime;
 
-use super::points::Stating;
-use crate::figure::{Better, Figure, Report, Runs};
+use super::points::UnchangedPointWriter;
+use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
 use crate::interrupt;
-use crate::progress::say;
-use crate::strongroom::{Fleet, NODES};
+use crate::progress::print_progress;
+use crate::strongroom::{BenchFleet, NODES};
 
 const RUNS: usize = 15;
 /// How long the writer runs before and after the transfer.
-const AROUND: Duration = Duration::from_millis(400);
+const WRITE_MARGIN: Duration = Duration::from_millis(400);
 const DEADLINE: Duration = Duration::from_secs(20);
 
 const FIGURE: Figure = Figure {
     name: "planned_transfer_to_next_write",
     unit: "ms",
-    better: Better::Less,
+    better: BetterDirection::Less,
     target: Some(1.0),
     peer_name: "limit of 50 ms",
     how: "",
@@ -33,33 +33,33 @@ const FIGURE: Figure = Figure {
 const LIMIT_MS: f64 = 50.0;
 
 /// Runs the benchmark and reports the result.
-pub(super) fn measure(runtime: &Runtime, fleet: &mut Fleet, report: &mut Report) -> Result<()> {
-    let mut runs = Runs { ours: Vec::new(), peer: vec![LIMIT_MS] };
+pub(super) fn measure(runtime: &Runtime, fleet: &mut BenchFleet, report: &mut BenchmarkReport) -> Result<()> {
+    let mut runs = RunSamples { ours: Vec::new(), peer: vec![LIMIT_MS] };
     for run in 0..RUNS {
         if run.is_multiple_of(5) {
-            say(&format!("planned transfer, run {} of {RUNS}", run + 1));
+            print_progress(&format!("planned transfer, run {} of {RUNS}", run + 1));
         }
-        fleet.wait_whole()?;
+        fleet.wait_healthy()?;
         let leader = fleet.leader()?;
-        let gap = runtime.block_on(one(fleet, leader))?;
+        let gap = runtime.block_on(measure_one_transfer(fleet, leader))?;
         runs.ours.push(gap.as_secs_f64() * 1000.0);
         interrupt::check()?;
     }
     report.add(FIGURE, &runs)
 }
 
-async fn one(fleet: &Fleet, leader: usize) -> Result<Duration> {
+async fn measure_one_transfer(fleet: &BenchFleet, leader: usize) -> Result<Duration> {
     let addresses = fleet.addresses();
     let next = (leader + 1) % NODES;
     let third = addresses[(leader + 2) % NODES].clone();
-    let mut writer = Stating::start(fleet, 0, Some(&third)).await?;
+    let mut writer = UnchangedPointWriter::start(fleet, 0, Some(&third)).await?;
     let over = AtomicBool::new(false);
     let is_over = || over.load(Ordering::Relaxed);
     let writing = writer.longest_gap(&is_over);
     let moving = async {
-        tokio::time::sleep(AROUND).await;
+        tokio::time::sleep(WRITE_MARGIN).await;
         let moved = transfer(fleet, next as u64 + 1).await;
-        tokio::time::sleep(AROUND).await;
+        tokio::time::sleep(WRITE_MARGIN).await;
         over.store(true, Ordering::Relaxed);
         moved
     };
@@ -68,7 +68,7 @@ async fn one(fleet: &Fleet, leader: usize) -> Result<Duration> {
     gap
 }
 
-async fn transfer(fleet: &Fleet, to: u64) -> Result<()> {
+async fn transfer(fleet: &BenchFleet, to: u64) -> Result<()> {
     let operator = fleet.client(fleet.addresses())?;
     let request = v1::TransferLeaderRequest { node_id: to, ..Default::default() };
     let started = Instant::now();

@@ -11,19 +11,19 @@ use futures::{StreamExt, TryStreamExt, stream};
 use kube::api::{ListParams, Patch, PatchParams, Request};
 use serde_json::{Value, json};
 
-use super::server::{Server, peer};
+use super::server::{BenchApiServer, find_binary};
 use crate::data::small_text;
 use crate::process;
 
 const NAMESPACE: &str = "load";
 /// Request concurrency, equal to strongroom's.
-const AT_ONCE: usize = 128;
+const CONCURRENCY: usize = 128;
 /// Default page size of client libraries.
 const PAGE: u32 = 500;
 
 /// The benchmark objects on one API server.
-pub(super) struct Load<'a> {
-    server: &'a Server,
+pub(super) struct KubernetesLoad<'a> {
+    server: &'a BenchApiServer,
 }
 
 /// Alternates between ConfigMaps and Secrets.
@@ -46,8 +46,8 @@ fn object(number: usize) -> Value {
         field: {"config.yaml": text}})
 }
 
-impl<'a> Load<'a> {
-    pub(super) fn new(server: &'a Server) -> Result<Self> {
+impl<'a> KubernetesLoad<'a> {
+    pub(super) fn new(server: &'a BenchApiServer) -> Result<Self> {
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace",
             "metadata": {"name": NAMESPACE}});
         let request = Request::new("/api/v1/namespaces")
@@ -77,7 +77,7 @@ impl<'a> Load<'a> {
                 anyhow::Ok(())
             }
         });
-        let done = sending.buffer_unordered(AT_ONCE).try_collect::<()>();
+        let done = sending.buffer_unordered(CONCURRENCY).try_collect::<()>();
         self.server.runtime().block_on(done)?;
         Ok(begun.elapsed())
     }
@@ -126,7 +126,7 @@ impl<'a> Load<'a> {
         directory: &Path,
         numbers: Range<usize>,
     ) -> Result<Duration> {
-        let kubectl = peer("kubectl")?;
+        let kubectl = find_binary("kubectl")?;
         let file = directory.join("objects.json");
         let items: Vec<Value> = numbers.map(object).collect();
         let list = json!({"apiVersion": "v1", "kind": "List", "items": items});

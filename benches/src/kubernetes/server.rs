@@ -13,13 +13,13 @@ use tokio::runtime::Runtime;
 
 use crate::ports;
 use crate::process;
-use crate::progress::say;
+use crate::progress::print_progress;
 
 const READY_DEADLINE: Duration = Duration::from_secs(90);
 
 /// Returns the path of a binary, building it if necessary.
-pub(super) fn peer(name: &str) -> Result<PathBuf> {
-    say(&format!("locating {name}; building it the first time takes a few minutes"));
+pub(super) fn find_binary(name: &str) -> Result<PathBuf> {
+    print_progress(&format!("locating {name}; building it the first time takes a few minutes"));
     let find = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/peers/find");
     let found = process::run(Command::new(find).arg(name))?;
     let text = String::from_utf8(found.stdout)?;
@@ -29,20 +29,20 @@ pub(super) fn peer(name: &str) -> Result<PathBuf> {
 /// Returns a command that runs the binary until its standard input is closed.
 fn command(name: &str) -> Result<Command> {
     let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/peers/run"));
-    command.arg(peer(name)?);
+    command.arg(find_binary(name)?);
     Ok(command)
 }
 
 /// A running Kubernetes control plane without nodes or controllers.
-pub(super) struct Server {
+pub(super) struct BenchApiServer {
     kubeconfig: PathBuf,
     runtime: Runtime,
     client: kube::Client,
-    _server: process::Server,
-    _etcd: process::Server,
+    _server: process::ServerProcess,
+    _etcd: process::ServerProcess,
 }
 
-impl Server {
+impl BenchApiServer {
     /// Starts the API server and etcd with their files in `directory`.
     pub(super) fn start(directory: &Path) -> Result<Self> {
         std::fs::create_dir_all(directory)?;
@@ -61,7 +61,7 @@ impl Server {
             format!("--initial-advertise-peer-urls={members}"),
             format!("--initial-cluster=benches={members}"),
         ]);
-        let etcd = process::Server::start("etcd", &mut etcd, &directory.join("etcd.log"))?;
+        let etcd = process::ServerProcess::start("etcd", &mut etcd, &directory.join("etcd.log"))?;
         let file = |name: &str| directory.join(name).display().to_string();
         let mut command = command("kube-apiserver")?;
         command.args([
@@ -83,7 +83,7 @@ impl Server {
             "--delete-collection-workers=8".to_owned(),
         ]);
         let log = directory.join("server.log");
-        let mut server = process::Server::start("kube-apiserver", &mut command, &log)?;
+        let mut server = process::ServerProcess::start("kube-apiserver", &mut command, &log)?;
         let runtime = Runtime::new()?;
         let kubeconfig = directory.join("kubeconfig");
         let client = runtime.block_on(client(&kubeconfig))?;

@@ -5,13 +5,13 @@ use std::fs;
 use std::io::Write;
 
 use bundle::{
-    AuthorityError, RecoverySecret, SealError, open_authority, read_authority_names, seal_authority,
+    AuthorityError, RecoverySecret, SealError, open_authority, read_authority_key_owner, seal_authority,
 };
 use proto_types::{Code, FleetId};
 use sha2::{Digest, Sha256};
 
 use crate::frozen::directory;
-use crate::world::{Counting, FLEET};
+use crate::cluster_fixture::{CounterRandom, FLEET};
 
 const CERTIFICATE: &[u8] = b"a root certificate in DER";
 const KEY: &[u8] = b"a private key in PKCS#8";
@@ -24,16 +24,16 @@ fn recovery() -> RecoverySecret {
 }
 
 fn seal() -> Vec<u8> {
-    seal_authority(KEY, FLEET, CERTIFICATE, &recovery().public(), &Counting::new(9)).unwrap()
+    seal_authority(KEY, FLEET, CERTIFICATE, &recovery().public(), &CounterRandom::new(9)).unwrap()
 }
 
 #[test]
-fn authority_opens_with_its_recovery_key_for_its_fleet_and_root_only() {
+fn authority_requires_its_recovery_key_fleet_and_root() {
     let (sealed, recovery) = (seal(), recovery());
     assert_eq!(sealed.len(), 162 + KEY.len() + 16);
     assert!(!sealed.windows(KEY.len()).any(|window| window == KEY));
     assert_eq!(open_authority(&sealed, FLEET, CERTIFICATE, &recovery).unwrap().as_slice(), KEY);
-    let names = read_authority_names(&sealed).unwrap();
+    let names = read_authority_key_owner(&sealed).unwrap();
     assert_eq!((names.fleet, names.recovery_key), (FLEET, recovery.public().fingerprint()));
     assert_eq!(names.root, <[u8; 32]>::from(Sha256::digest(CERTIFICATE)));
 
@@ -42,19 +42,19 @@ fn authority_opens_with_its_recovery_key_for_its_fleet_and_root_only() {
     assert_eq!(refused.code(), Code::WrongFleet);
     let refused = open_authority(&sealed, FLEET, b"another", &recovery).unwrap_err();
     assert_eq!(refused, AuthorityError::WrongRoot);
-    let other = RecoverySecret::generate(&Counting::new(10));
+    let other = RecoverySecret::generate(&CounterRandom::new(10));
     let refused = open_authority(&sealed, FLEET, CERTIFICATE, &other).unwrap_err();
     assert_eq!(refused.code(), Code::WrongKey);
     // Encrypting the same key twice gives different ciphertexts.
     let public = recovery.public();
-    let again = seal_authority(KEY, FLEET, CERTIFICATE, &public, &Counting::new(11)).unwrap();
+    let again = seal_authority(KEY, FLEET, CERTIFICATE, &public, &CounterRandom::new(11)).unwrap();
     assert_ne!(sealed[96..], again[96..]);
-    let long = seal_authority(&[0; 513], FLEET, CERTIFICATE, &public, &Counting::new(1));
+    let long = seal_authority(&[0; 513], FLEET, CERTIFICATE, &public, &CounterRandom::new(1));
     assert!(matches!(long.unwrap_err(), SealError::BlobTooLarge { found: 513, limit: 512 }));
 }
 
 #[test]
-fn authority_every_flipped_bit_and_every_cut_is_noticed() {
+fn authority_detects_every_bit_flip_and_truncation() {
     let (sealed, recovery) = (seal(), recovery());
     for at in 0..sealed.len() {
         let mut damaged = sealed.clone();

@@ -3,16 +3,16 @@
 use std::io::Read;
 
 use bundle::{
-    BlobOpener, Expect, OpenError, check_key_bundle, open_manifest, verify_bytes, verify_file,
+    BlobOpener, BundleExpectation, OpenError, check_key_bundle, open_manifest, verify_bytes, verify_file,
 };
 use proto_types::{BundleFormat, BundleId, Code};
 
-use crate::world::{CLUSTER, FLEET, World, config_of, forge, header_of, records_of};
+use crate::cluster_fixture::{CLUSTER, FLEET, ClusterFixture, config_of, forge, header_of, records_of};
 
 /// A reader that returns a few bytes at a time, like a network stream.
-struct Trickle<'a>(&'a [u8], usize);
+struct ShortReader<'a>(&'a [u8], usize);
 
-impl Read for Trickle<'_> {
+impl Read for ShortReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         self.1 = self.1 % 13 + 1;
         let len = self.1.min(self.0.len()).min(buffer.len());
@@ -24,11 +24,11 @@ impl Read for Trickle<'_> {
 
 #[test]
 fn invariant_b3_every_truncation_is_noticed() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     for (name, file) in world.files() {
-        verify_bytes(file, &Expect::anything()).unwrap();
+        verify_bytes(file, &BundleExpectation::anything()).unwrap();
         for len in 0..file.len() {
-            let error = verify_bytes(&file[..len], &Expect::anything()).unwrap_err();
+            let error = verify_bytes(&file[..len], &BundleExpectation::anything()).unwrap_err();
             assert_eq!(error.code(), Code::Damaged, "{name} cut to {len}: {error}");
             if len >= 16 {
                 assert!(matches!(error, OpenError::CutShort { .. }), "{name} at {len}: {error}");
@@ -39,14 +39,14 @@ fn invariant_b3_every_truncation_is_noticed() {
 
 /// Truncates a file with many records at every disk block and record boundary.
 #[test]
-fn invariant_b3_a_file_cut_at_any_block_or_record_is_noticed() {
-    let world = World::new(1);
+fn invariant_b3_truncation_at_any_boundary_is_detected() {
+    let world = ClusterFixture::new(1);
     let plain: Vec<Vec<u8>> = (0..100_u32).map(|n| n.to_le_bytes().repeat(100)).collect();
     let plain: Vec<&[u8]> = plain.iter().map(Vec::as_slice).collect();
     let (_, file, refs) = config_of(&world.keyring, &world.random, &plain);
     let ends = refs.iter().map(|blob| blob.record_range().end as usize);
     for cut in ends.chain((0..file.len()).step_by(512)) {
-        let mut reader = Trickle(&file[..cut], 0);
+        let mut reader = ShortReader(&file[..cut], 0);
         assert!(verify_file(&mut reader, &world.expect()).is_err(), "cut to {cut}");
     }
     for more in [1, 16, 5000] {
@@ -57,7 +57,7 @@ fn invariant_b3_a_file_cut_at_any_block_or_record_is_noticed() {
 
 #[test]
 fn invariant_b3_every_flipped_bit_is_noticed() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     for (name, file) in world.files() {
         let body = usize::try_from(header_of(file).body_bytes).unwrap();
         let mut bad = file.to_vec();
@@ -67,7 +67,7 @@ fn invariant_b3_every_flipped_bit_is_noticed() {
             let bits = if at < 16 || at >= body { 0..8 } else { at % 8..at % 8 + 1 };
             for bit in bits {
                 bad[at] ^= 1 << bit;
-                for expect in [Expect::anything(), world.expect()] {
+                for expect in [BundleExpectation::anything(), world.expect()] {
                     let outcome = verify_bytes(&bad, &expect);
                     let Err(error) = outcome else {
                         panic!("{name}: byte {at} bit {bit} was not noticed");
@@ -85,24 +85,24 @@ fn invariant_b3_every_flipped_bit_is_noticed() {
 
 #[test]
 fn invariant_b3_the_stream_and_the_slice_agree() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     for (name, file) in world.files() {
         for at in [0, 9, 10, 12, 16, 30, file.len() / 2, file.len() - 90, file.len() - 1] {
             let mut bad = file.to_vec();
             bad[at] ^= 4;
             let slice = verify_bytes(&bad, &world.expect()).unwrap_err().to_string();
-            let stream = verify_file(Trickle(&bad, 0), &world.expect()).unwrap_err().to_string();
+            let stream = verify_file(ShortReader(&bad, 0), &world.expect()).unwrap_err().to_string();
             assert_eq!(slice, stream, "{name} at {at}");
         }
-        let stream = verify_file(Trickle(file, 0), &world.expect()).unwrap();
+        let stream = verify_file(ShortReader(file, 0), &world.expect()).unwrap();
         assert_eq!(stream, verify_bytes(file, &world.expect()).unwrap(), "{name}");
         assert_eq!(stream.id, BundleId::of(file));
     }
 }
 
 #[test]
-fn invariant_b3_other_bytes_than_asked_for_are_noticed() {
-    let world = World::new(1);
+fn invariant_b3_wrong_bundle_id_is_detected() {
+    let world = ClusterFixture::new(1);
     let expect = world.expect().with_id(world.full_id);
     let error = verify_bytes(&world.delta_file, &expect).unwrap_err();
     assert!(matches!(error, OpenError::WrongId { .. }));
@@ -113,14 +113,14 @@ fn invariant_b3_other_bytes_than_asked_for_are_noticed() {
 /// A faulty writer could sign a body that its records do not cover exactly.
 #[test]
 fn records_must_tile_the_body() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let records = records_of(&world.config);
     let broken = |change: &dyn Fn(&mut Vec<Vec<u8>>)| {
         let mut records = records.clone();
         change(&mut records);
         let count = u32::try_from(records.len()).unwrap();
         let file = forge(&records, |header| header.blob_count = count, &world.config);
-        verify_bytes(&file, &Expect::anything()).unwrap_err()
+        verify_bytes(&file, &BundleExpectation::anything()).unwrap_err()
     };
     let error = broken(&|records| _ = records[2].pop());
     assert!(matches!(error, OpenError::Record { index: 2 }), "{error}");
@@ -131,13 +131,13 @@ fn records_must_tile_the_body() {
     let error = broken(&|records| records.push([&[0; 4][..], &[0; 12]].concat()));
     assert!(matches!(error, OpenError::Record { index: 3 }), "{error}");
     let file = forge(&records, |header| header.blob_count = 4, &world.config);
-    let error = verify_bytes(&file, &Expect::anything()).unwrap_err();
+    let error = verify_bytes(&file, &BundleExpectation::anything()).unwrap_err();
     assert!(matches!(error, OpenError::RecordCount { expected: 4, found: 3 }), "{error}");
 }
 
 #[test]
-fn invariant_b3_every_flipped_bit_of_a_single_blob_is_noticed() {
-    let world = World::new(1);
+fn invariant_b3_every_blob_bit_flip_is_detected() {
+    let world = ClusterFixture::new(1);
     let (_, file, refs) = config_of(&world.keyring, &world.random, &[b"one blob of text"]);
     let range = refs[0].record_range();
     let record = &file[range.start as usize..range.end as usize];
@@ -162,7 +162,7 @@ fn invariant_b3_every_flipped_bit_of_a_single_blob_is_noticed() {
 /// A file that fails verification cannot be decrypted through any entry point.
 #[test]
 fn damaged_files_do_not_open() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let flip = |file: &[u8]| {
         let mut bad = file.to_vec();
         bad[40] ^= 1;
@@ -178,7 +178,7 @@ fn damaged_files_do_not_open() {
             &wraps,
             &world.kek,
             &world.recovery.public(),
-            &bundle::KeyNeeds::default(),
+            &bundle::KeyRequirements::default(),
             &world.expect(),
         );
         assert_eq!(outcome.err().unwrap().code(), Code::Damaged);
@@ -186,20 +186,20 @@ fn damaged_files_do_not_open() {
 }
 
 #[test]
-fn not_a_bundle_and_newer_versions_say_so() {
-    let world = World::new(1);
-    let error = verify_bytes(&[b'x'; 4000], &Expect::anything()).unwrap_err();
+fn not_a_bundle_and_newer_version_have_distinct_errors() {
+    let world = ClusterFixture::new(1);
+    let error = verify_bytes(&[b'x'; 4000], &BundleExpectation::anything()).unwrap_err();
     assert_eq!(error.to_string(), "not a strongroom bundle: the first bytes are wrong");
     let mut newer = world.config.clone();
     newer[8] = 1 + BundleFormat::NEWEST.number() as u8;
-    let error = verify_bytes(&newer, &Expect::anything()).unwrap_err();
+    let error = verify_bytes(&newer, &BundleExpectation::anything()).unwrap_err();
     assert_eq!(error.code(), Code::UnsupportedVersion);
-    struct Broken;
-    impl Read for Broken {
+    struct FailingReader;
+    impl Read for FailingReader {
         fn read(&mut self, _: &mut [u8]) -> std::io::Result<usize> {
             Err(std::io::ErrorKind::BrokenPipe.into())
         }
     }
-    let error = verify_file(Broken, &Expect::anything()).unwrap_err();
+    let error = verify_file(FailingReader, &BundleExpectation::anything()).unwrap_err();
     assert_eq!(error.code(), Code::LocalIo);
 }

@@ -6,14 +6,14 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use bundle::{
-    BlobOpener, FileTime, Form, ItemKind, Kek, Location, Piece, ProofState, RecoveryPublic,
+    BlobOpener, FileTime, ManifestForm, ItemKind, Kek, BlobLocation, Piece, ProofState, RecoveryPublic,
     RecoverySecret, SigningKey, merge, open_key_bundle, open_manifest, open_wraps_with_kek,
     open_wraps_with_recovery, verify_bytes,
 };
 use proto_types::{Sequence, SigningPublicKey};
 use sha2::{Digest, Sha256};
 
-use crate::world::{CLUSTER, CONFIG_MAP, FLEET, STORE_SECRET, TINY, TOKEN, UNSEAL_KEY, World};
+use crate::cluster_fixture::{CLUSTER, CONFIG_MAP, FLEET, STORE_SECRET, TINY, TOKEN, UNSEAL_KEY, ClusterFixture};
 
 /// Name and SHA-256 of each fixture, also listed in `docs/formats.md`.
 const FILES: [(&str, &str); 9] = [
@@ -55,7 +55,7 @@ fn frozen_v1_files_are_untouched() {
 #[test]
 fn frozen_v1_files_open() {
     let signer: SigningPublicKey = SIGNER.parse().unwrap();
-    let expect = bundle::Expect::of(FLEET, CLUSTER).signed_by(signer);
+    let expect = bundle::BundleExpectation::of(FLEET, CLUSTER).signed_by(signer);
     let kek = Kek::from_text(&text("strongroom-store-secret")).unwrap();
     let recovery = RecoverySecret::from_text(&text("recovery.key")).unwrap();
     let public = RecoveryPublic::from_text(&text("recovery.pub")).unwrap();
@@ -75,7 +75,7 @@ fn frozen_v1_files_open() {
     let at = |sequence| expect.at(Sequence::new(sequence));
     let full = open_manifest(&bytes("full.manifest"), &keys.keyring, &at(1)).unwrap();
     let delta = open_manifest(&bytes("delta.manifest"), &keys.keyring, &at(2)).unwrap();
-    assert_eq!(full.manifest.form, Form::Full);
+    assert_eq!(full.manifest.form, ManifestForm::Full);
     assert_eq!(full.manifest.key_bundle, keys.file.id);
     assert_eq!(delta.manifest.form.base(), full.file.id);
     assert_eq!(delta.file.header.header().predecessor, full.file.id);
@@ -107,7 +107,7 @@ fn frozen_v1_files_open() {
     let mut opener = BlobOpener::new(&keys.keyring, FLEET, CLUSTER);
     let mut content = |piece: &Piece| match piece {
         Piece::Hole { len } => format!("{len} zeros").into_bytes(),
-        Piece::Blob { id, location: Location::Key, .. } => keys.secrets.get(id).unwrap().to_vec(),
+        Piece::Blob { id, location: BlobLocation::Key, .. } => keys.secrets.get(id).unwrap().to_vec(),
         Piece::Blob { .. } => {
             let (bundle, blob) = piece.config_blob().unwrap();
             assert_eq!(bundle, config_id);
@@ -135,7 +135,7 @@ fn frozen_v1_files_open() {
 /// Documents how the fixtures were generated. Writes a missing file, but never overwrites one.
 #[test]
 fn frozen_v1_files_are_never_written_again() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let texts = [
         world.kek.to_text(),
         world.signing.to_text(),

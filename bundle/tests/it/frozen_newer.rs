@@ -9,29 +9,29 @@ use bundle::{BlobOpener, BlobRef, ConfigSealer, Encoding, verify_bytes};
 use proto_types::{BundleFormat, SignedHeader};
 use sha2::{Digest, Sha256};
 
-use crate::world::{CLUSTER, CONFIG_MAP, Counting, FLEET, World, identity};
+use crate::cluster_fixture::{CLUSTER, CONFIG_MAP, CounterRandom, FLEET, ClusterFixture, identity};
 
-pub(crate) struct Frozen {
+pub(crate) struct FormatFixture {
     pub(crate) format: BundleFormat,
     /// Path relative to `fixtures`.
     name: &'static str,
     sha256: &'static str,
 }
 
-pub(crate) const FILES: [Frozen; 2] = [
-    Frozen {
+pub(crate) const FILES: [FormatFixture; 2] = [
+    FormatFixture {
         format: BundleFormat::V2,
         name: "v2/config.bundle",
         sha256: "652d035a8d7974c0591c4e3e19d0d228d0cdc25fd8ee204d292f1e0584024858",
     },
-    Frozen {
+    FormatFixture {
         format: BundleFormat::V3,
         name: "v3/config.bundle",
         sha256: "489a3319e1b375dd0f5362b75601d69adb1355ddbe997781a367de871b816870",
     },
 ];
 
-impl Frozen {
+impl FormatFixture {
     pub(crate) fn path(&self) -> PathBuf {
         PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(self.name)
     }
@@ -51,8 +51,8 @@ impl Frozen {
         plaintexts
     }
 
-    fn seal(&self, world: &World) -> (Vec<BlobRef>, Vec<u8>) {
-        let (keyring, random) = (&world.keyring, Counting::new(2));
+    fn seal(&self, world: &ClusterFixture) -> (Vec<BlobRef>, Vec<u8>) {
+        let (keyring, random) = (&world.keyring, CounterRandom::new(2));
         let mut config = ConfigSealer::new(self.format, Vec::new(), keyring, identity(1)).unwrap();
         let plaintexts = self.plaintexts();
         let mut blobs = Vec::new();
@@ -74,7 +74,7 @@ fn frozen_newer_files_are_untouched_and_open() {
         assert_eq!(hex::encode(Sha256::digest(&file)), frozen.sha256);
         assert!(document.contains(&format!("| `{}` | `{}` |", frozen.name, frozen.sha256)));
 
-        let world = World::new(1);
+        let world = ClusterFixture::new(1);
         let verified = verify_bytes(&file, &world.expect()).unwrap();
         assert_eq!(verified.header.header().format, frozen.format);
         let mut opener = BlobOpener::new(&world.keyring, FLEET, CLUSTER);
@@ -94,7 +94,7 @@ fn frozen_newer_files_are_never_written_again() {
         match fs::File::create_new(frozen.path()) {
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::AlreadyExists),
             Ok(mut file) => {
-                file.write_all(&frozen.seal(&World::new(1)).1).unwrap();
+                file.write_all(&frozen.seal(&ClusterFixture::new(1)).1).unwrap();
                 panic!("{} was missing and is written anew: was it deleted?", frozen.name);
             }
         }
@@ -104,13 +104,13 @@ fn frozen_newer_files_are_never_written_again() {
 /// Both the lead and the header have the version. A mismatch is detected before the signature is
 /// checked.
 #[test]
-fn a_lead_of_another_version_than_the_header_is_refused() {
+fn a_version_mismatch_between_lead_and_header_fails() {
     for frozen in &FILES {
         let mut file = fs::read(frozen.path()).unwrap();
         let header = SignedHeader::from_tail(&file, file.len() as u64).unwrap();
         assert_eq!(header.header().format, frozen.format);
         file[8] = 1;
-        let error = verify_bytes(&file, &World::new(1).expect()).unwrap_err();
+        let error = verify_bytes(&file, &ClusterFixture::new(1).expect()).unwrap_err();
         assert!(error.to_string().contains("format_version"), "{error}");
     }
 }

@@ -6,13 +6,13 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use bundle::{
-    Expect, RecoveryPublicFile, RecoverySecret, RecoveryShare, ShareDigests,
+    BundleExpectation, RecoveryPublicFile, RecoverySecret, RecoveryShare, ShareDigests,
     open_wraps_with_recovery,
 };
 use sha2::{Digest, Sha256};
 
-use crate::stranger_share::Plain;
-use crate::world::{CLUSTER, Counting, FLEET, World};
+use crate::independent_share::DecodedShare;
+use crate::cluster_fixture::{CLUSTER, CounterRandom, FLEET, ClusterFixture};
 
 /// Name and SHA-256 of each fixture, also listed in `docs/formats.md`.
 const FILES: [(&str, &str); 6] = [
@@ -48,7 +48,7 @@ fn frozen_shares_are_untouched() {
 }
 
 #[test]
-fn frozen_shares_rebuild_the_key_that_opens_the_frozen_bundles() {
+fn frozen_shares_rebuild_the_fixture_recovery_key() {
     let shares = shares();
     let file = RecoveryPublicFile::from_text(&text("recovery.pub")).unwrap();
     let digests = file.shares.unwrap();
@@ -62,16 +62,16 @@ fn frozen_shares_rebuild_the_key_that_opens_the_frozen_bundles() {
     for chosen in [[0, 1, 2], [4, 2, 0], [1, 3, 4]] {
         let rebuilt = RecoverySecret::from_shares(&chosen.map(|at: usize| &shares[at])).unwrap();
         assert_eq!(rebuilt.public(), file.public);
-        open_wraps_with_recovery(&wraps, &rebuilt, &Expect::of(FLEET, CLUSTER)).unwrap();
+        open_wraps_with_recovery(&wraps, &rebuilt, &BundleExpectation::of(FLEET, CLUSTER)).unwrap();
     }
 }
 
 /// The independent share parser uses no strongroom code, so it checks the shares against the format
 /// documentation.
 #[test]
-fn frozen_shares_say_to_a_stranger_what_they_say_to_the_product() {
+fn frozen_shares_match_the_independent_parser() {
     for (share, index) in shares().iter().zip(1..) {
-        let plain = Plain::read(&share.to_text());
+        let plain = DecodedShare::read(&share.to_text());
         assert_eq!((hex::encode(plain.set).as_str(), plain.index), (SET, index));
         assert_eq!((plain.threshold, plain.total), (3, 5));
         assert_eq!(plain.text(), share.to_text().replace(' ', ""));
@@ -81,8 +81,8 @@ fn frozen_shares_say_to_a_stranger_what_they_say_to_the_product() {
 /// Documents how the fixtures were generated. Writes a missing file, but never overwrites one.
 #[test]
 fn frozen_shares_are_never_written_again() {
-    let recovery = World::new(1).recovery;
-    let shares = recovery.split(3, 5, &Counting::new(1)).unwrap();
+    let recovery = ClusterFixture::new(1).recovery;
+    let shares = recovery.split(3, 5, &CounterRandom::new(1)).unwrap();
     let file = RecoveryPublicFile { public: recovery.public(), shares: ShareDigests::of(&shares) };
     let texts = shares.iter().map(|share| share.to_file_text().to_string());
     for ((name, _), text) in FILES.iter().zip(texts.chain([file.to_text()])) {

@@ -3,7 +3,7 @@
 //! reported.
 
 use bundle::{
-    BlobOpener, Expect, Freshness, OpenError, Origin, check_freshness, open_key_bundle,
+    BlobOpener, BundleExpectation, Freshness, OpenError, BundleOrigin, check_freshness, open_key_bundle,
     open_manifest, open_wraps_with_kek, open_wraps_with_recovery, verify_bytes,
 };
 use proto_types::{
@@ -11,55 +11,55 @@ use proto_types::{
     Sequence,
 };
 
-use crate::world::{CLUSTER, FLEET, World, config_of, forge, forge_header, item, records_of};
+use crate::cluster_fixture::{CLUSTER, FLEET, ClusterFixture, config_of, forge, forge_header, item, records_of};
 
-type Change = fn(&mut ClearHeader);
+type HeaderMutation = fn(&mut ClearHeader);
 
 #[test]
 fn expectations_are_compared_one_by_one() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let file = &world.full_file;
     let good = world.expect().of_kind(BundleKind::Manifest).at(Sequence::new(1));
-    assert_eq!(verify_bytes(file, &good).unwrap().origin, Origin::Proven);
-    let code = |expect: Expect| verify_bytes(file, &expect).unwrap_err().code();
-    assert_eq!(code(Expect { fleet: Some(FleetId::ZERO), ..good }), Code::WrongCluster);
-    assert_eq!(code(Expect { cluster: Some(ClusterId::ZERO), ..good }), Code::WrongCluster);
+    assert_eq!(verify_bytes(file, &good).unwrap().origin, BundleOrigin::Proven);
+    let code = |expect: BundleExpectation| verify_bytes(file, &expect).unwrap_err().code();
+    assert_eq!(code(BundleExpectation { fleet: Some(FleetId::ZERO), ..good }), Code::WrongCluster);
+    assert_eq!(code(BundleExpectation { cluster: Some(ClusterId::ZERO), ..good }), Code::WrongCluster);
     assert_eq!(code(good.of_kind(BundleKind::Key)), Code::Damaged);
     // An older backup is offered as a newer one, and then the reverse.
     assert_eq!(code(good.at(Sequence::new(2))), Code::Rollback);
     let newer = verify_bytes(&world.delta_file, &good).unwrap_err();
     assert_eq!(newer.code(), Code::Damaged);
     assert!(matches!(newer, OpenError::WrongSequence { .. }));
-    let stranger = World::new(2).signing.public();
+    let stranger = ClusterFixture::new(2).signing.public();
     assert_eq!(code(good.signed_by(stranger)), Code::BadSignature);
 }
 
 #[test]
-fn invariant_k3_an_unpinned_signer_is_unproven_and_named() {
-    let world = World::new(1);
-    let verified = verify_bytes(&world.full_file, &Expect::anything()).unwrap();
-    assert_eq!(verified.origin, Origin::Unproven(world.signing.public().fingerprint()));
+fn invariant_k3_unpinned_signer_is_reported_as_unverified() {
+    let world = ClusterFixture::new(1);
+    let verified = verify_bytes(&world.full_file, &BundleExpectation::anything()).unwrap();
+    assert_eq!(verified.origin, BundleOrigin::Unproven(world.signing.public().fingerprint()));
     let forged = forge_header(&world.full_file, |_| {});
-    let verified = verify_bytes(&forged, &Expect::anything()).unwrap();
-    assert_ne!(verified.origin, Origin::Unproven(world.signing.public().fingerprint()));
+    let verified = verify_bytes(&forged, &BundleExpectation::anything()).unwrap();
+    assert_ne!(verified.origin, BundleOrigin::Unproven(world.signing.public().fingerprint()));
     let error = verify_bytes(&forged, &world.expect()).unwrap_err();
     assert_eq!(error.code(), Code::BadSignature);
 }
 
 #[test]
 fn invariant_k3_an_unsigned_manifest_is_refused() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let mut unsigned = world.full_file.clone();
     let end = unsigned.len() - 12;
     unsigned[end - 64..end].fill(0);
-    for expect in [Expect::anything(), world.expect()] {
+    for expect in [BundleExpectation::anything(), world.expect()] {
         let error = open_manifest(&unsigned, &world.keyring, &expect).unwrap_err();
         assert_eq!(error.code(), Code::BadSignature);
     }
 }
 
 #[test]
-fn invariant_k3_an_older_head_is_found_out() {
+fn invariant_k3_older_head_is_detected() {
     let [old, new, other] = [1, 2, 3].map(|n| BundleId::from_bytes([n; 32]));
     let (first, second) = (Sequence::new(1), Sequence::new(2));
     let check = |known, offered| check_freshness(known, offered);
@@ -76,8 +76,8 @@ fn invariant_k3_an_older_head_is_found_out() {
 
 /// A blob cannot be decrypted for another fleet or cluster, or under another ID or DEK.
 #[test]
-fn invariant_k2_a_blob_is_bound_to_its_cluster_id_and_dek() {
-    let world = World::new(1);
+fn invariant_k2_blob_binds_cluster_id_and_dek() {
+    let world = ClusterFixture::new(1);
     let (_, file, refs) = config_of(&world.keyring, &world.random, &[b"aaaa", b"bbbb"]);
     let record = |n: usize| {
         let range = refs[n].record_range();
@@ -98,16 +98,16 @@ fn invariant_k2_a_blob_is_bound_to_its_cluster_id_and_dek() {
         let as_long = bundle::BlobRef { plain_len, ..refs[0] };
         assert!(matches!(opener.open(record(0), &as_long), Err(OpenError::Blob(_))));
     }
-    let other = World::new(2);
+    let other = ClusterFixture::new(2);
     let outcome = BlobOpener::new(&other.keyring, FLEET, CLUSTER).open(record(0), &refs[0]);
     assert!(matches!(outcome, Err(OpenError::UnknownDek(dek)) if dek == refs[0].dek));
 }
 
 /// Re-signing cannot move a manifest to another identity, because each field is associated data.
 #[test]
-fn invariant_k2_a_manifest_is_bound_to_every_field_of_its_identity() {
-    let world = World::new(1);
-    let changes: [(&str, Change); 6] = [
+fn invariant_k2_manifest_binds_every_identity_field() {
+    let world = ClusterFixture::new(1);
+    let changes: [(&str, HeaderMutation); 6] = [
         ("fleet", |header| header.fleet = FleetId::ZERO),
         ("cluster", |header| header.cluster = ClusterId::ZERO),
         ("lineage", |header| header.lineage = 1),
@@ -117,55 +117,55 @@ fn invariant_k2_a_manifest_is_bound_to_every_field_of_its_identity() {
     ];
     for file in [&world.full_file, &world.delta_file] {
         let same = forge_header(file, |_| {});
-        open_manifest(&same, &world.keyring, &Expect::anything()).unwrap();
+        open_manifest(&same, &world.keyring, &BundleExpectation::anything()).unwrap();
         for (name, change) in changes {
             let forged = forge_header(file, change);
-            let outcome = open_manifest(&forged, &world.keyring, &Expect::anything());
+            let outcome = open_manifest(&forged, &world.keyring, &BundleExpectation::anything());
             let sealed = OpenError::Sealed { kind: BundleKind::Manifest, index: 0 };
             assert_eq!(outcome.unwrap_err().to_string(), sealed.to_string(), "{name}");
         }
         let other_dek = world.keyring.dek_ids().into_iter();
         let other_dek = other_dek.filter(|dek| *dek != world.keyring.current_dek()).collect();
         let forged = forge_header(file, |header| header.dek_ids = other_dek);
-        let outcome = open_manifest(&forged, &world.keyring, &Expect::anything());
+        let outcome = open_manifest(&forged, &world.keyring, &BundleExpectation::anything());
         assert!(matches!(outcome, Err(OpenError::Sealed { .. })));
         let forged = forge_header(file, |header| header.dek_ids.clear());
-        assert!(open_manifest(&forged, &world.keyring, &Expect::anything()).is_err());
+        assert!(open_manifest(&forged, &world.keyring, &BundleExpectation::anything()).is_err());
     }
 }
 
 #[test]
-fn invariant_k2_a_key_bundle_is_bound_to_every_field_of_its_identity() {
-    let world = World::new(1);
-    let changes: [(&str, Change); 4] = [
+fn invariant_k2_key_bundle_binds_every_identity_field() {
+    let world = ClusterFixture::new(1);
+    let changes: [(&str, HeaderMutation); 4] = [
         ("fleet", |header| header.fleet = FleetId::ZERO),
         ("cluster", |header| header.cluster = ClusterId::ZERO),
         ("lineage", |header| header.lineage = 1),
         ("sequence", |header| header.sequence = Sequence::new(9)),
     ];
     let same = forge_header(&world.key, |_| {});
-    assert!(open_key_bundle(&same, &world.content_key, &Expect::anything()).is_ok());
+    assert!(open_key_bundle(&same, &world.content_key, &BundleExpectation::anything()).is_ok());
     for (name, change) in changes {
         let forged = forge_header(&world.key, change);
-        let outcome = open_key_bundle(&forged, &world.content_key, &Expect::anything());
+        let outcome = open_key_bundle(&forged, &world.content_key, &BundleExpectation::anything());
         assert!(matches!(outcome, Err(OpenError::Sealed { index: 0, .. })), "{name}");
     }
     // The header lists different DEKs than the keyring has (invariant B4).
     let forged = forge_header(&world.key, |header| _ = header.dek_ids.pop());
-    let outcome = open_key_bundle(&forged, &world.content_key, &Expect::anything());
+    let outcome = open_key_bundle(&forged, &world.content_key, &BundleExpectation::anything());
     assert!(matches!(outcome, Err(OpenError::Contents { .. })));
 }
 
 #[test]
-fn invariant_k2_wraps_are_bound_to_every_field_of_their_identity() {
-    let world = World::new(1);
-    let changes: [(&str, Change); 4] = [
+fn invariant_k2_wrapped_keys_bind_every_identity_field() {
+    let world = ClusterFixture::new(1);
+    let changes: [(&str, HeaderMutation); 4] = [
         ("fleet", |header| header.fleet = FleetId::ZERO),
         ("cluster", |header| header.cluster = ClusterId::ZERO),
         ("lineage", |header| header.lineage = 1),
         ("predecessor", |header| header.predecessor = BundleId::from_bytes([7; 32])),
     ];
-    let expect = Expect::anything();
+    let expect = BundleExpectation::anything();
     let same = forge_header(&world.wraps, |_| {});
     assert!(open_wraps_with_kek(&same, &world.kek, &expect).is_ok());
     assert!(open_wraps_with_recovery(&same, &world.recovery, &expect).is_ok());
@@ -177,7 +177,7 @@ fn invariant_k2_wraps_are_bound_to_every_field_of_their_identity() {
         assert!(matches!(outcome, Err(OpenError::Sealed { index: 1, .. })), "{name}");
     }
     // The header and the wraps both hold these values, so a mismatch means tampering.
-    let changes: [(u32, Change); 3] = [
+    let changes: [(u32, HeaderMutation); 3] = [
         (0, |header| header.kek_generation = Generation::new(9)),
         (1, |header| header.recovery_key = KeyFingerprint::from_bytes([7; 32])),
         (2, |header| header.predecessor = BundleId::ZERO),
@@ -195,9 +195,9 @@ fn invariant_k2_wraps_are_bound_to_every_field_of_their_identity() {
 
 /// Every byte of a wrap is authenticated, even if the file is re-signed.
 #[test]
-fn invariant_k2_every_flipped_bit_of_a_wrap_is_noticed() {
-    let world = World::new(1);
-    let expect = Expect::anything();
+fn invariant_k2_every_wrap_bit_flip_is_detected() {
+    let world = ClusterFixture::new(1);
+    let expect = BundleExpectation::anything();
     for which in [0, 1] {
         let records = records_of(&world.wraps);
         for at in 4..records[which].len() {
@@ -220,15 +220,15 @@ fn invariant_k2_every_flipped_bit_of_a_wrap_is_noticed() {
 
 /// Records of a manifest or key bundle cannot be dropped, reordered, duplicated or replaced.
 #[test]
-fn invariant_k2_records_are_bound_to_their_place_and_number() {
-    let world = World::new(1);
+fn invariant_k2_records_bind_their_index_and_count() {
+    let world = ClusterFixture::new(1);
     let manifest = crate::manifest::large(&world, 1);
     let file = crate::manifest::seal(&world, 1, &manifest);
     let records = records_of(&file);
     assert_eq!(records.len(), 4);
     let open = |records: &[Vec<u8>]| {
         let forged = forge(records, |_| {}, &file);
-        open_manifest(&forged, &world.keyring, &Expect::anything()).map(|_| ())
+        open_manifest(&forged, &world.keyring, &BundleExpectation::anything()).map(|_| ())
     };
     open(&records).unwrap();
     let mut moved = records.clone();
@@ -245,7 +245,7 @@ fn invariant_k2_records_are_bound_to_their_place_and_number() {
     let records = records_of(&world.key);
     let open = |records: &[Vec<u8>]| {
         let forged = forge(records, |_| {}, &world.key);
-        open_key_bundle(&forged, &world.content_key, &Expect::anything()).map(|_| ())
+        open_key_bundle(&forged, &world.content_key, &BundleExpectation::anything()).map(|_| ())
     };
     open(&records).unwrap();
     let mut moved = records.clone();
@@ -257,19 +257,19 @@ fn invariant_k2_records_are_bound_to_their_place_and_number() {
 
 #[test]
 fn lead_and_header_name_the_same_kind() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let forged = forge_header(&world.full_file, |header| header.kind = BundleKind::Config);
-    let error = verify_bytes(&forged, &Expect::anything()).unwrap_err();
+    let error = verify_bytes(&forged, &BundleExpectation::anything()).unwrap_err();
     assert_eq!(error.to_string(), "the bundle's header field kind is not valid");
 }
 
 #[test]
 fn a_manifest_of_another_cluster_is_refused_by_name() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let error = open_manifest(
         &world.full_file,
         &world.keyring,
-        &Expect::of(FLEET, ClusterId::from_bytes([0x33; 16])),
+        &BundleExpectation::of(FLEET, ClusterId::from_bytes([0x33; 16])),
     )
     .unwrap_err();
     assert_eq!(error.code(), Code::WrongCluster);

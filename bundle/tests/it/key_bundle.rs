@@ -4,15 +4,15 @@
 use std::collections::BTreeSet;
 
 use bundle::{
-    BlobId, Kek, KeyNeeds, OpenError, RecoveryPublic, RecoverySecret, SealError, Secrets,
+    BlobId, Kek, KeyRequirements, OpenError, RecoveryPublic, RecoverySecret, SealError, KeyBundleSecrets,
     check_key_bundle, open_key_bundle, open_manifest, open_wraps_with_kek,
-    open_wraps_with_recovery, read_wrap_names, seal_key_bundle, seal_wraps,
+    open_wraps_with_recovery, read_wrapped_keys_info, seal_key_bundle, seal_wraps,
 };
 use proto_types::{BundleId, BundleKind, Code, DekId, Generation};
 
-use crate::world::{Counting, STORE_SECRET, UNSEAL_KEY, World, header_of, identity};
+use crate::cluster_fixture::{CounterRandom, STORE_SECRET, UNSEAL_KEY, ClusterFixture, header_of, identity};
 
-fn needs(world: &World) -> KeyNeeds {
+fn needs(world: &ClusterFixture) -> KeyRequirements {
     let mut needs = world.full.key_needs();
     needs.add_file(&header_of(&world.full_file));
     needs
@@ -20,7 +20,7 @@ fn needs(world: &World) -> KeyNeeds {
 
 #[test]
 fn key_bundle_opens_through_both_wraps() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let by_kek = open_wraps_with_kek(&world.wraps, &world.kek, &world.expect()).unwrap();
     let by_recovery =
         open_wraps_with_recovery(&world.wraps, &world.recovery, &world.expect()).unwrap();
@@ -48,8 +48,8 @@ fn key_bundle_opens_through_both_wraps() {
 }
 
 #[test]
-fn key_bundle_header_tells_what_apply_compares() {
-    let world = World::new(1);
+fn key_bundle_header_has_the_fields_that_apply_checks() {
+    let world = ClusterFixture::new(1);
     let header = header_of(&world.key);
     assert_eq!(header.kind, BundleKind::Key);
     assert_eq!(header.dek_ids, world.keyring.dek_ids());
@@ -60,21 +60,21 @@ fn key_bundle_header_tells_what_apply_compares() {
     let wraps = header_of(&world.wraps);
     assert_eq!((wraps.kind, wraps.predecessor), (BundleKind::Wraps, world.key_id));
     assert_eq!((wraps.blob_count, wraps.dek_ids), (2, vec![]));
-    let names = read_wrap_names(&world.wraps, &world.expect()).unwrap();
+    let names = read_wrapped_keys_info(&world.wraps, &world.expect()).unwrap();
     assert_eq!(names.key_bundle, world.key_id);
 }
 
 #[test]
-fn wrong_keys_are_told_from_damage() {
-    let world = World::new(1);
-    let other = World::new(2);
+fn wrong_keys_are_distinguished_from_damage() {
+    let world = ClusterFixture::new(1);
+    let other = ClusterFixture::new(2);
     let error = open_wraps_with_kek(&world.wraps, &other.kek, &world.expect()).err().unwrap();
     assert!(matches!(error, OpenError::WrongKek(generation) if generation.get() == 1));
     assert_eq!(error.code(), Code::WrongKey);
     let error =
         open_wraps_with_recovery(&world.wraps, &other.recovery, &world.expect()).err().unwrap();
     assert_eq!(error.code(), Code::WrongKey);
-    let fingerprint = |world: &World| world.recovery.public().fingerprint();
+    let fingerprint = |world: &ClusterFixture| world.recovery.public().fingerprint();
     assert!(matches!(error, OpenError::WrongRecoveryKey { expected, found }
         if expected == fingerprint(&world) && found == fingerprint(&other)));
     // Use another backup's content key.
@@ -86,11 +86,11 @@ fn wrong_keys_are_told_from_damage() {
 }
 
 #[test]
-fn invariant_b4_a_whole_key_bundle_passes_the_check() {
-    let world = World::new(1);
+fn invariant_b4_complete_key_bundle_passes_the_check() {
+    let world = ClusterFixture::new(1);
     let needs = needs(&world);
     assert_eq!((needs.deks.len(), needs.secrets.len()), (1, 2));
-    let mut of_file = KeyNeeds::default();
+    let mut of_file = KeyRequirements::default();
     of_file.add_file(&header_of(&world.delta_file));
     assert_eq!(of_file.deks, BTreeSet::from([world.keyring.current_dek()]));
     let pinned = world.recovery.public();
@@ -101,35 +101,35 @@ fn invariant_b4_a_whole_key_bundle_passes_the_check() {
 }
 
 #[test]
-fn invariant_b4_what_the_key_bundle_lacks_is_named() {
-    let world = World::new(1);
+fn invariant_b4_check_names_missing_keys_and_secrets() {
+    let world = ClusterFixture::new(1);
     let pinned = world.recovery.public();
-    let check = |needs: &KeyNeeds, pinned: &RecoveryPublic, kek: &Kek| {
+    let check = |needs: &KeyRequirements, pinned: &RecoveryPublic, kek: &Kek| {
         check_key_bundle(&world.key, &world.wraps, kek, pinned, needs, &world.expect())
             .err()
             .unwrap()
     };
     let dek = DekId::from_bytes([9; 16]);
-    let lacking = KeyNeeds { deks: BTreeSet::from([dek]), secrets: BTreeSet::new() };
+    let lacking = KeyRequirements { deks: BTreeSet::from([dek]), secrets: BTreeSet::new() };
     let error = check(&lacking, &pinned, &world.kek);
     assert!(matches!(error, OpenError::UnknownDek(id) if id == dek));
     assert_eq!(error.code(), Code::KeyBundleIncomplete);
     let secret = BlobId::from_bytes([9; 32]);
-    let lacking = KeyNeeds { deks: BTreeSet::new(), secrets: BTreeSet::from([secret]) };
+    let lacking = KeyRequirements { deks: BTreeSet::new(), secrets: BTreeSet::from([secret]) };
     let error = check(&lacking, &pinned, &world.kek);
     assert!(matches!(error, OpenError::MissingSecret(id) if id == secret));
     assert_eq!(error.code(), Code::KeyBundleIncomplete);
-    let stranger = RecoverySecret::generate(&Counting::new(9)).public();
+    let stranger = RecoverySecret::generate(&CounterRandom::new(9)).public();
     let error = check(&needs(&world), &stranger, &world.kek);
     assert!(matches!(error, OpenError::NotThePinnedRecoveryKey { .. }));
     assert_eq!(error.code(), Code::WrongKey);
-    let error = check(&needs(&world), &pinned, &World::new(2).kek);
+    let error = check(&needs(&world), &pinned, &ClusterFixture::new(2).kek);
     assert_eq!(error.code(), Code::WrongKey);
 }
 
 #[test]
 fn invariant_b4_wraps_of_another_key_bundle_are_refused() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let wrap = |content_key, key_bundle| {
         let (_, wraps) = seal_wraps(
             Vec::new(),
@@ -155,14 +155,14 @@ fn invariant_b4_wraps_of_another_key_bundle_are_refused() {
     let error = wrap(&world.content_key, world.full_id).unwrap();
     assert!(matches!(error, OpenError::WrongWraps { expected, found }
         if expected == world.key_id && found == world.full_id));
-    let error = wrap(&World::new(2).content_key, world.key_id).unwrap();
+    let error = wrap(&ClusterFixture::new(2).content_key, world.key_id).unwrap();
     assert!(matches!(error, OpenError::Sealed { .. }));
 }
 
 /// Rotating the KEK rewrites only the wrapped keys. The key bundle stays byte for byte the same.
 #[test]
 fn rewrapping_moves_no_data() {
-    let mut world = World::new(1);
+    let mut world = ClusterFixture::new(1);
     let (old, new) = (&world.kek, Kek::generate(&world.random));
     world.keyring.add_kek(&new);
     let (sealed, wraps) = seal_wraps(
@@ -184,12 +184,12 @@ fn rewrapping_moves_no_data() {
 
 #[test]
 fn keyrings_of_many_generations_round_trip() {
-    let mut world = World::new(1);
+    let mut world = ClusterFixture::new(1);
     for day in 0..10 {
         world.keyring.add_dek(proto_types::LogTime::from_millis(day), &world.random).unwrap();
         world.keyring.add_kek(&Kek::generate(&world.random));
     }
-    let secrets = Secrets::new();
+    let secrets = KeyBundleSecrets::new();
     let (_, content_key, file) = seal_key_bundle(
         Vec::new(),
         &world.keyring,
@@ -212,8 +212,8 @@ fn keyrings_of_many_generations_round_trip() {
 
 #[test]
 fn secrets_are_held_once_and_dropped_on_demand() {
-    let world = World::new(1);
-    let mut secrets = Secrets::new();
+    let world = ClusterFixture::new(1);
+    let mut secrets = KeyBundleSecrets::new();
     let id = secrets.insert(&world.keyring, b"one");
     assert_eq!(secrets.insert(&world.keyring, b"one"), id);
     let other = secrets.insert(&world.keyring, b"two");
@@ -224,8 +224,8 @@ fn secrets_are_held_once_and_dropped_on_demand() {
 }
 
 #[test]
-fn a_recovery_key_that_is_no_point_is_refused() {
-    let world = World::new(1);
+fn a_recovery_key_with_invalid_curve_point_fails() {
+    let world = ClusterFixture::new(1);
     let mut bad = world.recovery.public();
     bad.hpke = [0; 32];
     let outcome = seal_wraps(

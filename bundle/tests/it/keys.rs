@@ -9,13 +9,13 @@ use bundle::{
 };
 use proto_types::{BundleId, Code, Epoch, Generation, LogTime, PointStatement, Sequence};
 
-use crate::world::{CLUSTER, Counting, DAY_MILLIS, FLEET};
+use crate::cluster_fixture::{CLUSTER, CounterRandom, DAY_MILLIS, FLEET};
 
 /// Parses a text as one kind of key and formats it again.
-type Reread = fn(&str) -> Result<String, KeyFileError>;
+type KeyRoundTrip = fn(&str) -> Result<String, KeyFileError>;
 
-fn kinds() -> [(&'static str, String, Reread); 4] {
-    let random = Counting::new(5);
+fn kinds() -> [(&'static str, String, KeyRoundTrip); 4] {
+    let random = CounterRandom::new(5);
     let recovery = RecoverySecret::generate(&random);
     [
         ("kek", Kek::generate(&random).to_text().to_string(), |text| {
@@ -44,7 +44,7 @@ fn key_files_round_trip() {
 }
 
 #[test]
-fn key_files_of_a_newer_version_are_told_from_those_with_a_damaged_digit() {
+fn key_files_distinguish_newer_version_from_damaged_digit() {
     for (name, text, reread) in kinds() {
         let digit = text.replace("-v1\n", "-v9\n");
         assert_eq!(reread(&digit).unwrap_err().code(), Code::Damaged, "{name}");
@@ -104,7 +104,7 @@ fn key_file_errors_repeat_no_secret() {
 
 #[test]
 fn recovery_keys_derive_both_halves_from_the_seed() {
-    let random = Counting::new(5);
+    let random = CounterRandom::new(5);
     let secret = RecoverySecret::generate(&random);
     let public = secret.public();
     assert_eq!(RecoverySecret::from_text(&secret.to_text()).unwrap().public(), public);
@@ -117,7 +117,7 @@ fn recovery_keys_derive_both_halves_from_the_seed() {
 
 #[test]
 fn signing_keys_sign_statements() {
-    let key = SigningKey::generate(&Counting::new(5));
+    let key = SigningKey::generate(&CounterRandom::new(5));
     let statement = PointStatement {
         fleet: FLEET,
         cluster: CLUSTER,
@@ -130,11 +130,11 @@ fn signing_keys_sign_statements() {
     };
     let signature = key.sign_statement(&statement);
     assert!(statement.is_signed_by(&key.public(), &signature));
-    assert!(!statement.is_signed_by(&SigningKey::generate(&Counting::new(6)).public(), &signature));
+    assert!(!statement.is_signed_by(&SigningKey::generate(&CounterRandom::new(6)).public(), &signature));
 }
 
-fn keyring() -> (Keyring, Kek, Counting) {
-    let random = Counting::new(5);
+fn keyring() -> (Keyring, Kek, CounterRandom) {
+    let random = CounterRandom::new(5);
     let kek = Kek::generate(&random);
     let signing = SigningKey::generate(&random);
     let keyring = Keyring::create(4, &kek, &signing, LogTime::from_millis(1000), &random);
@@ -163,7 +163,7 @@ fn keyring_replaces_its_dek_after_30_days() {
 }
 
 #[test]
-fn keyring_holds_no_more_deks_than_a_header_names() {
+fn keyring_limits_deks_to_header_capacity() {
     let (mut keyring, _, random) = keyring();
     for _ in 1..96 {
         keyring.add_dek(LogTime::ZERO, &random).unwrap();
@@ -198,7 +198,7 @@ fn blob_ids_are_keyed_and_stable() {
     assert_ne!(keyring.blob_id(b"a"), keyring.blob_id(b"b"));
     let (again, _, _) = self::keyring();
     assert_eq!(keyring.blob_id(b"a"), again.blob_id(b"a"));
-    let random = Counting::new(6);
+    let random = CounterRandom::new(6);
     let other = Keyring::create(
         4,
         &Kek::generate(&random),

@@ -59,7 +59,7 @@ fn hmac_sha256_gives_the_answer_of_rfc_4231() {
 
 /// Test case 16 of the GCM specification published by NIST: AES-256 with associated data.
 #[test]
-fn aes_256_gcm_gives_the_answer_of_the_nist_specification() {
+fn aes_256_gcm_matches_the_nist_vector() {
     let key = hex(&"feffe9928665731c6d6a8f9467308308".repeat(2));
     let nonce: [u8; 12] = hex("cafebabefacedbaddecaf888").try_into().unwrap();
     let plain = hex(
@@ -84,7 +84,7 @@ fn aes_256_gcm_gives_the_answer_of_the_nist_specification() {
 /// RFC 9180, appendix A.1.1: base mode with our KEM and KDF. The RFC has no vector for AES-256-GCM,
 /// which is tested above. Only the key length differs.
 #[test]
-fn hpke_x25519_hkdf_sha256_gives_the_answers_of_rfc_9180() {
+fn hpke_x25519_hkdf_sha256_matches_rfc_9180() {
     type Private = <X25519HkdfSha256 as Kem>::PrivateKey;
     type Encapped = <X25519HkdfSha256 as Kem>::EncappedKey;
     let private = hex("4612c550263fc8ad58375df3f557aac531d26850903e55a9f23f21d8534e8ac8");

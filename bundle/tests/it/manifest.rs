@@ -1,16 +1,16 @@
 //! Tests for manifests: round trips, validation, deltas and diffs.
 
 use bundle::{
-    FileTime, Form, Item, ItemKey, ItemKind, Location, Manifest, ManifestError, OpenError, Piece,
-    Proof, ProofState, SealError, Totals, Xattr, delta, diff, merge, open_manifest, seal_manifest,
+    FileTime, ManifestForm, Item, ItemKey, ItemKind, BlobLocation, Manifest, ManifestError, OpenError, Piece,
+    Proof, ProofState, SealError, ManifestTotals, Xattr, delta, diff, merge, open_manifest, seal_manifest,
 };
 use proptest::prelude::*;
 use proto_types::{BundleId, BundleKind, Code, DekId, Sequence};
 
-use crate::world::{Counting, World, header_of, identity, item};
+use crate::cluster_fixture::{CounterRandom, ClusterFixture, header_of, identity, item};
 
 /// Returns a manifest that serializes to between 3 and 4 MiB. `tint` varies its content.
-pub(crate) fn large(world: &World, tint: u8) -> Manifest {
+pub(crate) fn large(world: &ClusterFixture, tint: u8) -> Manifest {
     let items: Vec<_> = (0..3300_u32)
         .map(|n| {
             let mut item = item(&format!("dir/{n:08}"), ItemKind::File, vec![]);
@@ -19,10 +19,10 @@ pub(crate) fn large(world: &World, tint: u8) -> Manifest {
             item
         })
         .collect();
-    Manifest { totals: Totals::of(&items), items, ..world.full.clone() }
+    Manifest { totals: ManifestTotals::of(&items), items, ..world.full.clone() }
 }
 
-pub(crate) fn seal(world: &World, sequence: u64, manifest: &Manifest) -> Vec<u8> {
+pub(crate) fn seal(world: &ClusterFixture, sequence: u64, manifest: &Manifest) -> Vec<u8> {
     let keyring = &world.keyring;
     let (_, file) = seal_manifest(
         Vec::new(),
@@ -38,7 +38,7 @@ pub(crate) fn seal(world: &World, sequence: u64, manifest: &Manifest) -> Vec<u8>
 
 #[test]
 fn manifest_full_and_delta_round_trip() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let full = open_manifest(&world.full_file, &world.keyring, &world.expect()).unwrap();
     assert_eq!(full.manifest, world.full);
     assert_eq!(full.file.id, world.full_id);
@@ -52,12 +52,12 @@ fn manifest_full_and_delta_round_trip() {
     assert_eq!(header_of(&world.full_file).base, BundleId::ZERO);
     assert_eq!(header.dek_ids, [world.keyring.current_dek()]);
     let merged = merge(world.full_id, full.manifest, delta.manifest).unwrap();
-    assert_eq!(merged, Manifest { form: Form::Full, ..world.second.clone() });
+    assert_eq!(merged, Manifest { form: ManifestForm::Full, ..world.second.clone() });
 }
 
 #[test]
 fn manifest_over_one_record_round_trips() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let manifest = large(&world, 1);
     let file = seal(&world, 1, &manifest);
     assert_eq!(header_of(&file).blob_count, 4);
@@ -70,35 +70,35 @@ fn manifest_over_one_record_round_trips() {
         vec![item("big", ItemKind::File, [pieces, world.full.items[1].content.clone()].concat())];
     one.items.push(item("small", ItemKind::File, vec![]));
     one.items[0].xattrs = vec![Xattr { name: b"user.x".to_vec(), value: vec![7; 3 << 20] }];
-    one.totals = Totals::of(&one.items);
+    one.totals = ManifestTotals::of(&one.items);
     let file = seal(&world, 1, &one);
     assert_eq!(header_of(&file).blob_count, 4);
     assert_eq!(open_manifest(&file, &world.keyring, &world.expect()).unwrap().manifest, one);
 }
 
 #[test]
-fn manifest_of_nothing_round_trips() {
-    let world = World::new(1);
+fn manifest_without_items_round_trips() {
+    let world = ClusterFixture::new(1);
     let empty =
-        Manifest { items: vec![], totals: Totals::default(), proofs: vec![], ..world.full.clone() };
+        Manifest { items: vec![], totals: ManifestTotals::default(), proofs: vec![], ..world.full.clone() };
     let file = seal(&world, 1, &empty);
     assert_eq!(open_manifest(&file, &world.keyring, &world.expect()).unwrap().manifest, empty);
 }
 
 #[test]
-fn manifest_tells_what_its_point_needs() {
-    let world = World::new(1);
+fn manifest_lists_required_bundles_and_keys() {
+    let world = ClusterFixture::new(1);
     assert_eq!(Vec::from_iter(world.full.config_bundles()), [world.config_id]);
     let needs = world.full.key_needs();
     assert_eq!(Vec::from_iter(needs.deks), [world.keyring.current_dek()]);
     assert_eq!(needs.secrets.len(), 2);
-    assert_eq!(world.full.totals, Totals { items: 8, files: 6, bytes: (1 << 40) + 503 });
+    assert_eq!(world.full.totals, ManifestTotals { items: 8, files: 6, bytes: (1 << 40) + 503 });
 }
 
 /// Invariant K1: no names or contents appear in plaintext in any file.
 #[test]
-fn invariant_k1_nothing_plain_is_in_the_files() {
-    let world = World::new(1);
+fn invariant_k1_files_contain_no_plaintext() {
+    let world = ClusterFixture::new(1);
     let plain: [&[u8]; 9] = [
         b"map.yaml",
         b"etc/",
@@ -122,7 +122,7 @@ fn invariant_k1_nothing_plain_is_in_the_files() {
 
 #[test]
 fn manifests_that_contradict_themselves_are_refused() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     type Change = fn(&mut Manifest);
     let items: [(&str, Change); 17] = [
         ("sizes", |manifest| manifest.items[1].size += 1),
@@ -173,11 +173,11 @@ fn manifests_that_contradict_themselves_are_refused() {
 
 #[test]
 fn manifest_pieces_stay_in_bounds() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let place = |offset, sealed_len, plain_len| {
         let mut manifest = world.full.clone();
         let Piece::Blob { id, .. } = manifest.items[1].content[0] else { panic!() };
-        let location = Location::Config {
+        let location = BlobLocation::Config {
             bundle: world.config_id,
             dek: DekId::from_bytes([1; 16]),
             offset,
@@ -185,7 +185,7 @@ fn manifest_pieces_stay_in_bounds() {
         };
         manifest.items[1].content = vec![Piece::Blob { id, plain_len, location }];
         manifest.items[1].size = u64::from(plain_len);
-        manifest.totals = Totals::of(&manifest.items);
+        manifest.totals = ManifestTotals::of(&manifest.items);
         manifest.check()
     };
     place(16, 17, 1).unwrap();
@@ -206,10 +206,10 @@ fn manifest_pieces_stay_in_bounds() {
 
 #[test]
 fn deltas_merge_only_with_their_base() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let change = delta(world.full_id, &world.full, &world.second).unwrap();
     assert_eq!(change.items.len(), 2);
-    assert!(matches!(&change.form, Form::Delta { removed, .. }
+    assert!(matches!(&change.form, ManifestForm::Delta { removed, .. }
         if removed.len() == 1 && removed[0].path == b"keys/store"));
     let outcome = merge(world.delta_id, world.full.clone(), change.clone());
     assert!(matches!(outcome, Err(ManifestError::WrongBase { .. })));
@@ -224,18 +224,18 @@ fn deltas_merge_only_with_their_base() {
     less.items.remove(0);
     assert_eq!(merge(world.full_id, less, change.clone()), Err(ManifestError::Totals));
     let mut stranger = change;
-    let Form::Delta { removed, .. } = &mut stranger.form else { panic!() };
+    let ManifestForm::Delta { removed, .. } = &mut stranger.form else { panic!() };
     removed.push(ItemKey { source: "zzz".into(), path: vec![] });
     let outcome = merge(world.full_id, world.full.clone(), stranger);
     assert!(matches!(outcome, Err(ManifestError::Field { .. })));
 }
 
 #[test]
-fn a_delta_says_when_only_a_place_changed() {
-    let world = World::new(1);
+fn a_delta_includes_items_whose_blobs_moved() {
+    let world = ClusterFixture::new(1);
     let mut moved = world.full.clone();
     moved.sequence = Sequence::new(2);
-    let Piece::Blob { location: Location::Config { offset, .. }, .. } =
+    let Piece::Blob { location: BlobLocation::Config { offset, .. }, .. } =
         &mut moved.items[1].content[0]
     else {
         panic!()
@@ -244,12 +244,12 @@ fn a_delta_says_when_only_a_place_changed() {
     let change = delta(world.full_id, &world.full, &moved).unwrap();
     assert_eq!(change.items, [moved.items[1].clone()]);
     // A diff ignores the move.
-    assert_eq!(diff(&world.full.items, &moved.items), bundle::Diff::default());
+    assert_eq!(diff(&world.full.items, &moved.items), bundle::ManifestDiff::default());
 }
 
 #[test]
-fn diff_tells_contents_from_metadata() {
-    let world = World::new(1);
+fn diff_distinguishes_content_from_metadata() {
+    let world = ClusterFixture::new(1);
     let old = world.full.items.clone();
     let mut new = world.second.items.clone();
     new[1].mode = 0o700;
@@ -280,10 +280,10 @@ fn diff_tells_contents_from_metadata() {
 }
 
 #[test]
-fn a_manifest_opens_only_with_the_keyring_of_its_point() {
-    let world = World::new(1);
-    let mut keyring = World::new(1).keyring;
-    keyring.add_dek(proto_types::LogTime::ZERO, &Counting::new(8)).unwrap();
+fn a_manifest_requires_its_own_keyring() {
+    let world = ClusterFixture::new(1);
+    let mut keyring = ClusterFixture::new(1).keyring;
+    keyring.add_dek(proto_types::LogTime::ZERO, &CounterRandom::new(8)).unwrap();
     keyring.retain_deks(&std::collections::BTreeSet::new());
     let outcome = open_manifest(&world.full_file, &keyring, &world.expect());
     assert!(matches!(outcome, Err(OpenError::UnknownDek(_))));
@@ -298,9 +298,9 @@ fn any_item() -> impl Strategy<Value = Item> {
                 id: bundle::BlobId::from_bytes(id),
                 plain_len,
                 location: if bundle == 0 {
-                    Location::Key
+                    BlobLocation::Key
                 } else {
-                    Location::Config {
+                    BlobLocation::Config {
                         bundle: BundleId::from_bytes([bundle; 32]),
                         dek: DekId::from_bytes([bundle; 16]),
                         offset,
@@ -359,8 +359,8 @@ fn any_manifest(sequence: u64) -> impl Strategy<Value = Manifest> {
         Manifest {
             sequence: Sequence::new(sequence),
             key_bundle: BundleId::from_bytes([1; 32]),
-            form: Form::Full,
-            totals: Totals::of(&items),
+            form: ManifestForm::Full,
+            totals: ManifestTotals::of(&items),
             items,
             proofs: vec![Proof { source: "a".into(), state: ProofState::Failed(why) }],
             metadata: Default::default(),
@@ -373,7 +373,7 @@ proptest! {
 
     #[test]
     fn manifest_round_trips_anything(old in any_manifest(1), new in any_manifest(2)) {
-        let world = World::new(3);
+        let world = ClusterFixture::new(3);
         let open = |file: &[u8]| {
             open_manifest(file, &world.keyring, &world.expect()).unwrap().manifest
         };

@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 use std::io::Cursor;
 
 use bundle::{
-    BlobOpener, BlobSealer, ConfigSealer, Encoding, Expect, MAX_BLOB_BYTES, OpenError, Origin,
+    BlobOpener, BlobSealer, ConfigSealer, Encoding, BundleExpectation, MAX_BLOB_BYTES, OpenError, BundleOrigin,
     SealError, read_header, verify_bytes, verify_file,
 };
 use proptest::prelude::*;
 use proto_types::{BundleFormat, BundleId, BundleKind, Code};
 
-use crate::world::{
-    CLUSTER, CONFIG_MAP, Counting, FLEET, TINY, TOKEN, World, config_of, identity, records_of,
+use crate::cluster_fixture::{
+    CLUSTER, CONFIG_MAP, CounterRandom, FLEET, TINY, TOKEN, ClusterFixture, config_of, identity, records_of,
 };
 
 #[test]
 fn config_round_trips_by_reference() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let plaintexts = [CONFIG_MAP, TOKEN, TINY];
     let (sealed, file, refs) = config_of(&world.keyring, &world.random, &plaintexts);
     assert_eq!(sealed.id, BundleId::of(&file));
@@ -38,13 +38,13 @@ fn config_round_trips_by_reference() {
     }
     let verified = verify_file(Cursor::new(&file), &world.expect()).unwrap();
     assert_eq!((verified.id, verified.bytes), (sealed.id, sealed.bytes));
-    assert_eq!(verified.origin, Origin::Proven);
+    assert_eq!(verified.origin, BundleOrigin::Proven);
     assert_eq!(verified.header, sealed.header);
 }
 
 #[test]
-fn config_of_nothing_is_a_bundle_too() {
-    let world = World::new(1);
+fn config_without_blobs_is_valid() {
+    let world = ClusterFixture::new(1);
     let (sealed, file, _) = config_of(&world.keyring, &world.random, &[]);
     assert_eq!(verify_bytes(&file, &world.expect()).unwrap().id, sealed.id);
     assert!(sealed.header.header().dek_ids.is_empty());
@@ -53,7 +53,7 @@ fn config_of_nothing_is_a_bundle_too() {
 /// Tests file lengths around the size of the window that is buffered for the trailer.
 #[test]
 fn config_of_any_length_verifies() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let mut lengths = BTreeSet::new();
     for len in 1400..1500 {
         let mut noise = vec![0; len];
@@ -69,19 +69,19 @@ fn config_of_any_length_verifies() {
 
 #[test]
 fn config_header_is_read_without_the_body() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let (header, origin) = read_header(&mut Cursor::new(&world.config), &world.expect()).unwrap();
-    assert_eq!((header.header().sequence.get(), origin), (1, Origin::Proven));
+    assert_eq!((header.header().sequence.get(), origin), (1, BundleOrigin::Proven));
     let mut cut = world.config.clone();
     cut.pop();
     let error = read_header(&mut Cursor::new(&cut), &world.expect()).unwrap_err();
     assert!(matches!(error, OpenError::CutShort { .. }), "{error}");
-    assert!(read_header(&mut Cursor::new(b"short"), &Expect::anything()).is_err());
+    assert!(read_header(&mut Cursor::new(b"short"), &BundleExpectation::anything()).is_err());
 }
 
 #[test]
 fn secrets_show_only_their_bucket() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let mut sealer = BlobSealer::new(BundleFormat::V1, &world.keyring, FLEET, CLUSTER);
     let mut record_len = |len: usize| {
         let secret = vec![b'a'; len];
@@ -96,7 +96,7 @@ fn secrets_show_only_their_bucket() {
 
 #[test]
 fn blobs_over_the_limit_are_refused() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let mut sealer = BlobSealer::new(BundleFormat::V1, &world.keyring, FLEET, CLUSTER);
     let huge = vec![0; MAX_BLOB_BYTES + 1];
     let refused = sealer.seal(&world.keyring.identify(&huge), Encoding::Compress, &world.random);
@@ -118,7 +118,7 @@ fn blobs_over_the_limit_are_refused() {
 
 #[test]
 fn threads_seal_and_one_appends() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let plaintexts: Vec<Vec<u8>> = (0..40_u8).map(|n| vec![n; 100]).collect();
     let (keyring, random) = (&world.keyring, &world.random);
     let sealed: Vec<_> = std::thread::scope(|scope| {
@@ -153,8 +153,8 @@ fn threads_seal_and_one_appends() {
 
 /// Records can move to a new bundle unchanged, even if it uses another DEK.
 #[test]
-fn repacking_seals_nothing_anew() {
-    let mut world = World::new(1);
+fn repacking_does_not_reencrypt() {
+    let mut world = ClusterFixture::new(1);
     let (_, old, old_refs) = config_of(&world.keyring, &world.random, &[CONFIG_MAP, TINY]);
     let old_dek = world.keyring.current_dek();
     let new_dek = world.keyring.add_dek(proto_types::LogTime::ZERO, &world.random).unwrap();
@@ -189,8 +189,8 @@ fn repacking_seals_nothing_anew() {
 
 /// Invariant K2: no nonce is reused, even for equal plaintexts or across files.
 #[test]
-fn invariant_k2_no_nonce_comes_twice() {
-    let world = World::new(1);
+fn invariant_k2_no_nonce_is_reused() {
+    let world = ClusterFixture::new(1);
     let same = vec![CONFIG_MAP; 300];
     let (_, file, refs) = config_of(&world.keyring, &world.random, &same);
     assert!(refs.iter().all(|blob| blob.id == refs[0].id));
@@ -211,15 +211,15 @@ fn invariant_k2_no_nonce_comes_twice() {
 
 /// Invariant K2: two different blobs never share a key, even if their nonces are equal.
 #[test]
-fn invariant_k2_each_blob_has_a_key_of_its_own() {
-    struct Stuck;
-    impl proto_types::env::Random for Stuck {
+fn invariant_k2_each_blob_has_its_own_key() {
+    struct ConstantRandom;
+    impl proto_types::env::Random for ConstantRandom {
         fn fill(&self, buffer: &mut [u8]) {
             buffer.fill(9);
         }
     }
-    let world = World::new(1);
-    let (_, file, _) = config_of(&world.keyring, &Stuck, &[b"aaaa", b"bbbb"]);
+    let world = ClusterFixture::new(1);
+    let (_, file, _) = config_of(&world.keyring, &ConstantRandom, &[b"aaaa", b"bbbb"]);
     let records = records_of(&file);
     assert_eq!(records[0][..16], records[1][..16]);
     let xor: Vec<u8> = (17..21).map(|at| records[0][at] ^ records[1][at]).collect();
@@ -228,8 +228,8 @@ fn invariant_k2_each_blob_has_a_key_of_its_own() {
 
 #[test]
 fn a_failing_writer_is_an_error_with_its_code() {
-    struct Full;
-    impl std::io::Write for Full {
+    struct DiskFullWriter;
+    impl std::io::Write for DiskFullWriter {
         fn write(&mut self, _: &[u8]) -> std::io::Result<usize> {
             Err(std::io::ErrorKind::StorageFull.into())
         }
@@ -237,15 +237,15 @@ fn a_failing_writer_is_an_error_with_its_code() {
             Ok(())
         }
     }
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let error =
-        ConfigSealer::new(BundleFormat::V1, Full, &world.keyring, identity(1)).err().unwrap();
+        ConfigSealer::new(BundleFormat::V1, DiskFullWriter, &world.keyring, identity(1)).err().unwrap();
     assert_eq!(error.code(), Code::NoSpace);
 }
 
 #[test]
 fn a_keyring_seals_only_its_own_lineage() {
-    let world = World::new(1);
+    let world = ClusterFixture::new(1);
     let mut other = identity(1);
     other.lineage = 3;
     let error =
@@ -262,8 +262,8 @@ proptest! {
             (prop::collection::vec(any::<u8>(), 0..600), 1..30_usize, any::<bool>()), 0..8),
         seed in any::<u64>(),
     ) {
-        let world = World::new(2);
-        let random = Counting::new(seed);
+        let world = ClusterFixture::new(2);
+        let random = CounterRandom::new(seed);
         let mut config = ConfigSealer::new(BundleFormat::V1, Vec::new(), &world.keyring, identity(1)).unwrap();
         let mut expected = Vec::new();
         for (unit, times, secret) in plaintexts {

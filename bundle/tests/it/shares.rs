@@ -9,15 +9,15 @@ use proptest::prelude::*;
 use proto_types::Code;
 use vsss_rs::Gf256;
 
-use crate::stranger_share::Plain;
-use crate::world::Counting;
+use crate::independent_share::DecodedShare;
+use crate::cluster_fixture::CounterRandom;
 
 fn secret(seed: u64) -> RecoverySecret {
-    RecoverySecret::generate(&Counting::new(seed))
+    RecoverySecret::generate(&CounterRandom::new(seed))
 }
 
 fn split(seed: u64, threshold: u8, total: u8) -> Vec<RecoveryShare> {
-    secret(seed).split(threshold, total, &Counting::new(!seed)).unwrap()
+    secret(seed).split(threshold, total, &CounterRandom::new(!seed)).unwrap()
 }
 
 fn read(text: &str) -> RecoveryShare {
@@ -29,7 +29,7 @@ fn combine(shares: &[&RecoveryShare]) -> Result<RecoverySecret, CombineError> {
 }
 
 /// Returns the error from combining `shares`.
-fn refused(shares: &[&RecoveryShare]) -> CombineError {
+fn combine_error(shares: &[&RecoveryShare]) -> CombineError {
     combine(shares).err().unwrap()
 }
 
@@ -37,7 +37,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn any_threshold_of_the_shares_rebuild_the_key(
+    fn any_threshold_of_shares_reconstructs_the_key(
         seed: u64,
         threshold in 2_u8..=9,
         more in 0_u8..=7,
@@ -54,7 +54,7 @@ proptest! {
         prop_assert_eq!(rebuilt.to_text(), secret(seed).to_text());
         // One share below the threshold always fails.
         let few = usize::from(threshold) - 1;
-        let found = refused(&chosen[..few]);
+        let found = combine_error(&chosen[..few]);
         let set = *all[0].set();
         prop_assert_eq!(found, CombineError::TooFew { set, found: few });
     }
@@ -69,10 +69,10 @@ proptest! {
         skip in 0_usize..=3,
     ) {
         let all = split(seed, threshold, threshold + 4);
-        let known: Vec<Plain> =
-            all[skip..].iter().take(usize::from(threshold) - 1).map(|s| Plain::read(&s.to_text())).collect();
+        let known: Vec<DecodedShare> =
+            all[skip..].iter().take(usize::from(threshold) - 1).map(|s| DecodedShare::read(&s.to_text())).collect();
         let unknown = all.last().unwrap().index();
-        let last = completing(&known, unknown, &other);
+        let last = completing_share_value(&known, unknown, &other);
 
         // `vsss_rs` reconstructs the other key from the completed set.
         let raw: Vec<Vec<u8>> = known
@@ -83,11 +83,11 @@ proptest! {
             .collect();
         prop_assert_eq!(Gf256::combine_bytes(&raw).unwrap(), other);
         // So does strongroom, if the shares carry the other key's fingerprint prefix.
-        let key = Plain::seed_key(&other);
+        let key = DecodedShare::seed_key(&other);
         let texts: Vec<String> = known
             .iter()
-            .map(|share| Plain { key: key.prefix, ..share.clone() }.text())
-            .chain([Plain { key: key.prefix, index: unknown, value: last, ..known[0].clone() }.text()])
+            .map(|share| DecodedShare { key: key.prefix, ..share.clone() }.text())
+            .chain([DecodedShare { key: key.prefix, index: unknown, value: last, ..known[0].clone() }.text()])
             .collect();
         let shares: Vec<_> = texts.iter().map(|text| read(text)).collect();
         let rebuilt = combine(&shares.iter().collect::<Vec<_>>()).unwrap();
@@ -95,7 +95,7 @@ proptest! {
     }
 
     #[test]
-    fn up_to_four_wrong_characters_are_found(
+    fn up_to_four_wrong_characters_are_detected(
         seed: u64,
         places in prop::collection::btree_set(8_usize..86, 1..=4),
         shift in prop::collection::vec(1_usize..32, 4),
@@ -115,7 +115,7 @@ proptest! {
 
 /// Returns the value of share `index` that makes `known` reconstruct `seed`. Solves the Lagrange
 /// interpolation at 0 (a weighted sum of the share values) for the last value.
-fn completing(known: &[Plain], index: u8, seed: &[u8; 32]) -> [u8; 32] {
+fn completing_share_value(known: &[DecodedShare], index: u8, seed: &[u8; 32]) -> [u8; 32] {
     let indices: Vec<Gf256> = known.iter().map(|s| s.index).chain([index]).map(Gf256).collect();
     let weight = |at: usize| {
         let others = indices.iter().enumerate().filter(|(other, _)| *other != at);
@@ -147,13 +147,13 @@ fn shares_made_by_another_implementation_rebuild_its_keys() {
     let mut keys = 0;
     for rows in rows.chunk_by(|one, next| one.1 == next.1) {
         let (threshold, seed, ..) = rows[0];
-        let key = Plain::seed_key(&seed);
+        let key = DecodedShare::seed_key(&seed);
         assert_eq!(rows.len(), usize::from(threshold) + 1);
         let shares: Vec<_> = rows
             .iter()
             .map(|(_, _, index, value)| {
                 let (index, value) = (*index, *value);
-                Plain { set: [7; 5], key: key.prefix, threshold, total: 64, index, value }.text()
+                DecodedShare { set: [7; 5], key: key.prefix, threshold, total: 64, index, value }.text()
             })
             .map(|text| read(&text))
             .collect();
@@ -173,7 +173,7 @@ fn shares_made_by_another_implementation_rebuild_its_keys() {
 }
 
 #[test]
-fn share_texts_are_read_however_they_were_written_down() {
+fn share_parsing_ignores_case_separators_and_comments() {
     for share in split(1, 3, 5) {
         let text = share.to_text();
         assert_eq!(text.len(), 8 + 13 * 7, "srshare1 and 13 groups of six");
@@ -197,7 +197,7 @@ fn share_texts_are_read_however_they_were_written_down() {
 }
 
 #[test]
-fn share_texts_that_are_wrong_say_where() {
+fn share_parse_errors_report_the_position() {
     let share = &split(1, 3, 5)[1];
     let text = share.to_text().replace(' ', "");
     let error = |text: &str| RecoveryShare::from_text(text).err().unwrap();
@@ -242,16 +242,16 @@ fn share_texts_that_are_wrong_say_where() {
 }
 
 #[test]
-fn shares_with_right_checksums_that_cannot_be_are_refused() {
-    let good = Plain::read(&split(1, 3, 5)[1].to_text());
+fn shares_with_valid_checksum_and_invalid_fields_fail() {
+    let good = DecodedShare::read(&split(1, 3, 5)[1].to_text());
     assert!(RecoveryShare::from_text(&good.text()).is_ok());
-    let error = |plain: &Plain| RecoveryShare::from_text(&plain.text()).err().unwrap();
+    let error = |plain: &DecodedShare| RecoveryShare::from_text(&plain.text()).err().unwrap();
     let number = ShareError::Contents { what: "number of shares" };
     for (threshold, total) in [(0, 5), (1, 5), (6, 5), (3, 65), (255, 255)] {
-        assert_eq!(error(&Plain { threshold, total, ..good.clone() }), number);
+        assert_eq!(error(&DecodedShare { threshold, total, ..good.clone() }), number);
     }
     for index in [0, 6, 255] {
-        let found = error(&Plain { index, ..good.clone() });
+        let found = error(&DecodedShare { index, ..good.clone() });
         assert_eq!(found, ShareError::Contents { what: "index" });
     }
     let found = RecoveryShare::from_text(&good.text_of_version(2)).err().unwrap();
@@ -261,7 +261,7 @@ fn shares_with_right_checksums_that_cannot_be_are_refused() {
 #[test]
 fn keys_are_not_split_into_impossible_shares() {
     for (threshold, total) in [(0, 0), (1, 1), (1, 5), (6, 5), (3, 65), (65, 65)] {
-        let error = secret(1).split(threshold, total, &Counting::new(2)).err().unwrap();
+        let error = secret(1).split(threshold, total, &CounterRandom::new(2)).err().unwrap();
         assert_eq!(error, SplitError { threshold, total });
     }
     for (threshold, total) in [(2, 2), (64, 64), (2, 64)] {
@@ -270,17 +270,17 @@ fn keys_are_not_split_into_impossible_shares() {
 }
 
 #[test]
-fn shares_that_do_not_go_together_say_which() {
+fn shares_that_conflict_are_identified() {
     let (one, other) = (split(1, 3, 5), split(2, 3, 5));
     // Splitting the same key again yields a different set.
-    let again = secret(1).split(3, 5, &Counting::new(9)).unwrap();
+    let again = secret(1).split(3, 5, &CounterRandom::new(9)).unwrap();
     let set = *one[0].set();
-    assert_eq!(refused(&[]), CombineError::None);
-    assert_eq!(refused(&[&one[0]]), CombineError::TooFew { set, found: 1 });
-    assert_eq!(refused(&[&one[0], &one[4]]), CombineError::TooFew { set, found: 2 });
+    assert_eq!(combine_error(&[]), CombineError::None);
+    assert_eq!(combine_error(&[&one[0]]), CombineError::TooFew { set, found: 1 });
+    assert_eq!(combine_error(&[&one[0], &one[4]]), CombineError::TooFew { set, found: 2 });
     for others in [&other, &again] {
         assert_eq!(
-            refused(&[&one[0], &one[1], &others[4]]),
+            combine_error(&[&one[0], &one[1], &others[4]]),
             CombineError::Mixed {
                 at: 2,
                 index: 5,
@@ -292,47 +292,47 @@ fn shares_that_do_not_go_together_say_which() {
     }
     let copy = read(&one[1].to_text());
     assert_eq!(
-        refused(&[&one[1], &one[0], &copy]),
+        combine_error(&[&one[1], &one[0], &copy]),
         CombineError::Twice { at: 2, before: 0, index: 2, set }
     );
     // Forged shares with valid checksums.
-    let mut forged = Plain::read(&one[1].to_text());
+    let mut forged = DecodedShare::read(&one[1].to_text());
     forged.value[31] ^= 1;
     let forged = read(&forged.text());
     assert_eq!(
-        refused(&[&one[0], &one[1], &forged]),
+        combine_error(&[&one[0], &one[1], &forged]),
         CombineError::Contradiction { at: 2, before: 1, index: 2, set }
     );
-    let found = refused(&[&one[0], &forged, &one[2]]);
+    let found = combine_error(&[&one[0], &forged, &one[2]]);
     assert!(matches!(found, CombineError::OtherKey { set: of, .. } if of == set), "{found}");
     // With more shares than the threshold, a single wrong share is identified.
     assert_eq!(
-        refused(&[&one[0], &one[4], &forged, &one[2]]),
+        combine_error(&[&one[0], &one[4], &forged, &one[2]]),
         CombineError::OddOne { at: 2, index: 2, set }
     );
     // With two wrong shares, neither is identified.
-    let mut second = Plain::read(&one[3].to_text());
+    let mut second = DecodedShare::read(&one[3].to_text());
     second.value[0] ^= 1;
-    let found = refused(&[&one[0], &one[4], &forged, &read(&second.text())]);
+    let found = combine_error(&[&one[0], &one[4], &forged, &read(&second.text())]);
     assert_eq!(found.code(), Code::WrongKey);
 }
 
 #[test]
-fn share_errors_say_what_to_do_in_words() {
+fn share_errors_have_actionable_messages() {
     let (one, other) = (split(1, 3, 5), split(2, 3, 5));
     let (set, other_set) = (one[0].set().to_string(), other[0].set().to_string());
     let key = secret(1).public().fingerprint().to_string();
     assert!(set.ends_with(&format!(" of recovery key {}", &key[..8])), "{set}");
     for (error, code, said) in [
         (
-            refused(&[&one[0]]),
+            combine_error(&[&one[0]]),
             Code::KeyMissing,
             format!(
                 "only 1 of the 3 required shares was provided: provide any 3 of the 5 shares that were created together (set {set})"
             ),
         ),
         (
-            refused(&[&one[0], &other[1]]),
+            combine_error(&[&one[0], &other[1]]),
             Code::WrongKey,
             format!(
                 "share 2 belongs to set {other_set}, but share 1 belongs to set {set}: only shares that \
@@ -340,7 +340,7 @@ fn share_errors_say_what_to_do_in_words() {
             ),
         ),
         (
-            refused(&[&one[0], &read(&one[0].to_text())]),
+            combine_error(&[&one[0], &read(&one[0].to_text())]),
             Code::InvalidArgument,
             format!("share 1 was provided twice (set {set}): each share counts only once"),
         ),
@@ -350,7 +350,7 @@ fn share_errors_say_what_to_do_in_words() {
 }
 
 #[test]
-fn share_errors_repeat_nothing_of_a_share() {
+fn share_errors_do_not_leak_share_content() {
     let share = &split(1, 3, 5)[1];
     let text = share.to_text().replace(' ', "");
     let hidden: Vec<&str> = (8..text.len() - 6).step_by(6).map(|at| &text[at..at + 6]).collect();
@@ -382,7 +382,7 @@ fn one_share_is_attested_alone() {
     let other_set = *other[3].set();
     assert_eq!(found, AttestError::OtherSet { index: 4, found: other_set, expected: set });
     assert_eq!(found.code(), Code::WrongKey);
-    let mut forged = Plain::read(&one[1].to_text());
+    let mut forged = DecodedShare::read(&one[1].to_text());
     forged.value[0] ^= 0x80;
     let found = digests.attest(&read(&forged.text())).unwrap_err();
     assert_eq!(found, AttestError::OtherShare { index: 2, set });
@@ -394,7 +394,7 @@ fn one_share_is_attested_alone() {
 }
 
 #[test]
-fn recovery_pub_of_version_2_says_which_shares_there_are() {
+fn recovery_pub_v2_lists_share_digests() {
     for (threshold, total) in [(2, 2), (3, 5), (2, 64)] {
         let shares = split(1, threshold, total);
         let digests = ShareDigests::of(&shares).unwrap();
@@ -407,7 +407,7 @@ fn recovery_pub_of_version_2_says_which_shares_there_are() {
         // The public keys can be read from either file version.
         assert_eq!(bundle::RecoveryPublic::from_text(&text).unwrap(), public);
         for share in &shares {
-            assert!(!text.contains(&hex::encode(Plain::read(&share.to_text()).value)));
+            assert!(!text.contains(&hex::encode(DecodedShare::read(&share.to_text()).value)));
         }
     }
     let first = RecoveryPublicFile { public: secret(1).public(), shares: None };
@@ -416,7 +416,7 @@ fn recovery_pub_of_version_2_says_which_shares_there_are() {
 }
 
 #[test]
-fn recovery_pub_of_version_2_with_impossible_numbers_is_damaged() {
+fn recovery_pub_v2_with_invalid_counts_is_damaged() {
     let digests = ShareDigests::of(&split(1, 3, 5)).unwrap();
     let file = RecoveryPublicFile { public: secret(1).public(), shares: Some(digests) };
     for (from, to) in [("threshold 03", "threshold 01"), ("total 05", "total 02")] {

@@ -12,19 +12,19 @@ use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto_types::LogTime;
 
-use crate::operator::Operator;
-use crate::{names, when};
+use crate::operator::OperatorProfile;
+use crate::{names, datetime};
 
 /// Completes names from the fleet that an operator directory is configured for.
 #[derive(Clone)]
-pub(super) struct Fleet {
+pub(super) struct FleetCompleter {
     pub(super) directory: PathBuf,
 }
 
-impl Fleet {
+impl FleetCompleter {
     /// Returns the cluster names that start with `typed`.
     pub(super) fn clusters(&self, typed: &str) -> Vec<CompletionCandidate> {
-        self.ask(typed, async |client| {
+        self.query_candidates(typed, async |client| {
             let clusters = names::clusters(client).await?.into_iter();
             Ok(clusters.map(|cluster| CompletionCandidate::new(cluster.name)).collect())
         })
@@ -36,7 +36,7 @@ impl Fleet {
     pub(super) fn points(&self, typed: &str, cluster: Option<&str>) -> Vec<CompletionCandidate> {
         let is_number = cluster.is_some() && typed.parse::<u64>().is_ok();
         let whole = typed.split_once('@').map(|(name, _)| name).or(cluster);
-        self.ask(typed, async |client| {
+        self.query_candidates(typed, async |client| {
             let mut clusters = names::clusters(client).await?;
             clusters.retain(|of| {
                 of.head_sequence > 0
@@ -47,9 +47,9 @@ impl Fleet {
                 return Ok(newest.map(CompletionCandidate::new).collect());
             };
             let before = if is_number { String::new() } else { format!("{}@", only.name) };
-            let now = when::present(std::env::var("TZ").ok().as_deref());
+            let now = datetime::local_now(std::env::var("TZ").ok().as_deref());
             let points = names::points(client, &only.name).await?.into_iter().map(|point| {
-                let time = when::local(LogTime::from_millis(point.committed_ms), now.time_zone());
+                let time = datetime::local(LogTime::from_millis(point.committed_ms), now.time_zone());
                 CompletionCandidate::new(format!("{before}{}", point.sequence))
                     .help(Some(time.into()))
             });
@@ -57,7 +57,7 @@ impl Fleet {
         })
     }
 
-    fn ask(
+    fn query_candidates(
         &self,
         typed: &str,
         question: impl AsyncFn(&FleetClient) -> Result<Vec<CompletionCandidate>, ApiError>,
@@ -67,17 +67,17 @@ impl Fleet {
         let (Ok(runtime), false) = (runtime, typed.starts_with('-')) else { return Vec::new() };
         proto::tls::install_crypto_provider();
         let answer = runtime.block_on(async {
-            let operator = Operator::load(&self.directory).ok()?;
+            let operator = OperatorProfile::load(&self.directory).ok()?;
             let (env, tls) = (Env::system(), operator.tls.load().ok()?);
             let once = RetryPolicy { total_timeout: Duration::ZERO, ..RetryPolicy::default() };
             let given = operator.coordinators;
             let all =
-                FleetClient::remembering(env.clone(), given.clone(), &tls, once, operator.met);
+                FleetClient::with_address_cache(env.clone(), given.clone(), &tls, once, operator.met);
             let client = |address| FleetClient::new(env.clone(), vec![address], &tls, once);
-            let clients = given.into_iter().chain(all.ok()?.met()).map(client);
+            let clients = given.into_iter().chain(all.ok()?.discovered_addresses()).map(client);
             let clients: Vec<_> = clients.collect::<Result<_, _>>().ok()?;
             let first = select_ok(clients.iter().map(|client| question(client).boxed_local()));
-            let (answer, _) = tokio::time::timeout(names::PATIENCE, first).await.ok()?.ok()?;
+            let (answer, _) = tokio::time::timeout(names::LOOKUP_TIMEOUT, first).await.ok()?.ok()?;
             Some(answer)
         });
         // Do not wait for pending DNS lookups.

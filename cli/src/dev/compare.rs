@@ -17,15 +17,15 @@ use crate::error::{CliError, Result};
 
 /// A snapshot of a directory tree, keyed by relative path. The root is the empty path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tree {
-    entries: BTreeMap<Vec<u8>, Entry>,
+pub struct TreeSnapshot {
+    entries: BTreeMap<Vec<u8>, TreeEntry>,
     skipped: u64,
     bytes: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Entry {
-    kind: Kind,
+struct TreeEntry {
+    kind: TreeEntryKind,
     mode: u32,
     modified: (i64, i64),
     owner: (u32, u32),
@@ -33,7 +33,7 @@ struct Entry {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Kind {
+enum TreeEntryKind {
     Directory,
     /// Size, SHA-256 and, if the file has several hard links in the tree, the path of the first.
     File {
@@ -48,17 +48,17 @@ enum Kind {
 
 /// A difference between two trees.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Difference {
+pub struct TreeDifference {
     /// Path relative to the root.
     pub path: String,
     /// Description of the difference.
     pub what: String,
 }
 
-impl Tree {
+impl TreeSnapshot {
     /// Reads the entire tree under `root`.
     pub fn read(root: &Path) -> Result<Self> {
-        let mut reader = Reader { root, links: BTreeMap::new(), tree: Self::empty() };
+        let mut reader = TreeScanner { root, links: BTreeMap::new(), tree: Self::empty() };
         reader.read_all()?;
         Ok(reader.tree)
     }
@@ -90,15 +90,15 @@ impl Tree {
     /// Returns the path of the smallest regular file. Ties go to the first path.
     pub fn smallest_file(&self) -> Option<PathBuf> {
         let sizes = self.entries.iter().filter_map(|(path, entry)| match &entry.kind {
-            Kind::File { size, .. } => Some((*size, path)),
-            Kind::Directory | Kind::Symlink { .. } => None,
+            TreeEntryKind::File { size, .. } => Some((*size, path)),
+            TreeEntryKind::Directory | TreeEntryKind::Symlink { .. } => None,
         });
         let (_, path) = sizes.min()?;
         Some(PathBuf::from(std::ffi::OsString::from_vec(path.clone())))
     }
 
     /// Returns all differences of `other` from this tree, which is the expected state.
-    pub fn differences(&self, other: &Self) -> Vec<Difference> {
+    pub fn differences(&self, other: &Self) -> Vec<TreeDifference> {
         let mut found = Vec::new();
         for (path, expected) in &self.entries {
             match other.entries.get(path) {
@@ -115,7 +115,7 @@ impl Tree {
     }
 
     /// Returns the differences at `path` only.
-    pub fn differences_at(&self, other: &Self, path: &Path) -> Vec<Difference> {
+    pub fn differences_at(&self, other: &Self, path: &Path) -> Vec<TreeDifference> {
         let bytes = path.as_os_str().as_bytes();
         let pick = |tree: &Self| {
             let entry = tree.entries.get_key_value(bytes);
@@ -126,18 +126,18 @@ impl Tree {
     }
 }
 
-fn difference(path: &[u8], what: String) -> Difference {
+fn difference(path: &[u8], what: String) -> TreeDifference {
     let path = if path.is_empty() { "the root".into() } else { path.escape_ascii().to_string() };
-    Difference { path, what }
+    TreeDifference { path, what }
 }
 
-impl Entry {
+impl TreeEntry {
     fn differences(&self, other: &Self) -> Vec<String> {
         let mut found = Vec::new();
         match (&self.kind, &other.kind) {
             (
-                Kind::File { size, digest, link_of },
-                Kind::File { size: other_size, digest: other_digest, link_of: other_link },
+                TreeEntryKind::File { size, digest, link_of },
+                TreeEntryKind::File { size: other_size, digest: other_digest, link_of: other_link },
             ) => {
                 if size != other_size {
                     found.push(format!("has {other_size} bytes, not {size}"));
@@ -148,7 +148,7 @@ impl Entry {
                     found.push("has different hard links".to_owned());
                 }
             }
-            (Kind::Symlink { target }, Kind::Symlink { target: other_target }) => {
+            (TreeEntryKind::Symlink { target }, TreeEntryKind::Symlink { target: other_target }) => {
                 if target != other_target {
                     found.push(format!(
                         "points to {}, not to {}",
@@ -157,7 +157,7 @@ impl Entry {
                     ));
                 }
             }
-            (Kind::Directory, Kind::Directory) => {}
+            (TreeEntryKind::Directory, TreeEntryKind::Directory) => {}
             (expected, found_kind) => {
                 // Entries of different types cannot be compared further.
                 return vec![format!("is a {}, not a {}", found_kind.name(), expected.name())];
@@ -185,7 +185,7 @@ impl Entry {
     }
 }
 
-impl Kind {
+impl TreeEntryKind {
     const fn name(&self) -> &'static str {
         match self {
             Self::Directory => "directory",
@@ -195,14 +195,14 @@ impl Kind {
     }
 }
 
-struct Reader<'a> {
+struct TreeScanner<'a> {
     root: &'a Path,
     /// Maps the device and inode of each hard-linked file to its first path in the tree.
     links: BTreeMap<(u64, u64), Vec<u8>>,
-    tree: Tree,
+    tree: TreeSnapshot,
 }
 
-impl Reader<'_> {
+impl TreeScanner<'_> {
     fn read_all(&mut self) -> Result<()> {
         let mut paths = vec![Vec::new()];
         let mut directories = vec![PathBuf::new()];
@@ -228,12 +228,12 @@ impl Reader<'_> {
         }
         let mut names: BTreeMap<Vec<u8>, u32> = BTreeMap::new();
         for entry in self.tree.entries.values() {
-            if let Kind::File { link_of: Some(first), .. } = &entry.kind {
+            if let TreeEntryKind::File { link_of: Some(first), .. } = &entry.kind {
                 *names.entry(first.clone()).or_default() += 1;
             }
         }
         for entry in self.tree.entries.values_mut() {
-            if let Kind::File { link_of, .. } = &mut entry.kind {
+            if let TreeEntryKind::File { link_of, .. } = &mut entry.kind {
                 // Ignore hard links outside the tree.
                 let alone = link_of.as_ref().is_some_and(|first| names.get(first) == Some(&1));
                 if alone {
@@ -258,14 +258,14 @@ impl Reader<'_> {
             path.symlink_metadata().map_err(look)?
         };
         let kind = if metadata.is_dir() {
-            Kind::Directory
+            TreeEntryKind::Directory
         } else if metadata.is_symlink() {
             let target = std::fs::read_link(&path)
                 .map_err(|error| CliError::io("read the link", &path, &error))?;
-            Kind::Symlink { target: target.into_os_string().into_vec() }
+            TreeEntryKind::Symlink { target: target.into_os_string().into_vec() }
         } else if metadata.is_file() {
             self.tree.bytes += metadata.len();
-            Kind::File {
+            TreeEntryKind::File {
                 size: metadata.len(),
                 digest: digest(&path).map_err(|error| CliError::io("read", &path, &error))?,
                 link_of: self.link(&metadata, &relative),
@@ -275,7 +275,7 @@ impl Reader<'_> {
             return Ok(());
         };
         let attributes = if metadata.is_symlink() { BTreeMap::new() } else { attributes(&path) };
-        let entry = Entry {
+        let entry = TreeEntry {
             // Symlinks have no meaningful mode.
             mode: if metadata.is_symlink() { 0 } else { metadata.mode() & 0o7777 },
             kind,

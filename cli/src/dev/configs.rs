@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use bundle::RecoveryPublic;
 use serde::Serialize;
 
-use super::pki::Files;
-use super::state::State;
+use super::pki::DemoTlsPaths;
+use super::state::DemoStateDir;
 use crate::error::{CliError, Result};
 use proto_types::Code;
 
@@ -14,32 +14,32 @@ use proto_types::Code;
 pub(super) const COORDINATORS: [&str; 3] = ["coordinator-1", "coordinator-2", "coordinator-3"];
 
 #[derive(Serialize)]
-struct Tls<'a> {
+struct DemoTlsSection<'a> {
     ca: &'a Path,
     certificate: &'a Path,
     key: &'a Path,
 }
 
-impl<'a> From<&'a Files> for Tls<'a> {
-    fn from(files: &'a Files) -> Self {
+impl<'a> From<&'a DemoTlsPaths> for DemoTlsSection<'a> {
+    fn from(files: &'a DemoTlsPaths) -> Self {
         Self { ca: &files.ca, certificate: &files.certificate, key: &files.key }
     }
 }
 
 #[derive(Serialize)]
-struct Coordinator<'a> {
+struct DemoCoordinatorToml<'a> {
     node_id: usize,
     name: &'a str,
     data_dir: &'a str,
     listen: String,
     metrics_listen: String,
-    tls: Tls<'a>,
-    fleet: Fleet,
-    members: Vec<Member>,
+    tls: DemoTlsSection<'a>,
+    fleet: DemoFleetSection,
+    members: Vec<DemoMemberEntry>,
 }
 
 #[derive(Serialize)]
-struct Fleet {
+struct DemoFleetSection {
     id: String,
     name: &'static str,
     recovery_hpke: String,
@@ -47,103 +47,103 @@ struct Fleet {
 }
 
 #[derive(Serialize)]
-struct Member {
+struct DemoMemberEntry {
     id: usize,
     name: &'static str,
     address: String,
 }
 
 #[derive(Serialize)]
-struct Operator<'a> {
+struct DemoOperatorToml<'a> {
     coordinators: Vec<String>,
     pins: &'a str,
-    tls: Tls<'a>,
+    tls: DemoTlsSection<'a>,
 }
 
 #[derive(Serialize)]
-struct Agent<'a> {
+struct DemoAgentToml<'a> {
     cluster: &'a str,
     coordinators: Vec<String>,
     state_dir: &'a str,
     socket: &'a Path,
     recovery_key: &'a Path,
-    tls: Tls<'a>,
-    backups: Backups,
-    sources: [Source<'a>; 1],
+    tls: DemoTlsSection<'a>,
+    backups: DemoBackupsSection,
+    sources: [DemoSourceSection<'a>; 1],
 }
 
 #[derive(Serialize)]
-struct Backups {
+struct DemoBackupsSection {
     schedule: &'static str,
 }
 
 #[derive(Serialize)]
-struct Source<'a> {
+struct DemoSourceSection<'a> {
     kind: &'a str,
     path: &'a Path,
     keys: &'a [&'a str],
 }
 
 /// Returns each coordinator's `host:port`.
-pub(super) fn addresses(state: &State) -> Vec<String> {
+pub(super) fn addresses(state: &DemoStateDir) -> Vec<String> {
     state.saved.ports[..3].iter().map(|port| format!("127.0.0.1:{port}")).collect()
 }
 
 /// Returns the `host:port` of each coordinator's metrics endpoint.
-pub(super) fn metrics_addresses(state: &State) -> Vec<String> {
+pub(super) fn metrics_addresses(state: &DemoStateDir) -> Vec<String> {
     state.saved.ports[3..].iter().map(|port| format!("127.0.0.1:{port}")).collect()
 }
 
 /// Writes the config of the coordinator at zero-based index `at` and returns its path.
 pub(super) fn coordinator(
-    state: &State,
+    state: &DemoStateDir,
     at: usize,
-    tls: &Files,
+    tls: &DemoTlsPaths,
     recovery: &RecoveryPublic,
 ) -> Result<PathBuf> {
     let addresses = addresses(state);
     let members = COORDINATORS.iter().zip(&addresses).enumerate();
-    let config = Coordinator {
+    let config = DemoCoordinatorToml {
         node_id: at + 1,
         name: COORDINATORS[at],
         data_dir: "data",
         listen: addresses[at].clone(),
         metrics_listen: metrics_addresses(state)[at].clone(),
         tls: tls.into(),
-        fleet: Fleet {
+        fleet: DemoFleetSection {
             id: state.saved.fleet.to_string(),
             name: "dev",
             recovery_hpke: hex::encode(recovery.hpke),
             recovery_signing: hex::encode(recovery.signing),
         },
         members: members
-            .map(|(at, (name, address))| Member { id: at + 1, name, address: address.clone() })
+            .map(|(at, (name, address))| DemoMemberEntry { id: at + 1, name, address: address.clone() })
             .collect(),
     };
     write(&state.path(COORDINATORS[at]).join("coordinator.toml"), &config)
 }
 
 /// Writes `operator.toml` and returns its path.
-pub(super) fn operator(state: &State, tls: &Files) -> Result<PathBuf> {
-    let config = Operator { coordinators: addresses(state), pins: "pins.json", tls: tls.into() };
+pub(super) fn operator(state: &DemoStateDir, tls: &DemoTlsPaths) -> Result<PathBuf> {
+    let config = DemoOperatorToml { coordinators: addresses(state), pins: "pins.json", tls: tls.into() };
     write(&state.path("operator").join(crate::operator::FILE), &config)
 }
 
 /// Writes `agent.toml` and returns its path. The agent uploads to the coordinator at index `first`
 /// as long as it responds.
 pub(super) fn agent(
-    state: &State,
+    state: &DemoStateDir,
     first: usize,
     cluster: &str,
-    tls: &Files,
+    tls: &DemoTlsPaths,
     socket: &Path,
     source: &Path,
     keys: &[&str],
 ) -> Result<PathBuf> {
-    let recovery_key = state.path("operator").join(crate::verbs::key::RECOVERY_PUB);
+    let recovery_key = state.path("operator").join(crate::commands::key::RECOVERY_PUB);
     let mut coordinators = addresses(state);
     coordinators.rotate_left(first);
-    let config = Agent {
+    let config = DemoAgentToml {
         cluster,
         coordinators,
         state_dir: ".",
@@ -151,8 +151,8 @@ pub(super) fn agent(
         recovery_key: &recovery_key,
         tls: tls.into(),
         // The demo triggers each backup explicitly.
-        backups: Backups { schedule: "never" },
-        sources: [Source { kind: "directory", path: source, keys }],
+        backups: DemoBackupsSection { schedule: "never" },
+        sources: [DemoSourceSection { kind: "directory", path: source, keys }],
     };
     write(&state.path("agent").join("agent.toml"), &config)
 }
@@ -161,7 +161,7 @@ fn write(path: &Path, config: &impl Serialize) -> Result<PathBuf> {
     let text = toml::to_string(config).map_err(|error| {
         CliError::new(
             Code::Internal,
-            format!("cannot encode {} as TOML: {error}", agent::shown::path(path)),
+            format!("cannot encode {} as TOML: {error}", agent::escape::path(path)),
         )
     })?;
     if let Some(parent) = path.parent() {

@@ -14,7 +14,7 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 use crate::error::{CliError, Result};
 
 /// Copies `from` to `to`, which must not exist.
-pub(super) fn tree(from: &Path, to: &Path) -> Result<()> {
+pub(super) fn copy_tree(from: &Path, to: &Path) -> Result<()> {
     let mut links: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
     // Set directory attributes last, deepest first, because adding entries changes the mtime.
     let mut made: Vec<(PathBuf, PathBuf)> = Vec::new();
@@ -37,9 +37,9 @@ pub(super) fn tree(from: &Path, to: &Path) -> Result<()> {
                     .map_err(|error| CliError::io("read the link", &source, &error))?;
                 std::os::unix::fs::symlink(points_to, &target)
                     .map_err(|error| CliError::io("create", &target, &error))?;
-                attributes(&source, &target, &metadata)?;
+                copy_attributes(&source, &target, &metadata)?;
             } else if metadata.is_file() {
-                file(&source, &target, &metadata, &mut links)?;
+                copy_file(&source, &target, &metadata, &mut links)?;
             }
         }
         made.push((source, target));
@@ -47,12 +47,12 @@ pub(super) fn tree(from: &Path, to: &Path) -> Result<()> {
     for (source, target) in made.iter().rev() {
         let metadata =
             std::fs::metadata(source).map_err(|error| CliError::io("stat", source, &error))?;
-        attributes(source, target, &metadata)?;
+        copy_attributes(source, target, &metadata)?;
     }
     Ok(())
 }
 
-fn file(
+fn copy_file(
     source: &Path,
     target: &Path,
     metadata: &Metadata,
@@ -73,14 +73,14 @@ fn file(
         .mode(0o600)
         .open(target)
         .map_err(|error| CliError::io("create", target, &error))?;
-    content(&mut input, &mut output, metadata.len())
+    copy_content(&mut input, &mut output, metadata.len())
         .map_err(|error| CliError::io("copy to", target, &error))?;
     drop(output);
-    attributes(source, target, metadata)
+    copy_attributes(source, target, metadata)
 }
 
 /// Copies the file's data and preserves holes.
-fn content(input: &mut File, output: &mut File, size: u64) -> std::io::Result<()> {
+fn copy_content(input: &mut File, output: &mut File, size: u64) -> std::io::Result<()> {
     output.set_len(size)?;
     let mut at = 0;
     while at < size {
@@ -109,7 +109,7 @@ fn next_data(file: &File, at: u64, size: u64) -> std::io::Result<Option<(u64, u6
     Ok(Some((start, end.min(size))).filter(|(start, end)| start < end))
 }
 
-fn attributes(source: &Path, target: &Path, metadata: &Metadata) -> Result<()> {
+fn copy_attributes(source: &Path, target: &Path, metadata: &Metadata) -> Result<()> {
     let set = |error: &std::io::Error| CliError::io("set the attributes of", target, error);
     match std::os::unix::fs::lchown(target, Some(metadata.uid()), Some(metadata.gid())) {
         // Only root can change a file's owner.
@@ -139,7 +139,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::dev::compare::Tree;
+    use crate::dev::compare::TreeSnapshot;
 
     #[test]
     fn a_copy_equals_its_source_and_keeps_holes() {
@@ -161,9 +161,9 @@ mod tests {
         std::fs::set_permissions(from.join("deep"), std::fs::Permissions::from_mode(0o550))
             .unwrap();
 
-        tree(&from, &to).unwrap();
+        copy_tree(&from, &to).unwrap();
 
-        let differences = Tree::read(&from).unwrap().differences(&Tree::read(&to).unwrap());
+        let differences = TreeSnapshot::read(&from).unwrap().differences(&TreeSnapshot::read(&to).unwrap());
         assert_eq!(differences, []);
         let blocks = to.join("sparse").metadata().unwrap().blocks();
         assert!(blocks * 512 < 4 << 20, "{blocks} blocks");

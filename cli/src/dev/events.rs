@@ -15,7 +15,7 @@ pub(super) const POINT_COMMITTED: &str = "point_committed";
 
 /// One line of a server's log.
 #[derive(Debug, Clone)]
-pub(super) struct Event {
+pub(super) struct ServerLogEvent {
     /// Name of the server that logged the event.
     pub(super) server: String,
     /// System time at which the line was written.
@@ -25,7 +25,7 @@ pub(super) struct Event {
     fields: Value,
 }
 
-impl Event {
+impl ServerLogEvent {
     /// Returns a copy with a different timestamp.
     pub(super) fn at_time(&self, at: Timestamp) -> Self {
         Self { at, ..self.clone() }
@@ -47,19 +47,19 @@ impl Event {
 }
 
 /// The log files of several servers.
-pub(super) struct Logs {
+pub(super) struct ServerLogs {
     files: Vec<(String, PathBuf)>,
 }
 
-impl Logs {
+impl ServerLogs {
     /// Takes pairs of server name and log path.
     pub(super) const fn new(files: Vec<(String, PathBuf)>) -> Self {
         Self { files }
     }
 
     /// Returns all events since `moment`, ordered by time.
-    pub(super) fn since(&self, moment: Timestamp) -> Vec<Event> {
-        let mut events: Vec<Event> = self
+    pub(super) fn since(&self, moment: Timestamp) -> Vec<ServerLogEvent> {
+        let mut events: Vec<ServerLogEvent> = self
             .files
             .iter()
             .flat_map(|(server, path)| read(server, path))
@@ -70,18 +70,18 @@ impl Logs {
     }
 }
 
-fn read(server: &str, path: &Path) -> Vec<Event> {
+fn read(server: &str, path: &Path) -> Vec<ServerLogEvent> {
     // The log may not exist yet.
     let bytes = std::fs::read(path).unwrap_or_default();
     // A killed server may leave a partial line.
     bytes.split(|byte| *byte == b'\n').filter_map(|line| parse(server, line)).collect()
 }
 
-fn parse(server: &str, line: &[u8]) -> Option<Event> {
+fn parse(server: &str, line: &[u8]) -> Option<ServerLogEvent> {
     let fields: Value = serde_json::from_slice(line).ok()?;
     let at = fields.get("timestamp")?.as_str()?.parse().ok()?;
     let name = fields.get("event").or_else(|| fields.get("message"))?.as_str()?.to_owned();
-    Some(Event { server: server.to_owned(), at, name, fields })
+    Some(ServerLogEvent { server: server.to_owned(), at, name, fields })
 }
 
 #[cfg(test)]
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_of_several_logs_are_put_in_order_and_half_lines_skipped() {
+    fn events_are_sorted_and_partial_lines_skipped() {
         let directory = tempfile::tempdir().unwrap();
         let (one, two) = (directory.path().join("1"), directory.path().join("2"));
         std::fs::write(
@@ -104,7 +104,7 @@ mod tests {
              {\"timestamp\":\"2026-11-21T14:00:01Z\",\"event\":\"upload_started\",\"bytes\":\"7\"}\n",
         )
         .unwrap();
-        let logs = Logs::new(vec![
+        let logs = ServerLogs::new(vec![
             ("a".into(), one),
             ("b".into(), two),
             ("c".into(), directory.path().join("absent")),

@@ -58,7 +58,7 @@ pub(super) fn write(directory: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dev::compare::Tree;
+    use crate::dev::compare::TreeSnapshot;
 
     #[test]
     fn every_example_file_is_built_in() {
@@ -67,7 +67,7 @@ mod tests {
         let written = directory.path().join("harbour");
         write(&written).unwrap();
         let differences =
-            Tree::read(&examples).unwrap().differences(&Tree::read(&written).unwrap());
+            TreeSnapshot::read(&examples).unwrap().differences(&TreeSnapshot::read(&written).unwrap());
         let wrong: Vec<_> = differences
             .into_iter()
             .filter(|d| !d.what.contains("modified") && !d.what.contains("mode"))
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn the_secret_of_the_story_has_its_password() {
+    fn the_example_secret_contains_the_expected_password() {
         let (_, content) = FILES.iter().find(|(name, _)| *name == SECRET).unwrap();
         assert!(std::str::from_utf8(content).unwrap().contains(PASSWORD.0));
     }

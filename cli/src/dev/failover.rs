@@ -11,10 +11,10 @@ use jiff::Timestamp;
 use proto_types::{ByteCount, Code};
 
 use super::configs::COORDINATORS;
-use super::events::{Event, Logs, POINT_COMMITTED, UPLOAD_PROGRESS, UPLOAD_STARTED};
-use super::runner::Running;
-use super::steps::Point;
-use super::story::Story;
+use super::events::{ServerLogEvent, ServerLogs, POINT_COMMITTED, UPLOAD_PROGRESS, UPLOAD_STARTED};
+use super::runner::RunningCliCommand;
+use super::steps::DemoPoint;
+use super::demo::Demo;
 use super::wait;
 use crate::error::{CliError, Result};
 
@@ -29,11 +29,11 @@ const FIRST_BYTE_DEADLINE: Duration = Duration::from_secs(300);
 /// Timeout for the running coordinators to apply an acknowledged backup.
 const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
 /// Maximum number of attempts for a backup that fails with a retryable error.
-const TRIES: u32 = 5;
+const MAX_ATTEMPTS: u32 = 5;
 
-impl Story<'_> {
+impl Demo<'_> {
     /// Adds a large file to the source and kills the leader during its upload.
-    pub(super) async fn survive_a_lost_leader(&mut self) -> Result<(Point, usize)> {
+    pub(super) async fn kill_leader_during_upload(&mut self) -> Result<(DemoPoint, usize)> {
         self.narrator.begin("losing the leader during an upload");
         self.add_incompressible()?;
         let logs = self.coordinator_logs();
@@ -44,7 +44,7 @@ impl Story<'_> {
             Ok(upload) => upload,
             Err(error) => {
                 // Prefer the backup's own error, which is more specific.
-                if running.has_ended()? {
+                if running.has_exited()? {
                     running.finish().await?;
                 }
                 return Err(error);
@@ -61,7 +61,7 @@ impl Story<'_> {
              was receiving {bytes}.",
             upload.server
         ))?;
-        let (point, tries) = self.acknowledged(running, &arguments).await?;
+        let (point, tries) = self.finish_with_retries(running, &arguments).await?;
         let committed = self.wait_for_commit(&logs, begun, &point).await?;
         require_order(&upload, killed, &committed)?;
         let (successor, _) = self.fleet()?.leader().await?;
@@ -69,7 +69,7 @@ impl Story<'_> {
             1 => "still completed".to_owned(),
             _ => format!("completed on attempt {tries}"),
         };
-        self.narrator.say(&format!(
+        self.narrator.report(&format!(
             "Killed the leader in the middle of a {} upload. {} took over, and backup {} {how}.",
             ByteCount::new(point.added_bytes),
             COORDINATORS[successor],
@@ -79,7 +79,7 @@ impl Story<'_> {
     }
 
     /// Restarts the killed coordinator and waits until it has caught up.
-    pub(super) async fn bring_back(&mut self, killed: usize) -> Result<()> {
+    pub(super) async fn restart_coordinator(&mut self, killed: usize) -> Result<()> {
         self.narrator.begin("bringing the killed coordinator back");
         self.fleet()?.start(killed)?;
         let applied = self.fleet()?.wait_caught_up(killed).await?;
@@ -105,22 +105,22 @@ impl Story<'_> {
         Ok(())
     }
 
-    fn coordinator_logs(&self) -> Logs {
+    fn coordinator_logs(&self) -> ServerLogs {
         let files = COORDINATORS.iter().map(|name| ((*name).to_owned(), self.state.log(name)));
-        Logs::new(files.collect())
+        ServerLogs::new(files.collect())
     }
 
     /// Waits until a coordinator logs that it has received data of the large bundle.
     async fn wait_for_first_byte(
         &mut self,
-        logs: &Logs,
+        logs: &ServerLogs,
         begun: Timestamp,
-        running: &mut Running,
-    ) -> Result<Event> {
+        running: &mut RunningCliCommand,
+    ) -> Result<ServerLogEvent> {
         wait::until("the first byte of the upload", FIRST_BYTE_DEADLINE, async || {
             let events = logs.since(begun);
             let found = first_byte(&events);
-            if found.is_none() && running.has_ended()? {
+            if found.is_none() && running.has_exited()? {
                 return Err(CliError::new(
                     Code::Internal,
                     "the backup finished before the logs showed the upload of the large file",
@@ -132,17 +132,17 @@ impl Story<'_> {
     }
 
     /// Waits for the interrupted backup to finish, and retries it after retryable errors.
-    async fn acknowledged(
+    async fn finish_with_retries(
         &self,
-        first: Running,
+        first: RunningCliCommand,
         arguments: &[std::ffi::OsString],
-    ) -> Result<(Point, u32)> {
+    ) -> Result<(DemoPoint, u32)> {
         let mut running = first;
         let mut tries = 1;
         loop {
             match running.finish().await {
-                Ok(answer) => return Ok((Point::read(&answer)?, tries)),
-                Err(error) if error.code().is_retryable() && tries < TRIES => {
+                Ok(answer) => return Ok((DemoPoint::read(&answer)?, tries)),
+                Err(error) if error.code().is_retryable() && tries < MAX_ATTEMPTS => {
                     tries += 1;
                     running = self.runner.start(arguments)?;
                 }
@@ -151,7 +151,7 @@ impl Story<'_> {
         }
     }
 
-    async fn wait_for_commit(&self, logs: &Logs, begun: Timestamp, point: &Point) -> Result<Event> {
+    async fn wait_for_commit(&self, logs: &ServerLogs, begun: Timestamp, point: &DemoPoint) -> Result<ServerLogEvent> {
         wait::until("the commit in the coordinators' logs", COMMIT_DEADLINE, async || {
             let events = logs.since(begun);
             Ok(events.into_iter().find(|event| {
@@ -167,7 +167,7 @@ impl Story<'_> {
 }
 
 /// Returns the event for the first data of the large upload.
-fn first_byte(events: &[Event]) -> Option<Event> {
+fn first_byte(events: &[ServerLogEvent]) -> Option<ServerLogEvent> {
     let started = events.iter().find(|event| {
         event.name == UPLOAD_STARTED
             && event.number("bytes").is_some_and(|bytes| bytes >= UPLOAD_BYTES_MIN)
@@ -184,7 +184,7 @@ fn first_byte(events: &[Event]) -> Option<Event> {
 }
 
 /// Fails unless the kill happened between the first byte and the commit.
-fn require_order(upload: &Event, killed: Timestamp, committed: &Event) -> Result<()> {
+fn require_order(upload: &ServerLogEvent, killed: Timestamp, committed: &ServerLogEvent) -> Result<()> {
     if upload.at <= killed && killed < committed.at {
         return Ok(());
     }
@@ -217,14 +217,14 @@ fn now() -> Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dev::events::Logs;
+    use crate::dev::events::ServerLogs;
 
     /// Parses `lines` as one server's log.
-    fn events(lines: &[&str]) -> Vec<Event> {
+    fn events(lines: &[&str]) -> Vec<ServerLogEvent> {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
         std::fs::write(&path, lines.join("\n")).unwrap();
-        Logs::new(vec![("coordinator-1".to_owned(), path)]).since(Timestamp::UNIX_EPOCH)
+        ServerLogs::new(vec![("coordinator-1".to_owned(), path)]).since(Timestamp::UNIX_EPOCH)
     }
 
     const SMALL: &str = r#"{"timestamp":"2026-11-21T14:00:00Z","event":"upload_started","lease":"l","bundle":"s","bytes":900}"#;
@@ -233,7 +233,7 @@ mod tests {
     const LARGE_DATA: &str = r#"{"timestamp":"2026-11-21T14:00:03Z","event":"upload_progress","lease":"l","bundle":"b","bytes":1048576}"#;
 
     #[test]
-    fn only_data_of_the_large_bundle_is_the_first_byte() {
+    fn only_large_bundle_progress_counts_as_first_byte() {
         assert!(first_byte(&events(&[SMALL, SMALL_DATA])).is_none());
         assert!(first_byte(&events(&[SMALL, SMALL_DATA, LARGE])).is_none());
         let found = first_byte(&events(&[SMALL, SMALL_DATA, LARGE, LARGE_DATA])).unwrap();
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kill_outside_the_upload_shows_nothing() {
+    fn a_kill_outside_the_upload_is_an_error() {
         let upload = first_byte(&events(&[LARGE, LARGE_DATA])).unwrap();
         let commit = events(&[
             r#"{"timestamp":"2026-11-21T14:00:09Z","event":"point_committed","sequence":3}"#,

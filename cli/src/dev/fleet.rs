@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use bundle::RecoveryPublic;
 use proto::fleet_client::{FleetClient, RetryPolicy};
-use proto::identity::{Identity, Party, Role};
+use proto::identity::{Identity, Principal, Role};
 use proto::tls::TlsFiles;
 use proto::v1;
 use proto_types::{Code, NodeId};
 
 use super::configs::{self, COORDINATORS};
-use super::pki::Pki;
-use super::process::Server;
-use super::state::State;
+use super::pki::DemoPki;
+use super::process::ServerProcess;
+use super::state::DemoStateDir;
 use super::wait;
 use crate::context::Context;
 use crate::error::{CliError, Result};
@@ -26,31 +26,31 @@ const READY_DEADLINE: Duration = Duration::from_secs(60);
 const CATCH_UP_DEADLINE: Duration = Duration::from_secs(180);
 
 /// The coordinators of the demo fleet.
-pub(super) struct Fleet {
+pub(super) struct DemoFleet {
     exe: PathBuf,
     configs: Vec<PathBuf>,
     logs: Vec<PathBuf>,
-    servers: Vec<Option<Server>>,
+    servers: Vec<Option<ServerProcess>>,
     client: Arc<FleetClient>,
 }
 
-impl Fleet {
+impl DemoFleet {
     /// Issues certificates and writes all config files, without starting any process.
     pub(super) fn prepare(
         context: &Context,
-        state: &State,
-        pki: &Pki,
+        state: &DemoStateDir,
+        pki: &DemoPki,
         recovery: &RecoveryPublic,
         exe: &Path,
     ) -> Result<Self> {
         let fleet = state.saved.fleet;
         let mut paths = Vec::new();
         for (at, name) in COORDINATORS.iter().enumerate() {
-            let party = Party::Coordinator(NodeId::new(at as u64 + 1));
+            let party = Principal::Coordinator(NodeId::new(at as u64 + 1));
             let tls = pki.issue(name, &Identity { fleet, party })?;
             paths.push(configs::coordinator(state, at, &tls, recovery)?);
         }
-        let party = Party::Operator { name: "dev".to_owned(), role: Role::Admin };
+        let party = Principal::Operator { name: "dev".to_owned(), role: Role::Admin };
         let tls = pki.issue("operator", &Identity { fleet, party })?;
         configs::operator(state, &tls)?;
         let tls = TlsFiles { ca: tls.ca, certificate: tls.certificate, key: tls.key }.load()?;
@@ -74,7 +74,7 @@ impl Fleet {
         let arguments = ["--log", "json", "coordinator", "run", "--stop-with-stdin", "--config"];
         let mut arguments: Vec<std::ffi::OsString> = arguments.map(Into::into).to_vec();
         arguments.push(self.configs[at].clone().into_os_string());
-        let server = Server::start(&self.exe, COORDINATORS[at], arguments, &self.logs[at])?;
+        let server = ServerProcess::start(&self.exe, COORDINATORS[at], arguments, &self.logs[at])?;
         self.servers[at] = Some(server);
         Ok(())
     }
@@ -139,12 +139,12 @@ impl Fleet {
 
     /// Returns `UNAVAILABLE`, with its last output, if a coordinator has exited unexpectedly.
     pub(super) fn require_alive(&mut self) -> Result<()> {
-        self.servers.iter_mut().flatten().try_for_each(Server::require_alive)
+        self.servers.iter_mut().flatten().try_for_each(ServerProcess::require_alive)
     }
 
     /// Returns a coordinator's PID, for display.
     pub(super) fn pid(&self, at: usize) -> Option<u32> {
-        self.servers[at].as_ref().and_then(Server::pid)
+        self.servers[at].as_ref().and_then(ServerProcess::pid)
     }
 
     /// Waits until a restarted coordinator has applied the leader's log and has every bundle that
@@ -171,7 +171,7 @@ impl Fleet {
 
     /// Gracefully stops all running coordinators in parallel. Fails if one had to be killed.
     pub(super) async fn stop_all(&mut self) -> Result<()> {
-        let running: Vec<Server> = self.servers.iter_mut().filter_map(Option::take).collect();
+        let running: Vec<ServerProcess> = self.servers.iter_mut().filter_map(Option::take).collect();
         let mut stopping = tokio::task::JoinSet::new();
         for server in running {
             stopping.spawn(server.stop());

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use proto_types::{ByteCount, Code};
 
-use super::compare::Tree;
+use super::compare::TreeSnapshot;
 use super::copy;
-use super::steps::{OpenWith, Point, require_equal};
-use super::story::Story;
+use super::steps::{DemoRestoreKey, DemoPoint, require_equal};
+use super::demo::Demo;
 use crate::error::{CliError, Result};
 use crate::output::count;
 
@@ -24,19 +24,19 @@ const DELTA_ITEMS: u64 = 16;
 
 /// The source and output directories of a `--once` run.
 #[derive(Debug)]
-pub(super) struct Once {
+pub(super) struct OnceJob {
     source: PathBuf,
     out: PathBuf,
 }
 
-impl Once {
+impl OnceJob {
     /// Validates the directories before anything starts. Fails if they overlap or the output
     /// directory is not empty.
     pub(super) fn check(source: &Path, out: &Path, data: &Path) -> Result<Self> {
         if !source.is_dir() {
             return Err(CliError::usage(format!(
                 "{} is not a directory",
-                agent::shown::path(source)
+                agent::escape::path(source)
             ))
             .with_remedy("pass the directory to back up to --source"));
         }
@@ -48,7 +48,7 @@ impl Once {
             if path.starts_with(&source) {
                 return Err(CliError::usage(format!(
                     "{name} {} is inside --source, which must stay unchanged",
-                    agent::shown::path(path)
+                    agent::escape::path(path)
                 ))
                 .with_remedy("choose a different directory"));
             }
@@ -57,7 +57,7 @@ impl Once {
             if *path == data || (name == "--source" && path.starts_with(&data)) {
                 return Err(CliError::usage(format!(
                     "{name} {} is inside --data, which the demo manages",
-                    agent::shown::path(path)
+                    agent::escape::path(path)
                 ))
                 .with_remedy("choose a different directory"));
             }
@@ -65,7 +65,7 @@ impl Once {
         if std::fs::read_dir(&source).is_ok_and(|mut entries| entries.next().is_none()) {
             let message = format!(
                 "{} is empty, so there is nothing to back up and restore",
-                agent::shown::path(&source)
+                agent::escape::path(&source)
             );
             return Err(CliError::new(Code::NothingMatches, message)
                 .with_remedy("pass a directory that contains files to --source"));
@@ -74,7 +74,7 @@ impl Once {
         if !is_empty || (out.exists() && !out.is_dir()) {
             return Err(CliError::new(
                 Code::Conflict,
-                format!("{} is not an empty directory", agent::shown::path(&out)),
+                format!("{} is not an empty directory", agent::escape::path(&out)),
             )
             .with_remedy("pass an empty or new directory to --restore-to"));
         }
@@ -103,19 +103,19 @@ fn resolve(path: &Path) -> Result<PathBuf> {
 }
 
 /// Runs all steps of the `--once` demo.
-pub(super) async fn tell(job: &Once, story: &mut Story<'_>) -> Result<()> {
+pub(super) async fn run(job: &OnceJob, story: &mut Demo<'_>) -> Result<()> {
     story.start_fleet().await?;
     let original = story.copy_source(&job.source)?;
     let name = story.next_cluster_name("once")?;
-    story.enrol(&name, &KEYS).await?;
+    story.enroll(&name, &KEYS).await?;
     story.start_agent().await?;
     let first = story.first_backup(&original).await?;
-    story.refuse_a_keyless_commit().await?;
+    story.check_keyless_commit_rejected().await?;
     story.change_one_file(&original)?;
     story.delta_backup(&original).await?;
-    let (newest, killed) = story.survive_a_lost_leader().await?;
-    story.bring_back(killed).await?;
-    let latest = Tree::read(&story.state.path("source"))?;
+    let (newest, killed) = story.kill_leader_during_upload().await?;
+    story.restart_coordinator(killed).await?;
+    let latest = TreeSnapshot::read(&story.state.path("source"))?;
     story.restore_first(&first, &job.out, &original).await?;
     story.restore_newest(&newest, &latest).await?;
     let file = story.export(&newest).await?;
@@ -125,19 +125,19 @@ pub(super) async fn tell(job: &Once, story: &mut Story<'_>) -> Result<()> {
     story.confirm_untouched(job, &original)
 }
 
-impl Story<'_> {
+impl Demo<'_> {
     /// Copies the source into the agent's source directory and returns a snapshot of the original.
-    fn copy_source(&mut self, from: &Path) -> Result<Tree> {
+    fn copy_source(&mut self, from: &Path) -> Result<TreeSnapshot> {
         self.narrator.begin("copying the source");
         self.state.destroy("source")?;
-        let original = Tree::read(from)?;
-        copy::tree(from, &self.state.path("source"))?;
+        let original = TreeSnapshot::read(from)?;
+        copy::copy_tree(from, &self.state.path("source"))?;
         require_equal(&original, &self.state.path("source"))?;
         let skipped = match original.skipped() {
             0 => String::new(),
             skipped => format!(" Skipped sockets, pipes and devices: {skipped}."),
         };
-        self.narrator.say(&format!(
+        self.narrator.report(&format!(
             "Copied the source ({}, {}). The original is only read.{skipped}",
             count(original.len(), "item"),
             ByteCount::new(original.bytes())
@@ -145,10 +145,10 @@ impl Story<'_> {
         Ok(original)
     }
 
-    pub(super) async fn first_backup(&mut self, source: &Tree) -> Result<Point> {
+    pub(super) async fn first_backup(&mut self, source: &TreeSnapshot) -> Result<DemoPoint> {
         self.narrator.begin("the first backup");
         let point = self.backup().await?;
-        self.narrator.say(&format!(
+        self.narrator.report(&format!(
             "Backed up {} as {} ({}). The agent encrypts each backup, so the \
              coordinators cannot read it.",
             count(source.len(), "item"),
@@ -159,7 +159,7 @@ impl Story<'_> {
     }
 
     /// Changes the smallest file, or creates one if there is none.
-    fn change_one_file(&mut self, original: &Tree) -> Result<()> {
+    fn change_one_file(&mut self, original: &TreeSnapshot) -> Result<()> {
         self.narrator.begin("changing one file");
         let source = self.state.path("source");
         let name = original.smallest_file().unwrap_or_else(|| PathBuf::from("made-by-the-story"));
@@ -173,11 +173,11 @@ impl Story<'_> {
         }
         let mut file = OpenOptions::new().create(true).append(true).open(&path).map_err(change)?;
         file.write_all(b"\nchanged by the story\n").map_err(change)?;
-        self.narrator.say(&format!("Changed one file: {}", agent::shown::path(&name)))
+        self.narrator.report(&format!("Changed one file: {}", agent::escape::path(&name)))
     }
 
     /// Takes the second backup, and checks that it is incremental if the source is large enough.
-    async fn delta_backup(&mut self, original: &Tree) -> Result<()> {
+    async fn delta_backup(&mut self, original: &TreeSnapshot) -> Result<()> {
         self.narrator.begin("the second backup");
         let point = self.backup().await?;
         if original.len() >= DELTA_ITEMS && point.form != "incremental" {
@@ -186,7 +186,7 @@ impl Story<'_> {
                 format!("expected {} to be incremental, but it is {}", point.name, point.form),
             ));
         }
-        self.narrator.say(&format!(
+        self.narrator.report(&format!(
             "Backup {} ({}) uploaded only the change: {}.",
             point.name,
             point.form,
@@ -195,25 +195,25 @@ impl Story<'_> {
     }
 
     /// Restores the first backup to `out`, selecting it by time.
-    async fn restore_first(&mut self, first: &Point, out: &Path, original: &Tree) -> Result<()> {
+    async fn restore_first(&mut self, first: &DemoPoint, out: &Path, original: &TreeSnapshot) -> Result<()> {
         self.narrator.begin("restoring the first point by its time");
         let cluster = self.cluster.name.clone();
         let selection = ["--cluster", &cluster, "--at", &first.committed].map(OsStr::new);
-        self.restore(&selection, out, OpenWith::Kek, original).await?;
-        self.narrator.say(&format!(
+        self.restore(&selection, out, DemoRestoreKey::Kek, original).await?;
+        self.narrator.report(&format!(
             "Restored the state at {} to {}. It matches the original byte for byte.",
             first.committed,
-            agent::shown::path(out)
+            agent::escape::path(out)
         ))
     }
 
     /// Restores the latest backup and compares it with `latest`.
-    async fn restore_newest(&mut self, newest: &Point, latest: &Tree) -> Result<()> {
+    async fn restore_newest(&mut self, newest: &DemoPoint, latest: &TreeSnapshot) -> Result<()> {
         self.narrator.begin("restoring the newest point");
-        let to = self.fresh("restored/newest")?;
+        let to = self.clean_path("restored/newest")?;
         let selection = [OsStr::new("--point"), OsStr::new(&newest.name)];
-        self.restore(&selection, &to, OpenWith::Kek, latest).await?;
-        self.narrator.say(&format!(
+        self.restore(&selection, &to, DemoRestoreKey::Kek, latest).await?;
+        self.narrator.report(&format!(
             "Restored {} ({}, {}). It matches the files that were backed up.",
             newest.name,
             count(latest.len(), "item"),
@@ -222,14 +222,14 @@ impl Story<'_> {
     }
 
     /// Checks that the source is unchanged and that the output directory still matches it.
-    fn confirm_untouched(&mut self, job: &Once, original: &Tree) -> Result<()> {
+    fn confirm_untouched(&mut self, job: &OnceJob, original: &TreeSnapshot) -> Result<()> {
         self.narrator.begin("comparing at the end");
         require_equal(original, &job.source)?;
         require_equal(original, &job.out)?;
-        self.narrator.say(&format!(
+        self.narrator.report(&format!(
             "{} is unchanged, and {} matches it.",
-            agent::shown::path(&job.source),
-            agent::shown::path(&job.out)
+            agent::escape::path(&job.source),
+            agent::escape::path(&job.out)
         ))
     }
 }
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directories_that_are_in_each_others_way_are_refused() {
+    fn directories_that_overlap_are_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| directory.path().join(name);
         std::fs::create_dir_all(at("source/inner")).unwrap();
@@ -247,7 +247,7 @@ mod tests {
         std::fs::write(at("full/file"), "").unwrap();
         std::fs::create_dir(at("empty")).unwrap();
         let check = |source: &str, out: &str, data: &str| {
-            Once::check(&at(source), &at(out), &at(data)).map_err(|error| error.code())
+            OnceJob::check(&at(source), &at(out), &at(data)).map_err(|error| error.code())
         };
         assert!(check("source", "out", "state").is_ok());
         assert!(check("source", "empty", "state").is_ok());

@@ -17,10 +17,10 @@ use crate::private_file;
 const CA_CERTIFICATE: &str = "ca.pem";
 const CA_KEY: &str = "ca.key";
 /// Certificate lifetime. Demo certificates are never renewed.
-const YEARS: i16 = 10;
+const VALIDITY_YEARS: i16 = 10;
 
 /// The demo fleet's CA.
-pub(super) struct Pki {
+pub(super) struct DemoPki {
     directory: PathBuf,
     fleet: FleetId,
     key: KeyPair,
@@ -28,7 +28,7 @@ pub(super) struct Pki {
 }
 
 /// Paths of a principal's PEM files.
-pub(super) struct Files {
+pub(super) struct DemoTlsPaths {
     /// The CA certificate.
     pub(super) ca: PathBuf,
     /// The principal's certificate.
@@ -37,7 +37,7 @@ pub(super) struct Files {
     pub(super) key: PathBuf,
 }
 
-impl Pki {
+impl DemoPki {
     /// Opens the CA in `directory`, or creates it.
     pub(super) fn open(directory: &Path, fleet: FleetId, today: Date) -> Result<Self> {
         private_file::make_directory(directory)?;
@@ -45,12 +45,12 @@ impl Pki {
         if key_path.exists() {
             let text = std::fs::read_to_string(&key_path)
                 .map_err(|error| CliError::io("read", &key_path, &error))?;
-            let key = KeyPair::from_pem(&text).map_err(|error| failed(&error))?;
+            let key = KeyPair::from_pem(&text).map_err(|error| certificate_error(&error))?;
             return Ok(Self { directory: directory.to_owned(), fleet, key, today });
         }
-        let key = KeyPair::generate().map_err(|error| failed(&error))?;
+        let key = KeyPair::generate().map_err(|error| certificate_error(&error))?;
         let pki = Self { directory: directory.to_owned(), fleet, key, today };
-        let certificate = pki.authority()?.self_signed(&pki.key).map_err(|error| failed(&error))?;
+        let certificate = pki.authority()?.self_signed(&pki.key).map_err(|error| certificate_error(&error))?;
         private_file::create(&directory.join(CA_CERTIFICATE), certificate.pem().as_bytes())?;
         // Write the key last, because its presence marks the CA as complete.
         private_file::create(&key_path, pki.key.serialize_pem().as_bytes())?;
@@ -59,8 +59,8 @@ impl Pki {
 
     /// Returns a principal's files, issuing them if they do not exist. `name` is the file stem and
     /// must always be used with the same identity.
-    pub(super) fn issue(&self, name: &str, identity: &Identity) -> Result<Files> {
-        let files = Files {
+    pub(super) fn issue(&self, name: &str, identity: &Identity) -> Result<DemoTlsPaths> {
+        let files = DemoTlsPaths {
             ca: self.directory.join(CA_CERTIFICATE),
             certificate: self.directory.join(format!("{name}.pem")),
             key: self.directory.join(format!("{name}.key")),
@@ -68,9 +68,9 @@ impl Pki {
         if files.key.exists() && files.certificate.exists() {
             return Ok(files);
         }
-        let key = KeyPair::generate().map_err(|error| failed(&error))?;
+        let key = KeyPair::generate().map_err(|error| certificate_error(&error))?;
         let mut leaf =
-            CertificateParams::new(identity.dns_names()).map_err(|error| failed(&error))?;
+            CertificateParams::new(identity.dns_names()).map_err(|error| certificate_error(&error))?;
         leaf.distinguished_name.push(DnType::CommonName, identity.party.to_string());
         leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         leaf.extended_key_usages =
@@ -78,7 +78,7 @@ impl Pki {
         self.set_validity(&mut leaf);
         let authority = self.authority()?;
         let issuer = Issuer::from_params(&authority, &self.key);
-        let certificate = leaf.signed_by(&key, &issuer).map_err(|error| failed(&error))?;
+        let certificate = leaf.signed_by(&key, &issuer).map_err(|error| certificate_error(&error))?;
         // Remove an incomplete pair left by an interrupted start.
         for half in [&files.certificate, &files.key] {
             if half.exists() {
@@ -92,7 +92,7 @@ impl Pki {
 
     fn authority(&self) -> Result<CertificateParams> {
         let mut ca =
-            CertificateParams::new(Vec::<String>::new()).map_err(|error| failed(&error))?;
+            CertificateParams::new(Vec::<String>::new()).map_err(|error| certificate_error(&error))?;
         ca.distinguished_name.push(DnType::CommonName, format!("strongroom fleet {}", self.fleet));
         ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -118,11 +118,11 @@ impl Pki {
             date_time_ymd(i32::from(date.year() + years), month, day)
         };
         certificate.not_before = day(first, 0);
-        certificate.not_after = day(first, YEARS);
+        certificate.not_after = day(first, VALIDITY_YEARS);
     }
 }
 
-fn failed(error: &rcgen::Error) -> CliError {
+fn certificate_error(error: &rcgen::Error) -> CliError {
     CliError::new(Code::Internal, format!("cannot create a certificate: {error}"))
 }
 
@@ -130,24 +130,24 @@ fn failed(error: &rcgen::Error) -> CliError {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use proto::identity::{Party, Role};
+    use proto::identity::{Principal, Role};
     use proto::tls::TlsFiles;
     use proto_types::{ClusterId, NodeId};
 
     use super::*;
 
     #[test]
-    fn certificates_name_their_party_and_are_kept() {
+    fn certificates_identify_their_principal_and_are_reused() {
         let directory = tempfile::tempdir().unwrap();
         let fleet = FleetId::from_bytes([7; 16]);
         let today = jiff::civil::date(2026, 11, 21);
         for party in [
-            Party::Coordinator(NodeId::new(2)),
-            Party::Agent(ClusterId::from_bytes([9; 16])),
-            Party::Operator { name: "dev".into(), role: Role::Admin },
+            Principal::Coordinator(NodeId::new(2)),
+            Principal::Agent(ClusterId::from_bytes([9; 16])),
+            Principal::Operator { name: "dev".into(), role: Role::Admin },
         ] {
             // Reopen the CA each time, as every start does.
-            let pki = Pki::open(directory.path(), fleet, today).unwrap();
+            let pki = DemoPki::open(directory.path(), fleet, today).unwrap();
             let identity = Identity { fleet, party };
             let files = pki.issue("party", &identity).unwrap();
             let first = std::fs::read(&files.certificate).unwrap();

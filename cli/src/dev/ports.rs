@@ -9,7 +9,7 @@ use proto_types::env::Random;
 use crate::error::{CliError, Result};
 
 /// The default ports, used if all are free.
-const USUAL: [u16; 6] = [7401, 7402, 7403, 7411, 7412, 7413];
+const DEFAULT_PORTS: [u16; 6] = [7401, 7402, 7403, 7411, 7412, 7413];
 /// Above the range that the project's tests use.
 const LOWEST: u16 = 30_000;
 /// Below 32768, where Linux's ephemeral port range starts.
@@ -17,8 +17,8 @@ const HIGHEST: u16 = 32_000;
 
 /// Returns six free ports: three for gRPC and three for metrics.
 pub(super) fn choose(random: &dyn Random, usual: bool) -> Result<[u16; 6]> {
-    if usual && USUAL.iter().all(|port| is_free(*port)) {
-        return Ok(USUAL);
+    if usual && DEFAULT_PORTS.iter().all(|port| is_free(*port)) {
+        return Ok(DEFAULT_PORTS);
     }
     let span = u64::from(HIGHEST - LOWEST);
     // Keep the listeners open until all ports are chosen, to avoid duplicates.
@@ -66,8 +66,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_distinct_and_a_taken_one_is_named() {
-        let _alone = crate::dev::ALONE.blocking_lock();
+    fn ports_are_distinct_and_conflicts_are_reported() {
+        let _alone = crate::dev::PROCESS_TEST_LOCK.blocking_lock();
         let ports = choose(&SystemRandom, false).unwrap();
         let distinct: std::collections::BTreeSet<u16> = ports.into_iter().collect();
         assert_eq!(distinct.len(), 6);

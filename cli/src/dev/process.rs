@@ -18,7 +18,7 @@ use crate::error::{CliError, Result};
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
 
 /// A running server process.
-pub(super) struct Server {
+pub(super) struct ServerProcess {
     name: String,
     child: Child,
     log: PathBuf,
@@ -26,7 +26,7 @@ pub(super) struct Server {
     _stdin: Option<ChildStdin>,
 }
 
-impl Server {
+impl ServerProcess {
     /// Starts `exe` with `arguments`, appending its standard error to `log`.
     pub(super) fn start(
         exe: &Path,
@@ -49,7 +49,7 @@ impl Server {
             // children in order.
             .process_group(0)
             .kill_on_drop(true);
-        forget_settings(&mut command);
+        clear_strongroom_env(&mut command);
         let mut child = command.spawn().map_err(|error| CliError::io("start", exe, &error))?;
         let stdin = child.stdin.take();
         Ok(Self { name: name.to_owned(), child, log: log.to_owned(), _stdin: stdin })
@@ -68,7 +68,7 @@ impl Server {
                 Code::Unavailable,
                 format!("{} exited unexpectedly ({status}): {}", self.name, last_line(&self.log)),
             )
-            .with_remedy(format!("see its log, {}", agent::shown::path(&self.log)))),
+            .with_remedy(format!("see its log, {}", agent::escape::path(&self.log)))),
             Err(error) => Err(CliError::io("watch", &self.log, &error)),
         }
     }
@@ -105,7 +105,7 @@ impl Server {
 }
 
 /// Removes the driver's `STRONGROOM_*` settings. Children are configured only by arguments.
-pub(super) fn forget_settings(command: &mut Command) {
+pub(super) fn clear_strongroom_env(command: &mut Command) {
     for name in [
         "STRONGROOM_OPERATOR_DIR",
         "STRONGROOM_OUTPUT",
@@ -131,12 +131,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_server_that_ends_by_itself_is_noticed_with_its_last_words() {
-        let _alone = crate::dev::ALONE.lock().await;
+    async fn a_server_exit_reports_its_last_log_line() {
+        let _alone = crate::dev::PROCESS_TEST_LOCK.lock().await;
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("log");
         let arguments = ["-c", "echo one >&2; echo 'the last words' >&2; exit 3"];
-        let mut server = Server::start(
+        let mut server = ServerProcess::start(
             Path::new("/bin/sh"),
             "coordinator-1",
             arguments.map(OsString::from).to_vec(),
@@ -150,13 +150,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_is_stopped_by_sigterm_and_by_the_end_of_the_driver() {
-        let _alone = crate::dev::ALONE.lock().await;
+    async fn a_server_stops_on_sigterm_and_driver_exit() {
+        let _alone = crate::dev::PROCESS_TEST_LOCK.lock().await;
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("log");
         let start = |script: &str| {
             let arguments = vec![OsString::from("-c"), OsString::from(script)];
-            Server::start(Path::new("/bin/sh"), "agent", arguments, &log).unwrap()
+            ServerProcess::start(Path::new("/bin/sh"), "agent", arguments, &log).unwrap()
         };
         // `cat` exits at EOF, so dropping the pipe simulates the driver's exit.
         let mut reader = start("cat; echo done >&2");

@@ -10,7 +10,7 @@ use proto_types::Code;
 use serde_json::Value;
 use tokio::process::Command;
 
-use super::process::forget_settings;
+use super::process::clear_strongroom_env;
 use crate::error::{CliError, Result};
 
 /// Timeout per command, long enough for a debug build on a slow disk.
@@ -18,18 +18,18 @@ const DEADLINE: Duration = Duration::from_secs(900);
 
 /// Runs this binary as a user of one fleet.
 #[derive(Debug, Clone)]
-pub(super) struct Runner {
+pub(super) struct CliRunner {
     exe: PathBuf,
     operator_dir: PathBuf,
 }
 
 /// A running CLI command.
-pub(super) struct Running {
+pub(super) struct RunningCliCommand {
     what: String,
     child: tokio::process::Child,
 }
 
-impl Runner {
+impl CliRunner {
     pub(super) const fn new(exe: PathBuf, operator_dir: PathBuf) -> Self {
         Self { exe, operator_dir }
     }
@@ -47,7 +47,7 @@ impl Runner {
     pub(super) fn start<S: AsRef<OsStr>>(
         &self,
         arguments: impl IntoIterator<Item = S>,
-    ) -> Result<Running> {
+    ) -> Result<RunningCliCommand> {
         let arguments: Vec<OsString> =
             arguments.into_iter().map(|argument| argument.as_ref().to_owned()).collect();
         let words = arguments.iter().take(2).map(|word| word.to_string_lossy());
@@ -63,15 +63,15 @@ impl Runner {
             .stderr(Stdio::piped())
             .process_group(0)
             .kill_on_drop(true);
-        forget_settings(&mut command);
+        clear_strongroom_env(&mut command);
         let child = command.spawn().map_err(|error| CliError::io("start", &self.exe, &error))?;
-        Ok(Running { what, child })
+        Ok(RunningCliCommand { what, child })
     }
 }
 
-impl Running {
+impl RunningCliCommand {
     /// Returns whether the command has exited, successfully or not.
-    pub(super) fn has_ended(&mut self) -> Result<bool> {
+    pub(super) fn has_exited(&mut self) -> Result<bool> {
         self.child.try_wait().map(|status| status.is_some()).map_err(|error| {
             CliError::new(Code::Internal, format!("`strongroom {}`: {error}", self.what))
         })
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_verbs_error_keeps_its_code() {
+    fn a_command_error_keeps_its_code() {
         let error = read_error(
             "backup now",
             b"noise\n{\"error\":{\"code\":\"BUSY\",\"message\":\"one is running\"}}\n",

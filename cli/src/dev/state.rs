@@ -22,7 +22,7 @@ use crate::error::{CliError, Result};
 use crate::private_file;
 
 /// The entries that the demo creates. It removes nothing else.
-const OWN: [&str; 11] = [
+const MANAGED_ENTRIES: [&str; 11] = [
     "coordinator-1",
     "coordinator-2",
     "coordinator-3",
@@ -38,13 +38,13 @@ const OWN: [&str; 11] = [
 /// File in the operator directory that holds the unsplit recovery key. The demo needs no share
 /// holders.
 pub(super) const RECOVERY_KEY: &str = "recovery.key";
-const SAVED: &str = "dev.json";
+const STATE_FILE: &str = "dev.json";
 const VERSION: u32 = 1;
 
 /// Demo state that persists across runs.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Saved {
+pub(super) struct PersistedDemoState {
     /// Format version.
     pub(super) version: u32,
     pub(super) fleet: FleetId,
@@ -60,30 +60,30 @@ pub(super) struct Saved {
 }
 
 /// The state directory, locked by this process.
-pub(super) struct State {
+pub(super) struct DemoStateDir {
     root: PathBuf,
-    pub(super) saved: Saved,
+    pub(super) saved: PersistedDemoState,
     /// Whether the state existed before this run.
     pub(super) is_used_again: bool,
     _lock: File,
 }
 
-impl State {
+impl DemoStateDir {
     /// Opens the directory, or initializes it for a new fleet. Fails if it contains unrelated files
     /// or is in use.
     pub(super) fn open(root: &Path, context: &Context, usual_ports: bool) -> Result<Self> {
         let root =
             std::path::absolute(root).map_err(|error| CliError::io("resolve", root, &error))?;
-        let saved_path = root.join(SAVED);
+        let saved_path = root.join(STATE_FILE);
         if !saved_path.exists() {
-            refuse_foreign(&root)?;
+            reject_unrelated_files(&root)?;
         }
         private_file::make_directory(&root)?;
         let lock = lock(&root)?;
         let (saved, is_used_again) = match read(&saved_path)? {
             Some(saved) => (saved, true),
             None => {
-                let saved = Saved {
+                let saved = PersistedDemoState {
                     version: VERSION,
                     fleet: FleetId::random(&*context.env.random),
                     ports: ports::choose(&*context.env.random, usual_ports)?,
@@ -122,7 +122,7 @@ impl State {
         let text = serde_json::to_string_pretty(&self.saved).map_err(|error| {
             CliError::new(Code::Internal, format!("cannot encode the demo state as JSON: {error}"))
         })?;
-        let (path, partial) = (self.path(SAVED), self.path("dev.json.partial"));
+        let (path, partial) = (self.path(STATE_FILE), self.path("dev.json.partial"));
         std::fs::write(&partial, text)
             .and_then(|()| File::open(&partial)?.sync_all())
             .and_then(|()| std::fs::rename(&partial, &path))
@@ -136,18 +136,18 @@ impl State {
 
     /// Removes everything that the demo creates, and the directory if it is then empty.
     pub(super) fn remove(&self) -> Result<()> {
-        for name in OWN {
+        for name in MANAGED_ENTRIES {
             self.destroy(name)?;
         }
         // Remove this last, so that the directory is still recognized after an interrupted removal.
-        remove(&self.path(SAVED))?;
+        remove(&self.path(STATE_FILE))?;
         // This fails if the directory contains the user's files, which is intended.
         let _ = std::fs::remove_dir(&self.root);
         Ok(())
     }
 }
 
-fn read(path: &Path) -> Result<Option<Saved>> {
+fn read(path: &Path) -> Result<Option<PersistedDemoState>> {
     if !path.exists() {
         return Ok(None);
     }
@@ -155,11 +155,11 @@ fn read(path: &Path) -> Result<Option<Saved>> {
     let unusable = |why: String| {
         CliError::new(
             Code::InvalidConfig,
-            format!("{} cannot be used: {why}", agent::shown::path(path)),
+            format!("{} cannot be used: {why}", agent::escape::path(path)),
         )
         .with_remedy("use another --data directory, or remove this one")
     };
-    let saved: Saved =
+    let saved: PersistedDemoState =
         serde_json::from_slice(&text).map_err(|error| unusable(error.to_string()))?;
     if saved.version != VERSION {
         return Err(unusable(format!("it has version {}, not {VERSION}", saved.version)));
@@ -168,12 +168,12 @@ fn read(path: &Path) -> Result<Option<Saved>> {
 }
 
 /// Rejects a directory that contains files that the demo did not create.
-fn refuse_foreign(root: &Path) -> Result<()> {
+fn reject_unrelated_files(root: &Path) -> Result<()> {
     let Ok(mut entries) = std::fs::read_dir(root) else { return Ok(()) };
     let foreign = entries.find_map(|entry| {
         let name = entry.ok()?.file_name();
         // A start that was interrupted before writing `dev.json` leaves only these.
-        let ours = OWN.iter().any(|own| name == *own) || name == "dev.json.partial";
+        let ours = MANAGED_ENTRIES.iter().any(|own| name == *own) || name == "dev.json.partial";
         (!ours).then_some(name)
     });
     match foreign {
@@ -182,7 +182,7 @@ fn refuse_foreign(root: &Path) -> Result<()> {
             Code::AlreadyExists,
             format!(
                 "{} contains {} and is not a demo directory; nothing was changed",
-                agent::shown::path(root),
+                agent::escape::path(root),
                 name.to_string_lossy()
             ),
         )
@@ -202,7 +202,7 @@ fn lock(root: &Path) -> Result<File> {
         Ok(()) => Ok(file),
         Err(std::fs::TryLockError::WouldBlock) => Err(CliError::new(
             Code::Busy,
-            format!("another `strongroom dev` is running in {}", agent::shown::path(root)),
+            format!("another `strongroom dev` is running in {}", agent::escape::path(root)),
         )
         .with_remedy("stop it, or use another --data directory")),
         Err(std::fs::TryLockError::Error(error)) => Err(CliError::io("lock", &path, &error)),
@@ -224,27 +224,27 @@ mod tests {
     use crate::args::Format;
 
     fn context() -> Context {
-        let global = crate::args::Global {
+        let global = crate::args::GlobalArgs {
             operator_dir: None,
             output: Format::Table,
             log: crate::args::LogFormat::Text,
             log_level: None,
         };
-        Context::of_process(&global, None)
+        Context::for_process(&global, None)
     }
 
     #[test]
-    fn a_state_directory_is_used_again_by_one_at_a_time_and_removed_whole() {
-        let _alone = crate::dev::ALONE.blocking_lock();
+    fn a_state_directory_is_locked_reused_and_removed() {
+        let _alone = crate::dev::PROCESS_TEST_LOCK.blocking_lock();
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("state");
-        let first = State::open(&root, &context(), false).unwrap();
+        let first = DemoStateDir::open(&root, &context(), false).unwrap();
         assert!(!first.is_used_again);
-        assert_eq!(State::open(&root, &context(), false).err().unwrap().code(), Code::Busy);
+        assert_eq!(DemoStateDir::open(&root, &context(), false).err().unwrap().code(), Code::Busy);
         let fleet = first.saved.fleet;
         let ports = first.saved.ports;
         drop(first);
-        let second = State::open(&root, &context(), false).unwrap();
+        let second = DemoStateDir::open(&root, &context(), false).unwrap();
         assert!(second.is_used_again);
         assert_eq!((second.saved.fleet, second.saved.ports), (fleet, ports));
         second.remove().unwrap();
@@ -252,10 +252,10 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_somebody_else_is_not_taken_over() {
+    fn a_directory_with_unrelated_files_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("thesis.txt"), "precious").unwrap();
-        let error = State::open(directory.path(), &context(), false).err().unwrap();
+        let error = DemoStateDir::open(directory.path(), &context(), false).err().unwrap();
         assert_eq!(error.code(), Code::AlreadyExists);
         assert!(error.message().contains("thesis.txt"));
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);

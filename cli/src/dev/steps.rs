@@ -5,19 +5,19 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bundle::RecoveryPublic;
-use proto::identity::{Identity, Party};
+use proto::identity::{Identity, Principal};
 use proto_types::{ByteCount, ClusterId, Code};
 use serde_json::Value;
 
-use super::compare::Tree;
-use super::fleet::Fleet;
-use super::process::Server;
+use super::compare::TreeSnapshot;
+use super::fleet::DemoFleet;
+use super::process::ServerProcess;
 use super::state::RECOVERY_KEY;
-use super::story::{Cluster, Story};
+use super::demo::{DemoCluster, Demo};
 use super::{configs, wait};
 use crate::error::{CliError, Result};
 use crate::output::count;
-use crate::verbs::key::RECOVERY_PUB;
+use crate::commands::key::RECOVERY_PUB;
 
 /// Timeout for the agent to open its session and respond on its socket.
 const AGENT_DEADLINE: Duration = Duration::from_secs(60);
@@ -26,7 +26,7 @@ const SOCKET_PATH_MAX: usize = 100;
 
 /// A backup made by the demo.
 #[derive(Debug, Clone)]
-pub(super) struct Point {
+pub(super) struct DemoPoint {
     /// `CLUSTER@SEQUENCE`.
     pub(super) name: String,
     pub(super) sequence: u64,
@@ -40,14 +40,14 @@ pub(super) struct Point {
 
 /// The key that a restore decrypts with.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum OpenWith {
+pub(super) enum DemoRestoreKey {
     /// The agent's KEK.
     Kek,
     /// The fleet's recovery key.
     RecoveryKey,
 }
 
-impl Story<'_> {
+impl Demo<'_> {
     /// Creates any missing keys and configs, starts the coordinators and waits for a leader.
     pub(super) async fn start_fleet(&mut self) -> Result<()> {
         self.narrator.begin("starting the fleet");
@@ -71,12 +71,12 @@ impl Story<'_> {
         let recovery = self.recovery_public()?;
         // Store the fleet before starting it, so that an interrupt can stop its processes.
         self.fleet =
-            Some(Fleet::prepare(self.context, &self.state, &self.pki, &recovery, &self.exe)?);
+            Some(DemoFleet::prepare(self.context, &self.state, &self.pki, &recovery, &self.exe)?);
         let fleet = self.fleet()?;
         let status = fleet.start_all().await?;
         let leader = status.nodes.iter().find(|node| node.leader);
         let leader = leader.map_or_else(String::new, |node| node.name.clone());
-        self.narrator.say(&format!(
+        self.narrator.report(&format!(
             "Started three coordinators, the servers that store backups. The leader is {leader}."
         ))
     }
@@ -86,7 +86,7 @@ impl Story<'_> {
         let text =
             std::fs::read_to_string(&path).map_err(|error| CliError::io("read", &path, &error))?;
         RecoveryPublic::from_text(&text).map_err(|error| {
-            CliError::new(error.code(), format!("{}: {error}", agent::shown::path(&path)))
+            CliError::new(error.code(), format!("{}: {error}", agent::escape::path(&path)))
         })
     }
 
@@ -102,7 +102,7 @@ impl Story<'_> {
 
     /// Generates the agent's keys, registers the cluster, and writes the agent's certificate and
     /// config.
-    pub(super) async fn enrol(&mut self, name: &str, keys: &[&str]) -> Result<()> {
+    pub(super) async fn enroll(&mut self, name: &str, keys: &[&str]) -> Result<()> {
         self.narrator.begin("enrolling the cluster");
         self.state.destroy("agent")?;
         let directory = self.state.path("agent");
@@ -118,8 +118,8 @@ impl Story<'_> {
             signing_key.as_os_str(),
         ];
         let registered = self.runner.run(arguments).await?;
-        let id = text_of(&registered, "cluster_id")?;
-        let party = Party::Agent(id.parse::<ClusterId>().map_err(|error| {
+        let id = string_field(&registered, "cluster_id")?;
+        let party = Principal::Agent(id.parse::<ClusterId>().map_err(|error| {
             CliError::new(
                 Code::Internal,
                 format!("the coordinators returned an invalid cluster ID: {error}"),
@@ -133,7 +133,7 @@ impl Story<'_> {
         // receives the upload.
         let (leader, _) = self.fleet()?.leader().await?;
         let agent_config = configs::agent(&self.state, leader, name, &tls, &socket, &source, keys)?;
-        self.cluster = Cluster { name: name.to_owned(), id, agent_config, socket };
+        self.cluster = DemoCluster { name: name.to_owned(), id, agent_config, socket };
         self.narrator
             .detail(&format!("Registered cluster {name} with the signing key of its agent."))
     }
@@ -142,7 +142,7 @@ impl Story<'_> {
     pub(super) fn resume_cluster(&mut self, name: &str) -> Result<()> {
         let agent_config = self.state.path("agent").join("agent.toml");
         let socket = self.socket_path()?;
-        self.cluster = Cluster { name: name.to_owned(), id: String::new(), agent_config, socket };
+        self.cluster = DemoCluster { name: name.to_owned(), id: String::new(), agent_config, socket };
         Ok(())
     }
 
@@ -164,7 +164,7 @@ impl Story<'_> {
         let mut arguments: Vec<OsString> = arguments.map(Into::into).to_vec();
         arguments.push(self.cluster.agent_config.clone().into_os_string());
         let log = self.state.log("agent");
-        let agent = self.agent.insert(Server::start(&self.exe, "agent", arguments, &log)?);
+        let agent = self.agent.insert(ServerProcess::start(&self.exe, "agent", arguments, &log)?);
         let socket = self.cluster.socket.clone();
         wait::until("the agent to start", AGENT_DEADLINE, async || {
             agent.require_alive()?;
@@ -186,9 +186,9 @@ impl Story<'_> {
     }
 
     /// Runs `backup now` and waits for the acknowledgment.
-    pub(super) async fn backup(&self) -> Result<Point> {
+    pub(super) async fn backup(&self) -> Result<DemoPoint> {
         let answer = self.runner.run(self.backup_arguments(&[])).await?;
-        Point::read(&answer)
+        DemoPoint::read(&answer)
     }
 
     /// Returns the `backup now` arguments for the demo's agent.
@@ -204,8 +204,8 @@ impl Story<'_> {
         &self,
         selection: &[&OsStr],
         to: &Path,
-        with: OpenWith,
-        expected: &Tree,
+        with: DemoRestoreKey,
+        expected: &TreeSnapshot,
     ) -> Result<()> {
         self.run_restore(selection, to, with).await?;
         require_equal(expected, to)
@@ -215,11 +215,11 @@ impl Story<'_> {
         &self,
         selection: &[&OsStr],
         to: &Path,
-        with: OpenWith,
+        with: DemoRestoreKey,
     ) -> Result<Value> {
         let (flag, key) = match with {
-            OpenWith::Kek => ("--kek", self.state.path("agent").join("kek.key")),
-            OpenWith::RecoveryKey => {
+            DemoRestoreKey::Kek => ("--kek", self.state.path("agent").join("kek.key")),
+            DemoRestoreKey::RecoveryKey => {
                 ("--recovery-key", self.state.path("operator").join(RECOVERY_KEY))
             }
         };
@@ -231,7 +231,7 @@ impl Story<'_> {
     }
 
     /// Exports a backup to a file.
-    pub(super) async fn export(&mut self, point: &Point) -> Result<PathBuf> {
+    pub(super) async fn export(&mut self, point: &DemoPoint) -> Result<PathBuf> {
         self.narrator.begin("exporting the newest point");
         let file = self.state.path("exports").join(format!("{}.strongroom", point.name));
         let arguments = [
@@ -253,15 +253,15 @@ impl Story<'_> {
     }
 }
 
-impl Point {
+impl DemoPoint {
     /// Parses the JSON output of `backup now`.
     pub(super) fn read(answer: &Value) -> Result<Self> {
         let flag = |name: &str| answer.get(name).and_then(Value::as_bool).unwrap_or(false);
         let number = |name: &str| answer.get(name).and_then(Value::as_u64).unwrap_or(0);
         Ok(Self {
-            name: text_of(answer, "point")?,
+            name: string_field(answer, "point")?,
             sequence: number("sequence"),
-            committed: text_of(answer, "committed")?,
+            committed: string_field(answer, "committed")?,
             form: match (flag("unchanged"), flag("full")) {
                 (true, _) => "unchanged",
                 (false, true) => "full",
@@ -273,15 +273,15 @@ impl Point {
 }
 
 /// Returns a string field of a command's JSON output.
-fn text_of(answer: &Value, name: &str) -> Result<String> {
+fn string_field(answer: &Value, name: &str) -> Result<String> {
     answer.get(name).and_then(Value::as_str).map(str::to_owned).ok_or_else(|| {
         CliError::new(Code::Internal, format!("the command's output has no field {name:?}"))
     })
 }
 
 /// Fails with the first few differences if the tree at `found` differs from `expected`.
-pub(super) fn require_equal(expected: &Tree, found: &Path) -> Result<()> {
-    let differences = expected.differences(&Tree::read(found)?);
+pub(super) fn require_equal(expected: &TreeSnapshot, found: &Path) -> Result<()> {
+    let differences = expected.differences(&TreeSnapshot::read(found)?);
     if differences.is_empty() {
         return Ok(());
     }
@@ -294,7 +294,7 @@ pub(super) fn require_equal(expected: &Tree, found: &Path) -> Result<()> {
         Code::NotEqual,
         format!(
             "{} differs from the backup in {}: {}",
-            agent::shown::path(found),
+            agent::escape::path(found),
             count(differences.len() as u64, "place"),
             first.join("; ")
         ),

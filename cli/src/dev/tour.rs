@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::compare::Tree;
+use super::compare::TreeSnapshot;
 use super::state::RECOVERY_KEY;
-use super::steps::{OpenWith, Point};
-use super::story::Story;
+use super::steps::{DemoRestoreKey, DemoPoint};
+use super::demo::Demo;
 use super::{configs, copy, examples};
 use crate::error::{CliError, Result};
 use crate::output::count;
@@ -18,7 +18,7 @@ use crate::output::quoted;
 use proto_types::Code;
 
 /// Interval between checks that all processes are still running.
-const WATCH_EVERY: Duration = Duration::from_millis(500);
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Introduction for first-time users.
 const ABOUT: &str = "\
@@ -28,52 +28,52 @@ runs on this machine, and it takes about a minute.
 ";
 
 /// Runs the tour once per state directory, then keeps the fleet running until `interrupted`.
-pub(super) async fn tell(story: &mut Story<'_>, interrupted: &CancellationToken) -> Result<()> {
+pub(super) async fn run(story: &mut Demo<'_>, interrupted: &CancellationToken) -> Result<()> {
     if !story.context.screen.is_json() {
         story.context.screen.line(ABOUT)?;
     }
     story.start_fleet().await?;
     match story.state.saved.live_cluster.clone() {
-        None => story.tell_all().await?,
+        None => story.run_tour_steps().await?,
         Some(live) => {
-            story.narrator.say(
+            story.narrator.report(
                 "Skipped the tour, which has already run here. To see it again, pass a new \
                  --data directory.",
             )?;
             story.resume_cluster(&live)?;
             story.narrator.begin("starting the agent");
             story.start_agent().await?;
-            story.narrator.say(&format!("Started the agent of cluster {live}."))?;
+            story.narrator.report(&format!("Started the agent of cluster {live}."))?;
         }
     }
-    story.print_places()?;
+    story.print_instructions()?;
     story.narrator.begin("running the fleet");
     story.run_until(interrupted).await
 }
 
-impl Story<'_> {
-    async fn tell_all(&mut self) -> Result<()> {
+impl Demo<'_> {
+    async fn run_tour_steps(&mut self) -> Result<()> {
         self.narrator.begin("making the example cluster");
         self.state.destroy("source")?;
         let source = self.state.path("source");
         examples::write(&source)?;
-        let tree = Tree::read(&source)?;
+        let tree = TreeSnapshot::read(&source)?;
         self.narrator.detail(&format!(
             "Created an example cluster of {}: Secrets, ConfigMaps, CRDs, Vault unseal keys and a \
              NeuVector export with its store Secret.",
             count(tree.len(), "item")
         ))?;
         let name = self.next_cluster_name("harbour")?;
-        self.enrol(&name, &examples::KEYS).await?;
+        self.enroll(&name, &examples::KEYS).await?;
         self.start_agent().await?;
         let first = self.first_backup(&tree).await?;
-        self.show_parts(&first).await?;
-        self.refuse_a_keyless_commit().await?;
+        self.show_bundles(&first).await?;
+        self.check_keyless_commit_rejected().await?;
         self.change_the_secret(&source).await?;
-        let (_, killed) = self.survive_a_lost_leader().await?;
-        self.bring_back(killed).await?;
-        let newest = self.bring_one_secret_back(&first, &tree, &source).await?;
-        let latest = Tree::read(&source)?;
+        let (_, killed) = self.kill_leader_during_upload().await?;
+        self.restart_coordinator(killed).await?;
+        let newest = self.restore_one_secret(&first, &tree, &source).await?;
+        let latest = TreeSnapshot::read(&source)?;
         let file = self.export(&newest).await?;
         self.destroy_cluster().await?;
         self.recover_from_fleet(&newest, &latest).await?;
@@ -82,7 +82,7 @@ impl Story<'_> {
     }
 
     /// Reports the bundles that the first backup consists of.
-    async fn show_parts(&mut self, point: &Point) -> Result<()> {
+    async fn show_bundles(&mut self, point: &DemoPoint) -> Result<()> {
         let shown = self.runner.run(["backup", "show", &point.name]).await?;
         let bundles = shown.get("bundles").and_then(|bundles| bundles.as_array());
         let kinds: Vec<&str> = bundles
@@ -106,7 +106,7 @@ impl Story<'_> {
         let changed = text.replace(examples::PASSWORD.0, examples::PASSWORD.1);
         std::fs::write(&path, changed).map_err(|error| CliError::io("change", &path, &error))?;
         let point = self.backup().await?;
-        self.narrator.say(&format!(
+        self.narrator.report(&format!(
             "Changed the password in {} by mistake. Backup {} stores only that change.",
             examples::SECRET,
             point.name
@@ -114,12 +114,12 @@ impl Story<'_> {
     }
 
     /// Restores the earlier version of that Secret into the running cluster, then takes a backup.
-    async fn bring_one_secret_back(
+    async fn restore_one_secret(
         &mut self,
-        first: &Point,
-        before: &Tree,
+        first: &DemoPoint,
+        before: &TreeSnapshot,
         source: &Path,
-    ) -> Result<Point> {
+    ) -> Result<DemoPoint> {
         self.narrator.begin("bringing one Secret back");
         let cluster = self.cluster.name.clone();
         let exports = self.state.path("exports");
@@ -137,9 +137,9 @@ impl Story<'_> {
             safety,
             exports.as_os_str(),
         ];
-        let changed = Tree::read(source)?;
-        self.run_restore(&selection, source, OpenWith::Kek).await?;
-        let after = Tree::read(source)?;
+        let changed = TreeSnapshot::read(source)?;
+        self.run_restore(&selection, source, DemoRestoreKey::Kek).await?;
+        let after = TreeSnapshot::read(source)?;
         let secret = Path::new(examples::SECRET);
         if let Some(difference) = before.differences_at(&after, secret).first() {
             return Err(CliError::new(
@@ -159,7 +159,7 @@ impl Story<'_> {
             ));
         }
         let point = self.backup().await?;
-        self.narrator.say(&format!(
+        self.narrator.report(&format!(
             "Restored the old password from {}, without touching anything else. Backup {} \
              has the result.",
             first.name, point.name
@@ -169,18 +169,18 @@ impl Story<'_> {
 
     /// Restarts the fleet and enrolls the rebuilt cluster, so that the user has a live cluster to
     /// try.
-    async fn rebuild(&mut self, lost: &str, first: &Point) -> Result<()> {
+    async fn rebuild(&mut self, lost: &str, first: &DemoPoint) -> Result<()> {
         self.narrator.begin("going on with a rebuilt cluster");
         self.fleet()?.start_all().await?;
-        copy::tree(&self.state.path("restored/after-the-loss"), &self.state.path("source"))?;
+        copy::copy_tree(&self.state.path("restored/after-the-loss"), &self.state.path("source"))?;
         let name = format!("{lost}-rebuilt");
-        self.enrol(&name, &examples::KEYS).await?;
+        self.enroll(&name, &examples::KEYS).await?;
         self.start_agent().await?;
         let point = self.backup().await?;
         self.state.saved.live_cluster = Some(name.clone());
         self.state.saved.lost_cluster = Some((lost.to_owned(), first.committed.clone()));
         self.state.save()?;
-        self.narrator.say(&format!(
+        self.narrator.report(&format!(
             "Restarted the coordinators, and enrolled the restored files as cluster {name} \
              (backup {}).",
             point.name
@@ -188,7 +188,7 @@ impl Story<'_> {
     }
 
     /// Prints the listen addresses and suggested commands.
-    fn print_places(&self) -> Result<()> {
+    fn print_instructions(&self) -> Result<()> {
         let screen = &self.context.screen;
         if screen.is_json() {
             return Ok(());
@@ -249,7 +249,7 @@ impl Story<'_> {
 
     /// Monitors all processes until `interrupted`.
     async fn run_until(&mut self, interrupted: &CancellationToken) -> Result<()> {
-        let mut looks = tokio::time::interval(WATCH_EVERY);
+        let mut looks = tokio::time::interval(LIVENESS_INTERVAL);
         loop {
             tokio::select! {
                 () = interrupted.cancelled() => return Ok(()),

@@ -8,7 +8,7 @@ use tokio::time::MissedTickBehavior;
 use crate::error::{CliError, Result};
 
 /// Short, because each poll is a local call or reads a few lines.
-const LOOK_EVERY: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Polls `look` until it returns a value or fails. On a timeout, returns `DEADLINE_EXCEEDED` with
 /// the description `fact`.
@@ -16,7 +16,7 @@ pub(super) async fn until<T, F>(fact: &str, deadline: Duration, mut look: F) -> 
 where
     F: AsyncFnMut() -> Result<Option<T>>,
 {
-    let mut ticks = tokio::time::interval(LOOK_EVERY);
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let looking = async {
         loop {

@@ -15,7 +15,7 @@ const SENTENCE_WORDS: usize = 6;
 const SENTENCE_MIN: usize = 30;
 /// Maximum number of rows for splitting a table by columns. With more, the parts would be too far
 /// apart.
-const PARTED_ROWS_MAX: usize = 50;
+const SPLIT_ROWS_MAX: usize = 50;
 
 /// The header followed by the rows, all with the same number of cells.
 type Cells = [Vec<String>];
@@ -24,7 +24,7 @@ type Cells = [Vec<String>];
 /// print below each of `cells`.
 pub(super) fn table(cells: &Cells, details: &[String], room: Option<usize>) -> String {
     let all: Vec<usize> = (0..cells[0].len()).collect();
-    let whole = made(cells, &all);
+    let whole = build_table(cells, &all);
     let widths: Vec<usize> =
         whole.column_max_content_widths().into_iter().map(usize::from).collect();
     let Some(room) = room.filter(|room| width(&widths) > *room) else {
@@ -33,15 +33,15 @@ pub(super) fn table(cells: &Cells, details: &[String], room: Option<usize>) -> S
     };
     let narrowed = || {
         let widths = narrowed(cells, &widths, room)?;
-        Some(with_details(cells.chunks(1).map(|row| in_widths(made(row, &all), &widths)), details))
+        Some(with_details(cells.chunks(1).map(|row| render_with_widths(build_table(row, &all), &widths)), details))
     };
     let has_sentences = cells.iter().flatten().any(|cell| is_sentence(cell) || is_command(cell));
     let has_details = details.iter().any(|lines| !lines.is_empty());
     let fitted = narrowed().or_else(|| match has_sentences || has_details {
         true => None,
         // One card per row would be too long to read, so the rows overflow.
-        false if cells.len() > PARTED_ROWS_MAX + 1 => Some(lines(&whole)),
-        false => in_parts(cells, &widths, room),
+        false if cells.len() > SPLIT_ROWS_MAX + 1 => Some(lines(&whole)),
+        false => split_by_columns(cells, &widths, room),
     });
     fitted.unwrap_or_else(|| cards(cells, details, room))
 }
@@ -50,7 +50,7 @@ fn with_details(rows: impl Iterator<Item = String>, details: &[String]) -> Strin
     rows.zip(details).map(|(row, details)| row + details).collect()
 }
 
-fn made(cells: &Cells, columns: &[usize]) -> Table {
+fn build_table(cells: &Cells, columns: &[usize]) -> Table {
     let mut table = Table::new();
     let rows = cells.iter().map(|row| columns.iter().map(|at| &row[*at]).collect::<Vec<_>>());
     table.load_style(presets::NOTHING).add_rows(rows);
@@ -90,7 +90,7 @@ fn narrowed(cells: &Cells, widths: &[usize], room: usize) -> Option<Vec<usize>> 
     Some(widths)
 }
 
-fn in_widths(mut table: Table, widths: &[usize]) -> String {
+fn render_with_widths(mut table: Table, widths: &[usize]) -> String {
     let fixed = |width: &usize| Width::Fixed(u16::try_from(width + GAP).unwrap_or(u16::MAX));
     table.set_constraints(widths.iter().map(fixed).map(ColumnConstraint::Absolute));
     lines(&table)
@@ -98,7 +98,7 @@ fn in_widths(mut table: Table, widths: &[usize]) -> String {
 
 /// Splits the table into stacked tables that each repeat the first column. Requires that column to
 /// be unique.
-fn in_parts(cells: &Cells, widths: &[usize], room: usize) -> Option<String> {
+fn split_by_columns(cells: &Cells, widths: &[usize], room: usize) -> Option<String> {
     let names: std::collections::BTreeSet<&String> = cells.iter().map(|row| &row[0]).collect();
     if names.len() < cells.len() {
         return None;
@@ -114,7 +114,7 @@ fn in_parts(cells: &Cells, widths: &[usize], room: usize) -> Option<String> {
             _ => return None,
         }
     }
-    Some(parts.iter().map(|part| lines(&made(cells, part))).collect::<Vec<_>>().join("\n"))
+    Some(parts.iter().map(|part| lines(&build_table(cells, part))).collect::<Vec<_>>().join("\n"))
 }
 
 /// Renders each row as a card with one line per cell. Unbreakable text overflows, so that it can be
@@ -126,8 +126,8 @@ fn cards(cells: &Cells, details: &[String], room: usize) -> String {
     let line = |(name, cell): (&String, &String)| match is_command(cell) {
         true => format!("{name:label$}  {cell}\n"),
         false => {
-            let table = made(&[vec![name.clone(), cell.clone()]], &[0, 1]);
-            in_widths(table, &[label, room.max(longest_word(cell))])
+            let table = build_table(&[vec![name.clone(), cell.clone()]], &[0, 1]);
+            render_with_widths(table, &[label, room.max(longest_word(cell))])
         }
     };
     let card = |(row, details): (&Vec<String>, &String)| {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_broken_at_blanks_then_parted_and_keeps_its_words() {
+    fn a_narrow_table_wraps_then_splits_by_columns() {
         let rows = ["NAME|SINCE|SIZE|ID", "a|2026-11-21 14:05:30|72.0 MiB|0123456789abcdef"];
         let lines = |room| fitted(&rows, room).lines().map(str::to_owned).collect::<Vec<_>>();
         assert_eq!(lines(53)[1..], ["a     2026-11-21 14:05:30  72.0 MiB  0123456789abcdef"]);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn sentences_make_cards_and_a_command_stays_one_line() {
+    fn sentences_render_as_cards_without_wrapping_commands() {
         let command = "strongroom restore --point harbour@4 --to restored --include menu";
         let row = format!("gone|it was there until somebody deleted it for good|{command}");
         assert_eq!(

@@ -5,7 +5,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use agent::shown::plain_json;
+use agent::escape::plain_json;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

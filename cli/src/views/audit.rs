@@ -3,7 +3,7 @@
 //! Exports are verified from these fields, so every exported field must be part of the entry's hash
 //! or derived from hashed data.
 
-use coordinator::audit::{Actor, AuditEntry, AuditHead, OperatorRole, Sender, Subject};
+use coordinator::audit::{Actor, AuditEntry, AuditHead, OperatorRole, AuditSender, AuditSubject};
 use jiff::SignedDuration;
 use jiff::tz::TimeZone;
 use proto::v1;
@@ -11,26 +11,26 @@ use proto_types::{LogIndex, LogTime, NodeId, Sequence};
 use serde::{Deserialize, Serialize};
 
 use super::id;
-use crate::output::{Rows, is_wide};
-use crate::when;
+use crate::output::{TextTable, is_wide};
+use crate::datetime;
 
 /// A position in the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct PlaceView {
+pub struct AuditPositionView {
     /// The entry number, or 0 for the position before the first entry.
     pub number: u64,
     /// Hex-encoded chain hash of this entry and all earlier entries.
     pub hash: String,
 }
 
-impl From<AuditHead> for PlaceView {
+impl From<AuditHead> for AuditPositionView {
     fn from(head: AuditHead) -> Self {
         Self { number: head.number, hash: hex::encode(head.hash) }
     }
 }
 
-impl From<&v1::AuditPlace> for PlaceView {
+impl From<&v1::AuditPlace> for AuditPositionView {
     fn from(place: &v1::AuditPlace) -> Self {
         Self { number: place.number, hash: hex::encode(&place.hash) }
     }
@@ -108,7 +108,7 @@ pub struct EntryView {
 const ACCEPTED: &str = "accepted";
 const REFUSED: &str = "refused";
 
-fn known(text: &str) -> Option<String> {
+fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
@@ -124,21 +124,21 @@ impl EntryView {
             actor: ActorView {
                 kind: actor.kind,
                 name: actor.name,
-                role: known(&actor.role),
+                role: non_empty(&actor.role),
                 certificate_sha256: id(&actor.certificate_sha256),
                 via_node_id: actor.via,
-                cluster: known(&actor.cluster_name),
+                cluster: non_empty(&actor.cluster_name),
             },
             act: entry.act.clone(),
             subject: SubjectView {
                 cluster_id: id(&entry.cluster_id),
-                cluster: known(&entry.cluster_name),
+                cluster: non_empty(&entry.cluster_name),
                 sequence: entry.sequence,
                 node_id: entry.node_id,
                 text: entry.text.clone(),
             },
             outcome: if entry.refusal.is_empty() { ACCEPTED } else { REFUSED }.to_owned(),
-            code: known(&entry.refusal),
+            code: non_empty(&entry.refusal),
             count: entry.count,
             hash: hex::encode(&entry.hash),
         }
@@ -172,7 +172,7 @@ impl EntryView {
                 text: entry.subject.text.clone(),
             },
             outcome: if entry.is_refused() { REFUSED } else { ACCEPTED }.to_owned(),
-            code: known(&entry.refusal),
+            code: non_empty(&entry.refusal),
             count: entry.count,
             hash: hex::encode(hash),
         }
@@ -214,9 +214,9 @@ impl EntryView {
             number: self.number,
             time: LogTime::from_millis(self.time_ms),
             index: LogIndex::new(self.log_index),
-            sender: Sender { actor, certificate, via: NodeId::new(self.actor.via_node_id) },
+            sender: AuditSender { actor, certificate, via: NodeId::new(self.actor.via_node_id) },
             act: self.act.clone(),
-            subject: Subject {
+            subject: AuditSubject {
                 cluster,
                 sequence: self.subject.sequence.map(Sequence::new),
                 node: self.subject.node_id.map(NodeId::new),
@@ -230,7 +230,7 @@ impl EntryView {
         (Self::of_entry(&entry, hash) == *self).then_some(entry)
     }
 
-    fn who(&self) -> String {
+    fn actor_label(&self) -> String {
         let actor = &self.actor;
         match (&actor.role, &actor.cluster) {
             (Some(role), _) => format!("{role} {}", actor.name),
@@ -239,7 +239,7 @@ impl EntryView {
         }
     }
 
-    fn about(&self, zone: &TimeZone) -> String {
+    fn subject_label(&self, zone: &TimeZone) -> String {
         let subject = &self.subject;
         let cluster = subject.cluster.as_ref().or(subject.cluster_id.as_ref());
         let mut parts = Vec::new();
@@ -250,7 +250,7 @@ impl EntryView {
             (None, None) => {}
         }
         parts.extend(subject.node_id.map(|node| format!("node {node}")));
-        parts.extend(known(&display_text(&self.act, &subject.text, zone, is_wide())));
+        parts.extend(non_empty(&display_text(&self.act, &subject.text, zone, is_wide())));
         if parts.is_empty() { "-".to_owned() } else { parts.join(" ") }
     }
 
@@ -279,7 +279,7 @@ fn display_text(action: &str, text: &str, zone: &TimeZone, wide: bool) -> String
         "finish-restore" if !wide => text.split(',').next().map(str::to_owned),
         "finish-restore" => Some(text.replace("audit log before", "previous audit log")),
         "hold-point" => millis("until ", " ms")
-            .map(|until| format!("until {}", when::local(LogTime::from_millis(until), zone))),
+            .map(|until| format!("until {}", datetime::local(LogTime::from_millis(until), zone))),
         "remove-points" => Some(text.replacen(" point", " backup", 1)),
         "end-voter-change" if text == "made" => Some("completed".to_owned()),
         "end-voter-change" if text == "given up" => Some("canceled".to_owned()),
@@ -313,16 +313,16 @@ fn display_text(action: &str, text: &str, zone: &TimeZone, wide: bool) -> String
 
 /// Renders audit entries as a table.
 pub fn entry_rows(entries: &[EntryView], zone: &TimeZone) -> String {
-    let mut rows = Rows::new(&["NUMBER", "TIME", "ACTOR", "VIA", "ACTION", "SUBJECT", "OUTCOME"])
+    let mut rows = TextTable::new(&["NUMBER", "TIME", "ACTOR", "VIA", "ACTION", "SUBJECT", "OUTCOME"])
         .wide_only(&["VIA"]);
     for entry in entries {
         rows.push([
             entry.number.to_string(),
-            when::local(LogTime::from_millis(entry.time_ms), zone),
-            entry.who(),
+            datetime::local(LogTime::from_millis(entry.time_ms), zone),
+            entry.actor_label(),
             format!("node {}", entry.actor.via_node_id),
             entry.act.clone(),
-            entry.about(zone),
+            entry.subject_label(zone),
             entry.result(),
         ]);
     }
@@ -355,13 +355,13 @@ mod tests {
             number: 7,
             time: LogTime::from_millis(1_700_000_000_123),
             index: LogIndex::new(40),
-            sender: Sender {
+            sender: AuditSender {
                 actor: Actor::Operator { name: "ann".to_owned(), role: OperatorRole::Viewer },
                 certificate: Some([0xce; 32]),
                 via: NodeId::new(2),
             },
             act: "get-status".to_owned(),
-            subject: Subject { sequence: Some(Sequence::new(4)), ..Subject::text("text") },
+            subject: AuditSubject { sequence: Some(Sequence::new(4)), ..AuditSubject::text("text") },
             refusal: "PERMISSION_DENIED".to_owned(),
             count: 3,
         };
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn audit_entry_is_made_again_from_its_fields_or_not_at_all() {
+    fn audit_entry_round_trips_and_rejects_inconsistent_fields() {
         let view = sample();
         let entry = view.entry().expect("it says one");
         assert_eq!(EntryView::of_entry(&entry, [9; 32]), view);
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn audit_rows_say_who_and_what() {
+    fn audit_rows_show_actor_action_and_outcome() {
         let text = entry_rows(&[sample()], &TimeZone::UTC);
         let line = text.lines().nth(1).unwrap();
         for part in ["7 ", "2023-11-14 22:13:20", "viewer ann", "get-status", "@4 text"] {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use agent::shown::plain;
+use agent::escape::plain;
 use proto::v1;
 use proto_types::{KeyFingerprint, LogTime};
 use serde::Serialize;
 
 use super::{id, time};
-use crate::output::Rows;
-use crate::when;
+use crate::output::TextTable;
+use crate::datetime;
 
 pub(super) const NO_CLUSTERS: &str = "no clusters are enrolled: run `strongroom cluster enroll NAME` to create a token for an agent\n";
 
@@ -115,7 +115,7 @@ impl ClusterView {
     /// How long ago the agent was last seen, for a table.
     pub(crate) fn last_seen(&self) -> String {
         match self.agent.as_ref().filter(|agent| agent.last_seen.is_some()) {
-            Some(agent) => when::age(LogTime::ZERO, LogTime::from_millis(agent.silent_ms)),
+            Some(agent) => datetime::age(LogTime::ZERO, LogTime::from_millis(agent.silent_ms)),
             None => "-".to_owned(),
         }
     }
@@ -132,7 +132,7 @@ pub fn cluster_rows(clusters: &[ClusterView]) -> String {
     if clusters.is_empty() {
         return NO_CLUSTERS.to_owned();
     }
-    let mut rows = Rows::new(&[
+    let mut rows = TextTable::new(&[
         "NAME",
         "LAST BACKUP",
         "AGENT",

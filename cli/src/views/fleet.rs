@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use agent::shown::plain;
+use agent::escape::plain;
 use jiff::tz::TimeZone;
 use proto::v1;
 use proto_types::LogTime;
@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use super::cluster::NO_CLUSTERS;
 use super::{ClusterView, PointView, revoked_line, size, time};
-use crate::output::{Rows, count, is_wide};
-use crate::when;
+use crate::output::{TextTable, count, is_wide};
+use crate::datetime;
 
 /// Maximum number of cluster rows shown by default, so that the preceding output stays on screen.
 const CLUSTERS_SHOWN_MAX: usize = 20;
@@ -64,7 +64,7 @@ impl From<&v1::Finding> for FindingView {
 
 impl FindingView {
     /// Returns the finding's scope: a cluster, a node or the fleet.
-    pub fn of(&self) -> String {
+    pub fn scope(&self) -> String {
         match (&self.cluster, self.node_id) {
             (Some(cluster), _) => format!("cluster {cluster}"),
             (None, Some(node)) => format!("node {node}"),
@@ -75,8 +75,8 @@ impl FindingView {
     /// Returns a name that uniquely identifies the finding.
     pub fn name(&self) -> String {
         match self.subject.as_str() {
-            "" => format!("{} of {}", self.kind, self.of()),
-            subject => format!("{} ({subject}) of {}", self.kind, self.of()),
+            "" => format!("{} of {}", self.kind, self.scope()),
+            subject => format!("{} ({subject}) of {}", self.kind, self.scope()),
         }
     }
 }
@@ -84,18 +84,18 @@ impl FindingView {
 /// Renders findings as a table, most severe last. Each row has the values that `finding clear`
 /// needs.
 pub fn finding_rows(findings: &[FindingView], zone: &TimeZone) -> String {
-    let mut rows = Rows::new(&["SEVERITY", "KIND", "SCOPE", "SUBJECT", "SINCE", "MESSAGE", "HELP"]);
+    let mut rows = TextTable::new(&["SEVERITY", "KIND", "SCOPE", "SUBJECT", "SINCE", "MESSAGE", "HELP"]);
     let mut findings: Vec<&FindingView> = findings.iter().collect();
     findings.sort_by_cached_key(|finding| {
-        (finding.severity == "critical", finding.severity == "warning", finding.of())
+        (finding.severity == "critical", finding.severity == "warning", finding.scope())
     });
     for finding in findings {
         rows.push([
             finding.severity.to_owned(),
             finding.kind.clone(),
-            finding.of(),
+            finding.scope(),
             Some(&finding.subject).filter(|s| !s.is_empty()).map_or("-", |s| s).to_owned(),
-            when::local(LogTime::from_millis(finding.since_ms), zone),
+            datetime::local(LogTime::from_millis(finding.since_ms), zone),
             finding.message.clone(),
             finding.remedy.clone(),
         ]);
@@ -151,7 +151,7 @@ pub struct NodeView {
 
 /// A Raft membership change in progress.
 #[derive(Debug, Clone, Serialize)]
-pub struct ChangeView {
+pub struct VoterChangeView {
     /// The voters after the change.
     pub voters: Vec<u64>,
     /// The node that the change removes from the fleet.
@@ -162,7 +162,7 @@ pub struct ChangeView {
     pub bundles_waited_for: u64,
 }
 
-impl From<&v1::VoterChange> for ChangeView {
+impl From<&v1::VoterChange> for VoterChangeView {
     fn from(change: &v1::VoterChange) -> Self {
         Self {
             voters: change.voters.clone(),
@@ -173,7 +173,7 @@ impl From<&v1::VoterChange> for ChangeView {
     }
 }
 
-impl ChangeView {
+impl VoterChangeView {
     fn describe(&self) -> String {
         let voters: Vec<String> = self.voters.iter().map(ToString::to_string).collect();
         let waits = match (self.sealed, self.bundles_waited_for) {
@@ -233,7 +233,7 @@ pub struct StatusView {
     /// All coordinators.
     pub nodes: Vec<NodeView>,
     /// The membership change in progress.
-    pub change: Option<ChangeView>,
+    pub change: Option<VoterChangeView>,
     /// All workload clusters.
     pub clusters: Vec<ClusterStatusView>,
     /// Open findings.
@@ -270,7 +270,7 @@ impl From<&v1::GetStatusResponse> for StatusView {
                 .filter(|since| *since != 0)
                 .map(time),
             nodes: status.nodes.iter().map(|node| node_view(node, end)).collect(),
-            change: status.change.as_ref().map(ChangeView::from),
+            change: status.change.as_ref().map(VoterChangeView::from),
             clusters: status.clusters.iter().map(cluster_status).collect(),
             findings: status.findings.iter().map(FindingView::from).collect(),
         }
@@ -317,7 +317,7 @@ fn disk_line(node: &NodeView) -> Option<String> {
 }
 
 /// Formats microseconds as milliseconds, or `-` for zero.
-fn sync(micros: u64) -> String {
+fn format_sync_latency(micros: u64) -> String {
     match micros {
         0 => "-".to_owned(),
         micros => format!("{}.{} ms", micros / 1000, micros % 1000 / 100),
@@ -325,7 +325,7 @@ fn sync(micros: u64) -> String {
 }
 
 /// Formats a clock offset in seconds.
-fn offset(millis: Option<i64>) -> String {
+fn format_clock_offset(millis: Option<i64>) -> String {
     let Some(millis) = millis else { return "-".to_owned() };
     let sign = if millis <= -100 { '-' } else { '+' };
     let millis = millis.unsigned_abs();
@@ -436,7 +436,7 @@ impl StatusView {
 
     /// Renders the coordinator table and any membership change in progress.
     pub fn node_rows(&self) -> String {
-        let mut rows = Rows::new(&[
+        let mut rows = TextTable::new(&[
             "ID",
             "NODE",
             "ADDRESS",
@@ -471,12 +471,12 @@ impl StatusView {
                 known(size(node.bundle_bytes)),
                 node.missing_bundles.to_string(),
                 known(size(node.disk_free_bytes)),
-                known(sync(node.log_sync_median_micros)),
-                known(offset(node.clock_offset_ms)),
+                known(format_sync_latency(node.log_sync_median_micros)),
+                known(format_clock_offset(node.clock_offset_ms)),
                 known(node.level_max.to_string()),
             ]);
         }
-        let mut text = rows.render() + &self.absent_line();
+        let mut text = rows.render() + &self.unreachable_line();
         text.extend(self.nodes.iter().filter_map(disk_line));
         if let Some(change) = &self.change {
             text.push_str(&change.describe());
@@ -485,7 +485,7 @@ impl StatusView {
     }
 
     /// Formats the number of unreachable voters and the effect on the quorum.
-    fn absent_line(&self) -> String {
+    fn unreachable_line(&self) -> String {
         let voters = self.nodes.iter().filter(|node| node.voter).count();
         let absent = self.nodes.iter().filter(|node| node.voter && !node.reachable).count();
         if absent == 0 {
@@ -510,7 +510,7 @@ impl StatusView {
         if self.clusters.is_empty() {
             return NO_CLUSTERS.to_owned();
         }
-        let mut rows = Rows::new(&[
+        let mut rows = TextTable::new(&[
             "CLUSTER",
             "LAST BACKUP",
             "COMMITTED",
@@ -532,7 +532,7 @@ impl StatusView {
                  backup; use --all to list all\n",
                 shown.len()
             );
-            shown.sort_by_key(|status| (status.cluster.revoked, status.good_ms()));
+            shown.sort_by_key(|status| (status.cluster.revoked, status.last_good_backup_ms()));
             shown.truncate(CLUSTERS_SHOWN_MAX);
             shown.reverse();
         }
@@ -542,8 +542,8 @@ impl StatusView {
                     let committed = LogTime::from_millis(point.committed_ms);
                     [
                         point.point.clone(),
-                        when::local(committed, zone),
-                        when::age(committed, now),
+                        datetime::local(committed, zone),
+                        datetime::age(committed, now),
                         point.condition().to_owned(),
                     ]
                 }
@@ -575,7 +575,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_age_of_a_backup_goes_on_while_the_log_stands_still() {
+    fn the_backup_age_grows_while_the_log_is_idle() {
         let point = v1::Point {
             cluster_name: "harbour".to_owned(),
             sequence: 7,
@@ -602,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revoked_cluster_is_called_so_whatever_its_points_are() {
+    fn a_revoked_cluster_is_shown_as_revoked() {
         let cluster = |name: &str, revoked| v1::ClusterStatus {
             cluster: Some(v1::Cluster { name: name.to_owned(), revoked, ..Default::default() }),
             ..Default::default()
@@ -632,7 +632,7 @@ mod tests {
     }
 
     #[test]
-    fn findings_say_what_they_are_of() {
+    fn findings_show_their_scope() {
         let mut of_cluster = v1::Finding {
             kind: "source-unreadable".to_owned(),
             cluster_name: "harbour".to_owned(),
@@ -669,7 +669,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_fleet_says_adds_no_lines() {
+    fn what_coordinators_send_cannot_inject_control_characters() {
         let evil = "a\nno findings\u{1b}[2J".to_owned();
         let finding = v1::Finding {
             kind: evil.clone(),
@@ -692,7 +692,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_does_not_answer_has_no_figures() {
+    fn a_node_shows_no_statistics_when_unreachable() {
         let node = |node_id, reachable, leader, applied_index| v1::NodeStatus {
             node_id,
             name: format!("coordinator-{node_id}"),

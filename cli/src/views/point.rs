@@ -1,7 +1,7 @@
 //! Text and JSON output for backups.
 
 use agent::point_store::{PointInfo, ProofInfo};
-use agent::shown::plain;
+use agent::escape::plain;
 use agent::stored_text;
 use jiff::tz::TimeZone;
 use proto::v1;
@@ -9,8 +9,8 @@ use proto_types::LogTime;
 use serde::Serialize;
 
 use super::{id, size, time};
-use crate::output::{Rows, count, is_wide};
-use crate::when;
+use crate::output::{TextTable, count, is_wide};
+use crate::datetime;
 
 /// A backup.
 #[derive(Debug, Clone, Serialize)]
@@ -149,9 +149,9 @@ impl From<&PointInfo> for PointView {
             cluster: info.cluster_name.clone(),
             cluster_id: info.cluster.to_string(),
             sequence: info.sequence.get(),
-            committed: when::rfc3339(info.committed_ms),
+            committed: datetime::rfc3339(info.committed_ms),
             committed_ms: info.committed_ms.as_millis(),
-            taken: when::rfc3339(info.taken_ms),
+            taken: datetime::rfc3339(info.taken_ms),
             taken_ms: info.taken_ms.as_millis(),
             epoch: info.epoch.get(),
             lineage: info.lineage,
@@ -234,7 +234,7 @@ impl From<&v1::BundleInfo> for BundleView {
 
 impl PointView {
     /// Returns the backup type in one word.
-    pub const fn form(&self) -> &'static str {
+    pub const fn backup_type(&self) -> &'static str {
         match (self.unchanged, self.full) {
             (true, _) => "unchanged",
             (false, true) => "full",
@@ -248,7 +248,7 @@ impl PointView {
             "damaged"
         } else if self.proofs.iter().any(|proof| proof.state == "failed") {
             "failed"
-        } else if self.is_unseen() {
+        } else if self.is_bucket_unchecked() {
             "unchecked"
         } else if self.proved {
             "complete"
@@ -266,7 +266,7 @@ impl PointView {
     }
 
     /// Returns whether the backup has bundles in the bucket that no coordinator could check.
-    const fn is_unseen(&self) -> bool {
+    const fn is_bucket_unchecked(&self) -> bool {
         self.bucket_bundles > 0 && self.bucket_seen.is_none()
     }
 
@@ -274,12 +274,12 @@ impl PointView {
     pub fn describe(&self, zone: &TimeZone) -> String {
         let taken = LogTime::from_millis(self.taken_ms);
         let committed_ms = LogTime::from_millis(self.committed_ms);
-        let committed = when::local(committed_ms, zone);
+        let committed = datetime::local(committed_ms, zone);
         let mut facts = vec![
             ("backup", self.point.clone()),
             ("committed", committed),
-            ("taken", format!("{} (agent's clock)", when::local(taken, zone))),
-            ("type", self.form().to_owned()),
+            ("taken", format!("{} (agent's clock)", datetime::local(taken, zone))),
+            ("type", self.backup_type().to_owned()),
             ("items", self.items.to_string()),
             ("size", size(self.logical_bytes)),
             ("added", format!("{} (encrypted)", size(self.added_bytes))),
@@ -293,7 +293,7 @@ impl PointView {
         }
         let mut text: String =
             facts.iter().map(|(name, value)| format!("{name:<11} {}\n", plain(value))).collect();
-        if let Some(warning) = times_apart(taken, committed_ms).filter(|_| !self.safety_file) {
+        if let Some(warning) = time_skew_warning(taken, committed_ms).filter(|_| !self.safety_file) {
             text.push_str(&format!("{:<11} {warning}\n", "warning"));
         }
         if self.absent_bundles > 0 {
@@ -319,7 +319,7 @@ impl PointView {
             text.push_str(&format!("{:<11} {source}: {reason}\n", status_word(proof.state)));
         }
         if is_wide() && !self.bundles.is_empty() {
-            let mut rows = Rows::new(&["KIND", "SIZE", "STORED ON", "BUNDLE"]);
+            let mut rows = TextTable::new(&["KIND", "SIZE", "STORED ON", "BUNDLE"]);
             let mut bundles: Vec<&BundleView> = self.bundles.iter().collect();
             bundles.sort_by_key(|bundle| &bundle.kind);
             for bundle in bundles {
@@ -344,28 +344,28 @@ impl PointView {
 }
 
 /// Largest difference between the agent's timestamp and the commit time that causes no warning.
-const TIMES_APART_MAX_MS: u64 = 10 * 60 * 1000;
+const TIME_SKEW_MAX_MS: u64 = 10 * 60 * 1000;
 
 /// Returns a warning if a backup was taken long before or after it was committed.
 ///
 /// `taken` comes from the agent's clock and is signed. `committed` comes from the coordinators and
 /// is the time that `--at` matches.
-pub fn times_apart(taken: LogTime, committed: LogTime) -> Option<String> {
+pub fn time_skew_warning(taken: LogTime, committed: LogTime) -> Option<String> {
     let (early, late) = (committed.millis_since(taken), taken.millis_since(committed));
-    if early.max(late) <= TIMES_APART_MAX_MS {
+    if early.max(late) <= TIME_SKEW_MAX_MS {
         return None;
     }
     Some(if early > 0 {
         format!(
             "taken {} before it was committed, so its data is older than the time that --at matches. \
              Either the upload was slow or the agent's clock is behind the coordinators'",
-            when::age(taken, committed)
+            datetime::age(taken, committed)
         )
     } else {
         format!(
             "taken {} after it was committed, so the agent's clock is ahead of the coordinators'. \
              --at uses the coordinators' time",
-            when::age(committed, taken)
+            datetime::age(committed, taken)
         )
     })
 }
@@ -373,15 +373,15 @@ pub fn times_apart(taken: LogTime, committed: LogTime) -> Option<String> {
 /// Renders backups as a table, newest first.
 pub fn point_rows(points: &[PointView], zone: &TimeZone, now: LogTime) -> String {
     let mut rows =
-        Rows::new(&["BACKUP", "COMMITTED", "AGE", "TYPE", "ITEMS", "SIZE", "ADDED", "STATUS"])
+        TextTable::new(&["BACKUP", "COMMITTED", "AGE", "TYPE", "ITEMS", "SIZE", "ADDED", "STATUS"])
             .wide_only(&["TYPE"]);
     for point in points {
         let committed = LogTime::from_millis(point.committed_ms);
         rows.push([
             point.point.clone(),
-            when::local(committed, zone),
-            when::age(committed, now),
-            point.form().to_owned(),
+            datetime::local(committed, zone),
+            datetime::age(committed, now),
+            point.backup_type().to_owned(),
             point.items.to_string(),
             size(point.logical_bytes),
             size(point.added_bytes),
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn times_that_are_far_apart_are_told() {
+    fn times_far_apart_produce_a_warning() {
         for (offset_ms, said) in [
             (0, None),
             (-10 * MINUTE_MS, None),
@@ -413,7 +413,7 @@ mod tests {
             (-180 * MINUTE_MS, Some("taken 3h before it was committed")),
             (3 * 1440 * MINUTE_MS, Some("taken 3d after it was committed")),
         ] {
-            let told = times_apart(taken(offset_ms), LogTime::from_millis(COMMITTED_MS));
+            let told = time_skew_warning(taken(offset_ms), LogTime::from_millis(COMMITTED_MS));
             match (&told, said) {
                 (None, None) => {}
                 (Some(told), Some(said)) => assert!(told.starts_with(said), "{told}"),
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_point_shows_when_it_was_taken_beside_when_it_was_committed() {
+    fn a_backup_shows_its_taken_and_committed_times() {
         let point = |offset_ms| v1::Point {
             cluster_name: "harbour".to_owned(),
             sequence: 7,

@@ -1,19 +1,19 @@
 //! Text and JSON output for retention policies and for the result of a policy or label change.
 
-mod verdicts;
+mod prune_preview;
 
 use std::collections::BTreeMap;
 
-use agent::shown::plain;
-use coordinator::policy_file::{Keep, Rule};
+use agent::escape::plain;
+use coordinator::policy_file::{RetentionRuleSet, RetentionRule};
 use jiff::tz::TimeZone;
 use proto::v1;
 use proto_types::{LogTime, count};
 use serde::Serialize;
 
-use crate::output::Rows;
-use crate::when;
-pub(crate) use verdicts::{ClusterVerdictView, VerdictsView};
+use crate::output::TextTable;
+use crate::datetime;
+pub(crate) use prune_preview::{ClusterVerdictView, VerdictsView};
 
 /// One rule of a policy.
 #[derive(Debug, Clone, Serialize)]
@@ -32,19 +32,19 @@ impl From<v1::KeepRule> for RuleView {
 }
 
 impl RuleView {
-    fn known(&self) -> Option<Rule> {
-        Rule::ALL.into_iter().find(|rule| rule.as_str() == self.rule)
+    fn parsed_rule(&self) -> Option<RetentionRule> {
+        RetentionRule::ALL.into_iter().find(|rule| rule.as_str() == self.rule)
     }
 
     /// Formats the value as it is written in a policy file.
-    fn shown(&self) -> String {
-        self.known().map_or(self.number.to_string(), |rule| rule.show(self.number))
+    fn display_value(&self) -> String {
+        self.parsed_rule().map_or(self.number.to_string(), |rule| rule.format_value(self.number))
     }
 }
 
 /// Formats rules as they are written in a policy file, without the braces.
 fn rules_text<'a>(rules: impl Iterator<Item = &'a RuleView>) -> String {
-    let all: Vec<_> = rules.map(|rule| format!("{}: {}", rule.rule, rule.shown())).collect();
+    let all: Vec<_> = rules.map(|rule| format!("{}: {}", rule.rule, rule.display_value())).collect();
     if all.is_empty() { "everything".to_owned() } else { all.join(", ") }
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn labels_text(labels: &BTreeMap<String, String>) -> String {
 }
 
 #[derive(Debug, Serialize)]
-struct TermView {
+struct LabelTermView {
     key: String,
     values: Vec<String>,
     negated: bool,
@@ -63,7 +63,7 @@ struct TermView {
 #[derive(Debug, Serialize)]
 struct PolicyView {
     name: String,
-    selector: Vec<TermView>,
+    selector: Vec<LabelTermView>,
     /// Number of clusters that the policy currently selects.
     clusters: u64,
     keep: Vec<RuleView>,
@@ -72,27 +72,27 @@ struct PolicyView {
 
 /// All policies of one file.
 #[derive(Debug, Serialize)]
-pub(crate) struct SetView {
+pub(crate) struct PolicySetView {
     pub(crate) file: String,
     time_zone: String,
     policies: Vec<PolicyView>,
     unnamed_clusters: u64,
 }
 
-impl From<v1::PolicySet> for SetView {
+impl From<v1::PolicySet> for PolicySetView {
     fn from(set: v1::PolicySet) -> Self {
         let policy = |policy: v1::Policy| {
             let term =
-                |t: v1::LabelTerm| TermView { key: t.key, values: t.values, negated: t.negated };
+                |t: v1::LabelTerm| LabelTermView { key: t.key, values: t.values, negated: t.negated };
             let keep: Vec<RuleView> = policy.keep.into_iter().map(RuleView::from).collect();
-            let known = keep.iter().filter_map(|rule| Some((rule.known()?, rule.number)));
-            let sum = known.fold(Keep::default(), |keep, (rule, number)| keep.with(rule, number));
+            let known = keep.iter().filter_map(|rule| Some((rule.parsed_rule()?, rule.number)));
+            let sum = known.fold(RetentionRuleSet::default(), |keep, (rule, number)| keep.with(rule, number));
             PolicyView {
                 name: policy.name,
                 selector: policy.selector.into_iter().map(term).collect(),
                 clusters: policy.clusters,
                 keep,
-                points_most: sum.points_most(),
+                points_most: sum.max_points(),
             }
         };
         Self {
@@ -104,14 +104,14 @@ impl From<v1::PolicySet> for SetView {
     }
 }
 
-impl SetView {
+impl PolicySetView {
     pub(crate) fn describe(&self) -> String {
         if self.policies.is_empty() {
             return "no retention policy: all backups are kept\n".to_owned();
         }
-        let mut rows = Rows::new(&["POLICY", "SELECTOR", "CLUSTERS", "KEEP", "MAX BACKUPS"]);
+        let mut rows = TextTable::new(&["POLICY", "SELECTOR", "CLUSTERS", "KEEP", "MAX BACKUPS"]);
         for policy in &self.policies {
-            let term = |term: &TermView| {
+            let term = |term: &LabelTermView| {
                 let is = if term.negated { "!=" } else { "=" };
                 format!("{}{is}{}", term.key, term.values.join("|"))
             };
@@ -139,7 +139,7 @@ impl SetView {
 
 /// The result of a policy or label change.
 #[derive(Debug, Serialize)]
-pub(crate) struct ChangeView {
+pub(crate) struct RetentionChangeView {
     /// Whether the change took effect immediately. Otherwise it is pending.
     counts: bool,
     pub(crate) act: Option<u64>,
@@ -150,7 +150,7 @@ pub(crate) struct ChangeView {
     withdrawn_act: Option<u64>,
 }
 
-impl From<v1::RetentionChange> for ChangeView {
+impl From<v1::RetentionChange> for RetentionChangeView {
     fn from(change: v1::RetentionChange) -> Self {
         let some = |number| Some(number).filter(|number| *number != 0);
         Self {
@@ -163,7 +163,7 @@ impl From<v1::RetentionChange> for ChangeView {
     }
 }
 
-impl ChangeView {
+impl RetentionChangeView {
     pub(crate) fn describe(&self, what: &str, zone: &TimeZone) -> String {
         let withdrawn =
             self.withdrawn_act.map(|act| format!("withdrawn    pending change {act}\n"));
@@ -177,7 +177,7 @@ impl ChangeView {
             }
             due => format!(
                 "takes effect at {}, unless an admin runs `strongroom pending cancel {act}`",
-                when::local(LogTime::from_millis(due), zone)
+                datetime::local(LogTime::from_millis(due), zone)
             ),
         };
         format!(

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use agent::restore::{
-    Action, Difference, ItemReport, Kept, Outcome, Part, Plan, Planned, Policy, Report, Totals,
+    RestoreAction, ItemDifference, ItemReport, SafetyCopy, ItemOutcome, TargetRestore, RestorePlan, PlannedItemView, ConflictPolicy, TargetReport, PlanTotals,
 };
-use agent::shown::{self, plain};
+use agent::escape::{self, plain};
 use proto_types::ByteCount;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -18,19 +18,19 @@ const LINES_MAX: usize = 20;
 
 /// The output for one target, in addition to its plan.
 #[derive(Default)]
-pub(crate) struct Told {
+pub(crate) struct RestoreTargetOutput {
     /// The differences, if they were requested.
-    pub(crate) differences: Option<Vec<Difference>>,
+    pub(crate) differences: Option<Vec<ItemDifference>>,
     /// The result of the restore, or the result that the target predicts for a dry run.
-    pub(crate) report: Option<Report>,
+    pub(crate) report: Option<TargetReport>,
 }
 
 /// The restore options that affect the output.
 #[derive(Clone, Copy)]
-pub(crate) struct Asked {
+pub(crate) struct RestoreOutputOptions {
     /// Whether this is a preview that changes nothing.
     pub(crate) looks_only: bool,
-    pub(crate) on_conflict: Policy,
+    pub(crate) on_conflict: ConflictPolicy,
 }
 
 /// The JSON output for the targets of a restore.
@@ -57,7 +57,7 @@ pub(crate) struct TargetView<'a> {
     /// The kubeconfig context that is written to.
     #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<&'a str>,
-    totals: Totals,
+    totals: PlanTotals,
     /// Warnings to review before the restore starts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
@@ -75,7 +75,7 @@ pub(crate) struct TargetView<'a> {
 struct ItemView<'a> {
     path: Cow<'a, str>,
     kind: &'static str,
-    action: Action,
+    action: RestoreAction,
     reason: &'a str,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     changes: &'a [String],
@@ -87,7 +87,7 @@ struct ItemView<'a> {
 #[derive(Serialize)]
 struct DifferenceView<'a> {
     path: &'a str,
-    action: Action,
+    action: RestoreAction,
     reason: &'a str,
     changes: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -119,14 +119,14 @@ pub(crate) struct DirectoryView<'a> {
 
 #[derive(Serialize)]
 struct DirectoryPlanView<'a> {
-    totals: Totals,
+    totals: PlanTotals,
     #[serde(skip_serializing_if = "Option::is_none")]
     items: Option<Vec<ItemView<'a>>>,
 }
 
 #[derive(Serialize)]
 struct DirectoryReportView<'a> {
-    totals: Totals,
+    totals: PlanTotals,
     bytes_written: u64,
     safety_file: Option<&'a Path>,
     compared: u64,
@@ -144,18 +144,18 @@ struct UnequalView<'a> {
 impl<'a> TargetsView<'a> {
     /// Builds the view. `has_directory` indicates whether one of the targets is a directory.
     pub(crate) fn of(
-        plan: &'a Plan<'_>,
-        told: &'a [Told],
-        asked: Asked,
+        plan: &'a RestorePlan<'_>,
+        told: &'a [RestoreTargetOutput],
+        asked: RestoreOutputOptions,
         has_directory: bool,
     ) -> Self {
         let is_directory = has_directory && plan.parts().len() == 1;
-        let view = |(part, told): (&'a dyn Part, &'a Told)| {
+        let view = |(part, told): (&'a dyn TargetRestore, &'a RestoreTargetOutput)| {
             TargetView::of(part, told, asked, is_directory)
         };
         let mut targets: Vec<TargetView<'_>> = plan.parts().zip(told).map(view).collect();
         match (targets.pop(), targets.is_empty(), told.first()) {
-            (Some(one), true, Some(told)) if is_directory => Self::Directory(one.alone(told)),
+            (Some(one), true, Some(told)) if is_directory => Self::Directory(one.into_directory_view(told)),
             (Some(one), true, _) => Self::One(one),
             (last, ..) => {
                 targets.extend(last);
@@ -167,12 +167,12 @@ impl<'a> TargetsView<'a> {
 
 impl<'a> TargetView<'a> {
     /// Builds the view. If `by_word` is set, reasons use the target's machine-readable identifiers.
-    fn of(part: &'a dyn Part, told: &'a Told, asked: Asked, by_word: bool) -> Self {
+    fn of(part: &'a dyn TargetRestore, told: &'a RestoreTargetOutput, asked: RestoreOutputOptions, by_word: bool) -> Self {
         let reason = |text: &'a str, cause: Option<&'static str>| match cause {
             Some(cause) if by_word => cause,
             _ => text,
         };
-        let item = |planned: Planned<'a>| ItemView {
+        let item = |planned: PlannedItemView<'a>| ItemView {
             path: String::from_utf8_lossy(planned.path),
             kind: planned.kind,
             action: planned.action,
@@ -181,7 +181,7 @@ impl<'a> TargetView<'a> {
             bytes: planned.bytes,
             parent_only: planned.is_companion,
         };
-        let difference = |difference: &'a Difference| DifferenceView {
+        let difference = |difference: &'a ItemDifference| DifferenceView {
             path: &difference.path,
             action: difference.action,
             reason: reason(&difference.reason, difference.cause),
@@ -190,9 +190,9 @@ impl<'a> TargetView<'a> {
         };
         Self {
             target: part.target(),
-            to: part.to(),
+            to: part.destination(),
             context: part.context(),
-            totals: Totals::of(part.planned()),
+            totals: PlanTotals::of(part.planned()),
             warnings: part.warnings(),
             plan: asked.looks_only.then(|| part.planned().map(item).collect()),
             diff: told.differences.as_ref().map(|all| all.iter().map(difference).collect()),
@@ -200,7 +200,7 @@ impl<'a> TargetView<'a> {
         }
     }
 
-    fn alone(self, told: &'a Told) -> DirectoryView<'a> {
+    fn into_directory_view(self, told: &'a RestoreTargetOutput) -> DirectoryView<'a> {
         let totals = self.totals;
         let unequal = |item: &'a ItemReport| UnequalView { path: &item.path, what: &item.note };
         let report = told.report.as_ref().map(|report| DirectoryReportView {
@@ -217,13 +217,13 @@ impl<'a> TargetView<'a> {
 }
 
 impl<'a> ReportView<'a> {
-    fn of(report: &'a Report) -> Self {
+    fn of(report: &'a TargetReport) -> Self {
         Self {
             objects: &report.items,
             safety_file: report.safety_file(),
             safety_point: match &report.kept {
-                Some(Kept::Point(point)) => Some(point),
-                Some(Kept::File(_)) | None => None,
+                Some(SafetyCopy::Point(point)) => Some(point),
+                Some(SafetyCopy::File(_)) | None => None,
             },
             compared: report.compared,
             bytes_written: report.bytes_written,
@@ -233,26 +233,26 @@ impl<'a> ReportView<'a> {
 }
 
 /// Renders the plan as text: conflicts first, then the other items in restore order.
-pub(crate) fn plan_lines(part: &dyn Part, all: bool) -> String {
+pub(crate) fn plan_lines(part: &dyn TargetRestore, all: bool) -> String {
     let limit = if all { usize::MAX } else { LINES_MAX };
     // By default, created items and adjustments such as directory timestamps appear only in the
     // totals. An adjustment to the target root is always shown, because the root existed before the
     // restore.
-    let is_shown = |planned: &Planned<'_>| match planned.action {
-        Action::Unchanged => false,
-        Action::Create => all,
-        Action::Adjust => all || planned.path.is_empty(),
-        Action::Overwrite | Action::Skip | Action::Conflict | Action::Refused => true,
+    let is_shown = |planned: &PlannedItemView<'_>| match planned.action {
+        RestoreAction::Unchanged => false,
+        RestoreAction::Create => all,
+        RestoreAction::Adjust => all || planned.path.is_empty(),
+        RestoreAction::Overwrite | RestoreAction::Skip | RestoreAction::Conflict | RestoreAction::Refused => true,
     };
-    let mut lines: Vec<Planned<'_>> = part.planned().filter(is_shown).collect();
-    lines.sort_by_key(|planned| (planned.action != Action::Conflict, planned.wave));
+    let mut lines: Vec<PlannedItemView<'_>> = part.planned().filter(is_shown).collect();
+    lines.sort_by_key(|planned| (planned.action != RestoreAction::Conflict, planned.wave));
     let mut text = format!("plan for {} ({})\n", plain(&destination(part)), part.target());
     for planned in lines.iter().take(limit) {
         let path = match planned.path {
             b"" => ".".to_owned(),
             path => plain(&String::from_utf8_lossy(path)),
         };
-        let (action, why) = (action_word(planned.action), why(planned));
+        let (action, why) = (action_word(planned.action), reason_text(planned));
         text.push_str(&format!("  {action:<9} {path} ({why})\n"));
     }
     if lines.len() > limit {
@@ -261,20 +261,20 @@ pub(crate) fn plan_lines(part: &dyn Part, all: bool) -> String {
             lines.len() - limit
         ));
     }
-    text += &totals_line(&Totals::of(part.planned()));
+    text += &totals_line(&PlanTotals::of(part.planned()));
     text.extend(part.warnings().iter().map(|warning| format!("  warning: {}\n", plain(warning))));
     text
 }
 
 /// Names the target. For Kubernetes, it includes the context, which the user may not have typed.
-fn destination(part: &dyn Part) -> String {
+fn destination(part: &dyn TargetRestore) -> String {
     match part.context() {
-        Some(context) => format!("context {context}, cluster {}", part.to()),
-        None => part.to(),
+        Some(context) => format!("context {context}, cluster {}", part.destination()),
+        None => part.destination(),
     }
 }
 
-fn totals_line(totals: &Totals) -> String {
+fn totals_line(totals: &PlanTotals) -> String {
     format!(
         "  {} to create, {} to overwrite, {} to adjust, {} already equal, {} skipped, {} in \
          conflict, {} refused; {} to write\n",
@@ -290,48 +290,48 @@ fn totals_line(totals: &Totals) -> String {
 }
 
 /// Formats the reason for an action and, for a partial update, the changes.
-fn why(planned: &Planned<'_>) -> String {
+fn reason_text(planned: &PlannedItemView<'_>) -> String {
     let (reason, changes) = (plain(planned.reason), plain(&planned.changes.join(", ")));
     match planned.action {
         _ if changes.is_empty() => reason,
-        Action::Adjust => changes,
+        RestoreAction::Adjust => changes,
         _ => format!("{reason}: {changes}"),
     }
 }
 
-const fn action_word(action: Action) -> &'static str {
+const fn action_word(action: RestoreAction) -> &'static str {
     match action {
-        Action::Create => "create",
-        Action::Overwrite => "overwrite",
-        Action::Adjust => "adjust",
-        Action::Unchanged => "equal",
-        Action::Skip => "skip",
-        Action::Conflict => "CONFLICT",
-        Action::Refused => "REFUSED",
+        RestoreAction::Create => "create",
+        RestoreAction::Overwrite => "overwrite",
+        RestoreAction::Adjust => "adjust",
+        RestoreAction::Unchanged => "equal",
+        RestoreAction::Skip => "skip",
+        RestoreAction::Conflict => "CONFLICT",
+        RestoreAction::Refused => "REFUSED",
     }
 }
 
-const fn outcome_word(outcome: Outcome) -> &'static str {
+const fn outcome_word(outcome: ItemOutcome) -> &'static str {
     match outcome {
-        Outcome::Created => "created",
-        Outcome::Overwritten => "overwritten",
-        Outcome::Recreated => "recreated",
-        Outcome::Unchanged => "equal",
-        Outcome::Skipped => "skipped",
-        Outcome::Failed => "FAILED",
-        Outcome::NotEqual => "NOT EQUAL",
-        Outcome::NotCompared => "UNCHECKED",
+        ItemOutcome::Created => "created",
+        ItemOutcome::Overwritten => "overwritten",
+        ItemOutcome::Recreated => "recreated",
+        ItemOutcome::Unchanged => "equal",
+        ItemOutcome::Skipped => "skipped",
+        ItemOutcome::Failed => "FAILED",
+        ItemOutcome::NotEqual => "NOT EQUAL",
+        ItemOutcome::NotCompared => "UNCHECKED",
     }
 }
 
 /// Renders the output that follows the plans: differences, item outcomes and summaries.
-pub(crate) fn end_lines(point: &str, plan: &Plan<'_>, told: &[Told], asked: Asked) -> String {
+pub(crate) fn end_lines(point: &str, plan: &RestorePlan<'_>, told: &[RestoreTargetOutput], asked: RestoreOutputOptions) -> String {
     let mut text = String::new();
     for (part, told) in plan.parts().zip(told) {
         text.extend(told.differences.iter().flatten().map(difference_lines));
         let skipped = match asked.on_conflict {
-            Policy::Skip => part.planned().filter(is_left_different).count() as u64,
-            Policy::Overwrite | Policy::Recreate | Policy::Fail => 0,
+            ConflictPolicy::Skip => part.planned().filter(is_left_different).count() as u64,
+            ConflictPolicy::Overwrite | ConflictPolicy::Recreate | ConflictPolicy::Fail => 0,
         };
         if let Some(report) = &told.report {
             text.push_str(&item_lines(part, report, asked));
@@ -343,7 +343,7 @@ pub(crate) fn end_lines(point: &str, plan: &Plan<'_>, told: &[Told], asked: Aske
     }
     if asked.looks_only {
         text.push_str("preview only: nothing was changed\n");
-        let conflicts = |part: &dyn Part| Totals::of(part.planned()).conflict;
+        let conflicts = |part: &dyn TargetRestore| PlanTotals::of(part.planned()).conflict;
         let conflicts = plan.parts().map(conflicts).sum::<u64>();
         if conflicts > 0 {
             let conflicts = count(conflicts, "conflict");
@@ -356,11 +356,11 @@ pub(crate) fn end_lines(point: &str, plan: &Plan<'_>, told: &[Told], asked: Aske
 }
 
 /// Returns whether the item is skipped although the target has different content.
-fn is_left_different(planned: &Planned<'_>) -> bool {
-    planned.action == Action::Skip && planned.left_out.is_none()
+fn is_left_different(planned: &PlannedItemView<'_>) -> bool {
+    planned.action == RestoreAction::Skip && planned.left_out.is_none()
 }
 
-fn difference_lines(difference: &Difference) -> String {
+fn difference_lines(difference: &ItemDifference) -> String {
     let (action, path) = (action_word(difference.action), plain(&difference.path));
     let changes = difference.changes.iter().map(String::as_str);
     let lines = changes.chain(difference.text.iter().flat_map(|text| text.lines()));
@@ -369,8 +369,8 @@ fn difference_lines(difference: &Difference) -> String {
 }
 
 /// Renders item outcomes. A preview shows only problems that the plan has not already reported.
-fn item_lines(part: &dyn Part, report: &Report, asked: Asked) -> String {
-    let conflicts = part.planned().filter(|planned| planned.action == Action::Conflict);
+fn item_lines(part: &dyn TargetRestore, report: &TargetReport, asked: RestoreOutputOptions) -> String {
+    let conflicts = part.planned().filter(|planned| planned.action == RestoreAction::Conflict);
     let conflicts: std::collections::BTreeSet<&[u8]> =
         conflicts.filter(|_| asked.looks_only).map(|planned| planned.path).collect();
     let is_news = |item: &&ItemReport| {
@@ -387,14 +387,14 @@ fn item_lines(part: &dyn Part, report: &Report, asked: Asked) -> String {
 }
 
 /// Renders the summary for one target.
-fn report_lines(point: &str, to: &str, report: &Report, skipped: u64) -> String {
+fn report_lines(point: &str, to: &str, report: &TargetReport, skipped: u64) -> String {
     let mut text = match &report.kept {
-        Some(Kept::Point(point)) => {
+        Some(SafetyCopy::Point(point)) => {
             format!("the overwritten data is saved in backup {}\n", plain(point))
         }
-        Some(Kept::File(file)) => format!(
+        Some(SafetyCopy::File(file)) => format!(
             "the overwritten data is saved, encrypted, in {}; restore it with `strongroom restore --from`\n",
-            shown::path(file)
+            escape::path(file)
         ),
         None => String::new(),
     };

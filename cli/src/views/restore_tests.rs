@@ -1,4 +1,4 @@
-use agent::restore::{Run, Step};
+use agent::restore::{RestoreRun, RestoreStep};
 use serde_json::json;
 
 use super::*;
@@ -7,9 +7,9 @@ const EVIL: &str = "a\u{1b}]0;title\u{7}\nrestored b@1 to /";
 const SHOWN: &str = "a\\u{1b}]0;title\\u{7}\\nrestored b@1 to /";
 
 #[test]
-fn names_in_a_report_neither_drive_a_terminal_nor_add_lines() {
-    let kept = Some(Kept::File(EVIL.into()));
-    let report = Report { kept, notes: vec!["a note".to_owned()], ..Report::default() };
+fn names_in_reports_have_control_characters_escaped() {
+    let kept = Some(SafetyCopy::File(EVIL.into()));
+    let report = TargetReport { kept, notes: vec!["a note".to_owned()], ..TargetReport::default() };
     let text = report_lines(EVIL, EVIL, &report, 0);
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(
@@ -26,39 +26,39 @@ fn names_in_a_report_neither_drive_a_terminal_nor_add_lines() {
 }
 
 #[test]
-fn equal_is_said_only_of_what_was_compared() {
+fn equal_is_reported_only_for_compared_items() {
     let item = |outcome| ItemReport { path: "x".to_owned(), outcome, note: String::new(), wave: 0 };
     for (outcome, skipped, end) in [
-        (Outcome::Created, 0, "1 item compared, all equal\n"),
-        (Outcome::Created, 2, "1 item compared and equal\n"),
-        (Outcome::NotEqual, 0, "1 item compared, 1 with problems\n"),
+        (ItemOutcome::Created, 0, "1 item compared, all equal\n"),
+        (ItemOutcome::Created, 2, "1 item compared and equal\n"),
+        (ItemOutcome::NotEqual, 0, "1 item compared, 1 with problems\n"),
     ] {
-        let report = Report { items: vec![item(outcome)], compared: 1, ..Report::default() };
+        let report = TargetReport { items: vec![item(outcome)], compared: 1, ..TargetReport::default() };
         let text = report_lines("a@1", "b", &report, skipped);
         assert!(text.ends_with(end), "{text}");
     }
 }
 
 #[test]
-fn a_plan_says_what_of_attributes_is_set() {
+fn a_plan_lists_attribute_changes() {
     let changes = ["mode 0755 -> 0700".to_owned(), "extended attribute user.\n is set".to_owned()];
     for (action, reason, changes, said) in [
         (
-            Action::Adjust,
+            RestoreAction::Adjust,
             "attributes differ",
             &changes[..],
             "mode 0755 -> 0700, extended attribute user.\\n is set",
         ),
         (
-            Action::Conflict,
+            RestoreAction::Conflict,
             "attributes differ",
             &changes[..1],
             "attributes differ: mode 0755 -> 0700",
         ),
-        (Action::Adjust, "attributes differ", &[], "attributes differ"),
-        (Action::Skip, "its directory is something else", &[], "its directory is something else"),
+        (RestoreAction::Adjust, "attributes differ", &[], "attributes differ"),
+        (RestoreAction::Skip, "its directory is something else", &[], "its directory is something else"),
     ] {
-        let planned = Planned {
+        let planned = PlannedItemView {
             path: b"x",
             kind: "file",
             action,
@@ -72,27 +72,27 @@ fn a_plan_says_what_of_attributes_is_set() {
             left_out: None,
             wave: 0,
         };
-        assert_eq!(why(&planned), said);
+        assert_eq!(reason_text(&planned), said);
     }
 }
 
 /// A fake target of the given kind with a single item.
-struct OneItem(&'static str);
+struct SingleItemTarget(&'static str);
 
-impl Part for OneItem {
+impl TargetRestore for SingleItemTarget {
     fn target(&self) -> &'static str {
         self.0
     }
 
-    fn to(&self) -> String {
+    fn destination(&self) -> String {
         "there".to_owned()
     }
 
-    fn planned(&self) -> Box<dyn Iterator<Item = Planned<'_>> + '_> {
-        Box::new(std::iter::once(Planned {
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
+        Box::new(std::iter::once(PlannedItemView {
             path: b"x",
             kind: "file",
-            action: Action::Create,
+            action: RestoreAction::Create,
             reason: "nothing is there",
             cause: Some("absent"),
             changes: &[],
@@ -105,20 +105,20 @@ impl Part for OneItem {
         }))
     }
 
-    fn differences(&self) -> Step<'_, Vec<Difference>> {
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
         Box::pin(async move { Ok(Vec::new()) })
     }
 
-    fn keep<'a>(&'a mut self, _: &'a Run<'_>) -> Step<'a, Option<Kept>> {
+    fn save_existing<'a>(&'a mut self, _: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move { Ok(None) })
     }
 
-    fn apply<'a>(&'a mut self, _: &'a Run<'_>) -> Step<'a, ()> {
+    fn apply<'a>(&'a mut self, _: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move { Ok(()) })
     }
 
-    fn compare<'a>(&'a mut self, _: &'a Run<'_>) -> Step<'a, Report> {
-        Box::pin(async move { Ok(Report::default()) })
+    fn compare<'a>(&'a mut self, _: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
+        Box::pin(async move { Ok(TargetReport::default()) })
     }
 }
 
@@ -128,27 +128,27 @@ fn json_of_a_restore_keeps_its_form() {
     let told = || {
         let item = ItemReport {
             path: "x".to_owned(),
-            outcome: Outcome::NotEqual,
+            outcome: ItemOutcome::NotEqual,
             note: "content differs".to_owned(),
             wave: 0,
         };
         let details = json!({"owners": true}).as_object().cloned().unwrap_or_default();
-        let difference = Difference {
+        let difference = ItemDifference {
             path: "x".to_owned(),
-            action: Action::Create,
+            action: RestoreAction::Create,
             reason: "nothing is there".to_owned(),
             cause: Some("absent"),
             changes: vec!["file is made".to_owned()],
             text: None,
         };
-        let report = Report { items: vec![item], compared: 1, details, ..Report::default() };
-        Told { differences: Some(vec![difference]), report: Some(report) }
+        let report = TargetReport { items: vec![item], compared: 1, details, ..TargetReport::default() };
+        RestoreTargetOutput { differences: Some(vec![difference]), report: Some(report) }
     };
-    let asked = Asked { looks_only: true, on_conflict: Policy::Fail };
+    let asked = RestoreOutputOptions { looks_only: true, on_conflict: ConflictPolicy::Fail };
     let view = |kinds: &[&'static str], has_directory| {
-        let part = |kind: &&'static str| Box::new(OneItem(kind)) as Box<dyn Part>;
-        let plan = Plan::of(kinds.iter().map(part).collect());
-        let told: Vec<Told> = kinds.iter().map(|_| told()).collect();
+        let part = |kind: &&'static str| Box::new(SingleItemTarget(kind)) as Box<dyn TargetRestore>;
+        let plan = RestorePlan::of(kinds.iter().map(part).collect());
+        let told: Vec<RestoreTargetOutput> = kinds.iter().map(|_| told()).collect();
         serde_json::to_value(TargetsView::of(&plan, &told, asked, has_directory)).unwrap()
     };
     let totals = json!({"create": 1, "overwrite": 0, "adjust": 0, "unchanged": 0, "skip": 0,

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::{Ran, run_in};
+use crate::{CliRunOutput, run_in};
 
 const AGENT: &str = "cluster = \"a\"\ncoordinators = [\"127.0.0.1:1\"]\nstate_dir = \".\"\n\
     recovery_key = \"recovery.pub\"\n[tls]\nca = \"c\"\ncertificate = \"c\"\nkey = \"k\"\n\
@@ -10,7 +10,7 @@ const AGENT: &str = "cluster = \"a\"\ncoordinators = [\"127.0.0.1:1\"]\nstate_di
 const OPERATOR: &str = "coordinators = [\"127.0.0.1:1\"]\n[tls]\nca = \"c\"\ncertificate = \"c\"\n\
     key = \"k\"\n";
 
-fn with(directory: &Path, name: &str, text: &str, words: &[&str]) -> Ran {
+fn run_with_config(directory: &Path, name: &str, text: &str, words: &[&str]) -> CliRunOutput {
     std::fs::write(directory.join(name), text).unwrap();
     run_in(directory, words)
 }
@@ -19,14 +19,14 @@ fn with(directory: &Path, name: &str, text: &str, words: &[&str]) -> Ran {
 fn config_errors_name_file_line_key_and_remedy() {
     let directory = tempfile::tempdir().unwrap();
     let agent = |text: &str| {
-        with(directory.path(), "agent.toml", text, &["agent", "run", "--config", "agent.toml"])
+        run_with_config(directory.path(), "agent.toml", text, &["agent", "run", "--config", "agent.toml"])
     };
     let coordinator = |text: &str| {
         let words = ["coordinator", "run", "--config", "coordinator.toml"];
-        with(directory.path(), "coordinator.toml", text, &words)
+        run_with_config(directory.path(), "coordinator.toml", text, &words)
     };
     let operator = |text: &str| {
-        with(directory.path(), "operator.toml", text, &["--operator-dir", ".", "status"])
+        run_with_config(directory.path(), "operator.toml", text, &["--operator-dir", ".", "status"])
     };
     for (ran, said) in [
         (agent(&AGENT.replace("path =", "pathh =")), &["agent.toml", "11", "pathh", "path"][..]),
@@ -59,7 +59,7 @@ fn config_errors_name_file_line_key_and_remedy() {
 }
 
 #[test]
-fn missing_files_are_named_with_what_to_do() {
+fn missing_files_are_reported_with_a_fix() {
     let directory = tempfile::tempdir().unwrap();
     let ran = run_in(directory.path(), ["--operator-dir", "nowhere", "status"]);
     assert_eq!(ran.code, 2);

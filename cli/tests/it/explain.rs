@@ -5,20 +5,20 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-use cli::finding_kinds::{self, Teller, severities};
+use cli::finding_kinds::{self, FindingReporter, severities};
 use proto_types::{Code, FindingEnd, FindingKind, Severity};
 
 use crate::run;
 
 /// Environment variable that makes the tests regenerate the documentation pages.
-const WRITE: &str = "STRONGROOM_WRITE_PAGES";
+const WRITE_PAGES_ENV: &str = "STRONGROOM_WRITE_PAGES";
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("cli/ is in the workspace").to_owned()
 }
 
 #[test]
-fn explain_needs_no_fleet_and_says_what_helps() {
+fn explain_works_offline_and_suggests_fixes() {
     let ran = run(["explain", "source-unreadable"]);
     assert_eq!((ran.code, &*ran.stderr), (0, ""));
     for said in
@@ -51,7 +51,7 @@ fn explain_needs_no_fleet_and_says_what_helps() {
 }
 
 #[test]
-fn findings_have_one_entry_each_that_says_what_to_do() {
+fn findings_have_unique_entries_with_a_remedy() {
     let mut names = BTreeSet::new();
     for (_, kind) in finding_kinds::all() {
         let FindingKind { name, meaning, remedy, .. } = *kind;
@@ -90,7 +90,7 @@ fn sources() -> Vec<(String, String)> {
 
 /// A finding built from a struct literal could have a kind that is not in the tables.
 #[test]
-fn findings_are_made_of_their_entries() {
+fn findings_are_raised_only_through_table_entries() {
     // These files define the rows and messages, or convert findings received from other components.
     let by_hand = [
         "agent/src/findings.rs",
@@ -99,7 +99,7 @@ fn findings_are_made_of_their_entries() {
         "coordinator/core/src/command.rs",
         "coordinator/core/src/query.rs",
         "coordinator/core/src/rows.rs",
-        "coordinator/core/src/topic.rs",
+        "coordinator/core/src/finding_handle.rs",
         "coordinator/src/service/backup.rs",
         "coordinator/src/service/convert.rs",
         "coordinator/src/service/fleet.rs",
@@ -138,20 +138,20 @@ fn findings_are_made_of_their_entries() {
 }
 
 #[test]
-fn findings_page_is_made_of_the_tables() {
+fn findings_page_matches_the_tables() {
     check_generated_page("docs/findings.md", &page());
 }
 
 /// Checks that a page has the generated text, or writes it if `STRONGROOM_WRITE_PAGES` is set.
 pub(crate) fn check_generated_page(name: &str, generated: &str) {
     let path = root().join(name);
-    if std::env::var_os(WRITE).is_some() {
+    if std::env::var_os(WRITE_PAGES_ENV).is_some() {
         std::fs::create_dir_all(path.parent().expect("a directory")).expect("it can be created");
         std::fs::write(&path, generated).expect("the page can be written");
         return;
     }
     let page = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(page == generated, "{name} is out of date: run this test with {WRITE}=1");
+    assert!(page == generated, "{name} is out of date: run this test with {WRITE_PAGES_ENV}=1");
 }
 
 fn page() -> String {
@@ -179,7 +179,7 @@ The entries refer to logs and directories. With the units and manifests in `depl
 ",
     );
     page.push_str("| Component | Log | Directory |\n| --- | --- | --- |\n");
-    for (who, teller) in [("Coordinator", Teller::Coordinator), ("Agent", Teller::Agent)] {
+    for (who, teller) in [("Coordinator", FindingReporter::Coordinator), ("Agent", FindingReporter::Agent)] {
         let logs = teller.logs().iter().map(|log| format!("`{log}`")).collect::<Vec<_>>();
         let (key, directory) = teller.directory();
         let _ = writeln!(

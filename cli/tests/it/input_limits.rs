@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 
 use clap::{CommandFactory, ValueHint};
 
-use crate::{Ran, run_in};
+use crate::{CliRunOutput, run_in};
 
 /// One command line per flag.
 ///
@@ -126,13 +126,13 @@ fn command_lines() -> Vec<String> {
 }
 
 /// A directory with a valid file of each kind.
-struct Files {
+struct InputFixtures {
     directory: tempfile::TempDir,
     /// Reserves the address used in commands and configs. It never accepts a connection.
     listener: TcpListener,
 }
 
-impl Files {
+impl InputFixtures {
     fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let files = Self { directory: tempfile::tempdir().unwrap(), listener };
@@ -176,7 +176,7 @@ impl Files {
 
     /// Runs a command with limited time and memory. Its standard input and the file `fifo` both supply `prefix`
     /// and then endless zeros, but only to the first reader.
-    fn run(&self, line: &str, prefix: &str) -> Ran {
+    fn run(&self, line: &str, prefix: &str) -> CliRunOutput {
         let writer = |target: &str| -> Child {
             let mut command = Command::new("sh");
             command.args(["-c", &format!("exec cat {prefix} /dev/zero {target}")]);
@@ -200,20 +200,20 @@ impl Files {
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let code = output.status.code().unwrap_or(-1);
-        Ran { code, stdout: text(&output.stdout), stderr: text(&output.stderr) }
+        CliRunOutput { code, stdout: text(&output.stdout), stderr: text(&output.stderr) }
     }
 }
 
 /// Returns a failure description unless the command exited with an error that contains all of
 /// `parts`.
-fn problem(what: &str, ran: &Ran, parts: &[&str]) -> Option<String> {
+fn problem(what: &str, ran: &CliRunOutput, parts: &[&str]) -> Option<String> {
     let is_refused = (1..=9).contains(&ran.code) && parts.iter().all(|p| ran.stderr.contains(p));
     (!is_refused).then(|| format!("{what}: exit {}: {}", ran.code, ran.stderr))
 }
 
 #[test]
 fn input_limits_apply_to_every_file_flag() {
-    let files = Files::new();
+    let files = InputFixtures::new();
     let mut problems = Vec::new();
     for (number, line) in command_lines().iter().enumerate() {
         let is_streamed = line.contains("@streamed");
@@ -238,7 +238,7 @@ fn input_limits_apply_to_every_file_flag() {
 
 #[test]
 fn input_limits_apply_to_files_named_in_configs() {
-    let files = Files::new();
+    let files = InputFixtures::new();
     let mut problems = Vec::new();
     let mut check = |file: &str, text: String, line: &str| {
         assert!(text.contains("/dev/zero"), "{text}");
@@ -287,7 +287,7 @@ fn input_limits_apply_to_files_named_in_configs() {
 
 #[test]
 fn input_limits_apply_after_a_valid_beginning() {
-    let files = Files::new();
+    let files = InputFixtures::new();
     for (line, prefix, part) in [
         ("backup verify --from point.srx --shares", "share.txt", "the limit for"),
         ("backup verify --from point.srx --recovery-key fifo", "recovery.key", "the limit for"),
@@ -300,7 +300,7 @@ fn input_limits_apply_after_a_valid_beginning() {
 
 #[test]
 fn input_limits_still_allow_valid_input_from_pipes() {
-    let files = Files::new();
+    let files = InputFixtures::new();
     for (line, input) in [
         ("vault verify /dev/stdin --keys shares.json", "vault.snap"),
         ("vault verify vault.snap --keys /dev/stdin", "shares.json"),

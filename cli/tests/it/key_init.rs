@@ -6,10 +6,10 @@ use std::process::Stdio;
 use bundle::{RecoveryPublicFile, RecoverySecret, RecoveryShare};
 
 use crate::shares::{json, mode, names};
-use crate::{Ran, run_in, strongroom};
+use crate::{CliRunOutput, run_in, strongroom};
 
 #[test]
-fn key_init_gives_each_holder_a_file_and_nobody_the_whole_key() {
+fn key_init_writes_share_files_but_no_private_key() {
     let directory = tempfile::tempdir().unwrap();
     let made = run_in(directory.path(), ["key", "init", "--out", "keys"]);
     assert_eq!(made.code, 0, "{}", made.stderr);
@@ -55,7 +55,7 @@ fn key_init_gives_each_holder_a_file_and_nobody_the_whole_key() {
 }
 
 #[test]
-fn key_init_without_a_directory_shows_the_shares_once() {
+fn key_init_without_a_directory_prints_shares_once() {
     let directory = tempfile::tempdir().unwrap();
     let arguments = ["key", "init", "--shares", "4", "--threshold", "2"];
     let made = run_in(directory.path(), arguments);
@@ -95,11 +95,11 @@ fn key_init_without_a_directory_shows_the_shares_once() {
 }
 
 #[test]
-fn key_init_whose_shares_nobody_saw_made_no_key() {
+fn key_init_creates_no_key_if_printing_fails() {
     let directory = tempfile::tempdir().unwrap();
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
-    let ran: Ran = strongroom()
+    let ran: CliRunOutput = strongroom()
         .current_dir(directory.path())
         .args(["key", "init"])
         .stdout(Stdio::from(writer))
@@ -113,7 +113,7 @@ fn key_init_whose_shares_nobody_saw_made_no_key() {
 }
 
 #[test]
-fn key_init_refuses_impossible_numbers_and_leaves_nothing_half_made() {
+fn key_init_failure_leaves_no_partial_output() {
     let directory = tempfile::tempdir().unwrap();
     for (shares, threshold) in
         [("5", "6"), ("5", "1"), ("5", "0"), ("0", "0"), ("65", "3"), ("300", "3")]

@@ -11,7 +11,7 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn key_init_makes_a_whole_private_key_once_and_only_where_asked() {
+fn key_init_writes_the_requested_seed_file_once() {
     let directory = tempfile::tempdir().unwrap();
     let init = ["key", "init", "--out", "keys", "--seed-file", "keys/recovery.key"];
     let made = run_in(directory.path(), init);
@@ -41,7 +41,7 @@ fn key_init_makes_a_whole_private_key_once_and_only_where_asked() {
 }
 
 #[test]
-fn key_init_leaves_no_half_pair_when_it_refuses() {
+fn key_init_conflict_leaves_no_partial_key_pair() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("recovery.pub"), "precious").unwrap();
     let init = ["key", "init", "--out", ".", "--seed-file", "recovery.key"];
@@ -52,7 +52,7 @@ fn key_init_leaves_no_half_pair_when_it_refuses() {
 }
 
 #[test]
-fn agent_init_prints_the_public_key_and_never_replaces_keys() {
+fn agent_init_prints_public_key_and_never_overwrites() {
     let directory = tempfile::tempdir().unwrap();
     let made = run_in(directory.path(), ["--output", "json", "agent", "init", "--dir", "agent"]);
     assert_eq!(made.code, 0, "{}", made.stderr);
@@ -75,7 +75,7 @@ fn agent_init_prints_the_public_key_and_never_replaces_keys() {
 }
 
 #[test]
-fn a_signing_key_is_taken_as_digits_or_file_and_nothing_else() {
+fn a_signing_key_must_be_hex_or_a_file() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("garbage"), "no key\n").unwrap();
     assert_eq!(run_in(directory.path(), ["agent", "init", "--dir", "agent"]).code, 0);
@@ -98,7 +98,7 @@ fn a_signing_key_is_taken_as_digits_or_file_and_nothing_else() {
 }
 
 #[test]
-fn restore_says_what_is_wrong_with_a_key_before_it_asks_anybody() {
+fn restore_rejects_invalid_keys_before_connecting() {
     let directory = tempfile::tempdir().unwrap();
     assert_eq!(run_in(directory.path(), ["agent", "init", "--dir", "agent"]).code, 0);
     let kek = std::fs::read_to_string(directory.path().join("agent/kek.key")).unwrap();

@@ -9,10 +9,10 @@ mod input_limits;
 mod key_init;
 mod keys;
 mod reference;
-mod shape;
+mod usage;
 mod shares;
 mod terminal;
-mod verbs;
+mod offline_commands;
 mod wrong_files;
 
 use std::ffi::OsStr;
@@ -20,13 +20,13 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 /// The exit code and output of one run of the binary.
-struct Ran {
+struct CliRunOutput {
     code: i32,
     stdout: String,
     stderr: String,
 }
 
-impl From<Output> for Ran {
+impl From<Output> for CliRunOutput {
     fn from(output: Output) -> Self {
         Self {
             code: output.status.code().expect("it ended by itself"),
@@ -43,16 +43,16 @@ fn strongroom() -> Command {
     command
 }
 
-fn run<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> Ran {
+fn run<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> CliRunOutput {
     strongroom().args(arguments).output().expect("the binary runs").into()
 }
 
 /// Runs the binary in `directory`, so that messages contain short paths.
-fn run_in<S: AsRef<OsStr>>(directory: &Path, arguments: impl IntoIterator<Item = S>) -> Ran {
+fn run_in<S: AsRef<OsStr>>(directory: &Path, arguments: impl IntoIterator<Item = S>) -> CliRunOutput {
     strongroom().current_dir(directory).args(arguments).output().expect("the binary runs").into()
 }
 
-impl Ran {
+impl CliRunOutput {
     /// Parses the JSON error on standard error.
     fn error(&self) -> serde_json::Value {
         let value: serde_json::Value = serde_json::from_str(&self.stderr)

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use clap::builder::StyledStr;
 use clap::{Arg, Command, CommandFactory};
-use cli::args::{self, Cli, Format, Parsed};
+use cli::args::{self, Cli, Format, ParseOutcome};
 use proto_types::Code;
 
 use crate::explain::check_generated_page;
@@ -63,7 +63,7 @@ fn every_command_has_examples_that_parse() {
             problems.push(format!("{} has no example\n", full_name(command)));
         }
         for words in examples {
-            if let Parsed::Refused(error, _) = args::parse(words.iter().map(OsString::from)) {
+            if let ParseOutcome::Refused(error, _) = args::parse(words.iter().map(OsString::from)) {
                 let error = error.render(Format::Table).unwrap_or_default();
                 problems.push(format!("{}\n{error}", words.join(" ")));
             }

@@ -13,25 +13,25 @@ use proto_types::env::SystemRandom;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{Ran, run_in, strongroom};
+use crate::{CliRunOutput, run_in, strongroom};
 
 /// Returns the path of an `agent` fixture: an exported backup or its recovery key.
-pub(crate) fn frozen(name: &str) -> PathBuf {
+pub(crate) fn agent_fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../agent/tests/fixtures").join(name)
 }
 
 /// Returns the path of a `bundle` fixture: a key bundle, its wrapped keys or their recovery key.
-fn frozen_bundle(name: &str) -> PathBuf {
+fn bundle_fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../bundle/tests/fixtures/v1").join(name)
 }
 
 /// A temporary directory with one file for each share of a recovery key.
-pub(crate) struct Holders {
+pub(crate) struct ShareFixture {
     directory: TempDir,
     shares: Vec<RecoveryShare>,
 }
 
-impl Holders {
+impl ShareFixture {
     /// Splits the recovery key in the file `key` into shares.
     pub(crate) fn of(key: &Path) -> Self {
         let secret = RecoverySecret::from_text(&std::fs::read_to_string(key).unwrap()).unwrap();
@@ -44,7 +44,7 @@ impl Holders {
         let file = RecoveryPublicFile { public: secret.public(), shares };
         holders.write("recovery.pub", &file.to_text());
         holders.write("recovery-v1.pub", &secret.public().to_text());
-        std::fs::copy(frozen("export-v1.tar"), holders.at("point.srx")).unwrap();
+        std::fs::copy(agent_fixture("export-v1.tar"), holders.at("point.srx")).unwrap();
         holders
     }
 
@@ -56,12 +56,12 @@ impl Holders {
         std::fs::write(self.at(name), text).unwrap();
     }
 
-    fn run(&self, arguments: &[&str]) -> Ran {
+    fn run(&self, arguments: &[&str]) -> CliRunOutput {
         run_in(self.directory.path(), arguments)
     }
 
     /// Runs the binary with `input` piped to standard input.
-    fn run_with(&self, input: &str, arguments: &[&str]) -> Ran {
+    fn run_with(&self, input: &str, arguments: &[&str]) -> CliRunOutput {
         let mut child = strongroom()
             .current_dir(self.directory.path())
             .args(arguments)
@@ -106,14 +106,14 @@ fn forged(share: &str) -> String {
     bech32::encode::<Bech32m>(hrp, &bytes).unwrap()
 }
 
-pub(crate) fn json(ran: &Ran) -> Value {
+pub(crate) fn json(ran: &CliRunOutput) -> Value {
     assert_eq!(ran.code, 0, "{}", ran.stderr);
     serde_json::from_str(&ran.stdout).unwrap()
 }
 
 #[test]
-fn any_three_shares_restore_a_point_from_files_or_standard_input() {
-    let holders = Holders::of(&frozen("recovery.key"));
+fn any_three_shares_restore_from_files_or_stdin() {
+    let holders = ShareFixture::of(&agent_fixture("recovery.key"));
     let restored =
         |out: &str| std::fs::read_to_string(holders.at(out).join("secrets/key")).unwrap();
     let restore = ["restore", "--from", "point.srx", "--to"];
@@ -143,8 +143,8 @@ fn any_three_shares_restore_a_point_from_files_or_standard_input() {
 }
 
 #[test]
-fn every_verb_that_opens_takes_shares() {
-    let holders = Holders::of(&frozen("recovery.key"));
+fn every_decrypting_command_accepts_shares() {
+    let holders = ShareFixture::of(&agent_fixture("recovery.key"));
     let three = ["--share", "share-1", "--share", "share-4", "--share", "share-5"];
     for verb in ["show", "verify"] {
         let mut arguments = vec!["--output", "json", "backup", verb, "--from", "point.srx"];
@@ -176,12 +176,12 @@ fn every_verb_that_opens_takes_shares() {
 }
 
 /// A test case: description, share files, exit code, error code and expected message fragments.
-type Row<'a> = (&'a str, Vec<&'a str>, i32, &'a str, Vec<String>);
+type InvalidShareCase<'a> = (&'a str, Vec<&'a str>, i32, &'a str, Vec<String>);
 
 #[test]
-fn shares_that_are_wrong_each_have_their_own_error() {
-    let holders = Holders::of(&frozen("recovery.key"));
-    let others = Holders::of(&frozen_bundle("recovery.key"));
+fn shares_with_different_faults_give_distinct_errors() {
+    let holders = ShareFixture::of(&agent_fixture("recovery.key"));
+    let others = ShareFixture::of(&bundle_fixture("recovery.key"));
     for share in &others.shares {
         holders.write(&format!("other-{}", share.index()), &share.to_file_text());
     }
@@ -195,11 +195,11 @@ fn shares_that_are_wrong_each_have_their_own_error() {
     holders.write("long", &format!("{text} qqqqqq"));
     holders.write("forged", &forged(&text));
     holders.write("empty", "# share of nobody\n");
-    std::fs::copy(frozen("recovery.key"), holders.at("whole")).unwrap();
+    std::fs::copy(agent_fixture("recovery.key"), holders.at("whole")).unwrap();
 
     let set = holders.shares[0].set().id();
     let other_set = others.shares[0].set().id();
-    let rows: Vec<Row<'_>> = vec![
+    let rows: Vec<InvalidShareCase<'_>> = vec![
         (
             "too few",
             vec!["share-1", "share-2"],
@@ -342,8 +342,8 @@ fn shares_that_are_wrong_each_have_their_own_error() {
 }
 
 #[test]
-fn a_share_among_the_arguments_is_refused_and_not_repeated() {
-    let holders = Holders::of(&frozen("recovery.key"));
+fn a_share_argument_is_rejected_and_not_echoed() {
+    let holders = ShareFixture::of(&agent_fixture("recovery.key"));
     let text = holders.text(1);
     let joined = text.replace(' ', "");
     let upper = joined.to_uppercase();
@@ -370,8 +370,8 @@ fn a_share_among_the_arguments_is_refused_and_not_repeated() {
 
 #[test]
 fn key_attest_checks_one_share_alone() {
-    let holders = Holders::of(&frozen("recovery.key"));
-    let others = Holders::of(&frozen("recovery.key"));
+    let holders = ShareFixture::of(&agent_fixture("recovery.key"));
+    let others = ShareFixture::of(&agent_fixture("recovery.key"));
     let attest = |file: &str, public: &str| {
         holders.run(&["--output", "json", "key", "attest", file, "--recovery-pub", public])
     };
@@ -408,8 +408,8 @@ fn key_attest_checks_one_share_alone() {
 }
 
 #[test]
-fn key_verify_opens_an_export_or_a_key_bundle_and_writes_nothing() {
-    let holders = Holders::of(&frozen("recovery.key"));
+fn key_verify_decrypts_files_without_writing() {
+    let holders = ShareFixture::of(&agent_fixture("recovery.key"));
     let before = names(holders.directory.path());
     let verify = ["--output", "json", "key", "verify", "--share", "share-2", "--share", "share-3"];
     fn with<'a>(verify: &[&'a str], more: &[&'a str]) -> Vec<&'a str> {
@@ -423,10 +423,10 @@ fn key_verify_opens_an_export_or_a_key_bundle_and_writes_nothing() {
     assert_eq!(few.error()["code"], "KEY_MISSING");
 
     // Use bundle files as they are stored on a coordinator's disk.
-    let others = Holders::of(&frozen_bundle("recovery.key"));
+    let others = ShareFixture::of(&bundle_fixture("recovery.key"));
     for name in ["key.bundle", "wraps.bundle", "config.bundle"] {
         for holders in [&holders, &others] {
-            std::fs::copy(frozen_bundle(name), holders.at(name)).unwrap();
+            std::fs::copy(bundle_fixture(name), holders.at(name)).unwrap();
         }
     }
     let bundle = ["--file", "key.bundle", "--wraps", "wraps.bundle"];
@@ -467,7 +467,7 @@ fn key_verify_opens_an_export_or_a_key_bundle_and_writes_nothing() {
 
 #[test]
 fn key_recover_gives_keys_that_restore_without_the_cluster() {
-    let holders = Holders::of(&frozen("recovery.key"));
+    let holders = ShareFixture::of(&agent_fixture("recovery.key"));
     let three = ["--share", "share-1", "--share", "share-4", "--share", "share-5"];
     let recover = |more: &[&str]| {
         let verb = ["--output", "json", "key", "recover", "--from", "point.srx"];

@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
 
-use crate::shares::{Holders, frozen};
+use crate::shares::{ShareFixture, agent_fixture};
 
 /// A process that runs on its own pseudo-terminal.
 struct Terminal {
@@ -20,7 +20,7 @@ impl Terminal {
     }
 
     /// Reads until the terminal shows `wanted`, and returns the output since the previous call.
-    fn shows(&mut self, wanted: &str) -> String {
+    fn read_until(&mut self, wanted: &str) -> String {
         let mut byte = [0];
         while !self.seen.ends_with(wanted) {
             let read = self.child.stdout.as_mut().unwrap().read(&mut byte).unwrap();
@@ -30,7 +30,7 @@ impl Terminal {
         std::mem::take(&mut self.seen)
     }
 
-    fn types(&mut self, line: &str) {
+    fn type_line(&mut self, line: &str) {
         let input = self.child.stdin.as_mut().unwrap();
         input.write_all(format!("{line}\n").as_bytes()).unwrap();
         input.flush().unwrap();
@@ -38,7 +38,7 @@ impl Terminal {
 }
 
 /// Starts `key verify` on a terminal, where it prompts for shares to decrypt a backup.
-fn verify(holders: &Holders) -> Terminal {
+fn verify(holders: &ShareFixture) -> Terminal {
     let verify =
         format!("'{}' key verify --file point.srx --shares", env!("CARGO_BIN_EXE_strongroom"));
     Terminal::start(
@@ -49,7 +49,7 @@ fn verify(holders: &Holders) -> Terminal {
     )
 }
 
-fn assert_unseen(holders: &Holders, shown: &str) {
+fn assert_shares_not_echoed(holders: &ShareFixture, shown: &str) {
     let shown = shown.to_lowercase();
     for share in [1, 4, 5].map(|index| holders.text(index)) {
         for group in share.split(' ').skip(1) {
@@ -59,45 +59,45 @@ fn assert_unseen(holders: &Holders, shown: &str) {
 }
 
 #[test]
-fn shares_typed_on_a_terminal_are_not_shown_and_slips_are_corrected_at_once() {
-    let holders = Holders::of(&frozen("recovery.key"));
+fn shares_prompt_hides_input_and_retries_typos() {
+    let holders = ShareFixture::of(&agent_fixture("recovery.key"));
     let mut terminal = verify(&holders);
-    let mut all = terminal.shows("share 1 (not shown): ");
-    terminal.types(&format!("{}q", holders.text(1)));
-    let slip = terminal.shows("share 1 (not shown): ");
+    let mut all = terminal.read_until("share 1 (not shown): ");
+    terminal.type_line(&format!("{}q", holders.text(1)));
+    let slip = terminal.read_until("share 1 (not shown): ");
     assert!(slip.contains("type it again"), "{slip}");
     all += &slip;
-    terminal.types(&holders.text(1));
-    all += &terminal.shows("share 2 of 3 (not shown): ");
-    terminal.types(&holders.text(1).to_uppercase());
-    let slip = terminal.shows("share 2 of 3 (not shown): ");
+    terminal.type_line(&holders.text(1));
+    all += &terminal.read_until("share 2 of 3 (not shown): ");
+    terminal.type_line(&holders.text(1).to_uppercase());
+    let slip = terminal.read_until("share 2 of 3 (not shown): ");
     assert!(slip.contains("was provided twice"), "{slip}");
     all += &slip;
-    terminal.types(&holders.text(4).replace(' ', ""));
-    all += &terminal.shows("share 3 of 3 (not shown): ");
-    terminal.types(&holders.text(5));
-    all += &terminal.shows("agent keys`)");
+    terminal.type_line(&holders.text(4).replace(' ', ""));
+    all += &terminal.read_until("share 3 of 3 (not shown): ");
+    terminal.type_line(&holders.text(5));
+    all += &terminal.read_until("agent keys`)");
     assert!(all.contains("The shares of set"), "{all}");
-    assert_unseen(&holders, &all);
+    assert_shares_not_echoed(&holders, &all);
     drop(terminal.child.stdin.take());
     assert!(terminal.child.wait().unwrap().success());
 }
 
 #[test]
-fn shares_pasted_all_at_once_are_not_shown_either() {
-    let holders = Holders::of(&frozen("recovery.key"));
+fn shares_pasted_together_are_not_echoed() {
+    let holders = ShareFixture::of(&agent_fixture("recovery.key"));
     let mut terminal = verify(&holders);
-    let mut all = terminal.shows("share 1 (not shown): ");
-    terminal.types(&[1, 4, 5].map(|index| holders.text(index)).join("\n"));
-    all += &terminal.shows("agent keys`)");
+    let mut all = terminal.read_until("share 1 (not shown): ");
+    terminal.type_line(&[1, 4, 5].map(|index| holders.text(index)).join("\n"));
+    all += &terminal.read_until("agent keys`)");
     assert!(all.contains("The shares of set"), "{all}");
-    assert_unseen(&holders, &all);
+    assert_shares_not_echoed(&holders, &all);
     drop(terminal.child.stdin.take());
     assert!(terminal.child.wait().unwrap().success());
 }
 
 #[test]
-fn vault_unseal_keys_typed_on_a_terminal_are_not_shown_and_slips_are_asked_again() {
+fn vault_unseal_prompt_hides_input_and_retries_typos() {
     let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../agent/archive/tests/fixtures/vault");
     let init = std::fs::read(format!("{fixtures}/shares-1.21.4.json")).unwrap();
     let init: serde_json::Value = serde_json::from_slice(&init).unwrap();
@@ -108,7 +108,7 @@ fn vault_unseal_keys_typed_on_a_terminal_are_not_shown_and_slips_are_asked_again
     let mut script = Command::new("script");
     script.args(["-qec", &get, "/dev/null"]).current_dir(fixtures).env_remove("STRONGROOM_OUTPUT");
     let mut terminal = Terminal::start(&mut script);
-    let mut shown = terminal.shows("unseal key 1 of 2 (hidden): ");
+    let mut shown = terminal.read_until("unseal key 1 of 2 (hidden): ");
     assert!(shown.contains("requires 2 of 3 unseal keys"), "{shown}");
     for (typed, answer) in [
         (&keys[0][..40], "try again"),
@@ -116,15 +116,15 @@ fn vault_unseal_keys_typed_on_a_terminal_are_not_shown_and_slips_are_asked_again
         (keys[0], "already entered"),
         (keys[1], "example-3"),
     ] {
-        terminal.types(typed);
-        shown += &terminal.shows(answer);
+        terminal.type_line(typed);
+        shown += &terminal.read_until(answer);
     }
     assert!(terminal.child.wait().unwrap().success());
     assert!(keys.iter().all(|key| !shown.contains(&key[..16])), "{shown}");
 }
 
 #[test]
-fn tables_and_help_fit_the_terminal_and_are_whole_lines_in_a_pipe() {
+fn tables_and_help_wrap_only_on_a_terminal() {
     for words in ["explain", "restore --help"] {
         let line = format!("stty cols 72; '{}' {words}", env!("CARGO_BIN_EXE_strongroom"));
         let mut script = Command::new("script");
@@ -151,7 +151,7 @@ fn tables_and_help_fit_the_terminal_and_are_whole_lines_in_a_pipe() {
 }
 
 #[test]
-fn color_is_used_only_on_a_terminal_that_allows_it() {
+fn color_requires_a_terminal_that_allows_it() {
     let shown = |setting: &str, words: &str| {
         let line = format!("{setting} '{}' {words}", env!("CARGO_BIN_EXE_strongroom"));
         let mut script = Command::new("script");

@@ -29,7 +29,7 @@ fn files(directory: &Path) -> Vec<(&'static str, &'static str)> {
 }
 
 #[test]
-fn a_file_in_the_place_of_another_is_called_what_it_is() {
+fn a_wrong_file_type_is_identified_in_the_error() {
     let directory = tempfile::tempdir().unwrap();
     let files = files(directory.path());
     for (words, wanted, code) in [
@@ -65,7 +65,7 @@ fn a_file_in_the_place_of_another_is_called_what_it_is() {
 }
 
 #[test]
-fn what_may_be_the_right_file_is_damaged_and_no_coordinator_is_to_mend_it() {
+fn what_is_corrupt_locally_is_damaged_without_scrub_hint() {
     let directory = tempfile::tempdir().unwrap();
     files(directory.path());
     let changed = |from, to, change: &dyn Fn(&mut Vec<u8>)| {
@@ -93,7 +93,7 @@ fn what_may_be_the_right_file_is_damaged_and_no_coordinator_is_to_mend_it() {
 }
 
 #[test]
-fn a_list_of_clusters_that_is_none_is_not_repeated() {
+fn a_malformed_cluster_list_is_not_echoed() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("notes"), "root hunter2\n").unwrap();
     let said = run_in(directory.path(), ["cluster", "enroll", "--file", "notes"]).stderr;
@@ -101,7 +101,7 @@ fn a_list_of_clusters_that_is_none_is_not_repeated() {
 }
 
 #[test]
-fn a_mistyped_key_of_a_config_leads_to_what_was_meant() {
+fn a_mistyped_config_key_gets_a_suggestion() {
     let directory = tempfile::tempdir().unwrap();
     for (file, text, words, meant) in [
         ("coordinator.toml", "lisen = 1", "coordinator run --config coordinator.toml", "listen"),

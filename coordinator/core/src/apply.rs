@@ -6,17 +6,17 @@
 use proto_types::LogTime;
 
 use crate::command::{Command, ConfirmTime, LogContext, Request};
-use crate::outcome::{Applied, Event, Outcome};
+use crate::outcome::{ApplyResult, Event, Outcome};
 use crate::refusal::Refusal;
 use crate::state::State;
 use crate::{
-    agents, audit, authority, bucket, clusters, commit, delayed, enrolment, findings, fleet,
-    holders, holds, joining, keys, leases, levels, members, moves, recover, restore, retention,
+    agents, audit, authority, bucket, clusters, commit, pending_changes, enrollment, findings, fleet,
+    holders, holds, join_tokens, keys, leases, levels, members, node_address, forced_recovery, snapshot_restore, retention,
     sessions, snapshots, time, uploads,
 };
 
 /// Per-entry context that is passed to command handlers.
-pub(crate) struct Context<'a> {
+pub(crate) struct ApplyContext<'a> {
     pub(crate) log: LogContext<'a>,
     /// Log time as of this entry.
     pub(crate) now: LogTime,
@@ -28,30 +28,30 @@ pub(crate) struct Context<'a> {
 /// Applies one log entry. The result depends only on the arguments (R1).
 ///
 /// A rejection is a regular outcome (R3), and changes only log time, the session and the audit log.
-pub fn apply(state: &mut State, request: &Request, log: &LogContext<'_>) -> Applied {
+pub fn apply(state: &mut State, request: &Request, log: &LogContext<'_>) -> ApplyResult {
     state.time = state.time.max(request.time);
     let audit_note = String::new();
-    let mut context = Context { log: *log, now: state.time, events: Vec::new(), audit_note };
-    audit::settle(state, &mut context);
+    let mut context = ApplyContext { log: *log, now: state.time, events: Vec::new(), audit_note };
+    audit::flush_due_refusals(state, &mut context);
     let mut is_executed = false;
-    let outcome = sessions::once(state, &mut context, request.session, |state, context| {
+    let outcome = sessions::execute_once(state, &mut context, request.session, |state, context| {
         is_executed = true;
         let outcome = execute(state, context, request).unwrap_or_else(Outcome::Refused);
         audit::record(state, context, request, &outcome);
         outcome
     });
     // Audit session errors. A duplicate request was already audited when it first ran.
-    if !is_executed && outcome.refusal().is_some_and(Refusal::is_of_session) {
+    if !is_executed && outcome.refusal().is_some_and(Refusal::is_session_error) {
         audit::record(state, &mut context, request, &outcome);
     }
-    Applied { outcome, events: context.events }
+    ApplyResult { outcome, events: context.events }
 }
 
 /// Dispatches a command to its handler. Handlers validate everything before they modify the state,
 /// so that a rejected command changes nothing.
 fn execute(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     request: &Request,
 ) -> Result<Outcome, Refusal> {
     let command = &request.command;
@@ -78,24 +78,24 @@ fn execute(
         Command::SealChange(command) => members::seal(state, *command),
         Command::EndChange(command) => members::end(state, context, *command),
         Command::RemoveNode(command) => members::remove(state, context, command),
-        Command::RecoverByForce(command) => recover::recover(state, context, command),
-        Command::MoveNode(command) => moves::move_node(state, context, command),
+        Command::RecoverByForce(command) => forced_recovery::recover(state, context, command),
+        Command::MoveNode(command) => node_address::move_node(state, context, command),
         Command::SealSnapshot(_) => {
             fleet::require(state)?;
             Ok(Outcome::SnapshotSealed { index: context.log.index })
         }
-        Command::BeginRestore(command) => restore::begin(state, context, command),
-        Command::RestorePiece(command) => restore::piece(state, command),
-        Command::FinishRestore(command) => restore::finish(state, context, command),
-        Command::AbandonRestore(command) => restore::abandon(state, context, command),
+        Command::BeginRestore(command) => snapshot_restore::begin(state, context, command),
+        Command::RestorePiece(command) => snapshot_restore::add_piece(state, command),
+        Command::FinishRestore(command) => snapshot_restore::finish(state, context, command),
+        Command::AbandonRestore(command) => snapshot_restore::abandon(state, context, command),
         Command::SetBundleHome(command) => bucket::set_home(state, context, *command),
         Command::AnnounceObject(command) => bucket::announce(state, command),
         Command::RecordObjects(command) => bucket::record(state, command),
         Command::RecordSnapshot(command) => snapshots::record(state, context, command),
         Command::RecordManualSnapshot(index) => snapshots::record_manual(state, context, *index),
         Command::SetAuthority(command) => authority::set(state, context, command),
-        Command::CreateJoinToken(command) => joining::create(state, context, command),
-        Command::RedeemJoinToken(command) => joining::redeem(state, context, command),
+        Command::CreateJoinToken(command) => join_tokens::create(state, context, command),
+        Command::RedeemJoinToken(command) => join_tokens::redeem(state, context, command),
         Command::RaiseLevel(command) => Ok(levels::raise(state, context, *command)),
         Command::FreezeTime(command) => time::freeze(state, context, command),
         Command::ConfirmTime(ConfirmTime) => Ok(time::confirm(state, context)),
@@ -103,21 +103,21 @@ fn execute(
             audit::record_act(state, context, request.sender.as_ref(), command)
         }
         Command::Keys(command) => keys::run(state, context, command),
-        Command::CreateEnrolToken(command) => enrolment::create(state, context, command),
-        Command::RedeemEnrolToken(command) => enrolment::redeem(state, context, command),
-        Command::RecordCertificate(command) => enrolment::renew(state, context, command),
+        Command::CreateEnrolToken(command) => enrollment::create(state, context, command),
+        Command::RedeemEnrolToken(command) => enrollment::redeem(state, context, command),
+        Command::RecordCertificate(command) => enrollment::renew(state, context, command),
         Command::RevokeParty(command) => {
-            enrolment::revoke(state, context, request.sender.as_ref(), command)
+            enrollment::revoke(state, context, request.sender.as_ref(), command)
         }
-        Command::DecideEnrolment(command) => enrolment::decide(state, context, *command),
+        Command::DecideEnrolment(command) => enrollment::decide(state, context, *command),
         Command::RequestAct(command) => {
-            delayed::request(state, context, request.sender.as_ref(), command)
+            pending_changes::request(state, context, request.sender.as_ref(), command)
         }
         Command::DecideAct(command) => {
-            delayed::decide(state, context, request.sender.as_ref(), *command)
+            pending_changes::decide(state, context, request.sender.as_ref(), *command)
         }
-        Command::PerformAct(command) => delayed::perform(state, context, *command),
-        Command::SetActDelay(command) => delayed::set_delay(state, *command),
+        Command::PerformAct(command) => pending_changes::perform(state, context, *command),
+        Command::SetActDelay(command) => pending_changes::set_delay(state, *command),
         Command::HoldPoint(command) => {
             holds::hold(state, context, request.sender.as_ref(), *command)
         }

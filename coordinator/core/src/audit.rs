@@ -8,7 +8,7 @@
 //! the sender, and names itself for its own commands. Raft entries that predate the audit log have
 //! no sender.
 
-mod acts;
+mod actions;
 mod chain;
 
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use std::sync::Arc;
 use imbl::{OrdMap, Vector};
 use proto_types::{ClusterId, LogIndex, LogTime, NodeId, Sequence};
 
-pub use acts::{Act, When};
-pub use chain::{AuditHead, ChainError, Segment};
+pub use actions::{Act, AuditCondition};
+pub use chain::{AuditHead, ChainError, AuditSegment};
 
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::codec;
 use crate::command::{RecordAct, Request};
 use crate::limits::{
     AUDIT_CODE_BYTES_MAX, AUDIT_PENDING_MAX, AUDIT_REFUSAL_MS, AUDIT_SEGMENT_ENTRIES,
-    AUDIT_TEXT_BYTES_MAX, AUDIT_WORD_BYTES_MAX,
+    AUDIT_TEXT_BYTES_MAX, AUDIT_ACTION_BYTES_MAX,
 };
 use crate::outcome::{Event, Outcome};
 use crate::refusal::{Field, Refusal};
@@ -97,7 +97,7 @@ impl Actor {
 
 /// The sender of a request, as reported by the coordinator that received it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sender {
+pub struct AuditSender {
     pub actor: Actor,
     /// SHA-256 hash of the DER certificate that authenticated the sender, if any.
     pub certificate: Option<[u8; 32]>,
@@ -107,7 +107,7 @@ pub struct Sender {
 
 /// The target of an audit event. Never contains an item name (K1).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Subject {
+pub struct AuditSubject {
     /// The affected cluster.
     pub cluster: Option<ClusterId>,
     /// Sequence number of the affected backup.
@@ -118,7 +118,7 @@ pub struct Subject {
     pub text: String,
 }
 
-impl Subject {
+impl AuditSubject {
     /// Creates a subject for a cluster.
     pub fn cluster(cluster: ClusterId) -> Self {
         Self { cluster: Some(cluster), ..Self::default() }
@@ -129,17 +129,17 @@ impl Subject {
     }
     /// Creates a subject from text, which is sanitized and truncated.
     pub fn text(text: &str) -> Self {
-        Self { text: plain(text), ..Self::default() }
+        Self { text: sanitize_text(text), ..Self::default() }
     }
     /// Sets the text, which is sanitized and truncated.
     #[must_use]
     pub fn with_text(self, text: &str) -> Self {
-        Self { text: plain(text), ..self }
+        Self { text: sanitize_text(text), ..self }
     }
 }
 
 /// Replaces control characters with spaces and truncates the text to the audit entry limit.
-fn plain(text: &str) -> String {
+fn sanitize_text(text: &str) -> String {
     let mut text: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     text.truncate(text.floor_char_boundary(AUDIT_TEXT_BYTES_MAX));
     text
@@ -154,10 +154,10 @@ pub struct AuditEntry {
     pub time: LogTime,
     /// Index of the Raft log entry that caused this entry to be written.
     pub index: LogIndex,
-    pub sender: Sender,
+    pub sender: AuditSender,
     /// Stable identifier of the action.
     pub act: String,
-    pub subject: Subject,
+    pub subject: AuditSubject,
     /// The error code, or empty if the request was accepted.
     pub refusal: String,
     /// Number of events that this entry represents. Rejections with the same actor, action and code
@@ -173,11 +173,11 @@ impl AuditEntry {
 }
 
 /// The key by which rejections are aggregated: actor, action and error code.
-pub(crate) type Alike = (Actor, String, String);
+pub(crate) type AuditRefusalKey = (Actor, String, String);
 
 /// Aggregated rejections that have not been written to the log yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Pending {
+pub(crate) struct PendingRefusals {
     /// Time at which the last entry with this key was written.
     pub(crate) since: LogTime,
     /// Number of rejections since then.
@@ -185,7 +185,7 @@ pub(crate) struct Pending {
     /// This field and the next two describe the most recent rejection.
     pub(crate) certificate: Option<[u8; 32]>,
     pub(crate) via: NodeId,
-    pub(crate) subject: Subject,
+    pub(crate) subject: AuditSubject,
 }
 
 /// The part of the audit log that is kept in the replicated state.
@@ -197,7 +197,7 @@ pub struct AuditLog {
     pub(crate) head: AuditHead,
     /// The encoded entries after `base`.
     pub(crate) tail: Vector<Arc<[u8]>>,
-    pub(crate) pending: OrdMap<Alike, Pending>,
+    pub(crate) pending: OrdMap<AuditRefusalKey, PendingRefusals>,
 }
 
 impl AuditLog {
@@ -225,33 +225,33 @@ impl State {
 /// Records the outcome of a request.
 pub(crate) fn record(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     request: &Request,
     outcome: &Outcome,
 ) {
     let Some(sender) = &request.sender else { return };
     let Some(act) = request.command.act() else { return };
     let is_machine = matches!(sender.actor, Actor::Coordinator(_));
-    let draft = |subject| Draft { sender: sender.clone(), act: act.word.to_owned(), subject };
+    let draft = |subject| AuditEntryDraft { sender: sender.clone(), act: act.word.to_owned(), subject };
     match outcome.refusal() {
         // A coordinator retries its own commands, so their rejections are routine.
         Some(_) if is_machine => {}
         Some(refusal) => {
-            let subject = acts::subject(state, &request.command, outcome);
+            let subject = actions::subject(state, &request.command, outcome);
             let code = refusal.code().as_str().to_owned();
-            refused(state, context, draft(subject), code, 1);
+            record_refusal(state, context, draft(subject), code, 1);
         }
         None => {
             let is_act = match act.when {
-                When::Always => true,
-                When::ByOthers => !is_machine,
-                When::Refused => false,
+                AuditCondition::Always => true,
+                AuditCondition::ByOthers => !is_machine,
+                AuditCondition::Refused => false,
             };
             // Skip clearing a finding that did not exist, which agents request with every backup.
             let is_nothing = *outcome == Outcome::FindingCleared { existed: false };
             let is_act = is_act && !is_nothing;
             if is_act {
-                let mut subject = acts::subject(state, &request.command, outcome);
+                let mut subject = actions::subject(state, &request.command, outcome);
                 if !context.audit_note.is_empty() {
                     subject = subject.with_text(&context.audit_note);
                 }
@@ -264,8 +264,8 @@ pub(crate) fn record(
 /// Applies [`RecordAct`].
 pub(crate) fn record_act(
     state: &mut State,
-    context: &mut Context<'_>,
-    sender: Option<&Sender>,
+    context: &mut ApplyContext<'_>,
+    sender: Option<&AuditSender>,
     command: &RecordAct,
 ) -> Result<Outcome, Refusal> {
     crate::fleet::require(state)?;
@@ -274,14 +274,14 @@ pub(crate) fn record_act(
     };
     let subject = &command.subject.text;
     let valid = !command.act.is_empty()
-        && is_word(&command.act, AUDIT_WORD_BYTES_MAX, |b| b.is_ascii_lowercase() || b == b'-')
+        && is_word(&command.act, AUDIT_ACTION_BYTES_MAX, |b| b.is_ascii_lowercase() || b == b'-')
         && is_word(&command.refusal, AUDIT_CODE_BYTES_MAX, |b| b.is_ascii_uppercase() || b == b'_')
         && subject.len() <= AUDIT_TEXT_BYTES_MAX
         && !subject.chars().any(char::is_control)
         && command.count > 0
         && (command.count == 1 || !command.refusal.is_empty());
     let sender = sender.filter(|_| valid).ok_or(Refusal::InvalidField { field: Field::Act })?;
-    let draft = Draft {
+    let draft = AuditEntryDraft {
         sender: sender.clone(),
         act: command.act.clone(),
         subject: command.subject.clone(),
@@ -289,23 +289,23 @@ pub(crate) fn record_act(
     if command.refusal.is_empty() {
         append(state, context, draft, String::new(), 1);
     } else {
-        refused(state, context, draft, command.refusal.clone(), command.count);
+        record_refusal(state, context, draft, command.refusal.clone(), command.count);
     }
     Ok(Outcome::ActRecorded { number: state.audit.head.number })
 }
 
-struct Draft {
-    sender: Sender,
+struct AuditEntryDraft {
+    sender: AuditSender,
     act: String,
-    subject: Subject,
+    subject: AuditSubject,
 }
 
 /// Records a rejection, or only counts it if an identical one was written less than a minute ago.
 /// This prevents a rejected client from flooding the log.
-fn refused(state: &mut State, context: &mut Context<'_>, draft: Draft, code: String, count: u64) {
+fn record_refusal(state: &mut State, context: &mut ApplyContext<'_>, draft: AuditEntryDraft, code: String, count: u64) {
     let alike = (draft.sender.actor.clone(), draft.act.clone(), code.clone());
-    let Draft { sender: Sender { certificate, via, .. }, subject, .. } = &draft;
-    let pending = Pending {
+    let AuditEntryDraft { sender: AuditSender { certificate, via, .. }, subject, .. } = &draft;
+    let pending = PendingRefusals {
         since: context.now,
         count: 0,
         certificate: *certificate,
@@ -314,7 +314,7 @@ fn refused(state: &mut State, context: &mut Context<'_>, draft: Draft, code: Str
     };
     if let Some(known) = state.audit.pending.get(&alike) {
         let (since, count) = (known.since, known.count.saturating_add(count));
-        state.audit.pending.insert(alike, Pending { since, count, ..pending });
+        state.audit.pending.insert(alike, PendingRefusals { since, count, ..pending });
         return;
     }
     append(state, context, draft, code, count);
@@ -331,11 +331,11 @@ fn refused(state: &mut State, context: &mut Context<'_>, draft: Draft, code: Str
 /// Writes aggregated rejections one minute after the last entry with the same key.
 ///
 /// Runs before every command, because log time advances only with log entries.
-pub(crate) fn settle(state: &mut State, context: &mut Context<'_>) {
+pub(crate) fn flush_due_refusals(state: &mut State, context: &mut ApplyContext<'_>) {
     let now = context.now;
-    let is_due = |row: &Pending| now.millis_since(row.since) >= AUDIT_REFUSAL_MS;
+    let is_due = |row: &PendingRefusals| now.millis_since(row.since) >= AUDIT_REFUSAL_MS;
     let due = state.audit.pending.iter().filter(|(_, row)| is_due(row));
-    let due: Vec<Alike> = due.map(|(alike, _)| alike.clone()).collect();
+    let due: Vec<AuditRefusalKey> = due.map(|(alike, _)| alike.clone()).collect();
     for alike in due {
         if write_pending(state, context, &alike) {
             if let Some(row) = state.audit.pending.get_mut(&alike) {
@@ -348,17 +348,17 @@ pub(crate) fn settle(state: &mut State, context: &mut Context<'_>) {
 }
 
 /// Writes the aggregated rejections for one key, and returns whether there were any.
-fn write_pending(state: &mut State, context: &mut Context<'_>, alike: &Alike) -> bool {
+fn write_pending(state: &mut State, context: &mut ApplyContext<'_>, alike: &AuditRefusalKey) -> bool {
     let Some(row) = state.audit.pending.get(alike).filter(|row| row.count > 0).cloned() else {
         return false;
     };
     let (actor, act, code) = alike.clone();
-    let sender = Sender { actor, certificate: row.certificate, via: row.via };
-    append(state, context, Draft { sender, act, subject: row.subject }, code, row.count);
+    let sender = AuditSender { actor, certificate: row.certificate, via: row.via };
+    append(state, context, AuditEntryDraft { sender, act, subject: row.subject }, code, row.count);
     true
 }
 
-fn append(state: &mut State, context: &mut Context<'_>, draft: Draft, refusal: String, count: u64) {
+fn append(state: &mut State, context: &mut ApplyContext<'_>, draft: AuditEntryDraft, refusal: String, count: u64) {
     // There is no audit log until the fleet is initialized.
     let Some(fleet) = state.fleet().map(|fleet| fleet.id) else { return };
     let log = &mut state.audit;
@@ -383,7 +383,7 @@ fn append(state: &mut State, context: &mut Context<'_>, draft: Draft, refusal: S
     context.events.push(Event::Audited { number: log.head.number, is_refused });
     if log.tail.len() >= AUDIT_SEGMENT_ENTRIES {
         let entries = std::mem::take(&mut log.tail).into_iter().collect();
-        let segment = Segment { fleet, previous: log.base, entries };
+        let segment = AuditSegment { fleet, previous: log.base, entries };
         log.base = log.head;
         context.events.push(Event::AuditSegmentClosed { segment: Arc::new(segment) });
     }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::command::SetAuthority;
 use crate::fleet;
 use crate::limits::{AUTHORITY_CERTIFICATE_BYTES_MAX, AUTHORITY_KEY_BYTES_MAX};
@@ -16,7 +16,7 @@ use crate::state::State;
 
 pub(crate) fn set(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &SetAuthority,
 ) -> Result<Outcome, Refusal> {
     fleet::require(state)?;

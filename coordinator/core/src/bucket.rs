@@ -13,13 +13,13 @@ use std::collections::BTreeMap;
 
 use proto_types::{BundleId, LeaseId, LogIndex};
 
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::command::{AddedBundle, AnnounceObject, ChangedContent, RecordObjects, SetBundleHome};
-use crate::leases::within;
+use crate::leases::check_limit;
 use crate::limits::{OBJECTS_PER_UPLOAD_MAX, RECORDED_HOLDERS_MAX};
 use crate::outcome::Outcome;
 use crate::refusal::{Field, Limit, Refusal};
-use crate::rows::{BundleHome, BundleRow, Home, ObjectRow};
+use crate::rows::{BundleHome, BundleRow, BundleHomeState, ObjectRow};
 use crate::state::State;
 use crate::voters::Voters;
 use crate::{fleet, holders};
@@ -27,7 +27,7 @@ use crate::{fleet, holders};
 /// Starts a storage migration, or completes it once every bundle is at the destination.
 pub(crate) fn set_home(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: SetBundleHome,
 ) -> Result<Outcome, Refusal> {
     fleet::require(state)?;
@@ -39,26 +39,26 @@ pub(crate) fn set_home(
                 BundleHome::Bucket => index,
                 BundleHome::Disks => state.home.copies,
             };
-            state.home = Home { to, copies, began: index, changed: index, settled: false };
+            state.home = BundleHomeState { to, copies, began: index, changed: index, settled: false };
         }
         SetBundleHome::Settle { began } => {
             if began != state.home.began {
                 return Err(Refusal::HomeChanged);
             }
             if !state.home.settled || state.is_left_in_bucket() {
-                settle(state, context)?;
+                complete_migration(state, context)?;
             }
         }
     }
     Ok(Outcome::BundleHomeSet { began: state.home.began, settled: state.home.settled })
 }
 
-fn settle(state: &mut State, context: &Context<'_>) -> Result<(), Refusal> {
+fn complete_migration(state: &mut State, context: &ApplyContext<'_>) -> Result<(), Refusal> {
     let ids: Vec<BundleId> = state.bundles.keys().copied().collect();
     match state.home.to {
         BundleHome::Bucket => {
             // A lost bundle cannot be migrated and must not block the others.
-            let missing = state.not_in_bucket().filter(|(_, row)| !row.is_nowhere()).count() as u64;
+            let missing = state.not_in_bucket().filter(|(_, row)| !row.has_no_copy()).count() as u64;
             if missing > 0 {
                 return Err(Refusal::HomeNotReady { missing });
             }
@@ -106,7 +106,7 @@ pub(crate) fn announce(state: &mut State, command: &AnnounceObject) -> Result<Ou
             return Err(Refusal::BundlesOnDisks);
         }
         let have = state.objects_of(generation).count() + 1;
-        within(Limit::Objects, have, OBJECTS_PER_UPLOAD_MAX)?;
+        check_limit(Limit::Objects, have, OBJECTS_PER_UPLOAD_MAX)?;
         let row = ObjectRow { bytes: command.bytes, lease: Some(command.lease), pruned: None };
         state.objects.insert(key, row);
     }
@@ -115,7 +115,7 @@ pub(crate) fn announce(state: &mut State, command: &AnnounceObject) -> Result<Ou
 
 /// Checks that every bundle that a commit reports as stored in the bucket was announced under the
 /// commit's lease, and records its generation in `rows`.
-pub(crate) fn find_announced(
+pub(crate) fn resolve_announced_objects(
     state: &State,
     lease: Option<LeaseId>,
     content: &ChangedContent,
@@ -123,14 +123,14 @@ pub(crate) fn find_announced(
 ) -> Result<(), Refusal> {
     for bundle in &content.added {
         if let Some(row) = rows.get_mut(&bundle.id) {
-            find_one_announced(state, lease, bundle, row)?;
+            resolve_announced_object(state, lease, bundle, row)?;
         }
     }
     Ok(())
 }
 
 /// Checks that one bundle was announced under `lease`, and records its generation in `row`.
-pub(crate) fn find_one_announced(
+pub(crate) fn resolve_announced_object(
     state: &State,
     lease: Option<LeaseId>,
     bundle: &AddedBundle,
@@ -155,7 +155,7 @@ pub(crate) fn find_one_announced(
 }
 
 /// Transfers ownership of these bundles' objects from their upload to committed backups.
-pub(crate) fn keep<'a>(
+pub(crate) fn commit_objects<'a>(
     state: &mut State,
     rows: impl Iterator<Item = (&'a BundleId, &'a BundleRow)>,
 ) {
@@ -177,7 +177,7 @@ pub(crate) fn abandon(state: &mut State, generation: LogIndex) {
 /// Records the objects that the leader copied, found missing or deleted.
 pub(crate) fn record(state: &mut State, command: &RecordObjects) -> Result<Outcome, Refusal> {
     let reported = command.present.len() + command.absent.len() + command.gone.len();
-    within(Limit::RecordedHolders, reported, RECORDED_HOLDERS_MAX)?;
+    check_limit(Limit::RecordedHolders, reported, RECORDED_HOLDERS_MAX)?;
     if command.present.iter().any(|id| command.absent.contains(id)) {
         return Err(Refusal::InvalidField { field: Field::Holders });
     }
@@ -220,7 +220,7 @@ pub(crate) fn record(state: &mut State, command: &RecordObjects) -> Result<Outco
 
 impl State {
     /// Returns the bundle storage location, or the destination of a migration in progress.
-    pub fn home(&self) -> &Home {
+    pub fn home(&self) -> &BundleHomeState {
         &self.home
     }
 
@@ -232,7 +232,7 @@ impl State {
     /// Counts the bundles that are not on the disks of a quorum of `voters`, whether or not they
     /// are in the bucket. Lost bundles are excluded.
     pub fn not_on_disks(&self, voters: &Voters) -> u64 {
-        let is_lacking = |row: &BundleRow| !row.is_nowhere() && !voters.have_majority(&row.holders);
+        let is_lacking = |row: &BundleRow| !row.has_no_copy() && !voters.have_majority(&row.holders);
         self.bundles().filter(|(_, row)| is_lacking(row)).count() as u64
     }
 

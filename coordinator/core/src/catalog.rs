@@ -11,8 +11,8 @@ use imbl::OrdMap;
 use proto_types::{BundleId, ClusterId, Level, LogIndex, Sequence, Sha256};
 
 use crate::codec::{self, DecodeError};
-use crate::enrolment::PartyId;
-use crate::rows::{BundleRow, PointRow, Scope};
+use crate::enrollment::PrincipalId;
+use crate::rows::{BundleRow, PointRow, FindingScope};
 use crate::state::State;
 
 pub use merge::{CatalogMerge, RecoveredCluster};
@@ -20,7 +20,7 @@ pub use merge::{CatalogMerge, RecoveredCluster};
 /// The feature level at which the catalog is written and snapshots protect pruned objects.
 pub const CATALOG_LEVEL: Level = Level::new(8);
 
-const WHAT: &str = "catalog record";
+const RECORD_TYPE_NAME: &str = "catalog record";
 
 /// How much of a cluster a record covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,7 +73,7 @@ impl FromStr for RecordName {
             };
             (name.to_string() == text).then_some(name)
         };
-        parse().ok_or(DecodeError::Field { what: WHAT, field: "name" })
+        parse().ok_or(DecodeError::Field { what: RECORD_TYPE_NAME, field: "name" })
     }
 }
 
@@ -104,14 +104,14 @@ impl CatalogRecord {
         for point in state.points(id).rev().take(count) {
             part.insert_point(point.clone(), &state.bundles);
         }
-        let agent = PartyId::Agent(*id);
+        let agent = PrincipalId::Agent(*id);
         part.parties.extend(state.parties.get(&agent).map(|row| (agent.clone(), row.clone())));
         part.keys.lineages.extend(state.keys.lineages.get(id).map(|row| (*id, row.clone())));
         part.keys.orders.extend(state.keys.orders.get(id).map(|row| (*id, *row)));
         if extent == RecordExtent::Full {
             part.holds.extend(state.holds_of(id).map(|(at, hold)| ((*id, at), hold.clone())));
         }
-        let findings = state.findings_of(Scope::Cluster(*id));
+        let findings = state.findings_of(FindingScope::Cluster(*id));
         part.findings.extend(findings.map(|(key, row)| (key.clone(), Arc::new(row.clone()))));
         let (head, generation) = (cluster.head.sequence, state.fleet()?.generation);
         Some(Self {
@@ -137,7 +137,7 @@ impl CatalogRecord {
     /// Decodes a record. Fails if it is damaged, stored under another name, or written by a newer
     /// release.
     pub fn decode(name: RecordName, bytes: &[u8]) -> Result<Self, DecodeError> {
-        let invalid = |field| DecodeError::Field { what: WHAT, field };
+        let invalid = |field| DecodeError::Field { what: RECORD_TYPE_NAME, field };
         let (mut body, _) = bytes
             .split_last_chunk::<32>()
             .filter(|(body, stored)| checksum(name, body) == **stored)
@@ -160,7 +160,7 @@ impl State {
     /// Whether the cluster existed and was deleted.
     pub fn was_deleted(&self, cluster: &ClusterId) -> bool {
         self.cluster(cluster).is_none()
-            && self.party(&PartyId::Agent(*cluster)).is_some_and(|row| row.is_revoked())
+            && self.principal(&PrincipalId::Agent(*cluster)).is_some_and(|row| row.is_revoked())
     }
 
     /// Adds or replaces a backup and keeps the reference counts right. Bundles that are new to this

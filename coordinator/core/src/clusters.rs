@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use proto_types::{ClusterId, Epoch, SigningPublicKey};
 
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::command::{AcquireEpoch, RegisterCluster};
 use crate::outcome::{Event, Outcome};
 use crate::refusal::{Field, Refusal};
-use crate::rows::{Cluster, Head};
+use crate::rows::{Cluster, ClusterHead};
 use crate::state::State;
 use crate::{fleet, leases, limits};
 
 pub(crate) fn register(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &RegisterCluster,
 ) -> Result<Outcome, Refusal> {
     fleet::require(state)?;
@@ -49,7 +49,7 @@ pub(crate) fn register(
         registered: context.now,
         epoch: Epoch::new(0),
         instance: None,
-        head: Head::default(),
+        head: ClusterHead::default(),
         lineage: 0,
         sequence_floor: proto_types::Sequence::new(0),
         baseline: proto_types::Sequence::new(0),
@@ -100,7 +100,7 @@ fn is_uid(uid: &str) -> bool {
 
 pub(crate) fn acquire_epoch(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &AcquireEpoch,
 ) -> Result<Outcome, Refusal> {
     let cluster = require(state, &command.cluster)?;

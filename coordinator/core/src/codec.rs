@@ -9,7 +9,7 @@ mod agents;
 mod audit;
 mod bucket;
 mod delayed;
-mod enrolment;
+mod enrollment;
 mod erasure;
 mod keys;
 mod outcome;
@@ -17,7 +17,7 @@ mod refusal;
 mod request;
 mod retention;
 mod state;
-mod succession;
+mod ca_rotation;
 mod wire;
 
 use std::io;
@@ -25,7 +25,7 @@ use std::io;
 use prost::Message;
 use proto_types::{Code, Level};
 
-use crate::audit::{AuditEntry, Sender};
+use crate::audit::{AuditEntry, AuditSender};
 use crate::command::Request;
 use crate::outcome::Outcome;
 use crate::state::State;
@@ -121,12 +121,12 @@ impl DecodeError {
 
 /// Encodes a log entry: a version byte followed by the request.
 pub fn encode_request(request: &Request) -> Vec<u8> {
-    framed(REQUEST_VERSION, &request::to_wire(request))
+    encode_versioned(REQUEST_VERSION, &request::to_wire(request))
 }
 
 /// Decodes a log entry. Fails on an unsupported version or command.
 pub fn decode_request(bytes: &[u8]) -> Result<Request, DecodeError> {
-    request::from_wire(unframed("log entry", REQUEST_VERSION, bytes)?)
+    request::from_wire(decode_versioned("log entry", REQUEST_VERSION, bytes)?)
 }
 
 /// Returns [`DecodeError::Unknown`] if this build does not support the feature level.
@@ -139,12 +139,12 @@ pub fn require_known(what: &'static str, level: Level) -> Result<(), DecodeError
 
 /// Encodes an outcome: a version byte followed by the outcome.
 pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
-    framed(OUTCOME_VERSION, &outcome::to_wire(outcome))
+    encode_versioned(OUTCOME_VERSION, &outcome::to_wire(outcome))
 }
 
 /// Decodes an outcome. Fails on an unsupported version or outcome.
 pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
-    outcome::from_wire(unframed("outcome", OUTCOME_VERSION, bytes)?)
+    outcome::from_wire(decode_versioned("outcome", OUTCOME_VERSION, bytes)?)
 }
 
 /// Encodes an audit entry into the bytes that are hashed. There is no version byte, because the
@@ -155,7 +155,7 @@ pub fn encode_audit_entry(entry: &AuditEntry) -> Vec<u8> {
 
 /// Decodes an audit entry. Fails if it was written by a newer release.
 pub fn decode_audit_entry(bytes: &[u8]) -> Result<AuditEntry, DecodeError> {
-    audit::get_entry(exact(audit::WHAT, bytes)?)
+    audit::get_entry(decode_exact(audit::DATA_NAME, bytes)?)
 }
 
 /// Decodes only the number of an audit entry, for callers that verify the rest by its hash.
@@ -164,13 +164,13 @@ pub(crate) fn audit_entry_number(bytes: &[u8]) -> Result<u64, DecodeError> {
 }
 
 /// Encodes a request's sender, which accompanies a forwarded request.
-pub fn encode_sender(sender: &Sender) -> Vec<u8> {
+pub fn encode_sender(sender: &AuditSender) -> Vec<u8> {
     audit::WireSender::put(sender).encode_to_vec()
 }
 
 /// Decodes a request's sender. Fails if it was written by a newer release.
-pub fn decode_sender(bytes: &[u8]) -> Result<Sender, DecodeError> {
-    audit::WireSender::get(exact(audit::WHAT, bytes)?)
+pub fn decode_sender(bytes: &[u8]) -> Result<AuditSender, DecodeError> {
+    audit::WireSender::get(decode_exact(audit::DATA_NAME, bytes)?)
 }
 
 /// Writes the whole state as a stream of rows, in chunks of about 64 KiB.
@@ -204,14 +204,14 @@ pub fn read_known_state(input: &mut dyn io::Read) -> Result<State, DecodeError> 
     Ok(state)
 }
 
-fn framed(version: u8, message: &impl Message) -> Vec<u8> {
+fn encode_versioned(version: u8, message: &impl Message) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(1 + message.encoded_len());
     bytes.push(version);
     message.encode_raw(&mut bytes);
     bytes
 }
 
-fn unframed<M: Message + Default>(
+fn decode_versioned<M: Message + Default>(
     what: &'static str,
     newest: u8,
     bytes: &[u8],
@@ -224,12 +224,12 @@ fn unframed<M: Message + Default>(
             newest: u16::from(newest),
         });
     }
-    exact(what, bytes)
+    decode_exact(what, bytes)
 }
 
 /// Decodes a message and rejects unknown fields. Protobuf would silently skip fields from a newer
 /// release, and replicas would diverge.
-fn exact<M: Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, DecodeError> {
+fn decode_exact<M: Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, DecodeError> {
     let message = M::decode(bytes).map_err(|source| DecodeError::Malformed { what, source })?;
     if message.encode_to_vec() != bytes {
         return Err(DecodeError::Unknown { what });

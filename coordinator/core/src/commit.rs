@@ -3,9 +3,9 @@
 //! Coordinators accept only bundles that the cluster has signed (K3), and count only copies that a
 //! node has fsynced (B1).
 
-mod carried;
+mod inline_bundles;
 mod headers;
-mod needs;
+mod required_bundles;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,20 +13,20 @@ use std::sync::Arc;
 use imbl::OrdSet;
 use proto_types::{BundleId, PointStatement, Sequence};
 
-use crate::apply::Context;
-use crate::command::{CommitPoint, Content};
+use crate::apply::ApplyContext;
+use crate::command::{CommitPoint, CommitContent};
 use crate::findings::is_word;
-use crate::leases::within;
+use crate::leases::check_limit;
 use crate::outcome::{Event, LeaseEnd, Outcome};
 use crate::refusal::{Field, Limit, Refusal};
-use crate::rows::{BundleRow, Cluster, Head, PointRow, Proof, ProofState};
+use crate::rows::{BundleRow, Cluster, ClusterHead, PointRow, Proof, ProofState};
 use crate::state::State;
 use crate::{bucket, clusters, fleet, keys, leases, limits};
 
 pub(crate) use headers::wraps_facts;
 
 /// The validated content of a commit, before it is added to the state.
-struct Prepared {
+struct PreparedCommit {
     manifest: BundleId,
     base: Option<BundleId>,
     key_bundle: BundleId,
@@ -40,19 +40,19 @@ struct Prepared {
 
 pub(crate) fn commit(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &CommitPoint,
 ) -> Result<Outcome, Refusal> {
     let cluster = clusters::require(state, &command.cluster)?;
     // Check for a repeat first. A commit that succeeded must return success, even if the epoch has
     // changed since.
-    if let Some(outcome) = repeated(state, cluster, command) {
+    if let Some(outcome) = repeated_commit_outcome(state, cluster, command) {
         return Ok(outcome);
     }
     let cluster = clusters::require_epoch(state, &command.cluster, command.epoch)?;
     require_next(cluster, command)?;
-    if command.carries() {
-        carried::require_possible(state, command)?;
+    if command.has_inline_bundles() {
+        inline_bundles::require_inline_allowed(state, command)?;
     } else {
         require_lease(state, cluster.head.sequence, command)?;
     }
@@ -67,14 +67,14 @@ pub(crate) fn commit(
     }
     let parent = state.point(&cluster.id, cluster.head.sequence);
     let prepared = match &command.content {
-        Content::Changed(content) => {
+        CommitContent::Changed(content) => {
             let fleet = fleet::require(state)?;
             let mut rows = headers::check(state, fleet, cluster, parent, command, content)?;
-            bucket::find_announced(state, command.lease, content, &mut rows)?;
-            needs::resolve(state, parent, content, rows)?
+            bucket::resolve_announced_objects(state, command.lease, content, &mut rows)?;
+            required_bundles::resolve(state, parent, content, rows)?
         }
-        Content::Unchanged { signature } => {
-            unchanged(fleet::require(state)?.id, cluster, parent, command, signature)?
+        CommitContent::Unchanged { signature } => {
+            prepare_unchanged(fleet::require(state)?.id, cluster, parent, command, signature)?
         }
     };
     require_durable(state, context, &prepared)?;
@@ -82,7 +82,7 @@ pub(crate) fn commit(
 }
 
 /// Returns the original outcome if `command` repeats the head's commit.
-fn repeated(state: &State, cluster: &Cluster, command: &CommitPoint) -> Option<Outcome> {
+fn repeated_commit_outcome(state: &State, cluster: &Cluster, command: &CommitPoint) -> Option<Outcome> {
     if command.sequence != cluster.head.sequence {
         return None;
     }
@@ -93,18 +93,18 @@ fn repeated(state: &State, cluster: &Cluster, command: &CommitPoint) -> Option<O
         None => state.bundle(&row.manifest)?.facts.predecessor.unwrap_or(BundleId::ZERO),
     };
     let same_content = match &command.content {
-        Content::Changed(content) => {
+        CommitContent::Changed(content) => {
             // Do not compare the added bundles. The manifest's hash already determines them, and
             // the coordinator that receives the repeat may no longer have their headers.
             row.statement.is_none()
                 && row.manifest == content.manifest
                 && row.key_bundle == content.key_bundle
                 && row.wraps == content.wraps
-                && content.dropped.are(&row.dropped)
+                && content.dropped.matches_exactly(&row.dropped)
         }
         // The signature covers the sequence number, epoch and time, so equal values imply the same
         // statement.
-        Content::Unchanged { .. } => row.statement.is_some(),
+        CommitContent::Unchanged { .. } => row.statement.is_some(),
     };
     let same = same_content
         && row.lease == command.lease
@@ -114,10 +114,10 @@ fn repeated(state: &State, cluster: &Cluster, command: &CommitPoint) -> Option<O
         && row.items == command.items
         && row.logical_bytes == command.logical_bytes
         && row.proofs == keys::proofs(state, &cluster.id, sorted(&command.proofs));
-    same.then(|| committed(row))
+    same.then(|| committed_outcome(row))
 }
 
-fn committed(row: &PointRow) -> Outcome {
+fn committed_outcome(row: &PointRow) -> Outcome {
     Outcome::Committed {
         cluster: row.cluster,
         sequence: row.sequence,
@@ -147,8 +147,8 @@ fn require_next(cluster: &Cluster, command: &CommitPoint) -> Result<(), Refusal>
 fn require_lease(state: &State, head: Sequence, command: &CommitPoint) -> Result<(), Refusal> {
     let Some(id) = command.lease else {
         return match command.content {
-            Content::Changed(_) => Err(Refusal::LeaseRequired),
-            Content::Unchanged { .. } => Ok(()),
+            CommitContent::Changed(_) => Err(Refusal::LeaseRequired),
+            CommitContent::Unchanged { .. } => Ok(()),
         };
     };
     let lease = state.upload(&id).ok_or(Refusal::LeaseGone { lease: id })?;
@@ -160,7 +160,7 @@ fn require_lease(state: &State, head: Sequence, command: &CommitPoint) -> Result
 }
 
 fn check_proofs(proofs: &[Proof]) -> Result<Vec<Proof>, Refusal> {
-    within(Limit::Proofs, proofs.len(), limits::PROOFS_MAX)?;
+    check_limit(Limit::Proofs, proofs.len(), limits::PROOFS_MAX)?;
     let sorted = sorted(proofs);
     let valid = sorted.iter().all(|proof| {
         is_word(&proof.source, limits::SOURCE_BYTES_MAX)
@@ -183,13 +183,13 @@ fn sorted(proofs: &[Proof]) -> Vec<Proof> {
     proofs
 }
 
-fn unchanged(
+fn prepare_unchanged(
     fleet: proto_types::FleetId,
     cluster: &Cluster,
     parent: Option<&PointRow>,
     command: &CommitPoint,
     signature: &[u8; 64],
-) -> Result<Prepared, Refusal> {
+) -> Result<PreparedCommit, Refusal> {
     let parent = parent.ok_or(Refusal::FirstPointUnchanged { cluster: cluster.id })?;
     let statement = PointStatement {
         fleet,
@@ -204,7 +204,7 @@ fn unchanged(
     if !statement.is_signed_by(&cluster.signing_key, signature) {
         return Err(Refusal::BadStatement { cluster: cluster.id, sequence: command.sequence });
     }
-    Ok(Prepared {
+    Ok(PreparedCommit {
         manifest: parent.manifest,
         base: parent.base,
         key_bundle: parent.key_bundle,
@@ -220,8 +220,8 @@ fn unchanged(
 /// voters or in the bucket.
 fn require_durable(
     state: &State,
-    context: &Context<'_>,
-    prepared: &Prepared,
+    context: &ApplyContext<'_>,
+    prepared: &PreparedCommit,
 ) -> Result<(), Refusal> {
     let voters = state.durable_on(context.log.voters);
     for bundle in &prepared.needs {
@@ -234,15 +234,15 @@ fn require_durable(
 /// Adds the validated backup to the state. This cannot fail, so the commit is atomic.
 fn install(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &CommitPoint,
     proofs: Vec<Proof>,
-    prepared: Prepared,
+    prepared: PreparedCommit,
 ) -> Outcome {
     let added: Vec<BundleId> = prepared.rows.keys().copied().collect();
     let stored_bytes_added =
         prepared.rows.values().fold(0_u64, |sum, row| sum.saturating_add(row.facts.bytes));
-    bucket::keep(state, prepared.rows.iter());
+    bucket::commit_objects(state, prepared.rows.iter());
     state.bundles.extend(prepared.rows.into_iter().map(|(id, row)| (id, Arc::new(row))));
     for bundle in &prepared.needs {
         let row = state.bundle_mut(bundle).expect("needed bundles were found durable");
@@ -273,8 +273,8 @@ fn install(
         stored_bytes_added,
         statement: prepared.statement,
     };
-    let outcome = committed(&row);
-    cluster.head = Head { sequence: row.sequence, manifest: Some(row.manifest) };
+    let outcome = committed_outcome(&row);
+    cluster.head = ClusterHead { sequence: row.sequence, manifest: Some(row.manifest) };
     state.clusters.insert(cluster.id, Arc::new(cluster));
     context.events.push(Event::PointCommitted {
         cluster: row.cluster,

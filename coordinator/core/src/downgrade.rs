@@ -17,7 +17,7 @@ impl State {
     /// Returns this state at [`FIRST_RELEASE_LEVEL`], or `None` if that level cannot represent everything
     /// that a restore needs.
     pub fn downgraded(&self) -> Option<Self> {
-        let has_newer_content = self.acts.values().any(|act| act.what.is_of_retention())
+        let has_newer_content = self.acts.values().any(|act| act.what.affects_retention())
             || self.findings.values().any(|finding| !finding.held.is_empty());
         // Agents report their version again. Without a baseline, a loss that a user accepted is reported again.
         let clusters = self.clusters.iter().map(|(id, row)| {

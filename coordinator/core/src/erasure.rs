@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use proto_types::{BundleId, BundleKind, ClusterId, Level, LogIndex, LogTime, NodeId};
 
-use crate::apply::Context;
-use crate::delayed::DelayedRow;
+use crate::apply::ApplyContext;
+use crate::pending_changes::DelayedRow;
 use crate::limits::ERASURES_MAX;
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
@@ -18,7 +18,7 @@ use crate::rows::NodeState;
 use crate::state::State;
 
 /// The feature level from which deleting a cluster creates an erasure record.
-const ACCOUNTED: Level = Level::new(3);
+const ERASURE_RECORD_LEVEL: Level = Level::new(3);
 
 /// See [`crate::KeysCommand::AcknowledgeErasure`]. Idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,12 +57,12 @@ pub struct Erasure {
 /// state.
 pub(crate) fn begin(
     state: &mut State,
-    context: &Context<'_>,
+    context: &ApplyContext<'_>,
     act: LogIndex,
     row: &DelayedRow,
     cluster: &ClusterId,
 ) {
-    if state.level < ACCOUNTED {
+    if state.level < ERASURE_RECORD_LEVEL {
         return;
     }
     let Some(known) = state.clusters.get(cluster) else { return };
@@ -101,7 +101,7 @@ pub(crate) fn begin(
 /// Records that a coordinator has erased its copies of the keys.
 pub(crate) fn acknowledge(
     state: &mut State,
-    context: &Context<'_>,
+    context: &ApplyContext<'_>,
     command: AcknowledgeErasure,
 ) -> Result<Outcome, Refusal> {
     let AcknowledgeErasure { act, node } = command;
@@ -125,7 +125,7 @@ impl State {
     }
 
     /// Returns the erasures that a coordinator has not acknowledged.
-    pub fn erasures_owed(&self, node: NodeId) -> impl Iterator<Item = (LogIndex, &Erasure)> {
+    pub fn unacknowledged_erasures(&self, node: NodeId) -> impl Iterator<Item = (LogIndex, &Erasure)> {
         self.erasures().filter(move |(_, row)| row.nodes.get(&node) == Some(&None))
     }
 
@@ -137,7 +137,7 @@ impl State {
 
     /// Returns the coordinators that have not acknowledged the erasure. Removed coordinators are
     /// excluded, because they cannot respond.
-    pub fn silent_on<'a>(&'a self, erasure: &'a Erasure) -> impl Iterator<Item = NodeId> + 'a {
+    pub fn nodes_pending_erasure<'a>(&'a self, erasure: &'a Erasure) -> impl Iterator<Item = NodeId> + 'a {
         let silent = erasure.nodes.iter().filter(|(_, said)| said.is_none());
         silent.map(|(node, _)| *node).filter(|node| !self.was_removed(*node))
     }

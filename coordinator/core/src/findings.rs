@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use proto_types::Sequence;
 
-use crate::apply::Context;
-use crate::audit::{Actor, Sender};
+use crate::apply::ApplyContext;
+use crate::audit::{Actor, AuditSender};
 use crate::command::{ClearFinding, RaiseFinding};
-use crate::leases::within;
+use crate::leases::check_limit;
 use crate::limits::{
     FINDING_KIND_BYTES_MAX, FINDING_SUBJECT_BYTES_MAX, FINDING_TEXT_BYTES_MAX,
     FINDINGS_PER_SCOPE_MAX, HELD_PER_FINDING_MAX,
@@ -15,18 +15,18 @@ use crate::limits::{
 use crate::outcome::{Event, Outcome};
 use crate::refusal::{Field, Limit, Refusal};
 use crate::retention::{self, PROTECTION_LEVEL};
-use crate::rows::{Finding, FindingKey, Scope};
+use crate::rows::{Finding, FindingKey, FindingScope};
 use crate::state::State;
 use crate::{clusters, fleet};
 
 pub(crate) fn raise(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &RaiseFinding,
 ) -> Result<Outcome, Refusal> {
     fleet::require(state)?;
     check_key(&command.key)?;
-    if let Scope::Cluster(cluster) = &command.key.scope {
+    if let FindingScope::Cluster(cluster) = &command.key.scope {
         clusters::require(state, cluster)?;
     }
     for text in [&command.message, &command.remedy] {
@@ -38,7 +38,7 @@ pub(crate) fn raise(
     let new = since.is_none();
     if new {
         let have = state.findings_of(command.key.scope).count() + 1;
-        within(Limit::Findings, have, FINDINGS_PER_SCOPE_MAX)?;
+        check_limit(Limit::Findings, have, FINDINGS_PER_SCOPE_MAX)?;
         context.events.push(Event::FindingRaised { key: command.key.clone() });
     }
     let finding = Finding {
@@ -56,7 +56,7 @@ pub(crate) fn raise(
 /// Raising a finding again never releases a backup: a reinstalled agent does not know the earlier ones.
 fn held_after(state: &State, command: &RaiseFinding) -> Vec<Sequence> {
     let key = &command.key;
-    if state.level < PROTECTION_LEVEL || !matches!(key.scope, Scope::Cluster(_)) {
+    if state.level < PROTECTION_LEVEL || !matches!(key.scope, FindingScope::Cluster(_)) {
         return Vec::new();
     }
     let mut held = state.findings.get(key).map_or(Vec::new(), |open| state.held_by(key, open));
@@ -71,7 +71,7 @@ fn held_after(state: &State, command: &RaiseFinding) -> Vec<Sequence> {
 
 /// Raises a finding from within a command handler. The text is replicated state, so it must be
 /// identical in all releases.
-pub(crate) fn note(state: &mut State, context: &mut Context<'_>, command: RaiseFinding) {
+pub(crate) fn raise_internal(state: &mut State, context: &mut ApplyContext<'_>, command: RaiseFinding) {
     let finding = Finding {
         severity: command.severity,
         since: context.now,
@@ -85,7 +85,7 @@ pub(crate) fn note(state: &mut State, context: &mut Context<'_>, command: RaiseF
 }
 
 /// Removes a finding and returns whether it was open.
-pub(crate) fn end(state: &mut State, context: &mut Context<'_>, key: &FindingKey) -> bool {
+pub(crate) fn end(state: &mut State, context: &mut ApplyContext<'_>, key: &FindingKey) -> bool {
     let existed = state.findings.remove(key).is_some();
     if existed {
         context.events.push(Event::FindingCleared { key: key.clone() });
@@ -95,14 +95,14 @@ pub(crate) fn end(state: &mut State, context: &mut Context<'_>, key: &FindingKey
 
 pub(crate) fn clear(
     state: &mut State,
-    context: &mut Context<'_>,
-    sender: Option<&Sender>,
+    context: &mut ApplyContext<'_>,
+    sender: Option<&AuditSender>,
     ClearFinding { key }: &ClearFinding,
 ) -> Outcome {
     let holds = state.findings.get(key).is_some_and(|open| !state.held_by(key, open).is_empty());
-    if let (true, Scope::Cluster(cluster)) = (holds, &key.scope) {
+    if let (true, FindingScope::Cluster(cluster)) = (holds, &key.scope) {
         if sender.is_some_and(|sender| matches!(sender.actor, Actor::Operator { .. })) {
-            retention::accept(state, cluster);
+            retention::accept_as_baseline(state, cluster);
         } else if retention::is_cleared_by_users_only(key) {
             return Outcome::FindingCleared { existed: false };
         }

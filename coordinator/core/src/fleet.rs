@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::command::InitFleet;
 use crate::outcome::{Event, Outcome};
 use crate::refusal::{Field, Refusal};
@@ -11,7 +11,7 @@ use crate::state::State;
 
 pub(crate) fn init(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &InitFleet,
 ) -> Result<Outcome, Refusal> {
     if let Some(fleet) = state.fleet() {

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use proto_types::{BundleId, NodeId};
 
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::command::RecordHolders;
-use crate::leases::within;
+use crate::leases::check_limit;
 use crate::limits::RECORDED_HOLDERS_MAX;
 use crate::outcome::{Event, Outcome};
 use crate::refusal::{Field, Limit, Refusal};
@@ -23,7 +23,7 @@ pub(crate) fn require_durable(
     holders: &BTreeSet<NodeId>,
     voters: &Voters,
 ) -> Result<(), Refusal> {
-    match voters.lacking(holders) {
+    match voters.quorum_shortfall(holders) {
         None => Ok(()),
         Some((have, need)) => {
             Err(Refusal::BundleNotDurable { bundle, have: have as u64, need: need as u64 })
@@ -33,11 +33,11 @@ pub(crate) fn require_durable(
 
 pub(crate) fn record(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &RecordHolders,
 ) -> Result<Outcome, Refusal> {
     let reported = command.present.len() + command.absent.len();
-    within(Limit::RecordedHolders, reported, RECORDED_HOLDERS_MAX)?;
+    check_limit(Limit::RecordedHolders, reported, RECORDED_HOLDERS_MAX)?;
     let mut seen = BTreeSet::new();
     if !command.present.iter().chain(&command.absent).all(|bundle| seen.insert(bundle)) {
         return Err(Refusal::InvalidField { field: Field::Holders });

@@ -5,8 +5,8 @@
 
 use proto_types::{ClusterId, LogTime, Sequence};
 
-use crate::apply::Context;
-use crate::audit::{Actor, Sender};
+use crate::apply::ApplyContext;
+use crate::audit::{Actor, AuditSender};
 use crate::limits::{HOLD_MS_MAX, HOLDS_PER_CLUSTER_MAX};
 use crate::outcome::Outcome;
 use crate::refusal::{Field, Limit, Refusal};
@@ -50,8 +50,8 @@ impl Hold {
 /// Creates or extends a hold.
 pub(crate) fn hold(
     state: &mut State,
-    context: &Context<'_>,
-    sender: Option<&Sender>,
+    context: &ApplyContext<'_>,
+    sender: Option<&AuditSender>,
     command: HoldPoint,
 ) -> Result<Outcome, Refusal> {
     let HoldPoint { cluster, sequence, until } = command;
@@ -79,7 +79,7 @@ pub(crate) fn hold(
     }
     if !state.holds.contains_key(&key) {
         let have = state.holds_of(&cluster).count() + 1;
-        leases::within(Limit::Holds, have, HOLDS_PER_CLUSTER_MAX)?;
+        leases::check_limit(Limit::Holds, have, HOLDS_PER_CLUSTER_MAX)?;
     }
     let by = match sender.map(|sender| &sender.actor) {
         Some(Actor::Operator { name, .. }) => name.clone(),

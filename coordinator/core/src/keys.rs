@@ -12,27 +12,27 @@ use std::sync::Arc;
 use imbl::{OrdMap, Vector};
 use proto_types::{BundleId, ClusterId, Epoch, KeyFingerprint, LeaseId, LogTime, SigningPublicKey};
 
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::command::AddedBundle;
-use crate::enrolment::PartyId;
+use crate::enrollment::PrincipalId;
 use crate::erasure::AcknowledgeErasure;
 use crate::outcome::Outcome;
 use crate::refusal::{Field, KeysProblem, Refusal};
 use crate::rows::RecoveryPublicKey;
 use crate::state::State;
-use crate::succession::SucceedAuthority;
-use crate::{clusters, erasure, fleet, succession};
+use crate::ca_rotation::SucceedAuthority;
+use crate::{clusters, erasure, fleet, ca_rotation};
 
 pub(crate) use lineage::{proofs, set_unapproved_key, unapproved_proofs};
-pub(crate) use rotation::number_of;
+pub(crate) use rotation::recovery_key_generation;
 
 /// Time after which a share that has not been attested counts as lost: 180 days.
-pub const ATTEST_MS: u64 = 180 * 24 * 60 * 60 * 1000;
+pub const ATTESTATION_VALIDITY_MS: u64 = 180 * 24 * 60 * 60 * 1000;
 
 /// Maximum number of former recovery keys, which is ample for yearly rotation.
-const FORMER_MAX: usize = 256;
+const FORMER_KEYS_MAX: usize = 256;
 /// Maximum number of stored share attestations, enough for several share sets.
-const ATTESTS_MAX: usize = 1024;
+const ATTESTATIONS_MAX: usize = 1024;
 /// Maximum number of shares in a set.
 const SHARES_MAX: u8 = 64;
 
@@ -63,7 +63,7 @@ pub enum KeysCommand {
     /// Starts a CA rotation. Both CAs are trusted until the previous one is ended.
     SucceedAuthority(Box<SucceedAuthority>),
     /// Records that a principal presented a certificate from the newest CA.
-    ShowAuthority(PartyId),
+    ShowAuthority(PrincipalId),
     /// Stops trusting the previous CA.
     EndAuthority {
         /// Whether to proceed even if some agents or users have no certificate from the new CA.
@@ -91,7 +91,7 @@ impl KeysCommand {
     }
 
     /// Returns whether the command requires feature level 3.
-    pub const fn is_of_level_3(&self) -> bool {
+    pub const fn requires_level_3(&self) -> bool {
         matches!(
             self,
             Self::AcknowledgeErasure(_)
@@ -189,7 +189,7 @@ pub struct AttestShare {
 
 /// A recovery key that was replaced by a rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FormerKey {
+pub struct FormerRecoveryKeyRow {
     /// The public parts of the key.
     pub key: RecoveryPublicKey,
     /// This key's signature over its successor, which is the next former key or the current key.
@@ -202,7 +202,7 @@ pub struct FormerKey {
 
 /// The latest attestation of a share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Attest {
+pub struct ShareAttestation {
     /// Log time of the attestation.
     pub at: LogTime,
     /// Number of shares needed to reconstruct the key.
@@ -235,11 +235,11 @@ pub struct Lineage {
 
 /// All key management state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct KeyBook {
+pub(crate) struct KeyManagementState {
     /// Former recovery keys, oldest first.
-    pub(crate) former: Vector<Arc<FormerKey>>,
+    pub(crate) former: Vector<Arc<FormerRecoveryKeyRow>>,
     /// Share attestations for the current recovery key, by set and index.
-    pub(crate) attests: OrdMap<([u8; 5], u8), Attest>,
+    pub(crate) attests: OrdMap<([u8; 5], u8), ShareAttestation>,
     pub(crate) orders: OrdMap<ClusterId, KeyOrders>,
     pub(crate) lineages: OrdMap<ClusterId, Arc<Lineage>>,
 }
@@ -250,7 +250,7 @@ pub(crate) fn refused(problem: KeysProblem) -> Refusal {
 
 pub(crate) fn run(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &KeysCommand,
 ) -> Result<Outcome, Refusal> {
     fleet::require(state)?;
@@ -264,9 +264,9 @@ pub(crate) fn run(
         KeysCommand::RecordKeys(command) => record(state, *command),
         KeysCommand::AttestShare(command) => attest(state, context, *command),
         KeysCommand::AcknowledgeErasure(command) => erasure::acknowledge(state, context, *command),
-        KeysCommand::SucceedAuthority(command) => succession::succeed(state, context, command),
-        KeysCommand::ShowAuthority(party) => succession::show(state, party),
-        KeysCommand::EndAuthority { force } => succession::end(state, context, *force),
+        KeysCommand::SucceedAuthority(command) => ca_rotation::begin_rotation(state, context, command),
+        KeysCommand::ShowAuthority(party) => ca_rotation::record_migrated(state, party),
+        KeysCommand::EndAuthority { force } => ca_rotation::end(state, context, *force),
     }
 }
 
@@ -304,7 +304,7 @@ fn record(state: &mut State, command: RecordKeys) -> Result<Outcome, Refusal> {
 
 fn attest(
     state: &mut State,
-    context: &Context<'_>,
+    context: &ApplyContext<'_>,
     command: AttestShare,
 ) -> Result<Outcome, Refusal> {
     let AttestShare { set, key, index, threshold, total } = command;
@@ -318,8 +318,8 @@ fn attest(
     if of_set.any(|(_, known)| (known.threshold, known.total) != (threshold, total)) {
         return Err(Refusal::InvalidField { field: Field::Share });
     }
-    let row = Attest { at: context.now, threshold, total };
-    if state.keys.attests.len() >= ATTESTS_MAX && !state.keys.attests.contains_key(&(set, index)) {
+    let row = ShareAttestation { at: context.now, threshold, total };
+    if state.keys.attests.len() >= ATTESTATIONS_MAX && !state.keys.attests.contains_key(&(set, index)) {
         return Err(refused(KeysProblem::TooMany));
     }
     let new = state.keys.attests.insert((set, index), row).is_none();
@@ -328,7 +328,7 @@ fn attest(
 
 /// A summary of recent share attestations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Attested {
+pub struct AttestationSummary {
     /// Number of shares attested in the last 180 days, in the set that is closest to its threshold.
     pub holders: usize,
     /// Number of shares needed to reconstruct the key, or 0 if no share was ever attested.
@@ -344,12 +344,12 @@ impl State {
     }
 
     /// Returns the former recovery keys, oldest first.
-    pub fn former_recovery_keys(&self) -> impl Iterator<Item = &FormerKey> {
+    pub fn former_recovery_keys(&self) -> impl Iterator<Item = &FormerRecoveryKeyRow> {
         self.keys.former.iter().map(AsRef::as_ref)
     }
 
     /// Returns the share attestations for the current recovery key, by set and index.
-    pub fn attests(&self) -> impl Iterator<Item = (&([u8; 5], u8), &Attest)> {
+    pub fn attestations(&self) -> impl Iterator<Item = (&([u8; 5], u8), &ShareAttestation)> {
         self.keys.attests.iter()
     }
 
@@ -359,14 +359,14 @@ impl State {
     }
 
     /// Summarizes the share attestations as of `now`.
-    pub fn attested(&self, now: LogTime) -> Attested {
+    pub fn attestation_summary(&self, now: LogTime) -> AttestationSummary {
         let made = self.keys.former.last().map(|former| former.since);
         let made = made.or_else(|| self.fleet().map(|fleet| fleet.created)).unwrap_or_default();
-        let mut best = Attested { holders: 0, threshold: 0, is_overdue: false };
+        let mut best = AttestationSummary { holders: 0, threshold: 0, is_overdue: false };
         let mut sets: BTreeMap<[u8; 5], (usize, u8)> = BTreeMap::new();
         for ((set, _), row) in &self.keys.attests {
             let of = sets.entry(*set).or_insert((0, row.threshold));
-            of.0 += usize::from(now.millis_since(row.at) < ATTEST_MS);
+            of.0 += usize::from(now.millis_since(row.at) < ATTESTATION_VALIDITY_MS);
         }
         // Choose the set that is closest to reconstructing the key.
         let key = |(holders, threshold): (usize, u8)| {
@@ -376,7 +376,7 @@ impl State {
             (best.holders, best.threshold) = (holders, threshold);
         }
         let enough = best.threshold > 0 && best.holders >= usize::from(best.threshold);
-        best.is_overdue = !enough && now.millis_since(made) >= ATTEST_MS;
+        best.is_overdue = !enough && now.millis_since(made) >= ATTESTATION_VALIDITY_MS;
         best
     }
 }

@@ -5,7 +5,7 @@
 
 use proto_types::{ClusterId, LeaseId};
 
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::command::{EndReadLease, ExpireLeases, OpenReadLease, RenewLease};
 use crate::outcome::{Event, LeaseEnd, Outcome};
 use crate::refusal::{Field, Limit, Refusal};
@@ -15,7 +15,7 @@ use crate::{bucket, clusters, limits, time};
 
 pub(crate) fn open_read(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &OpenReadLease,
 ) -> Result<Outcome, Refusal> {
     clusters::require(state, &command.cluster)?;
@@ -45,7 +45,7 @@ pub(crate) fn open_read(
         .point(&command.cluster, command.sequence)
         .ok_or(Refusal::PointUnknown { cluster: command.cluster, sequence: command.sequence })?;
     let have = state.reads.values().filter(|lease| lease.cluster == command.cluster).count() + 1;
-    within(Limit::Reads, have, limits::READS_PER_CLUSTER_MAX)?;
+    check_limit(Limit::Reads, have, limits::READS_PER_CLUSTER_MAX)?;
     let lease = ReadLease {
         cluster: command.cluster,
         sequence: command.sequence,
@@ -67,7 +67,7 @@ pub(crate) fn open_read(
 
 pub(crate) fn end_read(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &EndReadLease,
 ) -> Result<Outcome, Refusal> {
     let was_live = end_read_lease(state, context, command.lease, LeaseEnd::ReadDone);
@@ -76,7 +76,7 @@ pub(crate) fn end_read(
 
 pub(crate) fn renew(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &RenewLease,
 ) -> Result<Outcome, Refusal> {
     let lease = command.lease;
@@ -94,11 +94,11 @@ pub(crate) fn renew(
 
 pub(crate) fn expire(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &ExpireLeases,
 ) -> Result<Outcome, Refusal> {
-    within(Limit::Expired, command.leases.len(), limits::EXPIRED_MAX)?;
-    time::require_flowing(state)?;
+    check_limit(Limit::Expired, command.leases.len(), limits::EXPIRED_MAX)?;
+    time::require_unfrozen(state)?;
     let mut ended = 0;
     for lease in &command.leases {
         // Check again, because the lease may have been renewed after the leader selected it.
@@ -118,7 +118,7 @@ pub(crate) fn expire(
 /// Ends an upload lease and returns whether it was active.
 pub(crate) fn end_upload(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     lease: LeaseId,
     end: LeaseEnd,
 ) -> bool {
@@ -129,7 +129,7 @@ pub(crate) fn end_upload(
 }
 
 /// Ends every upload of a cluster.
-pub(crate) fn supersede_uploads(state: &mut State, context: &mut Context<'_>, cluster: &ClusterId) {
+pub(crate) fn supersede_uploads(state: &mut State, context: &mut ApplyContext<'_>, cluster: &ClusterId) {
     let superseded: Vec<_> = state.uploads_of(cluster).map(|(id, _)| *id).collect();
     for lease in superseded {
         end_upload(state, context, lease, LeaseEnd::Superseded);
@@ -138,7 +138,7 @@ pub(crate) fn supersede_uploads(state: &mut State, context: &mut Context<'_>, cl
 
 fn end_read_lease(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     lease: LeaseId,
     end: LeaseEnd,
 ) -> bool {
@@ -148,7 +148,7 @@ fn end_read_lease(
 }
 
 /// Returns a limit error if `have` exceeds `max`.
-pub(crate) fn within(limit: Limit, have: usize, max: usize) -> Result<(), Refusal> {
+pub(crate) fn check_limit(limit: Limit, have: usize, max: usize) -> Result<(), Refusal> {
     if have > max {
         return Err(Refusal::LimitReached { limit, have: have as u64, max: max as u64 });
     }

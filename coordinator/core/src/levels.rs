@@ -6,7 +6,7 @@
 
 use proto_types::Level;
 
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::command::{Command, RaiseLevel};
 use crate::outcome::{Event, Outcome};
 use crate::refusal::Refusal;
@@ -15,7 +15,7 @@ use crate::state::State;
 /// Rejects a command that needs a higher level than the active one.
 pub(crate) fn require(state: &State, command: &Command) -> Result<(), Refusal> {
     let needed = command.level();
-    if needed > state.level && command.waits_for_level() {
+    if needed > state.level && command.requires_active_level() {
         return Err(Refusal::LevelTooLow { needed, active: state.level });
     }
     Ok(())
@@ -23,7 +23,7 @@ pub(crate) fn require(state: &State, command: &Command) -> Result<(), Refusal> {
 
 /// Raises the level. This also works before the fleet is initialized, because initialization may
 /// need the level.
-pub(crate) fn raise(state: &mut State, context: &mut Context<'_>, command: RaiseLevel) -> Outcome {
+pub(crate) fn raise(state: &mut State, context: &mut ApplyContext<'_>, command: RaiseLevel) -> Outcome {
     if command.to > state.level {
         state.level = command.to;
         context.events.push(Event::LevelRaised { level: command.to });

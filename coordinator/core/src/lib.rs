@@ -19,37 +19,37 @@ mod clusters;
 pub mod codec;
 mod command;
 mod commit;
-mod delayed;
+mod pending_changes;
 mod downgrade;
-mod dropped;
-mod enrolment;
+mod dropped_bundles;
+mod enrollment;
 mod erasure;
 pub mod finding_kinds;
 mod findings;
 mod fleet;
 mod holders;
 mod holds;
-mod joining;
+mod join_tokens;
 mod keys;
 mod leases;
 mod levels;
 pub mod limits;
 mod members;
-mod moves;
+mod node_address;
 mod outcome;
 mod query;
-mod recover;
+mod forced_recovery;
 mod refusal;
-mod removal;
-mod restore;
+mod cluster_deletion;
+mod snapshot_restore;
 mod retention;
 mod rows;
 mod sessions;
 mod snapshots;
 mod state;
-mod succession;
+mod ca_rotation;
 mod time;
-mod topic;
+mod finding_handle;
 mod updates;
 mod uploads;
 mod voters;
@@ -57,53 +57,53 @@ mod voters;
 pub use agents::{AgentVersion, RecordAgent};
 pub use apply::apply;
 pub use audit::{
-    Act, Actor, AuditEntry, AuditHead, AuditLog, ChainError, OperatorRole, Segment, Sender,
-    Subject, When,
+    Act, Actor, AuditEntry, AuditHead, AuditLog, ChainError, OperatorRole, AuditSegment, AuditSender,
+    AuditSubject, AuditCondition,
 };
 pub use catalog::{
     CATALOG_LEVEL, CatalogMerge, CatalogRecord, RecordExtent, RecordName, RecoveredCluster,
 };
 pub use command::{
     AbandonRestore, AcquireEpoch, AddNode, AddedBundle, AnnounceObject, BeginChange, BeginRestore,
-    ChangedContent, ClearFinding, Command, CommitPoint, ConfirmTime, Content, CreateJoinToken,
+    ChangedContent, ClearFinding, Command, CommitPoint, ConfirmTime, CommitContent, CreateJoinToken,
     EndReadLease, EndUpload, ExpireLeases, ExpireSessions, FinishRestore, FreezeTime, InitFleet,
-    LogContext, MoveNode, OfChange, OpenReadLease, OpenUpload, RaiseFinding, RaiseLevel, RecordAct,
+    LogContext, MoveNode, VoterChangeRef, OpenReadLease, OpenUpload, RaiseFinding, RaiseLevel, RecordAct,
     RecordHolders, RecordObjects, RecordSnapshot, RecoverByForce, RedeemJoinToken, RegisterCluster,
     RemoveNode, RenewLease, Request, RestorePiece, SealSnapshot, SetAuthority, SetBundleHome,
     UploadEnd,
 };
-pub use delayed::{
+pub use pending_changes::{
     ActDelay, DecideAct, DelayedAct, DelayedRow, PerformAct, RequestAct, SetActDelay,
 };
 pub use downgrade::FIRST_RELEASE_LEVEL;
-pub use dropped::{BundlePrefix, Dropped};
-pub use enrolment::{
-    CreateEnrolToken, DecideEnrolment, EnrolGrant, EnrolToken, Enrolled, Enrolment, PartyId,
-    PartyRow, PendingEnrolment, RecordCertificate, RedeemEnrolToken, Revocations, RevokeParty,
+pub use dropped_bundles::{BundlePrefix, DroppedBundles};
+pub use enrollment::{
+    CreateEnrolToken, DecideEnrolment, EnrollGrant, EnrollToken, EnrollmentRecord, EnrollmentStatus, PrincipalId,
+    PrincipalRow, PendingEnrollment, RecordCertificate, RedeemEnrolToken, Revocations, RevokeParty,
 };
 pub use erasure::{AcknowledgeErasure, Erasure};
 pub use holds::{Hold, HoldPoint};
 pub use keys::{
-    ATTEST_MS, ApproveLineage, Attest, AttestShare, Attested, BeginLineage, FormerKey, KeyOrders,
+    ATTESTATION_VALIDITY_MS, ApproveLineage, ShareAttestation, AttestShare, AttestationSummary, BeginLineage, FormerRecoveryKeyRow, KeyOrders,
     KeysCommand, Lineage, OrderKeys, RecordKeys, ReplaceWraps, RotateRecovery,
 };
-pub use outcome::{Applied, Event, LeaseEnd, Outcome};
-pub use query::{ClusterStatus, MissingBundle, UnderReplicated};
+pub use outcome::{ApplyResult, Event, LeaseEnd, Outcome};
+pub use query::{ClusterStatus, MissingBundle, UnderReplicatedBundle};
 pub use refusal::{
     Field, HeaderField, HeaderProblem, KeysProblem, Limit, Refusal, RestoreProblem, Role,
 };
 pub use retention::{
-    Candidate, InForce, Keep, Labels, PROTECTION_LEVEL, Plan, Policies, Policy, RETENTION_LEVEL,
-    Reason, RemovePoints, Rule, Run, Selector, SetLabels, SetPolicies, Term, Verdicts, Zone, stay,
+    RetentionCandidate, ActivePolicies, RetentionRuleSet, Labels, PROTECTION_LEVEL, RetentionPlan, RetentionPolicies, RetentionPolicyDefinition, RETENTION_LEVEL,
+    KeepReason, RemovePoints, RetentionRule, SequenceRange, PolicySelector, SetLabels, SetPolicies, PolicySelectorTerm, RetentionVerdicts, PolicyTimeZone, evaluate_rules,
 };
 pub use rows::{
-    Authority, BundleFacts, BundleHome, BundleRow, Change, Cluster, Finding, FindingKey, Fleet,
-    Freeze, Head, Home, Instance, JoinToken, Jump, ManualSnapshot, NodeRow, NodeState, ObjectRow,
-    PointRow, Proof, ProofState, PrunedObject, ReadLease, ReadPurpose, Recovery, RecoveryPublicKey,
-    Redeemed, Restore, Scope, Session, SnapshotRow, UploadLease,
+    Authority, BundleFacts, BundleHome, BundleRow, VoterChangeRow, Cluster, Finding, FindingKey, Fleet,
+    TimeFreeze, ClusterHead, BundleHomeState, AgentInstanceId, JoinToken, ClockJump, ManualSnapshot, NodeRow, NodeState, ObjectRow,
+    PointRow, Proof, ProofState, PrunedObject, ReadLease, ReadPurpose, ForcedRecoveryRow, RecoveryPublicKey,
+    JoinTokenRedemption, SnapshotRestoreRow, FindingScope, Session, SnapshotRow, UploadLease,
 };
 pub use state::State;
-pub use succession::{FormerAuthority, SucceedAuthority};
-pub use topic::Topic;
-pub use updates::{Happened, LogId, Update, Watched};
+pub use ca_rotation::{FormerAuthority, SucceedAuthority};
+pub use finding_handle::FindingHandle;
+pub use updates::{StateUpdateKind, LogHistoryId, StateUpdate, WatchSnapshot};
 pub use voters::{Voters, majority};

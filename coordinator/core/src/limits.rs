@@ -92,7 +92,7 @@ pub const AUDIT_SEGMENT_ENTRIES: usize = 1024;
 /// Maximum size of an encoded audit entry, about twice the size of its text fields.
 pub const AUDIT_ENTRY_BYTES_MAX: usize = 1024;
 /// Maximum length of an audit action name.
-pub const AUDIT_WORD_BYTES_MAX: usize = 40;
+pub const AUDIT_ACTION_BYTES_MAX: usize = 40;
 /// Maximum length of an error code in the audit log.
 pub const AUDIT_CODE_BYTES_MAX: usize = 40;
 /// Maximum length of an audit subject's text. It fits a finding's kind and most of its subject.
@@ -113,16 +113,16 @@ pub const FINDING_TEXT_BYTES_MAX: usize = 1024;
 
 /// Maximum number of stored enrollment tokens, used or not. This bounds the size of an enrollment
 /// batch.
-pub const ENROL_TOKENS_MAX: usize = 4096;
+pub const ENROLL_TOKENS_MAX: usize = 4096;
 /// Maximum lifetime of an enrollment token: 92 days.
-pub const ENROL_TOKEN_TTL_MS_MAX: u64 = 92 * 24 * 60 * 60 * 1000;
+pub const ENROLL_TOKEN_TTL_MS_MAX: u64 = 92 * 24 * 60 * 60 * 1000;
 /// Maximum number of agents that one token can enroll.
-pub const ENROL_COUNT_MAX: u32 = 10_000;
+pub const ENROLL_COUNT_MAX: u32 = 10_000;
 /// Maximum number of pending enrollments, including rejected ones.
-pub const ENROLMENTS_WAITING_MAX: usize = 4096;
+pub const PENDING_ENROLLMENTS_MAX: usize = 4096;
 /// Time that an approved agent has to collect its certificate, even if its token expires sooner:
 /// one week.
-pub const ENROL_APPROVED_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+pub const ENROLL_APPROVED_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
 /// Default delay for pending changes: three days.
 pub const ACT_DELAY_MS: u64 = 72 * 60 * 60 * 1000;
@@ -131,7 +131,7 @@ pub const ACT_DELAY_FLOOR_MS: u64 = 24 * 60 * 60 * 1000;
 /// Maximum delay for pending changes: 92 days.
 pub const ACT_DELAY_MS_MAX: u64 = 92 * 24 * 60 * 60 * 1000;
 /// Maximum number of pending changes.
-pub const ACTS_WAITING_MAX: usize = 64;
+pub const PENDING_ACTS_MAX: usize = 64;
 
 /// Maximum duration of a hold from its creation or extension: ten years. A mistyped hold cannot be
 /// shortened.

@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use proto_types::NodeId;
 
-use crate::apply::Context;
-use crate::command::{AddNode, BeginChange, OfChange, RemoveNode};
+use crate::apply::ApplyContext;
+use crate::command::{AddNode, BeginChange, VoterChangeRef, RemoveNode};
 use crate::limits::{NODE_ADDRESS_BYTES_MAX, NODES_MAX, VOTERS_MAX};
 use crate::outcome::{Event, Outcome};
 use crate::refusal::{Field, Limit, Refusal};
-use crate::rows::{BundleRow, Change, NodeRow, NodeState};
+use crate::rows::{BundleRow, VoterChangeRow, NodeRow, NodeState};
 use crate::state::State;
 use crate::voters::Voters;
 use crate::{bucket, fleet, leases};
@@ -24,7 +24,7 @@ use crate::{bucket, fleet, leases};
 /// returns the same ID, unless the node is or is becoming a voter.
 pub(crate) fn add(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &AddNode,
 ) -> Result<Outcome, Refusal> {
     fleet::require(state)?;
@@ -66,12 +66,12 @@ pub(crate) fn check_names(name: &str, address: &str) -> Result<(), Refusal> {
 /// Adds a row for a new node, with an ID that was never used before.
 pub(crate) fn admit(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     name: &str,
     address: &str,
 ) -> Result<NodeId, Refusal> {
     let admitted = state.nodes.values().filter(|row| row.state == NodeState::Admitted).count();
-    leases::within(Limit::Nodes, admitted + 1, NODES_MAX)?;
+    leases::check_limit(Limit::Nodes, admitted + 1, NODES_MAX)?;
     let given = state.nodes.keys().next_back().copied();
     let voting = context.log.voters.all().last().copied();
     let next = given.max(voting).map_or(1, |last| last.get() + 1);
@@ -91,7 +91,7 @@ pub(crate) fn admit(
 /// Starts a change that adds or removes exactly one voter.
 pub(crate) fn begin(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &BeginChange,
 ) -> Result<Outcome, Refusal> {
     fleet::require(state)?;
@@ -99,8 +99,8 @@ pub(crate) fn begin(
         let same = change.voters == command.voters && change.remove == command.remove;
         return if same { Ok(Outcome::ChangeBegun) } else { Err(Refusal::ChangeUnderWay) };
     }
-    let Some(now) = context.log.voters.settled() else { return Err(Refusal::ChangeUnderWay) };
-    leases::within(Limit::Voters, command.voters.len(), VOTERS_MAX)?;
+    let Some(now) = context.log.voters.single_set() else { return Err(Refusal::ChangeUnderWay) };
+    leases::check_limit(Limit::Voters, command.voters.len(), VOTERS_MAX)?;
     let coming: Vec<_> = command.voters.difference(now).copied().collect();
     let going: Vec<_> = now.difference(&command.voters).copied().collect();
     let one_step = match (&coming[..], &going[..], command.remove) {
@@ -114,7 +114,7 @@ pub(crate) fn begin(
     for node in coming {
         require_admitted(state, node)?;
     }
-    state.change = Some(Arc::new(Change {
+    state.change = Some(Arc::new(VoterChangeRow {
         voters: command.voters.clone(),
         remove: command.remove,
         begun: context.log.index,
@@ -125,18 +125,18 @@ pub(crate) fn begin(
 
 /// Allows the change to proceed to Raft, if every required bundle is on a quorum of the new voters.
 /// From then on, commits must also reach that quorum (invariant B1).
-pub(crate) fn seal(state: &mut State, of: OfChange) -> Result<Outcome, Refusal> {
+pub(crate) fn seal(state: &mut State, of: VoterChangeRef) -> Result<Outcome, Refusal> {
     let change = require_change(state, of)?;
     if !change.sealed {
         // Skip lost bundles. The change does not make their loss worse, and they would block it
         // forever.
-        for (id, row) in state.bundles().filter(|(_, row)| !row.is_nowhere()) {
+        for (id, row) in state.bundles().filter(|(_, row)| !row.has_no_copy()) {
             // Count only recorded holders. A bundle in the old voters' log is not necessarily on
             // the new voters.
             let named = BundleRow { in_log: false, ..row.clone() };
             bucket::require_durable(*id, Some(&named), &Voters::of(change.voters.clone()))?;
         }
-        state.change = Some(Arc::new(Change { sealed: true, ..change.as_ref().clone() }));
+        state.change = Some(Arc::new(VoterChangeRow { sealed: true, ..change.as_ref().clone() }));
     }
     Ok(Outcome::ChangeSealed)
 }
@@ -145,17 +145,17 @@ pub(crate) fn seal(state: &mut State, of: OfChange) -> Result<Outcome, Refusal> 
 /// yet.
 pub(crate) fn end(
     state: &mut State,
-    context: &mut Context<'_>,
-    of: OfChange,
+    context: &mut ApplyContext<'_>,
+    of: VoterChangeRef,
 ) -> Result<Outcome, Refusal> {
     let change = require_change(state, of)?;
-    let done = context.log.voters.settled() == Some(&change.voters);
+    let done = context.log.voters.single_set() == Some(&change.voters);
     if !done && change.sealed {
         return Err(Refusal::ChangeUnderWay);
     }
     state.change = None;
     if done {
-        forget_log(state);
+        clear_in_log_flags(state);
     }
     if done && let Some(node) = change.remove {
         mark_removed(state, context, node);
@@ -166,7 +166,7 @@ pub(crate) fn end(
 /// Removes a non-voting node. Its ID is never reused.
 pub(crate) fn remove(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &RemoveNode,
 ) -> Result<Outcome, Refusal> {
     let node = command.node;
@@ -184,7 +184,7 @@ pub(crate) fn remove(
 
 /// Clears `in_log` on all bundles after the voters change, so that only recorded holders count.
 /// Sealing the change verified that those form a quorum of the new voters.
-pub(crate) fn forget_log(state: &mut State) {
+pub(crate) fn clear_in_log_flags(state: &mut State) {
     let in_log: Vec<_> =
         state.bundles.iter().filter(|(_, row)| row.in_log).map(|(id, _)| *id).collect();
     for id in in_log {
@@ -195,7 +195,7 @@ pub(crate) fn forget_log(state: &mut State) {
 }
 
 /// Permanently removes a node and stops counting its bundle copies.
-pub(crate) fn mark_removed(state: &mut State, context: &mut Context<'_>, node: NodeId) {
+pub(crate) fn mark_removed(state: &mut State, context: &mut ApplyContext<'_>, node: NodeId) {
     let (name, address) = match state.nodes.get(&node) {
         Some(row) => (row.name.clone(), row.address.clone()),
         // An initial member has no row, because only Raft knows it.
@@ -218,7 +218,7 @@ pub(crate) fn mark_removed(state: &mut State, context: &mut Context<'_>, node: N
 }
 
 /// Returns the change that `of` identifies. A different change may have started in the meantime.
-fn require_change(state: &State, of: OfChange) -> Result<Arc<Change>, Refusal> {
+fn require_change(state: &State, of: VoterChangeRef) -> Result<Arc<VoterChangeRow>, Refusal> {
     let change = state.change.clone().filter(|change| change.begun == of.begun);
     change.ok_or(Refusal::NoChange)
 }
@@ -260,7 +260,7 @@ impl State {
 
     /// Returns whether the fleet has relied on this node's disk, so that losing the disk loses
     /// acknowledged data. `is_first` indicates that the node is known to be an initial member.
-    pub fn has_taken_part(&self, node: NodeId, voters: &Voters, is_first: bool) -> bool {
+    pub fn has_acknowledged_data(&self, node: NodeId, voters: &Voters, is_first: bool) -> bool {
         // An added node votes only after it has the log. Initial members vote from the start, and
         // get a row when their address changes, possibly before they have ever run.
         let has_row = self.nodes.get(&node).is_some_and(|row| row.state == NodeState::Admitted);
@@ -269,7 +269,7 @@ impl State {
     }
 
     /// Returns the voter change in progress.
-    pub fn change(&self) -> Option<&Change> {
+    pub fn change(&self) -> Option<&VoterChangeRow> {
         self.change.as_deref()
     }
 
@@ -278,7 +278,7 @@ impl State {
     pub fn not_durable_on(&self, voters: &BTreeSet<NodeId>) -> u64 {
         let voters = Voters::of(voters.clone());
         let is_waited_for = |row: &BundleRow| {
-            row.object.is_none() && !row.is_nowhere() && !voters.have_majority(&row.holders)
+            row.object.is_none() && !row.has_no_copy() && !voters.have_majority(&row.holders)
         };
         self.bundles().filter(|(_, row)| is_waited_for(row)).count() as u64
     }

@@ -7,13 +7,13 @@ use proto_types::{
 
 use std::sync::Arc;
 
-use crate::audit::Segment;
+use crate::audit::AuditSegment;
 use crate::refusal::Refusal;
-use crate::rows::{FindingKey, Instance};
+use crate::rows::{FindingKey, AgentInstanceId};
 
 /// The result of applying a log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
+pub struct ApplyResult {
     /// The response to the command's sender.
     pub outcome: Outcome,
     /// Events for the node to act on, in order. A duplicate request produces none of its own.
@@ -325,7 +325,7 @@ pub enum Event {
         /// The new epoch.
         epoch: Epoch,
         /// The instance that holds the epoch.
-        instance: Instance,
+        instance: AgentInstanceId,
     },
     /// An upload lease was opened.
     UploadOpened {
@@ -399,7 +399,7 @@ pub enum Event {
     /// An audit log segment was removed from the state. The node must store it as a file before it
     /// responds.
     AuditSegmentClosed {
-        segment: Arc<Segment>,
+        segment: Arc<AuditSegment>,
     },
     /// An open finding was cleared.
     FindingCleared {

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use proto_types::{BundleId, ClusterId, LeaseId, LogTime, NodeId, Sequence, SessionId};
 
 use crate::limits::{EXPIRED_MAX, SESSION_IDLE_MS};
-use crate::rows::{BundleRow, Cluster, Finding, FindingKey, PointRow, Scope, UploadLease};
+use crate::rows::{BundleRow, Cluster, Finding, FindingKey, PointRow, FindingScope, UploadLease};
 use crate::state::State;
 
 /// A bundle that some voters lack.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnderReplicated {
+pub struct UnderReplicatedBundle {
     pub bundle: BundleId,
     /// Voters that lack the bundle. Never empty.
     pub missing: BTreeSet<NodeId>,
@@ -68,7 +68,7 @@ impl State {
 
     /// Returns whether bundles may be uploaded under this ID, which must belong to an active upload
     /// or snapshot restore.
-    pub fn brings_bundles(&self, lease: &LeaseId) -> bool {
+    pub fn accepts_bundles_for(&self, lease: &LeaseId) -> bool {
         self.uploads.contains_key(lease)
             || self.restore.as_ref().is_some_and(|restore| restore.id == *lease)
     }
@@ -103,13 +103,13 @@ impl State {
     }
 
     /// Returns the bundles that at least one of `voters` lacks, ordered by ID.
-    pub fn under_replicated(&self, voters: &BTreeSet<NodeId>) -> Vec<UnderReplicated> {
+    pub fn under_replicated(&self, voters: &BTreeSet<NodeId>) -> Vec<UnderReplicatedBundle> {
         self.bundles
             .iter()
             // The holders of a bundle that was replicated through the log are not known yet.
             .filter(|(_, row)| self.wants_copies(row) && !row.in_log)
             .filter(|(_, row)| !voters.is_subset(&row.holders))
-            .map(|(bundle, row)| UnderReplicated {
+            .map(|(bundle, row)| UnderReplicatedBundle {
                 bundle: *bundle,
                 missing: voters.difference(&row.holders).copied().collect(),
                 holders: row.holders.clone(),
@@ -167,7 +167,7 @@ impl State {
             newest_proved: self.newest_proved_point(id),
             points: self.points(id).count() as u64,
             uploads: self.uploads.values().filter(|lease| lease.cluster == *id).count() as u64,
-            findings: self.findings_of(Scope::Cluster(*id)).count() as u64,
+            findings: self.findings_of(FindingScope::Cluster(*id)).count() as u64,
         })
     }
 
@@ -184,7 +184,7 @@ impl State {
     }
 
     /// Returns the findings of one scope, ordered by kind and subject.
-    pub fn findings_of(&self, scope: Scope) -> impl Iterator<Item = (&FindingKey, &Finding)> {
+    pub fn findings_of(&self, scope: FindingScope) -> impl Iterator<Item = (&FindingKey, &Finding)> {
         let first = FindingKey { scope, kind: String::new(), subject: String::new() };
         self.findings
             .range(first..)

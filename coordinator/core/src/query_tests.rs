@@ -34,7 +34,7 @@ fn without_points() -> State {
 
 /// Invariant B2: a backup, an upload and a read are each sufficient to keep a bundle.
 #[test]
-fn invariant_b2_points_uploads_and_reads_each_keep_a_bundle_alone() {
+fn invariant_b2_any_backup_upload_or_read_keeps_bundle() {
     let mut state = without_points();
     assert!(!state.is_needed(&BUNDLE));
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::dropped::BundlePrefix;
+use crate::dropped_bundles::BundlePrefix;
 use proto_types::{
     BundleId, ClusterId, Code, DekId, Epoch, FleetId, LeaseId, Level, LogIndex, NodeId, Sequence,
     SessionId,
@@ -422,7 +422,7 @@ pub enum Refusal {
 
 impl Refusal {
     /// Returns whether the request was rejected because of its session, before its command ran.
-    pub(crate) const fn is_of_session(&self) -> bool {
+    pub(crate) const fn is_session_error(&self) -> bool {
         matches!(
             self,
             Self::SessionExpired { .. }

@@ -4,36 +4,36 @@
 //! leader proposes pruning the rest, and the state machine evaluates the rules again when it
 //! applies that entry.
 
-mod admins;
+mod sole_admin;
 mod calendar;
 mod changes;
 mod keep;
 mod loss;
 mod policy;
-mod removal;
+mod pruning;
 mod rules;
 mod verdicts;
 mod verification;
-mod words;
+mod explanations;
 
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use proto_types::{Level, LogIndex, LogTime};
 
-use crate::delayed::DelayedRow;
+use crate::pending_changes::DelayedRow;
 
-pub(crate) use admins::note_role;
-pub use calendar::Zone;
+pub(crate) use sole_admin::record_role_change;
+pub use calendar::PolicyTimeZone;
 pub use changes::{Labels, SetLabels, SetPolicies};
 pub(crate) use changes::{put_labels, put_policies, set_labels, set_policies, withdraw};
-pub use keep::{Keep, Rule};
-pub(crate) use loss::{accept, is_cleared_by_users_only, named_in_message};
-pub use policy::{Plan, Policies, Policy, Selector, Term};
-pub(crate) use removal::remove;
-pub use removal::{RemovePoints, Run};
-pub use rules::{Candidate, Reason, stay};
-pub use verdicts::Verdicts;
+pub use keep::{RetentionRuleSet, RetentionRule};
+pub(crate) use loss::{accept_as_baseline, is_cleared_by_users_only, named_in_message};
+pub use policy::{RetentionPlan, RetentionPolicies, RetentionPolicyDefinition, PolicySelector, PolicySelectorTerm};
+pub(crate) use pruning::remove;
+pub use pruning::{RemovePoints, SequenceRange};
+pub use rules::{RetentionCandidate, KeepReason, evaluate_rules};
+pub use verdicts::RetentionVerdicts;
 
 /// From this feature level, backup rows are encoded independently of their parents, so backups can
 /// be pruned.
@@ -44,9 +44,9 @@ pub const PROTECTION_LEVEL: Level = Level::new(8);
 
 /// The retention settings in the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Retention {
+pub(crate) struct RetentionState {
     /// The active policies, or `None` if none were ever set.
-    pub(crate) in_force: Option<InForce>,
+    pub(crate) in_force: Option<ActivePolicies>,
     /// Time at which an admin was last demoted, or zero if that never happened.
     pub(crate) demoted: LogTime,
     /// Whether the first admin has enrolled again, so that the row no longer identifies that admin
@@ -59,8 +59,8 @@ pub(crate) struct Retention {
 
 /// The active retention policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InForce {
-    pub policies: Arc<Policies>,
+pub struct ActivePolicies {
+    pub policies: Arc<RetentionPolicies>,
     /// Name of the admin who applied the policies. Empty if the fleet was initialized with them.
     pub by: String,
     /// Log time at which the policies took effect.

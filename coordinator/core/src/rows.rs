@@ -48,7 +48,7 @@ pub struct Fleet {
 
 /// A snapshot restore in progress.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Restore {
+pub struct SnapshotRestoreRow {
     /// The restore ID. It acts as the upload lease for the restore's bundles.
     pub id: LeaseId,
     /// Log index at which the restore started.
@@ -67,7 +67,7 @@ pub struct Restore {
     pub received: u64,
 }
 
-impl fmt::Debug for Restore {
+impl fmt::Debug for SnapshotRestoreRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Restore({}, {} of {} bytes)", self.id, self.received, self.state_bytes)
     }
@@ -75,9 +75,9 @@ impl fmt::Debug for Restore {
 
 /// An ID that an agent generates at startup, which distinguishes agent instances of one cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Instance([u8; 16]);
+pub struct AgentInstanceId([u8; 16]);
 
-impl Instance {
+impl AgentInstanceId {
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
@@ -86,13 +86,13 @@ impl Instance {
     }
 }
 
-impl fmt::Display for Instance {
+impl fmt::Display for AgentInstanceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&hex::encode(self.0))
     }
 }
 
-impl fmt::Debug for Instance {
+impl fmt::Debug for AgentInstanceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Instance({self})")
     }
@@ -100,7 +100,7 @@ impl fmt::Debug for Instance {
 
 /// The latest committed backup of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Head {
+pub struct ClusterHead {
     /// The sequence number, or 0 before the first backup.
     pub sequence: Sequence,
     /// The manifest, or `None` before the first backup.
@@ -124,9 +124,9 @@ pub struct Cluster {
     /// The active epoch, or 0 before any agent has acquired one. It never decreases.
     pub epoch: Epoch,
     /// The agent instance that holds the epoch.
-    pub instance: Option<Instance>,
+    pub instance: Option<AgentInstanceId>,
     /// The latest committed backup. Only commits advance it.
-    pub head: Head,
+    pub head: ClusterHead,
     /// The key lineage, which increases each time a new chain of keys starts.
     pub lineage: u32,
     /// Sequence numbers up to this value may have been used before a restore. The next backup's
@@ -224,7 +224,7 @@ pub struct PointRow {
 
 impl PointRow {
     /// Returns the backup's unique position among all commits of the fleet.
-    pub const fn place(&self) -> (u32, LogIndex) {
+    pub const fn commit_position(&self) -> (u32, LogIndex) {
         (self.generation, self.index)
     }
 
@@ -277,7 +277,7 @@ pub struct BundleRow {
 
 impl BundleRow {
     /// Returns whether the bundle has no known copy on any node or in the bucket.
-    pub fn is_nowhere(&self) -> bool {
+    pub fn has_no_copy(&self) -> bool {
         self.holders.is_empty() && self.object.is_none() && !self.in_log
     }
 }
@@ -304,7 +304,7 @@ impl BundleHome {
 
 /// The bundle storage location, and the state of any migration to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Home {
+pub struct BundleHomeState {
     /// The location for the bundles of new backups.
     pub to: BundleHome,
     /// Log index at which the location was set, or 0 if it never was.
@@ -317,7 +317,7 @@ pub struct Home {
     pub changed: LogIndex,
 }
 
-impl Default for Home {
+impl Default for BundleHomeState {
     fn default() -> Self {
         let never = LogIndex::new(0);
         Self { to: BundleHome::Disks, began: never, copies: never, settled: true, changed: never }
@@ -496,7 +496,7 @@ pub enum NodeState {
 /// It is kept permanently, to distinguish this fleet's history from any that the lost coordinators
 /// might continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Recovery {
+pub struct ForcedRecoveryRow {
     /// Consecutive number, starting at 1.
     pub number: u64,
     /// The surviving node.
@@ -522,7 +522,7 @@ pub struct Recovery {
 
 /// A voter change in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
+pub struct VoterChangeRow {
     /// The voters after the change.
     pub voters: BTreeSet<NodeId>,
     /// The node that the change removes from the fleet.
@@ -536,7 +536,7 @@ pub struct Change {
 
 /// A jump of the voters' clocks (T1), as observed by the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Jump {
+pub struct ClockJump {
     /// Milliseconds by which the median clock is ahead of the log time expected from elapsed time.
     /// Negative if it is behind.
     pub by_ms: i64,
@@ -549,15 +549,15 @@ pub struct Jump {
 
 /// The record of frozen time, during which pruning and the expiry of leases and holds are paused.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Freeze {
+pub struct TimeFreeze {
     /// Log time at which the jump was detected.
     pub since: LogTime,
-    pub jump: Jump,
+    pub jump: ClockJump,
 }
 
 /// The scope of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scope {
+pub enum FindingScope {
     /// The whole fleet.
     Fleet,
     /// One coordinator.
@@ -566,7 +566,7 @@ pub enum Scope {
     Cluster(ClusterId),
 }
 
-impl fmt::Display for Scope {
+impl fmt::Display for FindingScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Fleet => f.write_str("fleet"),
@@ -579,7 +579,7 @@ impl fmt::Display for Scope {
 /// Identifies a finding by scope, kind and subject.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FindingKey {
-    pub scope: Scope,
+    pub scope: FindingScope,
     /// Stable identifier of the kind, consisting of lowercase letters, digits and hyphens.
     pub kind: String,
     /// Distinguishes findings of the same kind, and may be empty. Never contains an item name (K1).
@@ -622,12 +622,12 @@ pub struct JoinToken {
     /// Log time at which the token expires.
     pub expires: LogTime,
     /// Set once the token is redeemed.
-    pub redeemed: Option<Redeemed>,
+    pub redeemed: Option<JoinTokenRedemption>,
 }
 
 /// The node and key that redeemed a [`JoinToken`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Redeemed {
+pub struct JoinTokenRedemption {
     /// The assigned node ID.
     pub node: NodeId,
     /// SHA-256 of the public key that was certified.

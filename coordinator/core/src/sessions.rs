@@ -6,9 +6,9 @@
 
 use proto_types::SessionId;
 
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::command::ExpireSessions;
-use crate::leases::within;
+use crate::leases::check_limit;
 use crate::limits::{EXPIRED_MAX, SESSION_RESULTS_MAX, SESSIONS_MAX};
 use crate::outcome::Outcome;
 use crate::query::is_idle;
@@ -17,14 +17,14 @@ use crate::state::State;
 use crate::time;
 
 /// Runs `execute` unless this request of the session has already run.
-pub(crate) fn once(
+pub(crate) fn execute_once(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     session: Option<(SessionId, u64)>,
-    execute: impl FnOnce(&mut State, &mut Context<'_>) -> Outcome,
+    execute: impl FnOnce(&mut State, &mut ApplyContext<'_>) -> Outcome,
 ) -> Outcome {
     let Some((id, number)) = session else { return execute(state, context) };
-    match recall(state, context, id, number) {
+    match cached_result(state, context, id, number) {
         Ok(Some(outcome)) => outcome,
         Ok(None) => {
             let outcome = execute(state, context);
@@ -33,7 +33,7 @@ pub(crate) fn once(
             if outcome.refusal().is_some_and(|refusal| refusal.code().is_retryable()) {
                 return outcome;
             }
-            remember(state, context, id, number, &outcome);
+            cache_result(state, context, id, number, &outcome);
             outcome
         }
         Err(refusal) => Outcome::Refused(refusal),
@@ -41,9 +41,9 @@ pub(crate) fn once(
 }
 
 /// Returns the cached result, or `None` if the request has definitely not run.
-fn recall(
+fn cached_result(
     state: &mut State,
-    context: &Context<'_>,
+    context: &ApplyContext<'_>,
     id: SessionId,
     number: u64,
 ) -> Result<Option<Outcome>, Refusal> {
@@ -56,7 +56,7 @@ fn recall(
         if number > SESSION_RESULTS_MAX as u64 {
             return Err(Refusal::SessionExpired { session: id, number });
         }
-        within(Limit::Sessions, state.sessions.len() + 1, SESSIONS_MAX)?;
+        check_limit(Limit::Sessions, state.sessions.len() + 1, SESSIONS_MAX)?;
         return Ok(None);
     };
     session.last_used = context.now;
@@ -66,9 +66,9 @@ fn recall(
     Ok(session.results.get(&number).cloned())
 }
 
-fn remember(
+fn cache_result(
     state: &mut State,
-    context: &Context<'_>,
+    context: &ApplyContext<'_>,
     id: SessionId,
     number: u64,
     outcome: &Outcome,
@@ -86,11 +86,11 @@ fn remember(
 
 pub(crate) fn expire(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &ExpireSessions,
 ) -> Result<Outcome, Refusal> {
-    within(Limit::Expired, command.sessions.len(), EXPIRED_MAX)?;
-    time::require_flowing(state)?;
+    check_limit(Limit::Expired, command.sessions.len(), EXPIRED_MAX)?;
+    time::require_unfrozen(state)?;
     let mut ended = 0;
     for id in &command.sessions {
         // Check again, because the session may have been used after the leader selected it.

@@ -3,7 +3,7 @@
 
 use proto_types::{BundleId, ClusterId, LogIndex};
 
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::command::RecordSnapshot;
 use crate::fleet;
 use crate::limits::{SNAPSHOT_NAME_BYTES_MAX, SNAPSHOT_PROBLEM_BYTES_MAX};
@@ -19,7 +19,7 @@ const SCHEDULE_ABANDONED_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 /// ignored.
 pub(crate) fn record(
     state: &mut State,
-    context: &Context<'_>,
+    context: &ApplyContext<'_>,
     command: &RecordSnapshot,
 ) -> Result<Outcome, Refusal> {
     fleet::require(state)?;
@@ -50,7 +50,7 @@ pub(crate) fn record(
 /// Records that a user saved a snapshot of the state at `index`.
 pub(crate) fn record_manual(
     state: &mut State,
-    context: &Context<'_>,
+    context: &ApplyContext<'_>,
     index: LogIndex,
 ) -> Result<Outcome, Refusal> {
     fleet::require(state)?;

@@ -11,18 +11,18 @@ use proto_types::{
 use std::sync::Arc;
 
 use crate::audit::AuditLog;
-use crate::delayed::{ActDelay, DelayedRow};
-use crate::enrolment::{EnrolToken, PartyId, PartyRow, PendingEnrolment};
+use crate::pending_changes::{ActDelay, DelayedRow};
+use crate::enrollment::{EnrollToken, PrincipalId, PrincipalRow, PendingEnrollment};
 use crate::erasure::Erasure;
 use crate::holds::Hold;
-use crate::keys::KeyBook;
-use crate::retention::Retention;
+use crate::keys::KeyManagementState;
+use crate::retention::RetentionState;
 use crate::rows::{
-    Authority, BundleRow, Change, Cluster, Finding, FindingKey, Fleet, Freeze, Home, JoinToken,
-    ManualSnapshot, NodeRow, ObjectRow, PointRow, ReadLease, Recovery, Restore, Session,
+    Authority, BundleRow, VoterChangeRow, Cluster, Finding, FindingKey, Fleet, TimeFreeze, BundleHomeState, JoinToken,
+    ManualSnapshot, NodeRow, ObjectRow, PointRow, ReadLease, ForcedRecoveryRow, SnapshotRestoreRow, Session,
     SnapshotRow, UploadLease,
 };
-use crate::succession::Succession;
+use crate::ca_rotation::CaRotationState;
 
 /// The state of the whole fleet. Clones share structure and are cheap.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -41,11 +41,11 @@ pub struct State {
     pub(crate) sessions: OrdMap<SessionId, Session>,
     pub(crate) findings: OrdMap<FindingKey, Arc<Finding>>,
     pub(crate) nodes: OrdMap<NodeId, Arc<NodeRow>>,
-    pub(crate) change: Option<Arc<Change>>,
-    pub(crate) restore: Option<Restore>,
+    pub(crate) change: Option<Arc<VoterChangeRow>>,
+    pub(crate) restore: Option<SnapshotRestoreRow>,
     /// Forced recoveries, numbered from 1.
-    pub(crate) recoveries: OrdMap<u64, Arc<Recovery>>,
-    pub(crate) home: Home,
+    pub(crate) recoveries: OrdMap<u64, Arc<ForcedRecoveryRow>>,
+    pub(crate) home: BundleHomeState,
     /// Bucket objects that no backup needs, by generation and bundle ID.
     pub(crate) objects: OrdMap<(LogIndex, BundleId), ObjectRow>,
     pub(crate) last_snapshot: Option<SnapshotRow>,
@@ -59,13 +59,13 @@ pub struct State {
     /// The active feature level. Commands above it are rejected. It never decreases.
     pub(crate) level: Level,
     /// Set from a clock jump until an admin confirms the time.
-    pub(crate) freeze: Option<Arc<Freeze>>,
+    pub(crate) freeze: Option<Arc<TimeFreeze>>,
     pub(crate) audit: AuditLog,
-    pub(crate) keys: KeyBook,
+    pub(crate) keys: KeyManagementState,
     /// Certificate state of the principals that enrolled, renewed a certificate or were revoked.
-    pub(crate) parties: OrdMap<PartyId, Arc<PartyRow>>,
+    pub(crate) parties: OrdMap<PrincipalId, Arc<PrincipalRow>>,
     /// Keyed by the SHA-256 hash of the token's secret.
-    pub(crate) enrol_tokens: OrdMap<[u8; 32], Arc<EnrolToken>>,
+    pub(crate) enrol_tokens: OrdMap<[u8; 32], Arc<EnrollToken>>,
     /// Pending changes, by the log index of their request.
     pub(crate) acts: OrdMap<LogIndex, Arc<DelayedRow>>,
     pub(crate) act_delay: ActDelay,
@@ -74,10 +74,10 @@ pub struct State {
     /// Key erasure records, by the ID of the change that deleted the cluster.
     pub(crate) erasures: OrdMap<LogIndex, Arc<Erasure>>,
     /// Former CAs and the state of a CA rotation.
-    pub(crate) succession: Succession,
+    pub(crate) succession: CaRotationState,
     /// Pending and rejected agent enrollments.
-    pub(crate) waiting: OrdMap<ClusterId, Arc<PendingEnrolment>>,
-    pub(crate) retention: Retention,
+    pub(crate) waiting: OrdMap<ClusterId, Arc<PendingEnrollment>>,
+    pub(crate) retention: RetentionState,
 }
 
 impl State {

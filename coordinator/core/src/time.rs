@@ -8,31 +8,31 @@ use std::sync::Arc;
 
 use proto_types::Level;
 
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::command::{FreezeTime, RaiseFinding};
 use crate::finding_kinds::CLOCK_JUMPED;
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
-use crate::rows::{Freeze, Jump, ReadLease, Session, UploadLease};
+use crate::rows::{TimeFreeze, ClockJump, ReadLease, Session, UploadLease};
 use crate::state::State;
-use crate::topic::Topic;
-use crate::{delayed, findings, fleet};
+use crate::finding_handle::FindingHandle;
+use crate::{pending_changes, findings, fleet};
 
 /// Rejects the command while time is frozen. Every command that expires something must call this.
-pub(crate) fn require_flowing(state: &State) -> Result<(), Refusal> {
+pub(crate) fn require_unfrozen(state: &State) -> Result<(), Refusal> {
     if state.time_is_frozen() { Err(Refusal::TimeFrozen) } else { Ok(()) }
 }
 
 pub(crate) fn freeze(
     state: &mut State,
-    context: &Context<'_>,
+    context: &ApplyContext<'_>,
     command: &FreezeTime,
 ) -> Result<Outcome, Refusal> {
     fleet::require(state)?;
     if state.freeze.is_some() {
         return Ok(Outcome::TimeFrozen { new: false });
     }
-    state.freeze = Some(Arc::new(Freeze { since: context.now, jump: command.jump.clone() }));
+    state.freeze = Some(Arc::new(TimeFreeze { since: context.now, jump: command.jump.clone() }));
     Ok(Outcome::TimeFrozen { new: true })
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn freeze(
 ///
 /// Lease and session timeouts restart, because their owners had no chance to renew them during the
 /// jump.
-pub(crate) fn confirm(state: &mut State, context: &mut Context<'_>) -> Outcome {
+pub(crate) fn confirm(state: &mut State, context: &mut ApplyContext<'_>) -> Outcome {
     let was_frozen = state.freeze.take().is_some();
     if was_frozen {
         let now = context.now;
@@ -56,8 +56,8 @@ pub(crate) fn confirm(state: &mut State, context: &mut Context<'_>) -> Outcome {
         let sessions =
             sessions.map(|(id, session)| (*id, Session { last_used: now, ..session.clone() }));
         state.sessions = sessions.collect();
-        delayed::wait_anew(state, now);
-        findings::end(state, context, Freeze::topic().key());
+        pending_changes::restart_delays(state, now);
+        findings::end(state, context, TimeFreeze::topic().key());
     }
     Outcome::TimeConfirmed { was_frozen, time: context.now }
 }
@@ -70,7 +70,7 @@ impl State {
     }
 
     /// Returns the cause and start of the time freeze, if there is one.
-    pub fn freeze(&self) -> Option<&Freeze> {
+    pub fn freeze(&self) -> Option<&TimeFreeze> {
         self.freeze.as_deref()
     }
 
@@ -80,10 +80,10 @@ impl State {
     }
 }
 
-impl Freeze {
+impl TimeFreeze {
     /// Returns the finding that is open while time is frozen.
-    pub fn topic() -> Topic {
-        Topic::of_fleet(&CLOCK_JUMPED)
+    pub fn topic() -> FindingHandle {
+        FindingHandle::of_fleet(&CLOCK_JUMPED)
     }
 
     /// Builds the command that raises the finding. The leader proposes it while time is frozen, so
@@ -93,7 +93,7 @@ impl Freeze {
     }
 }
 
-impl Jump {
+impl ClockJump {
     /// Describes the jump for users.
     pub fn message(&self) -> String {
         let seconds = self.by_ms.unsigned_abs() / 1000;

@@ -9,23 +9,23 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use proto_types::{ClusterId, LeaseId, Sequence};
 
-use crate::enrolment::{PartyId, PartyRow};
+use crate::enrollment::{PrincipalId, PrincipalRow};
 use crate::holds::Hold;
-use crate::rows::{Cluster, Finding, FindingKey, PointRow, Scope};
+use crate::rows::{Cluster, Finding, FindingKey, PointRow, FindingScope};
 use crate::state::State;
 
 /// One change to the watched rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Update {
+pub struct StateUpdate {
     /// The affected cluster, or `None` for the fleet or a node. For a deleted cluster, this is its
     /// last row.
     pub cluster: Option<Arc<Cluster>>,
-    pub what: Happened,
+    pub what: StateUpdateKind,
 }
 
-/// The change in an [`Update`].
+/// The change in an [`StateUpdate`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Happened {
+pub enum StateUpdateKind {
     /// The cluster is new, or changed in more than its head.
     Cluster {
         /// The previous row.
@@ -52,12 +52,12 @@ pub enum Happened {
 ///
 /// A snapshot restore starts a new log, and a forced recovery may lose the end of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LogId {
+pub struct LogHistoryId {
     restore: Option<LeaseId>,
     recoveries: u64,
 }
 
-impl LogId {
+impl LogHistoryId {
     /// Returns the ID as a nonzero number.
     pub fn get(self) -> u64 {
         // Use the random tail of the ID, not its timestamp prefix. The result is small enough for
@@ -69,25 +69,25 @@ impl LogId {
 
 /// A snapshot of the watched rows, which shares its structure with the state.
 #[derive(Debug, Clone)]
-pub struct Watched {
-    log: LogId,
+pub struct WatchSnapshot {
+    log: LogHistoryId,
     clusters: OrdMap<ClusterId, Arc<Cluster>>,
     points: OrdMap<(ClusterId, Sequence), Arc<PointRow>>,
     findings: OrdMap<FindingKey, Arc<Finding>>,
     holds: OrdMap<(ClusterId, Sequence), Hold>,
-    parties: OrdMap<PartyId, Arc<PartyRow>>,
+    parties: OrdMap<PrincipalId, Arc<PrincipalRow>>,
 }
 
 impl State {
     /// Returns the ID of the log history that produced this state.
-    pub fn log_id(&self) -> LogId {
+    pub fn log_id(&self) -> LogHistoryId {
         let restore = self.fleet().and_then(|fleet| fleet.restored_from);
-        LogId { restore, recoveries: self.recoveries.len() as u64 }
+        LogHistoryId { restore, recoveries: self.recoveries.len() as u64 }
     }
 
-    /// Returns the baseline for [`Watched::updates`].
-    pub fn watched(&self) -> Watched {
-        Watched {
+    /// Returns the baseline for [`WatchSnapshot::updates`].
+    pub fn watch_snapshot(&self) -> WatchSnapshot {
+        WatchSnapshot {
             log: self.log_id(),
             clusters: self.clusters.clone(),
             points: self.points.clone(),
@@ -98,37 +98,37 @@ impl State {
     }
 }
 
-fn is_revoked(parties: &OrdMap<PartyId, Arc<PartyRow>>, cluster: ClusterId) -> bool {
-    parties.get(&PartyId::Agent(cluster)).is_some_and(|row| row.is_revoked())
+fn is_revoked(parties: &OrdMap<PrincipalId, Arc<PrincipalRow>>, cluster: ClusterId) -> bool {
+    parties.get(&PrincipalId::Agent(cluster)).is_some_and(|row| row.is_revoked())
 }
 
-impl Watched {
+impl WatchSnapshot {
     /// Returns the changes between this snapshot and `now`, cluster changes first. The cost depends
     /// on the size of the difference, not of the state.
     ///
     /// Returns `None` if the log history differs, in which case the snapshot is not a valid
     /// baseline.
-    pub fn updates(&self, now: &State) -> Option<Vec<Update>> {
+    pub fn updates(&self, now: &State) -> Option<Vec<StateUpdate>> {
         if self.log != now.log_id() {
             return None;
         }
-        let mut updates = self.of_clusters(now);
+        let mut updates = self.cluster_updates(now);
         // Omit the events of a deleted cluster's backups, holds and findings.
-        let of = |(cluster, what): (Option<ClusterId>, Happened)| match cluster {
-            Some(id) => Some(Update { cluster: Some(now.clusters.get(&id)?.clone()), what }),
-            None => Some(Update { cluster: None, what }),
+        let of = |(cluster, what): (Option<ClusterId>, StateUpdateKind)| match cluster {
+            Some(id) => Some(StateUpdate { cluster: Some(now.clusters.get(&id)?.clone()), what }),
+            None => Some(StateUpdate { cluster: None, what }),
         };
-        let rest = self.of_points(now).into_iter().chain(self.of_holds(now));
-        let rest = rest.map(|(cluster, what)| (Some(cluster), what)).chain(self.of_findings(now));
+        let rest = self.point_updates(now).into_iter().chain(self.hold_updates(now));
+        let rest = rest.map(|(cluster, what)| (Some(cluster), what)).chain(self.finding_updates(now));
         updates.extend(rest.filter_map(of));
         Some(updates)
     }
 
-    fn of_clusters(&self, now: &State) -> Vec<Update> {
+    fn cluster_updates(&self, now: &State) -> Vec<StateUpdate> {
         let rows = self.clusters.diff(&now.clusters).map(|item| *key_of(&item));
         let agents = self.parties.diff(&now.parties).filter_map(|item| match key_of(&item) {
-            PartyId::Agent(cluster) => Some(*cluster),
-            PartyId::Coordinator(_) | PartyId::Operator(_) => None,
+            PrincipalId::Agent(cluster) => Some(*cluster),
+            PrincipalId::Coordinator(_) | PrincipalId::Operator(_) => None,
         });
         let mut ids: Vec<ClusterId> = rows.chain(agents).collect();
         ids.sort_unstable();
@@ -137,32 +137,32 @@ impl Watched {
             let before = self.clusters.get(&id);
             let Some(row) = now.clusters.get(&id) else {
                 let cluster = Some(before?.clone());
-                return Some(Update { cluster, what: Happened::ClusterDeleted });
+                return Some(StateUpdate { cluster, what: StateUpdateKind::ClusterDeleted });
             };
             let revoked = is_revoked(&now.parties, id);
-            let is_same = before.is_some_and(|before| differ_in_head_alone(before, row))
+            let is_same = before.is_some_and(|before| equal_except_head(before, row))
                 && is_revoked(&self.parties, id) == revoked;
-            (!is_same).then(|| Update {
+            (!is_same).then(|| StateUpdate {
                 cluster: Some(row.clone()),
-                what: Happened::Cluster { before: before.cloned(), is_revoked: revoked },
+                what: StateUpdateKind::Cluster { before: before.cloned(), is_revoked: revoked },
             })
         };
         ids.into_iter().filter_map(update).collect()
     }
 
-    fn of_points(&self, now: &State) -> Vec<(ClusterId, Happened)> {
+    fn point_updates(&self, now: &State) -> Vec<(ClusterId, StateUpdateKind)> {
         let mut found = Vec::new();
         for item in self.points.diff(&now.points) {
             match (item, found.last_mut()) {
                 (DiffItem::Add((cluster, _), row), _) => {
-                    found.push((*cluster, Happened::Point(row.clone())));
+                    found.push((*cluster, StateUpdateKind::Point(row.clone())));
                 }
                 (
                     DiffItem::Remove((cluster, sequence), _),
-                    Some((last, Happened::PointsRemoved(sequences))),
+                    Some((last, StateUpdateKind::PointsRemoved(sequences))),
                 ) if last == cluster => sequences.push(*sequence),
                 (DiffItem::Remove((cluster, sequence), _), _) => {
-                    found.push((*cluster, Happened::PointsRemoved(vec![*sequence])));
+                    found.push((*cluster, StateUpdateKind::PointsRemoved(vec![*sequence])));
                 }
                 // Replacing the wrapped keys, or listing the same bundles differently, does not
                 // change the backup (B3).
@@ -172,32 +172,32 @@ impl Watched {
         found
     }
 
-    fn of_holds<'a>(&'a self, now: &'a State) -> impl Iterator<Item = (ClusterId, Happened)> + 'a {
+    fn hold_updates<'a>(&'a self, now: &'a State) -> impl Iterator<Item = (ClusterId, StateUpdateKind)> + 'a {
         self.holds.diff(&now.holds).filter_map(|item| match item {
             DiffItem::Add(key, hold) | DiffItem::Update { new: (key, hold), .. } => {
-                Some((key.0, Happened::Hold(key.1, hold.clone())))
+                Some((key.0, StateUpdateKind::Hold(key.1, hold.clone())))
             }
             DiffItem::Remove(..) => None,
         })
     }
 
-    fn of_findings<'a>(
+    fn finding_updates<'a>(
         &'a self,
         now: &'a State,
-    ) -> impl Iterator<Item = (Option<ClusterId>, Happened)> + 'a {
+    ) -> impl Iterator<Item = (Option<ClusterId>, StateUpdateKind)> + 'a {
         self.findings.diff(&now.findings).filter_map(|item| {
             let cluster = match key_of(&item).scope {
-                Scope::Cluster(cluster) => Some(cluster),
-                Scope::Fleet | Scope::Node(_) => None,
+                FindingScope::Cluster(cluster) => Some(cluster),
+                FindingScope::Fleet | FindingScope::Node(_) => None,
             };
             let what = match item {
-                DiffItem::Update { old: (_, old), new: (_, new) } if say_the_same(old, new) => {
+                DiffItem::Update { old: (_, old), new: (_, new) } if has_same_content(old, new) => {
                     return None;
                 }
                 DiffItem::Add(key, row) | DiffItem::Update { new: (key, row), .. } => {
-                    Happened::Finding(key.clone(), row.clone())
+                    StateUpdateKind::Finding(key.clone(), row.clone())
                 }
-                DiffItem::Remove(key, row) => Happened::FindingCleared(key.clone(), row.clone()),
+                DiffItem::Remove(key, row) => StateUpdateKind::FindingCleared(key.clone(), row.clone()),
             };
             Some((cluster, what))
         })
@@ -212,7 +212,7 @@ const fn key_of<'a, K, V>(item: &DiffItem<'a, 'a, K, V>) -> &'a K {
     }
 }
 
-fn differ_in_head_alone(one: &Cluster, other: &Cluster) -> bool {
+fn equal_except_head(one: &Cluster, other: &Cluster) -> bool {
     let Cluster {
         id: _,
         name,
@@ -233,7 +233,7 @@ fn differ_in_head_alone(one: &Cluster, other: &Cluster) -> bool {
             == (&other.kube_system_uid, &other.epoch, &other.lineage)
 }
 
-fn say_the_same(one: &Finding, other: &Finding) -> bool {
+fn has_same_content(one: &Finding, other: &Finding) -> bool {
     (one.severity, one.since, &one.message, &one.remedy)
         == (other.severity, other.since, &other.message, &other.remedy)
         && one.held == other.held

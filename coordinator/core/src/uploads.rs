@@ -4,7 +4,7 @@
 use imbl::OrdSet;
 use proto_types::{BundleId, Sequence};
 
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::command::{EndUpload, OpenUpload, UploadEnd};
 use crate::outcome::{Event, LeaseEnd, Outcome};
 use crate::refusal::{Field, Limit, Refusal};
@@ -14,7 +14,7 @@ use crate::{clusters, leases, limits};
 
 pub(crate) fn open(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &OpenUpload,
 ) -> Result<Outcome, Refusal> {
     let cluster = clusters::require_epoch(state, &command.cluster, command.epoch)?;
@@ -51,7 +51,7 @@ pub(crate) fn open(
         return Err(Refusal::LeaseExists { lease: command.lease });
     }
     let have = state.uploads_of(&command.cluster).count() + 1;
-    leases::within(Limit::Uploads, have, limits::UPLOADS_PER_CLUSTER_MAX)?;
+    leases::check_limit(Limit::Uploads, have, limits::UPLOADS_PER_CLUSTER_MAX)?;
     let lease = UploadLease {
         cluster: command.cluster,
         epoch: command.epoch,
@@ -71,7 +71,7 @@ pub(crate) fn open(
 
 pub(crate) fn end(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &EndUpload,
 ) -> Result<Outcome, Refusal> {
     let end = match command.reason {

@@ -42,7 +42,7 @@ impl Voters {
     }
 
     /// Returns the only set, or `None` during joint consensus.
-    pub fn settled(&self) -> Option<&BTreeSet<NodeId>> {
+    pub fn single_set(&self) -> Option<&BTreeSet<NodeId>> {
         match &self.sets[..] {
             [one] => Some(one),
             _ => None,
@@ -51,12 +51,12 @@ impl Voters {
 
     /// Returns whether `nodes` form a quorum of each set. Returns `false` if there are no sets.
     pub fn have_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        !self.sets.is_empty() && self.lacking(nodes).is_none()
+        !self.sets.is_empty() && self.quorum_shortfall(nodes).is_none()
     }
 
     /// For the first set in which `nodes` are not a quorum, returns the number present and the
     /// number required.
-    pub(crate) fn lacking(&self, nodes: &BTreeSet<NodeId>) -> Option<(usize, usize)> {
+    pub(crate) fn quorum_shortfall(&self, nodes: &BTreeSet<NodeId>) -> Option<(usize, usize)> {
         self.sets
             .iter()
             .map(|set| (set.intersection(nodes).count(), majority(set.len())))

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use coordinator_core::limits::AUDIT_REFUSAL_MS;
-use coordinator_core::{Actor, Command, RecordAct, Request, Sender, Subject};
+use coordinator_core::{Actor, Command, RecordAct, Request, AuditSender, AuditSubject};
 use proto::env::Env;
 use proto_types::{Code, Level, LogTime};
 use tokio::sync::Notify;
@@ -20,13 +20,13 @@ use crate::telemetry;
 /// Maximum number of refusal kinds tracked at once. Each principal with a certificate causes a few.
 const KINDS_MAX: usize = 1024;
 /// Interval between checks for refusals that are due.
-const ROUND: Duration = Duration::from_secs(1);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
-type Kind = (Actor, String, Code);
+type RefusalKey = (Actor, String, Code);
 
 #[derive(Debug)]
-struct Counted {
-    sender: Sender,
+struct RefusalTally {
+    sender: AuditSender,
     count: u64,
     /// Earliest time at which this kind is recorded again.
     due_ms: u64,
@@ -34,18 +34,18 @@ struct Counted {
 
 /// Counts of the refusals that this node has returned but not yet recorded.
 #[derive(Debug, Default)]
-pub(crate) struct Refusals {
-    kinds: Mutex<BTreeMap<Kind, Counted>>,
+pub(crate) struct RefusalBuffer {
+    kinds: Mutex<BTreeMap<RefusalKey, RefusalTally>>,
     new: Notify,
 }
 
-impl Refusals {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Kind, Counted>> {
+impl RefusalBuffer {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<RefusalKey, RefusalTally>> {
         self.kinds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts one refusal.
-    pub(crate) fn note(&self, sender: Sender, act: String, code: Code) {
+    pub(crate) fn note(&self, sender: AuditSender, act: String, code: Code) {
         let mut kinds = self.lock();
         let kind = (sender.actor.clone(), act, code);
         if let Some(known) = kinds.get_mut(&kind) {
@@ -57,13 +57,13 @@ impl Refusals {
             telemetry::audit_refusal_not_counted(&sender, &kind.1, code);
             return;
         }
-        kinds.insert(kind, Counted { sender, count: 1, due_ms: 0 });
+        kinds.insert(kind, RefusalTally { sender, count: 1, due_ms: 0 });
         drop(kinds);
         self.new.notify_one();
     }
 
     /// Takes the counts that are due for recording, and drops idle kinds.
-    fn due(&self, now_ms: u64) -> Vec<(Kind, Sender, u64)> {
+    fn take_due(&self, now_ms: u64) -> Vec<(RefusalKey, AuditSender, u64)> {
         let mut kinds = self.lock();
         kinds.retain(|_, row| row.count > 0 || now_ms < row.due_ms);
         let due = kinds.iter_mut().filter(|(_, row)| row.count > 0 && now_ms >= row.due_ms);
@@ -75,26 +75,26 @@ impl Refusals {
     }
 
     /// Restores a count that could not be recorded, so that it is retried soon.
-    fn put_back(&self, kind: Kind, sender: Sender, count: u64, now_ms: u64) {
+    fn put_back(&self, kind: RefusalKey, sender: AuditSender, count: u64, now_ms: u64) {
         let mut kinds = self.lock();
-        let row = kinds.entry(kind).or_insert(Counted { sender, count: 0, due_ms: 0 });
+        let row = kinds.entry(kind).or_insert(RefusalTally { sender, count: 0, due_ms: 0 });
         row.count = row.count.saturating_add(count);
         row.due_ms = now_ms;
     }
 }
 
 /// Records refusals until the future is dropped.
-pub(crate) async fn report(env: &Env, raft: &RaftNode, refusals: &Refusals) {
+pub(crate) async fn record_refusals(env: &Env, raft: &RaftNode, refusals: &RefusalBuffer) {
     loop {
         // Wake on a new kind of refusal or on the timeout.
-        let _ = tokio::time::timeout(ROUND, refusals.new.notified()).await;
+        let _ = tokio::time::timeout(FLUSH_INTERVAL, refusals.new.notified()).await;
         if raft.local().state.level() < Level::new(2) {
             continue;
         }
-        for ((actor, act, code), sender, count) in refusals.due(env.clock.elapsed_millis()) {
+        for ((actor, act, code), sender, count) in refusals.take_due(env.clock.elapsed_millis()) {
             let command = RecordAct {
                 act: act.clone(),
-                subject: Subject::default(),
+                subject: AuditSubject::default(),
                 refusal: code.as_str().to_owned(),
                 count,
             };
@@ -108,7 +108,7 @@ pub(crate) async fn report(env: &Env, raft: &RaftNode, refusals: &Refusals) {
                 tracing::debug!(%error, "cannot record a denied request in the audit log; will retry");
                 let now_ms = env.clock.elapsed_millis();
                 refusals.put_back((actor, act, code), sender, count, now_ms);
-                tokio::time::sleep(ROUND).await;
+                tokio::time::sleep(FLUSH_INTERVAL).await;
             }
         }
     }
@@ -120,18 +120,18 @@ mod tests {
 
     use super::*;
 
-    fn agent(n: u8, via: u64) -> Sender {
+    fn agent(n: u8, via: u64) -> AuditSender {
         let actor = Actor::Agent(ClusterId::from_bytes([n; 16]));
-        Sender { actor, certificate: None, via: NodeId::new(via) }
+        AuditSender { actor, certificate: None, via: NodeId::new(via) }
     }
 
-    fn counts(refusals: &Refusals, now_ms: u64) -> Vec<u64> {
-        refusals.due(now_ms).into_iter().map(|(_, _, count)| count).collect()
+    fn counts(refusals: &RefusalBuffer, now_ms: u64) -> Vec<u64> {
+        refusals.take_due(now_ms).into_iter().map(|(_, _, count)| count).collect()
     }
 
     #[test]
-    fn audit_refusals_are_recorded_at_once_and_then_once_a_minute() {
-        let refusals = Refusals::default();
+    fn audit_refusals_are_recorded_immediately_then_batched() {
+        let refusals = RefusalBuffer::default();
         let note = |n| refusals.note(agent(n, 1), "get-status".to_owned(), Code::PermissionDenied);
         note(1);
         assert_eq!(counts(&refusals, 0), [1]);
@@ -145,7 +145,7 @@ mod tests {
         // A count that could not be recorded is merged with later refusals.
         let (kind, sender, count) = {
             note(1);
-            refusals.due(2 * AUDIT_REFUSAL_MS).remove(0)
+            refusals.take_due(2 * AUDIT_REFUSAL_MS).remove(0)
         };
         note(1);
         refusals.put_back(kind, sender, count, 2 * AUDIT_REFUSAL_MS + 1);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::authority::default_life_ms;
-use proto::identity::Party;
+use proto::identity::Principal;
 use serde::Deserialize;
 
 /// Minimum lifetime. A shorter one leaves no time for renewal.
@@ -40,11 +40,11 @@ impl CertificatesConfig {
     }
 
     /// Returns the lifetime of a new certificate for this principal, in milliseconds.
-    pub fn life_ms(self, party: &Party) -> u64 {
+    pub fn life_ms(self, party: &Principal) -> u64 {
         let seconds = match party {
-            Party::Agent(_) => self.agent_seconds,
-            Party::Operator { .. } => self.operator_seconds,
-            Party::Coordinator(_) => self.coordinator_seconds,
+            Principal::Agent(_) => self.agent_seconds,
+            Principal::Operator { .. } => self.operator_seconds,
+            Principal::Coordinator(_) => self.coordinator_seconds,
         };
         seconds.map_or_else(|| default_life_ms(party), |seconds| seconds.saturating_mul(1000))
     }

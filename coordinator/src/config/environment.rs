@@ -17,21 +17,21 @@ pub const PREFIX: &str = "STRONGROOM_COORDINATOR_";
 
 /// A config key set by an environment variable.
 #[derive(Debug, PartialEq)]
-pub(super) struct Override {
+pub(super) struct EnvConfigOverride {
     name: String,
     path: Vec<String>,
     value: Value,
 }
 
 /// Extracts the coordinator's overrides from a list of environment variables.
-pub(super) fn overrides(variables: impl IntoIterator<Item = (String, String)>) -> Vec<Override> {
-    let mut found: Vec<Override> = variables
+pub(super) fn overrides(variables: impl IntoIterator<Item = (String, String)>) -> Vec<EnvConfigOverride> {
+    let mut found: Vec<EnvConfigOverride> = variables
         .into_iter()
         .filter(|(name, value)| !value.is_empty() && !is_service_link(name, value))
         .filter_map(|(name, value)| {
             let key = name.strip_prefix(PREFIX)?.to_lowercase();
             let path = key.split("__").map(str::to_owned).collect();
-            Some(Override { path, value: value_of(&value), name })
+            Some(EnvConfigOverride { path, value: value_of(&value), name })
         })
         .collect();
     // Sorting puts a table before the keys that are set in it.
@@ -64,9 +64,9 @@ fn value_of(text: &str) -> Value {
 }
 
 /// Merges the overrides into the config table.
-pub(super) fn apply(table: &mut Table, overrides: Vec<Override>) -> Result<(), Vec<String>> {
+pub(super) fn apply(table: &mut Table, overrides: Vec<EnvConfigOverride>) -> Result<(), Vec<String>> {
     let mut problems = Vec::new();
-    for Override { name, path, value } in overrides {
+    for EnvConfigOverride { name, path, value } in overrides {
         if put(table, &path, value).is_none() {
             problems.push(format!("{name}: unknown config key; check the variable's name"));
         }
@@ -89,7 +89,7 @@ fn put(table: &mut Table, path: &[String], value: Value) -> Option<()> {
 }
 
 /// Lists the variable names for use in an error message.
-pub(super) fn names(overrides: &[Override]) -> String {
+pub(super) fn names(overrides: &[EnvConfigOverride]) -> String {
     overrides.iter().map(|found| found.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn config_variables_become_keys_with_values_of_their_kind() {
+    fn config_variables_become_typed_keys() {
         let variables = [
             ("STRONGROOM_COORDINATOR_NAME", "one"),
             ("STRONGROOM_COORDINATOR_NODE_ID", "7"),

@@ -20,7 +20,7 @@ const SECTIONS: [&str; 9] = [
     "trial",
 ];
 /// Keys in those sections whose values are file paths.
-const FILES: [&str; 2] = ["ca", "credentials"];
+const FILE_KEYS: [&str; 2] = ["ca", "credentials"];
 /// Directory, next to a new coordinator's config, that holds the inherited files.
 const DIRECTORY: &str = "settings";
 /// Maximum file size, enough for several certificates.
@@ -29,7 +29,7 @@ const FILE_LIMIT: InputLimit = InputLimit::new(FILE_BYTES_MAX, "a file in shared
 
 /// The shared config sections as written, and the files that they name.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Settings {
+pub struct SharedFleetSettings {
     table: toml::Table,
     files: Vec<SettingsFile>,
 }
@@ -59,7 +59,7 @@ pub(super) fn sections_of(table: &toml::Table) -> toml::Table {
     sections.map(|(name, section)| (name.clone(), section.clone())).collect()
 }
 
-impl Settings {
+impl SharedFleetSettings {
     /// Loads the shared sections from a full or partial coordinator config. Fails with
     /// `INVALID_CONFIG` if the file is unreadable or has none of them.
     pub fn load(path: &Path) -> Result<Self, ApiError> {
@@ -80,7 +80,7 @@ impl Settings {
         let mut files = Vec::new();
         for (section, value) in &mut table {
             let Some(section_table) = value.as_table_mut() else { continue };
-            for key in FILES {
+            for key in FILE_KEYS {
                 let Some(toml::Value::String(named)) = section_table.get_mut(key) else { continue };
                 let from = directory.join(&*named);
                 let content = FILE_LIMIT.read(&from).ok().map(|bytes| bytes.to_vec());
@@ -105,7 +105,7 @@ impl Settings {
         })?;
         let belongs = |file: &SettingsFile| {
             let mut names = SECTIONS.iter().flat_map(|section| {
-                FILES.iter().map(move |key| format!("{DIRECTORY}/{section}.{key}"))
+                FILE_KEYS.iter().map(move |key| format!("{DIRECTORY}/{section}.{key}"))
             });
             names.any(|name| name == file.path)
         };
@@ -154,12 +154,12 @@ mod tests {
         [snapshots]\nschedule = \"30 2 * * *\"\nto = \"file:///backups\"\n[tls]\nca = \"ca.pem\"\n";
 
     #[test]
-    fn what_is_the_fleets_is_taken_over_with_its_files_and_nothing_else() {
+    fn what_new_node_inherits_is_only_shared_sections() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("coordinator.toml");
         std::fs::write(&path, CONFIG).unwrap();
         std::fs::write(home.path().join("bucket.env"), "AWS_ACCESS_KEY_ID=x\n").unwrap();
-        let settings = Settings::load(&path).unwrap();
+        let settings = SharedFleetSettings::load(&path).unwrap();
         assert_eq!(settings.sections(), ["bucket", "limits", "snapshots"]);
         let [file] = settings.files() else { panic!("{settings:?}") };
         assert_eq!(
@@ -177,11 +177,11 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} in {text}");
         }
-        assert_eq!(Settings::received(&text, settings.files().to_vec()).unwrap(), settings);
+        assert_eq!(SharedFleetSettings::received(&text, settings.files().to_vec()).unwrap(), settings);
         // The sender chooses which files the new coordinator writes, so paths are validated.
         let stranger = SettingsFile { path: "../../etc/passwd".to_owned(), content: vec![] };
-        assert!(Settings::received(&text, vec![stranger]).is_err());
+        assert!(SharedFleetSettings::received(&text, vec![stranger]).is_err());
         std::fs::write(&path, "node_id = 3\n").unwrap();
-        assert!(Settings::load(&path).is_err());
+        assert!(SharedFleetSettings::load(&path).is_err());
     }
 }

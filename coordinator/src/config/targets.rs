@@ -11,7 +11,7 @@ use proto_types::{Code, file_text};
 use serde::Deserialize;
 use storage::bucket::{Bucket, BucketSettings};
 
-use crate::scheduled::Schedule;
+use crate::scheduled_snapshots::Schedule;
 
 /// The `[bucket]` section: where bundles are stored after an admin runs
 /// `fleet bundles --to bucket`.
@@ -56,7 +56,7 @@ impl BucketConfig {
                 BucketSettings::read_options(&text)
                     .map_err(|error| refused(format!("{}: {error}", path.display())))?
             }
-            None => BucketSettings::options_among(&self.url, std::env::vars()),
+            None => BucketSettings::options_from_env(&self.url, std::env::vars()),
         };
         Ok(BucketSettings {
             url: self.url.clone(),

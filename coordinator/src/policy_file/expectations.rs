@@ -1,37 +1,37 @@
 //! The tests in a policy file, which assert the retention that applies to the fleet's clusters.
 
-use coordinator_core::{Cluster, Plan, Policies, Rule, Selector, State};
+use coordinator_core::{Cluster, RetentionPlan, RetentionPolicies, RetentionRule, PolicySelector, State};
 use proto_types::count;
 
-use super::Problem;
+use super::PolicyFileProblem;
 
 /// One test in a policy file.
 #[derive(Debug, Clone)]
-pub(super) struct Expectation {
+pub(super) struct PolicyExpectation {
     pub(super) line: u32,
-    pub(super) of: Of,
+    pub(super) of: ExpectationTarget,
     /// The exact values expected for these rules. Other rules are not checked.
-    pub(super) keep: Vec<(Rule, u64)>,
+    pub(super) keep: Vec<(RetentionRule, u64)>,
 }
 
 /// The clusters that a test applies to.
 #[derive(Debug, Clone)]
-pub(super) enum Of {
+pub(super) enum ExpectationTarget {
     Cluster(String),
     /// All clusters that match the selector, and the minimum number that must match.
-    Clusters(Selector, u64),
+    Clusters(PolicySelector, u64),
 }
 
-impl Expectation {
+impl PolicyExpectation {
     /// Returns the reason if the test fails.
-    pub(super) fn failure(&self, policies: &Policies, state: &State) -> Option<Problem> {
+    pub(super) fn failure(&self, policies: &RetentionPolicies, state: &State) -> Option<PolicyFileProblem> {
         let what = match &self.of {
-            Of::Cluster(name) => match state.cluster_named(name) {
+            ExpectationTarget::Cluster(name) => match state.cluster_named(name) {
                 Some(cluster) => self.difference(policies, cluster),
                 None => Some(format!("the fleet has no cluster {name}")),
             },
-            Of::Clusters(selector, least) => {
-                let named = || state.clusters().filter(|cluster| selector.names(&cluster.labels));
+            ExpectationTarget::Clusters(selector, least) => {
+                let named = || state.clusters().filter(|cluster| selector.matches(&cluster.labels));
                 match named().count() as u64 {
                     found if found < *least => Some(format!(
                         "the selector matches {}, expected at least {least}",
@@ -41,20 +41,20 @@ impl Expectation {
                 }
             }
         }?;
-        Some(Problem { line: self.line, what: format!("test failed: {what}") })
+        Some(PolicyFileProblem { line: self.line, what: format!("test failed: {what}") })
     }
 
-    fn difference(&self, policies: &Policies, cluster: &Cluster) -> Option<String> {
+    fn difference(&self, policies: &RetentionPolicies, cluster: &Cluster) -> Option<String> {
         let name = &cluster.name;
         self.keep.iter().find_map(|(rule, wanted)| {
-            match Plan::of(Some(policies), &cluster.labels) {
-                Plan::Everything => Some(format!("no policy matches {name}")),
-                Plan::Rules(keep, _) if keep.get(*rule) == *wanted => None,
-                Plan::Rules(keep, _) => Some(format!(
+            match RetentionPlan::of(Some(policies), &cluster.labels) {
+                RetentionPlan::Everything => Some(format!("no policy matches {name}")),
+                RetentionPlan::Rules(keep, _) if keep.get(*rule) == *wanted => None,
+                RetentionPlan::Rules(keep, _) => Some(format!(
                     "{name} has {}: {}, expected {}",
                     rule.as_str(),
-                    rule.show(keep.get(*rule)),
-                    rule.show(*wanted)
+                    rule.format_value(keep.get(*rule)),
+                    rule.format_value(*wanted)
                 )),
             }
         })

@@ -4,17 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::limits::{POLICIES_MAX, SELECTOR_BYTES_MAX};
-use coordinator_core::{Keep, Policies, Policy, Rule, Selector, Term, Zone};
+use coordinator_core::{RetentionRuleSet, RetentionPolicies, RetentionPolicyDefinition, RetentionRule, PolicySelector, PolicySelectorTerm, PolicyTimeZone};
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Span, SpanRelativeTo};
 use proto_types::check_cluster_name;
 
-use super::expectations::{Expectation, Of};
-use super::node::{Node, Value};
-use super::{PolicyFile, Problem};
+use super::expectations::{PolicyExpectation, ExpectationTarget};
+use super::yaml::{YamlNode, YamlValue};
+use super::{PolicyFile, PolicyFileProblem};
 
-pub(super) fn read(file: &str, root: &Node) -> Result<PolicyFile, Vec<Problem>> {
-    let mut reader = Reader::default();
+pub(super) fn read(file: &str, root: &YamlNode) -> Result<PolicyFile, Vec<PolicyFileProblem>> {
+    let mut reader = PolicyFileReader::default();
     match reader.file(file, root) {
         Some(file) if reader.problems.is_empty() => Ok(file),
         Some(_) | None => Err(reader.problems),
@@ -22,19 +22,19 @@ pub(super) fn read(file: &str, root: &Node) -> Result<PolicyFile, Vec<Problem>> 
 }
 
 #[derive(Default)]
-struct Reader {
-    problems: Vec<Problem>,
+struct PolicyFileReader {
+    problems: Vec<PolicyFileProblem>,
 }
 
 /// The values of a YAML map by key, each with the line of its key.
-struct Fields<'a> {
+struct YamlMapFields<'a> {
     line: u32,
     of: &'static str,
-    values: BTreeMap<&'a str, (u32, &'a Node)>,
+    values: BTreeMap<&'a str, (u32, &'a YamlNode)>,
 }
 
-impl<'a> Fields<'a> {
-    fn get(&self, key: &str) -> Option<&'a Node> {
+impl<'a> YamlMapFields<'a> {
+    fn get(&self, key: &str) -> Option<&'a YamlNode> {
         self.values.get(key).map(|(_, node)| *node)
     }
 }
@@ -44,27 +44,27 @@ fn quoted(text: &str) -> String {
     format!("{:?}", &text[..text.floor_char_boundary(64)])
 }
 
-impl Reader {
+impl PolicyFileReader {
     fn refuse<T>(&mut self, line: u32, what: impl Into<String>) -> Option<T> {
-        self.problems.push(Problem { line, what: what.into() });
+        self.problems.push(PolicyFileProblem { line, what: what.into() });
         None
     }
 
-    fn text<'a>(&mut self, node: &'a Node, what: &str) -> Option<&'a str> {
+    fn text<'a>(&mut self, node: &'a YamlNode, what: &str) -> Option<&'a str> {
         match &node.value {
-            Value::Text(text) => Some(text),
+            YamlValue::Text(text) => Some(text),
             _ => self.refuse(node.line, format!("{what} must be a single string or number")),
         }
     }
 
-    fn list<'a>(&mut self, node: &'a Node, what: &str) -> Option<&'a [Node]> {
+    fn list<'a>(&mut self, node: &'a YamlNode, what: &str) -> Option<&'a [YamlNode]> {
         match &node.value {
-            Value::List(list) => Some(list),
+            YamlValue::List(list) => Some(list),
             _ => self.refuse(node.line, format!("{what} must be a list; use [] for an empty list")),
         }
     }
 
-    fn number(&mut self, node: &Node, what: &str, most: u64) -> Option<u64> {
+    fn number(&mut self, node: &YamlNode, what: &str, most: u64) -> Option<u64> {
         let number = self.text(node, what)?.parse().ok().filter(|number| *number <= most);
         number.or_else(|| {
             self.refuse(node.line, format!("{what} must be an integer from 0 to {most}"))
@@ -73,11 +73,11 @@ impl Reader {
 
     fn fields<'a>(
         &mut self,
-        node: &'a Node,
+        node: &'a YamlNode,
         of: &'static str,
         known: &[&str],
-    ) -> Option<Fields<'a>> {
-        let Value::Map(map) = &node.value else {
+    ) -> Option<YamlMapFields<'a>> {
+        let YamlValue::Map(map) = &node.value else {
             return self.refuse(
                 node.line,
                 format!("{of} must be a map with the keys {}", known.join(", ")),
@@ -94,16 +94,16 @@ impl Reader {
                 self.refuse::<()>(key.line, format!("duplicate key {text}"));
             }
         }
-        Some(Fields { line: node.line, of, values })
+        Some(YamlMapFields { line: node.line, of, values })
     }
 
-    fn required<'a>(&mut self, fields: &Fields<'a>, key: &str, example: &str) -> Option<&'a Node> {
+    fn required<'a>(&mut self, fields: &YamlMapFields<'a>, key: &str, example: &str) -> Option<&'a YamlNode> {
         let what =
             || format!("{} is missing {key}; add it, for example `{key}: {example}`", fields.of);
         fields.get(key).or_else(|| self.refuse(fields.line, what()))
     }
 
-    fn file(&mut self, file: &str, root: &Node) -> Option<PolicyFile> {
+    fn file(&mut self, file: &str, root: &YamlNode) -> Option<PolicyFile> {
         let known = ["version", "time_zone", "policies", "tests"];
         let fields = self.fields(root, "a policy file", &known)?;
         if let Some(version) = self.required(&fields, "version", "1")
@@ -113,21 +113,21 @@ impl Reader {
         }
         let zone = match fields.get("time_zone") {
             Some(name) => self.zone(name),
-            None => Some(Zone::of(&TimeZone::UTC)),
+            None => Some(PolicyTimeZone::of(&TimeZone::UTC)),
         };
         let list = self.required(&fields, "policies", "[]").and_then(|list| self.policies(list));
         let tests = fields.get("tests").and_then(|tests| self.list(tests, "tests"));
         let tests = tests.unwrap_or_default().iter().filter_map(|test| self.test(test)).collect();
-        let policies = Policies { file: file.to_owned(), zone: zone?, list: list? };
+        let policies = RetentionPolicies { file: file.to_owned(), zone: zone?, list: list? };
         Some(PolicyFile { policies, tests })
     }
 
     /// Resolves a time zone from the bundled database, so that all coordinators read a file
     /// identically.
-    fn zone(&mut self, node: &Node) -> Option<Zone> {
+    fn zone(&mut self, node: &YamlNode) -> Option<PolicyTimeZone> {
         let name = self.text(node, "time_zone")?;
         let zone = TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown());
-        zone.as_ref().map(Zone::of).or_else(|| {
+        zone.as_ref().map(PolicyTimeZone::of).or_else(|| {
             let what = format!(
                 "unknown time zone {}; use a name such as Europe/Berlin or UTC",
                 quoted(name)
@@ -136,8 +136,8 @@ impl Reader {
         })
     }
 
-    fn policies(&mut self, node: &Node) -> Option<Vec<Policy>> {
-        let (mut all, mut bytes) = (Vec::<Policy>::new(), 0);
+    fn policies(&mut self, node: &YamlNode) -> Option<Vec<RetentionPolicyDefinition>> {
+        let (mut all, mut bytes) = (Vec::<RetentionPolicyDefinition>::new(), 0);
         let list = self.list(node, "policies")?;
         if let Some(surplus) = list.get(POLICIES_MAX) {
             return self.refuse(surplus.line, format!("more than {POLICIES_MAX} policies"));
@@ -160,19 +160,19 @@ impl Reader {
         Some(all)
     }
 
-    fn policy(&mut self, node: &Node) -> Option<Policy> {
+    fn policy(&mut self, node: &YamlNode) -> Option<RetentionPolicyDefinition> {
         let fields = self.fields(node, "a policy", &["name", "clusters", "keep"])?;
         let name = self.required(&fields, "name", "production").and_then(|name| self.name(name));
         let clusters = self.required(&fields, "clusters", "{}").and_then(|c| self.selector(c));
         let node = self.required(&fields, "keep", "{daily: 14}")?;
         let problems = self.problems.len();
-        let (mut keep, mut lines) = (Keep::default(), [0; Rule::ALL.len()]);
+        let (mut keep, mut lines) = (RetentionRuleSet::default(), [0; RetentionRule::ALL.len()]);
         for (rule, number, line) in self.rules(node)? {
             keep = keep.with(rule, number);
             lines[rule as usize] = line;
         }
-        if !keep.goes_by_time() && self.problems.len() == problems {
-            let what = match keep.get(Rule::Last) {
+        if !keep.has_time_based_rule() && self.problems.len() == problems {
+            let what = match keep.get(RetentionRule::Last) {
                 0 => "keep has no rule that keeps a backup; add one, such as daily: 14",
                 _ => {
                     "`last` cannot be the only rule, because a compromised agent could displace \
@@ -181,10 +181,10 @@ impl Reader {
             };
             return self.refuse(node.line, what);
         }
-        Some(Policy { name: name?, clusters: clusters?, keep, lines })
+        Some(RetentionPolicyDefinition { name: name?, clusters: clusters?, keep, lines })
     }
 
-    fn name(&mut self, node: &Node) -> Option<String> {
+    fn name(&mut self, node: &YamlNode) -> Option<String> {
         let name = self.text(node, "a name")?;
         check_cluster_name(name).ok().map(|()| name.to_owned()).or_else(|| {
             let what = "is not a valid name; use 1 to 63 lowercase letters, digits and hyphens";
@@ -193,20 +193,20 @@ impl Reader {
     }
 
     /// Parses the rules, each with its value and line.
-    fn rules(&mut self, node: &Node) -> Option<Vec<(Rule, u64, u32)>> {
-        let fields = self.fields(node, "keep", &Rule::ALL.map(Rule::as_str))?;
-        let read = |rule: Rule| {
+    fn rules(&mut self, node: &YamlNode) -> Option<Vec<(RetentionRule, u64, u32)>> {
+        let fields = self.fields(node, "keep", &RetentionRule::ALL.map(RetentionRule::as_str))?;
+        let read = |rule: RetentionRule| {
             let (line, node) = fields.values.get(rule.as_str())?;
             let number = match rule {
-                Rule::Within => self.seconds(node),
-                _ => self.number(node, rule.as_str(), rule.most()),
+                RetentionRule::Within => self.seconds(node),
+                _ => self.number(node, rule.as_str(), rule.max_value()),
             };
             Some((rule, number?, *line))
         };
-        Some(Rule::ALL.into_iter().filter_map(read).collect())
+        Some(RetentionRule::ALL.into_iter().filter_map(read).collect())
     }
 
-    fn seconds(&mut self, node: &Node) -> Option<u64> {
+    fn seconds(&mut self, node: &YamlNode) -> Option<u64> {
         let text = self.text(node, "within")?;
         // Other tools read `6m` as six months, and reading it as minutes would prune almost
         // everything. After hours or before seconds, as in Go's `720h0m0s`, `m` is unambiguous.
@@ -218,15 +218,15 @@ impl Reader {
         let length = span.and_then(|s| s.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
         let seconds = length.filter(|length| length.subsec_nanos() == 0);
         let seconds = seconds.and_then(|length| u64::try_from(length.as_secs()).ok());
-        seconds.filter(|seconds| *seconds <= Rule::Within.most()).or_else(|| {
+        seconds.filter(|seconds| *seconds <= RetentionRule::Within.max_value()).or_else(|| {
             let what = "is not a valid duration for within; use a value such as 30min, 36h, 7d or 2w, up to \
                 36500d (write months and years as days)";
             self.refuse(node.line, format!("{} {what}", quoted(text)))
         })
     }
 
-    fn selector(&mut self, node: &Node) -> Option<Selector> {
-        let Value::Map(map) = &node.value else {
+    fn selector(&mut self, node: &YamlNode) -> Option<PolicySelector> {
+        let YamlValue::Map(map) = &node.value else {
             let what =
                 "clusters must be a map of labels, such as {env: prod}; {} matches all clusters";
             return self.refuse(node.line, what);
@@ -234,7 +234,7 @@ impl Reader {
         let mut terms = BTreeMap::new();
         for (key, value) in map {
             let label = self.text(key, "a label's key")?;
-            if matches!(value.value, Value::Nothing) {
+            if matches!(value.value, YamlValue::Nothing) {
                 let what =
                     "has no value; write a label as `env: prod`, with a space after the colon";
                 return self.refuse(key.line, format!("{} {what}", quoted(label)));
@@ -244,20 +244,20 @@ impl Reader {
                 return self.refuse(key.line, "a label key is empty or duplicated");
             }
         }
-        Some(Selector(terms))
+        Some(PolicySelector(terms))
     }
 
-    fn term(&mut self, node: &Node) -> Option<Term> {
+    fn term(&mut self, node: &YamlNode) -> Option<PolicySelectorTerm> {
         let (node, is_negated) = match node.value {
-            Value::Map(_) => {
+            YamlValue::Map(_) => {
                 let fields = self.fields(node, "a label", &["not"])?;
                 (self.required(&fields, "not", "[dev, test]")?, true)
             }
             _ => (node, false),
         };
         let values = match &node.value {
-            Value::List(list) if !list.is_empty() => list,
-            Value::Text(text) if text.contains(',') => {
+            YamlValue::List(list) if !list.is_empty() => list,
+            YamlValue::Text(text) if text.contains(',') => {
                 let what = "is a single value that contains a comma; for several values, write a list such \
                     as [dev, test]";
                 return self.refuse(node.line, format!("{} {what}", quoted(text)));
@@ -265,10 +265,10 @@ impl Reader {
             _ => std::slice::from_ref(node),
         };
         let values = values.iter().map(|one| self.text(one, "a label's value").map(str::to_owned));
-        Some(Term { values: values.collect::<Option<BTreeSet<_>>>()?, is_negated })
+        Some(PolicySelectorTerm { values: values.collect::<Option<BTreeSet<_>>>()?, is_negated })
     }
 
-    fn test(&mut self, node: &Node) -> Option<Expectation> {
+    fn test(&mut self, node: &YamlNode) -> Option<PolicyExpectation> {
         let fields = self.fields(node, "a test", &["cluster", "clusters", "expect", "at_least"])?;
         let keep = match fields.get("expect") {
             Some(expect) => {
@@ -283,9 +283,9 @@ impl Reader {
             None => None,
         };
         let of = match (fields.get("cluster"), fields.get("clusters"), at_least) {
-            (Some(name), None, None) if !keep.is_empty() => Of::Cluster(self.name(name)?),
+            (Some(name), None, None) if !keep.is_empty() => ExpectationTarget::Cluster(self.name(name)?),
             (None, Some(selector), _) if !keep.is_empty() || at_least.is_some() => {
-                Of::Clusters(self.selector(selector)?, at_least.unwrap_or(1))
+                ExpectationTarget::Clusters(self.selector(selector)?, at_least.unwrap_or(1))
             }
             _ => {
                 let what = "a test needs `cluster` with `expect`, or `clusters` with `expect`, `at_least` or \
@@ -293,6 +293,6 @@ impl Reader {
                 return self.refuse(node.line, what);
             }
         };
-        Some(Expectation { line: node.line, of, keep })
+        Some(PolicyExpectation { line: node.line, of, keep })
     }
 }

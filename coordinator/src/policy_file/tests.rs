@@ -1,9 +1,9 @@
-use coordinator_core::{Command, Labels, Plan, RegisterCluster};
+use coordinator_core::{Command, Labels, RetentionPlan, RegisterCluster};
 use proptest::prelude::*;
 use proto_types::{ClusterId, SigningPublicKey};
 
 use super::*;
-use crate::authority::tests::{founded, run_at};
+use crate::authority::tests::{initialized_state, run_at};
 
 const FLEET: &str = "\
 # What is promised.
@@ -31,9 +31,9 @@ fn labels(text: &str) -> Labels {
 }
 
 fn kept(file: &PolicyFile, with: &str) -> String {
-    match Plan::of(Some(&file.policies), &labels(with)) {
-        Plan::Everything => "everything".to_owned(),
-        Plan::Rules(keep, _) => keep.to_string(),
+    match RetentionPlan::of(Some(&file.policies), &labels(with)) {
+        RetentionPlan::Everything => "everything".to_owned(),
+        RetentionPlan::Rules(keep, _) => keep.to_string(),
     }
 }
 
@@ -43,7 +43,7 @@ fn one(clusters: &str, keep: &str) -> String {
 }
 
 #[test]
-fn policies_add_up_and_know_their_lines() {
+fn policies_combine_and_record_line_numbers() {
     let file = parse(FLEET).unwrap();
     let (all, both) = (
         "last: 10, daily: 14, monthly: 12",
@@ -60,7 +60,7 @@ fn policies_add_up_and_know_their_lines() {
 }
 
 #[test]
-fn policy_files_are_read_as_people_save_them() {
+fn policy_files_accept_equivalent_formats() {
     let right = parse(FLEET).unwrap().policies;
     let json = r#"{"version": "1", "time_zone": "europe/berlin", "policies": [
         {"name": "production", "keep": {"hourly": 48, "daily": "7", "within": "1 Day 12 Hours"},
@@ -74,7 +74,7 @@ fn policy_files_are_read_as_people_save_them() {
         FLEET.replace("36h", "35h60m"),
         json.to_owned(),
     ] {
-        assert!(parse(&text).unwrap().policies.say_the_same(&right), "{text}");
+        assert!(parse(&text).unwrap().policies.is_equivalent_to(&right), "{text}");
     }
     let anchors = "version: 1\npolicies:\n- {name: a, clusters: &c {n: 1}, keep: &k {daily: 3}}\n\
                    - {name: b, clusters: *c, keep: {<<: *k, hourly: 2}}\n";
@@ -87,7 +87,7 @@ fn the_example_is_a_policy_file() {
 }
 
 #[test]
-fn labels_stay_the_text_that_was_written() {
+fn labels_keep_their_source_text() {
     for text in ["no", "True", "1.10", "007", "0x1F", "1e3", "1_000", "2026-01-01", "\u{e4}"] {
         let file =
             parse(&one(&format!("{{\u{f6}: {text}, {text}: [{text}]}}"), "{daily: 1}")).unwrap();
@@ -96,7 +96,7 @@ fn labels_stay_the_text_that_was_written() {
 }
 
 #[test]
-fn what_is_wrong_is_refused_with_its_line() {
+fn what_fails_validation_reports_its_line() {
     let keep = |keep| one("{}", keep);
     let test = |test| format!("{}tests:\n  - {test}\n", keep("{daily: 1}"));
     for (text, said) in [
@@ -151,7 +151,7 @@ fn what_is_wrong_is_refused_with_its_line() {
 
 #[test]
 fn a_test_that_fails_refuses_the_file() {
-    let (mut state, now) = founded();
+    let (mut state, now) = initialized_state();
     for (n, name, with) in [(1, "harbour", "env=prod tier=gold"), (2, "quay", "env=prod")] {
         let register = RegisterCluster {
             cluster: ClusterId::from_bytes([n; 16]),
@@ -188,7 +188,7 @@ fn a_test_that_fails_refuses_the_file() {
 
 /// The error for an unknown key lists the accepted keys, which this test compares with the schema.
 #[test]
-fn the_schema_has_the_keys_that_are_read() {
+fn the_schema_matches_the_accepted_keys() {
     let schema: serde_json::Value = serde_json::from_str(SCHEMA).unwrap();
     let test = |test| format!("version: 1\npolicies: []\ntests: [{test}]");
     for (place, text) in [
@@ -216,7 +216,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_spoilt_file_is_refused_with_a_line_or_is_one_that_the_fleet_takes(
+    fn a_mutated_file_is_valid_or_reports_line(
         edits in prop::collection::vec((0..FLEET.len(), 0..3_usize, "[-:{}\\[\\],&*!#\"' \n0-9a-z]{0,3}"), 1..4),
     ) {
         let mut text = FLEET.to_owned();

@@ -11,7 +11,7 @@ use prost::Message;
 use proto::ApiError;
 use proto::env::Env;
 use proto_types::{Code, NodeId};
-use storage::home::DataDir;
+use storage::data_dir::DataDir;
 use storage::raft_log::RaftLogStore;
 use storage::raft_types::{Entry, LeaderId, LogId, Vote};
 use tokio::sync::watch;
@@ -118,14 +118,14 @@ impl HistoryGuard {
         let (log, end) = (&self.0.log, index.saturating_add(1));
         let mut history = lock(&self.0.applied).clone();
         while history.next_index() < end {
-            let entries = log.entries_left(history.next_index(), end)?;
+            let entries = log.unpurged_entries(history.next_index(), end)?;
             if entries.is_empty() {
                 break;
             }
             entries.iter().for_each(|entry| history.push(entry));
         }
         history.seek(end);
-        let entry = log.entries_left(index, end)?.first().map(Milestone::of);
+        let entry = log.unpurged_entries(index, end)?.first().map(Milestone::of);
         let last_index = log.bounds().last.map_or(0, |id| id.index);
         Ok(LogPrefix { index, last_index, history, entry })
     }

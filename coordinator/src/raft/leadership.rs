@@ -11,10 +11,10 @@ use proto::ApiError;
 use proto_types::{Code, LogIndex};
 use storage::raft_types::{Command as CommandBytes, TypeConfig as C};
 
-use super::node::{Published, RaftNode, internal, not_leader, stopped};
+use super::node::{AppliedStateView, RaftNode, internal, not_leader, stopped};
 
 /// A leader and its term, confirmed by a quorum.
-pub(crate) struct Leadership {
+pub(crate) struct ConfirmedLeadership {
     id: CommittedLeaderIdOf<C>,
     pub(crate) term: u64,
     /// The log index known to be committed at the time of the confirmation.
@@ -23,7 +23,7 @@ pub(crate) struct Leadership {
 
 impl RaftNode {
     /// Confirms that this node is the leader, and returns a state at or after the confirmed index.
-    pub(crate) async fn confirm(&self) -> Result<(Leadership, Published), ApiError> {
+    pub(crate) async fn confirm_leadership(&self) -> Result<(ConfirmedLeadership, AppliedStateView), ApiError> {
         // Read the term before the confirmation, so that only this term can be confirmed.
         let leader = self.raft.as_leader().map_err(|_| not_leader(self.this))?;
         let id = leader.to_committed_leader_id();
@@ -42,14 +42,14 @@ impl RaftNode {
             Err(RaftError::Fatal(error)) => return Err(stopped(&error.to_string())),
         };
         let view = self.applied(confirmed).await?;
-        Ok((Leadership { id, term, confirmed }, view))
+        Ok((ConfirmedLeadership { id, term, confirmed }, view))
     }
 
     /// Commits an entry that only this leader in this term could have appended. Fails if leadership
     /// has changed since the confirmation.
-    pub(crate) async fn seal(
+    pub(crate) async fn commit_as_leader(
         &self,
-        leadership: &Leadership,
+        leadership: &ConfirmedLeadership,
         request: Request,
     ) -> Result<(Outcome, LogIndex), ApiError> {
         let deposed = || {
@@ -67,7 +67,7 @@ impl RaftNode {
             .with_leader(leadership.id)
             .await
             .map_err(|error| stopped(&error.to_string()))?;
-        let patience = self.timing.leader_patience();
+        let patience = self.timing.leader_timeout();
         let written = tokio::time::timeout(patience, written).await.map_err(|_| deposed())?;
         match written.map_err(|_| deposed())? {
             Ok(written) if written.log_id.committed_leader_id() == &leadership.id => {

@@ -14,30 +14,30 @@ use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 use storage::raft_types::{Member as RaftMember, TypeConfig as C};
 
-use super::node::{Leader, RaftNode, not_leader, stopped};
+use super::node::{LeaderTarget, RaftNode, not_leader, stopped};
 use super::state_machine::members;
-use super::successor::{Follower, successor};
+use super::successor::{FollowerProgress, successor};
 use crate::config::Member;
 
 /// Number of entries that a learner may lag behind and still count as caught up.
 const LAG_MAX: u64 = 64;
 
 /// The latest Raft membership in this node's log, whether or not it is applied.
-pub(crate) struct Membership {
+pub(crate) struct RaftMembershipView {
     pub(crate) voters: Voters,
     pub(crate) members: BTreeMap<NodeId, Member>,
 }
 
-type Written<T> = Result<T, RaftError<C, ClientWriteError<C>>>;
+type RaftWriteResult<T> = Result<T, RaftError<C, ClientWriteError<C>>>;
 
 impl RaftNode {
     /// Returns the current Raft membership.
-    pub(crate) fn membership(&self) -> Membership {
+    pub(crate) fn membership(&self) -> RaftMembershipView {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let stored = &metrics.membership_config;
         let sets = stored.membership().get_joint_config().iter();
         let sets = sets.map(|set| set.iter().copied().map(NodeId::new).collect());
-        Membership { voters: Voters::joint(sets), members: members(stored) }
+        RaftMembershipView { voters: Voters::joint(sets), members: members(stored) }
     }
 
     /// Returns whether `node` is responsive and nearly caught up. Leader only.
@@ -59,7 +59,7 @@ impl RaftNode {
 
     /// Returns whether a quorum of `voters` responds to a fresh heartbeat, since a node that
     /// responded recently may have failed since. Leader only.
-    pub(crate) async fn answers_now(&self, voters: &BTreeSet<NodeId>) -> bool {
+    pub(crate) async fn quorum_responds(&self, voters: &BTreeSet<NodeId>) -> bool {
         let asked = tokio::time::Instant::now();
         if self.raft.trigger().heartbeat().await.is_err() {
             return false;
@@ -82,27 +82,27 @@ impl RaftNode {
     /// Starts replicating to a non-voting node. Leader only.
     pub(crate) async fn add_learner(&self, node: NodeId, member: Member) -> Result<(), ApiError> {
         let member = RaftMember { name: member.name, address: member.address };
-        self.settled(self.raft.add_learner(node.get(), member, false).await)
+        self.map_membership_result(self.raft.add_learner(node.get(), member, false).await)
     }
 
     /// Replaces the voters. Former voters remain as learners. Leader only.
     pub(crate) async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), ApiError> {
         let voters = voters.iter().map(|node| node.get()).collect();
         let change = ChangeMembers::ReplaceAllVoters(voters);
-        self.settled(self.raft.change_membership(change, true).await)
+        self.map_membership_result(self.raft.change_membership(change, true).await)
     }
 
     /// Stops replicating to a non-voting node. Leader only.
-    pub(crate) async fn forget(&self, node: NodeId) -> Result<(), ApiError> {
+    pub(crate) async fn remove_learner(&self, node: NodeId) -> Result<(), ApiError> {
         let change = ChangeMembers::RemoveNodes(BTreeSet::from([node.get()]));
-        self.settled(self.raft.change_membership(change, true).await)
+        self.map_membership_result(self.raft.change_membership(change, true).await)
     }
 
     /// Updates a node's address without changing the voters. Leader only.
-    pub(crate) async fn readdress(&self, node: NodeId, member: Member) -> Result<(), ApiError> {
+    pub(crate) async fn update_address(&self, node: NodeId, member: Member) -> Result<(), ApiError> {
         let member = RaftMember { name: member.name, address: member.address };
         let change = ChangeMembers::SetNodes(BTreeMap::from([(node.get(), member)]));
-        self.settled(self.raft.change_membership(change, true).await)
+        self.map_membership_result(self.raft.change_membership(change, true).await)
     }
 
     /// Enables elections. They are disabled at startup, until the node has asked its peers whether
@@ -111,7 +111,7 @@ impl RaftNode {
         self.raft.runtime_config().elect(true);
     }
 
-    fn settled<T>(&self, written: Written<T>) -> Result<(), ApiError> {
+    fn map_membership_result<T>(&self, written: RaftWriteResult<T>) -> Result<(), ApiError> {
         match written {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
@@ -137,7 +137,7 @@ impl RaftNode {
         let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
         let heard = metrics.heartbeat.unwrap_or_default();
         let followers = replication.into_iter().filter(|(node, _)| *node != self.this.get()).map(
-            |(node, matched)| Follower {
+            |(node, matched)| FollowerProgress {
                 node: NodeId::new(node),
                 is_voter: voters.contains(&node),
                 matched: matched.map(|id| id.index()),
@@ -190,8 +190,8 @@ impl RaftNode {
     pub(crate) async fn transfer(&self, target: NodeId) -> Result<(), ApiError> {
         self.through_leader("transfer", Code::DeadlineExceeded, |leader| async move {
             match leader {
-                Leader::This => self.hand_over_to(target).await,
-                Leader::Peer(mut peer) => {
+                LeaderTarget::This => self.hand_over_to(target).await,
+                LeaderTarget::Peer(mut peer) => {
                     peer.hand_over(v1::HandOverRequest { node_id: target.get() }).await?;
                     Ok(())
                 }

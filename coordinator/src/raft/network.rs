@@ -23,7 +23,7 @@ use storage::raft_types::{Member, TypeConfig as C};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::figures::Elections;
+use super::stats::ElectionCounter;
 use super::history_guard::HistoryGuard;
 use super::snapshot_data::SnapshotData;
 use super::wire;
@@ -34,21 +34,21 @@ use crate::peers::{Peer, Peers};
 const SNAPSHOT_PIECES_IN_FLIGHT: usize = 4;
 
 /// Creates Raft clients. Calls to a peer share one HTTP/2 channel.
-pub(super) struct Network {
+pub(super) struct PeerNetworkFactory {
     pub(super) env: Env,
     pub(super) this: NodeId,
     pub(super) peers: Peers,
-    pub(super) elections: Elections,
+    pub(super) elections: ElectionCounter,
     pub(super) guard: HistoryGuard,
 }
 
-impl RaftNetworkFactory<C> for Network {
+impl RaftNetworkFactory<C> for PeerNetworkFactory {
     type Network = PeerNetwork;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> PeerNetwork {
         let target = NodeId::new(target);
         let member = config::Member { name: node.name.clone(), address: node.address.clone() };
-        let peer = self.peers.meet(target, member);
+        let peer = self.peers.get_or_connect(target, member);
         let (peers, elections) = (self.peers.clone(), self.elections.clone());
         PeerNetwork {
             env: self.env.clone(),
@@ -70,7 +70,7 @@ pub(super) struct PeerNetwork {
     target: NodeId,
     peers: Peers,
     met: Peer,
-    elections: Elections,
+    elections: ElectionCounter,
     guard: HistoryGuard,
     /// The follower's unanswered challenge. It outlives a call that times out.
     challenge: Option<u64>,
@@ -89,7 +89,7 @@ impl PeerNetwork {
 
     /// Converts an error status. A denial suggests that this node was removed, so it triggers a
     /// membership check.
-    fn refused(&self, status: Status) -> RPCError<C> {
+    fn map_status(&self, status: Status) -> RPCError<C> {
         let error = ApiError::from(status);
         if error.code() == Code::PermissionDenied {
             self.peers.note_refused();
@@ -111,7 +111,7 @@ impl PeerNetwork {
         let message = v1::RaftMessage { payload: payload.into() };
         match tokio::time::timeout(limit, call(self.peer(), message)).await {
             Ok(Ok(reply)) => Ok(reply.into_inner().payload),
-            Ok(Err(status)) => Err(self.refused(status)),
+            Ok(Err(status)) => Err(self.map_status(status)),
             Err(_) => Err(self.timeout(action, limit).into()),
         }
     }
@@ -161,7 +161,7 @@ impl RaftNetworkV2<C> for PeerNetwork {
         rpc: VoteRequest<C>,
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        self.elections.asks(rpc.vote.leader_id().term);
+        self.elections.record_vote_request(rpc.vote.leader_id().term);
         let payload = wire::vote_request(&rpc);
         let call = |mut peer: Peer, message| async move { peer.vote(message).await };
         let reply = self.call(RPCTypes::Vote, option.hard_ttl(), payload, call).await?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBuilder};
 use bytes::Bytes;
 use coordinator_core::{
-    Actor, Command, Outcome, Request, Revocations, Sender, State, Voters, When, codec,
+    Actor, Command, Outcome, Request, Revocations, AuditSender, State, Voters, AuditCondition, codec,
 };
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -25,24 +25,24 @@ use storage::raft_types::{
 };
 use tokio::sync::{RwLock, watch};
 
-use super::figures::Elections;
+use super::stats::ElectionCounter;
 use super::history_guard::{Admission, HistoryGuard};
-use super::network::Network;
-use super::passed_over::PassedOver;
+use super::network::PeerNetworkFactory;
+use super::skipped_entries::SkippedEntrySaver;
 use super::snapshot_data::SnapshotData;
 use super::state_machine::StateMachine;
-use super::staying::Staying;
+use super::gc_lock::GcLock;
 use super::wire;
-use super::writes::Writes;
+use super::write_batcher::WriteBatcher;
 use crate::config::{Config, Member, RaftConfig};
 use crate::peers::Peers;
-use crate::roll_call::RollCall;
-use crate::roll_call::levels::HeldBack;
+use crate::peer_heartbeat::PeerHeartbeat;
+use crate::peer_heartbeat::levels::LevelBlocker;
 use crate::telemetry;
 
 /// An immutable, consistent view of the replicated state. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Published {
+pub(crate) struct AppliedStateView {
     /// The state after `applied`. It is shared, like the other fields, because views are cloned
     /// frequently.
     pub(crate) state: Arc<State>,
@@ -57,7 +57,7 @@ pub(crate) struct Published {
     pub(crate) time_set_at: LogIndex,
 }
 
-impl Published {
+impl AppliedStateView {
     /// Returns the voters on which a bundle needs a quorum to count as durable (invariant B1).
     pub(crate) fn durable_on(&self) -> Voters {
         self.state.durable_on(&self.voters)
@@ -83,24 +83,24 @@ pub(crate) struct RaftStatus {
 #[derive(Clone)]
 pub(crate) struct RaftNode {
     pub(super) raft: Raft<C, StateMachine>,
-    writes: Writes,
+    writes: WriteBatcher,
     env: Env,
     pub(super) this: NodeId,
     peers: Peers,
     /// Used only for reading and for starting a new file. openraft does all writing.
     pub(super) log: RaftLogStore,
-    published: watch::Receiver<Published>,
+    published: watch::Receiver<AppliedStateView>,
     revocations: watch::Receiver<Revocations>,
     pub(super) timing: RaftConfig,
-    roll: Arc<RollCall>,
+    roll: Arc<PeerHeartbeat>,
     snapshot_time: Arc<AtomicU64>,
     /// Elapsed time until which the last message from a leader counts as recent.
     led_until_ms: Arc<AtomicU64>,
-    passed_over: PassedOver,
+    passed_over: SkippedEntrySaver,
     guard: HistoryGuard,
     /// Whether this node is shutting down. Every write in progress holds a read lock.
     stopping: Arc<RwLock<bool>>,
-    pub(super) staying: Staying,
+    pub(super) staying: GcLock,
 }
 
 impl RaftNode {
@@ -112,15 +112,15 @@ impl RaftNode {
         peers: Peers,
         log: RaftLogStore,
         machine: StateMachine,
-        roll: Arc<RollCall>,
+        roll: Arc<PeerHeartbeat>,
     ) -> Result<Self, ApiError> {
         let this = config.node_id;
         let (published, revocations) = (machine.subscribe(), machine.subscribe_to_revocations());
         let snapshot_time = machine.snapshot_time();
-        let (passed_over, guard) = (machine.passed_over(), machine.guard());
+        let (passed_over, guard) = (machine.skipped_entry_saver(), machine.guard());
         let settings = settings(&config.raft, config.fleet.id)?;
-        let elections = Elections::default();
-        let network = Network {
+        let elections = ElectionCounter::default();
+        let network = PeerNetworkFactory {
             env: env.clone(),
             this,
             peers: peers.clone(),
@@ -131,7 +131,7 @@ impl RaftNode {
             .await
             .map_err(|error| stopped(&error.to_string()))?;
         Ok(Self {
-            writes: Writes::start(&env, this, raft.clone()),
+            writes: WriteBatcher::start(&env, this, raft.clone()),
             raft,
             env,
             this,
@@ -146,7 +146,7 @@ impl RaftNode {
             passed_over,
             guard,
             stopping: Arc::default(),
-            staying: Staying::default(),
+            staying: GcLock::default(),
         })
     }
 
@@ -169,8 +169,8 @@ impl RaftNode {
     }
 
     /// Returns how long a request may wait for other coordinators.
-    pub(crate) fn patience(&self) -> Duration {
-        self.timing.leader_patience()
+    pub(crate) fn leader_timeout(&self) -> Duration {
+        self.timing.leader_timeout()
     }
 
     /// Returns this node's ID.
@@ -179,21 +179,21 @@ impl RaftNode {
     }
 
     /// Returns the leader's peer heartbeat state.
-    pub(crate) fn roll(&self) -> &RollCall {
+    pub(crate) fn peer_heartbeat(&self) -> &PeerHeartbeat {
         &self.roll
     }
 
     /// Returns the last state that this node applied, without contacting the leader. Use it for
     /// `stale` reads and local housekeeping.
-    pub(crate) fn local(&self) -> Published {
+    pub(crate) fn local(&self) -> AppliedStateView {
         self.published.borrow().clone()
     }
 
     /// Waits until this node has applied the log up to `index`.
-    pub(crate) async fn applied(&self, index: LogIndex) -> Result<Published, ApiError> {
+    pub(crate) async fn applied(&self, index: LogIndex) -> Result<AppliedStateView, ApiError> {
         let mut published = self.published.clone();
         let waiting = published.wait_for(|p| p.applied >= index);
-        match tokio::time::timeout(self.timing.leader_patience(), waiting).await {
+        match tokio::time::timeout(self.timing.leader_timeout(), waiting).await {
             Ok(Ok(found)) => Ok(found.clone()),
             Ok(Err(_)) => Err(stopped("the state machine has stopped")),
             Err(_) => Err(ApiError::new(
@@ -204,7 +204,7 @@ impl RaftNode {
     }
 
     /// Subscribes to state changes as they are applied.
-    pub(crate) fn watch(&self) -> watch::Receiver<Published> {
+    pub(crate) fn watch(&self) -> watch::Receiver<AppliedStateView> {
         self.published.clone()
     }
 
@@ -239,7 +239,7 @@ impl RaftNode {
 
     /// Returns whether a leader has contacted this node recently. Raft's own leader ID is less
     /// reliable, because a node that cannot hold an election remembers the last leader.
-    pub(crate) fn hears_a_leader(&self) -> bool {
+    pub(crate) fn has_recent_leader_contact(&self) -> bool {
         self.env.clock.elapsed_millis() < self.led_until_ms.load(Ordering::Relaxed)
     }
 
@@ -267,18 +267,18 @@ impl RaftNode {
     }
 
     /// Returns a linearizable view: a state from after this call began, confirmed by a quorum.
-    pub(crate) fn read(&self) -> BoxFuture<'_, Result<Published, ApiError>> {
+    pub(crate) fn read(&self) -> BoxFuture<'_, Result<AppliedStateView, ApiError>> {
         Box::pin(self.read_unboxed())
     }
 
     // `read`, `propose` and `propose_here` return boxed futures. Otherwise the compiler proves for each of
     // their many callers that openraft's and tonic's futures are `Send`, which dominates the build time.
-    async fn read_unboxed(&self) -> Result<Published, ApiError> {
+    async fn read_unboxed(&self) -> Result<AppliedStateView, ApiError> {
         let index = self
             .through_leader("read", Code::Unavailable, |leader| async move {
                 match leader {
-                    Leader::This => self.read_index().await,
-                    Leader::Peer(mut peer) => {
+                    LeaderTarget::This => self.read_index().await,
+                    LeaderTarget::Peer(mut peer) => {
                         let reply = peer.get_read_index(v1::GetReadIndexRequest {}).await?;
                         Ok(LogIndex::new(reply.into_inner().log_index))
                     }
@@ -335,8 +335,8 @@ impl RaftNode {
                 let (bytes, sender) = (bytes.clone(), sender.clone());
                 async move {
                     match leader {
-                        Leader::This => self.propose_here(request.clone()).await,
-                        Leader::Peer(mut peer) => {
+                        LeaderTarget::This => self.propose_here(request.clone()).await,
+                        LeaderTarget::Peer(mut peer) => {
                             let call = v1::ProposeRequest { request: bytes, sender };
                             let reply = peer.propose(call).await?.into_inner();
                             let outcome = codec::decode_outcome(&reply.outcome)
@@ -354,8 +354,8 @@ impl RaftNode {
 
     /// Waits until the writes that came through this node are answered, and then rejects new ones.
     /// The node must keep receiving entries in the meantime.
-    pub(crate) async fn settle_writes(&self) {
-        let limit = self.timing.leader_patience() * 2;
+    pub(crate) async fn drain_writes(&self) {
+        let limit = self.timing.leader_timeout() * 2;
         match tokio::time::timeout(limit, self.stopping.write()).await {
             Ok(mut stopping) => *stopping = true,
             Err(_) => tracing::info!("writes through this node are still pending"),
@@ -380,13 +380,13 @@ impl RaftNode {
             telemetry::not_proposed(name, &error);
             error
         };
-        let taking = self.may_take_bundles(&request.command).map_err(not_proposed)?;
-        if matches!(&request.command, Command::CommitPoint(point) if point.carried_bytes() > 0) {
-            self.roll.require_room_everywhere().map_err(not_proposed)?;
+        let taking = self.deletion_permit(&request.command).map_err(not_proposed)?;
+        if matches!(&request.command, Command::CommitPoint(point) if point.inline_bytes() > 0) {
+            self.roll.require_disk_space_on_all().map_err(not_proposed)?;
         }
         let (time, bytes) = self.entry(request).await.map_err(not_proposed)?;
         let command = CommandBytes::new(bytes);
-        let limit = self.timing.leader_patience();
+        let limit = self.timing.leader_timeout();
         let written = tokio::time::timeout(limit, self.writes.write(command, taking))
             .await
             .map_err(|_| {
@@ -400,7 +400,7 @@ impl RaftNode {
         telemetry::proposal(name, &outcome);
         let index = LogIndex::new(written.log_id.index());
         if confirms && matches!(outcome, Outcome::TimeConfirmed { was_frozen: true, .. }) {
-            self.roll.confirmed(time, index);
+            self.roll.set_confirmed_time(time, index);
         }
         Ok((outcome, index))
     }
@@ -408,16 +408,16 @@ impl RaftNode {
     /// Encodes a log entry stamped with the log time. Fails if the fleet's feature level does not
     /// support the command.
     pub(super) async fn entry(&self, mut request: Request) -> Result<(LogTime, Vec<u8>), ApiError> {
-        if request.command.waits_for_level() {
+        if request.command.requires_active_level() {
             self.require_level(request.command.level()).await?;
         }
         self.await_audit_log(&request).await;
         let state = self.published.borrow().state.clone();
         // Versions below this level cannot decode a sender. A request without one comes from the
         // coordinator itself.
-        let is_audited = state.level().max(request.command.level()) >= AUDITED;
+        let is_audited = state.level().max(request.command.level()) >= AUDIT_LOG_LEVEL;
         let this =
-            || Sender { actor: Actor::Coordinator(self.this), certificate: None, via: self.this };
+            || AuditSender { actor: Actor::Coordinator(self.this), certificate: None, via: self.this };
         request.sender = is_audited.then(|| request.sender.take().unwrap_or_else(this));
         request.time = match request.command {
             Command::ConfirmTime(_) if state.time_is_frozen() => {
@@ -425,20 +425,20 @@ impl RaftNode {
             }
             _ => self.roll.stamp(state.level(), state.log_time()).await,
         };
-        Ok((request.time, entry_of(&request)?))
+        Ok((request.time, encode_checked_entry(&request)?))
     }
 
     /// Delays a principal's audited request if the fleet is about to reach the level that has the
     /// audit log. Otherwise the first actions in a new fleet would not be recorded. There is no
     /// delay if a member is too old or unreachable.
     async fn await_audit_log(&self, request: &Request) {
-        let is_act = request.command.act().is_some_and(|act| act.when != When::Refused);
+        let is_act = request.command.act().is_some_and(|act| act.when != AuditCondition::Refused);
         let is_party =
             request.sender.as_ref().is_some_and(|s| !matches!(s.actor, Actor::Coordinator(_)));
         let mut published = self.published.clone();
-        let has_log = |view: &Published| view.state.level() >= AUDITED;
-        if is_act && is_party && self.rises_to_audit_log().await {
-            let limit = self.timing.leader_patience() / 2;
+        let has_log = |view: &AppliedStateView| view.state.level() >= AUDIT_LOG_LEVEL;
+        if is_act && is_party && self.audit_level_is_imminent().await {
+            let limit = self.timing.leader_timeout() / 2;
             // After the timeout, the request proceeds anyway.
             let _ = tokio::time::timeout(limit, published.wait_for(has_log)).await;
         }
@@ -446,14 +446,14 @@ impl RaftNode {
 
     /// Returns whether the fleet is about to reach the feature level that has the audit log. Leader
     /// only.
-    pub(crate) async fn rises_to_audit_log(&self) -> bool {
+    pub(crate) async fn audit_level_is_imminent(&self) -> bool {
         let active = self.published.borrow().state.level();
-        if active >= AUDITED || self.roll.levels().max < AUDITED {
+        if active >= AUDIT_LOG_LEVEL || self.roll.levels().max < AUDIT_LOG_LEVEL {
             return false;
         }
         self.roll.first_round().await;
         let members = self.membership().members.into_keys().collect();
-        self.roll.supported(&members, AUDITED).is_ok()
+        self.roll.supported(&members, AUDIT_LOG_LEVEL).is_ok()
     }
 
     /// Rejects a command above the highest feature level that this node supports.
@@ -486,12 +486,12 @@ impl RaftNode {
             let members = self.membership().members.into_keys().collect();
             self.roll.supported(&members, needed).err()
         };
-        if let Some(older @ HeldBack::Older { .. }) = held_back() {
+        if let Some(older @ LevelBlocker::Older { .. }) = held_back() {
             return Err(older.refusal(needed, active));
         }
         let raised = published.wait_for(|view| view.state.level() >= needed);
         // The node that forwarded the write waits at most twice this long.
-        match tokio::time::timeout(self.timing.leader_patience() / 2, raised).await {
+        match tokio::time::timeout(self.timing.leader_timeout() / 2, raised).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(stopped("the state machine has stopped")),
             Err(_) => Err(match held_back() {
@@ -515,10 +515,10 @@ impl RaftNode {
         attempt: F,
     ) -> Result<T, ApiError>
     where
-        F: Fn(Leader) -> Fut,
+        F: Fn(LeaderTarget) -> Fut,
         Fut: Future<Output = Result<T, ApiError>>,
     {
-        let patience = self.timing.leader_patience();
+        let patience = self.timing.leader_timeout();
         let started = self.env.clock.elapsed_millis();
         let mut delays = ExponentialBuilder::default()
             .with_min_delay(Duration::from_millis(5))
@@ -553,13 +553,13 @@ impl RaftNode {
             if let Some(delay) = delays.next() {
                 // Retry immediately when a new leader appears. In a planned transfer, the backoff
                 // would be the longest delay.
-                let _ = tokio::time::timeout(delay, self.another_leads(asked)).await;
+                let _ = tokio::time::timeout(delay, self.wait_for_new_leader(asked)).await;
             }
         }
     }
 
     /// Waits until this node knows a leader other than `before`.
-    async fn another_leads(&self, before: Option<NodeId>) {
+    async fn wait_for_new_leader(&self, before: Option<NodeId>) {
         let mut metrics = self.raft.metrics();
         loop {
             let leader = metrics.borrow_and_update().current_leader.map(NodeId::new);
@@ -583,13 +583,13 @@ impl RaftNode {
         }
     }
 
-    fn leader(&self, leader: Option<NodeId>) -> Option<Leader> {
+    fn leader(&self, leader: Option<NodeId>) -> Option<LeaderTarget> {
         let leader = leader?;
         if leader == self.this {
-            return Some(Leader::This);
+            return Some(LeaderTarget::This);
         }
         let peer = self.peers.get(leader).filter(|_| self.guard.trusts(leader));
-        peer.map(|peer| Leader::Peer(Box::new(peer)))
+        peer.map(|peer| LeaderTarget::Peer(Box::new(peer)))
     }
 
     /// Shuts down Raft on this node.
@@ -690,13 +690,13 @@ impl RaftNode {
 }
 
 /// The feature level from which log entries record their sender.
-const AUDITED: Level = Level::new(2);
+const AUDIT_LOG_LEVEL: Level = Level::new(2);
 /// Maximum size of a log entry. No command that `apply` accepts comes close.
 const ENTRY_BYTES_MAX: usize = 16 << 10;
 
 /// Encodes a log entry, rejecting a request that is too large or does not decode again. Entries are
 /// permanent and replicated, so an unreadable one would stop every node.
-fn entry_of(request: &Request) -> Result<Vec<u8>, ApiError> {
+fn encode_checked_entry(request: &Request) -> Result<Vec<u8>, ApiError> {
     let bytes = codec::encode_request(request);
     if bytes.len() > ENTRY_BYTES_MAX {
         return Err(ApiError::new(
@@ -717,7 +717,7 @@ fn entry_of(request: &Request) -> Result<Vec<u8>, ApiError> {
     }
 }
 
-pub(super) enum Leader {
+pub(super) enum LeaderTarget {
     This,
     Peer(Box<crate::peers::Peer>),
 }
@@ -773,13 +773,13 @@ pub(super) fn internal(reason: &str) -> ApiError {
 
 #[cfg(test)]
 mod tests {
-    use coordinator_core::{Command, FindingKey, RaiseFinding, Scope};
+    use coordinator_core::{Command, FindingKey, RaiseFinding, FindingScope};
     use proto_types::{LogTime, Severity};
 
     use super::*;
 
     fn finding(text: String) -> Request {
-        let key = FindingKey { scope: Scope::Fleet, kind: "k".into(), subject: "s".into() };
+        let key = FindingKey { scope: FindingScope::Fleet, kind: "k".into(), subject: "s".into() };
         let command = Command::RaiseFinding(RaiseFinding {
             key,
             severity: Severity::Info,
@@ -791,9 +791,9 @@ mod tests {
     }
 
     #[test]
-    fn a_request_too_large_for_the_log_never_gets_there() {
-        assert!(entry_of(&finding("x".repeat(1024))).is_ok());
-        let error = entry_of(&finding("x".repeat(3 << 20))).unwrap_err();
+    fn a_request_over_the_entry_limit_is_rejected() {
+        assert!(encode_checked_entry(&finding("x".repeat(1024))).is_ok());
+        let error = encode_checked_entry(&finding("x".repeat(3 << 20))).unwrap_err();
         assert_eq!(error.code(), Code::TooLarge);
     }
 }

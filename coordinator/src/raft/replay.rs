@@ -15,7 +15,7 @@ use super::state_machine::{members, voters};
 use crate::config::Member;
 
 /// The result of [`replay`].
-pub(crate) struct Replayed {
+pub(crate) struct ReplayedState {
     /// The state after all available entries.
     pub(crate) state: State,
     /// The last applied entry, if any.
@@ -37,7 +37,7 @@ pub(crate) struct Replayed {
 pub(crate) fn replay(
     snapshot: Option<&StoredSnapshot>,
     log: &LogContents,
-) -> Result<Replayed, ApiError> {
+) -> Result<ReplayedState, ApiError> {
     let mut state = State::new();
     let mut last = None;
     let mut membership = StoredMembership::default();
@@ -70,7 +70,7 @@ pub(crate) fn replay(
                 if let (Command::CommitPoint(commit), Outcome::Committed { .. }) =
                     (request.command, applied.outcome)
                 {
-                    carried.extend(commit.into_carried());
+                    carried.extend(commit.into_inline_bundles());
                 }
             }
             EntryPayload::Membership(changed) => {
@@ -80,7 +80,7 @@ pub(crate) fn replay(
         last = Some(entry.log_id);
     }
     let end = last.map_or(0, |id| id.index);
-    Ok(Replayed {
+    Ok(ReplayedState {
         state,
         last,
         committed: LogIndex::new(committed.min(end)),

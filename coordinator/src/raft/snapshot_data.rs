@@ -13,7 +13,7 @@ use storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 use tokio::sync::mpsc;
 
 use super::wire;
-use crate::keeper::{Pieces, chain};
+use crate::bundle_manager::{BundleChunkStream, error_chain};
 
 /// Payload size of one message.
 const PIECE_BYTES: usize = 1 << 20;
@@ -28,7 +28,7 @@ fn storage_error(error: SnapshotError) -> io::Error {
 }
 
 fn api_error(error: &SnapshotError) -> ApiError {
-    ApiError::new(error.code(), chain(error))
+    ApiError::new(error.code(), error_chain(error))
 }
 
 impl SnapshotData {
@@ -99,7 +99,7 @@ impl SnapshotData {
         env: &Env,
         store: SnapshotStore,
         head: &[u8],
-        mut pieces: Pieces,
+        mut pieces: BundleChunkStream,
     ) -> Result<Self, ApiError> {
         let (_, meta, digest) = wire::read_snapshot_head(head)?;
         let (sender, mut receiver) = mpsc::channel::<Bytes>(PIECES_IN_FLIGHT);

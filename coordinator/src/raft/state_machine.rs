@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use coordinator_core::{
-    Command, Event, LogContext, Outcome, Revocations, Segment, State, Voters, apply, codec,
+    Command, Event, LogContext, Outcome, Revocations, AuditSegment, State, Voters, apply, codec,
 };
 use futures::{Stream, StreamExt};
 use openraft::alias::SnapshotOf;
@@ -16,7 +16,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use proto::env::Env;
 use proto_types::{BundleId, Level, LogIndex, NodeId};
-use storage::home::DataDir;
+use storage::data_dir::DataDir;
 use storage::raft_log::RaftLogStore;
 use storage::raft_types::{
     LogId, Outcome as OutcomeBytes, SnapshotMeta, StoredMembership, TypeConfig as C,
@@ -26,20 +26,20 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::history_guard::HistoryGuard;
-use super::node::Published;
-use super::passed_over::PassedOver;
+use super::node::AppliedStateView;
+use super::skipped_entries::SkippedEntrySaver;
 use super::snapshot_data::SnapshotData;
-use crate::audit::Book;
+use crate::audit::AuditStore;
 use crate::config::Member;
-use crate::feed::{Entry, Feed};
-use crate::keeper::Carried;
-use crate::opening::Witness;
+use crate::update_feed::{FeedEntry, UpdateFeed};
+use crate::bundle_manager::InlineBundleWriter;
+use crate::open_storage::AppliedStateObserver;
 use crate::telemetry;
 
 /// Side effects to perform after applying a batch of entries.
 #[derive(Default)]
-struct Batch {
-    closed: Vec<Arc<Segment>>,
+struct ApplyBatch {
+    closed: Vec<Arc<AuditSegment>>,
     /// Inline bundles from commits, to be written to their own files.
     carried: Vec<(BundleId, Vec<u8>)>,
     /// Whether a caller on this node is waiting for the entry's result.
@@ -51,10 +51,10 @@ pub(crate) struct StateMachine {
     env: Env,
     snapshots: SnapshotStore,
     home: DataDir,
-    book: Book,
-    feed: Feed,
-    carried: Carried,
-    passed_over: PassedOver,
+    book: AuditStore,
+    feed: UpdateFeed,
+    carried: InlineBundleWriter,
+    passed_over: SkippedEntrySaver,
     guard: HistoryGuard,
     level_max: Level,
     /// Log time of the state in the newest snapshot, in milliseconds, or 0 if there is none.
@@ -65,10 +65,10 @@ pub(crate) struct StateMachine {
     /// Voters and members derived from `membership`, cached because it changes rarely and views are
     /// published often.
     nodes: (Arc<Voters>, Arc<BTreeMap<NodeId, Member>>),
-    /// See [`Published::time_set_at`].
+    /// See [`AppliedStateView::time_set_at`].
     time_set_at: LogIndex,
-    published: watch::Sender<Published>,
-    witness: Option<Witness>,
+    published: watch::Sender<AppliedStateView>,
+    witness: Option<AppliedStateObserver>,
     /// A separate channel, because every call in progress waits on it.
     revocations: watch::Sender<Revocations>,
 }
@@ -121,11 +121,11 @@ impl StateMachine {
         snapshots: SnapshotStore,
         home: DataDir,
         level_max: Level,
-        carried: Carried,
+        carried: InlineBundleWriter,
         log: RaftLogStore,
     ) -> Self {
         let state = State::new();
-        let (published, _) = watch::channel(Published {
+        let (published, _) = watch::channel(AppliedStateView {
             state: Arc::new(state.clone()),
             applied: LogIndex::new(0),
             voters: Arc::default(),
@@ -134,11 +134,11 @@ impl StateMachine {
         });
         Self {
             guard: HistoryGuard::new(env.clone(), home.clone(), log.clone()),
-            passed_over: PassedOver { env: env.clone(), carried: carried.clone(), log },
+            passed_over: SkippedEntrySaver { env: env.clone(), carried: carried.clone(), log },
             env,
             snapshots,
-            book: Book::new(home.clone()),
-            feed: Feed::default(),
+            book: AuditStore::new(home.clone()),
+            feed: UpdateFeed::default(),
             home,
             carried,
             level_max,
@@ -155,7 +155,7 @@ impl StateMachine {
     }
 
     /// Sets an observer that sees each state before it is published.
-    pub(crate) fn seen_by(self, witness: Option<Witness>) -> Self {
+    pub(crate) fn with_observer(self, witness: Option<AppliedStateObserver>) -> Self {
         Self { witness, ..self }
     }
 
@@ -165,7 +165,7 @@ impl StateMachine {
     }
 
     /// Returns the helper that saves the bundles of skipped entries.
-    pub(super) fn passed_over(&self) -> PassedOver {
+    pub(super) fn skipped_entry_saver(&self) -> SkippedEntrySaver {
         self.passed_over.clone()
     }
 
@@ -175,17 +175,17 @@ impl StateMachine {
     }
 
     /// Returns this node's audit log.
-    pub(crate) fn book(&self) -> Book {
+    pub(crate) fn audit_store(&self) -> AuditStore {
         self.book.clone()
     }
 
     /// Returns the buffer of recent updates.
-    pub(crate) fn feed(&self) -> Feed {
+    pub(crate) fn feed(&self) -> UpdateFeed {
         self.feed.clone()
     }
 
     /// Subscribes to the latest applied state.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Published> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<AppliedStateView> {
         self.published.subscribe()
     }
 
@@ -205,7 +205,7 @@ impl StateMachine {
         if let Some(witness) = &self.witness {
             witness(&self.state, applied, &voters);
         }
-        self.published.send_replace(Published {
+        self.published.send_replace(AppliedStateView {
             state: Arc::new(self.state.clone()),
             applied,
             voters,
@@ -226,7 +226,7 @@ impl StateMachine {
         &mut self,
         index: u64,
         bytes: &[u8],
-        batch: &mut Batch,
+        batch: &mut ApplyBatch,
     ) -> io::Result<OutcomeBytes> {
         let request = codec::decode_request(bytes).map_err(unreadable)?;
         require_level(request.command.level(), self.level_max)?;
@@ -237,11 +237,11 @@ impl StateMachine {
         }
         let voters = &self.nodes.0;
         let context = LogContext { index: LogIndex::new(index), voters };
-        let before = self.state.watched();
+        let before = self.state.watch_snapshot();
         let applied = apply(&mut self.state, &request, &context);
         match before.updates(&self.state) {
             Some(updates) => {
-                self.feed.push(Entry {
+                self.feed.push(FeedEntry {
                     index: context.index,
                     time: self.state.log_time(),
                     updates,
@@ -269,7 +269,7 @@ impl StateMachine {
         if let (Command::CommitPoint(commit), Outcome::Committed { .. }) =
             (request.command, &applied.outcome)
         {
-            batch.carried.extend(commit.into_carried());
+            batch.carried.extend(commit.into_inline_bundles());
         }
         Ok(OutcomeBytes::new(codec::encode_outcome(&applied.outcome)))
     }
@@ -277,7 +277,7 @@ impl StateMachine {
 
 impl RaftStateMachine<C> for StateMachine {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = StateSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         Ok((self.last_applied, self.membership.clone()))
@@ -292,7 +292,7 @@ impl RaftStateMachine<C> for StateMachine {
         let mut answers = Vec::new();
         // Time the batch from its first entry, to exclude the wait for writes.
         let mut began = None;
-        let mut batch = Batch::default();
+        let mut batch = ApplyBatch::default();
         while let Some(entry) = entries.next().await {
             let (entry, responder) = entry?;
             began.get_or_insert_with(Instant::now);
@@ -320,7 +320,7 @@ impl RaftStateMachine<C> for StateMachine {
             let (book, closed) = (self.book.clone(), batch.closed);
             self.env
                 .blocking("close-audit-segment", move || {
-                    closed.iter().try_for_each(|segment| book.close(segment))
+                    closed.iter().try_for_each(|segment| book.write_segment(segment))
                 })
                 .await
                 .map_err(io::Error::other)??;
@@ -346,8 +346,8 @@ impl RaftStateMachine<C> for StateMachine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder {
+    async fn get_snapshot_builder(&mut self) -> StateSnapshotBuilder {
+        StateSnapshotBuilder {
             env: self.env.clone(),
             snapshots: self.snapshots.clone(),
             state: self.state.clone(),
@@ -371,7 +371,7 @@ impl RaftStateMachine<C> for StateMachine {
         let mut kept = Vec::new();
         if let Some(last) = meta.last_log_id.filter(|_| !is_own) {
             let next = self.last_applied.map_or(0, |id| id.index() + 1);
-            kept = self.passed_over.keep(next, last).await?;
+            kept = self.passed_over.save_bundles(next, last).await?;
         }
         let (expected, store) = (meta.clone(), self.snapshots.clone());
         let (home, level_max) = (self.home.clone(), self.level_max);
@@ -416,17 +416,17 @@ impl RaftStateMachine<C> for StateMachine {
 }
 
 /// A copy of the state that is written to a snapshot file while `apply` continues.
-pub(crate) struct Builder {
+pub(crate) struct StateSnapshotBuilder {
     env: Env,
     snapshots: SnapshotStore,
     state: State,
-    carried: Carried,
+    carried: InlineBundleWriter,
     guard: HistoryGuard,
     snapshot_time: Arc<AtomicU64>,
     meta: SnapshotMeta,
 }
 
-impl RaftSnapshotBuilder<C> for Builder {
+impl RaftSnapshotBuilder<C> for StateSnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<C, SnapshotData>, io::Error> {

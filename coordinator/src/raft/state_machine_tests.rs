@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use coordinator_core::{AddedBundle, ChangedContent, CommitPoint, Content, Request};
+use coordinator_core::{AddedBundle, ChangedContent, CommitPoint, CommitContent, Request};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -13,10 +13,10 @@ use openraft::storage::{RaftLogReader, RaftLogStorageExt};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use proto_types::{ClusterId, Epoch, FleetId, LogTime, Sequence};
 use storage::bundles::{
-    BundleOptions, BundleStore, Fault, FaultyBundleStore, FileBundleStore, Operation,
+    BundleOptions, BundleStore, BundleFault, FaultyBundleStore, FileBundleStore, BundleOperation,
 };
-use storage::disk::sim::{Loss, SimDisk};
-use storage::home::HomeIdentity;
+use storage::disk::sim::{CrashLoss, SimDisk};
+use storage::data_dir::DataDirIdentity;
 use storage::ledger::MemoryLedger;
 use storage::log::LogOptions;
 use storage::raft_types::{Command as EntryBytes, Entry, Member, Vote, log_id};
@@ -27,7 +27,7 @@ use super::*;
 const NO_RESERVE: BundleOptions = BundleOptions { reserve_bytes: 0 };
 
 fn home(disk: &SimDisk) -> DataDir {
-    let identity = HomeIdentity { fleet: FleetId::from_bytes([1; 16]), node: NodeId::new(1) };
+    let identity = DataDirIdentity { fleet: FleetId::from_bytes([1; 16]), node: NodeId::new(1) };
     DataDir::open_or_create(Arc::new(disk.clone()), Path::new("/home"), identity).unwrap()
 }
 
@@ -36,12 +36,12 @@ fn machine(disk: &SimDisk) -> StateMachine {
     let log = RaftLogStore::open(&home, LogOptions::default(), Driver::Inline).unwrap();
     let (snapshots, _) = SnapshotStore::open(&home, log.bounds()).unwrap();
     let store = Arc::new(FileBundleStore::open(&home, NO_RESERVE).unwrap());
-    let carried = Carried::new(Env::system(), store, Arc::new(MemoryLedger::new()));
+    let carried = InlineBundleWriter::new(Env::system(), store, Arc::new(MemoryLedger::new()));
     StateMachine::new(Env::system(), snapshots, home, Level::NEWEST, carried, log)
 }
 
 fn held_after_a_power_cut(disk: &SimDisk, id: BundleId) -> bool {
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     let store = FileBundleStore::open(&home(disk), NO_RESERVE).unwrap();
     store.contains(&id).unwrap() && store.verify(&id).is_ok()
 }
@@ -75,7 +75,7 @@ fn commit(id: BundleId, carried: Vec<u8>) -> EntryBytes {
         sequence: Sequence::new(1),
         parent_manifest: BundleId::ZERO,
         taken: LogTime::ZERO,
-        content: Content::Changed(content),
+        content: CommitContent::Changed(content),
         proofs: Vec::new(),
         items: 0,
         logical_bytes: 0,
@@ -86,7 +86,7 @@ fn commit(id: BundleId, carried: Vec<u8>) -> EntryBytes {
 }
 
 #[tokio::test]
-async fn invariant_b1_a_snapshot_is_written_after_what_the_log_brought_is_synced() {
+async fn invariant_b1_snapshot_syncs_inline_bundles_first() {
     for with_snapshot in [false, true] {
         let disk = SimDisk::new();
         let mut machine = machine(&disk);
@@ -104,7 +104,7 @@ async fn invariant_b1_a_snapshot_is_written_after_what_the_log_brought_is_synced
 }
 
 #[tokio::test]
-async fn invariant_b1_a_snapshot_of_the_leader_passes_over_no_bundle_in_this_nodes_log() {
+async fn invariant_b1_leader_snapshot_keeps_skipped_bundles() {
     let disk = SimDisk::new();
     let mut machine = machine(&disk);
     let (id, bytes) = bundle();
@@ -115,15 +115,15 @@ async fn invariant_b1_a_snapshot_of_the_leader_passes_over_no_bundle_in_this_nod
         entry(2, EntryPayload::Blank),
     ];
     machine.passed_over.log.blocking_append(entries).await.unwrap();
-    drop(machine.passed_over.keep(1, log_id(2, 2, 9)).await.unwrap());
+    drop(machine.passed_over.save_bundles(1, log_id(2, 2, 9)).await.unwrap());
     drop(machine);
     assert!(held_after_a_power_cut(&disk, id));
 }
 
 /// A network in which every peer is unreachable.
-struct Alone;
+struct UnreachableNetwork;
 
-impl RaftNetworkFactory<C> for Alone {
+impl RaftNetworkFactory<C> for UnreachableNetwork {
     type Network = Self;
 
     async fn new_client(&mut self, _: u64, _: &Member) -> Self {
@@ -131,11 +131,11 @@ impl RaftNetworkFactory<C> for Alone {
     }
 }
 
-fn away() -> RPCError<C> {
+fn unreachable_error() -> RPCError<C> {
     RPCError::Unreachable(Unreachable::new(&io::Error::other("nobody is there")))
 }
 
-impl RaftNetworkV2<C> for Alone {
+impl RaftNetworkV2<C> for UnreachableNetwork {
     type SnapshotData = SnapshotData;
 
     async fn append_entries(
@@ -143,7 +143,7 @@ impl RaftNetworkV2<C> for Alone {
         _: AppendEntriesRequest<C>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
-        Err(away())
+        Err(unreachable_error())
     }
 
     async fn vote(
@@ -151,7 +151,7 @@ impl RaftNetworkV2<C> for Alone {
         _: VoteRequest<C>,
         _: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        Err(away())
+        Err(unreachable_error())
     }
 
     async fn full_snapshot(
@@ -166,7 +166,7 @@ impl RaftNetworkV2<C> for Alone {
 }
 
 /// Returns a snapshot from the leader of term 2 that covers entry 1 and has a different entry 2.
-fn contradicting() -> (Vote, SnapshotMeta, SnapshotData) {
+fn conflicting_snapshot() -> (Vote, SnapshotMeta, SnapshotData) {
     let theirs = machine(&SimDisk::new());
     let meta = SnapshotMeta { last_log_id: Some(log_id(2, 2, 2)), ..SnapshotMeta::default() };
     let data = SnapshotData::write(&theirs.snapshots, &meta, &theirs.state).unwrap();
@@ -174,7 +174,7 @@ fn contradicting() -> (Vote, SnapshotMeta, SnapshotData) {
 }
 
 /// Returns a node that has a bundle only in its log, in entry 1 of 2.
-async fn with_log(disk: &SimDisk) -> (openraft::Raft<C, StateMachine>, PassedOver, BundleId) {
+async fn with_log(disk: &SimDisk) -> (openraft::Raft<C, StateMachine>, SkippedEntrySaver, BundleId) {
     let ours = machine(disk);
     let (id, bytes) = bundle();
     let entry = |index, payload| Entry { log_id: log_id(1, 1, index), payload };
@@ -183,20 +183,20 @@ async fn with_log(disk: &SimDisk) -> (openraft::Raft<C, StateMachine>, PassedOve
         entry(1, EntryPayload::Normal(commit(id, bytes))),
         entry(2, EntryPayload::Blank),
     ];
-    let passed_over = ours.passed_over();
+    let passed_over = ours.skipped_entry_saver();
     let mut log = passed_over.log.clone();
     log.blocking_append(entries).await.unwrap();
     let settings = Arc::new(openraft::Config { enable_elect: false, ..Default::default() });
-    let raft = openraft::Raft::new(1, settings, Alone, log.clone(), ours).await.unwrap();
+    let raft = openraft::Raft::new(1, settings, UnreachableNetwork, log.clone(), ours).await.unwrap();
     (raft, passed_over, id)
 }
 
 /// openraft deletes the conflicting entries before it installs the snapshot.
 #[tokio::test]
-async fn invariant_b1_a_snapshot_that_contradicts_this_nodes_log_costs_no_bundle_in_it() {
+async fn invariant_b1_conflicting_snapshot_loses_no_bundle() {
     let disk = SimDisk::new();
     let (raft, mut passed_over, id) = with_log(&disk).await;
-    let (vote, meta, data) = contradicting();
+    let (vote, meta, data) = conflicting_snapshot();
     passed_over.install(&raft, 0, vote, meta, data).await.unwrap().unwrap();
     assert_eq!(passed_over.log.try_get_log_entries(..).await.unwrap(), []);
     raft.shutdown().await.unwrap();
@@ -205,41 +205,41 @@ async fn invariant_b1_a_snapshot_that_contradicts_this_nodes_log_costs_no_bundle
 }
 
 #[tokio::test]
-async fn invariant_r3_a_node_that_cannot_keep_what_a_snapshot_passes_over_ends() {
+async fn invariant_r3_failure_saving_skipped_bundles_stops_node() {
     let (raft, mut passed_over, _) = with_log(&SimDisk::new()).await;
     let files = FileBundleStore::open(&home(&SimDisk::new()), NO_RESERVE).unwrap();
     let store = Arc::new(FaultyBundleStore::new(Arc::new(files)));
-    passed_over.carried = Carried::new(Env::system(), store.clone(), Arc::new(MemoryLedger::new()));
-    store.inject(Fault::Error(Operation::Finish));
-    let (vote, meta, data) = contradicting();
+    passed_over.carried = InlineBundleWriter::new(Env::system(), store.clone(), Arc::new(MemoryLedger::new()));
+    store.inject(BundleFault::Error(BundleOperation::Finish));
+    let (vote, meta, data) = conflicting_snapshot();
     assert!(passed_over.install(&raft, 0, vote, meta, data).await.is_err());
     assert!(raft.metrics().borrow_watched().running_state.is_err());
     assert_eq!(passed_over.log.try_get_log_entries(..).await.unwrap().len(), 3);
 }
 
 #[test]
-fn invariant_r3_what_could_not_be_synced_stays_to_be_synced() {
+fn invariant_r3_failed_sync_leaves_bundles_unsynced() {
     for is_synced in [false, true] {
         let disk = SimDisk::new();
         let files = FileBundleStore::open(&home(&disk), NO_RESERVE).unwrap();
         let store = Arc::new(FaultyBundleStore::new(Arc::new(files)));
-        let carried = Carried::new(Env::system(), store.clone(), Arc::new(MemoryLedger::new()));
+        let carried = InlineBundleWriter::new(Env::system(), store.clone(), Arc::new(MemoryLedger::new()));
         let (id, bytes) = bundle();
         let arriving = carried.put(&[(id, bytes.clone())]).unwrap();
         // A bundle written both by `apply` and for a snapshot stays protected until both guards are
         // dropped.
         drop(carried.put(&[(id, bytes)]).unwrap());
-        assert_eq!(carried.arriving(), [id].into());
+        assert_eq!(carried.unpublished(), [id].into());
         drop(arriving);
-        assert!(carried.arriving().is_empty());
-        store.inject(Fault::Error(Operation::Finish));
+        assert!(carried.unpublished().is_empty());
+        store.inject(BundleFault::Error(BundleOperation::Finish));
         // Unrelated bundles trigger no sync, so nothing fails.
         carried.sync_for(&[BundleId::ZERO]).unwrap();
         carried.sync_for(&[id]).unwrap_err();
         if is_synced {
             carried.sync_for(&[id]).unwrap();
             // No sync happens when nothing is unsynced.
-            store.inject(Fault::Error(Operation::Finish));
+            store.inject(BundleFault::Error(BundleOperation::Finish));
             carried.sync().unwrap();
         }
         drop((carried, store));

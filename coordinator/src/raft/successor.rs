@@ -7,7 +7,7 @@ use proto_types::NodeId;
 
 /// The leader's view of another member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Follower {
+pub(super) struct FollowerProgress {
     pub(super) node: NodeId,
     pub(super) is_voter: bool,
     /// Last index known to match the leader's log, or `None` if unknown.
@@ -22,7 +22,7 @@ pub(super) struct Follower {
 /// A lagging voter would have to catch up first. An unresponsive one would force an election, which
 /// the transfer is meant to avoid.
 pub(super) fn successor(
-    followers: impl IntoIterator<Item = Follower>,
+    followers: impl IntoIterator<Item = FollowerProgress>,
     patience: Duration,
 ) -> Option<NodeId> {
     followers
@@ -37,8 +37,8 @@ pub(super) fn successor(
 mod tests {
     use super::*;
 
-    fn follower(node: u64, matched: u64, silent_ms: u64) -> Follower {
-        Follower {
+    fn follower(node: u64, matched: u64, silent_ms: u64) -> FollowerProgress {
+        FollowerProgress {
             node: NodeId::new(node),
             is_voter: true,
             matched: Some(matched),
@@ -46,15 +46,15 @@ mod tests {
         }
     }
 
-    fn choose(followers: &[Follower]) -> Option<u64> {
+    fn choose(followers: &[FollowerProgress]) -> Option<u64> {
         successor(followers.iter().copied(), Duration::from_millis(600)).map(NodeId::get)
     }
 
     #[test]
     fn the_longest_log_among_reachable_voters_takes_over() {
-        let learner = Follower { is_voter: false, ..follower(9, 999, 0) };
-        let unknown = Follower { matched: None, ..follower(8, 0, 0) };
-        let unheard = Follower { silent: None, ..follower(7, 999, 0) };
+        let learner = FollowerProgress { is_voter: false, ..follower(9, 999, 0) };
+        let unknown = FollowerProgress { matched: None, ..follower(8, 0, 0) };
+        let unheard = FollowerProgress { silent: None, ..follower(7, 999, 0) };
         for (followers, expected) in [
             (vec![follower(2, 10, 50), follower(3, 12, 100)], Some(3)),
             (vec![follower(2, 12, 50), follower(3, 10, 0)], Some(2)),

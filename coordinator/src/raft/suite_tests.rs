@@ -8,7 +8,7 @@ use proto::env::Env;
 use proto_types::{FleetId, Level, NodeId};
 use storage::bundles::{BundleOptions, FileBundleStore};
 use storage::disk::RealDisk;
-use storage::home::{DataDir, HomeIdentity};
+use storage::data_dir::{DataDir, DataDirIdentity};
 use storage::ledger::MemoryLedger;
 use storage::log::LogOptions;
 use storage::raft_log::RaftLogStore;
@@ -18,16 +18,16 @@ use storage::spawn::Driver;
 use tempfile::TempDir;
 
 use super::StateMachine;
-use crate::keeper::Carried;
+use crate::bundle_manager::InlineBundleWriter;
 
-struct Builder;
+struct SuiteStoreBuilder;
 
-impl StoreBuilder<C, RaftLogStore, StateMachine, TempDir> for Builder {
+impl StoreBuilder<C, RaftLogStore, StateMachine, TempDir> for SuiteStoreBuilder {
     async fn build(
         &self,
     ) -> Result<(TempDir, RaftLogStore, StateMachine), openraft::StorageError<C>> {
         let directory = TempDir::new().expect("a temporary directory");
-        let identity = HomeIdentity { fleet: FleetId::from_bytes([1; 16]), node: NodeId::new(1) };
+        let identity = DataDirIdentity { fleet: FleetId::from_bytes([1; 16]), node: NodeId::new(1) };
         let home =
             DataDir::open_or_create(Arc::new(RealDisk), &directory.path().join("data"), identity)
                 .expect("a new data directory");
@@ -36,7 +36,7 @@ impl StoreBuilder<C, RaftLogStore, StateMachine, TempDir> for Builder {
         let (snapshots, _) = SnapshotStore::open(&home, log.bounds()).expect("no snapshots yet");
         let store = FileBundleStore::open(&home, BundleOptions::default()).expect("no bundles yet");
         let ledger = Arc::new(MemoryLedger::new());
-        let carried = Carried::new(Env::system(), Arc::new(store), ledger);
+        let carried = InlineBundleWriter::new(Env::system(), Arc::new(store), ledger);
         let mut machine =
             StateMachine::new(Env::system(), snapshots, home, Level::NEWEST, carried, log.clone());
         machine.applied_state().await.expect("an empty state");
@@ -51,5 +51,5 @@ fn raft_storage_passes_openrafts_own_suite() {
         .enable_all()
         .build()
         .expect("a runtime");
-    runtime.block_on(Suite::test_all(Builder)).expect("the suite passes");
+    runtime.block_on(Suite::test_all(SuiteStoreBuilder)).expect("the suite passes");
 }

@@ -13,7 +13,7 @@ use super::*;
 /// Asserts that a message encodes to `bytes` and decodes back. It compares debug output, because
 /// openraft's messages do not implement `PartialEq`.
 #[track_caller]
-fn frozen<M: Debug>(
+fn assert_wire_bytes<M: Debug>(
     message: &M,
     write: impl Fn(&M) -> Vec<u8>,
     read: impl Fn(&[u8]) -> Result<M, ApiError>,
@@ -29,7 +29,7 @@ fn vote_of(term: u64, node_id: u64) -> Vote {
 }
 
 /// Returns an uncommitted vote.
-fn asked_by(term: u64, node_id: u64) -> Vote {
+fn uncommitted_vote(term: u64, node_id: u64) -> Vote {
     Vote { committed: false, ..vote_of(term, node_id) }
 }
 
@@ -45,7 +45,7 @@ fn wire_append_bytes_of_version_1_are_frozen() {
         entries: vec![entry],
         leader_commit: Some(id(3, 2, 898)),
     };
-    frozen(
+    assert_wire_bytes(
         &full,
         append_request,
         read_append_request,
@@ -58,30 +58,30 @@ fn wire_append_bytes_of_version_1_are_frozen() {
         entries: Vec::new(),
         leader_commit: None,
     };
-    frozen(&beat, append_request, read_append_request, "010a0701080310021801");
+    assert_wire_bytes(&beat, append_request, read_append_request, "010a0701080310021801");
     for (reply, bytes) in [
         (AppendEntriesResponse::Success, "010801"),
         (AppendEntriesResponse::PartialSuccess(Some(id(3, 2, 900))), "01080212080108031002188407"),
         (AppendEntriesResponse::Conflict, "010803"),
         (AppendEntriesResponse::HigherVote(vote_of(4, 1)), "0108041a0701080410011801"),
     ] {
-        frozen(&reply, append_reply, read_append_reply, bytes);
+        assert_wire_bytes(&reply, append_reply, read_append_reply, bytes);
     }
 }
 
 #[test]
-fn wire_vote_and_transfer_bytes_of_version_1_are_frozen() {
+fn wire_v1_vote_and_transfer_bytes_are_frozen() {
     let ask = VoteRequest {
-        vote: asked_by(4, 1),
+        vote: uncommitted_vote(4, 1),
         last_log_id: Some(id(3, 2, 900)),
         leadership_transfer: true,
     };
-    frozen(&ask, vote_request, read_vote_request, "010a050108041001120801080310021884071801");
+    assert_wire_bytes(&ask, vote_request, read_vote_request, "010a050108041001120801080310021884071801");
     let reply =
-        VoteResponse { vote: asked_by(4, 1), vote_granted: true, last_log_id: Some(id(3, 2, 900)) };
-    frozen(&reply, vote_reply, read_vote_reply, "010a05010804100110011a080108031002188407");
+        VoteResponse { vote: uncommitted_vote(4, 1), vote_granted: true, last_log_id: Some(id(3, 2, 900)) };
+    assert_wire_bytes(&reply, vote_reply, read_vote_reply, "010a05010804100110011a080108031002188407");
     let move_to = TransferLeaderRequest::new(vote_of(3, 2), 1, Some(id(3, 2, 900)));
-    frozen(
+    assert_wire_bytes(
         &move_to,
         transfer_request,
         read_transfer_request,
@@ -101,7 +101,7 @@ fn wire_vote_and_transfer_bytes_of_version_1_are_frozen() {
             "01080212080108031002188407",
         ),
     ] {
-        frozen(&reply, transfer_reply, read_transfer_reply, bytes);
+        assert_wire_bytes(&reply, transfer_reply, read_transfer_reply, bytes);
     }
 }
 
@@ -123,7 +123,7 @@ fn wire_snapshot_bytes_of_version_1_are_frozen() {
     );
     let (vote, found, digest) = read_snapshot_head(&bytes).expect("its own bytes can be read");
     assert_eq!((vote, found, digest.0), (vote_of(3, 2), meta, [7; 32]));
-    frozen(
+    assert_wire_bytes(
         &SnapshotResponse::new(vote_of(4, 1)),
         snapshot_reply,
         read_snapshot_reply,
@@ -132,7 +132,7 @@ fn wire_snapshot_bytes_of_version_1_are_frozen() {
 }
 
 #[test]
-fn wire_bytes_of_another_version_are_refused_in_words() {
+fn wire_rejects_other_version_with_clear_error() {
     let newer = read_vote_reply(&[2, 8, 5]).expect_err("version 2");
     assert_eq!(newer.code(), Code::UnsupportedVersion);
     assert!(newer.message().contains("upgrade the older node"), "{newer}");

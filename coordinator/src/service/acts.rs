@@ -11,9 +11,9 @@ use proto::{ApiError, v1};
 use proto_types::{ClusterId, Code, LogIndex, LogTime, Sequence};
 use tonic::{Request, Response, Status};
 
-use super::chosen::{self, Choice};
-use super::pages::{Page, Place, Wanted};
-use super::{Shared, convert};
+use super::selection::{self, ClusterFilter};
+use super::pagination::{Page, PageSortKey, Paginator};
+use super::{ServiceContext, convert};
 
 /// Maximum duration of a hold set by an agent. An agent holds the backup of data that it overwrites
 /// for a week, and the extra day allows for clock skew.
@@ -22,16 +22,16 @@ const AGENT_HOLD_MS_MAX: u64 = 8 * 24 * 60 * 60 * 1000;
 /// The expiry reported for a backup that a finding holds: 9999-01-01.
 const INDEFINITELY: LogTime = LogTime::from_millis(253_370_764_800_000);
 
-pub(crate) struct ActsService(pub(crate) Shared);
+pub(crate) struct ActsService(pub(crate) ServiceContext);
 
-impl Shared {
+impl ServiceContext {
     async fn request_act(
         &self,
         message: v1::RequestActRequest,
     ) -> Result<v1::RequestActResponse, ApiError> {
         let what = match (message.delete_cluster.as_str(), message.shorten_delay_ms) {
             (name, 0) if !name.is_empty() => {
-                let cluster = chosen::cluster(&self.view(false).await?.state, name)?.id;
+                let cluster = selection::cluster(&self.view(false).await?.state, name)?.id;
                 DelayedAct::DeleteCluster { cluster }
             }
             ("", delay_ms) if delay_ms > 0 => DelayedAct::ShortenDelay { delay_ms },
@@ -68,7 +68,7 @@ impl Shared {
         agent_of: Option<ClusterId>,
     ) -> Result<v1::HoldPointResponse, ApiError> {
         let view = self.view(false).await?;
-        let found = chosen::cluster(&view.state, &message.cluster_name);
+        let found = selection::cluster(&view.state, &message.cluster_name);
         let mut until = LogTime::from_millis(message.until_ms);
         let cluster = match agent_of {
             None => found?,
@@ -111,7 +111,7 @@ impl Shared {
     }
 }
 
-fn waiting(state: &State, act: LogIndex, row: &DelayedRow, now: LogTime) -> v1::WaitingAct {
+fn waiting_act_message(state: &State, act: LogIndex, row: &DelayedRow, now: LogTime) -> v1::WaitingAct {
     let (what, cluster, delay_ms) = match &row.what {
         DelayedAct::DeleteCluster { cluster } => ("delete-cluster", Some(cluster), 0),
         DelayedAct::ShortenDelay { delay_ms } => ("shorten-delay", None, *delay_ms),
@@ -132,16 +132,16 @@ fn waiting(state: &State, act: LogIndex, row: &DelayedRow, now: LogTime) -> v1::
     }
 }
 
-fn holds(
+fn holds_page(
     state: &State,
     now: LogTime,
     request: &v1::ListHoldsRequest,
 ) -> Result<Page<v1::HeldPoint>, ApiError> {
-    let wanted = Wanted::or_all(request)?;
-    let choice = Choice::of(state, &request.cluster, &request.selector)?;
+    let wanted = Paginator::or_all(request)?;
+    let choice = ClusterFilter::of(state, &request.cluster, &request.selector)?;
     let rows = choice.clusters(state).flat_map(|cluster| {
         let place =
-            |sequence: Sequence| Place::default().id(cluster.id.as_bytes()).number(sequence.get());
+            |sequence: Sequence| PageSortKey::default().id(cluster.id.as_bytes()).number(sequence.get());
         let timed = state.holds_of(&cluster.id).filter(|(_, hold)| hold.until > now);
         let timed = timed
             .map(move |(sequence, hold)| (place(sequence), convert::hold(cluster, sequence, hold)));
@@ -157,10 +157,10 @@ fn holds(
             (place(sequence).text(&key.kind).text(&key.subject), row)
         }))
     });
-    Ok(wanted.cut(rows, |row| row))
+    Ok(wanted.paginate(rows, |row| row))
 }
 
-fn erased(state: &State, act: LogIndex, row: &Erasure) -> v1::ErasedKeys {
+fn erased_keys_message(state: &State, act: LogIndex, row: &Erasure) -> v1::ErasedKeys {
     let nodes = row.nodes.iter().map(|(node, said)| v1::ErasedOnNode {
         node_id: node.get(),
         acknowledged_ms: said.map_or(0, LogTime::as_millis),
@@ -196,7 +196,7 @@ impl Acts for ActsService {
             }
             self.0.hold_point(request.into_inner(), own).await
         };
-        self.0.answer("HoldPoint", work).await
+        self.0.handle_rpc("HoldPoint", work).await
     }
 
     async fn list_holds(
@@ -208,7 +208,7 @@ impl Acts for ActsService {
             let stale = request.get_ref().stale;
             let view = self.0.view(stale).await?;
             let now = self.0.raft.log_time_now().await;
-            let page = holds(&view.state, now, request.get_ref())?;
+            let page = holds_page(&view.state, now, request.get_ref())?;
             Ok(v1::ListHoldsResponse {
                 read: Some(self.0.read_info(&view, stale)),
                 holds: page.rows,
@@ -216,7 +216,7 @@ impl Acts for ActsService {
                 total_size: Some(page.total),
             })
         };
-        self.0.answer("ListHolds", work).await
+        self.0.handle_rpc("ListHolds", work).await
     }
 
     async fn list_erasures(
@@ -228,10 +228,10 @@ impl Acts for ActsService {
             let stale = request.get_ref().stale;
             let view = self.0.view(stale).await?;
             let state = &view.state;
-            let erasures = state.erasures().map(|(act, row)| erased(state, act, row)).collect();
+            let erasures = state.erasures().map(|(act, row)| erased_keys_message(state, act, row)).collect();
             Ok(v1::ListErasuresResponse { read: Some(self.0.read_info(&view, stale)), erasures })
         };
-        self.0.answer("ListErasures", work).await
+        self.0.handle_rpc("ListErasures", work).await
     }
 
     async fn request_act(
@@ -242,7 +242,7 @@ impl Acts for ActsService {
             self.0.caller(&request)?.operator("request this change", Role::Admin)?;
             self.0.request_act(request.into_inner()).await
         };
-        self.0.answer("RequestAct", work).await
+        self.0.handle_rpc("RequestAct", work).await
     }
 
     async fn decide_act(
@@ -253,7 +253,7 @@ impl Acts for ActsService {
             self.0.caller(&request)?.operator("approve or cancel a pending change", Role::Admin)?;
             self.0.decide_act(request.into_inner()).await
         };
-        self.0.answer("DecideAct", work).await
+        self.0.handle_rpc("DecideAct", work).await
     }
 
     async fn set_act_delay(
@@ -264,7 +264,7 @@ impl Acts for ActsService {
             self.0.caller(&request)?.operator("set the delay for pending changes", Role::Admin)?;
             self.0.set_act_delay(request.into_inner()).await
         };
-        self.0.answer("SetActDelay", work).await
+        self.0.handle_rpc("SetActDelay", work).await
     }
 
     async fn list_waiting_acts(
@@ -279,12 +279,12 @@ impl Acts for ActsService {
             let (delay, now) = (state.act_delay(), self.0.raft.log_time_now().await);
             Ok(v1::ListWaitingActsResponse {
                 read: Some(self.0.read_info(&view, stale)),
-                acts: state.acts().map(|(act, row)| waiting(state, act, row, now)).collect(),
+                acts: state.acts().map(|(act, row)| waiting_act_message(state, act, row, now)).collect(),
                 delay_ms: delay.delay_ms,
                 floor: delay.has_floor,
                 frozen: state.time_is_frozen(),
             })
         };
-        self.0.answer("ListWaitingActs", work).await
+        self.0.handle_rpc("ListWaitingActs", work).await
     }
 }

@@ -15,32 +15,32 @@ use crate::config::Limits;
 
 /// Tracks the uploads in progress. Clones share the counters.
 #[derive(Clone)]
-pub(crate) struct Admission {
+pub(crate) struct UploadAdmission {
     limits: Limits,
-    counts: Arc<Mutex<Counts>>,
+    counts: Arc<Mutex<UploadCounts>>,
 }
 
 #[derive(Default)]
-struct Counts {
+struct UploadCounts {
     streams: usize,
     /// Contains only the clusters that are currently uploading.
-    clusters: BTreeMap<ClusterId, UnderWay>,
+    clusters: BTreeMap<ClusterId, ClusterUploads>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct UnderWay {
+struct ClusterUploads {
     streams: usize,
     bytes: u64,
 }
 
 /// Permit for an admitted upload. Dropping it releases the capacity.
-pub(crate) struct Admitted {
-    counts: Arc<Mutex<Counts>>,
+pub(crate) struct UploadPermit {
+    counts: Arc<Mutex<UploadCounts>>,
     cluster: ClusterId,
     bytes: u64,
 }
 
-impl Admission {
+impl UploadAdmission {
     pub(crate) fn new(limits: Limits) -> Self {
         Self { limits, counts: Arc::default() }
     }
@@ -52,7 +52,7 @@ impl Admission {
         cluster: ClusterId,
         bundle: BundleId,
         bytes: u64,
-    ) -> Result<Admitted, ApiError> {
+    ) -> Result<UploadPermit, ApiError> {
         // A bundle that a backup references already counts toward the quota, so uploading it again
         // adds nothing.
         let bytes = if state.bundle(&bundle).is_some() { 0 } else { bytes };
@@ -78,7 +78,7 @@ impl Admission {
         let entry = counts.clusters.entry(cluster).or_default();
         entry.streams += 1;
         entry.bytes += bytes;
-        Ok(Admitted { counts: self.counts.clone(), cluster, bytes })
+        Ok(UploadPermit { counts: self.counts.clone(), cluster, bytes })
     }
 
     /// Rejects a commit that would exceed the cluster's quota. Its bundles may have been admitted
@@ -125,12 +125,12 @@ impl Admission {
         Err(ApiError::new(code, message))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Counts> {
+    fn lock(&self) -> MutexGuard<'_, UploadCounts> {
         lock(&self.counts)
     }
 }
 
-impl Drop for Admitted {
+impl Drop for UploadPermit {
     fn drop(&mut self) {
         let mut counts = lock(&self.counts);
         counts.streams -= 1;
@@ -164,7 +164,7 @@ fn exhausted(message: String) -> ApiError {
 }
 
 /// Ignores poisoning, because the counters are consistent at every statement that could panic.
-fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
+fn lock(counts: &Mutex<UploadCounts>) -> MutexGuard<'_, UploadCounts> {
     counts.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -180,11 +180,11 @@ mod tests {
     const HARBOUR: ClusterId = ClusterId::from_bytes([1; 16]);
     const VILLAGE: ClusterId = ClusterId::from_bytes([2; 16]);
 
-    fn admission(limits: Limits) -> Admission {
-        Admission::new(limits)
+    fn admission(limits: Limits) -> UploadAdmission {
+        UploadAdmission::new(limits)
     }
 
-    fn admit(admission: &Admission, cluster: ClusterId, bytes: u64) -> Result<Admitted, String> {
+    fn admit(admission: &UploadAdmission, cluster: ClusterId, bytes: u64) -> Result<UploadPermit, String> {
         let bundle = BundleId::of(b"new");
         admission.admit(&State::new(), cluster, bundle, bytes).map_err(|error| {
             assert!(matches!(error.code(), Code::ResourceExhausted | Code::LimitReached));
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn one_cluster_does_not_take_all_streams_of_a_node() {
+    fn one_cluster_cannot_use_all_upload_streams() {
         let limits = Limits { uploads_max: 3, uploads_per_cluster_max: 2, ..Limits::default() };
         let admission = admission(limits);
         let first = admit(&admission, HARBOUR, 1).unwrap();
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_under_way_counts_and_an_end_gives_it_back() {
+    fn what_is_uploading_counts_toward_quota_until_finished() {
         let limits = Limits { cluster_bytes_max: Some(10 << 20), ..Limits::default() };
         let admission = admission(limits);
         let first = admit(&admission, HARBOUR, 9 << 20).unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_of_bundles_that_were_let_in_one_by_one_is_refused() {
+    fn a_commit_over_quota_is_rejected() {
         let check = |limit, added: &[u64]| {
             let limits = Limits { cluster_bytes_max: limit, ..Limits::default() };
             let added = added.iter().map(|bytes| (BundleId::of(&bytes.to_le_bytes()), *bytes));

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use coordinator_core::{Actor, AuditEntry, AuditHead, State, Subject};
+use coordinator_core::{Actor, AuditEntry, AuditHead, State, AuditSubject};
 use futures::future::join_all;
 use proto::identity::Role;
 use proto::v1::audit_server::Audit;
@@ -15,13 +15,13 @@ use proto_types::{ClusterId, Code, LogIndex, NodeId};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
-use super::{ReceiverStreamOf, Shared, convert, members};
-use crate::audit::{Hashed, PER_SEGMENT, Problem, hashed, last};
+use super::{ReceiverStreamOf, ServiceContext, convert, members};
+use crate::audit::{HashedAuditEntry, ENTRIES_PER_SEGMENT, AuditSegmentError, with_chain_hashes, last_entry_number};
 
 /// Maximum number of entries per page.
 const PAGE_MAX: usize = 1000;
 /// Default number of entries per page.
-const PAGE: usize = 100;
+const DEFAULT_PAGE_SIZE: usize = 100;
 /// Maximum number of segments scanned for matching entries per page.
 const SEGMENTS_PER_PAGE: usize = 32;
 /// Number of entries per export message, about 100 KiB.
@@ -29,11 +29,11 @@ const ENTRIES_PER_MESSAGE: usize = 256;
 /// Maximum number of buffered export messages.
 const MESSAGES_IN_FLIGHT: usize = 4;
 
-pub(crate) struct AuditService(pub(crate) Shared);
+pub(crate) struct AuditService(pub(crate) ServiceContext);
 
-type Names = BTreeMap<ClusterId, String>;
+type ClusterNames = BTreeMap<ClusterId, String>;
 
-fn names(state: &State) -> Names {
+fn names(state: &State) -> ClusterNames {
     state.clusters().map(|cluster| (cluster.id, cluster.name.clone())).collect()
 }
 
@@ -41,7 +41,7 @@ fn place(at: AuditHead) -> v1::AuditPlace {
     v1::AuditPlace { number: at.number, hash: convert::bytes_of(&at.hash) }
 }
 
-fn actor(entry: &AuditEntry, names: &Names) -> v1::AuditActor {
+fn actor(entry: &AuditEntry, names: &ClusterNames) -> v1::AuditActor {
     let sender = &entry.sender;
     let (role, cluster_name) = match &sender.actor {
         Actor::Operator { role, .. } => (role.as_str().to_owned(), String::new()),
@@ -58,7 +58,7 @@ fn actor(entry: &AuditEntry, names: &Names) -> v1::AuditActor {
     }
 }
 
-fn message_of((entry, hash): &Hashed, names: &Names) -> v1::AuditEntry {
+fn message_of((entry, hash): &HashedAuditEntry, names: &ClusterNames) -> v1::AuditEntry {
     let subject = &entry.subject;
     let cluster_name = subject.cluster.and_then(|id| names.get(&id).cloned()).unwrap_or_default();
     v1::AuditEntry {
@@ -79,7 +79,7 @@ fn message_of((entry, hash): &Hashed, names: &Names) -> v1::AuditEntry {
 }
 
 /// Filter criteria for audit entries.
-struct Filter {
+struct AuditFilter {
     since_ms: u64,
     until_ms: u64,
     actor: String,
@@ -88,8 +88,8 @@ struct Filter {
     refused_only: bool,
 }
 
-impl Filter {
-    fn of(message: &v1::ListActsRequest, names: &Names) -> Result<Self, ApiError> {
+impl AuditFilter {
+    fn of(message: &v1::ListActsRequest, names: &ClusterNames) -> Result<Self, ApiError> {
         let cluster = match &*message.cluster {
             "" => None,
             wanted => {
@@ -114,7 +114,7 @@ impl Filter {
         })
     }
 
-    fn matches(&self, entry: &AuditEntry, names: &Names) -> bool {
+    fn matches(&self, entry: &AuditEntry, names: &ClusterNames) -> bool {
         let time = entry.time.as_millis();
         let is_actor = || {
             let actor = &entry.sender.actor;
@@ -138,20 +138,20 @@ impl Filter {
     }
 }
 
-fn problem(problem: &Problem) -> v1::AuditProblem {
+fn problem(problem: &AuditSegmentError) -> v1::AuditProblem {
     v1::AuditProblem {
         segment: problem.segment,
         // No earlier entry can be verified either, because the hash chain passes through the
         // damaged segment.
         first: 1,
-        last: last(problem.segment),
+        last: last_entry_number(problem.segment),
         what: problem.to_string(),
     }
 }
 
-impl Shared {
-    fn not_whole(&self, problem: &Problem) -> ApiError {
-        self.book.doubt();
+impl ServiceContext {
+    fn damaged_segment_error(&self, problem: &AuditSegmentError) -> ApiError {
+        self.book.request_recheck();
         ApiError::new(
             Code::Damaged,
             format!(
@@ -168,9 +168,9 @@ impl Shared {
     ) -> Result<v1::ListActsResponse, ApiError> {
         let view = self.view(message.stale).await?;
         let names = names(&view.state);
-        let filter = Filter::of(&message, &names)?;
+        let filter = AuditFilter::of(&message, &names)?;
         let size = match usize::try_from(message.page_size) {
-            Ok(0) | Err(_) => PAGE,
+            Ok(0) | Err(_) => DEFAULT_PAGE_SIZE,
             Ok(size) => size.min(PAGE_MAX),
         };
         let before = if message.before == 0 { u64::MAX } else { message.before };
@@ -179,7 +179,7 @@ impl Shared {
         let search = move || {
             let mut entries = Vec::new();
             let mut is_over = false;
-            let found = book.backwards(&log, before, SEGMENTS_PER_PAGE, |hashed| {
+            let found = book.visit_backward(&log, before, SEGMENTS_PER_PAGE, |hashed| {
                 // Log time is monotonic, so no earlier entry can match.
                 is_over = hashed.0.time.as_millis() < filter.since_ms;
                 if filter.matches(&hashed.0, &names) {
@@ -199,10 +199,10 @@ impl Shared {
             Ok(next) => next,
             // Return the entries found so far. The request for the next page reports the error.
             Err(problem) if !entries.is_empty() => {
-                self.book.doubt();
-                last(problem.segment) + 1
+                self.book.request_recheck();
+                last_entry_number(problem.segment) + 1
             }
-            Err(problem) => return Err(self.not_whole(&problem)),
+            Err(problem) => return Err(self.damaged_segment_error(&problem)),
         };
         Ok(v1::ListActsResponse {
             read: Some(self.read_info(&view, message.stale)),
@@ -213,7 +213,7 @@ impl Shared {
     }
 
     /// Verifies this node's copy of the audit log.
-    pub(super) async fn check_audit_here(
+    pub(super) async fn check_local_audit(
         &self,
         index: LogIndex,
         number: u64,
@@ -224,7 +224,7 @@ impl Shared {
         let checked = self.env.blocking("verify-audit", move || book.check(&log, number)).await;
         let verdict = checked.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
         if verdict.problem.is_some() {
-            self.book.doubt();
+            self.book.request_recheck();
         }
         Ok(v1::NodeAudit {
             node_id: self.config.node_id.get(),
@@ -239,7 +239,7 @@ impl Shared {
     async fn verify_audit(&self, node: u64) -> Result<v1::VerifyAuditResponse, ApiError> {
         let view = self.view(false).await?;
         let head = view.state.audit().head();
-        let known = members::known(&view);
+        let known = members::all_coordinators(&view);
         let wanted: Vec<NodeId> = match node {
             0 => known.keys().copied().collect(),
             node if known.contains_key(&NodeId::new(node)) => vec![NodeId::new(node)],
@@ -252,7 +252,7 @@ impl Shared {
         let asked = wanted.into_iter().map(|node| async move {
             let away = v1::NodeAudit { node_id: node.get(), ..Default::default() };
             if node == self.config.node_id {
-                return self.check_audit_here(view.applied, head.number).await.unwrap_or(away);
+                return self.check_local_audit(view.applied, head.number).await.unwrap_or(away);
             }
             let Some(mut peer) = self.peers.for_bundles(node) else { return away };
             let request =
@@ -272,7 +272,7 @@ impl Shared {
     }
 
     async fn export_audit(&self) -> Result<ReceiverStreamOf<v1::ExportAuditPart>, ApiError> {
-        self.record_act("export-audit", Subject::default()).await?;
+        self.record_act("export-audit", AuditSubject::default()).await?;
         let view = self.view(false).await?;
         let (sender, receiver) = mpsc::channel(MESSAGES_IN_FLIGHT);
         let shared = self.clone();
@@ -308,7 +308,7 @@ impl Shared {
             head: Some(place(log.head())),
         }))
         .await?;
-        let send_all = async |entries: Vec<Hashed>| {
+        let send_all = async |entries: Vec<HashedAuditEntry>| {
             for some in entries.chunks(ENTRIES_PER_MESSAGE) {
                 let entries = some.iter().map(|entry| message_of(entry, &names)).collect();
                 send(Part::Entries(v1::ExportAuditEntries { entries })).await?;
@@ -316,16 +316,16 @@ impl Shared {
             Ok::<_, ApiError>(())
         };
         let base = log.base();
-        for segment in 0..base.number / PER_SEGMENT {
+        for segment in 0..base.number / ENTRIES_PER_SEGMENT {
             let book = self.book.clone();
             let read = move || book.entries_of(base, segment);
             let read = self.env.blocking("export-audit", read).await;
             let read = read.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
-            let entries = read.map_err(|problem| self.not_whole(&problem))?;
+            let entries = read.map_err(|problem| self.damaged_segment_error(&problem))?;
             send_all(entries).await?;
         }
         let tail: Vec<_> = log.tail().cloned().collect();
-        send_all(hashed(base, &tail)).await
+        send_all(with_chain_hashes(base, &tail)).await
     }
 
     /// Returns a closed segment as stored on this node. The caller verifies its integrity.
@@ -351,7 +351,7 @@ impl Audit for AuditService {
             self.0.caller(&request)?.operator("read the audit log", Role::Viewer)?;
             self.0.list_acts(request.into_inner()).await
         };
-        self.0.answer("ListActs", work).await
+        self.0.handle_rpc("ListActs", work).await
     }
 
     async fn verify_audit(
@@ -361,10 +361,10 @@ impl Audit for AuditService {
         let work = async {
             self.0.caller(&request)?.operator("verify the audit log", Role::Viewer)?;
             let message = request.get_ref();
-            let node = self.0.node(message.node_id, &message.node_name).await?;
+            let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
             self.0.verify_audit(node.get()).await
         };
-        self.0.answer("VerifyAudit", work).await
+        self.0.handle_rpc("VerifyAudit", work).await
     }
 
     type ExportAuditStream = ReceiverStreamOf<v1::ExportAuditPart>;
@@ -377,6 +377,6 @@ impl Audit for AuditService {
             self.0.caller(&request)?.operator("export the audit log", Role::Viewer)?;
             self.0.export_audit().await
         };
-        self.0.answer("ExportAudit", work).await
+        self.0.handle_rpc("ExportAudit", work).await
     }
 }

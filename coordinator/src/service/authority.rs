@@ -1,17 +1,17 @@
 //! Handlers for retrieving and rotating the fleet's certificate authority (CA).
 
-use coordinator_core::{Command, KeysCommand, Outcome, PartyId, SucceedAuthority};
+use coordinator_core::{Command, KeysCommand, Outcome, PrincipalId, SucceedAuthority};
 use proto::identity::Role;
-use proto::succession::{Authorities, FormerRoot, follow};
+use proto::ca_rotation::{CaHistory, FormerRoot, resolve_trusted_roots};
 use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 
-use super::pages::Wanted;
-use super::{Shared, convert, enrolled, members};
+use super::pagination::Paginator;
+use super::{ServiceContext, convert, enrollment_list, members};
 use crate::auth::Caller;
-use crate::succession;
+use crate::ca_rotation;
 
-impl Shared {
+impl ServiceContext {
     pub(super) async fn get_authority(
         &self,
         caller: &Caller,
@@ -22,9 +22,9 @@ impl Shared {
         let (Some(authority), Some(_)) = (&self.authority, state.authority()) else {
             return Ok(v1::GetAuthorityResponse::default());
         };
-        succession::note_shown(&self.raft, caller.party_id(), caller.authority()).await?;
+        ca_rotation::record_presented_ca(&self.raft, caller.party_id(), caller.authority()).await?;
         let own = authority.intermediate();
-        let Authorities { number, root, former } = succession::said(state, &own);
+        let CaHistory { number, root, former } = ca_rotation::advertised_authorities(state, &own);
         let since = state.former_authorities().map(|row| row.since.as_millis());
         let former = former.into_iter().zip(since).map(|(row, since_ms)| v1::FormerAuthority {
             certificate: row.certificate.into(),
@@ -34,9 +34,9 @@ impl Shared {
         });
         let is_operator =
             caller.operator("view the progress of the CA rotation", Role::Viewer).is_ok();
-        let left = if is_operator { self.left() } else { Vec::new() };
-        let left = left.into_iter().map(|party| (enrolled::place(&party), party));
-        let page = Wanted::or_all(request)?.cut(left, |party| party);
+        let left = if is_operator { self.principals_on_previous_ca() } else { Vec::new() };
+        let left = left.into_iter().map(|party| (enrollment_list::place(&party), party));
+        let page = Paginator::or_all(request)?.paginate(left, |party| party);
         Ok(v1::GetAuthorityResponse {
             number,
             root: root.into(),
@@ -44,38 +44,38 @@ impl Shared {
             left: page.rows,
             next_page_token: page.next_token,
             total_size: Some(page.total),
-            ends_ms: own.ends().as_millis(),
+            ends_ms: own.expires_at().as_millis(),
         })
     }
 
     /// Returns the principals that would lose access if the previous CA were retired now.
-    fn left(&self) -> Vec<v1::PartyCertificate> {
+    fn principals_on_previous_ca(&self) -> Vec<v1::PartyCertificate> {
         let view = self.raft.local();
         let state = &view.state;
         if !state.authority_overlaps() {
             return Vec::new();
         }
-        let nodes = members::known(&view);
-        let coordinators = nodes.keys().map(|node| PartyId::Coordinator(*node));
-        let coordinators = coordinators.filter(|party| !state.has_moved(party));
-        let named = |party: PartyId| match party {
-            PartyId::Coordinator(node) => v1::PartyCertificate {
+        let nodes = members::all_coordinators(&view);
+        let coordinators = nodes.keys().map(|node| PrincipalId::Coordinator(*node));
+        let coordinators = coordinators.filter(|party| !state.has_migrated_ca(party));
+        let named = |party: PrincipalId| match party {
+            PrincipalId::Coordinator(node) => v1::PartyCertificate {
                 kind: "coordinator".to_owned(),
                 node_id: node.get(),
                 name: nodes.get(&node).map(|member| member.name.clone()).unwrap_or_default(),
                 ..Default::default()
             },
-            PartyId::Agent(cluster) => v1::PartyCertificate {
+            PrincipalId::Agent(cluster) => v1::PartyCertificate {
                 kind: "agent".to_owned(),
                 cluster_id: convert::bytes_of(cluster.as_bytes()),
                 name: state.cluster(&cluster).map(|row| row.name.clone()).unwrap_or_default(),
                 ..Default::default()
             },
-            PartyId::Operator(name) => {
+            PrincipalId::Operator(name) => {
                 v1::PartyCertificate { kind: "operator".to_owned(), name, ..Default::default() }
             }
         };
-        coordinators.chain(state.left_behind(state.log_time())).map(named).collect()
+        coordinators.chain(state.unmigrated_principals(state.log_time())).map(named).collect()
     }
 
     /// Distributes the new CA to a quorum of coordinators before activating it, so that it survives
@@ -84,13 +84,13 @@ impl Shared {
         &self,
         message: v1::SucceedAuthorityRequest,
     ) -> Result<v1::SucceedAuthorityResponse, ApiError> {
-        let authority = self.certifies()?;
+        let authority = self.require_authority()?;
         let view = self.view(false).await?;
         let state = &view.state;
         let recorded = state
             .authority()
             .ok_or_else(|| ApiError::new(Code::Conflict, "this fleet uses an external CA"))?;
-        let next = succession::read(v1::CoordinatorsAuthority {
+        let next = ca_rotation::decode_authority(v1::CoordinatorsAuthority {
             authority_pem: message.authority_pem,
             authority_key_pem: message.authority_key_pem,
         })?;
@@ -107,13 +107,13 @@ impl Shared {
             let before = recorded.root_certificate.clone();
             let link = message.link.to_vec();
             let former = vec![FormerRoot { certificate: before.clone(), link, ended: false }];
-            follow(&[before], &Authorities { number, root: root_certificate.clone(), former })?;
+            resolve_trusted_roots(&[before], &CaHistory { number, root: root_certificate.clone(), former })?;
         }
-        let pair = succession::message(&next);
-        authority.take(&self.env, next).await?;
+        let pair = ca_rotation::encode_authority(&next);
+        authority.store_next(&self.env, next).await?;
         let taken = self.peers.all().map(|(node, mut peer)| {
             let pair = pair.clone();
-            let limit = self.raft.patience();
+            let limit = self.raft.leader_timeout();
             async move {
                 let took = tokio::time::timeout(limit, peer.take_authority(pair)).await;
                 took.is_ok_and(|took| took.is_ok()).then_some(node)
@@ -151,15 +151,15 @@ impl Shared {
     }
 
     /// Returns the current or next CA with the given number, for a coordinator that lacks it.
-    pub(super) fn give_authority(
+    pub(super) fn authority_for_peer(
         &self,
         number: u32,
     ) -> Result<v1::CoordinatorsAuthority, ApiError> {
-        let authority = self.certifies()?;
+        let authority = self.require_authority()?;
         let own = authority.intermediate();
         let found = [Some(own), authority.next()].into_iter().flatten();
         let found = found.into_iter().find(|own| own.number() == number);
-        found.map(|own| succession::message(&own)).ok_or_else(|| {
+        found.map(|own| ca_rotation::encode_authority(&own)).ok_or_else(|| {
             ApiError::new(Code::Unavailable, format!("this coordinator does not have CA {number}"))
         })
     }

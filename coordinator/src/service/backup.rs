@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use coordinator_core::{
-    AcquireEpoch, AddedBundle, ChangedContent, ClearFinding, Command, CommitPoint, Content,
-    EndUpload, FindingKey, Instance, OpenUpload, Outcome, PROTECTION_LEVEL, RaiseFinding,
-    RenewLease, Scope, UploadEnd, limits,
+    AcquireEpoch, AddedBundle, ChangedContent, ClearFinding, Command, CommitPoint, CommitContent,
+    EndUpload, FindingKey, AgentInstanceId, OpenUpload, Outcome, PROTECTION_LEVEL, RaiseFinding,
+    RenewLease, FindingScope, UploadEnd, limits,
 };
 use futures::future::try_join_all;
 use proto::v1::backup_server::Backup;
@@ -18,19 +18,19 @@ use proto_types::{
 use tonic::{Request, Response, Status, Streaming};
 
 use super::fleet::core_request;
-use super::{Shared, convert};
-use crate::keeper::Upload;
-use crate::raft::Published;
+use super::{ServiceContext, convert};
+use crate::bundle_manager::IncomingBundle;
+use crate::raft::AppliedStateView;
 use crate::telemetry;
 
 /// Maximum number of findings that one report may raise and clear in total. Each is a log entry.
 const FINDINGS_PER_REPORT_MAX: usize = 64;
 
-pub(crate) struct BackupService(pub(crate) Shared);
+pub(crate) struct BackupService(pub(crate) ServiceContext);
 
 /// Returns the cluster's upload lease if it is live in this node's local state.
 pub(super) fn live_lease(
-    shared: &Shared,
+    shared: &ServiceContext,
     cluster: ClusterId,
     lease: LeaseId,
 ) -> Result<coordinator_core::UploadLease, ApiError> {
@@ -47,7 +47,7 @@ pub(super) fn live_lease(
 /// A lease that is known locally needs no quorum read. Its contents never change, and `apply` and
 /// the bundle gate check that it is still live when that matters.
 async fn known_lease(
-    shared: &Shared,
+    shared: &ServiceContext,
     cluster: ClusterId,
     lease: LeaseId,
 ) -> Result<coordinator_core::UploadLease, ApiError> {
@@ -70,8 +70,8 @@ pub(crate) fn lease_gone(lease: LeaseId) -> ApiError {
 
 /// Builds the state's metadata for each new bundle. It comes from this node's verified copy and
 /// never from the agent's claims.
-pub(super) async fn describe(
-    shared: &Shared,
+pub(super) async fn describe_added_bundles(
+    shared: &ServiceContext,
     lease: LeaseId,
     index: proto_types::LogIndex,
     ids: &[BundleId],
@@ -121,7 +121,7 @@ pub(super) async fn describe(
 
 /// Returns the coordinators' current addresses, so that agents can find the fleet after all
 /// addresses in their config have become obsolete.
-fn coordinators(view: &Published) -> Vec<String> {
+fn coordinator_addresses(view: &AppliedStateView) -> Vec<String> {
     view.members.values().map(|member| member.address.clone()).collect()
 }
 
@@ -140,11 +140,11 @@ impl BackupService {
         // log entry per attempt.
         if self.0.raft.local().state.cluster(&cluster).is_none() {
             let state = self.0.view(false).await?.state;
-            state.cluster(&cluster).ok_or_else(|| super::no_cluster(&state))?;
+            state.cluster(&cluster).ok_or_else(|| super::unknown_cluster_error(&state))?;
         }
         let command = Command::AcquireEpoch(AcquireEpoch {
             cluster,
-            instance: Instance::from_bytes(instance),
+            instance: AgentInstanceId::from_bytes(instance),
         });
         let outcome = self.0.write(message.write_id.as_ref(), command).await?;
         let Outcome::EpochAcquired { epoch, .. } = outcome else {
@@ -153,8 +153,8 @@ impl BackupService {
         self.0.record_agent(cluster, message.agent).await;
         let view = self.0.raft.local();
         let state = &view.state;
-        let row = state.cluster(&cluster).ok_or_else(|| super::vanished("cluster"))?;
-        let recovery = state.fleet().ok_or_else(|| super::vanished("fleet"))?.recovery;
+        let row = state.cluster(&cluster).ok_or_else(|| super::missing_after_write_error("cluster"))?;
+        let recovery = state.fleet().ok_or_else(|| super::missing_after_write_error("fleet"))?.recovery;
         Ok(v1::OpenAgentSessionResponse {
             fleet_id: convert::bytes_of(self.0.config.fleet.id.as_bytes()),
             cluster: Some(convert::cluster(state, row)),
@@ -164,17 +164,17 @@ impl BackupService {
             head: state
                 .point(&cluster, row.head.sequence)
                 .map(|point| convert::point_with_bundles(state, point, row)),
-            former_recovery_keys: super::keys::former(state),
+            former_recovery_keys: super::keys::former_recovery_keys(state),
             key_orders: Some(super::keys::orders(state.key_orders(&cluster))),
             key_bundles_owed: if state.is_rotating() {
-                let owed = state.key_bundles_owed(&cluster).into_iter();
+                let owed = state.key_bundles_to_rewrap(&cluster).into_iter();
                 owed.map(|(id, _)| convert::bytes_of(id.as_bytes())).collect()
             } else {
                 Vec::new()
             },
             level: u32::from(state.level().get()),
-            without_findings: state.findings_of(Scope::Cluster(cluster)).next().is_none(),
-            coordinators: coordinators(&view),
+            without_findings: state.findings_of(FindingScope::Cluster(cluster)).next().is_none(),
+            coordinators: coordinator_addresses(&view),
         })
     }
 
@@ -222,7 +222,7 @@ impl BackupService {
         let lease = convert::lease_id(&message.lease_id, "lease_id")?;
         let index = known_lease(&self.0, cluster, lease).await?.index;
         let id = convert::bundle_id(&message.bundle_id, "bundle_id")?;
-        let (offset, complete) = if self.0.keeper.goes_to_bucket() {
+        let (offset, complete) = if self.0.keeper.stores_in_bucket() {
             self.0.keeper.object_offset(id, index).await?
         } else {
             self.0.keeper.upload_offset(id).await?
@@ -239,7 +239,7 @@ impl BackupService {
         let Some(v1::upload_bundle_request::Part::Begin(begin)) = first else {
             return Err(convert::invalid("an upload must start with a `begin` message"));
         };
-        let mut upload = Upload {
+        let mut upload = IncomingBundle {
             lease: convert::lease_id(&begin.lease_id, "lease_id")?,
             lease_index: proto_types::LogIndex::new(begin.lease_log_index),
             bundle: convert::bundle_id(&begin.bundle_id, "bundle_id")?,
@@ -257,7 +257,7 @@ impl BackupService {
         let pieces = futures::stream::unfold(stream, |mut stream| async move {
             let piece = match stream.message().await {
                 Ok(Some(message)) => match message.part {
-                    Some(v1::upload_bundle_request::Part::Data(data)) => convert::piece(data),
+                    Some(v1::upload_bundle_request::Part::Data(data)) => convert::check_chunk_size(data),
                     Some(v1::upload_bundle_request::Part::Begin(_)) | None => {
                         Err(convert::invalid(
                             "an upload must have one `begin` message, followed only by `data` messages",
@@ -283,11 +283,11 @@ impl BackupService {
         index: proto_types::LogIndex,
         ids: &[BundleId],
     ) -> Result<Vec<AddedBundle>, ApiError> {
-        describe(&self.0, lease, index, ids).await
+        describe_added_bundles(&self.0, lease, index, ids).await
     }
 
     /// Validates the bundles that are inlined in the commit and builds their metadata.
-    async fn carried(&self, changed: &v1::ChangedPoint) -> Result<Vec<AddedBundle>, ApiError> {
+    async fn inline_bundles(&self, changed: &v1::ChangedPoint) -> Result<Vec<AddedBundle>, ApiError> {
         let bytes: u64 = changed.carried.iter().map(|file| file.len() as u64).sum();
         if bytes > CARRIED_BYTES_MAX {
             return Err(ApiError::new(
@@ -331,7 +331,7 @@ impl BackupService {
             });
         }
         if let Some(first) = added.first() {
-            self.0.keeper.require_room(first.id, bytes).await?;
+            self.0.keeper.require_disk_space(first.id, bytes).await?;
         }
         Ok(added)
     }
@@ -341,11 +341,11 @@ impl BackupService {
         cluster: ClusterId,
         lease: Option<LeaseId>,
         content: Option<v1::commit_point_request::Content>,
-    ) -> Result<Content, ApiError> {
+    ) -> Result<CommitContent, ApiError> {
         use v1::commit_point_request::Content as Wire;
         match content {
             None => Err(convert::invalid("content: specify either changed or unchanged")),
-            Some(Wire::Unchanged(unchanged)) => Ok(Content::Unchanged {
+            Some(Wire::Unchanged(unchanged)) => Ok(CommitContent::Unchanged {
                 signature: unchanged
                     .signature
                     .as_ref()
@@ -353,7 +353,7 @@ impl BackupService {
                     .map_err(|_| convert::invalid("unchanged.signature: expected 64 bytes"))?,
             }),
             Some(Wire::Changed(changed)) if !changed.carried.is_empty() => {
-                let added = self.carried(&changed).await?;
+                let added = self.inline_bundles(&changed).await?;
                 let lengths = added.iter().map(|bundle| (bundle.id, bundle.bytes));
                 self.0.uploads.check_commit(&self.0.raft.local().state, cluster, lengths)?;
                 Self::changed(changed, added)
@@ -364,7 +364,7 @@ impl BackupService {
                     Ok(row) => row,
                     // A retry of a successful commit finds its lease ended. `apply` recognizes the
                     // retry.
-                    Err(error) if error.code() == Code::LeaseGone => return self.repeated(changed),
+                    Err(error) if error.code() == Code::LeaseGone => return self.retried_commit_content(changed),
                     Err(error) => return Err(error),
                 };
                 if changed.added.len() > coordinator_core::limits::ADDED_MAX {
@@ -386,7 +386,7 @@ impl BackupService {
                     Ok(added) => added,
                     // The lease ended in the meantime, perhaps because of a newer agent. `apply`
                     // reports the reason.
-                    Err(_) if self.is_over(cluster, lease).await => return self.repeated(changed),
+                    Err(_) if self.lease_has_ended(cluster, lease).await => return self.retried_commit_content(changed),
                     Err(error) => return Err(error),
                 };
                 let lengths = added.iter().map(|bundle| (bundle.id, bundle.bytes));
@@ -397,22 +397,22 @@ impl BackupService {
     }
 
     /// Returns `true` if a quorum read confirms that the lease has ended.
-    async fn is_over(&self, cluster: ClusterId, lease: LeaseId) -> bool {
+    async fn lease_has_ended(&self, cluster: ClusterId, lease: LeaseId) -> bool {
         self.0.view(false).await.is_ok() && live_lease(&self.0, cluster, lease).is_err()
     }
 
     /// Builds the content of a commit whose lease is gone. The state machine accepts it only as a
     /// retry of an earlier commit.
-    fn repeated(&self, changed: v1::ChangedPoint) -> Result<Content, ApiError> {
+    fn retried_commit_content(&self, changed: v1::ChangedPoint) -> Result<CommitContent, ApiError> {
         Self::changed(changed, Vec::new())
     }
 
-    fn changed(changed: v1::ChangedPoint, added: Vec<AddedBundle>) -> Result<Content, ApiError> {
+    fn changed(changed: v1::ChangedPoint, added: Vec<AddedBundle>) -> Result<CommitContent, ApiError> {
         // A missing ID becomes zero, so that `apply` rejects it and names the missing bundle.
         let optional = |bytes: &[u8], field: &str| {
             if bytes.is_empty() { Ok(BundleId::ZERO) } else { convert::bundle_id(bytes, field) }
         };
-        Ok(Content::Changed(ChangedContent {
+        Ok(CommitContent::Changed(ChangedContent {
             added,
             dropped: changed
                 .dropped
@@ -451,15 +451,15 @@ impl BackupService {
             logical_bytes: message.logical_bytes,
         }));
         // Detect objects lost from the bucket before a new backup depends on them (invariant B1).
-        let look = self.0.keeper.look_into_bucket().await;
+        let look = self.0.keeper.fresh_bucket_listing().await;
         let written = self.0.write(message.write_id.as_ref(), command).await;
-        let outcome = written.map_err(|error| self.or_head_is_lost(cluster, error))?;
+        let outcome = written.map_err(|error| self.map_lost_head_error(cluster, error))?;
         let Outcome::Committed { sequence, .. } = outcome else {
             return Err(super::unexpected(&outcome));
         };
         let view = self.0.raft.local();
         let state = &view.state;
-        let row = state.cluster(&cluster).ok_or_else(|| super::vanished("cluster"))?;
+        let row = state.cluster(&cluster).ok_or_else(|| super::missing_after_write_error("cluster"))?;
         // A retried commit can arrive after newer backups have replaced this one.
         let point = state.point(&cluster, sequence).ok_or_else(|| {
             let message = format!("backup {sequence} was committed, but has since been pruned");
@@ -469,7 +469,7 @@ impl BackupService {
         self.0.keeper.write_head_record(&view, cluster).await;
         let generation = state.former_recovery_keys().count();
         Ok(v1::CommitPointResponse {
-            point: Some(convert::point_seen(
+            point: Some(convert::with_bucket_seen_time(
                 state,
                 point,
                 &look,
@@ -478,13 +478,13 @@ impl BackupService {
             key_orders: Some(super::keys::orders(state.key_orders(&cluster))),
             recovery_generation: u32::try_from(generation).unwrap_or(u32::MAX),
             level: u32::from(state.level().get()),
-            coordinators: coordinators(&view),
+            coordinators: coordinator_addresses(&view),
         })
     }
 
     /// Converts `BundleNotDurable` to `StaleHead` if the newest backup has lost bundles. Waiting
     /// would not help, so the agent must reload its head and create a full backup.
-    fn or_head_is_lost(&self, cluster: ClusterId, error: ApiError) -> ApiError {
+    fn map_lost_head_error(&self, cluster: ClusterId, error: ApiError) -> ApiError {
         let state = self.0.raft.local().state;
         let head = state.cluster(&cluster).map(|row| row.head.sequence);
         let lost =
@@ -524,7 +524,7 @@ impl BackupService {
         message: v1::ReportFindingsRequest,
     ) -> Result<v1::ReportFindingsResponse, ApiError> {
         let view = self.0.view(false).await?;
-        view.state.cluster(&cluster).ok_or_else(|| super::no_cluster(&view.state))?;
+        view.state.cluster(&cluster).ok_or_else(|| super::unknown_cluster_error(&view.state))?;
         view.state
             .require_epoch(&cluster, Epoch::new(message.epoch))
             .map_err(|refusal| ApiError::new(refusal.code(), refusal.to_string()))?;
@@ -538,7 +538,7 @@ impl BackupService {
                 ),
             ));
         }
-        let standing = view.state.findings_of(Scope::Cluster(cluster)).filter(|_| message.ask);
+        let standing = view.state.findings_of(FindingScope::Cluster(cluster)).filter(|_| message.ask);
         let standing = standing.map(|(key, finding)| v1::Finding {
             since_ms: finding.since.as_millis(),
             kind: key.kind.clone(),
@@ -553,7 +553,7 @@ impl BackupService {
             holds_points,
         };
         let key = |finding: &v1::Finding| FindingKey {
-            scope: Scope::Cluster(cluster),
+            scope: FindingScope::Cluster(cluster),
             kind: finding.kind.clone(),
             subject: finding.subject.clone(),
         };
@@ -572,7 +572,7 @@ impl BackupService {
             message.clear.iter().map(|f| Command::ClearFinding(ClearFinding { key: key(f) }));
         // Raising and clearing are idempotent, so no session is needed. Proposing them concurrently
         // lets them be written to disk in one batch.
-        let write = |command| self.0.accepted(core_request(None, command));
+        let write = |command| self.0.propose_checked(core_request(None, command));
         try_join_all(raise.into_iter().map(write)).await?;
         try_join_all(clear.map(write)).await?;
         Ok(answer)
@@ -589,7 +589,7 @@ impl Backup for BackupService {
             let cluster = self.0.caller(&request)?.agent()?;
             self.open_session(cluster, request.into_inner()).await
         };
-        self.0.answer("OpenAgentSession", work).await
+        self.0.handle_rpc("OpenAgentSession", work).await
     }
 
     async fn open_upload(
@@ -600,7 +600,7 @@ impl Backup for BackupService {
             let cluster = self.0.caller(&request)?.agent()?;
             BackupService::open_upload(self, cluster, request.into_inner()).await
         };
-        self.0.answer("OpenUpload", work).await
+        self.0.handle_rpc("OpenUpload", work).await
     }
 
     async fn renew_upload(
@@ -611,7 +611,7 @@ impl Backup for BackupService {
             let cluster = self.0.caller(&request)?.agent()?;
             self.renew(cluster, request.into_inner()).await
         };
-        self.0.answer("RenewUpload", work).await
+        self.0.handle_rpc("RenewUpload", work).await
     }
 
     async fn get_upload_offset(
@@ -622,7 +622,7 @@ impl Backup for BackupService {
             let cluster = self.0.caller(&request)?.agent()?;
             self.offset(cluster, request.into_inner()).await
         };
-        self.0.answer("GetUploadOffset", work).await
+        self.0.handle_rpc("GetUploadOffset", work).await
     }
 
     async fn upload_bundle(
@@ -633,7 +633,7 @@ impl Backup for BackupService {
             let cluster = self.0.caller(&request)?.agent()?;
             self.upload(cluster, request.into_inner()).await
         };
-        self.0.answer("UploadBundle", work).await
+        self.0.handle_rpc("UploadBundle", work).await
     }
 
     async fn commit_point(
@@ -644,7 +644,7 @@ impl Backup for BackupService {
             let cluster = self.0.caller(&request)?.agent()?;
             self.commit(cluster, request.into_inner()).await
         };
-        self.0.answer("CommitPoint", work).await
+        self.0.handle_rpc("CommitPoint", work).await
     }
 
     async fn end_upload(
@@ -655,7 +655,7 @@ impl Backup for BackupService {
             let cluster = self.0.caller(&request)?.agent()?;
             self.end(cluster, request.into_inner()).await
         };
-        self.0.answer("EndUpload", work).await
+        self.0.handle_rpc("EndUpload", work).await
     }
 
     async fn attend(
@@ -665,9 +665,9 @@ impl Backup for BackupService {
         let work = async {
             let cluster = self.0.caller(&request)?.agent()?;
             let address = request.remote_addr().map(|address| address.ip());
-            self.0.attend(cluster, address, request.into_inner()).await
+            self.0.handle_heartbeat(cluster, address, request.into_inner()).await
         };
-        self.0.answer("Attend", work).await
+        self.0.handle_rpc("Attend", work).await
     }
 
     async fn report_findings(
@@ -678,6 +678,6 @@ impl Backup for BackupService {
             let cluster = self.0.caller(&request)?.agent()?;
             self.report(cluster, request.into_inner()).await
         };
-        self.0.answer("ReportFindings", work).await
+        self.0.handle_rpc("ReportFindings", work).await
     }
 }

@@ -9,14 +9,14 @@ use proto::{ApiError, v1};
 use proto_types::{Code, LeaseId, LogIndex, LogTime, Sequence};
 use tonic::{Request, Response, Status};
 
-use super::chosen::{self, Choice};
-use super::{ReceiverStreamOf, Shared, convert};
+use super::selection::{self, ClusterFilter};
+use super::{ReceiverStreamOf, ServiceContext, convert};
 use crate::auth::Caller;
-use crate::raft::Published;
+use crate::raft::AppliedStateView;
 
-pub(crate) struct CatalogService(pub(crate) Shared);
+pub(crate) struct CatalogService(pub(crate) ServiceContext);
 
-fn no_point(cluster: &str, what: &str) -> ApiError {
+fn point_not_found(cluster: &str, what: &str) -> ApiError {
     ApiError::new(
         Code::PointNotFound,
         format!(
@@ -28,10 +28,10 @@ fn no_point(cluster: &str, what: &str) -> ApiError {
 
 fn page_size(asked: u64) -> usize {
     /// Maximum page size. A backup without its bundle list takes about 400 bytes.
-    const MOST: usize = 1000;
+    const PAGE_SIZE_MAX: usize = 1000;
     match usize::try_from(asked) {
-        Ok(0) | Err(_) => MOST,
-        Ok(asked) => asked.min(MOST),
+        Ok(0) | Err(_) => PAGE_SIZE_MAX,
+        Ok(asked) => asked.min(PAGE_SIZE_MAX),
     }
 }
 
@@ -49,7 +49,7 @@ fn page_token(token: &str) -> Result<Option<(u32, LogIndex)>, ApiError> {
     })
 }
 
-fn is_wanted(state: &State, row: &PointRow, request: &v1::ListPointsRequest) -> bool {
+fn matches_filter(state: &State, row: &PointRow, request: &v1::ListPointsRequest) -> bool {
     let committed = row.committed.as_millis();
     committed >= request.since_ms
         && (request.until_ms == 0 || committed <= request.until_ms)
@@ -57,7 +57,7 @@ fn is_wanted(state: &State, row: &PointRow, request: &v1::ListPointsRequest) -> 
 }
 
 fn find<'a>(
-    view: &'a Published,
+    view: &'a AppliedStateView,
     cluster: &coordinator_core::Cluster,
     which: &v1::get_point_request::Which,
 ) -> Result<&'a PointRow, ApiError> {
@@ -71,15 +71,15 @@ fn find<'a>(
                     true => " (it may have been pruned; check `strongroom audit list`)",
                     false => "",
                 };
-                no_point(&cluster.name, &format!("with number {sequence}{why}"))
+                point_not_found(&cluster.name, &format!("with number {sequence}{why}"))
             })
         }
         Which::AtMs(at) => state
             .point_at(&cluster.id, LogTime::from_millis(*at))
-            .ok_or_else(|| no_point(&cluster.name, "at or before that time")),
+            .ok_or_else(|| point_not_found(&cluster.name, "at or before that time")),
         Which::Newest(_) => state
             .point(&cluster.id, cluster.head.sequence)
-            .ok_or_else(|| no_point(&cluster.name, "yet")),
+            .ok_or_else(|| point_not_found(&cluster.name, "yet")),
     }
 }
 
@@ -89,16 +89,16 @@ impl CatalogService {
         caller: &Caller,
         message: v1::ListPointsRequest,
     ) -> Result<v1::ListPointsResponse, ApiError> {
-        let look = self.0.keeper.look_into_bucket().await;
+        let look = self.0.keeper.fresh_bucket_listing().await;
         let view = self.0.view(message.stale).await?;
         let state = &view.state;
         let named = &message.cluster_name;
-        let named = (!named.is_empty()).then(|| chosen::cluster(state, named)).transpose()?;
+        let named = (!named.is_empty()).then(|| selection::cluster(state, named)).transpose()?;
         let one = named.map(|cluster| cluster.id).or(caller.restricted_to());
         if let Some(one) = one {
             caller.reader_of(one)?;
         }
-        let choice = Choice::new(one, &message.selector)?;
+        let choice = ClusterFilter::new(one, &message.selector)?;
         let last = page_token(&message.page_token)?;
         let mut rows = Vec::new();
         let mut revoked_clusters = Vec::new();
@@ -107,7 +107,7 @@ impl CatalogService {
             if convert::is_revoked(state, cluster) {
                 revoked_clusters.push(cluster.name.clone());
             }
-            let wanted = state.points(&cluster.id).filter(|row| is_wanted(state, row, &message));
+            let wanted = state.points(&cluster.id).filter(|row| matches_filter(state, row, &message));
             rows.extend(wanted.map(|row| (row, cluster)));
         }
         let total_size = Some(rows.len() as u64);
@@ -116,14 +116,14 @@ impl CatalogService {
             true => one.cmp(&other),
             false => other.cmp(&one),
         };
-        rows.retain(|(row, _)| last.is_none_or(|last| order(last, row.place()).is_lt()));
+        rows.retain(|(row, _)| last.is_none_or(|last| order(last, row.commit_position()).is_lt()));
         let size = page_size(message.page_size);
         let more = rows.len() > size;
         if more {
-            rows.select_nth_unstable_by(size, |one, other| order(one.0.place(), other.0.place()));
+            rows.select_nth_unstable_by(size, |one, other| order(one.0.commit_position(), other.0.commit_position()));
             rows.truncate(size);
         }
-        rows.sort_unstable_by(|one, other| order(one.0.place(), other.0.place()));
+        rows.sort_unstable_by(|one, other| order(one.0.commit_position(), other.0.commit_position()));
         let next_page_token = match rows.last() {
             Some((last, _)) if more => format!("{}.{}", last.generation, last.index),
             Some(_) | None => String::new(),
@@ -133,7 +133,7 @@ impl CatalogService {
             points: rows
                 .into_iter()
                 .map(|(row, cluster)| {
-                    convert::point_seen(state, row, &look, convert::point(state, row, cluster))
+                    convert::with_bucket_seen_time(state, row, &look, convert::point(state, row, cluster))
                 })
                 .collect(),
             next_page_token,
@@ -147,9 +147,9 @@ impl CatalogService {
         caller: &Caller,
         message: v1::GetPointRequest,
     ) -> Result<v1::GetPointResponse, ApiError> {
-        let look = self.0.keeper.look_into_bucket().await;
+        let look = self.0.keeper.fresh_bucket_listing().await;
         let view = self.0.view(message.stale).await?;
-        let cluster = chosen::cluster(&view.state, &message.cluster_name)?;
+        let cluster = selection::cluster(&view.state, &message.cluster_name)?;
         caller.reader_of(cluster.id)?;
         let which = message.which.ok_or_else(|| {
             convert::invalid("specify a backup by number, by time, or as the newest")
@@ -157,7 +157,7 @@ impl CatalogService {
         let row = find(&view, cluster, &which)?;
         Ok(v1::GetPointResponse {
             read: Some(self.0.read_info(&view, message.stale)),
-            point: Some(convert::point_seen(
+            point: Some(convert::with_bucket_seen_time(
                 &view.state,
                 row,
                 &look,
@@ -174,7 +174,7 @@ impl CatalogService {
         message: v1::OpenReadLeaseRequest,
     ) -> Result<v1::OpenReadLeaseResponse, ApiError> {
         let view = self.0.view(false).await?;
-        let cluster = chosen::cluster(&view.state, &message.cluster_name)?;
+        let cluster = selection::cluster(&view.state, &message.cluster_name)?;
         caller.reader_of(cluster.id)?;
         let command = Command::OpenReadLease(OpenReadLease {
             lease: LeaseId::random(&*self.0.env.random),
@@ -241,7 +241,7 @@ impl Catalog for CatalogService {
             let caller = self.0.caller(&request)?;
             self.list(&caller, request.into_inner()).await
         };
-        self.0.answer("ListPoints", work).await
+        self.0.handle_rpc("ListPoints", work).await
     }
 
     async fn get_point(
@@ -252,7 +252,7 @@ impl Catalog for CatalogService {
             let caller = self.0.caller(&request)?;
             self.get(&caller, request.into_inner()).await
         };
-        self.0.answer("GetPoint", work).await
+        self.0.handle_rpc("GetPoint", work).await
     }
 
     async fn open_read_lease(
@@ -263,7 +263,7 @@ impl Catalog for CatalogService {
             let caller = self.0.caller(&request)?;
             self.open_lease(&caller, request.into_inner()).await
         };
-        self.0.answer("OpenReadLease", work).await
+        self.0.handle_rpc("OpenReadLease", work).await
     }
 
     async fn renew_read_lease(
@@ -274,7 +274,7 @@ impl Catalog for CatalogService {
             let caller = self.0.caller(&request)?;
             self.renew_lease(&caller, request.into_inner()).await
         };
-        self.0.answer("RenewReadLease", work).await
+        self.0.handle_rpc("RenewReadLease", work).await
     }
 
     async fn end_read_lease(
@@ -285,7 +285,7 @@ impl Catalog for CatalogService {
             let caller = self.0.caller(&request)?;
             self.end_lease(&caller, request.into_inner()).await
         };
-        self.0.answer("EndReadLease", work).await
+        self.0.handle_rpc("EndReadLease", work).await
     }
 
     type ReadBundleStream = ReceiverStreamOf<v1::ReadBundleResponse>;
@@ -310,6 +310,6 @@ impl Catalog for CatalogService {
             self.0.record_read(row.facts.cluster).await?;
             self.0.keeper.clone().read(id, message.offset, message.length).await
         };
-        self.0.answer("ReadBundle", work).await
+        self.0.handle_rpc("ReadBundle", work).await
     }
 }

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use coordinator_core::{
-    Cluster, Finding, FindingKey, Hold, PartyId, PartyRow, PointRow, Proof, ProofState,
-    ReadPurpose, Scope, State,
+    Cluster, Finding, FindingKey, Hold, PrincipalId, PrincipalRow, PointRow, Proof, ProofState,
+    ReadPurpose, FindingScope, State,
 };
 use proto::{ApiError, v1};
 use proto_types::{
@@ -12,7 +12,7 @@ use proto_types::{
 };
 
 use super::stored_text;
-use crate::keeper::Look;
+use crate::bundle_manager::BucketListingResult;
 
 pub(super) fn invalid(what: impl Into<String>) -> ApiError {
     ApiError::new(Code::InvalidArgument, what)
@@ -69,7 +69,7 @@ pub(super) fn cluster_as(row: &Cluster, revoked: bool) -> v1::Cluster {
 
 /// Returns `true` if all certificates of the cluster's agents are revoked.
 pub(super) fn is_revoked(state: &State, row: &Cluster) -> bool {
-    state.party(&PartyId::Agent(row.id)).is_some_and(PartyRow::is_revoked)
+    state.principal(&PrincipalId::Agent(row.id)).is_some_and(PrincipalRow::is_revoked)
 }
 
 fn proof(row: &Proof) -> v1::SourceProof {
@@ -126,14 +126,14 @@ fn in_bucket<'a>(state: &'a State, row: &'a PointRow) -> impl Iterator<Item = &'
 
 /// Adds the time at which the backup's bundles were last seen in the bucket. The log records only
 /// that they were uploaded.
-pub(crate) fn point_seen(
+pub(crate) fn with_bucket_seen_time(
     state: &State,
     row: &PointRow,
-    look: &Look,
+    look: &BucketListingResult,
     mut message: v1::Point,
 ) -> v1::Point {
     if message.bucket_bundles > 0 {
-        message.bucket_seen_ms = look.seen(in_bucket(state, row)).map_or(0, LogTime::as_millis);
+        message.bucket_seen_ms = look.confirmed_at(in_bucket(state, row)).map_or(0, LogTime::as_millis);
     }
     message
 }
@@ -187,9 +187,9 @@ pub(super) fn numbers(sequences: &[Sequence]) -> Vec<u64> {
 /// Converts a finding to its message. `cluster` is the cluster that the finding refers to, if any.
 pub(super) fn finding(key: &FindingKey, row: &Finding, cluster: Option<&Cluster>) -> v1::Finding {
     let (cluster_id, node_id, cluster_name) = match key.scope {
-        Scope::Fleet => (Bytes::new(), 0, String::new()),
-        Scope::Node(node) => (Bytes::new(), node.get(), String::new()),
-        Scope::Cluster(id) => {
+        FindingScope::Fleet => (Bytes::new(), 0, String::new()),
+        FindingScope::Node(node) => (Bytes::new(), node.get(), String::new()),
+        FindingScope::Cluster(id) => {
             (bytes_of(id.as_bytes()), 0, cluster.map(|row| row.name.clone()).unwrap_or_default())
         }
     };
@@ -209,11 +209,11 @@ pub(super) fn finding(key: &FindingKey, row: &Finding, cluster: Option<&Cluster>
 }
 
 /// Parses a finding's scope from a message's cluster and node IDs.
-pub(super) fn scope(cluster: &[u8], node: u64) -> Result<Scope, ApiError> {
+pub(super) fn scope(cluster: &[u8], node: u64) -> Result<FindingScope, ApiError> {
     match (cluster.is_empty(), node) {
-        (true, 0) => Ok(Scope::Fleet),
-        (true, node) => Ok(Scope::Node(NodeId::new(node))),
-        (false, 0) => Ok(Scope::Cluster(cluster_id(cluster, "cluster_id")?)),
+        (true, 0) => Ok(FindingScope::Fleet),
+        (true, node) => Ok(FindingScope::Node(NodeId::new(node))),
+        (false, 0) => Ok(FindingScope::Cluster(cluster_id(cluster, "cluster_id")?)),
         (false, _) => Err(invalid("a finding can refer to a cluster or a node, but not both")),
     }
 }
@@ -230,15 +230,15 @@ pub(super) fn purpose(value: v1::ReadPurpose) -> Result<ReadPurpose, ApiError> {
 
 /// Checks a bundle chunk against the protocol's size limit. Queues are bounded by the number of
 /// chunks, so each chunk must be bounded too.
-pub(super) fn piece(data: Bytes) -> Result<Bytes, ApiError> {
-    const PIECE_BYTES_MAX: usize = 1 << 20;
-    if data.len() <= PIECE_BYTES_MAX {
+pub(super) fn check_chunk_size(data: Bytes) -> Result<Bytes, ApiError> {
+    const CHUNK_BYTES_MAX: usize = 1 << 20;
+    if data.len() <= CHUNK_BYTES_MAX {
         return Ok(data);
     }
     Err(ApiError::new(
         Code::TooLarge,
         format!(
-            "a chunk of {} bytes exceeds the limit of {PIECE_BYTES_MAX} per message",
+            "a chunk of {} bytes exceeds the limit of {CHUNK_BYTES_MAX} per message",
             data.len()
         ),
     ))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use coordinator_core::{
     ClearFinding, Command, ConfirmTime, FindingKey, Outcome, RegisterCluster,
-    Request as CoreRequest, Subject,
+    Request as CoreRequest, AuditSubject,
 };
 use proto::identity::Role;
 use proto::v1::fleet_server::Fleet;
@@ -13,14 +13,14 @@ use proto::{ApiError, v1};
 use proto_types::{ClusterId, LogTime, NodeId, SigningPublicKey};
 use tonic::{Request, Response, Status};
 
-use super::{ReceiverStreamOf, Shared};
-use super::{bundles, chosen, convert, lists, members};
+use super::{ReceiverStreamOf, ServiceContext};
+use super::{bundle_location, selection, convert, lists, members};
 
 /// Maximum age of the bucket listing used for a status response. Some clients poll the status every
 /// second.
-const STATUS_AGE: Duration = Duration::from_secs(30);
+const BUCKET_LISTING_MAX_AGE: Duration = Duration::from_secs(30);
 
-pub(crate) struct FleetService(pub(crate) Shared);
+pub(crate) struct FleetService(pub(crate) ServiceContext);
 
 impl FleetService {
     async fn status(
@@ -33,8 +33,8 @@ impl FleetService {
         let state = &view.state;
         let (mut clusters, mut findings) = (Vec::new(), Vec::new());
         if !brief {
-            let look = self.0.keeper.looked_into_bucket(STATUS_AGE).await;
-            let stored = lists::stored(state);
+            let look = self.0.keeper.recent_bucket_listing(BUCKET_LISTING_MAX_AGE).await;
+            let stored = lists::stored_bytes_by_cluster(state);
             clusters.extend(state.clusters().map(|row| lists::status(state, row, &stored, &look)));
             findings.extend(state.findings().map(|(key, row)| lists::finding(state, key, row)));
         }
@@ -62,8 +62,8 @@ impl FleetService {
             generation: fleet.map_or(0, |fleet| fleet.generation),
             restoring: state.restore().is_some(),
             absent_bundles: state.absent_bundles().len() as u64,
-            last_snapshot: state.last_snapshot().map(bundles::scheduled_snapshot),
-            last_good_snapshot: state.last_good_snapshot().map(bundles::scheduled_snapshot),
+            last_snapshot: state.last_snapshot().map(bundle_location::scheduled_snapshot),
+            last_good_snapshot: state.last_good_snapshot().map(bundle_location::scheduled_snapshot),
             level: u32::from(state.level().get()),
             time_frozen_since_ms: state.freeze().map_or(0, |freeze| freeze.since.as_millis()),
             clock_ms: self.0.env.clock.now().as_millis().saturating_sub_signed(offset_ms),
@@ -89,7 +89,7 @@ impl FleetService {
             return Err(super::unexpected(&outcome));
         };
         let view = self.0.raft.local();
-        let row = view.state.cluster(&cluster).ok_or_else(|| super::vanished("cluster"))?;
+        let row = view.state.cluster(&cluster).ok_or_else(|| super::missing_after_write_error("cluster"))?;
         Ok(v1::RegisterClusterResponse { cluster: Some(convert::cluster(&view.state, row)) })
     }
 }
@@ -104,7 +104,7 @@ impl Fleet for FleetService {
             self.0.caller(&request)?.operator("view the fleet's status", Role::Viewer)?;
             self.status(request.into_inner()).await
         };
-        self.0.answer("GetStatus", work).await
+        self.0.handle_rpc("GetStatus", work).await
     }
 
     async fn register_cluster(
@@ -115,7 +115,7 @@ impl Fleet for FleetService {
             self.0.caller(&request)?.operator("register a cluster", Role::Admin)?;
             self.register(request.into_inner()).await
         };
-        self.0.answer("RegisterCluster", work).await
+        self.0.handle_rpc("RegisterCluster", work).await
     }
 
     async fn list_clusters(
@@ -135,7 +135,7 @@ impl Fleet for FleetService {
                 total_size: Some(page.total),
             })
         };
-        self.0.answer("ListClusters", work).await
+        self.0.handle_rpc("ListClusters", work).await
     }
 
     async fn list_cluster_statuses(
@@ -146,7 +146,7 @@ impl Fleet for FleetService {
             self.0.caller(&request)?.operator("view the fleet's status", Role::Viewer)?;
             let message = request.get_ref();
             let view = self.0.view(message.stale).await?;
-            let look = self.0.keeper.looked_into_bucket(STATUS_AGE).await;
+            let look = self.0.keeper.recent_bucket_listing(BUCKET_LISTING_MAX_AGE).await;
             let mut page = lists::statuses(&view.state, &look, message)?;
             let clusters = page.rows.iter_mut().filter_map(|row| row.cluster.as_mut());
             self.0.add_agents(&view.state, clusters);
@@ -157,7 +157,7 @@ impl Fleet for FleetService {
                 total_size: Some(page.total),
             })
         };
-        self.0.answer("ListClusterStatuses", work).await
+        self.0.handle_rpc("ListClusterStatuses", work).await
     }
 
     async fn list_findings(
@@ -176,7 +176,7 @@ impl Fleet for FleetService {
                 total_size: Some(page.total),
             })
         };
-        self.0.answer("ListFindings", work).await
+        self.0.handle_rpc("ListFindings", work).await
     }
 
     async fn add_node(
@@ -187,7 +187,7 @@ impl Fleet for FleetService {
             self.0.caller(&request)?.operator("add a coordinator", Role::Admin)?;
             self.0.add_node(request.into_inner()).await
         };
-        self.0.answer("AddNode", work).await
+        self.0.handle_rpc("AddNode", work).await
     }
 
     async fn promote_node(
@@ -198,7 +198,7 @@ impl Fleet for FleetService {
             self.0.caller(&request)?.operator("change the voters", Role::Admin)?;
             self.0.promote_node(request.into_inner()).await
         };
-        self.0.answer("PromoteNode", work).await
+        self.0.handle_rpc("PromoteNode", work).await
     }
 
     async fn remove_node(
@@ -209,7 +209,7 @@ impl Fleet for FleetService {
             self.0.caller(&request)?.operator("remove a coordinator", Role::Admin)?;
             self.0.remove_node(request.into_inner()).await
         };
-        self.0.answer("RemoveNode", work).await
+        self.0.handle_rpc("RemoveNode", work).await
     }
 
     async fn abandon_change(
@@ -220,7 +220,7 @@ impl Fleet for FleetService {
             self.0.caller(&request)?.operator("change the voters", Role::Admin)?;
             self.0.abandon_change(request.into_inner()).await
         };
-        self.0.answer("AbandonChange", work).await
+        self.0.handle_rpc("AbandonChange", work).await
     }
 
     async fn transfer_leader(
@@ -229,12 +229,12 @@ impl Fleet for FleetService {
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
         let work = async {
             self.0.caller(&request)?.operator("transfer leadership", Role::Admin)?;
-            let node = self.0.node(request.get_ref().node_id, &request.get_ref().node_name).await?;
-            self.0.record_act("transfer-leader", Subject::node(node)).await?;
+            let node = self.0.resolve_node(request.get_ref().node_id, &request.get_ref().node_name).await?;
+            self.0.record_act("transfer-leader", AuditSubject::node(node)).await?;
             self.0.raft.transfer(node).await?;
             Ok(v1::TransferLeaderResponse {})
         };
-        self.0.answer("TransferLeader", work).await
+        self.0.handle_rpc("TransferLeader", work).await
     }
 
     async fn move_node(
@@ -245,7 +245,7 @@ impl Fleet for FleetService {
             self.0.caller(&request)?.operator("move a coordinator", Role::Admin)?;
             self.0.move_node(request.into_inner()).await
         };
-        self.0.answer("MoveNode", work).await
+        self.0.handle_rpc("MoveNode", work).await
     }
 
     async fn create_join_token(
@@ -256,7 +256,7 @@ impl Fleet for FleetService {
             self.0.caller(&request)?.operator("create a join token", Role::Admin)?;
             self.0.create_join_token(request.into_inner()).await
         };
-        self.0.answer("CreateJoinToken", work).await
+        self.0.handle_rpc("CreateJoinToken", work).await
     }
 
     type SaveSnapshotStream = ReceiverStreamOf<v1::SnapshotPart>;
@@ -267,15 +267,15 @@ impl Fleet for FleetService {
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
         let work = async {
             self.0.caller(&request)?.operator("save a snapshot", Role::Operator)?;
-            if let Some(elsewhere) = self.0.snapshot_elsewhere(request.get_ref()) {
+            if let Some(elsewhere) = self.0.redirect_to_leader(request.get_ref()) {
                 return Ok(elsewhere);
             }
             let include_bundles = request.get_ref().include_bundles;
             let what = if include_bundles { "state and bundles" } else { "state" };
-            self.0.record_act("save-snapshot", Subject::text(what)).await?;
+            self.0.record_act("save-snapshot", AuditSubject::text(what)).await?;
             self.0.save_snapshot(*request.get_ref()).await
         };
-        self.0.answer("SaveSnapshot", work).await
+        self.0.handle_rpc("SaveSnapshot", work).await
     }
 
     async fn clear_finding(
@@ -285,12 +285,12 @@ impl Fleet for FleetService {
         let work = async {
             self.0.caller(&request)?.operator("clear a finding", Role::Operator)?;
             let message = request.into_inner();
-            let node = self.0.node(message.node_id, &message.node_name).await?;
+            let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
             let cluster = match (&*message.cluster, message.cluster_id.is_empty()) {
                 ("", _) => message.cluster_id,
                 (named, true) => {
                     let view = self.0.view(false).await?;
-                    convert::bytes_of(chosen::cluster(&view.state, named)?.id.as_bytes())
+                    convert::bytes_of(selection::cluster(&view.state, named)?.id.as_bytes())
                 }
                 (_, false) => {
                     return Err(convert::invalid("specify exactly one of cluster and cluster_id"));
@@ -305,7 +305,7 @@ impl Fleet for FleetService {
             self.0.write(message.write_id.as_ref(), command).await?;
             Ok(v1::ClearFindingResponse {})
         };
-        self.0.answer("ClearFinding", work).await
+        self.0.handle_rpc("ClearFinding", work).await
     }
 
     async fn set_bundle_home(
@@ -316,7 +316,7 @@ impl Fleet for FleetService {
             self.0.caller(&request)?.operator("change the bundle storage location", Role::Admin)?;
             self.0.set_bundle_home(request.into_inner()).await
         };
-        self.0.answer("SetBundleHome", work).await
+        self.0.handle_rpc("SetBundleHome", work).await
     }
 
     async fn get_bundle_home(
@@ -327,7 +327,7 @@ impl Fleet for FleetService {
             self.0.caller(&request)?.operator("view the bundle storage location", Role::Viewer)?;
             self.0.bundle_home(request.get_ref().stale).await
         };
-        self.0.answer("GetBundleHome", work).await
+        self.0.handle_rpc("GetBundleHome", work).await
     }
 
     async fn confirm_time(
@@ -339,14 +339,14 @@ impl Fleet for FleetService {
             // Use no session: sessions do not expire while log time is frozen, so the session table
             // may be full. The command is idempotent.
             let command = core_request(None, Command::ConfirmTime(ConfirmTime));
-            match self.0.accepted(command).await? {
+            match self.0.propose_checked(command).await? {
                 Outcome::TimeConfirmed { was_frozen, time } => {
                     Ok(v1::ConfirmTimeResponse { was_frozen, log_time_ms: time.as_millis() })
                 }
                 outcome => Err(super::unexpected(&outcome)),
             }
         };
-        self.0.answer("ConfirmTime", work).await
+        self.0.handle_rpc("ConfirmTime", work).await
     }
 
     type ScrubNodeStream = ReceiverStreamOf<v1::ScrubProgress>;
@@ -358,12 +358,12 @@ impl Fleet for FleetService {
         let work = async {
             self.0.caller(&request)?.operator("scrub a node", Role::Operator)?;
             let message = request.get_ref();
-            let node = self.0.node(message.node_id, &message.node_name).await?;
+            let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
             let node = if node.get() == 0 { self.0.config.node_id } else { node };
-            self.0.record_act("scrub-node", Subject::node(node)).await?;
+            self.0.record_act("scrub-node", AuditSubject::node(node)).await?;
             self.0.scrub_stream(node).await
         };
-        self.0.answer("ScrubNode", work).await
+        self.0.handle_rpc("ScrubNode", work).await
     }
 }
 

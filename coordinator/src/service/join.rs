@@ -4,10 +4,10 @@
 //! requests are handled concurrently.
 
 use coordinator_core::{
-    Actor, Command, CreateJoinToken, JoinToken, Outcome, RedeemJoinToken, Refusal, Sender, State,
+    Actor, Command, CreateJoinToken, JoinToken, Outcome, RedeemJoinToken, Refusal, AuditSender, State,
 };
-use proto::authority::{Term, certificate_digest, requested_key};
-use proto::identity::{Identity, Party};
+use proto::authority::{CertificateTerms, certificate_digest, requested_key};
+use proto::identity::{Identity, Principal};
 use proto::v1::join_server::Join;
 use proto::{ApiError, v1};
 use proto_types::{Code, FleetId, LogTime, NodeId, join_token_hash};
@@ -16,27 +16,27 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
-use super::{Shared, convert, core_request, members};
+use super::{ServiceContext, convert, core_request, members};
 use crate::authority::Authority;
 
 /// Maximum number of concurrent unauthenticated requests. Each costs a quorum read, and joins are
 /// rare.
-const HEARD_MAX: usize = 4;
+const CONCURRENT_JOINS_MAX: usize = 4;
 /// Maximum message size. A certificate request and a token take less than 1 KB.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) struct JoinService {
-    shared: Shared,
+    shared: ServiceContext,
     heard: Semaphore,
 }
 
-fn refused(refusal: &Refusal) -> ApiError {
+fn refusal_error(refusal: &Refusal) -> ApiError {
     ApiError::new(refusal.code(), refusal.to_string())
 }
 
 /// Returns the unexpired join token with this hash. Hashes are compared in constant time, so the
 /// response time does not reveal how close a guess was.
-fn known(state: &State, hash: &[u8; 32], now: LogTime) -> Result<JoinToken, ApiError> {
+fn find_join_token(state: &State, hash: &[u8; 32], now: LogTime) -> Result<JoinToken, ApiError> {
     let mut found = None;
     for (candidate, token) in state.join_tokens() {
         if bool::from(candidate.ct_eq(hash)) {
@@ -44,28 +44,28 @@ fn known(state: &State, hash: &[u8; 32], now: LogTime) -> Result<JoinToken, ApiE
         }
     }
     // `apply` checks the expiry again, using log time.
-    found.filter(|token| token.expires > now).ok_or_else(|| refused(&Refusal::JoinTokenRefused))
+    found.filter(|token| token.expires > now).ok_or_else(|| refusal_error(&Refusal::JoinTokenRefused))
 }
 
 impl JoinService {
-    pub(crate) fn new(shared: Shared) -> Self {
-        Self { shared, heard: Semaphore::new(HEARD_MAX) }
+    pub(crate) fn new(shared: ServiceContext) -> Self {
+        Self { shared, heard: Semaphore::new(CONCURRENT_JOINS_MAX) }
     }
 
-    pub(super) const fn shared(&self) -> &Shared {
+    pub(super) const fn shared(&self) -> &ServiceContext {
         &self.shared
     }
 
     /// Acquires a permit to handle an unauthenticated request, or fails with `Busy`.
-    pub(super) fn hear(&self) -> Result<SemaphorePermit<'_>, ApiError> {
+    pub(super) fn try_acquire_permit(&self) -> Result<SemaphorePermit<'_>, ApiError> {
         let busy =
             |_| ApiError::new(Code::Busy, "too many coordinators are joining at once; try again");
         self.heard.try_acquire().map_err(busy)
     }
 
     async fn join(&self, message: v1::JoinFleetRequest) -> Result<v1::JoinFleetResponse, ApiError> {
-        let _heard = self.hear()?;
-        let authority = self.shared.certifies()?;
+        let _heard = self.try_acquire_permit()?;
+        let authority = self.shared.require_authority()?;
         let fleet = self.shared.config.fleet.id;
         let secret = Zeroizing::new(message.secret.to_vec());
         let secret = <&[u8; 32]>::try_from(secret.as_slice())
@@ -86,7 +86,7 @@ impl JoinService {
         let hash = join_token_hash(fleet, secret);
         let view = self.shared.view(false).await?;
         let now = self.shared.raft.log_time_now().await;
-        let token = known(&view.state, &hash, now)?;
+        let token = find_join_token(&view.state, &hash, now)?;
         let key = requested_key(&message.request)?;
         if !message.address.is_empty() && message.address != token.address {
             return Err(convert::invalid(format!(
@@ -98,8 +98,8 @@ impl JoinService {
         check_root(authority, &view.state)?;
         let command = Command::RedeemJoinToken(RedeemJoinToken { token: hash, key });
         let mut request = core_request(None, command);
-        request.sender = Some(self.holder_of(&hash));
-        let node = match self.shared.accepted(request).await? {
+        request.sender = Some(self.token_sender(&hash));
+        let node = match self.shared.propose_checked(request).await? {
             Outcome::NodeAdded { node } => node,
             outcome => return Err(super::unexpected(&outcome)),
         };
@@ -108,7 +108,7 @@ impl JoinService {
         let settings = self.shared.env.blocking("read-settings", move || config.settings());
         let settings =
             settings.await.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
-        let answer = self.answer(authority, node, &token, &message.request, begins)?;
+        let answer = self.join_response(authority, node, &token, &message.request, begins)?;
         let files = settings.files().iter().map(|file| v1::SettingsFile {
             path: file.path.clone(),
             content: file.content.clone().into(),
@@ -121,14 +121,14 @@ impl JoinService {
     }
 
     /// Returns the audit log identity of a known token's holder.
-    fn holder_of(&self, hash: &[u8; 32]) -> Sender {
+    fn token_sender(&self, hash: &[u8; 32]) -> AuditSender {
         let mut first = [0; 8];
         first.copy_from_slice(&hash[..8]);
         let via = self.shared.config.node_id;
-        Sender { actor: Actor::Token(first), certificate: None, via }
+        AuditSender { actor: Actor::Token(first), certificate: None, via }
     }
 
-    fn answer(
+    fn join_response(
         &self,
         authority: &Authority,
         node: NodeId,
@@ -137,13 +137,13 @@ impl JoinService {
         begins: LogTime,
     ) -> Result<v1::JoinFleetResponse, ApiError> {
         let config = &self.shared.config;
-        let identity = Identity { fleet: config.fleet.id, party: Party::Coordinator(node) };
+        let identity = Identity { fleet: config.fleet.id, party: Principal::Coordinator(node) };
         let env = &self.shared.env;
         let intermediate = authority.intermediate();
-        let term = Term { generation: 0, life_ms: config.certificates.life_ms(&identity.party) };
+        let term = CertificateTerms { generation: 0, life_ms: config.certificates.life_ms(&identity.party) };
         let certified =
             intermediate.certify_request(&identity, request, &term, begins, &*env.random)?;
-        let others = members::known(&self.shared.raft.local());
+        let others = members::all_coordinators(&self.shared.raft.local());
         let others = others.into_iter().filter(|(id, _)| *id != node).map(|(id, member)| {
             v1::JoinMember { node_id: id.get(), name: member.name, address: member.address }
         });
@@ -172,7 +172,7 @@ impl JoinService {
 
 /// Checks that this coordinator's CA chains to the root that the token pins.
 pub(super) fn check_root(authority: &Authority, state: &State) -> Result<(), ApiError> {
-    let recorded = state.authority().ok_or_else(|| refused(&Refusal::AuthorityMissing))?;
+    let recorded = state.authority().ok_or_else(|| refusal_error(&Refusal::AuthorityMissing))?;
     if recorded.root_certificate == authority.intermediate().root() {
         return Ok(());
     }
@@ -188,7 +188,7 @@ pub(super) fn check_root(authority: &Authority, state: &State) -> Result<(), Api
     ))
 }
 
-impl Shared {
+impl ServiceContext {
     pub(super) async fn create_join_token(
         &self,
         message: v1::CreateJoinTokenRequest,
@@ -198,7 +198,7 @@ impl Shared {
         members::check_address(&message.address)?;
         let view = self.view(false).await?;
         // Only Raft knows the initial members, so `apply` cannot check for conflicts with them.
-        for (node, member) in members::known(&view) {
+        for (node, member) in members::all_coordinators(&view) {
             let taken = match () {
                 () if member.name == message.name => "name",
                 () if member.address == message.address => "address",
@@ -209,7 +209,7 @@ impl Shared {
                 format!("the {taken} already belongs to coordinator {node} ({})", member.name),
             ));
         }
-        if self.authority.as_ref().is_some_and(|authority| authority.is_owed(&view.state)) {
+        if self.authority.as_ref().is_some_and(|authority| authority.needs_recording(&view.state)) {
             return Err(ApiError::new(
                 Code::Unavailable,
                 "the fleet was just initialized and has not recorded its CA yet; try again",
@@ -226,7 +226,7 @@ impl Shared {
             outcome => return Err(super::unexpected(&outcome)),
         };
         let root = view.state.authority().map(|authority| &authority.root_certificate);
-        let root = root.ok_or_else(|| refused(&Refusal::AuthorityMissing))?;
+        let root = root.ok_or_else(|| refusal_error(&Refusal::AuthorityMissing))?;
         Ok(v1::CreateJoinTokenResponse {
             expires_ms: expires.as_millis(),
             root_sha256: convert::bytes_of(&certificate_digest(root)),
@@ -240,13 +240,13 @@ impl Join for JoinService {
         &self,
         request: Request<v1::JoinFleetRequest>,
     ) -> Result<Response<v1::JoinFleetResponse>, Status> {
-        self.shared.answer("JoinFleet", self.join(request.into_inner())).await
+        self.shared.handle_rpc("JoinFleet", self.join(request.into_inner())).await
     }
 
     async fn enrol(
         &self,
         request: Request<v1::EnrolRequest>,
     ) -> Result<Response<v1::EnrolResponse>, Status> {
-        self.shared.answer("Enrol", self.enrol(request.into_inner())).await
+        self.shared.handle_rpc("Enrol", self.enroll(request.into_inner())).await
     }
 }

@@ -3,7 +3,7 @@
 //! It never receives a secret key in plaintext, only public keys, signatures and wrapped keys.
 
 use coordinator_core::{
-    AcquireEpoch, ApproveLineage, AttestShare, BeginLineage, Cluster, Command, FormerKey, Instance,
+    AcquireEpoch, ApproveLineage, AttestShare, BeginLineage, Cluster, Command, FormerRecoveryKeyRow, AgentInstanceId,
     KeyOrders, KeysCommand, OpenUpload, OrderKeys, Outcome, RecordKeys, RecoveryPublicKey,
     ReplaceWraps, RotateRecovery, State,
 };
@@ -14,40 +14,40 @@ use proto::{ApiError, v1};
 use proto_types::{BundleId, ClusterId, Code, Epoch, KeyFingerprint, LeaseId, SigningPublicKey};
 use tonic::{Request, Response, Status};
 
-use super::chosen::{self, Choice};
+use super::selection::{self, ClusterFilter};
 use super::fleet::core_request;
-use super::pages::{Place, Wanted};
-use super::{Shared, convert};
+use super::pagination::{PageSortKey, Paginator};
+use super::{ServiceContext, convert};
 use crate::auth::Caller;
-use crate::keeper::Upload;
+use crate::bundle_manager::IncomingBundle;
 
 /// Maximum size of a wrapped keys file, which holds a header of a few hundred bytes and two
 /// records.
-const WRAPS_BYTES_MAX: usize = 64 << 10;
+const WRAPPED_KEYS_BYTES_MAX: usize = 64 << 10;
 /// TTL of the upload lease for a wrapped keys file. It can be short because the coordinator uploads
 /// the file itself.
 const LEASE_MILLIS: u64 = 60 * 1000;
 
-pub(crate) struct KeysService(pub(crate) Shared);
+pub(crate) struct KeysService(pub(crate) ServiceContext);
 
-fn array<const N: usize>(bytes: &[u8], field: &str) -> Result<[u8; N], ApiError> {
+fn parse_array<const N: usize>(bytes: &[u8], field: &str) -> Result<[u8; N], ApiError> {
     bytes.try_into().map_err(|_| convert::invalid(format!("{field}: expected {N} bytes")))
 }
 
-fn byte(number: u32, field: &str) -> Result<u8, ApiError> {
+fn parse_u8(number: u32, field: &str) -> Result<u8, ApiError> {
     u8::try_from(number).map_err(|_| convert::invalid(format!("{field}: {number} is too large")))
 }
 
 fn signing_key(bytes: &[u8]) -> Result<SigningPublicKey, ApiError> {
-    Ok(SigningPublicKey::from_bytes(array(bytes, "signing_key")?))
+    Ok(SigningPublicKey::from_bytes(parse_array(bytes, "signing_key")?))
 }
 
 pub(super) fn orders(row: KeyOrders) -> v1::KeyOrders {
     v1::KeyOrders { kek: row.kek, kek_done: row.kek_done, dek: row.dek, dek_done: row.dek_done }
 }
 
-pub(super) fn former(state: &State) -> Vec<v1::FormerRecoveryKey> {
-    let row = |row: &FormerKey| v1::FormerRecoveryKey {
+pub(super) fn former_recovery_keys(state: &State) -> Vec<v1::FormerRecoveryKey> {
+    let row = |row: &FormerRecoveryKeyRow| v1::FormerRecoveryKey {
         hpke: convert::bytes_of(&row.key.hpke),
         signing: convert::bytes_of(&row.key.signing),
         signature: convert::bytes_of(&row.signature),
@@ -58,8 +58,8 @@ pub(super) fn former(state: &State) -> Vec<v1::FormerRecoveryKey> {
 }
 
 /// Returns the cluster's key bundles that are still encrypted to a previous recovery key.
-fn owed(state: &State, cluster: &Cluster) -> Option<v1::OwedKeys> {
-    let owed = state.is_rotating().then(|| state.key_bundles_owed(&cluster.id))?;
+fn key_bundles_to_rewrap(state: &State, cluster: &Cluster) -> Option<v1::OwedKeys> {
+    let owed = state.is_rotating().then(|| state.key_bundles_to_rewrap(&cluster.id))?;
     let key_bundles = Vec::from_iter(owed.into_iter().map(|(id, sequence)| v1::OwedKeyBundle {
         key_bundle_id: convert::bytes_of(id.as_bytes()),
         sequence: sequence.get(),
@@ -86,22 +86,22 @@ impl KeysService {
         let only = caller.restricted_to();
         let view = self.0.view(stale).await?;
         let state = &view.state;
-        let fleet = state.fleet().ok_or_else(|| super::vanished("fleet"))?;
+        let fleet = state.fleet().ok_or_else(|| super::missing_after_write_error("fleet"))?;
         let choice = match only {
-            None => Choice::of(state, &request.cluster, &request.selector)?,
-            Some(_) if request.cluster.is_empty() => Choice::new(only, &request.selector)?,
+            None => ClusterFilter::of(state, &request.cluster, &request.selector)?,
+            Some(_) if request.cluster.is_empty() => ClusterFilter::new(only, &request.selector)?,
             Some(_) => {
                 return Err(convert::invalid("cluster: an agent may only query its own cluster"));
             }
         };
-        let rows = choice.clusters(state).map(|row| (Place::default().id(row.id.as_bytes()), row));
-        let page = Wanted::or_all(request)?.cut_by(
+        let rows = choice.clusters(state).map(|row| (PageSortKey::default().id(row.id.as_bytes()), row));
+        let page = Paginator::or_all(request)?.paginate_by(
             rows,
-            |row| (cluster_keys(state, row), owed(state, row)),
+            |row| (cluster_keys(state, row), key_bundles_to_rewrap(state, row)),
             |(keys, owed)| keys.encoded_len() + owed.as_ref().map_or(0, Message::encoded_len),
         );
         let (clusters, owed): (Vec<_>, Vec<_>) = page.rows.into_iter().unzip();
-        let attested = state.attests().filter(|_| only.is_none());
+        let attested = state.attestations().filter(|_| only.is_none());
         let is_admin = caller.operator("read the encrypted root key", Role::Admin).is_ok();
         let authority = state.authority();
         Ok(v1::GetKeyStatusResponse {
@@ -109,7 +109,7 @@ impl KeysService {
             fleet_id: convert::bytes_of(fleet.id.as_bytes()),
             recovery_hpke: convert::bytes_of(&fleet.recovery.hpke),
             recovery_signing: convert::bytes_of(&fleet.recovery.signing),
-            former: former(state),
+            former: former_recovery_keys(state),
             owed: owed.into_iter().flatten().collect(),
             attested: attested
                 .map(|((set, index), row)| v1::AttestedShare {
@@ -120,7 +120,7 @@ impl KeysService {
                     at_ms: row.at.as_millis(),
                 })
                 .collect(),
-            attest_overdue: state.attested(state.log_time()).is_overdue,
+            attest_overdue: state.attestation_summary(state.log_time()).is_overdue,
             clusters,
             next_page_token: page.next_token,
             total_size: Some(page.total),
@@ -134,7 +134,7 @@ impl KeysService {
         })
     }
 
-    async fn keys(
+    async fn write_keys_command(
         &self,
         write_id: Option<&v1::WriteId>,
         command: KeysCommand,
@@ -148,13 +148,13 @@ impl KeysService {
     ) -> Result<v1::RotateRecoveryResponse, ApiError> {
         let command = KeysCommand::RotateRecovery(RotateRecovery {
             successor: RecoveryPublicKey {
-                hpke: array(&message.hpke, "hpke")?,
-                signing: array(&message.signing, "signing")?,
+                hpke: parse_array(&message.hpke, "hpke")?,
+                signing: parse_array(&message.signing, "signing")?,
             },
-            signature: array(&message.signature, "signature")?,
+            signature: parse_array(&message.signature, "signature")?,
             sealed_root_key: message.sealed_root_key.to_vec(),
         });
-        match self.keys(message.write_id.as_ref(), command).await? {
+        match self.write_keys_command(message.write_id.as_ref(), command).await? {
             Outcome::RecoveryRotated { generation } => {
                 Ok(v1::RotateRecoveryResponse { generation })
             }
@@ -174,9 +174,9 @@ impl KeysService {
             caller.agent()?
         } else {
             caller.operator("replace a cluster's wrapped keys", Role::Admin)?;
-            chosen::cluster(&view.state, &message.cluster_name)?.id
+            selection::cluster(&view.state, &message.cluster_name)?.id
         };
-        if message.wraps.len() > WRAPS_BYTES_MAX {
+        if message.wraps.len() > WRAPPED_KEYS_BYTES_MAX {
             return Err(ApiError::new(
                 Code::TooLarge,
                 format!("the wrapped keys file is too large ({} bytes)", message.wraps.len()),
@@ -185,32 +185,32 @@ impl KeysService {
         let key_bundle = convert::bundle_id(&message.key_bundle_id, "key_bundle_id")?;
         // Validate the write ID early, to fail with a clear error before anything is stored.
         message.write_id.as_ref().map(convert::write_id).transpose()?;
-        let (lease, index) = self.open(&view.state, cluster).await?;
-        let result = self.bring(cluster, key_bundle, lease, index, &message).await;
+        let (lease, index) = self.open_upload_lease(&view.state, cluster).await?;
+        let result = self.store_wrapped_keys(cluster, key_bundle, lease, index, &message).await;
         if result.is_err() {
             let reason = coordinator_core::UploadEnd::Failed;
             let end = Command::EndUpload(coordinator_core::EndUpload { lease, reason });
             // If this fails, the lease expires automatically.
-            let _ = self.0.accepted(core_request(None, end)).await;
+            let _ = self.0.propose_checked(core_request(None, end)).await;
         }
         result
     }
 
-    async fn open(
+    async fn open_upload_lease(
         &self,
         state: &State,
         cluster: ClusterId,
     ) -> Result<(LeaseId, proto_types::LogIndex), ApiError> {
-        let row = state.cluster(&cluster).ok_or_else(|| super::no_cluster(state))?;
+        let row = state.cluster(&cluster).ok_or_else(|| super::unknown_cluster_error(state))?;
         let mut epoch = row.epoch;
         if row.instance.is_none() {
             // No agent has opened a session in this generation of the fleet, so acquiring an epoch
             // fences off no agent.
             let mut bytes = [0; 16];
             self.0.env.random.fill(&mut bytes);
-            let instance = Instance::from_bytes(bytes);
+            let instance = AgentInstanceId::from_bytes(bytes);
             let command = Command::AcquireEpoch(AcquireEpoch { cluster, instance });
-            match self.0.accepted(core_request(None, command)).await? {
+            match self.0.propose_checked(core_request(None, command)).await? {
                 Outcome::EpochAcquired { epoch: acquired, .. } => epoch = acquired,
                 outcome => return Err(super::unexpected(&outcome)),
             }
@@ -222,13 +222,13 @@ impl KeysService {
             parent: row.head.sequence,
             ttl_ms: LEASE_MILLIS,
         });
-        match self.0.accepted(core_request(None, command)).await? {
+        match self.0.propose_checked(core_request(None, command)).await? {
             Outcome::UploadOpened { lease, index, .. } => Ok((lease, index)),
             outcome => Err(super::unexpected(&outcome)),
         }
     }
 
-    async fn bring(
+    async fn store_wrapped_keys(
         &self,
         cluster: ClusterId,
         key_bundle: BundleId,
@@ -237,7 +237,7 @@ impl KeysService {
         message: &v1::ReplaceWrapsRequest,
     ) -> Result<v1::ReplaceWrapsResponse, ApiError> {
         self.0.raft.applied(index).await?;
-        let upload = Upload {
+        let upload = IncomingBundle {
             lease,
             lease_index: index,
             bundle: BundleId::of(&message.wraps),
@@ -248,11 +248,11 @@ impl KeysService {
         let _admitted = self.0.uploads.admit(&state, cluster, upload.bundle, upload.bytes)?;
         let piece = futures::stream::iter([Ok(message.wraps.clone())]);
         self.0.keeper.upload(upload, Box::pin(piece)).await?;
-        let added = super::backup::describe(&self.0, lease, index, &[upload.bundle]).await?;
-        let [wraps] = <[_; 1]>::try_from(added).map_err(|_| super::vanished("wraps"))?;
+        let added = super::backup::describe_added_bundles(&self.0, lease, index, &[upload.bundle]).await?;
+        let [wraps] = <[_; 1]>::try_from(added).map_err(|_| super::missing_after_write_error("wraps"))?;
         let command =
             KeysCommand::ReplaceWraps(Box::new(ReplaceWraps { cluster, key_bundle, lease, wraps }));
-        match self.keys(message.write_id.as_ref(), command).await? {
+        match self.write_keys_command(message.write_id.as_ref(), command).await? {
             Outcome::KeysNoted { new } => Ok(v1::ReplaceWrapsResponse { replaced: new }),
             outcome => Err(super::unexpected(&outcome)),
         }
@@ -263,13 +263,13 @@ impl KeysService {
         message: v1::AttestShareRequest,
     ) -> Result<v1::AttestShareResponse, ApiError> {
         let command = KeysCommand::AttestShare(AttestShare {
-            set: array(&message.set, "set")?,
-            key: KeyFingerprint::from_bytes(array(&message.fingerprint, "fingerprint")?),
-            index: byte(message.index, "index")?,
-            threshold: byte(message.threshold, "threshold")?,
-            total: byte(message.total, "total")?,
+            set: parse_array(&message.set, "set")?,
+            key: KeyFingerprint::from_bytes(parse_array(&message.fingerprint, "fingerprint")?),
+            index: parse_u8(message.index, "index")?,
+            threshold: parse_u8(message.threshold, "threshold")?,
+            total: parse_u8(message.total, "total")?,
         });
-        self.keys(message.write_id.as_ref(), command).await?;
+        self.write_keys_command(message.write_id.as_ref(), command).await?;
         Ok(v1::AttestShareResponse {})
     }
 
@@ -278,10 +278,10 @@ impl KeysService {
         message: v1::OrderKeysRequest,
     ) -> Result<v1::OrderKeysResponse, ApiError> {
         let view = self.0.view(false).await?;
-        let cluster = chosen::cluster(&view.state, &message.cluster_name)?.id;
+        let cluster = selection::cluster(&view.state, &message.cluster_name)?.id;
         let (kek, dek) = (message.kek, message.dek);
         let command = KeysCommand::OrderKeys(OrderKeys { cluster, kek, dek });
-        self.keys(message.write_id.as_ref(), command).await?;
+        self.write_keys_command(message.write_id.as_ref(), command).await?;
         let row = self.0.raft.local().state.key_orders(&cluster);
         Ok(v1::OrderKeysResponse { orders: Some(orders(row)) })
     }
@@ -297,7 +297,7 @@ impl KeysService {
             kek: message.kek,
             dek: message.dek,
         });
-        self.keys(message.write_id.as_ref(), command).await?;
+        self.write_keys_command(message.write_id.as_ref(), command).await?;
         Ok(v1::RecordKeysResponse {})
     }
 
@@ -311,9 +311,9 @@ impl KeysService {
             epoch: Epoch::new(message.epoch),
             lineage: message.lineage,
             signing_key: signing_key(&message.signing_key)?,
-            signature: array(&message.signature, "signature")?,
+            signature: parse_array(&message.signature, "signature")?,
         });
-        match self.keys(message.write_id.as_ref(), command).await? {
+        match self.write_keys_command(message.write_id.as_ref(), command).await? {
             Outcome::LineageBegun { lineage, approved } => {
                 Ok(v1::BeginLineageResponse { lineage, approved })
             }
@@ -327,10 +327,10 @@ impl KeysService {
     ) -> Result<v1::ApproveLineageResponse, ApiError> {
         let view = self.0.view(false).await?;
         let command = KeysCommand::ApproveLineage(ApproveLineage {
-            cluster: chosen::cluster(&view.state, &message.cluster_name)?.id,
+            cluster: selection::cluster(&view.state, &message.cluster_name)?.id,
             signing_key: signing_key(&message.signing_key)?,
         });
-        match self.keys(message.write_id.as_ref(), command).await? {
+        match self.write_keys_command(message.write_id.as_ref(), command).await? {
             Outcome::KeysNoted { new } => Ok(v1::ApproveLineageResponse { approved: new }),
             outcome => Err(super::unexpected(&outcome)),
         }
@@ -350,7 +350,7 @@ impl Keys for KeysService {
             }
             self.status(&caller, request.get_ref()).await
         };
-        self.0.answer("GetKeyStatus", work).await
+        self.0.handle_rpc("GetKeyStatus", work).await
     }
 
     async fn rotate_recovery(
@@ -361,7 +361,7 @@ impl Keys for KeysService {
             self.0.caller(&request)?.operator("rotate the recovery key", Role::Admin)?;
             self.rotate(request.into_inner()).await
         };
-        self.0.answer("RotateRecovery", work).await
+        self.0.handle_rpc("RotateRecovery", work).await
     }
 
     async fn replace_wraps(
@@ -372,7 +372,7 @@ impl Keys for KeysService {
             let caller = self.0.caller(&request)?;
             self.replace(&caller, request.into_inner()).await
         };
-        self.0.answer("ReplaceWraps", work).await
+        self.0.handle_rpc("ReplaceWraps", work).await
     }
 
     async fn attest_share(
@@ -383,7 +383,7 @@ impl Keys for KeysService {
             self.0.caller(&request)?.operator("attest a share", Role::Operator)?;
             self.attest(request.into_inner()).await
         };
-        self.0.answer("AttestShare", work).await
+        self.0.handle_rpc("AttestShare", work).await
     }
 
     async fn order_keys(
@@ -394,7 +394,7 @@ impl Keys for KeysService {
             self.0.caller(&request)?.operator("request a key rotation", Role::Admin)?;
             self.order(request.into_inner()).await
         };
-        self.0.answer("OrderKeys", work).await
+        self.0.handle_rpc("OrderKeys", work).await
     }
 
     async fn record_keys(
@@ -405,7 +405,7 @@ impl Keys for KeysService {
             let cluster = self.0.caller(&request)?.agent()?;
             self.record(cluster, request.into_inner()).await
         };
-        self.0.answer("RecordKeys", work).await
+        self.0.handle_rpc("RecordKeys", work).await
     }
 
     async fn begin_lineage(
@@ -416,7 +416,7 @@ impl Keys for KeysService {
             let cluster = self.0.caller(&request)?.agent()?;
             self.begin(cluster, request.into_inner()).await
         };
-        self.0.answer("BeginLineage", work).await
+        self.0.handle_rpc("BeginLineage", work).await
     }
 
     async fn approve_lineage(
@@ -427,6 +427,6 @@ impl Keys for KeysService {
             self.0.caller(&request)?.operator("approve a signing key", Role::Admin)?;
             self.approve(request.into_inner()).await
         };
-        self.0.answer("ApproveLineage", work).await
+        self.0.handle_rpc("ApproveLineage", work).await
     }
 }

@@ -2,23 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use coordinator_core::{Cluster, Finding, FindingKey, Scope, State};
+use coordinator_core::{Cluster, Finding, FindingKey, FindingScope, State};
 use proto::{ApiError, v1};
 use proto_types::ClusterId;
 
-use super::chosen::Choice;
+use super::selection::ClusterFilter;
 use super::convert;
-use super::pages::{Page, Place, Wanted};
-use crate::keeper::Look;
+use super::pagination::{Page, PageSortKey, Paginator};
+use crate::bundle_manager::BucketListingResult;
 
 /// Parses an enum field. An unknown value from a newer schema is an error and must not be treated
 /// as unset.
-fn known<E: TryFrom<i32>>(value: i32, field: &str) -> Result<E, ApiError> {
+fn parse_enum<E: TryFrom<i32>>(value: i32, field: &str) -> Result<E, ApiError> {
     E::try_from(value).map_err(|_| convert::invalid(format!("{field}: unknown value {value}")))
 }
 
 /// Returns the encrypted bytes stored per cluster, counting one replica.
-pub(super) fn stored(state: &State) -> BTreeMap<ClusterId, u64> {
+pub(super) fn stored_bytes_by_cluster(state: &State) -> BTreeMap<ClusterId, u64> {
     let mut stored = BTreeMap::new();
     for (_, row) in state.bundles() {
         *stored.entry(row.facts.cluster).or_default() += row.facts.bytes;
@@ -27,21 +27,21 @@ pub(super) fn stored(state: &State) -> BTreeMap<ClusterId, u64> {
 }
 
 /// Returns the commit time of the cluster's newest complete backup, or 0 if there is none.
-fn proved_ms(state: &State, cluster: &Cluster) -> u64 {
+fn last_complete_backup_ms(state: &State, cluster: &Cluster) -> u64 {
     state.newest_proved_point(&cluster.id).map_or(0, |point| point.committed.as_millis())
 }
 
-fn place(
+fn cluster_sort_key(
     state: &State,
     cluster: &Cluster,
     order: v1::ClusterOrder,
     stored: &BTreeMap<ClusterId, u64>,
-) -> Place {
-    let place = Place::default();
+) -> PageSortKey {
+    let place = PageSortKey::default();
     let place = match order {
         v1::ClusterOrder::Unspecified => return place.id(cluster.id.as_bytes()),
         v1::ClusterOrder::Name => place,
-        v1::ClusterOrder::OldestProved => place.number(proved_ms(state, cluster)),
+        v1::ClusterOrder::OldestProved => place.number(last_complete_backup_ms(state, cluster)),
         v1::ClusterOrder::Largest => {
             place.number(u64::MAX - stored.get(&cluster.id).copied().unwrap_or(0))
         }
@@ -53,36 +53,36 @@ pub(super) fn clusters(
     state: &State,
     request: &v1::ListClustersRequest,
 ) -> Result<Page<v1::Cluster>, ApiError> {
-    let wanted = Wanted::or_all(request)?;
-    let choice = Choice::of(state, &request.cluster, &request.selector)?;
-    let order = known(request.order, "order")?;
-    let stored = if order == v1::ClusterOrder::Largest { stored(state) } else { BTreeMap::new() };
-    let rows = choice.clusters(state).map(|row| (place(state, row, order, &stored), row));
-    Ok(wanted.cut(rows, |row| convert::cluster(state, row)))
+    let wanted = Paginator::or_all(request)?;
+    let choice = ClusterFilter::of(state, &request.cluster, &request.selector)?;
+    let order = parse_enum(request.order, "order")?;
+    let stored = if order == v1::ClusterOrder::Largest { stored_bytes_by_cluster(state) } else { BTreeMap::new() };
+    let rows = choice.clusters(state).map(|row| (cluster_sort_key(state, row, order, &stored), row));
+    Ok(wanted.paginate(rows, |row| convert::cluster(state, row)))
 }
 
 pub(super) fn statuses(
     state: &State,
-    look: &Look,
+    look: &BucketListingResult,
     request: &v1::ListClusterStatusesRequest,
 ) -> Result<Page<v1::ClusterStatus>, ApiError> {
-    let wanted = Wanted::of(request)?;
-    let choice = Choice::of(state, &request.cluster, &request.selector)?;
-    let order = known(request.order, "order")?;
-    let stored = stored(state);
+    let wanted = Paginator::of(request)?;
+    let choice = ClusterFilter::of(state, &request.cluster, &request.selector)?;
+    let order = parse_enum(request.order, "order")?;
+    let stored = stored_bytes_by_cluster(state);
     let since = request.not_proved_since_ms;
-    let rows = choice.clusters(state).filter(|row| since == 0 || proved_ms(state, row) < since);
-    let rows = rows.map(|row| (place(state, row, order, &stored), row));
-    Ok(wanted.cut(rows, |row| status(state, row, &stored, look)))
+    let rows = choice.clusters(state).filter(|row| since == 0 || last_complete_backup_ms(state, row) < since);
+    let rows = rows.map(|row| (cluster_sort_key(state, row, order, &stored), row));
+    Ok(wanted.paginate(rows, |row| status(state, row, &stored, look)))
 }
 
 pub(super) fn status(
     state: &State,
     cluster: &Cluster,
     stored: &BTreeMap<ClusterId, u64>,
-    look: &Look,
+    look: &BucketListingResult,
 ) -> v1::ClusterStatus {
-    let point = |row| convert::point_seen(state, row, look, convert::point(state, row, cluster));
+    let point = |row| convert::with_bucket_seen_time(state, row, look, convert::point(state, row, cluster));
     v1::ClusterStatus {
         cluster: Some(convert::cluster(state, cluster)),
         newest: state.newest_point(&cluster.id).map(point),
@@ -94,8 +94,8 @@ pub(super) fn status(
 
 fn cluster_of<'a>(state: &'a State, key: &FindingKey) -> Option<&'a Cluster> {
     match key.scope {
-        Scope::Cluster(id) => state.cluster(&id),
-        Scope::Fleet | Scope::Node(_) => None,
+        FindingScope::Cluster(id) => state.cluster(&id),
+        FindingScope::Fleet | FindingScope::Node(_) => None,
     }
 }
 
@@ -108,27 +108,27 @@ pub(super) fn findings(
     state: &State,
     request: &v1::ListFindingsRequest,
 ) -> Result<Page<v1::Finding>, ApiError> {
-    let wanted = Wanted::of(request)?;
-    let choice = Choice::of(state, &request.cluster, &request.selector)?;
-    let least: v1::Severity = known(request.severity_min, "severity_min")?;
+    let wanted = Paginator::of(request)?;
+    let choice = ClusterFilter::of(state, &request.cluster, &request.selector)?;
+    let least: v1::Severity = parse_enum(request.severity_min, "severity_min")?;
     let rows = state.findings().filter(|(key, row)| {
-        cluster_of(state, key).map_or(choice.is_all(), |cluster| choice.takes(cluster))
+        cluster_of(state, key).map_or(choice.is_all(), |cluster| choice.matches(cluster))
             && v1::Severity::from(row.severity) >= least
             && (request.kind.is_empty() || request.kind == key.kind)
     });
     let place = |key: &FindingKey, row: &Finding| {
-        let mut place = Place::default();
+        let mut place = PageSortKey::default();
         if request.worst_first {
             let milder = v1::Severity::Critical as u64 - v1::Severity::from(row.severity) as u64;
             place = place.number(milder).number(row.since.as_millis());
         }
         let place = match key.scope {
-            Scope::Fleet => place.number(0),
-            Scope::Node(node) => place.number(1).number(node.get()),
-            Scope::Cluster(id) => place.number(2).id(id.as_bytes()),
+            FindingScope::Fleet => place.number(0),
+            FindingScope::Node(node) => place.number(1).number(node.get()),
+            FindingScope::Cluster(id) => place.number(2).id(id.as_bytes()),
         };
         place.text(&key.kind).text(&key.subject)
     };
     let rows = rows.map(|(key, row)| (place(key, row), (key, row)));
-    Ok(wanted.cut(rows, |(key, row)| finding(state, key, row)))
+    Ok(wanted.paginate(rows, |(key, row)| finding(state, key, row)))
 }

@@ -4,24 +4,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::{
-    AddNode, BeginChange, Change, Command, MoveNode, NodeState, OfChange, Outcome, RemoveNode,
+    AddNode, BeginChange, VoterChangeRow, Command, MoveNode, NodeState, VoterChangeRef, Outcome, RemoveNode,
 };
 use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 
-use super::Shared;
+use super::ServiceContext;
 use crate::config::Member;
-use crate::raft::Published;
+use crate::raft::AppliedStateView;
 
-fn settled(view: &Published) -> Result<&BTreeSet<NodeId>, ApiError> {
-    view.voters.settled().ok_or_else(|| {
+fn require_settled_voters(view: &AppliedStateView) -> Result<&BTreeSet<NodeId>, ApiError> {
+    view.voters.single_set().ok_or_else(|| {
         ApiError::new(Code::Conflict, "a voter change is in progress; wait for it to finish")
     })
 }
 
 /// Returns `true` if the requested change has already started. The request may be a retry after a
 /// lost response.
-fn is_under_way(view: &Published, is_asked: impl FnOnce(&Change) -> bool) -> bool {
+fn is_in_progress(view: &AppliedStateView, is_asked: impl FnOnce(&VoterChangeRow) -> bool) -> bool {
     view.state.change().is_some_and(is_asked)
 }
 
@@ -31,7 +31,7 @@ pub(super) fn check_address(address: &str) -> Result<(), ApiError> {
         .map_err(|error| ApiError::new(Code::InvalidArgument, error.to_string()))
 }
 
-impl Shared {
+impl ServiceContext {
     pub(super) async fn add_node(
         &self,
         message: v1::AddNodeRequest,
@@ -69,12 +69,12 @@ impl Shared {
         &self,
         message: v1::PromoteNodeRequest,
     ) -> Result<v1::PromoteNodeResponse, ApiError> {
-        let node = self.node(message.node_id, &message.node_name).await?;
+        let node = self.resolve_node(message.node_id, &message.node_name).await?;
         let view = self.view(false).await?;
-        if is_under_way(&view, |change| change.remove.is_none() && change.voters.contains(&node)) {
+        if is_in_progress(&view, |change| change.remove.is_none() && change.voters.contains(&node)) {
             return Ok(v1::PromoteNodeResponse {});
         }
-        let mut voters = settled(&view)?.clone();
+        let mut voters = require_settled_voters(&view)?.clone();
         if voters.insert(node) {
             let command = Command::BeginChange(BeginChange { voters, remove: None });
             self.write(message.write_id.as_ref(), command).await?;
@@ -86,12 +86,12 @@ impl Shared {
         &self,
         message: v1::RemoveNodeRequest,
     ) -> Result<v1::RemoveNodeResponse, ApiError> {
-        let node = self.node(message.node_id, &message.node_name).await?;
+        let node = self.resolve_node(message.node_id, &message.node_name).await?;
         let view = self.view(false).await?;
-        if is_under_way(&view, |change| change.remove == Some(node)) {
+        if is_in_progress(&view, |change| change.remove == Some(node)) {
             return Ok(v1::RemoveNodeResponse {});
         }
-        let mut voters = settled(&view)?.clone();
+        let mut voters = require_settled_voters(&view)?.clone();
         let command = if voters.remove(&node) {
             Command::BeginChange(BeginChange { voters, remove: Some(node) })
         } else {
@@ -106,8 +106,8 @@ impl Shared {
         message: v1::MoveNodeRequest,
     ) -> Result<v1::MoveNodeResponse, ApiError> {
         check_address(&message.address)?;
-        let node = self.node(message.node_id, &message.node_name).await?;
-        let known = known(&self.view(false).await?);
+        let node = self.resolve_node(message.node_id, &message.node_name).await?;
+        let known = all_coordinators(&self.view(false).await?);
         // Only Raft knows the initial members, so `apply` cannot check their addresses.
         let other = known.iter().find(|(id, m)| **id != node && m.address == message.address);
         if let Some((other, _)) = other {
@@ -130,7 +130,7 @@ impl Shared {
     ) -> Result<v1::AbandonChangeResponse, ApiError> {
         let view = self.view(false).await?;
         let begun = view.state.change().map(|change| change.begun).unwrap_or_default();
-        let command = Command::EndChange(OfChange { begun });
+        let command = Command::EndChange(VoterChangeRef { begun });
         match self.write(message.write_id.as_ref(), command).await? {
             Outcome::ChangeEnded { done } => Ok(v1::AbandonChangeResponse { done }),
             outcome => Err(super::unexpected(&outcome)),
@@ -139,7 +139,7 @@ impl Shared {
 }
 
 /// Returns all coordinators, including those that were just admitted and are not yet Raft members.
-pub(super) fn known(view: &Published) -> BTreeMap<NodeId, Member> {
+pub(super) fn all_coordinators(view: &AppliedStateView) -> BTreeMap<NodeId, Member> {
     let mut known = (*view.members).clone();
     for row in view.state.nodes().filter(|row| row.state == NodeState::Admitted) {
         known
@@ -150,7 +150,7 @@ pub(super) fn known(view: &Published) -> BTreeMap<NodeId, Member> {
 }
 
 /// Returns the voter change in progress, for `status`.
-pub(super) fn change(view: &Published) -> Option<v1::VoterChange> {
+pub(super) fn change(view: &AppliedStateView) -> Option<v1::VoterChange> {
     let change = view.state.change()?;
     Some(v1::VoterChange {
         voters: change.voters.iter().map(|node| node.get()).collect(),

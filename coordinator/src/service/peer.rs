@@ -8,37 +8,37 @@ use proto::{ApiError, v1};
 use proto_types::{Code, LogIndex, NodeId};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{ReceiverStreamOf, Shared, convert};
-use crate::audit::Asked;
-use crate::keeper::Upload;
-use crate::peers::{check_stamp, levels_of};
+use super::{ReceiverStreamOf, ServiceContext, convert};
+use crate::audit::AuditContext;
+use crate::bundle_manager::IncomingBundle;
+use crate::peers::{check_peer_identity, levels_of};
 use crate::raft::SnapshotData;
-use crate::succession;
+use crate::ca_rotation;
 
 /// Audit event name for a denied call to this service.
 const CALL_PEER: &str = "call-peer";
 
-pub(crate) struct PeerService(pub(crate) Shared);
+pub(crate) struct PeerService(pub(crate) ServiceContext);
 
 impl PeerService {
-    fn check<T>(&self, request: &Request<T>) -> Result<NodeId, ApiError> {
+    fn authenticate_peer<T>(&self, request: &Request<T>) -> Result<NodeId, ApiError> {
         let caller = self.0.caller(request)?;
         let node = caller.coordinator().inspect_err(|error| {
             // Record the denial here, because not every peer call goes through the common request
             // wrapper.
             let sender = caller.sender(self.0.config.node_id);
             self.0.refusals.note(sender, CALL_PEER.to_owned(), error.code());
-            Asked::recorded();
+            AuditContext::mark_recorded();
         })?;
         // Errors between coordinators are not recorded in the audit log.
-        Asked::recorded();
-        check_stamp(request.metadata(), self.0.config.fleet.id, self.0.config.node_id, node)?;
+        AuditContext::mark_recorded();
+        check_peer_identity(request.metadata(), self.0.config.fleet.id, self.0.config.node_id, node)?;
         Ok(node)
     }
 
     /// Authenticates a call that only current members with a compatible feature level may make.
-    fn member<T>(&self, request: &Request<T>) -> Result<NodeId, ApiError> {
-        let node = self.check(request)?;
+    fn authenticate_member<T>(&self, request: &Request<T>) -> Result<NodeId, ApiError> {
+        let node = self.authenticate_peer(request)?;
         if self.0.raft.local().state.was_removed(node) {
             return Err(ApiError::new(
                 Code::PermissionDenied,
@@ -49,7 +49,7 @@ impl PeerService {
         }
         let active = self.0.raft.local().state.level();
         let theirs = levels_of(request.metadata());
-        self.0.raft.roll().levels().check_peer(node, theirs, active)?;
+        self.0.raft.peer_heartbeat().levels().check_peer(node, theirs, active)?;
         Ok(node)
     }
 
@@ -70,7 +70,7 @@ impl PeerService {
         });
         let data =
             SnapshotData::receive(&self.0.env, self.0.snapshots.clone(), &head, Box::pin(pieces));
-        let data = self.0.keeper.kept_snapshot(data.await)?;
+        let data = self.0.keeper.check_snapshot_write(data.await)?;
         self.0.raft.handle_snapshot(&head, data).await
     }
 
@@ -82,7 +82,7 @@ impl PeerService {
         let Some(v1::store_bundle_request::Part::Begin(begin)) = first else {
             return Err(convert::invalid("a copy must start with a `begin` message"));
         };
-        let upload = Upload {
+        let upload = IncomingBundle {
             lease: convert::lease_id(&begin.lease_id, "lease_id")?,
             lease_index: LogIndex::new(begin.lease_log_index),
             bundle: convert::bundle_id(&begin.bundle_id, "bundle_id")?,
@@ -93,7 +93,7 @@ impl PeerService {
         let pieces = futures::stream::unfold(stream, |mut stream| async move {
             let piece = match stream.message().await {
                 Ok(Some(message)) => match message.part {
-                    Some(v1::store_bundle_request::Part::Data(data)) => convert::piece(data),
+                    Some(v1::store_bundle_request::Part::Data(data)) => convert::check_chunk_size(data),
                     Some(v1::store_bundle_request::Part::Begin(_)) | None => Err(convert::invalid(
                         "a copy must have one `begin` message, followed only by `data` messages",
                     )),
@@ -118,7 +118,7 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::RaftMessage>,
     ) -> Result<Response<v1::RaftMessage>, Status> {
-        self.member(&request)?;
+        self.authenticate_member(&request)?;
         let reply = self.0.raft.handle_append(&request.get_ref().payload).await?;
         Ok(Response::new(raft_message(reply)))
     }
@@ -127,7 +127,7 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::RaftMessage>,
     ) -> Result<Response<v1::RaftMessage>, Status> {
-        self.member(&request)?;
+        self.authenticate_member(&request)?;
         let reply = self.0.raft.handle_vote(&request.get_ref().payload).await?;
         Ok(Response::new(raft_message(reply)))
     }
@@ -136,7 +136,7 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::RaftMessage>,
     ) -> Result<Response<v1::RaftMessage>, Status> {
-        self.member(&request)?;
+        self.authenticate_member(&request)?;
         let reply = self.0.raft.handle_pre_vote(&request.get_ref().payload).await?;
         Ok(Response::new(raft_message(reply)))
     }
@@ -145,7 +145,7 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::RaftMessage>,
     ) -> Result<Response<v1::RaftMessage>, Status> {
-        self.member(&request)?;
+        self.authenticate_member(&request)?;
         let reply = self.0.raft.handle_transfer(&request.get_ref().payload).await?;
         Ok(Response::new(raft_message(reply)))
     }
@@ -155,10 +155,10 @@ impl Peer for PeerService {
         request: Request<Streaming<v1::SnapshotChunk>>,
     ) -> Result<Response<v1::RaftMessage>, Status> {
         let work = async {
-            self.member(&request)?;
+            self.authenticate_member(&request)?;
             Ok(raft_message(self.receive_snapshot(request.into_inner()).await?))
         };
-        self.0.answer("InstallSnapshot", work).await
+        self.0.handle_rpc("InstallSnapshot", work).await
     }
 
     async fn propose(
@@ -166,7 +166,7 @@ impl Peer for PeerService {
         request: Request<v1::ProposeRequest>,
     ) -> Result<Response<v1::ProposeResponse>, Status> {
         let work = async {
-            self.member(&request)?;
+            self.authenticate_member(&request)?;
             let unknown = |error| {
                 ApiError::new(
                     Code::UnsupportedVersion,
@@ -177,7 +177,7 @@ impl Peer for PeerService {
             let mut request = codec::decode_request(&message.request).map_err(unknown)?;
             request.sender = if message.sender.is_empty() {
                 // The calling coordinator made this write on its own behalf.
-                Asked::sender()
+                AuditContext::sender()
             } else {
                 Some(codec::decode_sender(&message.sender).map_err(unknown)?)
             };
@@ -188,14 +188,14 @@ impl Peer for PeerService {
                 log_index: index.get(),
             })
         };
-        self.0.answer("Propose", work).await
+        self.0.handle_rpc("Propose", work).await
     }
 
     async fn get_read_index(
         &self,
         request: Request<v1::GetReadIndexRequest>,
     ) -> Result<Response<v1::GetReadIndexResponse>, Status> {
-        self.member(&request)?;
+        self.authenticate_member(&request)?;
         let index = self.0.raft.read_index().await?;
         Ok(Response::new(v1::GetReadIndexResponse { log_index: index.get() }))
     }
@@ -206,7 +206,7 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::SaveSnapshotRequest>,
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
-        self.member(&request)?;
+        self.authenticate_member(&request)?;
         let stream = self.0.save_snapshot_here(*request.get_ref())?;
         Ok(Response::new(stream))
     }
@@ -215,7 +215,7 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::HandOverRequest>,
     ) -> Result<Response<v1::HandOverResponse>, Status> {
-        self.member(&request)?;
+        self.authenticate_member(&request)?;
         self.0.raft.hand_over_to(NodeId::new(request.get_ref().node_id)).await?;
         Ok(Response::new(v1::HandOverResponse {}))
     }
@@ -224,9 +224,9 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::HeardAgentsRequest>,
     ) -> Result<Response<v1::HeardAgentsResponse>, Status> {
-        self.member(&request)?;
+        self.authenticate_member(&request)?;
         let cluster = convert::cluster_id(&request.get_ref().cluster_id, "cluster_id")?;
-        let agents = self.0.attendance.of(cluster, self.0.env.clock.elapsed_millis());
+        let agents = self.0.attendance.agents_of(cluster, self.0.env.clock.elapsed_millis());
         Ok(Response::new(v1::HeardAgentsResponse { agents }))
     }
 
@@ -234,7 +234,7 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::ListHeartbeatsRequest>,
     ) -> Result<Response<v1::ListHeartbeatsResponse>, Status> {
-        self.member(&request)?;
+        self.authenticate_member(&request)?;
         let heartbeats = self.0.heartbeats.list(self.0.env.clock.elapsed_millis());
         Ok(Response::new(v1::ListHeartbeatsResponse { heartbeats }))
     }
@@ -243,10 +243,10 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::SeesSignRequest>,
     ) -> Result<Response<v1::SeesSignResponse>, Status> {
-        let node = self.member(&request)?;
+        let node = self.authenticate_member(&request)?;
         let sign = <[u8; 16]>::try_from(&*request.get_ref().sign)
             .map_err(|_| convert::invalid("sign: expected 16 bytes"))?;
-        let seen = self.0.keeper.sees_sign(node, u128::from_be_bytes(sign)).await?;
+        let seen = self.0.keeper.has_probe(node, u128::from_be_bytes(sign)).await?;
         Ok(Response::new(v1::SeesSignResponse { seen }))
     }
 
@@ -255,16 +255,16 @@ impl Peer for PeerService {
         request: Request<v1::CoordinatorsAuthority>,
     ) -> Result<Response<v1::TakeAuthorityResponse>, Status> {
         let work = async {
-            self.member(&request)?;
-            let authority = self.0.certifies()?;
-            let next = succession::read(request.into_inner())?;
+            self.authenticate_member(&request)?;
+            let authority = self.0.require_authority()?;
+            let next = ca_rotation::decode_authority(request.into_inner())?;
             // Never replace the active CA with another one that has the same number.
             if next.number() > authority.intermediate().number() {
-                authority.take(&self.0.env, next).await?;
+                authority.store_next(&self.0.env, next).await?;
             }
             Ok(v1::TakeAuthorityResponse {})
         };
-        self.0.answer("TakeAuthority", work).await
+        self.0.handle_rpc("TakeAuthority", work).await
     }
 
     async fn give_authority(
@@ -272,19 +272,19 @@ impl Peer for PeerService {
         request: Request<v1::GiveAuthorityRequest>,
     ) -> Result<Response<v1::CoordinatorsAuthority>, Status> {
         let work = async {
-            self.member(&request)?;
-            self.0.give_authority(request.get_ref().number)
+            self.authenticate_member(&request)?;
+            self.0.authority_for_peer(request.get_ref().number)
         };
-        self.0.answer("GiveAuthority", work).await
+        self.0.handle_rpc("GiveAuthority", work).await
     }
 
     async fn get_node_status(
         &self,
         request: Request<v1::GetNodeStatusRequest>,
     ) -> Result<Response<v1::GetNodeStatusResponse>, Status> {
-        let caller = self.check(&request)?;
+        let caller = self.authenticate_peer(&request)?;
         if self.0.raft.status().leader == Some(caller) {
-            self.0.raft.roll().told(request.get_ref());
+            self.0.raft.peer_heartbeat().record_leader_heartbeat(request.get_ref());
         }
         if request.get_ref().brief {
             return Ok(Response::new(self.0.brief_status()));
@@ -292,12 +292,12 @@ impl Peer for PeerService {
         let mut status = self.0.own_status().await?;
         let view = self.0.raft.local();
         status.removed_caller = view.state.was_removed(caller);
-        let marked = self.0.raft.roll().marks().of(caller).log_index;
+        let marked = self.0.raft.peer_heartbeat().marks().of(caller).log_index;
         status.caller_log_index = self.0.raft.acknowledged_by(caller).max(marked);
         // The config of a node that joined later lists the peers to contact, not the initial
         // members.
         let is_first = !self.0.config.join && self.0.config.members.contains_key(&caller);
-        status.knows_caller = view.state.has_taken_part(caller, &view.voters, is_first);
+        status.knows_caller = view.state.has_acknowledged_data(caller, &view.voters, is_first);
         Ok(Response::new(status))
     }
 
@@ -306,10 +306,10 @@ impl Peer for PeerService {
         request: Request<Streaming<v1::StoreBundleRequest>>,
     ) -> Result<Response<v1::StoreBundleResponse>, Status> {
         let work = async {
-            self.member(&request)?;
+            self.authenticate_member(&request)?;
             self.store(request.into_inner()).await
         };
-        self.0.answer("StoreBundle", work).await
+        self.0.handle_rpc("StoreBundle", work).await
     }
 
     async fn claim_bundles(
@@ -317,7 +317,7 @@ impl Peer for PeerService {
         request: Request<v1::ClaimBundlesRequest>,
     ) -> Result<Response<v1::ClaimBundlesResponse>, Status> {
         let work = async {
-            self.member(&request)?;
+            self.authenticate_member(&request)?;
             let message = request.into_inner();
             let lease = convert::lease_id(&message.lease_id, "lease_id")?;
             let index = LogIndex::new(message.lease_log_index);
@@ -331,7 +331,7 @@ impl Peer for PeerService {
                 held_ids: held.iter().map(|id| convert::bytes_of(id.as_bytes())).collect(),
             })
         };
-        self.0.answer("ClaimBundles", work).await
+        self.0.handle_rpc("ClaimBundles", work).await
     }
 
     type FetchBundleStream = ReceiverStreamOf<v1::FetchBundleResponse>;
@@ -341,11 +341,11 @@ impl Peer for PeerService {
         request: Request<v1::FetchBundleRequest>,
     ) -> Result<Response<Self::FetchBundleStream>, Status> {
         let work = async {
-            self.member(&request)?;
+            self.authenticate_member(&request)?;
             let id = convert::bundle_id(&request.get_ref().bundle_id, "bundle_id")?;
             self.0.keeper.clone().send_copy(id).await
         };
-        self.0.answer("FetchBundle", work).await
+        self.0.handle_rpc("FetchBundle", work).await
     }
 
     async fn fetch_audit_segment(
@@ -353,10 +353,10 @@ impl Peer for PeerService {
         request: Request<v1::FetchAuditSegmentRequest>,
     ) -> Result<Response<v1::FetchAuditSegmentResponse>, Status> {
         let work = async {
-            self.member(&request)?;
+            self.authenticate_member(&request)?;
             self.0.audit_segment(request.get_ref().segment).await
         };
-        self.0.answer("FetchAuditSegment", work).await
+        self.0.handle_rpc("FetchAuditSegment", work).await
     }
 
     async fn check_audit(
@@ -364,11 +364,11 @@ impl Peer for PeerService {
         request: Request<v1::CheckAuditRequest>,
     ) -> Result<Response<v1::NodeAudit>, Status> {
         let work = async {
-            self.member(&request)?;
+            self.authenticate_member(&request)?;
             let message = request.into_inner();
-            self.0.check_audit_here(LogIndex::new(message.log_index), message.number).await
+            self.0.check_local_audit(LogIndex::new(message.log_index), message.number).await
         };
-        self.0.answer("CheckAudit", work).await
+        self.0.handle_rpc("CheckAudit", work).await
     }
 
     type ScrubStream = ReceiverStreamOf<v1::PeerScrubProgress>;
@@ -378,9 +378,9 @@ impl Peer for PeerService {
         request: Request<v1::PeerScrubRequest>,
     ) -> Result<Response<Self::ScrubStream>, Status> {
         let work = async {
-            self.member(&request)?;
+            self.authenticate_member(&request)?;
             Ok(self.0.keeper.clone().scrub_progress())
         };
-        self.0.answer("Scrub", work).await
+        self.0.handle_rpc("Scrub", work).await
     }
 }

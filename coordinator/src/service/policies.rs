@@ -14,32 +14,32 @@ use proto_types::{Code, LogIndex};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::chosen;
-use super::{ReceiverStreamOf, Shared, convert};
+use super::selection;
+use super::{ReceiverStreamOf, ServiceContext, convert};
 use crate::policy_file::PolicyFile;
-use crate::raft::Published;
+use crate::raft::AppliedStateView;
 use crate::retention;
-use verdicts::Change;
+use verdicts::ProposedRetentionChange;
 
 /// Maximum number of messages buffered between retention evaluation and the network.
 const MESSAGES_IN_FLIGHT: usize = 64;
 
-pub(crate) struct PoliciesService(pub(crate) Shared);
+pub(crate) struct PoliciesService(pub(crate) ServiceContext);
 
 /// Parses a policy file and runs its tests against the current state.
-fn tested(file: Option<&v1::PolicyFile>, view: &Published) -> Result<PolicyFile, ApiError> {
+fn parse_and_test(file: Option<&v1::PolicyFile>, view: &AppliedStateView) -> Result<PolicyFile, ApiError> {
     let file = file.ok_or_else(|| convert::invalid("file: a policy file is required"))?;
     let file = PolicyFile::parse(&file.name, &file.text)?;
     file.test(&view.state)?;
     Ok(file)
 }
 
-impl Shared {
+impl ServiceContext {
     async fn change_retention(
         &self,
         write_id: Option<&v1::WriteId>,
         command: Command,
-    ) -> Result<(v1::RetentionChange, Published), ApiError> {
+    ) -> Result<(v1::RetentionChange, AppliedStateView), ApiError> {
         let outcome = self.write(write_id, command).await?;
         let Outcome::RetentionSet { act, withdrawn } = outcome else {
             return Err(super::unexpected(&outcome));
@@ -61,7 +61,7 @@ impl Shared {
         message: v1::LabelClusterRequest,
     ) -> Result<v1::LabelClusterResponse, ApiError> {
         let before =
-            chosen::cluster(&self.view(false).await?.state, &message.cluster_name)?.clone();
+            selection::cluster(&self.view(false).await?.state, &message.cluster_name)?.clone();
         let cluster = before.id;
         let not_there = message.remove.iter().filter(|key| !before.labels.contains_key(*key));
         let not_there = not_there.cloned().collect();
@@ -82,28 +82,28 @@ impl Shared {
         }
         let command = Command::SetLabels(Box::new(command));
         let (change, view) = self.change_retention(message.write_id.as_ref(), command).await?;
-        let waiting = view.state.labels_waiting(&cluster).map(|(_, labels)| labels);
+        let waiting = view.state.pending_labels(&cluster).map(|(_, labels)| labels);
         let labels = waiting.or(view.state.cluster(&cluster).map(|cluster| &cluster.labels));
         let labels = labels.into_iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
         Ok(v1::LabelClusterResponse { change: Some(change), labels, not_there })
     }
 
-    async fn judge_points(
+    async fn evaluate_retention(
         &self,
         message: v1::JudgePointsRequest,
     ) -> Result<ReceiverStreamOf<v1::JudgePointsResponse>, ApiError> {
         use v1::judge_points_request::Change as Asked;
         let view = self.view(message.stale).await?;
         let change = match &message.change {
-            None => Change::None,
-            Some(Asked::File(file)) => Change::Policies(tested(Some(file), &view)?.policies.into()),
-            Some(Asked::Act(act)) => Change::of_act(&view.state, LogIndex::new(*act))?,
+            None => ProposedRetentionChange::None,
+            Some(Asked::File(file)) => ProposedRetentionChange::Policies(parse_and_test(Some(file), &view)?.policies.into()),
+            Some(Asked::Act(act)) => ProposedRetentionChange::of_act(&view.state, LogIndex::new(*act))?,
         };
         let mut clusters: Vec<_> = match message.cluster_name.as_str() {
             "" => view.state.clusters().collect(),
-            name => vec![chosen::cluster(&view.state, name)?],
+            name => vec![selection::cluster(&view.state, name)?],
         };
-        clusters.retain(|cluster| change.is_about(cluster));
+        clusters.retain(|cluster| change.affects(cluster));
         clusters.sort_by_key(|cluster| &cluster.name);
         let clusters: Vec<_> = clusters.into_iter().map(|cluster| cluster.id).collect();
         let head = v1::JudgePointsResponse {
@@ -117,7 +117,7 @@ impl Shared {
             sender.send(Ok(head)).await.ok()?;
             for cluster in clusters {
                 let (state, change) = (view.state.clone(), change.clone());
-                let judge = move || change.judge(&state, &cluster, now, message.points);
+                let judge = move || change.evaluate(&state, &cluster, now, message.points);
                 let Ok(answers) = env.blocking("judge-points", judge).await else {
                     let error =
                         ApiError::new(Code::Internal, "cannot evaluate retention for the backups");
@@ -145,24 +145,24 @@ impl Policies for PoliciesService {
             let stale = request.get_ref().stale;
             let view = self.0.view(stale).await?;
             let state = &view.state;
-            if retention::is_first_owed(&self.0.config, state) {
+            if retention::needs_initial_policies(&self.0.config, state) {
                 let why = "the fleet's initial policy file has not taken effect yet; if this persists, \
                     check the leader's log";
                 return Err(ApiError::new(Code::Unavailable, why));
             }
-            let (in_force, waiting) = (state.in_force(), state.policies_waiting());
+            let (in_force, waiting) = (state.active_policies(), state.pending_policies());
             Ok(v1::GetPoliciesResponse {
                 read: Some(self.0.read_info(&view, stale)),
-                in_force: state.policies().map(|policies| verdicts::set(state, policies)),
+                in_force: state.policies().map(|policies| verdicts::policy_set(state, policies)),
                 applied_by: in_force.map(|in_force| in_force.by.clone()).unwrap_or_default(),
                 since_ms: in_force.map_or(0, |in_force| in_force.since.as_millis()),
-                waiting: waiting.map(|(_, policies)| verdicts::set(state, policies)),
+                waiting: waiting.map(|(_, policies)| verdicts::policy_set(state, policies)),
                 act: waiting.map_or(0, |(act, _)| act.get()),
                 frozen: state.time_is_frozen(),
                 restored: state.restored_at().is_some(),
             })
         };
-        self.0.answer("GetPolicies", work).await
+        self.0.handle_rpc("GetPolicies", work).await
     }
 
     async fn check_policies(
@@ -172,13 +172,13 @@ impl Policies for PoliciesService {
         let work = async {
             self.0.caller(&request)?.operator("check a policy file", Role::Viewer)?;
             let view = self.0.view(false).await?;
-            let file = tested(request.get_ref().file.as_ref(), &view)?;
+            let file = parse_and_test(request.get_ref().file.as_ref(), &view)?;
             Ok(v1::CheckPoliciesResponse {
-                policies: Some(verdicts::set(&view.state, &file.policies)),
+                policies: Some(verdicts::policy_set(&view.state, &file.policies)),
                 tests: u32::try_from(file.tests()).unwrap_or(u32::MAX),
             })
         };
-        self.0.answer("CheckPolicies", work).await
+        self.0.handle_rpc("CheckPolicies", work).await
     }
 
     async fn apply_policies(
@@ -188,11 +188,11 @@ impl Policies for PoliciesService {
         let work = async {
             self.0.caller(&request)?.operator("apply policies", Role::Admin)?;
             let message = request.get_ref();
-            let file = tested(message.file.as_ref(), &self.0.view(false).await?)?;
+            let file = parse_and_test(message.file.as_ref(), &self.0.view(false).await?)?;
             let command = Command::SetPolicies(SetPolicies { policies: Arc::new(file.policies) });
             Ok(self.0.change_retention(message.write_id.as_ref(), command).await?.0)
         };
-        self.0.answer("ApplyPolicies", work).await
+        self.0.handle_rpc("ApplyPolicies", work).await
     }
 
     async fn label_cluster(
@@ -203,7 +203,7 @@ impl Policies for PoliciesService {
             self.0.caller(&request)?.operator("change a cluster's labels", Role::Admin)?;
             self.0.label_cluster(request.into_inner()).await
         };
-        self.0.answer("LabelCluster", work).await
+        self.0.handle_rpc("LabelCluster", work).await
     }
 
     type JudgePointsStream = ReceiverStreamOf<v1::JudgePointsResponse>;
@@ -214,8 +214,8 @@ impl Policies for PoliciesService {
     ) -> Result<Response<Self::JudgePointsStream>, Status> {
         let work = async {
             self.0.caller(&request)?.operator("view which backups are retained", Role::Viewer)?;
-            self.0.judge_points(request.into_inner()).await
+            self.0.evaluate_retention(request.into_inner()).await
         };
-        self.0.answer("JudgePoints", work).await
+        self.0.handle_rpc("JudgePoints", work).await
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::{Bytes, BytesMut};
 use coordinator_core::{
     AbandonRestore, BeginRestore, BundleRow, Command, FinishRestore, Outcome,
-    Restore as RestoreRow, RestorePiece, limits,
+    SnapshotRestoreRow as RestoreRow, RestorePiece, limits,
 };
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -19,21 +19,21 @@ use proto_types::{Code, FleetId, LeaseId, LogIndex, NodeId};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{ReceiverStreamOf, Shared, convert, core_request, lease_gone};
+use super::{ReceiverStreamOf, ServiceContext, convert, core_request, lease_gone};
 use crate::generation;
-use crate::keeper::{Keeper, Upload};
+use crate::bundle_manager::{BundleManager, IncomingBundle};
 
 /// Maximum number of state chunks proposed concurrently. Raft preserves their submission order.
-const PIECES_IN_FLIGHT: usize = 16;
+const CHUNKS_IN_FLIGHT: usize = 16;
 /// Maximum number of concurrent bucket requests.
 const CONCURRENT_READS: usize = 8;
 const CATALOG_PART_BYTES: usize = 1 << 20;
 const HEADERS_MAX: usize = 256;
 
-pub(crate) struct RestoreService(pub(crate) Shared);
+pub(crate) struct RestoreService(pub(crate) ServiceContext);
 
 impl RestoreService {
-    fn admin<T>(&self, request: &Request<T>) -> Result<(), ApiError> {
+    fn require_admin<T>(&self, request: &Request<T>) -> Result<(), ApiError> {
         self.0.caller(request)?.operator("restore a coordinator snapshot", Role::Admin)
     }
 
@@ -68,7 +68,7 @@ impl RestoreService {
     }
 
     /// Returns the restore with this ID, or an error if it is not in progress.
-    async fn under_way(&self, id: LeaseId) -> Result<RestoreRow, ApiError> {
+    async fn active_restore(&self, id: LeaseId) -> Result<RestoreRow, ApiError> {
         let state = self.0.view(false).await?.state;
         state.restore().filter(|restore| restore.id == id).cloned().ok_or_else(|| lease_gone(id))
     }
@@ -83,7 +83,7 @@ impl RestoreService {
             return Err(convert::invalid("the state must start with a `begin` message"));
         };
         let restore = convert::lease_id(&begin.restore_id, "restore_id")?;
-        self.under_way(restore).await?;
+        self.active_restore(restore).await?;
         let mut offset = begin.offset;
         let mut received = 0;
         let mut rest = BytesMut::new();
@@ -92,7 +92,7 @@ impl RestoreService {
             let message = stream.message().await?;
             let is_end = message.is_none();
             match message.and_then(|message| message.part) {
-                Some(Part::Data(data)) => rest.extend_from_slice(&convert::piece(data)?),
+                Some(Part::Data(data)) => rest.extend_from_slice(&convert::check_chunk_size(data)?),
                 Some(Part::Begin(_)) => {
                     return Err(convert::invalid(
                         "the state must have one `begin` message, followed only by `data` messages",
@@ -101,7 +101,7 @@ impl RestoreService {
                 None if is_end => {}
                 None => return Err(convert::invalid("the message has no `part`")),
             }
-            for bytes in pieces(&mut rest, is_end) {
+            for bytes in split_chunks(&mut rest, is_end) {
                 let len = bytes.len() as u64;
                 let piece = RestorePiece { restore, offset, bytes: bytes.as_ref().into() };
                 offset += len;
@@ -125,12 +125,12 @@ impl RestoreService {
     /// Returns the number of chunks that may be proposed concurrently. Only the leader's own queue
     /// preserves order, so other nodes send one at a time.
     fn in_flight(&self) -> usize {
-        if self.0.raft.status().is_leader { PIECES_IN_FLIGHT } else { 1 }
+        if self.0.raft.status().is_leader { CHUNKS_IN_FLIGHT } else { 1 }
     }
 
     async fn propose(&self, piece: RestorePiece) -> Result<u64, ApiError> {
         let request = core_request(None, Command::RestorePiece(piece));
-        match self.0.accepted(request).boxed().await? {
+        match self.0.propose_checked(request).boxed().await? {
             Outcome::RestoreReceived { received } => Ok(received),
             outcome => Err(super::unexpected(&outcome)),
         }
@@ -149,23 +149,23 @@ impl RestoreService {
         // Use the index from the state, not the sender's, because peers wait for this index.
         let (lease, lease_index) = if begin.lease_id.is_empty() {
             let view = self.0.view(false).await?;
-            if !view.state.bundle(&bundle).is_some_and(BundleRow::is_nowhere) {
+            if !view.state.bundle(&bundle).is_some_and(BundleRow::has_no_copy) {
                 return Ok(v1::UploadBundleResponse::default());
             }
             // A bundle that a backup references is kept regardless of who uploaded it.
             (generation::restore_id(&self.0.env), view.applied)
         } else {
             let restore = convert::lease_id(&begin.lease_id, "lease_id")?;
-            (restore, self.under_way(restore).await?.index)
+            (restore, self.active_restore(restore).await?.index)
         };
         let upload =
-            Upload { lease, lease_index, bundle, bytes: begin.bytes, offset: begin.offset };
+            IncomingBundle { lease, lease_index, bundle, bytes: begin.bytes, offset: begin.offset };
         // The current bundle size limit does not apply, because this bundle was already accepted
         // once.
         let pieces = futures::stream::unfold(stream, |mut stream| async move {
             let piece = match stream.message().await {
                 Ok(Some(message)) => match message.part {
-                    Some(Part::Data(data)) => convert::piece(data),
+                    Some(Part::Data(data)) => convert::check_chunk_size(data),
                     Some(Part::Begin(_)) | None => Err(convert::invalid(
                         "a bundle must have one `begin` message, followed only by `data` messages",
                     )),
@@ -254,7 +254,7 @@ impl RestoreService {
 }
 
 async fn send_catalog(
-    keeper: &Keeper,
+    keeper: &BundleManager,
     out: &mpsc::Sender<Result<v1::CatalogPart, Status>>,
 ) -> Result<(), ApiError> {
     let names = keeper.list_catalog().await?.into_iter();
@@ -274,7 +274,7 @@ async fn send_catalog(
 }
 
 /// Splits the buffered data into chunks that fit in a log entry. The last chunk may be shorter.
-fn pieces(rest: &mut BytesMut, is_end: bool) -> VecDeque<Bytes> {
+fn split_chunks(rest: &mut BytesMut, is_end: bool) -> VecDeque<Bytes> {
     let mut pieces = VecDeque::new();
     while rest.len() >= limits::RESTORE_PIECE_BYTES_MAX {
         pieces.push_back(rest.split_to(limits::RESTORE_PIECE_BYTES_MAX).freeze());
@@ -294,10 +294,10 @@ impl Restore for RestoreService {
         request: Request<v1::ReadCatalogRequest>,
     ) -> Result<Response<Self::ReadCatalogStream>, Status> {
         let work = async {
-            self.admin(&request)?;
+            self.require_admin(&request)?;
             self.read_catalog()
         };
-        self.0.answer("ReadCatalog", work).await
+        self.0.handle_rpc("ReadCatalog", work).await
     }
 
     async fn read_object_headers(
@@ -305,10 +305,10 @@ impl Restore for RestoreService {
         request: Request<v1::ReadObjectHeadersRequest>,
     ) -> Result<Response<v1::ReadObjectHeadersResponse>, Status> {
         let work = async {
-            self.admin(&request)?;
+            self.require_admin(&request)?;
             self.read_object_headers(request.into_inner()).await
         };
-        self.0.answer("ReadObjectHeaders", work).await
+        self.0.handle_rpc("ReadObjectHeaders", work).await
     }
 
     async fn begin(
@@ -316,10 +316,10 @@ impl Restore for RestoreService {
         request: Request<v1::BeginRestoreRequest>,
     ) -> Result<Response<v1::BeginRestoreResponse>, Status> {
         let work = async {
-            self.admin(&request)?;
+            self.require_admin(&request)?;
             self.begin(request.into_inner()).await
         };
-        self.0.answer("BeginRestore", work).await
+        self.0.handle_rpc("BeginRestore", work).await
     }
 
     async fn send_state(
@@ -327,10 +327,10 @@ impl Restore for RestoreService {
         request: Request<Streaming<v1::SendStateRequest>>,
     ) -> Result<Response<v1::SendStateResponse>, Status> {
         let work = async {
-            self.admin(&request)?;
+            self.require_admin(&request)?;
             self.send_state(request.into_inner()).await
         };
-        self.0.answer("SendState", work).await
+        self.0.handle_rpc("SendState", work).await
     }
 
     async fn send_bundle(
@@ -338,10 +338,10 @@ impl Restore for RestoreService {
         request: Request<Streaming<v1::UploadBundleRequest>>,
     ) -> Result<Response<v1::UploadBundleResponse>, Status> {
         let work = async {
-            self.admin(&request)?;
+            self.require_admin(&request)?;
             self.send_bundle(request.into_inner()).await
         };
-        self.0.answer("SendBundle", work).await
+        self.0.handle_rpc("SendBundle", work).await
     }
 
     async fn finish(
@@ -349,10 +349,10 @@ impl Restore for RestoreService {
         request: Request<v1::FinishRestoreRequest>,
     ) -> Result<Response<v1::FinishRestoreResponse>, Status> {
         let work = async {
-            self.admin(&request)?;
+            self.require_admin(&request)?;
             self.finish(request.into_inner()).await
         };
-        self.0.answer("FinishRestore", work).await
+        self.0.handle_rpc("FinishRestore", work).await
     }
 
     async fn abandon(
@@ -360,9 +360,9 @@ impl Restore for RestoreService {
         request: Request<v1::AbandonRestoreRequest>,
     ) -> Result<Response<v1::AbandonRestoreResponse>, Status> {
         let work = async {
-            self.admin(&request)?;
+            self.require_admin(&request)?;
             self.abandon(request.into_inner()).await
         };
-        self.0.answer("AbandonRestore", work).await
+        self.0.handle_rpc("AbandonRestore", work).await
     }
 }

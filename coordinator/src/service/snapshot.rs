@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordinator_core::finding_kinds::STATE_LARGE;
 use coordinator_core::{
-    BundleHome, CATALOG_LEVEL, Command, FIRST_RELEASE_LEVEL, Outcome, SealSnapshot, State, Topic,
+    BundleHome, CATALOG_LEVEL, Command, FIRST_RELEASE_LEVEL, Outcome, SealSnapshot, State, FindingHandle,
     codec, limits,
 };
 use futures::StreamExt;
@@ -19,37 +19,37 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
 use super::fleet::core_request;
-use super::{ReceiverStreamOf, Shared};
-use crate::audit::PER_SEGMENT;
+use super::{ReceiverStreamOf, ServiceContext};
+use crate::audit::ENTRIES_PER_SEGMENT;
 use crate::snapshot_file::{
-    BUNDLES, META, Meta, STATE, Seal, Sums, audit_entry_name, require_restorable,
+    BUNDLES, META, SnapshotFileMeta, STATE, SnapshotFileSeal, ChecksumList, audit_entry_name, require_restorable,
 };
 
 /// Maximum number of data bytes per message.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// Maximum number of buffered messages. With the transport's buffers, a slow client ties up a few
 /// megabytes.
-const PIECES_IN_FLIGHT: usize = 4;
+const CHUNKS_IN_FLIGHT: usize = 4;
 
 /// Interval between keepalive messages. Clients abort a stream that is idle for too long.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(3);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Time after which a client that reads nothing is dropped, because no bundle can be deleted while
 /// the stream is open. A client limited to a few kilobytes per second can still read one message in
 /// this time.
-const READER_PATIENCE: Duration = Duration::from_secs(600);
+const CLIENT_READ_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Returns `true` if the state exceeds three quarters of the restorable size.
 const fn is_large(state_bytes: u64) -> bool {
     state_bytes > limits::RESTORE_BYTES_MAX / 4 * 3
 }
 
-type Out = mpsc::Sender<Result<v1::SnapshotPart, Status>>;
+type SnapshotPartSender = mpsc::Sender<Result<v1::SnapshotPart, Status>>;
 
-impl Shared {
+impl ServiceContext {
     /// Redirects the client to the leader if it asked for that, because proxying puts load on two
     /// coordinators.
-    pub(super) fn snapshot_elsewhere(
+    pub(super) fn redirect_to_leader(
         &self,
         request: &v1::SaveSnapshotRequest,
     ) -> Option<ReceiverStreamOf<v1::SnapshotPart>> {
@@ -82,7 +82,7 @@ impl Shared {
         })?;
         let request = v1::SaveSnapshotRequest { from_leader: false, ..request };
         let mut source = peer.save_snapshot(request).await?.into_inner();
-        let (sender, receiver) = mpsc::channel(PIECES_IN_FLIGHT);
+        let (sender, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
         self.env.spawn.task(
             "pass-snapshot-on",
             Box::pin(async move {
@@ -127,7 +127,7 @@ impl Shared {
         request: v1::SaveSnapshotRequest,
         slot: Option<OwnedSemaphorePermit>,
     ) -> ReceiverStreamOf<v1::SnapshotPart> {
-        let (sender, receiver) = mpsc::channel(PIECES_IN_FLIGHT);
+        let (sender, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
         let shared = self.clone();
         self.env.spawn.task(
             "save-snapshot",
@@ -139,7 +139,7 @@ impl Shared {
                     tracing::warn!(event = "snapshot_not_saved", %error, "a snapshot failed");
                     // Sending fails only if the client has stopped reading.
                     let telling = sender.send(Err(error.into()));
-                    let _ = tokio::time::timeout(READER_PATIENCE, telling).await;
+                    let _ = tokio::time::timeout(CLIENT_READ_TIMEOUT, telling).await;
                 }
             }),
         );
@@ -150,13 +150,13 @@ impl Shared {
         &self,
         request: v1::SaveSnapshotRequest,
         is_manual: bool,
-        out: &Out,
+        out: &SnapshotPartSender,
     ) -> Result<(), ApiError> {
         let include_bundles = request.include_bundles;
         let _protected = self.keeper.protect_pruned_objects();
         // Protect the bundles before capturing the state, which determines the bundles to read.
-        let _all_stay = if include_bundles { Some(self.raft.keep_bundles().await?) } else { None };
-        let (leadership, view) = self.raft.confirm().await?;
+        let _all_stay = if include_bundles { Some(self.raft.pause_gc().await?) } else { None };
+        let (leadership, view) = self.raft.confirm_leadership().await?;
         // Releases 47aa29c and 06320ed do not send their level and cannot be told apart.
         let readable = request.level_max.max(FIRST_RELEASE_LEVEL.get().into());
         let is_readable = |state: &State| u32::from(state.level().get()) <= readable;
@@ -165,26 +165,26 @@ impl Shared {
             false => view.state.downgraded().map_or_else(|| view.state.clone(), Arc::new),
         };
         let node = self.config.node_id.get();
-        let meta = Meta::new(
+        let meta = SnapshotFileMeta::new(
             &state,
             (node, leadership.term),
             (leadership.confirmed.get(), view.applied.get()),
             include_bundles,
             view.members.keys().map(|node| node.get()).collect(),
         );
-        let meta = meta.ok_or_else(|| super::vanished("fleet"))?;
+        let meta = meta.ok_or_else(|| super::missing_after_write_error("fleet"))?;
         let meta = if is_readable(&state) { meta } else { meta.with_level(state.level()) };
         let meta = serde_json::to_vec_pretty(&meta)
             .map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
-        let mut sending = Sending { out, sums: Sums::default() };
+        let mut sending = SnapshotStreamWriter { out, sums: ChecksumList::default() };
         let sha256 = Sha256::digest(&meta);
-        sending.hashed(META, meta.into(), &sha256).await?;
-        let encoded = sending.while_waiting(self.encode(state.clone())).await??;
+        sending.send_hashed_entry(META, meta.into(), &sha256).await?;
+        let encoded = sending.with_keepalive(self.encode(state.clone())).await??;
         let bytes: u64 = encoded.iter().map(|piece| piece.len() as u64).sum();
-        self.tell_of_size(&view.state, bytes).await?;
+        self.update_state_size_finding(&view.state, bytes).await?;
         require_restorable(bytes)
             .map_err(|error| ApiError::new(error.code(), error.to_string()))?;
-        sending.pieces(STATE, encoded).await?;
+        sending.send_chunked_entry(STATE, encoded).await?;
         self.send_audit_segments(&state, &mut sending).await?;
         if include_bundles {
             self.send_bundles(&state, &mut sending).await?;
@@ -193,7 +193,7 @@ impl Shared {
         let mut nonce = [0; 16];
         self.env.random.fill(&mut nonce);
         let command = Command::SealSnapshot(SealSnapshot { nonce });
-        let (outcome, index) = self.raft.seal(&leadership, core_request(None, command)).await?;
+        let (outcome, index) = self.raft.commit_as_leader(&leadership, core_request(None, command)).await?;
         let Outcome::SnapshotSealed { .. } = outcome else {
             return Err(super::unexpected(&outcome));
         };
@@ -203,7 +203,7 @@ impl Shared {
             let command = Command::RecordManualSnapshot(view.applied);
             self.raft.propose_here(core_request(None, command)).await?;
         }
-        let seal = Seal {
+        let seal = SnapshotFileSeal {
             leader: node,
             term: leadership.term,
             sealed_index: index.get(),
@@ -224,8 +224,8 @@ impl Shared {
 
     /// Raises or clears the finding that the state is approaching the size at which snapshots can
     /// no longer be saved.
-    async fn tell_of_size(&self, state: &State, bytes: u64) -> Result<(), ApiError> {
-        let finding = Topic::of_fleet(&STATE_LARGE);
+    async fn update_state_size_finding(&self, state: &State, bytes: u64) -> Result<(), ApiError> {
+        let finding = FindingHandle::of_fleet(&STATE_LARGE);
         let due = is_large(bytes).then(|| {
             finding.raise(format!(
                 "the coordinators' state has grown to {}; coordinator snapshots cannot be \
@@ -234,7 +234,7 @@ impl Shared {
                 ByteCount::new(limits::RESTORE_BYTES_MAX)
             ))
         });
-        match finding.settle(state, due) {
+        match finding.reconcile(state, due) {
             Some(command) => self.raft.propose(core_request(None, command)).await.map(drop),
             None => Ok(()),
         }
@@ -247,7 +247,7 @@ impl Shared {
         let part = |write: Write| {
             let state = state.clone();
             self.env.blocking("encode-state", move || {
-                let mut pieces = Pieces::default();
+                let mut pieces = ChunkedBuffer::default();
                 write(&state, &mut pieces).map(|()| pieces.finish())
             })
         };
@@ -267,20 +267,20 @@ impl Shared {
     async fn send_audit_segments(
         &self,
         state: &State,
-        sending: &mut Sending<'_>,
+        sending: &mut SnapshotStreamWriter<'_>,
     ) -> Result<(), ApiError> {
         let base = state.audit().base();
-        for segment in 0..base.number / PER_SEGMENT {
+        for segment in 0..base.number / ENTRIES_PER_SEGMENT {
             let book = self.book.clone();
             let reading =
                 self.env.blocking("read-audit-segment", move || book.bytes_of(base, segment));
-            let read = sending.while_waiting(reading).await?;
+            let read = sending.with_keepalive(reading).await?;
             match read.map_err(|error| ApiError::new(Code::Internal, error.to_string()))? {
                 Ok((bytes, sha256)) => {
-                    sending.hashed(&audit_entry_name(segment), bytes.into(), &sha256).await?;
+                    sending.send_hashed_entry(&audit_entry_name(segment), bytes.into(), &sha256).await?;
                 }
                 Err(problem) => {
-                    self.book.doubt();
+                    self.book.request_recheck();
                     tracing::warn!(event = "snapshot_lacks_audit", segment, %problem);
                 }
             }
@@ -288,13 +288,13 @@ impl Shared {
         Ok(())
     }
 
-    async fn send_bundles(&self, state: &State, sending: &mut Sending<'_>) -> Result<(), ApiError> {
+    async fn send_bundles(&self, state: &State, sending: &mut SnapshotStreamWriter<'_>) -> Result<(), ApiError> {
         // Skip bundles that are lost everywhere, so that the rest is still saved. The reader
         // reports how many are missing.
-        for (id, row) in state.bundles().filter(|(_, row)| !row.is_nowhere()) {
+        for (id, row) in state.bundles().filter(|(_, row)| !row.has_no_copy()) {
             // The bundle is verified as it is read, and fetched from a peer if it is missing here.
             let reading = self.keeper.clone().read(*id, 0, 0);
-            let mut source = sending.while_waiting(reading).await??;
+            let mut source = sending.with_keepalive(reading).await??;
             let name = format!("{BUNDLES}{id}");
             sending.begin(&name, row.facts.bytes).await?;
             let mut hash = Sha256::new();
@@ -312,27 +312,27 @@ impl Shared {
 /// A writer that collects its output in message-sized chunks. A single buffer would be copied each
 /// time it grows.
 #[derive(Default)]
-struct Pieces {
+struct ChunkedBuffer {
     full: Vec<Bytes>,
     last: Vec<u8>,
 }
 
-impl Pieces {
+impl ChunkedBuffer {
     fn finish(mut self) -> Vec<Bytes> {
         self.full.push(self.last.into());
         self.full
     }
 }
 
-impl std::io::Write for Pieces {
+impl std::io::Write for ChunkedBuffer {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        if self.last.len() == PIECE_BYTES {
+        if self.last.len() == CHUNK_BYTES {
             self.full.push(std::mem::take(&mut self.last).into());
         }
         if self.last.capacity() == 0 {
-            self.last.reserve_exact(PIECE_BYTES);
+            self.last.reserve_exact(CHUNK_BYTES);
         }
-        let length = bytes.len().min(PIECE_BYTES - self.last.len());
+        let length = bytes.len().min(CHUNK_BYTES - self.last.len());
         self.last.extend_from_slice(&bytes[..length]);
         Ok(length)
     }
@@ -342,19 +342,19 @@ impl std::io::Write for Pieces {
     }
 }
 
-struct Sending<'a> {
-    out: &'a Out,
-    sums: Sums,
+struct SnapshotStreamWriter<'a> {
+    out: &'a SnapshotPartSender,
+    sums: ChecksumList,
 }
 
-impl Sending<'_> {
+impl SnapshotStreamWriter<'_> {
     async fn part(&self, part: v1::snapshot_part::Part) -> Result<(), ApiError> {
         self.send(Some(part)).await
     }
 
     async fn send(&self, part: Option<v1::snapshot_part::Part>) -> Result<(), ApiError> {
         let sending = self.out.send(Ok(v1::SnapshotPart { part }));
-        match tokio::time::timeout(READER_PATIENCE, sending).await {
+        match tokio::time::timeout(CLIENT_READ_TIMEOUT, sending).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) | Err(_) => {
                 Err(ApiError::new(Code::Unavailable, "the client stopped reading the snapshot"))
@@ -363,12 +363,12 @@ impl Sending<'_> {
     }
 
     /// Awaits slow work while sending periodic keepalive messages to the client.
-    async fn while_waiting<T>(&self, work: impl Future<Output = T>) -> Result<T, ApiError> {
+    async fn with_keepalive<T>(&self, work: impl Future<Output = T>) -> Result<T, ApiError> {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
                 done = &mut work => return Ok(done),
-                () = tokio::time::sleep(SIGN_OF_LIFE) => self.send(None).await?,
+                () = tokio::time::sleep(KEEPALIVE_INTERVAL) => self.send(None).await?,
             }
         }
     }
@@ -379,7 +379,7 @@ impl Sending<'_> {
     }
 
     /// Sends an entry whose SHA-256 is already known.
-    async fn hashed(
+    async fn send_hashed_entry(
         &mut self,
         name: &str,
         mut bytes: Bytes,
@@ -387,14 +387,14 @@ impl Sending<'_> {
     ) -> Result<(), ApiError> {
         self.begin(name, bytes.len() as u64).await?;
         while !bytes.is_empty() {
-            let piece = bytes.split_to(bytes.len().min(PIECE_BYTES));
+            let piece = bytes.split_to(bytes.len().min(CHUNK_BYTES));
             self.part(v1::snapshot_part::Part::Data(piece)).await?;
         }
         self.sums.add(name, sha256);
         Ok(())
     }
 
-    async fn pieces(&mut self, name: &str, pieces: Vec<Bytes>) -> Result<(), ApiError> {
+    async fn send_chunked_entry(&mut self, name: &str, pieces: Vec<Bytes>) -> Result<(), ApiError> {
         let bytes: usize = pieces.iter().map(Bytes::len).sum();
         self.begin(name, bytes as u64).await?;
         let mut hash = Sha256::new();

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use coordinator_core::{Happened, State, Update};
+use coordinator_core::{StateUpdateKind, State, StateUpdate};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use prost::Message;
@@ -15,27 +15,27 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::chosen::{self, Choice};
-use super::{Shared, convert};
+use super::selection::{self, ClusterFilter};
+use super::{ServiceContext, convert};
 use crate::auth::Caller;
-use crate::feed::{Entry, Gone};
-use crate::raft::Published;
+use crate::update_feed::{FeedEntry, UpdatesExpired};
+use crate::raft::AppliedStateView;
 
 /// Interval between quorum reads that confirm that this node is up to date. The API promises a
 /// response every five seconds.
-const CONFIRM_EVERY: Duration = Duration::from_secs(4);
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(4);
 /// A response ends with the entry that takes its size over this limit.
 const BYTES_MAX: usize = 256 << 10;
 /// Maximum number of entries scanned before yielding.
 const ENTRIES_MAX: usize = 512;
 
-pub(crate) struct UpdatesService(pub(crate) Shared);
+pub(crate) struct UpdatesService(pub(crate) ServiceContext);
 
-struct Watch {
-    shared: Shared,
+struct UpdateWatch {
+    shared: ServiceContext,
     caller: Caller,
-    choice: Choice,
-    published: watch::Receiver<Published>,
+    choice: ClusterFilter,
+    published: watch::Receiver<AppliedStateView>,
     log_id: u64,
     /// All updates up to this index have been sent or filtered out.
     after: LogIndex,
@@ -44,45 +44,45 @@ struct Watch {
     confirm_at: Option<Instant>,
 }
 
-fn gone(why: &str, oldest: LogIndex) -> ApiError {
+fn updates_gone_error(why: &str, oldest: LogIndex) -> ApiError {
     let message = format!("{why}; list again, then watch from the `read` position of that list");
-    ApiError::new(Code::UpdatesGone, message).with_fact("oldest_log_index", oldest)
+    ApiError::new(Code::UpdatesGone, message).with_metadata("oldest_log_index", oldest)
 }
 
-impl From<Gone> for ApiError {
-    fn from(Gone(oldest): Gone) -> Self {
-        gone(&format!("this coordinator only has the updates after log index {oldest}"), oldest)
+impl From<UpdatesExpired> for ApiError {
+    fn from(UpdatesExpired(oldest): UpdatesExpired) -> Self {
+        updates_gone_error(&format!("this coordinator only has the updates after log index {oldest}"), oldest)
     }
 }
 
-fn is_chosen(choice: &Choice, update: &Update) -> bool {
+fn matches_filter(choice: &ClusterFilter, update: &StateUpdate) -> bool {
     let was_chosen = match &update.what {
-        Happened::Cluster { before: Some(before), .. } => choice.takes(before),
+        StateUpdateKind::Cluster { before: Some(before), .. } => choice.matches(before),
         _ => false,
     };
-    was_chosen || update.cluster.as_ref().map_or(choice.is_all(), |cluster| choice.takes(cluster))
+    was_chosen || update.cluster.as_ref().map_or(choice.is_all(), |cluster| choice.matches(cluster))
 }
 
-fn message(state: &State, entry: &Entry, update: &Update) -> v1::Update {
+fn message(state: &State, entry: &FeedEntry, update: &StateUpdate) -> v1::Update {
     use v1::update::What;
     let cluster = update.cluster.as_deref();
     let what = match &update.what {
-        Happened::Cluster { is_revoked, .. } => {
+        StateUpdateKind::Cluster { is_revoked, .. } => {
             cluster.map(|row| What::Cluster(convert::cluster_as(row, *is_revoked)))
         }
-        Happened::ClusterDeleted => {
+        StateUpdateKind::ClusterDeleted => {
             cluster.map(|row| What::ClusterDeleted(convert::cluster_as(row, true)))
         }
-        Happened::Point(point) => cluster.map(|row| What::Point(convert::point(state, point, row))),
-        Happened::PointsRemoved(sequences) => {
+        StateUpdateKind::Point(point) => cluster.map(|row| What::Point(convert::point(state, point, row))),
+        StateUpdateKind::PointsRemoved(sequences) => {
             let sequences = sequences.iter().map(|sequence| sequence.get()).collect();
             Some(What::PointsRemoved(v1::RemovedPoints { sequences }))
         }
-        Happened::Finding(key, row) => Some(What::Finding(convert::finding(key, row, cluster))),
-        Happened::FindingCleared(key, row) => {
+        StateUpdateKind::Finding(key, row) => Some(What::Finding(convert::finding(key, row, cluster))),
+        StateUpdateKind::FindingCleared(key, row) => {
             Some(What::FindingCleared(convert::finding(key, row, cluster)))
         }
-        Happened::Hold(sequence, hold) => {
+        StateUpdateKind::Hold(sequence, hold) => {
             cluster.map(|row| What::Hold(convert::hold(row, *sequence, hold)))
         }
     };
@@ -95,9 +95,9 @@ fn message(state: &State, entry: &Entry, update: &Update) -> v1::Update {
     }
 }
 
-impl Watch {
+impl UpdateWatch {
     async fn begin(
-        shared: &Shared,
+        shared: &ServiceContext,
         caller: Caller,
         request: v1::WatchRequest,
     ) -> Result<Self, ApiError> {
@@ -105,29 +105,29 @@ impl Watch {
         let (feed, log_id) = (&shared.feed, view.state.log_id().get());
         let after = request.after.map_or(view.applied, |read| LogIndex::new(read.log_index));
         if request.after.is_some_and(|read| ![0, log_id].contains(&read.log_id)) {
-            return Err(gone(
+            return Err(updates_gone_error(
                 "the fleet has since been restored from a snapshot or recovered by force",
                 feed.floor(),
             ));
         }
         if after > view.applied {
             let why = format!("the log ends at index {}, before {after}", view.applied);
-            return Err(gone(&why, feed.floor()));
+            return Err(updates_gone_error(&why, feed.floor()));
         }
         feed.between(after, after, 0)?;
         let one = match &*request.cluster {
             "" => None,
-            named => Some(match chosen::cluster(&view.state, named) {
+            named => Some(match selection::cluster(&view.state, named) {
                 Ok(cluster) => cluster.id,
                 Err(error) if error.code() == Code::ClusterNotFound => {
                     let since = feed.between(after, view.applied, usize::MAX)?;
-                    deleted(since.iter().map(AsRef::as_ref), named).ok_or(error)?
+                    find_deleted_cluster(since.iter().map(AsRef::as_ref), named).ok_or(error)?
                 }
                 Err(error) => return Err(error),
             }),
         };
         Ok(Self {
-            choice: Choice::new(one, &request.selector)?,
+            choice: ClusterFilter::new(one, &request.selector)?,
             published: shared.raft.watch(),
             shared: shared.clone(),
             caller,
@@ -139,11 +139,11 @@ impl Watch {
 
     /// Returns the next batch of matching updates, up to the published state, and advances the
     /// position past them.
-    fn take(&mut self, view: &Published) -> Result<Vec<v1::Update>, ApiError> {
+    fn next_batch(&mut self, view: &AppliedStateView) -> Result<Vec<v1::Update>, ApiError> {
         let entries = self.shared.feed.between(self.after, view.applied, ENTRIES_MAX)?;
         let (mut updates, mut bytes) = (Vec::new(), 0);
         for entry in &entries {
-            for update in entry.updates.iter().filter(|update| is_chosen(&self.choice, update)) {
+            for update in entry.updates.iter().filter(|update| matches_filter(&self.choice, update)) {
                 let update = message(&view.state, entry, update);
                 bytes += update.encoded_len();
                 updates.push(update);
@@ -168,10 +168,10 @@ impl Watch {
                 self.confirm_at = None;
             }
             let view = self.published.borrow_and_update().clone();
-            let updates = self.take(&view)?;
+            let updates = self.next_batch(&view)?;
             let is_behind = self.after < view.applied;
             if !updates.is_empty() || (self.confirm_at.is_none() && !is_behind) {
-                self.confirm_at.get_or_insert_with(|| Instant::now() + CONFIRM_EVERY);
+                self.confirm_at.get_or_insert_with(|| Instant::now() + QUORUM_CHECK_INTERVAL);
                 let (log_index, log_id) = (self.after.get(), self.log_id);
                 let read =
                     v1::ReadInfo { log_index, log_id, ..self.shared.read_info(&view, false) };
@@ -181,7 +181,7 @@ impl Watch {
                 Some(at) => {
                     let changed = tokio::time::timeout_at(at, self.published.changed()).await;
                     if matches!(changed, Ok(Err(_))) {
-                        return Err(ending());
+                        return Err(shutting_down_error());
                     }
                 }
                 None => tokio::task::yield_now().await,
@@ -192,14 +192,14 @@ impl Watch {
 
 /// Finds a cluster with this name or ID that one of the entries deleted. A watch on it must still
 /// report the deletion.
-fn deleted<'a>(entries: impl Iterator<Item = &'a Entry>, named: &str) -> Option<ClusterId> {
+fn find_deleted_cluster<'a>(entries: impl Iterator<Item = &'a FeedEntry>, named: &str) -> Option<ClusterId> {
     let updates = entries.flat_map(|entry| &entry.updates);
-    let gone = updates.filter(|update| update.what == Happened::ClusterDeleted);
+    let gone = updates.filter(|update| update.what == StateUpdateKind::ClusterDeleted);
     let mut rows = gone.filter_map(|update| update.cluster.as_deref());
     rows.find(|row| row.name == named || named.parse().ok() == Some(row.id)).map(|row| row.id)
 }
 
-fn ending() -> ApiError {
+fn shutting_down_error() -> ApiError {
     ApiError::new(
         Code::Unavailable,
         "this coordinator is shutting down; resume on another coordinator",
@@ -217,15 +217,15 @@ impl Updates for UpdatesService {
         let work = async {
             let caller = self.0.caller(&request)?;
             caller.operator("watch the fleet", Role::Viewer)?;
-            let watch = Watch::begin(&self.0, caller, request.into_inner()).await?;
+            let watch = UpdateWatch::begin(&self.0, caller, request.into_inner()).await?;
             // Responses are produced on demand, so a client that does not read uses no resources.
             let answers = futures::stream::try_unfold(watch, |mut watch| async move {
                 let stopping = watch.shared.stopping.clone();
                 let answer = stopping.run_until_cancelled(watch.next()).await;
-                Ok(Some((answer.unwrap_or_else(|| Err(ending()))?, watch)))
+                Ok(Some((answer.unwrap_or_else(|| Err(shutting_down_error()))?, watch)))
             });
             Ok(answers.boxed())
         };
-        self.0.answer("Watch", work).await
+        self.0.handle_rpc("Watch", work).await
     }
 }

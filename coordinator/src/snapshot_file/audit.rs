@@ -6,7 +6,7 @@
 
 use std::io::Read;
 
-use coordinator_core::{AuditEntry, AuditHead, ChainError, Segment, State};
+use coordinator_core::{AuditEntry, AuditHead, ChainError, AuditSegment, State};
 use proto_types::FleetId;
 
 use super::reader::{damaged, unreadable};
@@ -22,7 +22,7 @@ pub(crate) fn entry_name(segment: u64) -> String {
 
 /// Summary of the audit log in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AuditFound {
+pub struct SnapshotAuditSummary {
     /// Position of the last entry.
     pub head: AuditHead,
     /// Number of entries that are missing because the coordinator that saved the snapshot lacked
@@ -32,13 +32,13 @@ pub struct AuditFound {
 
 /// Verifies the audit log's hash chain across the segments of a file.
 #[derive(Debug)]
-pub(super) struct Follow {
+pub(super) struct SnapshotAuditVerifier {
     fleet: FleetId,
     at: AuditHead,
     missing: u64,
 }
 
-impl Follow {
+impl SnapshotAuditVerifier {
     pub(super) fn new(fleet: FleetId) -> Self {
         Self { fleet, at: AuditHead::first(fleet), missing: 0 }
     }
@@ -51,7 +51,7 @@ impl Follow {
         mut each: impl FnMut(&mut AuditHead, &[u8]) -> Result<(), ChainError>,
     ) -> Result<(), SnapshotFileError> {
         let bad = |what: String| damaged(name, what);
-        let segment = Segment::parse(bytes).map_err(|error| bad(error.to_string()))?;
+        let segment = AuditSegment::parse(bytes).map_err(|error| bad(error.to_string()))?;
         if segment.fleet != self.fleet || name != entry_name(segment.number()) {
             return Err(bad("does not match its name".to_owned()));
         }
@@ -69,7 +69,7 @@ impl Follow {
     }
 
     /// Checks that the chain ends at the position recorded in the state.
-    pub(super) fn finish(mut self, state: &State) -> Result<AuditFound, SnapshotFileError> {
+    pub(super) fn finish(mut self, state: &State) -> Result<SnapshotAuditSummary, SnapshotFileError> {
         let log = state.audit();
         // The state has no hash while the audit log is empty.
         let is_empty = log.head().number == 0;
@@ -82,7 +82,7 @@ impl Follow {
             Some(gap) => self.missing += gap,
         }
         let head = state.audit().head();
-        Ok(AuditFound { head, missing: self.missing })
+        Ok(SnapshotAuditSummary { head, missing: self.missing })
     }
 }
 
@@ -97,7 +97,7 @@ pub fn audit_entries(
     mut each: impl FnMut(&AuditEntry, [u8; 32]),
 ) -> Result<(), SnapshotFileError> {
     let Some(fleet) = state.fleet() else { return Ok(()) };
-    let mut follow = Follow::new(fleet.id);
+    let mut follow = SnapshotAuditVerifier::new(fleet.id);
     let unpacked = zstd::Decoder::new(file).map_err(unreadable)?;
     let mut archive = tar::Archive::new(unpacked);
     for entry in archive.entries().map_err(unreadable)?.raw(true) {
@@ -107,14 +107,14 @@ pub fn audit_entries(
         let mut bytes = Vec::new();
         entry.by_ref().take(SEGMENT_BYTES_MAX).read_to_end(&mut bytes).map_err(unreadable)?;
         follow.segment(&name, &bytes, |at, encoded| {
-            let entry = at.follow(encoded)?;
+            let entry = at.read_entry(encoded)?;
             each(&entry, at.hash);
             Ok(())
         })?;
     }
     let mut at = state.audit().base();
     for encoded in state.audit().tail() {
-        let entry = at.follow(encoded).map_err(|error| damaged("state.bin", error.to_string()))?;
+        let entry = at.read_entry(encoded).map_err(|error| damaged("state.bin", error.to_string()))?;
         each(&entry, at.hash);
     }
     Ok(())

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use coordinator_core::{
-    Actor, Command, ConfirmTime, Event, LogContext, RaiseLevel, Request, Sender, Voters, apply,
+    Actor, Command, ConfirmTime, Event, LogContext, RaiseLevel, Request, AuditSender, Voters, apply,
 };
 use proto_types::{ClusterId, Level, LogIndex, LogTime};
 
-use super::tests::{Made, state};
+use super::tests::{SnapshotFileFixture, state};
 use super::*;
 
 /// Returns a state with this many audit entries, and its closed segments.
-fn audited(entries: u64) -> (coordinator_core::State, Vec<Arc<coordinator_core::Segment>>) {
+fn state_with_audit_entries(entries: u64) -> (coordinator_core::State, Vec<Arc<coordinator_core::AuditSegment>>) {
     let mut state = state();
     let mut segments = Vec::new();
     let actor = Actor::Agent(ClusterId::from_bytes([4; 16]));
-    let sender = Sender { actor, certificate: None, via: proto_types::NodeId::new(1) };
+    let sender = AuditSender { actor, certificate: None, via: proto_types::NodeId::new(1) };
     let voters = Voters::default();
     for index in 0..=entries {
         let (command, sender) = match index {
@@ -33,23 +33,23 @@ fn audited(entries: u64) -> (coordinator_core::State, Vec<Arc<coordinator_core::
     (state, segments)
 }
 
-fn made(state: &coordinator_core::State, entries: &[(String, Vec<u8>)]) -> Made {
+fn build_snapshot(state: &coordinator_core::State, entries: &[(String, Vec<u8>)]) -> SnapshotFileFixture {
     let mut encoded = Vec::new();
     coordinator_core::codec::write_state(state, &mut encoded).unwrap();
-    let meta = Meta::new(state, (3, 7), (40, 41), false, [1, 2, 3].into()).unwrap();
+    let meta = SnapshotFileMeta::new(state, (3, 7), (40, 41), false, [1, 2, 3].into()).unwrap();
     let mut all =
         vec![(META.to_owned(), serde_json::to_vec(&meta).unwrap()), (STATE.to_owned(), encoded)];
     all.extend_from_slice(entries);
-    Made::of(all)
+    SnapshotFileFixture::of(all)
 }
 
 #[test]
-fn audit_in_a_snapshot_is_recomputed_from_the_first_entry_to_the_last() {
-    let (state, segments) = audited(2 * 1024 + 7);
+fn audit_hash_chain_in_snapshot_is_fully_verified() {
+    let (state, segments) = state_with_audit_entries(2 * 1024 + 7);
     let entry = |n: usize| (audit_entry_name(n as u64), segments[n].encode());
-    let whole = made(&state, &[entry(0), entry(1)]).file();
+    let whole = build_snapshot(&state, &[entry(0), entry(1)]).file();
     let found = inspect(&whole[..]).unwrap();
-    assert_eq!(found.summary.audit, AuditFound { head: state.audit().head(), missing: 0 });
+    assert_eq!(found.summary.audit, SnapshotAuditSummary { head: state.audit().head(), missing: 0 });
     assert_eq!(found.summary.meta.version, 3);
     let mut numbers = Vec::new();
     audit_entries(&whole[..], &found.state, |entry, _| numbers.push(entry.number)).unwrap();
@@ -58,10 +58,10 @@ fn audit_in_a_snapshot_is_recomputed_from_the_first_entry_to_the_last() {
     // Segments that the coordinator lacked are reported as missing, and the rest still verifies
     // against the state.
     for (there, missing) in [(vec![], 2048), (vec![entry(1)], 1024), (vec![entry(0)], 1024)] {
-        let found = inspect(&made(&state, &there).file()[..]).unwrap();
+        let found = inspect(&build_snapshot(&state, &there).file()[..]).unwrap();
         assert_eq!(found.summary.audit.missing, missing);
     }
-    let (other, other_segments) = audited(1024);
+    let (other, other_segments) = state_with_audit_entries(1024);
     assert_ne!(other.audit().base(), state.audit().base());
     let renamed = |n: usize, name: u64| (audit_entry_name(name), segments[n].encode());
     let mut forged = (*segments[1]).clone();
@@ -87,15 +87,15 @@ fn audit_in_a_snapshot_is_recomputed_from_the_first_entry_to_the_last() {
             "not a complete audit log segment",
         ),
     ] {
-        let error = inspect(&made(&state, &entries).file()[..]).unwrap_err();
+        let error = inspect(&build_snapshot(&state, &entries).file()[..]).unwrap_err();
         assert_eq!(error.code(), Code::Damaged, "{what}");
         assert!(error.to_string().contains(part), "{what}: {error}");
     }
     // A segment from another log of the same fleet.
     let strange = (audit_entry_name(0), other_segments[0].encode());
-    assert!(inspect(&made(&other, &[strange]).file()[..]).is_ok());
+    assert!(inspect(&build_snapshot(&other, &[strange]).file()[..]).is_ok());
     let mut late = (*other_segments[0]).clone();
     late.previous.hash[0] ^= 1;
-    let bad = made(&other, &[(audit_entry_name(0), late.encode())]);
+    let bad = build_snapshot(&other, &[(audit_entry_name(0), late.encode())]);
     assert_eq!(inspect(&bad.file()[..]).unwrap_err().code(), Code::Damaged);
 }

@@ -8,7 +8,7 @@ use coordinator_core::{
 use proto::ApiError;
 use proto_types::{BundleId, Code, LogIndex, SignedHeader};
 
-use super::{Counts, Usable};
+use super::{SnapshotRowCounts, RestorableSnapshot};
 
 /// The catalog records that are newer than a snapshot.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ impl SnapshotCatalog {
     ///
     /// # Errors
     /// `UNSUPPORTED_VERSION` if a newer release wrote one of them.
-    pub fn decode(found: &Usable, objects: Vec<(String, Vec<u8>)>) -> Result<Self, ApiError> {
+    pub fn decode(found: &RestorableSnapshot, objects: Vec<(String, Vec<u8>)>) -> Result<Self, ApiError> {
         let (mut records, mut damaged) = (Vec::new(), Vec::new());
         for (name, bytes) in objects {
             let Ok(name) = name.parse() else { continue };
@@ -54,20 +54,20 @@ impl SnapshotCatalog {
     /// `None` if there are no changes.
     pub fn merge_into(
         &self,
-        found: &mut Usable,
+        found: &mut RestorableSnapshot,
         headers: &BTreeMap<BundleId, SignedHeader>,
     ) -> Option<(Vec<RecoveredCluster>, Vec<u8>)> {
         if self.merge.is_empty() {
             return None;
         }
         let (state, clusters) = self.merge.apply(headers, found.meta.includes_bundles);
-        let bytes = found.encode_instead(&state);
-        (found.counts, found.state) = (Counts::of(&state), state);
+        let bytes = found.encode_replacement(&state);
+        (found.counts, found.state) = (SnapshotRowCounts::of(&state), state);
         Some((clusters, bytes))
     }
 }
 
-impl Usable {
+impl RestorableSnapshot {
     /// Whether the fleet kept its bundles in a bucket.
     pub fn uses_bucket(&self) -> bool {
         self.state.home().to == BundleHome::Bucket

@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 
-use super::guard::Guard;
+use super::parity::ParityWriter;
 use zstd::stream::raw::{CParameter, Encoder, Operation};
 use zstd::stream::zio::Writer;
 
@@ -13,18 +13,18 @@ use zstd::stream::zio::Writer;
 const LEVEL: i32 = -1;
 
 /// A zstd writer that produces multiple frames, each with a checksum.
-pub(super) struct Frames<W: Write> {
+pub(super) struct ZstdFrameWriter<W: Write> {
     /// Taken out only between frames and at the end.
-    out: Option<Writer<Guard<W>, Encoder<'static>>>,
+    out: Option<Writer<ParityWriter<W>, Encoder<'static>>>,
     /// Uncompressed size of the current frame.
     bytes: u64,
 }
 
-impl<W: Write> Frames<W> {
+impl<W: Write> ZstdFrameWriter<W> {
     pub(super) fn new(out: W) -> io::Result<Self> {
         let mut encoder = Encoder::new(LEVEL)?;
         encoder.set_parameter(CParameter::ChecksumFlag(true))?;
-        Ok(Self { out: Some(Writer::new(Guard::new(out), encoder)), bytes: 0 })
+        Ok(Self { out: Some(Writer::new(ParityWriter::new(out), encoder)), bytes: 0 })
     }
 
     /// Returns the uncompressed size of the current frame.
@@ -33,7 +33,7 @@ impl<W: Write> Frames<W> {
     }
 
     /// Ends the current frame and starts a new one.
-    pub(super) fn next(&mut self) -> io::Result<()> {
+    pub(super) fn next_frame(&mut self) -> io::Result<()> {
         if self.bytes == 0 {
             return Ok(());
         }
@@ -45,9 +45,9 @@ impl<W: Write> Frames<W> {
     }
 
     /// Ends the current frame and writes the parity data for all output so far.
-    pub(super) fn guard(&mut self) -> io::Result<()> {
-        self.next()?;
-        self.out.as_mut().ok_or_else(gone)?.writer_mut().close()
+    pub(super) fn write_parity(&mut self) -> io::Result<()> {
+        self.next_frame()?;
+        self.out.as_mut().ok_or_else(writer_failed_error)?.writer_mut().close()
     }
 
     /// Ends the last frame and returns the underlying writer.
@@ -55,27 +55,27 @@ impl<W: Write> Frames<W> {
         self.end().map(|(out, _)| out.into_inner())
     }
 
-    fn end(&mut self) -> io::Result<(Guard<W>, Encoder<'static>)> {
-        let mut writer = self.out.take().ok_or_else(gone)?;
+    fn end(&mut self) -> io::Result<(ParityWriter<W>, Encoder<'static>)> {
+        let mut writer = self.out.take().ok_or_else(writer_failed_error)?;
         writer.finish()?;
         Ok(writer.into_inner())
     }
 }
 
 /// Returns the error for writes after an earlier failure.
-fn gone() -> io::Error {
+fn writer_failed_error() -> io::Error {
     io::Error::other("the writer stopped with an error")
 }
 
-impl<W: Write> Write for Frames<W> {
+impl<W: Write> Write for ZstdFrameWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let length = self.out.as_mut().ok_or_else(gone)?.write(bytes)?;
+        let length = self.out.as_mut().ok_or_else(writer_failed_error)?.write(bytes)?;
         self.bytes += length as u64;
         Ok(length)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let out = self.out.as_mut().ok_or_else(gone)?;
+        let out = self.out.as_mut().ok_or_else(writer_failed_error)?;
         // Flushing the encoder would start an empty frame.
         if self.bytes == 0 { out.writer_mut().flush() } else { out.flush() }
     }

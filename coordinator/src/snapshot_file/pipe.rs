@@ -4,23 +4,23 @@ use std::io::{self, Read};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 /// Size of one chunk.
-pub(super) const PIECE_BYTES: usize = 256 << 10;
-const PIECES_MAX: usize = 16;
+pub(super) const CHUNK_BYTES: usize = 256 << 10;
+const CHUNKS_MAX: usize = 16;
 
 /// Creates a pipe. The reader gets end of file when all senders are dropped.
-pub(super) fn pipe() -> (SyncSender<Vec<u8>>, Arriving) {
-    let (pieces, arriving) = sync_channel(PIECES_MAX);
-    (pieces, Arriving { arriving, piece: Vec::new(), at: 0 })
+pub(super) fn pipe() -> (SyncSender<Vec<u8>>, ChunkPipeReader) {
+    let (pieces, arriving) = sync_channel(CHUNKS_MAX);
+    (pieces, ChunkPipeReader { arriving, piece: Vec::new(), at: 0 })
 }
 
 /// The reading end of a pipe.
-pub(super) struct Arriving {
+pub(super) struct ChunkPipeReader {
     arriving: Receiver<Vec<u8>>,
     piece: Vec<u8>,
     at: usize,
 }
 
-impl Read for Arriving {
+impl Read for ChunkPipeReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.at == self.piece.len() {
             let Ok(piece) = self.arriving.recv() else { return Ok(0) };

@@ -9,11 +9,11 @@ use coordinator_core::{AuditHead, State, codec};
 use proto_types::{BundleId, Level, Sha256};
 use serde::{Deserialize, Serialize};
 
-use super::audit::{AuditFound, Follow, SEGMENT_BYTES_MAX};
-use super::pipe::{PIECE_BYTES, pipe};
-use super::unpack::Unpacked;
+use super::audit::{SnapshotAuditSummary, SnapshotAuditVerifier, SEGMENT_BYTES_MAX};
+use super::pipe::{CHUNK_BYTES, pipe};
+use super::unpack::ZstdFrameReader;
 use super::{
-    AUDIT, BUNDLES, FORMAT, META, Meta, SEAL, STATE, SUMS, Seal, SnapshotFileError, Sums, VERSION,
+    AUDIT, BUNDLES, FORMAT, META, SnapshotFileMeta, SEAL, STATE, SUMS, SnapshotFileSeal, SnapshotFileError, ChecksumList, VERSION,
     VERSION_WITH_ALL_BUNDLES, VERSION_WITHOUT_AUDIT,
 };
 
@@ -22,22 +22,22 @@ pub(super) const TEXT_BYTES_MAX: u64 = 64 << 10;
 
 /// A snapshot that passed verification.
 #[derive(Debug)]
-pub struct Inspection {
+pub struct SnapshotInspection {
     /// Summary of the contents.
-    pub summary: Summary,
+    pub summary: SnapshotFileSummary,
     /// The replicated state.
     pub state: State,
 }
 
 /// Summary of a verified snapshot.
 #[derive(Debug)]
-pub struct Summary {
+pub struct SnapshotFileSummary {
     /// The snapshot's metadata.
-    pub meta: Meta,
+    pub meta: SnapshotFileMeta,
     /// Proof that the leader kept its leadership until the end.
-    pub seal: Seal,
+    pub seal: SnapshotFileSeal,
     /// Object counts for the state.
-    pub counts: Counts,
+    pub counts: SnapshotRowCounts,
     /// Length of the encoded state in bytes.
     pub state_bytes: u64,
     /// SHA-256 of the encoded state.
@@ -50,14 +50,14 @@ pub struct Summary {
     /// restored unless the bundles are found elsewhere.
     pub absent_bundles: u64,
     /// Summary of the verified audit log.
-    pub audit: AuditFound,
+    pub audit: SnapshotAuditSummary,
     /// Size of the audit log's closed segments in bytes. The rest of the log is in the state.
     pub audit_bytes: u64,
 }
 
 /// Number of rows in the state, by kind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Counts {
+pub struct SnapshotRowCounts {
     /// Workload clusters.
     pub clusters: u64,
     /// Backups.
@@ -74,7 +74,7 @@ pub struct Counts {
     pub nodes: u64,
 }
 
-impl Counts {
+impl SnapshotRowCounts {
     pub(super) fn of(state: &State) -> Self {
         Self {
             clusters: state.clusters().count() as u64,
@@ -104,20 +104,20 @@ pub(super) fn damaged(entry: &str, what: impl Into<String>) -> SnapshotFileError
 }
 
 /// Reads and verifies a whole snapshot file, returning the first problem as an error.
-pub fn inspect(file: impl Read) -> Result<Inspection, SnapshotFileError> {
-    inspect_and_tell(file, |_| {})
+pub fn inspect(file: impl Read) -> Result<SnapshotInspection, SnapshotFileError> {
+    inspect_with_checksums(file, |_| {})
 }
 
 /// Like [`inspect`], but calls `tell` with each entry's `SHA256SUMS` line after the entry is read.
-pub(super) fn inspect_and_tell(
+pub(super) fn inspect_with_checksums(
     file: impl Read,
     mut tell: impl FnMut(&str),
-) -> Result<Inspection, SnapshotFileError> {
+) -> Result<SnapshotInspection, SnapshotFileError> {
     let stranger = |what: &str| SnapshotFileError::NotASnapshot { what: what.to_owned() };
     let unpacked =
-        Unpacked::new(BufReader::with_capacity(PIECE_BYTES, file)).map_err(unreadable)?;
+        ZstdFrameReader::new(BufReader::with_capacity(CHUNK_BYTES, file)).map_err(unreadable)?;
     let mut archive = tar::Archive::new(unpacked);
-    let mut check = Check::default();
+    let mut check = SnapshotFileVerifier::default();
     // Raw mode disables tar extensions such as long names and sparse files, which snapshots never
     // use.
     for entry in archive.entries().map_err(unreadable)?.raw(true) {
@@ -145,7 +145,7 @@ pub(super) fn inspect_and_tell(
 /// Checks that only zeros follow the archive, so that two concatenated snapshots are not mistaken
 /// for one.
 fn require_end(mut rest: impl Read) -> Result<(), SnapshotFileError> {
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut piece = vec![0; CHUNK_BYTES];
     loop {
         match rest.read(&mut piece).map_err(unreadable)? {
             0 => return Ok(()),
@@ -162,7 +162,7 @@ fn require_end(mut rest: impl Read) -> Result<(), SnapshotFileError> {
 
 /// An entry of a snapshot that passed [`inspect`]: the state or a bundle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Entry {
+pub enum SnapshotFileEntry {
     /// The encoded state.
     State,
     /// A bundle in its stored form.
@@ -174,7 +174,7 @@ pub enum Entry {
 /// SHA-256.
 pub fn entries<E: From<SnapshotFileError>>(
     file: impl Read,
-    mut each: impl FnMut(Entry, u64, &mut dyn Read) -> Result<(), E>,
+    mut each: impl FnMut(SnapshotFileEntry, u64, &mut dyn Read) -> Result<(), E>,
 ) -> Result<(), E> {
     let unpacked = zstd::Decoder::new(file).map_err(unreadable)?;
     let mut archive = tar::Archive::new(unpacked);
@@ -183,9 +183,9 @@ pub fn entries<E: From<SnapshotFileError>>(
         let name = entry.path().ok().and_then(|path| path.to_str().map(str::to_owned));
         let bundle = |name: &str| name.strip_prefix(BUNDLES).and_then(|id| id.parse().ok());
         let (kind, bytes) = match name.as_deref() {
-            Some(STATE) => (Entry::State, entry.size()),
+            Some(STATE) => (SnapshotFileEntry::State, entry.size()),
             Some(name) => match bundle(name) {
-                Some(id) => (Entry::Bundle(id), entry.size()),
+                Some(id) => (SnapshotFileEntry::Bundle(id), entry.size()),
                 None => continue,
             },
             None => continue,
@@ -197,25 +197,25 @@ pub fn entries<E: From<SnapshotFileError>>(
 
 /// The thread that decodes the state while the rest of the file is decompressed and hashed. It
 /// returns the state and the number of trailing bytes.
-type Decoding = JoinHandle<Result<(State, u64), codec::DecodeError>>;
+type StateDecodeThread = JoinHandle<Result<(State, u64), codec::DecodeError>>;
 
 #[derive(Default)]
-struct Check {
-    meta: Option<Meta>,
+struct SnapshotFileVerifier {
+    meta: Option<SnapshotFileMeta>,
     /// Length and SHA-256 of the encoded state.
     encoded: Option<(u64, [u8; 32])>,
-    decoding: Option<Decoding>,
+    decoding: Option<StateDecodeThread>,
     state: Option<State>,
-    follow: Option<Follow>,
+    follow: Option<SnapshotAuditVerifier>,
     bundles: BTreeSet<BundleId>,
     bundle_bytes: u64,
     audit_bytes: u64,
-    sums: Sums,
+    sums: ChecksumList,
     sums_seen: bool,
-    seal: Option<Seal>,
+    seal: Option<SnapshotFileSeal>,
 }
 
-impl Check {
+impl SnapshotFileVerifier {
     fn entry(
         &mut self,
         name: &str,
@@ -271,8 +271,8 @@ impl Check {
         }));
         let mut hash = Sha256::new();
         loop {
-            let mut piece = Vec::with_capacity(PIECE_BYTES);
-            let length = entry.take(PIECE_BYTES as u64).read_to_end(&mut piece);
+            let mut piece = Vec::with_capacity(CHUNK_BYTES);
+            let length = entry.take(CHUNK_BYTES as u64).read_to_end(&mut piece);
             if length.map_err(unreadable)? == 0 {
                 break;
             }
@@ -283,13 +283,13 @@ impl Check {
         let sha256: [u8; 32] = hash.finalize();
         self.sums.add(STATE, &sha256);
         self.encoded = Some((bytes, sha256));
-        self.follow = self.meta.as_ref().map(|meta| Follow::new(meta.fleet));
+        self.follow = self.meta.as_ref().map(|meta| SnapshotAuditVerifier::new(meta.fleet));
         Ok(())
     }
 
     /// Joins the decoding thread and stores the state. Returns the decode error if the state needs
     /// a newer version.
-    fn decoded(&mut self) -> Result<Option<codec::DecodeError>, SnapshotFileError> {
+    fn join_decoder(&mut self) -> Result<Option<codec::DecodeError>, SnapshotFileError> {
         let Some(decoding) = self.decoding.take() else { return Ok(None) };
         let decoded = decoding.join().map_err(|_| damaged(STATE, "is too large to read"))?;
         let (state, rest) = match decoded {
@@ -312,7 +312,7 @@ impl Check {
         self.audit_bytes += bytes.len() as u64;
         let follow = self.follow.as_mut().filter(|_| self.bundles.is_empty());
         let follow = follow.ok_or_else(|| damaged(name, "is an unexpected entry"))?;
-        follow.segment(name, &bytes, AuditHead::pass)
+        follow.segment(name, &bytes, AuditHead::skip_entry)
     }
 
     fn bundle(
@@ -325,7 +325,7 @@ impl Check {
             .strip_prefix(BUNDLES)
             .and_then(|id| id.parse().ok())
             .ok_or_else(|| damaged(name, "is an unexpected entry"))?;
-        let mut hashing = Hashing::new(entry);
+        let mut hashing = Sha256Reader::new(entry);
         io::copy(&mut hashing, &mut io::sink()).map_err(unreadable)?;
         let found = hashing.finalize();
         self.sums.add(name, &found);
@@ -341,7 +341,7 @@ impl Check {
 
     fn check_sums(&mut self, entry: &mut dyn Read) -> Result<(), SnapshotFileError> {
         // Decode first, because a decode error is more informative than a checksum mismatch.
-        let unknown = self.decoded()?;
+        let unknown = self.join_decoder()?;
         let limit = self.sums.text().len() as u64;
         if text(SUMS, entry, limit)? != self.sums.text().as_bytes() {
             return Err(damaged(SUMS, "does not match the preceding entries"));
@@ -353,7 +353,7 @@ impl Check {
         Ok(())
     }
 
-    fn finish(self) -> Result<Inspection, SnapshotFileError> {
+    fn finish(self) -> Result<SnapshotInspection, SnapshotFileError> {
         let meta = self.meta.ok_or(SnapshotFileError::CutShort)?;
         let Some(seal) = self.seal else {
             return Err(if self.sums_seen {
@@ -376,11 +376,11 @@ impl Check {
         }
         let (mut absent_bundles, mut missing) = (0, 0);
         for (_, row) in state.bundles().filter(|(id, _)| !self.bundles.contains(id)) {
-            if row.is_nowhere() {
+            if row.has_no_copy() {
                 absent_bundles += 1;
             }
             // Before version 4, no bundle could be omitted.
-            if !row.is_nowhere() || meta.version <= VERSION_WITH_ALL_BUNDLES {
+            if !row.has_no_copy() || meta.version <= VERSION_WITH_ALL_BUNDLES {
                 missing += 1;
             }
         }
@@ -389,10 +389,10 @@ impl Check {
         }
         let follow = self.follow.ok_or_else(|| damaged(STATE, "is missing"))?;
         let audit = follow.finish(&state)?;
-        let summary = Summary {
+        let summary = SnapshotFileSummary {
             audit,
             audit_bytes: self.audit_bytes,
-            counts: Counts::of(&state),
+            counts: SnapshotRowCounts::of(&state),
             bundles: self.bundles.len() as u64,
             bundle_bytes: self.bundle_bytes,
             absent_bundles,
@@ -401,22 +401,22 @@ impl Check {
             state_bytes,
             state_sha256,
         };
-        Ok(Inspection { summary, state })
+        Ok(SnapshotInspection { summary, state })
     }
 }
 
 /// The fields of `meta.json` that are needed to identify the format and version.
 #[derive(Deserialize)]
-struct Head {
+struct MetaVersionHeader {
     format: String,
     version: u32,
     level: Option<u16>,
 }
 
-pub(super) fn read_meta(text: &[u8]) -> Result<Meta, SnapshotFileError> {
+pub(super) fn read_meta(text: &[u8]) -> Result<SnapshotFileMeta, SnapshotFileError> {
     let stranger =
         |what: &str| SnapshotFileError::NotASnapshot { what: format!("its {META} {what}") };
-    let head: Head = serde_json::from_slice(text).map_err(|_| stranger("cannot be read"))?;
+    let head: MetaVersionHeader = serde_json::from_slice(text).map_err(|_| stranger("cannot be read"))?;
     if head.format != FORMAT {
         return Err(stranger("describes a different format"));
     }
@@ -437,12 +437,12 @@ fn text(name: &str, entry: &mut dyn Read, limit: u64) -> Result<Vec<u8>, Snapsho
 }
 
 /// A reader that computes the SHA-256 of the data read.
-pub(crate) struct Hashing<R> {
+pub(crate) struct Sha256Reader<R> {
     inner: R,
     hash: Sha256,
 }
 
-impl<R: Read> Hashing<R> {
+impl<R: Read> Sha256Reader<R> {
     pub(crate) fn new(inner: R) -> Self {
         Self { inner, hash: Sha256::new() }
     }
@@ -453,7 +453,7 @@ impl<R: Read> Hashing<R> {
     }
 }
 
-impl<R: Read> Read for Hashing<R> {
+impl<R: Read> Read for Sha256Reader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = self.inner.read(buffer)?;
         self.hash.update(&buffer[..len]);

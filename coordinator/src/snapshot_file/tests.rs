@@ -25,16 +25,16 @@ pub(super) fn state() -> State {
     state
 }
 
-fn meta() -> Meta {
-    Meta::new(&state(), (3, 7), (40, 41), false, [1, 2, 3].into()).unwrap()
+fn meta() -> SnapshotFileMeta {
+    SnapshotFileMeta::new(&state(), (3, 7), (40, 41), false, [1, 2, 3].into()).unwrap()
 }
 
-pub(super) struct Made {
+pub(super) struct SnapshotFileFixture {
     pub(super) entries: Vec<(String, Vec<u8>)>,
-    pub(super) seal: Seal,
+    pub(super) seal: SnapshotFileSeal,
 }
 
-impl Made {
+impl SnapshotFileFixture {
     pub(super) fn good() -> Self {
         let mut encoded = Vec::new();
         codec::write_state(&state(), &mut encoded).unwrap();
@@ -43,7 +43,7 @@ impl Made {
     }
 
     pub(super) fn of(entries: Vec<(String, Vec<u8>)>) -> Self {
-        let seal = Seal {
+        let seal = SnapshotFileSeal {
             leader: 3,
             term: 7,
             sealed_index: 50,
@@ -59,7 +59,7 @@ impl Made {
     }
 
     pub(super) fn file(&self) -> Vec<u8> {
-        let mut writer = Writer::new(Vec::new()).unwrap();
+        let mut writer = SnapshotArchiveWriter::new(Vec::new()).unwrap();
         for (name, bytes) in &self.entries {
             writer.entry(name, bytes.len() as u64).unwrap();
             for piece in bytes.chunks(7) {
@@ -71,46 +71,46 @@ impl Made {
     }
 }
 
-fn sums(entries: &[(String, Vec<u8>)]) -> Sums {
-    let mut sums = Sums::default();
+fn sums(entries: &[(String, Vec<u8>)]) -> ChecksumList {
+    let mut sums = ChecksumList::default();
     for (name, bytes) in entries {
         sums.add(name, &Sha256::digest(bytes));
     }
     sums
 }
 
-fn refused(made: &Made) -> SnapshotFileError {
+fn inspect_error(made: &SnapshotFileFixture) -> SnapshotFileError {
     inspect(&made.file()[..]).unwrap_err()
 }
 
 #[test]
-fn snapshot_file_with_the_state_of_a_newer_program_is_no_damaged_one() {
-    let mut made = Made::good();
+fn snapshot_with_newer_state_is_not_reported_as_damaged() {
+    let mut made = SnapshotFileFixture::good();
     made.entries[1].1[codec::STATE_MAGIC.len()] = 9;
-    let error = refused(&Made::of(made.entries.clone()));
+    let error = inspect_error(&SnapshotFileFixture::of(made.entries.clone()));
     assert_eq!((error.code(), error.is_damage()), (Code::UnsupportedVersion, false), "{error}");
     // If the checksums do not match, it is damage after all.
-    let mut writer = Writer::new(Vec::new()).unwrap();
+    let mut writer = SnapshotArchiveWriter::new(Vec::new()).unwrap();
     for (name, bytes) in &made.entries {
         writer.entry(name, bytes.len() as u64).unwrap();
         writer.data(bytes).unwrap();
     }
     writer.flush().unwrap();
-    let file = writer.finish(&sums(&Made::good().entries), &made.seal).unwrap();
+    let file = writer.finish(&sums(&SnapshotFileFixture::good().entries), &made.seal).unwrap();
     assert!(inspect(&file[..]).unwrap_err().is_damage());
 }
 
 #[test]
 fn snapshot_file_is_read_back() {
-    let found = inspect(&Made::good().file()[..]).unwrap();
+    let found = inspect(&SnapshotFileFixture::good().file()[..]).unwrap();
     assert_eq!(found.summary.meta, meta());
     assert_eq!(found.state, state());
     assert_eq!((found.summary.seal.sealed_index, found.summary.bundles), (50, 0));
 }
 
 #[test]
-fn invariant_s1_every_truncation_and_every_flipped_byte_is_noticed() {
-    let file = Made::good().file();
+fn invariant_s1_truncations_and_flipped_bytes_are_detected() {
+    let file = SnapshotFileFixture::good().file();
     for cut in 0..file.len() {
         assert!(inspect(&file[..cut]).is_err(), "cut to {cut} of {}", file.len());
     }
@@ -122,7 +122,7 @@ fn invariant_s1_every_truncation_and_every_flipped_byte_is_noticed() {
         if let Ok(found) = inspect(&bad[..]) {
             harmless += 1;
             assert_eq!((found.summary.meta, found.state), (meta(), state()), "byte {at}");
-            assert_eq!(found.summary.seal, Made::good().seal, "byte {at}");
+            assert_eq!(found.summary.seal, SnapshotFileFixture::good().seal, "byte {at}");
         }
         bad[at] ^= 0x10;
     }
@@ -132,8 +132,8 @@ fn invariant_s1_every_truncation_and_every_flipped_byte_is_noticed() {
 /// Anyone who writes a file can compute its leader confirmation, so arbitrary metadata and state
 /// must be rejected or read without a panic. The mutations are deterministic.
 #[test]
-fn fuzz_snapshot_contents_under_a_seal_of_their_own() {
-    let good = Made::good();
+fn fuzz_snapshot_contents_with_valid_checksums() {
+    let good = SnapshotFileFixture::good();
     let mut number = 0_u64;
     let mut draw = |below: usize| {
         number += 1;
@@ -154,7 +154,7 @@ fn fuzz_snapshot_contents_under_a_seal_of_their_own() {
                 _ => {}
             }
         }
-        let made = Made { seal: Made::of(entries.clone()).seal, entries };
+        let made = SnapshotFileFixture { seal: SnapshotFileFixture::of(entries.clone()).seal, entries };
         if let Ok(found) = inspect(&made.file()[..]) {
             assert_eq!(found.summary.bundles, 0);
         }
@@ -162,29 +162,29 @@ fn fuzz_snapshot_contents_under_a_seal_of_their_own() {
 }
 
 #[test]
-fn invariant_s1_without_the_right_seal_it_is_no_snapshot() {
+fn invariant_s1_missing_or_wrong_seal_is_rejected() {
     // A writer without the matching leader confirmation produces no valid file.
-    let good = Made::good();
-    let mut writer = ProvingWriter::new(Vec::new()).unwrap();
+    let good = SnapshotFileFixture::good();
+    let mut writer = VerifyingSnapshotWriter::new(Vec::new()).unwrap();
     for (name, bytes) in &good.entries {
         writer.entry(name, bytes.len() as u64).unwrap();
         writer.data(bytes).unwrap();
     }
-    let other = Seal { sums_sha256: "00".repeat(32), ..good.seal.clone() };
+    let other = SnapshotFileSeal { sums_sha256: "00".repeat(32), ..good.seal.clone() };
     let error = writer.finish(&other).err().unwrap();
     assert!(error.to_string().contains("the leader's checksum"), "{error}");
 
     for (seal, what) in [
-        (Seal { leader: 2, ..good.seal.clone() }, "another leader"),
-        (Seal { term: 8, ..good.seal.clone() }, "another term"),
-        (Seal { sealed_index: 41, ..good.seal.clone() }, "not after the state"),
+        (SnapshotFileSeal { leader: 2, ..good.seal.clone() }, "another leader"),
+        (SnapshotFileSeal { term: 8, ..good.seal.clone() }, "another term"),
+        (SnapshotFileSeal { sealed_index: 41, ..good.seal.clone() }, "not after the state"),
     ] {
-        let made = Made { entries: good.entries.clone(), seal };
-        assert!(matches!(refused(&made), SnapshotFileError::Damaged { .. }), "{what}");
+        let made = SnapshotFileFixture { entries: good.entries.clone(), seal };
+        assert!(matches!(inspect_error(&made), SnapshotFileError::Damaged { .. }), "{what}");
     }
     let unsealed = {
         let mut archive = tar::Builder::new(zstd::Encoder::new(Vec::new(), 1).unwrap());
-        let mut sums = Sums::default();
+        let mut sums = ChecksumList::default();
         let entries = good.entries.iter().map(|(name, bytes)| (name.as_str(), bytes.clone()));
         for (name, bytes) in entries {
             append(&mut archive, name, &bytes);
@@ -208,7 +208,7 @@ fn append<W: std::io::Write>(archive: &mut tar::Builder<W>, name: &str, bytes: &
 
 /// Entry types that could cause unbounded buffering or hashing are rejected before they are read.
 #[test]
-fn snapshot_file_of_strange_entries_is_refused() {
+fn snapshot_file_with_non_regular_entries_is_rejected() {
     for kind in [
         tar::EntryType::GNULongName,
         tar::EntryType::GNUSparse,
@@ -217,7 +217,7 @@ fn snapshot_file_of_strange_entries_is_refused() {
         tar::EntryType::Directory,
     ] {
         let mut archive = tar::Builder::new(zstd::Encoder::new(Vec::new(), 1).unwrap());
-        append(&mut archive, META, &Made::good().entries[0].1);
+        append(&mut archive, META, &SnapshotFileFixture::good().entries[0].1);
         let mut header = tar::Header::new_gnu();
         header.set_path("x").unwrap();
         header.set_entry_type(kind);
@@ -231,31 +231,31 @@ fn snapshot_file_of_strange_entries_is_refused() {
 }
 
 #[test]
-fn snapshot_file_holds_what_it_says_and_nothing_else() {
+fn snapshot_file_with_unexpected_contents_is_rejected() {
     let bundle = b"sealed";
     let name = format!("{BUNDLES}{}", proto_types::BundleId::of(bundle));
-    let found = inspect(&Made::good().with(&name, bundle).file()[..]).unwrap();
+    let found = inspect(&SnapshotFileFixture::good().with(&name, bundle).file()[..]).unwrap();
     assert_eq!((found.summary.bundles, found.summary.bundle_bytes), (1, 6));
     for (what, made) in [
-        ("other bytes", Made::good().with(&name, b"other!")),
-        ("twice", Made::good().with(&name, bundle).with(&name, bundle)),
-        ("a stranger", Made::good().with("etc/passwd", b"root")),
-        ("no bundle's name", Made::good().with("bundles/1234", b"x")),
-        ("a second state", Made::good().with(STATE, b"x")),
+        ("other bytes", SnapshotFileFixture::good().with(&name, b"other!")),
+        ("twice", SnapshotFileFixture::good().with(&name, bundle).with(&name, bundle)),
+        ("a stranger", SnapshotFileFixture::good().with("etc/passwd", b"root")),
+        ("no bundle's name", SnapshotFileFixture::good().with("bundles/1234", b"x")),
+        ("a second state", SnapshotFileFixture::good().with(STATE, b"x")),
     ] {
-        assert!(matches!(refused(&made), SnapshotFileError::Damaged { .. }), "{what}");
+        assert!(matches!(inspect_error(&made), SnapshotFileError::Damaged { .. }), "{what}");
     }
     let mut other = meta();
     other.fleet = FleetId::from_bytes([2; 16]);
-    let mut made = Made::good();
+    let mut made = SnapshotFileFixture::good();
     made.entries[0].1 = serde_json::to_vec(&other).unwrap();
-    assert!(refused(&Made::of(made.entries)).to_string().contains("a different fleet"));
+    assert!(inspect_error(&SnapshotFileFixture::of(made.entries)).to_string().contains("a different fleet"));
     for (version, said) in [(1, "no strongroom release writes"), (6, "use a newer")] {
         let mut other = serde_json::to_value(meta()).unwrap();
         other["version"] = version.into();
-        let mut made = Made::good();
+        let mut made = SnapshotFileFixture::good();
         made.entries[0].1 = serde_json::to_vec(&other).unwrap();
-        let error = refused(&Made::of(made.entries));
+        let error = inspect_error(&SnapshotFileFixture::of(made.entries));
         assert_eq!(error.code(), Code::UnsupportedVersion);
         assert!(error.to_string().contains(said), "{error}");
     }
@@ -266,10 +266,10 @@ fn snapshot_file_holds_what_it_says_and_nothing_else() {
 #[test]
 fn snapshot_of_a_future_level_is_a_version_error() {
     let future = proto_types::Level::new(proto_types::Level::NEWEST.get() + 1);
-    let mut made = Made::good();
+    let mut made = SnapshotFileFixture::good();
     made.entries[0].1 = serde_json::to_vec(&meta().with_level(future)).unwrap();
     made.entries[1].1 = b"a state that today's decoder would call damaged".to_vec();
-    assert_eq!(refused(&Made::of(made.entries)).code(), Code::UnsupportedVersion);
+    assert_eq!(inspect_error(&SnapshotFileFixture::of(made.entries)).code(), Code::UnsupportedVersion);
 }
 
 /// Fixtures built independently from `docs/formats-snapshot.md`, so that they also check that page.
@@ -302,20 +302,20 @@ fn snapshot_files_of_older_versions_are_read() {
 
 /// Only bundles that no coordinator had may be omitted, and only if the format version allows it.
 #[test]
-fn snapshot_file_lacks_no_bundle_that_somebody_had() {
+fn snapshot_file_may_omit_only_lost_bundles() {
     let mut encoded = Vec::new();
     let state = inspect(FROZEN[2]).unwrap().state;
     codec::write_state(&state, &mut encoded).unwrap();
-    let meta = Meta::new(&state, (3, 7), (40, 41), true, [1, 2, 3].into()).unwrap();
+    let meta = SnapshotFileMeta::new(&state, (3, 7), (40, 41), true, [1, 2, 3].into()).unwrap();
     assert_eq!(meta.version, 4);
-    let made = |meta: &Meta, state: &[u8]| {
+    let made = |meta: &SnapshotFileMeta, state: &[u8]| {
         let meta = serde_json::to_vec(meta).unwrap();
-        Made::of(vec![(META.to_owned(), meta), (STATE.to_owned(), state.to_vec())])
+        SnapshotFileFixture::of(vec![(META.to_owned(), meta), (STATE.to_owned(), state.to_vec())])
     };
     let found = inspect(&made(&meta, &encoded).file()[..]).unwrap();
     assert_eq!((found.summary.bundles, found.summary.absent_bundles), (0, 4));
-    let older = Meta { version: 3, ..meta.clone() };
-    assert!(refused(&made(&older, &encoded)).to_string().contains("backups need 4 more"));
+    let older = SnapshotFileMeta { version: 3, ..meta.clone() };
+    assert!(inspect_error(&made(&older, &encoded)).to_string().contains("backups need 4 more"));
     // The same state, but the first bundle has a holder again.
     let mut held = state;
     let command = Command::RecordHolders(RecordHolders {
@@ -330,17 +330,17 @@ fn snapshot_file_lacks_no_bundle_that_somebody_had() {
     assert!(apply(&mut held, &request, &log).outcome.refusal().is_none());
     let mut encoded = Vec::new();
     codec::write_state(&held, &mut encoded).unwrap();
-    assert!(refused(&made(&meta, &encoded)).to_string().contains("backups need 1 more"));
+    assert!(inspect_error(&made(&meta, &encoded)).to_string().contains("backups need 1 more"));
 }
 
 /// `inspect` uses the same size limit as a restore, so every snapshot that it accepts can be
 /// restored.
 #[test]
-fn snapshot_file_with_more_state_than_can_be_restored_is_refused_as_that() {
+fn snapshot_file_with_oversized_state_is_too_large() {
     let most = coordinator_core::limits::RESTORE_BYTES_MAX;
     let begun = |bytes| {
         let mut archive = tar::Builder::new(zstd::Encoder::new(Vec::new(), 1).unwrap());
-        append(&mut archive, META, &Made::good().entries[0].1);
+        append(&mut archive, META, &SnapshotFileFixture::good().entries[0].1);
         let mut header = tar::Header::new_gnu();
         header.set_path(STATE).unwrap();
         header.set_size(bytes);
@@ -356,8 +356,8 @@ fn snapshot_file_with_more_state_than_can_be_restored_is_refused_as_that() {
 }
 
 #[test]
-fn snapshot_file_with_another_one_behind_it_is_refused() {
-    let good = Made::good().file();
+fn snapshot_files_that_are_concatenated_are_rejected() {
+    let good = SnapshotFileFixture::good().file();
     assert!(inspect(&good[..]).is_ok());
     let error = inspect(&[&good[..], &good[..]].concat()[..]).unwrap_err();
     assert_eq!(error.code(), Code::Damaged);

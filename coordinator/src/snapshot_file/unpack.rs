@@ -8,10 +8,10 @@ use std::io::{self, BufRead, Read};
 use crc32c::crc32c_append;
 use zstd::stream::raw::{Decoder, InBuffer, Operation, OutBuffer};
 
-use super::guard;
+use super::parity;
 
 /// A reader for the decompressed contents of all frames in a file.
-pub(super) struct Unpacked<R> {
+pub(super) struct ZstdFrameReader<R> {
     file: R,
     decoder: Decoder<'static>,
     /// The frame's magic number and how much of it the decoder has consumed, until it has consumed
@@ -22,7 +22,7 @@ pub(super) struct Unpacked<R> {
     has_more: bool,
 }
 
-impl<R: BufRead> Unpacked<R> {
+impl<R: BufRead> ZstdFrameReader<R> {
     pub(super) fn new(file: R) -> io::Result<Self> {
         Ok(Self { file, decoder: Decoder::new()?, head: None, is_in_frame: false, has_more: false })
     }
@@ -35,17 +35,17 @@ impl<R: BufRead> Unpacked<R> {
             }
             let mut magic = [0; 4];
             self.file.read_exact(&mut magic)?;
-            if u32::from_le_bytes(magic) != guard::MAGIC {
+            if u32::from_le_bytes(magic) != parity::MAGIC {
                 self.decoder.reinit()?;
                 (self.head, self.is_in_frame) = (Some((magic, 0)), true);
                 return Ok(true);
             }
-            self.spare()?;
+            self.skip_parity_frame()?;
         }
     }
 
     /// Skips the parity frame and verifies its trailing checksum.
-    fn spare(&mut self) -> io::Result<()> {
+    fn skip_parity_frame(&mut self) -> io::Result<()> {
         let mut length = [0; 4];
         self.file.read_exact(&mut length)?;
         let damaged = || io::Error::other("the redundancy data is damaged");
@@ -67,7 +67,7 @@ impl<R: BufRead> Unpacked<R> {
     }
 }
 
-impl<R: BufRead> Read for Unpacked<R> {
+impl<R: BufRead> Read for ZstdFrameReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if buffer.is_empty() {
             return Ok(0);

@@ -1,10 +1,10 @@
 //! Streams a snapshot archive entry by entry. Checksums are computed by the verifier that reads the
-//! output; see [`super::ProvingWriter`].
+//! output; see [`super::VerifyingSnapshotWriter`].
 
 use std::io::{self, Write};
 
-use super::frames::Frames;
-use super::{SEAL, STATE, SUMS, Seal, SnapshotFileError, Sums};
+use super::frames::ZstdFrameWriter;
+use super::{SEAL, STATE, SUMS, SnapshotFileSeal, SnapshotFileError, ChecksumList};
 
 const BLOCK: u64 = 512;
 
@@ -12,8 +12,8 @@ const BLOCK: u64 = 512;
 const FRAME_BYTES: u64 = 64 << 10;
 
 /// Writes a snapshot archive. The caller must sync and rename the file.
-pub(super) struct Writer<W: Write> {
-    out: Frames<W>,
+pub(super) struct SnapshotArchiveWriter<W: Write> {
+    out: ZstdFrameWriter<W>,
     /// The current entry's name, remaining bytes and total bytes.
     open: Option<(String, u64, u64)>,
 }
@@ -22,9 +22,9 @@ fn io(what: &'static str) -> impl FnOnce(io::Error) -> SnapshotFileError {
     move |source| SnapshotFileError::Io { what, source }
 }
 
-impl<W: Write> Writer<W> {
+impl<W: Write> SnapshotArchiveWriter<W> {
     pub(super) fn new(out: W) -> Result<Self, SnapshotFileError> {
-        let out = Frames::new(out).map_err(io("begin"))?;
+        let out = ZstdFrameWriter::new(out).map_err(io("begin"))?;
         Ok(Self { out, open: None })
     }
 
@@ -39,11 +39,11 @@ impl<W: Write> Writer<W> {
     /// Appends data to the current entry. Fails if it exceeds the declared length.
     pub(super) fn data(&mut self, data: &[u8]) -> Result<(), SnapshotFileError> {
         let Some((name, left, _)) = &mut self.open else {
-            return Err(surplus("an entry without a header"));
+            return Err(excess_data_error("an entry without a header"));
         };
         let Some(rest) = left.checked_sub(data.len() as u64) else {
             let name = name.clone();
-            return Err(surplus(&name));
+            return Err(excess_data_error(&name));
         };
         *left = rest;
         self.out.write_all(data).map_err(io("write"))?;
@@ -63,9 +63,9 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// Fails if an entry is incomplete, the leader confirmed different checksums, or the file
     /// cannot be written.
-    pub(super) fn finish(mut self, sums: &Sums, seal: &Seal) -> Result<W, SnapshotFileError> {
+    pub(super) fn finish(mut self, sums: &ChecksumList, seal: &SnapshotFileSeal) -> Result<W, SnapshotFileError> {
         self.close()?;
-        self.out.guard().map_err(io("write"))?;
+        self.out.write_parity().map_err(io("write"))?;
         if seal.sums_sha256 != sums.sha256() {
             return Err(SnapshotFileError::Damaged {
                 entry: SUMS.to_owned(),
@@ -73,14 +73,14 @@ impl<W: Write> Writer<W> {
                     .to_owned(),
             });
         }
-        self.whole(SUMS, sums.text().as_bytes())?;
+        self.write_entry(SUMS, sums.text().as_bytes())?;
         let seal = serde_json::to_vec_pretty(seal).map_err(|e| io("write")(e.into()))?;
-        self.whole(SEAL, &seal)?;
+        self.write_entry(SEAL, &seal)?;
         self.out.write_all(&[0; 2 * BLOCK as usize]).map_err(io("write"))?;
         self.out.finish().map_err(io("write"))
     }
 
-    fn whole(&mut self, name: &str, bytes: &[u8]) -> Result<(), SnapshotFileError> {
+    fn write_entry(&mut self, name: &str, bytes: &[u8]) -> Result<(), SnapshotFileError> {
         self.header(name, bytes.len() as u64)?;
         self.out.write_all(bytes).map_err(io("write"))?;
         self.pad(bytes.len() as u64)
@@ -117,7 +117,7 @@ impl<W: Write> Writer<W> {
                 // Start a new frame, so that intact entries of a damaged file can be read
                 // independently.
                 if self.out.bytes() >= FRAME_BYTES || name == STATE {
-                    self.out.next().map_err(io("write"))?;
+                    self.out.next_frame().map_err(io("write"))?;
                 }
                 Ok(())
             }
@@ -129,7 +129,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-fn surplus(name: &str) -> SnapshotFileError {
+fn excess_data_error(name: &str) -> SnapshotFileError {
     SnapshotFileError::Damaged {
         entry: name.to_owned(),
         what: "arrived with more bytes than declared".to_owned(),

@@ -10,7 +10,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::X509Name;
 
 use super::{
-    Intermediate, Root, authority_params, certificate_pem, certificates_of, failed, not_after,
+    IntermediateCa, RootCa, authority_params, certificate_pem, certificates_of, signing_error, not_after,
     parse, set_validity,
 };
 use crate::error::ApiError;
@@ -21,7 +21,7 @@ const NUMBER: &str = " number ";
 /// Maximum number of previous roots and links in a chain, which covers the last two roots.
 const OLDER_MAX: usize = 4;
 
-impl Root {
+impl RootCa {
     /// Cross-signs the successor root's key and returns the link certificate (DER).
     pub fn link(
         &self,
@@ -35,20 +35,20 @@ impl Root {
         set_validity(&mut params, now, end, random);
         let der = CertificateDer::from(self.certificate.as_slice());
         let issuer =
-            Issuer::from_ca_cert_der(&der, &*self.key.0).map_err(|error| failed(&error))?;
+            Issuer::from_ca_cert_der(&der, &*self.key.0).map_err(|error| signing_error(&error))?;
         let signed =
-            params.signed_by(&*successor.key.0, &issuer).map_err(|error| failed(&error))?;
+            params.signed_by(&*successor.key.0, &issuer).map_err(|error| signing_error(&error))?;
         Ok(signed.der().to_vec())
     }
 }
 
-impl Intermediate {
+impl IntermediateCa {
     /// Extends the chain so that clients that trust only an older root can verify it.
     ///
     /// `link` is the link to this CA's root, and is empty if the root has not changed. `above` is
     /// the previous chain above the coordinators' CA certificate: its root, followed by the older
     /// links and roots.
-    pub fn linked(self, link: &[u8], above: &[Vec<u8>]) -> Result<Self, ApiError> {
+    pub fn with_link(self, link: &[u8], above: &[Vec<u8>]) -> Result<Self, ApiError> {
         let (mut chain, known) = match link {
             [] => (self.chain, 1),
             link => (self.chain + &certificate_pem(link), 0),
@@ -61,7 +61,7 @@ impl Intermediate {
 
     /// Returns the chain above this CA's certificate: its root, followed by the older links and
     /// roots. It cannot fail, because the chain was already parsed.
-    pub fn above(&self) -> Result<Vec<Vec<u8>>, ApiError> {
+    pub fn issuer_chain(&self) -> Result<Vec<Vec<u8>>, ApiError> {
         let chain = certificates_of(self.chain.as_bytes())?;
         Ok(chain.iter().skip(1).map(|der| der.to_vec()).collect())
     }
@@ -71,7 +71,7 @@ impl Intermediate {
     pub fn roots(&self) -> Result<Vec<Vec<u8>>, ApiError> {
         let is_root =
             |der: &Vec<u8>| parse(der).is_ok_and(|parsed| parsed.verify_signature(None).is_ok());
-        Ok(self.above()?.into_iter().filter(is_root).collect())
+        Ok(self.issuer_chain()?.into_iter().filter(is_root).collect())
     }
 }
 

@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_read_as_editors_and_shells_of_all_systems_save_it() {
+    fn text_is_decoded_from_utf8_and_utf16() {
         let little = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big = |text: &str| text.encode_utf16().flat_map(u16::to_be_bytes).collect();
         let cases: [(Vec<u8>, Option<&str>); 8] = [

@@ -67,7 +67,7 @@ pub struct FindingKind {
 
 impl FindingKind {
     /// Returns `true` if a finding of this kind can have this severity.
-    pub fn can_be(&self, severity: Severity) -> bool {
+    pub fn allows_severity(&self, severity: Severity) -> bool {
         severity == self.severity || self.otherwise.iter().any(|(other, _)| *other == severity)
     }
 }

@@ -277,7 +277,7 @@ impl ClearHeader {
     /// Fails if it is truncated, has trailing bytes, comes from a newer release, or has an invalid
     /// field.
     pub fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
-        let mut reader = Reader { bytes, at: 0 };
+        let mut reader = HeaderReader { bytes, at: 0 };
         let format = BundleFormat::from_number(u16::from_le_bytes(reader.take()?))?;
         let suite = u16::from_le_bytes(reader.take()?);
         if suite != SUITE_AES256GCM_HKDF_SHA256 {
@@ -477,12 +477,12 @@ impl BundleKind {
     }
 }
 
-struct Reader<'a> {
+struct HeaderReader<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-impl Reader<'_> {
+impl HeaderReader<'_> {
     fn take<const N: usize>(&mut self) -> Result<[u8; N], HeaderError> {
         let end = self.at + N;
         let Some(slice) = self.bytes.get(self.at..end) else {

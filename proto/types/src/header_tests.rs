@@ -52,7 +52,7 @@ fn header_round_trips() {
 
 /// Invariant K3: a change to any bit of the header or signature is detected.
 #[test]
-fn invariant_k3_every_flipped_bit_of_a_trailer_is_noticed() {
+fn invariant_k3_every_flipped_trailer_bit_is_detected() {
     let tail = signed().to_trailer();
     let file_bytes = 100 + tail.len() as u64;
     for at in 0..tail.len() {
@@ -82,7 +82,7 @@ fn another_signer_is_named() {
 }
 
 #[test]
-fn newer_versions_and_unknown_suites_say_so() {
+fn newer_versions_and_unknown_suites_are_reported() {
     let mut bytes = header().encode();
     bytes[0] = 4;
     assert_eq!(ClearHeader::decode(&bytes), Err(HeaderError::UnsupportedVersion { found: 4 }));
@@ -92,7 +92,7 @@ fn newer_versions_and_unknown_suites_say_so() {
 }
 
 #[test]
-fn leads_tell_kind_and_version() {
+fn leads_encode_kind_and_version() {
     for kind in [BundleKind::Config, BundleKind::Key, BundleKind::Manifest, BundleKind::Wraps] {
         for format in [BundleFormat::V1, BundleFormat::V2, BundleFormat::V3] {
             assert_eq!(BundleKind::from_lead(&kind.lead(format)).unwrap(), (kind, format));
@@ -110,7 +110,7 @@ fn leads_tell_kind_and_version() {
 }
 
 #[test]
-fn headers_tell_their_version() {
+fn headers_encode_their_version() {
     let newer = ClearHeader { format: BundleFormat::V2, ..header() };
     assert_eq!(newer.encode()[..2], [2, 0]);
     assert_eq!(ClearHeader::decode(&newer.encode()).unwrap(), newer);

@@ -4,18 +4,18 @@
 //! This crate does not depend on tonic, prost or tokio.
 
 mod address;
-mod admission;
+mod admin_admission;
 mod code;
 pub mod env;
 mod file_text;
 mod finding;
 mod header;
 mod ids;
-mod join;
+mod token_hash;
 mod point;
 mod sha256;
 mod statement;
-mod succession;
+mod key_rotation;
 mod units;
 
 /// Maximum total size of the bundles that are inlined in a backup's commit and stored in the Raft
@@ -23,7 +23,7 @@ mod units;
 pub const CARRIED_BYTES_MAX: u64 = 11 << 10;
 
 pub use address::{AddressError, check_address, check_advertised, split_address};
-pub use admission::AdminAdmission;
+pub use admin_admission::AdminAdmission;
 pub use code::Code;
 pub use file_text::file_text;
 pub use finding::{FindingEnd, FindingKind, Severity};
@@ -36,9 +36,9 @@ pub use ids::{
     BundleId, ClusterId, DekId, Epoch, FleetId, Generation, KeyFingerprint, LeaseId, LogIndex,
     NodeId, ParseIdError, Sequence, SessionId, SigningPublicKey,
 };
-pub use join::{enrol_token_hash, join_token_hash};
+pub use token_hash::{enroll_token_hash, join_token_hash};
 pub use point::{PointName, PointNameError, check_cluster_name};
 pub use sha256::Sha256;
 pub use statement::PointStatement;
-pub use succession::{LineageStatement, RecoverySuccession};
+pub use key_rotation::{LineageStatement, RecoverySuccession};
 pub use units::{ByteCount, Level, LogTime, count};

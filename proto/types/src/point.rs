@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn point_names_round_trip_and_refuse() {
+    fn point_names_round_trip_and_reject_invalid_input() {
         let name: PointName = "prod-eu@12".parse().unwrap();
         assert_eq!(name.to_string(), "prod-eu@12");
         for bad in ["", "prod", "prod@", "prod@x", "@1", "Prod@1", "-a@1", "a.b@1"] {

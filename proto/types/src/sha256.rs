@@ -59,7 +59,7 @@ mod tests {
 
     /// FIPS 180-2, appendix B.1 and B.2.
     #[test]
-    fn sha256_of_the_standards_examples() {
+    fn sha256_matches_fips_test_vectors() {
         let hash = |bytes: &[u8]| hex::encode(Sha256::digest(bytes));
         assert_eq!(
             hash(b"abc"),

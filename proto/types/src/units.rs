@@ -123,7 +123,7 @@ mod tests {
     use super::{ByteCount, count};
 
     #[test]
-    fn numbers_have_their_nouns_in_the_right_form() {
+    fn numbers_get_singular_or_plural_nouns() {
         for (number, noun, text) in [
             (0_u64, "item", "0 items"),
             (1, "item", "1 item"),

@@ -20,12 +20,12 @@ use object_store::{
 
 /// A directory store that is opened by the first request that finds the directory.
 #[derive(Debug)]
-pub(super) struct Directory {
+pub(super) struct LazyDirectoryStore {
     path: PathBuf,
     found: OnceLock<LocalFileSystem>,
 }
 
-impl Directory {
+impl LazyDirectoryStore {
     pub(super) const fn new(path: PathBuf) -> Self {
         Self { path, found: OnceLock::new() }
     }
@@ -39,14 +39,14 @@ impl Directory {
     }
 }
 
-impl fmt::Display for Directory {
+impl fmt::Display for LazyDirectoryStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "file://{}", self.path.display())
     }
 }
 
 #[async_trait]
-impl ObjectStore for Directory {
+impl ObjectStore for LazyDirectoryStore {
     async fn put_opts(
         &self,
         to: &Path,
@@ -96,10 +96,10 @@ impl ObjectStore for Directory {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Bucket, BucketSettings, Put};
+    use super::super::{Bucket, BucketSettings, PutOutcome};
 
     #[test]
-    fn directory_that_comes_late_is_used_when_it_is_there_and_never_made() {
+    fn directory_is_never_created_but_used_once_present() {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let place = tempfile::tempdir().unwrap();
         let share = place.path().join("share");
@@ -112,7 +112,7 @@ mod tests {
         assert!(!share.exists());
         std::fs::create_dir(&share).unwrap();
         assert_eq!(bucket.size("one").unwrap(), None);
-        assert_eq!(bucket.put_new("one", vec![1]).unwrap(), Put::Created);
+        assert_eq!(bucket.put_new("one", vec![1]).unwrap(), PutOutcome::Created);
         assert_eq!(bucket.size("one").unwrap(), Some(1));
     }
 }

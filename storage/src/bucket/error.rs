@@ -15,7 +15,7 @@ pub const READ_ONLY_ADVICE: &str = "under systemd, add the directory to ReadWrit
      strongroom-coordinator`)";
 
 /// Error codes with which stores reject the credentials themselves, regardless of the operation.
-const STRANGER: [&str; 5] = [
+const CREDENTIAL_ERRORS: [&str; 5] = [
     "InvalidAccessKeyId",
     "SignatureDoesNotMatch",
     "ExpiredToken",
@@ -25,15 +25,15 @@ const STRANGER: [&str; 5] = [
 
 /// An operation on the store. Each requires its own permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum BucketOperation {
     Read,
     List,
     Write,
     Delete,
 }
 
-impl Action {
-    const fn word(self) -> &'static str {
+impl BucketOperation {
+    const fn as_str(self) -> &'static str {
         match self {
             Self::Read => "read",
             Self::List => "list",
@@ -43,7 +43,7 @@ impl Action {
     }
 
     /// Returns the provider's name for the required permission.
-    const fn right(self, scheme: Scheme) -> Option<&'static str> {
+    const fn required_permission(self, scheme: Scheme) -> Option<&'static str> {
         Some(match (scheme, self) {
             (Scheme::S3, Self::Read) => "s3:GetObject",
             (Scheme::S3, Self::List) => "s3:ListBucket",
@@ -63,7 +63,7 @@ impl Action {
 
 /// The underlying cause of a bucket error.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Cause {
+pub(super) enum BucketErrorCause {
     #[error("{}", reason(.0))]
     Store(Box<object_store::Error>),
     /// Detected by strongroom and not reported by the store.
@@ -71,7 +71,7 @@ pub(super) enum Cause {
     Own(Code, String),
 }
 
-impl From<object_store::Error> for Cause {
+impl From<object_store::Error> for BucketErrorCause {
     fn from(error: object_store::Error) -> Self {
         Self::Store(Box::new(error))
     }
@@ -80,19 +80,19 @@ impl From<object_store::Error> for Cause {
 /// The error for a failed bucket operation. Its message is self-contained. The suggested fix comes
 /// before the store's message, because findings truncate long messages.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {} {what}: {advice}{cause}", action.word())]
+#[error("cannot {} {what}: {advice}{cause}", action.as_str())]
 pub struct BucketError {
-    action: Action,
+    action: BucketOperation,
     what: String,
     advice: String,
-    cause: Cause,
+    cause: BucketErrorCause,
 }
 
 impl BucketError {
-    pub(super) fn new(action: Action, what: String, scheme: Scheme, cause: Cause) -> Self {
+    pub(super) fn new(action: BucketOperation, what: String, scheme: Scheme, cause: BucketErrorCause) -> Self {
         let advice = match &cause {
-            Cause::Store(error) => advice(error, action, scheme),
-            Cause::Own(..) => None,
+            BucketErrorCause::Store(error) => advice(error, action, scheme),
+            BucketErrorCause::Own(..) => None,
         };
         let advice = advice.map(|advice| format!("{advice}. ")).unwrap_or_default();
         Self { action, what, advice, cause }
@@ -106,9 +106,9 @@ impl BucketError {
     /// Returns the stable error code.
     pub fn code(&self) -> Code {
         match &self.cause {
-            Cause::Own(code, _) => *code,
-            Cause::Store(error) => match **error {
-                object_store::Error::NotFound { .. } if self.action == Action::Read => {
+            BucketErrorCause::Own(code, _) => *code,
+            BucketErrorCause::Store(error) => match **error {
+                object_store::Error::NotFound { .. } if self.action == BucketOperation::Read => {
                     Code::BundleNotFound
                 }
                 object_store::Error::AlreadyExists { .. }
@@ -160,14 +160,14 @@ fn without_xml(text: &str) -> String {
 
 /// Returns a suggested fix for a known error. It matches on the message because `object_store` has
 /// variants for only some errors, and none for failed lists and deletes.
-fn advice(error: &object_store::Error, action: Action, scheme: Scheme) -> Option<String> {
+fn advice(error: &object_store::Error, action: BucketOperation, scheme: Scheme) -> Option<String> {
     let mut kinds = causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
     if kinds.any(|cause| cause.kind() == io::ErrorKind::ReadOnlyFilesystem) {
         return Some(format!("the file system is read-only; {READ_ONLY_ADVICE}"));
     }
     let text = error.to_string();
     let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
-    if has(&STRANGER) {
+    if has(&CREDENTIAL_ERRORS) {
         return Some(
             "the object store rejected the credentials: they are wrong or have expired".into(),
         );
@@ -190,22 +190,22 @@ fn advice(error: &object_store::Error, action: Action, scheme: Scheme) -> Option
                       `endpoint` has no path";
         return Some(advice.into());
     }
-    if action == Action::List && has(&["404 Not Found"]) {
+    if action == BucketOperation::List && has(&["404 Not Found"]) {
         let advice = "there is no bucket at this address: remove any path, such as the bucket's name, from \
              `endpoint`";
         return Some(advice.into());
     }
     if has(&["403 Forbidden", "AccessDenied"]) {
         return action
-            .right(scheme)
+            .required_permission(scheme)
             .map(|right| format!("the account needs {right} on this bucket"));
     }
-    if scheme == Scheme::S3 && action == Action::Write && has(&["Content-MD5"]) {
+    if scheme == Scheme::S3 && action == BucketOperation::Write && has(&["Content-MD5"]) {
         let advice = "Object Lock requires a checksum with every write: remove \
              AWS_REQUEST_CHECKSUM_CALCULATION from the credentials";
         return Some(advice.into());
     }
-    knows_no_checksum(error).then(|| {
+    is_checksum_unsupported(error).then(|| {
         "the object store does not support checksums: set \
          AWS_REQUEST_CHECKSUM_CALCULATION=when_required"
             .into()
@@ -214,7 +214,7 @@ fn advice(error: &object_store::Error, action: Action, scheme: Scheme) -> Option
 
 /// Returns `true` if the store rejected a write because of its checksum header, as some
 /// S3-compatible stores do.
-pub(super) fn knows_no_checksum(error: &object_store::Error) -> bool {
+pub(super) fn is_checksum_unsupported(error: &object_store::Error) -> bool {
     let text = error.to_string().to_ascii_lowercase();
     let refusals = ["notimplemented", "not implemented", "unsupported", "not supported"];
     text.contains("x-amz-checksum") && refusals.iter().any(|word| text.contains(word))

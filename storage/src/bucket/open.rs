@@ -12,10 +12,10 @@ use object_store::path::Path;
 use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig};
 use tokio::runtime::Handle;
 
-use super::directory::Directory;
+use super::directory::LazyDirectoryStore;
 use super::error::reason;
-use super::patience::Patience;
-use super::{Bucket, Limits, Waits, Way};
+use super::timeouts::IdleTimeoutConnector;
+use super::{Bucket, BucketLimits, BlockingMode, StoreClient};
 
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum number of retries after an error. Their total time is limited too, because callers have
@@ -42,7 +42,7 @@ pub struct BucketSettings {
     /// values are never printed.
     pub options: BTreeMap<String, String>,
     /// The provider's limits. Tests use smaller ones.
-    pub limits: Limits,
+    pub limits: BucketLimits,
 }
 
 impl fmt::Debug for BucketSettings {
@@ -59,10 +59,10 @@ impl fmt::Debug for BucketSettings {
 /// The error for invalid bucket settings.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct SettingsError(String);
+pub struct BucketSettingsError(String);
 
-pub(super) fn wrong(what: impl Into<String>) -> SettingsError {
-    SettingsError(what.into())
+pub(super) fn settings_error(what: impl Into<String>) -> BucketSettingsError {
+    BucketSettingsError(what.into())
 }
 
 /// The kind of store that a URL refers to.
@@ -75,9 +75,9 @@ pub(super) enum Scheme {
 }
 
 /// Splits a URL into its scheme, bucket name and prefix. The bucket name is empty for a directory.
-pub(super) fn parts(url: &str) -> Result<(Scheme, &str, &str), SettingsError> {
+pub(super) fn split_url(url: &str) -> Result<(Scheme, &str, &str), BucketSettingsError> {
     let form = || {
-        wrong(format!(
+        settings_error(format!(
             "url: {url:?} is not supported; use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, \
              az://CONTAINER/PREFIX or file:///DIRECTORY"
         ))
@@ -91,7 +91,7 @@ pub(super) fn parts(url: &str) -> Result<(Scheme, &str, &str), SettingsError> {
         _ => return Err(form()),
     };
     if rest.contains(['?', '#', '@']) || rest.chars().any(char::is_control) {
-        return Err(wrong(
+        return Err(settings_error(
             "url: must not contain ?, # or @; set credentials and options separately",
         ));
     }
@@ -105,29 +105,29 @@ pub(super) fn parts(url: &str) -> Result<(Scheme, &str, &str), SettingsError> {
 impl BucketSettings {
     /// Validates the URL, endpoint and options without network access. The error includes a
     /// suggested fix.
-    pub fn check(&self) -> Result<(), SettingsError> {
-        let (scheme, _, prefix) = parts(&self.url)?;
+    pub fn check(&self) -> Result<(), BucketSettingsError> {
+        let (scheme, _, prefix) = split_url(&self.url)?;
         if scheme != Scheme::File {
-            Path::parse(prefix).map_err(|error| wrong(format!("url: invalid prefix: {error}")))?;
+            Path::parse(prefix).map_err(|error| settings_error(format!("url: invalid prefix: {error}")))?;
         }
         if let Some(endpoint) = &self.endpoint {
             let is_http = endpoint.starts_with("http://");
             if !is_http && !endpoint.starts_with("https://") {
-                return Err(wrong(format!(
+                return Err(settings_error(format!(
                     "endpoint: {endpoint:?} is not a URL; use https://HOST:PORT"
                 )));
             }
             if is_http && !self.allow_http {
-                return Err(wrong(
+                return Err(settings_error(
                     "endpoint: http:// does not protect data from tampering in transit; use \
                      https://, or set allow_http = true",
                 ));
             }
         }
-        self.require_understood(scheme)
+        self.require_recognized(scheme)
     }
 
-    fn client(&self) -> Result<ClientOptions, SettingsError> {
+    fn client(&self) -> Result<ClientOptions, BucketSettingsError> {
         let mut client = ClientOptions::new()
             // The HTTP connector sets a timeout for each request.
             .with_timeout_disabled()
@@ -135,7 +135,7 @@ impl BucketSettings {
             .with_allow_http(self.allow_http);
         if let Some(pem) = &self.ca_pem {
             let certificates = Certificate::from_pem_bundle(pem)
-                .map_err(|error| wrong(format!("ca: no PEM certificates ({error})")))?;
+                .map_err(|error| settings_error(format!("ca: no PEM certificates ({error})")))?;
             for certificate in certificates {
                 client = client.with_root_certificate(certificate);
             }
@@ -144,15 +144,15 @@ impl BucketSettings {
     }
 }
 
-fn unusable(error: object_store::Error) -> SettingsError {
+fn build_error(error: object_store::Error) -> BucketSettingsError {
     let reason = reason(&error);
     if reason.contains("No CA certificates") {
-        return wrong(format!(
+        return settings_error(format!(
             "ca: this system has no root certificates: install the ca-certificates package, or \
              set `ca` to the object store's CA ({reason})"
         ));
     }
-    wrong(format!("credentials: {reason}"))
+    settings_error(format!("credentials: {reason}"))
 }
 
 fn retry() -> RetryConfig {
@@ -166,16 +166,16 @@ fn retry() -> RetryConfig {
 impl Bucket {
     /// Opens a bucket without sending a request. Fails if the settings are invalid. A directory
     /// does not have to exist yet.
-    pub fn open(settings: &BucketSettings, runtime: Handle) -> Result<Self, SettingsError> {
+    pub fn open(settings: &BucketSettings, runtime: Handle) -> Result<Self, BucketSettingsError> {
         settings.check()?;
-        let (scheme, name, prefix) = parts(&settings.url)?;
-        let patience = Patience(settings.limits.silence);
+        let (scheme, name, prefix) = split_url(&settings.url)?;
+        let patience = IdleTimeoutConnector(settings.limits.silence);
         let mut without_checksums: Option<Arc<dyn ObjectStore>> = None;
         let (store, prefix): (Arc<dyn ObjectStore>, &str) = match scheme {
             Scheme::S3 => {
                 // Objects are deleted one at a time, and some S3-compatible stores lack DeleteObjects.
                 let mut builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
-                for (key, value) in settings.known::<AmazonS3ConfigKey>() {
+                for (key, value) in settings.recognized_options::<AmazonS3ConfigKey>() {
                     builder = builder.with_config(key, value);
                 }
                 if let Some(endpoint) = &settings.endpoint {
@@ -189,14 +189,14 @@ impl Bucket {
                 let mut builder = builder.with_http_connector(patience);
                 // A bucket with Object Lock rejects writes without a checksum.
                 if settings.wants_checksums()? {
-                    without_checksums = Some(Arc::new(builder.clone().build().map_err(unusable)?));
+                    without_checksums = Some(Arc::new(builder.clone().build().map_err(build_error)?));
                     builder = builder.with_checksum_algorithm(Checksum::SHA256);
                 }
-                (Arc::new(builder.build().map_err(unusable)?), prefix)
+                (Arc::new(builder.build().map_err(build_error)?), prefix)
             }
             Scheme::Gcs => {
                 let mut builder = GoogleCloudStorageBuilder::new();
-                for (key, value) in settings.known::<GoogleConfigKey>() {
+                for (key, value) in settings.recognized_options::<GoogleConfigKey>() {
                     builder = builder.with_config(key, value);
                 }
                 if let Some(endpoint) = &settings.endpoint {
@@ -204,11 +204,11 @@ impl Bucket {
                 }
                 let builder = builder.with_bucket_name(name);
                 let builder = builder.with_client_options(settings.client()?).with_retry(retry());
-                (Arc::new(builder.with_http_connector(patience).build().map_err(unusable)?), prefix)
+                (Arc::new(builder.with_http_connector(patience).build().map_err(build_error)?), prefix)
             }
             Scheme::Azure => {
                 let mut builder = MicrosoftAzureBuilder::new();
-                for (key, value) in settings.known::<AzureConfigKey>() {
+                for (key, value) in settings.recognized_options::<AzureConfigKey>() {
                     builder = builder.with_config(key, value);
                 }
                 if let Some(endpoint) = &settings.endpoint {
@@ -217,12 +217,12 @@ impl Bucket {
                 let builder =
                     builder.with_container_name(name).with_allow_http(settings.allow_http);
                 let builder = builder.with_client_options(settings.client()?).with_retry(retry());
-                (Arc::new(builder.with_http_connector(patience).build().map_err(unusable)?), prefix)
+                (Arc::new(builder.with_http_connector(patience).build().map_err(build_error)?), prefix)
             }
-            Scheme::File => (Arc::new(Directory::new(prefix.into())), ""),
+            Scheme::File => (Arc::new(LazyDirectoryStore::new(prefix.into())), ""),
         };
-        let (prefix, waits) = (Path::from(prefix), Waits::On(runtime));
-        let bucket = Self::new(Way { store, without_checksums }, prefix, waits, &settings.url);
+        let (prefix, waits) = (Path::from(prefix), BlockingMode::On(runtime));
+        let bucket = Self::new(StoreClient { store, without_checksums }, prefix, waits, &settings.url);
         Ok(Self { scheme, limits: settings.limits, ..bucket })
     }
 }
@@ -236,11 +236,11 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_taken_apart_and_others_are_refused_in_words() {
-        assert_eq!(parts("s3://b/a/c/").unwrap(), (Scheme::S3, "b", "a/c"));
-        assert_eq!(parts("gs://b").unwrap(), (Scheme::Gcs, "b", ""));
-        assert_eq!(parts("az://c/x").unwrap(), (Scheme::Azure, "c", "x"));
-        assert_eq!(parts("file:///var/x").unwrap(), (Scheme::File, "", "/var/x"));
+    fn urls_are_parsed_and_invalid_ones_rejected() {
+        assert_eq!(split_url("s3://b/a/c/").unwrap(), (Scheme::S3, "b", "a/c"));
+        assert_eq!(split_url("gs://b").unwrap(), (Scheme::Gcs, "b", ""));
+        assert_eq!(split_url("az://c/x").unwrap(), (Scheme::Azure, "c", "x"));
+        assert_eq!(split_url("file:///var/x").unwrap(), (Scheme::File, "", "/var/x"));
         for url in
             ["", "b", "s3://", "s3:///x", "file://x", "ftp://b/x", "s3://k:s@b/x", "s3://b/x?y"]
         {

@@ -11,16 +11,16 @@ use object_store::aws::AmazonS3ConfigKey;
 use object_store::azure::AzureConfigKey;
 use object_store::gcp::GoogleConfigKey;
 
-use super::open::{BucketSettings, Scheme, SettingsError, parts, wrong};
+use super::open::{BucketSettings, Scheme, BucketSettingsError, split_url, settings_error};
 
 /// As in the AWS tools, `when_required` disables checksums. `object_store` does not recognize this
 /// variable.
-const CHECKSUMS: &str = "AWS_REQUEST_CHECKSUM_CALCULATION";
+const CHECKSUM_VARIABLE: &str = "AWS_REQUEST_CHECKSUM_CALCULATION";
 /// Variables with which the AWS tools select an account from files that strongroom does not read.
-const PROFILES: [&str; 4] =
+const PROFILE_VARIABLES: [&str; 4] =
     ["AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE"];
 /// Written by `aws configure export-credentials`. It is accepted and has no effect.
-const REMARK: &str = "AWS_CREDENTIAL_EXPIRATION";
+const EXPIRATION_VARIABLE: &str = "AWS_CREDENTIAL_EXPIRATION";
 
 impl BucketSettings {
     /// Parses a credentials file as a shell or systemd would: `NAME=VALUE` lines, blank lines and
@@ -30,7 +30,7 @@ impl BucketSettings {
     /// Reports the number of an invalid line but not its text, which may be a secret. Also fails if
     /// no store recognizes any of the names, because the machine's default credentials would then
     /// be used.
-    pub fn read_options(text: &str) -> Result<BTreeMap<String, String>, SettingsError> {
+    pub fn read_options(text: &str) -> Result<BTreeMap<String, String>, BucketSettingsError> {
         let mut options = BTreeMap::new();
         for (at, line) in text.lines().enumerate() {
             let line = line.trim();
@@ -43,17 +43,17 @@ impl BucketSettings {
                 Some((name, read_value(value.trim())?))
             });
             let (name, value) = parts.ok_or_else(|| {
-                wrong(format!("credentials: line {} is not in the form NAME=VALUE", at + 1))
+                settings_error(format!("credentials: line {} is not in the form NAME=VALUE", at + 1))
             })?;
             options.insert(name.to_owned(), value.to_owned());
         }
-        if options.is_empty() || options.keys().any(|name| is_of_any_store(name)) {
+        if options.is_empty() || options.keys().any(|name| is_recognized_by_any_store(name)) {
             return Ok(options);
         }
-        Err(wrong(format!(
+        Err(settings_error(format!(
             "credentials: none of the variables is recognized ({}); use names such as \
              AWS_ACCESS_KEY_ID, GOOGLE_SERVICE_ACCOUNT or AZURE_STORAGE_ACCOUNT_KEY",
-            shown(options.keys())
+            display_names(options.keys())
         )))
     }
 
@@ -70,11 +70,11 @@ impl BucketSettings {
     /// Selects the options for this URL's store from environment variables. Unrecognized variables
     /// with the provider's prefix may belong to other programs, so they are logged and dropped,
     /// unless they select an account.
-    pub fn options_among(
+    pub fn options_from_env(
         url: &str,
         variables: impl Iterator<Item = (String, String)>,
     ) -> BTreeMap<String, String> {
-        let (scheme, prefix) = match parts(url) {
+        let (scheme, prefix) = match split_url(url) {
             Ok((scheme @ Scheme::S3, ..)) => (scheme, "AWS_"),
             Ok((scheme @ Scheme::Gcs, ..)) => (scheme, "GOOGLE_"),
             Ok((scheme @ Scheme::Azure, ..)) => (scheme, "AZURE_"),
@@ -82,28 +82,28 @@ impl BucketSettings {
         };
         let (options, others): (BTreeMap<_, _>, BTreeMap<_, _>) = variables
             .filter(|(name, value)| name.starts_with(prefix) && !value.is_empty())
-            .partition(|(name, _)| counts(scheme, name) || PROFILES.contains(&name.as_str()));
+            .partition(|(name, _)| is_effective(scheme, name) || PROFILE_VARIABLES.contains(&name.as_str()));
         if !others.is_empty() {
-            passed_over(url, &shown(others.keys()));
+            warn_ignored(url, &display_names(others.keys()));
         }
         options
     }
 
     /// Returns the options that `object_store` recognizes for this kind of store.
-    pub(super) fn known<K: FromStr>(&self) -> impl Iterator<Item = (K, &String)> {
+    pub(super) fn recognized_options<K: FromStr>(&self) -> impl Iterator<Item = (K, &String)> {
         self.options.iter().filter_map(|(name, value)| Some((key(name)?, value)))
     }
 
     /// Returns `true` if S3 writes should get the default checksum, because no option selects an
     /// algorithm or disables it.
-    pub(super) fn wants_checksums(&self) -> Result<bool, SettingsError> {
-        let is_named = self.known().any(|(key, _)| matches!(key, AmazonS3ConfigKey::Checksum));
-        let said = self.options.iter().find(|(name, _)| name.eq_ignore_ascii_case(CHECKSUMS));
+    pub(super) fn wants_checksums(&self) -> Result<bool, BucketSettingsError> {
+        let is_named = self.recognized_options().any(|(key, _)| matches!(key, AmazonS3ConfigKey::Checksum));
+        let said = self.options.iter().find(|(name, _)| name.eq_ignore_ascii_case(CHECKSUM_VARIABLE));
         match said.map(|(_, value)| value.to_ascii_lowercase()).as_deref() {
             None | Some("when_supported") => Ok(!is_named),
             Some("when_required") => Ok(false),
-            Some(_) => Err(wrong(format!(
-                "credentials: {CHECKSUMS} must be when_supported or when_required"
+            Some(_) => Err(settings_error(format!(
+                "credentials: {CHECKSUM_VARIABLE} must be when_supported or when_required"
             ))),
         }
     }
@@ -111,7 +111,7 @@ impl BucketSettings {
     /// Rejects ineffective options if the remaining ones specify no account. If an account is
     /// specified, they are only logged. Options for other stores are not logged, because one file
     /// may serve two stores. Needs no network access.
-    pub(super) fn require_understood(&self, scheme: Scheme) -> Result<(), SettingsError> {
+    pub(super) fn require_recognized(&self, scheme: Scheme) -> Result<(), BucketSettingsError> {
         let (has_account, example) = match scheme {
             Scheme::S3 => (self.names_aws_account(), "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
             Scheme::Gcs => (self.names_google_account(), "GOOGLE_SERVICE_ACCOUNT"),
@@ -120,20 +120,20 @@ impl BucketSettings {
         };
         let is_told = |name: &&String| {
             if has_account {
-                !is_of_any_store(name)
+                !is_recognized_by_any_store(name)
             } else {
-                !counts(scheme, name) || (scheme == Scheme::S3 && is_half_an_account(name))
+                !is_effective(scheme, name) || (scheme == Scheme::S3 && is_partial_credential(name))
             }
         };
-        let names = shown(self.options.keys().filter(is_told));
+        let names = display_names(self.options.keys().filter(is_told));
         if names.is_empty() {
             return Ok(());
         }
         if has_account {
-            passed_over(&self.url, &names);
+            warn_ignored(&self.url, &names);
             return Ok(());
         }
-        Err(wrong(format!(
+        Err(settings_error(format!(
             "credentials: unrecognized variables for {}: {names}; the remaining ones specify no \
              account, so this machine's default credentials would be used. Set {example}, or \
              remove the unrecognized variables to use the default credentials",
@@ -143,7 +143,7 @@ impl BucketSettings {
 
     fn names_aws_account(&self) -> bool {
         use AmazonS3ConfigKey as Key;
-        let has = |wanted: &Key| self.known::<Key>().any(|(key, _)| key == *wanted);
+        let has = |wanted: &Key| self.recognized_options::<Key>().any(|(key, _)| key == *wanted);
         let ways: [&[Key]; 5] = [
             &[Key::AccessKeyId, Key::SecretAccessKey],
             &[Key::WebIdentityTokenFile, Key::RoleArn],
@@ -156,7 +156,7 @@ impl BucketSettings {
 
     fn names_google_account(&self) -> bool {
         use GoogleConfigKey as Key;
-        self.known().any(|(key, _)| {
+        self.recognized_options().any(|(key, _)| {
             matches!(
                 key,
                 Key::ServiceAccount
@@ -170,7 +170,7 @@ impl BucketSettings {
 
     fn names_azure_account(&self) -> bool {
         use AzureConfigKey as Key;
-        self.known().any(|(key, _)| {
+        self.recognized_options().any(|(key, _)| {
             matches!(
                 key,
                 Key::AccessKey
@@ -193,10 +193,10 @@ fn key<K: FromStr>(name: &str) -> Option<K> {
 
 /// Returns `true` if the option has an effect on this store. Options for the `object_store` HTTP
 /// client have none, because timeouts and TLS trust are set here and in the config.
-fn counts(scheme: Scheme, name: &str) -> bool {
+fn is_effective(scheme: Scheme, name: &str) -> bool {
     match scheme {
         Scheme::S3 => {
-            [CHECKSUMS, REMARK].iter().any(|own| name.eq_ignore_ascii_case(own))
+            [CHECKSUM_VARIABLE, EXPIRATION_VARIABLE].iter().any(|own| name.eq_ignore_ascii_case(own))
                 || !matches!(key(name), None | Some(AmazonS3ConfigKey::Client(_)))
         }
         Scheme::Gcs => !matches!(key(name), None | Some(GoogleConfigKey::Client(_))),
@@ -205,12 +205,12 @@ fn counts(scheme: Scheme, name: &str) -> bool {
     }
 }
 
-fn is_of_any_store(name: &str) -> bool {
-    [Scheme::S3, Scheme::Gcs, Scheme::Azure].into_iter().any(|scheme| counts(scheme, name))
+fn is_recognized_by_any_store(name: &str) -> bool {
+    [Scheme::S3, Scheme::Gcs, Scheme::Azure].into_iter().any(|scheme| is_effective(scheme, name))
 }
 
 /// Returns `true` if an S3 option is effective only in combination with another.
-fn is_half_an_account(name: &str) -> bool {
+fn is_partial_credential(name: &str) -> bool {
     use AmazonS3ConfigKey as Key;
     matches!(
         key(name),
@@ -228,7 +228,7 @@ fn is_half_an_account(name: &str) -> bool {
 
 /// Formats option names for display. Text that does not look like a name is hidden, because a line
 /// of a key may also contain `=`.
-fn shown<'a>(names: impl Iterator<Item = &'a String>) -> String {
+fn display_names<'a>(names: impl Iterator<Item = &'a String>) -> String {
     let shown = names.map(|name| {
         let is_of = |letters: fn(&u8) -> bool| {
             name.bytes().all(|byte| letters(&byte) || byte.is_ascii_digit() || byte == b'_')
@@ -240,7 +240,7 @@ fn shown<'a>(names: impl Iterator<Item = &'a String>) -> String {
     shown.collect::<Vec<_>>().join(", ")
 }
 
-fn passed_over(bucket: &str, names: &str) {
+fn warn_ignored(bucket: &str, names: &str) {
     tracing::warn!(
         event = "bucket_options_passed_over",
         bucket,
@@ -277,13 +277,13 @@ mod tests {
     }
 
     /// Validates the options without building a store, so that no credential provider is contacted.
-    fn judged(url: &str, options: BTreeMap<String, String>) -> Result<(), String> {
+    fn validate(url: &str, options: BTreeMap<String, String>) -> Result<(), String> {
         let settings = BucketSettings { options, ..settings(url) };
         settings.check().map_err(|error| error.to_string())
     }
 
     #[test]
-    fn options_that_would_end_at_the_machines_own_account_are_refused_by_name() {
+    fn options_falling_back_to_default_credentials_are_rejected() {
         for (url, names, told) in [
             ("s3://b", "AWS_PROFILE AWS_REGION", ": AWS_PROFILE;"),
             (
@@ -298,7 +298,7 @@ mod tests {
             ("gs://b", "GOOGLE_CREDENTIALS", ": GOOGLE_CREDENTIALS;"),
             ("az://b", "AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_KEY", ": AZURE_STORAGE_KEY;"),
         ] {
-            let error = judged(url, named(names).collect()).unwrap_err();
+            let error = validate(url, named(names).collect()).unwrap_err();
             assert!(error.contains(told) && !error.contains("hunter2"), "{names}: {error}");
         }
         for (url, names) in [
@@ -312,17 +312,17 @@ mod tests {
             ("az://b", "AZURE_STORAGE_ACCOUNT_NAME AZURE_CLIENT_ID"),
             ("file:///b", "AWS_PROFILE"),
         ] {
-            assert_eq!(judged(url, named(names).collect()), Ok(()), "{names}");
+            assert_eq!(validate(url, named(names).collect()), Ok(()), "{names}");
         }
     }
 
     #[test]
-    fn options_of_the_environment_are_this_stores_and_those_that_choose_an_account() {
+    fn options_from_environment_keep_store_and_profile_variables() {
         let others = "HOME AWS_PAGER AWS_EXECUTION_ENV GOOGLE_APPLICATION_CREDENTIALS AWS_REGION";
-        let options = BucketSettings::options_among("s3://b", named(others));
+        let options = BucketSettings::options_from_env("s3://b", named(others));
         assert_eq!(options.keys().collect::<Vec<_>>(), ["AWS_REGION"]);
-        let options = BucketSettings::options_among("s3://b", named("AWS_PROFILE AWS_REGION"));
-        assert!(judged("s3://b", options).unwrap_err().contains("AWS_PROFILE"));
+        let options = BucketSettings::options_from_env("s3://b", named("AWS_PROFILE AWS_REGION"));
+        assert!(validate("s3://b", options).unwrap_err().contains("AWS_PROFILE"));
     }
 
     #[test]

@@ -14,11 +14,11 @@ use object_store::{
     ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
-use super::{Bucket, Waits, Way};
+use super::{Bucket, BlockingMode, StoreClient};
 
 /// The simulated outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum SimRequestOutcome {
     /// The request succeeds.
     Answered,
     /// The request has no effect and returns an error.
@@ -30,35 +30,35 @@ pub enum Fate {
 }
 
 /// A callback that decides the outcome of the next request.
-pub type Fates = Arc<dyn Fn() -> Fate + Send + Sync>;
+pub type SimOutcomeSource = Arc<dyn Fn() -> SimRequestOutcome + Send + Sync>;
 
 /// The simulated store. Clones share the objects and the callback.
 #[derive(Clone)]
 pub struct SimObjects {
     inner: Arc<InMemory>,
-    fates: Fates,
+    fates: SimOutcomeSource,
 }
 
 impl SimObjects {
     /// Creates an empty store.
-    pub fn new(fates: Fates) -> Self {
+    pub fn new(fates: SimOutcomeSource) -> Self {
         Self { inner: Arc::default(), fates }
     }
 
     /// Returns a bucket for this store. It supports only objects that fit in one request.
     pub fn bucket(&self) -> Bucket {
-        let way = Way { store: Arc::new(self.clone()), without_checksums: None };
-        Bucket::new(way, Path::default(), Waits::Never, &self.to_string())
+        let way = StoreClient { store: Arc::new(self.clone()), without_checksums: None };
+        Bucket::new(way, Path::default(), BlockingMode::Never, &self.to_string())
     }
 
     /// Returns a bucket for the same objects that never fails.
     pub fn without_faults(&self) -> Bucket {
-        Self { fates: Arc::new(|| Fate::Answered), ..self.clone() }.bucket()
+        Self { fates: Arc::new(|| SimRequestOutcome::Answered), ..self.clone() }.bucket()
     }
 
-    fn may_begin(&self) -> Result<Fate> {
+    fn may_begin(&self) -> Result<SimRequestOutcome> {
         match (self.fates)() {
-            Fate::Refused => Err(unavailable()),
+            SimRequestOutcome::Refused => Err(unavailable()),
             fate => Ok(fate),
         }
     }
@@ -68,7 +68,7 @@ fn unavailable() -> Error {
     Error::Generic { store: "simulated", source: "503 Slow Down".into() }
 }
 
-impl Fate {
+impl SimRequestOutcome {
     fn of<T>(self, done: Result<T>) -> Result<T> {
         if self == Self::Unanswered { Err(unavailable()) } else { done }
     }
@@ -113,7 +113,7 @@ impl ObjectStore for SimObjects {
     async fn get_opts(&self, from: &Path, options: GetOptions) -> Result<GetResult> {
         let fate = self.may_begin()?;
         let found = fate.of(self.inner.get_opts(from, options).await)?;
-        if fate != Fate::Garbled {
+        if fate != SimRequestOutcome::Garbled {
             return Ok(found);
         }
         let (meta, range) = (found.meta.clone(), found.range.clone());
@@ -159,20 +159,20 @@ impl ObjectStore for SimObjects {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Put;
+    use super::super::PutOutcome;
     use super::*;
 
     #[test]
-    fn a_request_is_done_refused_or_done_without_an_answer() {
-        let fates = std::sync::Mutex::new(vec![Fate::Answered, Fate::Unanswered, Fate::Refused]);
-        let next = move || fates.lock().unwrap().pop().unwrap_or(Fate::Answered);
+    fn a_request_can_succeed_fail_or_lose_its_response() {
+        let fates = std::sync::Mutex::new(vec![SimRequestOutcome::Answered, SimRequestOutcome::Unanswered, SimRequestOutcome::Refused]);
+        let next = move || fates.lock().unwrap().pop().unwrap_or(SimRequestOutcome::Answered);
         let store = SimObjects::new(Arc::new(next));
         let (bucket, faultless) = (store.bucket(), store.without_faults());
         bucket.put_new("one", vec![1]).unwrap_err();
         assert_eq!(faultless.size("one").unwrap(), None);
         bucket.put_new("one", vec![1]).unwrap_err();
         assert_eq!(faultless.size("one").unwrap(), Some(1));
-        assert_eq!(bucket.put_new("one", vec![2]).unwrap(), Put::Existed);
+        assert_eq!(bucket.put_new("one", vec![2]).unwrap(), PutOutcome::Existed);
         bucket.delete("one").unwrap();
         assert_eq!(bucket.list("").unwrap(), []);
     }

@@ -9,13 +9,13 @@ use object_store::{
 };
 use proto_types::{ByteCount, Code, Sha256};
 
-use super::{Action, Bucket, BucketError, Cause, Limits, PART_BYTES};
+use super::{BucketOperation, Bucket, BucketError, BucketErrorCause, BucketLimits, PART_BYTES};
 
 /// Maximum number of parts uploaded concurrently. It is halved for parts larger than the default
 /// size.
 const PARTS_IN_FLIGHT: usize = 4;
 
-impl Limits {
+impl BucketLimits {
     /// Returns the part size for an object of this size, or `None` if it is too large. Some stores
     /// require all parts to have the same size.
     fn part_bytes(&self, bytes: u64) -> Option<usize> {
@@ -28,7 +28,7 @@ impl Limits {
 impl Bucket {
     /// Fails with `RESOURCE_EXHAUSTED` if the size exceeds the maximum object size. Sends no
     /// request.
-    pub fn require_fitting(&self, name: &str, bytes_max: u64) -> Result<(), BucketError> {
+    pub fn check_object_size(&self, name: &str, bytes_max: u64) -> Result<(), BucketError> {
         self.limits.part_bytes(bytes_max).map(drop).ok_or_else(|| self.too_long(name, bytes_max))
     }
 
@@ -38,19 +38,19 @@ impl Bucket {
             ByteCount::new(bytes),
             ByteCount::new(self.limits.object_bytes_max)
         );
-        self.failed(Action::Write, name, Cause::Own(Code::ResourceExhausted, text))
+        self.failed(BucketOperation::Write, name, BucketErrorCause::Own(Code::ResourceExhausted, text))
     }
 
     /// Starts a multipart upload of up to `bytes_max` bytes, which determines the part size. The
     /// object does not exist until [`ObjectWriter::finish`] returns. The size is checked as in
-    /// [`Bucket::require_fitting`].
+    /// [`Bucket::check_object_size`].
     pub fn writer(&self, name: &str, bytes_max: u64) -> Result<ObjectWriter, BucketError> {
         let part_bytes =
             self.limits.part_bytes(bytes_max).ok_or_else(|| self.too_long(name, bytes_max))?;
         let path = self.path(name);
         let upload = self.write(async |store| store.put_multipart(&path).await);
-        let upload = upload.map_err(|error| self.failed(Action::Write, name, error))?;
-        let upload = Box::new(Parts(upload));
+        let upload = upload.map_err(|error| self.failed(BucketOperation::Write, name, error))?;
+        let upload = Box::new(InfallibleAbortUpload(upload));
         Ok(ObjectWriter {
             bucket: self.clone(),
             name: name.to_owned(),
@@ -78,7 +78,7 @@ impl Bucket {
                 return Ok(found);
             }
             let put = self.put(to, &piece.into(), &PutMode::Overwrite);
-            put.map_err(|error| self.failed(Action::Write, to, error))?;
+            put.map_err(|error| self.failed(BucketOperation::Write, to, error))?;
         } else {
             let mut writer = self.writer(to, self.size(from)?.unwrap_or_default())?;
             let mut hash = Sha256::new();
@@ -86,7 +86,7 @@ impl Bucket {
                 hash.update(&piece);
                 writer.put(&piece)?;
                 let next = self.read_range(from, writer.bytes, PART_BYTES);
-                piece = next.inspect_err(|_| writer.give_up())?;
+                piece = next.inspect_err(|_| writer.abort_upload())?;
             }
             let found = hash.finalize();
             if found != *expected {
@@ -97,7 +97,7 @@ impl Bucket {
         }
         if self.digest(to)?.0 != *expected {
             let text = "the data read back differs from the data written".to_owned();
-            return Err(self.failed(Action::Write, to, Cause::Own(Code::Unavailable, text)));
+            return Err(self.failed(BucketOperation::Write, to, BucketErrorCause::Own(Code::Unavailable, text)));
         }
         Ok(*expected)
     }
@@ -106,10 +106,10 @@ impl Bucket {
 /// A multipart upload whose abort never fails. `object_store` would otherwise return the abort's
 /// error instead of the error that caused it.
 #[derive(Debug)]
-struct Parts(Box<dyn MultipartUpload>);
+struct InfallibleAbortUpload(Box<dyn MultipartUpload>);
 
 #[async_trait]
-impl MultipartUpload for Parts {
+impl MultipartUpload for InfallibleAbortUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
         self.0.put_part(data)
     }
@@ -153,7 +153,7 @@ impl ObjectWriter {
         let cause = if self.bytes.div_ceil(self.part_bytes as u64) > self.bucket.limits.parts_max {
             let text =
                 "it exceeds its declared size and the capacity of the multipart upload".to_owned();
-            Cause::Own(Code::ResourceExhausted, text)
+            BucketErrorCause::Own(Code::ResourceExhausted, text)
         } else {
             // Parts are uploaded by tasks on the runtime.
             let _entered = self.bucket.waits.enter();
@@ -164,8 +164,8 @@ impl ObjectWriter {
                 Err(error) => error.into(),
             }
         };
-        self.give_up();
-        Err(self.bucket.failed(Action::Write, &self.name, cause))
+        self.abort_upload();
+        Err(self.bucket.failed(BucketOperation::Write, &self.name, cause))
     }
 
     /// Completes the upload, which creates the object. Only reading it back confirms its contents.
@@ -179,15 +179,15 @@ impl ObjectWriter {
         if self.bucket.size(&self.name).is_ok_and(|bytes| bytes == Some(self.bytes)) {
             return Ok(());
         }
-        Err(self.bucket.failed(Action::Write, &self.name, error))
+        Err(self.bucket.failed(BucketOperation::Write, &self.name, error))
     }
 
     /// Aborts the upload and asks the store to discard its parts.
     pub fn abort(mut self) {
-        self.give_up();
+        self.abort_upload();
     }
 
-    fn give_up(&mut self) {
+    fn abort_upload(&mut self) {
         let Some(upload) = self.upload.take() else { return };
         let _entered = self.bucket.waits.enter();
         // The upload wrapper has already logged any error.
@@ -250,8 +250,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_grow_so_that_ten_thousand_hold_the_object() {
-        let limits = Limits::default();
+    fn parts_grow_to_stay_within_the_part_limit() {
+        let limits = BucketLimits::default();
         let usual = 10_000 * PART_BYTES as u64;
         for (bytes, mebibytes) in
             [(0, 8), (usual, 8), (usual + 1, 9), (1 << 40, 105), (5 << 40, 525)]

@@ -13,12 +13,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use proto_types::{BundleId, LogIndex, Sha256};
 
-use super::{BundleError, BundleStore, HeldBundle, Space};
-use crate::bucket::{Bucket, BucketError, ObjectWriter, PART_BYTES, Put};
+use super::{BundleError, BundleStore, StoredBundle, BundleStoreSpace};
+use crate::bucket::{Bucket, BucketError, ObjectWriter, PART_BYTES, PutOutcome};
 
 const QUARANTINE: &str = "quarantine";
 
-/// Stores the bundles of one generation in a bucket. [`BucketBundleStore::of`] returns a store for
+/// Stores the bundles of one generation in a bucket. [`BucketBundleStore::for_generation`] returns a store for
 /// another generation.
 ///
 /// Upload state is kept in memory, so uploads cannot be resumed after a restart.
@@ -26,23 +26,23 @@ const QUARANTINE: &str = "quarantine";
 pub struct BucketBundleStore {
     bucket: Bucket,
     generation: LogIndex,
-    uploads: Arc<Mutex<Uploads>>,
+    uploads: Arc<Mutex<BucketUploads>>,
 }
 
 /// An object's size and version, as reported by a listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ObjectSeen {
+pub struct ObjectVersion {
     /// The size in bytes.
     pub bytes: u64,
     /// Changes when the object is overwritten with different bytes.
     pub mark: u64,
 }
 
-type Uploads = HashMap<(BundleId, LogIndex), Arc<Mutex<Upload>>>;
+type BucketUploads = HashMap<(BundleId, LogIndex), Arc<Mutex<BucketUpload>>>;
 
 #[derive(Debug)]
-struct Upload {
-    sink: Sink,
+struct BucketUpload {
+    sink: UploadSink,
     bytes: u64,
     hash: Sha256,
     /// Set if the upload was finished or aborted while another thread waited for the lock.
@@ -52,7 +52,7 @@ struct Upload {
 /// The destination of an upload's data. Data that fits in one request is buffered until the upload
 /// finishes.
 #[derive(Debug)]
-enum Sink {
+enum UploadSink {
     Whole(Vec<u8>),
     Parts(Option<Box<ObjectWriter>>),
 }
@@ -61,7 +61,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn failed(id: &BundleId) -> impl Fn(BucketError) -> BundleError {
+fn bundle_error(id: &BundleId) -> impl Fn(BucketError) -> BundleError {
     let id = *id;
     move |source| {
         if source.is_not_found() {
@@ -79,7 +79,7 @@ impl BucketBundleStore {
     }
 
     /// Returns a store for another generation in the same bucket.
-    pub fn of(&self, generation: LogIndex) -> Self {
+    pub fn for_generation(&self, generation: LogIndex) -> Self {
         Self { generation, ..self.clone() }
     }
 
@@ -89,30 +89,30 @@ impl BucketBundleStore {
     }
 
     /// Lists the bundle objects of all generations, for reports.
-    pub fn objects(&self) -> Result<Vec<(HeldBundle, LogIndex)>, BundleError> {
-        let listed = self.bucket.list("").map_err(failed(&BundleId::ZERO))?;
+    pub fn objects(&self) -> Result<Vec<(StoredBundle, LogIndex)>, BundleError> {
+        let listed = self.bucket.list("").map_err(bundle_error(&BundleId::ZERO))?;
         Ok(listed
             .into_iter()
             .filter_map(|object| {
-                let (id, generation) = named(object.name.rsplit('/').next()?)?;
+                let (id, generation) = parse_object_name(object.name.rsplit('/').next()?)?;
                 (object.name == name(&id, generation))
-                    .then_some((HeldBundle { id, bytes: object.bytes }, generation))
+                    .then_some((StoredBundle { id, bytes: object.bytes }, generation))
             })
             .collect())
     }
 
     /// Returns the size and version of the bundle objects of all generations, for comparison with
     /// the log.
-    pub fn inventory(&self) -> Result<HashMap<(BundleId, LogIndex), ObjectSeen>, BundleError> {
+    pub fn inventory(&self) -> Result<HashMap<(BundleId, LogIndex), ObjectVersion>, BundleError> {
         let mut found = HashMap::new();
-        let shown = self.bucket.show_all(|path, bytes, mark| {
-            if let Some((id, generation)) = path.rsplit('/').next().and_then(named)
+        let shown = self.bucket.for_each_object(|path, bytes, mark| {
+            if let Some((id, generation)) = path.rsplit('/').next().and_then(parse_object_name)
                 && path == name(&id, generation)
             {
-                found.insert((id, generation), ObjectSeen { bytes, mark });
+                found.insert((id, generation), ObjectVersion { bytes, mark });
             }
         });
-        shown.map_err(failed(&BundleId::ZERO))?;
+        shown.map_err(bundle_error(&BundleId::ZERO))?;
         Ok(found)
     }
 
@@ -122,7 +122,7 @@ impl BucketBundleStore {
     /// # Errors
     /// Returns [`BundleError::Damaged`] if the source does not match its ID.
     pub fn copy_from(&self, id: &BundleId, generation: LogIndex) -> Result<(), BundleError> {
-        self.of(generation).verify(id)?;
+        self.for_generation(generation).verify(id)?;
         if generation == self.generation {
             return Ok(());
         }
@@ -131,11 +131,11 @@ impl BucketBundleStore {
         if found != *id {
             return Err(BundleError::Damaged { id: *id, found });
         }
-        self.bucket.delete(&other).map_err(failed(id))
+        self.bucket.delete(&other).map_err(bundle_error(id))
     }
 
     /// Returns this process's incomplete uploads of all generations.
-    pub fn begun(&self) -> Vec<(BundleId, LogIndex)> {
+    pub fn incomplete_uploads(&self) -> Vec<(BundleId, LogIndex)> {
         lock(&self.uploads).keys().copied().collect()
     }
 
@@ -144,13 +144,13 @@ impl BucketBundleStore {
     ///
     /// The quarantined copy is kept until the bundle is deleted, because another reader that also
     /// quarantined it may be about to delete the restored object.
-    pub fn bring_back(&self, id: &BundleId) -> Result<bool, BundleError> {
+    pub fn restore_from_quarantine(&self, id: &BundleId) -> Result<bool, BundleError> {
         let aside = self.quarantine_name(id);
         match self.bucket.digest(&aside) {
             Ok((digest, _)) if BundleId::from_bytes(digest) == *id => {}
             Ok(_) => return Ok(false),
             Err(error) if error.is_not_found() => return Ok(false),
-            Err(error) => return Err(failed(id)(error)),
+            Err(error) => return Err(bundle_error(id)(error)),
         }
         Ok(self.copy(id, &aside, &self.name(id), id)? == *id)
     }
@@ -160,14 +160,14 @@ impl BucketBundleStore {
     ///
     /// If the digest differs from `seen`, the object stays in place: data is being corrupted in
     /// transit, and a corrupt copy must not replace an object that may be intact.
-    pub fn put_aside(&self, id: &BundleId, seen: &BundleId) -> Result<BundleId, BundleError> {
+    pub fn quarantine_if_unchanged(&self, id: &BundleId, seen: &BundleId) -> Result<BundleId, BundleError> {
         let name = self.name(id);
         let mut found = self.copy(id, &name, &self.quarantine_name(id), seen)?;
         if found == *seen {
             found = self.digest(id)?;
         }
         if found == *seen {
-            self.bucket.delete(&name).map_err(failed(id))?;
+            self.bucket.delete(&name).map_err(bundle_error(id))?;
         }
         Ok(found)
     }
@@ -182,11 +182,11 @@ impl BucketBundleStore {
         self.bucket
             .copy(from, to, expected.as_bytes())
             .map(BundleId::from_bytes)
-            .map_err(failed(id))
+            .map_err(bundle_error(id))
     }
 
     fn digest(&self, id: &BundleId) -> Result<BundleId, BundleError> {
-        let (digest, _) = self.bucket.digest(&self.name(id)).map_err(failed(id))?;
+        let (digest, _) = self.bucket.digest(&self.name(id)).map_err(bundle_error(id))?;
         Ok(BundleId::from_bytes(digest))
     }
 
@@ -198,7 +198,7 @@ impl BucketBundleStore {
         format!("{QUARANTINE}/{id}-{}", self.generation)
     }
 
-    fn upload(&self, id: &BundleId) -> Option<Arc<Mutex<Upload>>> {
+    fn upload(&self, id: &BundleId) -> Option<Arc<Mutex<BucketUpload>>> {
         lock(&self.uploads).get(&(*id, self.generation)).map(Arc::clone)
     }
 
@@ -206,30 +206,30 @@ impl BucketBundleStore {
         &self,
         id: &BundleId,
         expected_bytes: u64,
-    ) -> Result<Arc<Mutex<Upload>>, BundleError> {
+    ) -> Result<Arc<Mutex<BucketUpload>>, BundleError> {
         let sink = if expected_bytes <= PART_BYTES as u64 {
-            Sink::Whole(Vec::new())
+            UploadSink::Whole(Vec::new())
         } else {
             let writer = self.bucket.writer(&self.name(id), expected_bytes);
-            Sink::Parts(Some(Box::new(writer.map_err(failed(id))?)))
+            UploadSink::Parts(Some(Box::new(writer.map_err(bundle_error(id))?)))
         };
-        let upload = Upload { sink, bytes: 0, hash: Sha256::new(), is_over: false };
+        let upload = BucketUpload { sink, bytes: 0, hash: Sha256::new(), is_over: false };
         let upload = Arc::new(Mutex::new(upload));
         let mut uploads = lock(&self.uploads);
         Ok(Arc::clone(uploads.entry((*id, self.generation)).or_insert(upload)))
     }
 
-    fn forget(&self, id: &BundleId, upload: &mut Upload) {
+    fn forget(&self, id: &BundleId, upload: &mut BucketUpload) {
         upload.is_over = true;
         lock(&self.uploads).remove(&(*id, self.generation));
-        if let Sink::Parts(writer) = &mut upload.sink
+        if let UploadSink::Parts(writer) = &mut upload.sink
             && let Some(writer) = writer.take()
         {
             writer.abort();
         }
     }
 
-    fn held(&self, id: &BundleId, expected: u64) -> Result<(), BundleError> {
+    fn require_stored(&self, id: &BundleId, expected: u64) -> Result<(), BundleError> {
         match self.size(id)? {
             Some(have) if have == expected => Ok(()),
             Some(have) => Err(BundleError::WrongLength { id: *id, have, expected }),
@@ -238,26 +238,26 @@ impl BucketBundleStore {
     }
 
     /// Creates the object once all data has been received and verified.
-    fn publish(&self, id: &BundleId, sink: &mut Sink) -> Result<(), BundleError> {
+    fn publish(&self, id: &BundleId, sink: &mut UploadSink) -> Result<(), BundleError> {
         match sink {
-            Sink::Whole(bytes) => {
+            UploadSink::Whole(bytes) => {
                 let bytes = std::mem::take(bytes);
-                match self.bucket.put_new(&self.name(id), bytes.clone()).map_err(failed(id))? {
-                    Put::Created => Ok(()),
+                match self.bucket.put_new(&self.name(id), bytes.clone()).map_err(bundle_error(id))? {
+                    PutOutcome::Created => Ok(()),
                     // The existing object is either from an earlier request whose response was
                     // lost, or damaged, in which case it is replaced.
-                    Put::Existed => match self.verify(id) {
+                    PutOutcome::Existed => match self.verify(id) {
                         Err(BundleError::Damaged { .. }) => {
                             self.quarantine(id)?;
-                            self.bucket.put_new(&self.name(id), bytes).map_err(failed(id)).map(drop)
+                            self.bucket.put_new(&self.name(id), bytes).map_err(bundle_error(id)).map(drop)
                         }
                         verified => verified,
                     },
                 }
             }
             // Overwriting is safe, because this name can only ever refer to these bytes.
-            Sink::Parts(writer) => match writer.take() {
-                Some(writer) => writer.finish().map_err(failed(id)),
+            UploadSink::Parts(writer) => match writer.take() {
+                Some(writer) => writer.finish().map_err(bundle_error(id)),
                 None => Err(BundleError::NotBegun { id: *id }),
             },
         }
@@ -269,7 +269,7 @@ fn name(id: &BundleId, generation: LogIndex) -> String {
     format!("{}/{}/{hex}-{generation}", &hex[..2], &hex[2..4])
 }
 
-fn named(file: &str) -> Option<(BundleId, LogIndex)> {
+fn parse_object_name(file: &str) -> Option<(BundleId, LogIndex)> {
     let (id, generation) = file.split_once('-')?;
     Some((id.parse().ok()?, LogIndex::new(generation.parse().ok()?)))
 }
@@ -307,13 +307,13 @@ impl BundleStore for BucketBundleStore {
             return Err(BundleError::WrongOffset { id: *id, have: upload.bytes, offset });
         }
         let written = match &mut upload.sink {
-            Sink::Whole(whole) if whole.len() + bytes.len() <= PART_BYTES => {
+            UploadSink::Whole(whole) if whole.len() + bytes.len() <= PART_BYTES => {
                 whole.extend_from_slice(bytes);
                 Ok(())
             }
             // The upload exceeds the length declared in `begin`. It must restart with the correct
             // length.
-            Sink::Whole(_) => {
+            UploadSink::Whole(_) => {
                 let have = upload.bytes;
                 self.forget(id, &mut upload);
                 return Err(BundleError::WrongLength {
@@ -322,13 +322,13 @@ impl BundleStore for BucketBundleStore {
                     expected: PART_BYTES as u64,
                 });
             }
-            Sink::Parts(Some(writer)) => writer.put(bytes),
-            Sink::Parts(None) => return Err(BundleError::NotBegun { id: *id }),
+            UploadSink::Parts(Some(writer)) => writer.put(bytes),
+            UploadSink::Parts(None) => return Err(BundleError::NotBegun { id: *id }),
         };
         if let Err(error) = written {
             // It is unknown which parts arrived, so the upload must restart.
             self.forget(id, &mut upload);
-            return Err(failed(id)(error));
+            return Err(bundle_error(id)(error));
         }
         upload.bytes += bytes.len() as u64;
         upload.hash.update(bytes);
@@ -336,10 +336,10 @@ impl BundleStore for BucketBundleStore {
     }
 
     fn finish(&self, id: &BundleId, expected_bytes: u64) -> Result<(), BundleError> {
-        let Some(upload) = self.upload(id) else { return self.held(id, expected_bytes) };
+        let Some(upload) = self.upload(id) else { return self.require_stored(id, expected_bytes) };
         let mut upload = lock(&upload);
         if upload.is_over {
-            return self.held(id, expected_bytes);
+            return self.require_stored(id, expected_bytes);
         }
         if upload.bytes != expected_bytes {
             let have = upload.bytes;
@@ -364,7 +364,7 @@ impl BundleStore for BucketBundleStore {
             return Err(error);
         }
         // Any quarantined copy has now been replaced by an intact one.
-        self.bucket.delete(&self.quarantine_name(id)).map_err(failed(id))
+        self.bucket.delete(&self.quarantine_name(id)).map_err(bundle_error(id))
     }
 
     fn abandon(&self, id: &BundleId) -> Result<(), BundleError> {
@@ -374,28 +374,28 @@ impl BundleStore for BucketBundleStore {
         Ok(())
     }
 
-    fn partials(&self) -> Result<Vec<HeldBundle>, BundleError> {
+    fn partials(&self) -> Result<Vec<StoredBundle>, BundleError> {
         let uploads: Vec<_> = lock(&self.uploads)
             .iter()
             .filter(|((_, generation), _)| *generation == self.generation)
             .map(|((id, _), upload)| (*id, Arc::clone(upload)))
             .collect();
-        let mut partials: Vec<HeldBundle> = uploads
+        let mut partials: Vec<StoredBundle> = uploads
             .into_iter()
-            .map(|(id, upload)| HeldBundle { id, bytes: lock(&upload).bytes })
+            .map(|(id, upload)| StoredBundle { id, bytes: lock(&upload).bytes })
             .collect();
         partials.sort();
         Ok(partials)
     }
 
     fn size(&self, id: &BundleId) -> Result<Option<u64>, BundleError> {
-        self.bucket.size(&self.name(id)).map_err(failed(id))
+        self.bucket.size(&self.name(id)).map_err(bundle_error(id))
     }
 
     fn read(&self, id: &BundleId) -> Result<Vec<u8>, BundleError> {
         let size = self.size(id)?.ok_or(BundleError::NotFound { id: *id })?;
         let size = usize::try_from(size).unwrap_or(usize::MAX);
-        let bytes = self.bucket.read_range(&self.name(id), 0, size).map_err(failed(id))?;
+        let bytes = self.bucket.read_range(&self.name(id), 0, size).map_err(bundle_error(id))?;
         let found = BundleId::of(&bytes);
         if found == *id { Ok(bytes) } else { Err(BundleError::Damaged { id: *id, found }) }
     }
@@ -406,7 +406,7 @@ impl BundleStore for BucketBundleStore {
         offset: u64,
         bytes_max: usize,
     ) -> Result<Vec<u8>, BundleError> {
-        self.bucket.read_range(&self.name(id), offset, bytes_max).map_err(failed(id))
+        self.bucket.read_range(&self.name(id), offset, bytes_max).map_err(bundle_error(id))
     }
 
     fn verify(&self, id: &BundleId) -> Result<(), BundleError> {
@@ -416,11 +416,11 @@ impl BundleStore for BucketBundleStore {
 
     fn delete(&self, id: &BundleId) -> Result<(), BundleError> {
         // Delete the quarantined copy first, or a reader could restore it.
-        self.bucket.delete(&self.quarantine_name(id)).map_err(failed(id))?;
-        self.bucket.delete(&self.name(id)).map_err(failed(id))
+        self.bucket.delete(&self.quarantine_name(id)).map_err(bundle_error(id))?;
+        self.bucket.delete(&self.name(id)).map_err(bundle_error(id))
     }
 
-    fn list(&self) -> Result<Vec<HeldBundle>, BundleError> {
+    fn list(&self) -> Result<Vec<StoredBundle>, BundleError> {
         let objects = self.objects()?.into_iter();
         let of_this = objects.filter(|(_, generation)| *generation == self.generation);
         Ok(of_this.map(|(held, _)| held).collect())
@@ -428,30 +428,30 @@ impl BundleStore for BucketBundleStore {
 
     fn quarantine(&self, id: &BundleId) -> Result<(), BundleError> {
         let seen = self.digest(id)?;
-        match self.put_aside(id, &seen)? {
+        match self.quarantine_if_unchanged(id, &seen)? {
             found if found == seen => Ok(()),
             found if found == *id => Err(BundleError::Damaged { id: *id, found: seen }),
             found => Err(BundleError::Damaged { id: *id, found }),
         }
     }
 
-    fn quarantined(&self) -> Result<Vec<HeldBundle>, BundleError> {
-        let listed = self.bucket.list(QUARANTINE).map_err(failed(&BundleId::ZERO))?;
+    fn quarantined(&self) -> Result<Vec<StoredBundle>, BundleError> {
+        let listed = self.bucket.list(QUARANTINE).map_err(bundle_error(&BundleId::ZERO))?;
         Ok(listed
             .into_iter()
             .filter_map(|object| {
-                let (id, generation) = named(object.name.rsplit('/').next()?)?;
-                (generation == self.generation).then_some(HeldBundle { id, bytes: object.bytes })
+                let (id, generation) = parse_object_name(object.name.rsplit('/').next()?)?;
+                (generation == self.generation).then_some(StoredBundle { id, bytes: object.bytes })
             })
             .collect())
     }
 
     fn discard_quarantined(&self, id: &BundleId) -> Result<(), BundleError> {
-        self.bucket.delete(&self.quarantine_name(id)).map_err(failed(id))
+        self.bucket.delete(&self.quarantine_name(id)).map_err(bundle_error(id))
     }
 
-    fn space(&self) -> Result<Space, BundleError> {
+    fn space(&self) -> Result<BundleStoreSpace, BundleError> {
         // A bucket has no capacity that can be queried.
-        Ok(Space { free_bytes: u64::MAX, reserve_bytes: 0 })
+        Ok(BundleStoreSpace { free_bytes: u64::MAX, reserve_bytes: 0 })
     }
 }

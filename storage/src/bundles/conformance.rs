@@ -3,26 +3,26 @@
 
 use proto_types::BundleId;
 
-use super::{BundleError, BundleStore, HeldBundle};
+use super::{BundleError, BundleStore, StoredBundle};
 
 /// Runs the whole suite, with a new store for each case.
 ///
 /// # Panics
 /// Panics at the first case that the store fails.
 pub fn run<S: BundleStore>(make: impl Fn() -> S) {
-    an_upload_in_pieces_is_held_once_it_is_finished(&make());
+    chunked_upload_is_stored_after_finish(&make());
     an_upload_resumes_where_it_stopped(&make());
     wrong_offsets_are_refused_and_change_nothing(&make());
-    wrong_bytes_are_refused_and_forgotten(&make());
+    wrong_bytes_are_rejected_and_discarded(&make());
     wrong_lengths_are_refused(&make());
-    finishing_and_beginning_again_is_fine(&make());
+    begin_and_finish_are_idempotent(&make());
     an_abandoned_upload_leaves_nothing(&make());
     ranges_end_with_the_bundle(&make());
     deleting_removes_and_may_be_repeated(&make());
-    a_quarantined_copy_is_not_held_and_can_be_replaced(&make());
-    what_is_not_there_is_not_found(&make());
+    quarantined_copy_is_hidden_and_replaceable(&make());
+    missing_bundle_is_not_found(&make());
     the_list_is_complete_and_sorted(&make());
-    what_is_put_is_held_at_once(&make());
+    put_stores_immediately(&make());
 }
 
 fn content(seed: u8, bytes: usize) -> (BundleId, Vec<u8>) {
@@ -38,7 +38,7 @@ fn put(store: &dyn BundleStore, seed: u8, bytes: usize) -> (BundleId, Vec<u8>) {
     (id, content)
 }
 
-fn an_upload_in_pieces_is_held_once_it_is_finished(store: &dyn BundleStore) {
+fn chunked_upload_is_stored_after_finish(store: &dyn BundleStore) {
     let (id, content) = content(1, 10_000);
     assert_eq!(store.begin(&id, 10_000).expect("begin"), 0);
     for (i, piece) in content.chunks(3_000).enumerate() {
@@ -57,7 +57,7 @@ fn an_upload_resumes_where_it_stopped(store: &dyn BundleStore) {
     let (id, content) = content(2, 5_000);
     store.begin(&id, 5_000).expect("begin");
     store.write(&id, 0, &content[..2_000]).expect("write");
-    assert_eq!(store.partials().expect("partials"), [HeldBundle { id, bytes: 2_000 }]);
+    assert_eq!(store.partials().expect("partials"), [StoredBundle { id, bytes: 2_000 }]);
     assert_eq!(store.begin(&id, 5_000).expect("begin again"), 2_000);
     store.write(&id, 2_000, &content[2_000..]).expect("write the rest");
     store.finish(&id, 5_000).expect("finish");
@@ -79,7 +79,7 @@ fn wrong_offsets_are_refused_and_change_nothing(store: &dyn BundleStore) {
     store.finish(&id, 100).expect("finish");
 }
 
-fn wrong_bytes_are_refused_and_forgotten(store: &dyn BundleStore) {
+fn wrong_bytes_are_rejected_and_discarded(store: &dyn BundleStore) {
     let (id, mut content) = content(4, 100);
     content[50] ^= 1;
     store.begin(&id, 100).expect("begin");
@@ -106,7 +106,7 @@ fn wrong_lengths_are_refused(store: &dyn BundleStore) {
     assert!(!store.contains(&id).expect("contains"));
 }
 
-fn finishing_and_beginning_again_is_fine(store: &dyn BundleStore) {
+fn begin_and_finish_are_idempotent(store: &dyn BundleStore) {
     let (id, content) = put(store, 6, 100);
     store.finish(&id, 100).expect("finish again");
     assert_eq!(store.begin(&id, 100).expect("begin again"), 100);
@@ -145,12 +145,12 @@ fn deleting_removes_and_may_be_repeated(store: &dyn BundleStore) {
     put(store, 9, 100);
 }
 
-fn a_quarantined_copy_is_not_held_and_can_be_replaced(store: &dyn BundleStore) {
+fn quarantined_copy_is_hidden_and_replaceable(store: &dyn BundleStore) {
     let (id, content) = put(store, 10, 100);
     store.quarantine(&id).expect("quarantine");
     assert!(!store.contains(&id).expect("contains"));
     assert_eq!(store.list().expect("list"), []);
-    assert_eq!(store.quarantined().expect("quarantined"), [HeldBundle { id, bytes: 100 }]);
+    assert_eq!(store.quarantined().expect("quarantined"), [StoredBundle { id, bytes: 100 }]);
     assert!(matches!(store.quarantine(&id), Err(BundleError::NotFound { .. })));
     put(store, 10, 100);
     assert_eq!(store.read(&id).expect("read"), content);
@@ -161,7 +161,7 @@ fn a_quarantined_copy_is_not_held_and_can_be_replaced(store: &dyn BundleStore) {
     assert_eq!(store.quarantined().expect("quarantined"), [], "nobody wanted it");
 }
 
-fn what_is_not_there_is_not_found(store: &dyn BundleStore) {
+fn missing_bundle_is_not_found(store: &dyn BundleStore) {
     let (id, _) = content(11, 100);
     assert_eq!(store.size(&id).expect("size"), None);
     assert!(matches!(store.read(&id), Err(BundleError::NotFound { .. })));
@@ -172,19 +172,19 @@ fn what_is_not_there_is_not_found(store: &dyn BundleStore) {
 }
 
 fn the_list_is_complete_and_sorted(store: &dyn BundleStore) {
-    let mut expected: Vec<HeldBundle> = (0..40)
-        .map(|i| HeldBundle { id: put(store, i, 64 + i as usize).0, bytes: 64 + u64::from(i) })
+    let mut expected: Vec<StoredBundle> = (0..40)
+        .map(|i| StoredBundle { id: put(store, i, 64 + i as usize).0, bytes: 64 + u64::from(i) })
         .collect();
     expected.sort();
     assert_eq!(store.list().expect("list"), expected);
     assert!(store.space().expect("space").free_bytes > 0);
 }
 
-fn what_is_put_is_held_at_once(store: &dyn BundleStore) {
+fn put_stores_immediately(store: &dyn BundleStore) {
     let (id, content) = content(31, 3_000);
     store.put(&id, &content).expect("put");
     assert_eq!(store.read(&id).expect("read"), content);
-    assert_eq!(store.list().expect("list"), [HeldBundle { id, bytes: 3_000 }]);
+    assert_eq!(store.list().expect("list"), [StoredBundle { id, bytes: 3_000 }]);
     assert_eq!(store.partials().expect("partials"), []);
     store.put(&id, &content).expect("put again");
     store.sync().expect("sync");

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use proto_types::BundleId;
 
-use super::{BundleError, BundleStore, HeldBundle, Space};
+use super::{BundleError, BundleStore, StoredBundle, BundleStoreSpace};
 
 /// The store operation that a fault applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operation {
+pub enum BundleOperation {
     /// `begin`.
     Begin,
     /// `write`.
@@ -31,11 +31,11 @@ pub enum Operation {
 
 /// A fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum BundleFault {
     /// The next call of this operation fails with an I/O error.
-    Error(Operation),
+    Error(BundleOperation),
     /// The next call of this operation fails because the disk is full.
-    NoSpace(Operation),
+    NoSpace(BundleOperation),
     /// Reads return a flipped bit at this offset for as long as this copy is stored.
     FlipBit {
         id: BundleId,
@@ -52,12 +52,12 @@ pub enum Fault {
 #[derive(Debug)]
 pub struct FaultyBundleStore {
     inner: Arc<dyn BundleStore>,
-    faults: Mutex<Faults>,
+    faults: Mutex<ActiveBundleFaults>,
 }
 
 #[derive(Debug, Default)]
-struct Faults {
-    once: Vec<Fault>,
+struct ActiveBundleFaults {
+    once: Vec<BundleFault>,
     flipped: HashSet<(BundleId, u64)>,
     lost: HashSet<BundleId>,
 }
@@ -69,35 +69,35 @@ impl FaultyBundleStore {
     }
 
     /// Injects a fault.
-    pub fn inject(&self, fault: Fault) {
+    pub fn inject(&self, fault: BundleFault) {
         let mut faults = self.lock();
         match fault {
-            Fault::FlipBit { id, offset } => drop(faults.flipped.insert((id, offset))),
-            Fault::LoseBundle(id) => drop(faults.lost.insert(id)),
-            Fault::Error(_) | Fault::NoSpace(_) | Fault::LoseWrite => faults.once.push(fault),
+            BundleFault::FlipBit { id, offset } => drop(faults.flipped.insert((id, offset))),
+            BundleFault::LoseBundle(id) => drop(faults.lost.insert(id)),
+            BundleFault::Error(_) | BundleFault::NoSpace(_) | BundleFault::LoseWrite => faults.once.push(fault),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Faults> {
+    fn lock(&self) -> MutexGuard<'_, ActiveBundleFaults> {
         self.faults.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn takes(&self, fault: Fault) -> bool {
+    fn consume_fault(&self, fault: BundleFault) -> bool {
         let mut faults = self.lock();
         let found = faults.once.iter().position(|f| *f == fault);
         found.map(|at| faults.once.remove(at)).is_some()
     }
 
-    fn step(&self, operation: Operation, id: &BundleId) -> Result<(), BundleError> {
-        if self.takes(Fault::Error(operation)) {
+    fn step(&self, operation: BundleOperation, id: &BundleId) -> Result<(), BundleError> {
+        if self.consume_fault(BundleFault::Error(operation)) {
             return Err(BundleError::Io {
                 action: "use",
                 path: PathBuf::from("faulty"),
                 source: io::Error::other("simulated fault"),
             });
         }
-        if self.takes(Fault::NoSpace(operation)) {
-            let Space { reserve_bytes, .. } = self.inner.space()?;
+        if self.consume_fault(BundleFault::NoSpace(operation)) {
+            let BundleStoreSpace { reserve_bytes, .. } = self.inner.space()?;
             return Err(BundleError::NoSpace { id: *id, free_bytes: 0, reserve_bytes });
         }
         Ok(())
@@ -112,7 +112,7 @@ impl FaultyBundleStore {
     }
 
     /// Clears a bundle's flipped bits and lost status, which do not apply to a new copy.
-    fn heal(&self, id: &BundleId) {
+    fn clear_bundle_faults(&self, id: &BundleId) {
         let mut faults = self.lock();
         faults.lost.remove(id);
         faults.flipped.retain(|(flipped, _)| flipped != id);
@@ -132,7 +132,7 @@ impl FaultyBundleStore {
 
 impl BundleStore for FaultyBundleStore {
     fn begin(&self, id: &BundleId, expected_bytes: u64) -> Result<u64, BundleError> {
-        self.step(Operation::Begin, id)?;
+        self.step(BundleOperation::Begin, id)?;
         if self.is_lost(id) {
             // The inner store still has the bundle. Delete it so that it can be uploaded again.
             self.inner.delete(id)?;
@@ -141,31 +141,31 @@ impl BundleStore for FaultyBundleStore {
     }
 
     fn write(&self, id: &BundleId, offset: u64, bytes: &[u8]) -> Result<(), BundleError> {
-        self.step(Operation::Write, id)?;
-        if self.takes(Fault::LoseWrite) {
+        self.step(BundleOperation::Write, id)?;
+        if self.consume_fault(BundleFault::LoseWrite) {
             return self.inner.write(id, offset, &vec![0; bytes.len()]);
         }
         self.inner.write(id, offset, bytes)
     }
 
     fn finish(&self, id: &BundleId, expected_bytes: u64) -> Result<(), BundleError> {
-        self.step(Operation::Finish, id)?;
+        self.step(BundleOperation::Finish, id)?;
         if self.is_lost(id) && self.inner.contains(id)? {
             return Err(BundleError::NotBegun { id: *id });
         }
         self.inner.finish(id, expected_bytes)?;
-        self.heal(id);
+        self.clear_bundle_faults(id);
         Ok(())
     }
 
     fn put(&self, id: &BundleId, bytes: &[u8]) -> Result<(), BundleError> {
-        self.step(Operation::Write, id)?;
-        self.heal(id);
+        self.step(BundleOperation::Write, id)?;
+        self.clear_bundle_faults(id);
         self.inner.put(id, bytes)
     }
 
     fn sync(&self) -> Result<(), BundleError> {
-        self.step(Operation::Finish, &BundleId::ZERO)?;
+        self.step(BundleOperation::Finish, &BundleId::ZERO)?;
         self.inner.sync()
     }
 
@@ -173,7 +173,7 @@ impl BundleStore for FaultyBundleStore {
         self.inner.abandon(id)
     }
 
-    fn partials(&self) -> Result<Vec<HeldBundle>, BundleError> {
+    fn partials(&self) -> Result<Vec<StoredBundle>, BundleError> {
         self.inner.partials()
     }
 
@@ -182,7 +182,7 @@ impl BundleStore for FaultyBundleStore {
     }
 
     fn read(&self, id: &BundleId) -> Result<Vec<u8>, BundleError> {
-        self.step(Operation::Read, id)?;
+        self.step(BundleOperation::Read, id)?;
         self.require(id)?;
         let mut content = self.inner.read(id)?;
         self.flip(id, 0, &mut content);
@@ -196,7 +196,7 @@ impl BundleStore for FaultyBundleStore {
         offset: u64,
         bytes_max: usize,
     ) -> Result<Vec<u8>, BundleError> {
-        self.step(Operation::Read, id)?;
+        self.step(BundleOperation::Read, id)?;
         self.require(id)?;
         let mut content = self.inner.read_range(id, offset, bytes_max)?;
         self.flip(id, offset, &mut content);
@@ -204,7 +204,7 @@ impl BundleStore for FaultyBundleStore {
     }
 
     fn verify(&self, id: &BundleId) -> Result<(), BundleError> {
-        self.step(Operation::Read, id)?;
+        self.step(BundleOperation::Read, id)?;
         self.require(id)?;
         let mut content = self.inner.read(id)?;
         self.flip(id, 0, &mut content);
@@ -213,14 +213,14 @@ impl BundleStore for FaultyBundleStore {
     }
 
     fn delete(&self, id: &BundleId) -> Result<(), BundleError> {
-        self.step(Operation::Delete, id)?;
+        self.step(BundleOperation::Delete, id)?;
         self.inner.delete(id)?;
-        self.heal(id);
+        self.clear_bundle_faults(id);
         Ok(())
     }
 
-    fn list(&self) -> Result<Vec<HeldBundle>, BundleError> {
-        self.step(Operation::List, &BundleId::ZERO)?;
+    fn list(&self) -> Result<Vec<StoredBundle>, BundleError> {
+        self.step(BundleOperation::List, &BundleId::ZERO)?;
         let mut bundles = self.inner.list()?;
         bundles.retain(|bundle| !self.is_lost(&bundle.id));
         Ok(bundles)
@@ -229,11 +229,11 @@ impl BundleStore for FaultyBundleStore {
     fn quarantine(&self, id: &BundleId) -> Result<(), BundleError> {
         self.require(id)?;
         self.inner.quarantine(id)?;
-        self.heal(id);
+        self.clear_bundle_faults(id);
         Ok(())
     }
 
-    fn quarantined(&self) -> Result<Vec<HeldBundle>, BundleError> {
+    fn quarantined(&self) -> Result<Vec<StoredBundle>, BundleError> {
         self.inner.quarantined()
     }
 
@@ -241,7 +241,7 @@ impl BundleStore for FaultyBundleStore {
         self.inner.discard_quarantined(id)
     }
 
-    fn space(&self) -> Result<Space, BundleError> {
+    fn space(&self) -> Result<BundleStoreSpace, BundleError> {
         self.inner.space()
     }
 }

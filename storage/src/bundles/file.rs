@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use proto_types::{BundleId, Sha256};
 
-use super::pending::{Doubt, Pending};
-use super::{BundleError, BundleStore, HeldBundle, Space};
+use super::pending_journal::{PendingKind, PendingJournal};
+use super::{BundleError, BundleStore, StoredBundle, BundleStoreSpace};
 use crate::disk::{self, Disk, DiskFile, EntryKind};
-use crate::home::DataDir;
+use crate::data_dir::DataDir;
 
 pub(super) const PARTIAL: &str = "partial";
 const PARTIAL_SUFFIX: &str = ".part";
@@ -55,14 +55,14 @@ pub struct FileBundleStore {
     options: BundleOptions,
     /// Uploads started by this process. The map's lock is held only briefly. Each upload's own lock
     /// is held during its I/O.
-    uploads: Mutex<HashMap<BundleId, Arc<Mutex<Upload>>>>,
+    uploads: Mutex<HashMap<BundleId, Arc<Mutex<FileUpload>>>>,
     /// The state of subdirectories, keyed by parent directory. The map's lock is held only briefly.
-    dirs: Mutex<HashMap<PathBuf, Arc<Mutex<Dirs>>>>,
+    dirs: Mutex<HashMap<PathBuf, Arc<Mutex<SubdirectorySyncState>>>>,
     /// Bundles whose final name could be neither synced nor removed. They are treated as not
     /// stored, even though the file is visible, until the name is written again.
     doubted: Mutex<HashSet<BundleId>>,
     /// Directory entries that have not been synced yet.
-    pending: Pending,
+    pending: PendingJournal,
     /// Holds the data directory's lock for as long as files may be written.
     _home: DataDir,
 }
@@ -73,7 +73,7 @@ pub struct FileBundleStore {
 /// another sync of the same directory can succeed without the entries that the kernel dropped.
 /// Uploads into other directories are not blocked.
 #[derive(Debug, Default)]
-struct Dirs {
+struct SubdirectorySyncState {
     /// Subdirectories whose entries are known to be durable.
     durable: HashSet<PathBuf>,
     /// Set after a directory sync fails. A subdirectory that is not durable by then never will be,
@@ -83,7 +83,7 @@ struct Dirs {
 
 /// An open partial file.
 #[derive(Debug)]
-struct Upload {
+struct FileUpload {
     file: Box<dyn DiskFile>,
     path: PathBuf,
     bytes: u64,
@@ -95,11 +95,11 @@ struct Upload {
     is_over: bool,
 }
 
-enum Begun {
+enum UploadLookup {
     /// The bundle is already stored, with this size.
     Held(u64),
     /// The bundle is being uploaded.
-    Upload(Arc<Mutex<Upload>>),
+    Upload(Arc<Mutex<FileUpload>>),
 }
 
 impl FileBundleStore {
@@ -112,14 +112,14 @@ impl FileBundleStore {
         let disk = Arc::clone(home.disk());
         let root = home.bundles_dir();
         for dir in [&root, &root.join(PARTIAL), &root.join(QUARANTINE)] {
-            disk.create_dir_all(dir).map_err(failed("create", dir))?;
+            disk.create_dir_all(dir).map_err(io_error("create", dir))?;
         }
-        let pending = Pending::open(&*disk, &root).map_err(failed("sync", &root))?;
+        let pending = PendingJournal::open(&*disk, &root).map_err(io_error("sync", &root))?;
         let partial = root.join(PARTIAL);
-        for entry in disk.list(&partial).map_err(failed("list", &partial))? {
+        for entry in disk.list(&partial).map_err(io_error("list", &partial))? {
             if partial_id(&entry.name).is_none() && entry.kind == EntryKind::File {
                 let path = partial.join(&entry.name);
-                disk.remove(&path).map_err(failed("remove", &path))?;
+                disk.remove(&path).map_err(io_error("remove", &path))?;
             }
         }
         Ok(Self {
@@ -136,10 +136,10 @@ impl FileBundleStore {
 
     /// Opens the bundle store of a read-only data directory, such as on a [`disk::ReadOnlyDisk`].
     /// Every visible bundle is treated as stored, and nothing is created or removed.
-    pub fn look(home: &DataDir) -> Self {
+    pub fn open_read_only(home: &DataDir) -> Self {
         Self {
             disk: Arc::clone(home.disk()),
-            pending: Pending::none(&home.bundles_dir()),
+            pending: PendingJournal::none(&home.bundles_dir()),
             root: home.bundles_dir(),
             options: BundleOptions::default(),
             uploads: Mutex::default(),
@@ -154,8 +154,8 @@ impl FileBundleStore {
     }
 
     /// Records in the pending journal that a directory entry is about to change.
-    fn note(&self, doubt: Doubt, path: &Path) -> Result<u64, BundleError> {
-        self.pending.add(doubt, path).map_err(failed("record a pending write to", path))
+    fn record_pending(&self, doubt: PendingKind, path: &Path) -> Result<u64, BundleError> {
+        self.pending.add(doubt, path).map_err(io_error("record a pending write to", path))
     }
 
     fn partial_path(&self, id: &BundleId) -> PathBuf {
@@ -166,22 +166,22 @@ impl FileBundleStore {
         self.root.join(QUARANTINE).join(id.to_string())
     }
 
-    fn is_doubted(&self, id: &BundleId) -> bool {
+    fn is_unsynced(&self, id: &BundleId) -> bool {
         lock(&self.doubted).contains(id)
     }
 
     /// Records that a directory entry is about to be removed. This is skipped on a full disk, where
     /// the removal is needed to free space. At worst, the bundle reappears after a power loss and
     /// is deleted again.
-    fn note_removal(&self, path: &Path) -> Result<Option<u64>, BundleError> {
-        match self.pending.add(Doubt::Name, path) {
+    fn record_pending_removal(&self, path: &Path) -> Result<Option<u64>, BundleError> {
+        match self.pending.add(PendingKind::Name, path) {
             Err(error) if disk::is_no_space(&error) => Ok(None),
-            noted => noted.map(Some).map_err(failed("record a pending write to", path)),
+            noted => noted.map(Some).map_err(io_error("record a pending write to", path)),
         }
     }
 
-    fn open_held(&self, id: &BundleId) -> Result<(Box<dyn DiskFile>, PathBuf), BundleError> {
-        if self.is_doubted(id) {
+    fn open_stored(&self, id: &BundleId) -> Result<(Box<dyn DiskFile>, PathBuf), BundleError> {
+        if self.is_unsynced(id) {
             return Err(BundleError::NotFound { id: *id });
         }
         let path = self.path(id);
@@ -194,31 +194,31 @@ impl FileBundleStore {
         }
     }
 
-    fn upload(&self, id: &BundleId) -> Option<Arc<Mutex<Upload>>> {
+    fn upload(&self, id: &BundleId) -> Option<Arc<Mutex<FileUpload>>> {
         lock(&self.uploads).get(id).map(Arc::clone)
     }
 
-    fn find_or_create(&self, id: &BundleId, expected_bytes: u64) -> Result<Begun, BundleError> {
+    fn find_or_create(&self, id: &BundleId, expected_bytes: u64) -> Result<UploadLookup, BundleError> {
         let mut uploads = lock(&self.uploads);
         if let Some(upload) = uploads.get(id) {
-            return Ok(Begun::Upload(Arc::clone(upload)));
+            return Ok(UploadLookup::Upload(Arc::clone(upload)));
         }
         // Check under the map's lock: an upload leaves the map only after the bundle has its final
         // name.
         if let Some(bytes) = self.size(id)? {
-            return Ok(Begun::Held(bytes));
+            return Ok(UploadLookup::Held(bytes));
         }
         let path = self.partial_path(id);
         let file = match self.disk.open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                self.check_room(id, expected_bytes)?;
-                self.disk.create(&path).map_err(|e| self.refused(id, "create", &path, e))?
+                self.check_space(id, expected_bytes)?;
+                self.disk.create(&path).map_err(|e| self.write_error(id, "create", &path, e))?
             }
             Err(source) => return Err(BundleError::Io { action: "open", path, source }),
         };
-        let bytes = file.len().map_err(failed("measure", &path))?;
-        let upload = Arc::new(Mutex::new(Upload {
+        let bytes = file.len().map_err(io_error("measure", &path))?;
+        let upload = Arc::new(Mutex::new(FileUpload {
             file,
             path,
             bytes,
@@ -226,19 +226,19 @@ impl FileBundleStore {
             is_over: false,
         }));
         uploads.insert(*id, Arc::clone(&upload));
-        Ok(Begun::Upload(upload))
+        Ok(UploadLookup::Upload(upload))
     }
 
-    fn check_room(&self, id: &BundleId, bytes: u64) -> Result<(), BundleError> {
+    fn check_space(&self, id: &BundleId, bytes: u64) -> Result<(), BundleError> {
         let space = self.space()?;
-        if space.has_room_for(bytes) { Ok(()) } else { Err(no_space(id, space)) }
+        if space.has_space_for(bytes) { Ok(()) } else { Err(no_space(id, space)) }
     }
 
     /// Discards an upload and removes its file.
-    fn drop_upload(&self, id: &BundleId, upload: &mut Upload) -> Result<(), BundleError> {
+    fn drop_upload(&self, id: &BundleId, upload: &mut FileUpload) -> Result<(), BundleError> {
         upload.is_over = true;
         lock(&self.uploads).remove(id);
-        disk::remove_if_exists(&*self.disk, &upload.path).map_err(failed("remove", &upload.path))
+        disk::remove_if_exists(&*self.disk, &upload.path).map_err(io_error("remove", &upload.path))
     }
 
     /// Creates `ab/cd` and makes both directory entries durable.
@@ -262,9 +262,9 @@ impl FileBundleStore {
             );
             return Err(BundleError::Io { action: "sync", path: dir.to_owned(), source });
         }
-        let is_new = !self.disk.exists(dir).map_err(failed("check for", dir))?;
-        let change = if is_new { self.note(Doubt::Name, dir)? } else { 0 };
-        self.disk.create_dir_all(dir).map_err(failed("create", dir))?;
+        let is_new = !self.disk.exists(dir).map_err(io_error("check for", dir))?;
+        let change = if is_new { self.record_pending(PendingKind::Name, dir)? } else { 0 };
+        self.disk.create_dir_all(dir).map_err(io_error("create", dir))?;
         if let Err(error) = self.sync_dir(parent) {
             // If the process ran out of file descriptors, the sync was never attempted.
             let is_tried = !matches!(&error, BundleError::Io { source, .. } if disk::is_too_many_files(source));
@@ -282,16 +282,16 @@ impl FileBundleStore {
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), BundleError> {
-        self.disk.sync_dir(dir).map_err(failed("sync", dir))
+        self.disk.sync_dir(dir).map_err(io_error("sync", dir))
     }
 
-    fn publish(&self, id: &BundleId, upload: &mut Upload) -> Result<(), BundleError> {
+    fn publish(&self, id: &BundleId, upload: &mut FileUpload) -> Result<(), BundleError> {
         let path = self.path(id);
         let dir = disk::parent(&path);
-        upload.file.sync_all().map_err(failed("sync", &upload.path))?;
+        upload.file.sync_all().map_err(io_error("sync", &upload.path))?;
         self.ensure_dir(dir)?;
-        let change = self.note(Doubt::Name, &path)?;
-        self.disk.rename(&upload.path, &path).map_err(failed("rename", &upload.path))?;
+        let change = self.record_pending(PendingKind::Name, &path)?;
+        self.disk.rename(&upload.path, &path).map_err(io_error("rename", &upload.path))?;
         if let Err(error) = self.sync_dir(dir) {
             // The bundle must not be treated as stored, now or after a restart. If the file cannot
             // be removed, at least this process remembers that.
@@ -313,8 +313,8 @@ impl BundleStore for FileBundleStore {
     fn begin(&self, id: &BundleId, expected_bytes: u64) -> Result<u64, BundleError> {
         loop {
             let upload = match self.find_or_create(id, expected_bytes)? {
-                Begun::Held(bytes) => return Ok(bytes),
-                Begun::Upload(upload) => upload,
+                UploadLookup::Held(bytes) => return Ok(bytes),
+                UploadLookup::Upload(upload) => upload,
             };
             let mut upload = lock(&upload);
             if upload.is_over {
@@ -324,11 +324,11 @@ impl BundleStore for FileBundleStore {
             }
             if upload.bytes > expected_bytes {
                 // Left over from an upload that declared the wrong length.
-                upload.file.truncate(0).map_err(failed("truncate", &upload.path))?;
+                upload.file.truncate(0).map_err(io_error("truncate", &upload.path))?;
                 upload.bytes = 0;
                 upload.hash = Some(Sha256::new());
             }
-            self.check_room(id, expected_bytes - upload.bytes)?;
+            self.check_space(id, expected_bytes - upload.bytes)?;
             // Sync the directories now, because at the end of the upload every sync delays the
             // client.
             let path = self.path(id);
@@ -347,14 +347,14 @@ impl BundleStore for FileBundleStore {
             return Err(BundleError::WrongOffset { id: *id, have: upload.bytes, offset });
         }
         let end = offset + bytes.len() as u64;
-        let written = self.check_room(id, bytes.len() as u64).and_then(|()| {
+        let written = self.check_space(id, bytes.len() as u64).and_then(|()| {
             let file = &upload.file;
-            file.write_at(offset, bytes).map_err(|e| self.refused(id, "write", &upload.path, e))?;
+            file.write_at(offset, bytes).map_err(|e| self.write_error(id, "write", &upload.path, e))?;
             if offset / SYNC_BYTES != end / SYNC_BYTES {
-                file.sync_data().map_err(|e| self.refused(id, "sync", &upload.path, e))?;
+                file.sync_data().map_err(|e| self.write_error(id, "sync", &upload.path, e))?;
             }
             if offset / WRITE_BACK_BYTES != end / WRITE_BACK_BYTES {
-                file.leave_cache();
+                file.evict_from_cache();
             }
             Ok(())
         });
@@ -402,11 +402,11 @@ impl BundleStore for FileBundleStore {
         }
         let found = match upload.hash.take() {
             Some(hash) => BundleId::from_bytes(hash.finalize()),
-            None => match written_again(&*upload.file, upload.bytes) {
+            None => match rewrite_and_digest(&*upload.file, upload.bytes) {
                 Ok(found) => found,
                 Err(source) => {
                     self.drop_upload(id, &mut upload)?;
-                    return Err(self.refused(id, "rewrite", &upload.path, source));
+                    return Err(self.write_error(id, "rewrite", &upload.path, source));
                 }
             },
         };
@@ -423,7 +423,7 @@ impl BundleStore for FileBundleStore {
             }
             return Err(self.or_no_space(id, error));
         }
-        upload.file.leave_cache();
+        upload.file.evict_from_cache();
         // Any quarantined copy has now been replaced. Failing to remove it is harmless.
         if let Err(error) = disk::remove_if_exists(&*self.disk, &self.quarantine_path(id)) {
             tracing::warn!(%error, bundle = %id, "could not remove a damaged copy after replacing it");
@@ -439,7 +439,7 @@ impl BundleStore for FileBundleStore {
         let temporary = self.root.join(PARTIAL).join(format!("{id}{PUT_SUFFIX}"));
         let path = self.path(id);
         let written = self.write_new(&temporary, bytes).and_then(|()| {
-            let mut changes = vec![self.pending.add(Doubt::Content, &path)?];
+            let mut changes = vec![self.pending.add(PendingKind::Content, &path)?];
             match self.disk.rename(&temporary, &path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     // This is the first bundle in its directory. `sync` also makes the new
@@ -447,7 +447,7 @@ impl BundleStore for FileBundleStore {
                     let dir = disk::parent(&path);
                     for dir in [disk::parent(dir), dir] {
                         if !self.disk.exists(dir)? {
-                            changes.push(self.pending.add(Doubt::Name, dir)?);
+                            changes.push(self.pending.add(PendingKind::Name, dir)?);
                         }
                     }
                     self.disk.create_dir_all(dir)?;
@@ -458,15 +458,15 @@ impl BundleStore for FileBundleStore {
             changes.into_iter().for_each(|change| self.pending.done(change));
             Ok(())
         });
-        written.map_err(|source| self.refused(id, "write", &path, source))?;
+        written.map_err(|source| self.write_error(id, "write", &path, source))?;
         // The directory entry has been rewritten, replacing any unsynced one.
         lock(&self.doubted).remove(id);
         Ok(())
     }
 
     fn sync(&self) -> Result<(), BundleError> {
-        let before = self.pending.now();
-        self.disk.sync_all(&self.root).map_err(failed("sync", &self.root))?;
+        let before = self.pending.checkpoint();
+        self.disk.sync_all(&self.root).map_err(io_error("sync", &self.root))?;
         self.pending.settle_done(before);
         Ok(())
     }
@@ -482,28 +482,28 @@ impl BundleStore for FileBundleStore {
             }
             None => {
                 let path = self.partial_path(id);
-                disk::remove_if_exists(&*self.disk, &path).map_err(failed("remove", &path))
+                disk::remove_if_exists(&*self.disk, &path).map_err(io_error("remove", &path))
             }
         }
     }
 
-    fn partials(&self) -> Result<Vec<HeldBundle>, BundleError> {
+    fn partials(&self) -> Result<Vec<StoredBundle>, BundleError> {
         list_dir(&*self.disk, &self.root.join(PARTIAL), partial_id)
     }
 
     fn size(&self, id: &BundleId) -> Result<Option<u64>, BundleError> {
-        match self.open_held(id) {
-            Ok((file, path)) => Ok(Some(file.len().map_err(failed("measure", &path))?)),
+        match self.open_stored(id) {
+            Ok((file, path)) => Ok(Some(file.len().map_err(io_error("measure", &path))?)),
             Err(BundleError::NotFound { .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
     fn read(&self, id: &BundleId) -> Result<Vec<u8>, BundleError> {
-        let (file, path) = self.open_held(id)?;
-        let bytes = file.len().map_err(failed("measure", &path))?;
+        let (file, path) = self.open_stored(id)?;
+        let bytes = file.len().map_err(io_error("measure", &path))?;
         let mut content = vec![0; usize::try_from(bytes).unwrap_or(usize::MAX)];
-        disk::read_exact_at(&*file, 0, &mut content).map_err(failed("read", &path))?;
+        disk::read_exact_at(&*file, 0, &mut content).map_err(io_error("read", &path))?;
         let found = BundleId::of(&content);
         if found == *id { Ok(content) } else { Err(BundleError::Damaged { id: *id, found }) }
     }
@@ -514,23 +514,23 @@ impl BundleStore for FileBundleStore {
         offset: u64,
         bytes_max: usize,
     ) -> Result<Vec<u8>, BundleError> {
-        let (file, path) = self.open_held(id)?;
-        let left = file.len().map_err(failed("measure", &path))?.saturating_sub(offset);
+        let (file, path) = self.open_stored(id)?;
+        let left = file.len().map_err(io_error("measure", &path))?.saturating_sub(offset);
         let mut content = vec![0; usize::try_from(left).unwrap_or(usize::MAX).min(bytes_max)];
-        disk::read_exact_at(&*file, offset, &mut content).map_err(failed("read", &path))?;
+        disk::read_exact_at(&*file, offset, &mut content).map_err(io_error("read", &path))?;
         Ok(content)
     }
 
     fn verify(&self, id: &BundleId) -> Result<(), BundleError> {
-        let (file, path) = self.open_held(id)?;
-        let bytes = file.len().map_err(failed("measure", &path))?;
-        let found = digest_of(&*file, bytes).map_err(failed("read", &path))?;
+        let (file, path) = self.open_stored(id)?;
+        let bytes = file.len().map_err(io_error("measure", &path))?;
+        let found = digest_of(&*file, bytes).map_err(io_error("read", &path))?;
         if found == *id { Ok(()) } else { Err(BundleError::Damaged { id: *id, found }) }
     }
 
     fn delete(&self, id: &BundleId) -> Result<(), BundleError> {
         let path = self.path(id);
-        let change = self.note_removal(&path)?;
+        let change = self.record_pending_removal(&path)?;
         let settle = || change.into_iter().for_each(|change| self.pending.settle(change));
         match self.disk.remove(&path) {
             Ok(()) => {
@@ -547,25 +547,25 @@ impl BundleStore for FileBundleStore {
         }
     }
 
-    fn list(&self) -> Result<Vec<HeldBundle>, BundleError> {
+    fn list(&self) -> Result<Vec<StoredBundle>, BundleError> {
         let mut bundles = Vec::new();
         for outer in sub_dirs(&*self.disk, &self.root)? {
             for inner in sub_dirs(&*self.disk, &outer)? {
                 bundles.extend(list_dir(&*self.disk, &inner, bundle_id)?);
             }
         }
-        bundles.retain(|bundle| !self.is_doubted(&bundle.id));
+        bundles.retain(|bundle| !self.is_unsynced(&bundle.id));
         bundles.sort();
         Ok(bundles)
     }
 
     fn quarantine(&self, id: &BundleId) -> Result<(), BundleError> {
-        if self.is_doubted(id) {
+        if self.is_unsynced(id) {
             return Err(BundleError::NotFound { id: *id });
         }
         let path = self.path(id);
         let aside = self.quarantine_path(id);
-        let change = self.note_removal(&path)?;
+        let change = self.record_pending_removal(&path)?;
         let settle = || change.into_iter().for_each(|change| self.pending.settle(change));
         match self.disk.rename(&path, &aside) {
             Ok(()) => {}
@@ -580,19 +580,19 @@ impl BundleStore for FileBundleStore {
         Ok(())
     }
 
-    fn quarantined(&self) -> Result<Vec<HeldBundle>, BundleError> {
+    fn quarantined(&self) -> Result<Vec<StoredBundle>, BundleError> {
         list_dir(&*self.disk, &self.root.join(QUARANTINE), bundle_id)
     }
 
     fn discard_quarantined(&self, id: &BundleId) -> Result<(), BundleError> {
         let path = self.quarantine_path(id);
-        disk::remove_if_exists(&*self.disk, &path).map_err(failed("remove", &path))?;
+        disk::remove_if_exists(&*self.disk, &path).map_err(io_error("remove", &path))?;
         self.sync_dir(disk::parent(&path))
     }
 
-    fn space(&self) -> Result<Space, BundleError> {
-        let free_bytes = self.disk.free_bytes(&self.root).map_err(failed("measure", &self.root))?;
-        Ok(Space { free_bytes, reserve_bytes: self.options.reserve_bytes })
+    fn space(&self) -> Result<BundleStoreSpace, BundleError> {
+        let free_bytes = self.disk.free_bytes(&self.root).map_err(io_error("measure", &self.root))?;
+        Ok(BundleStoreSpace { free_bytes, reserve_bytes: self.options.reserve_bytes })
     }
 }
 
@@ -612,12 +612,12 @@ impl FileBundleStore {
     /// Converts an I/O error caused by a full disk to `NoSpace`.
     fn or_no_space(&self, id: &BundleId, error: BundleError) -> BundleError {
         match error {
-            BundleError::Io { action, path, source } => self.refused(id, action, &path, source),
+            BundleError::Io { action, path, source } => self.write_error(id, action, &path, source),
             other => other,
         }
     }
 
-    fn refused(
+    fn write_error(
         &self,
         id: &BundleId,
         action: &'static str,
@@ -633,7 +633,7 @@ impl FileBundleStore {
     }
 }
 
-const fn no_space(id: &BundleId, space: Space) -> BundleError {
+const fn no_space(id: &BundleId, space: BundleStoreSpace) -> BundleError {
     BundleError::NoSpace {
         id: *id,
         free_bytes: space.free_bytes,
@@ -641,7 +641,7 @@ const fn no_space(id: &BundleId, space: Space) -> BundleError {
     }
 }
 
-fn failed<'a>(
+fn io_error<'a>(
     action: &'static str,
     path: &'a Path,
 ) -> impl FnOnce(io::Error) -> BundleError + use<'a> {
@@ -656,7 +656,7 @@ fn digest_of(file: &dyn DiskFile, bytes: u64) -> io::Result<BundleId> {
 ///
 /// An earlier sync of the file may have failed. The kernel then still serves the pages but no
 /// longer writes them, so without a rewrite the next sync would succeed without storing them.
-pub(super) fn written_again(file: &dyn DiskFile, bytes: u64) -> io::Result<BundleId> {
+pub(super) fn rewrite_and_digest(file: &dyn DiskFile, bytes: u64) -> io::Result<BundleId> {
     read_through(file, bytes, |offset, piece| file.write_at(offset, piece))
 }
 
@@ -682,14 +682,14 @@ fn list_dir(
     disk: &dyn Disk,
     dir: &Path,
     id_of: impl Fn(&OsStr) -> Option<BundleId>,
-) -> Result<Vec<HeldBundle>, BundleError> {
-    let entries = disk.list(dir).map_err(failed("list", dir))?;
+) -> Result<Vec<StoredBundle>, BundleError> {
+    let entries = disk.list(dir).map_err(io_error("list", dir))?;
     let files = entries.into_iter().filter(|entry| entry.kind == EntryKind::File);
-    Ok(files.filter_map(|f| id_of(&f.name).map(|id| HeldBundle { id, bytes: f.bytes })).collect())
+    Ok(files.filter_map(|f| id_of(&f.name).map(|id| StoredBundle { id, bytes: f.bytes })).collect())
 }
 
 fn sub_dirs(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, BundleError> {
-    let entries = disk.list(dir).map_err(failed("list", dir))?;
+    let entries = disk.list(dir).map_err(io_error("list", dir))?;
     let dirs = entries
         .into_iter()
         .filter(|entry| entry.kind == EntryKind::Directory && is_bundle_dir(&entry.name));

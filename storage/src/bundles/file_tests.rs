@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 use proto_types::{FleetId, NodeId};
 
 use super::*;
-use crate::bundles::{Fault, FaultyBundleStore, Operation as Call, conformance};
+use crate::bundles::{BundleFault, FaultyBundleStore, BundleOperation as Call, conformance};
 use crate::disk::RealDisk;
-use crate::disk::sim::{Loss, Operation, SimDisk};
-use crate::home::HomeIdentity;
+use crate::disk::sim::{CrashLoss, DiskOperation, SimDisk};
+use crate::data_dir::DataDirIdentity;
 
 const NO_RESERVE: BundleOptions = BundleOptions { reserve_bytes: 0 };
 
-fn identity() -> HomeIdentity {
-    HomeIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(1) }
+fn identity() -> DataDirIdentity {
+    DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(1) }
 }
 
 fn sim_home(disk: &SimDisk) -> DataDir {
@@ -62,7 +62,7 @@ fn bundles_behind_the_faulty_wrapper_conform() {
 }
 
 #[test]
-fn invariant_b3_a_flipped_bit_is_noticed_on_read_and_scrub_and_healed_by_a_new_copy() {
+fn invariant_b3_flipped_bit_is_detected_and_repaired() {
     let disk = SimDisk::new();
     let store = on_sim(&disk);
     let (id, content) = put(&store, 1, 5_000);
@@ -77,7 +77,7 @@ fn invariant_b3_a_flipped_bit_is_noticed_on_read_and_scrub_and_healed_by_a_new_c
 }
 
 #[test]
-fn invariant_b3_a_copy_cut_short_is_noticed() {
+fn invariant_b3_truncated_copy_is_detected() {
     let disk = SimDisk::new();
     let store = on_sim(&disk);
     let (id, content) = put(&store, 2, 100);
@@ -88,7 +88,7 @@ fn invariant_b3_a_copy_cut_short_is_noticed() {
 }
 
 #[test]
-fn bundles_of_a_newer_format_are_whole_and_called_newer() {
+fn bundles_of_newer_format_verify_and_report_unsupported_version() {
     let store = on_sim(&SimDisk::new());
     let content = [&proto_types::LEAD_MAGIC[..], &[99, 0], &[7; 500]].concat();
     let id = BundleId::of(&content);
@@ -98,7 +98,7 @@ fn bundles_of_a_newer_format_are_whole_and_called_newer() {
 }
 
 #[test]
-fn bundles_header_is_read_from_the_end_of_the_file() {
+fn bundles_header_is_read_from_the_trailer() {
     use proto_types::{
         BundleFormat, BundleKind, ClearHeader, ClusterId, Epoch, Generation, KeyFingerprint,
         LogTime, SUITE_AES256GCM_HKDF_SHA256, Sequence, SignedHeader, SigningPublicKey,
@@ -136,7 +136,7 @@ fn bundles_header_is_read_from_the_end_of_the_file() {
 }
 
 #[test]
-fn bundles_partial_uploads_survive_a_killed_process_and_stray_files_do_not() {
+fn bundles_restart_keeps_partial_uploads_and_removes_strays() {
     let disk = SimDisk::new();
     let store = on_sim(&disk);
     let (id, content) = content(3, 1_000);
@@ -145,11 +145,11 @@ fn bundles_partial_uploads_survive_a_killed_process_and_stray_files_do_not() {
     let stray = Path::new("/home/bundles/partial/stray.tmp");
     disk.create(stray).unwrap();
     drop(store);
-    disk.crash(Loss::Nothing);
+    disk.crash(CrashLoss::Nothing);
 
     let store = on_sim(&disk);
     assert!(!disk.exists(stray).unwrap());
-    assert_eq!(store.partials().unwrap(), [HeldBundle { id, bytes: 600 }]);
+    assert_eq!(store.partials().unwrap(), [StoredBundle { id, bytes: 600 }]);
     assert_eq!(store.begin(&id, 1_000).unwrap(), 600);
     store.write(&id, 600, &content[600..]).unwrap();
     store.finish(&id, 1_000).unwrap();
@@ -157,7 +157,7 @@ fn bundles_partial_uploads_survive_a_killed_process_and_stray_files_do_not() {
 }
 
 #[test]
-fn bundles_a_partial_longer_than_the_bundle_begins_anew() {
+fn bundles_oversized_partial_upload_restarts() {
     let store = on_sim(&SimDisk::new());
     let (id, content) = content(4, 100);
     store.begin(&id, 500).unwrap();
@@ -168,7 +168,7 @@ fn bundles_a_partial_longer_than_the_bundle_begins_anew() {
 }
 
 #[test]
-fn bundles_the_reserve_is_kept_and_uploads_are_taken_again_once_there_is_room() {
+fn bundles_are_rejected_until_space_exceeds_the_reserve() {
     let disk = SimDisk::new();
     let home = sim_home(&disk);
     let store = FileBundleStore::open(&home, BundleOptions { reserve_bytes: 10_000 }).unwrap();
@@ -190,14 +190,14 @@ fn bundles_the_reserve_is_kept_and_uploads_are_taken_again_once_there_is_room() 
 }
 
 #[test]
-fn bundles_without_space_end_in_no_space_and_leave_nothing_behind() {
+fn bundles_on_full_disk_fail_without_leftovers() {
     let disk = SimDisk::new();
     let store = on_sim(&disk);
     let (id, content) = content(6, 1_000);
     store.begin(&id, 1_000).unwrap();
     store.write(&id, 0, &content[..500]).unwrap();
     // The write itself fails, as it does when another process fills the disk after the space check.
-    disk.fail_path(Operation::Write, "partial", io::ErrorKind::StorageFull, 1);
+    disk.fail_path(DiskOperation::Write, "partial", io::ErrorKind::StorageFull, 1);
     let full = store.write(&id, 500, &content[500..]);
     assert!(matches!(full, Err(BundleError::NoSpace { .. })), "{full:?}");
     assert_eq!(store.partials().unwrap(), []);
@@ -205,7 +205,7 @@ fn bundles_without_space_end_in_no_space_and_leave_nothing_behind() {
 
     assert_eq!(store.begin(&id, 1_000).unwrap(), 0);
     store.write(&id, 0, &content).unwrap();
-    disk.fail_path(Operation::SyncFile, "partial", io::ErrorKind::StorageFull, 1);
+    disk.fail_path(DiskOperation::SyncFile, "partial", io::ErrorKind::StorageFull, 1);
     let full = store.finish(&id, 1_000);
     assert!(matches!(full, Err(BundleError::NoSpace { .. })), "{full:?}");
     assert_eq!(store.partials().unwrap(), []);
@@ -213,7 +213,7 @@ fn bundles_without_space_end_in_no_space_and_leave_nothing_behind() {
 }
 
 #[test]
-fn bundles_whose_name_could_not_be_synced_are_not_held() {
+fn bundles_are_not_stored_after_failed_directory_sync() {
     let disk = SimDisk::new();
     let store = on_sim(&disk);
     let (id, content) = content(7, 100);
@@ -221,20 +221,20 @@ fn bundles_whose_name_could_not_be_synced_are_not_held() {
     store.begin(&id, 100).unwrap();
     store.write(&id, 0, &content).unwrap();
     let fragment = dir.to_string_lossy().into_owned();
-    disk.fail_path(Operation::SyncDir, &fragment, io::ErrorKind::Other, 1);
+    disk.fail_path(DiskOperation::SyncDir, &fragment, io::ErrorKind::Other, 1);
     assert!(matches!(store.finish(&id, 100), Err(BundleError::Io { action: "sync", .. })));
     assert!(!store.contains(&id).unwrap());
     put(&store, 7, 100);
 }
 
 #[test]
-fn bundles_a_failed_sync_is_not_believed_the_second_time() {
+fn bundles_upload_restarts_after_failed_sync() {
     let disk = SimDisk::new();
     let store = on_sim(&disk);
     let (id, content) = content(9, 100);
     store.begin(&id, 100).unwrap();
     store.write(&id, 0, &content).unwrap();
-    disk.fail_path(Operation::SyncFile, "partial", io::ErrorKind::Other, 1);
+    disk.fail_path(DiskOperation::SyncFile, "partial", io::ErrorKind::Other, 1);
     assert!(matches!(store.finish(&id, 100), Err(BundleError::Io { action: "sync", .. })));
     assert!(matches!(store.finish(&id, 100), Err(BundleError::NotBegun { .. })));
     assert_eq!(store.begin(&id, 100).unwrap(), 0, "all bytes are sent again");
@@ -242,12 +242,12 @@ fn bundles_a_failed_sync_is_not_believed_the_second_time() {
 
 /// Uploads a bundle whose sync `fault` fails, and makes the cleanup fail too, so that its file
 /// remains.
-fn fail_to_finish(disk: &SimDisk, store: &FileBundleStore, seed: u8, fault: Operation, at: &str) {
+fn fail_to_finish(disk: &SimDisk, store: &FileBundleStore, seed: u8, fault: DiskOperation, at: &str) {
     let (id, content) = content(seed, 100);
     store.begin(&id, 100).unwrap();
     store.write(&id, 0, &content).unwrap();
     disk.fail_path(fault, at, io::ErrorKind::Other, 1);
-    disk.fail_path(Operation::Remove, &id.to_string(), io::ErrorKind::Other, 2);
+    disk.fail_path(DiskOperation::Remove, &id.to_string(), io::ErrorKind::Other, 2);
     assert!(matches!(store.finish(&id, 100), Err(BundleError::Io { action: "sync", .. })));
     disk.clear_faults();
 }
@@ -258,7 +258,7 @@ fn dir_of(store: &FileBundleStore, seed: u8) -> String {
 }
 
 /// Completes the upload, simulates a power loss and checks that the bundle survived.
-fn go_on_and_lose_power(disk: &SimDisk, store: FileBundleStore, seed: u8) {
+fn resume_and_lose_power(disk: &SimDisk, store: FileBundleStore, seed: u8) {
     let (id, content) = content(seed, 100);
     let from = usize::try_from(store.begin(&id, 100).unwrap()).unwrap();
     if from < 100 {
@@ -266,50 +266,50 @@ fn go_on_and_lose_power(disk: &SimDisk, store: FileBundleStore, seed: u8) {
     }
     store.finish(&id, 100).unwrap();
     drop(store);
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     assert_eq!(on_sim(disk).read(&id).unwrap(), content, "it was acknowledged");
 }
 
 #[test]
-fn invariant_r2_a_partial_that_could_be_neither_synced_nor_removed_is_not_believed() {
+fn invariant_r2_unsynced_leftover_partial_is_rewritten() {
     for process in ["the same process", "the next process"] {
         let disk = SimDisk::new();
         let mut store = on_sim(&disk);
-        fail_to_finish(&disk, &store, 10, Operation::SyncFile, "partial");
+        fail_to_finish(&disk, &store, 10, DiskOperation::SyncFile, "partial");
         if process == "the next process" {
             drop(store);
-            disk.crash(Loss::Nothing);
+            disk.crash(CrashLoss::Nothing);
             store = on_sim(&disk);
         }
         assert_eq!(store.partials().unwrap().len(), 1, "{process}: it is there still");
-        go_on_and_lose_power(&disk, store, 10);
+        resume_and_lose_power(&disk, store, 10);
     }
 }
 
 #[test]
-fn invariant_r2_a_name_that_could_be_neither_synced_nor_removed_is_not_believed() {
+fn invariant_r2_unsynced_leftover_entry_is_not_trusted() {
     let disk = SimDisk::new();
     let store = on_sim(&disk);
     let id = content(11, 100).0;
     let dir = dir_of(&store, 11);
-    fail_to_finish(&disk, &store, 11, Operation::SyncDir, &dir);
+    fail_to_finish(&disk, &store, 11, DiskOperation::SyncDir, &dir);
     assert!(disk.exists(&store.path(&id)).unwrap(), "it is there still");
     assert!(!store.contains(&id).unwrap());
     assert_eq!(store.list().unwrap(), []);
     assert!(matches!(store.read(&id), Err(BundleError::NotFound { .. })));
     assert!(matches!(store.quarantine(&id), Err(BundleError::NotFound { .. })));
-    go_on_and_lose_power(&disk, store, 11);
+    resume_and_lose_power(&disk, store, 11);
 }
 
 #[test]
-fn invariant_r2_no_bundle_is_taken_into_a_directory_that_could_not_be_synced() {
+fn invariant_r2_unsynced_directory_accepts_no_bundles() {
     let disk = SimDisk::new();
     let store = on_sim(&disk);
     let (old, _) = put(&store, 12, 100);
     let (id, _) = content(13, 100);
     let outer = disk::parent(Path::new(&dir_of(&store, 13))).to_owned();
     // Fail this bundle's first directory sync: that of `bundles` after `ab` is created.
-    disk.fail_path(Operation::SyncDir, "/home/bundles", io::ErrorKind::Other, 1);
+    disk.fail_path(DiskOperation::SyncDir, "/home/bundles", io::ErrorKind::Other, 1);
     store.begin(&id, 100).unwrap_err();
     assert!(!disk.exists(&outer).unwrap(), "the next process must not take its name for durable");
     for _ in 0..2 {
@@ -322,39 +322,39 @@ fn invariant_r2_no_bundle_is_taken_into_a_directory_that_could_not_be_synced() {
     put(&store, 12, 100);
     // The next process recreates the directory.
     drop(store);
-    disk.crash(Loss::Nothing);
-    go_on_and_lose_power(&disk, on_sim(&disk), 13);
+    disk.crash(CrashLoss::Nothing);
+    resume_and_lose_power(&disk, on_sim(&disk), 13);
 }
 
 /// A failed directory sync also drops entries that other writers have just created. Those entries
 /// were never reported as durable, but the next process sees them and treats the bundles as stored.
 #[test]
-fn invariant_r2_what_anothers_failed_sync_forgot_is_made_anew_by_the_next_process() {
+fn invariant_r2_restart_recreates_entries_dropped_by_sync() {
     let disk = SimDisk::new();
     let store = on_sim(&disk);
     let (first, bytes) = content(20, 100);
     store.put(&first, &bytes).unwrap();
     let (removed, _) = put(&store, 21, 100);
-    disk.kill_at(Operation::SyncDir, &dir_of(&store, 21));
+    disk.kill_at(DiskOperation::SyncDir, &dir_of(&store, 21));
     store.delete(&removed).unwrap_err();
     disk.clear_faults();
     drop(store);
     // The process is killed, the next one fails its initial sync, and only the third one starts.
-    disk.crash(Loss::Nothing);
-    disk.fail_path(Operation::SyncAll, "/home/bundles", io::ErrorKind::Other, 1);
+    disk.crash(CrashLoss::Nothing);
+    disk.fail_path(DiskOperation::SyncAll, "/home/bundles", io::ErrorKind::Other, 1);
     FileBundleStore::open(&sim_home(&disk), NO_RESERVE).unwrap_err();
     let store = on_sim(&disk);
     // Another upload's sync fails on the parent of the directory just created for the second
     // bundle.
     let (second, bytes_of_second) = content(22, 100);
     store.put(&second, &bytes_of_second).unwrap();
-    disk.fail_path(Operation::SyncDir, "/home/bundles", io::ErrorKind::Other, 1);
+    disk.fail_path(DiskOperation::SyncDir, "/home/bundles", io::ErrorKind::Other, 1);
     let (third, _) = content(23, 100);
     store.begin(&third, 100).unwrap_err();
     drop(store);
-    disk.crash(Loss::Nothing);
+    disk.crash(CrashLoss::Nothing);
     drop(on_sim(&disk));
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     let store = on_sim(&disk);
     assert_eq!(store.read(&first).unwrap(), bytes);
     assert_eq!(store.read(&second).unwrap(), bytes_of_second);
@@ -374,16 +374,16 @@ fn bundles_are_deleted_from_a_full_disk() {
 }
 
 #[test]
-fn bundles_faults_of_the_wrapper_are_what_they_say() {
+fn bundles_injected_faults_behave_as_documented() {
     let store = FaultyBundleStore::new(Arc::new(on_sim(&SimDisk::new())));
     let (id, content) = put(&store, 8, 100);
-    store.inject(Fault::Error(Call::Read));
+    store.inject(BundleFault::Error(Call::Read));
     assert!(matches!(store.read(&id), Err(BundleError::Io { .. })));
-    store.inject(Fault::NoSpace(Call::Begin));
+    store.inject(BundleFault::NoSpace(Call::Begin));
     let other = BundleId::of(b"other");
     assert!(matches!(store.begin(&other, 5), Err(BundleError::NoSpace { .. })));
 
-    store.inject(Fault::FlipBit { id, offset: 50 });
+    store.inject(BundleFault::FlipBit { id, offset: 50 });
     assert!(matches!(store.read(&id), Err(BundleError::Damaged { .. })));
     assert!(matches!(store.verify(&id), Err(BundleError::Damaged { .. })));
     assert_eq!(store.read_range(&id, 50, 1).unwrap(), [content[50] ^ 1]);
@@ -391,20 +391,20 @@ fn bundles_faults_of_the_wrapper_are_what_they_say() {
     put(&store, 8, 100);
     assert_eq!(store.read(&id).unwrap(), content);
 
-    store.inject(Fault::LoseBundle(id));
+    store.inject(BundleFault::LoseBundle(id));
     assert!(!store.contains(&id).unwrap());
     assert_eq!(store.list().unwrap(), []);
     put(&store, 8, 100);
     assert_eq!(store.read(&id).unwrap(), content);
 
     store.begin(&other, 5).unwrap();
-    store.inject(Fault::LoseWrite);
+    store.inject(BundleFault::LoseWrite);
     store.write(&other, 0, b"other").unwrap();
     assert!(matches!(store.finish(&other, 5), Err(BundleError::WrongDigest { .. })));
 }
 
 #[test]
-fn bundles_many_threads_upload_at_once_also_the_same_bundle() {
+fn bundles_concurrent_uploads_of_same_bundle_succeed() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("home");
     let home = DataDir::create(Arc::new(RealDisk), &path, identity()).unwrap();

@@ -10,19 +10,19 @@ use std::path::Path;
 use rustix::fs::FlockOperation;
 
 use super::real::{RealFile, RealLock};
-use super::{Disk, DiskFile, DiskLock, Entry, RealDisk};
+use super::{Disk, DiskFile, DiskLock, DiskEntry, RealDisk};
 
 /// A read-only variant of [`RealDisk`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ReadOnlyDisk;
 
-fn refused() -> io::Error {
+fn read_only_error() -> io::Error {
     io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "this directory is opened read-only")
 }
 
 impl Disk for ReadOnlyDisk {
     fn create(&self, _path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
@@ -30,22 +30,22 @@ impl Disk for ReadOnlyDisk {
     }
 
     fn rename(&self, _from: &Path, _to: &Path) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn remove(&self, _path: &Path) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn remove_dir(&self, _path: &Path) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn create_dir_all(&self, _path: &Path) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>> {
         RealDisk.list(dir)
     }
 
@@ -89,7 +89,7 @@ struct ReadOnlyFile(RealFile);
 
 impl DiskFile for ReadOnlyFile {
     fn write_at(&self, _offset: u64, _bytes: &[u8]) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -101,7 +101,7 @@ impl DiskFile for ReadOnlyFile {
     }
 
     fn truncate(&self, _bytes: u64) -> io::Result<()> {
-        Err(refused())
+        Err(read_only_error())
     }
 
     fn sync_data(&self) -> io::Result<()> {

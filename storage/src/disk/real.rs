@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use rustix::fs::FlockOperation;
 
-use super::{Disk, DiskFile, DiskLock, Entry, EntryKind};
+use super::{Disk, DiskFile, DiskLock, DiskEntry, EntryKind};
 
 /// Name of the histogram of sync durations in seconds, by `kind` (`data`, `file`, `directory`,
 /// `filesystem`).
@@ -58,7 +58,7 @@ impl Disk for RealDisk {
         std::fs::create_dir_all(path)
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>> {
         let mut entries = Vec::new();
         for entry in std::fs::read_dir(dir)? {
             let entry = entry?;
@@ -75,7 +75,7 @@ impl Disk for RealDisk {
             } else {
                 (EntryKind::Other, 0)
             };
-            entries.push(Entry { name: entry.file_name(), kind, bytes });
+            entries.push(DiskEntry { name: entry.file_name(), kind, bytes });
         }
         entries.sort();
         Ok(entries)
@@ -139,7 +139,7 @@ impl DiskFile for RealFile {
         }
     }
 
-    fn leave_cache(&self) {
+    fn evict_from_cache(&self) {
         // On `DONTNEED`, Linux starts writing dirty pages and drops only the clean ones
         // (mm/fadvise.c). `None` extends the range to the end of the file.
         let _ = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed);

@@ -12,21 +12,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Disk, DiskFile, DiskLock, Entry, is_no_space, remove_if_exists};
+use super::{Disk, DiskFile, DiskLock, DiskEntry, is_no_space, remove_if_exists};
 
 /// Number of placeholder files. Each also reserves an inode.
-const PIECES: u64 = 16;
+const PLACEHOLDER_COUNT: u64 = 16;
 /// Name prefix of the placeholder files, followed by a number.
-pub(super) const PIECE: &str = "RESERVE-";
+pub(super) const PLACEHOLDER_PREFIX: &str = "RESERVE-";
 
 /// A disk with reserved space for its writers. Clones share the reserve.
 #[derive(Debug, Clone)]
 pub struct ReservedDisk {
-    inner: Arc<Inner>,
+    inner: Arc<DiskReserve>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct DiskReserve {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     piece_bytes: u64,
@@ -35,12 +35,12 @@ struct Inner {
 }
 
 impl ReservedDisk {
-    /// Creates a disk that reserves `bytes` in `dir` once [`ReservedDisk::hold`] is called.
+    /// Creates a disk that reserves `bytes` in `dir` once [`ReservedDisk::replenish`] is called.
     /// Existing placeholders can be used from the first write.
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, bytes: u64) -> Self {
-        let (dir, piece_bytes) = (dir.to_owned(), bytes / PIECES);
+        let (dir, piece_bytes) = (dir.to_owned(), bytes / PLACEHOLDER_COUNT);
         let is_out_of_room = AtomicBool::new(false);
-        Self { inner: Arc::new(Inner { disk, dir, piece_bytes, is_out_of_room }) }
+        Self { inner: Arc::new(DiskReserve { disk, dir, piece_bytes, is_out_of_room }) }
     }
 
     /// Returns the directory that contains the placeholders.
@@ -49,24 +49,24 @@ impl ReservedDisk {
     }
 
     /// Returns `true` if a write has failed on a full disk and none has succeeded since.
-    pub fn is_out_of_room(&self) -> bool {
+    pub fn is_out_of_space(&self) -> bool {
         self.inner.is_out_of_room.load(Ordering::Relaxed)
     }
 
     /// Records that a writer that bypasses this disk ran out of space, and releases part of the
     /// reserve for its next attempt.
     pub fn note_full(&self) {
-        let _ = self.give();
+        let _ = self.release_one();
         self.inner.is_out_of_room.store(true, Ordering::Relaxed);
     }
 
     /// Replenishes the reserve, as long as `spare_bytes` remain free. It needs no sync, because
     /// placeholders lost in a crash are recreated.
-    pub fn hold(&self, spare_bytes: u64) -> io::Result<()> {
-        let Inner { disk, dir, piece_bytes, .. } = &*self.inner;
+    pub fn replenish(&self, spare_bytes: u64) -> io::Result<()> {
+        let DiskReserve { disk, dir, piece_bytes, .. } = &*self.inner;
         let there = disk.list(dir)?;
-        for number in 0..PIECES {
-            let path = self.inner.piece(number);
+        for number in 0..PLACEHOLDER_COUNT {
+            let path = self.inner.placeholder_path(number);
             let found = there.iter().find(|entry| path.ends_with(&entry.name));
             if found.is_some_and(|entry| entry.bytes == *piece_bytes) {
                 continue;
@@ -92,26 +92,26 @@ impl ReservedDisk {
 
     /// Releases one placeholder for a writer that ran out of space. Returns `false` if none is
     /// left.
-    pub fn give(&self) -> bool {
-        self.inner.give()
+    pub fn release_one(&self) -> bool {
+        self.inner.release_one()
     }
 }
 
-impl Inner {
-    fn piece(&self, number: u64) -> PathBuf {
-        self.dir.join(format!("{PIECE}{number:02}"))
+impl DiskReserve {
+    fn placeholder_path(&self, number: u64) -> PathBuf {
+        self.dir.join(format!("{PLACEHOLDER_PREFIX}{number:02}"))
     }
 
-    fn give(&self) -> bool {
-        (0..PIECES).rev().any(|number| self.disk.remove(&self.piece(number)).is_ok())
+    fn release_one(&self) -> bool {
+        (0..PLACEHOLDER_COUNT).rev().any(|number| self.disk.remove(&self.placeholder_path(number)).is_ok())
     }
 
     /// Runs an operation, releasing placeholders and retrying while the disk is full.
-    fn with_room<T>(&self, mut act: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    fn with_reserve<T>(&self, mut act: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             match act() {
                 Err(error) if is_no_space(&error) => {
-                    if !self.give() {
+                    if !self.release_one() {
                         self.is_out_of_room.store(true, Ordering::Relaxed);
                         return Err(error);
                     }
@@ -126,7 +126,7 @@ impl Inner {
     }
 
     /// Records a sync that failed on a full disk. It is not retried.
-    fn synced(&self, result: io::Result<()>) -> io::Result<()> {
+    fn check_sync(&self, result: io::Result<()>) -> io::Result<()> {
         result.inspect_err(|error| {
             if is_no_space(error) {
                 self.is_out_of_room.store(true, Ordering::Relaxed);
@@ -141,7 +141,7 @@ impl Inner {
 
 impl Disk for ReservedDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        let file = self.inner.with_room(|| self.inner.disk.create(path))?;
+        let file = self.inner.with_reserve(|| self.inner.disk.create(path))?;
         Ok(self.inner.file(file))
     }
 
@@ -150,7 +150,7 @@ impl Disk for ReservedDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.inner.with_room(|| self.inner.disk.rename(from, to))
+        self.inner.with_reserve(|| self.inner.disk.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -162,10 +162,10 @@ impl Disk for ReservedDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.inner.with_room(|| self.inner.disk.create_dir_all(path))
+        self.inner.with_reserve(|| self.inner.disk.create_dir_all(path))
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>> {
         self.inner.disk.list(dir)
     }
 
@@ -174,11 +174,11 @@ impl Disk for ReservedDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.inner.synced(self.inner.disk.sync_dir(dir))
+        self.inner.check_sync(self.inner.disk.sync_dir(dir))
     }
 
     fn sync_all(&self, dir: &Path) -> io::Result<()> {
-        self.inner.synced(self.inner.disk.sync_all(dir))
+        self.inner.check_sync(self.inner.disk.sync_all(dir))
     }
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
@@ -194,27 +194,27 @@ impl Disk for ReservedDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
-        self.inner.with_room(|| self.inner.disk.lock(path))
+        self.inner.with_reserve(|| self.inner.disk.lock(path))
     }
 }
 
 #[derive(Debug)]
 struct ReservedFile {
     file: Box<dyn DiskFile>,
-    room: Arc<Inner>,
+    room: Arc<DiskReserve>,
 }
 
 impl DiskFile for ReservedFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.room.with_room(|| self.file.write_at(offset, bytes))
+        self.room.with_reserve(|| self.file.write_at(offset, bytes))
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
-        self.room.with_room(|| self.file.allocate(bytes))
+        self.room.with_reserve(|| self.file.allocate(bytes))
     }
 
-    fn leave_cache(&self) {
-        self.file.leave_cache();
+    fn evict_from_cache(&self) {
+        self.file.evict_from_cache();
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -226,22 +226,22 @@ impl DiskFile for ReservedFile {
     }
 
     fn truncate(&self, bytes: u64) -> io::Result<()> {
-        self.room.with_room(|| self.file.truncate(bytes))
+        self.room.with_reserve(|| self.file.truncate(bytes))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.room.synced(self.file.sync_data())
+        self.room.check_sync(self.file.sync_data())
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.room.synced(self.file.sync_all())
+        self.room.check_sync(self.file.sync_all())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::sim::{Operation, SimDisk};
+    use crate::disk::sim::{DiskOperation, SimDisk};
 
     /// Creates a 1,000-byte disk with 160 bytes reserved.
     fn disk() -> (SimDisk, ReservedDisk) {
@@ -249,7 +249,7 @@ mod tests {
         sim.create_dir_all(Path::new("/d")).unwrap();
         sim.set_capacity(Some(1000));
         let disk = ReservedDisk::new(Arc::new(sim.clone()), Path::new("/d"), 160);
-        disk.hold(100).unwrap();
+        disk.replenish(100).unwrap();
         (sim, disk)
     }
 
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_room_of_its_own_writes_on_a_disk_that_others_have_filled() {
+    fn who_has_a_reserve_writes_on_a_full_disk() {
         let (sim, disk) = disk();
         assert_eq!(free(&sim), 840);
         let file = disk.create(Path::new("/d/log")).unwrap();
@@ -274,47 +274,47 @@ mod tests {
         // After each write, other programs take the remaining space.
         let mut written = 0;
         while file.write_at(written, b"seven b").is_ok() {
-            assert!(!disk.is_out_of_room());
+            assert!(!disk.is_out_of_space());
             written += 7;
             fill(&sim);
         }
         assert_eq!(written, 16 * 7);
-        assert!(disk.is_out_of_room());
+        assert!(disk.is_out_of_space());
         // Once space is free, the write succeeds and the reserve is replenished, leaving the spare
         // bytes free.
         for path in sim.files().iter().filter(|path| path.to_string_lossy().contains("others")) {
             sim.remove(path).unwrap();
         }
         file.write_at(written, b"seven b").unwrap();
-        assert!(!disk.is_out_of_room());
-        disk.hold(free(&sim) - 25).unwrap();
+        assert!(!disk.is_out_of_space());
+        disk.replenish(free(&sim) - 25).unwrap();
         let pieces =
-            || sim.files().iter().filter(|path| path.to_string_lossy().contains(PIECE)).count();
+            || sim.files().iter().filter(|path| path.to_string_lossy().contains(PLACEHOLDER_PREFIX)).count();
         assert_eq!(pieces(), 2);
-        disk.hold(100).unwrap();
+        disk.replenish(100).unwrap();
         assert_eq!(pieces(), 16);
         let none = ReservedDisk::new(Arc::new(sim.clone()), Path::new("/d"), 0);
-        none.hold(0).unwrap();
+        none.replenish(0).unwrap();
         assert_eq!(pieces(), 0, "a config that keeps none");
     }
 
     #[test]
-    fn a_disk_without_inodes_has_as_many_files_left_as_were_kept() {
+    fn a_disk_without_inodes_releases_placeholders() {
         let (sim, disk) = disk();
-        sim.fail_path(Operation::Create, "new", io::ErrorKind::StorageFull, 3);
+        sim.fail_path(DiskOperation::Create, "new", io::ErrorKind::StorageFull, 3);
         disk.create(Path::new("/d/new")).unwrap();
         assert_eq!(free(&sim), 840 + 30);
     }
 
     #[test]
-    fn what_fails_otherwise_is_not_tried_again() {
+    fn what_fails_for_other_reasons_is_not_retried() {
         let (sim, disk) = disk();
         let file = disk.create(Path::new("/d/log")).unwrap();
-        sim.fail_path(Operation::Write, "log", io::ErrorKind::Other, 1);
+        sim.fail_path(DiskOperation::Write, "log", io::ErrorKind::Other, 1);
         file.write_at(0, b"x").unwrap_err();
-        sim.fail_path(Operation::SyncFile, "log", io::ErrorKind::StorageFull, 1);
+        sim.fail_path(DiskOperation::SyncFile, "log", io::ErrorKind::StorageFull, 1);
         file.sync_data().unwrap_err();
-        assert!(disk.is_out_of_room());
+        assert!(disk.is_out_of_space());
         assert_eq!(free(&sim), 840, "a sync is not repeated");
     }
 }

@@ -1,7 +1,7 @@
 //! An in-memory disk for crash tests and simulations.
 //!
 //! It tracks written and synced data separately, and [`SimDisk::crash`] discards data according to
-//! a [`Loss`]. It can fail any operation, skip a sync while reporting success, run out of space,
+//! a [`CrashLoss`]. It can fail any operation, skip a sync while reporting success, run out of space,
 //! and corrupt data.
 //!
 //! It is stricter than most real file systems. A directory entry is durable only after a sync of
@@ -17,20 +17,20 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::steps::Action;
-use super::{Disk, DiskFile, DiskLock, Entry};
+use super::steps::FileAction;
+use super::{Disk, DiskFile, DiskLock, DiskEntry};
 use file::{SimFile, SimLock};
-use state::State;
+use state::SimDiskState;
 
 /// A simulated disk. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub struct SimDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<SimDiskState>>,
 }
 
 /// The data that a crash loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Loss {
+pub enum CrashLoss {
     /// Nothing is lost. The process was killed, but the kernel keeps all its writes.
     Nothing,
     /// All unsynced data is lost, as in a power failure.
@@ -45,7 +45,7 @@ pub enum Loss {
 
 /// The kind of operation that an injected fault applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Operation {
+pub enum DiskOperation {
     /// Creating a file or directory.
     Create,
     /// Opening a file.
@@ -72,7 +72,7 @@ pub struct SyncCall {
     /// The operation's number (see [`SimDisk::operations`]).
     pub number: u64,
     /// The kind of sync.
-    pub operation: Operation,
+    pub operation: DiskOperation,
     /// The synced path.
     pub path: PathBuf,
     /// The label that was set with [`SimDisk::label`] at the time.
@@ -87,7 +87,7 @@ impl SimDisk {
 
     /// Simulates a power failure or a killed process, losing data as `loss` specifies. Existing
     /// handles and locks become invalid, and path faults are cleared.
-    pub fn crash(&self, loss: Loss) {
+    pub fn crash(&self, loss: CrashLoss) {
         self.lock().crash(loss);
     }
 
@@ -105,13 +105,13 @@ impl SimDisk {
 
     /// Makes the next `times` operations of this kind fail on paths that contain `fragment`. A sync
     /// that fails this way drops its pending changes.
-    pub fn fail_path(&self, operation: Operation, fragment: &str, kind: io::ErrorKind, times: u64) {
+    pub fn fail_path(&self, operation: DiskOperation, fragment: &str, kind: io::ErrorKind, times: u64) {
         self.lock().add_fault(operation, fragment, kind, times);
     }
 
     /// Kills the process just before its next operation of this kind on a path that contains
     /// `fragment`. That operation and all later ones fail until [`SimDisk::crash`].
-    pub fn kill_at(&self, operation: Operation, fragment: &str) {
+    pub fn kill_at(&self, operation: DiskOperation, fragment: &str) {
         self.lock().kill_at = Some((operation, fragment.to_owned()));
     }
 
@@ -152,7 +152,7 @@ impl SimDisk {
     /// Flips one bit of a file, both on the disk and in the cache. Fails with `NotFound` if the
     /// file does not exist, or `UnexpectedEof` if it is too short.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
-        self.lock().rot(path, |content| {
+        self.lock().corrupt(path, |content| {
             let at = usize::try_from(offset).map_err(io::Error::other)?;
             let byte = content.get_mut(at).ok_or(io::ErrorKind::UnexpectedEof)?;
             *byte ^= 1 << (bit % 8);
@@ -163,7 +163,7 @@ impl SimDisk {
     /// Replaces a file's contents, both on the disk and in the cache. Fails with `NotFound` if the
     /// file does not exist.
     pub fn overwrite(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        self.lock().rot(path, |old| {
+        self.lock().corrupt(path, |old| {
             *old = content.to_vec();
             Ok(())
         })
@@ -185,7 +185,7 @@ impl SimDisk {
         Self { state: Arc::new(Mutex::new(self.lock().fork())) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, SimDiskState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -193,70 +193,70 @@ impl SimDisk {
 impl Disk for SimDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         let mut state = self.lock();
-        state.note(Action::Create, path, None);
-        state.step(Operation::Create, path)?;
+        state.record_step(FileAction::Create, path, None);
+        state.step(DiskOperation::Create, path)?;
         let (inode, life) = state.create(path)?;
         Ok(Box::new(SimFile { disk: self.clone(), path: path.to_owned(), inode, life }))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         let mut state = self.lock();
-        state.step(Operation::Open, path)?;
+        state.step(DiskOperation::Open, path)?;
         let (inode, life) = state.open(path)?;
         Ok(Box::new(SimFile { disk: self.clone(), path: path.to_owned(), inode, life }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        state.note(Action::Rename, from, Some(to));
-        state.step(Operation::Rename, from)?;
+        state.record_step(FileAction::Rename, from, Some(to));
+        state.step(DiskOperation::Rename, from)?;
         state.rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        state.note(Action::Remove, path, None);
-        state.step(Operation::Remove, path)?;
+        state.record_step(FileAction::Remove, path, None);
+        state.step(DiskOperation::Remove, path)?;
         state.remove(path)
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        state.step(Operation::Remove, path)?;
+        state.step(DiskOperation::Remove, path)?;
         state.remove_dir(path)
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        state.note(Action::MakeDirectory, path, None);
-        state.step(Operation::Create, path)?;
+        state.record_step(FileAction::MakeDirectory, path, None);
+        state.step(DiskOperation::Create, path)?;
         state.create_dir_all(path)
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>> {
         let mut state = self.lock();
-        state.step(Operation::Read, dir)?;
+        state.step(DiskOperation::Read, dir)?;
         state.list(dir)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let mut state = self.lock();
-        state.step(Operation::Read, path)?;
+        state.step(DiskOperation::Read, path)?;
         Ok(state.exists(path))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        state.note(Action::SyncDirectory, dir, None);
-        state.step_sync(Operation::SyncDir, dir, |state| state.forget_dir(dir))?;
-        if state.notes_sync(Operation::SyncDir, dir) { state.sync_dir(dir) } else { Ok(()) }
+        state.record_step(FileAction::SyncDirectory, dir, None);
+        state.step_sync(DiskOperation::SyncDir, dir, |state| state.forget_dir(dir))?;
+        if state.record_sync(DiskOperation::SyncDir, dir) { state.sync_dir(dir) } else { Ok(()) }
     }
 
     fn sync_all(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        state.note(Action::SyncFileSystem, dir, None);
-        state.step_sync(Operation::SyncAll, dir, State::forget_all)?;
-        if state.notes_sync(Operation::SyncAll, dir) {
+        state.record_step(FileAction::SyncFileSystem, dir, None);
+        state.step_sync(DiskOperation::SyncAll, dir, SimDiskState::forget_all)?;
+        if state.record_sync(DiskOperation::SyncAll, dir) {
             state.sync_all();
         }
         Ok(())
@@ -264,13 +264,13 @@ impl Disk for SimDisk {
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
         let mut state = self.lock();
-        state.step(Operation::Read, dir)?;
+        state.step(DiskOperation::Read, dir)?;
         Ok(state.free_bytes())
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         let mut state = Self::lock(self);
-        state.step(Operation::Open, path)?;
+        state.step(DiskOperation::Open, path)?;
         let life = state.take_lock(path)?;
         Ok(Box::new(SimLock { disk: self.clone(), path: path.to_owned(), life }))
     }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// A kind of file operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub enum FileAction {
     /// Creates a file.
     Create,
     /// Creates a directory, which may already exist.
@@ -123,17 +123,17 @@ pub const ALL: [&str; 88] = [
 ];
 
 /// Returns a step's name. For an unknown kind of file, it includes the file's name.
-pub fn name(action: Action, path: &Path, to: Option<&Path>) -> String {
+pub fn name(action: FileAction, path: &Path, to: Option<&Path>) -> String {
     let verb = match action {
-        Action::Create => "create",
-        Action::MakeDirectory => return format!("make directory {}", directory(path)),
-        Action::Write => "write",
-        Action::Truncate => "truncate",
-        Action::Rename => "rename",
-        Action::Remove => "remove",
-        Action::Sync => "sync",
-        Action::SyncDirectory => return format!("sync directory {}", directory(path)),
-        Action::SyncFileSystem => return "sync file system".to_owned(),
+        FileAction::Create => "create",
+        FileAction::MakeDirectory => return format!("make directory {}", directory(path)),
+        FileAction::Write => "write",
+        FileAction::Truncate => "truncate",
+        FileAction::Rename => "rename",
+        FileAction::Remove => "remove",
+        FileAction::Sync => "sync",
+        FileAction::SyncDirectory => return format!("sync directory {}", directory(path)),
+        FileAction::SyncFileSystem => return "sync file system".to_owned(),
     };
     match to {
         None => format!("{verb} {}", kind(path)),
@@ -176,7 +176,7 @@ pub fn kind(path: &Path) -> String {
         ("partial", "put") => "put bundle",
         ("partial", "aside") => "bundle aside",
         ("bundles", "") if name == "PENDING" => "pending names",
-        (_, "") if name.starts_with(super::reserved::PIECE) => "reserve",
+        (_, "") if name.starts_with(super::reserved::PLACEHOLDER_PREFIX) => "reserve",
         (_, "") if name == "ACKNOWLEDGED" => "marks",
         (_, "") if name == "HISTORY" || name == "DIVERGED" => "history",
         (_, "tmp") if name == "HISTORY.tmp" || name == "DIVERGED.tmp" => "history.tmp",

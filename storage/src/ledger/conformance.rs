@@ -2,8 +2,8 @@
 
 use proto_types::{BundleId, LeaseId, LogTime};
 
-use super::{BundleRow, Ledger, RebuildReport, RepairReason, RepairRow, UploadClaim};
-use crate::bundles::HeldBundle;
+use super::{LedgerBundleRow, Ledger, RebuildReport, RepairReason, RepairRow, UploadClaim};
+use crate::bundles::StoredBundle;
 
 /// Runs the whole suite, with a new ledger for each case.
 ///
@@ -11,9 +11,9 @@ use crate::bundles::HeldBundle;
 /// Panics at the first case that the ledger fails.
 pub fn run<L: Ledger>(make: impl Fn() -> L) {
     bundles_are_kept_in_order(&make());
-    scrubs_are_noted_for_what_is_held(&make());
+    scrubs_are_recorded_for_stored_bundles(&make());
     claims_belong_to_their_lease(&make());
-    repairs_are_owed_until_settled(&make());
+    repairs_are_pending_until_settled(&make());
     a_rebuild_agrees_with_the_files(&make());
 }
 
@@ -21,8 +21,8 @@ fn id(n: u8) -> BundleId {
     BundleId::from_bytes([n; 32])
 }
 
-const fn row(bytes: u64) -> BundleRow {
-    BundleRow { bytes, last_scrubbed: None }
+const fn row(bytes: u64) -> LedgerBundleRow {
+    LedgerBundleRow { bytes, last_scrubbed: None }
 }
 
 fn bundles_are_kept_in_order(ledger: &dyn Ledger) {
@@ -39,7 +39,7 @@ fn bundles_are_kept_in_order(ledger: &dyn Ledger) {
     assert_eq!(ledger.bundle(&id(3)).expect("bundle"), None);
 }
 
-fn scrubs_are_noted_for_what_is_held(ledger: &dyn Ledger) {
+fn scrubs_are_recorded_for_stored_bundles(ledger: &dyn Ledger) {
     for n in 1..=3 {
         ledger.put_bundle(&id(n), row(1)).expect("put");
     }
@@ -69,7 +69,7 @@ fn claims_belong_to_their_lease(ledger: &dyn Ledger) {
     assert_eq!(ledger.all_claims().expect("claims"), [claim(2, 1, 0)]);
 }
 
-fn repairs_are_owed_until_settled(ledger: &dyn Ledger) {
+fn repairs_are_pending_until_settled(ledger: &dyn Ledger) {
     let repair =
         |n, reason| RepairRow { bundle: id(n), reason, since: LogTime::from_millis(u64::from(n)) };
     ledger.put_repair(repair(2, RepairReason::Damaged)).expect("put");
@@ -88,10 +88,10 @@ fn a_rebuild_agrees_with_the_files(ledger: &dyn Ledger) {
         ledger.put_bundle(&id(n), row(10)).expect("put");
         ledger.mark_scrubbed(&id(n), LogTime::from_millis(5)).expect("scrubbed");
     }
-    let held = [(2, 10), (3, 11), (4, 10)].map(|(n, bytes)| HeldBundle { id: id(n), bytes });
+    let held = [(2, 10), (3, 11), (4, 10)].map(|(n, bytes)| StoredBundle { id: id(n), bytes });
     let report = ledger.rebuild_from(&held).expect("rebuild");
     assert_eq!(report, RebuildReport { kept: 1, added: 2, removed: 1 });
-    let scrubbed = BundleRow { bytes: 10, last_scrubbed: Some(LogTime::from_millis(5)) };
+    let scrubbed = LedgerBundleRow { bytes: 10, last_scrubbed: Some(LogTime::from_millis(5)) };
     assert_eq!(
         ledger.bundles().expect("bundles"),
         [(id(2), scrubbed), (id(3), row(11)), (id(4), row(10))]

@@ -8,19 +8,19 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use proto_types::{BundleId, LeaseId, LogTime};
 
-use super::{BundleRow, Ledger, LedgerError, RepairRow, UploadClaim};
+use super::{LedgerBundleRow, Ledger, LedgerError, RepairRow, UploadClaim};
 
 /// An in-memory ledger.
 #[derive(Debug, Default)]
 pub struct MemoryLedger {
-    books: Mutex<Books>,
+    books: Mutex<LedgerTables>,
     /// The contents as of the last flush.
-    flushed: Mutex<Books>,
+    flushed: Mutex<LedgerTables>,
 }
 
 #[derive(Debug, Default, Clone)]
-struct Books {
-    bundles: BTreeMap<BundleId, BundleRow>,
+struct LedgerTables {
+    bundles: BTreeMap<BundleId, LedgerBundleRow>,
     claims: BTreeMap<(LeaseId, BundleId), UploadClaim>,
     repairs: BTreeMap<BundleId, RepairRow>,
 }
@@ -37,13 +37,13 @@ impl MemoryLedger {
         *self.lock() = flushed;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Books> {
+    fn lock(&self) -> MutexGuard<'_, LedgerTables> {
         lock(&self.books)
     }
 }
 
 impl Ledger for MemoryLedger {
-    fn put_bundle(&self, id: &BundleId, row: BundleRow) -> Result<(), LedgerError> {
+    fn put_bundle(&self, id: &BundleId, row: LedgerBundleRow) -> Result<(), LedgerError> {
         self.lock().bundles.insert(*id, row);
         Ok(())
     }
@@ -53,11 +53,11 @@ impl Ledger for MemoryLedger {
         Ok(())
     }
 
-    fn bundle(&self, id: &BundleId) -> Result<Option<BundleRow>, LedgerError> {
+    fn bundle(&self, id: &BundleId) -> Result<Option<LedgerBundleRow>, LedgerError> {
         Ok(self.lock().bundles.get(id).copied())
     }
 
-    fn bundles(&self) -> Result<Vec<(BundleId, BundleRow)>, LedgerError> {
+    fn bundles(&self) -> Result<Vec<(BundleId, LedgerBundleRow)>, LedgerError> {
         Ok(self.lock().bundles.iter().map(|(id, row)| (*id, *row)).collect())
     }
 
@@ -109,6 +109,6 @@ impl Ledger for MemoryLedger {
     }
 }
 
-fn lock(books: &Mutex<Books>) -> MutexGuard<'_, Books> {
+fn lock(books: &Mutex<LedgerTables>) -> MutexGuard<'_, LedgerTables> {
     books.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,20 +3,20 @@
 
 use proto_types::{BundleId, LeaseId, LogTime};
 
-use super::{BundleRow, RepairReason, RepairRow, UploadClaim};
+use super::{LedgerBundleRow, RepairReason, RepairRow, UploadClaim};
 
 const ROW_VERSION: u8 = 1;
 
 // Layout: version bytes:u64 scrubbed:u64. A scrub time of 0 means never.
-pub(super) fn encode_bundle(row: BundleRow) -> Vec<u8> {
+pub(super) fn encode_bundle(row: LedgerBundleRow) -> Vec<u8> {
     let scrubbed = row.last_scrubbed.map_or(0, LogTime::as_millis);
     [&[ROW_VERSION][..], &row.bytes.to_le_bytes(), &scrubbed.to_le_bytes()].concat()
 }
 
-pub(super) fn decode_bundle(value: &[u8]) -> Option<BundleRow> {
+pub(super) fn decode_bundle(value: &[u8]) -> Option<LedgerBundleRow> {
     let [bytes, scrubbed] = numbers(value)?;
     let last_scrubbed = (scrubbed != 0).then_some(LogTime::from_millis(scrubbed));
-    Some(BundleRow { bytes, last_scrubbed })
+    Some(LedgerBundleRow { bytes, last_scrubbed })
 }
 
 pub(super) fn claim_key(lease: &LeaseId, bundle: &BundleId) -> Vec<u8> {

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use proto_types::{BundleId, LeaseId, LogTime};
 
-use super::{BundleRow, Ledger, LedgerError, RepairRow, UploadClaim, rows};
-use crate::home::DataDir;
+use super::{LedgerBundleRow, Ledger, LedgerError, RepairRow, UploadClaim, rows};
+use crate::data_dir::DataDir;
 
 /// Size of sled's cache, which defaults to 1 GiB. A ledger of 100,000 bundles takes about 10 MiB
 /// and is rarely read.
@@ -39,7 +39,7 @@ pub struct SledLedger {
 
 /// The outcome of opening a ledger. Call [`Ledger::rebuild_from`] afterwards in every case.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum LedgerOpened {
+pub enum LedgerOpenOutcome {
     /// An existing ledger was opened.
     Found,
     /// No ledger existed, so a new one was created.
@@ -57,7 +57,7 @@ impl SledLedger {
     ///
     /// # Errors
     /// Fails if a new ledger cannot be created either.
-    pub fn open(home: &DataDir) -> Result<(Self, LedgerOpened), LedgerError> {
+    pub fn open(home: &DataDir) -> Result<(Self, LedgerOpenOutcome), LedgerError> {
         let path = home.ledger_dir();
         let io = |action| {
             let path = path.clone();
@@ -66,13 +66,13 @@ impl SledLedger {
         let is_there = path.try_exists().map_err(io("check for"))?;
         match Self::try_open(home, &path) {
             Ok(ledger) => {
-                let opened = if is_there { LedgerOpened::Found } else { LedgerOpened::Created };
+                let opened = if is_there { LedgerOpenOutcome::Found } else { LedgerOpenOutcome::Created };
                 Ok((ledger, opened))
             }
             Err(error) if is_there => {
                 std::fs::remove_dir_all(&path).map_err(io("remove"))?;
                 let ledger = Self::try_open(home, &path)?;
-                Ok((ledger, LedgerOpened::Replaced { reason: chain(&error) }))
+                Ok((ledger, LedgerOpenOutcome::Replaced { reason: message_with_cause(&error) }))
             }
             Err(error) => Err(error),
         }
@@ -141,7 +141,7 @@ impl SledLedger {
 }
 
 impl Ledger for SledLedger {
-    fn put_bundle(&self, id: &BundleId, row: BundleRow) -> Result<(), LedgerError> {
+    fn put_bundle(&self, id: &BundleId, row: LedgerBundleRow) -> Result<(), LedgerError> {
         self.put(&self.bundles, id.as_bytes(), rows::encode_bundle(row))
     }
 
@@ -149,14 +149,14 @@ impl Ledger for SledLedger {
         self.remove(&self.bundles, id.as_bytes())
     }
 
-    fn bundle(&self, id: &BundleId) -> Result<Option<BundleRow>, LedgerError> {
+    fn bundle(&self, id: &BundleId) -> Result<Option<LedgerBundleRow>, LedgerError> {
         let Some(value) = self.bundles.get(id.as_bytes()).map_err(self.sled("read"))? else {
             return Ok(None);
         };
         rows::decode_bundle(&value).map(Some).ok_or_else(|| self.damaged())
     }
 
-    fn bundles(&self) -> Result<Vec<(BundleId, BundleRow)>, LedgerError> {
+    fn bundles(&self) -> Result<Vec<(BundleId, LedgerBundleRow)>, LedgerError> {
         self.collect(self.bundles.iter(), |key, value| {
             Some((BundleId::from_slice(key).ok()?, rows::decode_bundle(value)?))
         })
@@ -165,7 +165,7 @@ impl Ledger for SledLedger {
     fn mark_scrubbed(&self, id: &BundleId, at: LogTime) -> Result<(), LedgerError> {
         let mark = |old: Option<&[u8]>| {
             let row = rows::decode_bundle(old?)?;
-            Some(rows::encode_bundle(BundleRow { last_scrubbed: Some(at), ..row }))
+            Some(rows::encode_bundle(LedgerBundleRow { last_scrubbed: Some(at), ..row }))
         };
         self.bundles.update_and_fetch(id.as_bytes(), mark).map(drop).map_err(self.sled("write"))
     }
@@ -215,7 +215,7 @@ impl Ledger for SledLedger {
     }
 }
 
-fn chain(error: &dyn std::error::Error) -> String {
+fn message_with_cause(error: &dyn std::error::Error) -> String {
     let cause = error.source().map(|source| format!(": {source}"));
     format!("{error}{}", cause.unwrap_or_default())
 }

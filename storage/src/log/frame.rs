@@ -10,7 +10,7 @@
 //! Integers are little-endian. The body is padded with zeros to a multiple of eight bytes, and the
 //! checksum covers the padding.
 
-use super::{LOG_VERSION, Position};
+use super::{LOG_VERSION, WalPosition};
 
 pub(super) const FRAME_HEADER_BYTES: usize = 56;
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
@@ -21,7 +21,7 @@ const CRC_AT: usize = 48;
 
 /// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FrameKind {
+pub(super) enum WalFrameKind {
     /// A batch of records.
     Batch,
     /// The end marker of a segment that has a successor.
@@ -30,7 +30,7 @@ pub(super) enum FrameKind {
 
 /// The type of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RecordKind {
+pub(crate) enum WalRecordKind {
     /// The Raft entry at `index`.
     Entry,
     /// The vote, which replaces the previous one.
@@ -43,7 +43,7 @@ pub(crate) enum RecordKind {
     Committed,
 }
 
-impl RecordKind {
+impl WalRecordKind {
     const fn to_byte(self) -> u8 {
         match self {
             Self::Entry => 1,
@@ -67,15 +67,15 @@ impl RecordKind {
 
 /// An owned record that is queued for the writer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Record {
-    pub(crate) kind: RecordKind,
+pub(crate) struct WalRecord {
+    pub(crate) kind: WalRecordKind,
     /// The log index that the record refers to, or 0 if it has none.
     pub(crate) index: u64,
     /// The payload, encoded by `raft_codec`.
     pub(crate) payload: Vec<u8>,
 }
 
-impl Record {
+impl WalRecord {
     /// Returns the record's encoded size in a frame.
     pub(crate) const fn encoded_bytes(&self) -> usize {
         RECORD_HEADER_BYTES + self.payload.len()
@@ -84,30 +84,30 @@ impl Record {
 
 /// A record borrowed from a parsed frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct RecordRef<'a> {
-    pub(super) kind: RecordKind,
+pub(super) struct WalRecordRef<'a> {
+    pub(super) kind: WalRecordKind,
     pub(super) index: u64,
     pub(super) payload: &'a [u8],
 }
 
 /// A parsed, valid frame.
 #[derive(Debug)]
-pub(super) struct Frame<'a> {
-    pub(super) kind: FrameKind,
+pub(super) struct WalFrame<'a> {
+    pub(super) kind: WalFrameKind,
     /// Everything before this position was durable when the frame was written.
-    pub(super) durable: Position,
+    pub(super) durable: WalPosition,
     /// The records, each with its offset from the start of the frame.
-    pub(super) records: Vec<(RecordRef<'a>, usize)>,
+    pub(super) records: Vec<(WalRecordRef<'a>, usize)>,
     /// The frame's length, including header and padding.
     pub(super) bytes: usize,
 }
 
 /// Encodes a frame. Returns its bytes and the offset of each record.
 pub(super) fn encode(
-    kind: FrameKind,
-    position: Position,
-    durable: Position,
-    records: &[&Record],
+    kind: WalFrameKind,
+    position: WalPosition,
+    durable: WalPosition,
+    records: &[&WalRecord],
 ) -> (Vec<u8>, Vec<usize>) {
     let body: usize = records.iter().map(|r| r.encoded_bytes()).sum();
     let body = body.next_multiple_of(ALIGNMENT as usize);
@@ -115,8 +115,8 @@ pub(super) fn encode(
     out.extend_from_slice(&MAGIC);
     out.push(LOG_VERSION);
     out.push(match kind {
-        FrameKind::Batch => 1,
-        FrameKind::Seal => 2,
+        WalFrameKind::Batch => 1,
+        WalFrameKind::Seal => 2,
     });
     out.extend_from_slice(&[0; 2]);
     for number in [position.segment, position.offset, durable.segment, durable.offset] {
@@ -146,22 +146,22 @@ pub(super) fn encode(
 
 /// Parses the frame at the start of `bytes`, which were read from `position`. Returns `None` if
 /// there is no valid frame. The caller decides whether that is a torn tail or damage.
-pub(super) fn parse(bytes: &[u8], position: Position) -> Option<Frame<'_>> {
+pub(super) fn parse(bytes: &[u8], position: WalPosition) -> Option<WalFrame<'_>> {
     let header = bytes.get(..FRAME_HEADER_BYTES)?;
     if header[..4] != MAGIC || header[4] != LOG_VERSION || header[6..8] != [0; 2] {
         return None;
     }
     let kind = match header[5] {
-        1 => FrameKind::Batch,
-        2 => FrameKind::Seal,
+        1 => WalFrameKind::Batch,
+        2 => WalFrameKind::Seal,
         _ => return None,
     };
     let at = |i: usize| u64::from_le_bytes(header[i..i + 8].try_into().expect("eight bytes"));
     let short = |i: usize| u32::from_le_bytes(header[i..i + 4].try_into().expect("four bytes"));
-    if (Position { segment: at(8), offset: at(16) }) != position {
+    if (WalPosition { segment: at(8), offset: at(16) }) != position {
         return None;
     }
-    let durable = Position { segment: at(24), offset: at(32) };
+    let durable = WalPosition { segment: at(24), offset: at(32) };
     let body = short(40) as usize;
     if !body.is_multiple_of(ALIGNMENT as usize) || header[52..] != [0; 4] {
         return None;
@@ -177,7 +177,7 @@ pub(super) fn parse(bytes: &[u8], position: Position) -> Option<Frame<'_>> {
         records.push((record, offset));
         offset += length;
     }
-    (whole.len() - offset < ALIGNMENT as usize).then_some(Frame {
+    (whole.len() - offset < ALIGNMENT as usize).then_some(WalFrame {
         kind,
         durable,
         records,
@@ -186,7 +186,7 @@ pub(super) fn parse(bytes: &[u8], position: Position) -> Option<Frame<'_>> {
 }
 
 /// Parses the record at the start of `bytes`, and returns it with its length.
-pub(super) fn parse_record(bytes: &[u8]) -> Option<(RecordRef<'_>, usize)> {
+pub(super) fn parse_record(bytes: &[u8]) -> Option<(WalRecordRef<'_>, usize)> {
     let header = bytes.get(..RECORD_HEADER_BYTES)?;
     let payload_bytes = u32::from_le_bytes(header[..4].try_into().expect("four bytes")) as usize;
     let end = RECORD_HEADER_BYTES.checked_add(payload_bytes)?;
@@ -195,9 +195,9 @@ pub(super) fn parse_record(bytes: &[u8]) -> Option<(RecordRef<'_>, usize)> {
     if checksum != crc32c::crc32c_append(crc32c::crc32c(&header[..16]), payload) {
         return None;
     }
-    let kind = RecordKind::from_byte(header[4])?;
+    let kind = WalRecordKind::from_byte(header[4])?;
     let index = u64::from_le_bytes(header[8..16].try_into().expect("eight bytes"));
-    Some((RecordRef { kind, index, payload }, end))
+    Some((WalRecordRef { kind, index, payload }, end))
 }
 
 /// Scans for valid frames after `from` and returns the furthest position that any of them records
@@ -206,7 +206,7 @@ pub(super) fn durable_according_to_later_frames(
     segment_bytes: &[u8],
     segment: u64,
     from: u64,
-) -> Option<Position> {
+) -> Option<WalPosition> {
     let mut latest = None;
     let mut offset = from.next_multiple_of(ALIGNMENT);
     while let Some(rest) = usize::try_from(offset).ok().and_then(|o| segment_bytes.get(o..)) {
@@ -214,7 +214,7 @@ pub(super) fn durable_according_to_later_frames(
             break;
         }
         if rest[..4] == MAGIC
-            && let Some(frame) = parse(rest, Position { segment, offset })
+            && let Some(frame) = parse(rest, WalPosition { segment, offset })
         {
             latest = latest.max(Some(frame.durable));
         }

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use super::segment::HEADER_BYTES;
-use super::{LOG_VERSION, LogError, Position};
+use super::{LOG_VERSION, LogError, WalPosition};
 use crate::disk::{self, Disk, DiskFile};
 
 const MAGIC: [u8; 8] = *b"SRWALMRK";
@@ -18,21 +18,21 @@ const SLOT_DISTANCE: u64 = 4096;
 
 /// The contents of a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct WalMarkerSlot {
     /// The oldest segment that must exist. Older ones are leftovers.
     pub(super) first_segment: u64,
     /// Everything before this position is on stable storage.
-    pub(super) durable: Position,
+    pub(super) durable: WalPosition,
 }
 
 /// The open marker file.
 #[derive(Debug)]
-pub(super) struct Marker {
+pub(super) struct WalMarker {
     file: Box<dyn DiskFile>,
     path: PathBuf,
     /// Sequence number of the last slot write. Its parity selects the slot.
     counter: u64,
-    mark: Mark,
+    mark: WalMarkerSlot,
 }
 
 pub(super) fn path(dir: &Path) -> PathBuf {
@@ -42,7 +42,7 @@ pub(super) fn path(dir: &Path) -> PathBuf {
 /// Creates the marker for a new log. Its directory entry is durable only after `dir` is synced.
 pub(super) fn create(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
     let path = path(dir);
-    let mark = Mark { first_segment: 1, durable: Position { segment: 1, offset: HEADER_BYTES } };
+    let mark = WalMarkerSlot { first_segment: 1, durable: WalPosition { segment: 1, offset: HEADER_BYTES } };
     let file = disk.create(&path).map_err(LogError::io("create", &path))?;
     let mut content = vec![0; SLOT_DISTANCE as usize * 2];
     for counter in [0, 1] {
@@ -53,7 +53,7 @@ pub(super) fn create(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
     file.sync_all().map_err(LogError::io("sync", &path))
 }
 
-impl Marker {
+impl WalMarker {
     /// Opens the marker and loads the newest valid slot.
     pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, LogError> {
         let path = path(dir);
@@ -64,7 +64,7 @@ impl Marker {
             }
             Err(source) => return Err(LogError::Io { action: "open", path, source }),
         };
-        let mut newest: Option<(u64, Mark)> = None;
+        let mut newest: Option<(u64, WalMarkerSlot)> = None;
         for slot in [0, SLOT_DISTANCE] {
             let mut bytes = [0; SLOT_BYTES];
             match disk::read_exact_at(&*file, slot, &mut bytes) {
@@ -85,12 +85,12 @@ impl Marker {
     }
 
     /// Returns the current contents.
-    pub(super) const fn mark(&self) -> Mark {
+    pub(super) const fn mark(&self) -> WalMarkerSlot {
         self.mark
     }
 
     /// Writes and syncs the older slot.
-    pub(super) fn write(&mut self, mark: Mark) -> Result<(), LogError> {
+    pub(super) fn write(&mut self, mark: WalMarkerSlot) -> Result<(), LogError> {
         let counter = self.counter + 1;
         self.put(counter, mark)?;
         self.counter = counter;
@@ -98,16 +98,16 @@ impl Marker {
         Ok(())
     }
 
-    /// Like [`Marker::write`], for the first write after opening.
+    /// Like [`WalMarker::write`], for the first write after opening.
     ///
     /// The slot that was read may exist only in the page cache if its sync failed. It is rewritten
     /// first, because the other slot is about to be overwritten and may be the only one on disk.
-    pub(super) fn renew(&mut self, mark: Mark) -> Result<(), LogError> {
+    pub(super) fn renew(&mut self, mark: WalMarkerSlot) -> Result<(), LogError> {
         self.put(self.counter, self.mark)?;
         self.write(mark)
     }
 
-    fn put(&self, counter: u64, mark: Mark) -> Result<(), LogError> {
+    fn put(&self, counter: u64, mark: WalMarkerSlot) -> Result<(), LogError> {
         let at = counter % 2 * SLOT_DISTANCE;
         self.file
             .write_at(at, &encode(counter, mark))
@@ -118,7 +118,7 @@ impl Marker {
 
 // Layout: `magic[8] version:u8 0[7] counter:u64 first_segment:u64`
 // `durable_segment:u64 durable_offset:u64 0[12] crc32c:u32`
-fn encode(counter: u64, mark: Mark) -> [u8; SLOT_BYTES] {
+fn encode(counter: u64, mark: WalMarkerSlot) -> [u8; SLOT_BYTES] {
     let mut bytes = [0; SLOT_BYTES];
     bytes[..8].copy_from_slice(&MAGIC);
     bytes[8] = LOG_VERSION;
@@ -131,7 +131,7 @@ fn encode(counter: u64, mark: Mark) -> [u8; SLOT_BYTES] {
     bytes
 }
 
-fn decode(path: &Path, bytes: &[u8; SLOT_BYTES]) -> Result<Option<(u64, Mark)>, LogError> {
+fn decode(path: &Path, bytes: &[u8; SLOT_BYTES]) -> Result<Option<(u64, WalMarkerSlot)>, LogError> {
     let checksum = u32::from_le_bytes(bytes[60..].try_into().expect("four bytes"));
     if bytes[..8] != MAGIC || checksum != crc32c::crc32c(&bytes[..60]) {
         return Ok(None);
@@ -143,9 +143,9 @@ fn decode(path: &Path, bytes: &[u8; SLOT_BYTES]) -> Result<Option<(u64, Mark)>, 
         |i: usize| u64::from_le_bytes(bytes[16 + i * 8..24 + i * 8].try_into().expect("8 bytes"));
     Ok(Some((
         number(0),
-        Mark {
+        WalMarkerSlot {
             first_segment: number(1),
-            durable: Position { segment: number(2), offset: number(3) },
+            durable: WalPosition { segment: number(2), offset: number(3) },
         },
     )))
 }

@@ -12,24 +12,24 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
 
-use super::frame::{Record, RecordKind};
-use super::recover::{self, Recovered};
-use super::segment::{self, Location};
+use super::frame::{WalRecord, WalRecordKind};
+use super::recover::{self, RecoveredLog};
+use super::segment::{self, RecordLocation};
 use super::writer::{SegmentFiles, Writer};
 use super::{LogError, LogOptions, RECORD_BYTES_MAX, SyncTimes};
 use crate::disk::DiskFile;
-use crate::home::DataDir;
+use crate::data_dir::DataDir;
 use crate::spawn::Driver;
 
 /// Callback that is invoked when a submission's records are durable or have failed.
-pub(crate) type Done = Box<dyn FnOnce(Result<Vec<Location>, Arc<LogError>>) + Send>;
+pub(crate) type SubmissionCallback = Box<dyn FnOnce(Result<Vec<RecordLocation>, Arc<LogError>>) + Send>;
 
 /// Records that become durable together.
-pub(crate) struct Submission {
+pub(crate) struct WalSubmission {
     /// The records, in write order.
-    pub(crate) records: Vec<Record>,
+    pub(crate) records: Vec<WalRecord>,
     /// Called once on the writer thread, after the fdatasync or a failure.
-    pub(crate) done: Done,
+    pub(crate) done: SubmissionCallback,
     /// Whether the records start a new segment, so that the previous one can be deleted once it is
     /// purged.
     pub(crate) begins_segment: bool,
@@ -39,15 +39,15 @@ pub(crate) struct Submission {
 /// [`LogHandle::close`] to wait for it.
 #[derive(Clone)]
 pub(crate) struct LogHandle {
-    guard: Arc<Guard>,
+    guard: Arc<WriterShutdownGuard>,
 }
 
-struct Guard {
-    shared: Arc<Shared>,
+struct WriterShutdownGuard {
+    shared: Arc<WalShared>,
 }
 
-struct Shared {
-    queue: Mutex<Queue>,
+struct WalShared {
+    queue: Mutex<WalQueue>,
     wake: Condvar,
     room: Notify,
     files: SegmentFiles,
@@ -62,12 +62,12 @@ struct Shared {
 }
 
 #[derive(Default)]
-struct Queue {
-    pending: VecDeque<Submission>,
+struct WalQueue {
+    pending: VecDeque<WalSubmission>,
     /// Size of the records that have been submitted but are not yet durable.
     unflushed_bytes: usize,
     /// The last committed log ID. No caller waits for it, so it is written with the next batch.
-    committed: Option<Record>,
+    committed: Option<WalRecord>,
     settle: Vec<oneshot::Sender<()>>,
     closers: Vec<oneshot::Sender<()>>,
     is_closing: bool,
@@ -75,9 +75,9 @@ struct Queue {
     poisoned: Option<String>,
 }
 
-enum Work {
-    Batch(Vec<Submission>, Option<Record>),
-    Settle(Option<Record>),
+enum WriterTask {
+    Batch(Vec<WalSubmission>, Option<WalRecord>),
+    Settle(Option<WalRecord>),
     Stop,
 }
 
@@ -87,10 +87,10 @@ impl LogHandle {
         home: &DataDir,
         options: LogOptions,
         driver: Driver,
-    ) -> Result<(Self, Recovered), LogError> {
+    ) -> Result<(Self, RecoveredLog), LogError> {
         let dir = home.log_dir();
         let (writer, recovered) = recover::open(home.disk(), &dir, home.identity(), options)?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(WalShared {
             queue: Mutex::default(),
             wake: Condvar::new(),
             room: Notify::new(),
@@ -111,7 +111,7 @@ impl LogHandle {
                     .map_err(LogError::io("start the writer for", &dir))?;
             }
         }
-        Ok((Self { guard: Arc::new(Guard { shared }) }, recovered))
+        Ok((Self { guard: Arc::new(WriterShutdownGuard { shared }) }, recovered))
     }
 
     /// Returns the log's fdatasync latency statistics.
@@ -124,7 +124,7 @@ impl LogHandle {
     ///
     /// # Errors
     /// Fails if a record is too large. All other failures are passed to `done`.
-    pub(crate) fn enqueue(&self, submission: Submission) -> Result<(), LogError> {
+    pub(crate) fn enqueue(&self, submission: WalSubmission) -> Result<(), LogError> {
         for record in &submission.records {
             if record.payload.len() > RECORD_BYTES_MAX {
                 return Err(LogError::TooLarge { bytes: record.payload.len() });
@@ -142,7 +142,7 @@ impl LogHandle {
         shared.wake.notify_one();
         let mut inline = lock(&shared.inline);
         if let Some(writer) = inline.as_mut() {
-            while let Some(Work::Batch(batch, committed)) = shared.take_batch() {
+            while let Some(WriterTask::Batch(batch, committed)) = shared.take_batch() {
                 shared.commit(writer, batch, committed);
             }
         } else if lock(&shared.queue).is_stopped {
@@ -153,13 +153,13 @@ impl LogHandle {
 
     /// Stores the last committed log ID, to be written with the next batch or when the log is idle.
     pub(crate) fn note_committed(&self, payload: Vec<u8>) {
-        let record = Record { kind: RecordKind::Committed, index: 0, payload };
+        let record = WalRecord { kind: WalRecordKind::Committed, index: 0, payload };
         lock(&self.guard.shared.queue).committed = Some(record);
         self.guard.shared.wake.notify_one();
     }
 
     /// Waits until the unflushed bytes are within the limit.
-    pub(crate) async fn room(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         let shared = &*self.guard.shared;
         loop {
             let notified = shared.room.notified();
@@ -189,7 +189,7 @@ impl LogHandle {
             }
         };
         if !is_inline {
-            shared.ask(|queue| queue.settle.push(sender));
+            shared.send_request(|queue| queue.settle.push(sender));
             // An error means that the writer has stopped. The state below gives the reason.
             let _ = receiver.await;
         }
@@ -207,7 +207,7 @@ impl LogHandle {
             shared.settle(&mut writer, committed);
             lock(&shared.queue).is_stopped = true;
         } else {
-            shared.ask(|queue| {
+            shared.send_request(|queue| {
                 queue.is_closing = true;
                 queue.closers.push(sender);
             });
@@ -236,7 +236,7 @@ impl LogHandle {
     pub(crate) fn read(
         &self,
         file: &dyn DiskFile,
-        location: Location,
+        location: RecordLocation,
     ) -> Result<Vec<u8>, LogError> {
         segment::read_payload(file, &self.guard.shared.dir, location)
     }
@@ -252,22 +252,22 @@ impl LogHandle {
     }
 }
 
-impl Drop for Guard {
+impl Drop for WriterShutdownGuard {
     fn drop(&mut self) {
         lock(&self.shared.queue).is_closing = true;
         self.shared.wake.notify_one();
     }
 }
 
-impl Shared {
+impl WalShared {
     /// Takes the next batch, if any. It has as many submissions as fit, but at least one, and never
     /// splits a submission.
-    fn take_batch(&self) -> Option<Work> {
+    fn take_batch(&self) -> Option<WriterTask> {
         take_batch(&mut lock(&self.queue), self.options.batch_bytes_max)
     }
 
     /// Blocks until the writer thread has work, and returns it.
-    fn next_work(&self, is_marker_behind: bool) -> Work {
+    fn next_work(&self, is_marker_behind: bool) -> WriterTask {
         let idle = Duration::from_millis(self.options.idle_millis);
         let mut queue = lock(&self.queue);
         loop {
@@ -275,17 +275,17 @@ impl Shared {
                 return batch;
             }
             if !queue.settle.is_empty() {
-                return Work::Settle(queue.committed.take());
+                return WriterTask::Settle(queue.committed.take());
             }
             if queue.is_closing {
-                return Work::Stop;
+                return WriterTask::Stop;
             }
             if is_marker_behind || queue.committed.is_some() {
                 let (guard, timeout) =
                     self.wake.wait_timeout(queue, idle).unwrap_or_else(PoisonError::into_inner);
                 queue = guard;
                 if timeout.timed_out() && queue.pending.is_empty() {
-                    return Work::Settle(queue.committed.take());
+                    return WriterTask::Settle(queue.committed.take());
                 }
             } else {
                 queue = self.wake.wait(queue).unwrap_or_else(PoisonError::into_inner);
@@ -295,7 +295,7 @@ impl Shared {
 
     /// Sends a request to the writer thread. If the thread has stopped, the request is dropped
     /// along with its sender, which wakes the waiting caller.
-    fn ask(&self, request: impl FnOnce(&mut Queue)) {
+    fn send_request(&self, request: impl FnOnce(&mut WalQueue)) {
         let mut queue = lock(&self.queue);
         if !queue.is_stopped {
             request(&mut queue);
@@ -304,11 +304,11 @@ impl Shared {
         self.wake.notify_one();
     }
 
-    fn commit(&self, writer: &mut Writer, batch: Vec<Submission>, committed: Option<Record>) {
+    fn commit(&self, writer: &mut Writer, batch: Vec<WalSubmission>, committed: Option<WalRecord>) {
         let mut records = Vec::new();
         let mut waiting = Vec::with_capacity(batch.len());
         let begins_segment = batch.iter().any(|submission| submission.begins_segment);
-        for Submission { records: mut more, done, .. } in batch {
+        for WalSubmission { records: mut more, done, .. } in batch {
             waiting.push((more.len(), done));
             records.append(&mut more);
         }
@@ -341,7 +341,7 @@ impl Shared {
         self.room.notify_waiters();
     }
 
-    fn settle(&self, writer: &mut Writer, committed: Option<Record>) {
+    fn settle(&self, writer: &mut Writer, committed: Option<WalRecord>) {
         if self.state().is_err() {
             return;
         }
@@ -349,7 +349,7 @@ impl Shared {
             Some(record) => writer.commit(&[record], &self.driver).map(drop),
             None => Ok(()),
         };
-        if let Err(error) = written.and_then(|()| writer.settle()) {
+        if let Err(error) = written.and_then(|()| writer.update_marker()) {
             self.poison(error);
         }
     }
@@ -392,12 +392,12 @@ impl Shared {
 }
 
 /// The main loop of the writer thread.
-fn run(shared: Arc<Shared>, mut writer: Writer) {
-    let stopping = Stopping { shared: Some(Arc::clone(&shared)) };
+fn run(shared: Arc<WalShared>, mut writer: Writer) {
+    let stopping = WriterExitGuard { shared: Some(Arc::clone(&shared)) };
     loop {
         match shared.next_work(writer.is_marker_behind()) {
-            Work::Batch(batch, committed) => shared.commit(&mut writer, batch, committed),
-            Work::Settle(committed) => {
+            WriterTask::Batch(batch, committed) => shared.commit(&mut writer, batch, committed),
+            WriterTask::Settle(committed) => {
                 shared.settle(&mut writer, committed);
                 let waiting = std::mem::take(&mut lock(&shared.queue).settle);
                 for sender in waiting {
@@ -405,7 +405,7 @@ fn run(shared: Arc<Shared>, mut writer: Writer) {
                     let _ = sender.send(());
                 }
             }
-            Work::Stop => break,
+            WriterTask::Stop => break,
         }
         if shared.state().is_err() {
             break;
@@ -419,12 +419,12 @@ fn run(shared: Arc<Shared>, mut writer: Writer) {
 }
 
 /// Marks the writer as stopped and wakes all waiters when its thread exits, even on a panic.
-struct Stopping {
+struct WriterExitGuard {
     /// Taken on drop.
-    shared: Option<Arc<Shared>>,
+    shared: Option<Arc<WalShared>>,
 }
 
-impl Drop for Stopping {
+impl Drop for WriterExitGuard {
     fn drop(&mut self) {
         let Some(shared) = self.shared.take() else { return };
         let mut queue = lock(&shared.queue);
@@ -445,7 +445,7 @@ impl Drop for Stopping {
     }
 }
 
-fn take_batch(queue: &mut Queue, batch_bytes_max: usize) -> Option<Work> {
+fn take_batch(queue: &mut WalQueue, batch_bytes_max: usize) -> Option<WriterTask> {
     let mut batch = Vec::new();
     let mut bytes = 0;
     while let Some(next) = queue.pending.front() {
@@ -462,11 +462,11 @@ fn take_batch(queue: &mut Queue, batch_bytes_max: usize) -> Option<Work> {
     // Write the commit record only when the queue is empty. It may refer to an entry that is still
     // queued, and after a crash between the two frames the log would end before its committed ID.
     let committed = if queue.pending.is_empty() { queue.committed.take() } else { None };
-    Some(Work::Batch(batch, committed))
+    Some(WriterTask::Batch(batch, committed))
 }
 
-fn bytes_of(records: &[Record]) -> usize {
-    records.iter().map(Record::encoded_bytes).sum()
+fn bytes_of(records: &[WalRecord]) -> usize {
+    records.iter().map(WalRecord::encoded_bytes).sum()
 }
 
 // Poisoning is ignored. Callbacks run outside these locks, so a panic cannot leave the data
@@ -494,20 +494,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn committed_goes_with_the_last_part_of_a_queue() {
-        let entry = |index| Submission {
-            records: vec![Record { kind: RecordKind::Entry, index, payload: vec![0; 100] }],
+    fn committed_record_is_written_with_the_last_batch() {
+        let entry = |index| WalSubmission {
+            records: vec![WalRecord { kind: WalRecordKind::Entry, index, payload: vec![0; 100] }],
             done: Box::new(drop),
             begins_segment: false,
         };
-        let committed = Record { kind: RecordKind::Committed, index: 0, payload: vec![7] };
-        let mut queue = Queue {
+        let committed = WalRecord { kind: WalRecordKind::Committed, index: 0, payload: vec![7] };
+        let mut queue = WalQueue {
             pending: VecDeque::from([entry(1), entry(2)]),
             committed: Some(committed),
-            ..Queue::default()
+            ..WalQueue::default()
         };
         let mut take = || match take_batch(&mut queue, 150) {
-            Some(Work::Batch(batch, committed)) => {
+            Some(WriterTask::Batch(batch, committed)) => {
                 Some((batch[0].records[0].index, committed.map(|record| record.payload)))
             }
             _ => None,

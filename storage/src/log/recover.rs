@@ -14,17 +14,17 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::frame::{self, FrameKind, RecordKind, RecordRef};
-use super::marker::{Mark, Marker};
-use super::segment::{self, HEADER_BYTES, Location};
-use super::writer::{Active, Checkpoint, Sealed, Writer};
-use super::{LogError, LogOptions, Position};
+use super::frame::{self, WalFrameKind, WalRecordKind, WalRecordRef};
+use super::marker::{WalMarkerSlot, WalMarker};
+use super::segment::{self, HEADER_BYTES, RecordLocation};
+use super::writer::{ActiveSegment, Checkpoint, SealedSegment, Writer};
+use super::{LogError, LogOptions, WalPosition};
 use crate::disk::{self, Disk, DiskFile, EntryKind};
-use crate::home::HomeIdentity;
+use crate::data_dir::DataDirIdentity;
 
 /// The state that results from replaying a log's records.
 #[derive(Debug, Default)]
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredLog {
     /// The live entries, with consecutive indexes.
     pub(crate) entries: VecDeque<RecoveredEntry>,
     /// The last vote.
@@ -43,7 +43,7 @@ pub(crate) struct RecoveredEntry {
     /// The payload, encoded by `raft_codec`.
     pub(crate) payload: Vec<u8>,
     /// The entry's location on disk.
-    pub(crate) location: Location,
+    pub(crate) location: RecordLocation,
 }
 
 /// Opens a log, truncates a torn tail, and makes the rest durable. A crashed process may have left
@@ -51,10 +51,10 @@ pub(crate) struct RecoveredEntry {
 pub(super) fn open(
     disk: &Arc<dyn Disk>,
     dir: &Path,
-    owner: HomeIdentity,
+    owner: DataDirIdentity,
     options: LogOptions,
-) -> Result<(Writer, Recovered), LogError> {
-    let Scanned { mut marker, leftovers, last, mut segments, recovered } =
+) -> Result<(Writer, RecoveredLog), LogError> {
+    let ScannedLog { mut marker, leftovers, last, mut segments, recovered } =
         scan(&**disk, dir, owner)?;
     let mark = marker.mark();
 
@@ -73,8 +73,8 @@ pub(super) fn open(
     let Some(active) = segments.pop_back() else {
         return Err(LogError::Missing { path: segment::path(dir, last) });
     };
-    let end = Position { segment: active.number, offset: active.end };
-    marker.renew(Mark { first_segment: mark.first_segment, durable: end })?;
+    let end = WalPosition { segment: active.number, offset: active.end };
+    marker.renew(WalMarkerSlot { first_segment: mark.first_segment, durable: end })?;
     if !active.is_sealed {
         // Extend only after the truncation is durable, because the added zeros would hide it from
         // the next process.
@@ -96,9 +96,9 @@ pub(super) fn open(
     };
     let sealed = segments
         .into_iter()
-        .map(|found| Sealed { number: found.number, max_index: found.max_index, file: found.file })
+        .map(|found| SealedSegment { number: found.number, max_index: found.max_index, file: found.file })
         .collect();
-    let active = Active {
+    let active = ActiveSegment {
         number: active.number,
         offset: active.end,
         max_index: active.max_index,
@@ -108,50 +108,50 @@ pub(super) fn open(
     let mut writer =
         Writer::new(Arc::clone(disk), dir, owner, options, marker, active, sealed, checkpoint);
     if is_prepared {
-        writer.next_is_prepared();
+        writer.mark_next_prepared();
     }
     Ok((writer, recovered))
 }
 
 /// Replays a log's records without truncating, writing or removing anything. Fails on the same
 /// damage as opening the log.
-pub(crate) fn look(
+pub(crate) fn read_only_replay(
     disk: &dyn Disk,
     dir: &Path,
-    owner: HomeIdentity,
-) -> Result<Recovered, LogError> {
+    owner: DataDirIdentity,
+) -> Result<RecoveredLog, LogError> {
     scan(disk, dir, owner).map(|scanned| scanned.recovered)
 }
 
 /// The result of scanning a whole log.
-struct Scanned {
-    marker: Marker,
+struct ScannedLog {
+    marker: WalMarker,
     leftovers: Vec<PathBuf>,
     /// Number of the last segment.
     last: u64,
-    segments: VecDeque<Found>,
-    recovered: Recovered,
+    segments: VecDeque<ScannedSegment>,
+    recovered: RecoveredLog,
 }
 
-fn scan(disk: &dyn Disk, dir: &Path, owner: HomeIdentity) -> Result<Scanned, LogError> {
+fn scan(disk: &dyn Disk, dir: &Path, owner: DataDirIdentity) -> Result<ScannedLog, LogError> {
     super::require(disk, dir)?;
-    let marker = Marker::open(disk, dir)?;
+    let marker = WalMarker::open(disk, dir)?;
     let mark = marker.mark();
-    let Names { segments: numbers, leftovers } = names(disk, dir, mark)?;
+    let LogDirListing { segments: numbers, leftovers } = list_log_dir(disk, dir, mark)?;
     let last = numbers.last().copied().unwrap_or(mark.durable.segment);
 
-    let mut recovered = Recovered::default();
+    let mut recovered = RecoveredLog::default();
     let mut segments = VecDeque::new();
     for number in numbers {
-        let scan = Scan { disk, dir, owner, number, is_last: number == last };
+        let scan = SegmentScanner { disk, dir, owner, number, is_last: number == last };
         segments.push_back(scan.run(mark, &mut recovered)?);
     }
     check_continuity(dir, last, &recovered)?;
-    Ok(Scanned { marker, leftovers, last, segments, recovered })
+    Ok(ScannedLog { marker, leftovers, last, segments, recovered })
 }
 
 /// The files in the log directory.
-struct Names {
+struct LogDirListing {
     segments: Vec<u64>,
     /// Temporary files and purged segments.
     leftovers: Vec<PathBuf>,
@@ -159,8 +159,8 @@ struct Names {
 
 /// Lists the segments and the leftover files. The segments must be consecutive from the marker's
 /// first segment through at least the one with its durable position.
-fn names(disk: &dyn Disk, dir: &Path, mark: Mark) -> Result<Names, LogError> {
-    let mut found = Names { segments: Vec::new(), leftovers: Vec::new() };
+fn list_log_dir(disk: &dyn Disk, dir: &Path, mark: WalMarkerSlot) -> Result<LogDirListing, LogError> {
+    let mut found = LogDirListing { segments: Vec::new(), leftovers: Vec::new() };
     for entry in disk.list(dir).map_err(LogError::io("list", dir))? {
         let number = segment::number(&entry.name);
         let is_leftover = number.is_some_and(|n| n < mark.first_segment)
@@ -184,16 +184,16 @@ fn names(disk: &dyn Disk, dir: &Path, mark: Mark) -> Result<Names, LogError> {
 }
 
 /// Scans one segment.
-struct Scan<'a> {
+struct SegmentScanner<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
-    owner: HomeIdentity,
+    owner: DataDirIdentity,
     number: u64,
     is_last: bool,
 }
 
 /// The result of scanning one segment.
-struct Found {
+struct ScannedSegment {
     number: u64,
     file: Arc<dyn DiskFile>,
     /// Offset at which the next frame is written.
@@ -208,9 +208,9 @@ struct Found {
     max_index: Option<u64>,
 }
 
-impl Found {
+impl ScannedSegment {
     /// Returns `true` if the segment is empty and the marker has not reached it.
-    fn is_empty_beyond(&self, mark: Mark) -> bool {
+    fn is_empty_beyond(&self, mark: WalMarkerSlot) -> bool {
         self.number > mark.durable.segment && self.end == HEADER_BYTES && self.cut_bytes == 0
     }
 
@@ -240,8 +240,8 @@ impl Found {
     }
 }
 
-impl Scan<'_> {
-    fn run(&self, mark: Mark, recovered: &mut Recovered) -> Result<Found, LogError> {
+impl SegmentScanner<'_> {
+    fn run(&self, mark: WalMarkerSlot, recovered: &mut RecoveredLog) -> Result<ScannedSegment, LogError> {
         let path = segment::path(self.dir, self.number);
         let file: Arc<dyn DiskFile> =
             Arc::from(self.disk.open(&path).map_err(LogError::io("open", &path))?);
@@ -254,13 +254,13 @@ impl Scan<'_> {
         let mut is_sealed = false;
         let mut max_index = None;
         while !is_sealed {
-            let position = Position { segment: self.number, offset: at };
+            let position = WalPosition { segment: self.number, offset: at };
             let Some(frame) = frame::parse(rest_of(&bytes, at), position) else { break };
             for (record, offset) in &frame.records {
-                if record.kind == RecordKind::Entry {
+                if record.kind == WalRecordKind::Entry {
                     max_index = max_index.max(Some(record.index));
                 }
-                let location = Location {
+                let location = RecordLocation {
                     segment: self.number,
                     offset: at + *offset as u64,
                     payload_bytes: u32::try_from(record.payload.len()).expect("was a u32"),
@@ -271,13 +271,13 @@ impl Scan<'_> {
                     what,
                 })?;
             }
-            is_sealed = frame.kind == FrameKind::Seal;
+            is_sealed = frame.kind == WalFrameKind::Seal;
             at += frame.bytes as u64;
         }
 
         // The valid frames end here. Check for evidence that more data was durable.
         let damaged = |what| LogError::Damaged { path: path.clone(), offset: at, what };
-        let end = Position { segment: self.number, offset: at };
+        let end = WalPosition { segment: self.number, offset: at };
         if !self.is_last && !is_sealed {
             return Err(damaged("the segment has no end marker, but another segment follows it"));
         }
@@ -301,7 +301,7 @@ impl Scan<'_> {
         // The marker's position is not past the end, because that was rejected above.
         let tail = rest_of(&bytes, trusted);
         let tail = tail[..usize::try_from(at - trusted).unwrap_or(tail.len())].to_vec();
-        Ok(Found {
+        Ok(ScannedSegment {
             number: self.number,
             file,
             end: at,
@@ -319,14 +319,14 @@ fn rest_of(bytes: &[u8], at: u64) -> &[u8] {
 }
 
 fn replay(
-    recovered: &mut Recovered,
-    record: RecordRef<'_>,
-    location: Location,
+    recovered: &mut RecoveredLog,
+    record: WalRecordRef<'_>,
+    location: RecordLocation,
 ) -> Result<(), &'static str> {
     let index = record.index;
     let payload = || record.payload.to_vec();
     match record.kind {
-        RecordKind::Entry => {
+        WalRecordKind::Entry => {
             if let Some(last) = recovered.entries.back()
                 && index != last.index + 1
             {
@@ -334,19 +334,19 @@ fn replay(
             }
             recovered.entries.push_back(RecoveredEntry { index, payload: payload(), location });
         }
-        RecordKind::Vote => recovered.vote = Some(payload()),
-        RecordKind::TruncateFrom => {
+        WalRecordKind::Vote => recovered.vote = Some(payload()),
+        WalRecordKind::TruncateFrom => {
             while recovered.entries.back().is_some_and(|last| last.index >= index) {
                 recovered.entries.pop_back();
             }
         }
-        RecordKind::Purge => {
+        WalRecordKind::Purge => {
             while recovered.entries.front().is_some_and(|first| first.index <= index) {
                 recovered.entries.pop_front();
             }
             recovered.purged = Some((index, payload()));
         }
-        RecordKind::Committed => {
+        WalRecordKind::Committed => {
             recovered.committed = (!record.payload.is_empty()).then(payload);
         }
     }
@@ -355,7 +355,7 @@ fn replay(
 
 /// Checks that the live entries start right after the last purged one. Earlier segments were
 /// deleted on that assumption.
-fn check_continuity(dir: &Path, last: u64, recovered: &Recovered) -> Result<(), LogError> {
+fn check_continuity(dir: &Path, last: u64, recovered: &RecoveredLog) -> Result<(), LogError> {
     match (&recovered.purged, recovered.entries.front()) {
         (Some((purged, _)), Some(first)) if first.index != purged + 1 => Err(LogError::Damaged {
             path: segment::path(dir, last),

@@ -11,7 +11,7 @@ use proto_types::{FleetId, NodeId};
 use super::frame::{self, RECORD_HEADER_BYTES};
 use super::{LOG_VERSION, LogError};
 use crate::disk::{self, Disk, DiskFile};
-use crate::home::HomeIdentity;
+use crate::data_dir::DataDirIdentity;
 
 /// Size of the segment header, and the offset of the first frame.
 pub(super) const HEADER_BYTES: u64 = 64;
@@ -20,7 +20,7 @@ const SUFFIX: &str = ".wal";
 
 /// The on-disk location of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Location {
+pub(crate) struct RecordLocation {
     /// The segment number.
     pub(crate) segment: u64,
     /// Offset of the record's header.
@@ -44,7 +44,7 @@ pub(super) fn number(name: &std::ffi::OsStr) -> Option<u64> {
 }
 
 // Layout: `magic[8] version:u8 0[7] fleet[16] node:u64 segment:u64 0[12] crc32c:u32`
-pub(super) fn header(segment: u64, owner: HomeIdentity) -> [u8; HEADER_BYTES as usize] {
+pub(super) fn header(segment: u64, owner: DataDirIdentity) -> [u8; HEADER_BYTES as usize] {
     let mut bytes = [0; HEADER_BYTES as usize];
     bytes[..8].copy_from_slice(&MAGIC);
     bytes[8] = LOG_VERSION;
@@ -60,7 +60,7 @@ pub(super) fn check_header(
     path: &Path,
     bytes: &[u8],
     segment: u64,
-    owner: HomeIdentity,
+    owner: DataDirIdentity,
 ) -> Result<(), LogError> {
     let damaged = |what| LogError::Damaged { path: path.to_owned(), offset: 0, what };
     let bytes: &[u8; HEADER_BYTES as usize] = bytes
@@ -80,7 +80,7 @@ pub(super) fn check_header(
     }
     let fleet = FleetId::from_slice(&bytes[16..32]).expect("sixteen bytes");
     let node = NodeId::new(word(32));
-    if (HomeIdentity { fleet, node }) != owner {
+    if (DataDirIdentity { fleet, node }) != owner {
         return Err(LogError::WrongIdentity {
             path: path.to_owned(),
             found_fleet: fleet,
@@ -99,7 +99,7 @@ pub(super) fn create(
     disk: &dyn Disk,
     dir: &Path,
     segment: u64,
-    owner: HomeIdentity,
+    owner: DataDirIdentity,
 ) -> Result<Arc<dyn DiskFile>, LogError> {
     let temporary = disk::temporary_name(&path(dir, segment));
     disk::remove_if_exists(disk, &temporary).map_err(LogError::io("remove", &temporary))?;
@@ -113,7 +113,7 @@ pub(super) fn adopt(
     disk: &dyn Disk,
     dir: &Path,
     segment: u64,
-    owner: HomeIdentity,
+    owner: DataDirIdentity,
 ) -> Result<Arc<dyn DiskFile>, LogError> {
     let prepared = next_path(dir);
     let temporary = disk::temporary_name(&path(dir, segment));
@@ -127,7 +127,7 @@ fn publish(
     disk: &dyn Disk,
     dir: &Path,
     segment: u64,
-    owner: HomeIdentity,
+    owner: DataDirIdentity,
     temporary: &Path,
     file: Arc<dyn DiskFile>,
 ) -> Result<Arc<dyn DiskFile>, LogError> {
@@ -195,7 +195,7 @@ pub(super) fn next_path(dir: &Path) -> PathBuf {
 pub(super) fn read_payload(
     file: &dyn DiskFile,
     dir: &Path,
-    location: Location,
+    location: RecordLocation,
 ) -> Result<Vec<u8>, LogError> {
     let path = path(dir, location.segment);
     let mut bytes = vec![0; RECORD_HEADER_BYTES + location.payload_bytes as usize];

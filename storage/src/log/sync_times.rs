@@ -11,20 +11,20 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Window for the median. It is short, so that a disk that becomes slow is detected quickly.
-const RECENT: Duration = Duration::from_secs(10);
+const MEDIAN_WINDOW: Duration = Duration::from_secs(10);
 /// Window for the 99th percentile.
-const KEPT: Duration = Duration::from_secs(60);
+const P99_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of samples, to bound memory. The oldest are dropped first.
 const SAMPLES_MAX: usize = 8192;
 
 /// Records the durations of the log's fdatasync calls. Clones share the samples.
 #[derive(Debug, Clone, Default)]
 pub struct SyncTimes {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<SyncSamples>>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct SyncSamples {
     /// The end time and duration of each completed sync.
     done: VecDeque<(Instant, Duration)>,
     running: Option<Instant>,
@@ -32,7 +32,7 @@ struct Inner {
 
 /// A summary of recent sync latencies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct SyncFigure {
+pub struct SyncLatencyStats {
     /// Number of syncs in the last ten seconds.
     pub recent: u32,
     /// Median over the last ten seconds, in microseconds.
@@ -49,32 +49,32 @@ impl SyncTimes {
         let result = sync();
         let mut inner = self.lock();
         inner.running = None;
-        inner.note(Instant::now(), begun.elapsed());
+        inner.record(Instant::now(), begun.elapsed());
         result
     }
 
     /// Returns the current statistics.
-    pub fn figure(&self) -> SyncFigure {
-        self.lock().figure(Instant::now())
+    pub fn stats(&self) -> SyncLatencyStats {
+        self.lock().stats(Instant::now())
     }
 
     // Poisoning is ignored, because a panic cannot leave the data inconsistent.
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, SyncSamples> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Inner {
-    fn note(&mut self, ended: Instant, took: Duration) {
+impl SyncSamples {
+    fn record(&mut self, ended: Instant, took: Duration) {
         self.done.push_back((ended, took));
         while self.done.len() > SAMPLES_MAX
-            || self.done.front().is_some_and(|(at, _)| ended.duration_since(*at) > KEPT)
+            || self.done.front().is_some_and(|(at, _)| ended.duration_since(*at) > P99_WINDOW)
         {
             self.done.pop_front();
         }
     }
 
-    fn figure(&self, now: Instant) -> SyncFigure {
+    fn stats(&self, now: Instant) -> SyncLatencyStats {
         let running = self.running.map(|begun| (now, now.saturating_duration_since(begun)));
         let within = |age: Duration| {
             let all = self.done.iter().copied().chain(running);
@@ -84,9 +84,9 @@ impl Inner {
             micros.sort_unstable();
             micros
         };
-        let (recent, minute) = (within(RECENT), within(KEPT));
+        let (recent, minute) = (within(MEDIAN_WINDOW), within(P99_WINDOW));
         let at = |micros: &[u64], rank: usize| micros.get(rank).copied().unwrap_or(0);
-        SyncFigure {
+        SyncLatencyStats {
             recent: u32::try_from(recent.len()).unwrap_or(u32::MAX),
             median_micros: at(&recent, recent.len() / 2),
             p99_micros: at(&minute, (minute.len() * 99).div_ceil(100).saturating_sub(1)),
@@ -99,24 +99,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sync_times_are_of_the_last_seconds_with_the_one_under_way() {
+    fn sync_times_cover_recent_and_running_syncs() {
         let start = Instant::now();
         let at = |seconds: u64| start + Duration::from_secs(seconds);
-        let mut inner = Inner::default();
-        assert_eq!(inner.figure(start), SyncFigure::default());
+        let mut inner = SyncSamples::default();
+        assert_eq!(inner.stats(start), SyncLatencyStats::default());
         for second in 0..100 {
-            inner.note(at(second), Duration::from_micros(if second < 95 { 200 } else { 9000 }));
+            inner.record(at(second), Duration::from_micros(if second < 95 { 200 } else { 9000 }));
         }
         // The ten-second window covers the samples at 89 to 99 seconds, five of which are slow.
-        let expected = SyncFigure { recent: 11, median_micros: 200, p99_micros: 9000 };
-        assert_eq!(inner.figure(at(99)), expected);
-        let later = inner.figure(at(104));
+        let expected = SyncLatencyStats { recent: 11, median_micros: 200, p99_micros: 9000 };
+        assert_eq!(inner.stats(at(99)), expected);
+        let later = inner.stats(at(104));
         assert_eq!((later.recent, later.median_micros), (6, 9000));
         // A long idle period, followed by a sync that hangs.
-        assert_eq!(inner.figure(at(300)).recent, 0);
+        assert_eq!(inner.stats(at(300)).recent, 0);
         inner.running = Some(at(300));
-        let hangs = SyncFigure { recent: 1, median_micros: 2_000_000, p99_micros: 2_000_000 };
-        assert_eq!(inner.figure(at(302)), hangs);
+        let hangs = SyncLatencyStats { recent: 1, median_micros: 2_000_000, p99_micros: 2_000_000 };
+        assert_eq!(inner.stats(at(302)), hangs);
         assert!(inner.done.len() <= 61, "what is older than a minute is let go");
     }
 }

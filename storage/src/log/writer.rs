@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::frame::{self, FRAME_HEADER_BYTES, FrameKind, Record, RecordKind};
-use super::marker::{Mark, Marker};
-use super::segment::{self, HEADER_BYTES, Location};
-use super::{LogError, LogOptions, Position, SyncTimes};
+use super::frame::{self, FRAME_HEADER_BYTES, WalFrameKind, WalRecord, WalRecordKind};
+use super::marker::{WalMarkerSlot, WalMarker};
+use super::segment::{self, HEADER_BYTES, RecordLocation};
+use super::{LogError, LogOptions, WalPosition, SyncTimes};
 use crate::disk::{Disk, DiskFile};
-use crate::home::HomeIdentity;
+use crate::data_dir::DataDirIdentity;
 use crate::spawn::Driver;
 
 /// The segment that is currently being written.
 #[derive(Debug)]
-pub(super) struct Active {
+pub(super) struct ActiveSegment {
     pub(super) number: u64,
     pub(super) file: Arc<dyn DiskFile>,
     /// Offset of the next frame. Everything before it is durable.
@@ -30,7 +30,7 @@ pub(super) struct Active {
 
 /// A segment that has a successor.
 #[derive(Debug)]
-pub(super) struct Sealed {
+pub(super) struct SealedSegment {
     pub(super) number: u64,
     /// Highest index of any entry ever written to this segment. The segment can be deleted once
     /// this index is purged.
@@ -53,20 +53,20 @@ pub(super) type SegmentFiles = Arc<Mutex<BTreeMap<u64, Arc<dyn DiskFile>>>>;
 pub(super) struct Writer {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    owner: HomeIdentity,
+    owner: DataDirIdentity,
     options: LogOptions,
-    marker: Marker,
-    active: Active,
-    sealed: VecDeque<Sealed>,
+    marker: WalMarker,
+    active: ActiveSegment,
+    sealed: VecDeque<SealedSegment>,
     checkpoint: Checkpoint,
     files: SegmentFiles,
-    preparation: Arc<Mutex<Preparation>>,
+    preparation: Arc<Mutex<PreallocationState>>,
     sync_times: SyncTimes,
 }
 
 /// Progress of preallocating (zero-filling) the next segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Preparation {
+enum PreallocationState {
     /// Not started.
     None,
     Running,
@@ -80,11 +80,11 @@ impl Writer {
     pub(super) fn new(
         disk: Arc<dyn Disk>,
         dir: &Path,
-        owner: HomeIdentity,
+        owner: DataDirIdentity,
         options: LogOptions,
-        marker: Marker,
-        active: Active,
-        sealed: VecDeque<Sealed>,
+        marker: WalMarker,
+        active: ActiveSegment,
+        sealed: VecDeque<SealedSegment>,
         checkpoint: Checkpoint,
     ) -> Self {
         let files = sealed.iter().map(|s| (s.number, Arc::clone(&s.file)));
@@ -99,14 +99,14 @@ impl Writer {
             sealed,
             checkpoint,
             files: Arc::new(Mutex::new(files)),
-            preparation: Arc::new(Mutex::new(Preparation::None)),
+            preparation: Arc::new(Mutex::new(PreallocationState::None)),
             sync_times: SyncTimes::default(),
         }
     }
 
     /// Records that an earlier process already preallocated the next segment file.
-    pub(super) fn next_is_prepared(&mut self) {
-        *lock(&self.preparation) = Preparation::Ready;
+    pub(super) fn mark_next_prepared(&mut self) {
+        *lock(&self.preparation) = PreallocationState::Ready;
     }
 
     /// Returns the sync latency statistics.
@@ -129,9 +129,9 @@ impl Writer {
     /// The records are durable on return. After an error, the caller must not write again.
     pub(super) fn commit(
         &mut self,
-        records: &[Record],
+        records: &[WalRecord],
         driver: &Driver,
-    ) -> Result<Vec<Location>, LogError> {
+    ) -> Result<Vec<RecordLocation>, LogError> {
         let bytes = FRAME_HEADER_BYTES as u64
             + records.iter().map(|r| r.encoded_bytes() as u64).sum::<u64>()
             + FRAME_HEADER_BYTES as u64 // room for the seal
@@ -140,7 +140,7 @@ impl Writer {
         if self.active.is_sealed
             || (!is_first && self.active.offset + bytes > self.options.segment_bytes)
         {
-            self.change_segment()?;
+            self.rotate_segment()?;
         }
         // Checking the offset also covers a crash between segment rotation and the first frame.
         let checkpoint = if self.active.offset == HEADER_BYTES {
@@ -148,27 +148,27 @@ impl Writer {
         } else {
             Vec::new()
         };
-        let all: Vec<&Record> = checkpoint.iter().chain(records).collect();
+        let all: Vec<&WalRecord> = checkpoint.iter().chain(records).collect();
         let start = self.end();
-        let (frame, offsets) = frame::encode(FrameKind::Batch, start, start, &all);
+        let (frame, offsets) = frame::encode(WalFrameKind::Batch, start, start, &all);
         self.append(&frame)?;
 
         let mut locations = Vec::with_capacity(records.len());
         for (record, offset) in all.iter().zip(offsets).skip(checkpoint.len()) {
-            locations.push(Location {
+            locations.push(RecordLocation {
                 segment: start.segment,
                 offset: start.offset + offset as u64,
                 payload_bytes: u32::try_from(record.payload.len()).expect("checked by the queue"),
             });
-            self.note(record);
+            self.track_record(record);
         }
-        if records.iter().any(|r| r.kind == RecordKind::Purge) {
+        if records.iter().any(|r| r.kind == WalRecordKind::Purge) {
             self.delete_purged()?;
         }
-        if records.iter().any(|r| r.kind == RecordKind::Vote) {
+        if records.iter().any(|r| r.kind == WalRecordKind::Vote) {
             // An entry lost to a media fault exists on other replicas, but a vote exists only here.
             // Elections are rare, so the marker is updated immediately after a vote.
-            self.settle()?;
+            self.update_marker()?;
         }
         self.prepare_next(driver);
         Ok(locations)
@@ -176,20 +176,20 @@ impl Writer {
 
     /// Starts a new segment unless the active one is empty.
     pub(super) fn begin_segment(&mut self) -> Result<(), LogError> {
-        if self.active.offset == HEADER_BYTES { Ok(()) } else { self.change_segment() }
+        if self.active.offset == HEADER_BYTES { Ok(()) } else { self.rotate_segment() }
     }
 
     /// Updates the marker to the durable end of the log. Called when the writer is idle.
-    pub(super) fn settle(&mut self) -> Result<(), LogError> {
+    pub(super) fn update_marker(&mut self) -> Result<(), LogError> {
         if self.is_marker_behind() {
             let first_segment = self.marker.mark().first_segment;
-            self.marker.write(Mark { first_segment, durable: self.end() })?;
+            self.marker.write(WalMarkerSlot { first_segment, durable: self.end() })?;
         }
         Ok(())
     }
 
-    fn end(&self) -> Position {
-        Position { segment: self.active.number, offset: self.active.offset }
+    fn end(&self) -> WalPosition {
+        WalPosition { segment: self.active.number, offset: self.active.offset }
     }
 
     fn append(&mut self, frame: &[u8]) -> Result<(), LogError> {
@@ -201,16 +201,16 @@ impl Writer {
         Ok(())
     }
 
-    fn note(&mut self, record: &Record) {
+    fn track_record(&mut self, record: &WalRecord) {
         let payload = || record.payload.clone();
         match record.kind {
-            RecordKind::Entry => {
+            WalRecordKind::Entry => {
                 self.active.max_index = self.active.max_index.max(Some(record.index));
             }
-            RecordKind::Vote => self.checkpoint.vote = Some(payload()),
-            RecordKind::TruncateFrom => {}
-            RecordKind::Purge => self.checkpoint.purged = Some((record.index, payload())),
-            RecordKind::Committed => {
+            WalRecordKind::Vote => self.checkpoint.vote = Some(payload()),
+            WalRecordKind::TruncateFrom => {}
+            WalRecordKind::Purge => self.checkpoint.purged = Some((record.index, payload())),
+            WalRecordKind::Committed => {
                 self.checkpoint.committed = (!record.payload.is_empty()).then(payload);
             }
         }
@@ -221,17 +221,17 @@ impl Writer {
     /// The seal is durable before the next segment gets its name, and the marker points into the
     /// next segment before any frame is written to it. A missing or truncated segment is therefore
     /// always detected.
-    fn change_segment(&mut self) -> Result<(), LogError> {
+    fn rotate_segment(&mut self) -> Result<(), LogError> {
         if !self.active.is_sealed {
             let start = self.end();
-            let (seal, _) = frame::encode(FrameKind::Seal, start, start, &[]);
+            let (seal, _) = frame::encode(WalFrameKind::Seal, start, start, &[]);
             self.append(&seal)?;
         }
         let number = self.active.number + 1;
         let mut preparation = lock(&self.preparation);
-        let is_ready = *preparation == Preparation::Ready;
-        if *preparation != Preparation::Running {
-            *preparation = Preparation::None;
+        let is_ready = *preparation == PreallocationState::Ready;
+        if *preparation != PreallocationState::Running {
+            *preparation = PreallocationState::None;
         }
         let file = if is_ready {
             segment::adopt(&*self.disk, &self.dir, number, self.owner)?
@@ -242,14 +242,14 @@ impl Writer {
         drop(preparation);
         self.disk.sync_dir(&self.dir).map_err(LogError::io("sync", &self.dir))?;
         lock(&self.files).insert(number, Arc::clone(&file));
-        let next = Active { number, file, offset: HEADER_BYTES, max_index: None, is_sealed: false };
+        let next = ActiveSegment { number, file, offset: HEADER_BYTES, max_index: None, is_sealed: false };
         let old = std::mem::replace(&mut self.active, next);
-        self.sealed.push_back(Sealed {
+        self.sealed.push_back(SealedSegment {
             number: old.number,
             max_index: old.max_index,
             file: old.file,
         });
-        self.settle()
+        self.update_marker()
     }
 
     /// Deletes leading segments that contain only purged entries. The marker is updated first, so
@@ -265,7 +265,7 @@ impl Writer {
             return Ok(());
         }
         let first_segment = self.sealed.get(gone).map_or(self.active.number, |s| s.number);
-        self.marker.write(Mark { first_segment, durable: self.end() })?;
+        self.marker.write(WalMarkerSlot { first_segment, durable: self.end() })?;
         for old in self.sealed.drain(..gone).collect::<Vec<_>>() {
             lock(&self.files).remove(&old.number);
             let path = segment::path(&self.dir, old.number);
@@ -278,20 +278,20 @@ impl Writer {
     /// appends for more than 100 ms.
     fn prepare_next(&self, driver: &Driver) {
         let mut preparation = lock(&self.preparation);
-        if *preparation != Preparation::None {
+        if *preparation != PreallocationState::None {
             return;
         }
-        *preparation = Preparation::Running;
+        *preparation = PreallocationState::Running;
         drop(preparation);
         let (disk, dir) = (Arc::clone(&self.disk), self.dir.clone());
         let (bytes, outcome) = (self.options.segment_bytes, Arc::clone(&self.preparation));
         let task = move || {
             // A failure only loses the preallocation. A full disk is reported by the next append.
             *lock(&outcome) = match segment::prepare_next(&*disk, &dir, bytes) {
-                Ok(()) => Preparation::Ready,
+                Ok(()) => PreallocationState::Ready,
                 Err(error) => {
                     tracing::warn!(%error, "could not prepare the next segment of the log");
-                    Preparation::Failed
+                    PreallocationState::Failed
                 }
             };
         };
@@ -300,7 +300,7 @@ impl Writer {
             Driver::Thread(spawn) => {
                 if let Err(error) = spawn.spawn("log-prepare", Box::new(task)) {
                     tracing::warn!(%error, "could not start a thread to prepare the next log segment");
-                    *lock(&self.preparation) = Preparation::Failed;
+                    *lock(&self.preparation) = PreallocationState::Failed;
                 }
             }
         }
@@ -308,12 +308,12 @@ impl Writer {
 }
 
 impl Checkpoint {
-    fn to_records(&self) -> Vec<Record> {
+    fn to_records(&self) -> Vec<WalRecord> {
         let record =
-            |kind, index, payload: &Vec<u8>| Record { kind, index, payload: payload.clone() };
-        let vote = self.vote.iter().map(|p| record(RecordKind::Vote, 0, p));
-        let purged = self.purged.iter().map(|(i, p)| record(RecordKind::Purge, *i, p));
-        let committed = self.committed.iter().map(|p| record(RecordKind::Committed, 0, p));
+            |kind, index, payload: &Vec<u8>| WalRecord { kind, index, payload: payload.clone() };
+        let vote = self.vote.iter().map(|p| record(WalRecordKind::Vote, 0, p));
+        let purged = self.purged.iter().map(|(i, p)| record(WalRecordKind::Purge, *i, p));
+        let committed = self.committed.iter().map(|p| record(WalRecordKind::Committed, 0, p));
         vote.chain(purged).chain(committed).collect()
     }
 }

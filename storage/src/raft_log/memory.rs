@@ -7,12 +7,12 @@ use std::collections::VecDeque;
 use std::io;
 
 use super::LogBounds;
-use crate::log::Location;
+use crate::log::RecordLocation;
 use crate::raft_types::{Entry, LogId, Vote};
 
 /// The state of the log that is visible to readers.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct LogCache {
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
     purged: Option<LogId>,
@@ -34,22 +34,22 @@ struct Slot {
     bytes: usize,
     whole: Option<Entry>,
     /// Set once the entry is durable.
-    location: Option<Location>,
+    location: Option<RecordLocation>,
 }
 
 /// A cached entry, or the location to read it from.
-pub(super) enum Found<'a> {
+pub(super) enum EntryLookup<'a> {
     Cached(&'a Entry),
-    OnDisk(Location),
+    OnDisk(RecordLocation),
 }
 
-impl Memory {
+impl LogCache {
     pub(super) fn bounds(&self) -> LogBounds {
         let last = self.slots.back().map(|slot| slot.log_id).or(self.purged);
         LogBounds { purged: self.purged, last }
     }
 
-    /// Appends entries that follow the last one, and returns a ticket for [`Memory::written`].
+    /// Appends entries that follow the last one, and returns a ticket for [`LogCache::mark_written`].
     pub(super) fn append(
         &mut self,
         entries: Vec<Entry>,
@@ -76,11 +76,11 @@ impl Memory {
 
     /// Records the disk locations of appended entries, skipping any that have since been truncated
     /// or purged.
-    pub(super) fn written(
+    pub(super) fn mark_written(
         &mut self,
         ticket: u64,
         first_index: u64,
-        locations: &[Location],
+        locations: &[RecordLocation],
         cache_bytes: usize,
     ) {
         for (index, location) in (first_index..).zip(locations) {
@@ -98,7 +98,7 @@ impl Memory {
         &mut self,
         entry: Entry,
         bytes: usize,
-        location: Location,
+        location: RecordLocation,
         cache_bytes: usize,
     ) {
         self.push(entry, bytes, Some(location));
@@ -109,7 +109,7 @@ impl Memory {
     pub(super) fn truncate_from(&mut self, index: u64) {
         while self.slots.back().is_some_and(|slot| slot.log_id.index >= index) {
             let slot = self.slots.pop_back();
-            self.cached_bytes -= held_bytes(slot.as_ref());
+            self.cached_bytes -= slot_cached_bytes(slot.as_ref());
         }
         self.evicted_below = self.evicted_below.min(index);
     }
@@ -118,13 +118,13 @@ impl Memory {
     pub(super) fn purge(&mut self, log_id: LogId) {
         while self.slots.front().is_some_and(|slot| slot.log_id.index <= log_id.index) {
             let slot = self.slots.pop_front();
-            self.cached_bytes -= held_bytes(slot.as_ref());
+            self.cached_bytes -= slot_cached_bytes(slot.as_ref());
         }
         self.purged = self.purged.max(Some(log_id));
     }
 
     /// Returns the available entries in `[start, end)` with their encoded sizes.
-    pub(super) fn range(&self, start: u64, end: u64) -> impl Iterator<Item = (Found<'_>, usize)> {
+    pub(super) fn range(&self, start: u64, end: u64) -> impl Iterator<Item = (EntryLookup<'_>, usize)> {
         let first = self.first_index();
         let from = usize::try_from(start.saturating_sub(first)).unwrap_or(usize::MAX);
         let to = usize::try_from(end.saturating_sub(first)).unwrap_or(usize::MAX);
@@ -132,15 +132,15 @@ impl Memory {
         let to = to.clamp(from, self.slots.len());
         self.slots.range(from..to).map(|slot| {
             let found = match (&slot.whole, slot.location) {
-                (Some(entry), _) => Found::Cached(entry),
-                (None, Some(location)) => Found::OnDisk(location),
+                (Some(entry), _) => EntryLookup::Cached(entry),
+                (None, Some(location)) => EntryLookup::OnDisk(location),
                 (None, None) => unreachable!("only entries with a location are evicted"),
             };
             (found, slot.bytes)
         })
     }
 
-    fn push(&mut self, entry: Entry, bytes: usize, location: Option<Location>) {
+    fn push(&mut self, entry: Entry, bytes: usize, location: Option<RecordLocation>) {
         self.cached_bytes += bytes;
         self.slots.push_back(Slot {
             log_id: entry.log_id,
@@ -159,7 +159,7 @@ impl Memory {
             if slot.location.is_none() {
                 break;
             }
-            let freed = held_bytes(Some(slot));
+            let freed = slot_cached_bytes(Some(slot));
             slot.whole = None;
             self.cached_bytes -= freed;
             index += 1;
@@ -177,6 +177,6 @@ impl Memory {
     }
 }
 
-fn held_bytes(slot: Option<&Slot>) -> usize {
+fn slot_cached_bytes(slot: Option<&Slot>) -> usize {
     slot.filter(|slot| slot.whole.is_some()).map_or(0, |slot| slot.bytes)
 }

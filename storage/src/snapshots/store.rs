@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{DamagedSnapshot, SnapshotError, SnapshotWriter, StoredSnapshot};
 use crate::disk::{Disk, EntryKind, TEMPORARY_SUFFIX};
-use crate::home::DataDir;
+use crate::data_dir::DataDir;
 use crate::raft_log::LogBounds;
 use crate::raft_types::SnapshotMeta;
 
 /// Number of snapshots to keep: the newest, and one fallback in case it is damaged.
-const KEPT: usize = 2;
+const SNAPSHOTS_KEPT: usize = 2;
 const COPY_BYTES: usize = 1 << 20;
 const SUFFIX: &str = ".snap";
 const DAMAGED_SUFFIX: &str = ".damaged";
@@ -43,7 +43,7 @@ struct State {
 /// A parsed snapshot file name. The number orders the files. The last covered index is needed only
 /// when the file cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Name {
+struct SnapshotFileName {
     number: u64,
     last_index: u64,
     path: PathBuf,
@@ -71,7 +71,7 @@ impl SnapshotStore {
         }
         let names = published(&**home.disk(), &dir)?;
         let mut next_number = names.last().map_or(1, |name| name.number + 1);
-        let mut bad: Vec<(Name, SnapshotError)> = Vec::new();
+        let mut bad: Vec<(SnapshotFileName, SnapshotError)> = Vec::new();
         let mut newest = None;
         for name in names.into_iter().rev() {
             let fleet = home.identity().fleet;
@@ -97,10 +97,10 @@ impl SnapshotStore {
             };
             return Err(SnapshotError::Unrecoverable { path, source });
         }
-        let before = already_aside(&**home.disk(), &dir)?;
+        let before = list_quarantined(&**home.disk(), &dir)?;
         // Quarantine only after the checks above. Otherwise the next startup would not see the
         // damaged file.
-        let damaged = put_aside(bad, &**home.disk())?;
+        let damaged = quarantine(bad, &**home.disk())?;
         remove_with_suffix(&**home.disk(), &dir, TEMPORARY_SUFFIX)?;
         // An earlier process may have died after renaming the file, before syncing the directory or
         // after that sync failed, and the log will be purged based on this file. After a failed
@@ -122,7 +122,7 @@ impl SnapshotStore {
     /// snapshot.
     ///
     /// Fails if a file belongs to another fleet or has a newer version.
-    pub fn look(
+    pub fn inspect(
         home: &DataDir,
     ) -> Result<(Option<StoredSnapshot>, Vec<SnapshotError>), SnapshotError> {
         let mut damaged = Vec::new();
@@ -219,7 +219,7 @@ impl SnapshotStore {
     fn prune(&self) -> Result<(), SnapshotError> {
         let disk = &**self.inner.home.disk();
         let dir = &self.inner.dir;
-        for name in published(disk, dir)?.iter().rev().skip(KEPT) {
+        for name in published(disk, dir)?.iter().rev().skip(SNAPSHOTS_KEPT) {
             disk.remove(&name.path).map_err(SnapshotError::io("remove", &name.path))?;
         }
         Ok(())
@@ -249,13 +249,13 @@ fn rename_to(
 }
 
 /// Lists the published files, oldest first.
-fn published(disk: &dyn Disk, dir: &Path) -> Result<Vec<Name>, SnapshotError> {
-    let mut names: Vec<Name> = entries(disk, dir)?
+fn published(disk: &dyn Disk, dir: &Path) -> Result<Vec<SnapshotFileName>, SnapshotError> {
+    let mut names: Vec<SnapshotFileName> = entries(disk, dir)?
         .into_iter()
         .filter_map(|path| {
             let stem = path.file_name()?.to_str()?.strip_suffix(SUFFIX)?;
             let (number, last_index) = stem.split_once('-')?;
-            Some(Name {
+            Some(SnapshotFileName {
                 number: u64::from_str_radix(number, 16).ok()?,
                 last_index: u64::from_str_radix(last_index, 16).ok()?,
                 path: path.clone(),
@@ -275,8 +275,8 @@ fn entries(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, SnapshotError> {
         .collect())
 }
 
-fn put_aside(
-    bad: Vec<(Name, SnapshotError)>,
+fn quarantine(
+    bad: Vec<(SnapshotFileName, SnapshotError)>,
     disk: &dyn Disk,
 ) -> Result<Vec<DamagedSnapshot>, SnapshotError> {
     bad.into_iter()
@@ -291,7 +291,7 @@ fn put_aside(
 }
 
 /// Lists files that an earlier startup quarantined and that have not been reported yet.
-fn already_aside(disk: &dyn Disk, dir: &Path) -> Result<Vec<DamagedSnapshot>, SnapshotError> {
+fn list_quarantined(disk: &dyn Disk, dir: &Path) -> Result<Vec<DamagedSnapshot>, SnapshotError> {
     let aside = entries(disk, dir)?
         .into_iter()
         .filter(|path| path.as_os_str().as_encoded_bytes().ends_with(DAMAGED_SUFFIX.as_bytes()));

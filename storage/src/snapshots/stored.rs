@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::form::{self, Parsed};
+use super::file_format::{self, ParsedSnapshot};
 use super::{SnapshotDigest, SnapshotError};
 use crate::disk::{Disk, DiskFile};
 use crate::raft_types::SnapshotMeta;
@@ -22,7 +22,7 @@ pub struct StoredSnapshot {
 struct Inner {
     disk: Arc<dyn Disk>,
     file: Box<dyn DiskFile>,
-    place: Mutex<Place>,
+    place: Mutex<SnapshotLocation>,
     meta: SnapshotMeta,
     content_at: u64,
     content_bytes: u64,
@@ -31,7 +31,7 @@ struct Inner {
 
 /// The file's current path, and whether it has been published.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct SnapshotLocation {
     pub(super) path: PathBuf,
     pub(super) is_published: bool,
 }
@@ -45,8 +45,8 @@ impl StoredSnapshot {
         is_published: bool,
     ) -> Result<Self, SnapshotError> {
         let file = disk.open(path).map_err(SnapshotError::io("open", path))?;
-        let Parsed { meta, content_at, content_bytes, digest } = form::verify(&*file, path, fleet)?;
-        let place = Mutex::new(Place { path: path.to_owned(), is_published });
+        let ParsedSnapshot { meta, content_at, content_bytes, digest } = file_format::verify(&*file, path, fleet)?;
+        let place = Mutex::new(SnapshotLocation { path: path.to_owned(), is_published });
         let disk = Arc::clone(disk);
         let inner = Inner { disk, file, place, meta, content_at, content_bytes, digest };
         Ok(Self { inner: Arc::new(inner) })
@@ -94,7 +94,7 @@ impl StoredSnapshot {
         is_same_disk && self.place().path.parent() == Some(dir)
     }
 
-    pub(super) fn place(&self) -> MutexGuard<'_, Place> {
+    pub(super) fn place(&self) -> MutexGuard<'_, SnapshotLocation> {
         self.inner.place.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

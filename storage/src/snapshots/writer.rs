@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use proto_types::{FleetId, Sha256};
 
-use super::{SnapshotDigest, SnapshotError, StoredSnapshot, form};
+use super::{SnapshotDigest, SnapshotError, StoredSnapshot, file_format};
 use crate::disk::{Disk, DiskFile};
 use crate::raft_types::SnapshotMeta;
 
@@ -37,7 +37,7 @@ impl SnapshotWriter {
         meta: &SnapshotMeta,
     ) -> Result<Self, SnapshotError> {
         let file = disk.create(&path).map_err(SnapshotError::io("create", &path))?;
-        let header = form::header(meta, fleet);
+        let header = file_format::header(meta, fleet);
         let mut writer = Self {
             disk,
             fleet,
@@ -79,7 +79,7 @@ impl SnapshotWriter {
         {
             return Err(SnapshotError::WrongDigest { found: digest, expected });
         }
-        let trailer = form::trailer(self.content_bytes(), digest);
+        let trailer = file_format::trailer(self.content_bytes(), digest);
         self.put(&trailer)?;
         self.flush_buffer()?;
         if let Some(file) = &self.file {

@@ -26,7 +26,7 @@ const GENERATION: LogIndex = LogIndex::new(7);
 
 /// A fault that is injected once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wrong {
+enum StoreFault {
     /// A put fails with 503 and stores nothing.
     Put,
     /// A put succeeds, but its response is lost.
@@ -47,22 +47,22 @@ enum Wrong {
 
 /// An in-memory object store with fault injection.
 #[derive(Debug, Clone)]
-struct Faulty {
+struct FaultyObjectStore {
     inner: Arc<InMemory>,
-    wrong: Arc<Mutex<Vec<Wrong>>>,
+    wrong: Arc<Mutex<Vec<StoreFault>>>,
     requests: Arc<AtomicUsize>,
 }
 
-impl Faulty {
+impl FaultyObjectStore {
     fn new() -> Self {
         Self { inner: Arc::default(), wrong: Arc::default(), requests: Arc::default() }
     }
 
-    fn inject(&self, wrong: Wrong) {
+    fn inject(&self, wrong: StoreFault) {
         self.wrong.lock().unwrap().push(wrong);
     }
 
-    fn is(&self, wrong: Wrong) -> bool {
+    fn take_fault(&self, wrong: StoreFault) -> bool {
         self.requests.fetch_add(1, Ordering::Relaxed);
         let mut all = self.wrong.lock().unwrap();
         all.iter().position(|w| *w == wrong).map(|at| all.remove(at)).is_some()
@@ -73,30 +73,30 @@ fn unavailable() -> Error {
     Error::Generic { store: "faulty", source: "503 Slow Down".into() }
 }
 
-impl fmt::Display for Faulty {
+impl fmt::Display for FaultyObjectStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("faulty")
     }
 }
 
 #[async_trait]
-impl ObjectStore for Faulty {
+impl ObjectStore for FaultyObjectStore {
     async fn put_opts(
         &self,
         to: &Path,
         bytes: PutPayload,
         options: PutOptions,
     ) -> Result<PutResult> {
-        if self.is(Wrong::Put) {
+        if self.take_fault(StoreFault::Put) {
             return Err(unavailable());
         }
-        if self.is(Wrong::PutTruncates) {
+        if self.take_fault(StoreFault::PutTruncates) {
             let all: Vec<u8> = bytes.iter().flat_map(|b| b.to_vec()).collect();
             let half = PutPayload::from(all[..all.len() / 2].to_vec());
             return self.inner.put_opts(to, half, options).await;
         }
         let done = self.inner.put_opts(to, bytes, options).await;
-        if self.is(Wrong::PutAnswer) { Err(unavailable()) } else { done }
+        if self.take_fault(StoreFault::PutAnswer) { Err(unavailable()) } else { done }
     }
 
     async fn put_multipart_opts(
@@ -109,10 +109,10 @@ impl ObjectStore for Faulty {
     }
 
     async fn get_opts(&self, from: &Path, options: GetOptions) -> Result<GetResult> {
-        if self.is(Wrong::NotFoundYet) {
+        if self.take_fault(StoreFault::NotFoundYet) {
             return Err(Error::NotFound { path: from.to_string(), source: "not yet".into() });
         }
-        if !options.head && self.is(Wrong::Get) {
+        if !options.head && self.take_fault(StoreFault::Get) {
             return Err(unavailable());
         }
         self.inner.get_opts(from, options).await
@@ -122,7 +122,7 @@ impl ObjectStore for Faulty {
         &self,
         locations: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
-        if self.is(Wrong::Delete) {
+        if self.take_fault(StoreFault::Delete) {
             return Box::pin(futures::stream::once(async { Err(unavailable()) }));
         }
         self.inner.delete_stream(locations)
@@ -144,20 +144,20 @@ impl ObjectStore for Faulty {
 #[derive(Debug)]
 struct FaultyUpload {
     inner: Box<dyn MultipartUpload>,
-    store: Faulty,
+    store: FaultyObjectStore,
 }
 
 #[async_trait]
 impl MultipartUpload for FaultyUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        if self.store.is(Wrong::Part) {
+        if self.store.take_fault(StoreFault::Part) {
             return Box::pin(async { Err(unavailable()) });
         }
         self.inner.put_part(data)
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        if self.store.is(Wrong::Complete) {
+        if self.store.take_fault(StoreFault::Complete) {
             return Err(unavailable());
         }
         self.inner.complete().await
@@ -173,7 +173,7 @@ fn runtime() -> Runtime {
 }
 
 fn over(store: impl ObjectStore, runtime: &Runtime) -> BucketBundleStore {
-    let bucket = Bucket::over(Arc::new(store), "fleet", runtime.handle().clone());
+    let bucket = Bucket::from_store(Arc::new(store), "fleet", runtime.handle().clone());
     BucketBundleStore::new(bucket, GENERATION)
 }
 
@@ -186,15 +186,15 @@ fn put(store: &BucketBundleStore, content: &[u8]) -> std::result::Result<BundleI
     store.finish(&id, content.len() as u64).map(|()| id)
 }
 
-fn long() -> Vec<u8> {
+fn multipart_content() -> Vec<u8> {
     (0..PART_BYTES * 2 + 12_345).map(|i| (i % 249) as u8).collect()
 }
 
 #[test]
-fn bucket_conforms_in_memory_in_a_directory_and_under_the_faulty_wrapper() {
+fn bucket_store_conforms_on_every_backend() {
     let runtime = runtime();
     conformance::run(|| over(InMemory::new(), &runtime));
-    conformance::run(|| over(Faulty::new(), &runtime));
+    conformance::run(|| over(FaultyObjectStore::new(), &runtime));
     conformance::run(|| FaultyBundleStore::new(Arc::new(over(InMemory::new(), &runtime))));
     let directory = tempfile::tempdir().unwrap();
     let next = AtomicUsize::new(0);
@@ -206,17 +206,17 @@ fn bucket_conforms_in_memory_in_a_directory_and_under_the_faulty_wrapper() {
 }
 
 #[test]
-fn bucket_names_are_of_bundle_and_generation_and_generations_do_not_meet() {
+fn bucket_generations_use_separate_object_names() {
     let runtime = runtime();
     let memory = Arc::new(InMemory::new());
-    let bucket = Bucket::over(memory.clone(), "fleet", runtime.handle().clone());
+    let bucket = Bucket::from_store(memory.clone(), "fleet", runtime.handle().clone());
     let store = BucketBundleStore::new(bucket, GENERATION);
     let id = put(&store, b"sealed").unwrap();
     let hex = id.to_string();
     let path = Path::from(format!("fleet/{}/{}/{hex}-7", &hex[..2], &hex[2..4]));
     let found = runtime.block_on(async { memory.get(&path).await?.bytes().await }).unwrap();
     assert_eq!(&found[..], b"sealed");
-    let later = store.of(LogIndex::new(9));
+    let later = store.for_generation(LogIndex::new(9));
     assert!(!later.contains(&id).unwrap());
     put(&later, b"sealed").unwrap();
     // A late deletion of the first generation must not affect the later one.
@@ -228,17 +228,17 @@ fn bucket_names_are_of_bundle_and_generation_and_generations_do_not_meet() {
 }
 
 #[test]
-fn bucket_faults_are_errors_and_what_is_sent_again_arrives() {
+fn bucket_faults_are_reported_and_retries_succeed() {
     let runtime = runtime();
     for (wrong, content) in [
-        (Wrong::Put, b"short".to_vec()),
-        (Wrong::PutAnswer, b"short".to_vec()),
-        (Wrong::Get, b"short".to_vec()),
-        (Wrong::Part, long()),
-        (Wrong::Complete, long()),
-        (Wrong::Get, long()),
+        (StoreFault::Put, b"short".to_vec()),
+        (StoreFault::PutAnswer, b"short".to_vec()),
+        (StoreFault::Get, b"short".to_vec()),
+        (StoreFault::Part, multipart_content()),
+        (StoreFault::Complete, multipart_content()),
+        (StoreFault::Get, multipart_content()),
     ] {
-        let faulty = Faulty::new();
+        let faulty = FaultyObjectStore::new();
         let store = over(faulty.clone(), &runtime);
         faulty.inject(wrong);
         let error = put(&store, &content).unwrap_err();
@@ -248,20 +248,20 @@ fn bucket_faults_are_errors_and_what_is_sent_again_arrives() {
         store.verify(&id).unwrap();
         assert_eq!(store.partials().unwrap(), []);
     }
-    let faulty = Faulty::new();
+    let faulty = FaultyObjectStore::new();
     let store = over(faulty.clone(), &runtime);
     let id = put(&store, b"short").unwrap();
-    faulty.inject(Wrong::Delete);
+    faulty.inject(StoreFault::Delete);
     assert_eq!(store.delete(&id).unwrap_err().code(), Code::Unavailable);
     assert!(store.contains(&id).unwrap());
 }
 
 #[test]
-fn bucket_upload_that_the_store_garbled_is_noticed_when_it_is_read_back() {
+fn bucket_corrupted_upload_is_detected_on_read_back() {
     let runtime = runtime();
-    let faulty = Faulty::new();
+    let faulty = FaultyObjectStore::new();
     let store = over(faulty.clone(), &runtime);
-    faulty.inject(Wrong::PutTruncates);
+    faulty.inject(StoreFault::PutTruncates);
     let id = BundleId::of(b"sealed bytes");
     let error = put(&store, b"sealed bytes").unwrap_err();
     assert!(matches!(error, BundleError::Damaged { .. }), "{error}");
@@ -272,34 +272,34 @@ fn bucket_upload_that_the_store_garbled_is_noticed_when_it_is_read_back() {
 }
 
 #[test]
-fn bucket_object_that_two_readers_put_aside_is_not_lost_between_them() {
+fn bucket_object_survives_concurrent_quarantine() {
     let runtime = runtime();
     let store = over(InMemory::new(), &runtime);
     let id = put(&store, b"sealed").unwrap();
     store.quarantine(&id).unwrap();
-    assert!(store.bring_back(&id).unwrap());
+    assert!(store.restore_from_quarantine(&id).unwrap());
     // A second reader has also copied the object to quarantine, and now deletes the original.
     let name = store.bucket().list("").unwrap().remove(0).name;
     assert!(name.ends_with(&format!("{id}-7")) && !name.starts_with("quarantine"), "{name}");
     store.bucket().delete(&name).unwrap();
     assert!(!store.contains(&id).unwrap());
-    assert!(store.bring_back(&id).unwrap());
+    assert!(store.restore_from_quarantine(&id).unwrap());
     assert_eq!(store.read(&id).unwrap(), b"sealed");
     store.delete(&id).unwrap();
-    assert!(!store.bring_back(&id).unwrap(), "deleted is deleted");
+    assert!(!store.restore_from_quarantine(&id).unwrap(), "deleted is deleted");
     assert_eq!(store.bucket().list("").unwrap(), []);
 }
 
 #[test]
-fn bucket_that_does_not_show_a_new_object_yet_acknowledges_nothing() {
+fn bucket_upload_is_not_acknowledged_until_visible() {
     let runtime = runtime();
-    let faulty = Faulty::new();
+    let faulty = FaultyObjectStore::new();
     let store = over(faulty.clone(), &runtime);
     let id = BundleId::of(b"sealed");
     store.begin(&id, 6).unwrap();
     store.write(&id, 0, b"sealed").unwrap();
     // The object is not visible yet when the upload is read back.
-    faulty.inject(Wrong::NotFoundYet);
+    faulty.inject(StoreFault::NotFoundYet);
     let error = store.finish(&id, 6).unwrap_err();
     assert!(matches!(error, BundleError::NotFound { .. }), "{error}");
     assert_eq!(put(&store, b"sealed").unwrap(), id, "it is there by now");

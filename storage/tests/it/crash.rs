@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use storage::disk::sim::{Loss, SimDisk, SyncCall};
+use storage::disk::sim::{CrashLoss, SimDisk, SyncCall};
 
 /// A disk workload and the conditions that must hold after a crash.
 pub(crate) trait Scenario {
@@ -22,19 +22,19 @@ pub(crate) trait Scenario {
 }
 
 /// The ways in which a crash can affect unsynced writes.
-pub(crate) const LOSSES: [Loss; 8] = [
-    Loss::Nothing,
-    Loss::Unsynced,
-    Loss::TornLastWrite { kept_bytes: 0 },
-    Loss::TornLastWrite { kept_bytes: 1 },
-    Loss::TornLastWrite { kept_bytes: 8 },
-    Loss::TornLastWrite { kept_bytes: 57 },
-    Loss::TornLastWrite { kept_bytes: 100 },
-    Loss::TornLastWrite { kept_bytes: usize::MAX },
+pub(crate) const LOSSES: [CrashLoss; 8] = [
+    CrashLoss::Nothing,
+    CrashLoss::Unsynced,
+    CrashLoss::TornLastWrite { kept_bytes: 0 },
+    CrashLoss::TornLastWrite { kept_bytes: 1 },
+    CrashLoss::TornLastWrite { kept_bytes: 8 },
+    CrashLoss::TornLastWrite { kept_bytes: 57 },
+    CrashLoss::TornLastWrite { kept_bytes: 100 },
+    CrashLoss::TornLastWrite { kept_bytes: usize::MAX },
 ];
 
 /// Cuts the power before every operation of the scenario, and after its last.
-pub(crate) fn at_every_operation<S: Scenario>(scenario: &S) {
+pub(crate) fn crash_at_every_operation<S: Scenario>(scenario: &S) {
     let operations = operations_of(scenario);
     assert!(operations > 10, "the scenario hardly touches the disk");
     for number in 1..=operations + 1 {
@@ -48,7 +48,7 @@ pub(crate) fn at_every_operation<S: Scenario>(scenario: &S) {
 
 /// Specifies whether dropping a sync must be detectable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Site {
+pub(crate) enum SyncRequirement {
     /// Dropping this sync must be detected.
     Always,
     /// Dropping at least one of the syncs with this name must be detected.
@@ -58,9 +58,9 @@ pub(crate) enum Site {
 }
 
 /// Drops each sync in turn, and asserts that some power cut then loses acknowledged data.
-pub(crate) fn every_sync_matters<S: Scenario>(
+pub(crate) fn assert_every_sync_is_required<S: Scenario>(
     scenario: &S,
-    site: impl Fn(&SyncCall, usize) -> Site,
+    site: impl Fn(&SyncCall, usize) -> SyncRequirement,
 ) {
     let disk = SimDisk::new();
     scenario.run(&disk, &mut S::Acknowledged::default()).expect("the scenario works");
@@ -69,17 +69,17 @@ pub(crate) fn every_sync_matters<S: Scenario>(
     let mut once: BTreeMap<&'static str, bool> = BTreeMap::new();
     for (number, sync) in disk.syncs().into_iter().enumerate() {
         let site = site(&sync, number);
-        if matches!(site, Site::Excused(_)) {
+        if matches!(site, SyncRequirement::Excused(_)) {
             continue;
         }
         // Earlier cuts cannot reveal the dropped sync, and those right after it are the most likely
         // to.
         let is_noticed = (sync.number + 1..=operations + 1)
-            .any(|cut_at| cut(scenario, cut_at, Loss::Unsynced, Some(number)).is_err());
+            .any(|cut_at| cut(scenario, cut_at, CrashLoss::Unsynced, Some(number)).is_err());
         match site {
-            Site::Always if !is_noticed => problems.push_str(&format!("\n#{number} {sync:?}")),
-            Site::Once(name) => *once.entry(name).or_default() |= is_noticed,
-            Site::Always | Site::Excused(_) => {}
+            SyncRequirement::Always if !is_noticed => problems.push_str(&format!("\n#{number} {sync:?}")),
+            SyncRequirement::Once(name) => *once.entry(name).or_default() |= is_noticed,
+            SyncRequirement::Always | SyncRequirement::Excused(_) => {}
         }
     }
     for (name, is_noticed) in once {
@@ -95,7 +95,7 @@ pub(crate) fn every_sync_matters<S: Scenario>(
 pub(crate) fn cut<S: Scenario>(
     scenario: &S,
     number: u64,
-    loss: Loss,
+    loss: CrashLoss,
     ignored_sync: Option<usize>,
 ) -> Result<(), String> {
     let disk = SimDisk::new();

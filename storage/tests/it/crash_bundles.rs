@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 
 use proto_types::BundleId;
 use storage::bundles::{BundleOptions, BundleStore, FileBundleStore};
-use storage::disk::sim::{Loss, Operation, SimDisk};
+use storage::disk::sim::{CrashLoss, DiskOperation, SimDisk};
 
-use crate::crash::{Scenario, Site, at_every_operation, every_sync_matters};
-use crate::world::home;
+use crate::crash::{Scenario, SyncRequirement, crash_at_every_operation, assert_every_sync_is_required};
+use crate::fixtures::home;
 
-pub(crate) struct BundleStory;
+pub(crate) struct BundleScenario;
 
 #[derive(Default)]
-pub(crate) struct Acknowledged {
+pub(crate) struct AcknowledgedBundles {
     held: BTreeSet<u8>,
     gone: BTreeSet<u8>,
 }
@@ -45,10 +45,10 @@ fn put(store: &FileBundleStore, seed: u8) -> Result<(), String> {
     upload().map_err(|e| e.to_string())
 }
 
-impl Scenario for BundleStory {
-    type Acknowledged = Acknowledged;
+impl Scenario for BundleScenario {
+    type Acknowledged = AcknowledgedBundles;
 
-    fn run(&self, disk: &SimDisk, acknowledged: &mut Acknowledged) -> Result<(), String> {
+    fn run(&self, disk: &SimDisk, acknowledged: &mut AcknowledgedBundles) -> Result<(), String> {
         let mut store = open(disk)?;
         disk.label("work");
         for seed in [1, 2, 3] {
@@ -67,10 +67,10 @@ impl Scenario for BundleStory {
         let name = BundleId::of(&content(4)).to_string();
         let dir = format!("{}/{}", &name[..2], &name[2..4]);
         disk.label("killed");
-        disk.kill_at(Operation::SyncDir, &dir);
+        disk.kill_at(DiskOperation::SyncDir, &dir);
         if put(&store, 4).is_err() {
             drop(store);
-            disk.crash(Loss::Nothing);
+            disk.crash(CrashLoss::Nothing);
             store = open(disk)?;
             if store.contains(&BundleId::of(&content(4))).map_err(|e| e.to_string())? {
                 acknowledged.held.insert(4);
@@ -79,10 +79,10 @@ impl Scenario for BundleStory {
         // Do the same for a deletion. If the next process reports the bundle as absent, it must
         // stay absent.
         acknowledged.held.remove(&3);
-        disk.kill_at(Operation::SyncDir, "/home/bundles/");
+        disk.kill_at(DiskOperation::SyncDir, "/home/bundles/");
         if store.delete(&BundleId::of(&content(3))).is_err() {
             drop(store);
-            disk.crash(Loss::Nothing);
+            disk.crash(CrashLoss::Nothing);
             store = open(disk)?;
         }
         if !store.contains(&BundleId::of(&content(3))).map_err(|e| e.to_string())? {
@@ -94,7 +94,7 @@ impl Scenario for BundleStory {
         Ok(())
     }
 
-    fn check(&self, disk: &SimDisk, acknowledged: &Acknowledged) -> Result<(), String> {
+    fn check(&self, disk: &SimDisk, acknowledged: &AcknowledgedBundles) -> Result<(), String> {
         let store = open(disk)?;
         for bundle in store.list().map_err(|e| e.to_string())? {
             store.verify(&bundle.id).map_err(|e| e.to_string())?;
@@ -119,18 +119,18 @@ impl Scenario for BundleStory {
 }
 
 #[test]
-fn invariant_r2_bundles_survive_a_power_cut_at_every_operation() {
-    at_every_operation(&BundleStory);
+fn invariant_r2_bundles_survive_any_power_cut() {
+    crash_at_every_operation(&BundleScenario);
 }
 
 #[test]
-fn invariant_r2_every_sync_of_a_bundle_is_missed_when_left_out() {
-    every_sync_matters(&BundleStory, |sync, _| match sync.during {
+fn invariant_r2_every_bundle_sync_is_required() {
+    assert_every_sync_is_required(&BundleScenario, |sync, _| match sync.during {
         _ if !sync.path.starts_with("/home/bundles") => {
-            Site::Excused("the home's and the log's, which have suites of their own")
+            SyncRequirement::Excused("the home's and the log's, which have suites of their own")
         }
-        "open" => Site::Once("the file system at open"),
-        "killed" => Site::Excused("made up for by the open that follows"),
-        _ => Site::Always,
+        "open" => SyncRequirement::Once("the file system at open"),
+        "killed" => SyncRequirement::Excused("made up for by the open that follows"),
+        _ => SyncRequirement::Always,
     });
 }

@@ -1,38 +1,38 @@
 //! Crash tests for creating and opening the data directory, with power cuts and dropped syncs.
 
 use proto_types::{Code, Level};
-use storage::disk::sim::{Loss, SimDisk};
-use storage::home::DataDir;
+use storage::disk::sim::{CrashLoss, SimDisk};
+use storage::data_dir::DataDir;
 
-use crate::crash::{Scenario, Site, at_every_operation, every_sync_matters};
-use crate::world::{HOME, Step, handed_in, home, home_path, identity, open_log, reopen};
+use crate::crash::{Scenario, SyncRequirement, crash_at_every_operation, assert_every_sync_is_required};
+use crate::fixtures::{HOME, LogStep, as_dyn_disk, home, home_path, identity, open_log, reopen};
 
 /// One process creates the directory. The next opens it and immediately acknowledges a vote.
-pub(crate) struct HomeStory;
+pub(crate) struct HomeScenario;
 
 #[derive(Default)]
-pub(crate) struct Acknowledged {
+pub(crate) struct AcknowledgedHome {
     is_made: bool,
     has_voted: bool,
 }
 
-impl Scenario for HomeStory {
-    type Acknowledged = Acknowledged;
+impl Scenario for HomeScenario {
+    type Acknowledged = AcknowledgedHome;
 
-    fn run(&self, disk: &SimDisk, acknowledged: &mut Acknowledged) -> Result<(), String> {
-        let made = DataDir::create(handed_in(disk), home_path(), identity());
+    fn run(&self, disk: &SimDisk, acknowledged: &mut AcknowledgedHome) -> Result<(), String> {
+        let made = DataDir::create(as_dyn_disk(disk), home_path(), identity());
         acknowledged.is_made = made.is_ok();
         drop(made.map_err(|e| e.to_string())?);
-        disk.crash(Loss::Nothing);
+        disk.crash(CrashLoss::Nothing);
         let dir = home(disk).map_err(|e| e.to_string())?;
         let mut log = open_log(&dir).map_err(|e| e.to_string())?;
-        Step::Vote(1).perform(&mut log, &Default::default())?;
+        LogStep::Vote(1).perform(&mut log, &Default::default())?;
         acknowledged.has_voted = true;
         Ok(())
     }
 
-    fn check(&self, disk: &SimDisk, acknowledged: &Acknowledged) -> Result<(), String> {
-        let is_there = DataDir::is_initialised(disk, home_path()).map_err(|e| e.to_string())?;
+    fn check(&self, disk: &SimDisk, acknowledged: &AcknowledgedHome) -> Result<(), String> {
+        let is_there = DataDir::is_initialized(disk, home_path()).map_err(|e| e.to_string())?;
         if acknowledged.is_made && !is_there {
             return Err(format!("{HOME} is gone"));
         }
@@ -47,41 +47,41 @@ impl Scenario for HomeStory {
 /// Classifies the syncs made while creating a data directory. In order, they are: `/`, the `HOME`
 /// file, `/home`, `/home` with its subdirectories, three for the log, the `HOME` file, and `/home`.
 /// Each open then syncs `/home` once.
-pub(crate) fn home_site(number: usize) -> Site {
+pub(crate) fn home_sync_requirement(number: usize) -> SyncRequirement {
     match number {
-        0 | 1 | 7 | 8 => Site::Always,
-        2 | 3 => Site::Excused(
+        0 | 1 | 7 | 8 => SyncRequirement::Always,
+        2 | 3 => SyncRequirement::Excused(
             "keeps a file system from persisting names in another order: HOME `initialising`, the \
              parts, HOME `ready`; the simulated one persists a directory's names together",
         ),
-        _ => Site::Excused(
+        _ => SyncRequirement::Excused(
             "matters after a kill while the home is made: \
-             home_a_process_killed_before_the_last_sync_does_not_cost_what_the_next_acknowledged",
+             home_kill_before_last_sync_keeps_later_votes",
         ),
     }
 }
 
 #[test]
 fn home_survives_a_power_cut_at_every_operation() {
-    at_every_operation(&HomeStory);
+    crash_at_every_operation(&HomeScenario);
 }
 
 #[test]
-fn home_every_sync_is_missed_when_left_out() {
-    every_sync_matters(&HomeStory, |sync, number| {
+fn home_every_sync_is_required() {
+    assert_every_sync_is_required(&HomeScenario, |sync, number| {
         if sync.path.starts_with("/home/log") {
-            return Site::Excused("the log has a suite of its own");
+            return SyncRequirement::Excused("the log has a suite of its own");
         }
-        home_site(number)
+        home_sync_requirement(number)
     });
 }
 
 /// A level 2 build raises the feature level. After any crash, that build can reopen the directory.
 /// A level 1 build can open it only if the level is still 1, and never after the raise was
 /// acknowledged.
-pub(crate) struct RaiseStory;
+pub(crate) struct RaiseLevelScenario;
 
-impl Scenario for RaiseStory {
+impl Scenario for RaiseLevelScenario {
     type Acknowledged = bool;
 
     fn run(&self, disk: &SimDisk, raised: &mut bool) -> Result<(), String> {
@@ -93,8 +93,8 @@ impl Scenario for RaiseStory {
 
     fn check(&self, disk: &SimDisk, raised: &bool) -> Result<(), String> {
         let older =
-            DataDir::open_or_create_at(handed_in(disk), home_path(), identity(), Level::new(1));
-        let level = home_after(older.map(|dir| dir.level()), disk)?;
+            DataDir::open_or_create_at(as_dyn_disk(disk), home_path(), identity(), Level::new(1));
+        let level = check_level(older.map(|dir| dir.level()), disk)?;
         if *raised && level != Level::new(2) {
             return Err(format!("the level fell back to {level}"));
         }
@@ -103,8 +103,8 @@ impl Scenario for RaiseStory {
 }
 
 /// Returns the level that the newer build sees, after checking that the older build respected it.
-fn home_after(
-    older: Result<Level, storage::home::HomeError>,
+fn check_level(
+    older: Result<Level, storage::data_dir::DataDirError>,
     disk: &SimDisk,
 ) -> Result<Level, String> {
     let level = home(disk).map_err(|e| e.to_string())?.level();
@@ -118,12 +118,12 @@ fn home_after(
 }
 
 #[test]
-fn home_raised_survives_a_power_cut_at_every_operation() {
-    at_every_operation(&RaiseStory);
+fn home_raised_level_survives_any_power_cut() {
+    crash_at_every_operation(&RaiseLevelScenario);
 }
 
 #[test]
-fn home_a_process_killed_before_the_last_sync_does_not_cost_what_the_next_acknowledged() {
+fn home_kill_before_last_sync_keeps_later_votes() {
     // Count the operations needed to create the directory, then kill the process before the last
     // one: the directory sync that makes `ready` durable. The next process still sees `ready`.
     let measured = SimDisk::new();
@@ -132,14 +132,14 @@ fn home_a_process_killed_before_the_last_sync_does_not_cost_what_the_next_acknow
 
     let disk = SimDisk::new();
     disk.fail_from(last);
-    DataDir::create(handed_in(&disk), home_path(), identity()).unwrap_err();
-    disk.crash(Loss::Nothing);
-    assert!(DataDir::is_initialised(&disk, home_path()).unwrap(), "`ready` is visible");
+    DataDir::create(as_dyn_disk(&disk), home_path(), identity()).unwrap_err();
+    disk.crash(CrashLoss::Nothing);
+    assert!(DataDir::is_initialized(&disk, home_path()).unwrap(), "`ready` is visible");
 
     let dir = home(&disk).unwrap();
     let mut log = open_log(&dir).unwrap();
-    Step::Vote(5).perform(&mut log, &Default::default()).unwrap();
+    LogStep::Vote(5).perform(&mut log, &Default::default()).unwrap();
     drop((log, dir));
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     assert_eq!(reopen(&disk).unwrap().vote.unwrap().leader_id.term, 5);
 }

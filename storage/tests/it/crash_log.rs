@@ -4,104 +4,104 @@
 use std::path::Path;
 
 use storage::disk::Disk;
-use storage::disk::sim::{Loss, Operation, SimDisk};
-use storage::home::DataDir;
+use storage::disk::sim::{CrashLoss, DiskOperation, SimDisk};
+use storage::data_dir::DataDir;
 use storage::raft_log::RaftLogStore;
 
-use crate::crash::{Scenario, Site, at_every_operation, every_sync_matters};
-use crate::crash_home::home_site;
-use crate::world::{
-    Content, Failing, Step, content_of, home, home_path, open_log, reopen, segments,
+use crate::crash::{Scenario, SyncRequirement, crash_at_every_operation, assert_every_sync_is_required};
+use crate::crash_home::home_sync_requirement;
+use crate::fixtures::{
+    LogModel, SyncFailure, LogStep, content_of, home, home_path, open_log, reopen, segments,
 };
 
 /// Votes, appends, truncations and purges across several segments, with restarts. Processes are
 /// killed at the two points where data is visible but not yet durable.
-const STORY: &[Step] = &[
-    Step::Vote(1),
-    Step::Append(1, 2, 20),
-    Step::Append(1, 1, 200),
-    Step::Settle,
-    Step::Append(1, 3, 30),
-    Step::Vote(2),
-    Step::TruncateFrom(4),
-    Step::Append(2, 2, 60),
-    Step::Reopen,
-    Step::Append(2, 1, 100),
-    Step::KillBeforeSync(2),
-    Step::Append(2, 1, 150),
-    Step::PurgeTo(4),
-    Step::Append(2, 1, 300),
-    Step::Settle,
-    Step::Append(2, 1, 250),
-    Step::KillBeforeDirSync(2),
-    Step::Append(2, 1, 20),
-    Step::PurgeTo(9),
-    Step::Append(3, 2, 300),
-    Step::Append(3, 1, 300),
-    Step::KillBeforeSync(3),
-    Step::Append(3, 1, 20),
+const LOG_STEPS: &[LogStep] = &[
+    LogStep::Vote(1),
+    LogStep::Append(1, 2, 20),
+    LogStep::Append(1, 1, 200),
+    LogStep::Settle,
+    LogStep::Append(1, 3, 30),
+    LogStep::Vote(2),
+    LogStep::TruncateFrom(4),
+    LogStep::Append(2, 2, 60),
+    LogStep::Reopen,
+    LogStep::Append(2, 1, 100),
+    LogStep::KillBeforeSync(2),
+    LogStep::Append(2, 1, 150),
+    LogStep::PurgeTo(4),
+    LogStep::Append(2, 1, 300),
+    LogStep::Settle,
+    LogStep::Append(2, 1, 250),
+    LogStep::KillBeforeDirSync(2),
+    LogStep::Append(2, 1, 20),
+    LogStep::PurgeTo(9),
+    LogStep::Append(3, 2, 300),
+    LogStep::Append(3, 1, 300),
+    LogStep::KillBeforeSync(3),
+    LogStep::Append(3, 1, 20),
     // An atomic batch of a vote and entries at a segment boundary.
-    Step::Whole(4, 3),
-    Step::Append(4, 1, 20),
+    LogStep::Whole(4, 3),
+    LogStep::Append(4, 1, 20),
     // In the middle of a segment, only the marker written at the next startup records that this
     // must exist.
-    Step::KillBeforeSync(4),
+    LogStep::KillBeforeSync(4),
 ];
 
 /// Fails each kind of sync once while there is data to lose: a segment's tail, a segment's name, a
 /// vote, and the marker's record of the first segment.
-const FAILING_STORY: &[Step] = &[
-    Step::Vote(1),
-    Step::Append(1, 2, 20),
-    Step::FailSync(Failing::Append(1)),
-    Step::Append(1, 1, 30),
-    Step::FailSync(Failing::Vote(2)),
-    Step::FailSync(Failing::VoteMarker(3)),
-    Step::Append(3, 1, 250),
-    Step::FailSync(Failing::Directory(3)),
-    Step::Append(3, 1, 300),
-    Step::FailSync(Failing::Append(3)),
-    Step::Append(3, 2, 200),
-    Step::Append(3, 1, 20),
-    Step::FailSync(Failing::PurgeMarker(6)),
-    Step::Append(4, 1, 40),
-    Step::Settle,
-    Step::FailSync(Failing::Append(4)),
+const FAILING_SYNC_STEPS: &[LogStep] = &[
+    LogStep::Vote(1),
+    LogStep::Append(1, 2, 20),
+    LogStep::FailSync(SyncFailure::Append(1)),
+    LogStep::Append(1, 1, 30),
+    LogStep::FailSync(SyncFailure::Vote(2)),
+    LogStep::FailSync(SyncFailure::VoteMarker(3)),
+    LogStep::Append(3, 1, 250),
+    LogStep::FailSync(SyncFailure::Directory(3)),
+    LogStep::Append(3, 1, 300),
+    LogStep::FailSync(SyncFailure::Append(3)),
+    LogStep::Append(3, 2, 200),
+    LogStep::Append(3, 1, 20),
+    LogStep::FailSync(SyncFailure::PurgeMarker(6)),
+    LogStep::Append(4, 1, 40),
+    LogStep::Settle,
+    LogStep::FailSync(SyncFailure::Append(4)),
 ];
 
 /// A scenario made of log steps.
-pub(crate) struct LogStory(Vec<Step>);
+pub(crate) struct LogScenario(Vec<LogStep>);
 
-pub(crate) fn log_story() -> LogStory {
-    LogStory(STORY.to_vec())
+pub(crate) fn log_scenario() -> LogScenario {
+    LogScenario(LOG_STEPS.to_vec())
 }
 
 #[derive(Default)]
-pub(crate) struct Acknowledged {
+pub(crate) struct AcknowledgedLog {
     /// Whether the data directory was ever fully created.
     is_made: bool,
-    content: Content,
+    content: LogModel,
     /// The content if the step in progress completes.
-    maybe: Option<Content>,
+    maybe: Option<LogModel>,
     /// Whether the marker is up to date, in which case any loss must be detected.
     is_settled: bool,
     /// Number of steps in which a failed sync terminated the process.
     failed_syncs: usize,
 }
 
-impl Scenario for LogStory {
-    type Acknowledged = Acknowledged;
+impl Scenario for LogScenario {
+    type Acknowledged = AcknowledgedLog;
 
-    fn run(&self, disk: &SimDisk, acknowledged: &mut Acknowledged) -> Result<(), String> {
+    fn run(&self, disk: &SimDisk, acknowledged: &mut AcknowledgedLog) -> Result<(), String> {
         let (mut dir, mut log) = open(disk, &mut acknowledged.is_made)?;
         acknowledged.is_settled = true;
         for step in &self.0 {
             let before = acknowledged.content.clone();
             acknowledged.maybe = Some(step.after(&before));
             match step {
-                Step::KillBeforeSync(_) => disk.kill_at(Operation::SyncFile, ".wal"),
-                Step::KillBeforeDirSync(_) => disk.kill_at(Operation::SyncDir, "/home/log"),
-                Step::FailSync(failing) => {
+                LogStep::KillBeforeSync(_) => disk.kill_at(DiskOperation::SyncFile, ".wal"),
+                LogStep::KillBeforeDirSync(_) => disk.kill_at(DiskOperation::SyncDir, "/home/log"),
+                LogStep::FailSync(failing) => {
                     let (operation, path) = failing.fault();
                     disk.fail_path(operation, path, std::io::ErrorKind::Other, 1);
                 }
@@ -109,19 +109,19 @@ impl Scenario for LogStory {
             }
             let is_ended = matches!(
                 step,
-                Step::KillBeforeSync(_) | Step::KillBeforeDirSync(_) | Step::FailSync(_)
+                LogStep::KillBeforeSync(_) | LogStep::KillBeforeDirSync(_) | LogStep::FailSync(_)
             );
             if is_ended {
                 disk.label("killed");
             }
             let performed = step.perform(&mut log, &before);
             disk.clear_faults();
-            let is_killed = is_ended && performed.is_err() && !is_cut(disk);
+            let is_killed = is_ended && performed.is_err() && !is_power_cut(disk);
             if is_killed {
                 drop(log);
                 drop(dir);
-                disk.crash(Loss::Nothing);
-                if matches!(step, Step::FailSync(_)) {
+                disk.crash(CrashLoss::Nothing);
+                if matches!(step, LogStep::FailSync(_)) {
                     acknowledged.failed_syncs += 1;
                     fail_to_open(disk, acknowledged)?;
                 }
@@ -139,9 +139,9 @@ impl Scenario for LogStory {
             }
             acknowledged.maybe = None;
             acknowledged.is_settled =
-                matches!(step, Step::Settle | Step::Reopen | Step::Vote(_) | Step::Whole(..))
+                matches!(step, LogStep::Settle | LogStep::Reopen | LogStep::Vote(_) | LogStep::Whole(..))
                     || is_killed;
-            if matches!(step, Step::Reopen) {
+            if matches!(step, LogStep::Reopen) {
                 drop(log);
                 drop(dir);
                 (dir, log) = open(disk, &mut acknowledged.is_made)?;
@@ -150,7 +150,7 @@ impl Scenario for LogStory {
         Ok(())
     }
 
-    fn check(&self, disk: &SimDisk, acknowledged: &Acknowledged) -> Result<(), String> {
+    fn check(&self, disk: &SimDisk, acknowledged: &AcknowledgedLog) -> Result<(), String> {
         if acknowledged.is_made
             && let Some(last) = segments(disk).last()
         {
@@ -163,7 +163,7 @@ impl Scenario for LogStory {
                 refuses_or_keeps(&flipped, acknowledged, "with its last byte flipped")?;
             }
         }
-        if acknowledged.is_made && !DataDir::is_initialised(disk, home_path()).unwrap_or(false) {
+        if acknowledged.is_made && !DataDir::is_initialized(disk, home_path()).unwrap_or(false) {
             return Err("the data directory is gone".to_owned());
         }
         let found = reopen(disk)?;
@@ -173,10 +173,10 @@ impl Scenario for LogStory {
         // The log remains usable: a new append survives the next power cut.
         let dir = home(disk).map_err(|e| e.to_string())?;
         let mut log = open_log(&dir).map_err(|e| e.to_string())?;
-        let step = Step::Append(9, 1, 40);
+        let step = LogStep::Append(9, 1, 40);
         step.perform(&mut log, &found)?;
         drop((log, dir));
-        disk.crash(Loss::Unsynced);
+        disk.crash(CrashLoss::Unsynced);
         let again = reopen(disk)?;
         if again != step.after(&found) {
             return Err(format!(
@@ -200,26 +200,26 @@ fn open(disk: &SimDisk, is_made: &mut bool) -> Result<(DataDir, RaftLogStore), S
 
 /// Runs startups whose own syncs fail, if they get that far. Data that such a startup rewrote is
 /// lost too, and the next startup must not trust it.
-fn fail_to_open(disk: &SimDisk, acknowledged: &mut Acknowledged) -> Result<(), String> {
+fn fail_to_open(disk: &SimDisk, acknowledged: &mut AcknowledgedLog) -> Result<(), String> {
     for path in [".wal", "MARKER"] {
-        disk.fail_path(Operation::SyncFile, path, std::io::ErrorKind::Other, 1);
+        disk.fail_path(DiskOperation::SyncFile, path, std::io::ErrorKind::Other, 1);
         let opened = open(disk, &mut acknowledged.is_made);
         if let Err(problem) = opened
-            && is_cut(disk)
+            && is_power_cut(disk)
         {
             return Err(problem);
         }
-        disk.crash(Loss::Nothing);
+        disk.crash(CrashLoss::Nothing);
     }
     Ok(())
 }
 
 /// Returns whether the harness has cut the power, as opposed to only killing the process.
-fn is_cut(disk: &SimDisk) -> bool {
+fn is_power_cut(disk: &SimDisk) -> bool {
     disk.exists(Path::new("/")).is_err_and(|error| error.to_string().contains("power cut"))
 }
 
-fn refuses_or_keeps(disk: &SimDisk, acknowledged: &Acknowledged, how: &str) -> Result<(), String> {
+fn refuses_or_keeps(disk: &SimDisk, acknowledged: &AcknowledgedLog, how: &str) -> Result<(), String> {
     match reopen(disk) {
         Err(_) => Ok(()),
         Ok(found) if found == acknowledged.content => Ok(()),
@@ -236,72 +236,72 @@ fn flip_last_byte(disk: &SimDisk, path: &Path) -> Result<(), String> {
 }
 
 #[test]
-fn invariant_r2_the_log_survives_a_power_cut_at_every_operation() {
-    at_every_operation(&LogStory(STORY.to_vec()));
+fn invariant_r2_log_survives_any_power_cut() {
+    crash_at_every_operation(&LogScenario(LOG_STEPS.to_vec()));
 }
 
 #[test]
-fn invariant_r2_what_a_failed_sync_forgot_is_written_anew_before_it_is_believed() {
+fn invariant_r2_data_is_rewritten_after_failed_sync() {
     // Every fault must fire, or the scenario tests nothing.
-    let mut acknowledged = Acknowledged::default();
-    LogStory(FAILING_STORY.to_vec()).run(&SimDisk::new(), &mut acknowledged).unwrap();
-    let failing = FAILING_STORY.iter().filter(|step| matches!(step, Step::FailSync(_))).count();
+    let mut acknowledged = AcknowledgedLog::default();
+    LogScenario(FAILING_SYNC_STEPS.to_vec()).run(&SimDisk::new(), &mut acknowledged).unwrap();
+    let failing = FAILING_SYNC_STEPS.iter().filter(|step| matches!(step, LogStep::FailSync(_))).count();
     assert_eq!(acknowledged.failed_syncs, failing);
-    at_every_operation(&LogStory(FAILING_STORY.to_vec()));
+    crash_at_every_operation(&LogScenario(FAILING_SYNC_STEPS.to_vec()));
 }
 
 #[test]
-fn invariant_r2_a_torn_tail_whose_cut_was_forgotten_is_cut_anew() {
+fn invariant_r2_lost_tail_truncation_is_repeated() {
     let disk = SimDisk::new();
     let mut is_made = false;
     let (dir, mut log) = open(&disk, &mut is_made).unwrap();
-    let first = Step::Append(1, 1, 20);
-    first.perform(&mut log, &Content::default()).unwrap();
-    let before = first.after(&Content::default());
-    disk.kill_at(Operation::SyncFile, ".wal");
-    Step::Append(1, 1, 200).perform(&mut log, &before).unwrap_err();
+    let first = LogStep::Append(1, 1, 20);
+    first.perform(&mut log, &LogModel::default()).unwrap();
+    let before = first.after(&LogModel::default());
+    disk.kill_at(DiskOperation::SyncFile, ".wal");
+    LogStep::Append(1, 1, 200).perform(&mut log, &before).unwrap_err();
     drop((log, dir));
-    disk.crash(Loss::TornLastWrite { kept_bytes: 200 });
+    disk.crash(CrashLoss::TornLastWrite { kept_bytes: 200 });
 
-    disk.fail_path(Operation::SyncFile, ".wal", std::io::ErrorKind::Other, 1);
+    disk.fail_path(DiskOperation::SyncFile, ".wal", std::io::ErrorKind::Other, 1);
     assert!(open(&disk, &mut is_made).is_err());
-    disk.crash(Loss::Nothing);
+    disk.crash(CrashLoss::Nothing);
     let (dir, mut log) = open(&disk, &mut is_made).unwrap();
     // This append rotates the segment, so any remains of the torn frame would follow the seal.
-    let second = Step::Append(1, 1, 500);
+    let second = LogStep::Append(1, 1, 500);
     second.perform(&mut log, &before).unwrap();
     drop((log, dir));
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     assert_eq!(reopen(&disk).unwrap(), second.after(&before));
 }
 
 #[test]
-fn invariant_r2_every_sync_of_log_and_marker_is_missed_when_left_out() {
-    every_sync_matters(&LogStory(STORY.to_vec()), |sync, number| {
+fn invariant_r2_every_log_sync_is_required() {
+    assert_every_sync_is_required(&LogScenario(LOG_STEPS.to_vec()), |sync, number| {
         let name = sync.path.file_name().unwrap_or_default().to_string_lossy();
         match (sync.during, &*name) {
-            ("home", _) if sync.path.starts_with("/home/log") => Site::Always,
-            ("home", _) => home_site(number),
+            ("home", _) if sync.path.starts_with("/home/log") => SyncRequirement::Always,
+            ("home", _) => home_sync_requirement(number),
             // Only after a kill does an open find data that is visible but not yet durable.
-            ("open", "MARKER") => Site::Once("the marker at open"),
-            ("open", _) => Site::Once("the last segment at open"),
-            (_, "NEXT.tmp") => Site::Excused(
+            ("open", "MARKER") => SyncRequirement::Once("the marker at open"),
+            ("open", _) => SyncRequirement::Once("the last segment at open"),
+            (_, "NEXT.tmp") => SyncRequirement::Excused(
                 "zeros that nobody reads, synced so that the sync of the header has less to do",
             ),
-            ("killed", _) => Site::Excused("made up for by the open that follows"),
+            ("killed", _) => SyncRequirement::Excused("made up for by the open that follows"),
             // For the atomic batch at a segment boundary, the marker is synced again after the
             // frame, before the vote is acknowledged.
             ("work", "MARKER") if number == 105 => {
-                Site::Excused("nothing is acknowledged between this sync and the vote's own")
+                SyncRequirement::Excused("nothing is acknowledged between this sync and the vote's own")
             }
-            _ => Site::Always,
+            _ => SyncRequirement::Always,
         }
     });
 }
 
 /// Builds a valid sequence of steps from random choices.
-fn story(choices: &[(u8, u16)]) -> Vec<Step> {
-    let mut content = Content::default();
+fn random_steps(choices: &[(u8, u16)]) -> Vec<LogStep> {
+    let mut content = LogModel::default();
     let mut steps = Vec::new();
     for (kind, number) in choices {
         let first = content.entries.first().map_or(0, |(id, _)| id.index);
@@ -309,22 +309,22 @@ fn story(choices: &[(u8, u16)]) -> Vec<Step> {
         let inside = first + u64::from(*number) % count.max(1);
         let term = steps.len() as u64 + 1;
         // `Whole` commits entries, and the log refuses to truncate those.
-        let has_committed = steps.iter().any(|step| matches!(step, Step::Whole(..)));
+        let has_committed = steps.iter().any(|step| matches!(step, LogStep::Whole(..)));
         let step = match kind % 15 {
-            0 => Step::Vote(term),
-            1 if count > 0 && !has_committed => Step::TruncateFrom(inside),
-            2 if count > 0 => Step::PurgeTo(inside),
-            3 => Step::Settle,
-            4 => Step::Reopen,
-            5 => Step::KillBeforeSync(term),
-            6 => Step::KillBeforeDirSync(term),
-            7 => Step::FailSync(Failing::Append(term)),
-            8 => Step::FailSync(Failing::Directory(term)),
-            9 => Step::FailSync(Failing::Vote(term)),
-            10 => Step::FailSync(Failing::VoteMarker(term)),
-            11 if count > 0 => Step::FailSync(Failing::PurgeMarker(inside)),
-            12 => Step::Whole(term, u64::from(number % 4) + 1),
-            _ => Step::Append(term, u64::from(number % 4) + 1, usize::from(number % 300)),
+            0 => LogStep::Vote(term),
+            1 if count > 0 && !has_committed => LogStep::TruncateFrom(inside),
+            2 if count > 0 => LogStep::PurgeTo(inside),
+            3 => LogStep::Settle,
+            4 => LogStep::Reopen,
+            5 => LogStep::KillBeforeSync(term),
+            6 => LogStep::KillBeforeDirSync(term),
+            7 => LogStep::FailSync(SyncFailure::Append(term)),
+            8 => LogStep::FailSync(SyncFailure::Directory(term)),
+            9 => LogStep::FailSync(SyncFailure::Vote(term)),
+            10 => LogStep::FailSync(SyncFailure::VoteMarker(term)),
+            11 if count > 0 => LogStep::FailSync(SyncFailure::PurgeMarker(inside)),
+            12 => LogStep::Whole(term, u64::from(number % 4) + 1),
+            _ => LogStep::Append(term, u64::from(number % 4) + 1, usize::from(number % 300)),
         };
         content = step.after(&content);
         steps.push(step);
@@ -336,12 +336,12 @@ proptest::proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig { cases: 300, ..Default::default() })]
 
     #[test]
-    fn invariant_r2_any_history_of_the_log_survives_a_power_cut_anywhere(
+    fn invariant_r2_random_log_history_survives_power_cut(
         choices in proptest::collection::vec(proptest::prelude::any::<(u8, u16)>(), 1..40),
         cut_at in 1..400_u64,
         loss in 0..crate::crash::LOSSES.len(),
     ) {
-        let scenario = LogStory(story(&choices));
+        let scenario = LogScenario(random_steps(&choices));
         let result = crate::crash::cut(&scenario, cut_at, crate::crash::LOSSES[loss], None);
         proptest::prop_assert!(result.is_ok(), "{:?}: {result:?}", scenario.0);
     }

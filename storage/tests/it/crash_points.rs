@@ -3,16 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use storage::disk::sim::{Loss, SimDisk};
+use storage::disk::sim::{CrashLoss, SimDisk};
 use storage::disk::steps;
 
 use crate::crash::{LOSSES, Scenario, cut};
-use crate::crash_bundles::BundleStory;
-use crate::crash_care::CareStory;
-use crate::crash_home::{HomeStory, RaiseStory};
-use crate::crash_log::log_story;
-use crate::crash_node::NodeStory;
-use crate::crash_snapshots::snapshot_story;
+use crate::crash_bundles::BundleScenario;
+use crate::crash_repair::RepairScenario;
+use crate::crash_home::{HomeScenario, RaiseLevelScenario};
+use crate::crash_log::log_scenario;
+use crate::crash_node::NodeScenario;
+use crate::crash_snapshots::snapshot_scenario;
 use crate::history::HistoryScenario;
 
 fn steps_of<S: Scenario>(scenario: &S) -> BTreeSet<String> {
@@ -26,14 +26,14 @@ fn steps_of<S: Scenario>(scenario: &S) -> BTreeSet<String> {
 #[test]
 fn invariant_r2_every_durable_step_has_a_crash_test() {
     let stories = [
-        ("home", steps_of(&HomeStory)),
-        ("level", steps_of(&RaiseStory)),
-        ("log", steps_of(&log_story())),
-        ("snapshots", steps_of(&snapshot_story())),
-        ("bundles", steps_of(&BundleStory)),
-        ("care", steps_of(&CareStory)),
+        ("home", steps_of(&HomeScenario)),
+        ("level", steps_of(&RaiseLevelScenario)),
+        ("log", steps_of(&log_scenario())),
+        ("snapshots", steps_of(&snapshot_scenario())),
+        ("bundles", steps_of(&BundleScenario)),
+        ("care", steps_of(&RepairScenario)),
         ("history", steps_of(&HistoryScenario)),
-        ("node", steps_of(&NodeStory)),
+        ("node", steps_of(&NodeScenario)),
     ];
     let mut seen: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (story, steps) in stories {
@@ -54,19 +54,19 @@ fn invariant_r2_every_durable_step_has_a_crash_test() {
 
 /// The log ends with one long record, of which any subset of sectors may have been written.
 #[test]
-fn invariant_r2_a_last_record_torn_at_any_sector_is_cut_off() {
-    use crate::world::{Content, Step, home, open_log, reopen, segments};
+fn invariant_r2_torn_last_record_is_truncated() {
+    use crate::fixtures::{LogModel, LogStep, home, open_log, reopen, segments};
     const SECTOR: usize = 512;
 
     /// Returns whether `sector` was written, for a tear at sector `at`.
-    type Arrived = fn(sector: usize, at: usize) -> bool;
+    type SectorPredicate = fn(sector: usize, at: usize) -> bool;
 
-    for last in [Step::Append(2, 1, 5_000), Step::Append(2, 9, 700), Step::Whole(2, 40)] {
+    for last in [LogStep::Append(2, 1, 5_000), LogStep::Append(2, 9, 700), LogStep::Whole(2, 40)] {
         let disk = SimDisk::new();
         let dir = home(&disk).unwrap();
         let mut log = open_log(&dir).unwrap();
-        let mut before = Content::default();
-        for step in [Step::Vote(1), Step::Append(1, 2, 300), Step::Append(1, 1, 300)] {
+        let mut before = LogModel::default();
+        for step in [LogStep::Vote(1), LogStep::Append(1, 2, 300), LogStep::Append(1, 1, 300)] {
             step.perform(&mut log, &before).unwrap();
             before = step.after(&before);
         }
@@ -81,7 +81,7 @@ fn invariant_r2_a_last_record_torn_at_any_sector_is_cut_off() {
         assert!(sectors > 4, "{last:?} is longer than a sector");
         let marker = std::path::Path::new("/home/log/MARKER");
         let mut torn = 0;
-        let arrived: [(&str, Arrived); 4] = [
+        let arrived: [(&str, SectorPredicate); 4] = [
             ("the first ones", |sector, at| sector < at),
             ("the last ones", |sector, at| sector >= at),
             ("all but one", |sector, at| sector != at),
@@ -101,7 +101,7 @@ fn invariant_r2_a_last_record_torn_at_any_sector_is_cut_off() {
                 fork.overwrite(&path, &content).unwrap();
                 // Reset the marker to its state when the record was written: the start of this
                 // segment.
-                let behind = behind(&disk, marker);
+                let behind = older_marker(&disk, marker);
                 fork.overwrite(marker, &behind).unwrap();
                 let found = reopen(&fork).unwrap_or_else(|e| panic!("{last:?}, {how} {at}: {e}"));
                 if content == whole {
@@ -118,7 +118,7 @@ fn invariant_r2_a_last_record_torn_at_any_sector_is_cut_off() {
 
 /// Returns the marker with only its older slot, which holds the durable position before the last
 /// update.
-fn behind(disk: &SimDisk, marker: &std::path::Path) -> Vec<u8> {
+fn older_marker(disk: &SimDisk, marker: &std::path::Path) -> Vec<u8> {
     let mut content = disk.content(marker).unwrap();
     let counter =
         |slot: usize| u64::from_le_bytes(content[slot + 16..slot + 24].try_into().unwrap());
@@ -133,12 +133,12 @@ fn behind(disk: &SimDisk, marker: &std::path::Path) -> Vec<u8> {
 
 /// Tests the harness: a dropped sync must make the scenario fail.
 #[test]
-fn crash_points_a_lost_sync_is_noticed_by_the_story_of_the_whole_node() {
+fn crash_node_scenario_detects_dropped_sync() {
     let disk = SimDisk::new();
-    NodeStory.run(&disk, &mut Default::default()).unwrap();
+    NodeScenario.run(&disk, &mut Default::default()).unwrap();
     let syncs = disk.syncs();
     let snapshot = syncs.iter().rposition(|s| s.path.ends_with("snapshots")).unwrap();
     let caught = (1..=disk.operations() + 1)
-        .any(|number| cut(&NodeStory, number, Loss::Unsynced, Some(snapshot)).is_err());
+        .any(|number| cut(&NodeScenario, number, CrashLoss::Unsynced, Some(snapshot)).is_err());
     assert!(caught, "the name of the snapshot that the log was purged for may be lost");
 }

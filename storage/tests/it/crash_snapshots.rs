@@ -3,24 +3,24 @@
 
 use std::io::ErrorKind;
 
-use storage::disk::sim::{Loss, Operation, SimDisk};
+use storage::disk::sim::{CrashLoss, DiskOperation, SimDisk};
 use storage::raft_log::LogBounds;
 use storage::raft_types::{SnapshotMeta, log_id};
 use storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 
-use crate::crash::{Scenario, Site, at_every_operation, every_sync_matters};
-use crate::world::home;
+use crate::crash::{Scenario, SyncRequirement, crash_at_every_operation, assert_every_sync_is_required};
+use crate::fixtures::home;
 
 /// Publishes several snapshots, and kills the process during one of them.
-pub(crate) struct SnapshotStory(End);
+pub(crate) struct SnapshotScenario(KillPoint);
 
-pub(crate) fn snapshot_story() -> SnapshotStory {
-    SnapshotStory(End::BeforeSync)
+pub(crate) fn snapshot_scenario() -> SnapshotScenario {
+    SnapshotScenario(KillPoint::BeforeSync)
 }
 
 /// The point between the rename and the directory sync at which the process is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum End {
+enum KillPoint {
     /// Before the directory sync.
     BeforeSync,
     /// After the directory sync failed, so that the kernel will not persist the name, and before
@@ -29,7 +29,7 @@ enum End {
 }
 
 #[derive(Default)]
-pub(crate) struct Acknowledged {
+pub(crate) struct AcknowledgedSnapshots {
     /// Last index of the newest published snapshot. `maybe` is that of the one being published.
     newest: Option<u64>,
     maybe: Option<u64>,
@@ -57,10 +57,10 @@ pub(crate) fn purged(index: Option<u64>) -> LogBounds {
     LogBounds { purged: id, last: id }
 }
 
-impl Scenario for SnapshotStory {
-    type Acknowledged = Acknowledged;
+impl Scenario for SnapshotScenario {
+    type Acknowledged = AcknowledgedSnapshots;
 
-    fn run(&self, disk: &SimDisk, acknowledged: &mut Acknowledged) -> Result<(), String> {
+    fn run(&self, disk: &SimDisk, acknowledged: &mut AcknowledgedSnapshots) -> Result<(), String> {
         let mut dir = home(disk).map_err(|e| e.to_string())?;
         disk.label("open");
         let mut store = SnapshotStore::open(&dir, purged(None)).map_err(|e| e.to_string())?.0;
@@ -71,10 +71,10 @@ impl Scenario for SnapshotStory {
             if is_killed {
                 disk.label("killed");
                 match self.0 {
-                    End::BeforeSync => disk.kill_at(Operation::SyncDir, "/home/snapshots"),
-                    End::AfterFailedSync => {
-                        disk.fail_path(Operation::SyncDir, "/home/snapshots", ErrorKind::Other, 1);
-                        disk.kill_at(Operation::Remove, "/home/snapshots");
+                    KillPoint::BeforeSync => disk.kill_at(DiskOperation::SyncDir, "/home/snapshots"),
+                    KillPoint::AfterFailedSync => {
+                        disk.fail_path(DiskOperation::SyncDir, "/home/snapshots", ErrorKind::Other, 1);
+                        disk.kill_at(DiskOperation::Remove, "/home/snapshots");
                     }
                 }
             }
@@ -84,15 +84,15 @@ impl Scenario for SnapshotStory {
                 // The process was killed after the rename. The next one sees the file and purges
                 // the log.
                 drop((built, store, dir));
-                disk.crash(Loss::Nothing);
-                if self.0 == End::AfterFailedSync {
-                    disk.fail_path(Operation::SyncDir, "/home/snapshots", ErrorKind::Other, 1);
+                disk.crash(CrashLoss::Nothing);
+                if self.0 == KillPoint::AfterFailedSync {
+                    disk.fail_path(DiskOperation::SyncDir, "/home/snapshots", ErrorKind::Other, 1);
                     let dir = home(disk).map_err(|e| e.to_string())?;
                     if SnapshotStore::open(&dir, purged(acknowledged.newest)).is_ok() {
                         return Err("opened although a sync failed".to_owned());
                     }
                     drop(dir);
-                    disk.crash(Loss::Nothing);
+                    disk.crash(CrashLoss::Nothing);
                 }
                 dir = home(disk).map_err(|e| e.to_string())?;
                 disk.label("open");
@@ -110,7 +110,7 @@ impl Scenario for SnapshotStory {
         Ok(())
     }
 
-    fn check(&self, disk: &SimDisk, acknowledged: &Acknowledged) -> Result<(), String> {
+    fn check(&self, disk: &SimDisk, acknowledged: &AcknowledgedSnapshots) -> Result<(), String> {
         let dir = home(disk).map_err(|e| e.to_string())?;
         let (store, damaged) =
             SnapshotStore::open(&dir, purged(acknowledged.newest)).map_err(|e| e.to_string())?;
@@ -134,29 +134,29 @@ impl Scenario for SnapshotStory {
 
 #[test]
 fn snapshots_survive_a_power_cut_at_every_operation() {
-    at_every_operation(&SnapshotStory(End::BeforeSync));
+    crash_at_every_operation(&SnapshotScenario(KillPoint::BeforeSync));
 }
 
 #[test]
-fn snapshots_whose_name_a_failed_sync_forgot_are_named_anew_before_the_log_is_purged() {
+fn snapshots_are_renamed_again_after_failed_sync() {
     // The next startup continues from the file whose name could not be synced.
-    let (disk, story) = (SimDisk::new(), SnapshotStory(End::AfterFailedSync));
-    story.run(&disk, &mut Acknowledged::default()).unwrap();
+    let (disk, story) = (SimDisk::new(), SnapshotScenario(KillPoint::AfterFailedSync));
+    story.run(&disk, &mut AcknowledgedSnapshots::default()).unwrap();
     assert!(
         disk.files()
             .iter()
             .any(|path| path.to_string_lossy().contains(&format!("{:016x}.snap", 40)))
     );
-    at_every_operation(&story);
+    crash_at_every_operation(&story);
 }
 
 #[test]
-fn snapshots_every_sync_is_missed_when_left_out() {
-    every_sync_matters(&SnapshotStory(End::BeforeSync), |sync, _| match sync.during {
+fn snapshots_every_sync_is_required() {
+    assert_every_sync_is_required(&SnapshotScenario(KillPoint::BeforeSync), |sync, _| match sync.during {
         _ if !sync.path.starts_with("/home/snapshots") => {
-            Site::Excused("the home's and the log's, which have suites of their own")
+            SyncRequirement::Excused("the home's and the log's, which have suites of their own")
         }
-        "open" => Site::Once("the directory at open"),
-        _ => Site::Always,
+        "open" => SyncRequirement::Once("the directory at open"),
+        _ => SyncRequirement::Always,
     });
 }

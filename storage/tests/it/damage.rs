@@ -6,22 +6,22 @@ use std::path::{Path, PathBuf};
 use proto_types::{Code, FleetId, NodeId};
 use storage::disk::Disk;
 use storage::disk::sim::SimDisk;
-use storage::home::{DataDir, HomeError, HomeIdentity};
+use storage::data_dir::{DataDir, DataDirError, DataDirIdentity};
 use storage::log::LogError;
 use storage::raft_log::RaftLogStore;
 
-use crate::world::{
-    Content, HOME, Step, content_of, handed_in, home, home_path, identity, open_log, reopen,
+use crate::fixtures::{
+    LogModel, HOME, LogStep, content_of, as_dyn_disk, home, home_path, identity, open_log, reopen,
     segments,
 };
 
 /// Performs the steps and stops like a killed process. Nothing is closed, and the marker lags
 /// unless a step updates it.
-fn written(steps: &[Step]) -> (SimDisk, Content) {
+fn disk_after_steps(steps: &[LogStep]) -> (SimDisk, LogModel) {
     let disk = SimDisk::new();
     let dir = home(&disk).unwrap();
     let mut log = open_log(&dir).unwrap();
-    let mut content = Content::default();
+    let mut content = LogModel::default();
     for step in steps {
         step.perform(&mut log, &content).unwrap();
         content = step.after(&content);
@@ -30,14 +30,14 @@ fn written(steps: &[Step]) -> (SimDisk, Content) {
     (disk.fork(), content)
 }
 
-const SETTLED: &[Step] = &[
-    Step::Vote(3),
-    Step::Append(3, 2, 20),
-    Step::Append(3, 1, 120),
-    Step::TruncateFrom(2),
-    Step::Append(4, 2, 40),
-    Step::Vote(5),
-    Step::Settle,
+const SETTLED: &[LogStep] = &[
+    LogStep::Vote(3),
+    LogStep::Append(3, 2, 20),
+    LogStep::Append(3, 1, 120),
+    LogStep::TruncateFrom(2),
+    LogStep::Append(4, 2, 40),
+    LogStep::Vote(5),
+    LogStep::Settle,
 ];
 
 /// Returns the file's length without its trailing preallocated zeros.
@@ -54,8 +54,8 @@ fn log_error(disk: &SimDisk) -> LogError {
 }
 
 #[test]
-fn log_damage_at_any_byte_before_the_marker_is_refused_with_file_offset_and_remedy() {
-    let (disk, content) = written(SETTLED);
+fn log_damage_before_marker_reports_offset_and_remedy() {
+    let (disk, content) = disk_after_steps(SETTLED);
     let files = segments(&disk);
     assert_eq!(files.len(), 2, "the story fills one segment and begins another");
     for path in &files {
@@ -76,8 +76,8 @@ fn log_damage_at_any_byte_before_the_marker_is_refused_with_file_offset_and_reme
 }
 
 #[test]
-fn log_cut_short_anywhere_before_the_marker_is_refused() {
-    let (disk, _) = written(SETTLED);
+fn log_truncated_before_marker_is_rejected() {
+    let (disk, _) = disk_after_steps(SETTLED);
     for path in segments(&disk) {
         let whole = disk.content(&path).unwrap();
         for length in 0..used_bytes(&disk, &path) {
@@ -90,7 +90,7 @@ fn log_cut_short_anywhere_before_the_marker_is_refused() {
 
 #[test]
 fn log_zeroed_from_anywhere_before_the_marker_is_refused() {
-    let (disk, _) = written(SETTLED);
+    let (disk, _) = disk_after_steps(SETTLED);
     for path in segments(&disk) {
         let whole = disk.content(&path).unwrap();
         for from in 0..used_bytes(&disk, &path) {
@@ -104,11 +104,11 @@ fn log_zeroed_from_anywhere_before_the_marker_is_refused() {
 }
 
 #[test]
-fn log_tail_torn_at_any_byte_of_the_last_batch_is_cut_off_and_the_log_goes_on() {
-    let mut steps = vec![Step::Vote(3), Step::Append(3, 2, 20), Step::Settle];
-    let (before_disk, before) = written(&steps);
-    steps.push(Step::Append(5, 2, 30));
-    let (disk, after) = written(&steps);
+fn log_torn_tail_is_truncated_and_appends_continue() {
+    let mut steps = vec![LogStep::Vote(3), LogStep::Append(3, 2, 20), LogStep::Settle];
+    let (before_disk, before) = disk_after_steps(&steps);
+    steps.push(LogStep::Append(5, 2, 30));
+    let (disk, after) = disk_after_steps(&steps);
     let path = segments(&disk).pop().unwrap();
     let start = used_bytes(&before_disk, &path).next_multiple_of(8);
     let end = used_bytes(&disk, &path);
@@ -133,7 +133,7 @@ fn log_tail_torn_at_any_byte_of_the_last_batch_is_cut_off_and_the_log_goes_on() 
             // Truncated data must not reappear after the next write.
             let dir = home(&torn).unwrap();
             let mut log = open_log(&dir).unwrap();
-            let step = Step::Append(6, 1, 4);
+            let step = LogStep::Append(6, 1, 4);
             step.perform(&mut log, &found).unwrap();
             drop((log, dir));
             assert_eq!(reopen(&torn).unwrap(), step.after(&found), "{how} at {at}");
@@ -143,10 +143,10 @@ fn log_tail_torn_at_any_byte_of_the_last_batch_is_cut_off_and_the_log_goes_on() 
 }
 
 #[test]
-fn log_damage_before_the_last_batch_is_refused_although_the_marker_is_behind() {
+fn log_earlier_damage_is_rejected_despite_stale_marker() {
     // The marker is not updated, so only the last batch shows that the previous one was durable.
-    let (earlier, _) = written(&[Step::Append(1, 1, 20)]);
-    let (disk, _) = written(&[Step::Append(1, 1, 20), Step::Append(1, 1, 30)]);
+    let (earlier, _) = disk_after_steps(&[LogStep::Append(1, 1, 20)]);
+    let (disk, _) = disk_after_steps(&[LogStep::Append(1, 1, 20), LogStep::Append(1, 1, 30)]);
     let path = segments(&disk).pop().unwrap();
     for offset in 64..used_bytes(&earlier, &path) {
         let damaged = disk.fork();
@@ -159,9 +159,9 @@ fn log_damage_before_the_last_batch_is_refused_although_the_marker_is_behind() {
 }
 
 #[test]
-fn log_a_vote_has_no_window_in_which_damage_looks_like_a_torn_tail() {
+fn log_damaged_vote_is_never_a_torn_tail() {
     // No batch or idle update follows the vote: the marker is written with the vote itself.
-    let (disk, _) = written(&[Step::Append(1, 1, 20), Step::Vote(2)]);
+    let (disk, _) = disk_after_steps(&[LogStep::Append(1, 1, 20), LogStep::Vote(2)]);
     let path = segments(&disk).pop().unwrap();
     for offset in 64..used_bytes(&disk, &path) {
         let damaged = disk.fork();
@@ -171,8 +171,8 @@ fn log_a_vote_has_no_window_in_which_damage_looks_like_a_torn_tail() {
 }
 
 #[test]
-fn log_a_missing_segment_marker_or_directory_is_refused_and_never_begun_anew() {
-    let (disk, _) = written(SETTLED);
+fn log_missing_segment_marker_or_directory_is_rejected() {
+    let (disk, _) = disk_after_steps(SETTLED);
     for path in segments(&disk) {
         let damaged = disk.fork();
         damaged.remove(&path).unwrap();
@@ -184,7 +184,7 @@ fn log_a_missing_segment_marker_or_directory_is_refused_and_never_begun_anew() {
     let without_marker = disk.fork();
     without_marker.remove(Path::new("/home/log/MARKER")).unwrap();
     let error = home(&without_marker).unwrap_err();
-    assert!(matches!(error, HomeError::Log(LogError::Missing { .. })), "{error}");
+    assert!(matches!(error, DataDirError::Log(LogError::Missing { .. })), "{error}");
     assert_eq!(error.code(), Code::Damaged);
 
     // Delete the entire log directory, on a real disk.
@@ -194,12 +194,12 @@ fn log_a_missing_segment_marker_or_directory_is_refused_and_never_begun_anew() {
     drop(DataDir::create(real(), &path, identity()).unwrap());
     std::fs::remove_dir_all(path.join("log")).unwrap();
     let error = DataDir::open_or_create(real(), &path, identity()).unwrap_err();
-    assert!(matches!(error, HomeError::Log(LogError::Missing { .. })), "{error}");
+    assert!(matches!(error, DataDirError::Log(LogError::Missing { .. })), "{error}");
 }
 
 #[test]
-fn log_a_damaged_marker_costs_nothing_while_the_other_slot_reads() {
-    let (disk, content) = written(SETTLED);
+fn log_tolerates_one_damaged_marker_slot() {
+    let (disk, content) = disk_after_steps(SETTLED);
     let marker = PathBuf::from("/home/log/MARKER");
     for offset in (0..64).chain(4096..4096 + 64) {
         let damaged = disk.fork();
@@ -213,11 +213,11 @@ fn log_a_damaged_marker_costs_nothing_while_the_other_slot_reads() {
 }
 
 #[test]
-fn log_of_another_node_or_a_newer_program_is_refused() {
-    let (disk, _) = written(SETTLED);
-    let other = HomeIdentity { fleet: FleetId::from_bytes([8; 16]), node: NodeId::new(1) };
+fn log_with_wrong_identity_or_version_is_rejected() {
+    let (disk, _) = disk_after_steps(SETTLED);
+    let other = DataDirIdentity { fleet: FleetId::from_bytes([8; 16]), node: NodeId::new(1) };
     let foreign = SimDisk::new();
-    drop(DataDir::create(handed_in(&foreign), home_path(), other).unwrap());
+    drop(DataDir::create(as_dyn_disk(&foreign), home_path(), other).unwrap());
     let path = segments(&disk).remove(0);
     let swapped = disk.fork();
     swapped.overwrite(&path, &foreign.content(&path).unwrap()).unwrap();
@@ -237,7 +237,7 @@ fn log_of_another_node_or_a_newer_program_is_refused() {
 
 #[test]
 fn home_damaged_at_any_byte_is_refused() {
-    let (disk, _) = written(&[]);
+    let (disk, _) = disk_after_steps(&[]);
     let file = PathBuf::from("/home/HOME");
     let whole = disk.content(&file).unwrap();
     for offset in 0..whole.len() {
@@ -245,27 +245,27 @@ fn home_damaged_at_any_byte_is_refused() {
         damaged.flip_bit(&file, offset as u64, 0).unwrap();
         let error = home(&damaged).unwrap_err();
         let is_clear =
-            matches!(error, HomeError::Damaged { .. } | HomeError::UnsupportedVersion { .. });
+            matches!(error, DataDirError::Damaged { .. } | DataDirError::UnsupportedVersion { .. });
         assert!(is_clear, "byte {offset}: {error}");
         let cut = disk.fork();
         cut.overwrite(&file, &whole[..offset]).unwrap();
-        assert!(matches!(home(&cut).unwrap_err(), HomeError::Damaged { .. }), "cut at {offset}");
+        assert!(matches!(home(&cut).unwrap_err(), DataDirError::Damaged { .. }), "cut at {offset}");
     }
 }
 
 #[test]
-fn invariant_r2_home_from_before_it_was_finished_costs_no_log() {
-    let (disk, content) = written(&[Step::Vote(3), Step::Append(3, 2, 20)]);
+fn invariant_r2_stale_home_file_preserves_log() {
+    let (disk, content) = disk_after_steps(&[LogStep::Vote(3), LogStep::Append(3, 2, 20)]);
     let unfinished = SimDisk::new();
     // Create a directory for the same node, and kill the process partway through.
-    unfinished.kill_at(storage::disk::sim::Operation::Create, "/home/log");
-    DataDir::create(handed_in(&unfinished), home_path(), identity()).unwrap_err();
+    unfinished.kill_at(storage::disk::sim::DiskOperation::Create, "/home/log");
+    DataDir::create(as_dyn_disk(&unfinished), home_path(), identity()).unwrap_err();
     let older = unfinished.content(Path::new("/home/HOME")).unwrap();
     assert!(String::from_utf8_lossy(&older).contains("state initialising"));
     let rolled_back = disk.fork();
     rolled_back.overwrite(Path::new("/home/HOME"), &older).unwrap();
     let error = home(&rolled_back).unwrap_err();
-    assert!(matches!(error, HomeError::Damaged { .. }), "{error}");
+    assert!(matches!(error, DataDirError::Damaged { .. }), "{error}");
     assert!(error.to_string().contains("not fully initialized"), "{error}");
     // The log was not reinitialized.
     let whole = disk.content(Path::new("/home/HOME")).unwrap();
@@ -274,33 +274,33 @@ fn invariant_r2_home_from_before_it_was_finished_costs_no_log() {
 }
 
 #[test]
-fn home_refusals_say_what_to_do() {
-    let (disk, _) = written(&[]);
-    let open = |identity| DataDir::open(handed_in(&disk), home_path(), identity);
+fn home_open_errors_are_specific() {
+    let (disk, _) = disk_after_steps(&[]);
+    let open = |identity| DataDir::open(as_dyn_disk(&disk), home_path(), identity);
     let (fleet, node) = (identity().fleet, identity().node);
 
     let kept = open(identity()).unwrap();
     let error = open(identity()).unwrap_err();
-    assert!(matches!(error, HomeError::InUse { .. }), "{error}");
+    assert!(matches!(error, DataDirError::InUse { .. }), "{error}");
     assert_eq!(error.code(), Code::Busy);
     drop(kept);
 
-    let stranger = HomeIdentity { fleet: FleetId::from_bytes([9; 16]), node };
+    let stranger = DataDirIdentity { fleet: FleetId::from_bytes([9; 16]), node };
     assert_eq!(open(stranger).unwrap_err().code(), Code::WrongFleet);
-    let sibling = HomeIdentity { fleet, node: NodeId::new(2) };
+    let sibling = DataDirIdentity { fleet, node: NodeId::new(2) };
     let error = open(sibling).unwrap_err();
     assert!(error.to_string().contains("belongs to node 1 of fleet 0707"), "{error}");
 
-    let again = DataDir::create(handed_in(&disk), home_path(), identity()).unwrap_err();
+    let again = DataDir::create(as_dyn_disk(&disk), home_path(), identity()).unwrap_err();
     assert_eq!(again.code(), Code::AlreadyExists);
 
     let orphaned = disk.fork();
     orphaned.remove(Path::new("/home/HOME")).unwrap();
     let error = home(&orphaned).unwrap_err();
-    assert!(matches!(error, HomeError::Orphaned { part: "log", .. }), "{error}");
+    assert!(matches!(error, DataDirError::Orphaned { part: "log", .. }), "{error}");
 
-    let nothing = DataDir::open(handed_in(&SimDisk::new()), home_path(), identity()).unwrap_err();
-    assert!(matches!(nothing, HomeError::NotInitialised { .. }), "{nothing}");
+    let nothing = DataDir::open(as_dyn_disk(&SimDisk::new()), home_path(), identity()).unwrap_err();
+    assert!(matches!(nothing, DataDirError::NotInitialised { .. }), "{nothing}");
 
     let newer = disk.fork();
     let text = String::from_utf8(disk.content(Path::new("/home/HOME")).unwrap()).unwrap();
@@ -308,7 +308,7 @@ fn home_refusals_say_what_to_do() {
         .overwrite(Path::new("/home/HOME"), text.replace("version 1", "version 99").as_bytes())
         .unwrap();
     let error = home(&newer).unwrap_err();
-    assert!(matches!(error, HomeError::UnsupportedVersion { found: 99, .. }), "{error}");
+    assert!(matches!(error, DataDirError::UnsupportedVersion { found: 99, .. }), "{error}");
     assert!(error.to_string().contains(HOME), "{error}");
 
     let odd = text.replace("upgrade none", "upgrade from 2 to 1");
@@ -316,15 +316,15 @@ fn home_refusals_say_what_to_do() {
     let odd = format!("{}crc32c {:08x}\n", &odd[..body], crc32c::crc32c(&odd.as_bytes()[..body]));
     newer.overwrite(Path::new("/home/HOME"), odd.as_bytes()).unwrap();
     let error = home(&newer).unwrap_err();
-    assert!(matches!(error, HomeError::UnknownUpgrade { .. }), "{error}");
+    assert!(matches!(error, DataDirError::UnknownUpgrade { .. }), "{error}");
     assert!(error.to_string().contains("from 2 to 1"), "{error}");
 }
 
 #[test]
-fn home_lock_is_held_for_as_long_as_the_log_is_open() {
-    let (disk, _) = written(&[]);
+fn home_stays_locked_while_log_is_open() {
+    let (disk, _) = disk_after_steps(&[]);
     let log: RaftLogStore = open_log(&home(&disk).unwrap()).unwrap();
-    assert!(matches!(home(&disk).unwrap_err(), HomeError::InUse { .. }));
+    assert!(matches!(home(&disk).unwrap_err(), DataDirError::InUse { .. }));
     drop(log);
     home(&disk).unwrap();
 }

@@ -9,15 +9,15 @@ use storage::history::{
 };
 use storage::raft_types::log_id;
 
-use crate::crash::{Scenario, at_every_operation};
-use crate::world::{Content, Step, home, open_log, wait};
+use crate::crash::{Scenario, crash_at_every_operation};
+use crate::fixtures::{LogModel, LogStep, home, open_log, wait};
 
 #[test]
 fn invariant_r5_committed_entries_are_never_truncated() {
     let disk = SimDisk::new();
     let dir = home(&disk).unwrap();
     let mut log = open_log(&dir).unwrap();
-    Step::Append(1, 5, 10).perform(&mut log, &Content::default()).unwrap();
+    LogStep::Append(1, 5, 10).perform(&mut log, &LogModel::default()).unwrap();
     let last = log.bounds().last.unwrap();
     let id = |back| log_id(1, last.leader_id.node_id, last.index - back);
     wait(log.save_committed(Some(id(2)))).unwrap();
@@ -47,15 +47,15 @@ pub(crate) struct HistoryScenario;
 /// The acknowledged content of the files. A field is `None` before its first write, and
 /// `is_diverged` also while it is being cleared.
 #[derive(Default)]
-pub(crate) struct Acknowledged {
+pub(crate) struct AcknowledgedHistory {
     summary_version: Option<u8>,
     is_diverged: Option<bool>,
 }
 
 impl Scenario for HistoryScenario {
-    type Acknowledged = Acknowledged;
+    type Acknowledged = AcknowledgedHistory;
 
-    fn run(&self, disk: &SimDisk, acknowledged: &mut Acknowledged) -> Result<(), String> {
+    fn run(&self, disk: &SimDisk, acknowledged: &mut AcknowledgedHistory) -> Result<(), String> {
         let dir = home(disk).map_err(|e| e.to_string())?;
         for version in [1, 2] {
             write_summary(&dir, &[version; 200]).map_err(|e| e.to_string())?;
@@ -70,7 +70,7 @@ impl Scenario for HistoryScenario {
         Ok(())
     }
 
-    fn check(&self, disk: &SimDisk, acknowledged: &Acknowledged) -> Result<(), String> {
+    fn check(&self, disk: &SimDisk, acknowledged: &AcknowledgedHistory) -> Result<(), String> {
         let dir = home(disk).map_err(|e| e.to_string())?;
         let version = read_summary(&dir).map_err(|e| e.to_string())?.map(|bytes| bytes[0]);
         let is_diverged = read_divergence(&dir).map_err(|e| e.to_string())?.is_some();
@@ -82,5 +82,5 @@ impl Scenario for HistoryScenario {
 
 #[test]
 fn invariant_r5_history_files_survive_power_cuts() {
-    at_every_operation(&HistoryScenario);
+    crash_at_every_operation(&HistoryScenario);
 }

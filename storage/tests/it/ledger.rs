@@ -6,14 +6,14 @@ use std::fs;
 use std::sync::Arc;
 
 use proto_types::{BundleId, LogTime};
-use storage::bundles::HeldBundle;
+use storage::bundles::StoredBundle;
 use storage::disk::RealDisk;
-use storage::home::DataDir;
+use storage::data_dir::DataDir;
 use storage::ledger::{
-    BundleRow, Ledger, LedgerOpened, MemoryLedger, RebuildReport, SledLedger, conformance,
+    LedgerBundleRow, Ledger, LedgerOpenOutcome, MemoryLedger, RebuildReport, SledLedger, conformance,
 };
 
-use crate::world::identity;
+use crate::fixtures::identity;
 
 fn real_home(directory: &tempfile::TempDir, name: &str) -> DataDir {
     let path = directory.path().join(name);
@@ -33,24 +33,24 @@ fn ledger_on_sled_conforms() {
         number.set(number.get() + 1);
         let home = real_home(&directory, &format!("home-{}", number.get()));
         let (ledger, opened) = SledLedger::open(&home).unwrap();
-        assert_eq!(opened, LedgerOpened::Created);
+        assert_eq!(opened, LedgerOpenOutcome::Created);
         ledger
     });
 }
 
-fn held() -> Vec<HeldBundle> {
+fn sample_bundles() -> Vec<StoredBundle> {
     (0..200_u32)
-        .map(|n| HeldBundle { id: BundleId::of(&n.to_le_bytes()), bytes: u64::from(n) + 1 })
+        .map(|n| StoredBundle { id: BundleId::of(&n.to_le_bytes()), bytes: u64::from(n) + 1 })
         .collect()
 }
 
 #[test]
-fn ledger_on_sled_is_found_again_with_its_scrub_times() {
+fn ledger_on_sled_keeps_scrub_times_after_reopen() {
     let directory = tempfile::tempdir().unwrap();
     let home = real_home(&directory, "home");
     let (ledger, _) = SledLedger::open(&home).unwrap();
-    ledger.rebuild_from(&held()).unwrap();
-    let first = held()[0].id;
+    ledger.rebuild_from(&sample_bundles()).unwrap();
+    let first = sample_bundles()[0].id;
     ledger.mark_scrubbed(&first, LogTime::from_millis(77)).unwrap();
     ledger.flush().unwrap();
     drop(ledger);
@@ -60,22 +60,22 @@ fn ledger_on_sled_is_found_again_with_its_scrub_times() {
         assert!(begun.elapsed().as_secs() < 60, "the ledger is still locked");
     }
     let (ledger, opened) = SledLedger::open(&home).unwrap();
-    assert_eq!(opened, LedgerOpened::Found);
-    let report = ledger.rebuild_from(&held()).unwrap();
+    assert_eq!(opened, LedgerOpenOutcome::Found);
+    let report = ledger.rebuild_from(&sample_bundles()).unwrap();
     assert_eq!(report, RebuildReport { kept: 200, added: 0, removed: 0 });
-    let row = BundleRow { bytes: 1, last_scrubbed: Some(LogTime::from_millis(77)) };
+    let row = LedgerBundleRow { bytes: 1, last_scrubbed: Some(LogTime::from_millis(77)) };
     assert_eq!(ledger.bundle(&first).unwrap(), Some(row));
 }
 
 #[test]
-fn ledger_that_lost_what_was_not_flushed_is_rebuilt() {
+fn ledger_is_rebuilt_after_losing_unflushed_writes() {
     let ledger = MemoryLedger::new();
-    let [first, second] = [held()[0], held()[1]];
+    let [first, second] = [sample_bundles()[0], sample_bundles()[1]];
     ledger.rebuild_from(&[first]).unwrap();
     ledger.mark_scrubbed(&first.id, LogTime::from_millis(77)).unwrap();
-    ledger.put_bundle(&second.id, BundleRow { bytes: 2, last_scrubbed: None }).unwrap();
+    ledger.put_bundle(&second.id, LedgerBundleRow { bytes: 2, last_scrubbed: None }).unwrap();
     ledger.lose_unflushed();
-    let unscrubbed = BundleRow { bytes: first.bytes, last_scrubbed: None };
+    let unscrubbed = LedgerBundleRow { bytes: first.bytes, last_scrubbed: None };
     assert_eq!(ledger.bundles().unwrap(), [(first.id, unscrubbed)]);
     let report = ledger.rebuild_from(&[first, second]).unwrap();
     assert_eq!(report, RebuildReport { kept: 1, added: 1, removed: 0 });
@@ -84,13 +84,13 @@ fn ledger_that_lost_what_was_not_flushed_is_rebuilt() {
 }
 
 #[test]
-fn ledger_damaged_missing_or_behind_is_rebuilt_from_the_bundle_files() {
+fn ledger_is_rebuilt_when_damaged_or_missing() {
     let directory = tempfile::tempdir().unwrap();
     let home = real_home(&directory, "home");
     let database = home.ledger_dir().join("db");
     for case in ["deleted", "cut", "zeroed", "noise", "bad config"] {
         let (ledger, _) = SledLedger::open(&home).unwrap();
-        ledger.rebuild_from(&held()).unwrap();
+        ledger.rebuild_from(&sample_bundles()).unwrap();
         drop(ledger);
         let whole = fs::read(&database).unwrap();
         match case {
@@ -101,8 +101,8 @@ fn ledger_damaged_missing_or_behind_is_rebuilt_from_the_bundle_files() {
             _ => fs::write(home.ledger_dir().join("conf"), b"nonsense").unwrap(),
         }
         let (ledger, _) = SledLedger::open(&home).unwrap_or_else(|e| panic!("{case}: {e:?}"));
-        ledger.rebuild_from(&held()).unwrap_or_else(|e| panic!("{case}: {e:?}"));
-        let mut expected: Vec<_> = held().iter().map(|b| (b.id, b.bytes)).collect();
+        ledger.rebuild_from(&sample_bundles()).unwrap_or_else(|e| panic!("{case}: {e:?}"));
+        let mut expected: Vec<_> = sample_bundles().iter().map(|b| (b.id, b.bytes)).collect();
         expected.sort();
         let found: Vec<_> =
             ledger.bundles().unwrap().into_iter().map(|(id, row)| (id, row.bytes)).collect();

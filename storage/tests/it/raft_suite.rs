@@ -10,7 +10,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, RaftSnapshotBuilder, StorageError};
 use proto_types::{FleetId, NodeId};
 use storage::disk::{Disk, RealDisk, sim::SimDisk};
-use storage::home::{DataDir, HomeIdentity};
+use storage::data_dir::{DataDir, DataDirIdentity};
 use storage::log::LogOptions;
 use storage::raft_log::RaftLogStore;
 use storage::raft_types::{
@@ -20,18 +20,18 @@ use storage::snapshots::{SnapshotStore, StoredSnapshot};
 use storage::spawn::Driver;
 
 /// A state machine that tracks only the last applied log ID and the membership.
-struct Machine {
+struct MinimalStateMachine {
     last: Option<LogId>,
     membership: StoredMembership,
     snapshots: SnapshotStore,
 }
 
-struct Builder {
+struct MinimalSnapshotBuilder {
     meta: SnapshotMeta,
     snapshots: SnapshotStore,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for MinimalSnapshotBuilder {
     type SnapshotData = StoredSnapshot;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf, io::Error> {
@@ -45,9 +45,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
 type SnapshotOf = openraft::alias::SnapshotOf<TypeConfig, StoredSnapshot>;
 
-impl RaftStateMachine<TypeConfig> for Machine {
+impl RaftStateMachine<TypeConfig> for MinimalStateMachine {
     type SnapshotData = StoredSnapshot;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = MinimalSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         Ok((self.last, self.membership.clone()))
@@ -69,10 +69,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> MinimalSnapshotBuilder {
         let meta =
             SnapshotMeta { last_log_id: self.last, last_membership: self.membership.clone() };
-        Builder { meta, snapshots: self.snapshots.clone() }
+        MinimalSnapshotBuilder { meta, snapshots: self.snapshots.clone() }
     }
 
     async fn install_snapshot(
@@ -93,44 +93,44 @@ impl RaftStateMachine<TypeConfig> for Machine {
 }
 
 /// The configuration for one run of the suite.
-struct On {
+struct SuiteConfig {
     is_real: bool,
     driver: Driver,
     options: LogOptions,
 }
 
-impl StoreBuilder<TypeConfig, RaftLogStore, Machine, Option<tempfile::TempDir>> for On {
+impl StoreBuilder<TypeConfig, RaftLogStore, MinimalStateMachine, Option<tempfile::TempDir>> for SuiteConfig {
     async fn build(
         &self,
-    ) -> Result<(Option<tempfile::TempDir>, RaftLogStore, Machine), StorageError<TypeConfig>> {
+    ) -> Result<(Option<tempfile::TempDir>, RaftLogStore, MinimalStateMachine), StorageError<TypeConfig>> {
         let directory = self.is_real.then(|| tempfile::tempdir().unwrap());
         let disk: Arc<dyn Disk> =
             if self.is_real { Arc::new(RealDisk) } else { Arc::new(SimDisk::new()) };
         let path = directory.as_ref().map_or("/home".into(), |d| d.path().join("home"));
-        let identity = HomeIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(1) };
+        let identity = DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(1) };
         let home = DataDir::create(disk, &path, identity).unwrap();
         let log = RaftLogStore::open(&home, self.options, self.driver.clone()).unwrap();
         let (snapshots, damaged) = SnapshotStore::open(&home, log.bounds()).unwrap();
         assert!(damaged.is_empty());
-        let machine = Machine { last: None, membership: StoredMembership::default(), snapshots };
+        let machine = MinimalStateMachine { last: None, membership: StoredMembership::default(), snapshots };
         Ok((directory, log, machine))
     }
 }
 
-fn run(on: On) {
+fn run(on: SuiteConfig) {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(Suite::test_all(on)).unwrap();
 }
 
 #[test]
-fn log_passes_openrafts_suite_on_the_real_disk_with_a_writer_thread() {
-    run(On { is_real: true, driver: Driver::threads(), options: LogOptions::default() });
+fn log_passes_openraft_suite_on_real_disk() {
+    run(SuiteConfig { is_real: true, driver: Driver::threads(), options: LogOptions::default() });
 }
 
 #[test]
-fn log_passes_openrafts_suite_on_the_simulated_disk_without_cache() {
+fn log_passes_openraft_suite_on_simulated_disk() {
     // With tiny segments and no cache, every read goes to disk and ranges span segments.
     let options = LogOptions { segment_bytes: 512, cache_bytes: 0, ..LogOptions::default() };
-    run(On { is_real: false, driver: Driver::Inline, options });
+    run(SuiteConfig { is_real: false, driver: Driver::Inline, options });
 }

@@ -12,7 +12,7 @@ use storage::raft_types::log_id;
 use storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 
 use crate::crash_snapshots::{build, content, meta, purged};
-use crate::world::home;
+use crate::fixtures::home;
 
 fn bounds(purged: u64, last: u64) -> LogBounds {
     LogBounds { purged: Some(log_id(1, 1, purged)), last: Some(log_id(1, 1, last)) }
@@ -35,9 +35,9 @@ fn files(disk: &SimDisk) -> Vec<PathBuf> {
     files
 }
 
-type Opened = (SnapshotStore, Vec<storage::snapshots::DamagedSnapshot>);
+type OpenedSnapshotStore = (SnapshotStore, Vec<storage::snapshots::DamagedSnapshot>);
 
-fn open(disk: &SimDisk, log: LogBounds) -> Result<Opened, SnapshotError> {
+fn open(disk: &SimDisk, log: LogBounds) -> Result<OpenedSnapshotStore, SnapshotError> {
     SnapshotStore::open(&home(disk).unwrap(), log)
 }
 
@@ -57,7 +57,7 @@ fn snapshots_two_are_kept_and_the_newest_is_found() {
 }
 
 #[test]
-fn snapshots_damaged_at_any_byte_fall_back_aloud_while_the_log_reaches_back() {
+fn snapshots_report_damage_and_fall_back() {
     let disk = with_snapshots(&[10, 20]);
     let newest = files(&disk).pop().unwrap();
     let length = disk.content(&newest).unwrap().len();
@@ -90,7 +90,7 @@ fn snapshots_damaged_at_any_byte_fall_back_aloud_while_the_log_reaches_back() {
 }
 
 #[test]
-fn snapshots_a_damaged_newest_one_refuses_when_the_log_begins_after_the_one_before() {
+fn snapshots_refuse_fallback_that_loses_entries() {
     let disk = with_snapshots(&[10, 20]);
     let newest = files(&disk).pop().unwrap();
     disk.flip_bit(&newest, 100, 0).unwrap();
@@ -114,7 +114,7 @@ fn snapshots_a_damaged_newest_one_refuses_when_the_log_begins_after_the_one_befo
 }
 
 #[test]
-fn snapshots_gone_altogether_refuse_when_the_log_was_purged() {
+fn snapshots_missing_after_purge_are_unrecoverable() {
     let disk = with_snapshots(&[10]);
     disk.remove(&files(&disk)[0]).unwrap();
     assert!(matches!(open(&disk, bounds(10, 20)), Err(SnapshotError::Unrecoverable { .. })));
@@ -123,7 +123,7 @@ fn snapshots_gone_altogether_refuse_when_the_log_was_purged() {
 }
 
 #[test]
-fn snapshots_travel_in_pieces_and_are_compared_at_the_end() {
+fn snapshots_transfer_in_chunks_and_verify_digest() {
     let from = with_snapshots(&[10]);
     let (sender, _) = open(&from, purged(None)).unwrap();
     let sent = sender.newest().unwrap();
@@ -156,7 +156,7 @@ fn snapshots_travel_in_pieces_and_are_compared_at_the_end() {
 }
 
 #[test]
-fn snapshots_unpublished_ones_vanish_and_an_older_one_never_replaces_a_newer() {
+fn snapshots_unpublished_or_older_are_discarded() {
     let disk = SimDisk::new();
     let (store, _) = open(&disk, purged(None)).unwrap();
     let old = build(&store, 10).unwrap();
@@ -173,7 +173,7 @@ fn snapshots_unpublished_ones_vanish_and_an_older_one_never_replaces_a_newer() {
 }
 
 #[test]
-fn snapshots_without_space_leave_the_one_before() {
+fn snapshots_keep_previous_when_disk_is_full() {
     let disk = with_snapshots(&[10]);
     let (store, _) = open(&disk, purged(None)).unwrap();
     disk.set_capacity(Some(0));

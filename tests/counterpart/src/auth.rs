@@ -4,9 +4,9 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::kv::{Kv, fill, items, now, text};
-use crate::seal::{hash, matches, random};
-use crate::store::Store;
-use crate::wire::{Answer, Reply, Request, error, ok, refuse, reply, require};
+use crate::crypto::{hash, matches, random};
+use crate::store::ControllerState;
+use crate::wire::{HandlerResult, Reply, Request, error, ok, refuse, reply, require};
 
 /// The authenticated sender of a request.
 #[derive(Clone)]
@@ -22,11 +22,11 @@ impl Caller {
         Self { name: name.to_owned(), role: role.to_owned(), temporary: false }
     }
 
-    pub(crate) fn writes(&self) -> bool {
+    pub(crate) fn can_write(&self) -> bool {
         !self.temporary && ["admin", "fedAdmin"].contains(&self.role.as_str())
     }
 
-    pub(crate) fn reads(&self, kv: &Kv, id: &str) -> bool {
+    pub(crate) fn can_read(&self, kv: &Kv, id: &str) -> bool {
         let granted = |permission: &Value| permission["id"] == id && permission["read"] == true;
         !self.temporary && items(&permissions(kv, &self.role)).iter().any(granted)
     }
@@ -53,19 +53,19 @@ pub(crate) fn token() -> String {
     [(); 3].map(|()| hex::encode(random::<16>())).join(".")
 }
 
-pub(crate) fn open_session(store: &mut Store, token: &str, caller: Caller) {
+pub(crate) fn open_session(store: &mut ControllerState, token: &str, caller: Caller) {
     store.event("User.Login", &caller);
     store.sessions.insert(token.to_owned(), caller);
 }
 
-pub(crate) fn end_session(store: &mut Store, token: &str) {
+pub(crate) fn end_session(store: &mut ControllerState, token: &str) {
     if let Some(caller) = store.sessions.remove(token) {
         store.event("User.Logout", &caller);
     }
 }
 
 /// Authenticates a request by its token or API key.
-pub(crate) fn identify(store: &mut Store, request: &Request) -> Result<Caller, Reply> {
+pub(crate) fn identify(store: &mut ControllerState, request: &Request) -> Result<Caller, Reply> {
     let token = request.header("x-auth-token");
     if let Some(caller) = store.unused_tokens.remove(token) {
         open_session(store, token, caller);
@@ -83,7 +83,7 @@ pub(crate) fn identify(store: &mut Store, request: &Request) -> Result<Caller, R
 }
 
 /// Handles `POST /v1/auth`.
-pub(crate) fn login(store: &mut Store, given: &Value) -> Answer {
+pub(crate) fn login(store: &mut ControllerState, given: &Value) -> HandlerResult {
     let (name, password) = (text(&given["username"]), text(&given["password"]));
     let key = format!("user/{name}");
     let user = store.kv.get(&key);

@@ -7,17 +7,17 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use crate::auth::{self, Caller};
-use crate::listen::{Handler, Ports};
-use crate::start::{Fault, Identity, Keys, Start};
-use crate::store::Store;
+use crate::listen::{Handler, ListenerSet};
+use crate::options::{Fault, Identity, Keys, ControllerOptions};
+use crate::store::ControllerState;
 use crate::wire::reply;
-use crate::{file, import, routes, seal};
+use crate::{export_format, import, routes, crypto};
 
 /// A fake NeuVector controller. Dropping it closes its ports.
 pub struct Controller {
-    store: Arc<Mutex<Store>>,
+    store: Arc<Mutex<ControllerState>>,
     identity: Identity,
-    ports: Mutex<Ports>,
+    ports: Mutex<ListenerSet>,
 }
 
 impl Controller {
@@ -26,10 +26,10 @@ impl Controller {
     /// # Panics
     /// Panics if the address is not a free loopback address, or if the identity, keys or export are
     /// invalid.
-    pub async fn start(start: Start) -> Self {
+    pub async fn start(start: ControllerOptions) -> Self {
         assert!(start.ip.is_loopback(), "a counterpart listens on the loopback only");
         let identity = start.identity.clone();
-        let store = tokio::task::spawn_blocking(|| Store::new(start)).await.expect("a valid start");
+        let store = tokio::task::spawn_blocking(|| ControllerState::new(start)).await.expect("a valid start");
         let controller = Self { store: Arc::new(store.into()), identity, ports: Mutex::default() };
         controller.listen().await;
         controller
@@ -45,7 +45,7 @@ impl Controller {
     /// start.
     pub async fn restart(&self) {
         self.ports().close().await;
-        *self.ports.lock().expect("the ports") = Ports::default();
+        *self.ports.lock().expect("the ports") = ListenerSet::default();
         {
             let mut store = self.store();
             store.sessions.clear();
@@ -59,7 +59,7 @@ impl Controller {
     /// encryption.
     pub fn set_keys(&self, keys: Keys) {
         let mut store = self.store();
-        if seal::usable(&keys) {
+        if crypto::usable(&keys) {
             store.sealer.keys = keys.clone();
         }
         store.secret = keys;
@@ -94,7 +94,7 @@ impl Controller {
 
     /// Writes the files of the persistent volume into a directory.
     pub fn write_volume(&self, dir: &Path) {
-        file::write_volume(&self.store(), dir).expect("the volume can be written");
+        export_format::write_volume(&self.store(), dir).expect("the volume can be written");
     }
 
     /// Logs in as `admin` without changing the key-value store, and returns the token.
@@ -147,13 +147,13 @@ impl Controller {
 
     async fn listen(&self) {
         let (ports, store, ip) = (self.ports(), self.store.clone(), self.store().ip);
-        if self.store().certificates_open() {
+        if self.store().can_decrypt_certificates() {
             let nothing: Handler = Arc::new(|_| reply(404, &Value::Null));
             for port in [20443, 30443] {
                 ports.open((ip, port), Some(&Identity::new()), nothing.clone()).await;
             }
         }
-        let rest: Handler = Arc::new(move |request| routes::answer(&mut lock(&store), request));
+        let rest: Handler = Arc::new(move |request| routes::handle_request(&mut lock(&store), request));
         ports.open((ip, 10443), Some(&self.identity), rest).await;
         let health: Handler = Arc::new(|request| match request.head.uri.path() {
             "/ready" | "/healthz" => reply(200, &json!({})),
@@ -162,11 +162,11 @@ impl Controller {
         ports.open((ip, 18500), None, health).await;
     }
 
-    fn ports(&self) -> Ports {
+    fn ports(&self) -> ListenerSet {
         self.ports.lock().expect("the ports").clone()
     }
 
-    fn store(&self) -> MutexGuard<'_, Store> {
+    fn store(&self) -> MutexGuard<'_, ControllerState> {
         lock(&self.store)
     }
 }
@@ -177,8 +177,8 @@ impl Drop for Controller {
     }
 }
 
-fn lock(store: &Mutex<Store>) -> MutexGuard<'_, Store> {
+fn lock(store: &Mutex<ControllerState>) -> MutexGuard<'_, ControllerState> {
     let mut store = store.lock().expect("no request has panicked");
-    import::catch_up(&mut store);
+    import::finish_if_unpolled(&mut store);
     store
 }

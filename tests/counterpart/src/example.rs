@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::kv::{DENY, EXCEPTION, Kv, NETWORK, NEVER, RESPONSE, fill, now, text};
-use crate::seal::hash;
-use crate::store::Store;
+use crate::crypto::hash;
+use crate::store::ControllerState;
 use crate::wire::Reply;
-use crate::{file, rules, writes};
+use crate::{export_format, rules, writes};
 
 /// The password of `admin` in [`State::Example`](crate::State::Example).
 pub const EXAMPLE_PASSWORD: &str = "Quay-Lantern-47";
@@ -19,10 +19,10 @@ pub const EXAMPLE_REGISTRY_PASSWORD: &str = "quay-pull-mooring-line";
 
 /// Fills each empty endpoint with the defaults of a fresh installation, and creates `admin` if it
 /// is missing.
-pub(crate) fn install(store: &mut Store, bootstrap_password: &str) {
+pub(crate) fn install(store: &mut ControllerState, bootstrap_password: &str) {
     let kv = &mut store.kv;
-    let present: BTreeSet<_> = kv.0.keys().map(|key| file::endpoint(key).to_owned()).collect();
-    kv.0.extend(defaults().0.into_iter().filter(|(key, _)| !present.contains(file::endpoint(key))));
+    let present: BTreeSet<_> = kv.0.keys().map(|key| export_format::endpoint(key).to_owned()).collect();
+    kv.0.extend(defaults().0.into_iter().filter(|(key, _)| !present.contains(export_format::endpoint(key))));
     if kv.get("user/admin").is_null() {
         let admin = json!({"fullname": "admin", "username": "admin", "role": "admin",
             "password_hash": hash(bootstrap_password), "pwd_reset_time": now(),
@@ -92,7 +92,7 @@ fn defaults() -> Kv {
 }
 
 /// Builds the example state through the REST write handlers.
-pub(crate) fn populate(store: &mut Store) {
+pub(crate) fn populate(store: &mut ControllerState) {
     install(store, EXAMPLE_PASSWORD);
     let used = json!({"reset_password_in_next_login": false, "use_bootstrap_password": false,
         "login_count": 1, "last_login_at": now()});
@@ -101,7 +101,7 @@ pub(crate) fn populate(store: &mut Store) {
     assert!(add_objects(store).is_ok(), "the example is valid");
 }
 
-fn add_objects(Store { kv, sealer, .. }: &mut Store) -> Result<(), Reply> {
+fn add_objects(ControllerState { kv, sealer, .. }: &mut ControllerState) -> Result<(), Reply> {
     for (name, comment, key, value) in [
         ("quay-web", "the booking pages", "service", "web.quay"),
         ("quay-db", "berths and bookings", "service", "db.quay"),

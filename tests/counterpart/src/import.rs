@@ -7,34 +7,34 @@ use serde_json::{Value, json};
 
 use crate::auth::{self, Caller};
 use crate::kv::{Kv, NEVER, ROOT, fill, items, now};
-use crate::store::Store;
-use crate::wire::{Answer, Reply, Request, error, refuse, reply};
-use crate::{file, seal};
+use crate::store::ControllerState;
+use crate::wire::{HandlerResult, Reply, Request, error, refuse, reply};
+use crate::{export_format, crypto};
 
 /// Delay of the response to a poll of a running import.
-const HOLD: Duration = Duration::from_millis(50);
+const POLL_DELAY: Duration = Duration::from_millis(50);
 /// Time after which an import completes without being polled.
-const UNATTENDED: Duration = Duration::from_secs(3);
+const UNPOLLED_TIMEOUT: Duration = Duration::from_secs(3);
 const ONGOING: &str = "Another import is ongoing";
 
 /// The faults injected into one import.
 #[derive(Default)]
-pub(crate) struct Mishaps {
+pub(crate) struct ImportFaults {
     pub(crate) fails_after: Option<usize>,
     pub(crate) skips: Vec<String>,
     pub(crate) silent_polls: u32,
 }
 
 /// The pending work of an import.
-pub(crate) enum Work {
+pub(crate) enum ImportWork {
     Config { header: Value, pairs: Vec<(String, String)> },
     Yaml(fn(&mut Kv, &Value) -> Result<(), Reply>, Value),
     Refused(&'static str),
 }
 
-pub(crate) struct Task {
-    work: Option<Work>,
-    mishaps: Mishaps,
+pub(crate) struct ImportTask {
+    work: Option<ImportWork>,
+    mishaps: ImportFaults,
     caller: Caller,
     /// The temporary token. A YAML import never returns it.
     token: String,
@@ -43,7 +43,7 @@ pub(crate) struct Task {
     data: Value,
 }
 
-impl Task {
+impl ImportTask {
     pub(crate) fn running(&self) -> bool {
         self.work.is_some()
     }
@@ -56,8 +56,8 @@ impl Task {
 }
 
 /// Parses the file in `POST /v1/file/config` and checks that this cluster may import it.
-pub(crate) fn read(store: &mut Store, request: &Request) -> Result<Work, Reply> {
-    let gunzip = |bytes| file::gunzip(bytes).ok_or_else(Reply::default);
+pub(crate) fn read(store: &mut ControllerState, request: &Request) -> Result<ImportWork, Reply> {
+    let gunzip = |bytes| export_format::gunzip(bytes).ok_or_else(Reply::default);
     let text = match request.header("content-type") {
         "" => return Err(refuse(500, 18, "mime: no media type")),
         form if form.starts_with("multipart/") => {
@@ -69,51 +69,51 @@ pub(crate) fn read(store: &mut Store, request: &Request) -> Result<Work, Reply> 
     };
     let (header, lines) = text.split_once('\n').unwrap_or_default();
     let header: Value = serde_json::from_str(header).unwrap_or_default();
-    store.imports.push(file::sections(&header));
+    store.imports.push(export_format::sections(&header));
     let here = store.kv.fed_role();
     Ok(match (here.as_str(), header["exported_from_role"].as_str().unwrap_or(&here)) {
-        _ if !header.is_object() => Work::Refused("Invalid file format"),
+        _ if !header.is_object() => ImportWork::Refused("Invalid file format"),
         ("", "joint") if request.header("x-as-standalone") != "true" => {
-            Work::Refused("a file of a managed cluster is imported here only as standalone")
+            ImportWork::Refused("a file of a managed cluster is imported here only as standalone")
         }
         (here, there) if !here.is_empty() && here != there => {
-            Work::Refused("File is from an incompatible federal-role cluster")
+            ImportWork::Refused("File is from an incompatible federal-role cluster")
         }
-        _ => Work::Config { pairs: file::pairs(lines), header },
+        _ => ImportWork::Config { pairs: export_format::pairs(lines), header },
     })
 }
 
 /// Accepts an import, unless another one is making progress.
 pub(crate) fn start(
-    store: &mut Store,
+    store: &mut ControllerState,
     request: &Request,
     caller: &Caller,
-    read: impl FnOnce(&mut Store, &Request) -> Result<Work, Reply>,
-) -> Answer {
-    let busy = |task: &&Task| task.running() && task.mishaps.silent_polls == 0;
+    read: impl FnOnce(&mut ControllerState, &Request) -> Result<ImportWork, Reply>,
+) -> HandlerResult {
+    let busy = |task: &&ImportTask| task.running() && task.mishaps.silent_polls == 0;
     if let Some(task) = store.task.as_ref().filter(busy) {
         return Err(task.refuse(409, 18, ONGOING));
     }
     let work = read(store, request)?;
-    let mut data = json!({"tid": hex::encode(seal::random::<16>()), "ctrler_id": store.id,
+    let mut data = json!({"tid": hex::encode(crypto::random::<16>()), "ctrler_id": store.id,
         "last_update_time": now(), "percentage": 3, "status": "preparing",
         "triggered_by": caller.name, "fail_to_decrypt_key_fields": null});
     let mut first = json!({"data": data});
     let token = auth::token();
-    if !matches!(work, Work::Yaml(..)) {
+    if !matches!(work, ImportWork::Yaml(..)) {
         first["data"]["temp_token"] = json!(token);
         store.unused_tokens.insert(token.clone(), Caller { temporary: true, ..caller.clone() });
     }
     data["status"] = json!("importing");
-    data["percentage"] = json!(if matches!(work, Work::Refused(_)) { 3 } else { 4 });
+    data["percentage"] = json!(if matches!(work, ImportWork::Refused(_)) { 3 } else { 4 });
     let (mishaps, caller) = (std::mem::take(&mut store.next_import), caller.clone());
     store.task =
-        Some(Task { work: Some(work), mishaps, caller, token, touched: Instant::now(), data });
+        Some(ImportTask { work: Some(work), mishaps, caller, token, touched: Instant::now(), data });
     Ok(reply(206, &first))
 }
 
 /// Handles a request with `X-Transaction-ID`.
-pub(crate) fn poll(store: &mut Store, request: &Request, caller: &Caller) -> Answer {
+pub(crate) fn poll(store: &mut ControllerState, request: &Request, caller: &Caller) -> HandlerResult {
     let idle = "Import is not running now";
     let task = store.task.as_mut().ok_or_else(|| refuse(410, 6, idle))?;
     if task.data["tid"] != request.header("x-transaction-id") {
@@ -126,7 +126,7 @@ pub(crate) fn poll(store: &mut Store, request: &Request, caller: &Caller) -> Ans
         body["data"]["status"] = json!("no_response");
     } else if task.running() {
         finish(store);
-        return Ok(Reply { hold: HOLD, ..reply(206, &body) });
+        return Ok(Reply { hold: POLL_DELAY, ..reply(206, &body) });
     } else if task.data["status"] != "done" {
         return Err(task.refuse(500, 18, crate::kv::text(&task.data["status"])));
     } else if caller.temporary {
@@ -136,23 +136,23 @@ pub(crate) fn poll(store: &mut Store, request: &Request, caller: &Caller) -> Ans
 }
 
 /// Completes an import that has not been polled for long enough.
-pub(crate) fn catch_up(store: &mut Store) {
-    let due = |task: &Task| task.mishaps.silent_polls == 0 && task.touched.elapsed() > UNATTENDED;
+pub(crate) fn finish_if_unpolled(store: &mut ControllerState) {
+    let due = |task: &ImportTask| task.mishaps.silent_polls == 0 && task.touched.elapsed() > UNPOLLED_TIMEOUT;
     if store.task.as_ref().is_some_and(due) {
         finish(store);
     }
 }
 
 /// Runs the pending import, if any.
-pub(crate) fn finish(store: &mut Store) {
+pub(crate) fn finish(store: &mut ControllerState) {
     let Some(mut task) = store.task.take_if(|task| task.running()) else { return };
-    let logs_out = matches!(task.work, Some(Work::Config { .. }));
+    let logs_out = matches!(task.work, Some(ImportWork::Config { .. }));
     let outcome = match task.work.take().expect("it is running") {
-        Work::Config { header, pairs } => apply(store, &mut task, &header, &pairs),
-        Work::Yaml(apply, document) => {
+        ImportWork::Config { header, pairs } => apply(store, &mut task, &header, &pairs),
+        ImportWork::Yaml(apply, document) => {
             apply(&mut store.kv, &document).map_err(|_| "Invalid security rule(s)")
         }
-        Work::Refused(reason) => Err(reason),
+        ImportWork::Refused(reason) => Err(reason),
     };
     task.data["status"] = json!(outcome.err().unwrap_or("done"));
     task.data["last_update_time"] = json!(now());
@@ -174,16 +174,16 @@ pub(crate) fn finish(store: &mut Store) {
 }
 
 fn apply(
-    store: &mut Store,
-    task: &mut Task,
+    store: &mut ControllerState,
+    task: &mut ImportTask,
     header: &Value,
     pairs: &[(String, String)],
 ) -> Result<(), &'static str> {
     purge(&mut store.kv, items(&header["sections"]));
     let promoted = store.kv.fed_role().is_empty() && header["exported_from_role"] == "master";
-    let known: Vec<_> = file::endpoints(store.sealer.legacy).map(|(_, name)| name).collect();
+    let known: Vec<_> = export_format::endpoints(store.sealer.legacy).map(|(_, name)| name).collect();
     for (key, line) in pairs.iter().take(task.mishaps.fails_after.unwrap_or(usize::MAX)) {
-        let endpoint = file::endpoint(key);
+        let endpoint = export_format::endpoint(key);
         match key.trim_start_matches(ROOT) {
             _ if !known.contains(&endpoint) => {}
             _ if task.mishaps.skips.iter().any(|skipped| skipped == endpoint) => {}
@@ -212,7 +212,7 @@ fn apply(
 /// Clears the given sections, except for the federation, and for groups that no user created and
 /// their profiles.
 fn purge(kv: &mut Kv, sections: &[Value]) {
-    let endpoints: Vec<_> = file::endpoints(true)
+    let endpoints: Vec<_> = export_format::endpoints(true)
         .filter(|(section, _)| sections.iter().any(|named| named == section || named == "all"))
         .map(|(_, name)| name)
         .collect();
@@ -223,7 +223,7 @@ fn purge(kv: &mut Kv, sections: &[Value]) {
         })
         .map(|(name, _)| format!("/{name}"))
         .collect();
-    kv.0.retain(|key, _| match file::endpoint(key) {
+    kv.0.retain(|key, _| match export_format::endpoint(key) {
         other if other == "federation" || !endpoints.contains(&other) => true,
         "group" | "process_profile" | "file_monitor" | "file_rule" => {
             lasting.iter().any(|name| key.ends_with(name))

@@ -16,27 +16,27 @@ pub(crate) struct Kv(pub(crate) BTreeMap<String, String>);
 
 /// The storage keys for one kind of rule.
 #[derive(Clone, Copy)]
-pub(crate) struct Rules {
+pub(crate) struct RuleKeys {
     /// The key of a rule, without its ID.
     prefix: &'static str,
     /// The key of the ordered list of active rules.
     order: &'static str,
 }
 
-pub(crate) const NETWORK: Rules =
-    Rules { prefix: "policy/default/rule/", order: "policy/default/ziprules" };
-pub(crate) const RESPONSE: Rules =
-    Rules { prefix: "response_rule/default/rule/", order: "response_rule/default/rules" };
-pub(crate) const DENY: Rules = Rules {
+pub(crate) const NETWORK: RuleKeys =
+    RuleKeys { prefix: "policy/default/rule/", order: "policy/default/ziprules" };
+pub(crate) const RESPONSE: RuleKeys =
+    RuleKeys { prefix: "response_rule/default/rule/", order: "response_rule/default/rules" };
+pub(crate) const DENY: RuleKeys = RuleKeys {
     prefix: "admission_control/default/rule/validate/deny/",
     order: "admission_control/default/rules/validate/deny",
 };
-pub(crate) const EXCEPTION: Rules = Rules {
+pub(crate) const EXCEPTION: RuleKeys = RuleKeys {
     prefix: "admission_control/default/rule/validate/exception/",
     order: "admission_control/default/rules/validate/exception",
 };
 
-impl Rules {
+impl RuleKeys {
     pub(crate) fn key(self, id: impl std::fmt::Display) -> String {
         format!("{}{id}", self.prefix)
     }
@@ -78,29 +78,29 @@ impl Kv {
         text(&self.get("federation/membership")["fed_role"]).to_owned()
     }
 
-    pub(crate) fn heads(&self, rules: Rules) -> Vec<Value> {
+    pub(crate) fn heads(&self, rules: RuleKeys) -> Vec<Value> {
         items(&self.get(rules.order)).to_vec()
     }
 
-    pub(crate) fn set_heads(&mut self, rules: Rules, heads: Vec<Value>) {
+    pub(crate) fn set_heads(&mut self, rules: RuleKeys, heads: Vec<Value>) {
         self.set(rules.order, &heads.into());
     }
 
     /// Returns the active rules in order.
-    pub(crate) fn rules(&self, rules: Rules) -> Vec<Value> {
+    pub(crate) fn rules(&self, rules: RuleKeys) -> Vec<Value> {
         let heads = self.heads(rules).into_iter();
         heads.map(|head| self.get(&rules.key(&head["id"]))).filter(Value::is_object).collect()
     }
 
     /// Returns the highest user-created rule ID plus one, and at least `first`.
-    pub(crate) fn next_id(&self, lists: &[Rules], first: u64) -> u64 {
+    pub(crate) fn next_id(&self, lists: &[RuleKeys], first: u64) -> u64 {
         let heads = lists.iter().flat_map(|rules| self.heads(*rules));
         let ids = heads.filter_map(|head| head["id"].as_u64()).filter(|id| *id < 10_000);
         ids.map(|id| id + 1).fold(first, u64::max)
     }
 
     /// Stores a rule and activates it at position `place`, or at the end.
-    pub(crate) fn insert(&mut self, rules: Rules, place: Option<usize>, rule: &Value) {
+    pub(crate) fn insert(&mut self, rules: RuleKeys, place: Option<usize>, rule: &Value) {
         let mut heads = self.heads(rules);
         let head = json!({"id": rule["id"], "priority": 0, "learned": false, "cfg_type": 2});
         heads.insert(place.unwrap_or(heads.len()), head);
@@ -108,7 +108,7 @@ impl Kv {
         self.set_heads(rules, heads);
     }
 
-    pub(crate) fn delete(&mut self, rules: Rules, unwanted: impl Fn(&Value) -> bool) {
+    pub(crate) fn delete(&mut self, rules: RuleKeys, unwanted: impl Fn(&Value) -> bool) {
         let mut heads = self.heads(rules);
         for rule in self.rules(rules).into_iter().filter(unwanted) {
             self.0.remove(&format!("{ROOT}{}", rules.key(&rule["id"])));

@@ -9,14 +9,14 @@
 mod auth;
 mod controller;
 mod example;
-mod file;
+mod export_format;
 mod import;
 mod kv;
 mod listen;
 mod routes;
 mod rules;
-mod seal;
-mod start;
+mod crypto;
+mod options;
 mod status;
 mod store;
 mod views;
@@ -26,4 +26,4 @@ mod yaml;
 
 pub use controller::Controller;
 pub use example::{EXAMPLE_BIND_PASSWORD, EXAMPLE_PASSWORD, EXAMPLE_REGISTRY_PASSWORD};
-pub use start::{Fault, Identity, Keys, Start, State, free_ip};
+pub use options::{Fault, Identity, Keys, ControllerOptions, InitialState, free_ip};

@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::start::Identity;
+use crate::options::Identity;
 use crate::wire::{Reply, Request};
 
 /// Handles the requests to one port. It may block.
@@ -26,12 +26,12 @@ pub(crate) type Handler = Arc<dyn Fn(&Request) -> Reply + Send + Sync>;
 
 /// A set of listeners and their connections, which are shut down together.
 #[derive(Clone, Default)]
-pub(crate) struct Ports {
+pub(crate) struct ListenerSet {
     pub(crate) ending: CancellationToken,
     tasks: TaskTracker,
 }
 
-impl Ports {
+impl ListenerSet {
     /// Listens on a port, using TLS if `identity` is set.
     pub(crate) async fn open(
         &self,

@@ -4,12 +4,12 @@ use serde_json::{Value, json};
 
 use crate::auth::{self, Caller};
 use crate::kv::{DENY, EXCEPTION, NETWORK, RESPONSE, text};
-use crate::store::Store;
-use crate::wire::{Answer, Reply, Request, found, ok, refuse};
-use crate::{file, import, rules, status, views, writes, yaml};
+use crate::store::ControllerState;
+use crate::wire::{HandlerResult, Reply, Request, require_object, ok, refuse};
+use crate::{export_format, import, rules, status, views, writes, yaml};
 
 /// Handles a request to the REST port.
-pub(crate) fn answer(store: &mut Store, request: &Request) -> Reply {
+pub(crate) fn handle_request(store: &mut ControllerState, request: &Request) -> Reply {
     let (method, uri) = (request.head.method.as_str(), &request.head.uri);
     let target = uri.path_and_query().map_or("", |target| target.as_str());
     store.requests.push(format!("{method} {target}"));
@@ -17,7 +17,7 @@ pub(crate) fn answer(store: &mut Store, request: &Request) -> Reply {
     route(store, request, method, &path).unwrap_or_else(|refusal| refusal)
 }
 
-fn route(store: &mut Store, request: &Request, method: &str, path: &[&str]) -> Answer {
+fn route(store: &mut ControllerState, request: &Request, method: &str, path: &[&str]) -> HandlerResult {
     match (method, path) {
         ("GET", ["v1", "eula"]) => return status::eula(store),
         ("POST", ["v1", "auth"]) => return auth::login(store, &request.json()["password"]),
@@ -28,16 +28,16 @@ fn route(store: &mut Store, request: &Request, method: &str, path: &[&str]) -> A
     let allowed = match (method, path) {
         (_, ["v1", "auth" | "selfapikey"]) => true,
         ("POST", ["v1", "file", .., "config"]) if polls => {
-            caller.temporary || caller.reads(&store.kv, "config")
+            caller.temporary || caller.can_read(&store.kv, "config")
         }
         ("POST", ["v1", "file", "config"]) if store.kv.fed_role() == "master" => {
-            caller.writes() && caller.role == "fedAdmin"
+            caller.can_write() && caller.role == "fedAdmin"
         }
-        ("GET", ["v1", "file", "config"]) => caller.reads(&store.kv, "config"),
+        ("GET", ["v1", "file", "config"]) => caller.can_read(&store.kv, "config"),
         ("GET", _) | ("POST", ["v1", "file", "group" | "admission"]) => {
-            caller.reads(&store.kv, "nv_resource")
+            caller.can_read(&store.kv, "nv_resource")
         }
-        _ => caller.writes(),
+        _ => caller.can_write(),
     };
     if !allowed {
         store.event("User.Resource.Access.Denied", &caller);
@@ -50,7 +50,7 @@ fn route(store: &mut Store, request: &Request, method: &str, path: &[&str]) -> A
             ok(Value::Null)
         }
         ("GET", ["v1", "file", "config"]) => {
-            file::export(store, request).inspect(|_| store.event("Configuration.Export", &caller))
+            export_format::export(store, request).inspect(|_| store.event("Configuration.Export", &caller))
         }
         ("POST", ["v1", "file", .., "config"]) if polls => import::poll(store, request, &caller),
         ("POST", ["v1", "file", "config"]) => import::start(store, request, &caller, import::read),
@@ -68,9 +68,9 @@ fn route(store: &mut Store, request: &Request, method: &str, path: &[&str]) -> A
     }
 }
 
-fn read(store: &Store, request: &Request, caller: &Caller, path: &[&str]) -> Result<Value, Reply> {
+fn read(store: &ControllerState, request: &Request, caller: &Caller, path: &[&str]) -> Result<Value, Reply> {
     let kv = &store.kv;
-    let one = |endpoint: &str, name: &str| found(kv.get(&format!("{endpoint}/{name}")));
+    let one = |endpoint: &str, name: &str| require_object(kv.get(&format!("{endpoint}/{name}")));
     let all = |prefix, view: fn(&Value) -> Value| -> Vec<Value> {
         kv.below(prefix).map(|(_, stored)| view(&stored)).collect()
     };
@@ -130,7 +130,7 @@ fn read(store: &Store, request: &Request, caller: &Caller, path: &[&str]) -> Res
 }
 
 fn write(
-    store: &mut Store,
+    store: &mut ControllerState,
     body: &Value,
     caller: &Caller,
     method: &str,

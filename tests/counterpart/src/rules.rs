@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-use crate::kv::{DENY, EXCEPTION, Kv, NEVER, Rules, fill, items, now, text};
+use crate::kv::{DENY, EXCEPTION, Kv, NEVER, RuleKeys, fill, items, now, text};
 use crate::views::{CONTAINERS, applications};
-use crate::wire::{Reply, found, refuse, require};
+use crate::wire::{Reply, require_object, refuse, require};
 
 /// Builds a stored rule from its previous value, which may be null, and the request.
-pub(crate) type Build = fn(&Kv, &Value, &Value) -> Result<Value, Reply>;
+pub(crate) type RuleBuilder = fn(&Kv, &Value, &Value) -> Result<Value, Reply>;
 
 fn require_group(kv: &Kv, name: &Value) -> Result<(), Reply> {
     let name = text(name);
@@ -63,7 +63,7 @@ fn place(heads: &[Value], after: &Value) -> Result<usize, Reply> {
 }
 
 /// Moves one rule or inserts new ones. A new rule keeps its ID unless that is 0.
-pub(crate) fn arrange(kv: &mut Kv, rules: Rules, build: Build, body: &Value) -> Result<(), Reply> {
+pub(crate) fn arrange(kv: &mut Kv, rules: RuleKeys, build: RuleBuilder, body: &Value) -> Result<(), Reply> {
     let (mut heads, moved, insert) = (kv.heads(rules), &body["move"], &body["insert"]);
     if moved.is_object() {
         let index = heads.iter().position(|head| head["id"] == moved["id"]);
@@ -89,8 +89,8 @@ pub(crate) fn arrange(kv: &mut Kv, rules: Rules, build: Build, body: &Value) -> 
 }
 
 /// Updates the fields of a rule that are present in the request.
-pub(crate) fn change(kv: &mut Kv, key: &str, build: Build, given: &Value) -> Result<(), Reply> {
-    let old = found(kv.get(key))?;
+pub(crate) fn change(kv: &mut Kv, key: &str, build: RuleBuilder, given: &Value) -> Result<(), Reply> {
+    let old = require_object(kv.get(key))?;
     require(given["id"] == old["id"], "the ids of path and body differ")?;
     kv.set(key, &build(kv, &old, given)?);
     Ok(())
@@ -104,7 +104,7 @@ pub(crate) fn admission(kv: &mut Kv, new: bool, given: &Value) -> Result<Value, 
     let shape = json!({"id": 0, "category": "Kubernetes", "comment": "", "criteria": [],
         "disable": false, "critical": false, "cfg_type": 2, "rule_type": "", "rule_mode": "",
         "use_as_risky_role_tag": false, "containers": 1});
-    let old = if new { shape } else { found(kv.get(&list.key(&given["id"])))? };
+    let old = if new { shape } else { require_object(kv.get(&list.key(&given["id"])))? };
     let mut rule = fill(old, given, &[]);
     require(!items(&rule["criteria"]).is_empty(), "an admission rule needs criteria")?;
     let criterion =

@@ -4,17 +4,17 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::kv::{Kv, NETWORK, fill, items};
-use crate::seal::masked;
-use crate::store::Store;
+use crate::crypto::masked;
+use crate::store::ControllerState;
 use crate::views::view;
-use crate::wire::{Answer, ok, refuse};
+use crate::wire::{HandlerResult, ok, refuse};
 
 /// The name of the controller's pod.
 pub(crate) const POD: &str = "neuvector-controller-pod-0";
 
 /// Handles `GET /v1/eula`. The response includes the bootstrap password command until the license
 /// is accepted or `admin` changes the initial password.
-pub(crate) fn eula(store: &Store) -> Answer {
+pub(crate) fn eula(store: &ControllerState) -> HandlerResult {
     if store.eula_broken {
         return Err(refuse(500, 9, ""));
     }
@@ -28,7 +28,7 @@ pub(crate) fn eula(store: &Store) -> Answer {
     ok(json!({"eula": {"accepted": accepted}, "bootstrap_password_command": command}))
 }
 
-pub(crate) fn controllers(store: &Store) -> Value {
+pub(crate) fn controllers(store: &ControllerState) -> Value {
     let (app, uid) = ("neuvector-controller-pod", &store.id[..32]);
     let time = format!("{:.0}", store.started);
     json!({"controllers": [{
@@ -45,7 +45,7 @@ pub(crate) fn controllers(store: &Store) -> Value {
     }]})
 }
 
-pub(crate) fn summary(store: &Store) -> Value {
+pub(crate) fn summary(store: &ControllerState) -> Value {
     let domains = store.kv.below("domain/").filter(|(_, domain)| domain["dummy"] != true).count();
     json!({"summary": {
         "component_versions": [store.version], "controllers": 1, "domains": domains,

@@ -9,20 +9,20 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::auth::Caller;
-use crate::import::{Mishaps, Task};
+use crate::import::{ImportFaults, ImportTask};
 use crate::kv::{Kv, NEVER, ROOT, now};
-use crate::seal::{Sealer, random, usable};
-use crate::start::{Keys, Start, State};
-use crate::{example, file};
+use crate::crypto::{FieldCipher, random, usable};
+use crate::options::{Keys, ControllerOptions, InitialState};
+use crate::{example, export_format};
 
 /// The state shared by all listeners.
-pub(crate) struct Store {
+pub(crate) struct ControllerState {
     pub(crate) ip: IpAddr,
     pub(crate) id: String,
     pub(crate) version: String,
     pub(crate) started: Timestamp,
     pub(crate) kv: Kv,
-    pub(crate) sealer: Sealer,
+    pub(crate) sealer: FieldCipher,
     /// The current Secret, even if it is unusable for encryption.
     pub(crate) secret: Keys,
     /// The key that encrypted the webhook certificates at the first start.
@@ -31,18 +31,18 @@ pub(crate) struct Store {
     /// Temporary tokens of imports. Each becomes a session when it is first used.
     pub(crate) unused_tokens: BTreeMap<String, Caller>,
     /// The running import, or the last one.
-    pub(crate) task: Option<Task>,
+    pub(crate) task: Option<ImportTask>,
     pub(crate) events: Vec<Value>,
     pub(crate) requests: Vec<String>,
     pub(crate) imports: Vec<Vec<String>>,
     /// The omitted endpoints and the delay for each upcoming export.
     pub(crate) missed_locks: RepeatN<(Vec<String>, Duration)>,
-    pub(crate) next_import: Mishaps,
+    pub(crate) next_import: ImportFaults,
     pub(crate) eula_broken: bool,
 }
 
-impl Store {
-    pub(crate) fn new(start: Start) -> Self {
+impl ControllerState {
+    pub(crate) fn new(start: ControllerOptions) -> Self {
         let numbers =
             start.version.split(['v', '.', '-']).filter_map(|part| part.parse::<u32>().ok());
         let legacy = start.version.starts_with('v') && numbers.lt([5, 4, 7]);
@@ -53,7 +53,7 @@ impl Store {
             version: start.version,
             started: Timestamp::now(),
             kv: Kv::default(),
-            sealer: Sealer { keys: start.keys.clone(), legacy },
+            sealer: FieldCipher { keys: start.keys.clone(), legacy },
             certificate_key: start.keys.clone().pop_last().filter(|_| !legacy),
             secret: start.keys,
             sessions: BTreeMap::new(),
@@ -63,26 +63,26 @@ impl Store {
             requests: Vec::new(),
             imports: Vec::new(),
             missed_locks: std::iter::repeat_n(Default::default(), 0),
-            next_import: Mishaps::default(),
+            next_import: ImportFaults::default(),
             eula_broken: false,
         };
         match start.state {
-            State::Empty => example::install(&mut store, &start.bootstrap_password),
-            State::Example => example::populate(&mut store),
-            State::Volume(dir) => {
-                file::read_volume(&mut store, &dir);
+            InitialState::Empty => example::install(&mut store, &start.bootstrap_password),
+            InitialState::Example => example::populate(&mut store),
+            InitialState::Volume(dir) => {
+                export_format::read_volume(&mut store, &dir);
                 example::install(&mut store, &start.bootstrap_password);
             }
-            State::Export(bytes) => {
-                let text = file::gunzip(&bytes).expect("an export is gzip");
-                let pairs = file::pairs(text.split_once('\n').expect("it has a header").1);
+            InitialState::Export(bytes) => {
+                let text = export_format::gunzip(&bytes).expect("an export is gzip");
+                let pairs = export_format::pairs(text.split_once('\n').expect("it has a header").1);
                 store.kv.0.extend(pairs.into_iter().filter(|(_, line)| !line.is_empty()));
             }
         }
         store
     }
 
-    pub(crate) fn certificates_open(&self) -> bool {
+    pub(crate) fn can_decrypt_certificates(&self) -> bool {
         self.certificate_key.as_ref().is_none_or(|(n, key)| self.secret.get(n) == Some(key))
     }
 
@@ -91,9 +91,9 @@ impl Store {
         if line.is_empty() {
             return Vec::new();
         }
-        let endpoint = file::endpoint(key);
+        let endpoint = export_format::endpoint(key);
         let (line, failed) = match endpoint {
-            "federation" | "server" | "system" | "registry" => self.sealer.renew(line, reseal),
+            "federation" | "server" | "system" | "registry" => self.sealer.reencrypt(line, reseal),
             _ => (line.to_owned(), Vec::new()),
         };
         self.kv.0.insert(key.to_owned(), line);

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::auth::permissions;
 use crate::kv::{Kv, NETWORK, RESPONSE, fill, items, seconds};
-use crate::seal::masked;
+use crate::crypto::masked;
 
 /// The container kinds that an admission rule can apply to, indexed by bit position.
 pub(crate) const CONTAINERS: [&str; 3] = ["containers", "init_containers", "ephemeral_containers"];
@@ -123,7 +123,7 @@ fn group(stored: &Value) -> Value {
 }
 
 /// Returns whether a network or response rule refers to `group`.
-pub(crate) fn names(rule: &Value, group: &Value) -> bool {
+pub(crate) fn refers_to_group(rule: &Value, group: &Value) -> bool {
     ["from", "to", "group"].iter().any(|field| rule[field] == *group)
 }
 
@@ -133,7 +133,7 @@ pub(crate) fn groups(kv: &Kv) -> Vec<Value> {
     let groups = kv.below("group/").map(|(_, stored)| {
         let mut shown = group(&stored);
         for (field, rules) in &lists {
-            let own = rules.iter().filter(|rule| names(rule, &stored["name"]));
+            let own = rules.iter().filter(|rule| refers_to_group(rule, &stored["name"]));
             shown[field] = own.map(|rule| rule["id"].clone()).collect();
         }
         shown
@@ -143,7 +143,7 @@ pub(crate) fn groups(kv: &Kv) -> Vec<Value> {
 
 /// Returns one group with its full rules.
 pub(crate) fn group_in_full(kv: &Kv, stored: &Value) -> Value {
-    let own = |rules| kv.rules(rules).into_iter().filter(|rule| names(rule, &stored["name"]));
+    let own = |rules| kv.rules(rules).into_iter().filter(|rule| refers_to_group(rule, &stored["name"]));
     let mut shown = group(stored);
     shown["policy_rules"] = own(NETWORK).map(|rule| network_rule(&rule)).collect();
     shown["response_rules"] = own(RESPONSE).map(|rule| response_rule(&rule)).collect();

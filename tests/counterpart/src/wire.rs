@@ -45,7 +45,7 @@ pub(crate) struct Reply {
 
 /// A handler's result. Both variants are sent the same way; a rejection is `Err` so that `?` can
 /// return it.
-pub(crate) type Answer = Result<Reply, Reply>;
+pub(crate) type HandlerResult = Result<Reply, Reply>;
 
 /// Builds a JSON response. Null produces an empty body.
 pub(crate) fn reply(status: u16, body: &Value) -> Reply {
@@ -54,7 +54,7 @@ pub(crate) fn reply(status: u16, body: &Value) -> Reply {
     Reply { status, headers, body, ..Reply::default() }
 }
 
-pub(crate) fn ok(body: Value) -> Answer {
+pub(crate) fn ok(body: Value) -> HandlerResult {
     Ok(reply(200, &body))
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn refuse(status: u16, code: u8, message: &str) -> Reply {
 }
 
 /// Returns the object, or a 404 response if it does not exist.
-pub(crate) fn found(object: Value) -> Result<Value, Reply> {
+pub(crate) fn require_object(object: Value) -> Result<Value, Reply> {
     if object.is_object() { Ok(object) } else { Err(refuse(404, 7, "")) }
 }
 

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use crate::kv::{Kv, fill, items, now, text};
-use crate::seal::{Sealer, random};
+use crate::crypto::{FieldCipher, random};
 use crate::views::REGISTRY;
-use crate::wire::{Reply, found, refuse, require};
+use crate::wire::{Reply, require_object, refuse, require};
 
 /// Returns the key and stored value of the object that a request writes. If `path` has a name, the
 /// object must exist. Otherwise it must not exist, and the value is null.
@@ -19,7 +19,7 @@ pub(crate) fn target(
     require(!name.is_empty() && path.iter().all(|named| *named == name), "the name is wrong")?;
     let key = format!("{endpoint}/{name}");
     match kv.get(&key) {
-        old if !path.is_empty() => Ok((key, found(old)?)),
+        old if !path.is_empty() => Ok((key, require_object(old)?)),
         Value::Null => Ok((key, Value::Null)),
         _ => Err(refuse(400, 13, "")),
     }
@@ -71,7 +71,7 @@ pub(crate) fn add_profiles(kv: &mut Kv, group: &Value) {
 
 pub(crate) fn processes(kv: &mut Kv, group: &str, given: &Value) -> Result<(), Reply> {
     let key = format!("process_profile/{group}");
-    let mut profile = fill(found(kv.get(&key))?, given, &[]);
+    let mut profile = fill(require_object(kv.get(&key))?, given, &[]);
     let (changed, mut list) =
         (items(&given["process_change_list"]), items(&profile["process"]).to_vec());
     for gone in items(&given["process_delete_list"]).iter().chain(changed) {
@@ -92,7 +92,7 @@ pub(crate) fn processes(kv: &mut Kv, group: &str, given: &Value) -> Result<(), R
 /// the allowed applications in `file_rule`.
 pub(crate) fn files(kv: &mut Kv, group: &str, given: &Value) -> Result<(), Reply> {
     let keys = ["file_monitor", "file_rule"].map(|endpoint| format!("{endpoint}/{group}"));
-    let (mut monitor, mut rules) = (found(kv.get(&keys[0]))?, found(kv.get(&keys[1]))?);
+    let (mut monitor, mut rules) = (require_object(kv.get(&keys[0]))?, require_object(kv.get(&keys[1]))?);
     let mut filters = items(&monitor["filters"]).to_vec();
     let mut access = rules["filters"].as_object().cloned().unwrap_or_default();
     for action in ["delete_filters", "add_filters", "update_filters"] {
@@ -129,7 +129,7 @@ fn pattern(glob: &str) -> String {
 
 pub(crate) fn server(
     kv: &mut Kv,
-    sealer: &Sealer,
+    sealer: &FieldCipher,
     path: &[&str],
     given: &Value,
 ) -> Result<(), Reply> {
@@ -137,17 +137,17 @@ pub(crate) fn server(
     let shape = json!({"type": "OpenLDAP", "hostname": "", "port": 389, "ssl": false,
         "base_dn": "", "group_dn": "", "bind_dn": "", "bind_password": "", "default_role": "",
         "group_member_attr": "", "username_attr": "", "groups": null, "group_mapped_roles": []});
-    let ldap = fill(shape, &sealer.opened(old["ldap"].clone()), &[]);
+    let ldap = fill(shape, &sealer.decrypt_fields(old["ldap"].clone()), &[]);
     let ldap = fill(ldap, &given["ldap"], &[["directory", "type"]]);
     require(ldap["hostname"] != "", "only LDAP servers with a host name can be written")?;
     let enable = given["ldap"]["enable"].as_bool().unwrap_or(old["enable"] == true);
-    kv.set(&key, &json!({"name": given["name"], "enable": enable, "ldap": sealer.sealed(ldap)}));
+    kv.set(&key, &json!({"name": given["name"], "enable": enable, "ldap": sealer.encrypt_fields(ldap)}));
     Ok(())
 }
 
 pub(crate) fn registry(
     kv: &mut Kv,
-    sealer: &Sealer,
+    sealer: &FieldCipher,
     path: &[&str],
     given: &Value,
 ) -> Result<(), Reply> {
@@ -161,7 +161,7 @@ pub(crate) fn registry(
         "repo_limit": 200, "tag_limit": 20, "rescan_image": false, "scan_layers": false,
         "schedule": "manual", "poll_period": 0,
     });
-    let mut registry = fill(shape, &sealer.opened(old), &[]);
+    let mut registry = fill(shape, &sealer.decrypt_fields(old), &[]);
     // Version 2 of the API has the same fields, split into three groups.
     for part in [given, &given["auth"], &given["scan"], &given["integrations"]] {
         registry = fill(registry, part, REGISTRY);
@@ -174,6 +174,6 @@ pub(crate) fn registry(
         json!({"organization": owner, "repository": pattern(name), "tag": pattern(tag)})
     };
     registry["parsed_filters"] = items(&registry["filters"]).iter().map(parse).collect();
-    kv.set(&key, &sealer.sealed(registry));
+    kv.set(&key, &sealer.encrypt_fields(registry));
     Ok(())
 }

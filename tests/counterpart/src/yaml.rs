@@ -3,22 +3,22 @@
 
 use serde_json::{Value, json};
 
-use crate::import::Work;
+use crate::import::ImportWork;
 use crate::kv::{DENY, EXCEPTION, Kv, NETWORK, RESPONSE, fill, items, text};
-use crate::wire::{Answer, Reply, Request, found, refuse};
-use crate::{file, rules, views, writes};
+use crate::wire::{HandlerResult, Reply, Request, require_object, refuse};
+use crate::{export_format, rules, views, writes};
 
-fn attachment(name: &str, document: &Value) -> Answer {
+fn attachment(name: &str, document: &Value) -> HandlerResult {
     let headers = vec![
         ("content-disposition", format!("Attachment; filename={name}")),
         ("content-encoding", "gzip".to_owned()),
     ];
-    let body = file::gzip(&serde_saphyr::to_string(document).expect("JSON is YAML"));
+    let body = export_format::gzip(&serde_saphyr::to_string(document).expect("JSON is YAML"));
     Ok(Reply { status: 200, headers, body, ..Reply::default() })
 }
 
 /// Maps each object in `list` onto `shape`.
-fn each(list: &Value, shape: &Value) -> Value {
+fn fill_each(list: &Value, shape: &Value) -> Value {
     items(list).iter().map(|item| fill(shape.clone(), item, &[])).collect()
 }
 
@@ -32,7 +32,7 @@ fn selector(group: &Value) -> Value {
 
 fn security_rule(kv: &Kv, name: &Value) -> Result<Value, Reply> {
     let of = |endpoint: &str, name: &Value| kv.get(&format!("{endpoint}/{}", text(name)));
-    let group = views::group_in_full(kv, &found(of("group", name))?);
+    let group = views::group_in_full(kv, &require_object(of("group", name))?);
     let direction = |direction: &str, own: &str, other: &str| -> Value {
         let rules = items(&group["policy_rules"]).iter().filter(|rule| rule[own] == *name);
         let rules = rules.enumerate().map(|(index, rule)| {
@@ -60,24 +60,24 @@ fn security_rule(kv: &Kv, name: &Value) -> Result<Value, Reply> {
             "ingress": direction("ingress", "to", "from"),
             "egress": direction("egress", "from", "to"),
             "dlp": sensors("dlp_group"), "waf": sensors("waf_group"),
-            "process": each(&of("process_profile", name)["process"],
+            "process": fill_each(&of("process_profile", name)["process"],
                 &json!({"name": "", "path": "", "action": "", "allow_update": false})),
-            "file": each(&of("file_monitor", name)["filters"],
+            "file": fill_each(&of("file_monitor", name)["filters"],
                 &json!({"filter": "", "behavior": "", "recursive": false, "app": []})),
-            "response": each(&group["response_rules"], &json!({"policy_name": "default",
+            "response": fill_each(&group["response_rules"], &json!({"policy_name": "default",
                 "event": "", "comment": "", "conditions": [], "actions": [], "webhooks": []})),
         },
     }))
 }
 
-pub(crate) fn export_groups(kv: &Kv, asked: &Value) -> Answer {
+pub(crate) fn export_groups(kv: &Kv, asked: &Value) -> HandlerResult {
     let list = items(&asked["groups"]).iter().map(|name| security_rule(kv, name));
     let list = list.collect::<Result<Value, _>>()?;
     let document = json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": list});
     attachment("cfgGroupsExport.yaml", &document)
 }
 
-pub(crate) fn export_admission(kv: &Kv, asked: &Value) -> Answer {
+pub(crate) fn export_admission(kv: &Kv, asked: &Value) -> HandlerResult {
     let stored = [kv.rules(EXCEPTION), kv.rules(DENY)].concat();
     let wanted = stored.iter().filter(|rule| items(&asked["ids"]).contains(&rule["id"]));
     let rules = wanted.map(views::admission_rule).map(|rule| {
@@ -98,10 +98,10 @@ pub(crate) fn export_admission(kv: &Kv, asked: &Value) -> Answer {
 }
 
 /// Parses the body of a `group` or `admission` import.
-pub(crate) fn read(kind: &str, request: &Request) -> Result<Work, Reply> {
+pub(crate) fn read(kind: &str, request: &Request) -> Result<ImportWork, Reply> {
     let document = serde_saphyr::from_str(&String::from_utf8_lossy(&request.body));
     let apply = if kind == "group" { import_groups } else { import_admission };
-    Ok(Work::Yaml(apply, document.map_err(|_| refuse(400, 6, ""))?))
+    Ok(ImportWork::Yaml(apply, document.map_err(|_| refuse(400, 6, ""))?))
 }
 
 /// Imports groups. Their rules get new IDs and positions, and network rules lose their comments.
@@ -115,8 +115,8 @@ fn import_groups(kv: &mut Kv, document: &Value) -> Result<(), Reply> {
         let name = &target["name"];
         let exists = kv.get(&format!("group/{}", text(name))).is_object();
         writes::group(kv, exists.then_some(text(name)).as_slice(), &target)?;
-        kv.delete(NETWORK, |rule| views::names(rule, name));
-        kv.delete(RESPONSE, |rule| views::names(rule, name));
+        kv.delete(NETWORK, |rule| views::refers_to_group(rule, name));
+        kv.delete(RESPONSE, |rule| views::refers_to_group(rule, name));
         let mut network = Vec::new();
         for (direction, own, other) in [("ingress", "to", "from"), ("egress", "from", "to")] {
             network.extend(items(&spec[direction]).iter().map(|rule| {
@@ -129,7 +129,7 @@ fn import_groups(kv: &mut Kv, document: &Value) -> Result<(), Reply> {
         rules::arrange(kv, NETWORK, rules::network, &insert)?;
         let shape = json!({"group": name, "event": "", "comment": "", "conditions": [],
             "actions": [], "webhooks": []});
-        let insert = json!({"insert": {"rules": each(&spec["response"], &shape)}});
+        let insert = json!({"insert": {"rules": fill_each(&spec["response"], &shape)}});
         rules::arrange(kv, RESPONSE, rules::response, &insert)?;
     }
     Ok(())

@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use tests::canary::{self, Options};
+use tests::canary::{self, CanaryOptions};
 
 /// Saves snapshots during writes while killing and pausing processes at random, and checks
 /// that each valid snapshot contains exactly the expected data.
@@ -30,7 +30,7 @@ async fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let seed = arguments.seed.unwrap_or_else(|| fastrand::u64(..1 << 48));
     eprintln!("seed {seed}");
-    let options = Options {
+    let options = CanaryOptions {
         snapshots: arguments.snapshots,
         seed,
         only: arguments.only,

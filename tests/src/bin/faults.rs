@@ -6,18 +6,18 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use tests::sweep::{self, Row};
-use tests::{Agent, Fleet, points};
+use tests::sweep::{self, SweepRow};
+use tests::{Agent, Fleet, crash_points};
 
 #[derive(Debug, Parser)]
 #[command(about = "Corrupts files and kills processes, then checks the results")]
 struct Arguments {
     #[command(subcommand)]
-    what: What,
+    what: FaultCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum FaultCommand {
     /// Corrupt each byte of every kind of file, and truncate, swap and replace the files
     Corruption {
         /// Corrupt every Nth byte
@@ -38,40 +38,40 @@ enum What {
     },
 }
 
-fn report(rows: &[Row]) -> ExitCode {
+fn report(rows: &[SweepRow]) -> ExitCode {
     println!("{}", sweep::table(rows));
     for what in rows.iter().flat_map(|row| &row.unnoticed).take(50) {
         println!("undetected: {what}");
     }
-    if rows.iter().all(Row::is_good) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if rows.iter().all(SweepRow::is_good) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
     match Arguments::parse().what {
-        What::Corruption { step } => {
-            let swept = sweep::whole::run(step).await;
+        FaultCommand::Corruption { step } => {
+            let swept = sweep::full::run(step).await;
             for kind in &swept.unknown {
                 println!("file kind not covered: {kind}");
             }
             report(&swept.rows)
         }
-        What::Nodes { rounds } => nodes(rounds).await,
-        What::Points { every } => {
+        FaultCommand::Nodes { rounds } => nodes(rounds).await,
+        FaultCommand::Points { every } => {
             let fleet = Fleet::start().await;
             let source = fleet.scratch("source");
             std::fs::create_dir_all(source.join("deep")).expect("made");
-            std::fs::write(source.join("deep/file"), points::noise(30_000, 1)).expect("made");
+            std::fs::write(source.join("deep/file"), crash_points::noise(30_000, 1)).expect("made");
             std::fs::write(source.join("a"), "small").expect("made");
-            let mut agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+            let mut agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
             agent.backup().await;
-            let restores = points::restore(&agent, &fleet.scratch("restores"), every).await;
-            let backups = points::backup(&fleet, &mut agent, every).await;
+            let restores = crash_points::restore(&agent, &fleet.scratch("restores"), every).await;
+            let backups = crash_points::backup(&fleet, &mut agent, every).await;
             drop((agent, fleet));
-            let recoveries = points::recover(every).await;
-            let coordinators = points::coordinator(&points::OF_A_COORDINATOR).await;
+            let recoveries = crash_points::recover(every).await;
+            let coordinators = crash_points::coordinator(&crash_points::COORDINATOR_CRASH_POINTS).await;
             let tallies = [coordinators, recoveries, backups, restores];
-            println!("{}", points::table(&tallies));
+            println!("{}", crash_points::table(&tallies));
             for tally in &tallies {
                 println!("{}: {:#?}", tally.program, tally.killed);
             }
@@ -81,22 +81,22 @@ async fn main() -> ExitCode {
 }
 
 async fn nodes(rounds: usize) -> ExitCode {
-    let settings = tests::Settings {
+    let settings = tests::TestFleetSettings {
         snapshot_every_entries: 15,
         snapshot_keep_entries: 1,
-        ..tests::Settings::default()
+        ..tests::TestFleetSettings::default()
     };
     let mut fleet = Fleet::start_with(settings).await;
     let source = fleet.scratch("source");
-    let agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    let agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;
     for round in 0..12 {
-        std::fs::write(source.join("file"), points::noise(20_000, round)).expect("written");
+        std::fs::write(source.join("file"), crash_points::noise(20_000, round)).expect("written");
         agent.backup().await;
     }
     fleet.caught_up(3).await;
     let mut rows = vec![sweep::nodes::sweep_bundles(&fleet, 3, rounds).await];
     rows.extend(sweep::nodes::sweep_stopped(&mut fleet, 3).await);
-    let new = sweep::nodes::rejoin(&mut fleet, 3).await;
+    let new = sweep::nodes::replace_node(&mut fleet, 3).await;
     println!("node {new} replaced node 3 and has every bundle");
     report(&rows)
 }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use tests::binary::workspace;
-use tests::histories::{self, Reads};
+use tests::histories::{self, ReadConsistency};
 
 /// Runs three-process fleets under kills, pauses and partitions, and checks that
 /// the client histories are linearizable.
@@ -35,7 +35,7 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     }
     let keep = arguments.keep.unwrap_or_else(|| workspace().join("target/histories"));
-    let reads = if arguments.local_reads { Reads::Local } else { Reads::Linearizable };
+    let reads = if arguments.local_reads { ReadConsistency::Local } else { ReadConsistency::Linearizable };
     let first = arguments.seed.unwrap_or_else(|| fastrand::u64(..1 << 40));
     let (mut good, mut void, mut bad, mut answered) = (0, 0, 0, 0);
     let mut seed = first;
@@ -56,7 +56,7 @@ fn main() -> ExitCode {
         let verdict = if !run.wrong.is_empty() {
             bad += 1;
             "WRONG"
-        } else if run.is_void() {
+        } else if run.is_inconclusive() {
             void += 1;
             "inconclusive"
         } else {

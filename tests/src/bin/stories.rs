@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use clap::Parser;
 use tempfile::TempDir;
-use tests::story;
+use tests::dev_scenario;
 
 /// Runs the end-to-end scenario on many small files, then on a large one, and checks the restores.
 #[derive(Debug, Parser)]
@@ -25,15 +25,15 @@ async fn main() {
     let arguments = Arguments::parse();
     let directory = TempDir::new().expect("a directory can be made");
     let (many, big) = (directory.path().join("many"), directory.path().join("big"));
-    story::many_files(&many, arguments.files);
+    dev_scenario::many_files(&many, arguments.files);
     std::fs::create_dir(&big).expect("made");
-    story::big_file(&big.join("big"), arguments.big << 20);
+    dev_scenario::big_file(&big.join("big"), arguments.big << 20);
     for (what, source) in [
         (format!("{} small files", arguments.files), many),
         (format!("a file of {} MiB", arguments.big), big),
     ] {
         let begun = Instant::now();
-        story::tell(&source).await;
+        dev_scenario::run_and_verify(&source).await;
         println!("{what}: restored intact, {:.0} s", begun.elapsed().as_secs_f64());
     }
 }

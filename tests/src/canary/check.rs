@@ -20,7 +20,7 @@ pub struct Canary {
 
 /// The time span in which a snapshot was saved.
 #[derive(Debug, Clone, Copy)]
-pub struct Save {
+pub struct SaveInterval {
     /// Time just before the command started.
     pub began: Instant,
     /// Time just after the command exited.
@@ -29,7 +29,7 @@ pub struct Save {
 
 /// The writers' backups found in a valid snapshot file.
 #[derive(Debug, Clone, Default)]
-pub struct Found {
+pub struct SnapshotCanaries {
     /// Last log index that the snapshot claims to cover.
     pub index: u64,
     /// Sequence number of each cluster's last backup. All earlier backups are present.
@@ -39,7 +39,7 @@ pub struct Found {
 }
 
 /// Returns all consistency violations in a valid snapshot file.
-pub fn check(file: &Found, save: &Save, canaries: &[Canary]) -> Vec<String> {
+pub fn check(file: &SnapshotCanaries, save: &SaveInterval, canaries: &[Canary]) -> Vec<String> {
     let mut wrong = file.wrong.clone();
     let mut tried: BTreeMap<ClusterId, u64> = BTreeMap::new();
     for canary in canaries {
@@ -88,7 +88,7 @@ mod tests {
 
     /// Checks a snapshot against backups 1 to 4, which have fixed start times, acknowledgement
     /// times (in seconds) and log indexes. The save runs from second 3 to second 6.
-    fn wrong(index: u64, head: u64, fourth: Option<u64>) -> Vec<String> {
+    fn violations_for(index: u64, head: u64, fourth: Option<u64>) -> Vec<String> {
         let zero = Instant::now();
         let at = |seconds| zero + Duration::from_secs(seconds);
         let canary = |sequence, begun, acknowledged: Option<(u64, u64)>| Canary {
@@ -103,36 +103,36 @@ mod tests {
             canary(3, 4, Some((5, 30))),
             canary(4, 7, fourth.map(|index| (8, index))),
         ];
-        let file = Found { index, heads: BTreeMap::from([(HARBOUR, head)]), wrong: Vec::new() };
-        check(&file, &Save { began: at(3), ended: at(6) }, &canaries)
+        let file = SnapshotCanaries { index, heads: BTreeMap::from([(HARBOUR, head)]), wrong: Vec::new() };
+        check(&file, &SaveInterval { began: at(3), ended: at(6) }, &canaries)
     }
 
     #[test]
-    fn canary_that_was_written_meanwhile_may_be_there_or_not() {
-        assert_eq!(wrong(25, 2, Some(40)), [""; 0]);
-        assert_eq!(wrong(30, 3, Some(40)), [""; 0]);
-        assert_eq!(wrong(30, 3, None), [""; 0]);
+    fn canary_written_during_save_is_optional() {
+        assert_eq!(violations_for(25, 2, Some(40)), [""; 0]);
+        assert_eq!(violations_for(30, 3, Some(40)), [""; 0]);
+        assert_eq!(violations_for(30, 3, None), [""; 0]);
     }
 
     #[test]
-    fn canary_that_is_missing_is_noticed() {
+    fn canary_missing_from_snapshot_is_detected() {
         // A snapshot from a deposed leader.
-        let found = wrong(15, 1, Some(40));
+        let found = violations_for(15, 1, Some(40));
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].contains("acknowledged before the save began"), "{found:?}");
         // A gap before the snapshot's index.
-        let found = wrong(30, 2, Some(40));
+        let found = violations_for(30, 2, Some(40));
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].contains("stands at 30, and is not in the file"), "{found:?}");
     }
 
     #[test]
-    fn canary_that_is_too_many_is_noticed() {
-        let found = wrong(40, 4, Some(40));
+    fn canary_unexpected_in_snapshot_is_detected() {
+        let found = violations_for(40, 4, Some(40));
         assert!(found.len() == 1 && found[0].contains("after the save had ended"), "{found:?}");
-        let found = wrong(25, 3, Some(40));
+        let found = violations_for(25, 3, Some(40));
         assert!(found.len() == 1 && found[0].contains("goes up to 25"), "{found:?}");
-        let found = wrong(50, 9, None);
+        let found = violations_for(50, 9, None);
         assert!(found.len() == 2 && found[1].contains("nobody wrote it"), "{found:?}");
     }
 }

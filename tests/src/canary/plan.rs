@@ -2,7 +2,7 @@
 
 /// A fault that is injected while a snapshot is saved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Happening {
+pub enum CanaryFault {
     /// The leader is paused before the save, until a new leader has acknowledged writes. The old
     /// leader is then asked for the snapshot and resumed.
     OldLeaderAsked,
@@ -26,7 +26,7 @@ pub enum Happening {
     Nothing,
 }
 
-impl Happening {
+impl CanaryFault {
     /// All faults. Those most likely to expose an incorrect snapshot come first, so that short runs
     /// include them.
     pub const ALL: [Self; 10] = [
@@ -45,9 +45,9 @@ impl Happening {
 
 /// Parameters of one round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Plan {
+pub struct CanaryRoundPlan {
     /// The fault to inject.
-    pub happening: Happening,
+    pub happening: CanaryFault,
     /// Delay between the start of the save and the fault, in thousandths of the undisturbed save
     /// duration.
     pub moment: u32,
@@ -61,14 +61,14 @@ pub struct Plan {
     pub whom: usize,
 }
 
-impl Plan {
+impl CanaryRoundPlan {
     /// Generates the plan for a round.
-    pub fn draw(seed: u64, round: u32) -> Self {
+    pub fn generate(seed: u64, round: u32) -> Self {
         // Seed each round separately, so that a single round can be rerun.
         let mut random = fastrand::Rng::with_seed(seed ^ (u64::from(round) + 1) << 32);
-        let kind = round as usize % Happening::ALL.len();
+        let kind = round as usize % CanaryFault::ALL.len();
         Self {
-            happening: Happening::ALL[kind],
+            happening: CanaryFault::ALL[kind],
             moment: random.u32(0..1100),
             // Ranges from too short to notice to well past an election, which takes up to 1.2 s
             // here.
@@ -85,13 +85,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn canary_plans_come_again_and_differ_from_round_to_round() {
-        assert_eq!(Plan::draw(7, 3), Plan::draw(7, 3));
+    fn canary_plans_are_reproducible_and_vary_by_round() {
+        assert_eq!(CanaryRoundPlan::generate(7, 3), CanaryRoundPlan::generate(7, 3));
         assert_ne!(
-            Plan::draw(7, 3),
-            Plan { happening: Happening::LeaderMovedAndBack, ..Plan::draw(7, 13) }
+            CanaryRoundPlan::generate(7, 3),
+            CanaryRoundPlan { happening: CanaryFault::LeaderMovedAndBack, ..CanaryRoundPlan::generate(7, 13) }
         );
-        assert_ne!(Plan::draw(7, 3), Plan::draw(8, 3));
-        assert_eq!(Plan::draw(7, 12).happening, Happening::LeaderKilled);
+        assert_ne!(CanaryRoundPlan::generate(7, 3), CanaryRoundPlan::generate(8, 3));
+        assert_eq!(CanaryRoundPlan::generate(7, 12).happening, CanaryFault::LeaderKilled);
     }
 }

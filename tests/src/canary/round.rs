@@ -13,20 +13,20 @@ use proto::v1;
 use proto_types::{ClusterId, Sequence};
 use tokio::process::Child;
 
-use super::check::{Canary, Found, Save, check};
-use super::in_short;
-use super::plan::{Happening, Plan};
-use super::writers::Writers;
+use super::check::{Canary, SnapshotCanaries, SaveInterval, check};
+use super::truncate_violations;
+use super::plan::{CanaryFault, CanaryRoundPlan};
+use super::writers::CanaryWriters;
 use crate::cli::Cli;
-use crate::client::Answer;
+use crate::client::GrpcResultExt;
 use crate::fleet::{Fleet, NODES};
-use crate::wait::until_so;
+use crate::wait::until_true;
 
 /// Long enough for eight attempts through new leaders.
 const SAVE_DEADLINE: Duration = Duration::from_secs(180);
 
 /// Environment of a round.
-pub(super) struct Range {
+pub(super) struct CanaryRoundSetup {
     /// Directory for the snapshot files.
     pub(super) directory: PathBuf,
     /// Bytes of encrypted data stored on the coordinators.
@@ -34,7 +34,7 @@ pub(super) struct Range {
 }
 
 /// Outcome of a round.
-pub(super) struct Ended {
+pub(super) struct CanaryRoundOutcome {
     /// Exit code of `snapshot save`, or `None` if it was killed.
     pub(super) exit: Option<i32>,
     /// Number of times that the save restarted.
@@ -42,12 +42,12 @@ pub(super) struct Ended {
     /// Last line of standard error, reported if the save failed.
     pub(super) said: String,
     /// The valid snapshot file, if any.
-    pub(super) found: Option<(Found, Save)>,
+    pub(super) found: Option<(SnapshotCanaries, SaveInterval)>,
     /// Violations found.
     pub(super) wrong: Vec<String>,
 }
 
-impl fmt::Display for Ended {
+impl fmt::Display for CanaryRoundOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.exit, &self.found) {
             (Some(0), _) if self.retries == 0 => f.write_str("good")?,
@@ -62,38 +62,38 @@ impl fmt::Display for Ended {
 
 /// Saves a snapshot while injecting the planned fault. All coordinators are running again on
 /// return.
-pub(super) async fn run(fleet: &mut Fleet, writers: &Writers, plan: Plan, range: &Range) -> Ended {
+pub(super) async fn run(fleet: &mut Fleet, writers: &CanaryWriters, plan: CanaryRoundPlan, range: &CanaryRoundSetup) -> CanaryRoundOutcome {
     let leader = fleet.leader().await;
     let others = Fleet::others(leader);
-    if plan.happening == Happening::OldLeaderAsked {
+    if plan.happening == CanaryFault::OldLeaderAsked {
         fleet.node_mut(leader).pause();
-        another_leads(fleet, leader).await;
+        wait_for_new_leader(fleet, leader).await;
         let before = writers.acknowledged();
-        until_so("the new leader has acknowledged", async || writers.acknowledged() > before).await;
+        until_true("the new leader has acknowledged", async || writers.acknowledged() > before).await;
     }
     let asked = match plan.happening {
-        Happening::OldLeaderAsked => leader,
+        CanaryFault::OldLeaderAsked => leader,
         _ => [leader, others[0], others[1]][plan.via],
     };
     let out = range.directory.join("canary.snapshot");
     let limit = range.filler as u64 * 1000 / plan.save_ms;
-    let mut command = tokio::process::Command::from(saver(fleet, asked, &out, limit));
+    let mut command = tokio::process::Command::from(save_command(fleet, asked, &out, limit));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let began = Instant::now();
     let mut child = command.spawn().expect("the saver starts");
     let moment = Duration::from_millis(plan.save_ms * u64::from(plan.moment) / 1000);
     // This sleep is not synchronization. It is the planned random delay before the fault.
     tokio::time::sleep(moment).await;
-    happen(fleet, plan, leader, &mut child).await;
+    inject_fault(fleet, plan, leader, &mut child).await;
     // The output is small enough to fit in the pipe buffer.
     let output = tokio::time::timeout(SAVE_DEADLINE, child.wait_with_output()).await;
     let output = output.expect("saving ends").expect("it ran");
     let ended = Instant::now();
-    restore(fleet).await;
+    recover_fleet(fleet).await;
 
-    let save = Save { began, ended };
+    let save = SaveInterval { began, ended };
     let answer: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    let mut result = Ended {
+    let mut result = CanaryRoundOutcome {
         exit: output.status.code(),
         retries: answer["retries"].as_u64().unwrap_or_default(),
         said: String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or("").to_owned(),
@@ -101,7 +101,7 @@ pub(super) async fn run(fleet: &mut Fleet, writers: &Writers, plan: Plan, range:
         wrong: Vec::new(),
     };
     for path in files(&range.directory) {
-        look(&path, &out, save, &writers.so_far(), &mut result).await;
+        inspect_saved_file(&path, &out, save, &writers.canaries(), &mut result).await;
         std::fs::remove_file(&path).expect("an own file can be removed");
     }
     if result.exit == Some(0) && result.found.is_none() {
@@ -110,7 +110,7 @@ pub(super) async fn run(fleet: &mut Fleet, writers: &Writers, plan: Plan, range:
     result
 }
 
-fn saver(fleet: &Fleet, asked: u64, out: &Path, limit: u64) -> std::process::Command {
+fn save_command(fleet: &Fleet, asked: u64, out: &Path, limit: u64) -> std::process::Command {
     let mut addresses = fleet.addresses();
     // The chosen node goes first. The others are used for retries.
     addresses.sort_by_key(|address| *address != fleet.address(asked));
@@ -120,10 +120,10 @@ fn saver(fleet: &Fleet, asked: u64, out: &Path, limit: u64) -> std::process::Com
     cli.command(&["snapshot", "save", &out, "--include-bundles", "--limit", &limit])
 }
 
-async fn another_leads(fleet: &Fleet, old: u64) {
+async fn wait_for_new_leader(fleet: &Fleet, old: u64) {
     let viewer = fleet.operator(Role::Viewer);
     let address = fleet.address(Fleet::others(old)[0]);
-    until_so("another leads", async || {
+    until_true("another leads", async || {
         let request = v1::GetStatusRequest { stale: true, brief: false };
         let status = viewer.fleet(&address).get_status(request).await.answer();
         status.is_ok_and(|status| status.leader_id != old && status.leader_id != 0)
@@ -131,29 +131,29 @@ async fn another_leads(fleet: &Fleet, old: u64) {
     .await;
 }
 
-async fn happen(fleet: &mut Fleet, plan: Plan, leader: u64, saver: &mut Child) {
+async fn inject_fault(fleet: &mut Fleet, plan: CanaryRoundPlan, leader: u64, saver: &mut Child) {
     let others = Fleet::others(leader);
     let pause = Duration::from_millis(plan.pause_ms);
     let paused: &[u64] = match plan.happening {
-        Happening::OldLeaderAsked => {
+        CanaryFault::OldLeaderAsked => {
             fleet.node_mut(leader).resume();
             return;
         }
-        Happening::LeaderPaused => &[leader],
-        Happening::LeaderCutOff => &others,
-        Happening::FollowerPaused => &others[plan.whom..=plan.whom],
-        Happening::LeaderKilled => return fleet.node_mut(leader).kill(),
-        Happening::FollowerKilled => return fleet.node_mut(others[plan.whom]).kill(),
-        Happening::LeaderMoved => return move_to(fleet, &[others[plan.whom]]).await,
-        Happening::LeaderMovedAndBack => {
-            return move_to(fleet, &[others[plan.whom], leader]).await;
+        CanaryFault::LeaderPaused => &[leader],
+        CanaryFault::LeaderCutOff => &others,
+        CanaryFault::FollowerPaused => &others[plan.whom..=plan.whom],
+        CanaryFault::LeaderKilled => return fleet.node_mut(leader).kill(),
+        CanaryFault::FollowerKilled => return fleet.node_mut(others[plan.whom]).kill(),
+        CanaryFault::LeaderMoved => return transfer_leadership(fleet, &[others[plan.whom]]).await,
+        CanaryFault::LeaderMovedAndBack => {
+            return transfer_leadership(fleet, &[others[plan.whom], leader]).await;
         }
-        Happening::SaverKilled => {
+        CanaryFault::SaverKilled => {
             // The process may have exited already.
             let _ = saver.start_kill();
             return;
         }
-        Happening::Nothing => return,
+        CanaryFault::Nothing => return,
     };
     for node in paused {
         fleet.node_mut(*node).pause();
@@ -166,7 +166,7 @@ async fn happen(fleet: &mut Fleet, plan: Plan, leader: u64, saver: &mut Child) {
 
 /// Transfers leadership to each of `nodes` in turn. Failed transfers are irrelevant here and are
 /// ignored.
-async fn move_to(fleet: &Fleet, nodes: &[u64]) {
+async fn transfer_leadership(fleet: &Fleet, nodes: &[u64]) {
     let admin = fleet.admin_cli();
     for node in nodes {
         let _ = admin.run(&["node", "transfer-leader", &node.to_string()]).await;
@@ -174,9 +174,9 @@ async fn move_to(fleet: &Fleet, nodes: &[u64]) {
 }
 
 /// Resumes or restarts all nodes and waits until they agree on a leader.
-async fn restore(fleet: &mut Fleet) {
+async fn recover_fleet(fleet: &mut Fleet) {
     for node in NODES {
-        if fleet.node(node).runs() {
+        if fleet.node(node).is_running() {
             fleet.node_mut(node).resume();
         }
     }
@@ -191,16 +191,16 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Inspects a file that the save left behind and records any violations.
-async fn look(path: &Path, out: &Path, save: Save, canaries: &[Canary], result: &mut Ended) {
+async fn inspect_saved_file(path: &Path, out: &Path, save: SaveInterval, canaries: &[Canary], result: &mut CanaryRoundOutcome) {
     let name = path.display();
     let opened = File::open(path).expect("the file can be read");
     let ids: Vec<ClusterId> = canaries.iter().map(|canary| canary.cluster).collect();
     let inspected = tokio::task::spawn_blocking(move || {
-        snapshot_file::inspect(BufReader::new(opened)).map(|file| found(&file, &ids))
+        snapshot_file::inspect(BufReader::new(opened)).map(|file| extract_canaries(&file, &ids))
     });
     match inspected.await.expect("the inspection ends") {
         Ok(file) => {
-            result.wrong.extend(in_short(check(&file, &save, canaries)));
+            result.wrong.extend(truncate_violations(check(&file, &save, canaries)));
             result.found = Some((file, save));
         }
         Err(error) if path == out => {
@@ -217,8 +217,8 @@ async fn look(path: &Path, out: &Path, save: Save, canaries: &[Canary], result: 
 }
 
 /// Extracts the writers' backups from a valid snapshot file.
-fn found(file: &snapshot_file::Inspection, clusters: &[ClusterId]) -> Found {
-    let mut found = Found { index: file.summary.meta.index, ..Found::default() };
+fn extract_canaries(file: &snapshot_file::SnapshotInspection, clusters: &[ClusterId]) -> SnapshotCanaries {
+    let mut found = SnapshotCanaries { index: file.summary.meta.index, ..SnapshotCanaries::default() };
     for id in clusters {
         if found.heads.contains_key(id) {
             continue;

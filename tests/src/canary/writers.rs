@@ -13,14 +13,14 @@ use proto::v1::backup_client::BackupClient;
 use tokio::task::JoinHandle;
 
 use super::check::Canary;
-use crate::client::Answer;
+use crate::client::GrpcResultExt;
 use crate::fleet::Fleet;
 use crate::raw::RawCluster;
-use crate::sealed::Content;
+use crate::test_bundles::TestFileContent;
 
 /// Delay between a writer's writes, so that a long run produces thousands of writes rather than
 /// millions.
-const PACE: Duration = Duration::from_millis(20);
+const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Times out quickly on a paused coordinator, so that writes continue during the pause.
 const POLICY: RetryPolicy = RetryPolicy {
@@ -32,19 +32,19 @@ const POLICY: RetryPolicy = RetryPolicy {
 
 /// The writer tasks and the record of their writes.
 #[derive(Default)]
-pub(super) struct Writers {
+pub(super) struct CanaryWriters {
     written: Arc<Mutex<Vec<Canary>>>,
     over: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-impl Writers {
+impl CanaryWriters {
     /// Registers a cluster and starts a writer for it.
     pub(super) async fn begin(&mut self, fleet: &Fleet, name: &str) {
         let mut cluster = RawCluster::register(fleet, name).await;
         let began = Instant::now();
-        let point = cluster.backup(&fleet.address(1), &[Content::file("a", b"a")]).await;
-        self.note(Canary {
+        let point = cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"a")]).await;
+        self.record(Canary {
             cluster: cluster.id,
             sequence: point.sequence,
             begun: began,
@@ -57,17 +57,17 @@ impl Writers {
         self.tasks.push(tokio::spawn(async move {
             while !over.load(Ordering::Relaxed) {
                 write(&mut cluster, &client, &written).await;
-                tokio::time::sleep(PACE).await;
+                tokio::time::sleep(WRITE_INTERVAL).await;
             }
         }));
     }
 
-    fn note(&self, canary: Canary) {
+    fn record(&self, canary: Canary) {
         lock(&self.written).push(canary);
     }
 
     /// Returns all writes so far.
-    pub(super) fn so_far(&self) -> Vec<Canary> {
+    pub(super) fn canaries(&self) -> Vec<Canary> {
         lock(&self.written).clone()
     }
 
@@ -116,7 +116,7 @@ async fn write(cluster: &mut RawCluster, client: &FleetClient, written: &Mutex<V
 }
 
 /// Reports acknowledged writes that the coordinators have lost, or store at a different log index.
-pub(super) async fn lost(fleet: &Fleet, canaries: &[Canary]) -> Vec<String> {
+pub(super) async fn find_lost_writes(fleet: &Fleet, canaries: &[Canary]) -> Vec<String> {
     let viewer = fleet.operator(Role::Viewer);
     let mut wrong = Vec::new();
     let mut last: Vec<&Canary> = Vec::new();

@@ -9,10 +9,10 @@ use proto::tls::TlsFiles;
 use proto_types::{BundleId, FleetId};
 use rustix::process::Signal;
 
-use super::Settings;
+use super::TestFleetSettings;
 use crate::binary::strongroom;
-use crate::logs::Log;
-use crate::netns::Net;
+use crate::logs::ServerLog;
+use crate::netns::NamespaceNetwork;
 use crate::ports::Port;
 use crate::process::Process;
 
@@ -31,12 +31,12 @@ pub struct Node {
 }
 
 impl Node {
-    pub(super) fn new(root: &Path, id: u64, settings: &Settings) -> Self {
+    pub(super) fn new(root: &Path, id: u64, settings: &TestFleetSettings) -> Self {
         let host = match &settings.hosts {
             None => ("127.0.0.1".to_owned(), None),
             Some(net) => {
                 let number = u8::try_from(id).expect("few hosts");
-                (Net::ip_of(number), Some(net.host(number)))
+                (NamespaceNetwork::ip_of(number), Some(net.host(number)))
             }
         };
         let directory = root.join(format!("coordinator-{id}"));
@@ -70,12 +70,12 @@ impl Node {
     }
 
     /// Records that the node uses a different port. The config must be changed separately.
-    pub fn moved_to(&mut self, port: Port) {
+    pub fn set_port(&mut self, port: Port) {
         self.port = port;
     }
 
     /// Sets the build of the product to run from the next start.
-    pub fn run_by(&mut self, program: &Path) {
+    pub fn set_program(&mut self, program: &Path) {
         program.clone_into(&mut self.program);
     }
 
@@ -104,8 +104,8 @@ impl Node {
         self.directory.join("coordinator.toml")
     }
 
-    pub fn log(&self) -> Log {
-        Log::at(&self.log_path())
+    pub fn log(&self) -> ServerLog {
+        ServerLog::at(&self.log_path())
     }
 
     fn log_path(&self) -> PathBuf {
@@ -118,7 +118,7 @@ impl Node {
         recovery: &RecoveryPublic,
         tls: &TlsFiles,
         addresses: &[String],
-        settings: &Settings,
+        settings: &TestFleetSettings,
     ) {
         let mut text = format!(
             "node_id = {id}\nname = \"coordinator-{id}\"\ndata_dir = \"data\"\n\
@@ -182,7 +182,7 @@ impl Node {
             .args(["--log", "json", "--log-level", "info"])
             .args(["coordinator", "run", "--stop-with-stdin", "--config"])
             .arg(self.config());
-        crate::cli::forget_settings(&mut command);
+        crate::cli::clear_inherited_env(&mut command);
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command
     }
@@ -195,19 +195,19 @@ impl Node {
     }
 
     /// Returns whether the test has started the node and not yet stopped it.
-    pub const fn runs(&self) -> bool {
+    pub const fn is_running(&self) -> bool {
         self.process.is_some()
     }
 
     /// Returns the exit status if the process has exited on its own.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
-        self.process.as_mut().and_then(Process::ended)
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.process.as_mut().and_then(Process::exit_status)
     }
 
     /// Fails the test if the process has exited on its own.
     pub fn require_running(&mut self) {
         let log = self.log();
-        if let Some(status) = self.ended() {
+        if let Some(status) = self.exit_status() {
             panic!("node {} ended by itself with {status}:\n{}", self.id, log.tail());
         }
     }
@@ -237,8 +237,8 @@ impl Node {
     }
 
     /// Waits for the process to exit on its own, and returns its status. Panics on a timeout.
-    pub async fn wait_end(&mut self) -> ExitStatus {
-        self.take().wait(crate::wait::PATIENCE).await
+    pub async fn wait_for_exit(&mut self) -> ExitStatus {
+        self.take().wait(crate::wait::WAIT_TIMEOUT).await
     }
 
     /// Pauses the node with SIGSTOP, so that it exists but does not respond. Panics if it is not

@@ -8,11 +8,11 @@ use crate::binary::{strongroom, workspace};
 
 /// Checker timeout in seconds. This is far more than a valid history needs: without commits that
 /// certainly failed, a check takes milliseconds.
-const SECONDS: &str = "60";
+const CHECKER_TIMEOUT_SECONDS: &str = "60";
 
 /// The checker's result for a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum LinearizabilityVerdict {
     /// Some order of the calls explains all responses.
     Linearizable,
     /// No order of the calls explains the responses.
@@ -49,18 +49,18 @@ fn build() -> Result<PathBuf, String> {
 /// Checks a history file. If it is not linearizable, writes a visualization to `picture`.
 ///
 /// Panics if the checker cannot be built or cannot read the history.
-pub fn check(history: &Path, picture: Option<&Path>) -> Verdict {
+pub fn check(history: &Path, picture: Option<&Path>) -> LinearizabilityVerdict {
     let done = Command::new(checker().expect("the checker can be built"))
         .arg(history)
-        .arg(SECONDS)
+        .arg(CHECKER_TIMEOUT_SECONDS)
         .args(picture)
         .stdin(Stdio::null())
         .output()
         .expect("the checker can be run");
     match done.status.code() {
-        Some(0) => Verdict::Linearizable,
-        Some(1) => Verdict::NotLinearizable,
-        Some(2) => Verdict::NoAnswerInTime,
+        Some(0) => LinearizabilityVerdict::Linearizable,
+        Some(1) => LinearizabilityVerdict::NotLinearizable,
+        Some(2) => LinearizabilityVerdict::NoAnswerInTime,
         _ => panic!("the checker ended with {}: {:?}", done.status, done),
     }
 }

@@ -11,10 +11,10 @@ use proto::{ApiError, v1};
 use proto_types::Code;
 use tokio::task::JoinHandle;
 
-use super::Reads;
-use super::history::{Answer, Call, History, Kind};
-use super::register::{PATIENCE, POLICY, Register};
-use crate::client::Answer as _;
+use super::ReadConsistency;
+use super::history::{HistoryCallOutcome, HistoryCall, CallHistory, HistoryCallKind};
+use super::register::{CALL_TIMEOUT, POLICY, ClusterRegister};
+use crate::client::GrpcResultExt as _;
 use crate::fleet::Fleet;
 use crate::wait::until;
 
@@ -23,23 +23,23 @@ const CLUSTERS: usize = 3;
 /// Number of clients per cluster.
 const CLIENTS: usize = 4;
 /// Delay between a client's calls, because the fleet under test shares two cores.
-const PACE: Duration = Duration::from_millis(20);
+const CALL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The set of running clients.
-pub(super) struct Clients {
-    registers: Vec<Arc<Register>>,
+pub(super) struct HistoryClients {
+    registers: Vec<Arc<ClusterRegister>>,
     tasks: Vec<JoinHandle<Vec<String>>>,
     over: Arc<AtomicBool>,
-    history: Arc<History>,
+    history: Arc<CallHistory>,
 }
 
-impl Clients {
+impl HistoryClients {
     /// Registers the clusters, records their initial state and starts the clients.
     pub(super) async fn begin(
         fleet: &Fleet,
         seed: u64,
-        reads: Reads,
-        history: &Arc<History>,
+        reads: ReadConsistency,
+        history: &Arc<CallHistory>,
     ) -> Self {
         let mut clients = Self {
             registers: Vec::new(),
@@ -48,23 +48,23 @@ impl Clients {
             history: history.clone(),
         };
         for cluster in 0..CLUSTERS {
-            let register = Register::create(fleet, &format!("cluster-{cluster}"), POLICY).await;
+            let register = ClusterRegister::create(fleet, &format!("cluster-{cluster}"), POLICY).await;
             clients.registers.push(Arc::new(register));
         }
         for (at, register) in clients.registers.iter().enumerate() {
             let head = register.raw.head.clone().expect("there is a first point");
             let number = at * CLIENTS;
-            let first = Client::new(register, history, number, seed, head.clone());
+            let first = HistoryClient::new(register, history, number, seed, head.clone());
             let begun = history.now();
-            history.note(first.found(Kind::Start, begun, register.raw.epoch, &head));
+            history.record(first.completed_call(HistoryCallKind::Start, begun, register.raw.epoch, &head));
             for number in number..number + CLIENTS {
-                let mut client = Client::new(register, history, number, seed, head.clone());
+                let mut client = HistoryClient::new(register, history, number, seed, head.clone());
                 client.reads = reads;
                 let over = clients.over.clone();
                 clients.tasks.push(tokio::spawn(async move {
                     while !over.load(Ordering::Relaxed) {
-                        client.act().await;
-                        tokio::time::sleep(PACE).await;
+                        client.random_call().await;
+                        tokio::time::sleep(CALL_INTERVAL).await;
                     }
                     client.wrong
                 }));
@@ -83,7 +83,7 @@ impl Clients {
         }
         for (at, register) in self.registers.iter().enumerate() {
             let head = register.raw.head.clone().expect("there is a first point");
-            let mut client = Client::new(register, &self.history, at, 0, head);
+            let mut client = HistoryClient::new(register, &self.history, at, 0, head);
             // The commit builds on the head that was just read, which an unanswered earlier commit
             // may still replace.
             until("a point is taken after everything ended", async || {
@@ -100,21 +100,21 @@ impl Clients {
     }
 }
 
-struct Client {
-    register: Arc<Register>,
-    history: Arc<History>,
+struct HistoryClient {
+    register: Arc<ClusterRegister>,
+    history: Arc<CallHistory>,
     number: usize,
     random: fastrand::Rng,
-    reads: Reads,
+    reads: ReadConsistency,
     /// The newest backup that this client has seen.
     head: v1::Point,
     wrong: Vec<String>,
 }
 
-impl Client {
+impl HistoryClient {
     fn new(
-        register: &Arc<Register>,
-        history: &Arc<History>,
+        register: &Arc<ClusterRegister>,
+        history: &Arc<CallHistory>,
         number: usize,
         seed: u64,
         head: v1::Point,
@@ -124,13 +124,13 @@ impl Client {
             history: history.clone(),
             number,
             random: fastrand::Rng::with_seed(seed ^ (number as u64 + 1) << 40),
-            reads: Reads::Linearizable,
+            reads: ReadConsistency::Linearizable,
             head,
             wrong: Vec::new(),
         }
     }
 
-    async fn act(&mut self) {
+    async fn random_call(&mut self) {
         match self.random.u32(0..100) {
             0..50 => {
                 let node = self.random.usize(0..self.register.nodes.len());
@@ -146,14 +146,14 @@ impl Client {
         }
     }
 
-    fn found(&self, kind: Kind, begun: u64, epoch: u64, point: &v1::Point) -> Call {
-        Call {
+    fn completed_call(&self, kind: HistoryCallKind, begun: u64, epoch: u64, point: &v1::Point) -> HistoryCall {
+        HistoryCall {
             cluster: self.register.raw.name.clone(),
             client: self.number,
             begun,
             ended: self.history.now(),
             kind,
-            answer: Answer::Done,
+            answer: HistoryCallOutcome::Done,
             epoch,
             sequence: point.sequence,
             manifest: hex::encode(&point.manifest_id),
@@ -167,16 +167,16 @@ impl Client {
         let request = v1::GetPointRequest {
             cluster_name: self.register.raw.name.clone(),
             which: Some(v1::get_point_request::Which::Newest(true)),
-            stale: self.reads == Reads::Local,
+            stale: self.reads == ReadConsistency::Local,
         };
         let begun = self.history.now();
         let mut catalog = CatalogClient::new(self.register.nodes[node].clone());
-        let answer = in_time(catalog.get_point(request)).await;
+        let answer = with_timeout(catalog.get_point(request)).await;
         // An unanswered read observed nothing and changed nothing, so it is not recorded.
         let Some(answer) = self.accept("a read", answer) else { return false };
         let point = answer.point.expect("a read answers with the point");
         let epoch = answer.cluster.expect("and with the cluster").epoch;
-        self.history.note(self.found(Kind::Read, begun, epoch, &point));
+        self.history.record(self.completed_call(HistoryCallKind::Read, begun, epoch, &point));
         self.register.epoch.fetch_max(epoch, Ordering::Relaxed);
         self.head = point;
         true
@@ -192,30 +192,30 @@ impl Client {
         let node = self.random.usize(0..self.register.nodes.len());
         let begun = self.history.now();
         let mut backup = BackupClient::new(self.register.nodes[node].clone());
-        let answer = in_time(backup.open_agent_session(request)).await;
+        let answer = with_timeout(backup.open_agent_session(request)).await;
         let opened = self.accept("a session", answer);
-        let mut call = self.found(Kind::Open, begun, 0, &v1::Point::default());
+        let mut call = self.completed_call(HistoryCallKind::Open, begun, 0, &v1::Point::default());
         match opened {
-            None => (call.answer, call.ended) = (Answer::Unknown, 0),
+            None => (call.answer, call.ended) = (HistoryCallOutcome::Unknown, 0),
             Some(opened) => {
                 call.epoch = opened.epoch;
                 self.register.epoch.fetch_max(opened.epoch, Ordering::Relaxed);
             }
         }
-        self.history.note(call);
+        self.history.record(call);
     }
 
     /// Commits a backup. Returns whether the commit succeeded.
     async fn commit(&mut self, is_patient: bool, is_new: bool, is_old: bool) -> bool {
         let epoch = self.register.epoch.load(Ordering::Relaxed) - u64::from(is_old);
-        let request = self.register.next(&self.head, epoch.max(1), is_new);
-        let mut call = Call {
+        let request = self.register.next_commit_request(&self.head, epoch.max(1), is_new);
+        let mut call = HistoryCall {
             cluster: self.register.raw.name.clone(),
             client: self.number,
             begun: self.history.now(),
             ended: 0,
-            kind: Kind::Commit,
-            answer: Answer::Unknown,
+            kind: HistoryCallKind::Commit,
+            answer: HistoryCallOutcome::Unknown,
             epoch: request.epoch,
             sequence: request.sequence,
             manifest: match &request.content {
@@ -236,22 +236,22 @@ impl Client {
         } else {
             let node = self.random.usize(0..self.register.nodes.len());
             let mut backup = BackupClient::new(self.register.nodes[node].clone());
-            in_time(backup.commit_point(request)).await
+            with_timeout(backup.commit_point(request)).await
         };
         let ended = self.history.now();
         match answer {
             Ok(done) => {
                 self.head = done.point.expect("a commit answers with the point");
-                (call.answer, call.ended) = (Answer::Done, ended);
+                (call.answer, call.ended) = (HistoryCallOutcome::Done, ended);
             }
             Err(error) => match error.code() {
-                Code::StaleHead => (call.answer, call.ended) = (Answer::StaleHead, ended),
-                Code::StaleEpoch => (call.answer, call.ended) = (Answer::StaleEpoch, ended),
+                Code::StaleHead => (call.answer, call.ended) = (HistoryCallOutcome::StaleHead, ended),
+                Code::StaleEpoch => (call.answer, call.ended) = (HistoryCallOutcome::StaleEpoch, ended),
                 _ => drop(self.accept::<()>("a commit", Err(error))),
             },
         }
-        let is_done = call.answer == Answer::Done;
-        self.history.note(call);
+        let is_done = call.answer == HistoryCallOutcome::Done;
+        self.history.record(call);
         is_done
     }
 
@@ -269,10 +269,10 @@ impl Client {
 }
 
 /// Makes a single attempt, with a timeout in case the node does not respond.
-async fn in_time<T>(
+async fn with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, ApiError> {
-    match tokio::time::timeout(PATIENCE, call).await {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
         Ok(answer) => answer.answer(),
         Err(_) => Err(ApiError::new(Code::DeadlineExceeded, "no answer in time")),
     }

@@ -7,14 +7,14 @@ use std::time::Duration;
 use proto::identity::Role;
 use proto::v1;
 
-use crate::client::{Answer, Party};
+use crate::client::{GrpcResultExt, TestPrincipal};
 use crate::fleet::{Fleet, NODES};
-use crate::netns::Net;
+use crate::netns::NamespaceNetwork;
 use crate::wait::until;
 
 /// A fault that is injected into a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum NodeFault {
     /// The node is killed with SIGKILL and restarted.
     Killed,
     /// The node is paused with SIGSTOP and resumed with SIGCONT.
@@ -31,7 +31,7 @@ pub enum Fault {
     AllKilled,
 }
 
-impl Fault {
+impl NodeFault {
     const ALL: [Self; 7] = [
         Self::Killed,
         Self::Frozen,
@@ -45,10 +45,10 @@ impl Fault {
 
 /// One fault with its target and timing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Step {
+pub struct FaultStep {
     /// Fault-free time before this step, in milliseconds.
     pub after_ms: u64,
-    pub fault: Fault,
+    pub fault: NodeFault,
     /// The target: 0 for the leader, 1 or 2 for a follower.
     pub whom: usize,
     /// Duration of the fault, in milliseconds.
@@ -57,18 +57,18 @@ pub struct Step {
 
 /// The faults of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Plan {
+pub struct HistoryFaultPlan {
     /// Steps in execution order.
-    pub steps: [Step; 3],
+    pub steps: [FaultStep; 3],
 }
 
-impl Plan {
+impl HistoryFaultPlan {
     /// Generates the plan for a seed.
-    pub fn draw(seed: u64) -> Self {
+    pub fn generate(seed: u64) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
-        let steps = std::array::from_fn(|_| Step {
+        let steps = std::array::from_fn(|_| FaultStep {
             after_ms: random.u64(50..300),
-            fault: Fault::ALL[random.usize(0..Fault::ALL.len())],
+            fault: NodeFault::ALL[random.usize(0..NodeFault::ALL.len())],
             // Biased toward the leader.
             whom: random.usize(0..6) % 4 % 3,
             // Ranges from too short to notice to well past an election, which takes up to 1.2 s
@@ -80,23 +80,23 @@ impl Plan {
 }
 
 /// Injects faults and counts leader changes.
-pub(super) struct Faults {
-    net: Arc<Net>,
+pub(super) struct HistoryFaultInjector {
+    net: Arc<NamespaceNetwork>,
     led: Vec<u64>,
 }
 
-impl Faults {
-    pub(super) fn new(net: &Arc<Net>) -> Self {
+impl HistoryFaultInjector {
+    pub(super) fn new(net: &Arc<NamespaceNetwork>) -> Self {
         Self { net: net.clone(), led: Vec::new() }
     }
 
     /// Returns the number of leader changes, sampled at the start of each fault.
-    pub(super) fn leaders(&self) -> usize {
+    pub(super) fn leader_changes(&self) -> usize {
         self.led.windows(2).filter(|pair| pair[0] != pair[1]).count()
     }
 
     /// Injects one fault and then reverts it.
-    pub(super) async fn happen(&mut self, fleet: &mut Fleet, step: Step) {
+    pub(super) async fn inject(&mut self, fleet: &mut Fleet, step: FaultStep) {
         tokio::time::sleep(Duration::from_millis(step.after_ms)).await;
         let leader = leader(fleet).await;
         self.led.push(leader);
@@ -111,43 +111,43 @@ impl Faults {
         let mute = others.map(|other| (node, other));
         let cut = [deaf, mute].concat();
         match step.fault {
-            Fault::Killed => {
+            NodeFault::Killed => {
                 fleet.node_mut(whom).kill();
                 tokio::time::sleep(lasts).await;
                 fleet.node_mut(whom).start();
             }
-            Fault::AllKilled => {
+            NodeFault::AllKilled => {
                 NODES.into_iter().for_each(|id| fleet.node_mut(id).kill());
                 fleet.start_all();
             }
-            Fault::Frozen => {
+            NodeFault::Frozen => {
                 fleet.node_mut(whom).pause();
                 tokio::time::sleep(lasts).await;
                 fleet.node_mut(whom).resume();
             }
-            Fault::CutOff => self.separated(&cut, lasts).await,
-            Fault::Deaf => self.separated(&deaf, lasts).await,
-            Fault::Mute => self.separated(&mute, lasts).await,
-            Fault::Flapping => {
+            NodeFault::CutOff => self.partition_for(&cut, lasts).await,
+            NodeFault::Deaf => self.partition_for(&deaf, lasts).await,
+            NodeFault::Mute => self.partition_for(&mute, lasts).await,
+            NodeFault::Flapping => {
                 const TIMES: u32 = 4;
                 for _ in 0..TIMES {
-                    self.separated(&cut, lasts / TIMES / 2).await;
+                    self.partition_for(&cut, lasts / TIMES / 2).await;
                     tokio::time::sleep(lasts / TIMES / 2).await;
                 }
             }
         }
     }
 
-    async fn separated(&self, pairs: &[(u8, u8)], lasts: Duration) {
-        self.net.separate(pairs);
+    async fn partition_for(&self, pairs: &[(u8, u8)], lasts: Duration) {
+        self.net.partition(pairs);
         tokio::time::sleep(lasts).await;
-        self.net.separate(&[]);
+        self.net.partition(&[]);
     }
 }
 
 /// Returns the leader that any two nodes agree on. The third node may have missed the election.
 async fn leader(fleet: &Fleet) -> u64 {
-    let viewer: Party = fleet.operator(Role::Viewer);
+    let viewer: TestPrincipal = fleet.operator(Role::Viewer);
     until("two nodes agree on a leader", async || {
         let mut said = Vec::new();
         for id in NODES {
@@ -170,11 +170,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn histories_plans_come_again_and_differ() {
-        assert_eq!(Plan::draw(7), Plan::draw(7));
-        assert_ne!(Plan::draw(7), Plan::draw(8));
-        let faults: Vec<Fault> =
-            (0..60).flat_map(|seed| Plan::draw(seed).steps.map(|step| step.fault)).collect();
-        assert!(Fault::ALL.iter().all(|fault| faults.contains(fault)));
+    fn histories_plans_are_reproducible_and_vary_by_seed() {
+        assert_eq!(HistoryFaultPlan::generate(7), HistoryFaultPlan::generate(7));
+        assert_ne!(HistoryFaultPlan::generate(7), HistoryFaultPlan::generate(8));
+        let faults: Vec<NodeFault> =
+            (0..60).flat_map(|seed| HistoryFaultPlan::generate(seed).steps.map(|step| step.fault)).collect();
+        assert!(NodeFault::ALL.iter().all(|fault| faults.contains(fault)));
     }
 }

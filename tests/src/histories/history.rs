@@ -8,7 +8,7 @@ use serde_json::json;
 
 /// The operation that a client requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum HistoryCallKind {
     /// Not a real call: the register's state at the start of the history.
     Start,
     /// Reads the cluster's newest backup.
@@ -21,7 +21,7 @@ pub enum Kind {
 
 /// Outcome of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum HistoryCallOutcome {
     /// The call succeeded.
     Done,
     /// Rejected because the backup does not follow the current head.
@@ -34,7 +34,7 @@ pub enum Answer {
 
 /// One recorded call.
 #[derive(Debug, Clone)]
-pub struct Call {
+pub struct HistoryCall {
     /// Name of the cluster, which identifies the register.
     pub cluster: String,
     /// Number of the calling client.
@@ -43,8 +43,8 @@ pub struct Call {
     pub begun: u64,
     /// Time of the response, in nanoseconds since the history began, or 0 if there was none.
     pub ended: u64,
-    pub kind: Kind,
-    pub answer: Answer,
+    pub kind: HistoryCallKind,
+    pub answer: HistoryCallOutcome,
     /// Epoch of the committing agent, or the epoch that was opened.
     pub epoch: u64,
     /// Sequence number of the backup that was committed or read.
@@ -57,19 +57,19 @@ pub struct Call {
     pub parent: String,
 }
 
-impl Call {
+impl HistoryCall {
     fn line(&self) -> String {
         let kind = match self.kind {
-            Kind::Start => "start",
-            Kind::Read => "read",
-            Kind::Open => "open",
-            Kind::Commit => "commit",
+            HistoryCallKind::Start => "start",
+            HistoryCallKind::Read => "read",
+            HistoryCallKind::Open => "open",
+            HistoryCallKind::Commit => "commit",
         };
         let answer = match self.answer {
-            Answer::Done => "done",
-            Answer::StaleHead => "stale-head",
-            Answer::StaleEpoch => "stale-epoch",
-            Answer::Unknown => "unknown",
+            HistoryCallOutcome::Done => "done",
+            HistoryCallOutcome::StaleHead => "stale-head",
+            HistoryCallOutcome::StaleEpoch => "stale-epoch",
+            HistoryCallOutcome::Unknown => "unknown",
         };
         let value = json!({
             "cluster": self.cluster, "client": self.client, "begun": self.begun,
@@ -82,18 +82,18 @@ impl Call {
 }
 
 /// Writes calls to a file in the checker's input format.
-pub fn write(calls: &[Call], to: &Path) {
-    let lines: Vec<String> = calls.iter().map(Call::line).collect();
+pub fn write(calls: &[HistoryCall], to: &Path) {
+    let lines: Vec<String> = calls.iter().map(HistoryCall::line).collect();
     std::fs::write(to, lines.join("\n")).expect("a history can be written");
 }
 
 /// The calls recorded so far by all clients.
-pub(super) struct History {
+pub(super) struct CallHistory {
     began: Instant,
-    calls: Mutex<Vec<Call>>,
+    calls: Mutex<Vec<HistoryCall>>,
 }
 
-impl History {
+impl CallHistory {
     pub(super) fn begin() -> Self {
         Self { began: Instant::now(), calls: Mutex::default() }
     }
@@ -103,19 +103,19 @@ impl History {
         u64::try_from(self.began.elapsed().as_nanos()).expect("less than centuries").max(1)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Call>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<HistoryCall>> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn note(&self, call: Call) {
+    pub(super) fn record(&self, call: HistoryCall) {
         self.lock().push(call);
     }
 
     pub(super) fn answered(&self) -> usize {
-        self.lock().iter().filter(|call| call.answer != Answer::Unknown).count()
+        self.lock().iter().filter(|call| call.answer != HistoryCallOutcome::Unknown).count()
     }
 
-    pub(super) fn calls(&self) -> Vec<Call> {
+    pub(super) fn calls(&self) -> Vec<HistoryCall> {
         self.lock().clone()
     }
 }

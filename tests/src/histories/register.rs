@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bundle::Identity;
+use bundle::BundleIdentity;
 use bytes::Bytes;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::v1;
@@ -15,20 +15,20 @@ use tonic::transport::Channel;
 
 use crate::fleet::Fleet;
 use crate::raw::RawCluster;
-use crate::sealed::{Content, Parent, PointFiles};
+use crate::test_bundles::{TestFileContent, ParentBundles, PointFiles};
 
 /// Longer than a healthy fleet takes to respond, but shorter than an election.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(400);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(400);
 /// Policy of the retrying client, which resends the same write.
 pub(super) const POLICY: RetryPolicy = RetryPolicy {
-    call_timeout: PATIENCE,
+    call_timeout: CALL_TIMEOUT,
     total_timeout: Duration::from_secs(2),
     delay_min: Duration::from_millis(20),
     delay_max: Duration::from_millis(100),
 };
 
 /// A cluster and the state that its simulated agents share.
-pub(crate) struct Register {
+pub(crate) struct ClusterRegister {
     pub(crate) raw: RawCluster,
     /// One channel per node, without retries.
     pub(crate) nodes: Vec<Channel>,
@@ -41,11 +41,11 @@ pub(crate) struct Register {
     taken: AtomicU64,
 }
 
-impl Register {
+impl ClusterRegister {
     /// Registers a cluster and commits its first backup. `policy` configures the retrying client.
     pub(crate) async fn create(fleet: &Fleet, name: &str, policy: RetryPolicy) -> Self {
         let mut raw = RawCluster::register(fleet, name).await;
-        raw.backup(&fleet.address(1), &[Content::file("a", b"first")]).await;
+        raw.backup(&fleet.address(1), &[TestFileContent::file("a", b"first")]).await;
         let patient = {
             let tls = raw.party.files().load().expect("a test's certificate can be read");
             let env = proto::env::Env::system();
@@ -64,7 +64,7 @@ impl Register {
 
     /// Builds the commit request for the backup after `head`. The backup is either unchanged or
     /// carries new content inline.
-    pub(crate) fn next(
+    pub(crate) fn next_commit_request(
         &self,
         head: &v1::Point,
         epoch: u64,
@@ -72,13 +72,13 @@ impl Register {
     ) -> v1::CommitPointRequest {
         let id = |bytes: &[u8]| BundleId::from_slice(bytes).expect("a bundle id");
         let parent =
-            Parent { manifest: id(&head.manifest_id), key_bundle: id(&head.key_bundle_id) };
+            ParentBundles { manifest: id(&head.manifest_id), key_bundle: id(&head.key_bundle_id) };
         let sequence = Sequence::new(head.sequence + 1);
         // A unique timestamp distinguishes each backup from all others.
         let taken_ms = self.taken.fetch_add(1, Ordering::Relaxed) + 1;
         let taken = proto_types::LogTime::from_millis(taken_ms);
         let content = if is_new {
-            let identity = Identity {
+            let identity = BundleIdentity {
                 fleet: self.fleet,
                 cluster: self.raw.id,
                 lineage: 0,
@@ -86,7 +86,7 @@ impl Register {
                 epoch: Epoch::new(epoch),
                 created: taken,
             };
-            let contents = [Content::file("a", &taken_ms.to_be_bytes())];
+            let contents = [TestFileContent::file("a", &taken_ms.to_be_bytes())];
             let files =
                 PointFiles::seal(&self.raw.keyring, identity, parent, &contents, &self.recovery);
             let all = files.all();

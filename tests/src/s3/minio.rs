@@ -12,7 +12,7 @@ use crate::peers;
 use crate::ports::Port;
 
 const VERSION: &str = "2025.01.20.14.49.07";
-const START_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the path of the server binary, which is next to the `mc` client. The error explains how
 /// to install it.
@@ -35,7 +35,7 @@ impl Minio {
     /// version for a day.
     pub(super) fn start(program: &Path, directory: &Path) -> Self {
         let (port, console) = (Port::reserve(), Port::reserve());
-        let mut command = peers::tied(program);
+        let mut command = peers::tied_to_stdin(program);
         command
             .args(["server", "--quiet", "--address", &port.address(), "--certs-dir"])
             .args([directory.join("certs"), directory.join("minio")])
@@ -53,7 +53,7 @@ impl Minio {
         let minio = Self { port, console, process, client, directory: directory.join("mc") };
         let begun = Instant::now();
         while !minio.is_ready() {
-            assert!(begun.elapsed() < START_MAX, "MinIO does not answer");
+            assert!(begun.elapsed() < START_TIMEOUT, "MinIO does not answer");
             std::thread::sleep(Duration::from_millis(50));
         }
         let bucket = format!("store/{BUCKET}");

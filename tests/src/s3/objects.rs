@@ -3,18 +3,18 @@
 
 use std::path::PathBuf;
 
-use storage::bucket::{Bucket, BucketSettings, Put};
+use storage::bucket::{Bucket, BucketSettings, PutOutcome};
 use tokio::runtime::Builder;
 
 /// How the objects are accessed.
-pub(super) enum Objects {
+pub(super) enum S3ObjectAccess {
     /// Each object is a file in this directory.
     Files(PathBuf),
     /// The objects are only accessible through the backend's API.
     Asked(Box<BucketSettings>),
 }
 
-impl Objects {
+impl S3ObjectAccess {
     pub(super) fn put(&self, name: &str, content: &[u8]) {
         match self {
             Self::Files(root) => {
@@ -23,10 +23,10 @@ impl Objects {
                 std::fs::create_dir_all(directory).expect("a directory can be made");
                 std::fs::write(path, content).expect("a file can be made");
             }
-            Self::Asked(settings) => ask(settings, |bucket| {
+            Self::Asked(settings) => with_bucket(settings, |bucket| {
                 bucket.delete(name).expect("deleted");
                 let put = bucket.put_new(name, content.to_vec()).expect("put");
-                assert_eq!(put, Put::Created);
+                assert_eq!(put, PutOutcome::Created);
             }),
         }
     }
@@ -34,7 +34,7 @@ impl Objects {
     pub(super) fn read(&self, name: &str) -> Vec<u8> {
         match self {
             Self::Files(root) => std::fs::read(root.join(name)).expect("readable"),
-            Self::Asked(settings) => ask(settings, |bucket| {
+            Self::Asked(settings) => with_bucket(settings, |bucket| {
                 let bytes = bucket.size(name).expect("an answer").expect("it is there");
                 let bytes = usize::try_from(bytes).expect("it fits into memory");
                 bucket.read_range(name, 0, bytes).expect("readable")
@@ -45,7 +45,7 @@ impl Objects {
     pub(super) fn remove(&self, name: &str) {
         match self {
             Self::Files(root) => std::fs::remove_file(root.join(name)).expect("removed"),
-            Self::Asked(settings) => ask(settings, |bucket| bucket.delete(name).expect("deleted")),
+            Self::Asked(settings) => with_bucket(settings, |bucket| bucket.delete(name).expect("deleted")),
         }
     }
 
@@ -63,7 +63,7 @@ impl Objects {
                 names.sort();
                 names
             }
-            Self::Asked(settings) => ask(settings, |bucket| {
+            Self::Asked(settings) => with_bucket(settings, |bucket| {
                 let listed = bucket.list(prefix).expect("listed");
                 listed.into_iter().map(|object| object.name).collect()
             }),
@@ -73,7 +73,7 @@ impl Objects {
 
 /// Runs `work` on a separate thread, because the caller's thread may belong to an async runtime and
 /// cannot block on another.
-fn ask<T: Send>(settings: &BucketSettings, work: impl FnOnce(&Bucket) -> T + Send) -> T {
+fn with_bucket<T: Send>(settings: &BucketSettings, work: impl FnOnce(&Bucket) -> T + Send) -> T {
     std::thread::scope(|scope| {
         let asking = scope.spawn(|| {
             let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 /// The S3 operation of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ask {
+pub enum S3Operation {
     /// `HeadObject`.
     Look,
     /// `GetObject`.
@@ -43,7 +43,7 @@ pub enum Ask {
 
 /// A fault that affects one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum S3RequestFault {
     /// The request is not executed and gets no response.
     Silent,
     /// The request is executed but gets no response.
@@ -59,7 +59,7 @@ pub enum Fault {
 
 /// The server's current emulation settings and its request log.
 #[derive(Debug, Default)]
-pub struct Rules {
+pub struct S3EmulationRules {
     /// Rejects writes without a checksum, as Object Lock with a default retention does.
     pub wants_checksums: bool,
     /// Rejects checksum headers, as some S3-compatible stores do.
@@ -73,26 +73,26 @@ pub struct Rules {
     /// Rejects writes to keys that contain this string, as if a quota were exceeded.
     pub no_room_for: Option<&'static str>,
     /// One-off faults. Each applies to the next request for its operation.
-    pub once: Vec<(Ask, Fault)>,
+    pub once: Vec<(S3Operation, S3RequestFault)>,
     /// All requests received so far.
-    pub asked: Vec<Ask>,
+    pub asked: Vec<S3Operation>,
     /// Account policies by access key. An account without a policy has full access.
     pub(super) policies: BTreeMap<String, Value>,
 }
 
-type Refusal = (StatusCode, &'static str, &'static str);
+type S3ErrorResponse = (StatusCode, &'static str, &'static str);
 
-const DENIED: Refusal = (StatusCode::FORBIDDEN, "AccessDenied", "Access Denied");
+const DENIED: S3ErrorResponse = (StatusCode::FORBIDDEN, "AccessDenied", "Access Denied");
 
 /// The `s3s-fs` service wrapped in the emulated rules.
 #[derive(Clone)]
-pub(super) struct Ruled {
+pub(super) struct EmulatedS3Service {
     pub(super) service: S3Service,
     pub(super) root: PathBuf,
-    pub(super) rules: Arc<Mutex<Rules>>,
+    pub(super) rules: Arc<Mutex<S3EmulationRules>>,
 }
 
-pub(super) fn lock(rules: &Mutex<Rules>) -> MutexGuard<'_, Rules> {
+pub(super) fn lock(rules: &Mutex<S3EmulationRules>) -> MutexGuard<'_, S3EmulationRules> {
     rules.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -105,8 +105,8 @@ fn parameter<'a>(request: &'a Request<Incoming>, name: &str) -> Option<&'a str> 
     pairs.map(|pair| pair.split_once('=').unwrap_or((pair, ""))).find(|p| p.0 == name).map(|p| p.1)
 }
 
-impl Ask {
-    fn of(request: &Request<Incoming>) -> Self {
+impl S3Operation {
+    fn from_request(request: &Request<Incoming>) -> Self {
         let has = |name| parameter(request, name).is_some();
         match *request.method() {
             Method::HEAD => Self::Look,
@@ -122,7 +122,7 @@ impl Ask {
         }
     }
 
-    const fn right(self) -> &'static str {
+    const fn policy_action(self) -> &'static str {
         match self {
             Self::Look | Self::Read => "s3:GetObject",
             Self::List => "s3:ListBucket",
@@ -134,40 +134,40 @@ impl Ask {
 }
 
 /// Returns the policy statement that allows an operation. Resources are ignored.
-fn statement(policy: &Value, ask: Ask) -> Option<&Value> {
-    let gives = |actions: &Vec<Value>| actions.iter().any(|action| action == ask.right());
+fn statement(policy: &Value, ask: S3Operation) -> Option<&Value> {
+    let gives = |actions: &Vec<Value>| actions.iter().any(|action| action == ask.policy_action());
     policy["Statement"].as_array()?.iter().find(|one| one["Action"].as_array().is_some_and(gives))
 }
 
-impl Ruled {
+impl EmulatedS3Service {
     fn length(&self, path: &str) -> Option<u64> {
         let found = std::fs::metadata(self.root.join(path.trim_start_matches('/'))).ok()?;
         found.is_file().then_some(found.len())
     }
 
-    fn refusal(&self, rules: &Rules, ask: Ask, request: &Request<Incoming>) -> Option<Refusal> {
+    fn refusal(&self, rules: &S3EmulationRules, ask: S3Operation, request: &Request<Incoming>) -> Option<S3ErrorResponse> {
         let path = request.uri().path();
         let signed = header(request, "authorization").unwrap_or_default();
         let policy = rules.policies.iter().find(|(key, _)| signed.contains(&format!("={key}/")));
         if let Some((_, policy)) = policy {
             // S3 reveals that a key does not exist only to callers with unconditional list
             // permission.
-            let lists_all = statement(policy, Ask::List).is_some_and(|s| s["Condition"].is_null());
-            let is_free = matches!(ask, Ask::Look | Ask::Read) && self.length(path).is_none();
+            let lists_all = statement(policy, S3Operation::List).is_some_and(|s| s["Condition"].is_null());
+            let is_free = matches!(ask, S3Operation::Look | S3Operation::Read) && self.length(path).is_none();
             if statement(policy, ask).is_none() || (is_free && !lists_all) {
                 return Some(DENIED);
             }
         }
         let names = || request.headers().keys().map(http::HeaderName::as_str);
         let has_checksum = names().any(|name| name.starts_with("x-amz-checksum-"));
-        let is_write = ask.right() == "s3:PutObject";
+        let is_write = ask.policy_action() == "s3:PutObject";
         let is_proved = has_checksum || header(request, "content-md5").is_some();
         let part = parameter(request, "partNumber").and_then(|number| number.parse::<u64>().ok());
         let copied = header(request, "x-amz-copy-source").and_then(|source| self.length(source));
         let exceeds =
             |have: Option<u64>, max: Option<u64>| have.zip(max).is_some_and(|(a, b)| a > b);
         let bad = |code, text| Some((StatusCode::BAD_REQUEST, code, text));
-        if rules.wants_checksums && matches!(ask, Ask::Put | Ask::Part) && !is_proved {
+        if rules.wants_checksums && matches!(ask, S3Operation::Put | S3Operation::Part) && !is_proved {
             bad("InvalidRequest", "Content-MD5 OR x-amz-checksum- HTTP header is required")
         } else if rules.knows_no_checksums && is_write && has_checksum {
             bad("InvalidArgument", "Unsupported header 'x-amz-checksum-sha256' received")
@@ -188,7 +188,7 @@ impl Ruled {
         self,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, HttpError> {
-        let ask = Ask::of(&request);
+        let ask = S3Operation::from_request(&request);
         let (mut refusal, fault) = {
             let mut rules = lock(&self.rules);
             rules.asked.push(ask);
@@ -196,9 +196,9 @@ impl Ruled {
             (self.refusal(&rules, ask, &request), at.map(|at| rules.once.remove(at).1))
         };
         match fault {
-            Some(Fault::Silent) => std::future::pending().await,
-            Some(Fault::Slow(time)) => tokio::time::sleep(time).await,
-            Some(Fault::Conflict) => {
+            Some(S3RequestFault::Silent) => std::future::pending().await,
+            Some(S3RequestFault::Slow(time)) => tokio::time::sleep(time).await,
+            Some(S3RequestFault::Conflict) => {
                 refusal = Some((StatusCode::CONFLICT, "ConditionalRequestConflict", "Try again"));
             }
             _ => {}
@@ -214,8 +214,8 @@ impl Ruled {
         }
         let answer = self.service.call(request.map(Body::from)).await?;
         match fault {
-            Some(Fault::Unanswered) => std::future::pending().await,
-            Some(Fault::Stalled) => {
+            Some(S3RequestFault::Unanswered) => std::future::pending().await,
+            Some(S3RequestFault::Stalled) => {
                 let nothing = futures::stream::pending::<Result<Frame<Bytes>, Infallible>>();
                 Ok(answer.map(|_| Body::http_body(StreamBody::new(nothing))))
             }

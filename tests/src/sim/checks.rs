@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use coordinator::Witness;
+use coordinator::AppliedStateObserver;
 use coordinator_core::{PointRow, State, Voters};
 use proto_types::{BundleId, ClusterId, LogIndex, NodeId, Sequence};
 use storage::disk::sim::SimDisk;
 
 use super::net::HostId;
-use super::objects::Objects;
+use super::objects::FaultyObjectStore;
 use super::oracle::Oracle;
 use super::retention::{
     RetentionPolicy, invariant_b2_held_backups_stay, invariant_b2_pruning_is_allowed,
@@ -22,7 +22,7 @@ const STATES_KEPT: usize = 3000;
 
 /// A state that a coordinator has applied.
 #[derive(Clone)]
-pub struct Applied {
+pub struct SimAppliedState {
     pub state: State,
     /// Index of the last applied entry.
     pub index: LogIndex,
@@ -31,10 +31,10 @@ pub struct Applied {
 }
 
 #[derive(Default)]
-struct Inner {
+struct InvariantCheckerState {
     by_index: BTreeMap<LogIndex, (NodeId, State)>,
-    newest: Option<Applied>,
-    by_node: BTreeMap<NodeId, Applied>,
+    newest: Option<SimAppliedState>,
+    by_node: BTreeMap<NodeId, SimAppliedState>,
     /// Backups as first committed. Only their wrapped keys may be replaced later.
     points: BTreeMap<(ClusterId, Sequence), PointRow>,
     checked: u64,
@@ -45,33 +45,33 @@ struct Inner {
 
 /// Checks every applied state. Clones share their state.
 #[derive(Clone)]
-pub struct Checks {
-    inner: Arc<Mutex<Inner>>,
+pub struct InvariantChecker {
+    inner: Arc<Mutex<InvariantCheckerState>>,
     oracle: Oracle,
     policy: Option<RetentionPolicy>,
 }
 
-impl Checks {
+impl InvariantChecker {
     pub fn new(oracle: Oracle, policy: Option<RetentionPolicy>) -> Self {
         Self { inner: Arc::default(), oracle, policy }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, InvariantCheckerState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the newest state that any coordinator has applied.
-    pub fn newest(&self) -> Option<Applied> {
+    pub fn newest(&self) -> Option<SimAppliedState> {
         self.lock().newest.clone()
     }
 
     /// Returns the last state that a coordinator has applied since it started.
-    pub fn of(&self, node: NodeId) -> Option<Applied> {
+    pub fn applied_by(&self, node: NodeId) -> Option<SimAppliedState> {
         self.lock().by_node.get(&node).cloned()
     }
 
     /// Forgets the applied state of a process that has exited.
-    pub fn ended(&self, node: NodeId) {
+    pub fn forget_node(&self, node: NodeId) {
         self.lock().by_node.remove(&node);
     }
 
@@ -88,7 +88,7 @@ impl Checks {
     /// Returns whether a backup was in an applied state and is gone from the newest one.
     pub fn was_pruned(&self, cluster: &str, sequence: u64) -> bool {
         let inner = self.lock();
-        let Some(Applied { state, .. }) = &inner.newest else { return false };
+        let Some(SimAppliedState { state, .. }) = &inner.newest else { return false };
         state.cluster_named(cluster).is_some_and(|row| {
             let sequence = Sequence::new(sequence);
             inner.points.contains_key(&(row.id, sequence))
@@ -108,16 +108,16 @@ impl Checks {
     }
 
     /// Returns the callback that checks each state that a coordinator applies.
-    pub fn witness(&self, node: NodeId) -> Witness {
+    pub fn witness(&self, node: NodeId) -> AppliedStateObserver {
         let checks = self.clone();
-        Arc::new(move |state, index, voters| checks.look(node, state, index, voters))
+        Arc::new(move |state, index, voters| checks.check_state(node, state, index, voters))
     }
 
-    fn look(&self, node: NodeId, state: &State, index: LogIndex, voters: &Voters) {
+    fn check_state(&self, node: NodeId, state: &State, index: LogIndex, voters: &Voters) {
         let mut problems = Vec::new();
         let mut inner = self.lock();
         inner.checked += 1;
-        let applied = Applied { state: state.clone(), index, voters: voters.clone() };
+        let applied = SimAppliedState { state: state.clone(), index, voters: voters.clone() };
         if let Some(intact) = &inner.intact {
             let own = if intact.contains(&node) { rollback::ORIGINAL } else { rollback::SECOND };
             if let Some(other) = rollback::markers(state).find(|marker| *marker != own) {
@@ -172,12 +172,12 @@ fn invariant_r1_same_log_same_state(
     })
 }
 
-fn invariant_t1_log_time_never_goes_back(before: &Applied, now: &Applied) -> Option<String> {
+fn invariant_t1_log_time_never_goes_back(before: &SimAppliedState, now: &SimAppliedState) -> Option<String> {
     let (was, is) = (before.state.log_time(), now.state.log_time());
     (is < was).then(|| format!("invariant_t1: log time went from {was:?} to {is:?}"))
 }
 
-fn invariant_e1_epochs_only_grow(before: &Applied, now: &Applied) -> Option<String> {
+fn invariant_e1_epochs_only_grow(before: &SimAppliedState, now: &SimAppliedState) -> Option<String> {
     before.state.clusters().find_map(|was| {
         let is = now.state.cluster(&was.id)?;
         let point = now.state.newest_point(&was.id);
@@ -256,12 +256,12 @@ pub fn bundle_path(id: BundleId) -> std::path::PathBuf {
 ///
 /// This also detects violations of B2, where a bundle is deleted while still needed.
 pub fn invariant_b1_needed_bundles_are_on_a_majority(
-    applied: &Applied,
+    applied: &SimAppliedState,
     disks: &BTreeMap<NodeId, SimDisk>,
-    objects: Option<&Objects>,
+    objects: Option<&FaultyObjectStore>,
     excused: &BTreeSet<(NodeId, BundleId)>,
 ) -> Option<String> {
-    let voters = applied.voters.settled()?;
+    let voters = applied.voters.single_set()?;
     applied.state.bundles().find_map(|(id, row)| {
         if row.points == 0 || row.in_log {
             return None;
@@ -293,7 +293,7 @@ pub fn invariant_b1_needed_bundles_are_on_a_majority(
 
 /// Checks that no file on a coordinator contains plaintext.
 pub fn invariant_k1_no_coordinator_has_plaintext(node: NodeId, disk: &SimDisk) -> Option<String> {
-    let mark = super::workload::MARK.as_bytes();
+    let mark = super::workload::PLAINTEXT_MARKER.as_bytes();
     disk.files().into_iter().find_map(|path| {
         let content = disk.content(&path).ok()?;
         let is_there = content.windows(mark.len()).any(|window| window == mark);
@@ -302,7 +302,7 @@ pub fn invariant_k1_no_coordinator_has_plaintext(node: NodeId, disk: &SimDisk) -
 }
 
 /// Checks that no object in the bucket contains plaintext.
-pub fn invariant_k1_no_object_has_plaintext(objects: &Objects) -> Option<String> {
-    let found = objects.find(super::workload::MARK.as_bytes())?;
+pub fn invariant_k1_no_object_has_plaintext(objects: &FaultyObjectStore) -> Option<String> {
+    let found = objects.find(super::workload::PLAINTEXT_MARKER.as_bytes())?;
     Some(format!("invariant_k1: the object {found} is in clear"))
 }

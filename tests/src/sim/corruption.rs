@@ -7,9 +7,9 @@ use coordinator_core::{PointRow, State};
 use proto_types::{BundleId, ClusterId};
 
 use super::checks::bundle_path;
-use super::operator::Order;
+use super::operator::SimAdminRequest;
 use super::wait_until;
-use super::world::World;
+use super::world::SimWorld;
 
 /// How long to wait for backups that upload a bundle.
 const CORRUPT_MS: u64 = 4_000;
@@ -17,7 +17,7 @@ const CORRUPT_MS: u64 = 4_000;
 const PRUNE_MS: u64 = 6_000;
 
 /// Corrupts at most one bundle per cluster, checks every later state, and restores a backup of each.
-pub fn corrupt_new_bundles(world: &mut World) {
+pub fn corrupt_new_bundles(world: &mut SimWorld) {
     let Some(mut seen) = world.checks.newest() else { return };
     // Otherwise the agents overwrite the affected files before retention can do any harm.
     world.oracle.make_sources_append_only();
@@ -52,7 +52,7 @@ pub fn corrupt_new_bundles(world: &mut World) {
     for (id, bundle) in corrupted {
         let Some(cluster) = seen.state.cluster(&id) else { continue };
         let sequences = restorable(world, &seen.state, id, bundle).into_iter().collect();
-        world.desk.order(Order::Open { cluster: cluster.name.clone(), sequences });
+        world.desk.submit(SimAdminRequest::Open { cluster: cluster.name.clone(), sequences });
     }
     wait_until(world, "backups could not be restored in time", |world| world.desk.is_idle());
 }
@@ -65,7 +65,7 @@ fn new_bundle(before: &State, after: &State, cluster: ClusterId) -> Option<Bundl
     uploaded.max_by_key(|(_, row)| row.facts.bytes).map(|(id, _)| *id)
 }
 
-fn corrupt(world: &mut World, bundle: BundleId) {
+fn corrupt(world: &mut SimWorld, bundle: BundleId) {
     world.trace.note(format!("a bit flips in every copy of bundle {}", bundle.short()));
     for member in world.members.values() {
         // A disk without a copy has nothing to corrupt.
@@ -77,7 +77,7 @@ fn corrupt(world: &mut World, bundle: BundleId) {
 }
 
 /// Returns the sequence number of the cluster's newest backup that the corruption does not affect.
-fn restorable(world: &World, state: &State, cluster: ClusterId, bundle: BundleId) -> Option<u64> {
+fn restorable(world: &SimWorld, state: &State, cluster: ClusterId, bundle: BundleId) -> Option<u64> {
     // A copy that was still arriving, or a new upload, may have repaired it.
     let copies = world.members.values().filter_map(|it| it.disk.content(&bundle_path(bundle)).ok());
     let hashes: BTreeSet<BundleId> = copies.map(|content| BundleId::of(&content)).collect();

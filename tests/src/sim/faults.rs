@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
 use proto_types::{BundleId, NodeId};
-use storage::disk::sim::{Loss, Operation};
+use storage::disk::sim::{CrashLoss, DiskOperation};
 
-use super::net::{HostId, Weather};
-use super::operator::{Done, Order};
-use super::world::{MEMBERS_MAX, World};
+use super::net::{HostId, NetworkConditions};
+use super::operator::{SimAdminOutcome, SimAdminRequest};
+use super::world::{MEMBERS_MAX, SimWorld};
 
 /// A scheduled action that starts, continues or reverts a fault.
 #[derive(Debug, Clone)]
-enum Later {
+enum ScheduledFaultAction {
     Cut { from: HostId, to: HostId, is_cut: bool },
     Resume(HostId),
     ResumeAgent(usize),
@@ -27,8 +27,8 @@ enum Later {
 
 /// Injects faults and reverts them.
 #[derive(Default)]
-pub struct Faults {
-    later: BTreeMap<(u64, u64), Later>,
+pub struct SimFaultInjector {
+    later: BTreeMap<(u64, u64), ScheduledFaultAction>,
     planned: u64,
     next_at: u64,
     /// Number of injected faults by kind.
@@ -36,33 +36,33 @@ pub struct Faults {
     is_changing: bool,
 }
 
-impl Faults {
-    fn later(&mut self, at: u64, what: Later) {
+impl SimFaultInjector {
+    fn schedule(&mut self, at: u64, what: ScheduledFaultAction) {
         self.planned += 1;
         self.later.insert((at, self.planned), what);
     }
 
     /// Runs the scheduled actions that are due, and injects the next fault if it is time.
-    pub fn step(&mut self, world: &mut World) {
+    pub fn step(&mut self, world: &mut SimWorld) {
         while let Some(entry) = self.later.first_entry().filter(|e| e.key().0 <= world.now) {
             let what = entry.remove();
-            self.follow(world, what);
+            self.run_action(world, what);
         }
         if self.next_at <= world.now {
             self.next_at = world.now + world.random.u64(100..2500);
-            self.cause(world);
+            self.inject_random(world);
         }
     }
 
     /// Reverts all faults that can be reverted.
-    pub fn end(&mut self, world: &mut World) {
+    pub fn end(&mut self, world: &mut SimWorld) {
         for what in std::mem::take(&mut self.later).into_values() {
-            if !matches!(what, Later::Cut { is_cut: true, .. }) {
-                self.follow(world, what);
+            if !matches!(what, ScheduledFaultAction::Cut { is_cut: true, .. }) {
+                self.run_action(world, what);
             }
         }
-        world.network.mend();
-        world.network.set_weather(Weather::FAIR);
+        world.network.heal_partitions();
+        world.network.set_conditions(NetworkConditions::HEALTHY);
         for member in world.members.values_mut() {
             member.disk.clear_faults();
             // Cancel any pending power cut whose process was killed first.
@@ -72,55 +72,55 @@ impl Faults {
         world.trace.note("all faults end");
     }
 
-    fn follow(&mut self, world: &mut World, what: Later) {
+    fn run_action(&mut self, world: &mut SimWorld, what: ScheduledFaultAction) {
         world.trace.note(format!("{what:?}"));
         let now = world.now;
         match what {
-            Later::Cut { from, to, is_cut } => world.network.cut(from, to, is_cut),
-            Later::Resume(id) => {
+            ScheduledFaultAction::Cut { from, to, is_cut } => world.network.cut(from, to, is_cut),
+            ScheduledFaultAction::Resume(id) => {
                 if let Some(member) = world.members.get_mut(&id).filter(|m| m.host.is_paused()) {
                     member.host.resume(now);
                 }
             }
-            Later::ResumeAgent(number) => world.agents[number].host.resume(now),
-            Later::Space(id) => {
+            ScheduledFaultAction::ResumeAgent(number) => world.agents[number].host.resume(now),
+            ScheduledFaultAction::Space(id) => {
                 if let Some(member) = world.members.get(&id) {
                     member.disk.set_capacity(None);
                 }
             }
-            Later::Power(id) => {
+            ScheduledFaultAction::Power(id) => {
                 let loss = Self::loss(world);
                 let at = now + world.random.u64(200..6000);
                 world.kill_member(id, loss, at);
             }
-            Later::Objects => {
+            ScheduledFaultAction::Objects => {
                 if let Some(objects) = &world.objects {
                     objects.set_failing(0);
                 }
             }
-            Later::Clock(id) => {
+            ScheduledFaultAction::Clock(id) => {
                 if let Some(member) = world.members.get(&id) {
-                    member.host.set_clock_wrong_by(0);
+                    member.host.set_clock_offset(0);
                 }
             }
         }
     }
 
-    fn loss(world: &mut World) -> Loss {
+    fn loss(world: &mut SimWorld) -> CrashLoss {
         match world.random.u8(0..3) {
-            0 => Loss::Nothing,
-            1 => Loss::Unsynced,
-            _ => Loss::TornLastWrite { kept_bytes: world.random.usize(0..2000) },
+            0 => CrashLoss::Nothing,
+            1 => CrashLoss::Unsynced,
+            _ => CrashLoss::TornLastWrite { kept_bytes: world.random.usize(0..2000) },
         }
     }
 
-    fn any_member(world: &mut World) -> Option<HostId> {
+    fn any_member(world: &mut SimWorld) -> Option<HostId> {
         let up: Vec<HostId> =
             world.members.iter().filter(|(_, m)| m.host.is_up()).map(|(id, _)| *id).collect();
         (!up.is_empty()).then(|| up[world.random.usize(..up.len())])
     }
 
-    fn cause(&mut self, world: &mut World) {
+    fn inject_random(&mut self, world: &mut SimWorld) {
         let Some(id) = Self::any_member(world) else { return };
         let now = world.now;
         let name = match world.random.u8(0..45) {
@@ -134,7 +134,7 @@ impl Faults {
                 // Fail partway through the node's next writes.
                 let disk = &world.members[&id].disk;
                 disk.fail_from(disk.operations() + world.random.u64(1..60));
-                self.later(now + world.random.u64(20..500), Later::Power(id));
+                self.schedule(now + world.random.u64(20..500), ScheduledFaultAction::Power(id));
                 "power cut between two writes"
             }
             7 => {
@@ -148,22 +148,22 @@ impl Faults {
                 if let Some(member) = world.members.get_mut(&id) {
                     member.host.pause();
                 }
-                self.later(now + world.random.u64(300..6000), Later::Resume(id));
+                self.schedule(now + world.random.u64(300..6000), ScheduledFaultAction::Resume(id));
                 "pause"
             }
             11..=16 => self.partition(world, id),
             17..=19 => {
-                let weather = Weather {
+                let weather = NetworkConditions {
                     jitter: world.random.u64(0..60),
                     lost: world.random.u64(0..60),
                     broken: world.random.u64(0..300),
                 };
                 world.trace.note(format!("{weather:?}"));
-                world.network.set_weather(weather);
+                world.network.set_conditions(weather);
                 "weather"
             }
             20..=21 => {
-                let operation = [Operation::Write, Operation::SyncFile, Operation::SyncDir]
+                let operation = [DiskOperation::Write, DiskOperation::SyncFile, DiskOperation::SyncDir]
                     [world.random.usize(..3)];
                 let place = ["/log", "/bundles", "/snapshots", "/data"][world.random.usize(..4)];
                 world.trace.note(format!("the next {operation:?} below {place} fails"));
@@ -175,7 +175,7 @@ impl Faults {
                 let used: usize =
                     disk.files().iter().map(|f| disk.content(f).map_or(0, |c| c.len())).sum();
                 disk.set_capacity(Some(used as u64 + world.random.u64(0..200_000)));
-                self.later(now + world.random.u64(500..6000), Later::Space(id));
+                self.schedule(now + world.random.u64(500..6000), ScheduledFaultAction::Space(id));
                 "full disk"
             }
             23..=24 => {
@@ -187,16 +187,16 @@ impl Faults {
             25 => {
                 let wrong = world.random.i64(-4_000_000..4_000_000);
                 world.trace.note(format!("the clock of node-{id} is wrong by {wrong} ms"));
-                world.members[&id].host.set_clock_wrong_by(wrong);
-                self.later(now + world.random.u64(1000..9000), Later::Clock(id));
+                world.members[&id].host.set_clock_offset(wrong);
+                self.schedule(now + world.random.u64(1000..9000), ScheduledFaultAction::Clock(id));
                 "clock jump"
             }
             26 => {
-                world.desk.order(Order::Transfer(id));
+                world.desk.submit(SimAdminRequest::Transfer(id));
                 "leader transfer"
             }
             31..=32 => {
-                world.desk.order(Order::Snapshot);
+                world.desk.submit(SimAdminRequest::Snapshot);
                 "snapshot under faults"
             }
             27..=28 => {
@@ -217,14 +217,14 @@ impl Faults {
                 let failing = [100, 600, 1000][world.random.usize(..3)];
                 objects.set_failing(failing);
                 world.trace.note(format!("{failing} of 1000 requests to the object store fail"));
-                self.later(now + world.random.u64(500..8000), Later::Objects);
+                self.schedule(now + world.random.u64(500..8000), ScheduledFaultAction::Objects);
                 "object store in trouble"
             }
             39..=41 => {
                 if world.objects.is_none() {
                     return;
                 }
-                world.desk.order(Order::Home { in_bucket: world.random.u8(0..3) > 0 });
+                world.desk.submit(SimAdminRequest::Home { in_bucket: world.random.u8(0..3) > 0 });
                 "move of the bundles' home"
             }
             42..=44 => {
@@ -233,14 +233,14 @@ impl Faults {
                 }
                 let number = world.random.usize(..world.agents.len());
                 let cluster = world.agents[number].site.cluster.clone();
-                world.desk.order(Order::Hold { cluster, millis: world.random.u64(5_000..30_000) });
+                world.desk.submit(SimAdminRequest::Hold { cluster, millis: world.random.u64(5_000..30_000) });
                 "hold"
             }
             _ => {
                 let number = world.random.usize(..world.agents.len());
                 let cluster = world.agents[number].site.cluster.clone();
                 let kek = world.random.bool();
-                world.desk.order(Order::Keys { cluster, kek });
+                world.desk.submit(SimAdminRequest::Keys { cluster, kek });
                 "key rotation"
             }
         };
@@ -249,7 +249,7 @@ impl Faults {
     }
 
     /// Partitions a host from one peer or all, in one direction or both, once or repeatedly.
-    fn partition(&mut self, world: &mut World, id: HostId) -> &'static str {
+    fn partition(&mut self, world: &mut SimWorld, id: HostId) -> &'static str {
         let others: Vec<HostId> = world.members.keys().copied().filter(|o| *o != id).collect();
         let only_one = world.random.u8(0..3) == 0;
         let both_ways = world.random.bool();
@@ -263,8 +263,8 @@ impl Faults {
                     [(id, *other, both_ways || !inwards), (*other, id, both_ways || inwards)]
                 {
                     if is_it {
-                        self.later(begins, Later::Cut { from, to, is_cut: true });
-                        self.later(begins + lasts, Later::Cut { from, to, is_cut: false });
+                        self.schedule(begins, ScheduledFaultAction::Cut { from, to, is_cut: true });
+                        self.schedule(begins + lasts, ScheduledFaultAction::Cut { from, to, is_cut: false });
                     }
                 }
             }
@@ -277,7 +277,7 @@ impl Faults {
     }
 
     /// Flips a bit in one copy of a bundle whose other copies are all intact.
-    fn rot(world: &mut World, id: HostId) -> bool {
+    fn rot(world: &mut SimWorld, id: HostId) -> bool {
         let node = NodeId::new(id.into());
         let disk = &world.members[&id].disk;
         let Some(newest) = world.checks.newest() else { return false };
@@ -302,7 +302,7 @@ impl Faults {
     }
 
     /// Starts a membership change that adds or removes a voter.
-    fn change_members(&mut self, world: &mut World) -> bool {
+    fn change_members(&mut self, world: &mut SimWorld) -> bool {
         if self.is_changing {
             return false;
         }
@@ -310,9 +310,9 @@ impl Faults {
         let next = world.members.keys().max().map_or(1, |last| last + 1);
         if voters.len() > 3 && world.random.bool() {
             let leaves = voters[world.random.usize(..voters.len())];
-            world.desk.order(Order::Remove(leaves));
+            world.desk.submit(SimAdminRequest::Remove(leaves));
         } else if voters.len() < 5 && next <= MEMBERS_MAX {
-            world.desk.order(Order::Add(next));
+            world.desk.submit(SimAdminRequest::Add(next));
         } else {
             return false;
         }
@@ -320,7 +320,7 @@ impl Faults {
         true
     }
 
-    fn disturb_agent(&mut self, world: &mut World) -> bool {
+    fn disturb_agent(&mut self, world: &mut SimWorld) -> bool {
         let number = world.random.usize(..world.agents.len());
         let now = world.now;
         let count = world.agents.len();
@@ -347,24 +347,24 @@ impl Faults {
         }
         let starts_at = now + world.random.u64(0..1000);
         world.add_agent(clone, Some(starts_at));
-        self.later(now + world.random.u64(1000..9000), Later::ResumeAgent(number));
+        self.schedule(now + world.random.u64(1000..9000), ScheduledFaultAction::ResumeAgent(number));
         true
     }
 
     /// Continues a membership change after the simulated user has completed a request.
-    pub fn hear(&mut self, world: &mut World, done: &Done) {
+    pub fn on_operator_result(&mut self, world: &mut SimWorld, done: &SimAdminOutcome) {
         match done {
-            Done::Added { host, node } if u64::from(*host) == *node => {
+            SimAdminOutcome::Added { host, node } if u64::from(*host) == *node => {
                 world.add_member(*host);
-                world.desk.order(Order::Promote(*host));
+                world.desk.submit(SimAdminRequest::Promote(*host));
             }
             // An earlier node was added but the response was lost. Remove this one, because node
             // IDs must match host numbers.
-            Done::Added { node, .. } => {
-                world.desk.order(Order::Remove(HostId::try_from(*node).unwrap_or(HostId::MAX)));
+            SimAdminOutcome::Added { node, .. } => {
+                world.desk.submit(SimAdminRequest::Remove(HostId::try_from(*node).unwrap_or(HostId::MAX)));
             }
-            Done::Failed(Order::Add(_) | Order::Promote(_) | Order::Remove(_), _)
-            | Done::Other(Order::Promote(_) | Order::Remove(_)) => self.is_changing = false,
+            SimAdminOutcome::Failed(SimAdminRequest::Add(_) | SimAdminRequest::Promote(_) | SimAdminRequest::Remove(_), _)
+            | SimAdminOutcome::Other(SimAdminRequest::Promote(_) | SimAdminRequest::Remove(_)) => self.is_changing = false,
             _ => {}
         }
     }

@@ -14,9 +14,9 @@ use tokio::runtime::{Builder, RngSeed, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::net::{HostId, Network};
+use super::net::{HostId, SimNetwork};
 use super::trace;
-use super::work::SimSpawn;
+use super::blocking::SimSpawn;
 
 /// Wall-clock time at which every simulation begins, in milliseconds: a day in 2026, 15 seconds
 /// before a full hour, so that `hourly` retention sees two hours.
@@ -55,7 +55,7 @@ impl Clock for SimClock {
     }
 }
 
-struct Process<T> {
+struct SimProcess<T> {
     runtime: Runtime,
     main: JoinHandle<T>,
     epoch: Instant,
@@ -65,21 +65,21 @@ struct Process<T> {
 }
 
 /// A simulated host. `T` is the result of its process.
-pub struct Host<T> {
+pub struct SimHost<T> {
     /// The host's number, which also determines its address.
     pub id: HostId,
     /// The host's name in the log.
     pub name: &'static str,
-    network: Network,
+    network: SimNetwork,
     wrong_by: Arc<AtomicI64>,
-    process: Option<Process<T>>,
+    process: Option<SimProcess<T>>,
     is_paused: bool,
     random: fastrand::Rng,
 }
 
-impl<T: Send + 'static> Host<T> {
+impl<T: Send + 'static> SimHost<T> {
     /// Creates a host with no process.
-    pub fn new(id: HostId, name: &str, network: Network, seed: u64) -> Self {
+    pub fn new(id: HostId, name: &str, network: SimNetwork, seed: u64) -> Self {
         // Leak a few bytes per host, so that a thread can record which host it is running.
         let name = String::leak(name.to_owned());
         let random = fastrand::Rng::with_seed(seed ^ u64::from(id) << 48);
@@ -93,8 +93,8 @@ impl<T: Send + 'static> Host<T> {
         F: Future<Output = T> + Send + 'static,
     {
         assert!(self.process.is_none(), "{} runs already", self.name);
-        self.network.silence(self.id, false);
-        let before = trace::speak_for(self.name);
+        self.network.set_powered_off(self.id, false);
+        let before = trace::set_current_host(self.name);
         let runtime = Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
@@ -107,32 +107,32 @@ impl<T: Send + 'static> Host<T> {
         let env = Env {
             clock: Arc::new(SimClock { started, epoch, wrong_by: self.wrong_by.clone() }),
             random: Arc::new(SimRandom::new(self.random.u64(..))),
-            net: self.network.of(self.id),
+            net: self.network.sockets(self.id),
             spawn: Arc::new(SimSpawn::new(self.random.u64(..))),
         };
         let main = runtime.spawn(program(env));
         drop(entered);
-        trace::speak_for(before);
-        self.process = Some(Process { runtime, main, epoch, started: now, ran_to: now });
+        trace::set_current_host(before);
+        self.process = Some(SimProcess { runtime, main, epoch, started: now, ran_to: now });
     }
 
     /// Runs the process up to the simulated time `to`. Returns its result if it has exited.
     pub fn run(&mut self, to: u64) -> Option<T> {
         let process = self.process.as_mut().filter(|_| !self.is_paused)?;
-        let before = trace::speak_for(self.name);
+        let before = trace::set_current_host(self.name);
         let end = process.epoch + Duration::from_millis(to - process.started);
         process.runtime.block_on(async { tokio::time::sleep_until(end).await });
         process.ran_to = to;
         let result = match process.main.is_finished() {
             false => None,
             true => {
-                let Process { runtime, main, .. } = self.process.take()?;
+                let SimProcess { runtime, main, .. } = self.process.take()?;
                 let result = runtime.block_on(main).expect("a simulated program does not panic");
                 drop(runtime);
                 Some(result)
             }
         };
-        trace::speak_for(before);
+        trace::set_current_host(before);
         result
     }
 
@@ -149,11 +149,11 @@ impl<T: Send + 'static> Host<T> {
     /// Kills the process immediately. If `with_power` is false, peers do not even see its
     /// connections close.
     pub fn kill(&mut self, with_power: bool) {
-        let before = trace::speak_for(self.name);
-        self.network.silence(self.id, !with_power);
+        let before = trace::set_current_host(self.name);
+        self.network.set_powered_off(self.id, !with_power);
         self.is_paused = false;
         drop(self.process.take());
-        trace::speak_for(before);
+        trace::set_current_host(before);
     }
 
     /// Pauses the process.
@@ -165,16 +165,16 @@ impl<T: Send + 'static> Host<T> {
     pub fn resume(&mut self, now: u64) {
         self.is_paused = false;
         if let Some(process) = &mut self.process {
-            let before = trace::speak_for(self.name);
+            let before = trace::set_current_host(self.name);
             let missed = Duration::from_millis(now.saturating_sub(process.ran_to));
             process.runtime.block_on(async { tokio::time::advance(missed).await });
             process.ran_to = now;
-            trace::speak_for(before);
+            trace::set_current_host(before);
         }
     }
 
     /// Sets the wall clock's offset, in milliseconds.
-    pub fn set_clock_wrong_by(&self, millis: i64) {
+    pub fn set_clock_offset(&self, millis: i64) {
         self.wrong_by.store(millis, Ordering::Relaxed);
     }
 }

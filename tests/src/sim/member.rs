@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use bundle::RecoveryPublic;
 use coordinator::config::Config;
-use coordinator::{Machine, RunError, Witness};
+use coordinator::{StorageBackends, RunError, AppliedStateObserver};
 use proto::env::Env;
-use proto::identity::Party;
+use proto::identity::Principal;
 use proto_types::{FleetId, NodeId};
 use storage::bucket::Bucket;
 use storage::disk::sim::SimDisk;
@@ -17,12 +17,12 @@ use storage::log::LogOptions;
 use storage::spawn::Driver;
 use tokio_util::sync::CancellationToken;
 
-use super::host::Host;
-use super::net::{HostId, Network, address};
+use super::host::SimHost;
+use super::net::{HostId, SimNetwork, address};
 use crate::pki::Pki;
 
 /// Settings that all coordinators share.
-pub struct Common<'a> {
+pub struct SimCoordinatorSettings<'a> {
     pub fleet: FleetId,
     /// The fleet's public recovery key.
     pub recovery: RecoveryPublic,
@@ -37,8 +37,8 @@ pub struct Common<'a> {
 }
 
 /// A simulated coordinator, running or stopped.
-pub struct Member {
-    pub host: Host<Result<(), RunError>>,
+pub struct SimCoordinator {
+    pub host: SimHost<Result<(), RunError>>,
     /// The disk, which persists across restarts.
     pub disk: SimDisk,
     config: Config,
@@ -49,18 +49,18 @@ pub struct Member {
     pub is_retired: bool,
 }
 
-impl Member {
+impl SimCoordinator {
     /// Creates a coordinator with an empty disk. `seeds` are the initial members, and any other
     /// node joins them.
     pub fn new(
         id: HostId,
         seeds: &[HostId],
-        common: &Common<'_>,
-        network: &Network,
+        common: &SimCoordinatorSettings<'_>,
+        network: &SimNetwork,
         seed: u64,
     ) -> Self {
         let node = NodeId::new(u64::from(id));
-        let tls = common.pki.issue(&format!("node-{id}"), Party::Coordinator(node));
+        let tls = common.pki.issue(&format!("node-{id}"), Principal::Coordinator(node));
         let join = if seeds.contains(&id) { "" } else { "join = true\n" };
         let policy = common.policy.map(|path| format!("policy = \"{}\"\n", path.display()));
         let policy = policy.unwrap_or_default();
@@ -88,16 +88,16 @@ impl Member {
             text.push_str(&member);
         }
         let config = Config::parse(&text, Path::new("/")).expect("a config that is valid");
-        let host = Host::new(id, &format!("node-{id}"), network.clone(), seed);
+        let host = SimHost::new(id, &format!("node-{id}"), network.clone(), seed);
         let bucket = common.bucket.clone();
         Self { host, disk: SimDisk::new(), config, bucket, starts_at: None, is_retired: false }
     }
 
     /// Starts the coordinator at the simulated time `now`.
-    pub fn start(&mut self, now: u64, witness: Witness) {
+    pub fn start(&mut self, now: u64, witness: AppliedStateObserver) {
         self.starts_at = None;
         let config = self.config.clone();
-        let machine = Machine {
+        let machine = StorageBackends {
             disk: Arc::new(self.disk.clone()),
             driver: Driver::Inline,
             // Use small sizes, so that a short run creates many segments and reads old entries from

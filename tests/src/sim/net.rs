@@ -5,7 +5,7 @@
 //! powered-off hosts. Data arrives no earlier than the next step, so hosts can run each step
 //! sequentially.
 
-mod ends;
+mod sockets;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -16,7 +16,7 @@ use std::task::Waker;
 use proto::env::{Connection, Net};
 use tokio::sync::{mpsc, oneshot};
 
-use ends::{Sockets, Stream};
+use sockets::{SimSockets, SimTcpStream};
 
 /// Length of a step in milliseconds, which is also the minimum latency between hosts.
 pub const STEP: u64 = 5;
@@ -28,7 +28,7 @@ pub type HostId = u8;
 
 /// Jitter and loss on all links.
 #[derive(Debug, Clone, Copy)]
-pub struct Weather {
+pub struct NetworkConditions {
     /// Maximum extra latency of a packet, in milliseconds.
     pub jitter: u64,
     /// Packets per thousand that are lost and retransmitted after a delay.
@@ -37,19 +37,19 @@ pub struct Weather {
     pub broken: u64,
 }
 
-impl Weather {
+impl NetworkConditions {
     /// No loss and minimal jitter.
-    pub const FAIR: Self = Self { jitter: 2, lost: 0, broken: 0 };
+    pub const HEALTHY: Self = Self { jitter: 2, lost: 0, broken: 0 };
 }
 
 /// The simulated network. Clones share their state.
 #[derive(Clone)]
-pub struct Network(Arc<Mutex<Inner>>);
+pub struct SimNetwork(Arc<Mutex<SimNetworkState>>);
 
-struct Inner {
+struct SimNetworkState {
     now: u64,
     random: fastrand::Rng,
-    weather: Weather,
+    weather: NetworkConditions,
     /// Partitioned links, as (sender, receiver).
     cut: BTreeSet<(HostId, HostId)>,
     /// Powered-off hosts. They send nothing, and packets to them are dropped.
@@ -57,7 +57,7 @@ struct Inner {
     doors: BTreeMap<HostId, mpsc::UnboundedSender<Connection>>,
     pipes: BTreeMap<u64, Pipe>,
     next_pipe: u64,
-    due: BTreeMap<(u64, u64), Event>,
+    due: BTreeMap<(u64, u64), SimNetworkEvent>,
     next_event: u64,
     /// Number of delivered packets.
     arrived: u64,
@@ -70,7 +70,7 @@ struct Pipe {
     arrived: VecDeque<Vec<u8>>,
     on_the_way: usize,
     last_arrival: u64,
-    end: Option<End>,
+    end: Option<PipeEnding>,
     reader: Option<Waker>,
     writer: Option<Waker>,
     /// Whether the reader was dropped. Further data triggers a reset.
@@ -78,14 +78,14 @@ struct Pipe {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
+enum PipeEnding {
     Finished,
     Broken,
 }
 
-enum Event {
+enum SimNetworkEvent {
     Bytes { pipe: u64, bytes: Vec<u8> },
-    End { pipe: u64, end: End },
+    End { pipe: u64, end: PipeEnding },
     Knock { from: HostId, to: HostId, answer: oneshot::Sender<io::Result<Connection>> },
     Answer { result: io::Result<Connection>, answer: oneshot::Sender<io::Result<Connection>> },
 }
@@ -104,13 +104,13 @@ fn socket(host: HostId) -> Option<SocketAddr> {
     Some(SocketAddr::from(([10, 0, 0, host], 7400)))
 }
 
-impl Network {
+impl SimNetwork {
     /// Creates a network with no faults and no hosts.
     pub fn new(seed: u64) -> Self {
-        Self(Arc::new(Mutex::new(Inner {
+        Self(Arc::new(Mutex::new(SimNetworkState {
             now: 0,
             random: fastrand::Rng::with_seed(seed),
-            weather: Weather::FAIR,
+            weather: NetworkConditions::HEALTHY,
             cut: BTreeSet::new(),
             silent: BTreeSet::new(),
             doors: BTreeMap::new(),
@@ -122,17 +122,17 @@ impl Network {
         })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, SimNetworkState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the socket interface for a host.
-    pub fn of(&self, host: HostId) -> Arc<dyn Net> {
-        Arc::new(Sockets { network: self.clone(), host })
+    pub fn sockets(&self, host: HostId) -> Arc<dyn Net> {
+        Arc::new(SimSockets { network: self.clone(), host })
     }
 
     /// Sets the jitter and loss.
-    pub fn set_weather(&self, weather: Weather) {
+    pub fn set_conditions(&self, weather: NetworkConditions) {
         self.lock().weather = weather;
     }
 
@@ -147,12 +147,12 @@ impl Network {
     }
 
     /// Removes all partitions.
-    pub fn mend(&self) {
+    pub fn heal_partitions(&self) {
         self.lock().cut.clear();
     }
 
     /// Marks a host as powered off or on.
-    pub fn silence(&self, host: HostId, is_silent: bool) {
+    pub fn set_powered_off(&self, host: HostId, is_silent: bool) {
         let mut inner = self.lock();
         if is_silent {
             inner.silent.insert(host)
@@ -185,14 +185,14 @@ impl Network {
     }
 }
 
-impl Inner {
-    fn plan(&mut self, at: u64, event: Event) {
+impl SimNetworkState {
+    fn schedule(&mut self, at: u64, event: SimNetworkEvent) {
         self.next_event += 1;
         self.due.insert((at, self.next_event), event);
     }
 
     /// Returns a random latency for a packet, including retransmissions.
-    fn way(&mut self) -> u64 {
+    fn latency(&mut self) -> u64 {
         let mut takes = STEP + self.random.u64(0..=self.weather.jitter);
         let mut again = 200;
         while again < 5000 && self.random.u64(0..1000) < self.weather.lost {
@@ -206,29 +206,29 @@ impl Inner {
         self.cut.contains(&(from, to))
     }
 
-    fn send(&mut self, pipe: u64, event: Event) {
-        let way = self.way();
+    fn send(&mut self, pipe: u64, event: SimNetworkEvent) {
+        let way = self.latency();
         let now = self.now;
         let Some(pipe) = self.pipes.get_mut(&pipe) else { return };
         pipe.last_arrival = pipe.last_arrival.max(now + way);
         let at = pipe.last_arrival;
-        self.plan(at, event);
+        self.schedule(at, event);
     }
 
     fn arrive(
         &mut self,
-        network: &Network,
-        event: Event,
+        network: &SimNetwork,
+        event: SimNetworkEvent,
         wake: &mut Vec<Waker>,
         gone: &mut Vec<io::Result<Connection>>,
     ) {
         let (from, to) = match &event {
-            Event::Bytes { pipe, .. } | Event::End { pipe, .. } => match self.pipes.get(pipe) {
+            SimNetworkEvent::Bytes { pipe, .. } | SimNetworkEvent::End { pipe, .. } => match self.pipes.get(pipe) {
                 Some(pipe) => (pipe.from, pipe.to),
                 None => return,
             },
-            Event::Knock { from, to, .. } => (*from, *to),
-            Event::Answer { .. } => (0, 0),
+            SimNetworkEvent::Knock { from, to, .. } => (*from, *to),
+            SimNetworkEvent::Answer { .. } => (0, 0),
         };
         if self.silent.contains(&to) {
             return;
@@ -237,32 +237,32 @@ impl Inner {
             // Retransmit until the partition ends. Later packets queue behind this one.
             let again = self.now + 100 + self.random.u64(0..200);
             return match &event {
-                Event::Bytes { pipe, .. } | Event::End { pipe, .. } => {
+                SimNetworkEvent::Bytes { pipe, .. } | SimNetworkEvent::End { pipe, .. } => {
                     self.hold_back(*pipe, again, event);
                 }
-                _ => self.plan(again, event),
+                _ => self.schedule(again, event),
             };
         }
         self.arrived += 1;
         match event {
-            Event::Bytes { pipe, bytes } => {
+            SimNetworkEvent::Bytes { pipe, bytes } => {
                 let is_broken = self.random.u64(0..100_000) < self.weather.broken;
                 let Some(found) = self.pipes.get_mut(&pipe) else { return };
                 found.on_the_way -= bytes.len();
                 wake.extend(found.writer.take());
                 if found.is_unread {
-                    self.send(pipe ^ 1, Event::End { pipe: pipe ^ 1, end: End::Broken });
+                    self.send(pipe ^ 1, SimNetworkEvent::End { pipe: pipe ^ 1, end: PipeEnding::Broken });
                 } else if found.end.is_none() {
                     found.arrived.push_back(bytes);
                     wake.extend(found.reader.take());
                 }
                 if is_broken {
-                    self.end(pipe, End::Broken, wake);
-                    self.end(pipe ^ 1, End::Broken, wake);
+                    self.end(pipe, PipeEnding::Broken, wake);
+                    self.end(pipe ^ 1, PipeEnding::Broken, wake);
                 }
             }
-            Event::End { pipe, end } => self.end(pipe, end, wake),
-            Event::Knock { from, to, answer } => {
+            SimNetworkEvent::End { pipe, end } => self.end(pipe, end, wake),
+            SimNetworkEvent::Knock { from, to, answer } => {
                 let result = match self.doors.get(&to).cloned() {
                     Some(door) if !door.is_closed() => {
                         let (near, far) = self.connect(network, from, to);
@@ -275,10 +275,10 @@ impl Inner {
                     }
                     _ => Err(io::ErrorKind::ConnectionRefused.into()),
                 };
-                let at = self.now + self.way();
-                self.plan(at, Event::Answer { result, answer });
+                let at = self.now + self.latency();
+                self.schedule(at, SimNetworkEvent::Answer { result, answer });
             }
-            Event::Answer { result, answer } => {
+            SimNetworkEvent::Answer { result, answer } => {
                 if let Err(result) = answer.send(result) {
                     gone.push(result);
                 }
@@ -287,17 +287,17 @@ impl Inner {
     }
 
     /// Reschedules a blocked packet and all later packets of its pipe.
-    fn hold_back(&mut self, pipe: u64, until: u64, event: Event) {
+    fn hold_back(&mut self, pipe: u64, until: u64, event: SimNetworkEvent) {
         let behind: Vec<_> = self
             .due
             .iter()
-            .filter(|(_, event)| matches!(event, Event::Bytes { pipe: p, .. } | Event::End { pipe: p, .. } if *p == pipe))
+            .filter(|(_, event)| matches!(event, SimNetworkEvent::Bytes { pipe: p, .. } | SimNetworkEvent::End { pipe: p, .. } if *p == pipe))
             .map(|(key, _)| *key)
             .collect();
-        self.plan(until, event);
+        self.schedule(until, event);
         for key in behind {
             if let Some(event) = self.due.remove(&key) {
-                self.plan(key.0.max(until), event);
+                self.schedule(key.0.max(until), event);
             }
         }
         if let Some(pipe) = self.pipes.get_mut(&pipe) {
@@ -305,7 +305,7 @@ impl Inner {
         }
     }
 
-    fn end(&mut self, pipe: u64, end: End, wake: &mut Vec<Waker>) {
+    fn end(&mut self, pipe: u64, end: PipeEnding, wake: &mut Vec<Waker>) {
         if let Some(pipe) = self.pipes.get_mut(&pipe) {
             pipe.end.get_or_insert(end);
             wake.extend(pipe.reader.take());
@@ -313,7 +313,7 @@ impl Inner {
         }
     }
 
-    fn connect(&mut self, network: &Network, from: HostId, to: HostId) -> (Connection, Connection) {
+    fn connect(&mut self, network: &SimNetwork, from: HostId, to: HostId) -> (Connection, Connection) {
         let there = self.next_pipe;
         self.next_pipe += 2;
         for (pipe, from, to) in [(there, from, to), (there + 1, to, from)] {
@@ -330,7 +330,7 @@ impl Inner {
             };
             self.pipes.insert(pipe, new);
         }
-        let stream = |reads, writes| Stream { network: network.clone(), reads, writes };
+        let stream = |reads, writes| SimTcpStream { network: network.clone(), reads, writes };
         let near = Connection::new(stream(there + 1, there), socket(from), socket(to));
         let far = Connection::new(stream(there, there + 1), socket(to), socket(from));
         (near, far)

@@ -6,17 +6,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use coordinator_core::{BundleRow, State};
 use proto_types::BundleId;
 use storage::bucket::Bucket;
-use storage::bucket::sim::{Fate, SimObjects};
+use storage::bucket::sim::{SimRequestOutcome, SimObjects};
 use storage::bundles::{BucketBundleStore, BundleStore};
 
 /// The store and its failure rate. Clones share their state.
 #[derive(Clone)]
-pub struct Objects {
+pub struct FaultyObjectStore {
     store: SimObjects,
     failing: Arc<Mutex<u16>>,
 }
 
-impl Objects {
+impl FaultyObjectStore {
     /// Creates an empty store. `seed` determines which requests fail.
     pub fn new(seed: u64) -> Self {
         let random = Mutex::new(fastrand::Rng::with_seed(seed));
@@ -25,9 +25,9 @@ impl Objects {
         let fates = move || {
             let mut random = random.lock().unwrap_or_else(PoisonError::into_inner);
             if random.u16(0..1000) >= *rate.lock().unwrap_or_else(PoisonError::into_inner) {
-                return Fate::Answered;
+                return SimRequestOutcome::Answered;
             }
-            if random.bool() { Fate::Refused } else { Fate::Unanswered }
+            if random.bool() { SimRequestOutcome::Refused } else { SimRequestOutcome::Unanswered }
         };
         Self { store: SimObjects::new(Arc::new(fates)), failing }
     }
@@ -73,7 +73,7 @@ impl Objects {
 }
 
 /// Returns whether bundles are migrating between the disks and the bucket.
-pub fn are_moving(state: &State) -> bool {
+pub fn is_migrating(state: &State) -> bool {
     let home = state.home();
     home.changed.get() > 0 && !home.settled
 }

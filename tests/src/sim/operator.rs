@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use agent::heads::KnownHeads;
+use agent::pin_store::KnownHeads;
 use agent::point_store::{FleetPointStore, PointSelector, SharedStore};
 use agent::progress::NoProgress;
-use agent::restore::{Request, Run};
-use agent::sources::directory::restore::Directory;
-use agent::{OpenedPoint, Opener};
+use agent::restore::{RestoreOptions, RestoreRun};
+use agent::sources::directory::restore::DirectoryTarget;
+use agent::{OpenedPoint, DecryptionKey};
 use bundle::{RecoverySecret, SigningKey};
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
@@ -23,16 +23,16 @@ use proto::v1::keys_client::KeysClient;
 use proto::{ApiError, v1};
 use proto_types::{Code, Sequence};
 
-use super::checks::Checks;
+use super::checks::InvariantChecker;
 use super::net::{HostId, address};
-use super::oracle::{Acknowledged, Oracle};
+use super::oracle::{AcknowledgedPoint, Oracle};
 use super::retention::AcknowledgedHold;
 use super::snapshot;
 use super::trace::Trace;
 
 /// A request from the simulation to the admin.
 #[derive(Debug, Clone)]
-pub enum Order {
+pub enum SimAdminRequest {
     /// Register a cluster with this signing key.
     Register { cluster: String, signing_key: Vec<u8> },
     /// Register a cluster without an agent, to tag the current history.
@@ -69,38 +69,38 @@ pub enum Order {
 
 /// Outcome of a request to the admin.
 #[derive(Debug, Clone)]
-pub enum Done {
+pub enum SimAdminOutcome {
     /// The cluster was registered with this ID.
     Registered { cluster: String, id: Vec<u8> },
     /// The coordinator on this host was added with this node ID.
     Added { host: HostId, node: u64 },
     /// Any other request succeeded.
-    Other(Order),
+    Other(SimAdminRequest),
     /// The request failed for this reason.
-    Failed(Order, String),
+    Failed(SimAdminRequest, String),
 }
 
 #[derive(Default)]
-struct Inner {
-    orders: VecDeque<Order>,
-    done: VecDeque<Done>,
+struct SimAdminQueueState {
+    orders: VecDeque<SimAdminRequest>,
+    done: VecDeque<SimAdminOutcome>,
     clusters: Vec<String>,
 }
 
 /// Queues of requests to the admin and their outcomes. Clones share their state.
 #[derive(Clone, Default)]
-pub struct Desk(Arc<Mutex<Inner>>);
+pub struct SimAdminQueue(Arc<Mutex<SimAdminQueueState>>);
 
-impl Desk {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+impl SimAdminQueue {
+    fn lock(&self) -> MutexGuard<'_, SimAdminQueueState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
     /// Queues a request.
-    pub fn order(&self, order: Order) {
+    pub fn submit(&self, order: SimAdminRequest) {
         self.lock().orders.push_back(order);
     }
     /// Removes and returns the oldest outcome.
-    pub fn done(&self) -> Option<Done> {
+    pub fn pop_outcome(&self) -> Option<SimAdminOutcome> {
         self.lock().done.pop_front()
     }
     /// Returns whether no request is queued or in progress.
@@ -111,12 +111,12 @@ impl Desk {
     pub fn stop_reading(&self) {
         self.lock().clusters.clear();
     }
-    fn next(&self) -> Option<Order> {
+    fn next(&self) -> Option<SimAdminRequest> {
         self.lock().orders.front().cloned()
     }
-    fn finish(&self, done: Done) {
+    fn finish(&self, done: SimAdminOutcome) {
         let mut inner = self.lock();
-        if let Done::Registered { cluster, .. } = &done {
+        if let SimAdminOutcome::Registered { cluster, .. } = &done {
             inner.clusters.push(cluster.clone());
         }
         inner.orders.pop_front();
@@ -126,7 +126,7 @@ impl Desk {
 
 /// The simulated admin's credentials and shared state.
 #[derive(Clone)]
-pub struct Admin {
+pub struct SimAdmin {
     /// Certificate and key.
     pub tls: TlsFiles,
     /// Addresses of the coordinators.
@@ -136,9 +136,9 @@ pub struct Admin {
     /// Directory for restored files.
     pub directory: PathBuf,
     /// Queue of requests.
-    pub desk: Desk,
+    pub desk: SimAdminQueue,
     /// The applied states.
-    pub checks: Checks,
+    pub checks: InvariantChecker,
     /// Record of acknowledged operations.
     pub oracle: Oracle,
     /// The simulation log.
@@ -146,7 +146,7 @@ pub struct Admin {
 }
 
 /// Runs the admin's loop forever.
-pub async fn operate(admin: Admin, env: Env, seed: u64) {
+pub async fn operate(admin: SimAdmin, env: Env, seed: u64) {
     let mut random = fastrand::Rng::with_seed(seed);
     let tls = admin.tls.load().expect("the simulation's certificate");
     let policy = RetryPolicy::default();
@@ -154,9 +154,9 @@ pub async fn operate(admin: Admin, env: Env, seed: u64) {
     let client = client.expect("there are coordinators");
     loop {
         if let Some(order) = admin.desk.next() {
-            let done = match admin.carry_out(&order, &client, &env).await {
+            let done = match admin.execute(&order, &client, &env).await {
                 Ok(done) => done,
-                Err(error) => Done::Failed(order, format!("{}: {error}", error.code())),
+                Err(error) => SimAdminOutcome::Failed(order, format!("{}: {error}", error.code())),
             };
             admin.trace.note(format!("{done:?}"));
             admin.desk.finish(done);
@@ -170,7 +170,7 @@ pub async fn operate(admin: Admin, env: Env, seed: u64) {
     }
 }
 
-impl Admin {
+impl SimAdmin {
     async fn read(&self, cluster: &str, client: &FleetClient) {
         let floor = self.oracle.floor(cluster);
         let request = v1::ListPointsRequest {
@@ -198,15 +198,15 @@ impl Admin {
         }
     }
 
-    async fn carry_out(
+    async fn execute(
         &self,
-        order: &Order,
+        order: &SimAdminRequest,
         client: &Arc<FleetClient>,
         env: &Env,
-    ) -> Result<Done, ApiError> {
+    ) -> Result<SimAdminOutcome, ApiError> {
         let write_id = Some(client.next_write_id());
         match order.clone() {
-            Order::Register { cluster, signing_key } => {
+            SimAdminRequest::Register { cluster, signing_key } => {
                 let request = v1::RegisterClusterRequest {
                     write_id,
                     name: cluster.clone(),
@@ -218,9 +218,9 @@ impl Admin {
                     async move { FleetService::new(channel).register_cluster(request).await }
                 });
                 let id = answer.await?.cluster.unwrap_or_default().cluster_id.to_vec();
-                return Ok(Done::Registered { cluster, id });
+                return Ok(SimAdminOutcome::Registered { cluster, id });
             }
-            Order::Mark(name) => {
+            SimAdminRequest::Mark(name) => {
                 let key = SigningKey::generate(&*env.random).public();
                 let request = v1::RegisterClusterRequest {
                     write_id,
@@ -237,7 +237,7 @@ impl Admin {
                     _ => {}
                 }
             }
-            Order::Fill(count) => {
+            SimAdminRequest::Fill(count) => {
                 let write = move |_: u64| async move {
                     let request = v1::ConfirmTimeRequest { write_id: Some(client.next_write_id()) };
                     let answer = client.call("filling the log", |channel| {
@@ -252,7 +252,7 @@ impl Admin {
                         .await?;
                 }
             }
-            Order::RequireUnserved { node, cluster } => {
+            SimAdminRequest::RequireUnserved { node, cluster } => {
                 let limit = Duration::from_millis(500);
                 let delay = Duration::from_millis(10);
                 let policy = RetryPolicy {
@@ -272,7 +272,7 @@ impl Admin {
                     self.oracle.fail(format!("invariant_r5: node-{node} served {cluster}"));
                 }
             }
-            Order::Hold { cluster, millis } => {
+            SimAdminRequest::Hold { cluster, millis } => {
                 let request = v1::HoldPointRequest {
                     write_id,
                     cluster_name: cluster.clone(),
@@ -284,9 +284,9 @@ impl Admin {
                     async move { ActsClient::new(channel).hold_point(request).await }
                 });
                 let v1::HoldPointResponse { sequence, until_ms } = answer.await?;
-                self.oracle.held(AcknowledgedHold { cluster, sequence, until_ms });
+                self.oracle.record_hold(AcknowledgedHold { cluster, sequence, until_ms });
             }
-            Order::Add(host) => {
+            SimAdminRequest::Add(host) => {
                 let request = v1::AddNodeRequest {
                     write_id,
                     name: format!("coordinator-{host}"),
@@ -296,9 +296,9 @@ impl Admin {
                     let request = request.clone();
                     async move { FleetService::new(channel).add_node(request).await }
                 });
-                return Ok(Done::Added { host, node: answer.await?.node_id });
+                return Ok(SimAdminOutcome::Added { host, node: answer.await?.node_id });
             }
-            Order::Promote(host) => {
+            SimAdminRequest::Promote(host) => {
                 let request =
                     v1::PromoteNodeRequest { write_id, node_id: host.into(), ..Default::default() };
                 let answer = client.call("promoting a node", |channel| {
@@ -307,7 +307,7 @@ impl Admin {
                 });
                 answer.await?;
             }
-            Order::Remove(host) => {
+            SimAdminRequest::Remove(host) => {
                 let request =
                     v1::RemoveNodeRequest { write_id, node_id: host.into(), ..Default::default() };
                 let answer = client.call("removing a node", |channel| {
@@ -316,7 +316,7 @@ impl Admin {
                 });
                 answer.await?;
             }
-            Order::Abandon => {
+            SimAdminRequest::Abandon => {
                 let request = v1::AbandonChangeRequest { write_id };
                 let answer = client.call("abandoning a change", |channel| {
                     let request = request.clone();
@@ -324,7 +324,7 @@ impl Admin {
                 });
                 answer.await?;
             }
-            Order::Transfer(host) => {
+            SimAdminRequest::Transfer(host) => {
                 let request =
                     v1::TransferLeaderRequest { node_id: host.into(), ..Default::default() };
                 let answer = client.call("transferring leadership", |channel| {
@@ -333,7 +333,7 @@ impl Admin {
                 });
                 answer.await?;
             }
-            Order::Keys { cluster, kek } => {
+            SimAdminRequest::Keys { cluster, kek } => {
                 let request =
                     v1::OrderKeysRequest { write_id, cluster_name: cluster, kek, dek: !kek };
                 let answer = client.call("ordering keys", |channel| {
@@ -342,7 +342,7 @@ impl Admin {
                 });
                 answer.await?;
             }
-            Order::Home { in_bucket } => {
+            SimAdminRequest::Home { in_bucket } => {
                 let home = if in_bucket { v1::BundleHome::Bucket } else { v1::BundleHome::Disks };
                 let request = v1::SetBundleHomeRequest { write_id, home: home.into() };
                 let answer = client.call("moving the bundles", |channel| {
@@ -351,7 +351,7 @@ impl Admin {
                 });
                 answer.await?;
             }
-            Order::ConfirmTime => {
+            SimAdminRequest::ConfirmTime => {
                 let request = v1::ConfirmTimeRequest { write_id };
                 let answer = client.call("confirming the time", |channel| {
                     let request = request.clone();
@@ -359,7 +359,7 @@ impl Admin {
                 });
                 answer.await?;
             }
-            Order::Scrub(host) => {
+            SimAdminRequest::Scrub(host) => {
                 let request = v1::ScrubNodeRequest { node_id: host.into(), ..Default::default() };
                 let asking = client.call("starting the scrub", |channel| {
                     let request = request.clone();
@@ -373,10 +373,10 @@ impl Admin {
                     self.oracle.fail(format!("node {host} could not mend all its bundles"));
                 }
             }
-            Order::Snapshot => {
+            SimAdminRequest::Snapshot => {
                 let clusters = self.desk.lock().clusters.clone();
                 let floors: Vec<u64> = clusters.iter().map(|c| self.oracle.floor(c)).collect();
-                client.turn();
+                client.fail_over();
                 let state = snapshot::save(client).await?;
                 for (cluster, floor) in clusters.iter().zip(floors) {
                     let row = state.cluster_named(cluster);
@@ -388,11 +388,11 @@ impl Admin {
                     }
                 }
             }
-            Order::Open { cluster, sequences } => {
+            SimAdminRequest::Open { cluster, sequences } => {
                 let known = self.oracle.points(&cluster);
                 for sequence in sequences {
                     let Some(expected) = known.get(&sequence) else { continue };
-                    let opened = self.open(&cluster, sequence, expected, client, env).await;
+                    let opened = self.restore_and_compare(&cluster, sequence, expected, client, env).await;
                     // The retention oracle checks whether pruning it was allowed.
                     let is_pruned = self.checks.was_pruned(&cluster, sequence);
                     if let Some(problem) = opened.err().filter(|_| !is_pruned) {
@@ -402,15 +402,15 @@ impl Admin {
                 }
             }
         }
-        Ok(Done::Other(order.clone()))
+        Ok(SimAdminOutcome::Other(order.clone()))
     }
 
     /// Restores a backup with the recovery key and compares it with the files that were backed up.
-    async fn open(
+    async fn restore_and_compare(
         &self,
         cluster: &str,
         sequence: u64,
-        expected: &Acknowledged,
+        expected: &AcknowledgedPoint,
         client: &Arc<FleetClient>,
         env: &Env,
     ) -> Result<(), String> {
@@ -420,15 +420,15 @@ impl Admin {
         let purpose = v1::ReadPurpose::Drill;
         let store = FleetPointStore::open(client.clone(), cluster, selector, purpose).await;
         let store: SharedStore = Arc::new(store.map_err(|e| shown(&e))?);
-        let (opener, mut heads) = (Opener::Recovery(recovery), KnownHeads::nothing());
+        let (opener, mut heads) = (DecryptionKey::Recovery(recovery), KnownHeads::in_memory());
         let point = OpenedPoint::open(store.clone(), &opener, &mut heads, env).await;
         let point = point.map_err(|e| shown(&e))?;
         let to = self.directory.join(format!("{cluster}-{sequence}"));
-        let (directory, request) = (Directory { to: to.clone() }, Request::default());
-        let mut files = directory.files(&point, &request).await.map_err(|e| shown(&e))?;
-        let run = Run::shown_to(Arc::new(NoProgress));
+        let (directory, request) = (DirectoryTarget { to: to.clone() }, RestoreOptions::default());
+        let mut files = directory.plan_files(&point, &request).await.map_err(|e| shown(&e))?;
+        let run = RestoreRun::with_progress(Arc::new(NoProgress));
         files.write(&run).await.map_err(|e| shown(&e))?;
-        let report = files.read_again(&run).await.map_err(|e| shown(&e))?;
+        let report = files.verify(&run).await.map_err(|e| shown(&e))?;
         store.end().await;
         for (name, content) in &*expected.files {
             let found = std::fs::read(to.join(name)).map_err(|e| format!("{name}: {e}"))?;
@@ -441,7 +441,7 @@ impl Admin {
             return Err(format!("{count} files are there, {} were", expected.files.len()));
         }
         std::fs::remove_dir_all(&to).map_err(|e| shown(&e))?;
-        self.oracle.opened();
+        self.oracle.record_restore();
         self.trace.note(format!("opened {cluster}@{sequence}: {count} files are equal"));
         Ok(())
     }

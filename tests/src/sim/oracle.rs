@@ -13,32 +13,32 @@ use super::retention::AcknowledgedHold;
 use super::trace::Trace;
 
 /// A source's files by name.
-pub type Files = BTreeMap<String, Vec<u8>>;
+pub type SimSourceFiles = BTreeMap<String, Vec<u8>>;
 
 /// An acknowledged backup.
 #[derive(Clone)]
-pub struct Acknowledged {
+pub struct AcknowledgedPoint {
     /// The manifest ID.
     pub manifest: Vec<u8>,
     /// The epoch of the agent that committed it.
     pub epoch: u64,
     /// The source's contents at the time of the backup.
-    pub files: Arc<Files>,
+    pub files: Arc<SimSourceFiles>,
     /// Simulated time of the acknowledgement in milliseconds.
     pub at: u64,
 }
 
 #[derive(Default)]
-struct Book {
-    acknowledged: BTreeMap<u64, Acknowledged>,
+struct ClusterObservations {
+    acknowledged: BTreeMap<u64, AcknowledgedPoint>,
     /// The newest sequence number that a read has returned.
     seen: u64,
     reads: u64,
 }
 
 #[derive(Default)]
-struct Inner {
-    books: BTreeMap<String, Book>,
+struct OracleState {
+    books: BTreeMap<String, ClusterObservations>,
     failure: Option<String>,
     opened: u64,
     holds: Vec<AcknowledgedHold>,
@@ -48,7 +48,7 @@ struct Inner {
 /// Record of all clients' acknowledged operations. Clones share their state.
 #[derive(Clone)]
 pub struct Oracle {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<OracleState>>,
     trace: Trace,
 }
 
@@ -57,7 +57,7 @@ impl Oracle {
         Self { inner: Arc::default(), trace }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, OracleState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -85,12 +85,12 @@ impl Oracle {
     }
 
     /// Records a backup that was acknowledged to its agent.
-    pub fn acknowledged(&self, cluster: &str, point: &v1::Point, files: Arc<Files>) {
+    pub fn record_point(&self, cluster: &str, point: &v1::Point, files: Arc<SimSourceFiles>) {
         let at = self.trace.now();
         let mut inner = self.lock();
         let book = inner.books.entry(cluster.to_owned()).or_default();
         let new =
-            Acknowledged { manifest: point.manifest_id.to_vec(), epoch: point.epoch, files, at };
+            AcknowledgedPoint { manifest: point.manifest_id.to_vec(), epoch: point.epoch, files, at };
         let twice = book.acknowledged.insert(point.sequence, new);
         drop(inner);
         if twice.is_some() {
@@ -134,12 +134,12 @@ impl Oracle {
     }
 
     /// Returns all acknowledged backups of a cluster.
-    pub fn points(&self, cluster: &str) -> BTreeMap<u64, Acknowledged> {
+    pub fn points(&self, cluster: &str) -> BTreeMap<u64, AcknowledgedPoint> {
         self.lock().books.get(cluster).map(|book| book.acknowledged.clone()).unwrap_or_default()
     }
 
     /// Records a hold that was acknowledged to a user.
-    pub fn held(&self, hold: AcknowledgedHold) {
+    pub fn record_hold(&self, hold: AcknowledgedHold) {
         self.lock().holds.push(hold);
     }
 
@@ -149,7 +149,7 @@ impl Oracle {
     }
 
     /// Counts a backup that was restored and compared.
-    pub fn opened(&self) {
+    pub fn record_restore(&self) {
         self.lock().opened += 1;
     }
 

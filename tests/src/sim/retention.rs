@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator_core::{PointRow, ProofState, Scope, State};
+use coordinator_core::{PointRow, ProofState, FindingScope, State};
 
 /// The kind of finding with which a simulated agent holds a backup. Its subject is the backup's number.
 pub const HOLDING_FINDING: &str = "simulated-loss";
@@ -84,7 +84,7 @@ pub fn invariant_b2_pruning_is_allowed(
     let mut pruned = 0;
     for cluster in before.clusters() {
         let held_in = |state: &State| -> BTreeSet<String> {
-            let keys = state.findings_of(Scope::Cluster(cluster.id)).map(|(key, _)| key);
+            let keys = state.findings_of(FindingScope::Cluster(cluster.id)).map(|(key, _)| key);
             keys.filter(|key| key.kind == HOLDING_FINDING).map(|key| key.subject.clone()).collect()
         };
         let is_gone = |point: &&PointRow| after.point(&cluster.id, point.sequence).is_none();

@@ -8,12 +8,12 @@ use std::path::PathBuf;
 
 use coordinator_core::State;
 use proto_types::{BundleId, NodeId};
-use storage::disk::sim::{Loss, SimDisk};
+use storage::disk::sim::{CrashLoss, SimDisk};
 
 use super::checks::bundle_path;
 use super::net::HostId;
-use super::operator::Order;
-use super::world::World;
+use super::operator::SimAdminRequest;
+use super::world::SimWorld;
 use super::{run_for, wait_until};
 
 /// Registered after the images were taken and before they are restored.
@@ -27,7 +27,7 @@ pub fn markers(state: &State) -> impl Iterator<Item = &'static str> {
 }
 
 /// The voters, split by whether they are restored.
-struct Split {
+struct RollbackGroups {
     images: BTreeMap<HostId, SimDisk>,
     restored: Vec<HostId>,
     intact: Vec<HostId>,
@@ -35,7 +35,7 @@ struct Split {
 
 /// Restores a minority. Each restored node is rejected or catches up, and all the usual checks
 /// still apply.
-pub fn restore_minority(world: &mut World) {
+pub fn restore_minority(world: &mut SimWorld) {
     let count = world.voters().len().saturating_sub(1) / 2;
     let split = take_images(world, count);
     stop(world, &split.restored);
@@ -57,7 +57,7 @@ pub fn restore_minority(world: &mut World) {
 }
 
 /// Restores a majority, lets it commit a second history, and then reconnects the intact nodes.
-pub fn restore_majority(world: &mut World) {
+pub fn restore_majority(world: &mut SimWorld) {
     let quorum = world.voters().len() / 2 + 1;
     if quorum == world.voters().len() {
         // With two voters, no coordinator would keep the original history.
@@ -95,15 +95,15 @@ pub fn restore_majority(world: &mut World) {
     write_some(world);
     mark(world, SECOND, &split.restored);
 
-    world.network.mend();
+    world.network.heal_partitions();
     start(world, &split.intact);
-    let running = |world: &World, nodes: &[HostId]| {
+    let running = |world: &SimWorld, nodes: &[HostId]| {
         nodes.iter().filter(|id| !world.diverged.contains(id)).count()
     };
     wait_until(world, "invariant_r5: both histories are still running", |world| {
         if world.desk.is_idle() {
             let node = split.intact[world.random.usize(..split.intact.len())];
-            world.desk.order(Order::RequireUnserved { node, cluster: ORIGINAL });
+            world.desk.submit(SimAdminRequest::RequireUnserved { node, cluster: ORIGINAL });
         }
         running(world, &split.intact) == 0 || running(world, &split.restored) < quorum
     });
@@ -124,7 +124,7 @@ pub fn restore_majority(world: &mut World) {
 }
 
 /// Takes images of `count` voters, and lets the fleet continue.
-fn take_images(world: &mut World, count: usize) -> Split {
+fn take_images(world: &mut SimWorld, count: usize) -> RollbackGroups {
     let mut voters = world.voters();
     let learners: Vec<_> =
         world.members.keys().copied().filter(|id| !voters.contains(id)).collect();
@@ -140,10 +140,10 @@ fn take_images(world: &mut World, count: usize) -> Split {
     let pause = world.random.u64(500..3000);
     run_for(world, pause);
     write_some(world);
-    Split { images, restored: restored.to_vec(), intact: intact.to_vec() }
+    RollbackGroups { images, restored: restored.to_vec(), intact: intact.to_vec() }
 }
 
-fn restore_images(world: &mut World, split: &Split) {
+fn restore_images(world: &mut SimWorld, split: &RollbackGroups) {
     for (id, member) in &mut world.members {
         if let Some(image) = split.images.get(id) {
             world.trace.note(format!("node-{id} is restored from its image"));
@@ -152,11 +152,11 @@ fn restore_images(world: &mut World, split: &Split) {
     }
 }
 
-fn stop(world: &mut World, nodes: &[HostId]) {
-    nodes.iter().for_each(|id| world.kill_member(*id, Loss::Nothing, u64::MAX));
+fn stop(world: &mut SimWorld, nodes: &[HostId]) {
+    nodes.iter().for_each(|id| world.kill_member(*id, CrashLoss::Nothing, u64::MAX));
 }
 
-fn start(world: &mut World, nodes: &[HostId]) {
+fn start(world: &mut SimWorld, nodes: &[HostId]) {
     for id in nodes {
         if !world.members[id].host.is_up() {
             world.start_member(*id);
@@ -165,29 +165,29 @@ fn start(world: &mut World, nodes: &[HostId]) {
 }
 
 /// Commits `count` log entries that change nothing.
-fn write(world: &mut World, count: u64) {
-    world.desk.order(Order::Fill(count));
+fn write(world: &mut SimWorld, count: u64) {
+    world.desk.submit(SimAdminRequest::Fill(count));
     wait_until(world, "writes were not committed in time", |world| world.desk.is_idle());
 }
 
 /// Makes the log a little longer, or long enough to be purged.
-fn write_some(world: &mut World) {
+fn write_some(world: &mut SimWorld) {
     let is_long = world.random.u8(0..3) == 0;
     let count = if is_long { world.snapshot_every + 10 } else { world.random.u64(..10) };
     write(world, count);
 }
 
 /// Registers a marker cluster, and waits until `nodes` have stored that it is committed.
-fn mark(world: &mut World, marker: &'static str, nodes: &[HostId]) {
-    let applied = |world: &World, id: &HostId| world.checks.of(NodeId::new((*id).into()));
-    world.desk.order(Order::Mark(marker));
+fn mark(world: &mut SimWorld, marker: &'static str, nodes: &[HostId]) {
+    let applied = |world: &SimWorld, id: &HostId| world.checks.applied_by(NodeId::new((*id).into()));
+    world.desk.submit(SimAdminRequest::Mark(marker));
     wait_until(world, "a marker was not applied in time", |world| {
         let has_it =
             |id| applied(world, id).is_some_and(|it| markers(&it.state).any(|m| m == marker));
         nodes.iter().all(has_it)
     });
     // The commit index is written with the next entry.
-    let index = |world: &World, id| applied(world, id).map(|it| it.index);
+    let index = |world: &SimWorld, id| applied(world, id).map(|it| it.index);
     let before = nodes.iter().map(|id| index(world, id)).max().flatten();
     write(world, 1);
     wait_until(world, "a write was not applied in time", |world| {
@@ -196,7 +196,7 @@ fn mark(world: &mut World, marker: &'static str, nodes: &[HostId]) {
 }
 
 /// Returns the bundle files of the newest backups that each of `nodes` has on disk.
-fn newest_bundles(world: &World, nodes: &[HostId]) -> Vec<(HostId, BundleId)> {
+fn newest_bundles(world: &SimWorld, nodes: &[HostId]) -> Vec<(HostId, BundleId)> {
     let Some(newest) = world.checks.newest() else { return Vec::new() };
     let points = newest.state.clusters().filter_map(|it| newest.state.newest_point(&it.id));
     let bundles = points.flat_map(|point| point.needs.iter().copied());
@@ -208,7 +208,7 @@ fn newest_bundles(world: &World, nodes: &[HostId]) -> Vec<(HostId, BundleId)> {
         .collect()
 }
 
-fn files(world: &World, node: HostId) -> BTreeMap<PathBuf, Vec<u8>> {
+fn files(world: &SimWorld, node: HostId) -> BTreeMap<PathBuf, Vec<u8>> {
     let disk = &world.members[&node].disk;
     let read = |path: PathBuf| disk.content(&path).ok().map(|content| (path, content));
     disk.files().into_iter().filter_map(read).collect()

@@ -11,7 +11,7 @@ use proto::{ApiError, v1};
 use proto_types::Code;
 
 /// Maximum time to wait for the coordinator's next message.
-const SILENCE: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Downloads a snapshot and returns its state. Fails if the stream ends without the final `Seal`
 /// part.
@@ -24,11 +24,11 @@ pub async fn save(client: &FleetClient) -> Result<State, ApiError> {
     };
     let silent = |_| ApiError::new(Code::DeadlineExceeded, "the snapshot did not go on");
     let asking = async { FleetService::new(channel).save_snapshot(request).await };
-    let answer = tokio::time::timeout(SILENCE, asking).await.map_err(silent)?;
+    let answer = tokio::time::timeout(IDLE_TIMEOUT, asking).await.map_err(silent)?;
     let mut parts = answer.map_err(ApiError::from)?.into_inner();
     let (mut name, mut state) = (String::new(), Vec::new());
     loop {
-        let next = tokio::time::timeout(SILENCE, parts.message()).await.map_err(silent)?;
+        let next = tokio::time::timeout(IDLE_TIMEOUT, parts.message()).await.map_err(silent)?;
         match next.map_err(ApiError::from)?.and_then(|part| part.part) {
             Some(Part::Entry(entry)) => name = entry.name,
             Some(Part::Data(data)) if name == "state.bin" => state.extend_from_slice(&data),

@@ -13,7 +13,7 @@ use tracing::{Event, Level, Metadata, Subscriber};
 /// Number of recent lines kept for failure reports.
 const LINES_KEPT: usize = 400;
 /// Crates whose events are logged.
-const OURS: [&str; 4] = ["coordinator", "storage", "agent", "proto"];
+const TRACED_CRATES: [&str; 4] = ["coordinator", "storage", "agent", "proto"];
 
 thread_local! {
     static HOST: Cell<&'static str> = const { Cell::new("world") };
@@ -21,12 +21,12 @@ thread_local! {
 }
 
 /// Installs a hook that records panics. The runtime would otherwise catch task panics silently.
-pub fn hear_panics() {
+pub fn install_panic_hook() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            PANIC.set(Some(format!("{} panicked: {info}", speaker())));
+            PANIC.set(Some(format!("{} panicked: {info}", current_host())));
             before(info);
         }));
     });
@@ -39,20 +39,20 @@ pub fn take_panic() -> Option<String> {
 }
 
 /// Sets the host that this thread is running, and returns the previous one.
-pub fn speak_for(host: &'static str) -> &'static str {
+pub fn set_current_host(host: &'static str) -> &'static str {
     HOST.replace(host)
 }
 
 /// Returns the host that this thread is running.
-pub fn speaker() -> &'static str {
+pub fn current_host() -> &'static str {
     HOST.get()
 }
 
 /// The log of one simulation. Clones share their state.
 #[derive(Clone)]
-pub struct Trace(Arc<Mutex<Inner>>);
+pub struct Trace(Arc<Mutex<TraceState>>);
 
-struct Inner {
+struct TraceState {
     now: u64,
     last: std::collections::VecDeque<String>,
     /// Path of the temporary directory, which is masked in every line because it differs between
@@ -65,7 +65,7 @@ impl Trace {
     /// Creates an empty log. `place` is replaced by `~` in each line. If `printed` is set, lines
     /// also go to standard output.
     pub fn new(place: &str, printed: bool) -> Self {
-        Self(Arc::new(Mutex::new(Inner {
+        Self(Arc::new(Mutex::new(TraceState {
             now: 0,
             last: std::collections::VecDeque::new(),
             place: place.to_owned(),
@@ -73,7 +73,7 @@ impl Trace {
         })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, TraceState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -92,7 +92,7 @@ impl Trace {
         let mut inner = self.lock();
         let now = inner.now;
         let text = text.to_string().replace(&inner.place, "~");
-        let line = format!("{:>4}.{:03} {:<7} {text}\n", now / 1000, now % 1000, speaker());
+        let line = format!("{:>4}.{:03} {:<7} {text}\n", now / 1000, now % 1000, current_host());
         if inner.printed {
             print!("{line}");
         }
@@ -109,15 +109,15 @@ impl Trace {
 }
 
 /// Writes the product's events into a [`Trace`].
-pub struct Listener(pub Trace);
+pub struct TraceSubscriber(pub Trace);
 
-impl Subscriber for Listener {
+impl Subscriber for TraceSubscriber {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
         if self.enabled(metadata) { Interest::always() } else { Interest::never() }
     }
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let package = metadata.target().split("::").next().unwrap_or_default();
-        metadata.is_event() && *metadata.level() <= Level::INFO && OURS.contains(&package)
+        metadata.is_event() && *metadata.level() <= Level::INFO && TRACED_CRATES.contains(&package)
     }
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
         span::Id::from_u64(1)
@@ -125,7 +125,7 @@ impl Subscriber for Listener {
     fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
     fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
     fn event(&self, event: &Event<'_>) {
-        let mut text = Text(format!("{:<5}", event.metadata().level()));
+        let mut text = TraceLineVisitor(format!("{:<5}", event.metadata().level()));
         event.record(&mut text);
         self.0.note(text.0);
     }
@@ -133,9 +133,9 @@ impl Subscriber for Listener {
     fn exit(&self, _: &span::Id) {}
 }
 
-struct Text(String);
+struct TraceLineVisitor(String);
 
-impl Visit for Text {
+impl Visit for TraceLineVisitor {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         // Writing to a `String` cannot fail.
         let _ = match field.name() {

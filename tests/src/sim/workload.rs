@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use agent::backup::{BackupRequest, Engine};
 use agent::config::Config;
-use agent::home::{Home, load_recovery_public};
+use agent::home::{AgentHome, load_recovery_public};
 use agent::progress::NoProgress;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
@@ -16,17 +16,17 @@ use proto::v1;
 use proto::v1::backup_client::BackupClient;
 use proto_types::Code;
 
-use super::oracle::{Files, Oracle};
+use super::oracle::{SimSourceFiles, Oracle};
 use super::retention::HOLDING_FINDING;
 use super::trace::Trace;
 
 /// Plaintext marker that is in every source file and must not be in any coordinator file (invariant
 /// K1).
-pub const MARK: &str = "only-a-key-holder-reads-this";
+pub const PLAINTEXT_MARKER: &str = "only-a-key-holder-reads-this";
 
 /// Location of an agent and its source.
 #[derive(Clone)]
-pub struct Site {
+pub struct SimAgentSite {
     pub cluster: String,
     /// Directory that holds `agent.toml`, the state and the source.
     pub directory: PathBuf,
@@ -34,14 +34,14 @@ pub struct Site {
 
 /// Reason why an agent exited.
 #[derive(Debug, PartialEq, Eq)]
-pub enum AgentEnd {
+pub enum SimAgentExit {
     /// A newer agent is active for the cluster.
     Superseded,
     /// The agent failed to start.
     Refused(String),
 }
 
-impl Site {
+impl SimAgentSite {
     fn source(&self) -> PathBuf {
         self.directory.join("source")
     }
@@ -81,7 +81,7 @@ impl Site {
     }
 
     /// Creates, overwrites or deletes a few files. Returns the names of the written files that remain.
-    fn change(&self, files: &mut Files, random: &mut fastrand::Rng) -> Vec<String> {
+    fn change(&self, files: &mut SimSourceFiles, random: &mut fastrand::Rng) -> Vec<String> {
         let mut written = Vec::new();
         for _ in 0..random.u64(0..4) {
             let name = match random.u8(0..8) {
@@ -103,9 +103,9 @@ impl Site {
         written
     }
 
-    fn write(&self, files: &mut Files, name: String, length: usize, random: &mut fastrand::Rng) {
+    fn write(&self, files: &mut SimSourceFiles, name: String, length: usize, random: &mut fastrand::Rng) {
         let noise: Vec<u8> = (0..length).map(|_| random.u8(..)).collect();
-        let content = [MARK.as_bytes(), &noise].concat();
+        let content = [PLAINTEXT_MARKER.as_bytes(), &noise].concat();
         std::fs::write(self.source().join(&name), &content).expect("a file can be written");
         files.insert(name, content);
     }
@@ -121,7 +121,7 @@ impl Site {
     }
 
     /// Reads the source's current files.
-    fn files(&self) -> Files {
+    fn files(&self) -> SimSourceFiles {
         let entries = std::fs::read_dir(self.source()).expect("the source is there");
         let read = |entry: std::io::Result<std::fs::DirEntry>| {
             let path = entry.expect("readable").path();
@@ -134,17 +134,17 @@ impl Site {
 
 /// Takes backups in a loop until the agent is superseded.
 pub async fn back_up(
-    site: Site,
+    site: SimAgentSite,
     env: Env,
     oracle: Oracle,
     trace: Trace,
     seed: u64,
     has_holds: bool,
-) -> AgentEnd {
+) -> SimAgentExit {
     let mut random = fastrand::Rng::with_seed(seed);
     let (mut engine, client) = match engine(&site, &env) {
         Ok(engine) => engine,
-        Err(error) => return AgentEnd::Refused(error),
+        Err(error) => return SimAgentExit::Refused(error),
     };
     let mut files = site.files();
     let mut held = None;
@@ -167,7 +167,7 @@ pub async fn back_up(
         match engine.run(request, Arc::new(NoProgress)).await {
             Ok(point) => {
                 trace.note(format!("acknowledged {}@{}", site.cluster, point.sequence));
-                oracle.acknowledged(&site.cluster, &point, content);
+                oracle.record_point(&site.cluster, &point, content);
                 if has_holds && random.u8(0..6) == 0 {
                     let moved = move_hold(&client, held.replace(point.sequence), &point).await;
                     if moved == Err(Code::InvalidArgument) {
@@ -182,7 +182,7 @@ pub async fn back_up(
             Err(error) => {
                 trace.note(format!("not backed up: {}: {error}", error.code()));
                 match error.code() {
-                    Code::StaleEpoch => return AgentEnd::Superseded,
+                    Code::StaleEpoch => return SimAgentExit::Superseded,
                     code if code.is_retryable() => {}
                     // The next backup recovers from these errors.
                     Code::Busy | Code::SessionExpired | Code::StaleHead | Code::LeaseGone => {}
@@ -228,10 +228,10 @@ async fn move_hold(
     Ok(report(None, previous).await? && report(Some(point.sequence), None).await?)
 }
 
-fn engine(site: &Site, env: &Env) -> Result<(Engine, Arc<FleetClient>), String> {
+fn engine(site: &SimAgentSite, env: &Env) -> Result<(Engine, Arc<FleetClient>), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
     let config = Config::load(&site.directory.join("agent.toml")).map_err(|e| text(&e))?;
-    let home = Home::open(&config.state_dir, &*env.random).map_err(|e| text(&e))?;
+    let home = AgentHome::open(&config.state_dir, &*env.random).map_err(|e| text(&e))?;
     let recovery = load_recovery_public(&config.recovery_key).map_err(|e| text(&e))?;
     let tls = config.tls.load().map_err(|e| text(&e))?;
     let policy = RetryPolicy::default();

@@ -5,24 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use bundle::RecoverySecret;
-use proto::identity::{Party, Role};
+use proto::identity::{Principal, Role};
 use proto_types::{BundleId, ClusterId, FleetId, NodeId};
-use storage::disk::sim::{Loss, SimDisk};
+use storage::disk::sim::{CrashLoss, SimDisk};
 use tempfile::TempDir;
 
 use super::checks::{
-    Checks, invariant_b1_needed_bundles_are_on_a_majority,
+    InvariantChecker, invariant_b1_needed_bundles_are_on_a_majority,
     invariant_k1_no_coordinator_has_plaintext, invariant_k1_no_object_has_plaintext,
 };
-use super::host::{Host, SimRandom};
-use super::member::{Common, Member};
-use super::net::{HostId, Network, STEP, address};
-use super::objects::{self, Objects};
-use super::operator::{Admin, Desk, Done, Order, operate};
+use super::host::{SimHost, SimRandom};
+use super::member::{SimCoordinatorSettings, SimCoordinator};
+use super::net::{HostId, SimNetwork, STEP, address};
+use super::objects::{self, FaultyObjectStore};
+use super::operator::{SimAdmin, SimAdminQueue, SimAdminOutcome, SimAdminRequest, operate};
 use super::oracle::Oracle;
 use super::retention::{RetentionPolicy, has_backup};
 use super::trace::{self, Trace};
-use super::workload::{AgentEnd, Site, back_up};
+use super::workload::{SimAgentExit, SimAgentSite, back_up};
 use crate::pki::Pki;
 
 /// Host number of the admin.
@@ -35,10 +35,10 @@ pub const MEMBERS_MAX: HostId = 9;
 const POLICY_FILE: &str = "policy.yaml";
 
 /// A simulated agent.
-pub struct Agent {
-    pub host: Host<AgentEnd>,
+pub struct SimAgent {
+    pub host: SimHost<SimAgentExit>,
     /// The agent's directories.
-    pub site: Site,
+    pub site: SimAgentSite,
     /// Simulated time of the next start, if the agent is down.
     pub starts_at: Option<u64>,
     /// Whether another agent has replaced this one.
@@ -46,35 +46,35 @@ pub struct Agent {
 }
 
 /// The complete state of a simulation.
-pub struct World {
+pub struct SimWorld {
     /// Simulated time in milliseconds.
     pub now: u64,
     /// Source of the simulation's random choices.
     pub random: fastrand::Rng,
-    pub network: Network,
+    pub network: SimNetwork,
     /// The coordinators by host number.
-    pub members: BTreeMap<HostId, Member>,
+    pub members: BTreeMap<HostId, SimCoordinator>,
     /// All agents, including superseded ones.
-    pub agents: Vec<Agent>,
+    pub agents: Vec<SimAgent>,
     /// The simulation log.
     pub trace: Trace,
     /// Record of acknowledged operations.
     pub oracle: Oracle,
     /// Invariant checks on the applied states.
-    pub checks: Checks,
+    pub checks: InvariantChecker,
     /// Queue of requests to the admin.
-    pub desk: Desk,
+    pub desk: SimAdminQueue,
     /// Bundle copies that were damaged on purpose and are not repaired yet.
     pub rotten: BTreeSet<(NodeId, BundleId)>,
     /// The object store. Half of the fleets have one.
-    pub objects: Option<Objects>,
+    pub objects: Option<FaultyObjectStore>,
     /// The retention policy of all clusters.
     pub policy: Option<RetentionPolicy>,
     /// Coordinators that stopped because their history diverged.
     pub diverged: BTreeSet<HostId>,
     /// Number of log entries between snapshots.
     pub snapshot_every: u64,
-    operator: Host<()>,
+    operator: SimHost<()>,
     seeds: Vec<HostId>,
     fleet: FleetId,
     recovery: RecoverySecret,
@@ -84,7 +84,7 @@ pub struct World {
 }
 
 /// Creates a temporary directory, in `/dev/shm` if it exists.
-fn place() -> TempDir {
+fn temp_directory() -> TempDir {
     let memory = std::path::Path::new("/dev/shm");
     let builder = || {
         let mut builder = tempfile::Builder::new();
@@ -95,7 +95,7 @@ fn place() -> TempDir {
     made.expect("a directory can be made")
 }
 
-impl World {
+impl SimWorld {
     /// Creates a fleet, starts its coordinators and admin, and queues the registration of its
     /// clusters. The seed chooses the number of coordinators unless `members` is set.
     pub fn new(
@@ -105,7 +105,7 @@ impl World {
         policy: Option<RetentionPolicy>,
     ) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
-        let place = place();
+        let place = temp_directory();
         let trace = Trace::new(&place.path().display().to_string(), is_printed);
         let oracle = Oracle::new(trace.clone());
         let source = SimRandom::new(random.u64(..));
@@ -119,19 +119,19 @@ impl World {
         }
         let usual = if random.u8(0..4) == 0 { 5 } else { 3 };
         let members = members.unwrap_or(usual);
-        let objects = random.bool().then(|| Objects::new(random.u64(..)));
+        let objects = random.bool().then(|| FaultyObjectStore::new(random.u64(..)));
         let mut world = Self {
             now: 0,
             objects,
-            network: Network::new(random.u64(..)),
+            network: SimNetwork::new(random.u64(..)),
             members: BTreeMap::new(),
             agents: Vec::new(),
-            checks: Checks::new(oracle.clone(), policy),
+            checks: InvariantChecker::new(oracle.clone(), policy),
             policy,
             diverged: BTreeSet::new(),
-            desk: Desk::default(),
+            desk: SimAdminQueue::default(),
             rotten: BTreeSet::new(),
-            operator: Host::new(OPERATOR, "admin", Network::new(0), 0),
+            operator: SimHost::new(OPERATOR, "admin", SimNetwork::new(0), 0),
             seeds: (1..=members).collect(),
             snapshot_every: random.u64(30..200),
             pki: Pki::create(&place.path().join("pki"), fleet),
@@ -156,16 +156,16 @@ impl World {
     /// Adds a coordinator with an empty disk, and starts it.
     pub fn add_member(&mut self, id: HostId) {
         let policy = self.policy.map(|_| self.place.path().join(POLICY_FILE));
-        let common = Common {
+        let common = SimCoordinatorSettings {
             policy: policy.as_deref(),
             fleet: self.fleet,
             recovery: self.recovery.public(),
             pki: &self.pki,
             snapshot_every: self.snapshot_every,
-            bucket: self.objects.as_ref().map(Objects::bucket),
+            bucket: self.objects.as_ref().map(FaultyObjectStore::bucket),
         };
         let seed = self.random.u64(..);
-        let member = Member::new(id, &self.seeds, &common, &self.network, seed);
+        let member = SimCoordinator::new(id, &self.seeds, &common, &self.network, seed);
         self.members.insert(id, member);
         self.start_member(id);
     }
@@ -180,19 +180,19 @@ impl World {
     }
 
     /// Kills a coordinator immediately. `loss` determines which data its disk loses.
-    pub fn kill_member(&mut self, id: HostId, loss: Loss, starts_at: u64) {
+    pub fn kill_member(&mut self, id: HostId, loss: CrashLoss, starts_at: u64) {
         let Some(member) = self.members.get_mut(&id) else { return };
         // Code that runs while the process is torn down must not write to the disk.
         member.disk.fail_from(member.disk.operations());
-        member.host.kill(loss == Loss::Nothing);
+        member.host.kill(loss == CrashLoss::Nothing);
         member.disk.crash(loss);
         member.starts_at = Some(starts_at);
-        self.checks.ended(NodeId::new(id.into()));
+        self.checks.forget_node(NodeId::new(id.into()));
     }
 
     fn start_operator(&mut self) {
-        let who = Party::Operator { name: "admin".to_owned(), role: Role::Admin };
-        let admin = Admin {
+        let who = Principal::Operator { name: "admin".to_owned(), role: Role::Admin };
+        let admin = SimAdmin {
             tls: self.pki.issue("admin", who),
             coordinators: (1..=MEMBERS_MAX).map(address).collect(),
             recovery: self.recovery.to_text().to_string(),
@@ -204,7 +204,7 @@ impl World {
         };
         std::fs::create_dir_all(&admin.directory).expect("a directory can be made");
         let seed = self.random.u64(..);
-        self.operator = Host::new(OPERATOR, "admin", self.network.clone(), seed);
+        self.operator = SimHost::new(OPERATOR, "admin", self.network.clone(), seed);
         self.operator.start(self.now, move |env| operate(admin, env, seed));
     }
 
@@ -214,27 +214,27 @@ impl World {
         let random = SimRandom::new(self.random.u64(..));
         let keys = agent::init(&directory.join("state"), &random).expect("keys can be made");
         let signing_key = keys.signing_public.as_bytes().to_vec();
-        self.desk.order(Order::Register { cluster: cluster.to_owned(), signing_key });
-        let site = Site { cluster: cluster.to_owned(), directory };
+        self.desk.submit(SimAdminRequest::Register { cluster: cluster.to_owned(), signing_key });
+        let site = SimAgentSite { cluster: cluster.to_owned(), directory };
         self.add_agent(site, None);
     }
 
     /// Adds an agent for a site, to be started at `starts_at`.
-    pub fn add_agent(&mut self, site: Site, starts_at: Option<u64>) {
+    pub fn add_agent(&mut self, site: SimAgentSite, starts_at: Option<u64>) {
         let id = AGENTS + u8::try_from(self.agents.len()).expect("few agents");
         let name = format!("agent-{}", self.agents.len());
-        let host = Host::new(id, &name, self.network.clone(), self.random.u64(..));
-        self.agents.push(Agent { host, site, starts_at, is_superseded: false });
+        let host = SimHost::new(id, &name, self.network.clone(), self.random.u64(..));
+        self.agents.push(SimAgent { host, site, starts_at, is_superseded: false });
     }
 
     /// Copies a site for another agent of the same cluster.
-    pub fn clone_site(&self, site: &Site) -> Site {
+    pub fn clone_site(&self, site: &SimAgentSite) -> SimAgentSite {
         site.clone_to(self.place.path().join(format!("{}-{}", site.cluster, self.agents.len())))
     }
 
     fn registered(&mut self, cluster: &str, id: &[u8]) {
         let id = ClusterId::from_slice(id).expect("a cluster's id");
-        let tls = self.pki.issue(&format!("agent-{cluster}"), Party::Agent(id));
+        let tls = self.pki.issue(&format!("agent-{cluster}"), Principal::Agent(id));
         let addresses: Vec<String> = (1..=MEMBERS_MAX).map(address).collect();
         for agent in self.agents.iter_mut().filter(|agent| agent.site.cluster == cluster) {
             agent.site.configure(&addresses, &tls, &self.recovery_file);
@@ -243,7 +243,7 @@ impl World {
     }
 
     /// Runs all hosts for one step, and returns the outcomes of the admin's completed requests.
-    pub fn step(&mut self) -> Vec<Done> {
+    pub fn step(&mut self) -> Vec<SimAdminOutcome> {
         self.trace.set_time(self.now);
         self.network.deliver(self.now);
         let to = self.now + STEP;
@@ -265,17 +265,17 @@ impl World {
             self.oracle.fail(panic);
         }
         let mut done = Vec::new();
-        while let Some(one) = self.desk.done() {
+        while let Some(one) = self.desk.pop_outcome() {
             match &one {
-                Done::Registered { cluster, id } => self.registered(cluster, id),
-                Done::Failed(
-                    order @ (Order::Register { .. }
-                    | Order::Mark(_)
-                    | Order::Fill(_)
-                    | Order::ConfirmTime),
+                SimAdminOutcome::Registered { cluster, id } => self.registered(cluster, id),
+                SimAdminOutcome::Failed(
+                    order @ (SimAdminRequest::Register { .. }
+                    | SimAdminRequest::Mark(_)
+                    | SimAdminRequest::Fill(_)
+                    | SimAdminRequest::ConfirmTime),
                     _,
                 ) => {
-                    self.desk.order(order.clone());
+                    self.desk.submit(order.clone());
                 }
                 _ => {}
             }
@@ -288,9 +288,9 @@ impl World {
         let Some(member) = self.members.get_mut(&id) else { return };
         let why = error.unwrap_or_else(|| "nobody asked it to".to_owned());
         self.trace.note(format!("node-{id} ended: {why}"));
-        self.checks.ended(NodeId::new(id.into()));
+        self.checks.forget_node(NodeId::new(id.into()));
         // Only the process has exited, so the disk loses nothing.
-        member.disk.crash(Loss::Nothing);
+        member.disk.crash(CrashLoss::Nothing);
         if why.contains("history has diverged") {
             self.diverged.insert(id);
             if !self.checks.is_forked() {
@@ -305,17 +305,17 @@ impl World {
     fn run_agent(&mut self, number: usize, to: u64) {
         let agent = &mut self.agents[number];
         match agent.host.run(to) {
-            Some(AgentEnd::Superseded) => {
+            Some(SimAgentExit::Superseded) => {
                 self.trace.note(format!("{} has a successor", agent.host.name));
                 agent.is_superseded = true;
                 let site = self.agents[number].site.cluster.clone();
-                let is_alone = |a: &Agent| a.site.cluster != site || a.is_superseded;
+                let is_alone = |a: &SimAgent| a.site.cluster != site || a.is_superseded;
                 if self.agents.iter().all(is_alone) {
                     self.oracle
                         .fail(format!("invariant_e1: nobody took the place of {site}'s agent"));
                 }
             }
-            Some(AgentEnd::Refused(why)) => {
+            Some(SimAgentExit::Refused(why)) => {
                 self.oracle.fail(format!("an agent did not start: {why}"))
             }
             None if agent.starts_at.is_some_and(|at| at <= self.now) => {
@@ -346,7 +346,7 @@ impl World {
     pub fn not_healed(&self, since: u64) -> Option<String> {
         let newest = self.checks.newest()?;
         for id in newest.voters.all() {
-            let Some(applied) = self.checks.of(id) else {
+            let Some(applied) = self.checks.applied_by(id) else {
                 return Some(format!("node-{id} is down"));
             };
             if applied.index.get() + 50 < newest.index.get() {
@@ -357,10 +357,10 @@ impl World {
                 return Some(format!("node-{id} lacks {missing} bundles"));
             }
         }
-        if newest.state.change().is_some() || newest.voters.settled().is_none() {
+        if newest.state.change().is_some() || newest.voters.single_set().is_none() {
             return Some("a change of voters is under way".to_owned());
         }
-        if objects::are_moving(&newest.state) {
+        if objects::is_migrating(&newest.state) {
             return Some("bundles are on their way from one home to the other".to_owned());
         }
         let clusters: BTreeSet<&str> =
@@ -384,21 +384,21 @@ impl World {
                 points.first().into_iter().chain(points.last()).copied().collect();
             sequences.extend(self.random.choice(&points));
             let sequences = sequences.into_iter().collect();
-            self.desk.order(Order::Open { cluster, sequences });
+            self.desk.submit(SimAdminRequest::Open { cluster, sequences });
         }
     }
 
     /// Asks the admin to scrub every voter's bundles.
     pub fn scrub(&self) {
         let Some(newest) = self.checks.newest() else { return };
-        let voters = newest.voters.settled().into_iter().flatten();
+        let voters = newest.voters.single_set().into_iter().flatten();
         voters.filter_map(|id| u8::try_from(id.get()).ok()).for_each(|host| {
-            self.desk.order(Order::Scrub(host));
+            self.desk.submit(SimAdminRequest::Scrub(host));
         });
     }
 
     /// Checks invariant B1 on all disks.
-    pub fn look_at_disks(&self) {
+    pub fn check_disks(&self) {
         let disks: BTreeMap<NodeId, SimDisk> = self
             .members
             .iter()
@@ -417,7 +417,7 @@ impl World {
     }
 
     /// Searches all disks and objects for plaintext, which is slow.
-    pub fn look_for_plaintext(&self) {
+    pub fn check_no_plaintext(&self) {
         for (id, member) in &self.members {
             let node = NodeId::new((*id).into());
             let found = invariant_k1_no_coordinator_has_plaintext(node, &member.disk);
@@ -428,7 +428,7 @@ impl World {
     }
 }
 
-impl Drop for World {
+impl Drop for SimWorld {
     fn drop(&mut self) {
         // Kill the hosts while their directories still exist.
         for agent in &mut self.agents {
@@ -436,7 +436,7 @@ impl Drop for World {
         }
         self.operator.kill(true);
         for member in self.members.values_mut() {
-            member.disk.crash(Loss::Nothing);
+            member.disk.crash(CrashLoss::Nothing);
             member.host.kill(true);
         }
     }

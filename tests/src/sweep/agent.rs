@@ -3,24 +3,24 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::heads::KnownHeads;
-use agent::home::Home;
+use agent::pin_store::KnownHeads;
+use agent::home::AgentHome;
 use bundle::{RecoveryPublicFile, RecoverySecret, RecoveryShare};
 use proto_types::ClusterId;
 use proto_types::env::SystemRandom;
 
-use super::{Change, Row, Subject, Verdict};
+use super::{SweepFileChange, SweepRow, SweepTarget, CorruptionOutcome};
 
 /// The small files that the agent reads at startup.
 const FILES: [&str; 4] = ["kek.key", "signing.key", "instance", "head.json"];
 
-fn content<'a>(path: &Path, whole: &'a [u8], changes: &'a [Change]) -> Option<&'a [u8]> {
+fn content<'a>(path: &Path, whole: &'a [u8], changes: &'a [SweepFileChange]) -> Option<&'a [u8]> {
     let change = changes.iter().find(|(changed, _)| changed == path);
     change.map_or(Some(whole), |(_, content)| content.as_deref())
 }
 
 /// Recreates the files in `to`, with `changes` applied.
-fn lay_out(to: &Path, files: &[(PathBuf, Vec<u8>)], changes: &[Change]) {
+fn write_files(to: &Path, files: &[(PathBuf, Vec<u8>)], changes: &[SweepFileChange]) {
     let _ = std::fs::remove_dir_all(to);
     std::fs::create_dir_all(to).expect("a directory can be made");
     for (path, whole) in files {
@@ -40,7 +40,7 @@ pub fn sweep_directory(
     cluster: ClusterId,
     scratch: &Path,
     step: usize,
-) -> Vec<Row> {
+) -> Vec<SweepRow> {
     let files: Vec<(PathBuf, Vec<u8>)> = FILES
         .iter()
         .map(|name| {
@@ -50,9 +50,9 @@ pub fn sweep_directory(
         })
         .collect();
     let to = scratch.join("agent");
-    let keys = |home: &Home| (home.kek().to_text().to_string(), home.signing_key().public());
-    lay_out(&to, &files, &[]);
-    let whole = keys(&Home::open(&to, &SystemRandom).expect("the directory is whole"));
+    let keys = |home: &AgentHome| (home.kek().to_text().to_string(), home.signing_key().public());
+    write_files(&to, &files, &[]);
+    let whole = keys(&AgentHome::open(&to, &SystemRandom).expect("the directory is whole"));
     let heads = KnownHeads::load(&directory.join("head.json")).expect("the notebook is whole");
     let known = heads.cluster(cluster).cloned();
     assert!(known.is_some(), "the agent has noted its point");
@@ -60,32 +60,32 @@ pub fn sweep_directory(
     let mut rows = Vec::new();
     for (at, (path, bytes)) in files.iter().enumerate() {
         let name = FILES[at];
-        let mut subject = Subject::new(path, bytes.clone());
+        let mut subject = SweepTarget::new(path, bytes.clone());
         // Swap the two key files.
         subject.other = (at < 2).then(|| files[1 - at].clone());
-        let mut row = Row::of(&format!("agent: {name}"));
+        let mut row = SweepRow::new(&format!("agent: {name}"));
         row.sweep(&subject, step, |changes| {
-            lay_out(&to, &files, changes);
+            write_files(&to, &files, changes);
             if name == "head.json" {
                 return match KnownHeads::load(&to.join(name)) {
-                    Err(_) => Verdict::Refused,
-                    Ok(heads) if heads.cluster(cluster).cloned() == known => Verdict::Harmless,
+                    Err(_) => CorruptionOutcome::Refused,
+                    Ok(heads) if heads.cluster(cluster).cloned() == known => CorruptionOutcome::Harmless,
                     // A missing file is detected at the next backup that the coordinators return,
                     // because that backup has a predecessor.
                     Ok(_) if changes.iter().any(|(_, content)| content.is_none()) => {
-                        Verdict::Harmless
+                        CorruptionOutcome::Harmless
                     }
-                    Ok(heads) => Verdict::Unnoticed(format!("{:?}", heads.cluster(cluster))),
+                    Ok(heads) => CorruptionOutcome::Unnoticed(format!("{:?}", heads.cluster(cluster))),
                 };
             }
-            match Home::open(&to, &SystemRandom) {
-                Err(_) => Verdict::Refused,
+            match AgentHome::open(&to, &SystemRandom) {
+                Err(_) => CorruptionOutcome::Refused,
                 // A changed instance ID only causes a new epoch.
-                Ok(home) if keys(&home) == whole => Verdict::Harmless,
+                Ok(home) if keys(&home) == whole => CorruptionOutcome::Harmless,
                 Ok(_) if to.join("notices").exists() || to.join("signing.next").exists() => {
-                    Verdict::Repaired
+                    CorruptionOutcome::Repaired
                 }
-                Ok(_) => Verdict::Unnoticed("another key, and nobody is told".to_owned()),
+                Ok(_) => CorruptionOutcome::Unnoticed("another key, and nobody is told".to_owned()),
             }
         });
         rows.push(row);
@@ -95,7 +95,7 @@ pub fn sweep_directory(
 
 /// Sweeps the recovery key files: the secret key, the public key and one share. Panics if a file is
 /// already damaged.
-pub fn sweep_recovery(secret: &Path, public: &Path, share: &Path, step: usize) -> Vec<Row> {
+pub fn sweep_recovery(secret: &Path, public: &Path, share: &Path, step: usize) -> Vec<SweepRow> {
     type Read = fn(&str) -> Option<String>;
     let kinds: [(&str, &Path, Read); 3] = [
         ("recovery.key", secret, |text| {
@@ -112,13 +112,13 @@ pub fn sweep_recovery(secret: &Path, public: &Path, share: &Path, step: usize) -
     for (kind, path, read) in kinds {
         let bytes = std::fs::read(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
         let whole = read(std::str::from_utf8(&bytes).expect("text")).expect("it is whole");
-        let mut row = Row::of(kind);
-        row.sweep(&Subject::new(path, bytes.clone()), step, |changes| {
+        let mut row = SweepRow::new(kind);
+        row.sweep(&SweepTarget::new(path, bytes.clone()), step, |changes| {
             let text = content(path, &bytes, changes).and_then(|b| std::str::from_utf8(b).ok());
             match text.and_then(read) {
-                None => Verdict::Refused,
-                Some(found) if found == whole => Verdict::Harmless,
-                Some(_) => Verdict::Unnoticed("another key".to_owned()),
+                None => CorruptionOutcome::Refused,
+                Some(found) if found == whole => CorruptionOutcome::Harmless,
+                Some(_) => CorruptionOutcome::Unnoticed("another key".to_owned()),
             }
         });
         rows.push(row);

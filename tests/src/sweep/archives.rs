@@ -5,55 +5,55 @@ use std::path::Path;
 use std::sync::Arc;
 
 use agent::export::ExportPointStore;
-use agent::heads::KnownHeads;
+use agent::pin_store::KnownHeads;
 use agent::inspect::verify_sealed;
 use agent::point_store::{PointStore, SharedStore};
 use agent::progress::NoProgress;
 use coordinator::snapshot_file::inspect;
 use proto::env::Env;
 
-use super::{Change, Row, Subject, Verdict};
+use super::{SweepFileChange, SweepRow, SweepTarget, CorruptionOutcome};
 
-fn content<'a>(path: &Path, whole: &'a [u8], changes: &'a [Change]) -> Option<&'a [u8]> {
+fn content<'a>(path: &Path, whole: &'a [u8], changes: &'a [SweepFileChange]) -> Option<&'a [u8]> {
     let change = changes.iter().find(|(changed, _)| changed == path);
     change.map_or(Some(whole), |(_, content)| content.as_deref())
 }
 
 /// Sweeps an export. Any variant that is accepted must describe the same backup and bundles. Panics
 /// if the file is already damaged.
-pub async fn sweep_export(path: &Path, scratch: &Path, step: usize) -> Row {
+pub async fn sweep_export(path: &Path, scratch: &Path, step: usize) -> SweepRow {
     let env = Env::system();
     let bytes = std::fs::read(path).expect("an export");
     let whole = ExportPointStore::open(path, &env).await.expect("it is whole").point().clone();
     let to = scratch.join("changed.srx");
-    let mut row = Row::of("export");
+    let mut row = SweepRow::new("export");
     row.files = 1;
-    let subject = Subject::new(path, bytes.clone());
+    let subject = SweepTarget::new(path, bytes.clone());
     let clean = ("untouched".to_owned(), vec![]);
     for (fault, changes) in std::iter::once(clean).chain(subject.faults(step)) {
         let verdict = match content(path, &bytes, &changes) {
-            None => Verdict::Refused,
+            None => CorruptionOutcome::Refused,
             Some(bytes) => {
                 std::fs::write(&to, bytes).expect("a file can be made");
                 match ExportPointStore::open(&to, &env).await {
-                    Err(_) => Verdict::Refused,
+                    Err(_) => CorruptionOutcome::Refused,
                     Ok(store) if *store.point() != whole => {
-                        Verdict::Unnoticed("another point".to_owned())
+                        CorruptionOutcome::Unnoticed("another point".to_owned())
                     }
                     Ok(store) => {
                         let store: SharedStore = Arc::new(store);
-                        let heads = KnownHeads::nothing();
+                        let heads = KnownHeads::in_memory();
                         let verified = verify_sealed(&store, &heads, &env, Arc::new(NoProgress));
                         match verified.await {
-                            Ok(_) => Verdict::Harmless,
-                            Err(_) => Verdict::Refused,
+                            Ok(_) => CorruptionOutcome::Harmless,
+                            Err(_) => CorruptionOutcome::Refused,
                         }
                     }
                 }
             }
         };
         if changes.is_empty() {
-            row.false_alarms += u64::from(verdict != Verdict::Harmless);
+            row.false_alarms += u64::from(verdict != CorruptionOutcome::Harmless);
         } else {
             row.count(&fault, verdict);
         }
@@ -62,7 +62,7 @@ pub async fn sweep_export(path: &Path, scratch: &Path, step: usize) -> Row {
 }
 
 /// Sweeps a coordinator snapshot. Panics if the file is already damaged.
-pub fn sweep_snapshot(path: &Path, step: usize) -> Row {
+pub fn sweep_snapshot(path: &Path, step: usize) -> SweepRow {
     let bytes = std::fs::read(path).expect("a snapshot");
     let read = |bytes: &[u8]| {
         let found = inspect(bytes).ok()?;
@@ -70,12 +70,12 @@ pub fn sweep_snapshot(path: &Path, step: usize) -> Row {
         Some((sums, format!("{:?} {:?}", found.summary.meta, found.summary.seal)))
     };
     let whole = read(&bytes).expect("it is whole");
-    let mut row = Row::of("fleet's snapshot");
-    row.sweep(&Subject::new(path, bytes.clone()), step, |changes| {
+    let mut row = SweepRow::new("fleet's snapshot");
+    row.sweep(&SweepTarget::new(path, bytes.clone()), step, |changes| {
         match content(path, &bytes, changes).map(read) {
-            None | Some(None) => Verdict::Refused,
-            Some(Some(found)) if found == whole => Verdict::Harmless,
-            Some(Some(_)) => Verdict::Unnoticed("another state".to_owned()),
+            None | Some(None) => CorruptionOutcome::Refused,
+            Some(Some(found)) if found == whole => CorruptionOutcome::Harmless,
+            Some(Some(_)) => CorruptionOutcome::Unnoticed("another state".to_owned()),
         }
     });
     row

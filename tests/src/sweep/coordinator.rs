@@ -5,23 +5,23 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use coordinator_core::{AuditHead, Segment};
+use coordinator_core::{AuditHead, AuditSegment};
 use proto_types::BundleId;
 use storage::bundles::{BundleStore, FileBundleStore};
-use storage::disk::sim::{Operation, SimDisk};
+use storage::disk::sim::{DiskOperation, SimDisk};
 use storage::disk::{Disk, ReadOnlyDisk, steps};
-use storage::home::{DataDir, HomeIdentity};
+use storage::data_dir::{DataDir, DataDirIdentity};
 use storage::ledger::{Ledger, SledLedger};
 use storage::log::LogOptions;
 use storage::raft_log::{LogContents, RaftLogStore};
 use storage::snapshots::{SnapshotStore, StoredSnapshot};
 use storage::spawn::Driver;
 
-use super::{Change, Row, Subject, Verdict, files_below};
+use super::{SweepFileChange, SweepRow, SweepTarget, CorruptionOutcome, files_below};
 
 /// The Raft state that a coordinator loads from its directory at startup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Reading {
+struct LoadedRaftState {
     vote: String,
     entries: BTreeMap<u64, String>,
     /// Last index and digest of the newest valid snapshot.
@@ -29,10 +29,10 @@ struct Reading {
     last: Option<u64>,
 }
 
-impl Reading {
+impl LoadedRaftState {
     /// Describes any state in `before` that is now missing or different. Entries may be missing
     /// from the log only if one of the original snapshots covers them.
-    fn lacks(&self, before: &Self, snapshots: &BTreeMap<u64, String>) -> Option<String> {
+    fn find_loss(&self, before: &Self, snapshots: &BTreeMap<u64, String>) -> Option<String> {
         if self.vote != before.vote {
             return Some(format!("the vote was {} and is {}", before.vote, self.vote));
         }
@@ -58,35 +58,35 @@ impl Reading {
     }
 }
 
-fn chain(error: &dyn std::error::Error) -> String {
+fn error_text(error: &dyn std::error::Error) -> String {
     error.to_string()
 }
 
-fn read(disk: &SimDisk, root: &Path, identity: HomeIdentity) -> Result<(Reading, usize), String> {
+fn read(disk: &SimDisk, root: &Path, identity: DataDirIdentity) -> Result<(LoadedRaftState, usize), String> {
     let handed: Arc<dyn Disk> = Arc::new(disk.clone());
     // As at startup, a directory that is marked as unfinished is recreated.
-    let home = DataDir::open_or_create(handed, root, identity).map_err(|e| chain(&e))?;
+    let home = DataDir::open_or_create(handed, root, identity).map_err(|e| error_text(&e))?;
     let log =
-        RaftLogStore::open(&home, LogOptions::default(), Driver::Inline).map_err(|e| chain(&e))?;
-    let (snapshots, damaged) = SnapshotStore::open(&home, log.bounds()).map_err(|e| chain(&e))?;
+        RaftLogStore::open(&home, LogOptions::default(), Driver::Inline).map_err(|e| error_text(&e))?;
+    let (snapshots, damaged) = SnapshotStore::open(&home, log.bounds()).map_err(|e| error_text(&e))?;
     drop(log);
-    let contents = LogContents::read(&home).map_err(|e| chain(&e))?;
+    let contents = LogContents::read(&home).map_err(|e| error_text(&e))?;
     let entries = contents.entries.iter().map(|e| (e.log_id.index, format!("{e:?}"))).collect();
     let newest = snapshots.newest();
     let snapshot = newest
         .as_ref()
         .and_then(|s: &StoredSnapshot| Some((s.last_index()?, s.digest().to_string())));
     let last = contents.bounds.last.map(|id| id.index);
-    Ok((Reading { vote: format!("{:?}", contents.vote), entries, snapshot, last }, damaged.len()))
+    Ok((LoadedRaftState { vote: format!("{:?}", contents.vote), entries, snapshot, last }, damaged.len()))
 }
 
 /// An in-memory copy of a stopped coordinator's data directory.
 pub struct DataDirectory {
     root: PathBuf,
-    identity: HomeIdentity,
+    identity: DataDirIdentity,
     disk: SimDisk,
     files: Vec<(PathBuf, Vec<u8>)>,
-    before: Reading,
+    before: LoadedRaftState,
     snapshots: BTreeMap<u64, String>,
 }
 
@@ -128,7 +128,7 @@ impl DataDirectory {
             let home = home.expect("a directory in memory");
             let file = only.create(&older.0).expect("a file in memory");
             file.write_at(0, &older.1).expect("written");
-            let (found, _) = SnapshotStore::look(&home).expect("it is whole");
+            let (found, _) = SnapshotStore::inspect(&home).expect("it is whole");
             let found = found.expect("a snapshot");
             snapshots.insert(found.last_index().unwrap_or(0), found.digest().to_string());
             assert_ne!(older.0, newest.0);
@@ -136,7 +136,7 @@ impl DataDirectory {
         Self { root: root.to_owned(), identity, disk, files, before, snapshots }
     }
 
-    fn look(&self, changes: &[Change]) -> Verdict {
+    fn classify(&self, changes: &[SweepFileChange]) -> CorruptionOutcome {
         let disk = self.disk.fork();
         for (path, content) in changes {
             let done = match content {
@@ -147,40 +147,40 @@ impl DataDirectory {
             done.expect("a file in memory");
         }
         match read(&disk, &self.root, self.identity) {
-            Err(_) => Verdict::Refused,
-            Ok((found, damaged)) => match found.lacks(&self.before, &self.snapshots) {
-                Some(what) => Verdict::Unnoticed(what),
-                None if damaged > 0 => Verdict::Repaired,
-                None => Verdict::Harmless,
+            Err(_) => CorruptionOutcome::Refused,
+            Ok((found, damaged)) => match found.find_loss(&self.before, &self.snapshots) {
+                Some(what) => CorruptionOutcome::Unnoticed(what),
+                None if damaged > 0 => CorruptionOutcome::Repaired,
+                None => CorruptionOutcome::Harmless,
             },
         }
     }
 
     /// Returns the files of one kind, each paired with another file to swap it with.
-    fn subjects(&self, kind: &str) -> Vec<Subject> {
+    fn targets(&self, kind: &str) -> Vec<SweepTarget> {
         let files: Vec<_> = self.files.iter().filter(|(p, _)| steps::kind(p) == kind).collect();
         let count = files.len();
         (0..count)
             .map(|at| {
                 let (path, bytes) = files[at];
                 let other = (count > 1).then(|| files[(at + 1) % count].clone());
-                Subject { other, ..Subject::new(path, bytes.clone()) }
+                SweepTarget { other, ..SweepTarget::new(path, bytes.clone()) }
             })
             .collect()
     }
 
     /// Sweeps `HOME`, the marker, log segments and snapshots. `earlier` is an older copy of the
     /// same directory.
-    pub fn sweep_state(&self, earlier: &Self, step: usize) -> Vec<Row> {
+    pub fn sweep_state(&self, earlier: &Self, step: usize) -> Vec<SweepRow> {
         let mut rows = Vec::new();
         for kind in ["HOME", "marker", "segment", "snapshot"] {
-            let mut row = Row::of(kind);
-            for mut subject in self.subjects(kind) {
+            let mut row = SweepRow::new(kind);
+            for mut subject in self.targets(kind) {
                 let inside = subject.path.strip_prefix(&self.root).expect("below it");
-                subject.older = earlier.older_than(inside);
+                subject.older = earlier.older_versions(inside);
                 subject.free_name = self.free_name(kind, &subject.path);
                 subject.fields = fields_of(kind, &subject.bytes);
-                row.sweep(&subject, step, |changes| self.look(changes));
+                row.sweep(&subject, step, |changes| self.classify(changes));
             }
             rows.push(row);
         }
@@ -188,7 +188,7 @@ impl DataDirectory {
     }
 
     /// Returns a file's contents in this copy of the directory, for use as older versions.
-    fn older_than(&self, inside: &Path) -> Vec<Vec<u8>> {
+    fn older_versions(&self, inside: &Path) -> Vec<Vec<u8>> {
         let found = self.files.iter().find(|(path, _)| path.strip_prefix(&self.root) == Ok(inside));
         let mut older: Vec<Vec<u8>> = found.map(|(_, bytes)| bytes.clone()).into_iter().collect();
         if inside == Path::new("HOME") {
@@ -212,12 +212,12 @@ impl DataDirectory {
     }
 
     /// Sweeps the stored bundles. A damaged copy must never be read as valid.
-    pub fn sweep_bundles(&self, step: usize) -> Row {
-        let mut row = Row::of("bundle");
+    pub fn sweep_bundles(&self, step: usize) -> SweepRow {
+        let mut row = SweepRow::new("bundle");
         let disk = SimDisk::new();
         let home = DataDir::open_or_create(Arc::new(disk.clone()), &self.root, self.identity);
-        let store = FileBundleStore::look(&home.expect("a directory in memory"));
-        for subject in self.subjects("bundle") {
+        let store = FileBundleStore::open_read_only(&home.expect("a directory in memory"));
+        for subject in self.targets("bundle") {
             let name = subject.path.file_name().and_then(|name| name.to_str()).expect("a name");
             let id: BundleId = name.parse().expect("a bundle's name");
             disk.create_dir_all(subject.path.parent().expect("ab/cd")).expect("in memory");
@@ -233,16 +233,16 @@ impl DataDirectory {
                     let gone = store.read(&id).is_err() && store.verify(&id).is_err();
                     disk.create(&subject.path).expect("a file in memory");
                     return if gone {
-                        Verdict::Refused
+                        CorruptionOutcome::Refused
                     } else {
-                        Verdict::Unnoticed("a bundle without a file".to_owned())
+                        CorruptionOutcome::Unnoticed("a bundle without a file".to_owned())
                     };
                 };
                 disk.overwrite(&subject.path, content).expect("it is there");
                 match (store.verify(&id).is_ok(), store.read(&id).is_ok()) {
-                    (false, false) => Verdict::Refused,
-                    (true, true) if *content == subject.bytes => Verdict::Harmless,
-                    other => Verdict::Unnoticed(format!("verified and read: {other:?}")),
+                    (false, false) => CorruptionOutcome::Refused,
+                    (true, true) if *content == subject.bytes => CorruptionOutcome::Harmless,
+                    other => CorruptionOutcome::Unnoticed(format!("verified and read: {other:?}")),
                 }
             });
         }
@@ -250,18 +250,18 @@ impl DataDirectory {
     }
 
     /// Sweeps the closed audit log segments. Each is verified against its expected final hash.
-    pub fn sweep_audit(&self, step: usize) -> Row {
-        let mut row = Row::of("audit segment");
-        for subject in self.subjects("audit segment") {
-            let whole = Segment::parse(&subject.bytes).expect("it is whole");
+    pub fn sweep_audit(&self, step: usize) -> SweepRow {
+        let mut row = SweepRow::new("audit segment");
+        for subject in self.targets("audit segment") {
+            let whole = AuditSegment::parse(&subject.bytes).expect("it is whole");
             let end: AuditHead = whole.read().expect("it is whole").1;
             row.sweep(&subject, step, |changes| {
                 let change = changes.iter().find(|(path, _)| *path == subject.path);
                 let content = change.map_or(Some(&subject.bytes), |(_, content)| content.as_ref());
-                match content.map(|bytes| Segment::decode(bytes, self.identity.fleet, end)) {
-                    None | Some(Err(_)) => Verdict::Refused,
-                    Some(Ok(found)) if found == whole => Verdict::Harmless,
-                    Some(Ok(_)) => Verdict::Unnoticed("another history".to_owned()),
+                match content.map(|bytes| AuditSegment::decode(bytes, self.identity.fleet, end)) {
+                    None | Some(Err(_)) => CorruptionOutcome::Refused,
+                    Some(Ok(found)) if found == whole => CorruptionOutcome::Harmless,
+                    Some(Ok(_)) => CorruptionOutcome::Unnoticed("another history".to_owned()),
                 }
             });
         }
@@ -270,10 +270,10 @@ impl DataDirectory {
 }
 
 /// Returns the contents of `HOME` while the directory is still being created.
-fn unfinished_home(identity: HomeIdentity) -> Vec<u8> {
+fn unfinished_home(identity: DataDirIdentity) -> Vec<u8> {
     let disk = SimDisk::new();
     let root = Path::new("/unfinished");
-    disk.kill_at(Operation::Create, "/unfinished/log");
+    disk.kill_at(DiskOperation::Create, "/unfinished/log");
     DataDir::create(Arc::new(disk.clone()), root, identity).expect_err("it is killed");
     disk.content(&root.join("HOME")).expect("HOME is written first")
 }
@@ -291,11 +291,11 @@ fn fields_of(kind: &str, bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
 
 /// Sweeps the ledger on a real disk, because sled does its own I/O. After any damage, the ledger
 /// must match the bundle files once it has been rebuilt at startup.
-pub fn sweep_ledger(data: &Path, scratch: &Path, step: usize) -> Row {
-    let mut row = Row::of("ledger");
+pub fn sweep_ledger(data: &Path, scratch: &Path, step: usize) -> SweepRow {
+    let mut row = SweepRow::new("ledger");
     let root = scratch.join("ledger-home");
     let home = DataDir::open_any(Arc::new(ReadOnlyDisk), data).expect("a data directory");
-    let held = FileBundleStore::look(&home).list().expect("bundles");
+    let held = FileBundleStore::open_read_only(&home).list().expect("bundles");
     let identity = home.identity();
     drop(home);
     let home = DataDir::open_or_create(Arc::new(storage::disk::RealDisk), &root, identity);
@@ -303,7 +303,7 @@ pub fn sweep_ledger(data: &Path, scratch: &Path, step: usize) -> Row {
     let whole = files_below(&data.join("ledger"));
     for (path, bytes) in &whole {
         let inside = path.strip_prefix(data).expect("below it").to_owned();
-        let mut subject = Subject::new(&inside, bytes.clone());
+        let mut subject = SweepTarget::new(&inside, bytes.clone());
         // Sample the bytes, because every check has to start sled.
         subject.fields.push(0..64);
         let step = step * bytes.len().min(super::WHOLE_BYTES_MAX).div_ceil(200).max(1);
@@ -321,19 +321,19 @@ pub fn sweep_ledger(data: &Path, scratch: &Path, step: usize) -> Row {
                 std::fs::write(to, bytes).expect("written");
             }
             let opened = SledLedger::open(&home);
-            let Ok((ledger, _)) = opened else { return Verdict::Refused };
-            let Ok(report) = ledger.rebuild_from(&held) else { return Verdict::Refused };
+            let Ok((ledger, _)) = opened else { return CorruptionOutcome::Refused };
+            let Ok(report) = ledger.rebuild_from(&held) else { return CorruptionOutcome::Refused };
             let rows = ledger
                 .bundles()
                 .map(|rows| rows.into_iter().map(|(id, row)| (id, row.bytes)).collect::<Vec<_>>());
             let expected: Vec<_> = held.iter().map(|bundle| (bundle.id, bundle.bytes)).collect();
             match rows {
-                Err(_) => Verdict::Refused,
-                Ok(rows) if rows != expected => Verdict::Unnoticed("other bundles".to_owned()),
+                Err(_) => CorruptionOutcome::Refused,
+                Ok(rows) if rows != expected => CorruptionOutcome::Unnoticed("other bundles".to_owned()),
                 // The ledger may lack its latest writes even after a clean shutdown.
-                Ok(_) if changes.is_empty() => Verdict::Harmless,
-                Ok(_) if report.added + report.removed > 0 => Verdict::Repaired,
-                Ok(_) => Verdict::Harmless,
+                Ok(_) if changes.is_empty() => CorruptionOutcome::Harmless,
+                Ok(_) if report.added + report.removed > 0 => CorruptionOutcome::Repaired,
+                Ok(_) => CorruptionOutcome::Harmless,
             }
         });
     }

@@ -11,15 +11,15 @@ use proto::identity::Role;
 use proto::v1;
 use storage::disk::steps;
 
-use super::{Row, Subject, Verdict, files_below};
-use crate::points::{bundle_files, copy_tree};
+use super::{SweepRow, SweepTarget, CorruptionOutcome, files_below};
+use crate::crash_points::{bundle_files, copy_tree};
 use crate::raw::scrub;
-use crate::wait::{until, until_in, until_so};
-use crate::{Answer, Fleet};
+use crate::wait::{until, until_with_timeout, until_true};
+use crate::{GrpcResultExt, Fleet};
 
 /// Returns one fault of each class for a file: a flipped bit in the middle, truncation, and
 /// deletion.
-fn few(subject: &Subject) -> Vec<(String, Option<Vec<u8>>)> {
+fn representative_faults(subject: &SweepTarget) -> Vec<(String, Option<Vec<u8>>)> {
     let used = subject.bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
     // Pick a nonzero byte, so that the flipped bit affects actual data.
     let middle = (0..=used / 2).rev().find(|at| subject.bytes[*at] != 0).unwrap_or(0);
@@ -37,12 +37,12 @@ fn few(subject: &Subject) -> Vec<(String, Option<Vec<u8>>)> {
 /// Damages one file of each kind on a stopped node, in three ways each, and starts the node.
 ///
 /// Panics if the node neither refuses to start nor serves requests, or if it has lost data.
-pub async fn sweep_stopped(fleet: &mut Fleet, id: u64) -> Vec<Row> {
-    let mut rows: Vec<Row> = Vec::new();
+pub async fn sweep_stopped(fleet: &mut Fleet, id: u64) -> Vec<SweepRow> {
+    let mut rows: Vec<SweepRow> = Vec::new();
     let kept = fleet.scratch("kept").join("data");
     let data = fleet.node(id).data().to_owned();
     let stop_and_keep = async |fleet: &mut Fleet| {
-        if fleet.node(id).runs() {
+        if fleet.node(id).is_running() {
             assert!(fleet.node_mut(id).stop().await.success());
         }
         let _ = std::fs::remove_dir_all(&kept);
@@ -56,7 +56,7 @@ pub async fn sweep_stopped(fleet: &mut Fleet, id: u64) -> Vec<Row> {
     let kinds: BTreeSet<String> =
         files_below(&data).iter().map(|(path, _)| kind_of(path)).collect();
     for kind in kinds.into_iter().filter(|kind| !["LOCK", "next segment"].contains(&&**kind)) {
-        let mut row = Row::of(&format!("{kind}, on a real node"));
+        let mut row = SweepRow::new(&format!("{kind}, on a real node"));
         row.files = 1;
         for number in 0..3 {
             // Files are sorted, so this picks the newest segment or snapshot.
@@ -64,13 +64,13 @@ pub async fn sweep_stopped(fleet: &mut Fleet, id: u64) -> Vec<Row> {
             files.retain(|(path, _)| kind_of(path) == kind);
             let found = if kind == "ledger" { files.into_iter().next() } else { files.pop() };
             let (path, bytes) = found.unwrap_or_else(|| panic!("there is no {kind} any more"));
-            let (fault, content) = few(&Subject::new(&path, bytes)).swap_remove(number);
+            let (fault, content) = representative_faults(&SweepTarget::new(&path, bytes)).swap_remove(number);
             match content {
                 Some(bytes) => std::fs::write(&path, bytes).expect("written"),
                 None => std::fs::remove_file(&path).expect("removed"),
             }
             let verdict = start(fleet, id).await;
-            if verdict == Verdict::Refused {
+            if verdict == CorruptionOutcome::Refused {
                 fleet.node_mut(id).forget();
                 std::fs::remove_dir_all(&data).expect("removed");
                 copy_tree(&kept, &data);
@@ -88,12 +88,12 @@ pub async fn sweep_stopped(fleet: &mut Fleet, id: u64) -> Vec<Row> {
 }
 
 /// Starts a node with a damaged directory and classifies the outcome.
-async fn start(fleet: &mut Fleet, id: u64) -> Verdict {
+async fn start(fleet: &mut Fleet, id: u64) -> CorruptionOutcome {
     fleet.node_mut(id).start();
     let viewer = fleet.operator(Role::Viewer);
     let address = fleet.address(id);
     let refused = until(&format!("node {id} serves or refuses"), async || {
-        if let Some(status) = fleet.node_mut(id).ended() {
+        if let Some(status) = fleet.node_mut(id).exit_status() {
             assert!(!status.success(), "it ended with {status}");
             return Some(true);
         }
@@ -107,26 +107,26 @@ async fn start(fleet: &mut Fleet, id: u64) -> Verdict {
             told.contains("DAMAGED") || told.contains("damaged"),
             "it ended in other words: {told}"
         );
-        return Verdict::Refused;
+        return CorruptionOutcome::Refused;
     }
     fleet.caught_up(id).await;
     scrub(&fleet.operator(Role::Operator), &address).await.expect("a scrub");
-    until_so(&format!("node {id} holds all"), async || {
+    until_true(&format!("node {id} holds all"), async || {
         let status = fleet.status(id).await;
         status.nodes.iter().any(|node| node.node_id == id && node.missing_bundles == 0)
     })
     .await;
-    Verdict::Repaired
+    CorruptionOutcome::Repaired
 }
 
 /// Replaces a node that refused to start because of a damaged log, and waits until the new node has
 /// all bundles. Returns the new node's ID.
-pub async fn rejoin(fleet: &mut Fleet, id: u64) -> u64 {
+pub async fn replace_node(fleet: &mut Fleet, id: u64) -> u64 {
     let admin = fleet.admin_cli();
     admin.json(&["node", "remove", &format!("coordinator-{id}")]).await;
     let new = fleet.add_node().await;
     admin.json(&["node", "promote", &format!("coordinator-{new}")]).await;
-    until_so("the new one holds all", async || {
+    until_true("the new one holds all", async || {
         let status = fleet.status(new).await;
         status.nodes.iter().any(|node| node.node_id == new && node.missing_bundles == 0)
     })
@@ -136,8 +136,8 @@ pub async fn rejoin(fleet: &mut Fleet, id: u64) -> u64 {
 
 /// Damages every bundle on a running node with varying faults, runs a scrub, and checks that each
 /// bundle is repaired. Repeats this `rounds` times with different faults.
-pub async fn sweep_bundles(fleet: &Fleet, id: u64, rounds: usize) -> Row {
-    let mut row = Row::of("bundle, on a running node with good peers");
+pub async fn sweep_bundles(fleet: &Fleet, id: u64, rounds: usize) -> SweepRow {
+    let mut row = SweepRow::new("bundle, on a running node with good peers");
     let files: Vec<(PathBuf, Vec<u8>)> = bundle_files(fleet, id)
         .into_iter()
         .map(|path| {
@@ -150,7 +150,7 @@ pub async fn sweep_bundles(fleet: &Fleet, id: u64, rounds: usize) -> Row {
     for round in 0..rounds {
         let mut injected: Vec<(String, &Path)> = Vec::new();
         for (number, (path, bytes)) in files.iter().enumerate() {
-            let mut subject = Subject::new(path, bytes.clone());
+            let mut subject = SweepTarget::new(path, bytes.clone());
             subject.other = Some(files[(number + 1) % files.len()].clone());
             // Rotate through the fault classes, with only a sample of the single-byte faults.
             let mut faults = subject.faults(bytes.len().div_ceil(16));
@@ -166,12 +166,12 @@ pub async fn sweep_bundles(fleet: &Fleet, id: u64, rounds: usize) -> Row {
         let is_whole = |(path, bytes): &(PathBuf, Vec<u8>)| {
             std::fs::read(path).is_ok_and(|found| found == *bytes)
         };
-        until_in(Duration::from_secs(90), "every bundle is repaired", async || {
+        until_with_timeout(Duration::from_secs(90), "every bundle is repaired", async || {
             files.iter().all(is_whole).then_some(())
         })
         .await;
         for (fault, path) in injected {
-            row.count(&format!("{}: {fault}", path.display()), Verdict::Repaired);
+            row.count(&format!("{}: {fault}", path.display()), CorruptionOutcome::Repaired);
         }
     }
     row

@@ -9,15 +9,15 @@ use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::ports::Port;
-use crate::web::{self, Answer, Parts};
+use crate::web::{self, StreamedHttpResponse, ResponseBodySender};
 
 /// Writes a snapshot.
-pub type Writer = Arc<dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync>;
+pub type StubSnapshotWriter = Arc<dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync>;
 
 /// The stub's behavior.
-pub struct Conduct {
+pub struct VaultStubBehavior {
     /// Generates the snapshot to serve.
-    pub snapshot: Writer,
+    pub snapshot: StubSnapshotWriter,
     /// Whether the stub loses leadership and is reelected with every snapshot.
     pub is_reelected: bool,
     /// Whether the stub claims to be the leader but rejects all writes.
@@ -29,15 +29,15 @@ pub struct Conduct {
 }
 
 /// A stub server that runs until it is dropped.
-pub struct Stub {
+pub struct VaultStub {
     port: Port,
-    conduct: Arc<Mutex<Conduct>>,
+    conduct: Arc<Mutex<VaultStubBehavior>>,
     _serving: AbortOnDropHandle<()>,
 }
 
-struct Sent(Parts);
+struct ResponseBodyWriter(ResponseBodySender);
 
-impl Write for Sent {
+impl Write for ResponseBodyWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
         sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
@@ -49,11 +49,11 @@ impl Write for Sent {
 }
 
 /// Returns a snapshot writer that writes these bytes.
-pub fn these(bytes: Vec<u8>) -> Writer {
+pub fn fixed_snapshot(bytes: Vec<u8>) -> StubSnapshotWriter {
     Arc::new(move |to| to.write_all(&bytes))
 }
 
-fn answer(conduct: &mut Conduct, path: &str) -> Answer {
+fn answer(conduct: &mut VaultStubBehavior, path: &str) -> StreamedHttpResponse {
     let term = if conduct.is_reelected { conduct.asked } else { 0 };
     let said = match path {
         "/v1/sys/seal-status" => {
@@ -62,25 +62,25 @@ fn answer(conduct: &mut Conduct, path: &str) -> Answer {
         "/v1/sys/leader" => json!({"is_self": true, "active_time": term.to_string()}),
         "/v1/sys/storage/raft/snapshot" => {
             conduct.asked += 1;
-            let ((answer, parts), write) = (web::flowing(200), conduct.snapshot.clone());
+            let ((answer, parts), write) = (web::streaming_response(200), conduct.snapshot.clone());
             tokio::task::spawn_blocking(move || {
-                write(&mut BufWriter::with_capacity(256 << 10, Sent(parts)))
+                write(&mut BufWriter::with_capacity(256 << 10, ResponseBodyWriter(parts)))
             });
             return answer;
         }
         _ if conduct.is_deposed => {
-            return web::whole(500, r#"{"errors":["failed to write: node is not the leader"]}"#);
+            return web::complete_response(500, r#"{"errors":["failed to write: node is not the leader"]}"#);
         }
         _ if path.starts_with("/v1/cubbyhole/") && conduct.takes_canaries => json!({}),
-        _ => return web::whole(403, r#"{"errors":["permission denied"]}"#),
+        _ => return web::complete_response(403, r#"{"errors":["permission denied"]}"#),
     };
-    web::whole(200, said.to_string())
+    web::complete_response(200, said.to_string())
 }
 
-impl Stub {
+impl VaultStub {
     /// Starts a stub that stays the leader and denies cubbyhole access.
-    pub async fn start(snapshot: Writer) -> Self {
-        let conduct = Conduct {
+    pub async fn start(snapshot: StubSnapshotWriter) -> Self {
+        let conduct = VaultStubBehavior {
             snapshot,
             is_reelected: false,
             is_deposed: false,
@@ -102,7 +102,7 @@ impl Stub {
     }
 
     /// Locks the stub's behavior for reading or changing.
-    pub fn conduct(&self) -> MutexGuard<'_, Conduct> {
+    pub fn behavior(&self) -> MutexGuard<'_, VaultStubBehavior> {
         self.conduct.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -13,10 +13,10 @@ use zeroize::Zeroizing;
 
 use super::outline::KEYRING;
 
-pub(super) type Plain = Zeroizing<Vec<u8>>;
+pub(super) type VaultPlaintext = Zeroizing<Vec<u8>>;
 
 /// Decrypts a concatenation of nonce, ciphertext and tag.
-fn open(cipher: &Aes256Gcm, associated: &[u8], sealed: &[u8]) -> Option<Plain> {
+fn open(cipher: &Aes256Gcm, associated: &[u8], sealed: &[u8]) -> Option<VaultPlaintext> {
     let (nonce, rest) = sealed.split_first_chunk::<12>()?;
     let (text, tag) = rest.split_last_chunk::<16>()?;
     let mut plain = Zeroizing::new(text.to_vec());
@@ -27,7 +27,7 @@ fn open(cipher: &Aes256Gcm, associated: &[u8], sealed: &[u8]) -> Option<Plain> {
 
 /// A value encrypted by Vault's seal.
 #[derive(Message)]
-pub(super) struct Wrapped {
+pub(super) struct SealWrappedValue {
     #[prost(bytes = "vec", tag = "1")]
     sealed: Vec<u8>,
     #[prost(message, optional, tag = "5")]
@@ -40,13 +40,13 @@ struct KeyInfo {
     id: String,
 }
 
-impl Wrapped {
+impl SealWrappedValue {
     pub(super) fn key_id(self) -> Option<String> {
         self.key.map(|key| key.id).filter(|id| !id.is_empty())
     }
 
     /// Decrypts a wrapped value with the combined unseal key.
-    pub(super) fn open(bytes: &[u8], key: &[u8]) -> Option<Plain> {
+    pub(super) fn open(bytes: &[u8], key: &[u8]) -> Option<VaultPlaintext> {
         open(&Aes256Gcm::new_from_slice(key).ok()?, &[], &Self::decode(bytes).ok()?.sealed)
     }
 }
@@ -58,22 +58,22 @@ pub(super) struct Barrier(BTreeMap<u32, Aes256Gcm>);
 #[serde(rename_all = "PascalCase")]
 struct Keyring<'t> {
     #[serde(borrow)]
-    keys: Vec<Term<'t>>,
+    keys: Vec<KeyringTerm<'t>>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Term<'t> {
+struct KeyringTerm<'t> {
     term: u32,
     value: &'t str,
 }
 
-pub(super) fn from_base64(text: &str) -> Option<Plain> {
+pub(super) fn from_base64(text: &str) -> Option<VaultPlaintext> {
     BASE64_STANDARD.decode(text).ok().map(Zeroizing::new)
 }
 
 /// Splits an entry into its term, associated data and encrypted payload.
-fn parts<'e>(key: &'e str, value: &'e [u8]) -> Option<(u32, &'e [u8], &'e [u8])> {
+fn split_entry<'e>(key: &'e str, value: &'e [u8]) -> Option<(u32, &'e [u8], &'e [u8])> {
     let ([a, b, c, d, version], sealed) = value.split_first_chunk()?;
     let associated = match version {
         1 => &[],
@@ -85,10 +85,10 @@ fn parts<'e>(key: &'e str, value: &'e [u8]) -> Option<(u32, &'e [u8], &'e [u8])>
 
 impl Barrier {
     pub(super) fn of(keyring: &[u8], root_key: &[u8]) -> Option<Self> {
-        let (_, associated, sealed) = parts(KEYRING, keyring)?;
+        let (_, associated, sealed) = split_entry(KEYRING, keyring)?;
         let text = open(&Aes256Gcm::new_from_slice(root_key).ok()?, associated, sealed)?;
         let Keyring { keys } = serde_json::from_slice(&text).ok()?;
-        let cipher = |Term { term, value }| {
+        let cipher = |KeyringTerm { term, value }| {
             Some((term, Aes256Gcm::new_from_slice(&from_base64(value)?).ok()?))
         };
         keys.into_iter().map(cipher).collect::<Option<_>>().map(Self)
@@ -99,12 +99,12 @@ impl Barrier {
     }
 
     /// Returns whether the entry's header names a term of this keyring.
-    pub(super) fn is_for(&self, key: &str, value: &[u8]) -> bool {
-        parts(key, value).is_some_and(|(term, ..)| self.0.contains_key(&term))
+    pub(super) fn has_key_for(&self, key: &str, value: &[u8]) -> bool {
+        split_entry(key, value).is_some_and(|(term, ..)| self.0.contains_key(&term))
     }
 
-    pub(super) fn open(&self, key: &str, value: &[u8]) -> Option<Plain> {
-        let (term, associated, sealed) = parts(key, value)?;
+    pub(super) fn open(&self, key: &str, value: &[u8]) -> Option<VaultPlaintext> {
+        let (term, associated, sealed) = split_entry(key, value)?;
         open(self.0.get(&term)?, associated, sealed)
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::secret::Secret;
+use super::secret::KvSecret;
 
 /// A field that differs between two states of a secret.
 #[derive(Serialize)]
@@ -69,9 +69,9 @@ pub fn field_changes(
 }
 
 /// Describes the differences other than values, one phrase each.
-pub fn changes(old: &Secret, new: &Secret) -> Vec<String> {
+pub fn changes(old: &KvSecret, new: &KvSecret) -> Vec<String> {
     let mut changes = Vec::new();
-    let [before, after] = [old, new].map(Secret::versions_text);
+    let [before, after] = [old, new].map(KvSecret::versions_text);
     if old.kv_version != new.kv_version {
         changes.push(format!("kv version {} -> {}", old.kv_version, new.kv_version));
     } else if before != after {

@@ -17,13 +17,13 @@ const RECOVERY_LISTS: [&str; 4] =
 
 /// One unseal key.
 #[derive(Clone)]
-pub struct Share {
+pub struct UnsealKeyShare {
     /// Human-readable origin of the key.
     pub place: String,
     pub(super) bytes: Zeroizing<Vec<u8>>,
 }
 
-impl Share {
+impl UnsealKeyShare {
     /// Returns the key in hex, as Vault accepts it.
     pub fn hex(&self) -> Zeroizing<String> {
         Zeroizing::new(hex::encode(&self.bytes))
@@ -32,9 +32,9 @@ impl Share {
 
 /// Unseal keys from any number of Vaults and generations, and the credentials found with them.
 #[derive(Clone, Default)]
-pub struct Keys {
+pub struct UnsealKeySet {
     /// Unseal keys, in the order found.
-    pub shares: Vec<Share>,
+    pub shares: Vec<UnsealKeyShare>,
     /// The last root token found.
     pub root_token: Option<Zeroizing<String>>,
     /// Whether the input had recovery keys, which cannot decrypt a snapshot.
@@ -43,7 +43,7 @@ pub struct Keys {
 
 /// An error from parsing unseal keys.
 #[derive(Debug, thiserror::Error)]
-pub enum KeysError {
+pub enum UnsealKeyParseError {
     #[error("no unseal keys found in {0}")]
     None(String),
     #[error("{place} is not a valid unseal key: {why}")]
@@ -53,7 +53,7 @@ pub enum KeysError {
     },
 }
 
-impl KeysError {
+impl UnsealKeyParseError {
     /// Returns the stable error code.
     pub const fn code(&self) -> Code {
         match self {
@@ -63,11 +63,11 @@ impl KeysError {
     }
 }
 
-impl Keys {
+impl UnsealKeySet {
     /// Adds the keys in a file. `place` names the file in messages.
     ///
     /// Fails if the file has no keys or an invalid key.
-    pub fn add_file(&mut self, place: &str, bytes: &[u8]) -> Result<(), KeysError> {
+    pub fn add_file(&mut self, place: &str, bytes: &[u8]) -> Result<(), UnsealKeyParseError> {
         let before = self.shares.len();
         let text = Zeroizing::new(file_text(bytes).unwrap_or_default());
         let documents = match serde_json::from_str::<Value>(&text) {
@@ -83,7 +83,7 @@ impl Keys {
         }
         match self.shares.len() > before || self.has_recovery_keys {
             true => Ok(()),
-            false => Err(KeysError::None(place.to_owned())),
+            false => Err(UnsealKeyParseError::None(place.to_owned())),
         }
     }
 
@@ -91,7 +91,7 @@ impl Keys {
     /// root token.
     ///
     /// Fails if the name indicates an unseal key but the value is not one.
-    pub fn add_named(&mut self, place: &str, name: &str, value: &[u8]) -> Result<(), KeysError> {
+    pub fn add_named(&mut self, place: &str, name: &str, value: &[u8]) -> Result<(), UnsealKeyParseError> {
         let text = Zeroizing::new(file_text(value).unwrap_or_default());
         let word = text.trim().trim_matches('"');
         let place = format!("{name} of {place}");
@@ -101,7 +101,7 @@ impl Keys {
         if word.starts_with('{') {
             // Either a complete `init.json` or unrelated JSON.
             return match self.add_file(&place, value) {
-                Err(KeysError::None(_)) => Ok(()),
+                Err(UnsealKeyParseError::None(_)) => Ok(()),
                 added => added,
             };
         } else if ["unseal-key", "unsealkey", "unseal"].iter().any(|end| stem.ends_with(end)) {
@@ -115,7 +115,7 @@ impl Keys {
     }
 
     /// Adds an unseal key in hex or base64.
-    pub fn add_share(&mut self, place: String, text: &str) -> Result<(), KeysError> {
+    pub fn add_share(&mut self, place: String, text: &str) -> Result<(), UnsealKeyParseError> {
         let bare = text.trim().trim_end_matches('=');
         let readings = [
             hex::decode(bare).ok(),
@@ -132,9 +132,9 @@ impl Keys {
                 }
                 _ => "expected 66 hexadecimal digits or 44 base64 characters",
             };
-            return Err(KeysError::NoKey { place, why });
+            return Err(UnsealKeyParseError::NoKey { place, why });
         };
-        self.shares.push(Share { place, bytes });
+        self.shares.push(UnsealKeyShare { place, bytes });
         Ok(())
     }
 
@@ -146,7 +146,7 @@ impl Keys {
     }
 
     /// Adds the keys in a JSON or YAML document. Returns whether its format was recognized.
-    fn add_document(&mut self, place: &str, document: &Value) -> Result<bool, KeysError> {
+    fn add_document(&mut self, place: &str, document: &Value) -> Result<bool, UnsealKeyParseError> {
         let list = |name: &&str| document[name].as_array().filter(|list| !list.is_empty());
         if let Some(items) = list(&"items") {
             items.iter().try_for_each(|item| self.add_document(place, item).map(drop))?;
@@ -175,12 +175,12 @@ impl Keys {
         Ok(shares.is_some() || has_recovery_keys || document["kind"].is_string())
     }
 
-    fn add_lines(&mut self, place: &str, text: &str) -> Result<(), KeysError> {
+    fn add_lines(&mut self, place: &str, text: &str) -> Result<(), UnsealKeyParseError> {
         let lines = || (1..).zip(text.lines().map(str::trim));
         // The output of `init` also contains prose.
-        let is_printed = lines().any(|(_, line)| labelled(line).is_some());
+        let is_printed = lines().any(|(_, line)| split_label(line).is_some());
         for (number, line) in lines().filter(|(_, line)| !line.starts_with('#')) {
-            let (label, rest) = match labelled(line) {
+            let (label, rest) = match split_label(line) {
                 Some(labelled) => labelled,
                 None if is_printed => continue,
                 None => (String::new(), line),
@@ -204,7 +204,7 @@ impl Keys {
 }
 
 /// Splits a line such as `Unseal Key 1: …` or `Initial Root Token: …` into label and value.
-fn labelled(line: &str) -> Option<(String, &str)> {
+fn split_label(line: &str) -> Option<(String, &str)> {
     let (label, rest) = line.split_once(':')?;
     let label = label.to_ascii_lowercase();
     let stem = label.trim_end_matches(|c: char| c.is_ascii_digit() || " _-#".contains(c));

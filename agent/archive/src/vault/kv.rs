@@ -9,14 +9,14 @@ use prost::Message;
 use prost_types::{Duration, Timestamp};
 use sha2::{Digest, Sha256};
 
-use super::barrier::Plain;
-use super::secret::{Keeping, Secret, State, Version};
-use crate::Flaw;
+use super::barrier::VaultPlaintext;
+use super::secret::{KvSettings, KvSecret, KvVersionState, KvSecretVersion};
+use crate::ArchiveError;
 
-const UNKNOWN: Flaw = Flaw::Unknown("a KV secrets engine entry has an unsupported format");
+const UNKNOWN: ArchiveError = ArchiveError::Unknown("a KV secrets engine entry has an unsupported format");
 
 #[derive(Message)]
-struct Metadata {
+struct KvKeyMetadata {
     #[prost(string, tag = "1")]
     path: String,
     #[prost(btree_map = "uint64, message", tag = "2")]
@@ -46,13 +46,13 @@ struct VersionMetadata {
 }
 
 #[derive(Message)]
-struct Stored {
+struct KvVersionEntry {
     #[prost(bytes = "vec", tag = "1")]
     data: Vec<u8>,
 }
 
 #[derive(Message)]
-struct Config {
+struct KvEngineConfig {
     #[prost(uint32, tag = "1")]
     max_versions: u32,
     #[prost(bool, tag = "2")]
@@ -61,15 +61,15 @@ struct Config {
     delete_version_after: Option<Duration>,
 }
 
-fn keeping(max_versions: u32, cas_required: bool, after: Option<Duration>) -> Keeping {
+fn kv_settings(max_versions: u32, cas_required: bool, after: Option<Duration>) -> KvSettings {
     let after = after.and_then(|after| u64::try_from(after.seconds).ok());
-    Keeping { max_versions, cas_required, delete_version_after: after.unwrap_or(0) }
+    KvSettings { max_versions, cas_required, delete_version_after: after.unwrap_or(0) }
 }
 
 /// Decodes an engine's `config` entry.
-pub(super) fn config(plain: &[u8]) -> Result<Keeping, Flaw> {
-    let found = Config::decode(plain).map_err(|_| UNKNOWN)?;
-    Ok(keeping(found.max_versions, found.cas_required, found.delete_version_after))
+pub(super) fn config(plain: &[u8]) -> Result<KvSettings, ArchiveError> {
+    let found = KvEngineConfig::decode(plain).map_err(|_| UNKNOWN)?;
+    Ok(kv_settings(found.max_versions, found.cas_required, found.delete_version_after))
 }
 
 fn millis(time: Timestamp) -> Option<u64> {
@@ -79,36 +79,36 @@ fn millis(time: Timestamp) -> Option<u64> {
 
 /// Decodes a metadata entry into the secret and its path within the engine. Scheduled deletions are
 /// evaluated as of `taken`, in Unix seconds.
-pub(super) fn metadata(plain: &[u8], mount: &str, taken: u64) -> Result<(String, Secret), Flaw> {
-    let found = Metadata::decode(plain).map_err(|_| UNKNOWN)?;
+pub(super) fn metadata(plain: &[u8], mount: &str, taken: u64) -> Result<(String, KvSecret), ArchiveError> {
+    let found = KvKeyMetadata::decode(plain).map_err(|_| UNKNOWN)?;
     let is_past = |time: Timestamp| taken == 0 || millis(time).is_none_or(|at| at / 1000 <= taken);
-    let version = |(number, version): (u64, VersionMetadata)| Version {
+    let version = |(number, version): (u64, VersionMetadata)| KvSecretVersion {
         number,
         created_ms: version.created.and_then(millis),
         state: match version.deleted {
-            _ if version.is_destroyed => State::Destroyed,
-            Some(time) if is_past(time) => State::Deleted,
-            Some(_) | None => State::There,
+            _ if version.is_destroyed => KvVersionState::Destroyed,
+            Some(time) if is_past(time) => KvVersionState::Deleted,
+            Some(_) | None => KvVersionState::There,
         },
         is_expiring: version.deleted.is_some_and(|time| !is_past(time)),
         data: None,
     };
-    let secret = Secret {
+    let secret = KvSecret {
         mount: mount.to_owned(),
         kv_version: 2,
         current: found.current,
         versions: found.versions.into_iter().map(version).collect(),
         custom_metadata: found.custom,
-        keeping: keeping(found.max_versions, found.cas_required, found.delete_version_after),
+        keeping: kv_settings(found.max_versions, found.cas_required, found.delete_version_after),
         updated_ms: found.updated.and_then(millis),
-        mark: crate::Mark::default(),
+        mark: crate::ContentFingerprint::default(),
     };
     Ok((found.path, secret))
 }
 
 /// Extracts the JSON from a version entry.
-pub(super) fn data(plain: &[u8]) -> Result<Plain, Flaw> {
-    Stored::decode(plain).map(|stored| Plain::new(stored.data)).map_err(|_| UNKNOWN)
+pub(super) fn data(plain: &[u8]) -> Result<VaultPlaintext, ArchiveError> {
+    KvVersionEntry::decode(plain).map(|stored| VaultPlaintext::new(stored.data)).map_err(|_| UNKNOWN)
 }
 
 /// Returns the entry name of a version, relative to its engine.

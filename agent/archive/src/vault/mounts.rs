@@ -8,17 +8,17 @@ use std::io::Read;
 
 use serde::{Deserialize, Serialize};
 
-use super::barrier::{Barrier, Plain};
+use super::barrier::{Barrier, VaultPlaintext};
 use super::outline::{NAMESPACES, SEAL_CONFIG, TABLES};
-use super::secret::Keeping;
-use crate::{Flaw, Mark};
+use super::secret::KvSettings;
+use crate::{ArchiveError, ContentFingerprint};
 
 const TABLE_BYTES_MAX: u64 = 256 << 20;
-const UNKNOWN: Flaw = Flaw::Unknown("the mount table has an unsupported format");
+const UNKNOWN: ArchiveError = ArchiveError::Unknown("the mount table has an unsupported format");
 
 /// A secrets engine or auth method.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Mount {
+pub struct VaultMount {
     /// API path, with a trailing `/`.
     pub path: String,
     /// Engine type, such as `kv` or `transit`.
@@ -33,12 +33,12 @@ pub struct Mount {
     #[serde(rename = "local")]
     pub is_local: bool,
     /// Versioning settings of the engine.
-    pub keeping: Keeping,
+    pub keeping: KvSettings,
     /// Number of storage entries. For `sys/`, only policies are counted.
     pub entries: u64,
     /// Fingerprint of those entries.
     #[serde(skip)]
-    pub mark: Mark,
+    pub mark: ContentFingerprint,
     /// Storage prefix of the mount's entries.
     #[serde(skip)]
     pub(super) storage: String,
@@ -47,20 +47,20 @@ pub struct Mount {
     pub(super) inner: String,
 }
 
-impl Mount {
+impl VaultMount {
     /// Returns whether Vault continually writes to this mount during normal operation.
-    pub fn is_restless(&self) -> bool {
+    pub fn is_volatile(&self) -> bool {
         ["cubbyhole", "identity", "token"].contains(&self.engine.trim_start_matches("ns_"))
     }
 }
 
 #[derive(Deserialize)]
-struct Table {
-    entries: Option<Vec<Entry>>,
+struct MountTable {
+    entries: Option<Vec<MountTableEntry>>,
 }
 
 #[derive(Deserialize)]
-struct Entry {
+struct MountTableEntry {
     path: String,
     #[serde(rename = "type")]
     engine: String,
@@ -85,19 +85,19 @@ struct Namespace {
 }
 
 /// Splits a storage key into its namespace prefix, which may be empty, and the remainder.
-pub(super) fn within(key: &str) -> (&str, &str) {
+pub(super) fn split_namespace(key: &str) -> (&str, &str) {
     let end = key.strip_prefix("namespaces/").and_then(|rest| rest.find('/'));
     key.split_at(end.map_or(0, |end| "namespaces/".len() + end + 1))
 }
 
 /// Returns whether the key is in a namespace that has its own seal.
-pub(super) fn is_sealed_apart(core: &BTreeMap<String, Vec<u8>>, key: &str) -> bool {
-    let (folder, _) = within(key);
+pub(super) fn has_separate_seal(core: &BTreeMap<String, Vec<u8>>, key: &str) -> bool {
+    let (folder, _) = split_namespace(key);
     !folder.is_empty() && core.contains_key(&format!("{folder}{SEAL_CONFIG}"))
 }
 
 /// Parses JSON, or gzipped JSON prefixed with `G`.
-fn json<T: for<'t> Deserialize<'t>>(plain: &Plain) -> Result<T, Flaw> {
+fn json<T: for<'t> Deserialize<'t>>(plain: &VaultPlaintext) -> Result<T, ArchiveError> {
     let mut text = Vec::new();
     let text = match plain.strip_prefix(b"G") {
         Some(packed) => {
@@ -114,16 +114,16 @@ fn json<T: for<'t> Deserialize<'t>>(plain: &Plain) -> Result<T, Flaw> {
 pub(super) fn read(
     core: &BTreeMap<String, Vec<u8>>,
     barrier: &Barrier,
-) -> Result<Vec<Mount>, Flaw> {
+) -> Result<Vec<VaultMount>, ArchiveError> {
     let (mut namespaces, mut entries) = (BTreeMap::new(), Vec::new());
-    for (key, value) in core.iter().filter(|(key, _)| !is_sealed_apart(core, key)) {
-        let (_, name) = within(key);
+    for (key, value) in core.iter().filter(|(key, _)| !has_separate_seal(core, key)) {
+        let (_, name) = split_namespace(key);
         let is_in = |folder: &str| name.strip_prefix(folder).is_some_and(|n| n.starts_with('/'));
-        let open = || barrier.open(key, value).ok_or(Flaw::Damaged("an entry cannot be decrypted"));
+        let open = || barrier.open(key, value).ok_or(ArchiveError::Damaged("an entry cannot be decrypted"));
         if let Some(table) = TABLES.into_iter().find(|table| name == *table || is_in(table)) {
             let found = match name == table {
-                true => json::<Table>(&open()?)?.entries.unwrap_or_default(),
-                false => vec![json::<Entry>(&open()?)?],
+                true => json::<MountTable>(&open()?)?.entries.unwrap_or_default(),
+                false => vec![json::<MountTableEntry>(&open()?)?],
             };
             entries.extend(found.into_iter().map(|entry| (table.ends_with("auth"), entry)));
         } else if is_in(NAMESPACES) {
@@ -132,7 +132,7 @@ pub(super) fn read(
             namespaces.extend(namespace.map(|namespace| (namespace.id.clone(), namespace)));
         }
     }
-    let mount = |(is_auth, entry): (bool, Entry)| {
+    let mount = |(is_auth, entry): (bool, MountTableEntry)| {
         let (folder, above) = match (&*entry.namespace_id, namespaces.get(&entry.namespace_id)) {
             ("" | "root", _) => (String::new(), String::new()),
             (_, Some(Namespace { uuid, path, .. })) => {
@@ -142,7 +142,7 @@ pub(super) fn read(
         };
         let version = entry.options.as_ref().and_then(|options| options.get("version"));
         let is_kv = !is_auth && ["kv", "generic"].contains(&&*entry.engine);
-        Mount {
+        VaultMount {
             path: format!("{above}{}{}", if is_auth { "auth/" } else { "" }, entry.path),
             kv_version: is_kv.then_some(if version.is_some_and(|v| v == "2") { 2 } else { 1 }),
             storage: match entry.engine.trim_start_matches("ns_") {
@@ -156,12 +156,12 @@ pub(super) fn read(
             description: entry.description,
             namespace: above,
             is_local: entry.local,
-            keeping: Keeping::default(),
+            keeping: KvSettings::default(),
             entries: 0,
-            mark: Mark::default(),
+            mark: ContentFingerprint::default(),
         }
     };
-    let mut mounts: Vec<Mount> = entries.into_iter().map(mount).collect();
+    let mut mounts: Vec<VaultMount> = entries.into_iter().map(mount).collect();
     mounts.sort_by(|a, b| a.path.cmp(&b.path));
     mounts.dedup_by(|a, b| a.path == b.path);
     Ok(mounts)

@@ -7,9 +7,9 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::barrier::Wrapped;
-use crate::records::Record;
-use crate::{Flaw, Mark, Product, Snapshot, mark};
+use super::barrier::SealWrappedValue;
+use crate::records::StateRecord;
+use crate::{ArchiveError, ContentFingerprint, Product, Snapshot, fingerprint_parts};
 
 pub(super) const SEAL_CONFIG: &str = "core/seal-config";
 pub(super) const KEYRING: &str = "core/keyring";
@@ -23,12 +23,12 @@ pub(super) const TABLES: [&str; 4] =
 /// The `core/` entries that are needed to interpret all other entries. Their keys are prefixed in
 /// Consul storage and in OpenBao namespaces.
 #[derive(Clone, Default)]
-pub(crate) struct Core {
+pub(crate) struct VaultCoreEntries {
     entries: BTreeMap<String, Vec<u8>>,
-    versioned: Mark,
+    versioned: ContentFingerprint,
 }
 
-impl Core {
+impl VaultCoreEntries {
     pub(crate) fn add(&mut self, key: &str, value: &[u8]) {
         let name = key.rfind("core/").map_or("", |at| &key[at..]);
         let is_table = || TABLES.iter().chain([&NAMESPACES]).any(|table| name.starts_with(table));
@@ -40,14 +40,14 @@ impl Core {
         {
             // The value ends with its GCM tag, which covers the whole value.
             let tag = &value[value.len().saturating_sub(16)..];
-            self.versioned = mark(&[&self.versioned, key.as_bytes(), tag]);
+            self.versioned = fingerprint_parts(&[&self.versioned, key.as_bytes(), tag]);
         }
     }
 }
 
 /// A Vault's seal configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seal {
+pub struct VaultSealConfig {
     /// `shamir`, or the KMS type for auto-unseal.
     #[serde(rename = "type", default)]
     pub kind: String,
@@ -62,14 +62,14 @@ pub struct Seal {
     pub key_id: Option<String>,
 }
 
-impl Seal {
+impl VaultSealConfig {
     /// Returns whether the Vault is unsealed with unseal keys.
     pub fn is_shamir(&self) -> bool {
         self.kind == "shamir"
     }
 }
 
-impl std::fmt::Display for Seal {
+impl std::fmt::Display for VaultSealConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.key_id {
             _ if self.is_shamir() => write!(f, "{} of {} unseal keys", self.threshold, self.shares),
@@ -81,8 +81,8 @@ impl std::fmt::Display for Seal {
 
 /// A Vault snapshot that has not been decrypted.
 #[derive(Clone)]
-pub struct Outline {
-    pub seal: Seal,
+pub struct VaultOutline {
+    pub seal: VaultSealConfig,
     /// SHA-256 of the encrypted root key. It is the same for all snapshots that the same unseal
     /// keys decrypt.
     pub generation: String,
@@ -90,7 +90,7 @@ pub struct Outline {
     pub cluster_name: Option<String>,
     /// Fingerprint of the encrypted contents of all KV v2 engines. Set only for Vault's own
     /// snapshots.
-    pub versioned: Mark,
+    pub versioned: ContentFingerprint,
     pub(super) core: BTreeMap<String, Vec<u8>>,
     pub(super) snapshot: Snapshot,
     /// Prefix of every entry's key.
@@ -115,38 +115,38 @@ impl Snapshot {
     /// may be omitted if there is only one Vault.
     ///
     /// Fails if there is no Vault, or its seal configuration or keyring is missing.
-    pub fn vault(&self, folder: Option<&str>) -> Result<Outline, Flaw> {
+    pub fn vault(&self, folder: Option<&str>) -> Result<VaultOutline, ArchiveError> {
         let prefix = match (self.product, folder, &self.vault_folders()[..]) {
             (Product::Vault, ..) => String::new(),
             (Product::Consul, Some(folder), _) => format!("{}/", folder.trim_matches('/')),
             (Product::Consul, None, [only]) => (*only).to_owned(),
-            (Product::Consul, None, _) => return Err(Flaw::OtherProduct(Product::Consul)),
+            (Product::Consul, None, _) => return Err(ArchiveError::OtherProduct(Product::Consul)),
         };
         let within = |(key, value): (&String, &Vec<u8>)| {
             Some((key.strip_prefix(&prefix)?.to_owned(), value.clone()))
         };
         let core: BTreeMap<_, _> = self.core.entries.iter().filter_map(within).collect();
-        let config = core.get(SEAL_CONFIG).ok_or(Flaw::Lacks(SEAL_CONFIG))?;
-        let keyring = core.get(KEYRING).ok_or(Flaw::Lacks(KEYRING))?;
-        let mut seal: Seal = serde_json::from_slice(config)
-            .map_err(|_| Flaw::Damaged("core/seal-config is invalid"))?;
+        let config = core.get(SEAL_CONFIG).ok_or(ArchiveError::Lacks(SEAL_CONFIG))?;
+        let keyring = core.get(KEYRING).ok_or(ArchiveError::Lacks(KEYRING))?;
+        let mut seal: VaultSealConfig = serde_json::from_slice(config)
+            .map_err(|_| ArchiveError::Damaged("core/seal-config is invalid"))?;
         if seal.kind.is_empty() {
             "shamir".clone_into(&mut seal.kind);
         }
-        let wrapped = core.get(ROOT_KEY).and_then(|bytes| Wrapped::decode(&bytes[..]).ok());
-        seal.key_id = wrapped.and_then(Wrapped::key_id);
+        let wrapped = core.get(ROOT_KEY).and_then(|bytes| SealWrappedValue::decode(&bytes[..]).ok());
+        seal.key_id = wrapped.and_then(SealWrappedValue::key_id);
         // Before Vault 1.3, the unseal keys combined directly into the root key.
         let generation = hex::encode(Sha256::digest(core.get(ROOT_KEY).unwrap_or(keyring)));
         let name = core.get(CLUSTER_NAME).map(|name| String::from_utf8_lossy(name).into_owned());
         let (snapshot, versioned) = (self.clone(), self.core.versioned);
-        Ok(Outline { seal, generation, cluster_name: name, versioned, core, snapshot, prefix })
+        Ok(VaultOutline { seal, generation, cluster_name: name, versioned, core, snapshot, prefix })
     }
 }
 
 /// A callback that receives the key and value of a storage entry.
-pub(super) type Viewer<'v> = &'v mut dyn FnMut(&str, &[u8]) -> Result<(), Flaw>;
+pub(super) type StorageEntryVisitor<'v> = &'v mut dyn FnMut(&str, &[u8]) -> Result<(), ArchiveError>;
 
-impl Outline {
+impl VaultOutline {
     /// Returns the underlying snapshot.
     pub const fn snapshot(&self) -> &Snapshot {
         &self.snapshot
@@ -158,15 +158,15 @@ impl Outline {
     }
 
     /// Calls `see` for every storage entry.
-    pub(super) fn each(&self, see: Viewer<'_>) -> Result<(), Flaw> {
-        self.snapshot.each(&mut |record| match record {
-            Record::Entry { key, value } => see(&key, &value),
-            Record::Key(key) => {
+    pub(super) fn for_each_entry(&self, see: StorageEntryVisitor<'_>) -> Result<(), ArchiveError> {
+        self.snapshot.for_each_record(&mut |record| match record {
+            StateRecord::Entry { key, value } => see(&key, &value),
+            StateRecord::Key(key) => {
                 let name = std::str::from_utf8(&key.name).ok();
                 let name = name.and_then(|name| name.strip_prefix(&self.prefix));
                 name.map_or(Ok(()), |name| see(name, &key.value))
             }
-            Record::Other(..) | Record::Header => Ok(()),
+            StateRecord::Other(..) | StateRecord::Header => Ok(()),
         })
     }
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::Mark;
+use crate::ContentFingerprint;
 
 /// The deletion state of a secret version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum State {
+pub enum KvVersionState {
     /// Readable.
     There,
     /// Soft-deleted: Vault stores the value but does not return it.
@@ -19,7 +19,7 @@ pub enum State {
     Destroyed,
 }
 
-impl State {
+impl KvVersionState {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::There => "there",
@@ -31,13 +31,13 @@ impl State {
 
 /// One version of a secret.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Version {
+pub struct KvSecretVersion {
     /// Version number, starting at 1.
     pub number: u64,
     /// Creation time in Unix milliseconds. KV v1 does not record it.
     pub created_ms: Option<u64>,
     /// State at the time of the snapshot.
-    pub state: State,
+    pub state: KvVersionState,
     /// Whether the version was scheduled for deletion after the time of the snapshot.
     pub is_expiring: bool,
     /// The fields as Vault's raw JSON. Loaded on demand.
@@ -46,7 +46,7 @@ pub struct Version {
 
 /// Versioning settings of a secret or a whole KV engine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Keeping {
+pub struct KvSettings {
     /// Number of versions to keep, or 0 if unset.
     pub max_versions: u32,
     /// Whether writes require check-and-set.
@@ -57,7 +57,7 @@ pub struct Keeping {
 
 /// A secret in a KV engine.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Secret {
+pub struct KvSecret {
     /// Mount path of the engine.
     pub mount: String,
     /// Version of the KV engine. A KV v1 secret has exactly one version.
@@ -65,20 +65,20 @@ pub struct Secret {
     /// Number of the newest version, or 0 if the secret has only metadata.
     pub current: u64,
     /// Versions that Vault still tracks, oldest first.
-    pub versions: Vec<Version>,
+    pub versions: Vec<KvSecretVersion>,
     pub custom_metadata: BTreeMap<String, String>,
     /// Per-secret settings. Unset values are inherited from the engine.
-    pub keeping: Keeping,
+    pub keeping: KvSettings,
     /// Last modification time in Unix milliseconds.
     pub updated_ms: Option<u64>,
     /// Fingerprint of the whole secret, including its values.
     #[serde(skip)]
-    pub mark: Mark,
+    pub mark: ContentFingerprint,
 }
 
-impl Secret {
+impl KvSecret {
     /// Returns the version with the given number, or the newest for `None`.
-    pub fn version(&self, number: Option<u64>) -> Option<&Version> {
+    pub fn version(&self, number: Option<u64>) -> Option<&KvSecretVersion> {
         let number = number.unwrap_or(self.current);
         self.versions.iter().find(|version| version.number == number)
     }
@@ -87,13 +87,13 @@ impl Secret {
     pub fn versions_text(&self) -> String {
         let versions = if self.kv_version == 1 { &[] } else { &self.versions[..] };
         let runs = versions.chunk_by(|a, b| a.state == b.state && a.number + 1 == b.number);
-        let text = |run: &[Version]| {
+        let text = |run: &[KvSecretVersion]| {
             let numbers = match run {
                 [first, .., last] => format!("{}-{}", first.number, last.number),
                 _ => run[0].number.to_string(),
             };
             match run[0].state {
-                State::There => numbers,
+                KvVersionState::There => numbers,
                 state => format!("{numbers} {}", state.as_str()),
             }
         };

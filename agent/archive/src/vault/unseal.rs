@@ -7,24 +7,24 @@ use proto_types::{Code, count};
 use vsss_rs::Gf256;
 use zeroize::Zeroizing;
 
-use super::barrier::{Barrier, Plain, Wrapped, from_base64};
-use super::keys::{Keys, Share};
-use super::outline::{KEYRING, Outline, ROOT_KEY, Seal};
-use crate::Flaw;
+use super::barrier::{Barrier, VaultPlaintext, SealWrappedValue, from_base64};
+use super::keys::{UnsealKeySet, UnsealKeyShare};
+use super::outline::{KEYRING, VaultOutline, ROOT_KEY, VaultSealConfig};
+use crate::ArchiveError;
 
 /// Maximum number of key combinations to try. Enough for three generations of seven keys with a
 /// threshold of four.
-const CHOICES_MAX: usize = 10_000;
+const COMBINATIONS_MAX: usize = 10_000;
 
 /// An error from decrypting a Vault snapshot.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
+pub enum VaultDecryptError {
     #[error("the snapshot is sealed by {0}, so unseal keys and recovery keys cannot decrypt it")]
-    AutoUnseal(Seal),
+    AutoUnseal(VaultSealConfig),
     /// There are fewer keys than the threshold.
     #[error("the snapshot requires {seal} of generation {generation}, but {given}")]
     TooFew {
-        seal: Seal,
+        seal: VaultSealConfig,
         generation: String,
         /// Description of the provided keys.
         given: String,
@@ -32,17 +32,17 @@ pub enum OpenError {
     /// There are enough keys, but they do not decrypt this snapshot.
     #[error("the snapshot requires {seal} of generation {generation}, but {what}")]
     Wrong {
-        seal: Seal,
+        seal: VaultSealConfig,
         generation: String,
         /// Diagnosis of the provided keys.
         what: &'static str,
     },
     /// The keys are correct, but the snapshot is invalid.
     #[error(transparent)]
-    Flaw(#[from] Flaw),
+    Flaw(#[from] ArchiveError),
 }
 
-impl OpenError {
+impl VaultDecryptError {
     /// Returns the stable error code.
     pub const fn code(&self) -> Code {
         match self {
@@ -73,21 +73,21 @@ impl OpenError {
 }
 
 /// The key material recovered by unsealing.
-pub(super) struct Unsealed {
+pub(super) struct UnsealOutcome {
     pub(super) barrier: Barrier,
     /// The combined unseal key.
-    pub(super) key: Plain,
+    pub(super) key: VaultPlaintext,
     /// All provided shares of that key.
-    pub(super) shares: Vec<Share>,
+    pub(super) shares: Vec<UnsealKeyShare>,
 }
 
-fn combine(shares: &[&Share]) -> Option<Plain> {
+fn combine(shares: &[&UnsealKeyShare]) -> Option<VaultPlaintext> {
     match shares {
         [only] => Some(only.bytes.clone()).filter(|key| key.len() == 32),
         _ => {
             // Vault puts the x coordinate last, but the library expects it first.
             let raw =
-                |share: &&Share| Some([&[*share.bytes.get(32)?], &share.bytes[..32]].concat());
+                |share: &&UnsealKeyShare| Some([&[*share.bytes.get(32)?], &share.bytes[..32]].concat());
             let raw = Zeroizing::new(shares.iter().map(raw).collect::<Option<Vec<_>>>()?);
             let is_twice = |(at, one): (usize, &Vec<u8>)| raw[..at].iter().any(|o| o[0] == one[0]);
             if raw.iter().enumerate().any(is_twice) {
@@ -99,7 +99,7 @@ fn combine(shares: &[&Share]) -> Option<Plain> {
 }
 
 /// Iterates over all combinations of `size` indexes below `all`, lowest indexes first.
-fn choices(all: usize, size: usize) -> impl Iterator<Item = Vec<usize>> {
+fn key_combinations(all: usize, size: usize) -> impl Iterator<Item = Vec<usize>> {
     std::iter::successors(Some((0..size).collect::<Vec<_>>()), move |last| {
         let limit = |at: usize| last.get(at + 1).copied().unwrap_or(all);
         let at = (0..size).find(|at| last[*at] + 1 < limit(*at))?;
@@ -107,14 +107,14 @@ fn choices(all: usize, size: usize) -> impl Iterator<Item = Vec<usize>> {
     })
 }
 
-impl Outline {
-    pub(super) fn unseal(&self, keys: &Keys) -> Result<Unsealed, OpenError> {
+impl VaultOutline {
+    pub(super) fn unseal(&self, keys: &UnsealKeySet) -> Result<UnsealOutcome, VaultDecryptError> {
         let (seal, generation) = (self.seal.clone(), self.short_generation().to_owned());
         if !seal.is_shamir() {
-            return Err(OpenError::AutoUnseal(seal));
+            return Err(VaultDecryptError::AutoUnseal(seal));
         }
         let threshold = usize::from(seal.threshold.max(1));
-        let (mut distinct, mut twice) = (Vec::<&Share>::new(), None);
+        let (mut distinct, mut twice) = (Vec::<&UnsealKeyShare>::new(), None);
         for share in &keys.shares {
             match distinct.iter().find(|other| other.bytes == share.bytes) {
                 Some(other) => twice = twice.or(Some((share, *other))),
@@ -134,23 +134,23 @@ impl Outline {
                 }
                 None => format!("got {given}"),
             };
-            return Err(OpenError::TooFew { seal, generation, given });
+            return Err(VaultDecryptError::TooFew { seal, generation, given });
         }
         let chosen = |choice: Vec<usize>| choice.into_iter().map(|at| distinct[at]).collect();
-        for choice in choices(distinct.len(), threshold).take(CHOICES_MAX) {
-            let choice: Vec<&Share> = chosen(choice);
+        for choice in key_combinations(distinct.len(), threshold).take(COMBINATIONS_MAX) {
+            let choice: Vec<&UnsealKeyShare> = chosen(choice);
             let Some(key) = combine(&choice) else { continue };
             let Some(barrier) = self.barrier(&key)? else { continue };
-            let belongs = |share: &&&Share| {
+            let belongs = |share: &&&UnsealKeyShare| {
                 choice.iter().any(|one| one.bytes == share.bytes)
                     || combine(&[&[**share], &choice[1..]].concat()).is_some_and(|its| its == key)
             };
             let shares = distinct.iter().filter(belongs).map(|share| (*share).clone()).collect();
-            return Ok(Unsealed { barrier, key, shares });
+            return Ok(UnsealOutcome { barrier, key, shares });
         }
         let (first, last) = (&distinct[..threshold], &distinct[distinct.len() - threshold..]);
         let what = match combine(first) {
-            _ if choices(distinct.len(), threshold).nth(CHOICES_MAX).is_some() => {
+            _ if key_combinations(distinct.len(), threshold).nth(COMBINATIONS_MAX).is_some() => {
                 "there are too many key combinations to try: provide the keys of only one \
                  generation"
             }
@@ -162,31 +162,31 @@ impl Outline {
              generation or another Vault"
             }
         };
-        Err(OpenError::Wrong { seal, generation, what })
+        Err(VaultDecryptError::Wrong { seal, generation, what })
     }
 
     /// Decrypts the keyring. Returns `None` if `key` is wrong.
-    fn barrier(&self, key: &[u8]) -> Result<Option<Barrier>, Flaw> {
-        let keyring = self.core.get(KEYRING).ok_or(Flaw::Lacks(KEYRING))?;
+    fn barrier(&self, key: &[u8]) -> Result<Option<Barrier>, ArchiveError> {
+        let keyring = self.core.get(KEYRING).ok_or(ArchiveError::Lacks(KEYRING))?;
         let Some(wrapped) = self.core.get(ROOT_KEY) else { return Ok(Barrier::of(keyring, key)) };
-        let Some(text) = Wrapped::open(wrapped, key) else { return Ok(None) };
+        let Some(text) = SealWrappedValue::open(wrapped, key) else { return Ok(None) };
         let root_keys: Vec<&str> = serde_json::from_slice(&text).unwrap_or_default();
         let root_key = root_keys.first().and_then(|text| from_base64(text));
         let barrier = root_key.and_then(|root_key| Barrier::of(keyring, &root_key));
-        barrier.map(Some).ok_or(Flaw::Damaged("the root key does not decrypt the keyring"))
+        barrier.map(Some).ok_or(ArchiveError::Damaged("the root key does not decrypt the keyring"))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::choices;
+    use super::key_combinations;
 
     #[test]
-    fn vault_every_choice_of_keys_comes_once() {
-        let all: Vec<Vec<usize>> = choices(4, 2).collect();
+    fn vault_key_combinations_are_each_generated_once() {
+        let all: Vec<Vec<usize>> = key_combinations(4, 2).collect();
         assert_eq!(all, [[0, 1], [0, 2], [1, 2], [0, 3], [1, 3], [2, 3]]);
         assert_eq!(
-            (choices(5, 3).count(), choices(3, 3).count(), choices(4, 1).count()),
+            (key_combinations(5, 3).count(), key_combinations(3, 3).count(), key_combinations(4, 1).count()),
             (10, 1, 4)
         );
     }

@@ -1,7 +1,7 @@
 //! Tests that truncated, damaged and repacked archives are detected.
 
-use agent_archive::vault::{Keys, OpenError};
-use agent_archive::{Flaw, Product};
+use agent_archive::vault::{UnsealKeySet, VaultDecryptError};
+use agent_archive::{ArchiveError, Product};
 
 use crate::{CONSUL, VAULT, check, fixture, gunzip, gzip, members, pack, with_state};
 
@@ -10,13 +10,13 @@ fn refusal(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn archives_cut_at_any_byte_are_refused_as_cut() {
+fn archives_truncated_at_any_byte_are_rejected() {
     for name in ["vault/transit-seal.snap", CONSUL] {
         let archive = fixture(name);
         assert!(check(&archive).is_ok());
         for length in 1..archive.len() {
             assert!(
-                matches!(check(&archive[..length]), Err(Flaw::Cut(_))),
+                matches!(check(&archive[..length]), Err(ArchiveError::Cut(_))),
                 "{name} {length}: {}",
                 refusal(&archive[..length])
             );
@@ -30,7 +30,7 @@ fn archives_cut_at_any_byte_are_refused_as_cut() {
 }
 
 #[test]
-fn archives_have_their_members_and_no_others() {
+fn archives_with_missing_extra_or_modified_members_are_rejected() {
     for name in [VAULT, CONSUL] {
         let whole = members(&fixture(name));
         assert!(check(&pack(&whole)).is_ok());
@@ -60,7 +60,7 @@ fn archives_have_their_members_and_no_others() {
 }
 
 #[test]
-fn archives_end_where_they_end_and_their_state_with_a_record() {
+fn archives_with_trailing_data_or_partial_record_are_rejected() {
     for name in [VAULT, CONSUL] {
         let archive = fixture(name);
         let tar = gunzip(&archive);
@@ -79,7 +79,7 @@ fn archives_end_where_they_end_and_their_state_with_a_record() {
 }
 
 #[test]
-fn archives_that_were_packed_anew_are_read_and_never_sent() {
+fn archives_repacked_are_readable_but_not_restorable() {
     for (name, product) in [(VAULT, Product::Vault), (CONSUL, Product::Consul)] {
         let archive = fixture(name);
         assert!(check(&archive).unwrap().require_exact(product).is_ok());
@@ -88,19 +88,19 @@ fn archives_that_were_packed_anew_are_read_and_never_sent() {
         for other in [gzip(&[&tar[..], &[0; 8192]].concat()), tar, pack(&turned)] {
             assert!(matches!(
                 check(&other).unwrap().require_exact(product),
-                Err(Flaw::Repacked(_))
+                Err(ArchiveError::Repacked(_))
             ));
         }
     }
     let of_consul = check(&fixture(CONSUL)).unwrap();
     assert!(matches!(
         of_consul.require_exact(Product::Vault),
-        Err(Flaw::OtherProduct(Product::Consul))
+        Err(ArchiveError::OtherProduct(Product::Consul))
     ));
 }
 
 #[test]
-fn files_that_are_no_snapshots_are_called_what_they_are() {
+fn files_of_other_formats_are_identified_in_error() {
     for (bytes, words) in [
         (Vec::new(), "empty"),
         (br#"{"errors":["permission denied"]}"#.to_vec(), "an error response"),
@@ -121,8 +121,8 @@ fn files_that_are_no_snapshots_are_called_what_they_are() {
 /// An attacker who modifies the state can recompute the plaintext checksums, but not the sealed
 /// ones. No modification may cause a panic.
 #[test]
-fn states_that_were_changed_never_open() {
-    let mut keys = Keys::default();
+fn states_with_modified_bytes_never_decrypt() {
+    let mut keys = UnsealKeySet::default();
     keys.add_file("keys", &fixture("vault/shares-1.json")).unwrap();
     let mut random = fastrand::Rng::with_seed(28);
     for (name, _) in
@@ -137,7 +137,7 @@ fn states_that_were_changed_never_open() {
         let Ok(snapshot) = check(&changed) else { continue };
         let _ = snapshot.consul(&mut drop);
         let opened =
-            snapshot.vault(None).map_err(OpenError::from).and_then(|outline| outline.open(&keys));
+            snapshot.vault(None).map_err(VaultDecryptError::from).and_then(|outline| outline.open(&keys));
         assert!(opened.is_err());
     }
 }

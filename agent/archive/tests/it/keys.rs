@@ -1,6 +1,6 @@
 //! Tests for unseal key input formats, and for the errors when keys do not decrypt a snapshot.
 
-use agent_archive::vault::Keys;
+use agent_archive::vault::UnsealKeySet;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
@@ -16,16 +16,16 @@ fn list(init: &Value, name: &str) -> Vec<String> {
 }
 
 /// Returns the number of matching keys and whether a root token was found, or the error message.
-fn fitting(text: &[u8]) -> Result<(usize, bool), String> {
-    let mut keys = Keys::default();
+fn count_matching_keys(text: &[u8]) -> Result<(usize, bool), String> {
+    let mut keys = UnsealKeySet::default();
     keys.add_file("keys", text).map_err(|error| error.to_string())?;
     let outline = check(&fixture(VAULT)).unwrap().vault(None).unwrap();
-    let fitting = outline.fitting(&keys).map_err(|error| error.to_string())?;
+    let fitting = outline.matching_shares(&keys).map_err(|error| error.to_string())?;
     Ok((fitting.len(), keys.root_token.is_some()))
 }
 
 #[test]
-fn keys_are_read_as_people_have_them() {
+fn keys_are_parsed_from_all_common_formats() {
     let init = init("shares-1");
     let (hex, base64, root) =
         (list(&init, "unseal_keys_hex"), list(&init, "unseal_keys_b64"), &init["root_token"]);
@@ -83,13 +83,13 @@ fn keys_are_read_as_people_have_them() {
         let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         let wide: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [text.as_bytes(), windows.as_bytes(), &wide] {
-            assert_eq!(fitting(bytes), Ok((5, has_root)), "{text}");
+            assert_eq!(count_matching_keys(bytes), Ok((5, has_root)), "{text}");
         }
     }
 }
 
 #[test]
-fn keys_that_do_not_open_say_why_and_show_nothing() {
+fn keys_errors_give_cause_without_leaking_keys() {
     let [own, newer] = ["shares-1", "shares-2"].map(|name| list(&init(name), "unseal_keys_hex"));
     let slip = format!("{}{}", if own[2].starts_with('0') { "1" } else { "0" }, &own[2][1..]);
     let lines = |keys: &[&str]| keys.join("\n");
@@ -113,19 +113,19 @@ fn keys_that_do_not_open_say_why_and_show_nothing() {
         ),
         (String::new(), "no unseal keys found in keys"),
     ] {
-        let said = fitting(text.as_bytes()).unwrap_err();
+        let said = count_matching_keys(text.as_bytes()).unwrap_err();
         assert!(said.contains(words), "{said}");
         assert!(own.iter().all(|key| !said.contains(&key[8..24])), "{said}");
     }
     // A sufficient set of keys is found among unrelated ones.
     assert_eq!(
-        fitting(lines(&[&slip, &newer[0], &own[4], &newer[1], &own[0], &own[3]]).as_bytes()),
+        count_matching_keys(lines(&[&slip, &newer[0], &own[4], &newer[1], &own[0], &own[3]]).as_bytes()),
         Ok((3, false))
     );
 }
 
 #[test]
-fn keys_in_changed_files_are_never_a_panic() {
+fn keys_in_corrupted_files_never_panic() {
     let mut random = fastrand::Rng::with_seed(28);
     let lines = list(&init("shares-1"), "unseal_keys_b64").join("\nUnseal Key 2: ");
     for text in [fixture("vault/shares-1.json"), lines.into_bytes()].iter().cycle().take(600) {
@@ -134,6 +134,6 @@ fn keys_in_changed_files_are_never_a_panic() {
             let place = random.usize(..changed.len());
             changed[place] = random.u8(..);
         }
-        assert!(fitting(&changed).map_or(true, |(keys, _)| (3..=5).contains(&keys)));
+        assert!(count_matching_keys(&changed).map_or(true, |(keys, _)| (3..=5).contains(&keys)));
     }
 }

@@ -3,12 +3,12 @@
 
 mod archives;
 mod keys;
-mod pieces;
+mod chunker;
 
 use std::io::{Read, Write};
 use std::sync::Arc;
 
-use agent_archive::{Flaw, Snapshot};
+use agent_archive::{ArchiveError, Snapshot};
 use sha2::{Digest, Sha256};
 
 const VAULT: &str = "vault/one-term.snap";
@@ -18,7 +18,7 @@ fn fixture(name: &str) -> Vec<u8> {
     std::fs::read(format!("{}/tests/fixtures/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
-fn check(bytes: &[u8]) -> Result<Snapshot, Flaw> {
+fn check(bytes: &[u8]) -> Result<Snapshot, ArchiveError> {
     Snapshot::check(Arc::new(bytes.to_vec()))
 }
 

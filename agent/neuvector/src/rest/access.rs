@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    OTHER_MAKER, Object, Refusal, USER_CREATED, Way, flag, has_other_maker, list, number, text,
+    OTHER_CREATOR_DOMAINS, RestObject, Refusal, USER_CREATED, RestCallPlan, flag, has_other_creator_domains, list, number, text,
     with_texts,
 };
 
@@ -18,13 +18,13 @@ fn protocol(server: &Value) -> Option<&'static str> {
     ["ldap", "saml", "oidc"].into_iter().find(|protocol| server[protocol].is_object())
 }
 
-pub(super) fn server(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
+pub(super) fn server(object: &RestObject<'_>, name: &str) -> Result<RestCallPlan, Refusal> {
     let kind = protocol(object.wanted).ok_or("not an LDAP, SAML or OIDC server")?;
     if object.live.is_some_and(|live| protocol(live) != Some(kind)) {
         return Err(OTHER_TYPE);
     }
     let wanted = &object.wanted[kind];
-    let mut way = Way::default();
+    let mut way = RestCallPlan::default();
     let (settings, texts): (_, &[_]) = match kind {
         "ldap" => (
             json!({
@@ -75,14 +75,14 @@ pub(super) fn server(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
     Ok(way)
 }
 
-pub(super) fn registry(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
+pub(super) fn registry(object: &RestObject<'_>, name: &str) -> Result<RestCallPlan, Refusal> {
     let wanted = object.wanted;
     let kind = text(wanted, "type");
     if object.live.is_some_and(|live| text(live, "type") != kind) {
         return Err(OTHER_TYPE);
     }
-    if has_other_maker(object) {
-        return Err(OTHER_MAKER);
+    if has_other_creator_domains(object) {
+        return Err(OTHER_CREATOR_DOMAINS);
     }
     // The controller ignores fields that belong to other registry types.
     let config = json!({
@@ -110,7 +110,7 @@ pub(super) fn registry(object: &Object<'_>, name: &str) -> Result<Way, Refusal> 
     });
     let texts =
         ["registry", "username", "password", "auth_token", "jfrog_mode", "gitlab_private_token"];
-    let mut way = Way::default();
+    let mut way = RestCallPlan::default();
     if kind == ECR {
         way.differs.push(
             "the address and credentials are fetched again from AWS, which must be reachable",

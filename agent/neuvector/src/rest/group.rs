@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    LEARNED, OTHER_MAKER, Object, Refusal, USER_CREATED, Way, flag, has_other_maker, list, number,
+    LEARNED, OTHER_CREATOR_DOMAINS, RestObject, Refusal, USER_CREATED, RestCallPlan, flag, has_other_creator_domains, list, number,
     origin, text, with_texts,
 };
 
@@ -21,26 +21,26 @@ pub(super) fn service(group: &str) -> Option<&str> {
     group.strip_prefix("nv.").filter(|service| !service.starts_with("ip."))
 }
 
-pub(super) fn way(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
+pub(super) fn plan_group(object: &RestObject<'_>, name: &str) -> Result<RestCallPlan, Refusal> {
     let wanted = object.wanted;
-    if has_other_maker(object) {
-        return Err(OTHER_MAKER);
+    if has_other_creator_domains(object) {
+        return Err(OTHER_CREATOR_DOMAINS);
     }
     if object.live.is_some_and(|live| origin(live) != origin(wanted)) {
         return Err("a group with a different origin has the same name");
     }
     if origin(wanted) == LEARNED || flag(wanted, "reserved") || name.starts_with("nv.") {
-        return given(object, name);
+        return plan_managed_group(object, name);
     }
-    let mut config = remarks(wanted, name);
+    let mut config = common_settings(wanted, name);
     config["criteria"] = list(wanted, "criteria").into();
-    let mut way = Way::default();
+    let mut way = RestCallPlan::default();
     way.put(object, "/v1/group", name, config);
     Ok(way)
 }
 
 /// Returns the settings that can be changed on any group.
-fn remarks(group: &Value, name: &str) -> Value {
+fn common_settings(group: &Value, name: &str) -> Value {
     json!({
         "name": name,
         "cfg_type": USER_CREATED,
@@ -59,10 +59,10 @@ fn modes(group: &Value) -> Value {
 
 /// Plans the calls for a group whose members NeuVector determines. A service's group can be created
 /// before its workloads exist.
-fn given(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
+fn plan_managed_group(object: &RestObject<'_>, name: &str) -> Result<RestCallPlan, Refusal> {
     let wanted = object.wanted;
     let service = service(name).filter(|_| origin(wanted) == LEARNED);
-    let mut way = Way::default();
+    let mut way = RestCallPlan::default();
     let mut config = modes(wanted);
     let made = json!({"comment": text(wanted, "comment")});
     match object.live {
@@ -83,8 +83,8 @@ fn given(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
         }
         Some(_) => {}
     }
-    let config = remarks(wanted, name);
-    if config != remarks(object.live.unwrap_or(&made), name) {
+    let config = common_settings(wanted, name);
+    if config != common_settings(object.live.unwrap_or(&made), name) {
         way.send("PATCH", format!("/v1/group/{name}"), json!({"config": config}));
     }
     Ok(way)

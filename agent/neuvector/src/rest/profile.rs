@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 
 use super::group::{NODES, service};
 use super::{
-    CUSTOM_RESOURCE, FEDERATED, LEARNED, Object, Refusal, USER_MADE, Way, flag, list, origin, text,
+    CUSTOM_RESOURCE, FEDERATED, LEARNED, RestObject, Refusal, USER_MADE, RestCallPlan, flag, list, origin, text,
     with_texts,
 };
 
-const NOT_OURS: Refusal = "some entries are managed by a custom resource or by the federation";
+const EXTERNALLY_MANAGED: Refusal = "some entries are managed by a custom resource or by the federation";
 const MODE: &str = "the mode follows the group's current mode";
 
 /// Returns whether the API can add or remove an entry of a process profile.
@@ -25,7 +25,7 @@ pub(super) fn process(entry: &Value) -> Value {
 }
 
 /// Returns whether the API accepts a path. NeuVector learns some paths that it rejects from users.
-fn is_path_taken(path: &str) -> bool {
+fn is_path_accepted(path: &str) -> bool {
     matches!(path, "" | "*")
         || (path.starts_with('/')
             && !path.ends_with('/')
@@ -33,13 +33,13 @@ fn is_path_taken(path: &str) -> bool {
             && path.matches('*').count() <= 1)
 }
 
-pub(super) fn processes(object: &Object<'_>, group: &str) -> Result<Way, Refusal> {
+pub(super) fn processes(object: &RestObject<'_>, group: &str) -> Result<RestCallPlan, Refusal> {
     let (wanted, live) = (object.wanted, object.live.unwrap_or(&Value::Null));
     let [(ours, fixed), (there, live_fixed)] = [wanted, live].map(|profile| {
         list(profile, "process").iter().partition::<Vec<_>, _>(|entry| is_writable(entry))
     });
     if !fixed.into_iter().map(process).eq(live_fixed.into_iter().map(process)) {
-        return Err(NOT_OURS);
+        return Err(EXTERNALLY_MANAGED);
     }
     let is_alike = |a: &Value, b: &Value| a["name"] == b["name"] && a["path"] == b["path"];
     let is_there = |entry: &Value| {
@@ -55,11 +55,11 @@ pub(super) fn processes(object: &Object<'_>, group: &str) -> Result<Way, Refusal
         .filter(|other| !ours.iter().any(|entry| is_alike(entry, other)))
         .map(|other| process(other))
         .collect();
-    if !change.iter().all(|entry| is_path_taken(text(entry, "path"))) {
+    if !change.iter().all(|entry| is_path_accepted(text(entry, "path"))) {
         return Err("the REST API rejects the path of one of its processes");
     }
 
-    let mut way = Way::default();
+    let mut way = RestCallPlan::default();
     if change.iter().any(|entry| origin(entry) != USER_MADE) {
         way.differs.push("learned processes are restored as user-created");
     }
@@ -108,11 +108,11 @@ pub(super) fn is_preset(entry: &Value) -> bool {
 
 /// Plans one call that deletes and re-adds all user-created filters. Their applications are stored
 /// under `file_rule`, whose live value is unknown here.
-pub(super) fn files(object: &Object<'_>, group: &str) -> Result<Way, Refusal> {
+pub(super) fn files(object: &RestObject<'_>, group: &str) -> Result<RestCallPlan, Refusal> {
     let (wanted, live) = (object.wanted, object.live.unwrap_or(&Value::Null));
     let fixed = |profile| list(profile, "filters_crd").iter().map(filter);
     if !fixed(wanted).eq(fixed(live)) {
-        return Err(NOT_OURS);
+        return Err(EXTERNALLY_MANAGED);
     }
     let gets_presets = object.live.is_none() && origin(wanted) == LEARNED;
     let has = |profile: &Value, entry: &Value| {
@@ -120,7 +120,7 @@ pub(super) fn files(object: &Object<'_>, group: &str) -> Result<Way, Refusal> {
             .iter()
             .any(|other| is_preset(other) && filter(other) == filter(entry))
     };
-    let mut way = Way::default();
+    let mut way = RestCallPlan::default();
     let mut add = Vec::new();
     for entry in list(wanted, "filters") {
         let mut config = filter(entry);
@@ -160,9 +160,9 @@ pub(super) fn files(object: &Object<'_>, group: &str) -> Result<Way, Refusal> {
     Ok(way)
 }
 
-pub(super) fn sensors(object: &Object<'_>, family: &str, group: &str) -> Way {
+pub(super) fn sensors(object: &RestObject<'_>, family: &str, group: &str) -> RestCallPlan {
     let (status, sensors) = (flag(object.wanted, "status"), list(object.wanted, "sensors"));
-    let mut way = Way::default();
+    let mut way = RestCallPlan::default();
     let is_as_new = status && sensors.is_empty();
     if object.live.is_some() || !is_as_new {
         let config = json!({"name": group, "status": status, "replace": sensors});

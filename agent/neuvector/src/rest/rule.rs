@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    Object, Refusal, USER_CREATED, USER_MADE, Way, flag, list, number, origin, text, with_texts,
+    RestObject, Refusal, USER_CREATED, USER_MADE, RestCallPlan, flag, list, number, origin, text, with_texts,
 };
 
 /// Maps an application number in an export to its API name.
@@ -50,11 +50,11 @@ fn application(number: &Value) -> Option<&'static str> {
 }
 
 /// Returns the ID of the preceding rule. The API treats 0 as the first position.
-fn place(object: &Object<'_>) -> u64 {
+fn predecessor_id(object: &RestObject<'_>) -> u64 {
     object.after.unwrap_or(0)
 }
 
-pub(super) fn network(object: &Object<'_>, id: u32) -> Result<Way, Refusal> {
+pub(super) fn network(object: &RestObject<'_>, id: u32) -> Result<RestCallPlan, Refusal> {
     let wanted = object.wanted;
     if origin(wanted) != USER_MADE || object.live.is_some_and(|live| origin(live) != USER_MADE) {
         return Err("the REST API cannot write learned rules");
@@ -69,8 +69,8 @@ pub(super) fn network(object: &Object<'_>, id: u32) -> Result<Way, Refusal> {
         "disable": flag(wanted, "Disable"),
     });
     let rule = with_texts(rule, wanted, &["comment", "from", "to", "ports", "action"]);
-    let (path, after) = ("/v1/policy/rule", place(object));
-    let mut way = Way::default();
+    let (path, after) = ("/v1/policy/rule", predecessor_id(object));
+    let mut way = RestCallPlan::default();
     if object.live.is_some() {
         way.send("PATCH", format!("{path}/{id}"), json!({"config": rule}));
         way.send("PATCH", path, json!({"move": {"id": id, "after": after}}));
@@ -88,7 +88,7 @@ pub(super) fn containers(rule: &Value) -> Vec<&'static str> {
     kinds.into_iter().filter(|(bit, _)| bits & bit != 0).map(|(_, name)| name).collect()
 }
 
-pub(super) fn admission(object: &Object<'_>, list_name: &str, id: u32) -> Result<Way, Refusal> {
+pub(super) fn admission(object: &RestObject<'_>, list_name: &str, id: u32) -> Result<RestCallPlan, Refusal> {
     let wanted = object.wanted;
     let mut config = json!({
         "id": id,
@@ -113,7 +113,7 @@ pub(super) fn admission(object: &Object<'_>, list_name: &str, id: u32) -> Result
             config["rule_mode"] = text(wanted, "rule_mode").into();
         }
     }
-    let mut way = Way { has_new_id: object.live.is_none(), ..Way::default() };
+    let mut way = RestCallPlan { has_new_id: object.live.is_none(), ..RestCallPlan::default() };
     if way.has_new_id {
         config["id"] = 0.into();
         way.differs.push("the rule is restored with a new ID at the end of the list");
@@ -123,7 +123,7 @@ pub(super) fn admission(object: &Object<'_>, list_name: &str, id: u32) -> Result
     Ok(way)
 }
 
-pub(super) fn response(object: &Object<'_>, id: u32) -> Result<Way, Refusal> {
+pub(super) fn response(object: &RestObject<'_>, id: u32) -> Result<RestCallPlan, Refusal> {
     let wanted = object.wanted;
     let rule = json!({
         "id": id,
@@ -140,14 +140,14 @@ pub(super) fn response(object: &Object<'_>, id: u32) -> Result<Way, Refusal> {
         return Err("the REST API rejects response rules without conditions");
     }
     let path = "/v1/response/rule";
-    let mut way = Way::default();
+    let mut way = RestCallPlan::default();
     if object.live.is_some() {
         // The API cannot move a response rule, and might reject the rule if it were deleted and
         // reinserted.
         way.differs.push("the rule keeps its current position");
         way.send("PATCH", format!("{path}/{id}"), json!({"config": rule}));
     } else {
-        way.send("PATCH", path, json!({"insert": {"after": place(object), "rules": [rule]}}));
+        way.send("PATCH", path, json!({"insert": {"after": predecessor_id(object), "rules": [rule]}}));
     }
     Ok(way)
 }

@@ -2,30 +2,30 @@
 
 use serde_json::{Value, json};
 
-use super::{Object, Way, is_back, turn, way};
+use super::{RestObject, RestCallPlan, verify_restored, restore_priority, plan_calls};
 
-fn object<'a>(key: &'a str, wanted: &'a Value, live: Option<&'a Value>) -> Object<'a> {
-    Object { key, wanted, live, after: None, file_rule: None }
+fn object<'a>(key: &'a str, wanted: &'a Value, live: Option<&'a Value>) -> RestObject<'a> {
+    RestObject { key, wanted, live, after: None, file_rule: None }
 }
 
-fn planned(key: &str, wanted: &Value, live: Option<&Value>) -> Way {
-    way(&object(key, wanted, live)).unwrap()
+fn planned(key: &str, wanted: &Value, live: Option<&Value>) -> RestCallPlan {
+    plan_calls(&object(key, wanted, live)).unwrap()
 }
 
 fn refusal(key: &str, wanted: &Value, live: Option<&Value>) -> &'static str {
-    way(&object(key, wanted, live)).err().expect("it is refused")
+    plan_calls(&object(key, wanted, live)).err().expect("it is refused")
 }
 
-fn lines(way: &Way) -> Vec<String> {
+fn lines(way: &RestCallPlan) -> Vec<String> {
     way.calls.iter().map(|call| format!("{} {}", call.method, call.path)).collect()
 }
 
-fn config(way: &Way) -> &Value {
+fn config(way: &RestCallPlan) -> &Value {
     &way.calls[0].body["config"]
 }
 
 #[test]
-fn what_the_api_may_not_write_is_refused() {
+fn objects_unwritable_through_api_are_rejected() {
     let ours = json!({"cfg_type": 2});
     for key in ["system", "user/ida", "group/", "group/..", "group/a/b", "policy/default/rule/0"] {
         assert!(refusal(key, &ours, None).contains("only be restored by an import"), "{key}");
@@ -43,11 +43,11 @@ fn what_the_api_may_not_write_is_refused() {
 #[test]
 fn groups_come_before_profiles_before_rules() {
     let keys = ["group/mill", "file_monitor/mill", "policy/default/rule/4", "server/door"];
-    assert_eq!(keys.map(turn), [0, 1, 2, 3]);
+    assert_eq!(keys.map(restore_priority), [0, 1, 2, 3]);
 }
 
 #[test]
-fn a_group_is_made_or_changed_and_what_was_left_out_is_cleared() {
+fn a_group_is_upserted_with_omitted_fields_cleared() {
     let wanted = json!({"cfg_type": 2, "criteria": [{"key": "image", "op": "=", "value": "mill"}]});
     assert_eq!(lines(&planned("group/mill", &wanted, None)), ["POST /v1/group"]);
     let way = planned("group/mill", &wanted, Some(&json!({"group_sess_cur": 9})));
@@ -57,7 +57,7 @@ fn a_group_is_made_or_changed_and_what_was_left_out_is_cleared() {
 }
 
 #[test]
-fn a_learned_group_comes_back_as_a_service() {
+fn a_learned_group_is_restored_as_a_service() {
     let wanted = json!({"cfg_type": 1, "domain": "flour", "policy_mode": "Protect"});
     let way = planned("group/nv.sieve.flour", &wanted, None);
     assert_eq!(lines(&way), ["POST /v1/service"]);
@@ -80,14 +80,14 @@ fn only_processes_that_differ_are_sent() {
     }
     assert!(way.differs[0].contains("learned"));
     let found = json!({"process": [entry("sift", 1), entry("grind", 2)]});
-    assert_eq!(is_back(key, &wanted, &found), Ok(()));
-    assert_eq!(is_back(key, &wanted, &json!({})), Err(vec!["process".to_owned()]));
+    assert_eq!(verify_restored(key, &wanted, &found), Ok(()));
+    assert_eq!(verify_restored(key, &wanted, &json!({})), Err(vec!["process".to_owned()]));
     assert!(refusal(key, &json!({"process": [entry("dig", 3)]}), None).contains("custom"));
     assert!(refusal(key, &json!({"process": [{"path": "/*/*"}]}), None).contains("path"));
 }
 
 #[test]
-fn profiles_like_those_of_a_new_group_need_no_call() {
+fn profiles_with_default_values_need_no_call() {
     for key in ["process_profile/a", "file_monitor/a", "file_rule/a", "dlp_group/a"] {
         assert!(planned(key, &json!({"status": true}), None).calls.is_empty(), "{key}");
     }
@@ -104,29 +104,29 @@ fn file_filters_take_their_applications_from_the_file_rule() {
     let live = json!({"filters": [{"filter": "/later", "customer_add": true}]});
     let rules = json!({"filters": {"/srv/.*": {"apps": ["grind"], "customer_add": true}}});
     let without = object("file_monitor/mill", &wanted, Some(&live));
-    assert!(way(&without).is_err());
-    let way = way(&Object { file_rule: Some(&rules), ..without }).unwrap();
+    assert!(plan_calls(&without).is_err());
+    let way = plan_calls(&RestObject { file_rule: Some(&rules), ..without }).unwrap();
     assert_eq!(config(&way)["add_filters"][0]["applications"], json!(["grind"]));
     assert_eq!(config(&way)["delete_filters"], json!([{"filter": "/later"}, {"filter": "/srv/*"}]));
-    assert!(is_back("file_monitor/mill", &wanted, &live).is_err());
+    assert!(verify_restored("file_monitor/mill", &wanted, &live).is_err());
     let other = json!({"filters": {"/srv/.*": {"apps": ["dig"], "customer_add": true}}});
-    assert!(is_back("file_rule/mill", &rules, &other).is_err());
+    assert!(verify_restored("file_rule/mill", &rules, &other).is_err());
 }
 
 #[test]
-fn a_network_rule_keeps_id_and_place() {
+fn a_network_rule_keeps_id_and_position() {
     let key = "policy/default/rule/12";
     let wanted = json!({"applications": [2002, 1003], "Disable": true, "match_cntr": 5});
     let insert = &planned(key, &wanted, None).calls[0].body["insert"];
     assert_eq!([&insert["after"], &insert["rules"][0]["id"]], [0, 12]);
     assert_eq!(insert["rules"][0]["applications"], json!(["Redis", "SSH"]));
     assert_eq!(insert["rules"][0]["disable"], true);
-    let way = way(&Object { after: Some(30), ..object(key, &wanted, Some(&wanted)) }).unwrap();
+    let way = plan_calls(&RestObject { after: Some(30), ..object(key, &wanted, Some(&wanted)) }).unwrap();
     assert_eq!(way.calls[1].body, json!({"move": {"id": 12, "after": 30}}));
     assert!(refusal(key, &json!({"applications": [7]}), None).contains("application"));
     let found = json!({"applications": [1003, 2002], "Disable": true, "comment": ""});
-    assert_eq!(is_back(key, &wanted, &found), Ok(()));
-    assert_eq!(is_back(key, &wanted, &json!({})).unwrap_err(), ["Disable", "applications"]);
+    assert_eq!(verify_restored(key, &wanted, &found), Ok(()));
+    assert_eq!(verify_restored(key, &wanted, &json!({})).unwrap_err(), ["Disable", "applications"]);
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn a_missing_admission_rule_gets_a_new_id() {
     assert!(way.has_new_id && !planned(key, &wanted, Some(&wanted)).has_new_id);
     assert_eq!(config(&way)["containers"], json!(["containers", "ephemeral_containers"]));
     assert!(config(&way).get("rule_mode").is_none());
-    assert_eq!(is_back(key, &wanted, &json!({"id": 1077, "containers": 5})), Ok(()));
+    assert_eq!(verify_restored(key, &wanted, &json!({"id": 1077, "containers": 5})), Ok(()));
     assert!(refusal(key, &json!({"critical": true}), None).contains("built in"));
 }
 
@@ -149,22 +149,22 @@ fn a_response_rule_without_conditions_can_only_be_changed() {
 }
 
 #[test]
-fn a_server_keeps_its_type_and_differences_name_no_values() {
+fn a_server_keeps_type_and_diff_omits_values() {
     let wanted = json!({"enable": true, "ldap": {"type": "MicrosoftAD", "bind_password": "rye"}});
     let way = planned("server/door", &wanted, None);
     assert_eq!(config(&way)["ldap"]["directory"], "MicrosoftAD");
     assert_eq!(config(&way)["ldap"]["enable"], true);
     assert!(refusal("server/door", &wanted, Some(&json!({"saml": {}}))).contains("different type"));
     let found = json!({"enable": true, "ldap": {"type": "MicrosoftAD", "bind_password": "oat"}});
-    assert_eq!(is_back("server/door", &wanted, &found).unwrap_err(), ["ldap.bind_password"]);
-    assert_eq!(is_back("server/door", &wanted, &json!(3)).unwrap_err(), ["the entire value"]);
+    assert_eq!(verify_restored("server/door", &wanted, &found).unwrap_err(), ["ldap.bind_password"]);
+    assert_eq!(verify_restored("server/door", &wanted, &json!(3)).unwrap_err(), ["the entire value"]);
 }
 
 #[test]
-fn the_login_of_a_registry_counts_unless_aws_gives_it() {
+fn the_registry_credentials_are_compared_except_for_ecr() {
     for (kind, is_same) in [("Docker Registry", false), ("Amazon ECR Registry", true)] {
         let [wanted, found] = ["rye", "oat"].map(|word| json!({"type": kind, "password": word}));
-        assert_eq!(is_back("registry/barn", &wanted, &found).is_ok(), is_same);
+        assert_eq!(verify_restored("registry/barn", &wanted, &found).is_ok(), is_same);
         let way = planned("registry/barn", &wanted, Some(&found));
         assert_eq!(lines(&way), ["PATCH /v1/scan/registry/barn"]);
         assert_eq!(config(&way)["password"], "rye");

@@ -1,8 +1,8 @@
 //! Tests for NeuVector export logic: key names, partial restores, rule order and comparison.
 
-mod likeness;
+mod compare;
 mod names;
-mod parts;
+mod partial_restore;
 
 use agent_neuvector::Export;
 use serde_json::Value;

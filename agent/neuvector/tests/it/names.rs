@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use agent_neuvector::endpoint::{key_of, path_of};
-use agent_neuvector::{ApiKey, Export, Standing, Version};
+use agent_neuvector::{ApiKey, Export, ApiKeyStatus, NeuVectorVersion};
 use sha2::{Digest, Sha512};
 
 use crate::{change, example};
 
 #[test]
-fn every_key_has_a_path_of_its_own_that_a_file_can_have() {
+fn every_key_maps_to_a_unique_valid_path() {
     let mut random = fastrand::Rng::with_seed(20_261_226);
     let mut paths = BTreeMap::new();
     for _ in 0..20_000 {
@@ -33,7 +33,7 @@ fn every_key_has_a_path_of_its_own_that_a_file_can_have() {
 }
 
 #[test]
-fn whatever_is_left_of_an_export_reads_as_it_was_written_in_both_forms() {
+fn export_subsets_round_trip_as_gzip_and_volume() {
     let mut random = fastrand::Rng::with_seed(20_261_226);
     for _ in 0..200 {
         let mut export = example();
@@ -50,7 +50,7 @@ fn whatever_is_left_of_an_export_reads_as_it_was_written_in_both_forms() {
 }
 
 #[test]
-fn an_export_lacks_what_a_missed_lock_leaves_out_and_not_what_a_new_installation_lacks() {
+fn an_export_reports_only_mandatory_endpoints_as_missing() {
     for (gone, sections, expected) in [
         ("policy/", "all", &[][..]),
         ("registry/", "all", &[]),
@@ -63,35 +63,35 @@ fn an_export_lacks_what_a_missed_lock_leaves_out_and_not_what_a_new_installation
         let mut export = example();
         export.pairs.retain(|key, _| !key.starts_with(gone));
         export.header.sections = vec![sections.to_owned()];
-        assert_eq!(export.lacking(), expected, "{gone}");
-        assert_eq!(export.empty().contains(&"registry"), gone == "registry/", "{gone}");
+        assert_eq!(export.missing_endpoints(), expected, "{gone}");
+        assert_eq!(export.empty_endpoints().contains(&"registry"), gone == "registry/", "{gone}");
     }
 }
 
 #[test]
 fn versions_are_read_from_headers_and_images() {
-    let of = |image| Version::of_image(image).map(|version| version.to_string());
+    let of = |image| NeuVectorVersion::of_image(image).map(|version| version.to_string());
     assert_eq!(
         of("registry.example:5000/neuvector/controller:5.4.10@sha256:ab").as_deref(),
         Some("5.4.10")
     );
     assert_eq!([of("registry.example:5000/controller"), of("controller:latest")], [None, None]);
     assert!(
-        Version::parse("v5.4.10-s1") > Some(Version::OWN_KEY)
-            && Version::parse("interim/master.1").is_none()
+        NeuVectorVersion::parse("v5.4.10-s1") > Some(NeuVectorVersion::OWN_KEY)
+            && NeuVectorVersion::parse("interim/master.1").is_none()
     );
 }
 
 #[test]
-fn an_api_key_may_import_by_its_secret_its_role_and_its_time() {
+fn an_api_key_needs_valid_secret_role_and_expiry() {
     let key = ApiKey::parse("reader:word").unwrap();
-    assert_eq!(key.standing(&example(), 0), Standing::Unknown);
+    assert_eq!(key.status_in(&example(), 0), ApiKeyStatus::Unknown);
     for (role, cluster, now, expected) in [
-        ("admin", "", 99, Standing::Admin(100)),
-        ("admin", "", 100, Standing::Ended),
-        ("reader", "", 99, Standing::Lesser),
-        ("admin", "master", 99, Standing::Lesser),
-        ("fedAdmin", "master", 99, Standing::Admin(100)),
+        ("admin", "", 99, ApiKeyStatus::Admin(100)),
+        ("admin", "", 100, ApiKeyStatus::Ended),
+        ("reader", "", 99, ApiKeyStatus::Lesser),
+        ("admin", "master", 99, ApiKeyStatus::Lesser),
+        ("fedAdmin", "master", 99, ApiKeyStatus::Admin(100)),
     ] {
         let mut export = example();
         export.header.exported_from_role = cluster.to_owned();
@@ -99,6 +99,6 @@ fn an_api_key_may_import_by_its_secret_its_role_and_its_time() {
             stored["secret_key_hash"] = hex::encode(Sha512::digest("word")).into();
             (stored["role"], stored["expiration_timestamp"]) = (role.into(), 100.into());
         });
-        assert_eq!(key.standing(&export, now), expected, "{role} {cluster} {now}");
+        assert_eq!(key.status_in(&export, now), expected, "{role} {cluster} {now}");
     }
 }

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bundle::{Item, ItemKind, Location, Manifest, Piece, ProofState};
+use bundle::{Item, ItemKind, BlobLocation, Manifest, Piece, ProofState};
 use serde::{Deserialize, Serialize};
 
-use crate::shown;
-use crate::sources::{Kind, above};
+use crate::escape;
+use crate::sources::{SourceKind, ancestors};
 
 /// Maximum number of directories or namespaces that are tracked individually.
 const PARTS_MAX: usize = 1000;
@@ -15,16 +15,16 @@ const PARTS_MAX: usize = 1000;
 const LARGEST_MAX: usize = 16;
 /// A file counts as emptied if it shrinks by this factor. Even a compressed empty dump has some
 /// bytes.
-const NEXT_TO_NOTHING: u64 = 100;
+const EMPTIED_SHRINK_FACTOR: u64 = 100;
 
 /// Source kinds by source name. The manifest does not record the kind, and a file can have the same
 /// name as any kind-specific item.
-pub(super) type Kinds = BTreeMap<String, &'static Kind>;
+pub(super) type SourceKinds = BTreeMap<String, &'static SourceKind>;
 
 /// An aspect of a source that can be lost.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Part {
+pub(crate) enum SourcePart {
     /// The whole source.
     Whole,
     /// The source's keys.
@@ -39,13 +39,13 @@ pub(crate) enum Part {
     Cluster,
 }
 
-impl Part {
+impl SourcePart {
     /// Returns the name for the local log.
     pub(super) fn shown(&self) -> String {
         match self {
             Self::Whole => "all".to_owned(),
             Self::Keys => "keys".to_owned(),
-            Self::Top(name) => shown::plain(&String::from_utf8_lossy(name)),
+            Self::Top(name) => escape::plain(&String::from_utf8_lossy(name)),
             Self::Bytes => "bytes".to_owned(),
             Self::Dropped => "source".to_owned(),
             Self::Cluster => "cluster".to_owned(),
@@ -57,7 +57,7 @@ impl Part {
         match (self, other) {
             (Self::Whole, Self::Cluster) => false,
             (Self::Whole | Self::Dropped, _) => true,
-            (Self::Top(top), Self::Top(below)) => above(below).any(|above| above == top),
+            (Self::Top(top), Self::Top(below)) => ancestors(below).any(|above| above == top),
             _ => false,
         }
     }
@@ -65,8 +65,8 @@ impl Part {
 
 /// Counts of non-empty items, by source and part.
 #[derive(Debug, Default)]
-pub(crate) struct Census {
-    pub(super) counts: BTreeMap<(String, Part), u64>,
+pub(crate) struct SourceCensus {
+    pub(super) counts: BTreeMap<(String, SourcePart), u64>,
     /// Sources that were unreachable, or whose snapshot could not be decrypted.
     pub(super) failed: BTreeSet<String>,
     /// Sources with items that could not be read.
@@ -81,8 +81,8 @@ pub(crate) struct Census {
     largest: BTreeMap<String, Vec<(u64, Vec<u8>)>>,
 }
 
-impl Census {
-    pub(super) fn of(manifest: &Manifest, kinds: &Kinds) -> Self {
+impl SourceCensus {
+    pub(super) fn of(manifest: &Manifest, kinds: &SourceKinds) -> Self {
         let mut census = Self::default();
         for proof in &manifest.proofs {
             let source = &proof.source;
@@ -106,10 +106,10 @@ impl Census {
             let is_content = |item: &&Item| identity != Some(&item.key.path);
             let (mut whole, mut keys, mut bytes) = (0, 0, 0);
             let mut largest = BTreeSet::new();
-            for item in items.iter().filter(is_content).filter(|item| holds_something(item)) {
+            for item in items.iter().filter(is_content).filter(|item| counts_as_content(item)) {
                 whole += 1;
                 // Only files can be hidden by other files at a mount point.
-                if Kind::items_like(item).is_none() {
+                if SourceKind::item_type_of(item).is_none() {
                     bytes += item.size;
                     largest.insert((item.size, &item.key.path[..]));
                 }
@@ -121,15 +121,15 @@ impl Census {
                     census.keys.insert((source.clone(), item.key.path.clone()));
                 }
             }
-            census.counts.insert((source.clone(), Part::Whole), whole);
-            census.counts.insert((source.clone(), Part::Keys), keys);
-            census.counts.insert((source.clone(), Part::Bytes), bytes);
+            census.counts.insert((source.clone(), SourcePart::Whole), whole);
+            census.counts.insert((source.clone(), SourcePart::Keys), keys);
+            census.counts.insert((source.clone(), SourcePart::Bytes), bytes);
             let largest = largest.into_iter().map(|(size, path)| (size, path.to_vec()));
             census.largest.insert(source.clone(), largest.collect());
             let parts = kind.and_then(|kind| Some((kind.parts?)(items)));
             let parts = parts.filter(|all| all.len() <= PARTS_MAX).unwrap_or_default();
             let tops = directories(items).into_iter().chain(parts);
-            let tops = tops.map(|(top, size)| ((source.clone(), Part::Top(top.to_vec())), size));
+            let tops = tops.map(|(top, size)| ((source.clone(), SourcePart::Top(top.to_vec())), size));
             census.counts.extend(tops);
         }
         census
@@ -140,7 +140,7 @@ impl Census {
     pub(super) fn is_reclassified(&self, source: &str, manifest: &Manifest) -> bool {
         let keys = self.keys.iter().filter(|(of, _)| of == source);
         let mut found = keys.filter_map(|(source, path)| find(manifest, source, path));
-        found.any(|item| holds_something(item) && !is_key(item))
+        found.any(|item| counts_as_content(item) && !is_key(item))
     }
 
     /// Returns all previous paths of a small source if none of them remains and there is now less
@@ -149,11 +149,11 @@ impl Census {
     /// This detects a placeholder file under an unmounted mount point. A dump that replaces another
     /// has about the same size, and does not match.
     pub(super) fn replaced(&self, source: &str, now: &Self, manifest: &Manifest) -> Vec<Vec<u8>> {
-        let held = |part: Part| {
+        let held = |part: SourcePart| {
             let key = (source.to_owned(), part);
             [self, now].map(|census| census.counts.get(&key).copied().unwrap_or(0))
         };
-        let ([items, items_now], [bytes, bytes_now]) = (held(Part::Whole), held(Part::Bytes));
+        let ([items, items_now], [bytes, bytes_now]) = (held(SourcePart::Whole), held(SourcePart::Bytes));
         let had = self.largest.get(source).map_or(&[][..], Vec::as_slice);
         if had.len() as u64 != items
             || items_now >= items && bytes_now >= bytes.div_ceil(2)
@@ -165,10 +165,10 @@ impl Census {
     }
 
     /// Returns the source's formerly large files that still exist but are now almost empty.
-    pub(super) fn gutted(&self, source: &str, manifest: &Manifest) -> Vec<Vec<u8>> {
+    pub(super) fn truncated_files(&self, source: &str, manifest: &Manifest) -> Vec<Vec<u8>> {
         let is_gutted = |(size, path): &&(u64, Vec<u8>)| {
             let now = find(manifest, source, path).filter(|item| item.kind == ItemKind::File);
-            *size >= NEXT_TO_NOTHING && now.is_some_and(|now| now.size <= size / NEXT_TO_NOTHING)
+            *size >= EMPTIED_SHRINK_FACTOR && now.is_some_and(|now| now.size <= size / EMPTIED_SHRINK_FACTOR)
         };
         let had = self.largest.get(source).into_iter().flatten();
         had.filter(is_gutted).map(|(_, path)| path.clone()).collect()
@@ -206,14 +206,14 @@ fn directories(items: &[Item]) -> BTreeMap<&[u8], u64> {
             let bound = [path, &[next]].concat();
             items.partition_point(|item| item.key.path < bound)
         });
-        items[begin..end].iter().filter(|item| holds_something(item)).count() as u64
+        items[begin..end].iter().filter(|item| counts_as_content(item)).count() as u64
     };
     found.into_iter().map(|path| (path, held(path))).collect()
 }
 
 /// Returns whether an item counts as content. Directories remain when all else is gone, and empty
 /// files are as good as lost.
-fn holds_something(item: &Item) -> bool {
+fn counts_as_content(item: &Item) -> bool {
     match item.kind {
         ItemKind::Directory => false,
         ItemKind::File => item.size > 0,
@@ -223,12 +223,12 @@ fn holds_something(item: &Item) -> bool {
 
 fn is_key(item: &Item) -> bool {
     let mut pieces = item.content.iter();
-    pieces.any(|piece| matches!(piece, Piece::Blob { location: Location::Key, .. }))
+    pieces.any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. }))
 }
 
 /// Returns whether a source has content at `path`.
 pub(super) fn has(manifest: &Manifest, source: &str, path: &[u8]) -> bool {
-    find(manifest, source, path).is_some_and(holds_something)
+    find(manifest, source, path).is_some_and(counts_as_content)
 }
 
 pub(crate) fn find<'m>(manifest: &'m Manifest, source: &str, path: &[u8]) -> Option<&'m Item> {

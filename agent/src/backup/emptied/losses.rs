@@ -10,7 +10,7 @@ const FULL_PERCENT: u64 = 95;
 
 /// The item count of one backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct ItemCountSample {
     pub(crate) point: u64,
     /// When the count was observed.
     pub(crate) at_millis: u64,
@@ -38,19 +38,19 @@ pub(crate) fn is_close(a: u64, b: u64) -> bool {
 
 /// Adds the newest count to the history. If `is_lost` returns `true` for the peak count, returns
 /// the last full backup.
-pub(crate) fn follow(
-    seen: &mut Vec<Held>,
-    now: Held,
+pub(crate) fn track_count(
+    seen: &mut Vec<ItemCountSample>,
+    now: ItemCountSample,
     is_lost: impl Fn(u64) -> bool,
-) -> Option<Held> {
+) -> Option<ItemCountSample> {
     // Always keep the preceding count, however old it is.
-    let old = |held: &Held| now.at_millis.saturating_sub(held.at_millis) > WINDOW_MILLIS;
+    let old = |held: &ItemCountSample| now.at_millis.saturating_sub(held.at_millis) > WINDOW_MILLIS;
     let last = seen.pop();
     seen.retain(|held| !old(held));
     seen.extend(last);
     let most = seen.iter().map(|held| held.items).max().unwrap_or(0);
     if is_lost(most) {
-        let is_full = |held: &&Held| is_close(held.items, most);
+        let is_full = |held: &&ItemCountSample| is_close(held.items, most);
         let full = seen.iter().rev().find(is_full).copied();
         *seen = vec![now];
         return full;
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn emptied_is_what_lost_all_or_most_and_no_everyday_change() {
+    fn emptied_requires_losing_all_or_most_items() {
         for (held, left, source, part) in [
             (1, 0, true, false),
             (2, 0, true, false),
@@ -85,14 +85,14 @@ mod tests {
     }
 
     #[test]
-    fn emptied_in_steps_is_seen_and_names_the_last_full_point() {
+    fn emptied_in_steps_names_last_full_backup() {
         const MINUTE: u64 = 60_000;
         let follow_all = |points: &[(u64, u64)]| {
             let mut seen = Vec::new();
             let mut found = Vec::new();
             for (number, (minutes, items)) in (1..).zip(points) {
-                let now = Held { point: number, at_millis: minutes * MINUTE, items: *items };
-                let full = follow(&mut seen, now, |most| is_loss(most, *items, false));
+                let now = ItemCountSample { point: number, at_millis: minutes * MINUTE, items: *items };
+                let full = track_count(&mut seen, now, |most| is_loss(most, *items, false));
                 found.extend(full.map(|full| (number, full.point)));
             }
             found

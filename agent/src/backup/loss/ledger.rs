@@ -8,7 +8,7 @@ use bundle::{Item, Manifest, Piece, ProofState};
 use serde::{Deserialize, Serialize};
 
 use super::diff::ItemDiff;
-use super::rotation::{self, Varying};
+use super::rotation::{self, VariablePathParts};
 use super::threshold::{self, GroupId, LostItem};
 use crate::backup::emptied::HELD_MAX;
 use crate::backup::emptied::census::{find, of_source};
@@ -23,7 +23,7 @@ const REMEMBERED_MAX: usize = 20_000;
 const BYTES_MIN: u64 = 64;
 
 /// One source's change from one backup to a later one.
-pub(super) struct Step<'a> {
+pub(super) struct SourceTransition<'a> {
     pub(super) source: &'a str,
     pub(super) rules: &'a LossRules,
     /// The path of the item that identifies the cluster behind the source.
@@ -42,7 +42,7 @@ pub(super) struct Step<'a> {
     pub(super) current: &'a Manifest,
 }
 
-impl<'a> Step<'a> {
+impl<'a> SourceTransition<'a> {
     fn hash<'b>(&self, parts: impl IntoIterator<Item = &'b [u8]>) -> u64 {
         let mut hasher = blake3::Hasher::new_keyed(&self.hash_key);
         parts.into_iter().for_each(|part| _ = hasher.update(part));
@@ -105,7 +105,7 @@ struct EarlierSize {
 
 /// A mass loss, from its detection until a user clears its finding.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Incident {
+pub(super) struct LossIncident {
     pub(super) is_overwrite: bool,
     /// The backups to hold.
     pub(super) backups: BTreeSet<u64>,
@@ -125,7 +125,7 @@ pub(super) struct Incident {
     pub(super) held_until_ms: u64,
 }
 
-impl Incident {
+impl LossIncident {
     fn count(&mut self, damage: Damage) {
         match damage {
             Damage::Deleted => self.deleted += 1,
@@ -144,14 +144,14 @@ pub(super) struct SourceLedger {
     sizes: Vec<EarlierSize>,
     /// Whether the last backup could not list the source's items, as with a Vault whose keys are missing.
     is_opaque: bool,
-    pub(super) incidents: Vec<Incident>,
+    pub(super) incidents: Vec<LossIncident>,
     /// Whether incidents cover the losses of the last step.
     #[serde(skip)]
     is_covered: bool,
 }
 
 /// An item that a step deleted or overwrote.
-struct Casualty<'a> {
+struct LossCandidate<'a> {
     item: &'a Item,
     damage: Damage,
     history: ItemHistory,
@@ -178,7 +178,7 @@ impl SourceLedger {
     }
 
     /// Records a step, and opens or updates an incident if the losses reach a threshold.
-    pub(super) fn record(&mut self, step: &Step<'_>) {
+    pub(super) fn record(&mut self, step: &SourceTransition<'_>) {
         self.is_covered = false;
         self.recent.retain(|_, history| step.is_recent(history.at_ms));
         self.lost.retain(|lost| step.is_recent(lost.at_ms));
@@ -198,9 +198,9 @@ impl SourceLedger {
             self.record_size(step);
         }
         let mut casualties = self.record_changes(step);
-        self.excuse_moves(step, &mut casualties);
-        self.excuse_rotation(step, &mut casualties, Varying::Last);
-        self.excuse_rotation(step, &mut casualties, Varying::All);
+        self.discard_moves(step, &mut casualties);
+        self.discard_rotated(step, &mut casualties, VariablePathParts::Last);
+        self.discard_rotated(step, &mut casualties, VariablePathParts::All);
         let groups = self.record_losses(step, casualties);
         self.check_thresholds(step, &groups);
         self.limit_size();
@@ -211,7 +211,7 @@ impl SourceLedger {
     }
 
     /// Updates the item histories, forgets losses that were undone, and returns the step's possible losses.
-    fn record_changes<'a>(&mut self, step: &Step<'a>) -> Vec<Casualty<'a>> {
+    fn record_changes<'a>(&mut self, step: &SourceTransition<'a>) -> Vec<LossCandidate<'a>> {
         let now = |path: &[u8]| find(step.current, step.source, path).filter(|it| step.counts(it));
         let earlier: HashMap<(u64, u64), (u64, u64)> =
             self.lost.iter().map(|it| ((it.name, it.content), (it.since, it.last_good))).collect();
@@ -227,7 +227,7 @@ impl SourceLedger {
                 (None, new) => written.extend(new.map(|new| (new, None))),
                 (Some(_), None) => {
                     let history = self.recent.remove(&step.name(old)).unwrap_or_default();
-                    casualties.push(Casualty { item: old, damage: Damage::Deleted, history });
+                    casualties.push(LossCandidate { item: old, damage: Damage::Deleted, history });
                 }
                 (Some(Comparison::Value), Some(new)) => {
                     written.push((new, Some((old, Some(Damage::Replaced)))));
@@ -256,7 +256,7 @@ impl SourceLedger {
                     if damage == Damage::Corrupted || history.changes < ROUTINE_CHANGES =>
                 {
                     since = step.to;
-                    casualties.push(Casualty { item, damage, history });
+                    casualties.push(LossCandidate { item, damage, history });
                 }
                 (None, Some(_)) => {}
             }
@@ -281,8 +281,8 @@ impl SourceLedger {
     }
 
     /// Drops the casualties whose content has since been written under another name.
-    fn excuse_moves(&self, step: &Step<'_>, casualties: &mut Vec<Casualty<'_>>) {
-        let may_move = |it: &Casualty<'_>| it.damage == Damage::Deleted || it.item.size > 0;
+    fn discard_moves(&self, step: &SourceTransition<'_>, casualties: &mut Vec<LossCandidate<'_>>) {
+        let may_move = |it: &LossCandidate<'_>| it.damage == Damage::Deleted || it.item.size > 0;
         if !casualties.iter().any(may_move) {
             return;
         }
@@ -300,11 +300,11 @@ impl SourceLedger {
     }
 
     /// Drops one deleted item for each successor in its series, unless most of the series was replaced at once.
-    fn excuse_rotation(
+    fn discard_rotated(
         &self,
-        step: &Step<'_>,
-        casualties: &mut Vec<Casualty<'_>>,
-        varying: Varying,
+        step: &SourceTransition<'_>,
+        casualties: &mut Vec<LossCandidate<'_>>,
+        varying: VariablePathParts,
     ) {
         #[derive(Default)]
         struct Series {
@@ -347,7 +347,7 @@ impl SourceLedger {
 
     /// Returns whether a deleted file has a new sibling with an additional extension, such as
     /// `NAME.locked`.
-    fn has_locked_copy(&self, step: &Step<'_>, item: &Item) -> bool {
+    fn has_locked_copy(&self, step: &SourceTransition<'_>, item: &Item) -> bool {
         let (items, prefix) =
             (of_source(step.current, step.source), [&item.key.path, &b"."[..]].concat());
         let next = items[items.partition_point(|it| it.key.path < prefix)..].iter();
@@ -359,12 +359,12 @@ impl SourceLedger {
     /// Adds the losses, and returns the groups of those that no open incident covers.
     fn record_losses(
         &mut self,
-        step: &Step<'_>,
-        casualties: Vec<Casualty<'_>>,
+        step: &SourceTransition<'_>,
+        casualties: Vec<LossCandidate<'_>>,
     ) -> HashSet<GroupId> {
         let mut groups = HashSet::new();
         let known: HashSet<(u64, u64)> = self.lost.iter().map(|it| (it.name, it.content)).collect();
-        for Casualty { item, mut damage, history } in casualties {
+        for LossCandidate { item, mut damage, history } in casualties {
             let (name, content) = (step.name(item), step.content(item));
             // A replay may start before the last recorded backup.
             if known.contains(&(name, content)) {
@@ -402,7 +402,7 @@ impl SourceLedger {
         groups
     }
 
-    fn check_thresholds(&mut self, step: &Step<'_>, groups: &HashSet<GroupId>) {
+    fn check_thresholds(&mut self, step: &SourceTransition<'_>, groups: &HashSet<GroupId>) {
         let pending: Vec<&LostItem> = self.lost.iter().filter(|lost| !lost.is_settled).collect();
         if groups.is_empty() || !threshold::is_reachable(&pending, step.config) {
             return;
@@ -428,7 +428,7 @@ impl SourceLedger {
         let intact = members.get(&(GroupScope::Source, 0)).into_iter().flat_map(|it| &it.0);
         let intact = intact.filter(|since| **since <= last).count() as u64;
         let mut incident =
-            Incident { backups: [first, last].into(), at_ms: step.at_ms, ..Incident::default() };
+            LossIncident { backups: [first, last].into(), at_ms: step.at_ms, ..LossIncident::default() };
         for lost in self.lost.iter_mut().filter(|lost| !lost.is_settled) {
             if lost.is_in(first) || lost.is_in(last) {
                 lost.is_settled = true;
@@ -442,7 +442,7 @@ impl SourceLedger {
     }
 
     /// Detects a stream that shrinks, such as a database dump whose rows are deleted.
-    fn record_size(&mut self, step: &Step<'_>) {
+    fn record_size(&mut self, step: &SourceTransition<'_>) {
         let Some(old) = step.diff.old.iter().find(|old| old.key.source == step.source) else {
             return;
         };
@@ -453,23 +453,23 @@ impl SourceLedger {
         self.sizes.retain(|size| size.bytes > bytes);
         let is_loss = |size: &EarlierSize| {
             let lost = size.bytes.saturating_sub(bytes);
-            lost >= BYTES_MIN && threshold::is_most(lost, size.bytes, step.config)
+            lost >= BYTES_MIN && threshold::reaches_high_threshold(lost, size.bytes, step.config)
         };
         let Some(largest) = self.sizes.first().copied().filter(is_loss) else { return };
         let is_open = self.incidents.iter().any(|it| it.backups.contains(&largest.backup));
         let sudden = Some(latest).filter(|size| is_loss(size) && !is_open);
-        self.open(Incident {
+        self.open(LossIncident {
             backups: sudden.iter().chain([&largest]).map(|size| size.backup).collect(),
             deleted: largest.bytes - bytes,
             total: largest.bytes,
             is_in_bytes: true,
             at_ms: step.at_ms,
-            ..Incident::default()
+            ..LossIncident::default()
         });
     }
 
     /// Adds an incident. A source has one finding of each kind, so it takes over the backups of an open one.
-    fn open(&mut self, mut incident: Incident) {
+    fn open(&mut self, mut incident: LossIncident) {
         let is_overwrite = incident.is_overwrite;
         for open in self.incidents.extract_if(.., |open| open.is_overwrite == is_overwrite) {
             incident.backups.extend(open.backups);

@@ -1,8 +1,8 @@
-use bundle::{BlobId, FileTime, Form, ItemKey, ItemKind, Location, Proof, Totals};
+use bundle::{BlobId, FileTime, ManifestForm, ItemKey, ItemKind, BlobLocation, Proof, ManifestTotals};
 use proto_types::{BundleId, Sequence};
 
 use super::*;
-use crate::sources::Kind;
+use crate::sources::SourceKind;
 
 const DAY: u64 = 86_400_000;
 
@@ -10,8 +10,8 @@ const DAY: u64 = 86_400_000;
 type Content = BTreeMap<String, String>;
 
 /// Feeds daily backups of one source to a ledger.
-struct Source {
-    kind: &'static Kind,
+struct LedgerHarness {
+    kind: &'static SourceKind,
     config: LossDetectionConfig,
     content: Content,
     ledger: SourceLedger,
@@ -20,7 +20,7 @@ struct Source {
     now: u64,
 }
 
-fn manifest(sequence: u64, kind: &Kind, content: &Content) -> Manifest {
+fn manifest(sequence: u64, kind: &SourceKind, content: &Content) -> Manifest {
     let item = |(path, text): (&String, &String)| Item {
         key: ItemKey { source: "s".to_owned(), path: path.clone().into_bytes() },
         kind: kind.items.as_ref().map_or(ItemKind::File, |items| items.kind),
@@ -35,16 +35,16 @@ fn manifest(sequence: u64, kind: &Kind, content: &Content) -> Manifest {
         content: vec![Piece::Blob {
             id: BlobId::from_bytes(*blake3::hash(text.as_bytes()).as_bytes()),
             plain_len: 1,
-            location: Location::Key,
+            location: BlobLocation::Key,
         }],
     };
     Manifest {
         metadata: Default::default(),
         sequence: Sequence::new(sequence),
         key_bundle: BundleId::ZERO,
-        form: Form::Full,
+        form: ManifestForm::Full,
         items: content.iter().map(item).collect(),
-        totals: Totals::default(),
+        totals: ManifestTotals::default(),
         proofs: vec![Proof { source: "s".to_owned(), state: ProofState::Proved }],
     }
 }
@@ -53,9 +53,9 @@ fn numbered(pattern: &str, numbers: std::ops::Range<u32>) -> Vec<String> {
     numbers.map(|number| pattern.replace('%', &format!("{number:02}"))).collect()
 }
 
-impl Source {
+impl LedgerHarness {
     fn new(kind: &str, paths: &[String]) -> Self {
-        let kind = Kind::named(kind).unwrap();
+        let kind = SourceKind::named(kind).unwrap();
         let content = paths.iter().map(|path| (path.clone(), format!("was {path}"))).collect();
         let (last, config, ledger) =
             (manifest(1, kind, &content), Default::default(), Default::default());
@@ -92,7 +92,7 @@ impl Source {
             damage.extend(sample.represents.iter().map(|index| (*index, found)));
         }
         self.now += self.interval;
-        self.ledger.record(&Step {
+        self.ledger.record(&SourceTransition {
             source: "s",
             rules: &self.kind.loss,
             identity: None,
@@ -118,7 +118,7 @@ fn files(numbers: std::ops::Range<u32>) -> Vec<String> {
 #[test]
 fn slow_loss_holds_only_the_complete_backup() {
     for how in ["delete", "junk", "noise", "other"] {
-        let mut source = Source::files();
+        let mut source = LedgerHarness::files();
         source.backup();
         let mut found = Vec::new();
         for day in 0..5 {
@@ -143,19 +143,19 @@ fn slow_loss_holds_only_the_complete_backup() {
 fn sudden_loss_is_not_hidden_by_new_items() {
     let all = files(0..20);
     let locked = numbered("file-%.txt.locked", 0..20);
-    assert_eq!(Source::files().delete(&all).write(&locked, "new").backup(), [(true, vec![1])]);
+    assert_eq!(LedgerHarness::files().delete(&all).write(&locked, "new").backup(), [(true, vec![1])]);
     assert_eq!(
-        Source::files().delete(&all).write(&files(20..40), "new").backup(),
+        LedgerHarness::files().delete(&all).write(&files(20..40), "new").backup(),
         [(false, vec![1])]
     );
-    let mut source = Source::files();
+    let mut source = LedgerHarness::files();
     assert_eq!(source.write(&numbered("junk%", 0..20), "new").backup(), []);
     assert_eq!(source.delete(&all).backup(), [(false, vec![2])]);
 }
 
 #[test]
 fn earlier_ordinary_loss_does_not_move_the_held_backup() {
-    let mut source = Source::files();
+    let mut source = LedgerHarness::files();
     source.delete(&files(0..1)).backup();
     source.write(&files(1..9), "edited").backup();
     assert_eq!(source.write(&files(1..20), "noise").backup(), [(true, vec![3])]);
@@ -163,7 +163,7 @@ fn earlier_ordinary_loss_does_not_move_the_held_backup() {
 
 #[test]
 fn second_loss_under_an_open_finding_holds_another_backup() {
-    let mut source = Source::files();
+    let mut source = LedgerHarness::files();
     source.delete(&files(0..10)).backup();
     source.write(&numbered("new-%", 0..20), "new").backup();
     assert_eq!(source.delete(&numbered("new-%", 0..20)).backup(), [(false, vec![1, 3])]);
@@ -171,28 +171,28 @@ fn second_loss_under_an_open_finding_holds_another_backup() {
 
 #[test]
 fn accepted_or_undone_loss_no_longer_counts() {
-    let mut source = Source::files();
+    let mut source = LedgerHarness::files();
     source.delete(&files(0..8)).backup();
     source.ledger.incidents.clear();
     source.ledger.accept();
     assert_eq!(source.delete(&files(8..10)).backup(), []);
     assert_eq!(source.delete(&files(10..14)).backup(), [(false, vec![2])]);
 
-    let mut source = Source::files();
+    let mut source = LedgerHarness::files();
     source.write(&files(0..20), "other").backup();
     source.ledger.incidents.clear();
-    source.content = Source::files().content;
+    source.content = LedgerHarness::files().content;
     assert_eq!(source.backup(), []);
 }
 
 #[test]
 fn loss_threshold_and_window_are_configurable() {
-    let mut source = Source::files();
+    let mut source = LedgerHarness::files();
     source.config.threshold_percent = 70;
     assert_eq!(source.delete(&files(0..13)).backup(), []);
     assert_eq!(source.delete(&files(13..14)).backup(), [(false, vec![1])]);
 
-    let mut source = Source::files();
+    let mut source = LedgerHarness::files();
     source.interval = 15 * DAY;
     for period in 0..3 {
         assert_eq!(source.delete(&files(period * 4..period * 4 + 4)).backup(), []);
@@ -200,15 +200,15 @@ fn loss_threshold_and_window_are_configurable() {
 }
 
 #[test]
-fn renames_and_rotation_are_no_loss() {
-    let mut source = Source::files();
+fn renames_and_rotation_are_not_losses() {
+    let mut source = LedgerHarness::files();
     source.content =
         source.content.into_iter().map(|(path, it)| (format!("to/{path}"), it)).collect();
     assert_eq!(source.backup(), []);
 
     for (pattern, per_day) in [("app.log-202612%.gz", 8), ("dump-%.sql", 1), ("releases/%/app", 2)]
     {
-        let mut source = Source::new("directory", &numbered(pattern, 0..8));
+        let mut source = LedgerHarness::new("directory", &numbered(pattern, 0..8));
         for start in (0..9).map(|day| day * per_day) {
             source.delete(&numbered(pattern, start..start + per_day));
             let found =
@@ -219,19 +219,19 @@ fn renames_and_rotation_are_no_loss() {
 
     let logs = numbered("service%.log", 0..8);
     let mut source =
-        Source::new("directory", &[logs.clone(), numbered("service%.log.1", 0..8)].concat());
+        LedgerHarness::new("directory", &[logs.clone(), numbered("service%.log.1", 0..8)].concat());
     source.write(&numbered("service%.log.1", 0..8), "rotated");
     source.content.extend(logs.into_iter().map(|path| (path, String::new())));
     assert_eq!(source.backup(), []);
 }
 
-fn cluster() -> Source {
+fn cluster() -> LedgerHarness {
     let patterns =
         ["core/Secret/shop/s%", "core/ConfigMap/shop/c%-5f7h9k2m4t", "core/Secret/bank/s%"];
     let mut paths: Vec<String> = patterns.iter().flat_map(|it| numbered(it, 0..6)).collect();
     paths.extend(numbered("apps/Deployment/other/d%", 0..80));
     paths.extend(numbered("core/Secret/shop/sh.helm.release.v1.shop.v%", 0..10));
-    Source::new("kubernetes", &paths)
+    LedgerHarness::new("kubernetes", &paths)
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn loss_of_a_namespace_or_kind_is_found() {
 }
 
 #[test]
-fn helm_upgrade_and_rollout_are_no_loss() {
+fn helm_upgrade_and_rollout_are_not_losses() {
     let mut source = cluster();
     let all: Vec<String> = source.content.keys().cloned().collect();
     assert_eq!(source.write(&all, "relabeled").backup(), []);
@@ -259,14 +259,14 @@ fn helm_upgrade_and_rollout_are_no_loss() {
 #[test]
 fn loss_in_command_output_shows_in_size_or_format() {
     let dump = ["dump.sql".to_owned()];
-    let mut source = Source::new("command", &dump);
+    let mut source = LedgerHarness::new("command", &dump);
     let mut rows =
         |count: usize| source.write(&dump, &"one row of the table\n".repeat(count)).backup();
     let found = [19, 20, 16, 12, 8, 4].map(&mut rows);
     assert!(found[..4].iter().all(Vec::is_empty), "{found:?}");
     assert!(found[4..].iter().all(|it| *it == [(false, vec![3])]), "{found:?}");
 
-    let mut source = Source::new("command", &dump);
+    let mut source = LedgerHarness::new("command", &dump);
     assert_eq!(source.write(&dump, "other").backup(), []);
     assert_eq!(source.write(&dump, "noise").backup(), [(true, vec![2])]);
 }
@@ -275,7 +275,7 @@ fn loss_in_command_output_shows_in_size_or_format() {
 fn loss_in_neuvector_is_found_per_endpoint() {
     let (groups, users) =
         (numbered("object/config/group/g%", 0..6), numbered("object/config/user/u%", 0..40));
-    let source = || Source::new("neuvector", &[groups.clone(), users.clone()].concat());
+    let source = || LedgerHarness::new("neuvector", &[groups.clone(), users.clone()].concat());
     assert_eq!(source().write(&users, "logged in").backup(), []);
     assert_eq!(source().write(&groups, "changed").backup(), [(true, vec![1])]);
     assert_eq!(source().delete(&groups).backup(), [(false, vec![1])]);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bundle::{
-    BlobOpener, Expect, Item, KeyBundle, Keyring, Location, Manifest, OpenError, Piece, Secrets,
+    BlobOpener, BundleExpectation, Item, KeyBundle, Keyring, BlobLocation, Manifest, OpenError, Piece, KeyBundleSecrets,
 };
 use bytes::Bytes;
 use proto::ApiError;
@@ -15,7 +15,7 @@ use tokio::sync::OnceCell;
 use tonic::{Response, Status};
 use zeroize::Zeroizing;
 
-use crate::backup::previous::{Head, Shelf};
+use crate::backup::previous::{BackupHead, BundleLoader};
 use crate::backup::{BackupError, opening};
 
 /// Limit on the size of a manifest or key bundle, in case a coordinator keeps sending.
@@ -23,24 +23,24 @@ const BUNDLE_BYTES_MAX: usize = 1 << 30;
 
 /// Reads one backup of this cluster.
 pub(super) struct BackupReader<'a> {
-    shelf: &'a Shelf<'a>,
-    head: Head,
+    shelf: &'a BundleLoader<'a>,
+    head: BackupHead,
     /// The newest keyring, which has the data keys in use and the earlier cluster keys.
     newest: &'a Keyring,
     /// The backup's own keys, fetched when first needed.
-    keys: OnceCell<(Arc<Keyring>, Secrets)>,
+    keys: OnceCell<(Arc<Keyring>, KeyBundleSecrets)>,
 }
 
 impl<'a> BackupReader<'a> {
-    pub(super) fn new(shelf: &'a Shelf<'a>, head: Head, newest: &'a Keyring) -> Self {
+    pub(super) fn new(shelf: &'a BundleLoader<'a>, head: BackupHead, newest: &'a Keyring) -> Self {
         Self { shelf, head, newest, keys: OnceCell::new() }
     }
 
-    pub(super) const fn head(&self) -> &Head {
+    pub(super) const fn head(&self) -> &BackupHead {
         &self.head
     }
 
-    fn expect(&self, id: BundleId) -> Expect {
+    fn expect(&self, id: BundleId) -> BundleExpectation {
         self.shelf.expect().with_id(id)
     }
 
@@ -68,9 +68,9 @@ impl<'a> BackupReader<'a> {
         self.shelf.client.call("reading an earlier backup", read).await
     }
 
-    async fn keys(&self) -> Result<&(Arc<Keyring>, Secrets), BackupError> {
+    async fn keys(&self) -> Result<&(Arc<Keyring>, KeyBundleSecrets), BackupError> {
         let open = || async move {
-            let Head { wraps, key_bundle, .. } = self.head;
+            let BackupHead { wraps, key_bundle, .. } = self.head;
             let (bytes, expect) = (self.fetch(wraps, 0, 0).await?, self.expect(wraps));
             let mut opened = self.shelf.home.store_secret().open_wraps(&bytes, &expect);
             for (_, kek) in self.newest.keks() {
@@ -128,7 +128,7 @@ impl<'a> BackupReader<'a> {
                 };
                 let mut opener = BlobOpener::new(keyring, self.shelf.fleet, self.shelf.cluster);
                 content.extend_from_slice(&opener.open(&record, &blob).map_err(failed())?);
-            } else if let Piece::Blob { id, location: Location::Key, .. } = piece {
+            } else if let Piece::Blob { id, location: BlobLocation::Key, .. } = piece {
                 let secret = self.keys().await?.1.get(id).ok_or(OpenError::MissingSecret(*id));
                 content.extend_from_slice(secret.map_err(failed())?);
             } else {
@@ -152,7 +152,7 @@ fn no_retry(status: Status) -> Status {
 
 /// Lists the cluster's backups, newest first, up to and including the first one for which `is_last` is true.
 pub(super) async fn list_backups(
-    shelf: &Shelf<'_>,
+    shelf: &BundleLoader<'_>,
     is_last: impl Fn(&v1::Point) -> bool,
 ) -> Result<Vec<v1::Point>, ApiError> {
     let cluster_name = shelf.cluster_name.to_owned();

@@ -7,15 +7,15 @@ use proto::v1;
 use proto_types::{FindingKind, count};
 
 use super::LossDetector;
-use super::ledger::Incident;
+use super::ledger::LossIncident;
 use super::reader::list_backups;
 use crate::backup::BackupError;
-use crate::backup::emptied::{ASK_MILLIS, HOLD_LEFT_MILLIS};
+use crate::backup::emptied::{FINDINGS_POLL_MILLIS, HOLD_LEFT_MILLIS};
 use crate::backup::engine::Engine;
 use crate::finding_kinds::source::{MASS_DELETION, MASS_OVERWRITE};
 use crate::findings;
 
-impl Incident {
+impl LossIncident {
     const fn kind(&self) -> &'static FindingKind {
         if self.is_overwrite { &MASS_OVERWRITE } else { &MASS_DELETION }
     }
@@ -58,7 +58,7 @@ impl Incident {
 }
 
 impl LossDetector {
-    fn incidents(&mut self) -> impl Iterator<Item = (&str, &mut Incident)> {
+    fn incidents(&mut self) -> impl Iterator<Item = (&str, &mut LossIncident)> {
         self.ledger.sources.iter_mut().flat_map(|(source, ledger)| {
             ledger.incidents.iter_mut().map(move |incident| (source.as_str(), incident))
         })
@@ -93,7 +93,7 @@ impl Engine {
     /// Fetches the open findings if there are incidents: immediately if `is_urgent`, otherwise periodically.
     pub(super) async fn refresh_incidents(&mut self, is_urgent: bool) -> Result<(), BackupError> {
         let elapsed = self.env.clock.elapsed_millis();
-        let is_due = |last: u64| is_urgent || elapsed.saturating_sub(last) >= ASK_MILLIS;
+        let is_due = |last: u64| is_urgent || elapsed.saturating_sub(last) >= FINDINGS_POLL_MILLIS;
         if !self.loss.incidents().any(|(_, incident)| incident.is_raised)
             || !self.loss.refreshed_millis.is_none_or(is_due)
         {
@@ -135,7 +135,7 @@ impl Engine {
         for finding in &raise {
             tracing::warn!(source = finding.subject, finding = finding.kind, "{}", finding.message);
         }
-        self.tell(raise, Vec::new()).await?;
+        self.send_findings(raise, Vec::new()).await?;
         for (_, incident) in self.loss.incidents() {
             (incident.is_raised, incident.is_current) = (true, true);
         }
@@ -147,7 +147,7 @@ impl Engine {
     /// Places timed holds, for coordinators that do not hold backups for open findings.
     async fn renew_timed_holds(&mut self) {
         let now = self.env.clock.now().as_millis();
-        let is_due = |it: &Incident| it.held_until_ms.saturating_sub(now) < HOLD_LEFT_MILLIS;
+        let is_due = |it: &LossIncident| it.held_until_ms.saturating_sub(now) < HOLD_LEFT_MILLIS;
         let due = self.loss.incidents().filter(|(_, incident)| is_due(incident));
         let backups: BTreeSet<u64> = due.flat_map(|(_, it)| it.backups.clone()).collect();
         let mut until = None;

@@ -7,13 +7,13 @@ const COMPRESSED: [&[u8]; 5] = [b".gz", b".zst", b".xz", b".bz2", b".lz4"];
 
 /// Which numbers and hashes in a path may differ within a series.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Varying {
+pub(super) enum VariablePathParts {
     Last,
     All,
 }
 
 /// Returns the name that a path shares with the other members of its series.
-pub(super) fn series(path: &[u8], varying: Varying) -> Vec<u8> {
+pub(super) fn series(path: &[u8], varying: VariablePathParts) -> Vec<u8> {
     let path = log_name(path).unwrap_or_else(|| uncompressed(path));
     let mut tokens: Vec<&[u8]> = path.split_inclusive(|byte| SEPARATORS.contains(byte)).collect();
     tokens.reverse();
@@ -30,7 +30,7 @@ pub(super) fn series(path: &[u8], varying: Varying) -> Vec<u8> {
             continue;
         }
         name.extend(&token[word.len()..]);
-        may_vary = varying == Varying::All;
+        may_vary = varying == VariablePathParts::All;
     }
     name
 }

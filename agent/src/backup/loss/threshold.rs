@@ -62,7 +62,7 @@ fn reaches(lost: u64, total: u64, percent: u64) -> bool {
 }
 
 /// Returns whether `lost` reaches the higher threshold, which applies to weaker evidence.
-pub(super) fn is_most(lost: u64, total: u64, config: &LossDetectionConfig) -> bool {
+pub(super) fn reaches_high_threshold(lost: u64, total: u64, config: &LossDetectionConfig) -> bool {
     reaches(lost, total, config.threshold_percent + MOST_MARGIN)
 }
 
@@ -100,7 +100,7 @@ pub(super) fn backups_to_hold(
         // Corruption is unambiguous, so it also counts in a source that is smaller than the minimum.
         let is_mostly_corrupted = || {
             let count = corrupted.count(backup);
-            count * 2 > total && is_most(count, total, config)
+            count * 2 > total && reaches_high_threshold(count, total, config)
         };
         match scope {
             GroupScope::Source => {

@@ -8,12 +8,12 @@ use serde::Deserialize;
 use tokio::runtime::Handle;
 use toml::de::Error;
 
-use super::{CommandSource, Traces};
+use super::{CommandSource, ProcessCleanup};
 use crate::sources::loss::{FILE_RULES, LossRules};
-use crate::sources::{Kind, Opening, Said, Settings, Source, SourceError, Table};
+use crate::sources::{SourceKind, SourceOpenContext, SettingsFingerprint, SourceSettings, Source, SourceError, SourceTable};
 
 /// The registry entry for command sources.
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const KIND: SourceKind = SourceKind {
     name: "command",
     read,
     troubles: &[],
@@ -26,7 +26,7 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 /// Placeholder for the path of the file that the program writes.
-pub(super) const OUTPUT: &str = "{output}";
+pub(super) const OUTPUT_PLACEHOLDER: &str = "{output}";
 
 /// Maximum timeout. No other source is backed up while a command runs.
 const TIMEOUT_SECONDS_MAX: u64 = 7 * 24 * 3600;
@@ -52,8 +52,8 @@ pub struct CommandConfig {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Keys {
-    command: Written,
+struct RawCommandConfig {
+    command: RawCommand,
     #[serde(default = "file")]
     file: String,
     #[serde(default = "min_bytes")]
@@ -67,7 +67,7 @@ struct Keys {
 /// The `command` value as written in the configuration.
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "expected a list of strings: the program and its arguments")]
-enum Written {
+enum RawCommand {
     List(Vec<String>),
     /// A shell-style command line, which is rejected with an explanation.
     Line(String),
@@ -85,14 +85,14 @@ const fn timeout_seconds() -> u64 {
     3600
 }
 
-fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
-    let Keys { command, file, min_bytes, timeout_seconds, key } = table.keys()?;
+fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
+    let RawCommandConfig { command, file, min_bytes, timeout_seconds, key } = table.deserialize()?;
     let (command, is_line) = match command {
-        Written::List(list) => {
+        RawCommand::List(list) => {
             let is_line = matches!(&list[..], [one] if one.contains(' ') && !one.contains('/'));
             (list, is_line)
         }
-        Written::Line(line) => (vec![line], true),
+        RawCommand::Line(line) => (vec![line], true),
     };
     if command.first().is_none_or(String::is_empty) {
         table.problem("command", "must not be empty: list the program and its arguments");
@@ -117,26 +117,26 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
     Ok(Arc::new(config))
 }
 
-impl Settings for CommandConfig {
-    fn say(&self, said: &mut Said) {
+impl SourceSettings for CommandConfig {
+    fn fingerprint(&self, said: &mut SettingsFingerprint) {
         // The minimum size and the timeout do not affect the backup's content.
         let Self { command, file, min_bytes: _, timeout_seconds: _, is_key, directory: _ } = self;
-        command.iter().for_each(|part| said.is("command", part));
-        said.is("file", file);
-        said.is("key", if *is_key { "true" } else { "" });
+        command.iter().for_each(|part| said.add("command", part));
+        said.add("file", file);
+        said.add("key", if *is_key { "true" } else { "" });
     }
 
     fn is_costly(&self) -> bool {
         true
     }
 
-    fn open(&self, name: &str, opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError> {
+    fn open(&self, name: &str, opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError> {
         Ok(Arc::new(CommandSource {
             name: name.to_owned(),
             config: self.clone(),
             directory: opening.spool.to_owned(),
             runtime: Handle::current(),
-            traces: Traces::default(),
+            traces: ProcessCleanup::default(),
             failure: std::sync::OnceLock::new(),
         }))
     }

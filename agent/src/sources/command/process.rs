@@ -14,27 +14,27 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
-use super::config::{CommandConfig, OUTPUT};
+use super::config::{CommandConfig, OUTPUT_PLACEHOLDER};
 
 /// Number of bytes kept from the end of standard error to explain a failure.
-const SAID_BYTES: u64 = 2000;
+const STDERR_TAIL_BYTES: u64 = 2000;
 
 /// A running source command.
-pub(super) struct Process<'t> {
+pub(super) struct CommandProcess<'t> {
     child: Child,
-    traces: &'t Traces,
+    traces: &'t ProcessCleanup,
     file: Option<PathBuf>,
     said: File,
-    limit: Limit,
+    limit: CommandDeadline,
 }
 
 /// The command's process group and temporary directory. Threads other than the waiting one can
 /// clean them up.
 #[derive(Default)]
-pub(super) struct Traces(Mutex<State>);
+pub(super) struct ProcessCleanup(Mutex<CleanupState>);
 
 #[derive(Default)]
-struct State {
+struct CleanupState {
     /// The process group, until the command exits.
     group: Option<Pid>,
     /// The command's temporary directory.
@@ -43,8 +43,8 @@ struct State {
     is_closed: bool,
 }
 
-impl Traces {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl ProcessCleanup {
+    fn state(&self) -> MutexGuard<'_, CleanupState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -60,7 +60,7 @@ impl Traces {
     }
 }
 
-impl State {
+impl CleanupState {
     fn clear(&mut self) {
         // Kill the whole group, because the output of child processes is no longer needed.
         if let Some(group) = self.group.take() {
@@ -74,12 +74,12 @@ impl State {
 
 /// The deadline for blocking waits on the command.
 #[derive(Clone)]
-struct Limit {
+struct CommandDeadline {
     runtime: Handle,
     end: Instant,
 }
 
-impl Limit {
+impl CommandDeadline {
     fn wait<T>(&self, for_it: impl Future<Output = std::io::Result<T>>) -> std::io::Result<T> {
         let waited = self.runtime.block_on(async { timeout_at(self.end, for_it).await });
         let words = "timed out (see timeout_seconds)";
@@ -87,14 +87,14 @@ impl Limit {
     }
 }
 
-impl<'t> Process<'t> {
+impl<'t> CommandProcess<'t> {
     /// Starts the command. Its output files are kept in a directory under `spool` while they are
     /// read.
-    pub(super) fn begin(
+    pub(super) fn spawn(
         config: &CommandConfig,
         spool: &Path,
         runtime: &Handle,
-        traces: &'t Traces,
+        traces: &'t ProcessCleanup,
     ) -> Result<Self, Error> {
         let mut state = traces.state();
         if state.is_closed {
@@ -104,24 +104,24 @@ impl<'t> Process<'t> {
         // name is safe, because sources are read sequentially.
         let directory = std::path::absolute(spool)?.join("command");
         crate::home::make_directory(&directory).map_err(Error::other)?;
-        let begun = Self::begin_in(config, state.directory.insert(directory), runtime, traces);
+        let begun = Self::spawn_in(config, state.directory.insert(directory), runtime, traces);
         let process = begun.inspect_err(|_| state.clear())?;
         state.group = process.child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         Ok(process)
     }
 
-    fn begin_in(
+    fn spawn_in(
         config: &CommandConfig,
         directory: &Path,
         runtime: &Handle,
-        traces: &'t Traces,
+        traces: &'t ProcessCleanup,
     ) -> Result<Self, Error> {
         let said = directory.join("said");
         let (errors, said) = (File::create(&said)?, File::open(said)?);
-        let writes = config.command.iter().any(|part| part.contains(OUTPUT));
+        let writes = config.command.iter().any(|part| part.contains(OUTPUT_PLACEHOLDER));
         let file = writes.then(|| directory.join("output"));
         let path = file.as_deref().unwrap_or(Path::new("")).to_string_lossy();
-        let mut parts = config.command.iter().map(|part| part.replace(OUTPUT, &path));
+        let mut parts = config.command.iter().map(|part| part.replace(OUTPUT_PLACEHOLDER, &path));
         let program = parts.next().unwrap_or_default();
         let mut command = Command::new(&program);
         command
@@ -137,7 +137,7 @@ impl<'t> Process<'t> {
             command.spawn().map_err(named)?
         };
         let end = Instant::now() + Duration::from_secs(config.timeout_seconds);
-        let limit = Limit { runtime: runtime.clone(), end };
+        let limit = CommandDeadline { runtime: runtime.clone(), end };
         Ok(Self { child, traces, file, said, limit })
     }
 
@@ -146,10 +146,10 @@ impl<'t> Process<'t> {
     pub(super) fn output(&mut self) -> Result<Box<dyn Read + Send>, Error> {
         let Some(path) = self.file.clone() else {
             let from = self.child.stdout.take().ok_or(ErrorKind::NotFound)?;
-            return Ok(Box::new(Output { from, limit: self.limit.clone() }));
+            return Ok(Box::new(TimedStdout { from, limit: self.limit.clone() }));
         };
         let group = self.traces.state().group;
-        self.end()?;
+        self.wait()?;
         // Background processes may still be writing, and their exit status cannot be observed.
         if group.is_some_and(|group| test_kill_process_group(group).is_ok()) {
             self.traces.state().group = group;
@@ -160,14 +160,14 @@ impl<'t> Process<'t> {
         // Opening a FIFO would block forever.
         if !path.is_file() {
             return Err(Error::other(format!(
-                "it exited successfully but wrote no file to {OUTPUT}"
+                "it exited successfully but wrote no file to {OUTPUT_PLACEHOLDER}"
             )));
         }
         Ok(Box::new(File::open(path)?))
     }
 
     /// Waits for the command to exit, and fails unless it succeeded.
-    pub(super) fn end(&mut self) -> Result<(), Error> {
+    pub(super) fn wait(&mut self) -> Result<(), Error> {
         let status = self.limit.wait(self.child.wait())?;
         self.traces.state().group = None;
         match (status.code(), status.signal()) {
@@ -180,28 +180,28 @@ impl<'t> Process<'t> {
     }
 
     /// Returns the end of the command's standard error.
-    pub(super) fn said(&mut self) -> String {
+    pub(super) fn stderr_tail(&mut self) -> String {
         let mut text = Vec::new();
         let length = self.said.metadata().map_or(0, |found| found.len());
-        let from = SeekFrom::Start(length.saturating_sub(SAID_BYTES));
+        let from = SeekFrom::Start(length.saturating_sub(STDERR_TAIL_BYTES));
         let read = self.said.seek(from).and_then(|_| self.said.read_to_end(&mut text));
         read.map_or_else(|_| String::new(), |_| String::from_utf8_lossy(&text).trim().to_owned())
     }
 }
 
-impl Drop for Process<'_> {
+impl Drop for CommandProcess<'_> {
     fn drop(&mut self) {
         self.traces.state().clear();
     }
 }
 
 /// Reads the command's standard output, subject to the timeout.
-struct Output {
+struct TimedStdout {
     from: ChildStdout,
-    limit: Limit,
+    limit: CommandDeadline,
 }
 
-impl Read for Output {
+impl Read for TimedStdout {
     fn read(&mut self, bytes: &mut [u8]) -> std::io::Result<usize> {
         let Self { from, limit } = self;
         limit.wait(from.read(bytes))

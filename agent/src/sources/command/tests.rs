@@ -13,7 +13,7 @@ fn source(directory: &Path, command: &[&str]) -> CommandSource {
         directory: directory.to_owned(),
     };
     let (name, runtime) = ("db".to_owned(), Handle::current());
-    let (directory, traces) = (directory.join("spool"), Traces::default());
+    let (directory, traces) = (directory.join("spool"), ProcessCleanup::default());
     CommandSource { name, config, directory, runtime, traces, failure: OnceLock::new() }
 }
 
@@ -22,15 +22,15 @@ fn read(source: &CommandSource) -> Result<Vec<u8>, ReadError> {
     assert_eq!(entries[0].path, b"shop.dump");
     let mut reading = source.read(&entries[0])?;
     let mut found = Vec::new();
-    while let Some(PieceData::Bytes(piece)) = reading.piece()? {
+    while let Some(PieceData::Bytes(piece)) = reading.next_piece()? {
         found.extend_from_slice(&piece);
     }
-    reading.end()?;
+    reading.finish()?;
     Ok(found)
 }
 
 #[tokio::test]
-async fn command_output_counts_only_if_the_program_ended_well_and_gave_enough() {
+async fn command_output_requires_success_and_minimum_size() {
     tokio::task::spawn_blocking(outputs).await.unwrap();
 }
 

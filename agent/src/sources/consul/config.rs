@@ -8,11 +8,11 @@ use serde::Deserialize;
 use toml::de::Error;
 
 use super::{finding_kinds, source};
-use crate::archives::{Addresses, ITEMS, Patience, TlsFiles};
-use crate::sources::{Kind, Opening, Said, Settings, Source, SourceError, Table};
+use crate::archives::{Addresses, ITEMS, SnapshotRetryPolicy, TlsFiles};
+use crate::sources::{SourceKind, SourceOpenContext, SettingsFingerprint, SourceSettings, Source, SourceError, SourceTable};
 
 /// The registry entry for Consul sources. One source covers one datacenter.
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const KIND: SourceKind = SourceKind {
     name: "consul",
     read,
     troubles: &[source::NO_GOSSIP_KEY],
@@ -30,12 +30,12 @@ pub struct ConsulConfig {
     pub(super) addresses: Vec<String>,
     pub(super) tls: TlsFiles,
     pub(super) token_file: Option<PathBuf>,
-    pub(super) patience: Patience,
+    pub(super) patience: SnapshotRetryPolicy,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Keys {
+struct RawConsulConfig {
     address: Option<Addresses>,
     ca: Option<PathBuf>,
     server_name: Option<String>,
@@ -46,8 +46,8 @@ struct Keys {
     stall_seconds: Option<u64>,
 }
 
-fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
-    let Keys {
+fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
+    let RawConsulConfig {
         address,
         ca,
         server_name,
@@ -56,7 +56,7 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
         token_file,
         wait_seconds,
         stall_seconds,
-    } = table.keys()?;
+    } = table.deserialize()?;
     let addresses = Addresses::checked(address, table);
     if addresses.is_empty() {
         table.problem(
@@ -68,23 +68,23 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
         addresses,
         tls: TlsFiles { ca, certificate, key, server_name }.checked(table),
         token_file: token_file.map(|path| table.base.join(path)),
-        patience: Patience::checked(wait_seconds, stall_seconds, table),
+        patience: SnapshotRetryPolicy::checked(wait_seconds, stall_seconds, table),
     }))
 }
 
-impl Settings for ConsulConfig {
-    fn say(&self, said: &mut Said) {
+impl SourceSettings for ConsulConfig {
+    fn fingerprint(&self, said: &mut SettingsFingerprint) {
         let Self { addresses, tls, token_file, patience: _ } = self;
-        addresses.iter().for_each(|address| said.is("address", address));
-        tls.say(said);
-        said.is("token_file", token_file.as_deref().unwrap_or("".as_ref()));
+        addresses.iter().for_each(|address| said.add("address", address));
+        tls.record_settings(said);
+        said.add("token_file", token_file.as_deref().unwrap_or("".as_ref()));
     }
 
     fn is_costly(&self) -> bool {
         true
     }
 
-    fn open(&self, name: &str, opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError> {
+    fn open(&self, name: &str, opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError> {
         opening.run(name, source::take(name, self, opening).map_err(|miss| miss.of_source(name)))
     }
 }

@@ -2,12 +2,12 @@
 //! servers need in addition to a snapshot.
 
 use agent_archive::Product;
-use agent_archive::consul::Key;
+use agent_archive::consul::ConsulSnapshotKvEntry;
 use proto_types::count;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
-use crate::archives::{Record, is_record_of};
+use crate::archives::{SnapshotEntryRecord, is_record_of};
 use crate::sources::loss::{Comparison, GroupScope, LossRules, top_folder};
 
 /// Path prefix of KV entries in a backup, as in Consul's API. It avoids collisions with other
@@ -21,19 +21,19 @@ pub(super) const LOSS_RULES: LossRules = LossRules {
     is_stream: false,
 };
 
-pub(super) fn path_of(key: &Key) -> Vec<u8> {
+pub(super) fn path_of(key: &ConsulSnapshotKvEntry) -> Vec<u8> {
     [FOLDER.as_bytes(), &key.name].concat()
 }
 
-pub(super) fn record_of(key: &Key) -> Record {
+pub(super) fn record_of(key: &ConsulSnapshotKvEntry) -> SnapshotEntryRecord {
     let flags = if key.flags == 0 { String::new() } else { format!(", flags {}", key.flags) };
     let about = format!("key of {}{flags}", count(key.value.len() as u64, "byte"));
-    Record { of: Some(Product::Consul), about, mark: key.mark(), modified_ms: None }
+    SnapshotEntryRecord { of: Some(Product::Consul), about, mark: key.fingerprint(), modified_ms: None }
 }
 
 /// The contents of `keys.json` for a Consul source.
 #[derive(Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
-pub(super) struct KeyFile {
+pub(super) struct ConsulKeyFile {
     /// `None` if ACLs are not in use.
     pub(super) acl_bootstrap_token: Option<String>,
     /// Base64-encoded, as Consul's `encrypt` option expects. The primary key is first if Consul
@@ -41,7 +41,7 @@ pub(super) struct KeyFile {
     pub(super) gossip_keys: Vec<String>,
 }
 
-impl KeyFile {
+impl ConsulKeyFile {
     pub(super) fn bytes(&self) -> Zeroizing<Vec<u8>> {
         let mut bytes = Zeroizing::new(serde_json::to_vec_pretty(self).unwrap_or_default());
         bytes.push(b'\n');

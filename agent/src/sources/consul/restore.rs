@@ -2,21 +2,21 @@
 //! the snapshot replaces Consul's whole state.
 
 mod keys;
-mod state;
+mod snapshot_restore;
 
 use bundle::Item;
 use proto_types::Code;
 use zeroize::Zeroizing;
 
-use super::keys::KeyFile;
-use super::{KIND, take};
-use crate::archives::{self, Endpoint, KEYS, Origin, Server, Share, TlsFiles, Token, refusal};
+use super::keys::ConsulKeyFile;
+use super::{KIND, snapshot};
+use crate::archives::{self, ServerEndpoint, KEYS, SnapshotOrigin, ServerClient, BackedUpSource, TlsFiles, Token, refusal};
 use crate::opened::OpenedPoint;
-use crate::restore::{Fit, Part, Policy, Request, RestoreError, Step, Target};
+use crate::restore::{TargetFit, TargetRestore, ConflictPolicy, RestoreOptions, RestoreError, RestoreStep, RestoreTarget};
 
 /// A Consul restore target. Unset options default to the values recorded in the backup.
 #[derive(Default)]
-pub struct Consul {
+pub struct ConsulTarget {
     /// Address of a Consul server or agent.
     pub address: Option<String>,
     /// TLS settings for the connection.
@@ -25,37 +25,37 @@ pub struct Consul {
     pub token: Option<Zeroizing<String>>,
 }
 
-fn is_home(origin: &Origin) -> bool {
+fn is_consul_origin(origin: &SnapshotOrigin) -> bool {
     !origin.consul.is_empty()
 }
 
 /// A connection to a reachable Consul server.
-struct Reached {
-    server: Server,
+struct ConsulConnection {
+    server: ServerClient,
     /// `None` if no token is required or available.
     token: Option<Token>,
     /// The tokens stored in the backup.
     past: Vec<Token>,
 }
 
-impl Consul {
-    async fn reach(&self, share: &Share<'_>) -> Result<Reached, RestoreError> {
+impl ConsulTarget {
+    async fn connect(&self, share: &BackedUpSource<'_>) -> Result<ConsulConnection, RestoreError> {
         let known = &share.origin.consul;
         let endpoints = match &self.address {
             None => known.clone(),
             Some(address) => {
-                let named = Endpoint::default().at(address);
-                let is_it = |endpoint: &&Endpoint| endpoint.url().ok() == named.url().ok();
+                let named = ServerEndpoint::default().at(address);
+                let is_it = |endpoint: &&ServerEndpoint| endpoint.url().ok() == named.url().ok();
                 vec![known.iter().find(is_it).cloned().unwrap_or(named)]
             }
         };
         let endpoints: Result<Vec<_>, _> =
-            endpoints.into_iter().map(|of| self.tls.over(of)).collect();
-        let server = take::reach(&endpoints?).await?;
+            endpoints.into_iter().map(|of| self.tls.apply_to(of)).collect();
+        let server = snapshot::connect(&endpoints?).await?;
         let file = share
             .file(KEYS)
             .await?
-            .and_then(|bytes| serde_json::from_slice::<KeyFile>(&bytes).ok());
+            .and_then(|bytes| serde_json::from_slice::<ConsulKeyFile>(&bytes).ok());
         let bootstrap = file.and_then(|file| file.acl_bootstrap_token.clone().map(Token::new));
         let past: Vec<Token> = bootstrap.into_iter().chain(share.token().await?).collect();
         let mut token = self.token.clone();
@@ -65,7 +65,7 @@ impl Consul {
                 break;
             }
         }
-        Ok(Reached { server, token, past })
+        Ok(ConsulConnection { server, token, past })
     }
 }
 
@@ -79,29 +79,29 @@ fn forbidden(what: &str) -> RestoreError {
     )
 }
 
-impl Target for Consul {
+impl RestoreTarget for ConsulTarget {
     fn kind(&self) -> &'static str {
         KIND.name
     }
 
-    fn knows(&self, policy: Policy) -> bool {
-        policy != Policy::Recreate
+    fn supports_policy(&self, policy: ConflictPolicy) -> bool {
+        policy != ConflictPolicy::Recreate
     }
 
-    fn fit(&self, item: &Item) -> Fit {
-        archives::fit(item, is_home)
+    fn fit(&self, item: &Item) -> TargetFit {
+        archives::fit(item, is_consul_origin)
     }
 
     fn plan<'a>(
         &'a self,
         point: &'a OpenedPoint,
-        request: Request,
-    ) -> Step<'a, Box<dyn Part + 'a>> {
+        request: RestoreOptions,
+    ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let share = Share::of(point, request, is_home)?;
-            let (kept, reached) = (share.file(keys::FILE).await?, self.reach(&share).await?);
+            let share = BackedUpSource::of(point, request, is_consul_origin)?;
+            let (kept, reached) = (share.file(keys::KV_FILE).await?, self.connect(&share).await?);
             Ok(match share.is_whole() && kept.is_none() {
-                true => Box::new(state::plan(share, reached).await?) as Box<dyn Part>,
+                true => Box::new(snapshot_restore::plan(share, reached).await?) as Box<dyn TargetRestore>,
                 false => Box::new(keys::plan(share, reached, kept).await?),
             })
         })

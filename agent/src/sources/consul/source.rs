@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use agent_archive::{Flaw, Snapshot};
+use agent_archive::{ArchiveError, Snapshot};
 use serde::Deserialize;
 
 use super::finding_kinds::GOSSIP_KEY;
-use super::keys::{KeyFile, path_of, record_of};
-use super::{ConsulConfig, take};
+use super::keys::{ConsulKeyFile, path_of, record_of};
+use super::{ConsulConfig, snapshot};
 use crate::archives::{
-    Endpoint, KEYS, Miss, Origin, Server, ServerError, TOKEN, Taken, Token, blocking, read_token,
+    ServerEndpoint, KEYS, SnapshotAttemptError, SnapshotOrigin, ServerClient, ServerError, TOKEN, SnapshotSource, Token, blocking, read_token,
 };
-use crate::sources::{Details, Opening, Trouble};
+use crate::sources::{IssueDetails, SourceOpenContext, SourceIssue};
 
-pub(super) const NO_GOSSIP_KEY: Trouble = Trouble::of_source(&Details::of_source(
+pub(super) const NO_GOSSIP_KEY: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
     &GOSSIP_KEY,
     "the snapshot is intact, but the agent cannot read the gossip encryption keys",
     Some("cannot read the gossip encryption keys"),
@@ -22,24 +22,24 @@ pub(super) const NO_GOSSIP_KEY: Trouble = Trouble::of_source(&Details::of_source
 pub(super) async fn take(
     name: &str,
     config: &ConsulConfig,
-    opening: &Opening<'_>,
-) -> Result<Taken, Miss> {
+    opening: &SourceOpenContext<'_>,
+) -> Result<SnapshotSource, SnapshotAttemptError> {
     let token = config.token_file.as_deref().map(read_token).transpose()?;
-    let endpoint = config.tls.over(Endpoint::default())?;
-    let endpoints: Vec<Endpoint> = config.addresses.iter().map(|at| endpoint.at(at)).collect();
+    let endpoint = config.tls.apply_to(ServerEndpoint::default())?;
+    let endpoints: Vec<ServerEndpoint> = config.addresses.iter().map(|at| endpoint.at(at)).collect();
     let attempt = async |_| {
-        let server = take::reach(&endpoints).await?;
+        let server = snapshot::connect(&endpoints).await?;
         let (directory, stall) = (opening.state_dir, config.patience.stall);
-        Ok((take::consistent(&server, token.as_ref(), directory, stall).await?, server))
+        Ok((snapshot::take_consistent(&server, token.as_ref(), directory, stall).await?, server))
     };
     let (snapshot, server) =
-        config.patience.within(opening).until(name, opening.progress, attempt).await?;
+        config.patience.adjusted_for(opening).retry(name, opening.progress, attempt).await?;
     let gossip = gossip_keys(&server, token.as_ref()).await;
     let mut taken =
         items(name, endpoints, snapshot, gossip.as_ref().cloned().unwrap_or_default()).await?;
     token.into_iter().for_each(|token| taken.add_key(TOKEN, token.as_bytes().to_vec().into()));
     if let Err(error) = gossip {
-        taken.add_trouble(NO_GOSSIP_KEY, error);
+        taken.add_issue(NO_GOSSIP_KEY, error);
     }
     Ok(taken)
 }
@@ -47,16 +47,16 @@ pub(super) async fn take(
 /// Builds the backup items from a snapshot.
 pub(super) async fn items(
     name: &str,
-    endpoints: Vec<Endpoint>,
+    endpoints: Vec<ServerEndpoint>,
     snapshot: Snapshot,
     gossip_keys: Vec<String>,
-) -> Result<Taken, Flaw> {
-    let origin = Origin { consul: endpoints, ..Origin::default() };
-    let mut taken = Taken::new(name, &origin, "Consul".to_owned());
+) -> Result<SnapshotSource, ArchiveError> {
+    let origin = SnapshotOrigin { consul: endpoints, ..SnapshotOrigin::default() };
+    let mut taken = SnapshotSource::new(name, &origin, "Consul".to_owned());
     blocking(move || {
         let token = snapshot.consul(&mut |key| taken.add_record(path_of(&key), record_of(&key)))?;
         let file =
-            KeyFile { acl_bootstrap_token: token.map(|token| token.to_string()), gossip_keys };
+            ConsulKeyFile { acl_bootstrap_token: token.map(|token| token.to_string()), gossip_keys };
         taken.add_key(KEYS, file.bytes());
         taken.add_snapshot(snapshot);
         Ok(taken)
@@ -66,14 +66,14 @@ pub(super) async fn items(
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Keyring {
+struct GossipKeyring {
     /// Each key with the number of members that have it.
     keys: Option<BTreeMap<String, u64>>,
     primary_keys: Option<BTreeMap<String, u64>>,
 }
 
 /// Fetches the gossip encryption keys. Returns an empty list if gossip is not encrypted.
-async fn gossip_keys(server: &Server, token: Option<&Token>) -> Result<Vec<String>, ServerError> {
+async fn gossip_keys(server: &ServerClient, token: Option<&Token>) -> Result<Vec<String>, ServerError> {
     let request = server.request(http::Method::GET, "operator/keyring", token);
     let answer = request.query("local-only", true).send().await?;
     if answer.status.is_server_error()
@@ -81,7 +81,7 @@ async fn gossip_keys(server: &Server, token: Option<&Token>) -> Result<Vec<Strin
     {
         return Ok(Vec::new());
     }
-    let rings: Vec<Keyring> = answer.json()?;
+    let rings: Vec<GossipKeyring> = answer.json()?;
     let primary = rings.iter().flat_map(|ring| ring.primary_keys.iter().flatten());
     let mut keys = Vec::new();
     for (key, _) in primary.chain(rings.iter().flat_map(|ring| ring.keys.iter().flatten())) {

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use serde::Deserialize;
 use toml::de::Error;
 
-use super::{DirectorySource, finding_kinds, links, troubles};
+use super::{DirectorySource, finding_kinds, links, issues};
 use crate::patterns::Patterns;
 use crate::sources::loss::FILE_RULES;
-use crate::sources::{Kind, Opening, Said, Settings, Source, SourceConfig, SourceError, Table};
+use crate::sources::{SourceKind, SourceOpenContext, SettingsFingerprint, SourceSettings, Source, SourceConfig, SourceError, SourceTable};
 
 /// The registry entry for directory sources.
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const KIND: SourceKind = SourceKind {
     name: "directory",
     read,
-    troubles: &troubles::ALL,
+    troubles: &issues::ALL,
     items: None,
     telling: None,
     parts: None,
@@ -47,7 +47,7 @@ impl DirectoryConfig {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Keys {
+struct RawDirectoryConfig {
     path: Option<PathBuf>,
     #[serde(default)]
     keys: Vec<String>,
@@ -57,64 +57,64 @@ struct Keys {
     exclude: Vec<String>,
 }
 
-fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
-    let Keys { path, keys, include, exclude } = table.keys()?;
+fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
+    let RawDirectoryConfig { path, keys, include, exclude } = table.deserialize()?;
     if path.is_none() {
         table.problem("path", "missing required key: set it to the directory to back up");
     }
     let path = table.base.join(path.unwrap_or_default());
-    let root = place(&path);
+    let root = canonical_path(&path);
     // A `state_dir` below the root is allowed, and is excluded from the backup.
-    if place(table.state_dir) == root {
+    if canonical_path(table.state_dir) == root {
         table.problems.push(format!(
             "state_dir: same directory as source {}, and state_dir is never backed up: use \
              separate directories",
-            crate::shown::path(&path)
+            crate::escape::path(&path)
         ));
     }
     let base = table.base;
     let beneath = |globs: Vec<String>| -> Vec<String> {
-        globs.into_iter().map(|glob| beneath(base, &root, glob)).collect()
+        globs.into_iter().map(|glob| relative_pattern(base, &root, glob)).collect()
     };
     Ok(Arc::new(DirectoryConfig {
         keys: table.patterns("keys", &beneath(keys)),
         include: table.patterns("include", &beneath(include)),
-        exclude: table.checked("exclude", Patterns::to_leave_out(&beneath(exclude))),
+        exclude: table.checked("exclude", Patterns::for_exclusion(&beneath(exclude))),
         path,
     }))
 }
 
-impl Settings for DirectoryConfig {
-    fn say(&self, said: &mut Said) {
+impl SourceSettings for DirectoryConfig {
+    fn fingerprint(&self, said: &mut SettingsFingerprint) {
         let Self { path, keys, include, exclude } = self;
-        said.is("path", path);
-        said.are("keys", keys);
-        said.are("include", include);
-        said.are("exclude", exclude);
+        said.add("path", path);
+        said.add_patterns("keys", keys);
+        said.add_patterns("include", include);
+        said.add_patterns("exclude", exclude);
     }
 
-    fn open(&self, name: &str, opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError> {
-        let source = DirectorySource::open(name, self)?.without(opening.state_dir)?;
-        let places = links::places(opening.sources);
-        Ok(Arc::new(source.among(places).listed_at(opening.started)))
+    fn open(&self, name: &str, opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError> {
+        let source = DirectorySource::open(name, self)?.excluding_state_dir(opening.state_dir)?;
+        let places = links::source_roots(opening.sources);
+        Ok(Arc::new(source.with_source_roots(places).listed_at(opening.started)))
     }
 }
 
 /// Strips the source's root from a pattern that was written as a full path.
-fn beneath(base: &Path, root: &Path, glob: String) -> String {
+fn relative_pattern(base: &Path, root: &Path, glob: String) -> String {
     // Other patterns are already relative to the root.
     if !glob.starts_with('/') && !glob.starts_with("../") {
         return glob;
     }
     let whole = base.join(&glob);
-    let above = whole.ancestors().skip(1).find(|above| place(above) == root);
+    let above = whole.ancestors().skip(1).find(|above| canonical_path(above) == root);
     let Some(Ok(rest)) = above.map(|above| whole.strip_prefix(above)) else { return glob };
     let end = if glob.ends_with('/') { "/" } else { "" };
     format!("/{}{end}", rest.to_string_lossy())
 }
 
 /// Returns the canonical form of a path. If the path does not exist, it is normalized lexically.
-pub(super) fn place(path: &Path) -> PathBuf {
+pub(super) fn canonical_path(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| {
         let mut cleaned = PathBuf::new();
         let whole = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());

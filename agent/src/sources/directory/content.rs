@@ -8,14 +8,14 @@ use proto_types::LogTime;
 use rustix::fs::SeekFrom;
 use zeroize::Zeroizing;
 
-use super::troubles::ATTRIBUTES_UNREADABLE;
-use super::{Stat, attributes_of, is_settled, stat};
-use crate::sources::{End, PIECE_BYTES, PieceData, ReadError, Reading};
+use super::issues::ATTRIBUTES_UNREADABLE;
+use super::{FileStat, attributes_of, is_settled, stat};
+use crate::sources::{EntryMetadata, PIECE_BYTES, PieceData, ReadError, EntryReader};
 
 /// A reader for one regular file.
-pub(super) struct FileReading {
+pub(super) struct FileReader {
     file: File,
-    before: Stat,
+    before: FileStat,
     /// The time at which the source was listed.
     listed: LogTime,
     offset: u64,
@@ -25,7 +25,7 @@ pub(super) struct FileReading {
     grown: bool,
 }
 
-impl FileReading {
+impl FileReader {
     /// Creates a reader from an open file and its `fstat` result.
     pub(super) fn new(file: File, raw: &rustix::fs::Stat, listed: LogTime) -> Self {
         let before = stat(raw);
@@ -35,7 +35,7 @@ impl FileReading {
     }
 
     /// Returns whether the size, `mtime` and `ctime` are unchanged since the file was opened.
-    fn stood_still(&self) -> Result<bool, ReadError> {
+    fn is_unchanged(&self) -> Result<bool, ReadError> {
         let after = stat(&rustix::fs::fstat(&self.file)?);
         let before = &self.before;
         Ok(!self.grown
@@ -84,8 +84,8 @@ impl FileReading {
     }
 }
 
-impl Reading for FileReading {
-    fn piece(&mut self) -> Result<Option<PieceData>, ReadError> {
+impl EntryReader for FileReader {
+    fn next_piece(&mut self) -> Result<Option<PieceData>, ReadError> {
         let left = self.before.size.saturating_sub(self.offset);
         if left == 0 {
             return Ok(None);
@@ -111,11 +111,11 @@ impl Reading for FileReading {
         Ok(Some(PieceData::Bytes(bytes)))
     }
 
-    fn end(&mut self) -> Result<End, ReadError> {
+    fn finish(&mut self) -> Result<EntryMetadata, ReadError> {
         let xattrs = attributes_of(&self.file);
-        let (stat, stands) = (&self.before, self.stood_still()?);
+        let (stat, stands) = (&self.before, self.is_unchanged()?);
         let is_settled = stands && is_settled(stat.changed, self.listed);
-        Ok(End {
+        Ok(EntryMetadata {
             attributes: stat.attributes(),
             version: is_settled.then(|| stat.version()),
             link_target: Vec::new(),
@@ -138,21 +138,21 @@ mod tests {
 
     use super::*;
 
-    fn open(file: File) -> FileReading {
+    fn open(file: File) -> FileReader {
         let raw = rustix::fs::fstat(&file).unwrap();
-        FileReading::new(file, &raw, LogTime::ZERO)
+        FileReader::new(file, &raw, LogTime::ZERO)
     }
 
     fn read(file: File) -> (Vec<(bool, u64)>, bool) {
         let mut content = open(file);
         let mut pieces = Vec::new();
-        while let Some(piece) = content.piece().unwrap() {
+        while let Some(piece) = content.next_piece().unwrap() {
             pieces.push(match piece {
                 PieceData::Bytes(bytes) => (true, bytes.len() as u64),
                 PieceData::Hole(len) => (false, len),
             });
         }
-        let still = !content.end().unwrap().has_changed;
+        let still = !content.finish().unwrap().has_changed;
         (pieces, still)
     }
 
@@ -196,15 +196,15 @@ mod tests {
         std::fs::write(&path, vec![1; 3 << 20]).unwrap();
         for change in ["grow", "cut", "touch"] {
             let mut content = open(File::open(&path).unwrap());
-            content.piece().unwrap();
+            content.next_piece().unwrap();
             let writer = File::options().write(true).open(&path).unwrap();
             match change {
                 "grow" => writer.set_len(4 << 20).unwrap(),
                 "cut" => writer.set_len(1 << 20).unwrap(),
                 _ => writer.set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap(),
             }
-            while content.piece().unwrap().is_some() {}
-            assert!(content.end().unwrap().has_changed, "{change}");
+            while content.next_piece().unwrap().is_some() {}
+            assert!(content.finish().unwrap().has_changed, "{change}");
         }
     }
 }

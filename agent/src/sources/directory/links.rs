@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use bundle::ItemKind;
 
 use super::DirectoryConfig;
-use super::config::place;
-use super::troubles::LINK_OUTSIDE;
-use crate::sources::{Entry, SourceConfig, Troubles, configs_of};
+use super::config::canonical_path;
+use super::issues::LINK_OUTSIDE;
+use crate::sources::{Entry, SourceConfig, SourceIssues, configs_of};
 
 /// Directories that packages or the running system recreate. Every `/etc` has links into them.
-const MADE_AGAIN: [&str; 12] = [
+const SYSTEM_DIRECTORIES: [&str; 12] = [
     "/usr",
     "/lib",
     "/lib64",
@@ -28,26 +28,26 @@ const MADE_AGAIN: [&str; 12] = [
     "/gnu/store",
 ];
 /// Subdirectories of the system directories that hold user-managed files.
-const MADE_BY_HAND: [&str; 2] = ["/usr/local", "/dev/shm"];
+const USER_MANAGED_DIRECTORIES: [&str; 2] = ["/usr/local", "/dev/shm"];
 
 /// Returns the canonical roots of all directory sources.
-pub(super) fn places(sources: &[SourceConfig]) -> Vec<PathBuf> {
+pub(super) fn source_roots(sources: &[SourceConfig]) -> Vec<PathBuf> {
     configs_of(sources)
-        .map(|(_, directory): (_, &DirectoryConfig)| place(&directory.path))
+        .map(|(_, directory): (_, &DirectoryConfig)| canonical_path(&directory.path))
         .collect()
 }
 
 /// Returns an issue for each link under `root` whose target is outside all of `places`. The check
 /// is skipped if `places` is empty.
-pub(super) fn troubles(root: &Path, entries: &[Entry], places: &[PathBuf]) -> Troubles {
+pub(super) fn outside_link_issues(root: &Path, entries: &[Entry], places: &[PathBuf]) -> SourceIssues {
     if places.is_empty() {
         return Vec::new();
     }
     let has_files = entries.iter().any(|e| e.kind == ItemKind::File && e.size > 0);
     let is_outside = |target: &Path| {
-        let is_made = MADE_AGAIN.iter().any(|made| target.starts_with(made));
+        let is_made = SYSTEM_DIRECTORIES.iter().any(|made| target.starts_with(made));
         // If the tree contains only links, the user probably wanted to back up their targets.
-        let is_by_hand = MADE_BY_HAND.iter().any(|made| target.starts_with(made));
+        let is_by_hand = USER_MANAGED_DIRECTORIES.iter().any(|made| target.starts_with(made));
         let counts = !has_files || !is_made || is_by_hand;
         counts && !places.iter().any(|place| target.starts_with(place))
     };
@@ -63,10 +63,10 @@ pub(super) fn troubles(root: &Path, entries: &[Entry], places: &[PathBuf]) -> Tr
 /// denied.
 fn target(link: &Path) -> Option<PathBuf> {
     match link.metadata() {
-        Ok(found) => (found.is_file() || found.is_dir()).then(|| place(link)),
+        Ok(found) => (found.is_file() || found.is_dir()).then(|| canonical_path(link)),
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
             let target = link.read_link().ok()?;
-            Some(place(&link.parent()?.join(target)))
+            Some(canonical_path(&link.parent()?.join(target)))
         }
         Err(_) => None,
     }
@@ -81,7 +81,7 @@ mod tests {
     use crate::sources::{DirectorySource, Source};
 
     #[test]
-    fn links_that_lead_out_of_all_sources_are_told() {
+    fn links_pointing_outside_all_sources_are_reported() {
         let temp = tempfile::tempdir().unwrap();
         let top = temp.path();
         for directory in ["live", "archive", "other"] {
@@ -110,7 +110,7 @@ mod tests {
             let source = |name: &&str| config(name).named(name);
             let sources: Vec<SourceConfig> = sources.iter().map(source).collect();
             let live = DirectorySource::open("live", &config("live")).unwrap();
-            let found = live.among(places(&sources)).list(&mut drop).unwrap().troubles;
+            let found = live.with_source_roots(source_roots(&sources)).list(&mut drop).unwrap().troubles;
             assert!(found.iter().all(|(trouble, _)| *trouble == LINK_OUTSIDE));
             found.into_iter().map(|(_, path)| String::from_utf8(path).unwrap()).collect()
         };

@@ -4,7 +4,7 @@
 //! links, and compares the result with the backup.
 
 mod apply;
-mod attributes;
+mod xattrs;
 mod diff;
 mod error;
 mod links;
@@ -22,75 +22,75 @@ use std::sync::Arc;
 use bundle::{Item, ItemKind, Manifest};
 
 pub use error::DirectoryError;
-pub(crate) use links::led_to;
-use observe::{Observed, Observer, Rights};
-use plan::{PlannedItem, Reason, TreePlan};
-use tree::{Excuses, ReadBack, Tree, place};
+pub(crate) use links::resolve_item;
+use observe::{ObservedState, TargetObserver, ProcessPrivileges};
+use plan::{TreePlanItem, ActionReason, TreePlan};
+use tree::{UnappliedByPath, VerifiedFiles, TargetTree, full_path};
 
 use crate::opened::OpenedPoint;
 use crate::progress::{Phase, ProgressEvent};
 use crate::restore::{
-    Action, Choice, Dangling, Difference, Fit, Kept, Part, Planned, Policy, Report, Request,
-    RestoreError, Run, Step, Target,
+    RestoreAction, RestoreItemSelection, DanglingLink, ItemDifference, TargetFit, SafetyCopy, TargetRestore, PlannedItemView, ConflictPolicy, TargetReport, RestoreOptions,
+    RestoreError, RestoreRun, RestoreStep, RestoreTarget,
 };
-use crate::shown;
+use crate::escape;
 
 /// A directory to restore into. It is created if it does not exist. If the backup has several
 /// sources, each gets its own subdirectory, unless only one of them is restored here.
 #[derive(Debug, Clone)]
-pub struct Directory {
+pub struct DirectoryTarget {
     /// Path of the directory.
     pub to: PathBuf,
 }
 
-impl Target for Directory {
+impl RestoreTarget for DirectoryTarget {
     fn kind(&self) -> &'static str {
         "directory"
     }
 
-    fn knows(&self, policy: Policy) -> bool {
-        policy != Policy::Recreate
+    fn supports_policy(&self, policy: ConflictPolicy) -> bool {
+        policy != ConflictPolicy::Recreate
     }
 
-    fn fit(&self, _item: &Item) -> Fit {
-        Fit::Copy
+    fn fit(&self, _item: &Item) -> TargetFit {
+        TargetFit::Copy
     }
 
     fn plan<'a>(
         &'a self,
         point: &'a OpenedPoint,
-        request: Request,
-    ) -> Step<'a, Box<dyn Part + 'a>> {
+        request: RestoreOptions,
+    ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let files = self.files(point, &request).await?;
-            Ok(Box::new(files) as Box<dyn Part>)
+            let files = self.plan_files(point, &request).await?;
+            Ok(Box::new(files) as Box<dyn TargetRestore>)
         })
     }
 }
 
-impl Directory {
+impl DirectoryTarget {
     /// Inspects the directory and plans an action for every selected item. Changes nothing.
     ///
     /// # Errors
     /// Fails if nothing matches, an item is unsafe, or the directory cannot be read. Conflicts are
     /// recorded in the plan and are not errors.
-    pub async fn files<'p>(
+    pub async fn plan_files<'p>(
         &self,
         point: &'p OpenedPoint,
-        request: &Request,
-    ) -> Result<Files<'p>, RestoreError> {
-        let places = request.choice.places(point).await?;
+        request: &RestoreOptions,
+    ) -> Result<DirectoryRestore<'p>, RestoreError> {
+        let places = request.choice.selected_indexes(point).await?;
         let (manifest, keyring) = (point.manifest().clone(), point.keyring().clone());
         let (to, choice, on_conflict) =
             (self.to.clone(), request.choice.clone(), request.on_conflict);
         let planned = point.env().blocking("plan a restore", move || {
-            let mut chosen = plan::choose(&manifest, &choice.selection(), places.as_ref())?;
+            let mut chosen = plan::select_items(&manifest, &choice.selection(), places.as_ref())?;
             if let Some(source) = only_source(&choice, &manifest) {
-                plan::lift(&mut chosen, source);
+                plan::strip_source_prefix(&mut chosen, source);
             }
             let failed =
-                |path: &[u8], source| DirectoryError::Observe { path: place(&to, path), source };
-            let mut observer = Observer::new(&to, &keyring, Rights::of_this_process())
+                |path: &[u8], source| DirectoryError::Observe { path: full_path(&to, path), source };
+            let mut observer = TargetObserver::new(&to, &keyring, ProcessPrivileges::of_this_process())
                 .map_err(|error| failed(b"", error.source))?;
             let mut items = Vec::with_capacity(chosen.len());
             for chosen in chosen {
@@ -99,12 +99,12 @@ impl Directory {
                 let observed = observer.observe(&chosen.path, item).map_err(failed)?;
                 let (action, reason) = plan::decide(observed, on_conflict, chosen.parent_only);
                 let changes = match reason {
-                    Reason::AttributesDiffer => {
+                    ActionReason::AttributesDiffer => {
                         observer.changes(&chosen.path, item).map_err(failed)?
                     }
                     _ => Vec::new(),
                 };
-                items.push(PlannedItem {
+                items.push(TreePlanItem {
                     kind: kind(item),
                     changes,
                     action,
@@ -119,7 +119,7 @@ impl Directory {
             plan::block_children(&mut items);
             Ok::<_, RestoreError>(TreePlan::new(items))
         });
-        Ok(Files {
+        Ok(DirectoryRestore {
             point,
             to: self.to.clone(),
             safety_directory: request.safety_directory.clone(),
@@ -133,7 +133,7 @@ impl Directory {
 
 /// Returns the selected source if exactly one of several is selected. It is restored directly into
 /// the target, without a subdirectory.
-fn only_source<'c>(choice: &'c Choice, manifest: &Manifest) -> Option<&'c str> {
+fn only_source<'c>(choice: &'c RestoreItemSelection, manifest: &Manifest) -> Option<&'c str> {
     let mut sources = choice.sources.as_ref().filter(|_| manifest.proofs.len() > 1)?.iter();
     sources.next().filter(|_| sources.next().is_none()).map(String::as_str)
 }
@@ -149,26 +149,26 @@ const fn kind(item: &Item) -> &'static str {
 }
 
 /// A planned restore into a directory.
-pub struct Files<'p> {
+pub struct DirectoryRestore<'p> {
     point: &'p OpenedPoint,
     to: PathBuf,
     safety_directory: Option<PathBuf>,
     plan: Arc<TreePlan>,
     /// The target tree, once it is locked against other restores.
-    locked: Option<Tree>,
+    locked: Option<TargetTree>,
     /// The target tree, once everything has been written.
-    written: Option<Arc<Tree>>,
+    written: Option<Arc<TargetTree>>,
     bytes_written: u64,
 }
 
-impl Files<'_> {
-    async fn open(&self) -> Result<Tree, RestoreError> {
+impl DirectoryRestore<'_> {
+    async fn open(&self) -> Result<TargetTree, RestoreError> {
         let (to, random) = (self.to.clone(), self.point.env().random.clone());
-        let open = move || Tree::open(&to, Rights::of_this_process(), &*random);
+        let open = move || TargetTree::open(&to, ProcessPrivileges::of_this_process(), &*random);
         Ok(self.point.env().blocking("open the target", open).await??)
     }
 
-    async fn keep_overwritten(&mut self, run: &Run<'_>) -> Result<Option<Kept>, RestoreError> {
+    async fn save_overwritten(&mut self, run: &RestoreRun<'_>) -> Result<Option<SafetyCopy>, RestoreError> {
         let totals = self.plan.totals;
         // A missing target is created only after all targets have saved their existing data.
         if totals.changes_nothing() || !self.to.exists() {
@@ -179,16 +179,16 @@ impl Files<'_> {
         if totals.overwrite > 0 {
             let directory = self.safety_directory.as_deref();
             let safety =
-                safety::make(self.point, &self.plan, &self.to, directory, &run.progress).await?;
-            tree.keep(safety.kept);
-            kept = Some(Kept::File(safety.path));
+                safety::create(self.point, &self.plan, &self.to, directory, &run.progress).await?;
+            tree.set_saved_files(safety.kept);
+            kept = Some(SafetyCopy::File(safety.path));
         }
         self.locked = Some(tree);
         Ok(kept)
     }
 
     /// Applies the plan. Fails if a write fails or the target changed after planning.
-    pub async fn write(&mut self, run: &Run<'_>) -> Result<(), RestoreError> {
+    pub async fn write(&mut self, run: &RestoreRun<'_>) -> Result<(), RestoreError> {
         if self.plan.totals.changes_nothing() {
             return Ok(());
         }
@@ -205,14 +205,14 @@ impl Files<'_> {
 
     /// Reads back every item that the plan did not skip and compares it with the manifest.
     /// Mismatches are recorded in the report and are not errors.
-    pub async fn read_again(&mut self, run: &Run<'_>) -> Result<Report, RestoreError> {
+    pub async fn verify(&mut self, run: &RestoreRun<'_>) -> Result<TargetReport, RestoreError> {
         let tree = self.written.take();
-        let noted = tree.as_ref().map(|tree| (tree.excuses(), tree.read_back()));
+        let noted = tree.as_ref().map(|tree| (tree.unapplied(), tree.read_back()));
         let compared = self.compare_with(noted.unwrap_or_default(), run).await;
         if let Some(tree) = tree {
             self.point
                 .env()
-                .blocking("restore directory permissions", move || tree.shut())
+                .blocking("restore directory permissions", move || tree.apply_deferred_modes())
                 .await??;
         }
         compared
@@ -220,25 +220,25 @@ impl Files<'_> {
 
     async fn compare_with(
         &self,
-        (excuses, read_back): (Excuses, ReadBack),
-        run: &Run<'_>,
-    ) -> Result<Report, RestoreError> {
+        (excuses, read_back): (UnappliedByPath, VerifiedFiles),
+        run: &RestoreRun<'_>,
+    ) -> Result<TargetReport, RestoreError> {
         let (manifest, keyring) = (self.point.manifest().clone(), self.point.keyring().clone());
         let (plan, to, shown) = (self.plan.clone(), self.to.clone(), run.progress.clone());
-        let rights = Rights::of_this_process();
-        let mut report = report::begin(&excuses, rights.owners);
+        let rights = ProcessPrivileges::of_this_process();
+        let mut report = report::initial_report(&excuses, rights.owners);
         let compared = self.point.env().blocking("compare", move || {
             let failed =
-                |path: &[u8], source| DirectoryError::Observe { path: place(&to, path), source };
+                |path: &[u8], source| DirectoryError::Observe { path: full_path(&to, path), source };
             let mut observer =
-                Observer::new(&to, &keyring, rights).map_err(|e| failed(b"", e.source))?;
-            observer = observer.excusing(excuses).believing(read_back);
+                TargetObserver::new(&to, &keyring, rights).map_err(|e| failed(b"", e.source))?;
+            observer = observer.ignoring_unapplied(excuses).trusting_read_back(read_back);
             let mut event = ProgressEvent {
                 bytes_total: plan.items.iter().map(|item| item.bytes).sum(),
                 ..ProgressEvent::begin(Phase::Comparing)
             };
             let mut unequal = Vec::new();
-            for planned in plan.items.iter().filter(|item| item.action != Action::Skip) {
+            for planned in plan.items.iter().filter(|item| item.action != RestoreAction::Skip) {
                 let observed = observer
                     .observe(&planned.path, &manifest.items[planned.index])
                     .map_err(|error| failed(&planned.path, error.source))?;
@@ -257,63 +257,63 @@ impl Files<'_> {
     }
 }
 
-const fn difference(observed: Observed, parent_only: bool) -> Option<&'static str> {
+const fn difference(observed: ObservedState, parent_only: bool) -> Option<&'static str> {
     match observed {
-        Observed::Same => None,
+        ObservedState::Same => None,
         // The directory is only an ancestor of selected items, so its attributes are not restored.
-        Observed::Attributes | Observed::Times | Observed::EmptyTarget if parent_only => None,
-        Observed::Absent => Some("missing"),
-        Observed::Content => Some("content differs"),
-        Observed::Attributes | Observed::EmptyTarget => Some("attributes differ"),
-        Observed::Times | Observed::RoundedTime => Some("timestamps differ"),
-        Observed::Unreadable => Some("cannot be compared: no read permission"),
-        Observed::Other | Observed::FullDirectory | Observed::Special => Some("file type differs"),
+        ObservedState::Attributes | ObservedState::Times | ObservedState::EmptyTarget if parent_only => None,
+        ObservedState::Absent => Some("missing"),
+        ObservedState::Content => Some("content differs"),
+        ObservedState::Attributes | ObservedState::EmptyTarget => Some("attributes differ"),
+        ObservedState::Times | ObservedState::RoundedTime => Some("timestamps differ"),
+        ObservedState::Unreadable => Some("cannot be compared: no read permission"),
+        ObservedState::Other | ObservedState::FullDirectory | ObservedState::Special => Some("file type differs"),
     }
 }
 
-impl Part for Files<'_> {
+impl TargetRestore for DirectoryRestore<'_> {
     fn target(&self) -> &'static str {
         "directory"
     }
 
-    fn to(&self) -> String {
+    fn destination(&self) -> String {
         self.to.to_string_lossy().into_owned()
     }
 
-    fn place(&self, path: &[u8]) -> String {
-        shown::path(place(&self.to, path))
+    fn display_location(&self, path: &[u8]) -> String {
+        escape::path(full_path(&self.to, path))
     }
 
-    fn planned(&self) -> Box<dyn Iterator<Item = Planned<'_>> + '_> {
-        Box::new(self.plan.items.iter().map(PlannedItem::planned))
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
+        Box::new(self.plan.items.iter().map(TreePlanItem::planned))
     }
 
-    fn differences(&self) -> Step<'_, Vec<Difference>> {
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
         Box::pin(diff::diff(self.point, &self.plan, &self.to))
     }
 
-    fn dangling(&self) -> Vec<Dangling> {
+    fn dangling(&self) -> Vec<DanglingLink> {
         let is_there =
             |path: &Vec<u8>| self.to.join(OsStr::from_bytes(path)).symlink_metadata().is_ok();
-        let left = links::left_links(self.point.manifest(), &self.plan).into_iter();
+        let left = links::dangling_links(self.point.manifest(), &self.plan).into_iter();
         let left = left.filter_map(|mut link| {
             link.needs.retain(|path| !is_there(path));
-            let shown = |path: &Vec<u8>| shown::path(OsStr::from_bytes(path));
+            let shown = |path: &Vec<u8>| escape::path(OsStr::from_bytes(path));
             let needs: Vec<String> = link.needs.iter().map(shown).collect();
-            (!needs.is_empty()).then(|| Dangling { link: shown(&link.path), needs })
+            (!needs.is_empty()).then(|| DanglingLink { link: shown(&link.path), needs })
         });
         left.collect()
     }
 
-    fn keep<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, Option<Kept>> {
-        Box::pin(self.keep_overwritten(run))
+    fn save_existing<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
+        Box::pin(self.save_overwritten(run))
     }
 
-    fn apply<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, ()> {
+    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(self.write(run))
     }
 
-    fn compare<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, Report> {
-        Box::pin(self.read_again(run))
+    fn compare<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
+        Box::pin(self.verify(run))
     }
 }

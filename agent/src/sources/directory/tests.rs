@@ -17,7 +17,7 @@ fn source(
         path: path.to_owned(),
         keys: Patterns::new(keys).unwrap(),
         include: Patterns::new(include).unwrap(),
-        exclude: Patterns::to_leave_out(exclude).unwrap(),
+        exclude: Patterns::for_exclusion(exclude).unwrap(),
     };
     DirectorySource::open("directory", &config).unwrap()
 }
@@ -31,8 +31,8 @@ fn paths(entries: &[Entry]) -> Vec<&[u8]> {
 }
 
 /// Returns an entry's metadata without reading its content.
-fn end(source: &DirectorySource, entry: &Entry) -> End {
-    source.read(entry).unwrap().end().unwrap()
+fn read_metadata(source: &DirectorySource, entry: &Entry) -> EntryMetadata {
+    source.read(entry).unwrap().finish().unwrap()
 }
 
 #[test]
@@ -57,13 +57,13 @@ fn directory_lists_every_kind_sorted_without_following_links() {
     use ItemKind::{Directory, File, Symlink};
     assert_eq!(kinds, [Directory, Directory, Directory, File, Symlink, Symlink, File]);
     assert!(listing.troubles.contains(&(SPECIAL, b"fifo".to_vec())));
-    let secrets: Vec<bool> = entries.iter().map(|entry| entry.place == Place::KeyBundle).collect();
+    let secrets: Vec<bool> = entries.iter().map(|entry| entry.place == StorageClass::KeyBundle).collect();
     assert_eq!(secrets, [false, false, false, true, false, false, false]);
-    assert_eq!(end(&source, &entries[5]).link_target, b"nowhere");
+    assert_eq!(read_metadata(&source, &entries[5]).link_target, b"nowhere");
 }
 
 #[test]
-fn directory_is_handed_over_in_the_order_of_paths() {
+fn directory_entries_are_streamed_in_path_order() {
     let temp = tempfile::tempdir().unwrap();
     for directory in ["a/b/c", "a-b/c", "a/b-c", "empty", "left"] {
         std::fs::create_dir_all(temp.path().join(directory)).unwrap();
@@ -72,15 +72,15 @@ fn directory_is_handed_over_in_the_order_of_paths() {
         std::fs::write(temp.path().join(file), "x").unwrap();
     }
     let source = source(temp.path(), &["a0"], &[], &["left"]);
-    assert!(source.is_in_order());
+    assert!(source.can_stream());
     let entries = list(&source);
     assert!(entries.is_sorted_by(|a, b| a.path < b.path), "{:?}", paths(&entries));
-    assert_eq!(entries, source.look().unwrap().entries);
+    assert_eq!(entries, source.walk_sorted().unwrap().entries);
     assert_eq!(entries.len(), 15);
 }
 
 #[test]
-fn directory_patterns_keep_the_directories_above() {
+fn directory_patterns_keep_ancestors() {
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path();
     for path in ["a/b/c", "a/x", "y"] {
@@ -96,7 +96,7 @@ fn directory_patterns_keep_the_directories_above() {
 }
 
 #[test]
-fn directory_leaves_out_what_a_name_says_and_not_what_its_brackets_match() {
+fn directory_exclude_prefers_literal_name_over_bracket_glob() {
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path();
     for name in ["old [19].conf", "old 1.conf", "log1", "log2", "*.tmp", "a.tmp"] {
@@ -106,12 +106,12 @@ fn directory_leaves_out_what_a_name_says_and_not_what_its_brackets_match() {
     let source = source(root, &[], &[], &exclude);
     let (entries, listing) = list_all(&source).unwrap();
     assert_eq!(paths(&entries), [&b""[..], b"old 1.conf"]);
-    assert_eq!(listing.troubles, [(Trouble::PATTERN_UNUSED, b"exclude: none".to_vec())]);
-    assert!(source.chooses(b"old 1.conf") && !source.chooses(b"old [19].conf"));
+    assert_eq!(listing.troubles, [(SourceIssue::PATTERN_UNUSED, b"exclude: none".to_vec())]);
+    assert!(source.selects(b"old 1.conf") && !source.selects(b"old [19].conf"));
 }
 
 #[test]
-fn directory_leaves_out_the_agents_own_by_all_of_its_paths() {
+fn directory_excludes_state_dir_by_any_path() {
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path().join("tree");
     std::fs::create_dir_all(root.join("agent/state/spool")).unwrap();
@@ -120,7 +120,7 @@ fn directory_leaves_out_the_agents_own_by_all_of_its_paths() {
     symlink(&root, temp.path().join("link")).unwrap();
     for own in ["tree/agent/state", "link/agent/../agent/state", "link/agent//state/"] {
         let own = temp.path().join(own);
-        let of = |path: &str| source(&temp.path().join(path), &[], &[], &[]).without(&own);
+        let of = |path: &str| source(&temp.path().join(path), &[], &[], &[]).excluding_state_dir(&own);
         for path in ["tree", "link", "link/agent/.."] {
             assert_eq!(
                 paths(&list(&of(path).unwrap())),
@@ -135,7 +135,7 @@ fn directory_leaves_out_the_agents_own_by_all_of_its_paths() {
 }
 
 #[test]
-fn directory_tells_what_vanished_and_what_was_swapped() {
+fn directory_reports_vanished_and_replaced_entries() {
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path();
     std::fs::create_dir(root.join("d")).unwrap();
@@ -171,17 +171,17 @@ fn directory_reads_extended_attributes() {
     let source = source(temp.path(), &[], &[], &[]);
     let entries = list(&source);
     assert_eq!(
-        end(&source, &entries[1]).xattrs,
+        read_metadata(&source, &entries[1]).xattrs,
         [
             Xattr { name: b"user.a".to_vec(), value: vec![0, 255] },
             Xattr { name: b"user.b".to_vec(), value: b"2".to_vec() },
         ]
     );
-    assert_eq!(end(&source, &entries[0]).xattrs, []);
+    assert_eq!(read_metadata(&source, &entries[0]).xattrs, []);
 }
 
 #[test]
-fn directory_that_is_not_there_is_a_clear_error() {
+fn directory_missing_root_gives_clear_error() {
     let config = DirectoryConfig {
         path: "/nowhere/at/all".into(),
         keys: Patterns::default(),
@@ -195,8 +195,8 @@ fn directory_that_is_not_there_is_a_clear_error() {
 const LISTED: LogTime = LogTime::from_millis(1_000_000);
 
 #[test]
-fn hints_of_files_that_just_changed_prove_nothing() {
-    let at = |millis: u64| Timestamp {
+fn hints_of_recently_changed_files_are_not_trusted() {
+    let at = |millis: u64| StatTimestamp {
         seconds: (millis / 1000) as i64,
         nanoseconds: (millis % 1000) as u32 * 1_000_000,
     };
@@ -207,8 +207,8 @@ fn hints_of_files_that_just_changed_prove_nothing() {
 }
 
 #[test]
-fn backup_does_not_trust_a_stamp_of_whole_seconds_too_soon() {
-    let changed = |nanoseconds| Timestamp { seconds: 10, nanoseconds };
+fn backup_waits_longer_to_trust_whole_second_timestamps() {
+    let changed = |nanoseconds| StatTimestamp { seconds: 10, nanoseconds };
     assert!(!is_settled(changed(0), LogTime::from_millis(10_300)));
     assert!(!is_settled(changed(0), LogTime::from_millis(12_000)));
     assert!(is_settled(changed(0), LogTime::from_millis(12_001)));

@@ -7,10 +7,10 @@ use ::kube::api::{GetParams, Request};
 use proto_types::check_cluster_name;
 use serde_json::Value;
 
-use super::api::{Api, ApiFailure, Asked};
+use super::api::{KubeApi, ApiFailure, RequestDescription};
 use super::catalog::KindCatalog;
 use super::name::KindName;
-use super::select::Policy;
+use super::select::KubeSelectionPolicy;
 use crate::patterns::Patterns;
 
 impl KindCatalog {
@@ -28,8 +28,8 @@ impl KindCatalog {
         for (kind, resource) in self.iter() {
             let is_named = |length: usize| match parts.get(..length) {
                 Some([group]) if self.has_group(group) => false,
-                Some(["*", name]) => self.is_called(kind, name),
-                Some(prefix) => self.is_called(kind, &prefix.join("/")),
+                Some(["*", name]) => self.matches_kind(kind, name),
+                Some(prefix) => self.matches_kind(kind, &prefix.join("/")),
                 None => false,
             };
             // TYPE, GROUP/TYPE or GROUP/VERSION/TYPE.
@@ -55,20 +55,20 @@ fn is_ambiguous(glob: &str) -> bool {
     check_cluster_name(word_of(glob)).is_ok()
 }
 
-impl Policy {
+impl KubeSelectionPolicy {
     fn patterns(&self) -> [&Patterns; 4] {
         [&self.selection.include, &self.selection.exclude, &self.keys, &self.status]
     }
 
     /// Resolves the kinds that the patterns name. A word that is also the name of an existing
     /// namespace, such as `ingress`, refers only to that namespace.
-    pub async fn resolve(&self, api: &Api, kinds: &KindCatalog) -> Result<Self, ApiFailure> {
+    pub async fn resolve(&self, api: &KubeApi, kinds: &KindCatalog) -> Result<Self, ApiFailure> {
         let mut literal_words = BTreeSet::new();
         let looked_up_namespaces = self.ambiguous_words(kinds);
         for word in &looked_up_namespaces {
-            let asked = Asked { verb: "get", resource: format!("namespaces ({word})") };
+            let asked = RequestDescription { verb: "get", resource: format!("namespaces ({word})") };
             let get = || Request::new("/api/v1/namespaces").get(word, &GetParams::default());
-            match api.ask::<Value>(&asked, get).await {
+            match api.request::<Value>(&asked, get).await {
                 Err(ApiFailure::NotFound) => {}
                 Ok(_) | Err(ApiFailure::Forbidden { .. }) => {
                     literal_words.insert(word.clone());

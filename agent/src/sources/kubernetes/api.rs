@@ -14,24 +14,24 @@ use proto_types::Code;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::kubeconfig::{self, Found};
-use super::{proxy, transport, words};
+use super::kubeconfig::{self, KubeconfigLocation};
+use super::{proxy, transport, error_messages};
 
 /// Timeout for one request. Listing thousands of objects takes seconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const QUICK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backoff settings that wait about 30 seconds for a restarting or throttling server.
 const DELAY_MIN: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(5);
 const TRIES_MAX: usize = 10;
-const SOON_TRIES_MAX: usize = 4;
+const QUICK_TRIES_MAX: usize = 4;
 /// Upper limit on a server's `Retry-After` delay.
-const AFTER_MAX: Duration = Duration::from_secs(60);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// Settings for connecting to a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Connection {
+pub struct KubeConnection {
     /// One kubeconfig, or a list in `KUBECONFIG` format. If `None`, the pod's ServiceAccount is
     /// used.
     pub kubeconfig: Option<PathBuf>,
@@ -108,7 +108,7 @@ impl ApiFailure {
     }
 
     /// Returns whether the failure affects every request to this server.
-    pub(crate) const fn is_of_server(&self) -> bool {
+    pub(crate) const fn is_connection_failure(&self) -> bool {
         matches!(self, Self::OutOfReach(_) | Self::Unauthenticated(_) | Self::Config { .. })
     }
 
@@ -123,31 +123,31 @@ impl ApiFailure {
     }
 
     /// Returns whether a retry may succeed.
-    const fn may_pass(&self) -> bool {
+    const fn is_transient(&self) -> bool {
         matches!(self, Self::OutOfReach(_) | Self::Failed(_))
     }
 }
 
 /// Timeout message for the API server or an aggregated API server behind it.
-const SLOW: &str = "timed out after 60 s";
+const TIMEOUT_MESSAGE: &str = "timed out after 60 s";
 /// Server-side apply errors for objects that the server otherwise accepts: a list has a duplicate
 /// key, or a field is not in the schema and would normally be dropped.
-const OF_APPLY: [&str; 2] = ["duplicate entries for key", "field not declared in schema"];
+const APPLY_ERROR_MESSAGES: [&str; 2] = ["duplicate entries for key", "field not declared in schema"];
 
-fn is_of_apply(words: &str) -> bool {
-    OF_APPLY.iter().any(|of_apply| words.contains(of_apply))
+fn is_apply_error(words: &str) -> bool {
+    APPLY_ERROR_MESSAGES.iter().any(|of_apply| words.contains(of_apply))
 }
 
 /// The verb and resource of a request, for permission errors.
 #[derive(Debug, Clone)]
-pub(crate) struct Asked {
+pub(crate) struct RequestDescription {
     pub(crate) verb: &'static str,
     pub(crate) resource: String,
 }
 
 /// A client for one Kubernetes API server.
 #[derive(Clone)]
-pub struct Api {
+pub struct KubeApi {
     client: ::kube::Client,
     /// The cluster's name in the kubeconfig.
     name: String,
@@ -159,60 +159,60 @@ pub struct Api {
     tries_max: usize,
 }
 
-struct Failure {
+struct AttemptFailure {
     failure: ApiFailure,
     /// The `Retry-After` delay from a throttling server.
     after: Option<Duration>,
 }
 
-impl Api {
+impl KubeApi {
     /// Creates a client from the first available of the given kubeconfig, the pod's ServiceAccount
     /// and the kubeconfig in the home directory. Sends no request.
     ///
     /// # Errors
     /// Returns [`ApiFailure::Config`] if the configuration is unusable.
-    pub async fn connect(connection: &Connection) -> Result<Self, ApiFailure> {
+    pub async fn connect(connection: &KubeConnection) -> Result<Self, ApiFailure> {
         Self::connect_as(connection, true).await
     }
 
     /// Creates a client for an agent, which does not use the home directory's kubeconfig.
-    pub(crate) async fn connect_agent(connection: &Connection) -> Result<Self, ApiFailure> {
+    pub(crate) async fn connect_agent(connection: &KubeConnection) -> Result<Self, ApiFailure> {
         Self::connect_as(connection, false).await
     }
 
-    async fn connect_as(connection: &Connection, by_hand: bool) -> Result<Self, ApiFailure> {
+    async fn connect_as(connection: &KubeConnection, by_hand: bool) -> Result<Self, ApiFailure> {
         let variable = |name: &str| std::env::var(name).ok();
         let config = |what: &str, problem| ApiFailure::Config { what: what.to_owned(), problem };
         let mut context_name = None;
         let (config, name, proxy, what) = match kubeconfig::find(connection, by_hand, variable)? {
-            Found::Files(files) => {
+            KubeconfigLocation::Files(files) => {
                 let (mut file, what) = kubeconfig::read(&files)?;
                 // Also check for a terminal, because an agent's automatic restores use the same
                 // code as manual ones.
                 let is_asked = by_hand && std::io::stdin().is_terminal();
                 let context = connection.context.as_deref();
-                let settled = kubeconfig::settle(&mut file, context, is_asked);
+                let settled = kubeconfig::prepare(&mut file, context, is_asked);
                 settled.map_err(|problem| config(&what, problem))?;
                 context_name = context.map(str::to_owned).or_else(|| file.current_context.clone());
                 let name = cluster_name(&file, connection.context.as_deref());
-                let named = proxy::named(&file, &name).map(str::to_owned);
+                let named = proxy::from_kubeconfig(&file, &name).map(str::to_owned);
                 let options =
                     KubeConfigOptions { context: connection.context.clone(), ..Default::default() };
                 let read = ::kube::Config::from_custom_kubeconfig(file, &options).await;
-                let read = read.map_err(|error| config(&what, words::of_kubeconfig(&error)))?;
-                let proxy = proxy::of(&read.cluster_url, named.as_deref(), variable);
+                let read = read.map_err(|error| config(&what, error_messages::describe_kubeconfig_error(&error)))?;
+                let proxy = proxy::select(&read.cluster_url, named.as_deref(), variable);
                 (read, name, proxy.map_err(|problem| config(&what, problem))?, what)
             }
-            Found::Pod => {
+            KubeconfigLocation::Pod => {
                 let what = "the pod's ServiceAccount (no kubeconfig is set)".to_owned();
                 let read = ::kube::Config::incluster();
-                let read = read.map_err(|error| config(&what, chain(&error)))?;
+                let read = read.map_err(|error| config(&what, error_chain(&error)))?;
                 (read, "in-cluster".to_owned(), None, what)
             }
         };
         let server = config.cluster_url.clone();
         let client = transport::client(config, proxy.as_ref(), CONNECT_TIMEOUT)
-            .map_err(|error| ApiFailure::Config { what, problem: words::of_client(&error) })?;
+            .map_err(|error| ApiFailure::Config { what, problem: error_messages::describe_client_error(&error) })?;
         Ok(Self { client, name, context: context_name, server, tries_max: TRIES_MAX })
     }
 
@@ -237,19 +237,19 @@ impl Api {
     }
 
     /// Sends a request, retries transient failures and deserializes the response.
-    pub(crate) async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn request<T: DeserializeOwned>(
         &self,
-        asked: &Asked,
+        asked: &RequestDescription,
         request: impl Fn() -> Result<http::Request<Vec<u8>>, ::kube::core::request::Error>,
     ) -> Result<T, ApiFailure> {
-        let bytes = self.ask_bytes(asked, request, Vec::new()).await?;
-        serde_json::from_slice(&bytes).map_err(|error| answer(&error))
+        let bytes = self.request_bytes(asked, request, Vec::new()).await?;
+        serde_json::from_slice(&bytes).map_err(|error| invalid_response(&error))
     }
 
     /// Sends a request with retries and returns the raw body, reusing `room` as the buffer.
-    pub(crate) async fn ask_bytes(
+    pub(crate) async fn request_bytes(
         &self,
-        asked: &Asked,
+        asked: &RequestDescription,
         request: impl Fn() -> Result<http::Request<Vec<u8>>, ::kube::core::request::Error>,
         room: Vec<u8>,
     ) -> Result<Vec<u8>, ApiFailure> {
@@ -257,7 +257,7 @@ impl Api {
         let once = || {
             let room = room.take().unwrap_or_default();
             async {
-                let request = request().map_err(|error| Failure {
+                let request = request().map_err(|error| AttemptFailure {
                     failure: ApiFailure::Invalid(error.to_string()),
                     after: None,
                 })?;
@@ -265,7 +265,7 @@ impl Api {
                 match tokio::time::timeout(READ_TIMEOUT, answer).await {
                     Ok(answer) => answer.map_err(|error| failure(error, asked)),
                     Err(_) => {
-                        Err(Failure { failure: ApiFailure::Failed(SLOW.to_owned()), after: None })
+                        Err(AttemptFailure { failure: ApiFailure::Failed(TIMEOUT_MESSAGE.to_owned()), after: None })
                     }
                 }
             }
@@ -280,11 +280,11 @@ impl Api {
             .when(|error| {
                 // Give up after the second timeout, because further attempts are unlikely to
                 // succeed.
-                slow += usize::from(matches!(&error.failure, ApiFailure::Failed(w) if w == SLOW));
-                error.failure.may_pass() && slow < 2
+                slow += usize::from(matches!(&error.failure, ApiFailure::Failed(w) if w == TIMEOUT_MESSAGE));
+                error.failure.is_transient() && slow < 2
             })
             .adjust(|error, delay| match (delay, error.after) {
-                (Some(delay), Some(after)) => Some(delay.max(after.min(AFTER_MAX))),
+                (Some(delay), Some(after)) => Some(delay.max(after.min(RETRY_AFTER_MAX))),
                 (delay, _) => delay,
             })
             .await
@@ -293,9 +293,9 @@ impl Api {
 
     /// Checks quickly whether the server responds, so that a long-silent cluster does not delay
     /// other sources.
-    pub(crate) async fn answers(&self) -> Result<(), ApiFailure> {
-        match self.soon(async |api| api.cluster_uid().await).await {
-            Err(failure) if failure.is_of_server() || failure.is_failed() => Err(failure),
+    pub(crate) async fn check_reachable(&self) -> Result<(), ApiFailure> {
+        match self.with_short_timeout(async |api| api.cluster_uid().await).await {
+            Err(failure) if failure.is_connection_failure() || failure.is_failed() => Err(failure),
             // Any other response shows that the server is reachable.
             _ => Ok(()),
         }
@@ -303,18 +303,18 @@ impl Api {
 
     /// Returns whether the API server itself is down, as opposed to an aggregated API server behind
     /// it.
-    pub(crate) async fn is_away(&self, failure: &ApiFailure) -> bool {
-        failure.is_of_server() || failure.is_failed() && self.answers().await.is_err()
+    pub(crate) async fn is_down(&self, failure: &ApiFailure) -> bool {
+        failure.is_connection_failure() || failure.is_failed() && self.check_reachable().await.is_err()
     }
 
     /// Runs a request with a short timeout and few retries.
-    pub(crate) async fn soon<T>(
+    pub(crate) async fn with_short_timeout<T>(
         &self,
         ask: impl AsyncFnOnce(&Self) -> Result<T, ApiFailure>,
     ) -> Result<T, ApiFailure> {
         // Allow a few retries for brief throttling or an etcd leader change.
-        let soon = Self { tries_max: SOON_TRIES_MAX, ..self.clone() };
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, ask(&soon)).await;
+        let soon = Self { tries_max: QUICK_TRIES_MAX, ..self.clone() };
+        let answer = tokio::time::timeout(QUICK_TIMEOUT, ask(&soon)).await;
         answer.map_err(|_| ApiFailure::OutOfReach("timed out after 10 s".to_owned()))?
     }
 
@@ -326,11 +326,11 @@ impl Api {
         plural: &str,
         [namespace, name]: [&str; 2],
     ) -> Result<Option<T>, ApiFailure> {
-        let asked = Asked { verb: "get", resource: format!("{plural} ({namespace}/{name})") };
+        let asked = RequestDescription { verb: "get", resource: format!("{plural} ({namespace}/{name})") };
         let root = if version.contains('/') { "apis" } else { "api" };
         let url = format!("/{root}/{version}/namespaces/{namespace}/{plural}");
         let get = || Request::new(url.clone()).get(name, &GetParams::default());
-        match self.soon(async |api| api.ask(&asked, get).await).await {
+        match self.with_short_timeout(async |api| api.request(&asked, get).await).await {
             Err(ApiFailure::NotFound) => Ok(None),
             found => found.map(Some),
         }
@@ -338,9 +338,9 @@ impl Api {
 
     /// Returns the cluster's identity, which is the UID of its `kube-system` namespace.
     pub async fn cluster_uid(&self) -> Result<String, ApiFailure> {
-        let asked = Asked { verb: "get", resource: "namespaces (kube-system)".to_owned() };
+        let asked = RequestDescription { verb: "get", resource: "namespaces (kube-system)".to_owned() };
         let get = || Request::new("/api/v1/namespaces").get("kube-system", &GetParams::default());
-        let found: Value = self.ask(&asked, get).await?;
+        let found: Value = self.request(&asked, get).await?;
         let uid = found["metadata"]["uid"].as_str().filter(|uid| !uid.is_empty());
         uid.map(str::to_owned)
             .ok_or_else(|| ApiFailure::Answer("the kube-system namespace has no UID".to_owned()))
@@ -354,35 +354,35 @@ fn cluster_name(file: &Kubeconfig, context: Option<&str>) -> String {
     context.map(|context| context.cluster.clone()).unwrap_or_default()
 }
 
-fn answer(error: &serde_json::Error) -> ApiFailure {
+fn invalid_response(error: &serde_json::Error) -> ApiFailure {
     // Report only the position, because the message may quote the response.
     ApiFailure::Answer(format!("line {}, column {}", error.line(), error.column()))
 }
 
 /// Converts a `kube` error.
-pub(crate) fn failure_of(error: ::kube::Error, asked: &Asked) -> ApiFailure {
+pub(crate) fn failure_of(error: ::kube::Error, asked: &RequestDescription) -> ApiFailure {
     failure(error, asked).failure
 }
 
-fn failure(error: ::kube::Error, asked: &Asked) -> Failure {
+fn failure(error: ::kube::Error, asked: &RequestDescription) -> AttemptFailure {
     match error {
         ::kube::Error::Api(status) => {
             let after = status.details.as_ref().map_or(0, |details| details.retry_after_seconds);
-            Failure {
+            AttemptFailure {
                 failure: refusal(&status, asked),
                 after: (after > 0).then(|| Duration::from_secs(after.into())),
             }
         }
         error @ ::kube::Error::Auth(_) => {
-            let words = words::of_client(&error);
-            Failure { failure: ApiFailure::Unauthenticated(words), after: None }
+            let words = error_messages::describe_client_error(&error);
+            AttemptFailure { failure: ApiFailure::Unauthenticated(words), after: None }
         }
-        other => Failure { failure: ApiFailure::OutOfReach(words::of_client(&other)), after: None },
+        other => AttemptFailure { failure: ApiFailure::OutOfReach(error_messages::describe_client_error(&other)), after: None },
     }
 }
 
 /// Classifies an error status from the API server.
-pub(crate) fn refusal(status: &Status, asked: &Asked) -> ApiFailure {
+pub(crate) fn refusal(status: &Status, asked: &RequestDescription) -> ApiFailure {
     let message = status.message.clone();
     match status.code {
         401 => ApiFailure::Unauthenticated(message),
@@ -401,7 +401,7 @@ pub(crate) fn refusal(status: &Status, asked: &Asked) -> ApiFailure {
         400 | 403 | 405 | 406 | 413 | 415 | 422 => ApiFailure::Invalid(message),
         // An unreachable webhook or etcd's request size limit is not transient.
         500 if ["webhook", "too large"].iter().any(|words| message.contains(words))
-            || is_of_apply(&message) =>
+            || is_apply_error(&message) =>
         {
             ApiFailure::Invalid(message)
         }
@@ -410,7 +410,7 @@ pub(crate) fn refusal(status: &Status, asked: &Asked) -> ApiFailure {
 }
 
 /// Formats an error with its chain of causes.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     let clock =
@@ -435,18 +435,18 @@ mod tests {
 
     use super::*;
 
-    fn refused(code: u16, message: &str, after: u32) -> Failure {
+    fn refused(code: u16, message: &str, after: u32) -> AttemptFailure {
         let status: Status = serde_json::from_value(json!({
             "status": "Failure", "code": code, "message": message, "reason": "R",
             "details": {"retryAfterSeconds": after},
         }))
         .unwrap();
-        let asked = Asked { verb: "list", resource: "secrets".to_owned() };
+        let asked = RequestDescription { verb: "list", resource: "secrets".to_owned() };
         failure(::kube::Error::Api(Box::new(status)), &asked)
     }
 
     #[test]
-    fn kubernetes_refusals_are_told_apart_and_only_what_may_pass_is_asked_again() {
+    fn kubernetes_refusals_are_classified_and_only_transient_ones_retried() {
         let missing = "secrets is forbidden: User \"a\" cannot list resource \"secrets\"";
         let ending = "configmaps \"x\" is forbidden: unable to create new content in namespace n \
                       because it is being terminated";
@@ -475,7 +475,7 @@ mod tests {
             (504, "timed out", true, Code::Unavailable),
         ] {
             let failure = refused(code, message, 0).failure;
-            assert_eq!((failure.may_pass(), failure.code()), (again, expected), "{code} {message}");
+            assert_eq!((failure.is_transient(), failure.code()), (again, expected), "{code} {message}");
         }
         let forbidden = refused(403, missing, 0).failure.to_string();
         assert!(forbidden.contains("no permission to list secrets"), "{forbidden}");

@@ -8,7 +8,7 @@ use bundle::{Item, ItemKind};
 
 use super::catalog::KindCatalog;
 use super::name::ObjectName;
-use crate::history::{self, Reader, Seen, Wanted};
+use crate::history::{self, HistoryReader, BackupView, HistoryItemFilter};
 use crate::opened::{OpenedPoint, PointError};
 use crate::point_store::PointInfo;
 use crate::progress::NoProgress;
@@ -40,18 +40,18 @@ impl KindCatalog {
                 && !manifest.metadata.contains_key(&item.key.source)
         };
         let crds = manifest.items.iter().filter(is_needed).map(|item| (point.info(), item));
-        self.add_crds(&Reader::of(point), &crds.collect::<Vec<_>>()).await
+        self.add_crds(&HistoryReader::of(point), &crds.collect::<Vec<_>>()).await
     }
 
     /// Adds the kinds that only older backups have, for example because their CRD was deleted.
     pub async fn add_history(
         &mut self,
-        reader: &Reader<'_>,
+        reader: &HistoryReader<'_>,
         points: &[PointInfo],
     ) -> Result<(), PointError> {
-        let wanted: Wanted = Arc::new(|item: &Item| crd_name(item).is_some());
+        let wanted: HistoryItemFilter = Arc::new(|item: &Item| crd_name(item).is_some());
         let (mut crds, mut last) = (BTreeMap::new(), Arc::default());
-        let see = |Seen { info, items, metadata, .. }| {
+        let see = |BackupView { info, items, metadata, .. }| {
             if metadata != last {
                 metadata.values().for_each(|data| self.fill(&Self::decode(data), |_| true));
             }
@@ -72,7 +72,7 @@ impl KindCatalog {
 
     async fn add_crds(
         &mut self,
-        reader: &Reader<'_>,
+        reader: &HistoryReader<'_>,
         crds: &[(&PointInfo, &Item)],
     ) -> Result<(), PointError> {
         for content in reader.contents(crds).await?.into_iter().flatten() {

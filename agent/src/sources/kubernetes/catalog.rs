@@ -136,14 +136,14 @@ impl KindCatalog {
     }
 
     /// Returns whether the text names any kind in the catalog.
-    pub(super) fn knows(&self, text: &str) -> bool {
-        self.0.keys().any(|kind| self.is_called(kind, text))
+    pub(super) fn matches_any_kind(&self, text: &str) -> bool {
+        self.0.keys().any(|kind| self.matches_kind(kind, text))
     }
 
     /// Returns whether the text names this kind, ignoring case: `Secret`, `secrets`, `deploy`,
     /// `apps/Deployment`, `apps/v1/Deployment`, `deployments.apps`, `deployments.v1.apps`,
     /// `ingress.networking`, or a category.
-    pub(crate) fn is_called(&self, kind: &KindName, text: &str) -> bool {
+    pub(crate) fn matches_kind(&self, kind: &KindName, text: &str) -> bool {
         let text = text.to_ascii_lowercase();
         let (group, name) = match text.rsplit_once('/') {
             Some((group, name)) => (Some(without_version(group, '/')), name),
@@ -200,7 +200,7 @@ impl KindCatalog {
     /// is not such a list.
     pub fn split_list(&self, text: &str) -> Vec<String> {
         let (list, rest) = text.split_at(text.find('/').unwrap_or(text.len()));
-        match list.contains(',') && list.split(',').any(|kind| self.knows(kind)) {
+        match list.contains(',') && list.split(',').any(|kind| self.matches_any_kind(kind)) {
             true => list.split(',').map(|kind| format!("{}{rest}", kind.trim())).collect(),
             false => Vec::new(),
         }
@@ -269,7 +269,7 @@ pub(super) mod tests {
             ("all", &[]),
             ("", &[]),
         ] {
-            let found = catalog.0.keys().filter(|kind| catalog.is_called(kind, text));
+            let found = catalog.0.keys().filter(|kind| catalog.matches_kind(kind, text));
             assert_eq!(found.map(ToString::to_string).collect::<Vec<_>>(), expected, "{text}");
         }
     }

@@ -7,71 +7,71 @@ use futures::{StreamExt, stream};
 use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::api::{Api, ApiFailure};
+use super::api::{KubeApi, ApiFailure};
 use super::catalog::KindCatalog;
-use super::definitions::{Definitions, NOT_SERVED, is_missing, looks};
-use super::earlier::Fuller;
-use super::inventory::{Inventory, entry};
-use super::kinds::{Kind, Kinds};
-use super::list::{Listed, Lister};
+use super::crds::{CrdTracker, NOT_SERVED, is_missing, discovery_backoff};
+use super::stored_versions::EarlierVersionObjects;
+use super::inventory::{ClusterInventory, entry};
+use super::kinds::{ServedKind, ServedKinds};
+use super::list::{ListEvent, Lister};
 use super::name::KindName;
 use super::select::ANY_KIND;
 use super::source::{
-    ANOTHER_VERSION, Fingerprint, Held, NOT_FOUND, SILENT, WENT_AWAY, form, name_of,
+    ANOTHER_VERSION, ObjectFingerprint, ListingCache, NOT_FOUND, GROUP_UNAVAILABLE, KIND_DELETED, backup_bytes, name_of,
 };
-use super::troubles::{self, API_UNAVAILABLE, KIND_VANISHED};
-use super::{CLUSTER_ITEM, Policy, normal, versions};
-use crate::sources::{Entry, Place, Trouble};
+use super::issues::{self, API_UNAVAILABLE, KIND_VANISHED};
+use super::{CLUSTER_ITEM, KubeSelectionPolicy, normalize, versions};
+use crate::sources::{Entry, StorageClass, SourceIssue};
 
 /// Number of kinds listed concurrently. Most kinds have few objects, so latency dominates.
-const KINDS_AT_ONCE: usize = 4;
+const MAX_CONCURRENT_KINDS: usize = 4;
 
 /// Performs one listing of a cluster.
-pub(super) struct Collector<'a> {
+pub(super) struct ClusterCollector<'a> {
     /// The source's name.
     pub(super) source: &'a str,
-    pub(super) api: &'a Api,
-    pub(super) policy: Arc<Policy>,
+    pub(super) api: &'a KubeApi,
+    pub(super) policy: Arc<KubeSelectionPolicy>,
     /// The kinds that existed in the previous listing.
     pub(super) known: &'a [KindName],
     /// The discovery data of the previous backup, for kinds that discovery currently omits.
     pub(super) previous_catalog: &'a KindCatalog,
-    pub(super) held: Arc<Mutex<Held>>,
+    pub(super) held: Arc<Mutex<ListingCache>>,
 }
 
-impl Collector<'_> {
+impl ClusterCollector<'_> {
     /// Lists all selected objects and records the kinds that could not be listed. Object content is
     /// cached for the read that follows.
-    pub(super) async fn collect(&mut self) -> Result<Inventory, ApiFailure> {
-        let mut found = Inventory::default();
-        let (uid, mut kinds) = tokio::try_join!(self.api.cluster_uid(), Kinds::discover(self.api))?;
+    pub(super) async fn collect(&mut self) -> Result<ClusterInventory, ApiFailure> {
+        let mut found = ClusterInventory::default();
+        let (uid, mut kinds) = tokio::try_join!(self.api.cluster_uid(), ServedKinds::discover(self.api))?;
         let mut catalog = kinds.catalog().clone();
         catalog.fill(self.previous_catalog, |kind| self.known.contains(kind));
         self.policy = Arc::new(self.policy.resolve(self.api, &catalog).await?);
         found.policy = self.policy.clone();
-        let about = normal::encode(&json!({ "kubeSystemUid": uid }));
-        found.add(CLUSTER_ITEM.to_vec(), Fingerprint::of(&about), Place::Config);
-        self.with_held(|held| held.keep(CLUSTER_ITEM, about));
-        let mut stored = versions::Stored::default();
+        let about = normalize::encode(&json!({ "kubeSystemUid": uid }));
+        found.add(CLUSTER_ITEM.to_vec(), ObjectFingerprint::of(&about), StorageClass::Config);
+        self.with_cache(|held| held.insert(CLUSTER_ITEM, about));
+        let mut stored = versions::StorageVersionCache::default();
         stored.prefer(self.api, &mut kinds, |kind| self.policy.lists(kind)).await;
-        for group in kinds.unread().filter(|group| self.policy.lists(group)) {
-            self.note(&mut found, API_UNAVAILABLE, &group.to_string(), SILENT);
+        for group in kinds.unavailable_groups().filter(|group| self.policy.lists(group)) {
+            self.record_issue(&mut found, API_UNAVAILABLE, &group.to_string(), GROUP_UNAVAILABLE);
             for kind in kinds.of_group(&group.group) {
                 found.listing.unknown.except(kind.to_string().into_bytes());
             }
         }
-        let wanted: Vec<Kind> = kinds.listable().cloned().collect();
-        self.with_held(|held| held.kinds = kinds);
+        let wanted: Vec<ServedKind> = kinds.listable().cloned().collect();
+        self.with_cache(|held| held.kinds = kinds);
         self.collect_kinds(wanted, &mut found).await?;
-        self.collect_promised(&mut found).await?;
-        self.with_held(|held| {
+        self.collect_undiscovered(&mut found).await?;
+        self.with_cache(|held| {
             found.kinds = held.kinds.clone();
             found.used_excludes = std::mem::take(&mut held.used_excludes);
             let left = std::mem::take(&mut held.left);
             found.entries.retain(|entry| {
                 let is_left = left.contains(&entry.path);
                 if is_left {
-                    held.forget(&entry.path);
+                    held.evict(&entry.path);
                 }
                 !is_left
             });
@@ -82,8 +82,8 @@ impl Collector<'_> {
 
     async fn collect_kinds(
         &self,
-        wanted: Vec<Kind>,
-        found: &mut Inventory,
+        wanted: Vec<ServedKind>,
+        found: &mut ClusterInventory,
     ) -> Result<(), ApiFailure> {
         let mut vanished = Vec::new();
         let wanted = wanted.into_iter().filter(|kind| self.policy.lists_served(kind));
@@ -97,31 +97,31 @@ impl Collector<'_> {
                 AbortOnDropHandle::new(tokio::spawn(work)).await
             }
         });
-        let mut collecting = stream::iter(collecting).buffer_unordered(KINDS_AT_ONCE);
+        let mut collecting = stream::iter(collecting).buffer_unordered(MAX_CONCURRENT_KINDS);
         while let Some(collected) = collecting.next().await {
             let (kind, entries) = collected
                 .map_err(|_| ApiFailure::Failed("a list task ended without a result".to_owned()))?;
             match entries {
                 Ok(entries) => found.entries.extend(entries),
                 Err(ApiFailure::NotFound) => vanished.push(kind),
-                Err(failure) if self.api.is_away(&failure).await => return Err(failure),
+                Err(failure) if self.api.is_down(&failure).await => return Err(failure),
                 Err(failure) => {
-                    let trouble = troubles::of_failure(&failure);
-                    self.note(found, trouble, &kind.name.to_string(), &failure.to_string());
+                    let trouble = issues::of_failure(&failure);
+                    self.record_issue(found, trouble, &kind.name.to_string(), &failure.to_string());
                 }
             }
         }
         drop(collecting);
         if !vanished.is_empty() {
-            let kinds = Kinds::discover(self.api).await?;
+            let kinds = ServedKinds::discover(self.api).await?;
             for kind in &vanished {
-                let is_there = kinds.get(&kind.name).is_some() || kinds.is_silent(&kind.name.group);
+                let is_there = kinds.get(&kind.name).is_some() || kinds.is_unavailable(&kind.name.group);
                 let (trouble, why) = match kinds.still_serves(kind) {
-                    true => (Trouble::UNREADABLE, NOT_FOUND),
-                    false if is_there => (Trouble::UNREADABLE, ANOTHER_VERSION),
-                    false => (KIND_VANISHED, WENT_AWAY),
+                    true => (SourceIssue::UNREADABLE, NOT_FOUND),
+                    false if is_there => (SourceIssue::UNREADABLE, ANOTHER_VERSION),
+                    false => (KIND_VANISHED, KIND_DELETED),
                 };
-                self.note(found, trouble, &kind.name.to_string(), why);
+                self.record_issue(found, trouble, &kind.name.to_string(), why);
             }
         }
         Ok(())
@@ -129,31 +129,31 @@ impl Collector<'_> {
 
     /// Lists the kinds that discovery omitted although a CRD defines them or they existed before.
     /// An API server that has just started may not know all of its extension APIs yet.
-    async fn collect_promised(&self, found: &mut Inventory) -> Result<(), ApiFailure> {
+    async fn collect_undiscovered(&self, found: &mut ClusterInventory) -> Result<(), ApiFailure> {
         let unserved = || {
-            self.with_held(|held| {
+            self.with_cache(|held| {
                 let before = self.known.iter().filter(|kind| is_missing(&held.kinds, kind));
                 let unserved = held.definitions.unserved(&held.kinds).chain(before);
                 let unserved = unserved.filter(|kind| self.policy.lists(kind));
                 unserved.cloned().collect::<BTreeSet<_>>()
             })
         };
-        let mut looks = looks();
+        let mut looks = discovery_backoff();
         loop {
             let missing = unserved();
             if missing.is_empty() {
                 return Ok(());
             }
-            let kinds = Kinds::discover(self.api).await?;
-            let served: Vec<Kind> =
+            let kinds = ServedKinds::discover(self.api).await?;
+            let served: Vec<ServedKind> =
                 missing.iter().filter_map(|name| kinds.get(name)).cloned().collect();
-            self.with_held(|held| missing.iter().for_each(|name| held.kinds.adopt(&kinds, name)));
+            self.with_cache(|held| missing.iter().for_each(|name| held.kinds.adopt(&kinds, name)));
             let groups =
-                missing.iter().map(|name| &name.group).filter(|group| kinds.is_silent(group));
+                missing.iter().map(|name| &name.group).filter(|group| kinds.is_unavailable(group));
             let silent: BTreeSet<&String> = groups.collect();
             for group in &silent {
                 let group = KindName::new(group, ANY_KIND).to_string();
-                self.note(found, API_UNAVAILABLE, &group, SILENT);
+                self.record_issue(found, API_UNAVAILABLE, &group, GROUP_UNAVAILABLE);
             }
             if !served.is_empty() {
                 let served = served.into_iter().filter(|kind| kind.is_listable());
@@ -164,10 +164,10 @@ impl Collector<'_> {
                 continue;
             }
             let Some(pause) = looks.next() else {
-                let promised = self.with_held(|held| held.definitions.clone());
+                let promised = self.with_cache(|held| held.definitions.clone());
                 // Kinds without a CRD were deleted.
-                for kind in missing.iter().filter(|kind| promised.promise(kind)) {
-                    self.note(found, Trouble::UNREADABLE, &kind.to_string(), NOT_SERVED);
+                for kind in missing.iter().filter(|kind| promised.defines(kind)) {
+                    self.record_issue(found, SourceIssue::UNREADABLE, &kind.to_string(), NOT_SERVED);
                 }
                 return Ok(());
             };
@@ -175,29 +175,29 @@ impl Collector<'_> {
         }
     }
 
-    fn note(&self, found: &mut Inventory, trouble: Trouble, kind: &str, why: &str) {
+    fn record_issue(&self, found: &mut ClusterInventory, trouble: SourceIssue, kind: &str, why: &str) {
         tracing::warn!(source = self.source, kind, why, "cannot list kind");
-        found.note_kind(trouble, kind, why);
+        found.record_unlisted_kind(trouble, kind, why);
     }
 
-    fn with_held<T>(&self, work: impl FnOnce(&mut Held) -> T) -> T {
+    fn with_cache<T>(&self, work: impl FnOnce(&mut ListingCache) -> T) -> T {
         work(&mut self.held.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 /// Lists one kind. If its conversion webhook fails, retries in a version that needs no conversion.
 async fn collect_versions(
-    api: &Api,
-    policy: &Policy,
-    kind: &Kind,
-    held: &Mutex<Held>,
+    api: &KubeApi,
+    policy: &KubeSelectionPolicy,
+    kind: &ServedKind,
+    held: &Mutex<ListingCache>,
 ) -> Result<Vec<Entry>, ApiFailure> {
     let failure = match collect_kind(api, policy, kind, held).await {
         Err(failure) if failure.is_conversion() => failure,
         result => return result,
     };
     let kinds = held.lock().unwrap_or_else(PoisonError::into_inner).kinds.clone();
-    for other in versions::others(api, &kinds, kind).await {
+    for other in versions::alternative_versions(api, &kinds, kind).await {
         if let Ok(entries) = collect_kind(api, policy, &other, held).await {
             tracing::warn!(kind = %kind.name, version = other.version, %failure, "conversion failed; reading the kind in another API version");
             held.lock().unwrap_or_else(PoisonError::into_inner).kinds.choose(other);
@@ -209,25 +209,25 @@ async fn collect_versions(
 
 /// Lists one kind and caches its objects for the read that follows.
 async fn collect_kind(
-    api: &Api,
-    policy: &Policy,
-    kind: &Kind,
-    held: &Mutex<Held>,
+    api: &KubeApi,
+    policy: &KubeSelectionPolicy,
+    kind: &ServedKind,
+    held: &Mutex<ListingCache>,
 ) -> Result<Vec<Entry>, ApiFailure> {
     let held = || held.lock().unwrap_or_else(PoisonError::into_inner);
     let mut entries: Vec<Entry> = Vec::new();
-    let defines = Definitions::are(&kind.name);
-    let (which, earlier) = (policy.which(&kind.name), held().kinds.earlier(&kind.name));
-    let fuller = Fuller::list(api, &earlier, &which).await?;
+    let defines = CrdTracker::is_crd_kind(&kind.name);
+    let (which, earlier) = (policy.list_selector(&kind.name), held().kinds.earlier_versions(&kind.name));
+    let fuller = EarlierVersionObjects::list(api, &earlier, &which).await?;
     Lister::of_contents(api, kind, which)
         .all(|listed| match listed {
-            Listed::Begin => {
+            ListEvent::Begin => {
                 for entry in entries.drain(..) {
-                    held().forget(&entry.path);
+                    held().evict(&entry.path);
                 }
             }
-            Listed::Object(object) => {
-                let (kind, object) = fuller.instead(kind, *object);
+            ListEvent::Object(object) => {
+                let (kind, object) = fuller.most_complete(kind, *object);
                 let Some(name) = name_of(&kind, &object) else { return };
                 if defines {
                     held().definitions.put(&object);
@@ -235,14 +235,14 @@ async fn collect_kind(
                 if let Some((endpoints, true)) = policy.endpoints_of(&name, &object) {
                     held().left.insert(endpoints);
                 }
-                if !policy.takes(&name, &object) {
+                if !policy.selects(&name, &object) {
                     held().used_excludes.extend(policy.selection.exclude.find(&name.path()).0);
                     return;
                 }
-                let bytes = form(policy, &kind, &name, object);
+                let bytes = backup_bytes(policy, &kind, &name, object);
                 let path = name.path();
-                entries.push(entry(path.clone(), Fingerprint::of(&bytes), policy.place(&name)));
-                held().keep(&path, bytes);
+                entries.push(entry(path.clone(), ObjectFingerprint::of(&bytes), policy.storage_class(&name)));
+                held().insert(&path, bytes);
             }
         })
         .await?;

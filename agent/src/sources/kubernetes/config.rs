@@ -10,26 +10,26 @@ use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 use toml::de::Error;
 
-use super::called::has_name;
-use super::controllers::{self, Controller, config::RawController};
+use super::name_matching::has_name;
+use super::controllers::{self, MonitoredController, config::RawController};
 use super::inventory::namespaces;
 use super::{
-    CLUSTER_ITEM, Connection, KindCatalog, KubernetesSource, Mirror, Policy, finding_kinds, follow,
-    kinds_of, troubles,
+    CLUSTER_ITEM, KubeConnection, KindCatalog, KubernetesSource, ClusterMirror, KubeSelectionPolicy, finding_kinds, watch_cluster,
+    kinds_of, issues,
 };
 use crate::patterns::Selection;
 use crate::sources::{
-    Follower, Guard, Items, Kind, Opening, Said, Settings, Source, SourceConfig, SourceError,
-    Table, Watch, configs_of,
+    ChangeWatcher, SourceGuard, SourceItemType, SourceKind, SourceOpenContext, SettingsFingerprint, SourceSettings, Source, SourceConfig, SourceError,
+    SourceTable, GuardContext, configs_of,
 };
 
 /// The registry entry for Kubernetes sources.
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const KIND: SourceKind = SourceKind {
     name: "kubernetes",
     read,
-    troubles: &troubles::ALL,
-    items: Some(Items { kind: ItemKind::Object, is_called: has_name }),
-    telling: Some(&super::told::TELLING),
+    troubles: &issues::ALL,
+    items: Some(SourceItemType { kind: ItemKind::Object, is_called: has_name }),
+    telling: Some(&super::object_diff::DIFF_RENDERER),
     parts: Some(namespaces),
     identity: Some(CLUSTER_ITEM),
     loss: super::loss::RULES,
@@ -39,20 +39,20 @@ pub(crate) const KIND: Kind = Kind {
 /// Settings of a Kubernetes source.
 #[derive(Debug, Clone)]
 pub struct KubernetesConfig {
-    pub connection: Connection,
+    pub connection: KubeConnection,
     /// Selects the objects to back up.
-    pub policy: Policy,
+    pub policy: KubeSelectionPolicy,
     /// Whether every change is backed up within seconds.
     pub on_change: bool,
     /// Deployments and StatefulSets to monitor.
-    pub controllers: Vec<Controller>,
+    pub controllers: Vec<MonitoredController>,
     /// Number of `exclude` patterns that come from the file. The agent adds the rest.
     pub(super) configured_excludes: usize,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Keys {
+struct RawKubernetesConfig {
     kubeconfig: Option<PathBuf>,
     context: Option<String>,
     labels: Option<String>,
@@ -76,20 +76,20 @@ const fn follows() -> bool {
     true
 }
 
-fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
-    let mut keys: Keys = table.keys()?;
+fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
+    let mut keys: RawKubernetesConfig = table.deserialize()?;
     if keys.context.is_some() && keys.kubeconfig.is_none() {
         table.problem("context", "requires `kubeconfig`: set it, or remove `context`");
     }
     let kubeconfig = keys.kubeconfig.map(|path| table.base.join(path));
-    let connection = Connection { kubeconfig, context: keys.context };
+    let connection = KubeConnection { kubeconfig, context: keys.context };
     let configured_excludes = keys.exclude.len();
     // The cluster key is stored in key bundles automatically. If its Secret were backed up as an
     // object, a restore could overwrite a newer key.
     if let Some(secret) = table.store_secret.filter(|secret| secret.connection == connection) {
         keys.exclude.push(format!("core/Secret/{}/{}", secret.namespace, secret.name));
     }
-    let policy = Policy {
+    let policy = KubeSelectionPolicy {
         selection: Selection {
             include: table.patterns("include", &keys.include),
             exclude: table.patterns("exclude", &keys.exclude),
@@ -99,7 +99,7 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
         labels: keys.labels.unwrap_or_default(),
         everything: keys.everything,
         controller_patterns: controllers::config::explicit_patterns(&keys.controllers),
-        ..Policy::default()
+        ..KubeSelectionPolicy::default()
     };
     let on_change = keys.on_change;
     let controllers = controllers::config::check(keys.controllers, on_change, table.problems);
@@ -112,10 +112,10 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
     }))
 }
 
-impl Settings for KubernetesConfig {
-    fn say(&self, said: &mut Said) {
+impl SourceSettings for KubernetesConfig {
+    fn fingerprint(&self, said: &mut SettingsFingerprint) {
         let Self {
-            connection: Connection { kubeconfig, context },
+            connection: KubeConnection { kubeconfig, context },
             policy,
             // These settings control timing and monitoring, and do not affect a backup's content.
             on_change: _,
@@ -123,7 +123,7 @@ impl Settings for KubernetesConfig {
             configured_excludes: _,
         } = self;
         // The last two come from the cluster, not from the config.
-        let Policy {
+        let KubeSelectionPolicy {
             selection,
             keys,
             status,
@@ -134,17 +134,17 @@ impl Settings for KubernetesConfig {
             looked_up_namespaces: _,
         } = policy;
         let Selection { include, exclude } = selection;
-        said.is("kubeconfig", kubeconfig.as_deref().unwrap_or("".as_ref()));
-        said.is("context", context.as_deref().unwrap_or_default());
-        said.are("include", include);
-        said.are("exclude", exclude);
-        said.are("keys", keys);
-        said.are("status", status);
-        said.is("labels", labels);
-        said.is("everything", if *everything { "true" } else { "" });
+        said.add("kubeconfig", kubeconfig.as_deref().unwrap_or("".as_ref()));
+        said.add("context", context.as_deref().unwrap_or_default());
+        said.add_patterns("include", include);
+        said.add_patterns("exclude", exclude);
+        said.add_patterns("keys", keys);
+        said.add_patterns("status", status);
+        said.add("labels", labels);
+        said.add("everything", if *everything { "true" } else { "" });
     }
 
-    fn open(&self, name: &str, opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError> {
+    fn open(&self, name: &str, opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError> {
         let objects = opening.items.iter().filter(|item| item.key.source == name);
         let known = kinds_of(objects.map(|item| item.key.path.as_slice()));
         let mirror = opening.follower.as_deref().and_then(mirror_of);
@@ -156,58 +156,58 @@ impl Settings for KubernetesConfig {
         Ok(Arc::new(KubernetesSource::open(name, self, mirror, known, catalog)?.with_keys(keys)))
     }
 
-    fn is_followed(&self) -> bool {
+    fn is_watched(&self) -> bool {
         self.on_change
     }
 
-    fn follower(&self, env: &Env) -> Option<Arc<dyn Follower>> {
+    fn change_watcher(&self, env: &Env) -> Option<Arc<dyn ChangeWatcher>> {
         if !self.on_change {
             return None;
         }
-        let mirror = Arc::new(Mirror::new(env.clock.clone()));
-        Some(Arc::new(Following { config: self.clone(), mirror }))
+        let mirror = Arc::new(ClusterMirror::new(env.clock.clone()));
+        Some(Arc::new(KubernetesChangeWatcher { config: self.clone(), mirror }))
     }
 
-    fn guards(&self, watch: &Watch<'_>) -> Vec<Box<dyn Guard>> {
+    fn guards(&self, watch: &GuardContext<'_>) -> Vec<Box<dyn SourceGuard>> {
         controllers::guard::guards(self, watch)
     }
 }
 
 /// Returns the cluster connection for a source of another kind: the one it names, else that of the
 /// agent's only Kubernetes source, else the cluster in which the agent runs.
-pub(crate) fn connection_of(named: Option<&Connection>, sources: &[SourceConfig]) -> Connection {
+pub(crate) fn connection_of(named: Option<&KubeConnection>, sources: &[SourceConfig]) -> KubeConnection {
     let mut clusters = configs_of::<KubernetesConfig>(sources);
     let only = clusters.next().filter(|_| clusters.next().is_none());
     named.or(only.map(|(_, cluster)| &cluster.connection)).cloned().unwrap_or_default()
 }
 
 /// The change watcher of a Kubernetes source.
-struct Following {
+struct KubernetesChangeWatcher {
     config: KubernetesConfig,
-    mirror: Arc<Mirror>,
+    mirror: Arc<ClusterMirror>,
 }
 
 /// Returns the mirror of a watched cluster, if the watcher belongs to a Kubernetes source.
-pub(super) fn mirror_of(follower: &dyn Follower) -> Option<Arc<Mirror>> {
-    let following: Option<&Following> = (follower as &dyn Any).downcast_ref();
+pub(super) fn mirror_of(follower: &dyn ChangeWatcher) -> Option<Arc<ClusterMirror>> {
+    let following: Option<&KubernetesChangeWatcher> = (follower as &dyn Any).downcast_ref();
     following.map(|following| following.mirror.clone())
 }
 
-impl Follower for Following {
+impl ChangeWatcher for KubernetesChangeWatcher {
     fn follow(
         self: Arc<Self>,
         source: String,
         env: Env,
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        Box::pin(follow(source, self.config.clone(), self.mirror.clone(), env, stop))
+        Box::pin(watch_cluster(source, self.config.clone(), self.mirror.clone(), env, stop))
     }
 
-    fn wait(&self) -> Option<u64> {
-        self.mirror.wait()
+    fn due_in_millis(&self) -> Option<u64> {
+        self.mirror.due_in_millis()
     }
 
-    fn rung(&self) -> BoxFuture<'_, ()> {
+    fn changed(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.mirror.rung.notified())
     }
 
@@ -215,11 +215,11 @@ impl Follower for Following {
         self.mirror.committed();
     }
 
-    fn again(&self) {
-        self.mirror.again();
+    fn requeue(&self) {
+        self.mirror.requeue();
     }
 
-    fn is_deaf(&self) -> bool {
-        self.mirror.is_deaf()
+    fn is_stale(&self) -> bool {
+        self.mirror.is_stale()
     }
 }

@@ -6,16 +6,16 @@
 //! coordinators.
 
 pub(crate) mod config;
-mod follow;
+mod workload_watch;
 pub(crate) mod guard;
-mod holding;
+mod backup_coverage;
 pub(crate) mod lease;
-pub(crate) mod own;
+pub(crate) mod internal_state;
 pub(crate) mod posture;
-mod recall;
-mod restoring;
-pub(crate) mod standing;
-pub(crate) mod told;
+mod history_search;
+mod auto_restore;
+pub(crate) mod health;
+pub(crate) mod findings;
 mod unfinished;
 pub(crate) mod vendor;
 mod workload;
@@ -36,7 +36,7 @@ pub enum AutoRestore {
 
 /// A monitored controller and its objects.
 #[derive(Debug, Clone)]
-pub struct Controller {
+pub struct MonitoredController {
     /// The label used in findings. Coordinators can read it, so it is not an object name.
     pub name: String,
     /// The Deployment or StatefulSet.
@@ -54,7 +54,7 @@ pub struct Controller {
     pub auto_restore: AutoRestore,
 }
 
-impl Controller {
+impl MonitoredController {
     /// Returns whether the object belongs to the controller and would not be recreated by a fresh
     /// installation.
     pub(crate) fn owns(&self, path: &[u8]) -> bool {

@@ -5,26 +5,26 @@
 /// Quiet period that groups related changes into one backup.
 const QUIET_MILLIS: u64 = 500;
 /// Maximum delay after the first change, so that a burst cannot postpone the backup indefinitely.
-const AT_MOST_MILLIS: u64 = 4000;
+const DELAY_MAX_MILLIS: u64 = 4000;
 
 /// Changes that are not backed up yet, with monotonic times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Pending {
+pub(crate) struct DebouncedChanges {
     /// Time of the first change, in milliseconds.
     pub(crate) first: u64,
     /// Time of the last change, in milliseconds.
     pub(crate) last: u64,
 }
 
-impl Pending {
+impl DebouncedChanges {
     /// Records another change.
-    pub(crate) fn seen(before: Option<Self>, now: u64) -> Self {
+    pub(crate) fn with_change(before: Option<Self>, now: u64) -> Self {
         Self { first: before.map_or(now, |pending| pending.first), last: now }
     }
 
     /// Returns the milliseconds until the backup is due, or 0 if it is due now.
     pub(crate) fn wait(self, now: u64) -> u64 {
-        let due = (self.last + QUIET_MILLIS).min(self.first + AT_MOST_MILLIS);
+        let due = (self.last + QUIET_MILLIS).min(self.first + DELAY_MAX_MILLIS);
         due.saturating_sub(now)
     }
 }
@@ -34,22 +34,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_changes_wait_for_quiet_but_not_for_ever() {
-        let one = Pending::seen(None, 1000);
+    fn kubernetes_changes_are_debounced_with_bounded_delay() {
+        let one = DebouncedChanges::with_change(None, 1000);
         assert_eq!(one.wait(1000), 500);
         assert_eq!(one.wait(1400), 100);
         assert_eq!(one.wait(9000), 0);
-        let two = Pending::seen(Some(one), 1400);
-        assert_eq!(two, Pending { first: 1000, last: 1400 });
+        let two = DebouncedChanges::with_change(Some(one), 1400);
+        assert_eq!(two, DebouncedChanges { first: 1000, last: 1400 });
         assert_eq!(two.wait(1400), 500);
         // A change every 100 ms for 20 s is backed up every 4 s or so.
         let (mut pending, mut points) = (None, 0);
         for now in (0..20_000).step_by(100) {
-            if pending.is_some_and(|pending: Pending| pending.wait(now) == 0) {
+            if pending.is_some_and(|pending: DebouncedChanges| pending.wait(now) == 0) {
                 pending = None;
                 points += 1;
             }
-            pending = Some(Pending::seen(pending, now));
+            pending = Some(DebouncedChanges::with_change(pending, now));
         }
         assert_eq!(points, 4);
     }

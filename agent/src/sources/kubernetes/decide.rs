@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::called::is_called_by;
+use super::name_matching::matches_object;
 use super::catalog::KindCatalog;
 use super::name::{KindName, ObjectName};
-use crate::restore::{Action, Policy};
+use crate::restore::{RestoreAction, ConflictPolicy};
 
 /// The state of the live object compared with the backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum LiveObjectState {
     Absent,
     Same,
     Different,
@@ -20,24 +20,24 @@ pub(crate) enum Found {
 }
 
 /// Returns the action for an object, with a human-readable reason.
-pub(crate) const fn decide(found: Found, policy: Policy) -> (Action, &'static str) {
+pub(crate) const fn decide(found: LiveObjectState, policy: ConflictPolicy) -> (RestoreAction, &'static str) {
     match (found, policy) {
-        (Found::Absent, _) => (Action::Create, "does not exist"),
-        (Found::Same, _) => (Action::Unchanged, "matches the backup"),
-        (Found::Ending, _) => (
-            Action::Refused,
+        (LiveObjectState::Absent, _) => (RestoreAction::Create, "does not exist"),
+        (LiveObjectState::Same, _) => (RestoreAction::Unchanged, "matches the backup"),
+        (LiveObjectState::Ending, _) => (
+            RestoreAction::Refused,
             "is being deleted: wait for the deletion to finish, then restore again",
         ),
-        (Found::Different, Policy::Skip) => (Action::Skip, "differs from the backup"),
-        (Found::Different, Policy::Overwrite | Policy::Recreate) => {
-            (Action::Overwrite, "differs from the backup")
+        (LiveObjectState::Different, ConflictPolicy::Skip) => (RestoreAction::Skip, "differs from the backup"),
+        (LiveObjectState::Different, ConflictPolicy::Overwrite | ConflictPolicy::Recreate) => {
+            (RestoreAction::Overwrite, "differs from the backup")
         }
-        (Found::Different, Policy::Fail) => (Action::Conflict, "differs from the backup"),
+        (LiveObjectState::Different, ConflictPolicy::Fail) => (RestoreAction::Conflict, "differs from the backup"),
     }
 }
 
 /// Finalizers that Kubernetes' built-in controllers handle.
-const ANSWERED: [&str; 4] = [
+const BUILTIN_FINALIZERS: [&str; 4] = [
     "batch.kubernetes.io/job-tracking",
     "foregroundDeletion",
     "orphan",
@@ -50,7 +50,7 @@ pub(crate) fn may_recreate(kind: &KindName, there: &Value) -> bool {
     let mut finalizers = there["metadata"]["finalizers"].as_array().into_iter().flatten();
     // A third-party finalizer may delete external resources, such as a database, or may never
     // complete.
-    let is_for_others = |finalizer: &Value| !ANSWERED.iter().any(|answered| finalizer == answered);
+    let is_for_others = |finalizer: &Value| !BUILTIN_FINALIZERS.iter().any(|answered| finalizer == answered);
     !finalizers.any(is_for_others)
         && !kind.is("", "Namespace")
         && !kind.is("apiextensions.k8s.io", "CustomResourceDefinition")
@@ -65,7 +65,7 @@ pub(crate) fn is_pod(name: &ObjectName) -> bool {
 
 /// Returns the kind that this kind's controller creates, and creates again after the owner is
 /// recreated. Other owned objects are not recreated.
-pub(crate) fn makes(kind: &KindName) -> Option<KindName> {
+pub(crate) fn generated_kind(kind: &KindName) -> Option<KindName> {
     match (kind.group.as_str(), kind.kind.as_str()) {
         ("apps", "Deployment") => Some(KindName::new("apps", "ReplicaSet")),
         ("apps", "ReplicaSet" | "StatefulSet" | "DaemonSet")
@@ -77,7 +77,7 @@ pub(crate) fn makes(kind: &KindName) -> Option<KindName> {
 }
 
 /// Returns whether a kind comes from a CRD or an aggregated API server.
-pub(crate) fn is_defined(kind: &KindName) -> bool {
+pub(crate) fn is_extension_kind(kind: &KindName) -> bool {
     const OWN: [&str; 17] = [
         "admissionregistration.k8s.io",
         "apiextensions.k8s.io",
@@ -102,7 +102,7 @@ pub(crate) fn is_defined(kind: &KindName) -> bool {
 
 /// Returns whether an object describes its own cluster's configuration or node bootstrap, and would
 /// be wrong in another cluster. Covers kubeadm, EKS and k3s.
-pub(crate) fn is_of_one_cluster(name: &ObjectName) -> bool {
+pub(crate) fn is_cluster_specific(name: &ObjectName) -> bool {
     let ObjectName { kind, namespace, name } = name;
     let is_secret = kind.is("", "Secret");
     match (namespace.as_deref(), name.as_str()) {
@@ -119,13 +119,13 @@ pub(crate) fn is_of_one_cluster(name: &ObjectName) -> bool {
 
 /// Returns whether an object matches one of `kinds`, as a kind or as `TYPE/NAME`, and is in one of
 /// `namespaces`. An empty list matches everything.
-pub(crate) fn is_of(
+pub(crate) fn matches_filters(
     name: &ObjectName,
     kinds: &[String],
     namespaces: &[String],
     catalog: &KindCatalog,
 ) -> bool {
-    let is_kind = |wanted: &String| is_called_by(name, wanted, catalog);
+    let is_kind = |wanted: &String| matches_object(name, wanted, catalog);
     let namespace = match &name.namespace {
         Some(namespace) => Some(namespace),
         None if name.kind.is("", "Namespace") => Some(&name.name),
@@ -184,7 +184,7 @@ pub(crate) fn resolve_owners(
 }
 
 /// Returns the paths of up to `max` fields in which two normalized objects differ.
-pub(crate) fn differing(left: &Value, right: &Value, max: usize) -> Vec<String> {
+pub(crate) fn differing_fields(left: &Value, right: &Value, max: usize) -> Vec<String> {
     let mut found = Vec::new();
     walk(left, right, &mut String::new(), &mut found, max);
     found
@@ -218,18 +218,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_restore_decides_by_what_is_there_and_by_policy() {
-        use Action as A;
-        use Policy as P;
+    fn kubernetes_restore_action_follows_live_state_and_policy() {
+        use RestoreAction as A;
+        use ConflictPolicy as P;
         for (found, policy, action) in [
-            (Found::Absent, P::Fail, A::Create),
-            (Found::Absent, P::Skip, A::Create),
-            (Found::Same, P::Overwrite, A::Unchanged),
-            (Found::Different, P::Skip, A::Skip),
-            (Found::Different, P::Overwrite, A::Overwrite),
-            (Found::Different, P::Recreate, A::Overwrite),
-            (Found::Different, P::Fail, A::Conflict),
-            (Found::Ending, P::Recreate, A::Refused),
+            (LiveObjectState::Absent, P::Fail, A::Create),
+            (LiveObjectState::Absent, P::Skip, A::Create),
+            (LiveObjectState::Same, P::Overwrite, A::Unchanged),
+            (LiveObjectState::Different, P::Skip, A::Skip),
+            (LiveObjectState::Different, P::Overwrite, A::Overwrite),
+            (LiveObjectState::Different, P::Recreate, A::Overwrite),
+            (LiveObjectState::Different, P::Fail, A::Conflict),
+            (LiveObjectState::Ending, P::Recreate, A::Refused),
         ] {
             assert_eq!(decide(found, policy).0, action, "{found:?} {policy:?}");
         }
@@ -246,7 +246,7 @@ mod tests {
         for kind in [KindName::new("example.com", "Table"), KindName::new("", "Service")] {
             assert!(!may_recreate(&kind, &kept("example.com/database")));
             assert!(may_recreate(&kind, &json!({"metadata": {}})));
-            assert!(may_recreate(&kind, &kept(ANSWERED[3])));
+            assert!(may_recreate(&kind, &kept(BUILTIN_FINALIZERS[3])));
         }
     }
 
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_what_describes_a_cluster_is_told_from_what_people_keep_there() {
+    fn kubernetes_what_is_cluster_specific_is_recognized() {
         for (path, expected) in [
             ("core/ConfigMap/kube-system/kube-proxy", true),
             ("core/ConfigMap/kube-system/kubelet-config-1.34", true),
@@ -276,7 +276,7 @@ mod tests {
             ("core/Secret/kube-system/registry", false),
         ] {
             let name = ObjectName::parse(path.as_bytes()).unwrap();
-            assert_eq!(is_of_one_cluster(&name), expected, "{path}");
+            assert_eq!(is_cluster_specific(&name), expected, "{path}");
         }
     }
 
@@ -297,7 +297,7 @@ mod tests {
             let name = ObjectName::parse(path.as_bytes()).unwrap();
             let owned = |texts: &[&str]| texts.iter().map(|t| (*t).to_owned()).collect::<Vec<_>>();
             assert_eq!(
-                is_of(&name, &owned(kinds), &owned(namespaces), &KindCatalog::default()),
+                matches_filters(&name, &owned(kinds), &owned(namespaces), &KindCatalog::default()),
                 expected,
                 "{path}"
             );
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_owners_that_are_not_there_are_dropped() {
+    fn kubernetes_owners_missing_from_target_are_dropped() {
         let mut object = json!({"metadata": {"name": "x", "ownerReferences": [
             {"kind": "App", "name": "there"}, {"kind": "App", "name": "gone"}]}});
         let dropped = resolve_owners(&mut object, |reference| {
@@ -326,8 +326,8 @@ mod tests {
     fn kubernetes_differences_are_named_by_field() {
         let left = json!({"spec": {"a": 1, "b": {"c": [1]}}, "data": {"x": "1"}});
         let right = json!({"spec": {"a": 2, "b": {"c": [2]}}, "data": {"x": "1", "y": "2"}});
-        assert_eq!(differing(&left, &right, 9), ["data.y", "spec.a", "spec.b.c"]);
-        assert_eq!(differing(&left, &right, 1), ["data.y"]);
-        assert!(differing(&left, &left, 9).is_empty());
+        assert_eq!(differing_fields(&left, &right, 9), ["data.y", "spec.a", "spec.b.c"]);
+        assert_eq!(differing_fields(&left, &right, 1), ["data.y"]);
+        assert!(differing_fields(&left, &left, 9).is_empty());
     }
 }

@@ -9,49 +9,49 @@ use ::kube::core::discovery::v2::{
 };
 use serde_json::Value;
 
-use super::api::{Api, ApiFailure, Asked};
+use super::api::{KubeApi, ApiFailure, RequestDescription};
 
 /// The freshness value of a group version whose aggregated API server is unavailable.
 pub(super) const STALE: &str = "Stale";
 
 /// Returns all API groups that the server serves.
-pub(super) async fn groups(api: &Api) -> Result<Vec<APIGroupDiscovery>, ApiFailure> {
+pub(super) async fn groups(api: &KubeApi) -> Result<Vec<APIGroupDiscovery>, ApiFailure> {
     let mut groups = Vec::new();
     for root in ["/api", "/apis"] {
-        let found = ask(api, root).await?;
+        let found = get_discovery(api, root).await?;
         if found["kind"] == "APIGroupDiscoveryList" {
             let list: APIGroupDiscoveryList = serde_json::from_value(found).map_err(|_| {
                 ApiFailure::Answer(format!("cannot parse the discovery document at {root}"))
             })?;
             groups.extend(list.items);
         } else {
-            groups.extend(older(api, root, &found).await?);
+            groups.extend(legacy_discovery(api, root, &found).await?);
         }
     }
     Ok(groups)
 }
 
-async fn ask(api: &Api, path: &str) -> Result<Value, ApiFailure> {
-    let asked = Asked { verb: "get", resource: format!("the path {path}") };
+async fn get_discovery(api: &KubeApi, path: &str) -> Result<Value, ApiFailure> {
+    let asked = RequestDescription { verb: "get", resource: format!("the path {path}") };
     let get = || {
         let request = http::Request::get(path);
         let request = request.header(http::header::ACCEPT, ACCEPT_AGGREGATED_DISCOVERY_V2);
         request.body(Vec::new()).map_err(::kube::core::request::Error::BuildRequest)
     };
-    api.ask(&asked, get).await
+    api.request(&asked, get).await
 }
 
 /// Performs legacy discovery, which requests each group version separately.
-async fn older(api: &Api, root: &str, list: &Value) -> Result<Vec<APIGroupDiscovery>, ApiFailure> {
+async fn legacy_discovery(api: &KubeApi, root: &str, list: &Value) -> Result<Vec<APIGroupDiscovery>, ApiFailure> {
     let mut groups = Vec::new();
-    for (name, numbers) in named(list) {
+    for (name, numbers) in group_versions(list) {
         let mut versions = Vec::new();
         for number in numbers {
             let path = match name.as_str() {
                 "" => format!("{root}/{number}"),
                 name => format!("{root}/{name}/{number}"),
             };
-            let (resources, freshness) = match ask(api, &path).await {
+            let (resources, freshness) = match get_discovery(api, &path).await {
                 Ok(found) => (resources(&found), None),
                 // The aggregated API server for this version is unavailable.
                 Err(ApiFailure::Failed(_) | ApiFailure::NotFound) => {
@@ -69,7 +69,7 @@ async fn older(api: &Api, root: &str, list: &Value) -> Result<Vec<APIGroupDiscov
 }
 
 /// Returns the groups with their versions, preferred version first.
-fn named(list: &Value) -> Vec<(String, Vec<String>)> {
+fn group_versions(list: &Value) -> Vec<(String, Vec<String>)> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let all = |value: &Value| value.as_array().cloned().unwrap_or_default();
     if list["versions"].is_array() {

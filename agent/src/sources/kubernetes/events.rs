@@ -6,21 +6,21 @@ use ::kube::api::{Request, WatchEvent, WatchParams};
 use futures::TryStreamExt;
 use serde_json::Value;
 
-use super::api::{Api, ApiFailure, failure_of, refusal};
-use super::kinds::Kind;
-use super::list::Which;
+use super::api::{KubeApi, ApiFailure, failure_of, refusal};
+use super::kinds::ServedKind;
+use super::list::ListSelector;
 
 /// Server-side watch timeout, after which the watch is resumed. It is shorter than the silence
 /// limit, because a watch on an idle kind can go without events for ten minutes, which is etcd's
 /// progress notification interval.
 pub(super) const WATCH_SECONDS: u32 = 110;
 /// Timeout for starting a watch. A healthy server responds immediately.
-const BEGIN_MAX: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// A watch that is silent for longer than its server-side timeout is considered dead.
 const SILENCE_MAX: Duration = Duration::from_secs(150);
 
 /// An update from a watch.
-pub(crate) enum Told {
+pub(crate) enum WatchUpdate {
     /// The watch is alive.
     Something,
     /// An object was added or modified.
@@ -32,11 +32,11 @@ pub(crate) enum Told {
 /// Watches from `version` until the server closes the stream. `version` is updated with each event,
 /// so that the next watch resumes there.
 pub(crate) async fn watch(
-    api: &Api,
-    kind: &Kind,
-    which: &Which,
+    api: &KubeApi,
+    kind: &ServedKind,
+    which: &ListSelector,
     version: &mut String,
-    mut each: impl FnMut(Told),
+    mut each: impl FnMut(WatchUpdate),
 ) -> Result<(), ApiFailure> {
     let parameters = WatchParams {
         label_selector: which.label_selector(),
@@ -46,21 +46,21 @@ pub(crate) async fn watch(
         ..WatchParams::default()
     };
     let namespace = which.namespace.as_deref();
-    let asked = kind.asked("watch", namespace);
+    let asked = kind.describe_request("watch", namespace);
     let request = Request::new(kind.url(namespace))
         .watch(&parameters, version)
         .map_err(|error| ApiFailure::Invalid(error.to_string()))?;
     let events = api.client().request_events::<Value>(request);
-    let begun = tokio::time::timeout(BEGIN_MAX, events).await;
+    let begun = tokio::time::timeout(START_TIMEOUT, events).await;
     let silent = || ApiFailure::OutOfReach("the watch stopped receiving events".to_owned());
     let events = begun.map_err(|_| silent())?.map_err(|error| failure_of(error, &asked))?;
     futures::pin_mut!(events);
     loop {
-        each(Told::Something);
+        each(WatchUpdate::Something);
         let next =
             tokio::time::timeout(SILENCE_MAX, events.try_next()).await.map_err(|_| silent())?;
         // The end of the stream also shows that the server is alive.
-        each(Told::Something);
+        each(WatchUpdate::Something);
         let next = next.map_err(|error| failure_of(error, &asked))?;
         let (object, is_there) = match next {
             None => return Ok(()),
@@ -75,6 +75,6 @@ pub(crate) async fn watch(
         if let Some(newer) = object["metadata"]["resourceVersion"].as_str() {
             newer.clone_into(version);
         }
-        each(if is_there { Told::There(object) } else { Told::Gone(object) });
+        each(if is_there { WatchUpdate::There(object) } else { WatchUpdate::Gone(object) });
     }
 }

@@ -4,10 +4,10 @@ use bundle::{Item, ItemKind};
 use serde_json::Value;
 
 use super::catalog::KindCatalog;
-use super::decide::is_of;
+use super::decide::matches_filters;
 use super::name::ObjectName;
 use crate::label_selector::LabelSelector;
-use crate::restore::Filter;
+use crate::restore::RestoreFilter;
 
 /// A filter on kind, namespace and labels. Items that are not Kubernetes objects never match.
 #[derive(Debug, Clone, Default)]
@@ -31,20 +31,20 @@ impl ObjectFilter {
 
     fn is_among(&self, item: &Item, kinds: &[String], namespaces: &[String]) -> bool {
         let name = (item.kind == ItemKind::Object).then(|| ObjectName::parse(&item.key.path));
-        name.flatten().is_some_and(|name| is_of(&name, kinds, namespaces, &self.catalog))
+        name.flatten().is_some_and(|name| matches_filters(&name, kinds, namespaces, &self.catalog))
     }
 }
 
-impl Filter for ObjectFilter {
-    fn names(&self, item: &Item) -> bool {
+impl RestoreFilter for ObjectFilter {
+    fn matches_name(&self, item: &Item) -> bool {
         self.is_among(item, &self.kinds, &self.namespaces)
     }
 
-    fn opens(&self) -> bool {
+    fn needs_content(&self) -> bool {
         !self.labels.is_empty()
     }
 
-    fn takes(&self, content: &[u8]) -> bool {
+    fn matches_content(&self, content: &[u8]) -> bool {
         let object: Value = serde_json::from_slice(content).unwrap_or_default();
         self.labels.matches(|key| match &object["metadata"]["labels"][key] {
             Value::String(value) => Some(value),
@@ -52,7 +52,7 @@ impl Filter for ObjectFilter {
         })
     }
 
-    fn unmet(&self, items: &[&Item]) -> Vec<String> {
+    fn unmatched_flags(&self, items: &[&Item]) -> Vec<String> {
         let has = |kinds: &[String], namespaces: &[String]| {
             items.iter().any(|item| self.is_among(item, kinds, namespaces))
         };
@@ -67,7 +67,7 @@ impl Filter for ObjectFilter {
     fn unknown_kinds(&self) -> Vec<String> {
         let is_unknown = |text: &&String| {
             let without_name = text.rsplit_once('/').map(|(kind, _)| kind);
-            !self.catalog.knows(text) && !without_name.is_some_and(|kind| self.catalog.knows(kind))
+            !self.catalog.matches_any_kind(text) && !without_name.is_some_and(|kind| self.catalog.matches_any_kind(kind))
         };
         self.kinds.iter().filter(is_unknown).cloned().collect()
     }
@@ -79,25 +79,25 @@ mod tests {
 
     use super::*;
     use crate::patterns::Patterns;
-    use crate::restore::Choice;
+    use crate::restore::RestoreItemSelection;
     use crate::restore::tests::point;
 
     #[test]
-    fn what_was_asked_for_and_is_not_there_is_told_by_its_option() {
+    fn what_matches_nothing_is_reported_by_flag() {
         let paths = ["core/ConfigMap/shop/app", "core/Secret/lab/db"];
         let point = point(&paths.map(|path| ("kubernetes", path, ItemKind::Object)));
         let told = |kinds: &[&str], namespaces: &[&str], include: &[&str], exclude: &[&str]| {
             let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
             let (kinds, namespaces) = (owned(kinds), owned(namespaces));
             let filter = ObjectFilter { kinds, namespaces, ..ObjectFilter::default() };
-            let choice = Choice {
+            let choice = RestoreItemSelection {
                 sources: None,
                 include: Patterns::new(include).unwrap(),
-                exclude: Patterns::to_leave_out(exclude).unwrap(),
-                filter: (!filter.is_empty()).then(|| Arc::new(filter) as Arc<dyn Filter>),
+                exclude: Patterns::for_exclusion(exclude).unwrap(),
+                filter: (!filter.is_empty()).then(|| Arc::new(filter) as Arc<dyn RestoreFilter>),
             };
             choice
-                .unmet_among(point.items.iter().filter(|item| choice.names(item)).collect(), &point)
+                .unmatched_flags_among(point.items.iter().filter(|item| choice.matches_name(item)).collect(), &point)
         };
         let unmet = |kinds: &[&str], namespaces: &[&str], include: &[&str]| {
             told(kinds, namespaces, include, &[])

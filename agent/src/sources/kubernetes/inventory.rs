@@ -5,32 +5,32 @@ use std::sync::Arc;
 
 use bundle::{Item, ItemKind};
 
-use super::source::Fingerprint;
-use super::troubles::KIND_VANISHED;
-use super::{CLUSTER_ITEM, Kinds, Policy};
-use crate::sources::{Attributes, Entry, Listing, Place, Trouble};
+use super::source::ObjectFingerprint;
+use super::issues::KIND_VANISHED;
+use super::{CLUSTER_ITEM, ServedKinds, KubeSelectionPolicy};
+use crate::sources::{EntryAttributes, Entry, SourceListing, StorageClass, SourceIssue};
 
 /// The listed objects and the kinds that could not be listed.
 #[derive(Debug, Default)]
-pub(crate) struct Inventory {
+pub(crate) struct ClusterInventory {
     pub(crate) entries: Vec<Entry>,
-    pub(crate) listing: Listing,
+    pub(crate) listing: SourceListing,
     /// The kinds that the cluster serves.
-    pub(super) kinds: Kinds,
+    pub(super) kinds: ServedKinds,
     /// The resolved policy that selected the objects.
-    pub(super) policy: Arc<Policy>,
+    pub(super) policy: Arc<KubeSelectionPolicy>,
     /// The indexes of the `exclude` patterns that matched an object.
     pub(super) used_excludes: BTreeSet<usize>,
 }
 
-impl Inventory {
+impl ClusterInventory {
     /// Adds an object, or the cluster identity item, which is recognized by its path.
-    pub(super) fn add(&mut self, path: Vec<u8>, content: Fingerprint, place: Place) {
+    pub(super) fn add(&mut self, path: Vec<u8>, content: ObjectFingerprint, place: StorageClass) {
         self.entries.push(entry(path, content, place));
     }
 
     /// Records why objects of a kind (`group/Kind`) or a group (`group/*`) could not be listed.
-    pub(super) fn note_kind(&mut self, trouble: Trouble, kind: &str, why: &str) {
+    pub(super) fn record_unlisted_kind(&mut self, trouble: SourceIssue, kind: &str, why: &str) {
         if trouble != KIND_VANISHED {
             self.listing.unknown.add(kind.trim_end_matches("/*").as_bytes().to_vec());
         }
@@ -39,12 +39,12 @@ impl Inventory {
 }
 
 /// Creates the listing entry for an object.
-pub(super) fn entry(path: Vec<u8>, content: Fingerprint, place: Place) -> Entry {
+pub(super) fn entry(path: Vec<u8>, content: ObjectFingerprint, place: StorageClass) -> Entry {
     Entry {
         kind: if path == CLUSTER_ITEM { ItemKind::File } else { ItemKind::Object },
         path,
         size: content.bytes,
-        attributes: Attributes::PRIVATE,
+        attributes: EntryAttributes::PRIVATE,
         version: Some(content.version),
         place,
         bond: None,

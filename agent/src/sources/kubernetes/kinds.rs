@@ -8,17 +8,17 @@ use ::kube::api::{GetParams, Request};
 use ::kube::core::discovery::v2::APIGroupDiscovery;
 use serde_json::Value;
 
-use super::api::{Api, ApiFailure, Asked};
+use super::api::{KubeApi, ApiFailure, RequestDescription};
 use super::catalog::{ApiResource, KindCatalog};
 use super::decide;
 use super::discovery;
-use super::earlier::Earlier;
+use super::stored_versions::EarlierStoredVersion;
 use super::name::{KindName, ObjectName};
 use super::select::ANY_KIND;
 
 /// A kind in one API version that the server serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kind {
+pub struct ServedKind {
     pub name: KindName,
     /// The API version, without the group.
     pub version: String,
@@ -34,7 +34,7 @@ pub struct Kind {
     pub verbs: Vec<String>,
 }
 
-impl Kind {
+impl ServedKind {
     /// Returns the `apiVersion` of its objects.
     pub fn api_version(&self) -> String {
         if self.name.group.is_empty() {
@@ -66,47 +66,47 @@ impl Kind {
     }
 
     /// Describes a request for use in permission errors.
-    pub(crate) fn asked(&self, verb: &'static str, namespace: Option<&str>) -> Asked {
+    pub(crate) fn describe_request(&self, verb: &'static str, namespace: Option<&str>) -> RequestDescription {
         let resource = match namespace {
             Some(namespace) => format!("{} in namespace {namespace}", self.resource()),
             None => self.resource(),
         };
-        Asked { verb, resource }
+        RequestDescription { verb, resource }
     }
 
     /// Gets one object from the server.
-    pub(crate) async fn read(&self, api: &Api, name: &ObjectName) -> Result<Value, ApiFailure> {
+    pub(crate) async fn read(&self, api: &KubeApi, name: &ObjectName) -> Result<Value, ApiFailure> {
         let url = self.url(name.namespace.as_deref());
-        let asked = self.asked("get", name.namespace.as_deref());
+        let asked = self.describe_request("get", name.namespace.as_deref());
         let get = || Request::new(url.clone()).get(&name.in_url(), &GetParams::default());
-        api.ask(&asked, get).await
+        api.request(&asked, get).await
     }
 
     /// Returns whether the kind supports the verb.
-    pub fn can(&self, verb: &str) -> bool {
+    pub fn supports(&self, verb: &str) -> bool {
         self.verbs.iter().any(|known| known == verb)
     }
 
     /// Returns whether `status` is ordinary content that no controller recomputes. This is the case
     /// for custom kinds without a `status` subresource.
     pub(crate) fn has_status_as_content(&self) -> bool {
-        !self.has_status && decide::is_defined(&self.name)
+        !self.has_status && decide::is_extension_kind(&self.name)
     }
 
     /// Returns whether `status` may be ordinary content in this or any other version of the kind.
-    pub(crate) fn says_status(&self) -> bool {
-        self.has_status_as_content() || self.is_mixed && decide::is_defined(&self.name)
+    pub(crate) fn may_have_status_as_content(&self) -> bool {
+        self.has_status_as_content() || self.is_mixed && decide::is_extension_kind(&self.name)
     }
 
     /// Returns whether the kind supports `list` and `get`.
     pub fn is_listable(&self) -> bool {
-        self.can("list") && self.can("get")
+        self.supports("list") && self.supports("get")
     }
 
     /// Returns whether the kind is a read-only view of data kept elsewhere. A kind whose CRD is
     /// being deleted also lacks `create`, but still supports `delete`.
     pub fn is_view(&self) -> bool {
-        !self.can("create") && !self.can("delete")
+        !self.supports("create") && !self.supports("delete")
     }
 
     /// Builds the name of an object of this kind.
@@ -121,18 +121,18 @@ impl Kind {
 
 /// The discovered kinds of an API server.
 #[derive(Debug, Clone, Default)]
-pub struct Kinds {
-    kinds: BTreeMap<KindName, Kind>,
+pub struct ServedKinds {
+    kinds: BTreeMap<KindName, ServedKind>,
     /// All served versions, by group and kind.
-    served: BTreeMap<KindName, Vec<Kind>>,
+    served: BTreeMap<KindName, Vec<ServedKind>>,
     unread: BTreeSet<KindName>,
-    earlier: BTreeMap<KindName, Arc<Vec<Earlier>>>,
+    earlier: BTreeMap<KindName, Arc<Vec<EarlierStoredVersion>>>,
     catalog: KindCatalog,
 }
 
-impl Kinds {
+impl ServedKinds {
     /// Runs API discovery.
-    pub async fn discover(api: &Api) -> Result<Self, ApiFailure> {
+    pub async fn discover(api: &KubeApi) -> Result<Self, ApiFailure> {
         Ok(Self::of(discovery::groups(api).await?))
     }
 
@@ -163,7 +163,7 @@ impl Kinds {
                         namespaced,
                     });
                     let mut parts = resource.subresources.iter();
-                    kinds.add(Kind {
+                    kinds.add(ServedKind {
                         name: KindName::new(&name, &kind),
                         version: number.clone(),
                         plural,
@@ -178,7 +178,7 @@ impl Kinds {
         kinds
     }
 
-    fn add(&mut self, kind: Kind) {
+    fn add(&mut self, kind: ServedKind) {
         let versions = self.served.entry(kind.name.clone()).or_default();
         versions.push(kind);
         if versions.iter().any(|version| version.has_status != versions[0].has_status) {
@@ -193,22 +193,22 @@ impl Kinds {
     }
 
     /// Sets the version in which a kind is read.
-    pub(crate) fn choose(&mut self, kind: Kind) {
+    pub(crate) fn choose(&mut self, kind: ServedKind) {
         self.kinds.insert(kind.name.clone(), kind);
     }
 
-    pub(super) fn note_earlier(&mut self, name: &KindName, earlier: Arc<Vec<Earlier>>) {
+    pub(super) fn set_earlier_versions(&mut self, name: &KindName, earlier: Arc<Vec<EarlierStoredVersion>>) {
         self.earlier.insert(name.clone(), earlier);
     }
 
     /// Returns the earlier versions in which the kind's objects may have additional fields.
-    pub(crate) fn earlier(&self, name: &KindName) -> Arc<Vec<Earlier>> {
+    pub(crate) fn earlier_versions(&self, name: &KindName) -> Arc<Vec<EarlierStoredVersion>> {
         self.earlier.get(name).cloned().unwrap_or_default()
     }
 
     /// Updates one kind from a newer discovery result.
     pub(super) fn adopt(&mut self, newer: &Self, name: &KindName) {
-        if newer.is_silent(&name.group) {
+        if newer.is_unavailable(&name.group) {
             self.unread.insert(KindName::new(&name.group, ANY_KIND));
         }
         self.catalog.fill(&newer.catalog, |kind| kind == name);
@@ -219,7 +219,7 @@ impl Kinds {
     }
 
     /// Returns the groups whose aggregated API server is unavailable, each with the kind `*`.
-    pub fn unread(&self) -> impl Iterator<Item = &KindName> {
+    pub fn unavailable_groups(&self) -> impl Iterator<Item = &KindName> {
         self.unread.iter()
     }
 
@@ -229,32 +229,32 @@ impl Kinds {
     }
 
     /// Returns whether discovery of the group is unavailable.
-    pub(crate) fn is_silent(&self, group: &str) -> bool {
+    pub(crate) fn is_unavailable(&self, group: &str) -> bool {
         self.unread.contains(&KindName::new(group, ANY_KIND))
     }
 
     /// Returns a kind in its preferred version.
-    pub fn get(&self, name: &KindName) -> Option<&Kind> {
+    pub fn get(&self, name: &KindName) -> Option<&ServedKind> {
         self.kinds.get(name)
     }
 
     /// Returns all served versions of a kind, in the server's order.
-    pub(crate) fn versions(&self, name: &KindName) -> impl Iterator<Item = &Kind> {
+    pub(crate) fn versions(&self, name: &KindName) -> impl Iterator<Item = &ServedKind> {
         self.served.get(name).into_iter().flatten()
     }
 
     /// Returns whether the kind is still served unchanged.
-    pub(crate) fn still_serves(&self, kind: &Kind) -> bool {
+    pub(crate) fn still_serves(&self, kind: &ServedKind) -> bool {
         self.in_version(&kind.name, &kind.api_version()) == Some(kind)
     }
 
     /// Returns a kind in a specific version.
-    pub fn in_version(&self, name: &KindName, api_version: &str) -> Option<&Kind> {
+    pub fn in_version(&self, name: &KindName, api_version: &str) -> Option<&ServedKind> {
         self.served.get(name)?.iter().find(|kind| kind.api_version() == api_version)
     }
 
     /// Returns all listable kinds in their preferred versions, sorted by name.
-    pub fn listable(&self) -> impl Iterator<Item = &Kind> {
+    pub fn listable(&self) -> impl Iterator<Item = &ServedKind> {
         self.kinds.values().filter(|kind| kind.is_listable())
     }
 }
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_kinds_are_known_by_what_the_server_prefers_and_a_silent_group_is_no_empty_one() {
+    fn kubernetes_kinds_use_preferred_version_and_flag_unavailable_groups() {
         let resource = |plural: &str, kind: &str| {
             json!({"resource": plural, "responseKind": {"kind": kind}, "scope": "Namespaced",
                 "verbs": ["get", "list"]})
@@ -283,7 +283,7 @@ mod tests {
             {"metadata": {"name": "silent.io"}, "versions": [{"version": "v1", "freshness": "Stale"}]},
             {"metadata": {"name": "empty.io"}, "versions": [{"version": "v1", "freshness": "Current"}]},
         ]);
-        let kinds = Kinds::of(serde_json::from_value(groups).unwrap());
+        let kinds = ServedKinds::of(serde_json::from_value(groups).unwrap());
         let known: Vec<(String, String)> =
             kinds.listable().map(|kind| (kind.name.to_string(), kind.url(Some("n")))).collect();
         let known: Vec<(&str, &str)> = known.iter().map(|(a, b)| (&a[..], &b[..])).collect();
@@ -296,12 +296,12 @@ mod tests {
                 ("old.io/Car", "/apis/old.io/v1/namespaces/n/cars"),
             ]
         );
-        let unread: Vec<String> = kinds.unread().map(ToString::to_string).collect();
+        let unread: Vec<String> = kinds.unavailable_groups().map(ToString::to_string).collect();
         assert_eq!(unread, ["silent.io/*"]);
     }
 
     #[test]
-    fn kubernetes_kinds_know_whether_some_version_takes_a_status_from_whoever_makes_them() {
+    fn kubernetes_kinds_detect_versions_without_status_subresource() {
         let version = |name: &str, has_door: bool| {
             let doors = if has_door { json!([{"subresource": "status"}]) } else { json!([]) };
             json!({"version": name, "resources": [{"resource": "boats", "responseKind": {"kind": "Boat"},
@@ -315,9 +315,9 @@ mod tests {
         ] {
             let versions = json!([version("v2", doors[0]), version("v1", doors[1])]);
             let groups = json!([{"metadata": {"name": "example.com"}, "versions": versions}]);
-            let kinds = Kinds::of(serde_json::from_value(groups).unwrap());
+            let kinds = ServedKinds::of(serde_json::from_value(groups).unwrap());
             let name = KindName::new("example.com", "Boat");
-            let says: Vec<bool> = kinds.versions(&name).map(Kind::says_status).collect();
+            let says: Vec<bool> = kinds.versions(&name).map(ServedKind::may_have_status_as_content).collect();
             assert_eq!(says, expected, "{doors:?}");
             assert_eq!(kinds.get(&name), kinds.versions(&name).next());
         }

@@ -8,19 +8,19 @@ use proto::input_file::{self, InputLimit};
 use proto_types::file_text;
 use zeroize::Zeroizing;
 
-use super::api::{ApiFailure, Connection};
-use super::words;
+use super::api::{ApiFailure, KubeConnection};
+use super::error_messages;
 
 /// The environment variable for the home directory.
 const HOME: &str = "HOME";
 /// The default kubeconfig path, relative to the home directory.
-const DEFAULT: &str = ".kube/config";
+const DEFAULT_PATH: &str = ".kube/config";
 /// An environment variable that is set in every pod.
-const POD: &str = "KUBERNETES_SERVICE_HOST";
+const IN_POD_VARIABLE: &str = "KUBERNETES_SERVICE_HOST";
 
 /// The source of a cluster's connection settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum KubeconfigLocation {
     /// Kubeconfig files, in order of precedence.
     Files(Vec<PathBuf>),
     /// The ServiceAccount of the current pod.
@@ -31,21 +31,21 @@ pub(super) enum Found {
 /// interactive use. An agent never uses that file, because a user's context switch would redirect
 /// it to another cluster.
 pub(super) fn find(
-    connection: &Connection,
+    connection: &KubeConnection,
     by_hand: bool,
     variable: impl Fn(&str) -> Option<String>,
-) -> Result<Found, ApiFailure> {
+) -> Result<KubeconfigLocation, ApiFailure> {
     let home = variable(HOME).filter(|home| !home.is_empty()).map(PathBuf::from);
     let given = connection.kubeconfig.as_ref();
     if let Some(given) = given.filter(|path| !path.as_os_str().is_empty()) {
-        return Ok(Found::Files(files(given, home.as_deref())));
+        return Ok(KubeconfigLocation::Files(files(given, home.as_deref())));
     }
-    if variable(POD).is_some_and(|host| !host.is_empty()) {
-        return Ok(Found::Pod);
+    if variable(IN_POD_VARIABLE).is_some_and(|host| !host.is_empty()) {
+        return Ok(KubeconfigLocation::Pod);
     }
-    let at_home = home.map(|home| home.join(DEFAULT)).filter(|_| by_hand);
+    let at_home = home.map(|home| home.join(DEFAULT_PATH)).filter(|_| by_hand);
     match at_home.filter(|path| path.exists()) {
-        Some(path) => Ok(Found::Files(vec![path])),
+        Some(path) => Ok(KubeconfigLocation::Files(vec![path])),
         None => Err(ApiFailure::Config {
             what: "in-cluster credentials".to_owned(),
             problem: match by_hand {
@@ -67,14 +67,14 @@ fn files(given: &Path, home: Option<&Path>) -> Vec<PathBuf> {
         return vec![given.to_owned()];
     }
     let parts = std::env::split_paths(given).filter(|path| !path.as_os_str().is_empty());
-    let all: Vec<PathBuf> = parts.map(|path| at_home(path, home)).collect();
+    let all: Vec<PathBuf> = parts.map(|path| expand_home(path, home)).collect();
     let there: Vec<PathBuf> = all.iter().filter(|path| path.exists()).cloned().collect();
     // If none exists, return all of them so that the error names them.
     if there.is_empty() { all } else { there }
 }
 
 /// Expands `~/`, which a shell does not do in configuration files or after `=`.
-fn at_home(path: PathBuf, home: Option<&Path>) -> PathBuf {
+fn expand_home(path: PathBuf, home: Option<&Path>) -> PathBuf {
     let mut parts = path.components();
     let is_home = parts.any(|part| part.as_os_str() == "~");
     match home {
@@ -85,7 +85,7 @@ fn at_home(path: PathBuf, home: Option<&Path>) -> PathBuf {
 
 /// Reads and merges the files. Also returns a description of them for error messages.
 pub(super) fn read(files: &[PathBuf]) -> Result<(Kubeconfig, String), ApiFailure> {
-    let shown: Vec<String> = files.iter().map(crate::shown::path).collect();
+    let shown: Vec<String> = files.iter().map(crate::escape::path).collect();
     let what = format!("the kubeconfig {}", shown.join(" merged with "));
     let merge = |merged: Kubeconfig, path: &PathBuf| merged.merge(read_one(path)?);
     match files.iter().try_fold(Kubeconfig::default(), merge) {
@@ -115,7 +115,7 @@ fn embed_pem<T: From<String>>(path: Option<&str>, data: &mut Option<T>) -> Resul
     match InputLimit::PEM.read(path) {
         Ok(pem) => *data = Some(BASE64_STANDARD.encode(&*pem).into()),
         Err(error) if input_file::is_too_large(&error) => {
-            return Err(format!("cannot read {}: {error}", crate::shown::path(path)));
+            return Err(format!("cannot read {}: {error}", crate::escape::path(path)));
         }
         Err(_) => {}
     }
@@ -128,7 +128,7 @@ fn embed_pem<T: From<String>>(path: Option<&str>, data: &mut Option<T>) -> Resul
 /// # Errors
 /// Fails if the context's user is not defined. Requests would otherwise be anonymous, and granting
 /// the permissions named in the resulting errors would grant them to everyone.
-pub(super) fn settle(
+pub(super) fn prepare(
     file: &mut Kubeconfig,
     context: Option<&str>,
     is_asked: bool,
@@ -170,15 +170,15 @@ pub(super) fn settle(
 }
 
 fn failure(what: String, error: &KubeconfigError) -> ApiFailure {
-    ApiFailure::Config { what, problem: words::of_kubeconfig(error) }
+    ApiFailure::Config { what, problem: error_messages::describe_kubeconfig_error(error) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn found(given: Option<&str>, by_hand: bool, set: &[(&str, &str)]) -> Result<Found, String> {
-        let connection = Connection { kubeconfig: given.map(PathBuf::from), context: None };
+    fn found(given: Option<&str>, by_hand: bool, set: &[(&str, &str)]) -> Result<KubeconfigLocation, String> {
+        let connection = KubeConnection { kubeconfig: given.map(PathBuf::from), context: None };
         let variable = |name: &str| {
             let mut set = set.iter();
             set.find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
@@ -201,7 +201,7 @@ mod tests {
         let home = [(HOME, home.as_str())];
         let list = format!("{}::{}:{}", text("clusters"), text("none"), text("people"));
         let both = vec![at("clusters"), at("people")];
-        assert_eq!(found(Some(&list), true, &[]), Ok(Found::Files(both.clone())));
+        assert_eq!(found(Some(&list), true, &[]), Ok(KubeconfigLocation::Files(both.clone())));
         let (merged, _) = read(&both).unwrap();
         assert_eq!(merged.current_context.as_deref(), Some("x"));
         // The first file to set a value wins.
@@ -210,32 +210,32 @@ mod tests {
 
         // Paths from a configuration file or flag, which no shell has expanded.
         for path in ["~/people", "/etc/strongroom/~/people"] {
-            assert_eq!(found(Some(path), true, &home), Ok(Found::Files(vec![at("people")])));
+            assert_eq!(found(Some(path), true, &home), Ok(KubeconfigLocation::Files(vec![at("people")])));
         }
         let colon = text("a:b");
         std::fs::write(&colon, "").unwrap();
-        assert_eq!(found(Some(&colon), true, &[]), Ok(Found::Files(vec![at("a:b")])));
+        assert_eq!(found(Some(&colon), true, &[]), Ok(KubeconfigLocation::Files(vec![at("a:b")])));
         let missing = vec![at("none"), at("nothing")];
         let list = format!("{}:{}", text("none"), text("nothing"));
-        assert_eq!(found(Some(&list), true, &[]), Ok(Found::Files(missing.clone())));
+        assert_eq!(found(Some(&list), true, &[]), Ok(KubeconfigLocation::Files(missing.clone())));
         assert!(read(&missing).unwrap_err().to_string().contains("nothing"));
 
         // No kubeconfig is given.
         let refused = found(None, true, &home).unwrap_err();
         assert!(refused.contains("~/.kube/config does not exist"), "{refused}");
-        std::fs::write(at(DEFAULT), "").unwrap();
-        assert_eq!(found(None, true, &home), Ok(Found::Files(vec![at(DEFAULT)])));
+        std::fs::write(at(DEFAULT_PATH), "").unwrap();
+        assert_eq!(found(None, true, &home), Ok(KubeconfigLocation::Files(vec![at(DEFAULT_PATH)])));
         let refused = found(None, false, &home).unwrap_err();
         assert!(refused.contains("set `kubeconfig` in agent.toml"), "{refused}");
-        let pod = [home[0], (POD, "10.0.0.1")];
+        let pod = [home[0], (IN_POD_VARIABLE, "10.0.0.1")];
         for none in [None, Some("")] {
-            assert_eq!(found(none, true, &pod), Ok(Found::Pod));
+            assert_eq!(found(none, true, &pod), Ok(KubeconfigLocation::Pod));
         }
-        assert_eq!(found(None, true, &[home[0], (POD, "")]), Ok(Found::Files(vec![at(DEFAULT)])));
+        assert_eq!(found(None, true, &[home[0], (IN_POD_VARIABLE, "")]), Ok(KubeconfigLocation::Files(vec![at(DEFAULT_PATH)])));
     }
 
     #[test]
-    fn kubernetes_kubeconfigs_are_settled_as_people_mean_them() {
+    fn kubernetes_kubeconfigs_get_safe_scheme_user_and_exec_mode() {
         let settled = |cluster: &str, user: &str, is_asked: bool| {
             let text = format!(
                 "current-context: none\ncontexts: [{{name: x, context: {{cluster: c{user}}}}}]\n\
@@ -243,7 +243,7 @@ mod tests {
                  users: [{{name: u, user: {{exec: {{command: login, interactiveMode: IfAvailable}}}}}}]\n"
             );
             let mut file = Kubeconfig::from_yaml(&text).unwrap();
-            settle(&mut file, Some("x"), is_asked)?;
+            prepare(&mut file, Some("x"), is_asked)?;
             let server = file.clusters.remove(0).cluster.unwrap().server.unwrap_or_default();
             let exec = file.auth_infos.remove(0).auth_info.unwrap().exec.unwrap();
             Ok::<_, String>((server, exec.interactive_mode == Some(ExecInteractiveMode::Never)))

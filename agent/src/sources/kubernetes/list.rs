@@ -11,11 +11,11 @@ use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess,
 use serde_json::{Map, Value};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::api::{Api, ApiFailure};
-use super::binary::{self, Schema, Unknown};
-use super::kinds::Kind;
+use super::api::{KubeApi, ApiFailure};
+use super::protobuf::{self, ProtobufSchema, ProtobufDecodeError};
+use super::kinds::ServedKind;
 use super::name::ObjectName;
-use super::{made, managers};
+use super::{generated, managed_fields};
 
 const PAGE_FIRST: u32 = 100;
 const PAGE_MIN: u32 = 5;
@@ -26,7 +26,7 @@ const PAGE_BYTES: usize = 2 << 20;
 const HEAD_BYTES: usize = 1024;
 /// Path of `managedFields`. It is a large part of a small object, and is parsed only where field
 /// ownership matters.
-const PASSED_OVER: [&str; 2] = ["metadata", "managedFields"];
+const MANAGED_FIELDS_PATH: [&str; 2] = ["metadata", "managedFields"];
 /// Maximum number of restarts. A continue token lasts five minutes, so a list that loses it this
 /// often is too slow to paginate.
 const RESTARTS_MAX: u32 = 3;
@@ -41,7 +41,7 @@ struct PageMetadata {
 }
 
 /// An event from a list.
-pub(crate) enum Listed {
+pub(crate) enum ListEvent {
     /// The list is starting or restarting. Discard any earlier objects.
     Begin,
     Object(Box<Value>),
@@ -49,7 +49,7 @@ pub(crate) enum Listed {
 
 /// The scope and selectors of a list or watch.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Which {
+pub(crate) struct ListSelector {
     pub(crate) namespace: Option<String>,
     /// A label selector. If empty, all objects match.
     pub(crate) labels: String,
@@ -57,9 +57,9 @@ pub(crate) struct Which {
     pub(crate) fields: String,
 }
 
-impl Which {
+impl ListSelector {
     /// Selects by label. An empty selector matches all objects.
-    pub(crate) fn labelled(labels: &str) -> Self {
+    pub(crate) fn with_labels(labels: &str) -> Self {
         Self { labels: labels.to_owned(), ..Self::default() }
     }
 
@@ -83,18 +83,18 @@ impl Which {
 
 /// The request for one page.
 #[derive(Clone)]
-struct Question {
-    api: Api,
-    kind: Kind,
-    which: Which,
+struct ListPageRequest {
+    api: KubeApi,
+    kind: ServedKind,
+    which: ListSelector,
     limit: Option<u32>,
     token: Option<String>,
     /// If set, the page is requested as protobuf.
-    schema: Option<Schema>,
+    schema: Option<ProtobufSchema>,
 }
 
-impl Question {
-    async fn ask(self, room: Vec<u8>) -> Result<Vec<u8>, ApiFailure> {
+impl ListPageRequest {
+    async fn send(self, room: Vec<u8>) -> Result<Vec<u8>, ApiFailure> {
         let parameters = ListParams {
             label_selector: self.which.label_selector(),
             field_selector: self.which.field_selector(),
@@ -103,22 +103,22 @@ impl Question {
             ..ListParams::default()
         };
         let url = self.kind.url(self.which.namespace.as_deref());
-        let asked = self.kind.asked("list", self.which.namespace.as_deref());
+        let asked = self.kind.describe_request("list", self.which.namespace.as_deref());
         let request = || {
             let mut request = Request::new(url.clone()).list(&parameters)?;
             if self.schema.is_some() {
-                let accept = http::HeaderValue::from_static(binary::ACCEPT);
+                let accept = http::HeaderValue::from_static(protobuf::ACCEPT);
                 request.headers_mut().insert(http::header::ACCEPT, accept);
             }
             Ok(request)
         };
-        self.api.ask_bytes(&asked, request, room).await
+        self.api.request_bytes(&asked, request, room).await
     }
 }
 
 /// Reads a list page by page.
 pub(crate) struct Lister {
-    question: Question,
+    question: ListPageRequest,
     limit: u32,
     begun: bool,
     restarts: u32,
@@ -132,10 +132,10 @@ pub(crate) struct Lister {
 }
 
 impl Lister {
-    pub(crate) fn new(api: &Api, kind: &Kind, which: Which) -> Self {
+    pub(crate) fn new(api: &KubeApi, kind: &ServedKind, which: ListSelector) -> Self {
         let (api, kind) = (api.clone(), kind.clone());
         Self {
-            question: Question {
+            question: ListPageRequest {
                 api,
                 kind,
                 which,
@@ -154,32 +154,32 @@ impl Lister {
 
     /// Creates a lister for callers that need only normalized content, which allows the cheaper
     /// protobuf encoding.
-    pub(crate) fn of_contents(api: &Api, kind: &Kind, which: Which) -> Self {
+    pub(crate) fn of_contents(api: &KubeApi, kind: &ServedKind, which: ListSelector) -> Self {
         let mut lister = Self::new(api, kind, which);
-        lister.question.schema = Schema::of(&kind.name, &kind.version);
+        lister.question.schema = ProtobufSchema::of(&kind.name, &kind.version);
         lister
     }
 
     /// Reads all pages and returns the resource version.
-    pub(crate) async fn all(mut self, mut each: impl FnMut(Listed)) -> Result<String, ApiFailure> {
+    pub(crate) async fn all(mut self, mut each: impl FnMut(ListEvent)) -> Result<String, ApiFailure> {
         while self.page(&mut each).await? {}
         Ok(self.version)
     }
 
     /// Passes the objects of the next page to `each`. Returns `false` if there are no more pages.
-    pub(crate) async fn page(&mut self, each: &mut impl FnMut(Listed)) -> Result<bool, ApiFailure> {
+    pub(crate) async fn page(&mut self, each: &mut impl FnMut(ListEvent)) -> Result<bool, ApiFailure> {
         loop {
             if self.begun && self.question.token.is_none() {
                 return Ok(false);
             }
             if !self.begun {
-                each(Listed::Begin);
+                each(ListEvent::Begin);
             }
             let asked = match self.ahead.take() {
                 Some(ahead) => ahead.await.unwrap_or_else(|_| {
                     Err(ApiFailure::Failed("a page request ended without a result".to_owned()))
                 }),
-                None => self.question.clone().ask(std::mem::take(&mut self.spare)).await,
+                None => self.question.clone().send(std::mem::take(&mut self.spare)).await,
             };
             let answer = match asked {
                 Ok(answer) => answer,
@@ -187,7 +187,7 @@ impl Lister {
                     let resource = self.question.kind.resource();
                     tracing::info!(resource, "continue token expired; restarting the list");
                     self.restarts += 1;
-                    self.begin_anew();
+                    self.restart();
                     self.question.limit = (self.restarts < RESTARTS_MAX).then_some(self.limit);
                     continue;
                 }
@@ -196,7 +196,7 @@ impl Lister {
             self.begun = true;
             self.limit = next_limit(self.limit, answer.len());
             self.question.limit = self.question.limit.map(|_| self.limit);
-            match self.question.schema.filter(|_| binary::is_binary(&answer)) {
+            match self.question.schema.filter(|_| protobuf::is_protobuf(&answer)) {
                 None => self.read_json(&answer, each)?,
                 Some(schema) if self.read_binary(schema, &answer, each).is_ok() => {}
                 Some(_) => {
@@ -206,7 +206,7 @@ impl Lister {
                         "protobuf response has unknown fields; restarting the list in JSON"
                     );
                     self.question.schema = None;
-                    self.begin_anew();
+                    self.restart();
                     continue;
                 }
             }
@@ -215,7 +215,7 @@ impl Lister {
         }
     }
 
-    fn begin_anew(&mut self) {
+    fn restart(&mut self) {
         self.begun = false;
         self.question.token = None;
         self.ahead = None;
@@ -224,39 +224,39 @@ impl Lister {
     fn read_json(
         &mut self,
         answer: &[u8],
-        each: &mut impl FnMut(Listed),
+        each: &mut impl FnMut(ListEvent),
     ) -> Result<(), ApiFailure> {
         let text = std::str::from_utf8(answer)
             .map_err(|_| ApiFailure::Answer("not valid UTF-8".to_owned()))?;
         let head = head(text);
         if let Some(head) = &head {
-            self.note(head);
-            self.ask_ahead();
+            self.record_metadata(head);
+            self.prefetch();
         }
-        let metadata = read_page(text, |object| each(Listed::Object(Box::new(object))))
+        let metadata = read_page(text, |object| each(ListEvent::Object(Box::new(object))))
             .map_err(|error| ApiFailure::Answer(format!("column {}", error.column())))?;
         if head.is_none() {
-            self.note(&metadata);
+            self.record_metadata(&metadata);
         }
         Ok(())
     }
 
     fn read_binary(
         &mut self,
-        schema: Schema,
+        schema: ProtobufSchema,
         answer: &[u8],
-        each: &mut impl FnMut(Listed),
-    ) -> Result<(), Unknown> {
-        let page = binary::page(answer)?;
-        self.note(&PageMetadata { next: Some(page.next), resource_version: Some(page.version) });
-        self.ask_ahead();
+        each: &mut impl FnMut(ListEvent),
+    ) -> Result<(), ProtobufDecodeError> {
+        let page = protobuf::page(answer)?;
+        self.record_metadata(&PageMetadata { next: Some(page.next), resource_version: Some(page.version) });
+        self.prefetch();
         for object in page.objects {
-            each(Listed::Object(Box::new(binary::object(schema, object)?)));
+            each(ListEvent::Object(Box::new(protobuf::object(schema, object)?)));
         }
         Ok(())
     }
 
-    fn note(&mut self, metadata: &PageMetadata) {
+    fn record_metadata(&mut self, metadata: &PageMetadata) {
         self.question.token = metadata.next.clone().filter(|token| !token.is_empty());
         if let Some(version) = &metadata.resource_version {
             self.version.clone_from(version);
@@ -264,10 +264,10 @@ impl Lister {
     }
 
     /// Prefetches the next page.
-    fn ask_ahead(&mut self) {
+    fn prefetch(&mut self) {
         if self.question.token.is_some() {
             let room = std::mem::take(&mut self.spare);
-            let next = tokio::spawn(self.question.clone().ask(room));
+            let next = tokio::spawn(self.question.clone().send(room));
             self.ahead = Some(AbortOnDropHandle::new(next));
         }
     }
@@ -277,24 +277,24 @@ impl Lister {
 /// the page's size in memory.
 fn read_page(text: &str, mut each: impl FnMut(Value)) -> serde_json::Result<PageMetadata> {
     let mut reader = serde_json::Deserializer::from_str(text);
-    let are_asked_for = made::asks_who_wrote(text) || managers::are_in(text);
-    let passed_over: &[&str] = if are_asked_for { &[] } else { &PASSED_OVER };
-    let metadata = Page(&mut each, passed_over).deserialize(&mut reader)?;
+    let are_asked_for = generated::needs_managed_fields(text) || managed_fields::page_has_relevant_managers(text);
+    let passed_over: &[&str] = if are_asked_for { &[] } else { &MANAGED_FIELDS_PATH };
+    let metadata = PageVisitor(&mut each, passed_over).deserialize(&mut reader)?;
     reader.end()?;
     Ok(metadata)
 }
 
 /// Deserializes a page and passes each object to the callback, without the field at the given path.
-struct Page<'a, F>(&'a mut F, &'a [&'a str]);
+struct PageVisitor<'a, F>(&'a mut F, &'a [&'a str]);
 
-impl<'de, F: FnMut(Value)> DeserializeSeed<'de> for Page<'_, F> {
+impl<'de, F: FnMut(Value)> DeserializeSeed<'de> for PageVisitor<'_, F> {
     type Value = PageMetadata;
     fn deserialize<D: Deserializer<'de>>(self, page: D) -> Result<PageMetadata, D::Error> {
         page.deserialize_map(self)
     }
 }
 
-impl<'de, F: FnMut(Value)> Visitor<'de> for Page<'_, F> {
+impl<'de, F: FnMut(Value)> Visitor<'de> for PageVisitor<'_, F> {
     type Value = PageMetadata;
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a page of a list")
@@ -304,7 +304,7 @@ impl<'de, F: FnMut(Value)> Visitor<'de> for Page<'_, F> {
         while let Some(field) = page.next_key::<Cow<'_, str>>()? {
             match &*field {
                 "metadata" => metadata = Some(page.next_value()?),
-                "items" => page.next_value_seed(Items(&mut *self.0, self.1))?,
+                "items" => page.next_value_seed(ItemsVisitor(&mut *self.0, self.1))?,
                 _ => drop(page.next_value::<IgnoredAny>()?),
             }
         }
@@ -313,16 +313,16 @@ impl<'de, F: FnMut(Value)> Visitor<'de> for Page<'_, F> {
 }
 
 /// Deserializes a page's items, which may be `null` if the page is empty.
-struct Items<'a, F>(&'a mut F, &'a [&'a str]);
+struct ItemsVisitor<'a, F>(&'a mut F, &'a [&'a str]);
 
-impl<'de, F: FnMut(Value)> DeserializeSeed<'de> for Items<'_, F> {
+impl<'de, F: FnMut(Value)> DeserializeSeed<'de> for ItemsVisitor<'_, F> {
     type Value = ();
     fn deserialize<D: Deserializer<'de>>(self, items: D) -> Result<(), D::Error> {
         items.deserialize_option(self)
     }
 }
 
-impl<'de, F: FnMut(Value)> Visitor<'de> for Items<'_, F> {
+impl<'de, F: FnMut(Value)> Visitor<'de> for ItemsVisitor<'_, F> {
     type Value = ();
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("objects")
@@ -334,7 +334,7 @@ impl<'de, F: FnMut(Value)> Visitor<'de> for Items<'_, F> {
         items.deserialize_seq(self)
     }
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        while let Some(object) = items.next_element_seed(Without(self.1))? {
+        while let Some(object) = items.next_element_seed(SkipFieldVisitor(self.1))? {
             (self.0)(object);
         }
         Ok(())
@@ -342,16 +342,16 @@ impl<'de, F: FnMut(Value)> Visitor<'de> for Items<'_, F> {
 }
 
 /// Deserializes a value without the field at the given path. An empty path keeps all fields.
-struct Without<'p>(&'p [&'p str]);
+struct SkipFieldVisitor<'p>(&'p [&'p str]);
 
-impl<'de> DeserializeSeed<'de> for Without<'_> {
+impl<'de> DeserializeSeed<'de> for SkipFieldVisitor<'_> {
     type Value = Value;
     fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<Value, D::Error> {
         value.deserialize_any(self)
     }
 }
 
-impl<'de> Visitor<'de> for Without<'_> {
+impl<'de> Visitor<'de> for SkipFieldVisitor<'_> {
     type Value = Value;
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("fields")
@@ -368,7 +368,7 @@ impl<'de> Visitor<'de> for Without<'_> {
                     continue;
                 }
                 [on_the_way, path @ ..] if name == *on_the_way => {
-                    fields.next_value_seed(Without(path))?
+                    fields.next_value_seed(SkipFieldVisitor(path))?
                 }
                 _ => fields.next_value()?,
             };
@@ -408,7 +408,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_pages_grow_and_shrink_with_what_is_in_them() {
+    fn kubernetes_pages_adapt_limit_to_response_size() {
         for (limit, bytes, expected) in [
             (100, 1000, 200),
             (400, 1000, 500),
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_pages_are_read_without_who_manages_which_field() {
+    fn kubernetes_pages_are_parsed_without_managed_fields() {
         let page = r#"{"metadata":{},"items":[{"managedFields":1,
             "metadata":{"name":"a","managedFields":[{"x":{}}],"labels":{"managedFields":"2"}}}]}"#;
         let mut read = Vec::new();
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_pages_say_what_follows_before_their_items() {
+    fn kubernetes_pages_expose_continue_token_before_items() {
         let found = |text: &str| head(text).map(|head| (head.next, head.resource_version));
         let text = |text: &str| Some(text.to_owned());
         for (page, expected) in [

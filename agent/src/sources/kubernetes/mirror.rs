@@ -12,24 +12,24 @@ use tokio::sync::Notify;
 use zeroize::Zeroizing;
 
 use super::CLUSTER_ITEM;
-use super::controllers::Controller;
-use super::controllers::standing::Objects;
-use super::debounce::Pending;
-use super::earlier::Earlier;
-use super::inventory::Inventory;
-use super::kinds::{Kind, Kinds};
+use super::controllers::MonitoredController;
+use super::controllers::health::ObjectPresence;
+use super::debounce::DebouncedChanges;
+use super::stored_versions::EarlierStoredVersion;
+use super::inventory::ClusterInventory;
+use super::kinds::{ServedKind, ServedKinds};
 use super::name::{KindName, ObjectName};
-use super::select::{ANY_KIND, Policy, may_match};
-use super::source::{Fingerprint, HELD_BYTES_MAX};
-use super::troubles::FORBIDDEN;
-use crate::sources::{Place, Trouble};
+use super::select::{ANY_KIND, KubeSelectionPolicy, may_match};
+use super::source::{ObjectFingerprint, CACHE_BYTES_MAX};
+use super::issues::FORBIDDEN;
+use crate::sources::{StorageClass, SourceIssue};
 
 /// Time without contact after which the cache is stale and a full list is required.
-const DEAF_MILLIS: u64 = 60_000;
+const STALE_MILLIS: u64 = 60_000;
 
 /// A period without contact.
 #[derive(Debug, Clone, Copy)]
-struct Silence {
+struct SilentPeriod {
     since: u64,
     /// Whether the period is long enough to make the cache stale.
     is_deaf: bool,
@@ -37,7 +37,7 @@ struct Silence {
 
 /// The watch state of one kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Standing {
+enum KindWatchState {
     /// The kind is being listed.
     Filling,
     /// The kind is being watched.
@@ -45,13 +45,13 @@ enum Standing {
     /// The kind can be listed but not watched, for the given reason, so it is polled.
     Unwatched(String),
     /// The kind cannot be read.
-    Troubled(Trouble, String),
+    Troubled(SourceIssue, String),
 }
 
 /// The cached objects of one cluster.
-pub(crate) struct Mirror {
+pub(crate) struct ClusterMirror {
     clock: Arc<dyn Clock>,
-    state: Mutex<State>,
+    state: Mutex<MirrorState>,
     /// Notified when an object or a kind's watch state changes.
     pub(crate) rung: Notify,
     /// Notified when the set of served kinds may have changed.
@@ -59,14 +59,14 @@ pub(crate) struct Mirror {
 }
 
 #[derive(Default)]
-struct State {
-    kinds: Kinds,
+struct MirrorState {
+    kinds: ServedKinds,
     /// The policy, resolved against `kinds`.
-    policy: Arc<Policy>,
+    policy: Arc<KubeSelectionPolicy>,
     /// The indexes of the `exclude` patterns that have matched an object.
     used_excludes: BTreeSet<usize>,
-    standing: BTreeMap<KindName, Standing>,
-    objects: BTreeMap<KindName, BTreeMap<Vec<u8>, (Fingerprint, Place)>>,
+    standing: BTreeMap<KindName, KindWatchState>,
+    objects: BTreeMap<KindName, BTreeMap<Vec<u8>, (ObjectFingerprint, StorageClass)>>,
     /// Paths of the Endpoints that the cluster generates for Services. They are excluded from
     /// listings.
     left: HashSet<Vec<u8>>,
@@ -78,21 +78,21 @@ struct State {
     changes: u64,
     /// The change number at the last listing.
     taken: u64,
-    pending: Option<Pending>,
+    pending: Option<DebouncedChanges>,
     /// Kinds whose watch cannot be established. `None` is the API server itself.
-    silent: BTreeMap<Option<KindName>, Silence>,
+    silent: BTreeMap<Option<KindName>, SilentPeriod>,
     /// Whether the stale state has already triggered a backup.
     was_deaf: bool,
 }
 
 /// An object received from a list or watch.
-pub(crate) struct Seen {
+pub(crate) struct MirroredObject {
     pub(crate) name: ObjectName,
-    pub(crate) place: Place,
+    pub(crate) place: StorageClass,
     pub(crate) bytes: Zeroizing<Vec<u8>>,
 }
 
-impl Mirror {
+impl ClusterMirror {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, state: Mutex::default(), rung: Notify::new(), kinds_changed: Notify::new() }
     }
@@ -103,12 +103,12 @@ impl Mirror {
     }
 
     /// Records a response for a kind or, with `None`, from the API server itself.
-    pub(crate) fn heard(&self, of: Option<&KindName>) {
+    pub(crate) fn record_response(&self, of: Option<&KindName>) {
         let now = self.now();
         let was_deaf = self.with(|state| {
             let was_silent =
                 !state.silent.is_empty() && state.silent.remove(&of.cloned()).is_some();
-            was_silent && state.hears_again(now)
+            was_silent && state.check_recovered(now)
         });
         if was_deaf {
             self.rung.notify_one();
@@ -118,12 +118,12 @@ impl Mirror {
     /// Records that a kind, or the API server, has not responded since `since`. Returns whether the
     /// cache is now stale, in which case a backup queries the server directly and reports the
     /// result.
-    pub(crate) fn unheard(&self, of: Option<&KindName>, since: u64) -> bool {
+    pub(crate) fn record_silence(&self, of: Option<&KindName>, since: u64) -> bool {
         let now = self.now();
         let (is_deaf, is_new) = self.with(|state| {
-            let silence = Silence { since, is_deaf: false };
+            let silence = SilentPeriod { since, is_deaf: false };
             let silence = state.silent.entry(of.cloned()).or_insert(silence);
-            silence.is_deaf = now.saturating_sub(silence.since) >= DEAF_MILLIS;
+            silence.is_deaf = now.saturating_sub(silence.since) >= STALE_MILLIS;
             let is_deaf = silence.is_deaf;
             let is_new = is_deaf && !std::mem::replace(&mut state.was_deaf, true);
             if is_new {
@@ -138,11 +138,11 @@ impl Mirror {
     }
 
     /// Returns whether the cache is stale because of a long silence.
-    pub(crate) fn is_deaf(&self) -> bool {
-        self.with(|state| state.is_deaf())
+    pub(crate) fn is_stale(&self) -> bool {
+        self.with(|state| state.is_stale())
     }
 
-    fn with<T>(&self, work: impl FnOnce(&mut State) -> T) -> T {
+    fn with<T>(&self, work: impl FnOnce(&mut MirrorState) -> T) -> T {
         work(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -152,28 +152,28 @@ impl Mirror {
     }
 
     /// Returns the resolved policy that selects the objects.
-    pub(super) fn policy(&self) -> Arc<Policy> {
+    pub(super) fn policy(&self) -> Arc<KubeSelectionPolicy> {
         self.with(|state| state.policy.clone())
     }
 
-    pub(super) fn set_policy(&self, policy: Arc<Policy>) {
+    pub(super) fn set_policy(&self, policy: Arc<KubeSelectionPolicy>) {
         self.with(|state| state.policy = policy);
     }
 
     /// Records that these `exclude` patterns matched an object.
-    pub(super) fn note_excludes(&self, patterns: BTreeSet<usize>) {
+    pub(super) fn record_excludes(&self, patterns: BTreeSet<usize>) {
         self.with(|state| state.used_excludes.extend(patterns));
     }
 
     /// Sets the served kinds and those that are watched. Kinds that are no longer watched are
     /// dropped with their objects.
-    pub(crate) fn set_kinds(&self, kinds: Kinds, followed: &[KindName]) {
+    pub(crate) fn set_kinds(&self, kinds: ServedKinds, followed: &[KindName]) {
         let now = self.clock.elapsed_millis();
         self.with(|state| {
             state.kinds = kinds;
             let before = state.standing.len();
             state.standing.retain(|kind, standing| {
-                let is_told = matches!(standing, Standing::Troubled(..) | Standing::Unwatched(_));
+                let is_told = matches!(standing, KindWatchState::Troubled(..) | KindWatchState::Unwatched(_));
                 followed.contains(kind) || !is_told
             });
             // Clearing a kind's issue also counts as a change, so that it is reported.
@@ -182,9 +182,9 @@ impl Mirror {
             }
             state.standing.retain(|kind, _| followed.contains(kind));
             state.silent.retain(|of, _| of.as_ref().is_none_or(|kind| followed.contains(kind)));
-            state.hears_again(now);
+            state.check_recovered(now);
             for kind in followed {
-                state.standing.entry(kind.clone()).or_insert(Standing::Filling);
+                state.standing.entry(kind.clone()).or_insert(KindWatchState::Filling);
             }
             let gone: Vec<KindName> =
                 state.objects.keys().filter(|kind| !followed.contains(kind)).cloned().collect();
@@ -200,16 +200,16 @@ impl Mirror {
     }
 
     /// Registers kinds that have not been listed yet.
-    pub(crate) fn expect(&self, kinds: Vec<KindName>) {
+    pub(crate) fn expect_kinds(&self, kinds: Vec<KindName>) {
         self.with(|state| {
             for kind in kinds {
-                state.standing.entry(kind).or_insert(Standing::Filling);
+                state.standing.entry(kind).or_insert(KindWatchState::Filling);
             }
         });
     }
 
     /// Completes the listing of a kind, and removes the objects that are not in `there`.
-    pub(crate) fn settle(&self, kind: &Kind, there: &HashSet<Vec<u8>>) {
+    pub(crate) fn finish_listing(&self, kind: &ServedKind, there: &HashSet<Vec<u8>>) {
         let now = self.clock.elapsed_millis();
         self.with(|state| {
             let objects = state.objects.remove(&kind.name).unwrap_or_default();
@@ -217,10 +217,10 @@ impl Mirror {
                 objects.into_iter().partition(|(path, _)| there.contains(path));
             state.objects.insert(kind.name.clone(), kept);
             gone.keys().for_each(|path| state.forget(path));
-            let standing = state.standing.entry(kind.name.clone()).or_insert(Standing::Filling);
-            let was_troubled = matches!(standing, Standing::Troubled(..));
-            if !matches!(standing, Standing::Unwatched(_)) {
-                *standing = Standing::Following;
+            let standing = state.standing.entry(kind.name.clone()).or_insert(KindWatchState::Filling);
+            let was_troubled = matches!(standing, KindWatchState::Troubled(..));
+            if !matches!(standing, KindWatchState::Unwatched(_)) {
+                *standing = KindWatchState::Following;
             }
             // A kind becoming readable again also counts as a change, so that it is reported.
             if !gone.is_empty() || was_troubled {
@@ -231,33 +231,33 @@ impl Mirror {
     }
 
     /// Marks a watched kind as being listed again, because its cached objects may be outdated.
-    pub(crate) fn fills(&self, kind: &KindName) {
+    pub(crate) fn mark_relisting(&self, kind: &KindName) {
         self.with(|state| {
-            if let Some(standing @ Standing::Following) = state.standing.get_mut(kind) {
-                *standing = Standing::Filling;
+            if let Some(standing @ KindWatchState::Following) = state.standing.get_mut(kind) {
+                *standing = KindWatchState::Filling;
             }
         });
     }
 
     /// Records that a listed kind cannot be watched. Its cached objects remain valid, and an issue
     /// is reported.
-    pub(crate) fn unwatched(&self, kind: &KindName, words: String) {
-        self.stand(kind, Standing::Unwatched(words));
+    pub(crate) fn mark_unwatched(&self, kind: &KindName, words: String) {
+        self.set_watch_state(kind, KindWatchState::Unwatched(words));
     }
 
     /// Records that a kind's watch is working.
-    pub(crate) fn follows(&self, kind: &KindName) {
+    pub(crate) fn mark_watched(&self, kind: &KindName) {
         let is_new =
-            self.with(|state| matches!(state.standing.get(kind), Some(Standing::Unwatched(_))));
+            self.with(|state| matches!(state.standing.get(kind), Some(KindWatchState::Unwatched(_))));
         if is_new {
-            self.stand(kind, Standing::Following);
+            self.set_watch_state(kind, KindWatchState::Following);
         }
     }
 
-    fn stand(&self, kind: &KindName, standing: Standing) {
+    fn set_watch_state(&self, kind: &KindName, standing: KindWatchState) {
         let now = self.clock.elapsed_millis();
         self.with(|state| {
-            if matches!(standing, Standing::Troubled(..)) {
+            if matches!(standing, KindWatchState::Troubled(..)) {
                 for path in state.objects.remove(kind).unwrap_or_default().keys() {
                     state.forget(path);
                 }
@@ -270,16 +270,16 @@ impl Mirror {
     }
 
     /// Adds or updates an object.
-    pub(crate) fn put(&self, seen: Seen) {
+    pub(crate) fn put(&self, seen: MirroredObject) {
         let now = self.clock.elapsed_millis();
-        if self.with(|state| state.take(seen, now)) {
+        if self.with(|state| state.upsert(seen, now)) {
             self.rung.notify_one();
         }
     }
 
     /// Sets whether Endpoints are excluded as cluster-generated. The Service that determines this
     /// counts as the change.
-    pub(crate) fn leave(&self, endpoints: Vec<u8>, is_left: bool) {
+    pub(crate) fn set_generated(&self, endpoints: Vec<u8>, is_left: bool) {
         self.with(|state| match is_left {
             true => state.left.insert(endpoints),
             false => state.left.remove(&endpoints),
@@ -307,34 +307,34 @@ impl Mirror {
     }
 
     /// Records that a kind cannot be read.
-    pub(crate) fn trouble(&self, kind: &KindName, trouble: Trouble, words: String) {
-        self.stand(kind, Standing::Troubled(trouble, words));
+    pub(crate) fn mark_unreadable(&self, kind: &KindName, trouble: SourceIssue, words: String) {
+        self.set_watch_state(kind, KindWatchState::Troubled(trouble, words));
     }
 
     /// Returns the milliseconds until pending changes should be backed up. Returns `None` if
     /// nothing changed or some kind has not been listed yet.
-    pub(crate) fn wait(&self) -> Option<u64> {
+    pub(crate) fn due_in_millis(&self) -> Option<u64> {
         let now = self.clock.elapsed_millis();
-        let is_due = |state: &State| state.is_whole() || state.is_deaf();
+        let is_due = |state: &MirrorState| state.is_synced() || state.is_stale();
         self.with(|state| state.pending.filter(|_| is_due(state)).map(|p| p.wait(now)))
     }
 
     /// Returns the full inventory, if every kind has been listed and the cache is not stale.
-    pub(crate) fn snapshot(&self) -> Option<Inventory> {
+    pub(crate) fn snapshot(&self) -> Option<ClusterInventory> {
         self.with(|state| {
-            if state.is_deaf() {
+            if state.is_stale() {
                 // The caller lists from the server instead.
                 state.pending = None;
                 return None;
             }
-            let cluster = state.cluster.as_ref().filter(|_| state.is_whole())?;
-            let mut found = Inventory {
+            let cluster = state.cluster.as_ref().filter(|_| state.is_synced())?;
+            let mut found = ClusterInventory {
                 kinds: state.kinds.clone(),
                 policy: state.policy.clone(),
                 used_excludes: state.used_excludes.clone(),
-                ..Inventory::default()
+                ..ClusterInventory::default()
             };
-            found.add(CLUSTER_ITEM.to_vec(), Fingerprint::of(cluster), Place::Config);
+            found.add(CLUSTER_ITEM.to_vec(), ObjectFingerprint::of(cluster), StorageClass::Config);
             let objects = state.objects.values().flatten();
             for (path, (fingerprint, place)) in
                 objects.filter(|(path, _)| !state.left.contains(*path))
@@ -344,13 +344,13 @@ impl Mirror {
             found.entries.sort_unstable_by(|a, b| a.path.cmp(&b.path));
             for (kind, standing) in &state.standing {
                 match standing {
-                    Standing::Filling | Standing::Following => {}
-                    Standing::Unwatched(words) => {
+                    KindWatchState::Filling | KindWatchState::Following => {}
+                    KindWatchState::Unwatched(words) => {
                         let words = format!("{kind} ({words})").into_bytes();
                         found.listing.troubles.push((FORBIDDEN, words));
                     }
-                    Standing::Troubled(trouble, words) => {
-                        found.note_kind(*trouble, &kind.to_string(), words);
+                    KindWatchState::Troubled(trouble, words) => {
+                        found.record_unlisted_kind(*trouble, &kind.to_string(), words);
                         let served =
                             state.kinds.of_group(&kind.group).filter(|_| kind.kind == ANY_KIND);
                         for kind in served {
@@ -365,32 +365,32 @@ impl Mirror {
         })
     }
 
-    /// Returns a marker that changes whenever the result of [`Mirror::objects`] may change.
-    pub(crate) fn mark(&self) -> (u64, bool) {
-        self.with(|state| (state.changes, state.is_whole()))
+    /// Returns a marker that changes whenever the result of [`ClusterMirror::objects`] may change.
+    pub(crate) fn change_marker(&self) -> (u64, bool) {
+        self.with(|state| (state.changes, state.is_synced()))
     }
 
     /// Returns the presence of a controller's objects. They are empty only if all relevant kinds
     /// were read.
-    pub(crate) fn objects(&self, controller: &Controller) -> Objects {
+    pub(crate) fn objects(&self, controller: &MonitoredController) -> ObjectPresence {
         self.with(|state| {
             let mut kinds = state.objects.values();
             if kinds.any(|objects| objects.keys().any(|path| controller.owns(path))) {
-                return Objects::Held;
+                return ObjectPresence::Held;
             }
             let globs = controller.objects.globs();
             let concerns = |kind: &KindName| globs.iter().any(|glob| may_match(glob, kind));
             let mut standing = state.standing.iter();
             let unread =
-                standing.any(|(kind, standing)| *standing != Standing::Following && concerns(kind));
+                standing.any(|(kind, standing)| *standing != KindWatchState::Following && concerns(kind));
             // Objects of kinds that the policy excludes may still exist.
-            let is_left_out = |kind: &Kind| {
+            let is_left_out = |kind: &ServedKind| {
                 concerns(&kind.name)
                     && !state.standing.contains_key(&kind.name)
-                    && Policy::default().lists_served(kind)
+                    && KubeSelectionPolicy::default().lists_served(kind)
             };
             let unread = unread || state.kinds.listable().any(is_left_out);
-            if unread || !state.is_whole() { Objects::Unknown } else { Objects::Empty }
+            if unread || !state.is_synced() { ObjectPresence::Unknown } else { ObjectPresence::Empty }
         })
     }
 
@@ -400,7 +400,7 @@ impl Mirror {
         self.with(|state| {
             let objects = state.objects.get(&name.kind);
             let is_there = objects.is_some_and(|objects| objects.contains_key(&name.path()));
-            (is_there || state.is_whole()).then_some(is_there)
+            (is_there || state.is_synced()).then_some(is_there)
         })
     }
 
@@ -417,22 +417,22 @@ impl Mirror {
     }
 
     /// Sets the version in which a kind is read.
-    pub(crate) fn choose(&self, kind: Kind) {
+    pub(crate) fn choose(&self, kind: ServedKind) {
         self.with(|state| state.kinds.choose(kind));
     }
 
     /// Returns the served kinds.
-    pub(crate) fn kinds(&self) -> Kinds {
+    pub(crate) fn kinds(&self) -> ServedKinds {
         self.with(|state| state.kinds.clone())
     }
 
-    pub(crate) fn kind(&self, name: &KindName) -> Option<Kind> {
+    pub(crate) fn kind(&self, name: &KindName) -> Option<ServedKind> {
         self.with(|state| state.kinds.get(name).cloned())
     }
 
-    /// See [`Kinds::earlier`].
-    pub(crate) fn earlier(&self, name: &KindName) -> Arc<Vec<Earlier>> {
-        self.with(|state| state.kinds.earlier(name))
+    /// See [`ServedKinds::earlier`].
+    pub(crate) fn earlier_versions(&self, name: &KindName) -> Arc<Vec<EarlierStoredVersion>> {
+        self.with(|state| state.kinds.earlier_versions(name))
     }
 
     /// Drops the cached content of the changes that the last listing included, now that they are
@@ -446,21 +446,21 @@ impl Mirror {
     }
 
     /// Marks the changes as pending again after a failed backup.
-    pub(crate) fn again(&self) {
+    pub(crate) fn requeue(&self) {
         let now = self.clock.elapsed_millis();
-        self.with(|state| state.pending = Some(Pending::seen(state.pending, now)));
+        self.with(|state| state.pending = Some(DebouncedChanges::with_change(state.pending, now)));
     }
 }
 
-impl State {
-    fn is_deaf(&self) -> bool {
+impl MirrorState {
+    fn is_stale(&self) -> bool {
         self.silent.values().any(|silence| silence.is_deaf)
     }
 
     /// Returns whether the cache has recovered from being stale. If so, schedules a backup to
     /// replace the incomplete one.
-    fn hears_again(&mut self, now: u64) -> bool {
-        let is_over = self.was_deaf && !self.is_deaf();
+    fn check_recovered(&mut self, now: u64) -> bool {
+        let is_over = self.was_deaf && !self.is_stale();
         if is_over {
             self.was_deaf = false;
             self.change(now);
@@ -469,21 +469,21 @@ impl State {
     }
 
     /// Returns whether the cache reflects the whole cluster.
-    fn is_whole(&self) -> bool {
+    fn is_synced(&self) -> bool {
         self.cluster.is_some()
-            && !self.is_deaf()
+            && !self.is_stale()
             && !self.standing.is_empty()
-            && self.standing.values().all(|standing| *standing != Standing::Filling)
+            && self.standing.values().all(|standing| *standing != KindWatchState::Filling)
     }
 
     fn change(&mut self, now: u64) {
         self.changes += 1;
-        self.pending = Some(Pending::seen(self.pending, now));
+        self.pending = Some(DebouncedChanges::with_change(self.pending, now));
     }
 
     /// Stores an object and returns whether it changed.
-    fn take(&mut self, seen: Seen, now: u64) -> bool {
-        let (path, now_there) = (seen.name.path(), (Fingerprint::of(&seen.bytes), seen.place));
+    fn upsert(&mut self, seen: MirroredObject, now: u64) -> bool {
+        let (path, now_there) = (seen.name.path(), (ObjectFingerprint::of(&seen.bytes), seen.place));
         let objects = self.objects.entry(seen.name.kind).or_default();
         if objects.insert(path.clone(), now_there) == Some(now_there) {
             return false;
@@ -493,7 +493,7 @@ impl State {
             return false;
         }
         self.change(now);
-        if self.held_bytes + seen.bytes.len() <= HELD_BYTES_MAX {
+        if self.held_bytes + seen.bytes.len() <= CACHE_BYTES_MAX {
             self.held_bytes += seen.bytes.len();
             self.contents.insert(path, (self.changes, seen.bytes));
         }
@@ -518,9 +518,9 @@ mod tests {
     use crate::patterns::Patterns;
 
     #[derive(Default)]
-    struct Still(AtomicU64);
+    struct MirrorTestClock(AtomicU64);
 
-    impl Clock for Still {
+    impl Clock for MirrorTestClock {
         fn now(&self) -> LogTime {
             LogTime::from_millis(0)
         }
@@ -529,8 +529,8 @@ mod tests {
         }
     }
 
-    fn kind() -> Kind {
-        Kind {
+    fn kind() -> ServedKind {
+        ServedKind {
             name: KindName::new("", "ConfigMap"),
             version: "v1".to_owned(),
             plural: "configmaps".to_owned(),
@@ -541,29 +541,29 @@ mod tests {
         }
     }
 
-    fn seen(name: &str, bytes: &str) -> Seen {
-        Seen {
+    fn seen(name: &str, bytes: &str) -> MirroredObject {
+        MirroredObject {
             name: kind().object(Some("shop"), name),
-            place: Place::Config,
+            place: StorageClass::Config,
             bytes: Zeroizing::new(bytes.as_bytes().to_vec()),
         }
     }
 
-    fn fill(mirror: &Mirror, seen: Vec<Seen>) {
+    fn fill(mirror: &ClusterMirror, seen: Vec<MirroredObject>) {
         let there = seen.iter().map(|seen| seen.name.path()).collect();
         seen.into_iter().for_each(|seen| mirror.put(seen));
-        mirror.settle(&kind(), &there);
+        mirror.finish_listing(&kind(), &there);
     }
 
-    fn paths(mirror: &Mirror) -> Vec<String> {
+    fn paths(mirror: &ClusterMirror) -> Vec<String> {
         let found = mirror.snapshot().unwrap();
         found.entries.iter().map(|e| String::from_utf8(e.path.clone()).unwrap()).collect()
     }
 
     #[test]
-    fn kubernetes_controllers_objects_are_empty_only_where_all_were_read() {
+    fn kubernetes_controllers_are_empty_only_after_complete_read() {
         let patterns = |globs: &[&str]| Patterns::new(globs).unwrap();
-        let controller = Controller {
+        let controller = MonitoredController {
             name: "nv".to_owned(),
             workload: kind().object(Some("shop"), "nv"),
             objects: patterns(&["core/ConfigMap/shop/**"]),
@@ -572,49 +572,49 @@ mod tests {
             key_secret: None,
             auto_restore: AutoRestore::Never,
         };
-        let mirror = Mirror::new(Arc::new(Still::default()));
+        let mirror = ClusterMirror::new(Arc::new(MirrorTestClock::default()));
         mirror.set_cluster(Zeroizing::new(b"{}".to_vec()));
         let other = KindName::new("", "Secret");
-        mirror.set_kinds(Kinds::default(), &[kind().name, other.clone()]);
-        mirror.trouble(&other, FORBIDDEN, "no".to_owned());
-        assert_eq!(mirror.objects(&controller), Objects::Unknown);
+        mirror.set_kinds(ServedKinds::default(), &[kind().name, other.clone()]);
+        mirror.mark_unreadable(&other, FORBIDDEN, "no".to_owned());
+        assert_eq!(mirror.objects(&controller), ObjectPresence::Unknown);
         // Default objects and issues with unrelated kinds are ignored.
         fill(&mirror, vec![seen("made", "1")]);
-        assert_eq!(mirror.objects(&controller), Objects::Empty);
+        assert_eq!(mirror.objects(&controller), ObjectPresence::Empty);
         mirror.put(seen("rule", "1"));
-        assert_eq!(mirror.objects(&controller), Objects::Held);
+        assert_eq!(mirror.objects(&controller), ObjectPresence::Held);
         assert_eq!(mirror.has(&kind().object(Some("shop"), "rule")), Some(true));
         assert_eq!(mirror.has(&kind().object(Some("shop"), "none")), Some(false));
-        mirror.trouble(&kind().name, Trouble::UNREADABLE, "no".to_owned());
-        assert_eq!(mirror.objects(&controller), Objects::Unknown);
+        mirror.mark_unreadable(&kind().name, SourceIssue::UNREADABLE, "no".to_owned());
+        assert_eq!(mirror.objects(&controller), ObjectPresence::Unknown);
         // The kind is served but excluded by the policy, so its objects are unknown.
-        let mut kinds = Kinds::default();
+        let mut kinds = ServedKinds::default();
         kinds.choose(kind());
         mirror.set_kinds(kinds, &[other]);
-        assert_eq!(mirror.objects(&controller), Objects::Unknown);
+        assert_eq!(mirror.objects(&controller), ObjectPresence::Unknown);
     }
 
     #[test]
-    fn kubernetes_mirror_tells_changes_from_noise() {
-        let mirror = Mirror::new(Arc::new(Still::default()));
+    fn kubernetes_mirror_ignores_updates_without_changes() {
+        let mirror = ClusterMirror::new(Arc::new(MirrorTestClock::default()));
         assert!(mirror.snapshot().is_none());
         mirror.set_cluster(Zeroizing::new(b"{}".to_vec()));
-        mirror.set_kinds(Kinds::default(), &[kind().name]);
+        mirror.set_kinds(ServedKinds::default(), &[kind().name]);
         // The cache is incomplete until every kind has been listed.
         mirror.put(seen("a", "1"));
-        assert_eq!((mirror.wait(), mirror.snapshot().is_none()), (None, true));
+        assert_eq!((mirror.due_in_millis(), mirror.snapshot().is_none()), (None, true));
         fill(&mirror, vec![seen("a", "1"), seen("b", "1")]);
-        assert_eq!(mirror.wait(), Some(500));
+        assert_eq!(mirror.due_in_millis(), Some(500));
         assert_eq!(
             paths(&mirror),
             ["cluster.json", "core/ConfigMap/shop/a", "core/ConfigMap/shop/b"]
         );
         // After a snapshot, identical content is not a change, but different content is.
-        assert_eq!(mirror.wait(), None);
+        assert_eq!(mirror.due_in_millis(), None);
         mirror.put(seen("a", "1"));
-        assert_eq!(mirror.wait(), None);
+        assert_eq!(mirror.due_in_millis(), None);
         mirror.put(seen("a", "2"));
-        assert_eq!(mirror.wait(), Some(500));
+        assert_eq!(mirror.due_in_millis(), Some(500));
         mirror.snapshot().unwrap();
         let content = mirror.content(b"core/ConfigMap/shop/a").unwrap();
         assert_eq!(&content[..], b"2");
@@ -622,88 +622,88 @@ mod tests {
         assert!(mirror.content(b"core/ConfigMap/shop/b").is_none());
         // An object that is missing from a new list was deleted.
         fill(&mirror, vec![seen("a", "2")]);
-        assert_eq!(mirror.wait(), Some(500));
+        assert_eq!(mirror.due_in_millis(), Some(500));
         assert_eq!(paths(&mirror), ["cluster.json", "core/ConfigMap/shop/a"]);
         mirror.remove(&kind().object(Some("shop"), "b"));
-        assert_eq!(mirror.wait(), None);
+        assert_eq!(mirror.due_in_millis(), None);
         mirror.remove(&kind().object(Some("shop"), "a"));
-        assert_eq!(mirror.wait(), Some(500));
+        assert_eq!(mirror.due_in_millis(), Some(500));
         // A kind that cannot be read is reported as unknown.
         fill(&mirror, vec![seen("a", "2")]);
-        mirror.trouble(&kind().name, FORBIDDEN, "no".to_owned());
-        let Inventory { entries, listing, .. } = mirror.snapshot().unwrap();
+        mirror.mark_unreadable(&kind().name, FORBIDDEN, "no".to_owned());
+        let ClusterInventory { entries, listing, .. } = mirror.snapshot().unwrap();
         assert_eq!(entries.len(), 1);
         assert_eq!(listing.troubles, [(FORBIDDEN, b"core/ConfigMap (no)".to_vec())]);
         assert!(listing.unknown.covers(b"core/ConfigMap/shop/a"));
         assert!(!listing.unknown.covers(b"core/ConfigMaps/shop/a"));
         // Becoming readable again is a change, even if the kind is empty.
-        assert_eq!(mirror.wait(), None);
+        assert_eq!(mirror.due_in_millis(), None);
         fill(&mirror, Vec::new());
-        assert_eq!(mirror.wait(), Some(500));
+        assert_eq!(mirror.due_in_millis(), Some(500));
         assert!(mirror.snapshot().unwrap().listing.troubles.is_empty());
         // A kind that cannot be watched keeps its objects, and listing it again does not clear the
         // issue.
         fill(&mirror, vec![seen("a", "2")]);
-        mirror.unwatched(&kind().name, "no".to_owned());
+        mirror.mark_unwatched(&kind().name, "no".to_owned());
         fill(&mirror, vec![seen("a", "2")]);
-        let Inventory { entries, listing, .. } = mirror.snapshot().unwrap();
+        let ClusterInventory { entries, listing, .. } = mirror.snapshot().unwrap();
         assert_eq!((entries.len(), listing.unknown.is_empty()), (2, true));
         assert_eq!(listing.troubles, [(FORBIDDEN, b"core/ConfigMap (no)".to_vec())]);
-        mirror.unwatched(&kind().name, "no".to_owned());
+        mirror.mark_unwatched(&kind().name, "no".to_owned());
         fill(&mirror, vec![seen("a", "2")]);
-        assert_eq!(mirror.wait(), None);
-        mirror.follows(&kind().name);
-        assert_eq!(mirror.wait(), Some(500));
+        assert_eq!(mirror.due_in_millis(), None);
+        mirror.mark_watched(&kind().name);
+        assert_eq!(mirror.due_in_millis(), Some(500));
         assert!(mirror.snapshot().unwrap().listing.troubles.is_empty());
     }
 
     #[test]
-    fn kubernetes_mirror_leaves_to_the_cluster_what_that_makes() {
-        let mirror = Mirror::new(Arc::new(Still::default()));
+    fn kubernetes_mirror_excludes_generated_objects() {
+        let mirror = ClusterMirror::new(Arc::new(MirrorTestClock::default()));
         mirror.set_cluster(Zeroizing::new(b"{}".to_vec()));
-        mirror.set_kinds(Kinds::default(), &[kind().name]);
+        mirror.set_kinds(ServedKinds::default(), &[kind().name]);
         fill(&mirror, vec![seen("a", "1"), seen("made", "1")]);
-        mirror.leave(seen("made", "").name.path(), true);
+        mirror.set_generated(seen("made", "").name.path(), true);
         assert_eq!(paths(&mirror), ["cluster.json", "core/ConfigMap/shop/a"]);
         // Updates to a generated object are not changes.
         mirror.put(seen("made", "2"));
-        assert_eq!(mirror.wait(), None);
-        mirror.leave(seen("made", "").name.path(), false);
+        assert_eq!(mirror.due_in_millis(), None);
+        mirror.set_generated(seen("made", "").name.path(), false);
         assert_eq!(paths(&mirror).len(), 3);
         mirror.put(seen("made", "3"));
-        assert_eq!(mirror.wait(), Some(500));
+        assert_eq!(mirror.due_in_millis(), Some(500));
     }
 
     #[test]
-    fn kubernetes_mirror_that_hears_nothing_for_a_minute_proves_nothing() {
-        let clock = Arc::new(Still::default());
+    fn kubernetes_mirror_is_stale_after_one_silent_minute() {
+        let clock = Arc::new(MirrorTestClock::default());
         let at = |millis| clock.0.store(millis, Ordering::Relaxed);
-        let mirror = Mirror::new(clock.clone());
+        let mirror = ClusterMirror::new(clock.clone());
         mirror.set_cluster(Zeroizing::new(b"{}".to_vec()));
-        mirror.set_kinds(Kinds::default(), &[kind().name]);
+        mirror.set_kinds(ServedKinds::default(), &[kind().name]);
         fill(&mirror, vec![seen("a", "1")]);
         mirror.snapshot().unwrap();
         let of = Some(&kind().name).cloned();
         at(70_000);
         // A brief watch interruption has no effect.
-        assert!(!mirror.unheard(of.as_ref(), 69_000));
+        assert!(!mirror.record_silence(of.as_ref(), 69_000));
         assert!(mirror.snapshot().is_some());
-        mirror.heard(of.as_ref());
-        assert_eq!(mirror.wait(), None);
-        assert!(!mirror.unheard(of.as_ref(), 70_000));
+        mirror.record_response(of.as_ref());
+        assert_eq!(mirror.due_in_millis(), None);
+        assert!(!mirror.record_silence(of.as_ref(), 70_000));
         at(130_000);
-        assert!(mirror.unheard(of.as_ref(), 70_000));
+        assert!(mirror.record_silence(of.as_ref(), 70_000));
         // One backup is triggered, and it queries the server.
-        assert_eq!(mirror.wait(), Some(500));
+        assert_eq!(mirror.due_in_millis(), Some(500));
         assert!(mirror.snapshot().is_none());
-        assert!(mirror.unheard(of.as_ref(), 70_000) && mirror.unheard(None, 60_000));
-        assert_eq!((mirror.wait(), mirror.mark().1), (None, false));
+        assert!(mirror.record_silence(of.as_ref(), 70_000) && mirror.record_silence(None, 60_000));
+        assert_eq!((mirror.due_in_millis(), mirror.change_marker().1), (None, false));
         assert_eq!(mirror.has(&kind().object(Some("shop"), "b")), None);
         // Once everything responds again, another backup is triggered.
-        mirror.heard(of.as_ref());
-        assert_eq!(mirror.wait(), None);
-        mirror.heard(None);
-        assert_eq!(mirror.wait(), Some(500));
+        mirror.record_response(of.as_ref());
+        assert_eq!(mirror.due_in_millis(), None);
+        mirror.record_response(None);
+        assert_eq!(mirror.due_in_millis(), Some(500));
         assert_eq!(paths(&mirror), ["cluster.json", "core/ConfigMap/shop/a"]);
     }
 }

@@ -58,7 +58,7 @@ impl ObjectName {
             _ => return None,
         };
         let parts = [Some(group), Some(kind), namespace, Some(name)];
-        if parts.into_iter().flatten().any(|part| !is_part(part)) {
+        if parts.into_iter().flatten().any(|part| !is_path_segment(part)) {
             return None;
         }
         Some(Self {
@@ -90,7 +90,7 @@ impl fmt::Display for ObjectName {
 
 /// Returns whether a string is a valid API path segment (`IsValidPathSegmentName`). This is the
 /// only rule for the names of roles and bindings.
-fn is_part(text: &str) -> bool {
+fn is_path_segment(text: &str) -> bool {
     !text.is_empty() && text != "." && text != ".." && !text.contains(['/', '%'])
 }
 
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_names_are_paths_and_back() {
+    fn kubernetes_names_round_trip_through_paths() {
         for (path, group, kind, namespace, name) in [
             ("core/Secret/shop/db", "", "Secret", Some("shop"), "db"),
             ("core/Namespace/shop", "", "Namespace", None, "shop"),

@@ -9,7 +9,7 @@ use super::name::{KindName, ObjectName};
 
 /// The phases of a restore, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Phase {
+pub enum KubeRestorePhase {
     Namespaces,
     /// CRDs. Their custom resources wait until the kinds are served.
     Definitions,
@@ -28,26 +28,26 @@ pub enum Phase {
 }
 
 /// Returns the phase of a kind. `custom` is whether a CRD defines it.
-pub(crate) fn phase(kind: &KindName, custom: bool) -> Phase {
+pub(crate) fn phase(kind: &KindName, custom: bool) -> KubeRestorePhase {
     match (kind.group.as_str(), kind.kind.as_str()) {
-        ("", "Namespace") => Phase::Namespaces,
-        ("apiextensions.k8s.io", "CustomResourceDefinition") => Phase::Definitions,
+        ("", "Namespace") => KubeRestorePhase::Namespaces,
+        ("apiextensions.k8s.io", "CustomResourceDefinition") => KubeRestorePhase::Definitions,
         ("", "Secret" | "ConfigMap" | "PersistentVolume" | "PersistentVolumeClaim")
         | ("storage.k8s.io", "StorageClass")
         | ("scheduling.k8s.io", "PriorityClass")
         | ("node.k8s.io", "RuntimeClass")
-        | ("networking.k8s.io", "IngressClass" | "ServiceCIDR") => Phase::Contents,
-        ("", "ServiceAccount") | ("rbac.authorization.k8s.io", _) => Phase::Rights,
+        | ("networking.k8s.io", "IngressClass" | "ServiceCIDR") => KubeRestorePhase::Contents,
+        ("", "ServiceAccount") | ("rbac.authorization.k8s.io", _) => KubeRestorePhase::Rights,
         ("admissionregistration.k8s.io" | "apiregistration.k8s.io", _)
         | ("", "ResourceQuota" | "LimitRange")
-        | ("constraints.gatekeeper.sh", _) => Phase::Guards,
+        | ("constraints.gatekeeper.sh", _) => KubeRestorePhase::Guards,
         ("kyverno.io" | "policies.kyverno.io" | "policies.kubewarden.io", kind)
             if kind.ends_with("Policy") =>
         {
-            Phase::Guards
+            KubeRestorePhase::Guards
         }
-        _ if custom => Phase::Custom,
-        _ => Phase::Rest,
+        _ if custom => KubeRestorePhase::Custom,
+        _ => KubeRestorePhase::Rest,
     }
 }
 
@@ -59,17 +59,17 @@ fn step(kind: &KindName) -> usize {
 
 /// The facts about an object that determine its order.
 #[derive(Debug, Clone)]
-pub(crate) struct Ordered {
+pub(crate) struct OrderingInput {
     pub name: ObjectName,
-    pub phase: Phase,
+    pub phase: KubeRestorePhase,
     /// The objects that must exist first, as returned by [`owners`].
     pub owners: Vec<ObjectName>,
 }
 
 /// Returns whether a phase's objects are created before their owners, with the owner references
 /// added later.
-fn is_before_owners(phase: Phase) -> bool {
-    phase <= Phase::Contents
+fn is_before_owners(phase: KubeRestorePhase) -> bool {
+    phase <= KubeRestorePhase::Contents
 }
 
 /// Returns an object's owners. Each is listed twice, as namespaced and as cluster-scoped. A token
@@ -108,14 +108,14 @@ pub(crate) fn account_of(name: &ObjectName, object: &Value) -> Option<ObjectName
 }
 
 /// Groups object indexes into waves. Each wave starts after the previous one completes.
-pub(crate) fn waves(objects: &[Ordered]) -> Vec<(Phase, Vec<usize>)> {
+pub(crate) fn waves(objects: &[OrderingInput]) -> Vec<(KubeRestorePhase, Vec<usize>)> {
     let places: HashMap<&ObjectName, usize> =
         objects.iter().enumerate().map(|(place, object)| (&object.name, place)).collect();
-    let mut ranks: Vec<Option<(Phase, usize)>> = vec![None; objects.len()];
+    let mut ranks: Vec<Option<(KubeRestorePhase, usize)>> = vec![None; objects.len()];
     for place in 0..objects.len() {
         rank(place, objects, &places, &mut ranks, 0);
     }
-    let mut waves: BTreeMap<(Phase, usize), Vec<usize>> = BTreeMap::new();
+    let mut waves: BTreeMap<(KubeRestorePhase, usize), Vec<usize>> = BTreeMap::new();
     for (place, rank) in ranks.into_iter().enumerate() {
         waves.entry(rank.unwrap_or((objects[place].phase, 0))).or_default().push(place);
     }
@@ -124,11 +124,11 @@ pub(crate) fn waves(objects: &[Ordered]) -> Vec<(Phase, Vec<usize>)> {
 
 fn rank(
     place: usize,
-    objects: &[Ordered],
+    objects: &[OrderingInput],
     places: &HashMap<&ObjectName, usize>,
-    ranks: &mut Vec<Option<(Phase, usize)>>,
+    ranks: &mut Vec<Option<(KubeRestorePhase, usize)>>,
     depth: usize,
-) -> (Phase, usize) {
+) -> (KubeRestorePhase, usize) {
     if let Some(known) = ranks[place] {
         return known;
     }
@@ -157,10 +157,10 @@ mod tests {
 
     use super::*;
 
-    fn ordered(path: &str, custom: bool, owners: &[&str]) -> Ordered {
+    fn ordered(path: &str, custom: bool, owners: &[&str]) -> OrderingInput {
         let name = |path: &str| ObjectName::parse(path.as_bytes()).unwrap();
         let parsed = name(path);
-        Ordered {
+        OrderingInput {
             phase: phase(&parsed.kind, custom),
             name: parsed,
             owners: owners.iter().map(|owner| name(owner)).collect(),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_restore_order_is_what_needs_comes_after_what_is_needed() {
+    fn kubernetes_restore_order_puts_dependencies_first() {
         let objects = [
             ordered("admissionregistration.k8s.io/ValidatingWebhookConfiguration/w", false, &[]),
             ordered("core/Pod/shop/p", false, &["apps/ReplicaSet/shop/r"]),
@@ -192,24 +192,24 @@ mod tests {
         assert_eq!(
             waves(&objects),
             [
-                (Phase::Namespaces, vec![10]),
-                (Phase::Definitions, vec![9]),
-                (Phase::Contents, vec![5, 7, 8, 16]),
-                (Phase::Rights, vec![6, 12]),
-                (Phase::Rights, vec![11]),
-                (Phase::Rest, vec![3]),
-                (Phase::Rest, vec![2]),
-                (Phase::Rest, vec![1]),
-                (Phase::Custom, vec![4]),
-                (Phase::Custom, vec![13]),
-                (Phase::Guards, vec![14, 15]),
-                (Phase::Guards, vec![0]),
+                (KubeRestorePhase::Namespaces, vec![10]),
+                (KubeRestorePhase::Definitions, vec![9]),
+                (KubeRestorePhase::Contents, vec![5, 7, 8, 16]),
+                (KubeRestorePhase::Rights, vec![6, 12]),
+                (KubeRestorePhase::Rights, vec![11]),
+                (KubeRestorePhase::Rest, vec![3]),
+                (KubeRestorePhase::Rest, vec![2]),
+                (KubeRestorePhase::Rest, vec![1]),
+                (KubeRestorePhase::Custom, vec![4]),
+                (KubeRestorePhase::Custom, vec![13]),
+                (KubeRestorePhase::Guards, vec![14, 15]),
+                (KubeRestorePhase::Guards, vec![0]),
             ]
         );
     }
 
     #[test]
-    fn kubernetes_owners_in_a_circle_end_too() {
+    fn kubernetes_owners_in_a_cycle_are_still_ordered() {
         let objects = [
             ordered("core/ConfigMap/shop/a", false, &["core/ConfigMap/shop/b"]),
             ordered("core/ConfigMap/shop/b", false, &["core/ConfigMap/shop/a"]),

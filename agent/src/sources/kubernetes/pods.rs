@@ -3,19 +3,19 @@
 use ::kube::api::{DeleteParams, ListParams, Request};
 use serde_json::Value;
 
-use super::api::{Api, ApiFailure, Asked};
-use super::kinds::Kinds;
+use super::api::{KubeApi, ApiFailure, RequestDescription};
+use super::kinds::ServedKinds;
 
-impl Api {
+impl KubeApi {
     /// Lists the Pods that match a label selector.
     pub(crate) async fn pods(
         &self,
         namespace: &str,
         labels: &str,
     ) -> Result<Vec<Value>, ApiFailure> {
-        let asked = Asked { verb: "list", resource: format!("pods ({namespace})") };
+        let asked = RequestDescription { verb: "list", resource: format!("pods ({namespace})") };
         let list = || pods_in(namespace).list(&ListParams::default().labels(labels));
-        let mut found: Value = self.soon(async |api| api.ask(&asked, list).await).await?;
+        let mut found: Value = self.with_short_timeout(async |api| api.request(&asked, list).await).await?;
         Ok(serde_json::from_value(found["items"].take()).unwrap_or_default())
     }
 
@@ -26,22 +26,22 @@ impl Api {
         namespace: &str,
         labels: &str,
     ) -> Result<(), ApiFailure> {
-        let asked = Asked { verb: "deletecollection", resource: format!("pods ({namespace})") };
+        let asked = RequestDescription { verb: "deletecollection", resource: format!("pods ({namespace})") };
         let (how, which) =
             (DeleteParams::default().grace_period(0), ListParams::default().labels(labels));
-        self.ask::<Value>(&asked, || pods_in(namespace).delete_collection(&how, &which))
+        self.request::<Value>(&asked, || pods_in(namespace).delete_collection(&how, &which))
             .await
             .map(drop)
     }
 
     /// Returns whether any object of any kind in the API group exists.
     pub(crate) async fn has_objects_of(&self, group: &str) -> Result<bool, ApiFailure> {
-        let kinds = Kinds::discover(self).await?;
+        let kinds = ServedKinds::discover(self).await?;
         for kind in kinds.listable().filter(|kind| kind.name.group == group) {
-            let asked = Asked { verb: "list", resource: format!("{}.{group}", kind.plural) };
+            let asked = RequestDescription { verb: "list", resource: format!("{}.{group}", kind.plural) };
             let url = format!("/apis/{}/{}", kind.api_version(), kind.plural);
             let list = || Request::new(url.clone()).list(&ListParams::default().limit(1));
-            if self.ask::<Value>(&asked, list).await?["items"][0].is_object() {
+            if self.request::<Value>(&asked, list).await?["items"][0].is_object() {
                 return Ok(true);
             }
         }

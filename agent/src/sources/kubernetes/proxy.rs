@@ -8,7 +8,7 @@ use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 /// Returns the kubeconfig's proxy for the cluster if it has one, and otherwise the environment's
 /// proxy unless `NO_PROXY` exempts the server. Errors omit the proxy URL, which may contain a
 /// password.
-pub(super) fn of(
+pub(super) fn select(
     server: &Uri,
     named: Option<&str>,
     variable: impl Fn(&str) -> Option<String>,
@@ -73,7 +73,7 @@ fn split_port(entry: &str) -> (&str, Option<u16>) {
 }
 
 /// Returns the `proxy-url` of a cluster in the kubeconfig.
-pub(super) fn named<'f>(file: &'f Kubeconfig, cluster: &str) -> Option<&'f str> {
+pub(super) fn from_kubeconfig<'f>(file: &'f Kubeconfig, cluster: &str) -> Option<&'f str> {
     let found = file.clusters.iter().find(|named| named.name == cluster)?;
     found.cluster.as_ref()?.proxy_url.as_deref()
 }
@@ -87,12 +87,12 @@ mod tests {
             let mut set = set.iter();
             set.find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
         };
-        let proxy = of(&server.parse().unwrap(), named, variable)?;
+        let proxy = select(&server.parse().unwrap(), named, variable)?;
         Ok(proxy.map(|proxy| proxy.uri().to_string()).unwrap_or_default())
     }
 
     #[test]
-    fn kubernetes_proxies_of_the_environment_are_those_of_kubectl() {
+    fn kubernetes_proxies_from_environment_match_kubectl() {
         let server = "https://api.corp.example:6443";
         let proxy = ("HTTPS_PROXY", "http://proxy.example:3128");
         let other = ("https_proxy", "http://other:1");
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_servers_are_exempt_from_a_proxy_as_for_kubectl() {
+    fn kubernetes_servers_bypass_proxy_as_in_kubectl() {
         let name = "https://api.corp.example:6443";
         let address = "https://10.2.2.5:6443";
         for (server, without, expected) in [

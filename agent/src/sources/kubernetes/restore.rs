@@ -1,32 +1,32 @@
 //! The Kubernetes restore target. It plans each object, saves those it will overwrite, writes them
 //! in waves and compares each with the backup.
 
-mod added;
-mod anew;
+mod server_defaults;
+mod recreate;
 mod apply;
-mod bound;
+mod bound_volumes;
 mod compare;
 mod copies;
 mod diff;
-mod give_back;
-mod guards;
-mod make;
+mod field_ownership;
+mod admission;
+mod create;
 mod namespaces;
-mod needed;
-mod noted;
-mod own_rights;
+mod dependencies;
+mod recreate_journal;
+mod own_permissions;
 mod owners;
 mod plan;
 mod reference;
-mod refused;
-mod rules;
-mod runs;
+mod rejections;
+mod crd_validation;
+mod finished_runs;
 mod safety;
-mod send;
+mod writer;
 mod status;
-mod swapped;
+mod neuvector_secret;
 mod tokens;
-mod unwanted;
+mod terminating_objects;
 mod volume_snapshots;
 mod volumes;
 
@@ -38,15 +38,15 @@ use proto_types::Code;
 use serde_json::Value;
 
 use super::CLUSTER_ITEM;
-use super::api::{ApiFailure, Connection};
+use super::api::{ApiFailure, KubeConnection};
 use crate::opened::{OpenedPoint, PointError};
 use crate::progress::{Phase, ProgressEvent};
 use crate::restore::{
-    Choice, Difference, Fit, Kept, Part, Planned, Policy, Report, Request, RestoreError, Run, Step,
-    Target, contents, hold,
+    RestoreItemSelection, ItemDifference, TargetFit, SafetyCopy, TargetRestore, PlannedItemView, ConflictPolicy, TargetReport, RestoreOptions, RestoreError, RestoreRun, RestoreStep,
+    RestoreTarget, contents, hold,
 };
 
-use apply::Applied;
+use apply::AppliedPlan;
 use plan::KubePlan;
 pub(crate) use plan::PlannedObject;
 pub use reference::{ObjectReference, default_namespace};
@@ -54,8 +54,8 @@ pub(crate) use safety::PointObjects;
 
 /// A Kubernetes cluster to restore into.
 #[derive(Debug, Clone)]
-pub struct Cluster {
-    pub connection: Connection,
+pub struct KubernetesTarget {
+    pub connection: KubeConnection,
     /// A mapping from namespaces in the backup to namespaces in the target.
     pub namespaces: BTreeMap<String, String>,
     /// The kubeconfig name of the target cluster, which permits restoring into a cluster other than
@@ -66,42 +66,42 @@ pub struct Cluster {
 /// The options of a Kubernetes restore.
 #[derive(Debug, Clone)]
 struct KubeOptions {
-    connection: Connection,
-    choice: Choice,
+    connection: KubeConnection,
+    choice: RestoreItemSelection,
     namespaces: BTreeMap<String, String>,
-    on_conflict: Policy,
+    on_conflict: ConflictPolicy,
     into_cluster: Option<String>,
 }
 
-impl Target for Cluster {
+impl RestoreTarget for KubernetesTarget {
     fn kind(&self) -> &'static str {
         "kubernetes"
     }
 
-    fn knows(&self, _policy: Policy) -> bool {
+    fn supports_policy(&self, _policy: ConflictPolicy) -> bool {
         true
     }
 
-    fn fit(&self, item: &Item) -> Fit {
+    fn fit(&self, item: &Item) -> TargetFit {
         match item.kind {
-            ItemKind::Object => Fit::Home,
-            _ => Fit::Never,
+            ItemKind::Object => TargetFit::Home,
+            _ => TargetFit::Never,
         }
     }
 
     fn plan<'a>(
         &'a self,
         point: &'a OpenedPoint,
-        request: Request,
-    ) -> Step<'a, Box<dyn Part + 'a>> {
+        request: RestoreOptions,
+    ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let objects = self.objects(point, request).await?;
-            Ok(Box::new(objects) as Box<dyn Part>)
+            let objects = self.plan_objects(point, request).await?;
+            Ok(Box::new(objects) as Box<dyn TargetRestore>)
         })
     }
 }
 
-impl Cluster {
+impl KubernetesTarget {
     /// Returns the backup's sources that were read from the cluster with this UID.
     pub(crate) async fn sources_in(
         point: &OpenedPoint,
@@ -118,14 +118,14 @@ impl Cluster {
     }
 
     /// Inspects the cluster and plans an action for every selected object. Changes nothing.
-    pub(crate) async fn objects<'p>(
+    pub(crate) async fn plan_objects<'p>(
         &self,
         point: &'p OpenedPoint,
-        request: Request,
-    ) -> Result<Objects<'p>, RestoreError> {
-        let Request { mut choice, on_conflict, safety_directory } = request;
+        request: RestoreOptions,
+    ) -> Result<KubernetesRestore<'p>, RestoreError> {
+        let RestoreOptions { mut choice, on_conflict, safety_directory } = request;
         // Objects are not in directories, so a pattern with a trailing `/` also matches them.
-        choice.exclude = choice.exclude.of_anything();
+        choice.exclude = choice.exclude.without_directory_only();
         let options = KubeOptions {
             connection: self.connection.clone(),
             choice,
@@ -134,25 +134,25 @@ impl Cluster {
             into_cluster: self.into_cluster.clone(),
         };
         let plan = plan::plan(point, &options).await?;
-        Ok(Objects { point, plan, on_conflict, safety_directory, applied: None })
+        Ok(KubernetesRestore { point, plan, on_conflict, safety_directory, applied: None })
     }
 }
 
 /// A planned restore into a Kubernetes cluster.
-pub(crate) struct Objects<'p> {
+pub(crate) struct KubernetesRestore<'p> {
     point: &'p OpenedPoint,
     pub(crate) plan: KubePlan,
-    on_conflict: Policy,
+    on_conflict: ConflictPolicy,
     safety_directory: Option<PathBuf>,
-    applied: Option<Applied>,
+    applied: Option<AppliedPlan>,
 }
 
-impl Part for Objects<'_> {
+impl TargetRestore for KubernetesRestore<'_> {
     fn target(&self) -> &'static str {
         "kubernetes"
     }
 
-    fn to(&self) -> String {
+    fn destination(&self) -> String {
         self.plan.cluster.clone()
     }
 
@@ -160,11 +160,11 @@ impl Part for Objects<'_> {
         self.plan.api.context()
     }
 
-    fn planned(&self) -> Box<dyn Iterator<Item = Planned<'_>> + '_> {
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
         Box::new(self.plan.planned())
     }
 
-    fn differences(&self) -> Step<'_, Vec<Difference>> {
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
         Box::pin(async move { Ok(diff::diff(&self.plan)) })
     }
 
@@ -172,47 +172,47 @@ impl Part for Objects<'_> {
         true
     }
 
-    fn is_kept_in(&self, newest: &OpenedPoint) -> bool {
-        safety::holds(newest, &self.plan)
+    fn is_saved_in(&self, newest: &OpenedPoint) -> bool {
+        safety::contains_overwritten(newest, &self.plan)
     }
 
-    fn rehearse<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, Option<Report>> {
+    fn dry_run<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<TargetReport>> {
         Box::pin(async move {
             let applied = apply::apply(&self.plan, self.on_conflict, true, run).await?;
             let report = applied.report(&self.plan, 0);
-            Ok(Some(Report { bytes_written: 0, ..report }))
+            Ok(Some(TargetReport { bytes_written: 0, ..report }))
         })
     }
 
-    fn keep<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, Option<Kept>> {
+    fn save_existing<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
             if self.plan.overwritten().next().is_none() {
                 return Ok(None);
             }
-            if let Some(newest) = run.newest.filter(|newest| self.is_kept_in(newest))
+            if let Some(newest) = run.newest.filter(|newest| self.is_saved_in(newest))
                 && hold(newest).await
             {
                 let info = newest.info();
-                return Ok(Some(Kept::Point(format!("{}@{}", info.cluster_name, info.sequence))));
+                return Ok(Some(SafetyCopy::Point(format!("{}@{}", info.cluster_name, info.sequence))));
             }
             let directory = self.safety_directory.as_deref().unwrap_or(Path::new("."));
-            let file = safety::make(self.point, &self.plan, directory, &run.progress).await?;
-            Ok(Some(Kept::File(file)))
+            let file = safety::create_safety_file(self.point, &self.plan, directory, &run.progress).await?;
+            Ok(Some(SafetyCopy::File(file)))
         })
     }
 
-    fn apply<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, ()> {
+    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
             self.applied = Some(apply::apply(&self.plan, self.on_conflict, false, run).await?);
             Ok(())
         })
     }
 
-    fn compare<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, Report> {
+    fn compare<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
         Box::pin(async move {
             run.progress.on(ProgressEvent::begin(Phase::Comparing));
             // There is nothing to compare if the plan was not applied.
-            let Some(mut applied) = self.applied.take() else { return Ok(Report::default()) };
+            let Some(mut applied) = self.applied.take() else { return Ok(TargetReport::default()) };
             let compared = apply::compare(&self.plan, &mut applied).await;
             Ok(applied.report(&self.plan, compared))
         })
@@ -221,7 +221,7 @@ impl Part for Objects<'_> {
 
 /// An error that prevents a Kubernetes restore from starting.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum KubeError {
+pub(crate) enum KubeRestoreError {
     /// The backup could not be read.
     #[error(transparent)]
     Point(#[from] PointError),
@@ -270,7 +270,7 @@ pub(crate) enum KubeError {
     },
 }
 
-impl KubeError {
+impl KubeRestoreError {
     fn code(&self) -> Code {
         match self {
             Self::Point(error) => error.code(),
@@ -283,14 +283,14 @@ impl KubeError {
     }
 }
 
-impl From<KubeError> for RestoreError {
-    fn from(error: KubeError) -> Self {
+impl From<KubeRestoreError> for RestoreError {
+    fn from(error: KubeRestoreError) -> Self {
         match error {
-            KubeError::Point(error) => Self::Point(error),
-            KubeError::NothingMatches => Self::NothingMatches,
+            KubeRestoreError::Point(error) => Self::Point(error),
+            KubeRestoreError::NothingMatches => Self::NothingMatches,
             error => {
                 let remedy = match &error {
-                    KubeError::Api(failure) => failure.remedy(),
+                    KubeRestoreError::Api(failure) => failure.remedy(),
                     _ => None,
                 };
                 Self::Target { code: error.code(), remedy, source: Box::new(error) }

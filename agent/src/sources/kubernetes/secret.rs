@@ -9,10 +9,10 @@ use ::kube::api::{GetParams, ObjectMeta, PostParams, Request};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 
-use super::api::{Api, ApiFailure, Asked, Connection};
+use super::api::{KubeApi, ApiFailure, RequestDescription, KubeConnection};
 
 /// Maximum age of a client before its credentials are reloaded from the kubeconfig.
-const CONNECTED_MAX: Duration = Duration::from_secs(600);
+const CLIENT_AGE_MAX: Duration = Duration::from_secs(600);
 /// Maximum number of update attempts under concurrent writes.
 const TRIES_MAX: usize = 8;
 
@@ -21,30 +21,30 @@ pub(crate) type Data = BTreeMap<String, ByteString>;
 
 /// The location of a Secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SecretPlace {
-    pub connection: Connection,
+pub struct SecretLocation {
+    pub connection: KubeConnection,
     /// The namespace, which must exist.
     pub namespace: String,
     pub name: String,
 }
 
 /// A Secret that the agent owns.
-pub(crate) struct OwnSecret {
-    connection: Connection,
+pub(crate) struct AgentSecret {
+    connection: KubeConnection,
     /// The client with its creation time.
-    api: Mutex<(Instant, Api)>,
+    api: Mutex<(Instant, KubeApi)>,
     url: String,
     name: String,
 }
 
-impl OwnSecret {
+impl AgentSecret {
     /// Creates the client. Sends no request.
-    pub(crate) async fn connect(place: &SecretPlace) -> Result<Self, ApiFailure> {
-        Ok(Self::at(Api::connect_agent(&place.connection).await?, place))
+    pub(crate) async fn connect(place: &SecretLocation) -> Result<Self, ApiFailure> {
+        Ok(Self::at(KubeApi::connect_agent(&place.connection).await?, place))
     }
 
     /// Uses an existing client.
-    pub(crate) fn at(api: Api, place: &SecretPlace) -> Self {
+    pub(crate) fn at(api: KubeApi, place: &SecretLocation) -> Self {
         let url = format!("/api/v1/namespaces/{}/secrets", place.namespace);
         let (connection, api) = (place.connection.clone(), Mutex::new((Instant::now(), api)));
         Self { connection, api, url, name: place.name.clone() }
@@ -52,27 +52,27 @@ impl OwnSecret {
 
     /// Returns the client, recreating it periodically because a kubeconfig's certificates and
     /// tokens are rotated in place.
-    async fn api(&self) -> Api {
+    async fn api(&self) -> KubeApi {
         let (connected, api) = self.api.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if connected.elapsed() < CONNECTED_MAX {
+        if connected.elapsed() < CLIENT_AGE_MAX {
             return api;
         }
         // Keep the old client if the kubeconfig is unreadable, or if it now names another server,
         // which must not receive the keys.
-        let newer = Api::connect_agent(&self.connection).await.ok();
+        let newer = KubeApi::connect_agent(&self.connection).await.ok();
         let Some(newer) = newer.filter(|newer| newer.server() == api.server()) else { return api };
         let mut kept = self.api.lock().unwrap_or_else(PoisonError::into_inner);
         *kept = (Instant::now(), newer.clone());
         newer
     }
 
-    fn asked(verb: &'static str) -> Asked {
-        Asked { verb, resource: "secrets".to_owned() }
+    fn describe_request(verb: &'static str) -> RequestDescription {
+        RequestDescription { verb, resource: "secrets".to_owned() }
     }
 
     async fn get(&self) -> Result<Option<Secret>, ApiFailure> {
         let get = || Request::new(self.url.clone()).get(&self.name, &GetParams::default());
-        match self.api().await.ask(&Self::asked("get"), get).await {
+        match self.api().await.request(&Self::describe_request("get"), get).await {
             Ok(secret) => Ok(Some(secret)),
             Err(ApiFailure::NotFound) => Ok(None),
             Err(failure) => Err(failure),
@@ -108,11 +108,11 @@ impl OwnSecret {
             let parameters = PostParams::default();
             let written: Result<Secret, _> = if is_new {
                 let create = || Request::new(self.url.clone()).create(&parameters, body.clone());
-                self.api().await.ask(&Self::asked("create"), create).await
+                self.api().await.request(&Self::describe_request("create"), create).await
             } else {
                 let url = || Request::new(self.url.clone());
                 let replace = || url().replace(&self.name, &parameters, body.clone());
-                self.api().await.ask(&Self::asked("update"), replace).await
+                self.api().await.request(&Self::describe_request("update"), replace).await
             };
             match written {
                 Ok(_) => return Ok(()),

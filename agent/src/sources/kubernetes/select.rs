@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::kinds::Kind;
-use super::list::Which;
-use super::made;
+use super::kinds::ServedKind;
+use super::list::ListSelector;
+use super::generated;
 use super::name::{KindName, ObjectName};
 use crate::patterns::{Patterns, Selection};
-use crate::sources::Place;
+use crate::sources::StorageClass;
 
 /// Kinds that report cluster state or that cluster components rewrite constantly. `*` matches every
 /// kind in the group.
-const NOISE: [(&str, &str); 14] = [
+const RUNTIME_KINDS: [(&str, &str); 14] = [
     ("", "Event"),
     ("events.k8s.io", "Event"),
     ("coordination.k8s.io", "*"),
@@ -32,7 +32,7 @@ const NOISE: [(&str, &str); 14] = [
 ];
 /// The IP address allocations of network plugins. Restoring them would hand out addresses that are
 /// in use.
-const ADDRESS_BOOKS: [(&str, &str); 8] = [
+const IPAM_KINDS: [(&str, &str); 8] = [
     ("crd.projectcalico.org", "BlockAffinity"),
     ("crd.projectcalico.org", "IPAMBlock"),
     ("crd.projectcalico.org", "IPAMHandle"),
@@ -45,7 +45,7 @@ const ADDRESS_BOOKS: [(&str, &str); 8] = [
 
 /// The rules that select which objects of a cluster are backed up.
 #[derive(Debug, Clone, Default)]
-pub struct Policy {
+pub struct KubeSelectionPolicy {
     /// Include and exclude patterns.
     pub selection: Selection,
     /// Objects whose content is stored in the key bundle.
@@ -58,46 +58,46 @@ pub struct Policy {
     pub everything: bool,
     /// The controllers' patterns that the config sets explicitly, each with its key.
     pub controller_patterns: Vec<(&'static str, Patterns)>,
-    /// Patterns that name a namespace, and so are not read as kinds. Set by [`Policy::resolve`].
+    /// Patterns that name a namespace, and so are not read as kinds. Set by [`KubeSelectionPolicy::resolve`].
     pub literal_words: BTreeSet<String>,
-    /// The namespaces that [`Policy::resolve`] looks up, which needs RBAC permission.
+    /// The namespaces that [`KubeSelectionPolicy::resolve`] looks up, which needs RBAC permission.
     pub looked_up_namespaces: BTreeSet<String>,
 }
 
-impl Policy {
+impl KubeSelectionPolicy {
     /// Returns whether any object of the kind can be selected, so that the kind must be listed.
     pub fn lists(&self, kind: &KindName) -> bool {
         let include = &self.selection.include;
-        let is_named = || include.expanded().any(|glob| names(glob, kind));
-        (self.everything || !is_noise(kind) || is_named())
+        let is_named = || include.expanded().any(|glob| names_kind(glob, kind));
+        (self.everything || !is_runtime_kind(kind) || is_named())
             && !self.selection.exclude.matches(kind.to_string().as_bytes())
             && (include.is_empty() || include.expanded().any(|glob| may_match(glob, kind)))
     }
 
     /// Returns whether a served kind must be listed. Read-only views are listed only on request.
-    pub fn lists_served(&self, kind: &Kind) -> bool {
-        let is_named = || self.selection.include.expanded().any(|glob| names(glob, &kind.name));
+    pub fn lists_served(&self, kind: &ServedKind) -> bool {
+        let is_named = || self.selection.include.expanded().any(|glob| names_kind(glob, &kind.name));
         self.lists(&kind.name) && (!kind.is_view() || self.everything || is_named())
     }
 
     /// Returns whether an object, as returned by the server, is selected.
-    pub fn takes(&self, name: &ObjectName, object: &Value) -> bool {
+    pub fn selects(&self, name: &ObjectName, object: &Value) -> bool {
         self.selection.chooses(&name.path())
-            && (self.everything || !made::is_made(name, object))
-            && (self.everything || !is_of_cluster(name, object) || self.asks_for(name))
+            && (self.everything || !generated::is_generated(name, object))
+            && (self.everything || !is_runtime_state(name, object) || self.selects_explicitly(name))
     }
 
     /// Returns the list selector for a kind. Controller-managed endpoints are filtered on the
     /// server, because they outnumber all other objects.
-    pub(super) fn which(&self, kind: &KindName) -> Which {
-        let is_wanted = || self.selection.include.expanded().any(|glob| names(glob, kind));
+    pub(super) fn list_selector(&self, kind: &KindName) -> ListSelector {
+        let is_wanted = || self.selection.include.expanded().any(|glob| names_kind(glob, kind));
         // Services identify generated Endpoints more reliably than the label does.
         let is_told = || kind.is("", "Endpoints") && self.lists(&KindName::new("", "Service"));
-        let without = made::without_kept(kind);
+        let without = generated::unmanaged_selector(kind);
         let without = without.filter(|_| !self.everything && !is_wanted() && !is_told());
         let labels = Some(self.labels.clone()).filter(|labels| !labels.is_empty());
         let labels: Vec<String> = labels.into_iter().chain(without).collect();
-        Which::labelled(&labels.join(","))
+        ListSelector::with_labels(&labels.join(","))
     }
 
     /// Returns the path of a Service's Endpoints, and whether they are excluded as
@@ -107,26 +107,26 @@ impl Policy {
         name: &ObjectName,
         object: &Value,
     ) -> Option<(Vec<u8>, bool)> {
-        let (endpoints, is_made) = made::endpoints_of(name, object)?;
-        Some((endpoints.path(), is_made && !self.everything && !self.asks_for(&endpoints)))
+        let (endpoints, is_made) = generated::endpoints_of(name, object)?;
+        Some((endpoints.path(), is_made && !self.everything && !self.selects_explicitly(&endpoints)))
     }
 
     /// Returns whether an include pattern that explicitly names the object's kind matches it.
-    fn asks_for(&self, name: &ObjectName) -> bool {
+    fn selects_explicitly(&self, name: &ObjectName) -> bool {
         let mut globs = self.selection.include.expanded();
         globs.any(|glob| {
-            names(glob, &name.kind) && Patterns::new(&[glob]).is_ok_and(|p| p.matches(&name.path()))
+            names_kind(glob, &name.kind) && Patterns::new(&[glob]).is_ok_and(|p| p.matches(&name.path()))
         })
     }
 
     /// Returns how the object's content is stored.
-    pub fn place(&self, name: &ObjectName) -> Place {
+    pub fn storage_class(&self, name: &ObjectName) -> StorageClass {
         if self.keys.matches(&name.path()) {
-            Place::KeyBundle
+            StorageClass::KeyBundle
         } else if name.kind.is("", "Secret") {
-            Place::Secret
+            StorageClass::Secret
         } else {
-            Place::Config
+            StorageClass::Config
         }
     }
 
@@ -137,23 +137,23 @@ impl Policy {
 }
 
 /// Returns whether an object only reflects the cluster's runtime state.
-fn is_of_cluster(name: &ObjectName, object: &Value) -> bool {
-    is_noise(&name.kind) || made::is_kept_by_cluster(name, object)
+fn is_runtime_state(name: &ObjectName, object: &Value) -> bool {
+    is_runtime_kind(&name.kind) || generated::is_cluster_managed_endpoints(name, object)
 }
 
-fn is_noise(kind: &KindName) -> bool {
+fn is_runtime_kind(kind: &KindName) -> bool {
     let is_it =
         |(group, name): &(&str, &str)| *group == kind.group && (*name == "*" || *name == kind.kind);
-    NOISE.iter().any(is_it) || is_address_book(kind)
+    RUNTIME_KINDS.iter().any(is_it) || is_ipam_kind(kind)
 }
 
 /// Returns whether a kind records Pod IP address allocations.
-pub(crate) fn is_address_book(kind: &KindName) -> bool {
-    ADDRESS_BOOKS.iter().any(|(group, name)| kind.is(group, name))
+pub(crate) fn is_ipam_kind(kind: &KindName) -> bool {
+    IPAM_KINDS.iter().any(|(group, name)| kind.is(group, name))
 }
 
 /// Returns whether a pattern names this kind explicitly, without wildcards.
-pub(crate) fn names(glob: &str, kind: &KindName) -> bool {
+pub(crate) fn names_kind(glob: &str, kind: &KindName) -> bool {
     let mut parts = glob.trim_start_matches("./").trim_matches('/').split('/');
     match (parts.next(), parts.next()) {
         (Some(group), Some(of)) => format!("{group}/{of}") == kind.to_string(),
@@ -202,8 +202,8 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_default_set_is_what_people_write() {
-        let policy = Policy::default();
+    fn kubernetes_default_set_is_user_managed_objects() {
+        let policy = KubeSelectionPolicy::default();
         let controlled = json!({"metadata": {"ownerReferences": [{"controller": true}]}});
         let by_person = json!({"metadata": {"ownerReferences": [{"controller": true}],
             "annotations": {"cronjob.kubernetes.io/instantiate": "manual"}}});
@@ -252,9 +252,9 @@ mod tests {
             ("scheduling.k8s.io/PriorityClass/system-node-critical", &plain, false),
             ("scheduling.k8s.io/PriorityClass/gold", &plain, true),
         ] {
-            assert_eq!(policy.takes(&name(path), object), expected, "{path}");
-            let everything = Policy { everything: true, ..Policy::default() };
-            assert!(everything.takes(&name(path), object), "{path}");
+            assert_eq!(policy.selects(&name(path), object), expected, "{path}");
+            let everything = KubeSelectionPolicy { everything: true, ..KubeSelectionPolicy::default() };
+            assert!(everything.selects(&name(path), object), "{path}");
         }
         for (group, kind, expected) in [
             ("", "Event", false),
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_what_is_asked_for_by_its_kind_is_taken_though_clusters_make_it() {
+    fn kubernetes_what_is_named_is_selected_even_if_generated() {
         let nodes = KindName::new("", "Node");
         for (include, expected) in [
             (&["**"][..], false),
@@ -282,18 +282,18 @@ mod tests {
         ] {
             let include = Patterns::new(include).unwrap();
             let selection = Selection { include, ..Selection::default() };
-            let policy = Policy { selection, ..Policy::default() };
+            let policy = KubeSelectionPolicy { selection, ..KubeSelectionPolicy::default() };
             assert_eq!(policy.lists(&nodes), expected, "{:?}", policy.selection.include.globs());
         }
         let include = Patterns::new(&["**", "core/Endpoints/shop/db"]).unwrap();
-        let policy = Policy {
+        let policy = KubeSelectionPolicy {
             selection: Selection { include, ..Selection::default() },
-            ..Policy::default()
+            ..KubeSelectionPolicy::default()
         };
         let service = json!({"spec": {"selector": {"app": "web"}}});
         for (path, expected) in [("db", true), ("web", false)] {
             let endpoints = name(&format!("core/Endpoints/shop/{path}"));
-            assert!(policy.takes(&endpoints, &json!({})), "{path}");
+            assert!(policy.selects(&endpoints, &json!({})), "{path}");
             let of = policy.endpoints_of(&name(&format!("core/Service/shop/{path}")), &service);
             assert_eq!(of, Some((endpoints.path(), !expected)), "{path}");
         }
@@ -303,18 +303,18 @@ mod tests {
         let labelled = |exclude: &[&str]| {
             let selection =
                 Selection { exclude: Patterns::new(exclude).unwrap(), ..Selection::default() };
-            Policy { selection, labels: "backup!=never".to_owned(), ..Policy::default() }
+            KubeSelectionPolicy { selection, labels: "backup!=never".to_owned(), ..KubeSelectionPolicy::default() }
         };
-        assert_eq!(labelled(&[]).which(&endpoints).labels, "backup!=never");
+        assert_eq!(labelled(&[]).list_selector(&endpoints).labels, "backup!=never");
         assert_eq!(
-            labelled(&["Service"]).which(&endpoints).labels,
+            labelled(&["Service"]).list_selector(&endpoints).labels,
             "backup!=never,endpoints.kubernetes.io/managed-by notin (endpoint-controller)"
         );
         let slices = KindName::new("discovery.k8s.io", "EndpointSlice");
-        assert!(Policy::default().which(&slices).labels.contains("managed-by notin"));
-        assert_eq!(policy.which(&endpoints).labels, "");
-        assert!(!Policy::default().lists(&KindName::new("crd.projectcalico.org", "IPAMBlock")));
-        assert!(Policy::default().lists(&KindName::new("crd.projectcalico.org", "IPPool")));
+        assert!(KubeSelectionPolicy::default().list_selector(&slices).labels.contains("managed-by notin"));
+        assert_eq!(policy.list_selector(&endpoints).labels, "");
+        assert!(!KubeSelectionPolicy::default().lists(&KindName::new("crd.projectcalico.org", "IPAMBlock")));
+        assert!(KubeSelectionPolicy::default().lists(&KindName::new("crd.projectcalico.org", "IPPool")));
     }
 
     #[test]
@@ -330,14 +330,14 @@ mod tests {
             (&[], &["*/*/kube-system/**"], "core/Secret/kube-system/x", false),
             (&["core/Secret/*/db-?"], &[], "core/Secret/shop/db-1", true),
         ] {
-            let policy = Policy {
+            let policy = KubeSelectionPolicy {
                 selection: Selection {
                     include: Patterns::new(include).unwrap(),
                     exclude: Patterns::new(exclude).unwrap(),
                 },
-                ..Policy::default()
+                ..KubeSelectionPolicy::default()
             };
-            assert_eq!(policy.takes(&name(path), &json!({})), expected, "{include:?} {path}");
+            assert_eq!(policy.selects(&name(path), &json!({})), expected, "{include:?} {path}");
         }
         for (include, group, kind, expected) in [
             ("core/Secret/shop/**", "", "Secret", true),
@@ -363,25 +363,25 @@ mod tests {
         ] {
             let include = Patterns::new(&[include]).unwrap();
             let selection = Selection { include, ..Selection::default() };
-            let policy = Policy { selection, ..Policy::default() };
+            let policy = KubeSelectionPolicy { selection, ..KubeSelectionPolicy::default() };
             let kind = KindName::new(group, kind);
             assert_eq!(policy.lists(&kind), expected, "{:?} {kind}", policy.selection.include);
         }
-        let policy = Policy {
+        let policy = KubeSelectionPolicy {
             selection: Selection {
                 exclude: Patterns::new(&["Secret"]).unwrap(),
                 ..Selection::default()
             },
             keys: Patterns::new(&["core/Secret/vault/unseal-*"]).unwrap(),
-            ..Policy::default()
+            ..KubeSelectionPolicy::default()
         };
         assert!(!policy.lists(&KindName::new("", "Secret")));
         for (path, place) in [
-            ("core/Secret/vault/unseal-1", Place::KeyBundle),
-            ("core/Secret/vault/other", Place::Secret),
-            ("core/ConfigMap/vault/unseal-1", Place::Config),
+            ("core/Secret/vault/unseal-1", StorageClass::KeyBundle),
+            ("core/Secret/vault/other", StorageClass::Secret),
+            ("core/ConfigMap/vault/unseal-1", StorageClass::Config),
         ] {
-            assert_eq!(policy.place(&name(path)), place, "{path}");
+            assert_eq!(policy.storage_class(&name(path)), place, "{path}");
         }
     }
 }

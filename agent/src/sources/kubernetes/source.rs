@@ -9,26 +9,26 @@ use serde_json::Value;
 use tokio::runtime::Handle;
 use zeroize::{Zeroize, Zeroizing};
 
-use super::api::{Api, ApiFailure};
+use super::api::{KubeApi, ApiFailure};
 use super::catalog::KindCatalog;
-use super::collect::Collector;
-use super::definitions::Definitions;
-use super::earlier::{self, Earlier};
-use super::inventory::Inventory;
-use super::kinds::{Kind, Kinds};
-use super::list::{Listed, Lister};
+use super::collect::ClusterCollector;
+use super::crds::CrdTracker;
+use super::stored_versions::{self, EarlierStoredVersion};
+use super::inventory::ClusterInventory;
+use super::kinds::{ServedKind, ServedKinds};
+use super::list::{ListEvent, Lister};
 use super::name::{KindName, ObjectName};
-use super::troubles::{API_UNAVAILABLE, KIND_EXCLUDED, KIND_VANISHED};
+use super::issues::{API_UNAVAILABLE, KIND_EXCLUDED, KIND_VANISHED};
 use super::{
-    CLUSTER_ITEM, KubernetesConfig, Mirror, Policy, ending, managers, normal, runs, volume_snapshot,
+    CLUSTER_ITEM, KubernetesConfig, ClusterMirror, KubeSelectionPolicy, terminating, managed_fields, normalize, run_detection, volume_snapshot,
 };
 use crate::sources::{
-    End, Entry, Held as HeldBytes, Listing, Place, ReadError, Reading, Source, SourceError,
-    Trouble, Troubles, Version, unmatched,
+    EntryMetadata, Entry, InMemoryContent as HeldBytes, SourceListing, StorageClass, ReadError, EntryReader, Source, SourceError,
+    SourceIssue, SourceIssues, EntryVersion, unmatched,
 };
 
 /// Maximum size of the objects cached between listing and encryption.
-pub(crate) const HELD_BYTES_MAX: usize = 32 << 20;
+pub(crate) const CACHE_BYTES_MAX: usize = 32 << 20;
 /// Maximum number of objects of a kind to fetch individually. The rest are listed again.
 const SINGLE_MAX: u64 = 32;
 /// Number of consecutive failures after which a kind's remaining objects are skipped, because each
@@ -38,35 +38,35 @@ const FAILED_MAX: u64 = 3;
 pub(crate) const NOT_FOUND: &str =
     "the API server advertises this kind but returns Not Found for it";
 /// The reason reported for a kind that stopped being served between discovery and listing.
-pub(super) const WENT_AWAY: &str = "its CRD and objects were deleted during the backup";
+pub(super) const KIND_DELETED: &str = "its CRD and objects were deleted during the backup";
 pub(super) const ANOTHER_VERSION: &str =
     "its served API version changed during the backup; the next backup uses the new version";
 /// The reason reported for an unavailable aggregated API. Its objects are unknown.
-pub(crate) const SILENT: &str = "the API server for this group does not respond";
+pub(crate) const GROUP_UNAVAILABLE: &str = "the API server for this group does not respond";
 
 /// A source that reads a Kubernetes cluster.
 pub struct KubernetesSource {
     name: String,
     config: KubernetesConfig,
-    api: Api,
+    api: KubeApi,
     runtime: Handle,
-    held: Mutex<Held>,
+    held: Mutex<ListingCache>,
     /// The watch cache, in a backup that was triggered by changes.
-    mirror: Option<Arc<Mirror>>,
+    mirror: Option<Arc<ClusterMirror>>,
     /// The kinds in the previous backup.
     known: Vec<KindName>,
     /// The discovery data of the previous backup.
     previous_catalog: KindCatalog,
     /// The policy with its kinds resolved, once the cluster has been listed.
-    resolved: OnceLock<Policy>,
-    again: tokio::sync::Mutex<Again>,
+    resolved: OnceLock<KubeSelectionPolicy>,
+    again: tokio::sync::Mutex<RefetchState>,
     /// Paths of the Secrets that another source declares to be keys.
     keys: Vec<Vec<u8>>,
 }
 
 /// The state of fetching one kind's uncached objects.
 #[derive(Default)]
-struct Again {
+struct RefetchState {
     kind: Option<KindName>,
     /// Number of objects requested.
     asked: u64,
@@ -78,14 +78,14 @@ struct Again {
 
 /// Data cached by a listing for the read that follows.
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct ListingCache {
     contents: HashMap<Vec<u8>, Zeroizing<Vec<u8>>>,
     bytes: usize,
-    pub(super) kinds: Kinds,
-    pub(super) definitions: Definitions,
+    pub(super) kinds: ServedKinds,
+    pub(super) definitions: CrdTracker,
     /// Paths of the Endpoints that the cluster generates for Services.
     pub(super) left: HashSet<Vec<u8>>,
-    /// See [`Inventory::used_excludes`].
+    /// See [`ClusterInventory::used_excludes`].
     pub(super) used_excludes: BTreeSet<usize>,
     /// For each kind, the number of objects that vanished before they were read, and whether the
     /// whole kind did.
@@ -101,14 +101,14 @@ impl KubernetesSource {
     pub(crate) fn open(
         name: &str,
         config: &KubernetesConfig,
-        mirror: Option<Arc<Mirror>>,
+        mirror: Option<Arc<ClusterMirror>>,
         known: Vec<KindName>,
         previous_catalog: KindCatalog,
     ) -> Result<Self, SourceError> {
         let runtime = Handle::current();
         let api = runtime
-            .block_on(Api::connect_agent(&config.connection))
-            .map_err(|failure| out_of_reach(name, &failure))?;
+            .block_on(KubeApi::connect_agent(&config.connection))
+            .map_err(|failure| source_error(name, &failure))?;
         Ok(Self {
             name: name.to_owned(),
             config: config.clone(),
@@ -129,54 +129,54 @@ impl KubernetesSource {
         Self { keys, ..self }
     }
 
-    async fn collect(&self) -> Result<Inventory, ApiFailure> {
+    async fn collect(&self) -> Result<ClusterInventory, ApiFailure> {
         let (policy, held) = (Arc::new(self.config.policy.clone()), Arc::default());
         let (source, known) = (&*self.name, &*self.known);
         let previous_catalog = &self.previous_catalog;
         let mut collector =
-            Collector { source, api: &self.api, policy, known, previous_catalog, held };
+            ClusterCollector { source, api: &self.api, policy, known, previous_catalog, held };
         let listing = collector.collect().await?;
         let mut held = collector.held.lock().unwrap_or_else(PoisonError::into_inner);
         held.is_of_server = true;
-        self.with_held(|place| *place = std::mem::take(&mut held));
+        self.with_cache(|place| *place = std::mem::take(&mut held));
         Ok(listing)
     }
 
     /// Fetches an uncached object. A few objects of a kind are fetched individually. For more, the
     /// kind is listed again page by page, in step with the reads, which are also in name order.
-    async fn read_again(&self, path: &[u8]) -> Result<Zeroizing<Vec<u8>>, ReadError> {
+    async fn refetch(&self, path: &[u8]) -> Result<Zeroizing<Vec<u8>>, ReadError> {
         let name = ObjectName::parse(path).ok_or(ReadError::Vanished)?;
-        if self.with_held(|held| held.gone.get(&name.kind).is_some_and(|(_, whole)| *whole)) {
+        if self.with_cache(|held| held.gone.get(&name.kind).is_some_and(|(_, whole)| *whole)) {
             return Err(ReadError::Because(KIND_VANISHED));
         }
         let mut again = self.again.lock().await;
         if again.kind.as_ref() != Some(&name.kind) {
-            *again = Again { kind: Some(name.kind.clone()), ..Again::default() };
+            *again = RefetchState { kind: Some(name.kind.clone()), ..RefetchState::default() };
         }
         if again.failed >= FAILED_MAX {
             return Err(ReadError::Unreadable(ErrorKind::TimedOut));
         }
-        let read = self.read_of(path, &name, &mut again).await;
+        let read = self.refetch_in_kind(path, &name, &mut again).await;
         let has_failed = matches!(read, Err(ReadError::Unreadable(ErrorKind::TimedOut)));
         again.failed = if has_failed { again.failed + 1 } else { 0 };
         read
     }
 
-    async fn read_of(
+    async fn refetch_in_kind(
         &self,
         path: &[u8],
         name: &ObjectName,
-        again: &mut Again,
+        again: &mut RefetchState,
     ) -> Result<Zeroizing<Vec<u8>>, ReadError> {
         again.asked += 1;
         // A list returns only one version, so kinds with earlier stored versions are fetched
         // individually.
-        if again.asked <= SINGLE_MAX || !self.earlier(&name.kind).is_empty() {
+        if again.asked <= SINGLE_MAX || !self.earlier_versions(&name.kind).is_empty() {
             return self.read_one(path).await;
         }
         if again.lister.is_none() {
             let kind = self.kind_of(name).ok_or(ReadError::Vanished)?;
-            let which = self.policy().which(&kind.name);
+            let which = self.policy().list_selector(&kind.name);
             again.lister = Some(Lister::of_contents(&self.api, &kind, which));
         }
         while !again.page.contains_key(path) {
@@ -185,13 +185,13 @@ impl KubernetesSource {
             if again.page.last_key_value().is_some_and(|(last, _)| last.as_slice() > path) {
                 return self.read_one(path).await;
             }
-            let Again { lister: Some(lister), page, .. } = &mut *again else { break };
+            let RefetchState { lister: Some(lister), page, .. } = &mut *again else { break };
             let kind = self.kind_of(name).ok_or(ReadError::Vanished)?;
             page.clear();
             let mut keep = |listed| {
-                let Listed::Object(object) = listed else { return };
+                let ListEvent::Object(object) = listed else { return };
                 let Some(name) = name_of(&kind, &object) else { return };
-                let bytes = form(self.policy(), &kind, &name, *object);
+                let bytes = backup_bytes(self.policy(), &kind, &name, *object);
                 page.insert(name.path(), bytes);
             };
             if !matches!(lister.page(&mut keep).await, Ok(true)) {
@@ -201,17 +201,17 @@ impl KubernetesSource {
         again.page.remove(path).ok_or(ReadError::Vanished)
     }
 
-    fn policy(&self) -> &Policy {
+    fn policy(&self) -> &KubeSelectionPolicy {
         self.resolved.get().unwrap_or(&self.config.policy)
     }
 
     /// Reports each pattern and label selector of the config that matches nothing.
-    fn unmatched_filters(&self, found: &Inventory) -> Troubles {
-        let Policy { selection, keys, status, labels, controller_patterns, .. } = self.policy();
+    fn unmatched_filters(&self, found: &ClusterInventory) -> SourceIssues {
+        let KubeSelectionPolicy { selection, keys, status, labels, controller_patterns, .. } = self.policy();
         let mut used = found.used_excludes.clone();
         used.extend(self.config.configured_excludes..selection.exclude.globs().len());
         // An excluded kind is never listed.
-        for kind in found.kinds.catalog().iter().map(|(kind, _)| kind).chain(found.kinds.unread()) {
+        for kind in found.kinds.catalog().iter().map(|(kind, _)| kind).chain(found.kinds.unavailable_groups()) {
             used.extend(selection.exclude.find(kind.to_string().as_bytes()).0);
         }
         let mut troubles = unmatched(&found.entries, selection, keys, &used);
@@ -219,17 +219,17 @@ impl KubernetesSource {
         for (key, patterns) in of_controllers.chain([("status", status)]) {
             for number in patterns.unmatched(found.entries.iter().map(|entry| &entry.path[..])) {
                 let pattern = format!("{key}: {}", patterns.globs()[number]);
-                troubles.push((Trouble::PATTERN_UNUSED, pattern.into_bytes()));
+                troubles.push((SourceIssue::PATTERN_UNUSED, pattern.into_bytes()));
             }
         }
         if !labels.is_empty() && found.entries.iter().all(|entry| entry.path == CLUSTER_ITEM) {
-            troubles.push((Trouble::PATTERN_UNMATCHED, format!("labels: {labels}").into_bytes()));
+            troubles.push((SourceIssue::PATTERN_UNMATCHED, format!("labels: {labels}").into_bytes()));
         }
         troubles
     }
 
     /// Reports the kinds of the previous backup that would otherwise disappear without a finding.
-    fn note_dropped_kinds(&self, found: &mut Inventory) {
+    fn report_dropped_kinds(&self, found: &mut ClusterInventory) {
         for kind in &self.known {
             let path = kind.to_string();
             if let Some(word) = self.policy().word_excluding(kind) {
@@ -239,29 +239,29 @@ impl KubernetesSource {
                     .troubles
                     .push((KIND_EXCLUDED, format!("{kind} ({word})").into_bytes()));
             } else if found.kinds.get(kind).is_none()
-                && found.kinds.is_silent(&kind.group)
+                && found.kinds.is_unavailable(&kind.group)
                 && self.policy().lists(kind)
                 && !found.listing.unknown.covers(path.as_bytes())
             {
                 // Only the previous backup's discovery data shows that a pattern names this kind.
-                found.note_kind(API_UNAVAILABLE, &path, SILENT);
+                found.record_unlisted_kind(API_UNAVAILABLE, &path, GROUP_UNAVAILABLE);
             }
         }
     }
 
-    fn with_held<T>(&self, work: impl FnOnce(&mut Held) -> T) -> T {
+    fn with_cache<T>(&self, work: impl FnOnce(&mut ListingCache) -> T) -> T {
         work(&mut self.held.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn kind_of(&self, name: &ObjectName) -> Option<Kind> {
+    fn kind_of(&self, name: &ObjectName) -> Option<ServedKind> {
         let mirrored = || self.mirror.as_ref().and_then(|mirror| mirror.kind(&name.kind));
-        self.with_held(|held| held.kinds.get(&name.kind).cloned()).or_else(mirrored)
+        self.with_cache(|held| held.kinds.get(&name.kind).cloned()).or_else(mirrored)
     }
 
-    fn earlier(&self, kind: &KindName) -> Arc<Vec<Earlier>> {
-        let held = self.with_held(|held| held.kinds.earlier(kind));
+    fn earlier_versions(&self, kind: &KindName) -> Arc<Vec<EarlierStoredVersion>> {
+        let held = self.with_cache(|held| held.kinds.earlier_versions(kind));
         match self.mirror.as_ref().filter(|_| held.is_empty()) {
-            Some(mirror) => mirror.earlier(kind),
+            Some(mirror) => mirror.earlier_versions(kind),
             None => held,
         }
     }
@@ -269,8 +269,8 @@ impl KubernetesSource {
     /// Handles a missing object, and checks whether its whole kind was deleted, in which case the
     /// rest are skipped. The check runs only occasionally, because thousands of objects may be
     /// being deleted.
-    async fn vanished(&self, kind: &Kind) -> ReadError {
-        let count = self.with_held(|held| {
+    async fn vanished(&self, kind: &ServedKind) -> ReadError {
+        let count = self.with_cache(|held| {
             let (count, _) = held.gone.entry(kind.name.clone()).or_default();
             *count += 1;
             *count
@@ -278,9 +278,9 @@ impl KubernetesSource {
         if count > 4 && !count.is_power_of_two() {
             return ReadError::Vanished;
         }
-        let served = Kinds::discover(&self.api).await;
+        let served = ServedKinds::discover(&self.api).await;
         let served = served.map(|kinds| {
-            let is_there = kinds.get(&kind.name).is_some() || kinds.is_silent(&kind.name.group);
+            let is_there = kinds.get(&kind.name).is_some() || kinds.is_unavailable(&kind.name.group);
             (is_there, kinds.still_serves(kind))
         });
         if matches!(served, Ok((true, false))) {
@@ -292,7 +292,7 @@ impl KubernetesSource {
                 source = self.name, kind = %kind.name,
                 "the kind and its objects were deleted between listing and reading"
             );
-            self.with_held(|held| held.gone.insert(kind.name.clone(), (count, true)));
+            self.with_cache(|held| held.gone.insert(kind.name.clone(), (count, true)));
             return ReadError::Because(KIND_VANISHED);
         }
         ReadError::Vanished
@@ -301,10 +301,10 @@ impl KubernetesSource {
     async fn read_one(&self, path: &[u8]) -> Result<Zeroizing<Vec<u8>>, ReadError> {
         let name = ObjectName::parse(path).ok_or(ReadError::Vanished)?;
         let kind = self.kind_of(&name).ok_or(ReadError::Vanished)?;
-        match earlier::read(&self.api, &kind, &self.earlier(&name.kind), &name).await {
-            Ok((kind, object)) => Ok(form(self.policy(), &kind, &name, object)),
+        match stored_versions::read(&self.api, &kind, &self.earlier_versions(&name.kind), &name).await {
+            Ok((kind, object)) => Ok(backup_bytes(self.policy(), &kind, &name, object)),
             Err(ApiFailure::NotFound) => Err(self.vanished(&kind).await),
-            Err(failure) if self.api.is_away(&failure).await => {
+            Err(failure) if self.api.is_down(&failure).await => {
                 tracing::warn!(source = self.name, %failure, "API server is unreachable; cannot read the remaining objects");
                 Err(ReadError::OutOfReach)
             }
@@ -317,17 +317,17 @@ impl KubernetesSource {
     }
 }
 
-impl Held {
-    pub(super) fn keep(&mut self, path: &[u8], bytes: Zeroizing<Vec<u8>>) {
+impl ListingCache {
+    pub(super) fn insert(&mut self, path: &[u8], bytes: Zeroizing<Vec<u8>>) {
         // Always drop the older cached copy, even if the new one does not fit.
-        self.forget(path);
-        if self.bytes + bytes.len() <= HELD_BYTES_MAX {
+        self.evict(path);
+        if self.bytes + bytes.len() <= CACHE_BYTES_MAX {
             self.bytes += bytes.len();
             self.contents.insert(path.to_vec(), bytes);
         }
     }
 
-    pub(super) fn forget(&mut self, path: &[u8]) {
+    pub(super) fn evict(&mut self, path: &[u8]) {
         if let Some(bytes) = self.contents.remove(path) {
             self.bytes -= bytes.len();
         }
@@ -335,22 +335,22 @@ impl Held {
 }
 
 impl KubernetesSource {
-    fn look(&self) -> Result<Inventory, SourceError> {
+    fn inventory(&self) -> Result<ClusterInventory, SourceError> {
         if let Some(inventory) = self.mirror.as_ref().and_then(|mirror| mirror.snapshot()) {
             return Ok(inventory);
         }
-        let is_deaf = self.mirror.as_ref().is_some_and(|mirror| mirror.is_deaf());
+        let is_deaf = self.mirror.as_ref().is_some_and(|mirror| mirror.is_stale());
         let looking = async {
             if is_deaf {
-                self.api.answers().await?;
+                self.api.check_reachable().await?;
             }
             self.collect().await
         };
-        self.runtime.block_on(looking).map_err(|failure| out_of_reach(&self.name, &failure))
+        self.runtime.block_on(looking).map_err(|failure| source_error(&self.name, &failure))
     }
 }
 
-fn out_of_reach(name: &str, failure: &ApiFailure) -> SourceError {
+fn source_error(name: &str, failure: &ApiFailure) -> SourceError {
     SourceError::new(name, failure.code(), format!("cannot read the source {name}: {failure}"))
 }
 
@@ -359,66 +359,66 @@ impl Source for KubernetesSource {
         &self.name
     }
 
-    fn chooses(&self, path: &[u8]) -> bool {
+    fn selects(&self, path: &[u8]) -> bool {
         self.policy().selection.chooses(path)
     }
 
-    fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<Listing, SourceError> {
-        let mut inventory = self.look()?;
+    fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<SourceListing, SourceError> {
+        let mut inventory = self.inventory()?;
         let mut catalog = inventory.kinds.catalog().clone();
         catalog.fill(&self.previous_catalog, |kind| self.known.contains(kind));
         self.resolved.get_or_init(|| inventory.policy.with_kinds(&catalog));
         inventory.listing.metadata = catalog.encode();
-        self.note_dropped_kinds(&mut inventory);
+        self.report_dropped_kinds(&mut inventory);
         // Patterns may match objects that could not be listed.
         if inventory.listing.unknown.is_empty() {
             let troubles = self.unmatched_filters(&inventory);
             inventory.listing.troubles.extend(troubles);
         }
-        let Inventory { entries, listing, .. } = inventory;
+        let ClusterInventory { entries, listing, .. } = inventory;
         for entry in entries {
             let place =
-                if self.keys.contains(&entry.path) { Place::KeyBundle } else { entry.place };
+                if self.keys.contains(&entry.path) { StorageClass::KeyBundle } else { entry.place };
             found(Entry { place, ..entry });
         }
         Ok(listing)
     }
 
-    fn read(&self, entry: &Entry) -> Result<Box<dyn Reading + '_>, ReadError> {
-        if let Some(bytes) = self.with_held(|held| held.contents.remove(&entry.path)) {
+    fn read(&self, entry: &Entry) -> Result<Box<dyn EntryReader + '_>, ReadError> {
+        if let Some(bytes) = self.with_cache(|held| held.contents.remove(&entry.path)) {
             // These are the bytes from which the entry's version was computed.
-            return Ok(Box::new(HeldBytes::new(bytes, End::of(entry.version))));
+            return Ok(Box::new(HeldBytes::new(bytes, EntryMetadata::of(entry.version))));
         }
-        let mirror = self.mirror.as_ref().filter(|_| !self.with_held(|held| held.is_of_server));
+        let mirror = self.mirror.as_ref().filter(|_| !self.with_cache(|held| held.is_of_server));
         let mirrored = mirror.and_then(|mirror| mirror.content(&entry.path));
         let bytes = match mirrored {
             Some(bytes) => bytes,
-            None => self.runtime.block_on(self.read_again(&entry.path))?,
+            None => self.runtime.block_on(self.refetch(&entry.path))?,
         };
-        let version = Fingerprint::of(&bytes).version;
-        Ok(Box::new(HeldBytes::new(bytes, End::of(Some(version)))))
+        let version = ObjectFingerprint::of(&bytes).version;
+        Ok(Box::new(HeldBytes::new(bytes, EntryMetadata::of(Some(version)))))
     }
 }
 
 /// Encodes an object as it is stored in a backup.
-pub(crate) fn form(
-    policy: &Policy,
-    kind: &Kind,
+pub(crate) fn backup_bytes(
+    policy: &KubeSelectionPolicy,
+    kind: &ServedKind,
     name: &ObjectName,
     mut object: Value,
 ) -> Zeroizing<Vec<u8>> {
     // List items omit `apiVersion` and `kind`.
     object["apiVersion"] = kind.api_version().into();
     object["kind"] = kind.name.kind.clone().into();
-    let keeps_status = policy.keeps_status(name) || kind.says_status();
-    let keeps_status = keeps_status || runs::is_over(&kind.name, &object);
-    let (managers, since) = (managers::kept(&object, keeps_status), ending::kept(&object));
-    let of_storage = volume_snapshot::kept(&kind.name, &object);
-    normal::normalise(&kind.name, &mut object, keeps_status);
-    managers::put(&mut object, managers);
-    ending::put(&mut object, since);
-    volume_snapshot::put(&mut object, of_storage);
-    normal::encode(&object)
+    let keeps_status = policy.keeps_status(name) || kind.may_have_status_as_content();
+    let keeps_status = keeps_status || run_detection::is_finished(&kind.name, &object);
+    let (managers, since) = (managed_fields::to_back_up(&object, keeps_status), terminating::deletion_timestamp(&object));
+    let of_storage = volume_snapshot::status_to_back_up(&kind.name, &object);
+    normalize::normalize(&kind.name, &mut object, keeps_status);
+    managed_fields::put(&mut object, managers);
+    terminating::set_deletion_timestamp(&mut object, since);
+    volume_snapshot::insert_status(&mut object, of_storage);
+    normalize::encode(&object)
 }
 
 /// Returns the distinct kinds in a sorted sequence of object paths.
@@ -438,7 +438,7 @@ pub(crate) fn kinds_of<'a>(paths: impl Iterator<Item = &'a [u8]>) -> Vec<KindNam
 }
 
 /// Returns the name of an object received from the server.
-pub(crate) fn name_of(kind: &Kind, object: &Value) -> Option<ObjectName> {
+pub(crate) fn name_of(kind: &ServedKind, object: &Value) -> Option<ObjectName> {
     let metadata = &object["metadata"];
     Some(kind.object(metadata["namespace"].as_str(), metadata["name"].as_str()?))
 }
@@ -446,18 +446,18 @@ pub(crate) fn name_of(kind: &Kind, object: &Value) -> Option<ObjectName> {
 /// An object's length and truncated BLAKE3 hash. BLAKE3 is ten times faster than SHA-256 on CPUs
 /// without SHA instructions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Fingerprint {
+pub(super) struct ObjectFingerprint {
     pub(super) bytes: u64,
-    pub(super) version: Version,
+    pub(super) version: EntryVersion,
 }
 
-impl Fingerprint {
+impl ObjectFingerprint {
     pub(super) fn of(bytes: &[u8]) -> Self {
         let mut hasher = blake3::Hasher::new();
         let digest = *hasher.update(bytes).finalize().as_bytes();
         // The hasher buffers the end of the input, which may be a secret.
         hasher.zeroize();
-        let version = Version::new(std::array::from_fn(|place| digest[place]));
+        let version = EntryVersion::new(std::array::from_fn(|place| digest[place]));
         Self { bytes: bytes.len() as u64, version }
     }
 }
@@ -467,7 +467,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_kinds_of_a_point_are_read_from_its_names() {
+    fn kubernetes_kinds_are_derived_from_item_paths() {
         let paths = [
             "core/Namespace/a",
             "core/Secret/a/b",

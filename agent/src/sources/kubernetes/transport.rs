@@ -27,7 +27,7 @@ use secrecy::ExposeSecret;
 use tokio::net::TcpStream;
 use tower::{BoxError, Service, ServiceBuilder};
 
-use super::binary;
+use super::protobuf;
 
 const KEEPALIVE: Duration = Duration::from_secs(4);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,12 +62,12 @@ pub(super) fn client(
             Ok::<_, BoxError>(TokioIo::new(Connection::of_tcp(stream)?))
         })
         .service(tcp);
-    let Some(proxy) = proxy else { return over(tcp, config, timeout) };
+    let Some(proxy) = proxy else { return client_with_connector(tcp, config, timeout) };
     match proxy.uri().scheme_str() {
-        Some("http") => over(tunnel(proxy, tcp), config, timeout),
+        Some("http") => client_with_connector(tunnel(proxy, tcp), config, timeout),
         Some("https") => {
             let tls = config.rustls_https_connector_with_connector(tcp)?;
-            over(tunnel(proxy, tls), config, timeout)
+            client_with_connector(tunnel(proxy, tls), config, timeout)
         }
         _ => {
             let socks = SocksV5::new(proxy.uri().clone(), tcp);
@@ -75,7 +75,7 @@ pub(super) fn client(
                 Some((user, password)) => socks.with_auth(user.to_owned(), password.to_owned()),
                 None => socks,
             };
-            over(socks, config, timeout)
+            client_with_connector(socks, config, timeout)
         }
     }
 }
@@ -136,7 +136,7 @@ fn tunnel<C>(proxy: &Intercept, connector: C) -> Tunnel<C> {
 }
 
 /// Builds a client on the given connector.
-fn over<C>(
+fn client_with_connector<C>(
     connector: C,
     mut config: ::kube::Config,
     timeout: Duration,
@@ -180,7 +180,7 @@ pub(super) async fn request_bytes(
     let mut bytes = room;
     bytes.clear();
     // Copy each frame as it arrives, so that the connection can reuse its read buffer.
-    while let Some(frame) = body.frame().await.transpose().map_err(|_| cut_off())? {
+    while let Some(frame) = body.frame().await.transpose().map_err(|_| truncated_response())? {
         bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
     }
     if !code.is_client_error() && !code.is_server_error() {
@@ -204,7 +204,7 @@ pub(super) async fn request_bytes(
 
 /// Returns the error for a truncated response. It is a server error, because it may affect only one
 /// aggregated API.
-fn cut_off() -> ::kube::Error {
+fn truncated_response() -> ::kube::Error {
     let status = Status::failure("the response was truncated", "").with_code(502);
     ::kube::Error::Api(Box::new(status))
 }
@@ -212,7 +212,7 @@ fn cut_off() -> ::kube::Error {
 /// Parses an error response in protobuf, JSON or plain text. For protobuf, also returns the retry
 /// delay in seconds.
 fn refusal(answer: &[u8], code: u16) -> (Status, Option<u32>) {
-    if let Ok((message, reason, after)) = binary::refusal(answer) {
+    if let Ok((message, reason, after)) = protobuf::refusal(answer) {
         return (Status::failure(&message, &reason).with_code(code), Some(after));
     }
     let status = serde_json::from_slice(answer).unwrap_or_else(|_| {
@@ -254,12 +254,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn kubernetes_a_server_is_asked_through_a_proxy() {
+    async fn kubernetes_a_request_is_tunneled_through_proxy() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://u:p@{}", listener.local_addr().unwrap());
         let proxying = tokio::spawn(proxy(listener));
         let server: http::Uri = "http://api.example:6443".parse().unwrap();
-        let found = super::super::proxy::of(&server, Some(&address), |_| None).unwrap();
+        let found = super::super::proxy::select(&server, Some(&address), |_| None).unwrap();
         let token = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(token.path(), "old\n").unwrap();
         let mut config = ::kube::Config::new(server);
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn kubernetes_who_is_throttled_hears_in_a_header_for_how_long() {
+    async fn kubernetes_who_is_throttled_gets_retry_after_delay() {
         for (header, expected) in [(Some("7"), 7), (Some("soon"), 0), (None, 0)] {
             let answer = tower::service_fn(move |_: http::Request<Body>| {
                 let mut answer = http::Response::builder().status(429);

@@ -9,28 +9,28 @@ use std::sync::Arc;
 use futures::{StreamExt, stream};
 use serde_json::Value;
 
-use super::api::Api;
-use super::earlier::Earlier;
-use super::kinds::{Kind, Kinds};
+use super::api::KubeApi;
+use super::stored_versions::EarlierStoredVersion;
+use super::kinds::{ServedKind, ServedKinds};
 use super::name::{KindName, ObjectName};
 
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_LOOKUPS: usize = 8;
 
 /// Caches the storage version of each kind that is served in several versions. Each CRD is fetched
 /// once.
 #[derive(Default)]
-pub(crate) struct Stored(BTreeMap<KindName, Choice>);
+pub(crate) struct StorageVersionCache(BTreeMap<KindName, VersionChoice>);
 
-struct Choice {
+struct VersionChoice {
     /// The versions that were served when the CRD was read.
-    versions: Vec<Kind>,
-    chosen: Option<Kind>,
-    earlier: Arc<Vec<Earlier>>,
+    versions: Vec<ServedKind>,
+    chosen: Option<ServedKind>,
+    earlier: Arc<Vec<EarlierStoredVersion>>,
 }
 
-impl Stored {
+impl StorageVersionCache {
     /// Invalidates the cache, because CRDs may have changed.
-    pub(crate) fn ask_again(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         // Keep the chosen versions in case a CRD cannot be read next time.
         self.0.values_mut().for_each(|choice| choice.versions.clear());
     }
@@ -39,13 +39,13 @@ impl Stored {
     /// read CRDs, the server's preferred version is used.
     pub(crate) async fn prefer(
         &mut self,
-        api: &Api,
-        kinds: &mut Kinds,
+        api: &KubeApi,
+        kinds: &mut ServedKinds,
         reads: impl Fn(&KindName) -> bool,
     ) {
         let mut asked = Vec::new();
         for kind in kinds.listable() {
-            let versions: Vec<Kind> = kinds.versions(&kind.name).cloned().collect();
+            let versions: Vec<ServedKind> = kinds.versions(&kind.name).cloned().collect();
             // Groups without a dot are built in, and the server converts them itself.
             let has_choice = versions.len() > 1 && kind.name.group.contains('.');
             let is_known = self.0.get(&kind.name).is_some_and(|choice| choice.versions == versions);
@@ -54,29 +54,29 @@ impl Stored {
             }
         }
         let known = &*kinds;
-        let ask = |(kind, versions): (Kind, Vec<Kind>)| async move {
+        let ask = |(kind, versions): (ServedKind, Vec<ServedKind>)| async move {
             let definition = definition(api, known, &kind).await?;
             let chosen = chosen(&definition, &versions).cloned();
-            let earlier = Arc::new(Earlier::of(&definition, &versions));
-            Some((kind.name, Choice { versions, chosen, earlier }))
+            let earlier = Arc::new(EarlierStoredVersion::of(&definition, &versions));
+            Some((kind.name, VersionChoice { versions, chosen, earlier }))
         };
         let answers: Vec<_> =
-            stream::iter(asked).map(ask).buffer_unordered(AT_ONCE).collect().await;
+            stream::iter(asked).map(ask).buffer_unordered(MAX_CONCURRENT_LOOKUPS).collect().await;
         self.0.extend(answers.into_iter().flatten());
-        for (name, Choice { chosen, earlier, .. }) in &self.0 {
+        for (name, VersionChoice { chosen, earlier, .. }) in &self.0 {
             if let Some(kind) = chosen.as_ref().filter(|kind| kinds.still_serves(kind)) {
                 kinds.choose(kind.clone());
-                kinds.note_earlier(name, earlier.clone());
+                kinds.set_earlier_versions(name, earlier.clone());
             }
         }
     }
 }
 
 /// Returns the other versions in which a kind can be listed, storage version first.
-pub(crate) async fn others(api: &Api, kinds: &Kinds, kind: &Kind) -> Vec<Kind> {
-    let mut others: Vec<Kind> = kinds
+pub(crate) async fn alternative_versions(api: &KubeApi, kinds: &ServedKinds, kind: &ServedKind) -> Vec<ServedKind> {
+    let mut others: Vec<ServedKind> = kinds
         .versions(&kind.name)
-        .filter(|other| other.version != kind.version && other.can("list"))
+        .filter(|other| other.version != kind.version && other.supports("list"))
         .cloned()
         .collect();
     if others.len() > 1 {
@@ -89,13 +89,13 @@ pub(crate) async fn others(api: &Api, kinds: &Kinds, kind: &Kind) -> Vec<Kind> {
 }
 
 /// Returns the name of a kind's CRD.
-pub(crate) fn definition_of(kind: &Kind) -> ObjectName {
+pub(crate) fn definition_of(kind: &ServedKind) -> ObjectName {
     let definitions = KindName::new("apiextensions.k8s.io", "CustomResourceDefinition");
     ObjectName { kind: definitions, namespace: None, name: kind.resource() }
 }
 
 /// Fetches a kind's CRD, if it exists and is readable.
-pub(crate) async fn definition(api: &Api, kinds: &Kinds, kind: &Kind) -> Option<Value> {
+pub(crate) async fn definition(api: &KubeApi, kinds: &ServedKinds, kind: &ServedKind) -> Option<Value> {
     let name = definition_of(kind);
     kinds.get(&name.kind)?.read(api, &name).await.ok()
 }
@@ -107,9 +107,9 @@ fn stored(definition: &Value) -> Option<&str> {
 }
 
 /// Returns the storage version, if it is served and listable.
-fn chosen<'k>(definition: &Value, versions: &'k [Kind]) -> Option<&'k Kind> {
+fn chosen<'k>(definition: &Value, versions: &'k [ServedKind]) -> Option<&'k ServedKind> {
     let stored = stored(definition)?;
-    versions.iter().find(|kind| kind.version == stored && kind.can("list"))
+    versions.iter().find(|kind| kind.version == stored && kind.supports("list"))
 }
 
 #[cfg(test)]
@@ -119,8 +119,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_defined_kinds_are_read_in_the_version_that_is_stored() {
-        let kind = |version: &str, verb: &str| Kind {
+    fn kubernetes_defined_kinds_are_read_in_storage_version() {
+        let kind = |version: &str, verb: &str| ServedKind {
             name: KindName::new("example.com", "Boat"),
             version: version.to_owned(),
             plural: "boats".to_owned(),

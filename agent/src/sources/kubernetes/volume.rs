@@ -5,10 +5,10 @@
 use serde_json::Value;
 
 use super::name::KindName;
-use super::{given, volume_snapshot};
+use super::{assigned_fields, volume_snapshot};
 
 /// Returns whether objects of this kind have live settings that a restore must preserve.
-pub(crate) fn lasts(kind: &KindName) -> bool {
+pub(crate) fn has_preserved_settings(kind: &KindName) -> bool {
     kind.is("", "PersistentVolume")
         || kind.is("", "PersistentVolumeClaim")
         || volume_snapshot::is_content(kind)
@@ -19,7 +19,7 @@ pub(crate) fn lasts(kind: &KindName) -> bool {
 ///
 /// If the user selected the object explicitly (`is_named`), the reclaim policy from the backup is
 /// applied and a note reports the change.
-pub(crate) fn keep(
+pub(crate) fn preserve_live_settings(
     kind: &KindName,
     there: &Value,
     wanted: &mut Value,
@@ -30,17 +30,17 @@ pub(crate) fn keep(
     let requested = "/spec/resources/requests/storage";
     if kind.is("", "PersistentVolume") && there["spec"]["claimRef"].is_object() {
         // The capacity of a bound volume reflects the actual disk size.
-        notes.extend(take_over(capacity, there, wanted, |there, wanted| there != wanted));
+        notes.extend(preserve_size(capacity, there, wanted, |there, wanted| there != wanted));
     }
     if kind.is("", "PersistentVolumeClaim") && there["spec"]["volumeName"].is_string() {
-        notes.extend(take_over(requested, there, wanted, |there, wanted| {
+        notes.extend(preserve_size(requested, there, wanted, |there, wanted| {
             bytes(there).zip(bytes(wanted)).is_some_and(|(there, wanted)| there > wanted)
         }));
     }
     let mut kept = there.clone();
     let mut keeping = wanted.clone();
     // Detect the case where the live object retains its data and the replacement would not.
-    if !given::keep_data(kind, &mut kept) && given::keep_data(kind, &mut keeping) {
+    if !assigned_fields::retain_data(kind, &mut kept) && assigned_fields::retain_data(kind, &mut keeping) {
         if is_named {
             notes.push(
                 "its reclaim policy changes from Retain to the policy in the backup".to_owned(),
@@ -56,7 +56,7 @@ pub(crate) fn keep(
 
 /// Copies the live size at `field` into `wanted` if `stays` returns true, and returns a note about
 /// it.
-fn take_over(
+fn preserve_size(
     field: &str,
     there: &Value,
     wanted: &mut Value,
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_quantities_are_compared_by_what_they_say() {
+    fn kubernetes_quantities_parse_to_bytes() {
         for (quantity, expected) in [
             ("4Gi", Some(4_294_967_296.0)),
             ("4G", Some(4e9)),
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_volumes_and_claims_keep_what_they_have_come_to_be() {
+    fn kubernetes_volumes_keep_live_size_and_retain_policy() {
         let volume = |size: &str, policy: &str, claim: Value| {
             json!({"spec": {"capacity": {"storage": size}, "claimRef": claim,
                 "persistentVolumeReclaimPolicy": policy}})
@@ -160,13 +160,13 @@ mod tests {
             ),
         ] {
             let (kind, mut kept) = (KindName::new(group, kind), wanted.clone());
-            assert_eq!(keep(&kind, &there, &mut kept, false).len(), notes, "{there} {wanted}");
+            assert_eq!(preserve_live_settings(&kind, &there, &mut kept, false).len(), notes, "{there} {wanted}");
             assert_eq!(kept, expected, "{there} {wanted}");
         }
         // An explicitly selected object gets the policy from the backup, with a note.
         let kind = KindName::new(storage, "VolumeSnapshotContent");
         let mut wanted = content("Delete");
-        assert_eq!(keep(&kind, &content("Retain"), &mut wanted, true).len(), 1);
+        assert_eq!(preserve_live_settings(&kind, &content("Retain"), &mut wanted, true).len(), 1);
         assert_eq!(wanted, content("Delete"));
     }
 }

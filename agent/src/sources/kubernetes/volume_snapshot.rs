@@ -10,7 +10,7 @@ use super::name::{KindName, ObjectName};
 
 const GROUP: &str = "snapshot.storage.k8s.io";
 /// Annotations that the snapshot controller sets while a content is being created or deleted.
-const ON_THE_WAY: [&str; 2] = [
+const TRANSIENT_ANNOTATIONS: [&str; 2] = [
     "snapshot.storage.kubernetes.io/volumesnapshot-being-created",
     "snapshot.storage.kubernetes.io/volumesnapshot-being-deleted",
 ];
@@ -25,14 +25,14 @@ pub(crate) fn is_content(kind: &KindName) -> bool {
 
 /// Returns the part of a VolumeSnapshotContent's status to back up: the snapshot handle, which is
 /// not recorded anywhere else.
-pub(crate) fn kept(kind: &KindName, object: &Value) -> Option<Value> {
+pub(crate) fn status_to_back_up(kind: &KindName, object: &Value) -> Option<Value> {
     let handle = is_content(kind).then(|| object["status"]["snapshotHandle"].as_str())??;
     Some(json!({ "snapshotHandle": handle }))
 }
 
-/// Adds the status returned by [`kept`] to a backed-up object, unless the object already has a
+/// Adds the status returned by [`status_to_back_up`] to a backed-up object, unless the object already has a
 /// status.
-pub(crate) fn put(object: &mut Value, status: Option<Value>) {
+pub(crate) fn insert_status(object: &mut Value, status: Option<Value>) {
     if let (Some(object), Some(status)) = (object.as_object_mut(), status) {
         object.entry("status").or_insert(status);
     }
@@ -40,7 +40,7 @@ pub(crate) fn put(object: &mut Value, status: Option<Value>) {
 
 /// Removes the status, which the controller repopulates, and returns the snapshot handle if the
 /// backup has one.
-pub(crate) fn take(kind: &KindName, object: &mut Value) -> Option<String> {
+pub(crate) fn take_snapshot_handle(kind: &KindName, object: &mut Value) -> Option<String> {
     if !is_snapshot(kind) && !is_content(kind) {
         return None;
     }
@@ -50,7 +50,7 @@ pub(crate) fn take(kind: &KindName, object: &mut Value) -> Option<String> {
 }
 
 /// Returns the name of the VolumeSnapshot that a content refers to.
-pub(crate) fn of_content(content: &Value) -> Option<ObjectName> {
+pub(crate) fn snapshot_of_content(content: &Value) -> Option<ObjectName> {
     let named = &content["spec"]["volumeSnapshotRef"];
     Some(ObjectName {
         kind: KindName::new(GROUP, "VolumeSnapshot"),
@@ -61,14 +61,14 @@ pub(crate) fn of_content(content: &Value) -> Option<ObjectName> {
 
 /// How a VolumeSnapshot or VolumeSnapshotContent was provisioned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum SnapshotProvisioning {
     /// Dynamically provisioned from a PVC.
     Taken,
     /// Pre-provisioned from an existing storage snapshot.
     Brought,
 }
 
-impl Origin {
+impl SnapshotProvisioning {
     pub(crate) fn of(object: &Value) -> Self {
         let source = &object["spec"]["source"];
         let is_taken = ["persistentVolumeClaimName", "volumeHandle"];
@@ -81,7 +81,7 @@ impl Origin {
 
 /// How to restore a VolumeSnapshot or VolumeSnapshotContent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum SnapshotRestoreAction {
     /// Restore it unchanged.
     AsItWas,
     /// Restore it as a pre-provisioned snapshot.
@@ -101,26 +101,26 @@ const ORPHAN: &str =
 ///
 /// `content` is `None` if the backup has no content. Otherwise it holds whether the backup has the
 /// snapshot handle, and the origin of the live content, if any.
-pub(crate) fn ways(
-    snapshot: Option<Origin>,
-    content: Option<(bool, Option<Origin>)>,
-) -> (Way, Way) {
+pub(crate) fn restore_actions(
+    snapshot: Option<SnapshotProvisioning>,
+    content: Option<(bool, Option<SnapshotProvisioning>)>,
+) -> (SnapshotRestoreAction, SnapshotRestoreAction) {
     match (snapshot, content) {
-        (Some(Origin::Taken), Some((_, None))) => (Way::AsItWas, Way::Left(ORPHAN)),
-        (Some(Origin::Taken), _) => (Way::AsItWas, Way::AsItWas),
-        (_, Some((_, Some(Origin::Taken)))) => (Way::Left(BOUND), Way::AsItWas),
-        (_, Some((true, _))) => (Way::Brought, Way::Brought),
-        (_, Some((false, _)) | None) => (Way::Left(UNKNOWN), Way::Left(UNKNOWN)),
+        (Some(SnapshotProvisioning::Taken), Some((_, None))) => (SnapshotRestoreAction::AsItWas, SnapshotRestoreAction::Left(ORPHAN)),
+        (Some(SnapshotProvisioning::Taken), _) => (SnapshotRestoreAction::AsItWas, SnapshotRestoreAction::AsItWas),
+        (_, Some((_, Some(SnapshotProvisioning::Taken)))) => (SnapshotRestoreAction::Left(BOUND), SnapshotRestoreAction::AsItWas),
+        (_, Some((true, _))) => (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought),
+        (_, Some((false, _)) | None) => (SnapshotRestoreAction::Left(UNKNOWN), SnapshotRestoreAction::Left(UNKNOWN)),
     }
 }
 
 /// Converts a content to a pre-provisioned one with the given snapshot handle.
-pub(crate) fn bring_content(content: &mut Value, handle: &str) {
+pub(crate) fn make_content_preprovisioned(content: &mut Value, handle: &str) {
     content["spec"]["source"] = json!({ "snapshotHandle": handle });
     let Some(metadata) = content["metadata"].as_object_mut() else { return };
     let notes = metadata.get_mut("annotations").and_then(Value::as_object_mut);
     if let Some(notes) = notes {
-        notes.retain(|note, _| !ON_THE_WAY.contains(&note.as_str()));
+        notes.retain(|note, _| !TRANSIENT_ANNOTATIONS.contains(&note.as_str()));
         if notes.is_empty() {
             metadata.remove("annotations");
         }
@@ -128,7 +128,7 @@ pub(crate) fn bring_content(content: &mut Value, handle: &str) {
 }
 
 /// Converts a VolumeSnapshot to a pre-provisioned one that binds to the named content.
-pub(crate) fn bring_snapshot(snapshot: &mut Value, content: &str) {
+pub(crate) fn make_snapshot_preprovisioned(snapshot: &mut Value, content: &str) {
     snapshot["spec"]["source"] = json!({ "volumeSnapshotContentName": content });
 }
 
@@ -151,29 +151,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_snapshots_of_volumes_are_brought_and_never_taken_again() {
-        use Origin::{Brought, Taken};
-        let left = |why| Way::Left(why);
+    fn kubernetes_snapshots_are_restored_as_preprovisioned() {
+        use SnapshotProvisioning::{Brought, Taken};
+        let left = |why| SnapshotRestoreAction::Left(why);
         for (snapshot, content, expected) in [
             // Both objects are missing: a different cluster, or a deleted namespace.
-            (None, Some((true, None)), (Way::Brought, Way::Brought)),
+            (None, Some((true, None)), (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought)),
             (None, Some((false, None)), (left(UNKNOWN), left(UNKNOWN))),
             (None, None, (left(UNKNOWN), left(UNKNOWN))),
             // State left by an earlier restore.
-            (Some(Brought), Some((true, Some(Brought))), (Way::Brought, Way::Brought)),
-            (None, Some((true, Some(Brought))), (Way::Brought, Way::Brought)),
+            (Some(Brought), Some((true, Some(Brought))), (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought)),
+            (None, Some((true, Some(Brought))), (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought)),
             // Unchanged objects, or a content retained by its deletion policy.
-            (Some(Taken), Some((true, Some(Taken))), (Way::AsItWas, Way::AsItWas)),
-            (Some(Taken), None, (Way::AsItWas, Way::AsItWas)),
-            (Some(Taken), Some((true, None)), (Way::AsItWas, left(ORPHAN))),
-            (None, Some((true, Some(Taken))), (left(BOUND), Way::AsItWas)),
+            (Some(Taken), Some((true, Some(Taken))), (SnapshotRestoreAction::AsItWas, SnapshotRestoreAction::AsItWas)),
+            (Some(Taken), None, (SnapshotRestoreAction::AsItWas, SnapshotRestoreAction::AsItWas)),
+            (Some(Taken), Some((true, None)), (SnapshotRestoreAction::AsItWas, left(ORPHAN))),
+            (None, Some((true, Some(Taken))), (left(BOUND), SnapshotRestoreAction::AsItWas)),
         ] {
-            assert_eq!(ways(snapshot, content), expected, "{snapshot:?} {content:?}");
+            assert_eq!(restore_actions(snapshot, content), expected, "{snapshot:?} {content:?}");
         }
     }
 
     #[test]
-    fn kubernetes_a_point_knows_what_the_storage_calls_a_snapshot() {
+    fn kubernetes_a_backup_records_the_snapshot_handle() {
         let kind = KindName::new(GROUP, "VolumeSnapshotContent");
         let notes = json!({"snapshot.storage.kubernetes.io/volumesnapshot-being-deleted": "yes"});
         let live = json!({"metadata": {"name": "snapcontent-u", "annotations": notes},
@@ -183,15 +183,15 @@ mod tests {
         let mut object = live.clone();
         normalise(&kind, object.as_object_mut().unwrap());
         object.as_object_mut().unwrap().remove("status");
-        put(&mut object, kept(&kind, &live));
+        insert_status(&mut object, status_to_back_up(&kind, &live));
         assert_eq!(object["status"], json!({"snapshotHandle": "snap-1"}));
         assert_eq!(
-            of_content(&object).unwrap().to_string(),
+            snapshot_of_content(&object).unwrap().to_string(),
             "snapshot.storage.k8s.io/VolumeSnapshot/shop/nightly"
         );
-        assert_eq!(Origin::of(&object), Origin::Taken);
-        let handle = take(&kind, &mut object).unwrap();
-        bring_content(&mut object, &handle);
+        assert_eq!(SnapshotProvisioning::of(&object), SnapshotProvisioning::Taken);
+        let handle = take_snapshot_handle(&kind, &mut object).unwrap();
+        make_content_preprovisioned(&mut object, &handle);
         assert_eq!(
             object,
             json!({"metadata": {"name": "snapcontent-u"}, "spec": {"deletionPolicy": "Delete",
@@ -199,9 +199,9 @@ mod tests {
                 "volumeSnapshotRef": {"namespace": "shop", "name": "nightly"}}})
         );
         assert_eq!(
-            (Origin::of(&object), take(&kind, &mut object)),
-            (Origin::Brought, Some(handle))
+            (SnapshotProvisioning::of(&object), take_snapshot_handle(&kind, &mut object)),
+            (SnapshotProvisioning::Brought, Some(handle))
         );
-        assert_eq!(kept(&KindName::new(GROUP, "VolumeSnapshot"), &live), None);
+        assert_eq!(status_to_back_up(&KindName::new(GROUP, "VolumeSnapshot"), &live), None);
     }
 }

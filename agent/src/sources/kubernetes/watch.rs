@@ -11,28 +11,28 @@ use proto::env::Env;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::api::{Api, ApiFailure};
+use super::api::{KubeApi, ApiFailure};
 use super::catalog::KindCatalog;
-use super::definitions::{Definitions, NOT_SERVED, is_missing, looks};
-use super::earlier::Fuller;
-use super::events::{Told, WATCH_SECONDS, watch};
-use super::kinds::{Kind, Kinds};
-use super::list::{Listed, Lister};
-use super::mirror::{Mirror, Seen};
+use super::crds::{CrdTracker, NOT_SERVED, is_missing, discovery_backoff};
+use super::stored_versions::EarlierVersionObjects;
+use super::events::{WatchUpdate, WATCH_SECONDS, watch};
+use super::kinds::{ServedKind, ServedKinds};
+use super::list::{ListEvent, Lister};
+use super::mirror::{ClusterMirror, MirroredObject};
 use super::name::KindName;
-use super::select::Policy;
-use super::source::{NOT_FOUND, SILENT, form, name_of};
-use super::troubles::{self, API_UNAVAILABLE};
-use super::{normal, versions};
+use super::select::KubeSelectionPolicy;
+use super::source::{NOT_FOUND, GROUP_UNAVAILABLE, backup_bytes, name_of};
+use super::issues::{self, API_UNAVAILABLE};
+use super::{normalize, versions};
 use crate::kubernetes::KubernetesConfig;
-use crate::sources::Trouble;
-use crate::waits::{Waits, pauses};
+use crate::sources::SourceIssue;
+use crate::retry_log::{RetryLog, retry_delays};
 
 /// A watch that lasted at least this long is considered to have ended normally.
 const FULL_MILLIS: u64 = (WATCH_SECONDS as u64 - 10) * 1000;
 /// Delay before retrying a failed request.
 const PAUSE: Duration = Duration::from_secs(2);
-const PAUSE_DEAF: Duration = Duration::from_secs(10);
+const PAUSE_UNRESPONSIVE: Duration = Duration::from_secs(10);
 const PAUSE_LONG: Duration = Duration::from_secs(60);
 const STUCK_MAX: u32 = 3;
 /// Debounce delay for rediscovery, because CRDs are usually installed in batches.
@@ -44,16 +44,16 @@ const DEFINITIONS: [(&str, &str); 2] = [
 ];
 
 /// Watches one cluster and updates its mirror until `stop` is cancelled.
-pub(crate) async fn follow(
+pub(crate) async fn watch_cluster(
     source: String,
     config: KubernetesConfig,
-    mirror: Arc<Mirror>,
+    mirror: Arc<ClusterMirror>,
     env: Env,
     stop: CancellationToken,
 ) {
     let definitions = Mutex::default();
     let work =
-        Arc::new(Follower { source, config, mirror, definitions, catalog: Mutex::default() });
+        Arc::new(ClusterWatcher { source, config, mirror, definitions, catalog: Mutex::default() });
     let ended = stop.clone();
     tokio::select! {
         () = work.run(&env, &stop) => {}
@@ -61,89 +61,89 @@ pub(crate) async fn follow(
     }
 }
 
-struct Follower {
+struct ClusterWatcher {
     source: String,
     config: KubernetesConfig,
-    mirror: Arc<Mirror>,
-    definitions: Mutex<Definitions>,
+    mirror: Arc<ClusterMirror>,
+    definitions: Mutex<CrdTracker>,
     /// All kinds that the cluster has served since the agent started.
     catalog: Mutex<KindCatalog>,
 }
 
 /// The latest API connection. It is replaced on reconnect because the kubeconfig may have changed.
 #[derive(Clone)]
-struct Line(Arc<Mutex<Api>>);
+struct SharedApi(Arc<Mutex<KubeApi>>);
 
-impl Line {
-    fn get(&self) -> Api {
+impl SharedApi {
+    fn get(&self) -> KubeApi {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn set(&self, api: Api) {
+    fn set(&self, api: KubeApi) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = api;
     }
 }
 
 /// Tracks when the API server last responded for a kind.
-struct Ear<'a> {
-    mirror: &'a Mirror,
+struct KindLiveness<'a> {
+    mirror: &'a ClusterMirror,
     kind: &'a KindName,
     last: AtomicU64,
 }
 
-impl<'a> Ear<'a> {
-    fn new(mirror: &'a Mirror, kind: &'a KindName) -> Self {
+impl<'a> KindLiveness<'a> {
+    fn new(mirror: &'a ClusterMirror, kind: &'a KindName) -> Self {
         Self { mirror, kind, last: mirror.now().into() }
     }
 
-    fn hears(&self) {
+    fn record_response(&self) {
         self.last.store(self.mirror.now(), Ordering::Relaxed);
-        self.mirror.heard(Some(self.kind));
+        self.mirror.record_response(Some(self.kind));
     }
 
     /// Returns whether a response has arrived since `begun`.
-    fn heard_since(&self, begun: u64) -> bool {
+    fn responded_since(&self, begun: u64) -> bool {
         self.last.load(Ordering::Relaxed) >= begun
     }
 
     /// Records a missing response, and returns whether the kind has been unresponsive for too long.
-    fn is_deaf(&self) -> bool {
-        self.mirror.unheard(Some(self.kind), self.last.load(Ordering::Relaxed))
+    fn is_unresponsive(&self) -> bool {
+        self.mirror.record_silence(Some(self.kind), self.last.load(Ordering::Relaxed))
     }
 }
 
-impl Follower {
+impl ClusterWatcher {
     async fn run(self: &Arc<Self>, env: &Env, stop: &CancellationToken) {
-        let mut followed: BTreeMap<KindName, (Kind, CancellationToken)> = BTreeMap::new();
-        let mut line: Option<Line> = None;
+        let mut followed: BTreeMap<KindName, (ServedKind, CancellationToken)> = BTreeMap::new();
+        let mut line: Option<SharedApi> = None;
         let mut silent_since = None;
-        let mut stored = versions::Stored::default();
+        let mut stored = versions::StorageVersionCache::default();
         // Kinds that CRDs declare but the server does not serve, and the remaining discovery
         // retries.
-        let (mut unserved, mut looking) = (Vec::new(), looks());
-        let waits = Waits::new(&format!("cluster of source {}", self.source), env.clock.clone());
-        let mut delays = pauses(PAUSE, PAUSE_DEAF);
+        let (mut unserved, mut looking) = (Vec::new(), discovery_backoff());
+        let waits = RetryLog::new(&format!("cluster of source {}", self.source), env.clock.clone());
+        let mut delays = retry_delays(PAUSE, PAUSE_UNRESPONSIVE);
         loop {
-            let (api, mut kinds, policy) = match self.look(&mut stored).await {
+            let (api, mut kinds, policy) = match self.discover(&mut stored).await {
                 Ok(found) => found,
                 Err(failure) => {
                     waits.failed(failure.code(), &failure);
                     let since = *silent_since.get_or_insert_with(|| self.mirror.now());
-                    self.mirror.unheard(None, since);
-                    tokio::time::sleep(delays.next().unwrap_or(PAUSE_DEAF)).await;
+                    self.mirror.record_silence(None, since);
+                    tokio::time::sleep(delays.next().unwrap_or(PAUSE_UNRESPONSIVE)).await;
                     continue;
                 }
             };
-            waits.is_over();
-            delays = pauses(PAUSE, PAUSE_DEAF);
+            waits.succeeded();
+            delays = retry_delays(PAUSE, PAUSE_UNRESPONSIVE);
             silent_since = None;
-            self.mirror.heard(None);
-            let line = line.get_or_insert_with(|| Line(Arc::new(Mutex::new(api.clone())))).clone();
+            self.mirror.record_response(None);
+            let line = line.get_or_insert_with(|| SharedApi(Arc::new(Mutex::new(api.clone())))).clone();
             line.set(api);
             // If the patterns resolve differently now, the objects must be listed again.
             let is_same_policy = policy.has_same_aliases(&self.mirror.policy());
             self.mirror.set_policy(policy.clone());
-            let wanted: BTreeMap<KindName, Kind> = kinds
+            let wanted: BTreeMap<KindName, ServedKind> = kinds
                 .listable()
                 .filter(|kind| policy.lists_served(kind))
                 .map(|kind| (kind.name.clone(), kind.clone()))
@@ -151,13 +151,13 @@ impl Follower {
             let promised = self.unserved(&kinds);
             // A newly started API server may not have discovered all aggregated APIs yet.
             let is_gone =
-                |name: &&KindName| is_missing(&kinds, name) && !self.definitions().withdrew(name);
+                |name: &&KindName| is_missing(&kinds, name) && !self.definitions().was_deleted(name);
             let mut missing: Vec<KindName> = followed.keys().filter(is_gone).cloned().collect();
             missing.extend(promised.iter().cloned());
             missing.sort_unstable();
             missing.dedup();
             if missing != unserved {
-                (unserved, looking) = (missing, looks());
+                (unserved, looking) = (missing, discovery_backoff());
             }
             let look_again = if unserved.is_empty() { None } else { looking.next() };
             if look_again.is_none() {
@@ -170,12 +170,12 @@ impl Follower {
                 if !stays {
                     token.cancel();
                     // Another API version may have more objects of this kind.
-                    self.mirror.fills(name);
+                    self.mirror.mark_relisting(name);
                 }
                 stays
             });
             let unread: Vec<KindName> =
-                kinds.unread().filter(|group| policy.lists(group)).cloned().collect();
+                kinds.unavailable_groups().filter(|group| policy.lists(group)).cloned().collect();
             let names = wanted.keys().chain(&unread).chain(&unserved);
             let names: Vec<KindName> = names.cloned().collect();
             for (kind, _) in unserved.iter().filter_map(|name| followed.get(name)) {
@@ -184,12 +184,12 @@ impl Follower {
             self.mirror.set_kinds(kinds, &names);
             if look_again.is_none() {
                 for kind in &unserved {
-                    self.mirror.trouble(kind, Trouble::UNREADABLE, NOT_SERVED.to_owned());
-                    self.mirror.heard(Some(kind));
+                    self.mirror.mark_unreadable(kind, SourceIssue::UNREADABLE, NOT_SERVED.to_owned());
+                    self.mirror.record_response(Some(kind));
                 }
             }
             for group in &unread {
-                self.mirror.trouble(group, API_UNAVAILABLE, SILENT.to_owned());
+                self.mirror.mark_unreadable(group, API_UNAVAILABLE, GROUP_UNAVAILABLE.to_owned());
             }
             // The policy's label selector also filters the CRD watch, and new CRDs may not match
             // it.
@@ -208,7 +208,7 @@ impl Follower {
                 let (work, line) = (self.clone(), line.clone());
                 let task = async move {
                     tokio::select! {
-                        () = work.follow_kind(&line, &kind) => {}
+                        () = work.list_and_watch(&line, &kind) => {}
                         () = token.cancelled() => {}
                     }
                 };
@@ -224,21 +224,21 @@ impl Follower {
                 tokio::time::timeout(pause, changed).await.is_ok()
             };
             if is_told {
-                stored.ask_again();
+                stored.invalidate();
             }
             tokio::time::sleep(KINDS_PAUSE).await;
         }
     }
 
     /// Connects to the cluster, reads its UID and discovers its kinds.
-    async fn look(
+    async fn discover(
         &self,
-        stored: &mut versions::Stored,
-    ) -> Result<(Api, Kinds, Arc<Policy>), ApiFailure> {
-        let api = Api::connect_agent(&self.config.connection).await?;
+        stored: &mut versions::StorageVersionCache,
+    ) -> Result<(KubeApi, ServedKinds, Arc<KubeSelectionPolicy>), ApiFailure> {
+        let api = KubeApi::connect_agent(&self.config.connection).await?;
         let uid = api.cluster_uid().await?;
-        self.mirror.set_cluster(normal::encode(&json!({ "kubeSystemUid": uid })));
-        let mut kinds = Kinds::discover(&api).await?;
+        self.mirror.set_cluster(normalize::encode(&json!({ "kubeSystemUid": uid })));
+        let mut kinds = ServedKinds::discover(&api).await?;
         // Keep the names of kinds that are temporarily missing.
         let mut catalog = kinds.catalog().clone();
         catalog.fill(&self.catalog.lock().unwrap_or_else(PoisonError::into_inner), |_| true);
@@ -248,21 +248,21 @@ impl Follower {
         Ok((api, kinds, policy))
     }
 
-    async fn follow_kind(&self, line: &Line, preferred: &Kind) {
-        let ear = Ear::new(&self.mirror, &preferred.name);
+    async fn list_and_watch(&self, line: &SharedApi, preferred: &ServedKind) {
+        let ear = KindLiveness::new(&self.mirror, &preferred.name);
         let mut kind = preferred.clone();
         // Fallback API versions to try if conversion fails.
-        let mut others: Option<std::vec::IntoIter<Kind>> = None;
-        let mut pauses = self::pauses(PAUSE, PAUSE_LONG);
+        let mut others: Option<std::vec::IntoIter<ServedKind>> = None;
+        let mut pauses = self::retry_delays(PAUSE, PAUSE_LONG);
         loop {
             let api = line.get();
             let mut version = match self.list(&api, &kind).await {
                 Ok(version) => version,
                 Err(ApiFailure::NotFound) => {
-                    let pause = self.note_vanished(&api, &kind).await;
+                    let pause = self.handle_not_found(&api, &kind).await;
                     if pause.is_none() {
                         // The state of the kind is known, so it counts as responsive.
-                        ear.hears();
+                        ear.record_response();
                     }
                     let pause = pause.or_else(|| pauses.next());
                     tokio::time::sleep(pause.unwrap_or(PAUSE_LONG)).await;
@@ -271,8 +271,8 @@ impl Follower {
                 Err(failure) => {
                     if failure.is_conversion() {
                         if others.is_none() {
-                            let kinds = Kinds::discover(&api).await.unwrap_or_default();
-                            let found = versions::others(&api, &kinds, preferred).await;
+                            let kinds = ServedKinds::discover(&api).await.unwrap_or_default();
+                            let found = versions::alternative_versions(&api, &kinds, preferred).await;
                             others = Some(found.into_iter());
                         }
                         if let Some(other) = others.as_mut().and_then(Iterator::next) {
@@ -281,35 +281,35 @@ impl Follower {
                         }
                     }
                     (kind, others) = (preferred.clone(), None);
-                    let silence = self.note(&api, &kind, &failure, &ear).await;
+                    let silence = self.handle_list_failure(&api, &kind, &failure, &ear).await;
                     let pause = silence.or_else(|| pauses.next()).unwrap_or(PAUSE_LONG);
                     tokio::time::sleep(pause).await;
                     continue;
                 }
             };
-            ear.hears();
-            pauses = self::pauses(PAUSE, PAUSE_LONG);
+            ear.record_response();
+            pauses = self::retry_delays(PAUSE, PAUSE_LONG);
             if kind != *preferred {
                 self.mirror.choose(kind.clone());
             }
-            if !kind.can("watch") {
+            if !kind.supports("watch") {
                 // Poll kinds that do not support watch. There are few of them.
                 tokio::time::sleep(PAUSE_LONG).await;
                 continue;
             }
-            self.watch_on(line, &kind, &mut version, &ear, kind == *preferred).await;
+            self.watch_until_relist(line, &kind, &mut version, &ear, kind == *preferred).await;
             (kind, others) = (preferred.clone(), None);
         }
     }
 
     /// Watches a kind until it must be listed again. If `for_ever` is false, returns when the first
     /// watch ends.
-    async fn watch_on(
+    async fn watch_until_relist(
         &self,
-        line: &Line,
-        kind: &Kind,
+        line: &SharedApi,
+        kind: &ServedKind,
         version: &mut String,
-        ear: &Ear<'_>,
+        ear: &KindLiveness<'_>,
         for_ever: bool,
     ) {
         let (mut was_cut, mut was_deaf) = (false, false);
@@ -332,7 +332,7 @@ impl Follower {
                 Err(ApiFailure::Gone) => {
                     // Events were missed, so the mirror is incomplete until the kind is listed
                     // again.
-                    self.mirror.fills(&kind.name);
+                    self.mirror.mark_relisting(&kind.name);
                     return;
                 }
                 Err(ApiFailure::NotFound) => {
@@ -343,34 +343,34 @@ impl Follower {
                 Err(failure @ ApiFailure::Forbidden { .. }) => {
                     // Listing still works, but must not run in a tight loop.
                     tracing::warn!(source = self.source, kind = %kind.name, %failure, "cannot watch kind");
-                    self.mirror.unwatched(&kind.name, failure.to_string());
+                    self.mirror.mark_unwatched(&kind.name, failure.to_string());
                     tokio::time::sleep(PAUSE_LONG).await;
                     return;
                 }
                 Err(failure) => {
-                    let tells_nothing = ear.heard_since(begun) && *version == before;
+                    let tells_nothing = ear.responded_since(begun) && *version == before;
                     stuck = if tells_nothing { stuck + 1 } else { 0 };
-                    if stuck >= STUCK_MAX && !failure.is_of_server() {
+                    if stuck >= STUCK_MAX && !failure.is_connection_failure() {
                         // The watch fails on the same event every time and would never get past it.
-                        self.mirror.fills(&kind.name);
+                        self.mirror.mark_relisting(&kind.name);
                         return;
                     }
                     was_cut = true;
                     tracing::debug!(source = self.source, kind = %kind.name, %failure, "watch");
-                    let is_deaf = ear.is_deaf();
+                    let is_deaf = ear.is_unresponsive();
                     was_deaf |= is_deaf;
-                    if is_deaf && (!failure.is_of_server() || api.answers().await.is_ok()) {
+                    if is_deaf && (!failure.is_connection_failure() || api.check_reachable().await.is_ok()) {
                         // A list request will show whether this kind is readable. Other kinds do
                         // not wait for it.
-                        self.mirror.trouble(
+                        self.mirror.mark_unreadable(
                             &kind.name,
-                            troubles::of_failure(&failure),
+                            issues::of_failure(&failure),
                             failure.to_string(),
                         );
-                        ear.hears();
+                        ear.record_response();
                         return;
                     }
-                    tokio::time::sleep(self.note_silence(&failure, is_deaf)).await;
+                    tokio::time::sleep(self.handle_unreachable(&failure, is_deaf)).await;
                 }
             }
         }
@@ -379,10 +379,10 @@ impl Follower {
     /// Returns whether the server's resource version is older than `seen`, which means that its
     /// store was rolled back during an outage. A watch would still start, but would not report the
     /// reverted objects.
-    async fn is_behind(&self, api: &Api, kind: &Kind, seen: &str) -> Result<bool, ApiFailure> {
+    async fn is_behind(&self, api: &KubeApi, kind: &ServedKind, seen: &str) -> Result<bool, ApiFailure> {
         let one = || Request::new(kind.url(None)).list_metadata(&ListParams::default().limit(1));
-        let asked = kind.asked("list", None);
-        let found = api.soon(async |api| api.ask::<Value>(&asked, one).await).await?;
+        let asked = kind.describe_request("list", None);
+        let found = api.with_short_timeout(async |api| api.request::<Value>(&asked, one).await).await?;
         let number = |version: &str| version.parse::<u64>().ok();
         let now = found["metadata"]["resourceVersion"].as_str().and_then(number);
         Ok(now.zip(number(seen)).is_some_and(|(now, seen)| now < seen))
@@ -390,23 +390,23 @@ impl Follower {
 
     /// Handles a 404 for a kind. A kind that is no longer served has no objects. Returns the retry
     /// delay, or `None` if the kind is still served and was marked unreadable.
-    async fn note_vanished(&self, api: &Api, kind: &Kind) -> Option<Duration> {
-        match Kinds::discover(api).await {
+    async fn handle_not_found(&self, api: &KubeApi, kind: &ServedKind) -> Option<Duration> {
+        match ServedKinds::discover(api).await {
             Ok(kinds) if kinds.still_serves(kind) => {
-                self.mirror.trouble(&kind.name, Trouble::UNREADABLE, NOT_FOUND.to_owned());
+                self.mirror.mark_unreadable(&kind.name, SourceIssue::UNREADABLE, NOT_FOUND.to_owned());
                 None
             }
             // The kind is served in another version, or may return shortly. The discovery loop
             // resolves this.
             Ok(kinds)
-                if !is_missing(&kinds, &kind.name) || !self.definitions().withdrew(&kind.name) =>
+                if !is_missing(&kinds, &kind.name) || !self.definitions().was_deleted(&kind.name) =>
             {
-                self.mirror.fills(&kind.name);
+                self.mirror.mark_relisting(&kind.name);
                 self.mirror.kinds_changed.notify_one();
                 Some(PAUSE)
             }
             Ok(_) => {
-                self.mirror.settle(kind, &HashSet::new());
+                self.mirror.finish_listing(kind, &HashSet::new());
                 self.mirror.kinds_changed.notify_one();
                 Some(PAUSE)
             }
@@ -415,51 +415,51 @@ impl Follower {
     }
 
     /// Handles an unreachable server or rejected credentials, and returns the retry delay.
-    fn note_silence(&self, failure: &ApiFailure, is_deaf: bool) -> Duration {
+    fn handle_unreachable(&self, failure: &ApiFailure, is_deaf: bool) -> Duration {
         if is_deaf || matches!(failure, ApiFailure::Unauthenticated(_)) {
             // Reconnect, because the address or token may have changed.
             self.mirror.kinds_changed.notify_one();
         }
-        if is_deaf { PAUSE_DEAF } else { PAUSE }
+        if is_deaf { PAUSE_UNRESPONSIVE } else { PAUSE }
     }
 
     /// Handles a failure to list a kind. Returns the retry delay if the server is unreachable.
-    async fn note(
+    async fn handle_list_failure(
         &self,
-        api: &Api,
-        kind: &Kind,
+        api: &KubeApi,
+        kind: &ServedKind,
         failure: &ApiFailure,
-        ear: &Ear<'_>,
+        ear: &KindLiveness<'_>,
     ) -> Option<Duration> {
         tracing::warn!(source = self.source, kind = %kind.name, %failure, "cannot watch kind");
-        if api.is_away(failure).await {
-            return Some(self.note_silence(failure, ear.is_deaf()));
+        if api.is_down(failure).await {
+            return Some(self.handle_unreachable(failure, ear.is_unresponsive()));
         }
         // Only this kind is affected, so other kinds do not wait for it.
-        self.mirror.trouble(&kind.name, troubles::of_failure(failure), failure.to_string());
+        self.mirror.mark_unreadable(&kind.name, issues::of_failure(failure), failure.to_string());
         // The state of the kind is known, so it counts as responsive.
-        ear.hears();
+        ear.record_response();
         None
     }
 
-    async fn list(&self, api: &Api, kind: &Kind) -> Result<String, ApiFailure> {
+    async fn list(&self, api: &KubeApi, kind: &ServedKind) -> Result<String, ApiFailure> {
         // Keep only the names, because the objects of a kind may not fit in memory.
         let mut there = HashSet::new();
-        let defines = Definitions::are(&kind.name);
-        let mut definitions = Definitions::default();
-        let which = self.mirror.policy().which(&kind.name);
+        let defines = CrdTracker::is_crd_kind(&kind.name);
+        let mut definitions = CrdTracker::default();
+        let which = self.mirror.policy().list_selector(&kind.name);
         // Objects that the watch reports later were written after this list, and are stored as
         // reported.
-        let fuller = Fuller::list(api, &self.mirror.earlier(&kind.name), &which).await?;
+        let fuller = EarlierVersionObjects::list(api, &self.mirror.earlier_versions(&kind.name), &which).await?;
         let version = Lister::of_contents(api, kind, which)
             .all(|listed| match listed {
-                Listed::Begin => (there, definitions) = Default::default(),
-                Listed::Object(object) => {
+                ListEvent::Begin => (there, definitions) = Default::default(),
+                ListEvent::Object(object) => {
                     if defines {
                         definitions.put(&object);
                     }
-                    let (kind, object) = fuller.instead(kind, *object);
-                    let Some(seen) = self.seen(&kind, object) else { return };
+                    let (kind, object) = fuller.most_complete(kind, *object);
+                    let Some(seen) = self.to_mirror_object(&kind, object) else { return };
                     there.insert(seen.name.path());
                     self.mirror.put(seen);
                 }
@@ -469,18 +469,18 @@ impl Follower {
             let mut known = self.definitions();
             *known = definitions.after(std::mem::take(&mut *known));
             drop(known);
-            self.expect_promised();
+            self.expect_declared_kinds();
         }
-        self.mirror.settle(kind, &there);
+        self.mirror.finish_listing(kind, &there);
         Ok(version)
     }
 
-    fn definitions(&self) -> MutexGuard<'_, Definitions> {
+    fn definitions(&self) -> MutexGuard<'_, CrdTracker> {
         self.definitions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the selected kinds that a CRD declares but discovery does not list.
-    fn unserved(&self, kinds: &Kinds) -> Vec<KindName> {
+    fn unserved(&self, kinds: &ServedKinds) -> Vec<KindName> {
         let (policy, definitions) = (self.mirror.policy(), self.definitions());
         let unserved = definitions.unserved(kinds).filter(|kind| policy.lists(kind));
         unserved.cloned().collect()
@@ -488,78 +488,78 @@ impl Follower {
 
     /// Marks declared kinds that are not watched yet as expected. The mirror is incomplete without
     /// them.
-    fn expect_promised(&self) {
+    fn expect_declared_kinds(&self) {
         let unserved = self.unserved(&self.mirror.kinds());
         if !unserved.is_empty() {
-            self.mirror.expect(unserved);
+            self.mirror.expect_kinds(unserved);
             self.mirror.kinds_changed.notify_one();
         }
     }
 
     /// Converts an object to its stored form, or returns `None` if the policy excludes it.
-    fn seen(&self, kind: &Kind, object: Value) -> Option<Seen> {
+    fn to_mirror_object(&self, kind: &ServedKind, object: Value) -> Option<MirroredObject> {
         let policy = &*self.mirror.policy();
         let name = name_of(kind, &object)?;
         if let Some((endpoints, is_left)) = policy.endpoints_of(&name, &object) {
-            self.mirror.leave(endpoints, is_left);
+            self.mirror.set_generated(endpoints, is_left);
         }
-        if !policy.takes(&name, &object) {
-            self.mirror.note_excludes(policy.selection.exclude.find(&name.path()).0);
+        if !policy.selects(&name, &object) {
+            self.mirror.record_excludes(policy.selection.exclude.find(&name.path()).0);
             return None;
         }
-        let place = policy.place(&name);
-        let bytes = form(policy, kind, &name, object);
-        Some(Seen { name, place, bytes })
+        let place = policy.storage_class(&name);
+        let bytes = backup_bytes(policy, kind, &name, object);
+        Some(MirroredObject { name, place, bytes })
     }
 
     async fn watch(
         &self,
-        api: &Api,
-        kind: &Kind,
+        api: &KubeApi,
+        kind: &ServedKind,
         version: &mut String,
-        ear: &Ear<'_>,
+        ear: &KindLiveness<'_>,
     ) -> Result<(), ApiFailure> {
-        let which = self.mirror.policy().which(&kind.name);
+        let which = self.mirror.policy().list_selector(&kind.name);
         let each = |told| {
             match told {
-                Told::Something => {
-                    self.mirror.follows(&kind.name);
-                    return ear.hears();
+                WatchUpdate::Something => {
+                    self.mirror.mark_watched(&kind.name);
+                    return ear.record_response();
                 }
-                Told::There(object) => {
-                    if Definitions::are(&kind.name) {
+                WatchUpdate::There(object) => {
+                    if CrdTracker::is_crd_kind(&kind.name) {
                         self.definitions().put(&object);
-                        self.expect_promised();
+                        self.expect_declared_kinds();
                     }
                     let name = name_of(kind, &object);
-                    match (self.seen(kind, object), name) {
+                    match (self.to_mirror_object(kind, object), name) {
                         (Some(seen), _) => self.mirror.put(seen),
                         // The object no longer matches the policy.
                         (None, Some(name)) => self.mirror.remove(&name),
                         (None, None) => {}
                     }
                 }
-                Told::Gone(object) => {
-                    if Definitions::are(&kind.name) {
+                WatchUpdate::Gone(object) => {
+                    if CrdTracker::is_crd_kind(&kind.name) {
                         self.definitions().remove(&object);
                     }
                     if let Some(name) = name_of(kind, &object) {
                         if let Some((endpoints, _)) =
                             self.mirror.policy().endpoints_of(&name, &object)
                         {
-                            self.mirror.leave(endpoints, false);
+                            self.mirror.set_generated(endpoints, false);
                         }
                         self.mirror.remove(&name);
                     }
                 }
             }
-            self.tell_of_kinds(kind);
+            self.notify_if_kinds_changed(kind);
         };
         watch(api, kind, &which, version, each).await
     }
 
     /// Triggers rediscovery if objects of this kind add or remove other kinds.
-    fn tell_of_kinds(&self, kind: &Kind) {
+    fn notify_if_kinds_changed(&self, kind: &ServedKind) {
         if DEFINITIONS.iter().any(|(group, name)| kind.name.is(group, name)) {
             self.mirror.kinds_changed.notify_one();
         }

@@ -7,12 +7,12 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use crate::archives::{Answer, Endpoint, Miss, Request, Server, ServerError, blocking};
+use crate::archives::{ServerResponse, ServerEndpoint, SnapshotAttemptError, ServerRequest, ServerClient, ServerError, blocking};
 
 pub(super) const CONFIG: &str = "/v1/file/config";
 const AUTH: &str = "/v1/auth";
 /// Export timeout. Each endpoint may wait 20 seconds for its lock.
-const EXPORT: Duration = Duration::from_secs(12 * 60);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(12 * 60);
 /// Ports of the admission control webhook and the CRD webhook.
 const WEBHOOK_PORTS: [u16; 2] = [20443, 30443];
 
@@ -26,7 +26,7 @@ pub(super) enum Credential {
 
 /// Returns whether the response rejects the credential. Up to 5.4.0, an expired session returns
 /// status 408.
-pub(super) fn is_unknown(answer: &Answer) -> bool {
+pub(super) fn is_unauthenticated(answer: &ServerResponse) -> bool {
     matches!(answer.status, StatusCode::UNAUTHORIZED | StatusCode::REQUEST_TIMEOUT)
 }
 
@@ -40,18 +40,18 @@ pub(super) struct Eula {
 }
 
 #[derive(Clone)]
-pub(super) struct Controller(Server);
+pub(super) struct Controller(ServerClient);
 
 impl Controller {
-    pub(super) async fn new(endpoint: &Endpoint) -> Result<Self, ServerError> {
-        Server::new(endpoint, None).await.map(Self)
+    pub(super) async fn new(endpoint: &ServerEndpoint) -> Result<Self, ServerError> {
+        ServerClient::new(endpoint, None).await.map(Self)
     }
 
     /// Returns the first controller that responds.
     pub(super) async fn first(all: Vec<Self>) -> Result<Option<Self>, ServerError> {
         let mut last = Ok(None);
         for controller in all {
-            match controller.0.look("eula").await {
+            match controller.0.probe("eula").await {
                 Ok(_) => return Ok(Some(controller)),
                 Err(error) => last = Err(error),
             }
@@ -63,7 +63,7 @@ impl Controller {
         self.0.address()
     }
 
-    pub(super) fn call(&self, method: Method, path: &str, by: &Credential) -> Request<'_> {
+    pub(super) fn call(&self, method: Method, path: &str, by: &Credential) -> ServerRequest<'_> {
         let request = self.0.request_at(method, path);
         match by {
             Credential::Key(key) => request.header("x-auth-apikey", key.text()),
@@ -72,7 +72,7 @@ impl Controller {
     }
 
     pub(super) async fn eula(&self) -> Result<Eula, ServerError> {
-        let eula: Value = self.0.look("eula").await?.json()?;
+        let eula: Value = self.0.probe("eula").await?.json()?;
         let command = eula["bootstrap_password_command"].as_str().unwrap_or_default();
         Ok(Eula {
             awaits_first_login: !command.is_empty(),
@@ -84,7 +84,7 @@ impl Controller {
     pub(super) async fn role_of(&self, key: &ApiKey) -> Result<Option<String>, ServerError> {
         let by = Credential::Key(key.clone());
         let answer = self.call(Method::GET, "/v1/selfapikey", &by).send().await?;
-        if is_unknown(&answer) {
+        if is_unauthenticated(&answer) {
             return Ok(None);
         }
         let role = answer.json::<Value>()?["apikey"]["role"].as_str().map(str::to_owned);
@@ -104,7 +104,7 @@ impl Controller {
             body["password"]["new_password"] = new.into();
         }
         let answer = self.0.request_at(Method::POST, AUTH).json(&body).send().await?;
-        if is_unknown(&answer) {
+        if is_unauthenticated(&answer) {
             return Ok(None);
         }
         let token = answer.json::<Value>()?["token"]["token"].as_str().map(str::to_owned);
@@ -115,7 +115,7 @@ impl Controller {
     /// expire.
     pub(super) async fn log_out(&self, by: &Credential) {
         if matches!(by, Credential::Session(_)) {
-            let _ = self.call(Method::DELETE, AUTH, by).soon().send().await;
+            let _ = self.call(Method::DELETE, AUTH, by).short_timeout().send().await;
         }
     }
 
@@ -124,35 +124,35 @@ impl Controller {
         &self,
         by: &Credential,
         is_policy_only: bool,
-    ) -> Result<Export, Miss> {
-        let mut request = self.call(Method::GET, CONFIG, by).query("raw", true).within(EXPORT);
+    ) -> Result<Export, SnapshotAttemptError> {
+        let mut request = self.call(Method::GET, CONFIG, by).query("raw", true).with_timeout(EXPORT_TIMEOUT);
         if is_policy_only {
             request = request.query("section", "policy");
         }
-        let answer = request.send().await.map_err(Miss::of_download)?;
+        let answer = request.send().await.map_err(SnapshotAttemptError::of_download)?;
         // Only the importing controller refuses to export. The others return partially imported
         // data.
         if answer.status == StatusCode::CONFLICT
-            || answer.status.is_success() && self.imports(by).await
+            || answer.status.is_success() && self.is_importing(by).await
         {
-            return Err(Miss::NotReady("a NeuVector import is in progress".to_owned()));
+            return Err(SnapshotAttemptError::NotReady("a NeuVector import is in progress".to_owned()));
         }
         let answer = answer.ok()?;
         let export = blocking(move || Export::read(&answer.body)).await;
-        let export = export.map_err(|flaw| Miss::Spoilt(flaw.to_string()))?;
+        let export = export.map_err(|flaw| SnapshotAttemptError::Spoilt(flaw.to_string()))?;
         match export.header.has_all() || is_policy_only && export.header.has("policy") {
             true => Ok(export),
             false => {
-                Err(Miss::Spoilt("the export does not have the requested sections".to_owned()))
+                Err(SnapshotAttemptError::Spoilt("the export does not have the requested sections".to_owned()))
             }
         }
     }
 
     /// Returns whether any controller is known to be running an import. A role with read-only
     /// access to the configuration cannot see this.
-    async fn imports(&self, by: &Credential) -> bool {
-        let task = self.call(Method::GET, "/v1/file/group/config", by).soon().send().await;
-        let task: Value = task.and_then(Answer::json).unwrap_or_default();
+    async fn is_importing(&self, by: &Credential) -> bool {
+        let task = self.call(Method::GET, "/v1/file/group/config", by).short_timeout().send().await;
+        let task: Value = task.and_then(ServerResponse::json).unwrap_or_default();
         matches!(task["data"]["status"].as_str(), Some("preparing" | "importing"))
     }
 }
@@ -162,11 +162,11 @@ impl Controller {
 /// data is sent, so certificates are not verified.
 pub(super) async fn has_webhooks(address: &str) -> bool {
     let answers = async |port| {
-        let mut url = Endpoint::default().at(address).url().ok()?;
+        let mut url = ServerEndpoint::default().at(address).url().ok()?;
         url.set_port(Some(port)).ok()?;
-        let endpoint = Endpoint { is_unverified: true, ..Endpoint::default() }.at(url.as_str());
-        let server = Server::new(&endpoint, None).await.ok()?;
-        server.request_at(Method::GET, "/").soon().send().await.ok()
+        let endpoint = ServerEndpoint { is_unverified: true, ..ServerEndpoint::default() }.at(url.as_str());
+        let server = ServerClient::new(&endpoint, None).await.ok()?;
+        server.request_at(Method::GET, "/").short_timeout().send().await.ok()
     };
     futures::future::join_all(WEBHOOK_PORTS.map(answers)).await.iter().all(Option::is_some)
 }

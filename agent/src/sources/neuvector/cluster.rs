@@ -1,7 +1,7 @@
 //! Access to NeuVector's controller pods and Secrets through the Kubernetes API. Object names
 //! follow the vendor's Helm chart.
 
-use agent_neuvector::{SECRET_NAME, StoreSecret, Version};
+use agent_neuvector::{SECRET_NAME, StoreSecret, NeuVectorVersion};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -10,9 +10,9 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use super::api::Controller;
-use crate::archives::{Endpoint, Miss, ServerError};
+use crate::archives::{ServerEndpoint, SnapshotAttemptError, ServerError};
 use crate::kubernetes::controllers::vendor::{NEUVECTOR_LABELS, NEUVECTOR_WORKLOAD};
-use crate::kubernetes::{Api, ApiFailure, Connection, OwnSecret, SecretData, SecretPlace};
+use crate::kubernetes::{KubeApi, ApiFailure, KubeConnection, AgentSecret, SecretData, SecretLocation};
 
 pub(super) const CERTIFICATE_SECRET: &str = "neuvector-controller-secret";
 pub(super) const BOOTSTRAP_SECRET: &str = "neuvector-bootstrap-secret";
@@ -25,7 +25,7 @@ const PORT: u16 = 10443;
 
 /// Settings for locating and authenticating the controllers.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct Route {
+pub(super) struct ControllerAccess {
     pub(super) namespace: String,
     /// Controller addresses. If empty, the pod addresses are used.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -40,16 +40,16 @@ pub(super) struct Route {
 }
 
 /// A controller pod.
-pub(super) struct Pod {
+pub(super) struct ControllerPod {
     pub(super) uid: String,
     /// `None` while the pod is not ready or is terminating.
     pub(super) address: Option<String>,
     pub(super) made: Option<Timestamp>,
     /// Version parsed from the image tag.
-    pub(super) release: Option<Version>,
+    pub(super) release: Option<NeuVectorVersion>,
 }
 
-impl Pod {
+impl ControllerPod {
     fn of(pod: &Value) -> Self {
         let list = |of: &Value| of.as_array().cloned().unwrap_or_default();
         let is_ready = |of: &Value| of["type"] == "Ready" && of["status"] == "True";
@@ -65,7 +65,7 @@ impl Pod {
             uid: pod["metadata"]["uid"].as_str().unwrap_or_default().to_owned(),
             address: ip.map(|ip| format!("https://{}", std::net::SocketAddr::new(ip, port))),
             made: pod["metadata"]["creationTimestamp"].as_str().and_then(|at| at.parse().ok()),
-            release: own["image"].as_str().and_then(Version::of_image),
+            release: own["image"].as_str().and_then(NeuVectorVersion::of_image),
         }
     }
 }
@@ -77,27 +77,27 @@ pub(super) struct LiveSecret {
     pub(super) written: Option<Timestamp>,
 }
 
-impl From<ApiFailure> for Miss {
+impl From<ApiFailure> for SnapshotAttemptError {
     fn from(failure: ApiFailure) -> Self {
         Self::Other(failure.code(), failure.to_string())
     }
 }
 
 /// A NeuVector installation and the connection to its cluster.
-pub(super) struct Cluster {
-    pub(super) api: Api,
-    pub(super) connection: Connection,
-    pub(super) route: Route,
+pub(super) struct NeuVectorCluster {
+    pub(super) api: KubeApi,
+    pub(super) connection: KubeConnection,
+    pub(super) route: ControllerAccess,
 }
 
-impl Cluster {
-    pub(super) async fn of_agent(connection: Connection, route: Route) -> Result<Self, ApiFailure> {
-        Ok(Self { api: Api::connect_agent(&connection).await?, connection, route })
+impl NeuVectorCluster {
+    pub(super) async fn of_agent(connection: KubeConnection, route: ControllerAccess) -> Result<Self, ApiFailure> {
+        Ok(Self { api: KubeApi::connect_agent(&connection).await?, connection, route })
     }
 
-    pub(super) async fn pods(&self) -> Result<Vec<Pod>, ApiFailure> {
+    pub(super) async fn pods(&self) -> Result<Vec<ControllerPod>, ApiFailure> {
         let pods = self.api.pods(&self.route.namespace, NEUVECTOR_LABELS).await?;
-        Ok(pods.iter().map(Pod::of).collect())
+        Ok(pods.iter().map(ControllerPod::of).collect())
     }
 
     pub(super) async fn delete_pods(&self) -> Result<(), ApiFailure> {
@@ -105,7 +105,7 @@ impl Cluster {
     }
 
     /// Returns whether the controller Deployment exists and is not scaled to zero.
-    pub(super) async fn is_wanted(&self) -> Result<bool, ApiFailure> {
+    pub(super) async fn is_deployed(&self) -> Result<bool, ApiFailure> {
         let name = [&*self.route.namespace, NEUVECTOR_WORKLOAD];
         let found: Option<Value> = self.api.object("apps/v1", "deployments", name).await?;
         Ok(found.is_some_and(|deployment| deployment["spec"]["replicas"] != 0))
@@ -113,14 +113,14 @@ impl Cluster {
 
     /// Returns clients for the ready controllers. Configured addresses replace the pod addresses,
     /// but at least one pod must be ready.
-    pub(super) async fn controllers(&self, pods: &[Pod]) -> Result<Vec<Controller>, Miss> {
+    pub(super) async fn controllers(&self, pods: &[ControllerPod]) -> Result<Vec<Controller>, SnapshotAttemptError> {
         let ready: Vec<String> = pods.iter().filter_map(|pod| pod.address.clone()).collect();
         if ready.is_empty() {
             return Ok(Vec::new());
         }
-        let Route { addresses, ca, server_name, .. } = self.route.clone();
+        let ControllerAccess { addresses, ca, server_name, .. } = self.route.clone();
         let pin = if ca.is_none() { Some(self.certificate().await?) } else { None };
-        let endpoint = Endpoint { ca, server_name, pin, ..Endpoint::default() };
+        let endpoint = ServerEndpoint { ca, server_name, pin, ..ServerEndpoint::default() };
         let mut controllers = Vec::new();
         for address in if addresses.is_empty() { ready } else { addresses } {
             controllers.push(Controller::new(&endpoint.at(&address)).await?);
@@ -129,7 +129,7 @@ impl Cluster {
     }
 
     /// Returns the error message for the case that no controller is ready.
-    pub(super) fn none_runs(&self) -> String {
+    pub(super) fn no_ready_pod_message(&self) -> String {
         let namespace = &self.route.namespace;
         format!("no pod with the label {NEUVECTOR_LABELS} is ready in namespace {namespace}")
     }
@@ -148,7 +148,7 @@ impl Cluster {
         Ok(bytes.and_then(|bytes| String::from_utf8(bytes.0).ok()).map(Zeroizing::new))
     }
 
-    async fn certificate(&self) -> Result<String, Miss> {
+    async fn certificate(&self) -> Result<String, SnapshotAttemptError> {
         let name = self.route.certificate_secret.as_deref().unwrap_or(CERTIFICATE_SECRET);
         let found = self.text(name, &["ssl-cert.pem", "tls.crt", "tls.pem"]).await?;
         let missing = || {
@@ -186,7 +186,7 @@ impl Cluster {
         may_replace: bool,
     ) -> Result<Result<(), u32>, ApiFailure> {
         let (connection, namespace) = (self.connection.clone(), self.route.namespace.clone());
-        let place = SecretPlace { connection, namespace, name: SECRET_NAME.to_owned() };
+        let place = SecretLocation { connection, namespace, name: SECRET_NAME.to_owned() };
         let clash = std::cell::Cell::new(None);
         let put = |data: &mut SecretData| {
             clash.set(of_data(data).union(keys).err());
@@ -199,7 +199,7 @@ impl Cluster {
                 keys.keys().map(|(number, key)| (number.to_string(), ByteString(key.into()))),
             );
         };
-        OwnSecret::at(self.api.clone(), &place).update(put).await?;
+        AgentSecret::at(self.api.clone(), &place).update(put).await?;
         Ok(clash.get().filter(|_| !may_replace).map_or(Ok(()), Err))
     }
 }

@@ -4,27 +4,27 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use agent_neuvector::{Opener, SECRET_NAME};
+use agent_neuvector::{FieldDecryptor, SECRET_NAME};
 use futures::TryFutureExt;
 use proto_types::check_cluster_name;
 use serde::Deserialize;
 use toml::de::Error;
 
-use super::cluster::Route;
-use super::{finding_kinds, source, take, troubles, watch};
-use crate::archives::{Addresses, Endpoint, Patience, ServerError, TlsFiles};
-use crate::kubernetes::{AutoRestore, Connection, SecretPlace, connection_of};
+use super::cluster::ControllerAccess;
+use super::{finding_kinds, source, export, issues, watch};
+use crate::archives::{Addresses, ServerEndpoint, SnapshotRetryPolicy, ServerError, TlsFiles};
+use crate::kubernetes::{AutoRestore, KubeConnection, SecretLocation, connection_of};
 use crate::sources::{
-    Guard, Kind, Opening, Said, Settings, Source, SourceConfig, SourceError, Table, Watch,
+    SourceGuard, SourceKind, SourceOpenContext, SettingsFingerprint, SourceSettings, Source, SourceConfig, SourceError, SourceTable, GuardContext,
 };
 
 /// Registration of the `neuvector` source kind.
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const KIND: SourceKind = SourceKind {
     name: "neuvector",
     read,
-    troubles: &troubles::ALL,
+    troubles: &issues::ALL,
     items: None,
-    telling: Some(&super::told::TELLING),
+    telling: Some(&super::diff::DIFF_RENDERER),
     parts: None,
     identity: None,
     loss: super::items::LOSS_RULES,
@@ -38,7 +38,7 @@ const WAIT_SECONDS: u64 = 30;
 /// Settings of a NeuVector source.
 #[derive(Clone)]
 pub struct NeuVectorConfig {
-    connection: Option<Connection>,
+    connection: Option<KubeConnection>,
     pub(super) namespace: String,
     addresses: Vec<String>,
     pub(super) tls: TlsFiles,
@@ -47,10 +47,10 @@ pub struct NeuVectorConfig {
     pub(super) admin_key_file: Option<PathBuf>,
     pub(super) is_policy_only: bool,
     pub(super) auto_restore: AutoRestore,
-    pub(super) patience: Patience,
+    pub(super) patience: SnapshotRetryPolicy,
     pub(super) slow: Duration,
     /// Field decryptor, with the keys cached from the previous backup.
-    pub(super) opener: Arc<Mutex<Opener>>,
+    pub(super) opener: Arc<Mutex<FieldDecryptor>>,
 }
 
 impl std::fmt::Debug for NeuVectorConfig {
@@ -61,7 +61,7 @@ impl std::fmt::Debug for NeuVectorConfig {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Keys {
+struct RawNeuVectorConfig {
     kubeconfig: Option<PathBuf>,
     context: Option<String>,
     namespace: Option<String>,
@@ -87,8 +87,8 @@ enum Sections {
     Policy,
 }
 
-fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
-    let keys: Keys = table.keys()?;
+fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
+    let keys: RawNeuVectorConfig = table.deserialize()?;
     let addresses = Addresses::checked(keys.address, table);
     let namespace = keys.namespace.unwrap_or_else(|| "neuvector".to_owned());
     let is_policy_only = keys.sections == Sections::Policy;
@@ -127,7 +127,7 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
     Ok(Arc::new(NeuVectorConfig {
         connection: kubeconfig
             .is_some()
-            .then_some(Connection { kubeconfig, context: keys.context }),
+            .then_some(KubeConnection { kubeconfig, context: keys.context }),
         namespace,
         addresses,
         tls: tls.checked(table),
@@ -136,8 +136,8 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
         admin_key_file,
         is_policy_only,
         auto_restore: keys.auto_restore,
-        patience: Patience::checked(keys.wait_seconds.or(Some(WAIT_SECONDS)), None, table),
-        slow: keys.slow_seconds.map_or(take::LOCK_WAIT, Duration::from_secs),
+        patience: SnapshotRetryPolicy::checked(keys.wait_seconds.or(Some(WAIT_SECONDS)), None, table),
+        slow: keys.slow_seconds.map_or(export::LOCK_WAIT, Duration::from_secs),
         opener: Arc::default(),
     }))
 }
@@ -145,46 +145,46 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
 impl NeuVectorConfig {
     /// Returns the connection to NeuVector's cluster: the configured one, else that of the agent's
     /// only Kubernetes source, else the cluster that the agent runs in.
-    pub fn connection(&self, sources: &[SourceConfig]) -> Connection {
+    pub fn connection(&self, sources: &[SourceConfig]) -> KubeConnection {
         connection_of(self.connection.as_ref(), sources)
     }
 
-    pub(super) fn route(&self) -> Result<Route, ServerError> {
-        let Endpoint { ca, server_name, .. } = self.tls.over(Endpoint::default())?;
+    pub(super) fn route(&self) -> Result<ControllerAccess, ServerError> {
+        let ServerEndpoint { ca, server_name, .. } = self.tls.apply_to(ServerEndpoint::default())?;
         let (namespace, addresses) = (self.namespace.clone(), self.addresses.clone());
         let certificate_secret = self.certificate_secret.clone();
-        Ok(Route { namespace, addresses, certificate_secret, ca, server_name })
+        Ok(ControllerAccess { namespace, addresses, certificate_secret, ca, server_name })
     }
 }
 
-impl Settings for NeuVectorConfig {
-    fn say(&self, said: &mut Said) {
-        let Connection { kubeconfig, context } = self.connection.clone().unwrap_or_default();
-        said.is("kubeconfig", kubeconfig.unwrap_or_default());
-        said.is("context", context.unwrap_or_default());
-        said.is("namespace", &self.namespace);
-        self.addresses.iter().for_each(|address| said.is("address", address));
-        self.tls.say(said);
-        said.is("certificate_secret", self.certificate_secret.as_deref().unwrap_or_default());
-        said.is("api_key_file", &self.api_key_file);
-        said.is("admin_key_file", self.admin_key_file.clone().unwrap_or_default());
-        said.is("sections", if self.is_policy_only { "policy" } else { "" });
+impl SourceSettings for NeuVectorConfig {
+    fn fingerprint(&self, said: &mut SettingsFingerprint) {
+        let KubeConnection { kubeconfig, context } = self.connection.clone().unwrap_or_default();
+        said.add("kubeconfig", kubeconfig.unwrap_or_default());
+        said.add("context", context.unwrap_or_default());
+        said.add("namespace", &self.namespace);
+        self.addresses.iter().for_each(|address| said.add("address", address));
+        self.tls.record_settings(said);
+        said.add("certificate_secret", self.certificate_secret.as_deref().unwrap_or_default());
+        said.add("api_key_file", &self.api_key_file);
+        said.add("admin_key_file", self.admin_key_file.clone().unwrap_or_default());
+        said.add("sections", if self.is_policy_only { "policy" } else { "" });
     }
 
     fn is_costly(&self) -> bool {
         true
     }
 
-    fn open(&self, name: &str, opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError> {
-        opening.run(name, source::take(name, self, opening).map_err(|miss| miss.of_source(name)))
+    fn open(&self, name: &str, opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError> {
+        opening.run(name, source::take_backup(name, self, opening).map_err(|miss| miss.of_source(name)))
     }
 
-    fn key_secret(&self, opening: &Opening<'_>) -> Option<SecretPlace> {
+    fn key_secret(&self, opening: &SourceOpenContext<'_>) -> Option<SecretLocation> {
         let (connection, namespace) = (self.connection(opening.sources), self.namespace.clone());
-        Some(SecretPlace { connection, namespace, name: SECRET_NAME.to_owned() })
+        Some(SecretLocation { connection, namespace, name: SECRET_NAME.to_owned() })
     }
 
-    fn guards(&self, watch: &Watch<'_>) -> Vec<Box<dyn Guard>> {
+    fn guards(&self, watch: &GuardContext<'_>) -> Vec<Box<dyn SourceGuard>> {
         vec![watch::guard(self, watch)]
     }
 }

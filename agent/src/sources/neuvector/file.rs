@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use agent_neuvector::{ApiKey, BYTES_MAX, Export, Flaw, StoreSecret, VERSION_FILE};
+use agent_neuvector::{ApiKey, BYTES_MAX, Export, NeuVectorFileError, StoreSecret, VERSION_FILE};
 use proto::input_file::{self, InputLimit};
 use proto_types::Code;
 use zeroize::Zeroizing;
 
-use super::items::{Backup, HEADER};
-use crate::shown;
+use super::items::{NeuVectorBackup, HEADER};
+use crate::escape;
 
 /// Backup directory, relative to the mount point of the controllers' volume.
 const ON_VOLUME: &str = "config/backup";
@@ -22,7 +22,7 @@ type Files = BTreeMap<String, Zeroizing<Vec<u8>>>;
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// The file cannot be read.
-    #[error("cannot read {}: {source}", shown::path(path))]
+    #[error("cannot read {}: {source}", escape::path(path))]
     Unreadable {
         /// Path of the file.
         path: PathBuf,
@@ -30,15 +30,15 @@ pub enum FileError {
         source: std::io::Error,
     },
     /// The file has invalid content.
-    #[error("{}: {}", shown::path(path), shown::plain(&flaw.to_string()))]
+    #[error("{}: {}", escape::path(path), escape::plain(&flaw.to_string()))]
     Flawed {
         /// Path of the file.
         path: PathBuf,
         /// The problem with the content.
-        flaw: Flaw,
+        flaw: NeuVectorFileError,
     },
     /// The file does not contain exactly one credential.
-    #[error("{} must contain only {what}", shown::path(path))]
+    #[error("{} must contain only {what}", escape::path(path))]
     NoCredential {
         /// Path of the file.
         path: PathBuf,
@@ -59,7 +59,7 @@ impl FileError {
     }
 }
 
-fn flawed(path: &Path) -> impl Fn(Flaw) -> FileError {
+fn flawed(path: &Path) -> impl Fn(NeuVectorFileError) -> FileError {
     move |flaw| FileError::Flawed { path: path.to_owned(), flaw }
 }
 
@@ -95,14 +95,14 @@ fn read_all(
 }
 
 /// An export read from local files.
-pub struct Saved {
+pub struct SavedExport {
     /// The exported configuration.
     pub export: Export,
     /// The store Secret, if it was saved with the export.
     pub secret: Option<StoreSecret>,
 }
 
-impl Saved {
+impl SavedExport {
     /// Reads an export file, a directory into which a source was restored, or the files of the
     /// controllers' volume.
     pub fn read(path: &Path) -> Result<Self, FileError> {
@@ -110,10 +110,10 @@ impl Saved {
             let export = Export::read(&read(EXPORT_LIMIT, path)?).map_err(flawed(path))?;
             return Ok(Self { export, secret: None });
         }
-        let other = |words: &str| flawed(path)(Flaw::Other(words.to_owned()));
+        let other = |words: &str| flawed(path)(NeuVectorFileError::Other(words.to_owned()));
         if path.join(HEADER).is_file() {
-            let backup = Backup::of_files(&read_all(EXPORT_LIMIT, path, |_| true)?);
-            let Backup { export, secret, .. } = backup.ok_or_else(|| {
+            let backup = NeuVectorBackup::of_files(&read_all(EXPORT_LIMIT, path, |_| true)?);
+            let NeuVectorBackup { export, secret, .. } = backup.ok_or_else(|| {
                 other("the directory does not contain a valid restored NeuVector backup")
             })?;
             // Round-trip through the file format to apply the same validation.
@@ -143,7 +143,7 @@ pub fn read_secret(path: &Path) -> Result<StoreSecret, FileError> {
     let secret = StoreSecret::of(files.iter().map(|(name, bytes)| (name.as_str(), &bytes[..])));
     match secret.is_empty() {
         true => {
-            Err(flawed(path)(Flaw::NoSecret("the directory has no numbered key files".to_owned())))
+            Err(flawed(path)(NeuVectorFileError::NoSecret("the directory has no numbered key files".to_owned())))
         }
         false => Ok(secret),
     }

@@ -8,8 +8,8 @@ use agent_neuvector::{ApiKey, Export};
 use http::{Method, StatusCode};
 use serde_json::Value;
 
-use super::api::{CONFIG, Controller, Credential, is_unknown};
-use crate::archives::{Answer, ServerError};
+use super::api::{CONFIG, Controller, Credential, is_unauthenticated};
+use crate::archives::{ServerResponse, ServerError};
 
 /// Delay between polls. The controller also holds each poll of a running import for two seconds.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -17,14 +17,14 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// seconds.
 const BUSY_MAX: Duration = Duration::from_secs(45);
 /// Time limit for rejected polls. No API key is valid between the purge and the import of the keys.
-const SHUT_OUT_MAX: Duration = Duration::from_secs(10);
-const SILENT_MAX: Duration = Duration::from_secs(60);
+const UNAUTHENTICATED_MAX: Duration = Duration::from_secs(10);
+const UNREACHABLE_MAX: Duration = Duration::from_secs(60);
 /// Time limit without progress. Each encrypted field takes the controller 0.1 seconds, during which
 /// it reports no progress.
 const STALLED_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// Outcome of an import, as reported by the controller.
-pub(super) enum Ending {
+pub(super) enum ImportOutcome {
     Done,
     /// No credential is accepted anymore, so the status cannot be queried.
     Unknown,
@@ -42,7 +42,7 @@ pub(super) async fn import(
     export: &Export,
     keys: &[ApiKey],
     as_standalone: bool,
-) -> Result<Ending, ServerError> {
+) -> Result<ImportOutcome, ServerError> {
     let (file, began) = (export.gzip(), Instant::now());
     let task: Value = loop {
         // A raw body would lose its blank lines, which breaks the alternation of keys and values.
@@ -61,33 +61,33 @@ pub(super) async fn import(
     let temporary = Credential::Session(text("temp_token").into());
     let others = keys.iter().cloned().map(Credential::Key).chain([temporary]);
     let credentials: Vec<Credential> = [by.clone()].into_iter().chain(others).collect();
-    follow(controller, &text("tid"), &credentials).await
+    wait_for_import(controller, &text("tid"), &credentials).await
 }
 
-async fn follow(
+async fn wait_for_import(
     controller: &Controller,
     id: &str,
     credentials: &[Credential],
-) -> Result<Ending, ServerError> {
+) -> Result<ImportOutcome, ServerError> {
     let (mut heard, mut moved, mut percentage) = (Instant::now(), Instant::now(), Value::Null);
     loop {
         tokio::time::sleep(PAUSE).await;
         let answer = match poll(controller, id, credentials).await {
             Ok(Some(answer)) => answer,
-            Ok(None) if heard.elapsed() > SHUT_OUT_MAX => return Ok(Ending::Unknown),
-            Err(error) if heard.elapsed() > SILENT_MAX => return Err(error),
+            Ok(None) if heard.elapsed() > UNAUTHENTICATED_MAX => return Ok(ImportOutcome::Unknown),
+            Err(error) if heard.elapsed() > UNREACHABLE_MAX => return Err(error),
             Ok(None) | Err(_) => continue,
         };
         heard = Instant::now();
         let task = match answer.json::<Value>() {
             Ok(mut task) => task["data"].take(),
-            Err(error) => return Ok(Ending::Failed(error.to_string())),
+            Err(error) => return Ok(ImportOutcome::Failed(error.to_string())),
         };
         if task["status"] == "done" {
             let shut = task["fail_to_decrypt_key_fields"].as_object().map_or(0, |keys| keys.len());
             return Ok(match shut {
-                0 => Ending::Done,
-                _ => Ending::Failed(format!(
+                0 => ImportOutcome::Done,
+                _ => ImportOutcome::Failed(format!(
                     "the store Secret could not decrypt the fields of {shut} keys"
                 )),
             });
@@ -112,11 +112,11 @@ async fn poll(
     controller: &Controller,
     id: &str,
     credentials: &[Credential],
-) -> Result<Option<Answer>, ServerError> {
+) -> Result<Option<ServerResponse>, ServerError> {
     for by in credentials {
         let request = controller.call(Method::POST, CONFIG, by).header("x-transaction-id", id);
         let answer = request.send().await?;
-        if !is_unknown(&answer) && answer.status != StatusCode::FORBIDDEN {
+        if !is_unauthenticated(&answer) && answer.status != StatusCode::FORBIDDEN {
             return Ok(Some(answer));
         }
     }

@@ -3,17 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use agent_neuvector::{ApiKey, Export, Field, Header, Seal, StoreSecret, endpoint};
+use agent_neuvector::{ApiKey, Export, EncryptedField, Header, FieldEncryption, StoreSecret, endpoint};
 use bundle::{Item, ItemKind, Xattr};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::cluster::Route;
+use super::cluster::ControllerAccess;
 use crate::archives::{ABOUT, attribute};
 use crate::sources::loss::{Comparison, GroupScope, LossRules, top_folder};
 use crate::sources::{
-    End, Entry, FixedKey, Held, Listing, Place, ReadError, Reading, Source, SourceError, Trouble,
-    Troubles, Version,
+    EntryMetadata, Entry, FixedKeyDetector, InMemoryContent, SourceListing, StorageClass, ReadError, EntryReader, Source, SourceError, SourceIssue,
+    SourceIssues, EntryVersion,
 };
 
 pub(super) const HEADER: &str = "header.json";
@@ -38,9 +38,9 @@ pub(super) const LOSS_RULES: LossRules = LossRules {
 /// Metadata on the root item of a NeuVector source. It can be read without decrypting any item
 /// content.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct Installation {
+pub(super) struct NeuVectorInstallation {
     #[serde(flatten)]
-    pub(super) route: Route,
+    pub(super) route: ControllerAccess,
     /// UID of the cluster's `kube-system` namespace.
     pub(super) cluster: String,
     /// Fingerprints of the backed-up store Secret's keys, by key number.
@@ -50,7 +50,7 @@ pub(super) struct Installation {
     pub(super) is_proved: bool,
 }
 
-impl Installation {
+impl NeuVectorInstallation {
     /// Parses the metadata from the root item of a NeuVector source. Returns `None` for any other
     /// item.
     pub(super) fn of(item: &Item) -> Option<Self> {
@@ -59,7 +59,7 @@ impl Installation {
     }
 
     pub(super) fn marks_of(secret: &StoreSecret) -> BTreeMap<String, String> {
-        secret.marks().into_iter().map(|(number, mark)| (number.to_string(), mark)).collect()
+        secret.key_fingerprints().into_iter().map(|(number, mark)| (number.to_string(), mark)).collect()
     }
 }
 
@@ -75,14 +75,14 @@ pub fn is_key(item: &Item) -> bool {
 
 /// The backed-up data of one NeuVector installation.
 #[derive(Clone)]
-pub(super) struct Backup {
+pub(super) struct NeuVectorBackup {
     pub(super) export: Export,
     pub(super) secret: Option<StoreSecret>,
     pub(super) api_key: Option<ApiKey>,
     pub(super) admin_key: Option<ApiKey>,
 }
 
-impl Backup {
+impl NeuVectorBackup {
     /// Builds a backup from a source's files, indexed by path. Returns `None` if they are not a
     /// NeuVector backup.
     pub(super) fn of_files(files: &BTreeMap<String, Zeroizing<Vec<u8>>>) -> Option<Self> {
@@ -106,20 +106,20 @@ impl Backup {
 }
 
 /// A source that serves the items of one export.
-pub(super) struct Taken {
+pub(super) struct ExportSource {
     name: String,
     root: Vec<Xattr>,
-    files: BTreeMap<Vec<u8>, (Place, Zeroizing<Vec<u8>>)>,
+    files: BTreeMap<Vec<u8>, (StorageClass, Zeroizing<Vec<u8>>)>,
     /// Paths of the keys that have fields encrypted with the vendor's fixed key.
     fixed: BTreeSet<Vec<u8>>,
-    troubles: Troubles,
+    troubles: SourceIssues,
     /// Paths whose items are carried over from the previous backup.
     staying: Vec<String>,
 }
 
-impl Taken {
-    pub(super) fn new(name: &str, installation: &Installation, backup: Backup) -> Self {
-        let Backup { export, secret, api_key, admin_key } = backup;
+impl ExportSource {
+    pub(super) fn new(name: &str, installation: &NeuVectorInstallation, backup: NeuVectorBackup) -> Self {
+        let NeuVectorBackup { export, secret, api_key, admin_key } = backup;
         let about = format!("NeuVector {}", export.header.version).into_bytes();
         let root =
             [(ABOUT, about), (INSTALLATION, serde_json::to_vec(installation).unwrap_or_default())];
@@ -128,27 +128,27 @@ impl Taken {
         // Drop the timestamp, or every export would differ from the previous one.
         let header = Header { created_at: String::new(), ..export.header };
         let header = line(&serde_json::to_string(&header).unwrap_or_default());
-        let mut files = BTreeMap::from([(HEADER.into(), (Place::Config, header))]);
+        let mut files = BTreeMap::from([(HEADER.into(), (StorageClass::Config, header))]);
         let keys = [
             (SECRET, secret.map(|secret| secret.object(&installation.route.namespace))),
             (API_KEY, api_key.map(|key| line(key.text()))),
             (ADMIN_KEY, admin_key.map(|key| line(key.text()))),
         ];
         files.extend(
-            keys.into_iter().filter_map(|(name, of)| Some((name.into(), (Place::KeyBundle, of?)))),
+            keys.into_iter().filter_map(|(name, of)| Some((name.into(), (StorageClass::KeyBundle, of?)))),
         );
         let mut fixed = BTreeSet::new();
         for (key, value) in export.pairs {
             let path = endpoint::path_of(&key).into_bytes();
-            if Field::within(&key, &value).iter().any(|field| field.seal == Seal::Fixed) {
+            if EncryptedField::within(&key, &value).iter().any(|field| field.seal == FieldEncryption::Fixed) {
                 fixed.insert(path.clone());
             }
             // Non-policy keys are secret: users contain password hashes, and webhook URLs contain
             // tokens.
-            let is_policy = endpoint::of_key(&key).is_some_and(|of| of.is_open());
+            let is_policy = endpoint::of_key(&key).is_some_and(|of| of.has_no_secrets());
             files.insert(
                 path,
-                (if is_policy { Place::Config } else { Place::Secret }, line(&value)),
+                (if is_policy { StorageClass::Config } else { StorageClass::Secret }, line(&value)),
             );
         }
         let (name, troubles, staying) = (name.to_owned(), Vec::new(), Vec::new());
@@ -156,45 +156,45 @@ impl Taken {
     }
 
     /// Records an issue. `why` is local detail for the administrator of this machine.
-    pub(super) fn add_trouble(&mut self, trouble: Trouble, why: String) {
+    pub(super) fn add_issue(&mut self, trouble: SourceIssue, why: String) {
         self.troubles.push((trouble, why.into_bytes()));
     }
 
     /// Carries over the previous backup's items at and below `path`, unless this export has them.
-    pub(super) fn keep_last(&mut self, path: String) {
+    pub(super) fn carry_over(&mut self, path: String) {
         self.staying.push(path);
     }
 
     /// Returns the content at a path and the metadata used to detect changes.
-    fn end(&self, path: &[u8]) -> Option<(Zeroizing<Vec<u8>>, End)> {
+    fn content_at(&self, path: &[u8]) -> Option<(Zeroizing<Vec<u8>>, EntryMetadata)> {
         let version = |parts: &[&[u8]]| {
             let digest = blake3::hash(&parts.concat());
-            Some(Version::new(std::array::from_fn(|place| digest.as_bytes()[place])))
+            Some(EntryVersion::new(std::array::from_fn(|place| digest.as_bytes()[place])))
         };
         if path.is_empty() {
             let values: Vec<&[u8]> = self.root.iter().map(|xattr| &xattr.value[..]).collect();
-            let end = End { xattrs: self.root.clone(), ..End::of(version(&values)) };
+            let end = EntryMetadata { xattrs: self.root.clone(), ..EntryMetadata::of(version(&values)) };
             return Some((Zeroizing::default(), end));
         }
         let (place, bytes) = self.files.get(path)?;
         // Do not write hashes of guessable secrets to the local disk.
-        let version = if *place == Place::Config { version(&[bytes]) } else { None };
-        Some((bytes.clone(), End::of(version)))
+        let version = if *place == StorageClass::Config { version(&[bytes]) } else { None };
+        Some((bytes.clone(), EntryMetadata::of(version)))
     }
 }
 
-impl Source for Taken {
+impl Source for ExportSource {
     fn name(&self) -> &str {
         &self.name
     }
 
-    fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<Listing, SourceError> {
+    fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<SourceListing, SourceError> {
         let files =
             self.files.iter().map(|(path, (place, _))| (path.clone(), ItemKind::File, *place));
         for (path, kind, place) in
-            [(Vec::new(), ItemKind::Record, Place::Config)].into_iter().chain(files)
+            [(Vec::new(), ItemKind::Record, StorageClass::Config)].into_iter().chain(files)
         {
-            let Some((bytes, End { attributes, version, .. })) = self.end(&path) else { continue };
+            let Some((bytes, EntryMetadata { attributes, version, .. })) = self.content_at(&path) else { continue };
             found(Entry {
                 path,
                 kind,
@@ -205,23 +205,23 @@ impl Source for Taken {
                 bond: None,
             });
         }
-        let mut listing = Listing { troubles: self.troubles.clone(), ..Listing::default() };
+        let mut listing = SourceListing { troubles: self.troubles.clone(), ..SourceListing::default() };
         self.staying.iter().for_each(|path| listing.unknown.add(path.clone().into_bytes()));
         Ok(listing)
     }
 
-    fn read(&self, entry: &Entry) -> Result<Box<dyn Reading + '_>, ReadError> {
-        let (bytes, end) = self.end(&entry.path).ok_or(ReadError::OutOfReach)?;
-        Ok(Box::new(Held::new(bytes, end)))
+    fn read(&self, entry: &Entry) -> Result<Box<dyn EntryReader + '_>, ReadError> {
+        let (bytes, end) = self.content_at(&entry.path).ok_or(ReadError::OutOfReach)?;
+        Ok(Box::new(InMemoryContent::new(bytes, end)))
     }
 
-    fn fixed_key(&self) -> Option<&dyn FixedKey> {
+    fn fixed_key(&self) -> Option<&dyn FixedKeyDetector> {
         (!self.fixed.is_empty()).then_some(self)
     }
 }
 
-impl FixedKey for Taken {
-    fn is_in(&self, entry: &Entry, _piece: &[u8]) -> bool {
+impl FixedKeyDetector for ExportSource {
+    fn detects(&self, entry: &Entry, _piece: &[u8]) -> bool {
         self.fixed.contains(&entry.path)
     }
 }

@@ -1,14 +1,14 @@
 //! NeuVector restore target. A partial restore writes the selected keys with a reduced import or
 //! through the REST API. Without a selection, a full restore replaces the entire configuration.
 
-mod by_rest;
+mod rest_api;
 mod lines;
-mod part;
-mod past;
-mod reach;
+mod partial;
+mod backup_contents;
+mod connection;
 mod resources;
-mod start;
-mod whole;
+mod startup;
+mod full;
 
 use std::time::Duration;
 
@@ -17,20 +17,20 @@ use bundle::Item;
 use proto_types::Code;
 use zeroize::Zeroizing;
 
-use super::items::Installation;
-use super::{KIND, take};
+use super::items::NeuVectorInstallation;
+use super::{KIND, export};
 use crate::archives::{TlsFiles, refusal};
-use crate::kubernetes::Connection;
-use crate::kubernetes::controllers::own::Try;
+use crate::kubernetes::KubeConnection;
+use crate::kubernetes::controllers::internal_state::RestoreAttempt;
 use crate::opened::OpenedPoint;
-use crate::restore::{Fit, Part, Policy, Request, Step, Target};
-use past::Past;
-use reach::Reach;
+use crate::restore::{TargetFit, TargetRestore, ConflictPolicy, RestoreOptions, RestoreStep, RestoreTarget};
+use backup_contents::NeuVectorRestoreInput;
+use connection::NeuVectorConnection;
 
 /// Options for restoring into NeuVector. Unset options default to the values in the backup.
-pub struct NeuVector {
+pub struct NeuVectorTarget {
     /// Connection to the target cluster.
-    pub connection: Connection,
+    pub connection: KubeConnection,
     /// Kubeconfig name of a different cluster into which the backup may be restored.
     pub into_cluster: Option<String>,
     /// NeuVector's namespace.
@@ -52,22 +52,22 @@ pub struct NeuVector {
     /// An export that takes at least this long is retried.
     pub slow: Duration,
     /// Initiator of the restore.
-    pub restorer: Restorer,
+    pub restorer: RestoreInitiator,
 }
 
 /// Initiator of a NeuVector restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Restorer {
+pub enum RestoreInitiator {
     /// A user, who decides what may be overwritten.
     Person,
     /// The agent's automatic restore, which writes only to empty controllers.
-    Agent(Try),
+    Agent(RestoreAttempt),
 }
 
-impl Default for NeuVector {
+impl Default for NeuVectorTarget {
     fn default() -> Self {
         Self {
-            connection: Connection::default(),
+            connection: KubeConnection::default(),
             into_cluster: None,
             namespace: None,
             addresses: Vec::new(),
@@ -77,32 +77,32 @@ impl Default for NeuVector {
             keeps_sessions: false,
             leaves_newer: false,
             wait: Duration::from_secs(300),
-            slow: take::LOCK_WAIT,
-            restorer: Restorer::Person,
+            slow: export::LOCK_WAIT,
+            restorer: RestoreInitiator::Person,
         }
     }
 }
 
-impl Target for NeuVector {
+impl RestoreTarget for NeuVectorTarget {
     fn kind(&self) -> &'static str {
         KIND.name
     }
 
-    fn knows(&self, policy: Policy) -> bool {
-        policy != Policy::Recreate
+    fn supports_policy(&self, policy: ConflictPolicy) -> bool {
+        policy != ConflictPolicy::Recreate
     }
 
-    fn fit(&self, item: &Item) -> Fit {
-        Installation::of(item).map_or(Fit::Never, |_| Fit::Home)
+    fn fit(&self, item: &Item) -> TargetFit {
+        NeuVectorInstallation::of(item).map_or(TargetFit::Never, |_| TargetFit::Home)
     }
 
     fn plan<'a>(
         &'a self,
         point: &'a OpenedPoint,
-        request: Request,
-    ) -> Step<'a, Box<dyn Part + 'a>> {
+        request: RestoreOptions,
+    ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let is_whole = request.choice.is_whole();
+            let is_whole = request.choice.selects_everything();
             let useless = [
                 (
                     is_whole && self.keeps_sessions,
@@ -122,14 +122,14 @@ impl Target for NeuVector {
                     "pass --include for a partial restore, or omit it for a full restore",
                 ));
             }
-            let past = Past::read(point, request).await?;
+            let past = NeuVectorRestoreInput::read(point, request).await?;
             if !is_whole {
                 past.require_a_key()?;
             }
-            let reach = Reach::new(self, &past).await?;
+            let reach = NeuVectorConnection::new(self, &past).await?;
             Ok(match is_whole {
-                true => Box::new(whole::plan(past, reach).await?) as Box<dyn Part>,
-                false => Box::new(part::plan(past, reach).await?),
+                true => Box::new(full::plan(past, reach).await?) as Box<dyn TargetRestore>,
+                false => Box::new(partial::plan(past, reach).await?),
             })
         })
     }

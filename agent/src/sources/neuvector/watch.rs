@@ -7,27 +7,27 @@ use agent_neuvector::ApiKey;
 use bundle::Manifest;
 use proto::env::BoxFuture;
 
-use super::cluster::{Cluster, GROUP, INIT};
-use super::items::Installation;
-use super::restore::{NeuVector, Restorer};
+use super::cluster::{NeuVectorCluster, GROUP, INIT};
+use super::items::NeuVectorInstallation;
+use super::restore::{NeuVectorTarget, RestoreInitiator};
 use super::{NeuVectorConfig, read_api_key};
-use crate::archives::Miss;
-use crate::kubernetes::controllers::own::{Held, OwnState, Try};
-use crate::kubernetes::controllers::standing::Objects;
+use crate::archives::SnapshotAttemptError;
+use crate::kubernetes::controllers::internal_state::{BackedUpState, InternalState, RestoreAttempt};
+use crate::kubernetes::controllers::health::ObjectPresence;
 use crate::kubernetes::controllers::{guard, vendor};
-use crate::kubernetes::{Connection, Controller, KindName, ObjectName};
+use crate::kubernetes::{KubeConnection, MonitoredController, KindName, ObjectName};
 use crate::patterns::Patterns;
-use crate::restore::Target;
-use crate::sources::{Guard, Watch};
+use crate::restore::RestoreTarget;
+use crate::sources::{SourceGuard, GuardContext};
 
-struct State {
+struct NeuVectorStateProbe {
     source: String,
     config: NeuVectorConfig,
-    connection: Connection,
+    connection: KubeConnection,
 }
 
-pub(super) fn guard(config: &NeuVectorConfig, watch: &Watch<'_>) -> Box<dyn Guard> {
-    let controller = Controller {
+pub(super) fn guard(config: &NeuVectorConfig, watch: &GuardContext<'_>) -> Box<dyn SourceGuard> {
+    let controller = MonitoredController {
         name: "controller".to_owned(),
         workload: ObjectName {
             kind: KindName::new("apps", "Deployment"),
@@ -41,55 +41,55 @@ pub(super) fn guard(config: &NeuVectorConfig, watch: &Watch<'_>) -> Box<dyn Guar
         auto_restore: config.auto_restore,
     };
     let connection = config.connection(watch.sources);
-    let state = State {
+    let state = NeuVectorStateProbe {
         source: watch.source.to_owned(),
         config: config.clone(),
         connection: connection.clone(),
     };
-    guard::of_own_state(&controller, &connection, Arc::new(state), watch)
+    guard::for_internal_state(&controller, &connection, Arc::new(state), watch)
 }
 
-impl State {
+impl NeuVectorStateProbe {
     /// Queries the controllers. They count as empty only if all of them are waiting for the first
     /// login and none knows an API key of the agent.
-    async fn ask(&self) -> Result<Objects, Miss> {
+    async fn probe(&self) -> Result<ObjectPresence, SnapshotAttemptError> {
         let files = [&self.config.api_key_file].into_iter().chain(&self.config.admin_key_file);
         let keys: Vec<ApiKey> = files.filter_map(|file| read_api_key(file).ok()).collect();
-        let cluster = Cluster::of_agent(self.connection.clone(), self.config.route()?).await?;
+        let cluster = NeuVectorCluster::of_agent(self.connection.clone(), self.config.route()?).await?;
         let controllers = cluster.controllers(&cluster.pods().await?).await?;
         let mut is_empty = !keys.is_empty() && !controllers.is_empty();
         for controller in &controllers {
             for key in &keys {
                 if controller.role_of(key).await?.is_some() {
-                    return Ok(Objects::Held);
+                    return Ok(ObjectPresence::Held);
                 }
             }
             is_empty &= controller.eula().await?.awaits_first_login;
         }
-        Ok(if is_empty { Objects::Empty } else { Objects::Unknown })
+        Ok(if is_empty { ObjectPresence::Empty } else { ObjectPresence::Unknown })
     }
 }
 
-impl OwnState for State {
-    fn look(&self) -> BoxFuture<'_, Objects> {
+impl InternalState for NeuVectorStateProbe {
+    fn query(&self) -> BoxFuture<'_, ObjectPresence> {
         Box::pin(async {
-            self.ask().await.unwrap_or_else(|miss| {
+            self.probe().await.unwrap_or_else(|miss| {
                 tracing::debug!(source = self.source, why = %miss, "cannot determine whether NeuVector is empty");
-                Objects::Unknown
+                ObjectPresence::Unknown
             })
         })
     }
 
-    fn held(&self, manifest: &Manifest) -> Held {
+    fn coverage_in(&self, manifest: &Manifest) -> BackedUpState {
         let own = manifest.items.iter().filter(|item| item.key.source == self.source);
-        let installation = own.take(1).find_map(Installation::of);
+        let installation = own.take(1).find_map(NeuVectorInstallation::of);
         let objects = || manifest.items.iter().filter(|item| item.kind == bundle::ItemKind::Object);
         let (group, namespace) = (format!("{GROUP}/"), &self.config.namespace);
         let resources =
             objects().filter(|item| item.key.path.starts_with(group.as_bytes())).count();
         let init = ["ConfigMap", "Secret"]
             .map(|kind| format!("core/{kind}/{namespace}/{INIT}").into_bytes());
-        Held {
+        BackedUpState {
             things: installation
                 .as_ref()
                 .filter(|of| of.is_proved)
@@ -101,23 +101,23 @@ impl OwnState for State {
         }
     }
 
-    fn is_about(&self, item: &bundle::Item) -> bool {
+    fn is_relevant(&self, item: &bundle::Item) -> bool {
         item.key.source == self.source || item.key.path.starts_with(GROUP.as_bytes())
     }
 
-    fn option(&self) -> &'static str {
+    fn restore_flag(&self) -> &'static str {
         "--to-neuvector"
     }
 
-    fn target(&self, attempt: Try) -> Box<dyn Target> {
+    fn target(&self, attempt: RestoreAttempt) -> Box<dyn RestoreTarget> {
         let route = self.config.route().unwrap_or_default();
-        Box::new(NeuVector {
+        Box::new(NeuVectorTarget {
             connection: self.connection.clone(),
             addresses: route.addresses,
             tls: self.config.tls.clone(),
             slow: self.config.slow,
-            restorer: Restorer::Agent(attempt),
-            ..NeuVector::default()
+            restorer: RestoreInitiator::Agent(attempt),
+            ..NeuVectorTarget::default()
         })
     }
 }

@@ -11,19 +11,19 @@ use proto_types::env::{Random, SystemRandom};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::cluster::Cluster;
-use crate::archives::{Endpoint, Miss, Server, ServerError, Token};
+use super::cluster::VaultKubernetesAccess;
+use crate::archives::{ServerEndpoint, SnapshotAttemptError, ServerClient, ServerError, Token};
 
 pub(super) const SNAPSHOT: &str = "sys/storage/raft/snapshot";
 pub(super) const FORCE: &str = "sys/storage/raft/snapshot-force";
 /// Number of connections to try when several nodes may be behind one address.
-const DRAWS_MAX: usize = 16;
+const CONNECTION_ATTEMPTS_MAX: usize = 16;
 
 /// The endpoints of a Vault cluster.
 #[derive(Clone, Default)]
-pub(super) struct Nodes {
+pub(super) struct VaultEndpoints {
     /// Any of these endpoints may respond.
-    pub(super) endpoints: Vec<Endpoint>,
+    pub(super) endpoints: Vec<ServerEndpoint>,
     /// Service host name, which every node's certificate includes.
     service: Option<String>,
     /// Namespace of the Vault pods.
@@ -35,7 +35,7 @@ pub(super) struct Nodes {
 
 /// Response of `sys/seal-status`.
 #[derive(Clone, Deserialize)]
-pub(super) struct Standing {
+pub(super) struct VaultSealStatus {
     pub(super) initialized: bool,
     pub(super) sealed: bool,
     #[serde(rename = "type", default)]
@@ -56,7 +56,7 @@ pub(super) struct Standing {
     pub(super) cluster_name: String,
 }
 
-impl Standing {
+impl VaultSealStatus {
     /// Returns whether Vault is unsealed with Shamir keys. With auto-unseal, older versions report
     /// the type of their recovery keys as the seal type.
     pub(super) fn is_shamir(&self) -> bool {
@@ -67,7 +67,7 @@ impl Standing {
 /// Response of `sys/leader`.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
-struct Leader {
+struct VaultLeaderStatus {
     is_self: bool,
     /// Identifies one leadership term.
     active_time: String,
@@ -77,42 +77,42 @@ struct Leader {
 
 /// A reachable Vault node.
 #[derive(Clone)]
-pub(super) struct Node {
-    pub(super) server: Server,
-    pub(super) standing: Standing,
+pub(super) struct VaultNode {
+    pub(super) server: ServerClient,
+    pub(super) standing: VaultSealStatus,
 }
 
 /// The active (leader) node.
-pub(super) struct Active {
-    pub(super) server: Server,
-    said: Leader,
+pub(super) struct ActiveVaultNode {
+    pub(super) server: ServerClient,
+    said: VaultLeaderStatus,
 }
 
-impl Node {
-    pub(super) async fn refresh(&mut self) -> Result<&Standing, ServerError> {
-        self.standing = self.server.look("sys/seal-status").await?.json()?;
+impl VaultNode {
+    pub(super) async fn refresh(&mut self) -> Result<&VaultSealStatus, ServerError> {
+        self.standing = self.server.probe("sys/seal-status").await?.json()?;
         Ok(&self.standing)
     }
 
     /// Fails if the node is uninitialized or sealed.
-    pub(super) fn open(self) -> Result<Self, Miss> {
+    pub(super) fn require_unsealed(self) -> Result<Self, SnapshotAttemptError> {
         let address = self.server.address();
         match self.standing {
-            Standing { initialized: false, .. } => {
-                Err(Miss::NotReady(format!("{address} is not initialized")))
+            VaultSealStatus { initialized: false, .. } => {
+                Err(SnapshotAttemptError::NotReady(format!("{address} is not initialized")))
             }
-            Standing { sealed: true, .. } => Err(Miss::NotReady(format!("{address} is sealed"))),
+            VaultSealStatus { sealed: true, .. } => Err(SnapshotAttemptError::NotReady(format!("{address} is sealed"))),
             _ => Ok(self),
         }
     }
 }
 
-impl Nodes {
+impl VaultEndpoints {
     /// Uses the given addresses, or the address of `endpoint` if there are none.
     pub(super) fn new(
-        endpoint: &Endpoint,
+        endpoint: &ServerEndpoint,
         addresses: &[String],
-        cluster: Option<&Cluster>,
+        cluster: Option<&VaultKubernetesAccess>,
     ) -> Self {
         let endpoints = match addresses {
             [] => vec![endpoint.clone()],
@@ -125,11 +125,11 @@ impl Nodes {
 
     /// Connects to a node. If that fails over TLS, retries with the Service name or the first
     /// endpoint's host as the server name.
-    pub(super) async fn reach(&self, endpoint: &Endpoint) -> Result<Node, ServerError> {
-        let ask = async |endpoint: &Endpoint| {
-            let server = Server::new(endpoint, Product::Vault).await?;
-            let standing = server.look("sys/seal-status").await?.json()?;
-            Ok::<_, ServerError>(Node { server, standing })
+    pub(super) async fn connect(&self, endpoint: &ServerEndpoint) -> Result<VaultNode, ServerError> {
+        let ask = async |endpoint: &ServerEndpoint| {
+            let server = ServerClient::new(endpoint, Product::Vault).await?;
+            let standing = server.probe("sys/seal-status").await?.json()?;
+            Ok::<_, ServerError>(VaultNode { server, standing })
         };
         let first =
             self.endpoints.first().and_then(|first| Some(first.url().ok()?.domain()?.to_owned()));
@@ -139,25 +139,25 @@ impl Nodes {
             Err(error)
                 if url.scheme() == "https" && endpoint.server_name.is_none() && alias.is_some() =>
             {
-                ask(&Endpoint { server_name: alias, ..endpoint.clone() }).await.map_err(|_| error)
+                ask(&ServerEndpoint { server_name: alias, ..endpoint.clone() }).await.map_err(|_| error)
             }
             asked => asked,
         }
     }
 
     /// Returns the first unsealed node.
-    pub(super) async fn any(&self) -> Result<Node, Miss> {
-        self.first(async |endpoint| self.reach(endpoint).await?.open()).await
+    pub(super) async fn any_unsealed(&self) -> Result<VaultNode, SnapshotAttemptError> {
+        self.first(async |endpoint| self.connect(endpoint).await?.require_unsealed()).await
     }
 
-    async fn first<T>(&self, ask: impl AsyncFn(&Endpoint) -> Result<T, Miss>) -> Result<T, Miss> {
+    async fn first<T>(&self, ask: impl AsyncFn(&ServerEndpoint) -> Result<T, SnapshotAttemptError>) -> Result<T, SnapshotAttemptError> {
         let (mut miss, count) = (None, self.endpoints.len());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % count.max(1);
         for endpoint in self.endpoints.iter().cycle().skip(turn).take(count) {
             match ask(endpoint).await {
                 Ok(found) => return Ok(found),
                 // Prefer the error from a node that responded.
-                Err(Miss::Server(_)) if miss.is_some() => {}
+                Err(SnapshotAttemptError::Server(_)) if miss.is_some() => {}
                 Err(other) => miss = Some(other),
             }
         }
@@ -167,46 +167,46 @@ impl Nodes {
 
     /// Finds the node that reports itself as the leader. Standby nodes do not forward snapshot
     /// requests.
-    pub(super) async fn active(&self) -> Result<Active, Miss> {
+    pub(super) async fn active(&self) -> Result<ActiveVaultNode, SnapshotAttemptError> {
         self.first(async |endpoint| {
-            let Active { server, said } = self.ask_leader(endpoint).await?;
+            let ActiveVaultNode { server, said } = self.ask_leader(endpoint).await?;
             if said.is_self {
-                return Ok(Active { server, said });
+                return Ok(ActiveVaultNode { server, said });
             }
             if said.leader_address.is_empty() {
-                return Err(Miss::NotReady(format!("{} has no leader", endpoint.address)));
+                return Err(SnapshotAttemptError::NotReady(format!("{} has no leader", endpoint.address)));
             }
             let named = self.addresses_of(&said, endpoint).into_iter().map(|at| endpoint.at(&at));
-            for other in named.chain(std::iter::repeat_n(endpoint.clone(), DRAWS_MAX)) {
+            for other in named.chain(std::iter::repeat_n(endpoint.clone(), CONNECTION_ATTEMPTS_MAX)) {
                 if let Some(active) =
                     self.ask_leader(&other).await.ok().filter(|of| of.said.is_self)
                 {
                     return Ok(active);
                 }
             }
-            let (standby, leader) = (&endpoint.address, crate::shown::plain(&said.leader_address));
-            Err(Miss::NotReady(format!(
+            let (standby, leader) = (&endpoint.address, crate::escape::plain(&said.leader_address));
+            Err(SnapshotAttemptError::NotReady(format!(
                 "{standby} is a standby node, and the active node is unreachable at {leader}"
             )))
         })
         .await
     }
 
-    async fn ask_leader(&self, endpoint: &Endpoint) -> Result<Active, Miss> {
-        let Node { server, standing } = self.reach(endpoint).await?.open()?;
+    async fn ask_leader(&self, endpoint: &ServerEndpoint) -> Result<ActiveVaultNode, SnapshotAttemptError> {
+        let VaultNode { server, standing } = self.connect(endpoint).await?.require_unsealed()?;
         if !["raft", ""].contains(&&*standing.storage_type) {
-            let storage = crate::shown::plain(&standing.storage_type);
+            let storage = crate::escape::plain(&standing.storage_type);
             let words =
                 format!("Vault's storage backend is {storage}, but only Raft supports snapshots");
-            return Err(Miss::Never(super::troubles::BACKEND, words));
+            return Err(SnapshotAttemptError::Never(super::issues::BACKEND, words));
         }
-        let said = server.look("sys/leader").await?.json()?;
-        Ok(Active { server, said })
+        let said = server.probe("sys/leader").await?.json()?;
+        Ok(ActiveVaultNode { server, said })
     }
 
     /// Returns candidate addresses for the leader: its advertised address and, in Kubernetes, its
     /// pod's DNS name. Never downgrades from HTTPS to HTTP, which would expose the token.
-    fn addresses_of(&self, said: &Leader, asked: &Endpoint) -> Vec<String> {
+    fn addresses_of(&self, said: &VaultLeaderStatus, asked: &ServerEndpoint) -> Vec<String> {
         let Ok(asked_url) = asked.url() else { return Vec::new() };
         let [own, pod] =
             [&said.leader_address, &said.leader_cluster_address].map(|at| asked.at(at).url().ok());
@@ -223,11 +223,11 @@ impl Nodes {
     }
 }
 
-impl Active {
+impl ActiveVaultNode {
     /// Returns whether the node has been the leader without interruption since it was found.
-    pub(super) async fn still_leads(&self) -> Result<bool, ServerError> {
-        for _ in 0..DRAWS_MAX {
-            let now: Leader = self.server.look("sys/leader").await?.json()?;
+    pub(super) async fn is_still_leader(&self) -> Result<bool, ServerError> {
+        for _ in 0..CONNECTION_ATTEMPTS_MAX {
+            let now: VaultLeaderStatus = self.server.probe("sys/leader").await?.json()?;
             // A response from a standby behind the same address is inconclusive if it names the
             // same leader.
             if now.is_self || now.leader_address != self.said.leader_address {
@@ -239,15 +239,15 @@ impl Active {
 }
 
 /// Parses a Vault duration: a number of seconds, or a string such as `1h30m0s`.
-pub(super) fn length(text: &str) -> Option<Duration> {
+pub(super) fn parse_vault_duration(text: &str) -> Option<Duration> {
     let with_units = text.parse::<jiff::SignedDuration>().ok().map(|length| length.unsigned_abs());
     text.parse().map(Duration::from_secs).ok().or(with_units)
 }
 
 /// Returns whether a token has each `(capability, path)` pair, or `None` if it cannot query its
 /// capabilities.
-pub(super) async fn may<const N: usize>(
-    server: &Server,
+pub(super) async fn has_capabilities<const N: usize>(
+    server: &ServerClient,
     token: &Token,
     wanted: [(&str, &str); N],
 ) -> Option<[bool; N]> {
@@ -262,7 +262,7 @@ pub(super) async fn may<const N: usize>(
 
 /// An entry in the token's cubbyhole. Its name appears in plaintext in every later snapshot.
 pub(super) struct Canary<'a> {
-    server: &'a Server,
+    server: &'a ServerClient,
     token: &'a Token,
     pub(super) name: String,
 }
@@ -270,7 +270,7 @@ pub(super) struct Canary<'a> {
 impl<'a> Canary<'a> {
     /// Writes a canary. Returns `None` if the token cannot use a cubbyhole.
     pub(super) async fn write(
-        server: &'a Server,
+        server: &'a ServerClient,
         token: &'a Token,
     ) -> Result<Option<Self>, ServerError> {
         let [high, low] = [(); 2].map(|()| SystemRandom.next_u64());
@@ -282,27 +282,27 @@ impl<'a> Canary<'a> {
         }
     }
 
-    fn request(&self, method: Method) -> crate::archives::Request<'_> {
+    fn request(&self, method: Method) -> crate::archives::ServerRequest<'_> {
         self.server.request(method, &format!("cubbyhole/{}", self.name), Some(self.token))
     }
 
     /// Returns whether the canary is missing, its token is no longer valid, or Vault is sealed.
     pub(super) async fn is_gone(&self) -> bool {
-        let answer = self.request(Method::GET).soon().send().await;
+        let answer = self.request(Method::GET).short_timeout().send().await;
         answer.is_ok_and(|answer| matches!(answer.status.as_u16(), 403 | 404 | 503))
     }
 
     /// Waits for `time`, and returns whether the canary still exists.
-    pub(super) async fn stays(&self, time: Duration) -> bool {
+    pub(super) async fn exists_after(&self, time: Duration) -> bool {
         tokio::time::sleep(time).await;
-        self.request(Method::GET).soon().send().await.is_ok_and(|answer| answer.status.is_success())
+        self.request(Method::GET).short_timeout().send().await.is_ok_and(|answer| answer.status.is_success())
     }
 
     /// Deletes the canary. Returns whether Vault processed the write or denied it with a client
     /// error. A leftover canary is removed with its token.
     pub(super) async fn remove(&self, is_waited_for: bool) -> bool {
         let request = self.request(Method::DELETE);
-        let answer = if is_waited_for { request } else { request.soon() }.send().await;
+        let answer = if is_waited_for { request } else { request.short_timeout() }.send().await;
         answer.is_ok_and(|answer| answer.status.is_success() || answer.status.is_client_error())
     }
 }

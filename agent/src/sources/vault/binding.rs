@@ -7,9 +7,9 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::Value;
 
-use super::troubles;
-use crate::archives::Endpoint;
-use crate::sources::Trouble;
+use super::issues;
+use crate::archives::ServerEndpoint;
+use crate::sources::SourceIssue;
 
 /// Namespace and name of an AppBinding.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,8 +56,8 @@ pub(super) enum Unsealer {
 
 /// A parsed Vault AppBinding.
 #[derive(Clone)]
-pub(super) struct Binding {
-    pub(super) endpoint: Endpoint,
+pub(super) struct VaultAppBinding {
+    pub(super) endpoint: ServerEndpoint,
     /// Host name of the Service, if the AppBinding references one.
     pub(super) service: Option<String>,
     /// Name of the Secret that holds the token, and the key within it.
@@ -83,7 +83,7 @@ fn each<'v>(object: &'v Value, path: &str) -> impl Iterator<Item = &'v Value> + 
     object.pointer(path).and_then(Value::as_array).into_iter().flatten()
 }
 
-impl Binding {
+impl VaultAppBinding {
     pub(super) fn of(name: &BindingName, object: &Value) -> Self {
         let (spec, client) = (&object["spec"], &object["spec"]["clientConfig"]);
         let parameters = &spec["parameters"];
@@ -101,12 +101,12 @@ impl Binding {
             |url: String| if url.contains("://") { url } else { format!("https://{url}") };
         let address = url.map(with_scheme).or(service.as_ref().map(of_service)).unwrap_or_default();
         let ca = text(client, "/caBundle").and_then(|text| BASE64_STANDARD.decode(text).ok());
-        let endpoint = Endpoint {
+        let endpoint = ServerEndpoint {
             address: address.trim_end_matches('/').to_owned(),
             ca: ca.map(|pem| String::from_utf8_lossy(&pem).into_owned()),
             server_name: text(client, "/serverName"),
             is_unverified: client["insecureSkipTLSVerify"] == true,
-            ..Endpoint::default()
+            ..ServerEndpoint::default()
         };
         let renamed = each(spec, "/secretTransforms").find(|of| of["renameKey"]["to"] == "token");
         let key = renamed.and_then(|of| text(of, "/renameKey/from")).unwrap_or("token".to_owned());
@@ -131,26 +131,26 @@ impl Binding {
     }
 }
 
-impl Binding {
+impl VaultAppBinding {
     /// Returns the reason why this Vault cannot be backed up from here, if any.
-    pub(super) fn obstacle(&self) -> Option<(Trouble, String)> {
+    pub(super) fn obstacle(&self) -> Option<(SourceIssue, String)> {
         if self.is_relay {
             return Some((
-                troubles::RELAY,
+                issues::RELAY,
                 "the AppBinding is a RemoteRelay to a Vault in another cluster".to_owned(),
             ));
         }
-        let backend = crate::shown::plain(&self.backend);
+        let backend = crate::escape::plain(&self.backend);
         let words =
             format!("Vault's storage backend is {backend}, which does not support snapshots");
-        (!["raft", "consul", ""].contains(&&*self.backend)).then_some((troubles::BACKEND, words))
+        (!["raft", "consul", ""].contains(&&*self.backend)).then_some((issues::BACKEND, words))
     }
 }
 
 /// Returns the reason why the Vault of a raw AppBinding object cannot be backed up, if any.
 pub(crate) fn obstacle(object: &Value) -> Option<String> {
     let name = BindingName { namespace: String::new(), name: String::new() };
-    Binding::of(&name, object).obstacle().map(|(_, words)| words)
+    VaultAppBinding::of(&name, object).obstacle().map(|(_, words)| words)
 }
 
 fn unsealer(mode: &Value) -> Unsealer {
@@ -176,7 +176,7 @@ pub(super) struct VaultServer {
 /// The Consul storage backend of a VaultServer.
 #[derive(Clone)]
 pub(super) struct ConsulBackend {
-    pub(super) endpoint: Endpoint,
+    pub(super) endpoint: ServerEndpoint,
     pub(super) folder: String,
     pub(super) token_secret: Option<String>,
     pub(super) tls_secret: Option<String>,
@@ -193,14 +193,14 @@ impl VaultServer {
                     .or(text(spec, &format!("/{what}SecretName")))
             };
             ConsulBackend {
-                endpoint: Endpoint {
+                endpoint: ServerEndpoint {
                     address: if address.contains("://") {
                         address
                     } else {
                         format!("{scheme}://{address}")
                     },
                     is_unverified: spec["tlsSkipVerify"] == true,
-                    ..Endpoint::default()
+                    ..ServerEndpoint::default()
                 },
                 folder: text(spec, "/path").unwrap_or("vault/".to_owned()),
                 token_secret: secret("aclToken"),
@@ -219,26 +219,26 @@ impl VaultServer {
     /// Returns a message if the VaultServer reports a phase other than `Ready`.
     pub(super) fn unready(&self) -> Option<String> {
         let phase = self.phase.as_ref().filter(|phase| *phase != "Ready")?;
-        Some(format!("VaultServer {} is {}, not Ready", self.name, crate::shown::plain(phase)))
+        Some(format!("VaultServer {} is {}, not Ready", self.name, crate::escape::plain(phase)))
     }
 }
 
 /// Type of an entry in the unsealer's Secret.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Entry {
+pub(super) enum UnsealerEntry {
     UnsealKey,
     RootToken,
 }
 
 /// Classifies an entry by name for the Vault with this prefix. Several Vaults may share one Secret.
-pub(super) fn entry(prefix: &str, name: &str) -> Option<Entry> {
+pub(super) fn entry(prefix: &str, name: &str) -> Option<UnsealerEntry> {
     let rest = name.strip_prefix(prefix)?;
     let rest = if prefix.is_empty() { rest } else { rest.strip_prefix('-')? };
     // KubeVault's documentation uses the longer form.
     let number = rest.strip_prefix("root-token-").unwrap_or(rest).strip_prefix("unseal-key-");
     match number {
-        Some(number) => number.parse::<u8>().is_ok().then_some(Entry::UnsealKey),
-        None => (rest == "root-token").then_some(Entry::RootToken),
+        Some(number) => number.parse::<u8>().is_ok().then_some(UnsealerEntry::UnsealKey),
+        None => (rest == "root-token").then_some(UnsealerEntry::RootToken),
     }
 }
 
@@ -254,9 +254,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn vault_bindings_are_read_as_kubevault_and_people_write_them() {
+    fn vault_bindings_parse_in_generated_and_handwritten_form() {
         let name: BindingName = "demo/vault".parse().unwrap();
-        let of_operator = Binding::of(
+        let of_operator = VaultAppBinding::of(
             &name,
             &json!({"spec": {
                 "appRef": {"kind": "VaultServer", "name": "main"},
@@ -273,7 +273,7 @@ mod tests {
         assert_eq!(of_operator.key_prefix.as_deref(), Some("k8s.u.demo.main"));
         assert_eq!((&*of_operator.backend, of_operator.server.as_deref()), ("raft", Some("main")));
 
-        let by_hand = Binding::of(
+        let by_hand = VaultAppBinding::of(
             &name,
             &json!({"spec": {
                 "clientConfig": {"url": "vault.example:8200/", "caBundle": "UEVN", "serverName": "v"},
@@ -291,14 +291,14 @@ mod tests {
     }
 
     #[test]
-    fn vault_entries_of_a_secret_are_those_of_one_prefix() {
+    fn vault_entries_are_filtered_by_prefix() {
         for (prefix, name, expected) in [
-            ("k8s.demo.vault", "k8s.demo.vault-unseal-key-0", Some(Entry::UnsealKey)),
-            ("k8s.demo.vault", "k8s.demo.vault-root-token-unseal-key-12", Some(Entry::UnsealKey)),
-            ("k8s.demo.vault", "k8s.demo.vault-root-token", Some(Entry::RootToken)),
+            ("k8s.demo.vault", "k8s.demo.vault-unseal-key-0", Some(UnsealerEntry::UnsealKey)),
+            ("k8s.demo.vault", "k8s.demo.vault-root-token-unseal-key-12", Some(UnsealerEntry::UnsealKey)),
+            ("k8s.demo.vault", "k8s.demo.vault-root-token", Some(UnsealerEntry::RootToken)),
             ("k8s.demo.vault", "k8s.demo.vault-b-unseal-key-0", None),
             ("k8s.demo.vault", "vault-unsealer-dummy-file", None),
-            ("", "unseal-key-1", Some(Entry::UnsealKey)),
+            ("", "unseal-key-1", Some(UnsealerEntry::UnsealKey)),
         ] {
             assert_eq!(entry(prefix, name), expected, "{name}");
         }

@@ -2,42 +2,42 @@
 
 use std::collections::BTreeMap;
 
-use agent_archive::vault::Keys;
+use agent_archive::vault::UnsealKeySet;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::binding::{Binding, BindingName, Entry, Unsealer, VaultServer, entry, entry_name};
+use super::binding::{VaultAppBinding, BindingName, UnsealerEntry, Unsealer, VaultServer, entry, entry_name};
 use super::key_file::KeyFile;
-use crate::archives::{Endpoint, Token, token_of};
-use crate::kubernetes::{Api, ApiFailure, Connection, OwnSecret, SecretData, SecretPlace};
+use crate::archives::{ServerEndpoint, Token, token_of};
+use crate::kubernetes::{KubeApi, ApiFailure, KubeConnection, AgentSecret, SecretData, SecretLocation};
 
 pub(super) const BINDINGS: [&str; 2] = ["appcatalog.appscode.com", "appbindings"];
 pub(super) const SERVERS: [&str; 2] = ["kubevault.com", "vaultservers"];
 
-pub(super) async fn binding(api: &Api, name: &BindingName) -> Result<Binding, ApiFailure> {
+pub(super) async fn binding(api: &KubeApi, name: &BindingName) -> Result<VaultAppBinding, ApiFailure> {
     let version = format!("{}/v1alpha1", BINDINGS[0]);
     let found: Option<Value> =
         api.object(&version, BINDINGS[1], [&name.namespace, &name.name]).await?;
     let missing = || {
         format!("AppBinding {name} not found: run `strongroom source discover` to list AppBindings")
     };
-    Ok(Binding::of(name, &found.ok_or_else(|| ApiFailure::Invalid(missing()))?))
+    Ok(VaultAppBinding::of(name, &found.ok_or_else(|| ApiFailure::Invalid(missing()))?))
 }
 
 /// A Vault's AppBinding and the connection to its Kubernetes cluster.
-pub(super) struct Cluster {
-    api: Api,
-    connection: Connection,
+pub(super) struct VaultKubernetesAccess {
+    api: KubeApi,
+    connection: KubeConnection,
     pub(super) name: BindingName,
-    pub(super) binding: Binding,
+    pub(super) binding: VaultAppBinding,
 }
 
-impl Cluster {
+impl VaultKubernetesAccess {
     pub(super) async fn read(
-        api: Api,
-        connection: Connection,
+        api: KubeApi,
+        connection: KubeConnection,
         name: &BindingName,
     ) -> Result<Self, ApiFailure> {
         let binding = binding(&api, name).await?;
@@ -94,9 +94,9 @@ impl Cluster {
     /// Adds the client certificate and CA from a TLS Secret to an endpoint.
     pub(super) async fn with_tls(
         &self,
-        mut endpoint: Endpoint,
+        mut endpoint: ServerEndpoint,
         secret: Option<&str>,
-    ) -> Result<Endpoint, ApiFailure> {
+    ) -> Result<ServerEndpoint, ApiFailure> {
         let Some(secret) = secret else { return Ok(endpoint) };
         let texts = self.texts(secret).await?;
         if let (Some(certificate), Some(key)) = (texts.get("tls.crt"), texts.get("tls.key")) {
@@ -107,7 +107,7 @@ impl Cluster {
     }
 
     /// Returns the display name of the unsealer's Secret.
-    pub(super) fn keys_place(&self) -> Option<String> {
+    pub(super) fn keys_location(&self) -> Option<String> {
         let Unsealer::Secret(name) = &self.binding.unsealer else { return None };
         Some(format!("the Secret {}/{name}", self.name.namespace))
     }
@@ -126,10 +126,10 @@ impl Cluster {
 
     /// Reads the keys and their prefix from the unsealer's Secret. Returns `None` if it has no
     /// unseal keys.
-    async fn read_keys(&self) -> Result<Option<(Keys, Option<String>)>, ApiFailure> {
+    async fn read_keys(&self) -> Result<Option<(UnsealKeySet, Option<String>)>, ApiFailure> {
         let Unsealer::Secret(name) = &self.binding.unsealer else { return Ok(None) };
-        let (place, data) = (self.keys_place().unwrap_or_default(), self.secret(name).await?);
-        let (mut keys, mut prefix) = (Keys::default(), self.binding.key_prefix.clone());
+        let (place, data) = (self.keys_location().unwrap_or_default(), self.secret(name).await?);
+        let (mut keys, mut prefix) = (UnsealKeySet::default(), self.binding.key_prefix.clone());
         let is_own = |name: &str| {
             self.binding.key_prefix.as_ref().is_none_or(|prefix| entry(prefix, name).is_some())
         };
@@ -145,14 +145,14 @@ impl Cluster {
         Ok((!keys.shares.is_empty()).then_some((keys, prefix)))
     }
 
-    pub(super) async fn keys_now(&self) -> Result<Option<Keys>, ApiFailure> {
+    pub(super) async fn keys_now(&self) -> Result<Option<UnsealKeySet>, ApiFailure> {
         Ok(self.read_keys().await?.map(|(keys, _)| keys))
     }
 
     /// Reads the unseal keys and their prefix, or returns a user-facing error if there are none.
-    pub(super) async fn keys(&self) -> Result<(Keys, Option<String>), String> {
+    pub(super) async fn keys(&self) -> Result<(UnsealKeySet, Option<String>), String> {
         let found = self.read_keys().await.map_err(|failure| failure.to_string())?;
-        found.ok_or_else(|| match (&self.binding.unsealer, self.keys_place()) {
+        found.ok_or_else(|| match (&self.binding.unsealer, self.keys_location()) {
             (_, Some(place)) => {
                 format!("{place} does not exist, or has no unseal keys under the keyPrefix")
             }
@@ -169,9 +169,9 @@ impl Cluster {
         let prefix = self.binding.key_prefix.as_ref().or(file.key_prefix.as_ref());
         let prefix = prefix.map_or("", String::as_str);
         let (connection, namespace) = (self.connection.clone(), self.name.namespace.clone());
-        let place = SecretPlace { connection, namespace, name: name.clone() };
+        let place = SecretLocation { connection, namespace, name: name.clone() };
         let put = |data: &mut SecretData| {
-            data.retain(|name, _| entry(prefix, name) != Some(Entry::UnsealKey));
+            data.retain(|name, _| entry(prefix, name) != Some(UnsealerEntry::UnsealKey));
             let keys = file.unseal_keys_hex.iter().enumerate();
             let keys = keys.map(|(number, key)| (format!("unseal-key-{number}"), key));
             let token = file.root_token.iter().map(|token| ("root-token".to_owned(), token));
@@ -179,6 +179,6 @@ impl Cluster {
                 data.insert(entry_name(prefix, &rest), ByteString(text.clone().into_bytes()));
             }
         };
-        OwnSecret::at(self.api.clone(), &place).update(put).await
+        AgentSecret::at(self.api.clone(), &place).update(put).await
     }
 }

@@ -3,13 +3,13 @@
 
 use std::path::{Path, PathBuf};
 
-use agent_archive::vault::{Keys, KeysError, Seal, Share};
+use agent_archive::vault::{UnsealKeySet, UnsealKeyParseError, VaultSealConfig, UnsealKeyShare};
 use proto::input_file::{self, InputLimit};
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
-use crate::shown;
+use crate::escape;
 
 /// The unseal keys of one key generation.
 #[derive(Clone, Default, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
@@ -26,7 +26,7 @@ pub(super) struct KeyFile {
 
 impl KeyFile {
     /// Creates a key file from `shares` and the root token in `keys`.
-    pub(super) fn new(seal: &Seal, shares: &[Share], keys: &Keys, prefix: Option<String>) -> Self {
+    pub(super) fn new(seal: &VaultSealConfig, shares: &[UnsealKeyShare], keys: &UnsealKeySet, prefix: Option<String>) -> Self {
         Self {
             unseal_keys_hex: shares.iter().map(|share| share.hex().to_string()).collect(),
             unseal_shares: seal.shares,
@@ -42,9 +42,9 @@ impl KeyFile {
         bytes
     }
 
-    pub(super) fn keys(&self, place: &str) -> Keys {
+    pub(super) fn keys(&self, place: &str) -> UnsealKeySet {
         let root_token = self.root_token.clone().map(Zeroizing::new);
-        let mut keys = Keys { root_token, ..Keys::default() };
+        let mut keys = UnsealKeySet { root_token, ..UnsealKeySet::default() };
         for (number, key) in (1..).zip(&self.unseal_keys_hex) {
             // An invalid key is skipped. Its absence shows when the keys are tried.
             let _ = keys.add_share(format!("key {number} of {place}"), key);
@@ -57,7 +57,7 @@ impl KeyFile {
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
     /// The file cannot be read.
-    #[error("cannot read {}: {source}", shown::path(path))]
+    #[error("cannot read {}: {source}", escape::path(path))]
     Read {
         /// Path of the file.
         path: PathBuf,
@@ -66,7 +66,7 @@ pub enum KeyFileError {
     },
     /// The file contains no valid keys.
     #[error(transparent)]
-    Keys(#[from] KeysError),
+    Keys(#[from] UnsealKeyParseError),
 }
 
 impl KeyFileError {
@@ -87,8 +87,8 @@ fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, KeyFileError> {
 
 /// Reads unseal keys from a file in any supported format, or from a directory such as a mounted
 /// Secret or the files that Stash stores next to its snapshot. Fails if there are no keys.
-pub fn read_keys(path: &Path) -> Result<Keys, KeyFileError> {
-    let (mut keys, place) = (Keys::default(), shown::path(path));
+pub fn read_keys(path: &Path) -> Result<UnsealKeySet, KeyFileError> {
+    let (mut keys, place) = (UnsealKeySet::default(), escape::path(path));
     if !path.is_dir() {
         keys.add_file(&place, &read(path)?)?;
         return Ok(keys);
@@ -99,10 +99,10 @@ pub fn read_keys(path: &Path) -> Result<Keys, KeyFileError> {
     let is_small =
         |path: &Path| path.metadata().is_ok_and(|of| of.is_file() && of.len() < 64 << 10);
     for file in files.iter().filter(|file| is_small(&file.path())) {
-        keys.add_named(&place, &shown::path(file.file_name()), &read(&file.path())?)?;
+        keys.add_named(&place, &escape::path(file.file_name()), &read(&file.path())?)?;
     }
     match keys.shares.is_empty() && !keys.has_recovery_keys {
-        true => Err(KeysError::None(place).into()),
+        true => Err(UnsealKeyParseError::None(place).into()),
         false => Ok(keys),
     }
 }

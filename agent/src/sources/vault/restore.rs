@@ -5,40 +5,40 @@ mod decide;
 mod kv;
 mod nodes;
 mod preflight;
-mod private;
-mod reach;
+mod private_file;
+mod connection;
 mod secrets;
 mod state;
-mod verdict;
+mod comparison;
 
 use std::path::PathBuf;
 
-use agent_archive::vault::Keys;
+use agent_archive::vault::UnsealKeySet;
 use bundle::Item;
 use proto_types::Code;
 use zeroize::Zeroizing;
 
 use super::{BindingName, KIND};
-use crate::archives::{self, Origin, Share, TlsFiles, refusal};
-use crate::kubernetes::Connection;
+use crate::archives::{self, SnapshotOrigin, BackedUpSource, TlsFiles, refusal};
+use crate::kubernetes::KubeConnection;
 use crate::opened::OpenedPoint;
-use crate::restore::{Fit, Part, Policy, Request, Step, Target};
+use crate::restore::{TargetFit, TargetRestore, ConflictPolicy, RestoreOptions, RestoreStep, RestoreTarget};
 
 /// Options for restoring into Vault. Unset options default to the values in the backup.
 #[derive(Default)]
-pub struct Vault {
+pub struct VaultTarget {
     /// Address of one node, or of every node.
     pub addresses: Vec<String>,
     /// The target's AppBinding. In a full restore, its unsealer receives the unseal keys.
     pub app_binding: Option<BindingName>,
     /// Connection to the cluster that has the AppBinding.
-    pub connection: Connection,
+    pub connection: KubeConnection,
     /// TLS settings.
     pub tls: TlsFiles,
     /// Vault token. If `None`, the root token stored with the unseal keys is used.
     pub token: Option<Zeroizing<String>>,
     /// Unseal keys to use in addition to those in the backup.
-    pub keys: Keys,
+    pub keys: UnsealKeySet,
     /// New file to which a full restore writes the unseal keys.
     pub keys_to: Option<PathBuf>,
     /// Version of each selected secret to restore, or `None` for the newest.
@@ -47,30 +47,30 @@ pub struct Vault {
     pub may_be_another: bool,
 }
 
-fn is_home(origin: &Origin) -> bool {
+fn is_vault_origin(origin: &SnapshotOrigin) -> bool {
     !origin.vault.is_empty()
 }
 
-impl Target for Vault {
+impl RestoreTarget for VaultTarget {
     fn kind(&self) -> &'static str {
         KIND.name
     }
 
-    fn knows(&self, policy: Policy) -> bool {
-        policy != Policy::Recreate
+    fn supports_policy(&self, policy: ConflictPolicy) -> bool {
+        policy != ConflictPolicy::Recreate
     }
 
-    fn fit(&self, item: &Item) -> Fit {
-        archives::fit(item, is_home)
+    fn fit(&self, item: &Item) -> TargetFit {
+        archives::fit(item, is_vault_origin)
     }
 
     fn plan<'a>(
         &'a self,
         point: &'a OpenedPoint,
-        request: Request,
-    ) -> Step<'a, Box<dyn Part + 'a>> {
+        request: RestoreOptions,
+    ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move {
-            let share = Share::of(point, request, is_home)?;
+            let share = BackedUpSource::of(point, request, is_vault_origin)?;
             let kept = share.file(secrets::FILE).await?;
             let is_whole = share.is_whole() && kept.is_none();
             let unfit = match is_whole {
@@ -84,7 +84,7 @@ impl Target for Vault {
                 return Err(refusal(Code::InvalidArgument, words, remedy));
             }
             Ok(match is_whole {
-                true => Box::new(state::plan(self, share).await?) as Box<dyn Part>,
+                true => Box::new(state::plan(self, share).await?) as Box<dyn TargetRestore>,
                 false => Box::new(secrets::plan(self, share, kept).await?),
             })
         })

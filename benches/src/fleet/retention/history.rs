@@ -8,9 +8,9 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use coordinator::policy_file::PolicyFile;
 use coordinator_core::{
-    AcquireEpoch, Actor, AddedBundle, ChangedContent, Command, CommitPoint, Content, DecideAct,
-    DelayedAct, Fleet, InitFleet, Instance, LogContext, OpenUpload, OperatorRole, Outcome,
-    PerformAct, Plan, Proof, ProofState, RaiseLevel, RegisterCluster, Request, RequestAct, Sender,
+    AcquireEpoch, Actor, AddedBundle, ChangedContent, Command, CommitPoint, CommitContent, DecideAct,
+    DelayedAct, Fleet, InitFleet, AgentInstanceId, LogContext, OpenUpload, OperatorRole, Outcome,
+    PerformAct, RetentionPlan, Proof, ProofState, RaiseLevel, RegisterCluster, Request, RequestAct, AuditSender,
     SetPolicies, State, Voters, apply,
 };
 use ed25519_dalek::{Signer, SigningKey};
@@ -36,7 +36,7 @@ const FIRST_INDEX: u64 = 1_000_000;
 const POLICY: &str = "{version: 1, time_zone: Europe/Berlin, policies: [{name: old, clusters: {age: old}, \
                       keep: {daily: 7, weekly: 4, monthly: 3}}]}";
 
-pub(super) struct Made {
+pub(super) struct GeneratedHistory {
     pub(super) state: State,
     /// Index of the last log entry.
     pub(super) index: u64,
@@ -47,7 +47,7 @@ pub(super) struct Made {
     pub(super) going: BTreeSet<BundleId>,
 }
 
-struct Maker<'a> {
+struct HistoryGenerator<'a> {
     fleet: &'a Fleet,
     state: State,
     index: u64,
@@ -56,10 +56,10 @@ struct Maker<'a> {
     key: SigningKey,
 }
 
-pub(super) fn make(fleet: &Fleet) -> Result<Made> {
+pub(super) fn make(fleet: &Fleet) -> Result<GeneratedHistory> {
     let now = LogTime::from_millis(SystemClock.now().as_millis() - POINTS * DAY_MS);
     let (key, files) = (SigningKey::from_bytes(&[7; 32]), Vec::new());
-    let mut maker = Maker { fleet, state: State::new(), index: FIRST_INDEX, now, files, key };
+    let mut maker = HistoryGenerator { fleet, state: State::new(), index: FIRST_INDEX, now, files, key };
     maker.run(Command::RaiseLevel(RaiseLevel { to: Level::NEWEST }))?;
     let name = fleet.name.clone();
     maker.run(Command::InitFleet(InitFleet { fleet: fleet.id, name, recovery: fleet.recovery }))?;
@@ -80,31 +80,31 @@ pub(super) fn make(fleet: &Fleet) -> Result<Made> {
     let set =
         maker.run_by("ann", Command::SetPolicies(SetPolicies { policies: policies.clone() }))?;
     let Outcome::RetentionSet { act: Some(act), .. } = set else { bail!("{set:?}") };
-    let Maker { state, index, now, files, .. } = maker;
+    let HistoryGenerator { state, index, now, files, .. } = maker;
     let mut going: BTreeSet<BundleId> = files.iter().map(|(id, _)| *id).collect();
     for cluster in state.clusters() {
-        let verdicts = state.verdicts_by(cluster, Plan::of(Some(&policies), &cluster.labels), now);
+        let verdicts = state.verdicts_by(cluster, RetentionPlan::of(Some(&policies), &cluster.labels), now);
         let staying = verdicts.all().filter(|(_, reasons)| !reasons.is_empty());
         staying.flat_map(|(point, _)| &point.needs).for_each(|id| _ = going.remove(id));
     }
-    Ok(Made { state, index, act, files, going })
+    Ok(GeneratedHistory { state, index, act, files, going })
 }
 
 fn nodes() -> impl Iterator<Item = NodeId> {
     (1..=NODES as u64).map(NodeId::new)
 }
 
-impl Maker<'_> {
+impl HistoryGenerator<'_> {
     fn run(&mut self, command: Command) -> Result<Outcome> {
         self.apply(None, command)
     }
 
     fn run_by(&mut self, admin: &str, command: Command) -> Result<Outcome> {
         let actor = Actor::Operator { name: admin.to_owned(), role: OperatorRole::Admin };
-        self.apply(Some(Sender { actor, certificate: None, via: NodeId::new(1) }), command)
+        self.apply(Some(AuditSender { actor, certificate: None, via: NodeId::new(1) }), command)
     }
 
-    fn apply(&mut self, sender: Option<Sender>, command: Command) -> Result<Outcome> {
+    fn apply(&mut self, sender: Option<AuditSender>, command: Command) -> Result<Outcome> {
         self.index += 1;
         let voters = Voters::of(nodes().collect());
         let log = LogContext { index: LogIndex::new(self.index), voters: &voters };
@@ -127,7 +127,7 @@ impl Maker<'_> {
             labels: [("age".to_owned(), "old".to_owned())].into(),
             kube_system_uid: None,
         }))?;
-        let instance = Instance::from_bytes([1; 16]);
+        let instance = AgentInstanceId::from_bytes([1; 16]);
         self.run(Command::AcquireEpoch(AcquireEpoch { cluster, instance })).map(drop)
     }
 
@@ -153,7 +153,7 @@ impl Maker<'_> {
                 });
             let before = head.iter().flat_map(|head| &head.needs).copied();
             let dropped = before.filter(|id| ![key_bundle, wraps].contains(id)).collect();
-            Content::Changed(ChangedContent { added, dropped, manifest, key_bundle, wraps })
+            CommitContent::Changed(ChangedContent { added, dropped, manifest, key_bundle, wraps })
         } else {
             let (fleet, key_bundle) = (self.fleet.id, head.context("no backup yet")?.key_bundle);
             let manifest = parent_manifest;
@@ -167,7 +167,7 @@ impl Maker<'_> {
                 manifest,
                 key_bundle,
             };
-            Content::Unchanged { signature: self.key.sign(&statement.signing_input()).to_bytes() }
+            CommitContent::Unchanged { signature: self.key.sign(&statement.signing_input()).to_bytes() }
         };
         let proofs = vec![Proof { source: "directory".to_owned(), state: ProofState::Proved }];
         let (items, logical_bytes) = (1, BODY_BYTES as u64);

@@ -8,17 +8,17 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use coordinator::policy_file::{DEFAULT, PolicyFile};
-use coordinator_core::{Candidate, PointRow, stay};
+use coordinator_core::{RetentionCandidate, PointRow, evaluate_rules};
 use proto_types::LogTime;
 use tokio::runtime::Runtime;
 
-use super::super::agents::{self, BackingUp};
-use super::super::growing;
-use super::super::rates::Writer;
+use super::super::agents::{self, BackupWriter};
+use super::super::synthetic_state;
+use super::super::rates::DurableWriter;
 use super::bundle_path;
-use crate::figure::{Better, Figure, Report, Runs};
-use crate::progress::say;
-use crate::strongroom::Fleet;
+use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
+use crate::progress::print_progress;
+use crate::strongroom::BenchFleet;
 use crate::{data, interrupt};
 
 const POINTS: u32 = 365 * 24;
@@ -30,11 +30,11 @@ const HOUR_MS: u64 = 3_600_000;
 /// Runs the benchmark and reports the results. Leaves the coordinators stopped.
 pub(in crate::fleet) fn measure(
     runtime: &Runtime,
-    fleet: &mut Fleet,
+    fleet: &mut BenchFleet,
     directory: &Path,
-    report: &mut Report,
+    report: &mut BenchmarkReport,
 ) -> Result<()> {
-    say(&format!("creating {POINTS} backups"));
+    print_progress(&format!("creating {POINTS} backups"));
     let source = fleet.agent_directory(&agents::name(0)).join("source");
     let write = |number: usize, round: u32| {
         std::fs::write(
@@ -43,25 +43,25 @@ pub(in crate::fleet) fn measure(
         )
     };
     (0..FILES).try_for_each(|number| write(number, 0))?;
-    let mut agent = runtime.block_on(BackingUp::start(fleet, 0, None))?.changing(false);
+    let mut agent = runtime.block_on(BackupWriter::start(fleet, 0, None))?.changing(false);
     let mut random = fastrand::Rng::with_seed(1);
     for round in 1..POINTS {
         interrupt::check()?;
         (0..CHANGED).try_for_each(|_| write(random.usize(..FILES), round))?;
         runtime.block_on(agent.write())?;
     }
-    fleet.wait_whole()?;
-    let state = growing::stopped(fleet, directory)?.state;
+    fleet.wait_healthy()?;
+    let state = synthetic_state::stop_and_read_state(fleet, directory)?.state;
     let cluster = state.cluster_named(&agents::name(0)).context("cluster not found")?;
     let points: Vec<&PointRow> = state.points(&cluster.id).collect();
     let first = state.log_time().as_millis() - u64::from(POINTS) * HOUR_MS;
     let times = (0..).map(|hour| LogTime::from_millis(first + hour * HOUR_MS));
     let year =
-        points.iter().zip(times).map(|(p, committed)| Candidate { committed, proofs: &p.proofs });
+        points.iter().zip(times).map(|(p, committed)| RetentionCandidate { committed, proofs: &p.proofs });
     let policies = PolicyFile::parse("default", DEFAULT)?.policies;
     let mut kept = BTreeSet::new();
     let keep = policies.list.first().context("the default has a policy")?.keep;
-    stay(&year.collect::<Vec<_>>(), keep, &policies.zone, &mut |at, _| _ = kept.insert(at));
+    evaluate_rules(&year.collect::<Vec<_>>(), keep, &policies.zone, &mut |at, _| _ = kept.insert(at));
     let taken = |places: &mut dyn Iterator<Item = usize>| {
         let needed: BTreeSet<_> = places.flat_map(|at| &points[at].needs).collect();
         let blocks = |id| Ok(bundle_path(&fleet.data_dir(0), id).metadata()?.blocks());
@@ -81,9 +81,9 @@ pub(in crate::fleet) fn measure(
         let note = "8,760 hourly backups (simulated time) of 500 files of 1 to 4 KiB, three of \
                     which change each time; disk blocks used on one coordinator under the default \
                     policy";
-        let (better, peer_name) = (Better::Less, "no policy");
+        let (better, peer_name) = (BetterDirection::Less, "no policy");
         let figure = Figure { name, unit, better, target: None, peer_name, how: "", note };
-        report.add(figure, &Runs { ours: vec![ours], peer: vec![peer] })?;
+        report.add(figure, &RunSamples { ours: vec![ours], peer: vec![peer] })?;
     }
     Ok(())
 }

@@ -11,8 +11,8 @@ use super::AuditEntry;
 use crate::codec;
 use crate::limits::{AUDIT_ENTRY_BYTES_MAX, AUDIT_SEGMENT_ENTRIES};
 
-const FIRST: &[u8] = b"strongroom audit log v1\0";
-const LINK: &[u8] = b"strongroom audit entry v1\0";
+const GENESIS_LABEL: &[u8] = b"strongroom audit log v1\0";
+const ENTRY_LABEL: &[u8] = b"strongroom audit entry v1\0";
 const MAGIC: &[u8; 8] = b"SRAUDIT1";
 const HEADER_BYTES: usize = 8 + FleetId::LEN + 8 + 32 + 4;
 
@@ -61,12 +61,12 @@ pub enum ChainError {
 impl AuditHead {
     /// Returns the position before the first entry of a fleet's log.
     pub fn first(fleet: FleetId) -> Self {
-        Self { number: 0, hash: Sha256::digest_parts(&[FIRST, fleet.as_bytes()]) }
+        Self { number: 0, hash: Sha256::digest_parts(&[GENESIS_LABEL, fleet.as_bytes()]) }
     }
 
     /// Returns the position after `encoded`, without validating the entry.
     pub fn link(&self, encoded: &[u8]) -> Self {
-        let hash = Sha256::digest_parts(&[LINK, &self.hash, encoded]);
+        let hash = Sha256::digest_parts(&[ENTRY_LABEL, &self.hash, encoded]);
         Self { number: self.number + 1, hash }
     }
 
@@ -74,7 +74,7 @@ impl AuditHead {
     /// not consecutive.
     ///
     /// If the chain later reaches a known position, all entries up to that position are unmodified.
-    pub fn pass(&mut self, encoded: &[u8]) -> Result<(), ChainError> {
+    pub fn skip_entry(&mut self, encoded: &[u8]) -> Result<(), ChainError> {
         let number = self.number + 1;
         match codec::audit_entry_number(encoded) {
             Ok(found) if found == number => *self = self.link(encoded),
@@ -86,7 +86,7 @@ impl AuditHead {
 
     /// Decodes the next entry and advances over it. Fails if the entry is malformed or its number
     /// is not consecutive.
-    pub fn follow(&mut self, encoded: &[u8]) -> Result<AuditEntry, ChainError> {
+    pub fn read_entry(&mut self, encoded: &[u8]) -> Result<AuditEntry, ChainError> {
         let number = self.number + 1;
         let entry = codec::decode_audit_entry(encoded).map_err(|_| ChainError::Entry { number })?;
         if entry.number != number {
@@ -99,7 +99,7 @@ impl AuditHead {
 
 /// A closed part of the audit log, with exactly [`AUDIT_SEGMENT_ENTRIES`] entries.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Segment {
+pub struct AuditSegment {
     /// The fleet that owns the log.
     pub fleet: FleetId,
     /// The end of the previous segment.
@@ -108,13 +108,13 @@ pub struct Segment {
     pub entries: Vec<Arc<[u8]>>,
 }
 
-impl std::fmt::Debug for Segment {
+impl std::fmt::Debug for AuditSegment {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Segment({}, {} entries)", self.number(), self.entries.len())
     }
 }
 
-impl Segment {
+impl AuditSegment {
     /// Returns the zero-based segment number. All segments have the same number of entries.
     pub fn number(&self) -> u64 {
         self.previous.number / AUDIT_SEGMENT_ENTRIES as u64
@@ -145,14 +145,14 @@ impl Segment {
         }
         // If the hashes match, the bytes are unmodified and need no decoding. Decode the entries
         // only on a mismatch, to locate the error.
-        if segment.links() != end && segment.read()?.1 != end {
+        if segment.compute_end() != end && segment.read()?.1 != end {
             return Err(ChainError::Hash { number: end.number });
         }
         Ok(segment)
     }
 
     /// Computes the end position from the entry hashes, without decoding the entries.
-    fn links(&self) -> AuditHead {
+    fn compute_end(&self) -> AuditHead {
         self.entries.iter().fold(self.previous, |at, encoded| at.link(encoded))
     }
 
@@ -160,7 +160,7 @@ impl Segment {
     /// malformed or its number is not consecutive.
     pub fn read(&self) -> Result<(Vec<AuditEntry>, AuditHead), ChainError> {
         let mut at = self.previous;
-        let entries = self.entries.iter().map(|encoded| at.follow(encoded));
+        let entries = self.entries.iter().map(|encoded| at.read_entry(encoded));
         let entries = entries.collect::<Result<Vec<_>, _>>()?;
         Ok((entries, at))
     }

@@ -14,10 +14,10 @@ use proto_types::{
 };
 
 use super::{CatalogRecord, RecordExtent, RecordName};
-use crate::enrolment::PartyId;
+use crate::enrollment::PrincipalId;
 use crate::keys;
 use crate::limits::HELD_PER_FINDING_MAX;
-use crate::rows::{BundleFacts, BundleRow, Cluster, Head, PointRow, Scope};
+use crate::rows::{BundleFacts, BundleRow, Cluster, ClusterHead, PointRow, FindingScope};
 use crate::state::State;
 
 /// The changes that the catalog made to one cluster.
@@ -107,7 +107,7 @@ impl CatalogMerge {
             };
             let mut report = catalog.merge_backups(&mut state, has_bundles);
             catalog.merge_metadata(&mut state, records);
-            report.renamed_predecessor = free_name(&mut state, catalog.cluster);
+            report.renamed_predecessor = rename_predecessor(&mut state, catalog.cluster);
             reports.push(report);
         }
         // An upload that was running during the snapshot has been committed since: keep its objects.
@@ -121,7 +121,7 @@ impl CatalogMerge {
 }
 
 /// Renames the snapshot's cluster of the same name, which must have been deleted since.
-fn free_name(state: &mut State, cluster: &Cluster) -> Option<String> {
+fn rename_predecessor(state: &mut State, cluster: &Cluster) -> Option<String> {
     let name = &state.cluster(&cluster.id)?.name;
     let mut old = state.clusters().find(|row| row.name == *name && row.id != cluster.id)?.clone();
     old.name = format!("deleted-{}", old.id);
@@ -172,7 +172,7 @@ impl<'a> ClusterCatalog<'a> {
                 (None, None) => changed.object = None,
                 (None, Some(signed)) => {
                     let is_signed = signers.iter().any(|key| signed.verify(key).is_ok());
-                    if !is_signed || !describes(signed, fleet, &changed.facts) {
+                    if !is_signed || !header_matches_row(signed, fleet, &changed.facts) {
                         invalid.insert(id);
                     }
                 }
@@ -230,7 +230,7 @@ impl<'a> ClusterCatalog<'a> {
         let id = self.cluster.id;
         let known = self.snapshot.cluster(&id);
         let mut cluster =
-            known.cloned().unwrap_or(Cluster { head: Head::default(), ..self.cluster.clone() });
+            known.cloned().unwrap_or(Cluster { head: ClusterHead::default(), ..self.cluster.clone() });
         let mut report = RecoveredCluster {
             name: cluster.name.clone(),
             is_new: known.is_none(),
@@ -259,7 +259,7 @@ impl<'a> ClusterCatalog<'a> {
             if known.is_some_and(|known| signers.iter().any(|key| *key != known.signing_key)) {
                 point.proofs = keys::unapproved_proofs(point.proofs);
             }
-            cluster.head = Head { sequence: point.sequence, manifest: Some(point.manifest) };
+            cluster.head = ClusterHead { sequence: point.sequence, manifest: Some(point.manifest) };
             report.added.push(point.sequence);
             state.insert_point(point, &self.bundles);
         }
@@ -314,9 +314,9 @@ impl<'a> ClusterCatalog<'a> {
         if self.snapshot.cluster(&id).is_none() {
             state.keys.lineages.extend(newest.keys.lineages.get(&id).map(|row| (id, row.clone())));
         }
-        let agent = PartyId::Agent(id);
+        let agent = PrincipalId::Agent(id);
         if let Some(theirs) = newest.parties.get(&agent)
-            && state.party(&agent).is_none_or(|ours| theirs.least >= ours.least)
+            && state.principal(&agent).is_none_or(|ours| theirs.least >= ours.least)
         {
             state.parties.insert(agent, theirs.clone());
         }
@@ -329,7 +329,7 @@ impl<'a> ClusterCatalog<'a> {
                 }
             }
         }
-        for (key, finding) in newest.findings_of(Scope::Cluster(id)) {
+        for (key, finding) in newest.findings_of(FindingScope::Cluster(id)) {
             let mut merged = finding.clone();
             if let Some(ours) = state.findings.get(key) {
                 merged.held.extend(state.held_by(key, ours));
@@ -343,7 +343,7 @@ impl<'a> ClusterCatalog<'a> {
 }
 
 /// Returns whether a bundle's signed header matches its row.
-fn describes(signed: &SignedHeader, fleet: FleetId, facts: &BundleFacts) -> bool {
+fn header_matches_row(signed: &SignedHeader, fleet: FleetId, facts: &BundleFacts) -> bool {
     let header = signed.header();
     (header.fleet, header.cluster, header.kind) == (fleet, facts.cluster, facts.kind)
         && header.body_bytes.checked_add(signed.trailer_bytes()) == Some(facts.bytes)

@@ -3,7 +3,7 @@
 use prost::Message;
 
 use super::DecodeError;
-use super::wire::{At, WireId, id, level};
+use super::wire::{FieldLocation, WireId, id, level};
 use crate::agents::{AgentVersion, RecordAgent};
 
 #[derive(Clone, PartialEq, Message)]
@@ -19,7 +19,7 @@ pub(super) fn put_agent(agent: &AgentVersion) -> WireAgent {
 }
 
 pub(super) fn get_agent(wire: WireAgent) -> Result<AgentVersion, DecodeError> {
-    Ok(AgentVersion { version: wire.version, level: level(At("agent", "level"), wire.level)? })
+    Ok(AgentVersion { version: wire.version, level: level(FieldLocation("agent", "level"), wire.level)? })
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -35,6 +35,6 @@ pub(super) fn put_record(command: &RecordAgent) -> WireRecordAgent {
 }
 
 pub(super) fn get_record(wire: WireRecordAgent) -> Result<RecordAgent, DecodeError> {
-    let cluster = id(At("log entry", "cluster"), &wire.cluster)?;
+    let cluster = id(FieldLocation("log entry", "cluster"), &wire.cluster)?;
     Ok(RecordAgent { cluster, agent: wire.agent.map(get_agent).transpose()? })
 }

@@ -9,15 +9,15 @@ use proto_types::{LogIndex, LogTime, NodeId, Sequence};
 
 use super::DecodeError;
 use super::wire::{
-    At, WireId, WireWord, array, array_or_none, id, id_or_none, present, put_or_none,
+    FieldLocation, WireId, WireWord, array, array_or_none, id, id_or_none, present, put_or_none,
 };
 use crate::audit::{
-    Actor, Alike, AuditEntry, AuditHead, AuditLog, OperatorRole, Pending, Sender, Subject,
+    Actor, AuditRefusalKey, AuditEntry, AuditHead, AuditLog, OperatorRole, PendingRefusals, AuditSender, AuditSubject,
 };
 use crate::command::RecordAct;
 use crate::limits::{AUDIT_ENTRY_BYTES_MAX, AUDIT_SEGMENT_ENTRIES};
 
-pub(super) const WHAT: &str = "audit log";
+pub(super) const DATA_NAME: &str = "audit log";
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireActor {
@@ -53,7 +53,7 @@ impl WireActor {
     }
 
     fn get(wire: Option<Self>) -> Result<Actor, DecodeError> {
-        let at = At(WHAT, "actor");
+        let at = FieldLocation(DATA_NAME, "actor");
         let wire = present(at, wire)?;
         let node = NodeId::new(wire.node);
         let actor = match wire.kind {
@@ -65,7 +65,7 @@ impl WireActor {
             3 => Actor::Coordinator(node),
             4 => Actor::Token(array(at, &wire.id)?),
             5 => Actor::Console(node),
-            _ => return Err(DecodeError::Unknown { what: WHAT }),
+            _ => return Err(DecodeError::Unknown { what: DATA_NAME }),
         };
         // Reject fields that do not apply to this kind.
         if Self::put(&actor) == wire { Ok(actor) } else { Err(at.invalid()) }
@@ -83,17 +83,17 @@ pub(super) struct WireSender {
 }
 
 impl WireSender {
-    pub(super) fn put(sender: &Sender) -> Self {
+    pub(super) fn put(sender: &AuditSender) -> Self {
         Self {
             actor: Some(WireActor::put(&sender.actor)),
             certificate: sender.certificate.map(|digest| digest.to_vec()).unwrap_or_default(),
             via: sender.via.get(),
         }
     }
-    pub(super) fn get(wire: Self) -> Result<Sender, DecodeError> {
-        Ok(Sender {
+    pub(super) fn get(wire: Self) -> Result<AuditSender, DecodeError> {
+        Ok(AuditSender {
             actor: WireActor::get(wire.actor)?,
-            certificate: array_or_none(At(WHAT, "certificate"), &wire.certificate)?,
+            certificate: array_or_none(FieldLocation(DATA_NAME, "certificate"), &wire.certificate)?,
             via: NodeId::new(wire.via),
         })
     }
@@ -112,25 +112,25 @@ pub(super) struct WireSubject {
 }
 
 impl WireSubject {
-    fn put(subject: &Subject) -> Option<Self> {
-        (*subject != Subject::default()).then(|| Self {
+    fn put(subject: &AuditSubject) -> Option<Self> {
+        (*subject != AuditSubject::default()).then(|| Self {
             cluster: put_or_none(subject.cluster.as_ref()),
             sequence: subject.sequence.map(Sequence::get),
             node: subject.node.map(NodeId::get),
             text: subject.text.clone(),
         })
     }
-    fn get(wire: Option<Self>) -> Result<Subject, DecodeError> {
-        let at = At(WHAT, "subject");
-        let Some(wire) = wire else { return Ok(Subject::default()) };
-        let subject = Subject {
+    fn get(wire: Option<Self>) -> Result<AuditSubject, DecodeError> {
+        let at = FieldLocation(DATA_NAME, "subject");
+        let Some(wire) = wire else { return Ok(AuditSubject::default()) };
+        let subject = AuditSubject {
             cluster: id_or_none(at, &wire.cluster)?,
             sequence: wire.sequence.map(Sequence::new),
             node: wire.node.map(NodeId::new),
             text: wire.text,
         };
         // An empty subject must be encoded as absent.
-        if subject == Subject::default() { Err(at.invalid()) } else { Ok(subject) }
+        if subject == AuditSubject::default() { Err(at.invalid()) } else { Ok(subject) }
     }
 }
 
@@ -169,14 +169,14 @@ pub(super) fn put_entry(entry: &AuditEntry) -> WireEntry {
 
 /// A partial entry, used to decode only the number.
 #[derive(Clone, PartialEq, Message)]
-struct WireNumber {
+struct WireAuditEntryNumber {
     #[prost(uint64, tag = "1")]
     number: u64,
 }
 
 pub(super) fn entry_number(bytes: &[u8]) -> Result<u64, DecodeError> {
-    let wire = WireNumber::decode(bytes);
-    wire.map(|wire| wire.number).map_err(|source| DecodeError::Malformed { what: WHAT, source })
+    let wire = WireAuditEntryNumber::decode(bytes);
+    wire.map(|wire| wire.number).map_err(|source| DecodeError::Malformed { what: DATA_NAME, source })
 }
 
 pub(super) fn get_entry(wire: WireEntry) -> Result<AuditEntry, DecodeError> {
@@ -184,7 +184,7 @@ pub(super) fn get_entry(wire: WireEntry) -> Result<AuditEntry, DecodeError> {
         number: wire.number,
         time: LogTime::from_millis(wire.time_ms),
         index: LogIndex::new(wire.index),
-        sender: WireSender::get(present(At(WHAT, "sender"), wire.sender)?)?,
+        sender: WireSender::get(present(FieldLocation(DATA_NAME, "sender"), wire.sender)?)?,
         act: wire.act,
         subject: WireSubject::get(wire.subject)?,
         refusal: wire.refusal,
@@ -244,7 +244,7 @@ pub(super) fn put_log(log: &AuditLog) -> WireLog {
 }
 
 pub(super) fn get_log(wire: &WireLog) -> Result<AuditLog, DecodeError> {
-    let at = |field| At(WHAT, field);
+    let at = |field| FieldLocation(DATA_NAME, field);
     let base = AuditHead { number: wire.base, hash: array(at("base"), &wire.base_hash)? };
     let head = AuditHead { number: wire.head, hash: array(at("head"), &wire.head_hash)? };
     let length = head.number.checked_sub(base.number).ok_or_else(|| at("head").invalid())?;
@@ -258,7 +258,7 @@ pub(super) fn get_log(wire: &WireLog) -> Result<AuditLog, DecodeError> {
 /// Appends an encoded entry to the log that is being read.
 pub(super) fn add_entry(log: &mut AuditLog, encoded: Vec<u8>) -> Result<(), DecodeError> {
     if encoded.len() > AUDIT_ENTRY_BYTES_MAX || log.tail.len() >= AUDIT_SEGMENT_ENTRIES {
-        return Err(At(WHAT, "entry").invalid());
+        return Err(FieldLocation(DATA_NAME, "entry").invalid());
     }
     log.tail.push_back(Arc::from(encoded));
     Ok(())
@@ -268,7 +268,7 @@ pub(super) fn add_entry(log: &mut AuditLog, encoded: Vec<u8>) -> Result<(), Deco
 pub(super) fn check_log(log: &AuditLog) -> Result<(), DecodeError> {
     let mut at = log.base;
     for encoded in &log.tail {
-        at.follow(encoded).map_err(|_| At(WHAT, "entry").invalid())?;
+        at.read_entry(encoded).map_err(|_| FieldLocation(DATA_NAME, "entry").invalid())?;
     }
     if at != log.head || (at.number == 0 && !log.pending.is_empty()) {
         let what = "the audit log's hash chain does not match its head";
@@ -278,7 +278,7 @@ pub(super) fn check_log(log: &AuditLog) -> Result<(), DecodeError> {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WirePending {
+pub(super) struct WirePendingRefusals {
     /// The sender of the most recent rejection.
     #[prost(message, optional, tag = "1")]
     sender: Option<WireSender>,
@@ -294,9 +294,9 @@ pub(super) struct WirePending {
     subject: Option<WireSubject>,
 }
 
-pub(super) fn put_pending((actor, act, code): &Alike, row: &Pending) -> WirePending {
-    let sender = Sender { actor: actor.clone(), certificate: row.certificate, via: row.via };
-    WirePending {
+pub(super) fn put_pending((actor, act, code): &AuditRefusalKey, row: &PendingRefusals) -> WirePendingRefusals {
+    let sender = AuditSender { actor: actor.clone(), certificate: row.certificate, via: row.via };
+    WirePendingRefusals {
         sender: Some(WireSender::put(&sender)),
         act: act.clone(),
         code: code.clone(),
@@ -306,9 +306,9 @@ pub(super) fn put_pending((actor, act, code): &Alike, row: &Pending) -> WirePend
     }
 }
 
-pub(super) fn get_pending(wire: WirePending) -> Result<(Alike, Pending), DecodeError> {
-    let sender = WireSender::get(present(At(WHAT, "sender"), wire.sender)?)?;
-    let row = Pending {
+pub(super) fn get_pending(wire: WirePendingRefusals) -> Result<(AuditRefusalKey, PendingRefusals), DecodeError> {
+    let sender = WireSender::get(present(FieldLocation(DATA_NAME, "sender"), wire.sender)?)?;
+    let row = PendingRefusals {
         since: LogTime::from_millis(wire.since_ms),
         count: wire.count,
         certificate: sender.certificate,

@@ -6,10 +6,10 @@ use proto_types::{BundleId, LogIndex, LogTime};
 
 use super::DecodeError;
 use super::wire::{
-    At, WireId, WireWord, array_or_none, id, id_or_none, ids, kind, put_ids, put_or_none, word,
+    FieldLocation, WireId, WireWord, array_or_none, id, id_or_none, ids, kind, put_ids, put_or_none, decode_enum,
 };
 use crate::command::{AnnounceObject, RecordObjects, SetBundleHome};
-use crate::rows::{Home, ManualSnapshot, ObjectRow, PrunedObject, SnapshotRow};
+use crate::rows::{BundleHomeState, ManualSnapshot, ObjectRow, PrunedObject, SnapshotRow};
 
 const ENTRY: &str = "log entry";
 const STATE: &str = "state";
@@ -34,8 +34,8 @@ pub(super) fn put_home(command: SetBundleHome) -> WireSetBundleHome {
 pub(super) fn get_home(wire: &WireSetBundleHome) -> Result<SetBundleHome, DecodeError> {
     match (wire.to, wire.began) {
         (0, began) => Ok(SetBundleHome::Settle { began: LogIndex::new(began) }),
-        (to, 0) => Ok(SetBundleHome::Begin { to: word(At(ENTRY, "home"), to)? }),
-        _ => Err(At(ENTRY, "began").invalid()),
+        (to, 0) => Ok(SetBundleHome::Begin { to: decode_enum(FieldLocation(ENTRY, "home"), to)? }),
+        _ => Err(FieldLocation(ENTRY, "began").invalid()),
     }
 }
 
@@ -59,8 +59,8 @@ pub(super) fn put_announce(command: &AnnounceObject) -> WireAnnounceObject {
 
 pub(super) fn get_announce(wire: &WireAnnounceObject) -> Result<AnnounceObject, DecodeError> {
     Ok(AnnounceObject {
-        lease: id(At(ENTRY, "lease"), &wire.lease)?,
-        bundle: id(At(ENTRY, "bundle"), &wire.bundle)?,
+        lease: id(FieldLocation(ENTRY, "lease"), &wire.lease)?,
+        bundle: id(FieldLocation(ENTRY, "bundle"), &wire.bundle)?,
         bytes: wire.bytes,
     })
 }
@@ -94,15 +94,15 @@ pub(super) fn put_record(command: &RecordObjects) -> WireRecordObjects {
 }
 
 pub(super) fn get_record(wire: &WireRecordObjects) -> Result<RecordObjects, DecodeError> {
-    let gone: Vec<BundleId> = ids(At(ENTRY, "gone"), &wire.gone)?;
+    let gone: Vec<BundleId> = ids(FieldLocation(ENTRY, "gone"), &wire.gone)?;
     if gone.len() != wire.generations.len() {
-        return Err(At(ENTRY, "generations").invalid());
+        return Err(FieldLocation(ENTRY, "generations").invalid());
     }
     let generations = wire.generations.iter().copied().map(LogIndex::new);
     Ok(RecordObjects {
         began: LogIndex::new(wire.began),
-        present: ids(At(ENTRY, "present"), &wire.present)?,
-        absent: ids(At(ENTRY, "absent"), &wire.absent)?,
+        present: ids(FieldLocation(ENTRY, "present"), &wire.present)?,
+        absent: ids(FieldLocation(ENTRY, "absent"), &wire.absent)?,
         gone: generations.zip(gone).collect(),
     })
 }
@@ -159,7 +159,7 @@ pub(super) fn get_snapshot(
         term: wire.term,
         bytes: wire.bytes,
         took_ms: wire.took_ms,
-        sha256: array_or_none(At(what, "sha256"), &wire.sha256)?,
+        sha256: array_or_none(FieldLocation(what, "sha256"), &wire.sha256)?,
         problem: wire.problem,
     })
 }
@@ -178,7 +178,7 @@ pub(super) struct WireHome {
     changed: u64,
 }
 
-pub(super) fn put_home_row(home: &Home) -> WireHome {
+pub(super) fn put_home_row(home: &BundleHomeState) -> WireHome {
     WireHome {
         to: home.to.number(),
         began: home.began.get(),
@@ -188,16 +188,16 @@ pub(super) fn put_home_row(home: &Home) -> WireHome {
     }
 }
 
-pub(super) fn get_home_row(wire: &WireHome) -> Result<Home, DecodeError> {
-    let home = Home {
-        to: word(At(STATE, "home"), wire.to)?,
+pub(super) fn get_home_row(wire: &WireHome) -> Result<BundleHomeState, DecodeError> {
+    let home = BundleHomeState {
+        to: decode_enum(FieldLocation(STATE, "home"), wire.to)?,
         began: LogIndex::new(wire.began),
         copies: LogIndex::new(wire.copies),
         settled: wire.settled,
         changed: LogIndex::new(wire.changed),
     };
     // The default value is never written.
-    if home == Home::default() { Err(At(STATE, "home").invalid()) } else { Ok(home) }
+    if home == BundleHomeState::default() { Err(FieldLocation(STATE, "home").invalid()) } else { Ok(home) }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -212,11 +212,11 @@ pub(super) struct WireObject {
     #[prost(bytes = "vec", tag = "4")]
     lease: Vec<u8>,
     #[prost(message, optional, tag = "8")]
-    pruned: Option<WirePruned>,
+    pruned: Option<WirePrunedObject>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WirePruned {
+struct WirePrunedObject {
     #[prost(uint64, tag = "1")]
     index: u64,
     #[prost(bytes = "vec", tag = "2")]
@@ -247,7 +247,7 @@ pub(super) fn put_object(key: &(LogIndex, BundleId), row: &ObjectRow) -> WireObj
         bundle: key.1.put(),
         bytes: row.bytes,
         lease: put_or_none(row.lease.as_ref()),
-        pruned: row.pruned.map(|pruned| WirePruned {
+        pruned: row.pruned.map(|pruned| WirePrunedObject {
             index: pruned.index.get(),
             cluster: pruned.cluster.put(),
             kind: pruned.kind.to_byte().into(),
@@ -258,13 +258,13 @@ pub(super) fn put_object(key: &(LogIndex, BundleId), row: &ObjectRow) -> WireObj
 pub(super) fn get_object(
     wire: &WireObject,
 ) -> Result<((LogIndex, BundleId), ObjectRow), DecodeError> {
-    let key = (LogIndex::new(wire.generation), id(At(STATE, "object"), &wire.bundle)?);
-    let lease = id_or_none(At(STATE, "object's lease"), &wire.lease)?;
+    let key = (LogIndex::new(wire.generation), id(FieldLocation(STATE, "object"), &wire.bundle)?);
+    let lease = id_or_none(FieldLocation(STATE, "object's lease"), &wire.lease)?;
     let pruned = wire.pruned.as_ref().map(|wire| {
         Ok::<_, DecodeError>(PrunedObject {
             index: LogIndex::new(wire.index),
-            cluster: id(At(STATE, "object's cluster"), &wire.cluster)?,
-            kind: kind(At(STATE, "object's kind"), wire.kind)?,
+            cluster: id(FieldLocation(STATE, "object's cluster"), &wire.cluster)?,
+            kind: kind(FieldLocation(STATE, "object's kind"), wire.kind)?,
         })
     });
     Ok((key, ObjectRow { bytes: wire.bytes, lease, pruned: pruned.transpose()? }))

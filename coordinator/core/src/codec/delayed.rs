@@ -7,10 +7,10 @@ use proto_types::{LogIndex, LogTime};
 
 use super::DecodeError;
 use super::retention::{WirePolicies, get_policies, put_policies};
-use super::wire::{At, WireId, id, present};
-use crate::delayed::{ActDelay, DecideAct, DelayedAct, DelayedRow, RequestAct, SetActDelay};
+use super::wire::{FieldLocation, WireId, id, present};
+use crate::pending_changes::{ActDelay, DecideAct, DelayedAct, DelayedRow, RequestAct, SetActDelay};
 
-const WHAT: &str = "pending change";
+const DATA_NAME: &str = "pending change";
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireAct {
@@ -45,7 +45,7 @@ impl WireAct {
     }
 
     fn get(wire: &Self) -> Result<DelayedAct, DecodeError> {
-        let at = At(WHAT, "act");
+        let at = FieldLocation(DATA_NAME, "act");
         let act = match wire.kind {
             1 => DelayedAct::DeleteCluster { cluster: id(at, &wire.cluster)? },
             2 => DelayedAct::ShortenDelay { delay_ms: wire.delay_ms },
@@ -140,7 +140,7 @@ pub(super) fn put_row(act: LogIndex, row: &DelayedRow) -> WireActRow {
 
 pub(super) fn get_row(wire: WireActRow) -> Result<(LogIndex, DelayedRow), DecodeError> {
     let row = DelayedRow {
-        what: WireAct::get(&present(At(WHAT, "act"), wire.what)?)?,
+        what: WireAct::get(&present(FieldLocation(DATA_NAME, "act"), wire.what)?)?,
         requested_by: wire.requested_by,
         requested: LogTime::from_millis(wire.requested_ms),
         approved_by: wire.approved_by,

@@ -4,7 +4,7 @@ use prost::Message;
 use proto_types::{BundleId, ClusterId, LogIndex, LogTime, NodeId, Sequence};
 
 use super::DecodeError;
-use super::wire::{At, WireId, id};
+use super::wire::{FieldLocation, WireId, id};
 use crate::erasure::{AcknowledgeErasure, Erasure};
 use crate::holds::{Hold, HoldPoint};
 
@@ -28,7 +28,7 @@ pub(super) fn put_hold(command: &HoldPoint) -> WireHold {
 
 pub(super) fn get_hold(wire: &WireHold) -> Result<HoldPoint, DecodeError> {
     Ok(HoldPoint {
-        cluster: id(At("log entry", "cluster"), &wire.cluster)?,
+        cluster: id(FieldLocation("log entry", "cluster"), &wire.cluster)?,
         sequence: Sequence::new(wire.sequence),
         until: LogTime::from_millis(wire.until_ms),
     })
@@ -52,30 +52,30 @@ pub(super) fn put_hold_row((cluster, sequence): (ClusterId, Sequence), row: &Hol
 pub(super) fn get_hold_row(
     wire: WireHoldRow,
 ) -> Result<((ClusterId, Sequence), Hold), DecodeError> {
-    let at = At("hold row", "point");
+    let at = FieldLocation("hold row", "point");
     let point = get_hold(&wire.point.ok_or_else(|| at.invalid())?)?;
     let since = LogTime::from_millis(wire.since_ms);
     Ok(((point.cluster, point.sequence), Hold { until: point.until, by: wire.by, since }))
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct WireAcknowledge {
+pub(super) struct WireAcknowledgeErasure {
     #[prost(uint64, tag = "1")]
     act: u64,
     #[prost(uint64, tag = "2")]
     node: u64,
 }
 
-pub(super) fn put_acknowledge(command: AcknowledgeErasure) -> WireAcknowledge {
-    WireAcknowledge { act: command.act.get(), node: command.node.get() }
+pub(super) fn put_acknowledge(command: AcknowledgeErasure) -> WireAcknowledgeErasure {
+    WireAcknowledgeErasure { act: command.act.get(), node: command.node.get() }
 }
 
-pub(super) fn get_acknowledge(wire: WireAcknowledge) -> AcknowledgeErasure {
+pub(super) fn get_acknowledge(wire: WireAcknowledgeErasure) -> AcknowledgeErasure {
     AcknowledgeErasure { act: LogIndex::new(wire.act), node: NodeId::new(wire.node) }
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct WireNode {
+struct WireErasureNode {
     #[prost(uint64, tag = "1")]
     node: u64,
     /// Time at which the node acknowledged the erasure, if it has done so.
@@ -84,7 +84,7 @@ struct WireNode {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WireObject {
+struct WireErasureObject {
     #[prost(uint64, tag = "1")]
     generation: u64,
     #[prost(bytes = "vec", tag = "2")]
@@ -110,17 +110,17 @@ pub(super) struct WireErasure {
     #[prost(uint64, tag = "8")]
     index: u64,
     #[prost(message, repeated, tag = "9")]
-    nodes: Vec<WireNode>,
+    nodes: Vec<WireErasureNode>,
     #[prost(message, repeated, tag = "10")]
-    objects: Vec<WireObject>,
+    objects: Vec<WireErasureObject>,
 }
 
 pub(super) fn put_erasure(act: LogIndex, row: &Erasure) -> WireErasure {
-    let node = |(node, said): (&NodeId, &Option<LogTime>)| WireNode {
+    let node = |(node, said): (&NodeId, &Option<LogTime>)| WireErasureNode {
         node: node.get(),
         said_ms: said.map(LogTime::as_millis),
     };
-    let object = |(generation, bundle): &(LogIndex, BundleId)| WireObject {
+    let object = |(generation, bundle): &(LogIndex, BundleId)| WireErasureObject {
         generation: generation.get(),
         bundle: bundle.put(),
     };
@@ -139,7 +139,7 @@ pub(super) fn put_erasure(act: LogIndex, row: &Erasure) -> WireErasure {
 }
 
 pub(super) fn get_erasure(wire: WireErasure) -> Result<(LogIndex, Erasure), DecodeError> {
-    let at = |field| At("erasure row", field);
+    let at = |field| FieldLocation("erasure row", field);
     if !wire.nodes.is_sorted_by(|a, b| a.node < b.node) {
         return Err(at("nodes").invalid());
     }

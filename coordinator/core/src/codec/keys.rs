@@ -4,10 +4,10 @@ use prost::{Message, Oneof};
 use proto_types::{ClusterId, Epoch, KeyFingerprint, LogTime, SigningPublicKey};
 
 use super::request::{WireAddedBundle, get_added, put_added};
-use super::wire::{At, WireId, WireRecovery, array, id, ids, present, put_ids};
-use super::{DecodeError, erasure, succession};
+use super::wire::{FieldLocation, WireId, WireRecoveryKey, array, id, ids, present, put_ids};
+use super::{DecodeError, erasure, ca_rotation};
 use crate::keys::{
-    ApproveLineage, Attest, AttestShare, BeginLineage, FormerKey, KeyOrders, KeysCommand, Lineage,
+    ApproveLineage, ShareAttestation, AttestShare, BeginLineage, FormerRecoveryKeyRow, KeyOrders, KeysCommand, Lineage,
     OrderKeys, RecordKeys, ReplaceWraps, RotateRecovery,
 };
 
@@ -22,35 +22,35 @@ pub(super) struct WireKeys {
 #[derive(Clone, PartialEq, Oneof)]
 enum WireKeysCommand {
     #[prost(message, tag = "1")]
-    RotateRecovery(WireRotate),
+    RotateRecovery(WireRotateRecovery),
     #[prost(message, tag = "2")]
-    ReplaceWraps(WireReplace),
+    ReplaceWraps(WireReplaceWraps),
     #[prost(message, tag = "3")]
-    FinishRotation(WireFinish),
+    FinishRotation(WireFinishRotation),
     #[prost(message, tag = "4")]
-    BeginLineage(WireBegin),
+    BeginLineage(WireBeginLineage),
     #[prost(message, tag = "5")]
-    ApproveLineage(WireApprove),
+    ApproveLineage(WireApproveLineage),
     #[prost(message, tag = "6")]
-    OrderKeys(WireOrder),
+    OrderKeys(WireOrderKeys),
     #[prost(message, tag = "7")]
-    RecordKeys(WireRecord),
+    RecordKeys(WireRecordKeys),
     #[prost(message, tag = "8")]
     AttestShare(WireAttestShare),
     #[prost(message, tag = "110")]
-    AcknowledgeErasure(erasure::WireAcknowledge),
+    AcknowledgeErasure(erasure::WireAcknowledgeErasure),
     #[prost(message, tag = "111")]
-    SucceedAuthority(succession::WireSucceed),
+    SucceedAuthority(ca_rotation::WireRotateAuthority),
     #[prost(message, tag = "112")]
-    ShowAuthority(succession::WireMoved),
+    ShowAuthority(ca_rotation::WireMigratedPrincipal),
     #[prost(message, tag = "113")]
-    EndAuthority(succession::WireEnd),
+    EndAuthority(ca_rotation::WireEndAuthority),
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WireRotate {
+struct WireRotateRecovery {
     #[prost(message, optional, tag = "1")]
-    successor: Option<WireRecovery>,
+    successor: Option<WireRecoveryKey>,
     #[prost(bytes = "vec", tag = "2")]
     signature: Vec<u8>,
     #[prost(bytes = "vec", tag = "3")]
@@ -58,7 +58,7 @@ struct WireRotate {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WireReplace {
+struct WireReplaceWraps {
     #[prost(bytes = "vec", tag = "1")]
     cluster: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -70,10 +70,10 @@ struct WireReplace {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct WireFinish {}
+struct WireFinishRotation {}
 
 #[derive(Clone, PartialEq, Message)]
-struct WireBegin {
+struct WireBeginLineage {
     #[prost(bytes = "vec", tag = "1")]
     cluster: Vec<u8>,
     #[prost(uint64, tag = "2")]
@@ -87,7 +87,7 @@ struct WireBegin {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WireApprove {
+struct WireApproveLineage {
     #[prost(bytes = "vec", tag = "1")]
     cluster: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -95,7 +95,7 @@ struct WireApprove {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WireOrder {
+struct WireOrderKeys {
     #[prost(bytes = "vec", tag = "1")]
     cluster: Vec<u8>,
     #[prost(bool, tag = "2")]
@@ -105,7 +105,7 @@ struct WireOrder {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WireRecord {
+struct WireRecordKeys {
     #[prost(bytes = "vec", tag = "1")]
     cluster: Vec<u8>,
     #[prost(uint64, tag = "2")]
@@ -132,35 +132,35 @@ struct WireAttestShare {
 
 pub(super) fn put(command: &KeysCommand) -> WireKeys {
     let command = match command {
-        KeysCommand::RotateRecovery(c) => WireKeysCommand::RotateRecovery(WireRotate {
-            successor: Some(WireRecovery::put(&c.successor)),
+        KeysCommand::RotateRecovery(c) => WireKeysCommand::RotateRecovery(WireRotateRecovery {
+            successor: Some(WireRecoveryKey::put(&c.successor)),
             signature: c.signature.to_vec(),
             sealed_root_key: c.sealed_root_key.clone(),
         }),
-        KeysCommand::ReplaceWraps(c) => WireKeysCommand::ReplaceWraps(WireReplace {
+        KeysCommand::ReplaceWraps(c) => WireKeysCommand::ReplaceWraps(WireReplaceWraps {
             cluster: c.cluster.put(),
             key_bundle: c.key_bundle.put(),
             lease: c.lease.put(),
             wraps: Some(put_added(&c.wraps)),
         }),
-        KeysCommand::FinishRotation => WireKeysCommand::FinishRotation(WireFinish {}),
-        KeysCommand::BeginLineage(c) => WireKeysCommand::BeginLineage(WireBegin {
+        KeysCommand::FinishRotation => WireKeysCommand::FinishRotation(WireFinishRotation {}),
+        KeysCommand::BeginLineage(c) => WireKeysCommand::BeginLineage(WireBeginLineage {
             cluster: c.cluster.put(),
             epoch: c.epoch.get(),
             lineage: c.lineage,
             signing_key: c.signing_key.put(),
             signature: c.signature.to_vec(),
         }),
-        KeysCommand::ApproveLineage(c) => WireKeysCommand::ApproveLineage(WireApprove {
+        KeysCommand::ApproveLineage(c) => WireKeysCommand::ApproveLineage(WireApproveLineage {
             cluster: c.cluster.put(),
             signing_key: c.signing_key.put(),
         }),
-        KeysCommand::OrderKeys(c) => WireKeysCommand::OrderKeys(WireOrder {
+        KeysCommand::OrderKeys(c) => WireKeysCommand::OrderKeys(WireOrderKeys {
             cluster: c.cluster.put(),
             kek: c.kek,
             dek: c.dek,
         }),
-        KeysCommand::RecordKeys(c) => WireKeysCommand::RecordKeys(WireRecord {
+        KeysCommand::RecordKeys(c) => WireKeysCommand::RecordKeys(WireRecordKeys {
             cluster: c.cluster.put(),
             epoch: c.epoch.get(),
             kek: c.kek,
@@ -177,27 +177,27 @@ pub(super) fn put(command: &KeysCommand) -> WireKeys {
             WireKeysCommand::AcknowledgeErasure(erasure::put_acknowledge(*c))
         }
         KeysCommand::SucceedAuthority(c) => {
-            WireKeysCommand::SucceedAuthority(succession::put_succeed(c))
+            WireKeysCommand::SucceedAuthority(ca_rotation::put_rotation(c))
         }
         KeysCommand::ShowAuthority(party) => {
-            WireKeysCommand::ShowAuthority(succession::put_moved(party))
+            WireKeysCommand::ShowAuthority(ca_rotation::put_migrated(party))
         }
         KeysCommand::EndAuthority { force } => {
-            WireKeysCommand::EndAuthority(succession::WireEnd { force: *force })
+            WireKeysCommand::EndAuthority(ca_rotation::WireEndAuthority { force: *force })
         }
     };
     WireKeys { command: Some(command) }
 }
 
-fn byte(at: At, number: u32) -> Result<u8, DecodeError> {
+fn byte(at: FieldLocation, number: u32) -> Result<u8, DecodeError> {
     u8::try_from(number).map_err(|_| at.invalid())
 }
 
 pub(super) fn get(wire: WireKeys) -> Result<KeysCommand, DecodeError> {
-    let at = |field| At(ENTRY, field);
+    let at = |field| FieldLocation(ENTRY, field);
     Ok(match wire.command.ok_or(DecodeError::Unknown { what: ENTRY })? {
         WireKeysCommand::RotateRecovery(c) => KeysCommand::RotateRecovery(RotateRecovery {
-            successor: WireRecovery::get(at("successor"), c.successor)?,
+            successor: WireRecoveryKey::get(at("successor"), c.successor)?,
             signature: array(at("signature"), &c.signature)?,
             sealed_root_key: c.sealed_root_key,
         }),
@@ -207,7 +207,7 @@ pub(super) fn get(wire: WireKeys) -> Result<KeysCommand, DecodeError> {
             lease: id(at("lease"), &c.lease)?,
             wraps: get_added(present(at("wraps"), c.wraps)?)?,
         })),
-        WireKeysCommand::FinishRotation(WireFinish {}) => KeysCommand::FinishRotation,
+        WireKeysCommand::FinishRotation(WireFinishRotation {}) => KeysCommand::FinishRotation,
         WireKeysCommand::BeginLineage(c) => KeysCommand::BeginLineage(BeginLineage {
             cluster: id(at("cluster"), &c.cluster)?,
             epoch: Epoch::new(c.epoch),
@@ -241,17 +241,17 @@ pub(super) fn get(wire: WireKeys) -> Result<KeysCommand, DecodeError> {
             KeysCommand::AcknowledgeErasure(erasure::get_acknowledge(c))
         }
         WireKeysCommand::SucceedAuthority(c) => {
-            KeysCommand::SucceedAuthority(Box::new(succession::get_succeed(c)))
+            KeysCommand::SucceedAuthority(Box::new(ca_rotation::get_rotation(c)))
         }
-        WireKeysCommand::ShowAuthority(c) => KeysCommand::ShowAuthority(succession::get_moved(c)?),
+        WireKeysCommand::ShowAuthority(c) => KeysCommand::ShowAuthority(ca_rotation::get_migrated(c)?),
         WireKeysCommand::EndAuthority(c) => KeysCommand::EndAuthority { force: c.force },
     })
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WireFormer {
+pub(super) struct WireFormerKey {
     #[prost(message, optional, tag = "1")]
-    key: Option<WireRecovery>,
+    key: Option<WireRecoveryKey>,
     #[prost(bytes = "vec", tag = "2")]
     signature: Vec<u8>,
     #[prost(uint64, tag = "3")]
@@ -260,19 +260,19 @@ pub(super) struct WireFormer {
     finished: bool,
 }
 
-pub(super) fn put_former(row: &FormerKey) -> WireFormer {
-    WireFormer {
-        key: Some(WireRecovery::put(&row.key)),
+pub(super) fn put_former(row: &FormerRecoveryKeyRow) -> WireFormerKey {
+    WireFormerKey {
+        key: Some(WireRecoveryKey::put(&row.key)),
         signature: row.signature.to_vec(),
         since_ms: row.since.as_millis(),
         finished: row.finished,
     }
 }
 
-pub(super) fn get_former(wire: WireFormer) -> Result<FormerKey, DecodeError> {
-    let at = |field| At("former key row", field);
-    Ok(FormerKey {
-        key: WireRecovery::get(at("key"), wire.key)?,
+pub(super) fn get_former(wire: WireFormerKey) -> Result<FormerRecoveryKeyRow, DecodeError> {
+    let at = |field| FieldLocation("former key row", field);
+    Ok(FormerRecoveryKeyRow {
+        key: WireRecoveryKey::get(at("key"), wire.key)?,
         signature: array(at("signature"), &wire.signature)?,
         since: LogTime::from_millis(wire.since_ms),
         finished: wire.finished,
@@ -280,7 +280,7 @@ pub(super) fn get_former(wire: WireFormer) -> Result<FormerKey, DecodeError> {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WireAttest {
+pub(super) struct WireShareAttestation {
     #[prost(bytes = "vec", tag = "1")]
     set: Vec<u8>,
     #[prost(uint32, tag = "2")]
@@ -293,8 +293,8 @@ pub(super) struct WireAttest {
     total: u32,
 }
 
-pub(super) fn put_attest((set, index): ([u8; 5], u8), row: Attest) -> WireAttest {
-    WireAttest {
+pub(super) fn put_attest((set, index): ([u8; 5], u8), row: ShareAttestation) -> WireShareAttestation {
+    WireShareAttestation {
         set: set.to_vec(),
         index: u32::from(index),
         at_ms: row.at.as_millis(),
@@ -303,10 +303,10 @@ pub(super) fn put_attest((set, index): ([u8; 5], u8), row: Attest) -> WireAttest
     }
 }
 
-pub(super) fn get_attest(wire: &WireAttest) -> Result<(([u8; 5], u8), Attest), DecodeError> {
-    let at = |field| At("attest row", field);
+pub(super) fn get_attest(wire: &WireShareAttestation) -> Result<(([u8; 5], u8), ShareAttestation), DecodeError> {
+    let at = |field| FieldLocation("attest row", field);
     let key = (array(at("set"), &wire.set)?, byte(at("index"), wire.index)?);
-    let row = Attest {
+    let row = ShareAttestation {
         at: LogTime::from_millis(wire.at_ms),
         threshold: byte(at("threshold"), wire.threshold)?,
         total: byte(at("total"), wire.total)?,
@@ -345,7 +345,7 @@ pub(super) fn get_orders(wire: &WireOrders) -> Result<(ClusterId, KeyOrders), De
         dek: wire.dek,
         dek_done: wire.dek_done,
     };
-    Ok((id(At("key orders row", "cluster"), &wire.cluster)?, row))
+    Ok((id(FieldLocation("key orders row", "cluster"), &wire.cluster)?, row))
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -368,7 +368,7 @@ pub(super) fn put_lineage(cluster: &ClusterId, row: &Lineage) -> WireLineage {
 }
 
 pub(super) fn get_lineage(wire: &WireLineage) -> Result<(ClusterId, Lineage), DecodeError> {
-    let at = |field| At("lineage row", field);
+    let at = |field| FieldLocation("lineage row", field);
     let row = Lineage {
         former: ids(at("former"), &wire.former)?,
         unapproved: wire.unapproved_ms.map(LogTime::from_millis),

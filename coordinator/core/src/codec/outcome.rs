@@ -8,10 +8,10 @@ use proto_types::{Epoch, LogIndex, LogTime, NodeId, Sequence};
 
 use super::DecodeError;
 use super::refusal::{self, WireRefusal};
-use super::wire::{At, WireId, id, id_or_none, level, present, put_or_none};
+use super::wire::{FieldLocation, WireId, id, id_or_none, level, present, put_or_none};
 use crate::outcome::Outcome;
 
-const WHAT: &str = "outcome";
+const DATA_NAME: &str = "outcome";
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireOutcome {
@@ -190,7 +190,7 @@ pub(super) fn to_wire(outcome: &Outcome) -> WireOutcome {
 }
 
 pub(super) fn from_wire(wire: WireOutcome) -> Result<Outcome, DecodeError> {
-    let at = |field| At(WHAT, field);
+    let at = |field| FieldLocation(DATA_NAME, field);
     let index = LogIndex::new(wire.index);
     let time = LogTime::from_millis(wire.time_ms);
     let generation = || u32::try_from(wire.number).map_err(|_| at("generation").invalid());
@@ -279,7 +279,7 @@ pub(super) fn from_wire(wire: WireOutcome) -> Result<Outcome, DecodeError> {
         },
         121 => Outcome::PointsRemoved { removed: wire.done },
         122 => Outcome::AgentRecorded,
-        _ => return Err(DecodeError::Unknown { what: WHAT }),
+        _ => return Err(DecodeError::Unknown { what: DATA_NAME }),
     };
     // Reject fields that do not apply to this kind.
     if to_wire(&outcome) == wire { Ok(outcome) } else { Err(at("kind").invalid()) }

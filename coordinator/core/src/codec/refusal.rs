@@ -5,12 +5,12 @@ use prost::Message;
 use proto_types::{Epoch, LogIndex, NodeId, Sequence};
 
 use super::DecodeError;
-use super::wire::{At, WireId, id, level, present};
+use super::wire::{FieldLocation, WireId, id, level, present};
 use crate::refusal::{
     Field, HeaderField, HeaderProblem, KeysProblem, Limit, Refusal, RestoreProblem, Role,
 };
 
-const WHAT: &str = "refusal";
+const DATA_NAME: &str = "refusal";
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireRefusal {
@@ -170,7 +170,7 @@ pub(super) fn to_wire(refusal: &Refusal) -> WireRefusal {
 }
 
 pub(super) fn from_wire(wire: WireRefusal) -> Result<Refusal, DecodeError> {
-    let at = |field| At(WHAT, field);
+    let at = |field| FieldLocation(DATA_NAME, field);
     let cluster = || id(at("cluster"), &wire.id);
     let lease = || id(at("lease"), &wire.id);
     let bundle = || id(at("bundle"), &wire.id);
@@ -278,6 +278,6 @@ pub(super) fn from_wire(wire: WireRefusal) -> Result<Refusal, DecodeError> {
         79 => Refusal::ActNotDue { act: LogIndex::new(wire.have) },
         80 => Refusal::ActBlocked { act: LogIndex::new(wire.have) },
         110 => Refusal::HoldStands,
-        _ => return Err(DecodeError::Unknown { what: WHAT }),
+        _ => return Err(DecodeError::Unknown { what: DATA_NAME }),
     })
 }

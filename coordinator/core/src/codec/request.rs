@@ -7,24 +7,24 @@ use prost::{Message, Oneof};
 use proto_types::{Epoch, LogIndex, LogTime, NodeId, Sequence};
 
 use super::wire::{
-    At, WireAuthority, WireFindingKey, WireId, WireJump, WireProof, WireRecovery, WireWord, array,
-    id, id_or_none, ids, level, nodes, present, put_ids, put_nodes, put_or_none, word,
+    FieldLocation, WireAuthority, WireFindingKey, WireId, WireClockJump, WireProof, WireRecoveryKey, WireWord, array,
+    id, id_or_none, ids, level, nodes, present, put_ids, put_nodes, put_or_none, decode_enum,
 };
-use super::{DecodeError, agents, audit, bucket, delayed, enrolment, erasure, keys, retention};
+use super::{DecodeError, agents, audit, bucket, delayed, enrollment, erasure, keys, retention};
 use crate::command::{
     AbandonRestore, AcquireEpoch, AddNode, AddedBundle, BeginChange, BeginRestore, ChangedContent,
-    ClearFinding, Command, CommitPoint, ConfirmTime, Content, CreateJoinToken, EndReadLease,
+    ClearFinding, Command, CommitPoint, ConfirmTime, CommitContent, CreateJoinToken, EndReadLease,
     EndUpload, ExpireLeases, ExpireSessions, FinishRestore, FreezeTime, InitFleet, MoveNode,
-    OfChange, OpenReadLease, OpenUpload, RaiseFinding, RaiseLevel, RecordHolders, RecordSnapshot,
+    VoterChangeRef, OpenReadLease, OpenUpload, RaiseFinding, RaiseLevel, RecordHolders, RecordSnapshot,
     RecoverByForce, RedeemJoinToken, RegisterCluster, RemoveNode, RenewLease, Request,
     RestorePiece, SealSnapshot, SetAuthority,
 };
-use crate::delayed::PerformAct;
-use crate::dropped::Dropped;
-use crate::enrolment::RevokeParty;
+use crate::pending_changes::PerformAct;
+use crate::dropped_bundles::DroppedBundles;
+use crate::enrollment::RevokeParty;
 use crate::retention::SetPolicies;
 
-const WHAT: &str = "log entry";
+const DATA_NAME: &str = "log entry";
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireRequest {
@@ -86,9 +86,9 @@ enum WireCommand {
     #[prost(message, tag = "31")]
     BeginChange(WireBeginChange),
     #[prost(message, tag = "32")]
-    SealChange(WireOfChange),
+    SealChange(WireVoterChangeRef),
     #[prost(message, tag = "33")]
-    EndChange(WireOfChange),
+    EndChange(WireVoterChangeRef),
     /// The node ID.
     #[prost(uint64, tag = "34")]
     RemoveNode(u64),
@@ -129,7 +129,7 @@ enum WireCommand {
     #[prost(uint64, tag = "48")]
     RaiseLevel(u64),
     #[prost(message, tag = "49")]
-    FreezeTime(WireJump),
+    FreezeTime(WireClockJump),
     #[prost(message, tag = "50")]
     ConfirmTime(WireConfirmTime),
     #[prost(message, tag = "60")]
@@ -137,15 +137,15 @@ enum WireCommand {
     #[prost(message, tag = "75")]
     Keys(keys::WireKeys),
     #[prost(message, tag = "63")]
-    CreateEnrolToken(enrolment::WireCreate),
+    CreateEnrolToken(enrollment::WireCreateEnrollToken),
     #[prost(message, tag = "64")]
-    RedeemEnrolToken(enrolment::WireRedeem),
+    RedeemEnrolToken(enrollment::WireRedeemEnrollToken),
     #[prost(message, tag = "65")]
-    RecordCertificate(enrolment::WireRecord),
+    RecordCertificate(enrollment::WireRecordCertificate),
     #[prost(message, tag = "66")]
-    RevokeParty(enrolment::WireParty),
+    RevokeParty(enrollment::WirePrincipal),
     #[prost(message, tag = "67")]
-    DecideEnrolment(enrolment::WireDecide),
+    DecideEnrolment(enrollment::WireDecideEnrollment),
     #[prost(message, tag = "68")]
     RequestAct(delayed::WireAct),
     #[prost(message, tag = "69")]
@@ -162,7 +162,7 @@ enum WireCommand {
     #[prost(message, tag = "121")]
     SetLabels(retention::WireLabels),
     #[prost(message, tag = "122")]
-    RemovePoints(retention::WireRemove),
+    RemovePoints(retention::WireRemovePoints),
     #[prost(message, tag = "123")]
     RecordAgent(agents::WireRecordAgent),
 }
@@ -220,7 +220,7 @@ struct WireRedeemJoinToken {
 struct WireConfirmTime {}
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct WireOfChange {
+struct WireVoterChangeRef {
     #[prost(uint64, tag = "1")]
     begun: u64,
 }
@@ -275,7 +275,7 @@ struct WireInitFleet {
     #[prost(string, tag = "2")]
     name: String,
     #[prost(message, optional, tag = "3")]
-    recovery: Option<WireRecovery>,
+    recovery: Option<WireRecoveryKey>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -349,14 +349,14 @@ struct WireCommitPoint {
 #[derive(Clone, PartialEq, Oneof)]
 enum WireContent {
     #[prost(message, tag = "7")]
-    Changed(WireChanged),
+    Changed(WireChangedContent),
     /// The signature of the statement that nothing changed.
     #[prost(bytes = "vec", tag = "8")]
     Unchanged(Vec<u8>),
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WireChanged {
+struct WireChangedContent {
     #[prost(message, repeated, tag = "1")]
     added: Vec<WireAddedBundle>,
     /// Concatenated 8-byte prefixes of bundle IDs.
@@ -450,7 +450,7 @@ fn put_command(command: &Command) -> WireCommand {
         Command::InitFleet(c) => WireCommand::InitFleet(WireInitFleet {
             fleet: c.fleet.put(),
             name: c.name.clone(),
-            recovery: Some(WireRecovery::put(&c.recovery)),
+            recovery: Some(WireRecoveryKey::put(&c.recovery)),
         }),
         Command::RegisterCluster(c) => WireCommand::RegisterCluster(WireRegisterCluster {
             cluster: c.cluster.put(),
@@ -507,8 +507,8 @@ fn put_command(command: &Command) -> WireCommand {
             voters: put_nodes(&c.voters),
             remove: c.remove.map_or(0, NodeId::get),
         }),
-        Command::SealChange(c) => WireCommand::SealChange(WireOfChange { begun: c.begun.get() }),
-        Command::EndChange(c) => WireCommand::EndChange(WireOfChange { begun: c.begun.get() }),
+        Command::SealChange(c) => WireCommand::SealChange(WireVoterChangeRef { begun: c.begun.get() }),
+        Command::EndChange(c) => WireCommand::EndChange(WireVoterChangeRef { begun: c.begun.get() }),
         Command::RemoveNode(c) => WireCommand::RemoveNode(c.node.get()),
         Command::SealSnapshot(c) => WireCommand::SealSnapshot(c.nonce.to_vec()),
         Command::BeginRestore(c) => WireCommand::BeginRestore(WireBeginRestore {
@@ -561,15 +561,15 @@ fn put_command(command: &Command) -> WireCommand {
             key: c.key.to_vec(),
         }),
         Command::RaiseLevel(c) => WireCommand::RaiseLevel(u64::from(c.to.get())),
-        Command::FreezeTime(c) => WireCommand::FreezeTime(WireJump::put(&c.jump)),
+        Command::FreezeTime(c) => WireCommand::FreezeTime(WireClockJump::put(&c.jump)),
         Command::ConfirmTime(ConfirmTime) => WireCommand::ConfirmTime(WireConfirmTime {}),
         Command::RecordAct(c) => WireCommand::RecordAct(audit::put_record(c)),
         Command::Keys(c) => WireCommand::Keys(keys::put(c)),
-        Command::CreateEnrolToken(c) => WireCommand::CreateEnrolToken(enrolment::put_create(c)),
-        Command::RedeemEnrolToken(c) => WireCommand::RedeemEnrolToken(enrolment::put_redeem(c)),
-        Command::RecordCertificate(c) => WireCommand::RecordCertificate(enrolment::put_record(c)),
-        Command::RevokeParty(c) => WireCommand::RevokeParty(enrolment::WireParty::put(&c.party)),
-        Command::DecideEnrolment(c) => WireCommand::DecideEnrolment(enrolment::put_decide(c)),
+        Command::CreateEnrolToken(c) => WireCommand::CreateEnrolToken(enrollment::put_create(c)),
+        Command::RedeemEnrolToken(c) => WireCommand::RedeemEnrolToken(enrollment::put_redeem(c)),
+        Command::RecordCertificate(c) => WireCommand::RecordCertificate(enrollment::put_record(c)),
+        Command::RevokeParty(c) => WireCommand::RevokeParty(enrollment::WirePrincipal::put(&c.party)),
+        Command::DecideEnrolment(c) => WireCommand::DecideEnrolment(enrollment::put_decide(c)),
         Command::RequestAct(c) => WireCommand::RequestAct(delayed::put_request(c)),
         Command::DecideAct(c) => WireCommand::DecideAct(delayed::put_decide(*c)),
         Command::PerformAct(c) => WireCommand::PerformAct(c.act.get()),
@@ -584,14 +584,14 @@ fn put_command(command: &Command) -> WireCommand {
 
 fn put_commit(commit: &CommitPoint) -> WireCommitPoint {
     let content = match &commit.content {
-        Content::Changed(content) => WireContent::Changed(WireChanged {
+        CommitContent::Changed(content) => WireContent::Changed(WireChangedContent {
             added: content.added.iter().map(put_added).collect(),
             dropped: put_ids(content.dropped.prefixes()),
             manifest: content.manifest.put(),
             key_bundle: content.key_bundle.put(),
             wraps: content.wraps.put(),
         }),
-        Content::Unchanged { signature } => WireContent::Unchanged(signature.to_vec()),
+        CommitContent::Unchanged { signature } => WireContent::Unchanged(signature.to_vec()),
     };
     WireCommitPoint {
         cluster: commit.cluster.put(),
@@ -620,9 +620,9 @@ pub(super) fn put_added(bundle: &AddedBundle) -> WireAddedBundle {
 }
 
 pub(super) fn from_wire(wire: WireRequest) -> Result<Request, DecodeError> {
-    let session = id_or_none(At(WHAT, "session"), &wire.session)?;
+    let session = id_or_none(FieldLocation(DATA_NAME, "session"), &wire.session)?;
     if session.is_none() && wire.number != 0 {
-        return Err(At(WHAT, "number").invalid());
+        return Err(FieldLocation(DATA_NAME, "number").invalid());
     }
     Ok(Request {
         session: session.map(|session| (session, wire.number)),
@@ -630,17 +630,17 @@ pub(super) fn from_wire(wire: WireRequest) -> Result<Request, DecodeError> {
         sender: wire.sender.map(audit::WireSender::get).transpose()?,
         // Unknown command tags have already been rejected, so `None` means that the entry has no
         // command.
-        command: get_command(present(At(WHAT, "command"), wire.command)?)?,
+        command: get_command(present(FieldLocation(DATA_NAME, "command"), wire.command)?)?,
     })
 }
 
 fn get_command(wire: WireCommand) -> Result<Command, DecodeError> {
-    let at = |field| At(WHAT, field);
+    let at = |field| FieldLocation(DATA_NAME, field);
     Ok(match wire {
         WireCommand::InitFleet(c) => Command::InitFleet(InitFleet {
             fleet: id(at("fleet"), &c.fleet)?,
             name: c.name,
-            recovery: WireRecovery::get(at("recovery"), c.recovery)?,
+            recovery: WireRecoveryKey::get(at("recovery"), c.recovery)?,
         }),
         WireCommand::RegisterCluster(c) => Command::RegisterCluster(RegisterCluster {
             cluster: id(at("cluster"), &c.cluster)?,
@@ -665,14 +665,14 @@ fn get_command(wire: WireCommand) -> Result<Command, DecodeError> {
         }
         WireCommand::EndUpload(c) => Command::EndUpload(EndUpload {
             lease: id(at("lease"), &c.lease)?,
-            reason: word(at("reason"), c.reason)?,
+            reason: decode_enum(at("reason"), c.reason)?,
         }),
         WireCommand::CommitPoint(c) => Command::CommitPoint(Box::new(get_commit(c)?)),
         WireCommand::OpenReadLease(c) => Command::OpenReadLease(OpenReadLease {
             lease: id(at("lease"), &c.lease)?,
             cluster: id(at("cluster"), &c.cluster)?,
             sequence: Sequence::new(c.sequence),
-            purpose: word(at("purpose"), c.purpose)?,
+            purpose: decode_enum(at("purpose"), c.purpose)?,
             ttl_ms: c.ttl_ms,
         }),
         WireCommand::EndReadLease(lease) => {
@@ -692,7 +692,7 @@ fn get_command(wire: WireCommand) -> Result<Command, DecodeError> {
         }),
         WireCommand::RaiseFinding(c) => Command::RaiseFinding(RaiseFinding {
             key: WireFindingKey::get(at("key"), c.key)?,
-            severity: word(at("severity"), c.severity)?,
+            severity: decode_enum(at("severity"), c.severity)?,
             message: c.message,
             remedy: c.remedy,
             held: c.held.into_iter().map(Sequence::new).collect(),
@@ -706,9 +706,9 @@ fn get_command(wire: WireCommand) -> Result<Command, DecodeError> {
             remove: (c.remove != 0).then(|| NodeId::new(c.remove)),
         }),
         WireCommand::SealChange(c) => {
-            Command::SealChange(OfChange { begun: LogIndex::new(c.begun) })
+            Command::SealChange(VoterChangeRef { begun: LogIndex::new(c.begun) })
         }
-        WireCommand::EndChange(c) => Command::EndChange(OfChange { begun: LogIndex::new(c.begun) }),
+        WireCommand::EndChange(c) => Command::EndChange(VoterChangeRef { begun: LogIndex::new(c.begun) }),
         WireCommand::RemoveNode(node) => {
             Command::RemoveNode(RemoveNode { node: NodeId::new(node) })
         }
@@ -754,7 +754,7 @@ fn get_command(wire: WireCommand) -> Result<Command, DecodeError> {
             Command::RecordManualSnapshot(proto_types::LogIndex::new(index))
         }
         WireCommand::RecordSnapshot(c) => {
-            let snapshot = bucket::get_snapshot(WHAT, c)?;
+            let snapshot = bucket::get_snapshot(DATA_NAME, c)?;
             Command::RecordSnapshot(Box::new(RecordSnapshot { snapshot }))
         }
         WireCommand::SetAuthority(c) => Command::SetAuthority(SetAuthority {
@@ -775,22 +775,22 @@ fn get_command(wire: WireCommand) -> Result<Command, DecodeError> {
             Command::RaiseLevel(RaiseLevel { to: level(at("level"), to)? })
         }
         WireCommand::FreezeTime(jump) => {
-            Command::FreezeTime(FreezeTime { jump: WireJump::get(at("jump"), Some(jump))? })
+            Command::FreezeTime(FreezeTime { jump: WireClockJump::get(at("jump"), Some(jump))? })
         }
         WireCommand::ConfirmTime(WireConfirmTime {}) => Command::ConfirmTime(ConfirmTime),
         WireCommand::RecordAct(c) => Command::RecordAct(Box::new(audit::get_record(c)?)),
         WireCommand::Keys(c) => Command::Keys(Box::new(keys::get(c)?)),
         WireCommand::CreateEnrolToken(c) => {
-            Command::CreateEnrolToken(Box::new(enrolment::get_create(c)?))
+            Command::CreateEnrolToken(Box::new(enrollment::get_create(c)?))
         }
         WireCommand::RedeemEnrolToken(c) => {
-            Command::RedeemEnrolToken(Box::new(enrolment::get_redeem(c)?))
+            Command::RedeemEnrolToken(Box::new(enrollment::get_redeem(c)?))
         }
-        WireCommand::RecordCertificate(c) => Command::RecordCertificate(enrolment::get_record(c)?),
+        WireCommand::RecordCertificate(c) => Command::RecordCertificate(enrollment::get_record(c)?),
         WireCommand::RevokeParty(c) => {
-            Command::RevokeParty(RevokeParty { party: enrolment::WireParty::get(Some(c))? })
+            Command::RevokeParty(RevokeParty { party: enrollment::WirePrincipal::get(Some(c))? })
         }
-        WireCommand::DecideEnrolment(c) => Command::DecideEnrolment(enrolment::get_decide(&c)?),
+        WireCommand::DecideEnrolment(c) => Command::DecideEnrolment(enrollment::get_decide(&c)?),
         WireCommand::RequestAct(c) => Command::RequestAct(delayed::get_request(&c)?),
         WireCommand::DecideAct(c) => Command::DecideAct(delayed::get_decide(c)),
         WireCommand::PerformAct(act) => Command::PerformAct(PerformAct { act: LogIndex::new(act) }),
@@ -806,17 +806,17 @@ fn get_command(wire: WireCommand) -> Result<Command, DecodeError> {
 }
 
 fn get_commit(wire: WireCommitPoint) -> Result<CommitPoint, DecodeError> {
-    let at = |field| At(WHAT, field);
+    let at = |field| FieldLocation(DATA_NAME, field);
     let content = match present(at("content"), wire.content)? {
-        WireContent::Changed(changed) => Content::Changed(ChangedContent {
+        WireContent::Changed(changed) => CommitContent::Changed(ChangedContent {
             added: changed.added.into_iter().map(get_added).collect::<Result<_, _>>()?,
-            dropped: Dropped::from_prefixes(ids(at("dropped"), &changed.dropped)?),
+            dropped: DroppedBundles::from_prefixes(ids(at("dropped"), &changed.dropped)?),
             manifest: id(at("manifest"), &changed.manifest)?,
             key_bundle: id(at("key_bundle"), &changed.key_bundle)?,
             wraps: id(at("wraps"), &changed.wraps)?,
         }),
         WireContent::Unchanged(signature) => {
-            Content::Unchanged { signature: array(at("signature"), &signature)? }
+            CommitContent::Unchanged { signature: array(at("signature"), &signature)? }
         }
     };
     let proofs = wire.proofs.into_iter().map(|proof| WireProof::get(at("proofs"), proof));
@@ -836,10 +836,10 @@ fn get_commit(wire: WireCommitPoint) -> Result<CommitPoint, DecodeError> {
 
 pub(super) fn get_added(wire: WireAddedBundle) -> Result<AddedBundle, DecodeError> {
     Ok(AddedBundle {
-        id: id(At(WHAT, "added.id"), &wire.id)?,
+        id: id(FieldLocation(DATA_NAME, "added.id"), &wire.id)?,
         bytes: wire.bytes,
         header: wire.header,
-        signature: array(At(WHAT, "added.signature"), &wire.signature)?,
+        signature: array(FieldLocation(DATA_NAME, "added.signature"), &wire.signature)?,
         holders: wire.holders.into_iter().map(NodeId::new).collect(),
         in_bucket: wire.in_bucket,
         carried: wire.carried,

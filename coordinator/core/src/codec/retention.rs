@@ -6,14 +6,14 @@ use std::sync::Arc;
 use prost::Message;
 use proto_types::{LogTime, Sequence};
 
-use super::wire::{At, WireId, id};
+use super::wire::{FieldLocation, WireId, id};
 use super::{DecodeError, delayed};
 use crate::retention::{
-    InForce, Keep, Policies, Policy, RemovePoints, Retention, Rule, Run, Selector, SetLabels, Term,
-    Zone,
+    ActivePolicies, RetentionRuleSet, RetentionPolicies, RetentionPolicyDefinition, RemovePoints, RetentionState, RetentionRule, SequenceRange, PolicySelector, SetLabels, PolicySelectorTerm,
+    PolicyTimeZone,
 };
 
-const WHAT: &str = "policy";
+const DATA_NAME: &str = "policy";
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WirePolicies {
@@ -57,16 +57,16 @@ struct WireTerm {
     is_negated: bool,
 }
 
-pub(super) fn put_policies(policies: &Policies) -> WirePolicies {
-    let term = |(key, term): (&String, &Term)| WireTerm {
+pub(super) fn put_policies(policies: &RetentionPolicies) -> WirePolicies {
+    let term = |(key, term): (&String, &PolicySelectorTerm)| WireTerm {
         key: key.clone(),
         values: term.values.iter().cloned().collect(),
         is_negated: term.is_negated,
     };
-    let policy = |policy: &Policy| WirePolicy {
+    let policy = |policy: &RetentionPolicyDefinition| WirePolicy {
         name: policy.name.clone(),
         terms: policy.clusters.0.iter().map(term).collect(),
-        keep: Rule::ALL.map(|rule| policy.keep.get(rule)).to_vec(),
+        keep: RetentionRule::ALL.map(|rule| policy.keep.get(rule)).to_vec(),
         lines: policy.lines.to_vec(),
     };
     let (changes, offsets) = policies.zone.offsets().iter().copied().unzip();
@@ -79,29 +79,29 @@ pub(super) fn put_policies(policies: &Policies) -> WirePolicies {
     }
 }
 
-pub(super) fn get_policies(wire: &WirePolicies) -> Result<Arc<Policies>, DecodeError> {
+pub(super) fn get_policies(wire: &WirePolicies) -> Result<Arc<RetentionPolicies>, DecodeError> {
     let term = |wire: &WireTerm| {
         let values = wire.values.iter().cloned().collect();
-        (wire.key.clone(), Term { values, is_negated: wire.is_negated })
+        (wire.key.clone(), PolicySelectorTerm { values, is_negated: wire.is_negated })
     };
     let policy = |wire: &WirePolicy| {
-        let numbers = Rule::ALL.into_iter().zip(&wire.keep);
-        Some(Policy {
+        let numbers = RetentionRule::ALL.into_iter().zip(&wire.keep);
+        Some(RetentionPolicyDefinition {
             name: wire.name.clone(),
-            clusters: Selector(wire.terms.iter().map(term).collect()),
-            keep: numbers.fold(Keep::default(), |keep, (rule, number)| keep.with(rule, *number)),
+            clusters: PolicySelector(wire.terms.iter().map(term).collect()),
+            keep: numbers.fold(RetentionRuleSet::default(), |keep, (rule, number)| keep.with(rule, *number)),
             lines: wire.lines.as_slice().try_into().ok()?,
         })
     };
     let read = || {
         let offsets = wire.changes.iter().copied().zip(wire.offsets.iter().copied()).collect();
-        let zone = Zone::stored(wire.zone.clone(), offsets)?;
+        let zone = PolicyTimeZone::from_stored(wire.zone.clone(), offsets)?;
         let list = wire.list.iter().map(policy).collect::<Option<_>>()?;
-        Some(Policies { file: wire.file.clone(), zone, list })
+        Some(RetentionPolicies { file: wire.file.clone(), zone, list })
     };
     // Require the canonical encoding, with nothing ignored or reordered.
     let policies = read().filter(|policies| put_policies(policies) == *wire);
-    policies.map(Arc::new).ok_or_else(|| At(WHAT, "policies").invalid())
+    policies.map(Arc::new).ok_or_else(|| FieldLocation(DATA_NAME, "policies").invalid())
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -122,14 +122,14 @@ pub(super) fn put_labels(command: &SetLabels) -> WireLabels {
 
 pub(super) fn get_labels(wire: WireLabels) -> Result<SetLabels, DecodeError> {
     if !wire.remove.is_sorted_by(|a, b| a < b) {
-        return Err(At("log entry", "remove").invalid());
+        return Err(FieldLocation("log entry", "remove").invalid());
     }
-    let cluster = id(At("log entry", "cluster"), &wire.cluster)?;
+    let cluster = id(FieldLocation("log entry", "cluster"), &wire.cluster)?;
     Ok(SetLabels { cluster, set: wire.set, remove: wire.remove.into_iter().collect() })
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WireRemove {
+pub(super) struct WireRemovePoints {
     #[prost(bytes = "vec", tag = "1")]
     cluster: Vec<u8>,
     /// Inclusive ranges, as consecutive pairs of first and last sequence number.
@@ -139,22 +139,22 @@ pub(super) struct WireRemove {
     verified: Vec<u64>,
 }
 
-pub(super) fn put_remove(command: &RemovePoints) -> WireRemove {
+pub(super) fn put_remove(command: &RemovePoints) -> WireRemovePoints {
     let put =
-        |runs: &[Run]| runs.iter().flat_map(|run| [run.first.get(), run.last.get()]).collect();
+        |runs: &[SequenceRange]| runs.iter().flat_map(|run| [run.first.get(), run.last.get()]).collect();
     let (runs, verified) = (put(&command.runs), put(&command.verified));
-    WireRemove { cluster: command.cluster.put(), runs, verified }
+    WireRemovePoints { cluster: command.cluster.put(), runs, verified }
 }
 
-pub(super) fn get_remove(wire: &WireRemove) -> Result<RemovePoints, DecodeError> {
+pub(super) fn get_remove(wire: &WireRemovePoints) -> Result<RemovePoints, DecodeError> {
     let run =
-        |[first, last]: &[u64; 2]| Run { first: Sequence::new(*first), last: Sequence::new(*last) };
+        |[first, last]: &[u64; 2]| SequenceRange { first: Sequence::new(*first), last: Sequence::new(*last) };
     let get = |numbers: &[u64], field| match numbers.as_chunks() {
         (runs, []) => Ok(runs.iter().map(run).collect()),
-        _ => Err(At("log entry", field).invalid()),
+        _ => Err(FieldLocation("log entry", field).invalid()),
     };
     Ok(RemovePoints {
-        cluster: id(At("log entry", "cluster"), &wire.cluster)?,
+        cluster: id(FieldLocation("log entry", "cluster"), &wire.cluster)?,
         runs: get(&wire.runs, "runs")?,
         verified: get(&wire.verified, "verified")?,
     })
@@ -177,7 +177,7 @@ pub(super) struct WireRetention {
     withdrawn: Vec<delayed::WireActRow>,
 }
 
-pub(super) fn put_row(row: &Retention) -> WireRetention {
+pub(super) fn put_row(row: &RetentionState) -> WireRetention {
     let in_force = row.in_force.as_ref();
     WireRetention {
         policies: in_force.map(|in_force| put_policies(&in_force.policies)),
@@ -189,17 +189,17 @@ pub(super) fn put_row(row: &Retention) -> WireRetention {
     }
 }
 
-pub(super) fn get_row(wire: &WireRetention) -> Result<Retention, DecodeError> {
+pub(super) fn get_row(wire: &WireRetention) -> Result<RetentionState, DecodeError> {
     let policies = wire.policies.as_ref().map(get_policies).transpose()?;
     let since = LogTime::from_millis(wire.since_ms);
     let withdrawn = wire.withdrawn.iter().cloned().map(delayed::get_row);
     let withdrawn = withdrawn.map(|row| row.map(|(act, row)| (act, Arc::new(row))));
-    let row = Retention {
-        in_force: policies.map(|policies| InForce { policies, by: wire.by.clone(), since }),
+    let row = RetentionState {
+        in_force: policies.map(|policies| ActivePolicies { policies, by: wire.by.clone(), since }),
         demoted: LogTime::from_millis(wire.demoted_ms),
         knows_founder: wire.knows_founder,
         withdrawn: withdrawn.collect::<Result<_, _>>()?,
     };
-    let is_written = row != Retention::default() && put_row(&row) == *wire;
-    if is_written { Ok(row) } else { Err(At(WHAT, "row").invalid()) }
+    let is_written = row != RetentionState::default() && put_row(&row) == *wire;
+    if is_written { Ok(row) } else { Err(FieldLocation(DATA_NAME, "row").invalid()) }
 }

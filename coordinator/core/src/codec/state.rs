@@ -23,27 +23,27 @@ use prost::Message;
 use proto_types::LogTime;
 
 use super::{
-    DecodeError, STATE_MAGIC, STATE_VERSION, audit, bucket, delayed, enrolment, erasure, exact,
-    keys, retention, succession,
+    DecodeError, STATE_MAGIC, STATE_VERSION, audit, bucket, delayed, enrollment, erasure, decode_exact,
+    keys, retention, ca_rotation,
 };
 use crate::audit::AuditLog;
-use crate::delayed::ActDelay;
-use crate::retention::{RETENTION_LEVEL, Retention};
-use crate::rows::{Home, PointRow};
+use crate::pending_changes::ActDelay;
+use crate::retention::{RETENTION_LEVEL, RetentionState};
+use crate::rows::{BundleHomeState, PointRow};
 use crate::state::State;
-use needs::{NeedsReader, NeedsWriter};
-use rows::{Row, WireEnd, WireRow};
+use required_bundles::{RequiredBundlesDecoder, RequiredBundlesEncoder};
+use rows::{StateRow, WireEnd, WireRow};
 
 mod joining;
-mod needs;
+mod required_bundles;
 mod point;
 mod rows;
 
 /// Maximum row length. The longest rows are sessions, with 64 results of a few hundred bytes each.
 /// The limit is about a hundred times that.
 const ROW_BYTES_MAX: u32 = 4 << 20;
-const WHAT: &str = "state";
-const META_FIRST: &str = "the meta row is not the first";
+const DATA_NAME: &str = "state";
+const META_NOT_FIRST: &str = "the meta row is not the first";
 
 pub(super) fn write(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
     write_first(state, out)?;
@@ -99,23 +99,23 @@ pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<
     if let Some(restore) = &state.restore {
         writer.row(rows::put_restore(restore))?;
         for piece in &restore.pieces {
-            writer.row(Row::RestorePiece(piece.to_vec()))?;
+            writer.row(StateRow::RestorePiece(piece.to_vec()))?;
         }
     }
     for recovery in state.recoveries.values() {
         writer.row(rows::put_recovery(recovery))?;
     }
-    if state.home != Home::default() {
-        writer.row(Row::Home(bucket::put_home_row(&state.home)))?;
+    if state.home != BundleHomeState::default() {
+        writer.row(StateRow::Home(bucket::put_home_row(&state.home)))?;
     }
     for (key, object) in &state.objects {
-        writer.row(Row::Object(bucket::put_object(key, object)))?;
+        writer.row(StateRow::Object(bucket::put_object(key, object)))?;
     }
     for snapshot in [&state.last_snapshot, &state.last_good_snapshot].into_iter().flatten() {
-        writer.row(Row::Snapshot(bucket::put_snapshot(snapshot)))?;
+        writer.row(StateRow::Snapshot(bucket::put_snapshot(snapshot)))?;
     }
     if let Some(snapshot) = state.manual_snapshot {
-        writer.row(Row::ManualSnapshot(bucket::put_manual_snapshot(snapshot)))?;
+        writer.row(StateRow::ManualSnapshot(bucket::put_manual_snapshot(snapshot)))?;
     }
     if let Some(authority) = &state.authority {
         writer.row(joining::put_authority(authority))?;
@@ -124,63 +124,63 @@ pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<
         writer.row(joining::put_join_token(hash, token))?;
     }
     if state.audit.head.number > 0 {
-        writer.row(Row::AuditLog(audit::put_log(&state.audit)))?;
+        writer.row(StateRow::AuditLog(audit::put_log(&state.audit)))?;
         for entry in &state.audit.tail {
-            writer.row(Row::AuditEntry(entry.to_vec()))?;
+            writer.row(StateRow::AuditEntry(entry.to_vec()))?;
         }
         for (alike, pending) in &state.audit.pending {
-            writer.row(Row::AuditPending(audit::put_pending(alike, pending)))?;
+            writer.row(StateRow::AuditPending(audit::put_pending(alike, pending)))?;
         }
     }
     for (party, row) in &state.parties {
-        writer.row(Row::Party(enrolment::put_party(party, row)))?;
+        writer.row(StateRow::Party(enrollment::put_principal(party, row)))?;
     }
     for (hash, token) in &state.enrol_tokens {
-        writer.row(Row::EnrolToken(enrolment::put_token(hash, token)))?;
+        writer.row(StateRow::EnrolToken(enrollment::put_token(hash, token)))?;
     }
     for (cluster, waiting) in &state.waiting {
-        writer.row(Row::Waiting(enrolment::put_waiting(cluster, waiting)))?;
+        writer.row(StateRow::Waiting(enrollment::put_pending_enrollment(cluster, waiting)))?;
     }
     if state.act_delay != ActDelay::default() {
-        writer.row(Row::ActDelay(delayed::put_delay(state.act_delay)))?;
+        writer.row(StateRow::ActDelay(delayed::put_delay(state.act_delay)))?;
     }
     for (act, row) in &state.acts {
-        writer.row(Row::DelayedAct(delayed::put_row(*act, row)))?;
+        writer.row(StateRow::DelayedAct(delayed::put_row(*act, row)))?;
     }
     for former in &state.keys.former {
-        writer.row(Row::FormerKey(keys::put_former(former)))?;
+        writer.row(StateRow::FormerKey(keys::put_former(former)))?;
     }
     for (key, attest) in &state.keys.attests {
-        writer.row(Row::Attest(keys::put_attest(*key, *attest)))?;
+        writer.row(StateRow::Attest(keys::put_attest(*key, *attest)))?;
     }
     for (cluster, orders) in &state.keys.orders {
-        writer.row(Row::KeyOrders(keys::put_orders(cluster, *orders)))?;
+        writer.row(StateRow::KeyOrders(keys::put_orders(cluster, *orders)))?;
     }
     for (cluster, lineage) in &state.keys.lineages {
-        writer.row(Row::Lineage(keys::put_lineage(cluster, lineage)))?;
+        writer.row(StateRow::Lineage(keys::put_lineage(cluster, lineage)))?;
     }
     for (key, hold) in &state.holds {
-        writer.row(Row::Hold(erasure::put_hold_row(*key, hold)))?;
+        writer.row(StateRow::Hold(erasure::put_hold_row(*key, hold)))?;
     }
     for (act, row) in &state.erasures {
-        writer.row(Row::Erasure(erasure::put_erasure(*act, row)))?;
+        writer.row(StateRow::Erasure(erasure::put_erasure(*act, row)))?;
     }
     for former in &state.succession.former {
-        writer.row(Row::FormerAuthority(succession::put_former(former)))?;
+        writer.row(StateRow::FormerAuthority(ca_rotation::put_former(former)))?;
     }
     for party in &state.succession.moved {
-        writer.row(Row::Moved(succession::put_moved(party)))?;
+        writer.row(StateRow::Moved(ca_rotation::put_migrated(party)))?;
     }
-    if state.retention != Retention::default() {
-        writer.row(Row::Retention(retention::put_row(&state.retention)))?;
+    if state.retention != RetentionState::default() {
+        writer.row(StateRow::Retention(retention::put_row(&state.retention)))?;
     }
     let rows = writer.rows;
-    writer.row(Row::End(WireEnd { rows }))?;
+    writer.row(StateRow::End(WireEnd { rows }))?;
     writer.flush()
 }
 
 /// Number of buffered bytes that triggers a write.
-const PIECE_BYTES: usize = 64 << 10;
+const WRITE_CHUNK_BYTES: usize = 64 << 10;
 
 struct RowWriter<'a> {
     out: &'a mut dyn Write,
@@ -191,7 +191,7 @@ struct RowWriter<'a> {
 
 impl<'a> RowWriter<'a> {
     fn new(out: &'a mut dyn Write) -> Self {
-        let piece = Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 4);
+        let piece = Vec::with_capacity(WRITE_CHUNK_BYTES + WRITE_CHUNK_BYTES / 4);
         Self { out, piece, body: Vec::new(), rows: 0 }
     }
 
@@ -200,13 +200,13 @@ impl<'a> RowWriter<'a> {
         self.piece.extend_from_slice(&STATE_VERSION.to_le_bytes());
     }
 
-    fn row(&mut self, row: Row) -> std::io::Result<()> {
+    fn row(&mut self, row: StateRow) -> std::io::Result<()> {
         self.framed(|_, piece| WireRow { row: Some(row) }.encode_raw(piece))
     }
 
     fn points(&mut self, state: &State, which: Range<usize>) -> std::io::Result<()> {
         // Below this feature level, keep the format that older releases can read.
-        let mut needs = (state.level >= RETENTION_LEVEL).then(|| NeedsWriter::new(state));
+        let mut needs = (state.level >= RETENTION_LEVEL).then(|| RequiredBundlesEncoder::new(state));
         for row in state.points.values().take(which.end).skip(which.start) {
             let needs = needs.as_mut().map_or(&[][..], |needs| needs.bytes(&row.needs));
             self.framed(|body, piece| point::encode(row, needs, body, piece))?;
@@ -222,7 +222,7 @@ impl<'a> RowWriter<'a> {
         let length = u32::try_from(length).expect("rows are bounded by the limits");
         self.piece[at..at + 4].copy_from_slice(&length.to_le_bytes());
         self.rows += 1;
-        if self.piece.len() >= PIECE_BYTES { self.flush() } else { Ok(()) }
+        if self.piece.len() >= WRITE_CHUNK_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> std::io::Result<()> {
@@ -242,20 +242,20 @@ pub(super) fn read(input: &mut dyn Read) -> Result<State, DecodeError> {
     input.read_exact(&mut version).map_err(DecodeError::Read)?;
     let found = u16::from_le_bytes(version);
     if found != STATE_VERSION {
-        return Err(DecodeError::UnsupportedVersion { what: WHAT, found, newest: STATE_VERSION });
+        return Err(DecodeError::UnsupportedVersion { what: DATA_NAME, found, newest: STATE_VERSION });
     }
     let mut state = State::new();
     let mut found = 0;
     let mut rows = RowReader { input, bytes: Vec::new() };
-    let mut needs = NeedsReader::default();
+    let mut needs = RequiredBundlesDecoder::default();
     let expected = loop {
         match rows.next()? {
-            Found::Row(Row::End(end)) => break end.rows,
-            Found::Row(row) => add(&mut state, row, found == 0)?,
-            Found::Point(..) if found == 0 => return Err(contradiction(META_FIRST)),
-            Found::Point(point, bytes) => {
+            DecodedStateRow::Row(StateRow::End(end)) => break end.rows,
+            DecodedStateRow::Row(row) => add(&mut state, row, found == 0)?,
+            DecodedStateRow::Point(..) if found == 0 => return Err(contradiction(META_NOT_FIRST)),
+            DecodedStateRow::Point(point, bytes) => {
                 let point = needs.complete(&state, point, &bytes)?;
-                once(&mut state.points, (point.cluster, point.sequence), Arc::new(point))?;
+                insert_unique(&mut state.points, (point.cluster, point.sequence), Arc::new(point))?;
             }
         }
         found += 1;
@@ -270,8 +270,8 @@ pub(super) fn read(input: &mut dyn Read) -> Result<State, DecodeError> {
 }
 
 /// A row that was read from the stream.
-enum Found<'a> {
-    Row(Row),
+enum DecodedStateRow<'a> {
+    Row(StateRow),
     /// A backup whose `needs` set is not filled in yet, with the encoded form of that set.
     Point(PointRow, Cow<'a, [u8]>),
 }
@@ -282,7 +282,7 @@ struct RowReader<'a> {
 }
 
 impl RowReader<'_> {
-    fn next(&mut self) -> Result<Found<'_>, DecodeError> {
+    fn next(&mut self) -> Result<DecodedStateRow<'_>, DecodeError> {
         let mut length = [0; 4];
         self.input.read_exact(&mut length).map_err(DecodeError::Read)?;
         let length = u32::from_le_bytes(length);
@@ -292,39 +292,39 @@ impl RowReader<'_> {
         self.bytes.resize(length as usize, 0);
         self.input.read_exact(&mut self.bytes).map_err(DecodeError::Read)?;
         if let Some((point, needs)) = point::decode(&self.bytes) {
-            return Ok(Found::Point(point, needs.into()));
+            return Ok(DecodedStateRow::Point(point, needs.into()));
         }
-        match exact::<WireRow>(WHAT, &self.bytes)?.row {
-            None => Err(DecodeError::Unknown { what: WHAT }),
-            Some(Row::Point(mut wire)) => {
+        match decode_exact::<WireRow>(DATA_NAME, &self.bytes)?.row {
+            None => Err(DecodeError::Unknown { what: DATA_NAME }),
+            Some(StateRow::Point(mut wire)) => {
                 let needs = std::mem::take(&mut wire.needs);
-                Ok(Found::Point(rows::get_point(wire)?, needs.into()))
+                Ok(DecodedStateRow::Point(rows::get_point(wire)?, needs.into()))
             }
-            Some(row) => Ok(Found::Row(row)),
+            Some(row) => Ok(DecodedStateRow::Row(row)),
         }
     }
 }
 
-fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
-    if is_first != matches!(row, Row::Meta(_)) {
-        return Err(contradiction(META_FIRST));
+fn add(state: &mut State, row: StateRow, is_first: bool) -> Result<(), DecodeError> {
+    if is_first != matches!(row, StateRow::Meta(_)) {
+        return Err(contradiction(META_NOT_FIRST));
     }
     match row {
-        Row::Meta(meta) => {
+        StateRow::Meta(meta) => {
             state.time = LogTime::from_millis(meta.time_ms);
             state.level = rows::get_level(&meta)?;
             state.freeze = rows::get_freeze(&meta)?.map(Arc::new);
             state.fleet = rows::get_fleet(meta)?.map(Arc::new);
         }
-        Row::Cluster(row) => {
+        StateRow::Cluster(row) => {
             let cluster = rows::get_cluster(row)?;
-            once(&mut state.clusters, cluster.id, Arc::new(cluster))?;
+            insert_unique(&mut state.clusters, cluster.id, Arc::new(cluster))?;
         }
-        Row::Bundle(row) => {
+        StateRow::Bundle(row) => {
             let (id, bundle) = rows::get_bundle(row)?;
-            once(&mut state.bundles, id, Arc::new(bundle))?;
+            insert_unique(&mut state.bundles, id, Arc::new(bundle))?;
         }
-        Row::Upload(row) => {
+        StateRow::Upload(row) => {
             let (id, mut lease) = rows::get_upload(row)?;
             if lease.parent.get() != 0 {
                 let parent = state.point(&lease.cluster, lease.parent);
@@ -332,38 +332,38 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
                     parent.ok_or_else(|| contradiction("an upload has no parent backup"))?;
                 lease.pinned = parent.needs.clone();
             }
-            once(&mut state.uploads, id, lease)?;
+            insert_unique(&mut state.uploads, id, lease)?;
         }
-        Row::Read(row) => {
+        StateRow::Read(row) => {
             let (id, mut lease) = rows::get_read(row)?;
             let point = state.point(&lease.cluster, lease.sequence);
             let point = point.ok_or_else(|| contradiction("a read lease has no backup"))?;
             lease.pinned = point.needs.clone();
-            once(&mut state.reads, id, lease)?;
+            insert_unique(&mut state.reads, id, lease)?;
         }
-        Row::Session(row) => {
+        StateRow::Session(row) => {
             let (id, session) = rows::get_session(row)?;
-            once(&mut state.sessions, id, session)?;
+            insert_unique(&mut state.sessions, id, session)?;
         }
-        Row::Finding(row) => {
+        StateRow::Finding(row) => {
             let (key, finding) = rows::get_finding(row)?;
-            once(&mut state.findings, key, Arc::new(finding))?;
+            insert_unique(&mut state.findings, key, Arc::new(finding))?;
         }
-        Row::Node(row) => {
+        StateRow::Node(row) => {
             let node = rows::get_node(row)?;
-            once(&mut state.nodes, node.id, Arc::new(node))?;
+            insert_unique(&mut state.nodes, node.id, Arc::new(node))?;
         }
-        Row::Change(row) => {
+        StateRow::Change(row) => {
             if state.change.replace(Arc::new(rows::get_change(&row)?)).is_some() {
                 return Err(contradiction("duplicate membership change"));
             }
         }
-        Row::Restore(row) => {
+        StateRow::Restore(row) => {
             if state.restore.replace(rows::get_restore(&row)?).is_some() {
                 return Err(contradiction("duplicate restore"));
             }
         }
-        Row::RestorePiece(bytes) => {
+        StateRow::RestorePiece(bytes) => {
             let restore = state.restore.as_mut();
             let restore = restore.ok_or_else(|| contradiction("a restore chunk has no restore"))?;
             restore.received += bytes.len() as u64;
@@ -372,123 +372,123 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
             }
             restore.pieces.push_back(bytes.into());
         }
-        Row::Recovery(row) => {
+        StateRow::Recovery(row) => {
             let recovery = rows::get_recovery(&row)?;
             if recovery.number != state.recoveries.len() as u64 + 1 {
                 return Err(contradiction("forced recoveries are not numbered from 1"));
             }
             state.recoveries.insert(recovery.number, Arc::new(recovery));
         }
-        Row::Home(row) => {
-            if state.home != Home::default() {
+        StateRow::Home(row) => {
+            if state.home != BundleHomeState::default() {
                 return Err(contradiction("duplicate bundle storage location"));
             }
             state.home = bucket::get_home_row(&row)?;
         }
-        Row::Object(row) => {
+        StateRow::Object(row) => {
             let (key, object) = bucket::get_object(&row)?;
             let lease = object.lease.map(|lease| state.upload(&lease).map(|row| row.index));
             if lease.is_some_and(|index| index != Some(key.0)) {
                 return Err(contradiction("an object has no upload"));
             }
-            once(&mut state.objects, key, object)?;
+            insert_unique(&mut state.objects, key, object)?;
         }
-        Row::Snapshot(row) => {
+        StateRow::Snapshot(row) => {
             // The latest snapshot comes first, then the latest successful one. They may be the
             // same.
-            let row = bucket::get_snapshot(WHAT, row)?;
+            let row = bucket::get_snapshot(DATA_NAME, row)?;
             match (&state.last_snapshot, &state.last_good_snapshot) {
                 (None, _) => state.last_snapshot = Some(row),
                 (Some(_), None) if row.is_good() => state.last_good_snapshot = Some(row),
                 (Some(_), _) => return Err(contradiction("too many snapshots")),
             }
         }
-        Row::ManualSnapshot(row) => {
+        StateRow::ManualSnapshot(row) => {
             if state.manual_snapshot.replace(bucket::get_manual_snapshot(row)).is_some() {
                 return Err(contradiction("duplicate manual snapshot"));
             }
         }
-        Row::Authority(row) => {
+        StateRow::Authority(row) => {
             if state.authority.replace(Arc::new(joining::get_authority(row))).is_some() {
                 return Err(contradiction("duplicate CA"));
             }
         }
-        Row::JoinToken(row) => {
+        StateRow::JoinToken(row) => {
             let (hash, token) = joining::get_join_token(row)?;
-            once(&mut state.join_tokens, hash, Arc::new(token))?;
+            insert_unique(&mut state.join_tokens, hash, Arc::new(token))?;
         }
-        Row::AuditLog(row) => {
+        StateRow::AuditLog(row) => {
             if state.audit != AuditLog::default() {
                 return Err(contradiction("duplicate audit log"));
             }
             state.audit = audit::get_log(&row)?;
         }
-        Row::AuditEntry(bytes) => audit::add_entry(&mut state.audit, bytes)?,
-        Row::AuditPending(row) => {
+        StateRow::AuditEntry(bytes) => audit::add_entry(&mut state.audit, bytes)?,
+        StateRow::AuditPending(row) => {
             let (alike, pending) = audit::get_pending(row)?;
-            once(&mut state.audit.pending, alike, pending)?;
+            insert_unique(&mut state.audit.pending, alike, pending)?;
         }
-        Row::Party(row) => {
-            let (party, row) = enrolment::get_party(row)?;
-            once(&mut state.parties, party, Arc::new(row))?;
+        StateRow::Party(row) => {
+            let (party, row) = enrollment::get_principal(row)?;
+            insert_unique(&mut state.parties, party, Arc::new(row))?;
         }
-        Row::EnrolToken(row) => {
-            let (hash, token) = enrolment::get_token(row)?;
-            once(&mut state.enrol_tokens, hash, Arc::new(token))?;
+        StateRow::EnrolToken(row) => {
+            let (hash, token) = enrollment::get_token(row)?;
+            insert_unique(&mut state.enrol_tokens, hash, Arc::new(token))?;
         }
-        Row::Waiting(row) => {
-            let (cluster, waiting) = enrolment::get_waiting(row)?;
-            once(&mut state.waiting, cluster, Arc::new(waiting))?;
+        StateRow::Waiting(row) => {
+            let (cluster, waiting) = enrollment::get_pending_enrollment(row)?;
+            insert_unique(&mut state.waiting, cluster, Arc::new(waiting))?;
         }
-        Row::ActDelay(row) => {
+        StateRow::ActDelay(row) => {
             if state.act_delay != ActDelay::default() {
                 return Err(contradiction("duplicate delay for pending changes"));
             }
             state.act_delay = delayed::get_delay(row);
         }
-        Row::DelayedAct(row) => {
+        StateRow::DelayedAct(row) => {
             let (act, row) = delayed::get_row(row)?;
-            once(&mut state.acts, act, Arc::new(row))?;
+            insert_unique(&mut state.acts, act, Arc::new(row))?;
         }
-        Row::FormerKey(row) => {
+        StateRow::FormerKey(row) => {
             if state.keys.former.last().is_some_and(|before| !before.finished) {
                 return Err(contradiction("duplicate recovery key rotation"));
             }
             state.keys.former.push_back(Arc::new(keys::get_former(row)?));
         }
-        Row::Attest(row) => {
+        StateRow::Attest(row) => {
             let (key, attest) = keys::get_attest(&row)?;
-            once(&mut state.keys.attests, key, attest)?;
+            insert_unique(&mut state.keys.attests, key, attest)?;
         }
-        Row::KeyOrders(row) => {
+        StateRow::KeyOrders(row) => {
             let (cluster, orders) = keys::get_orders(&row)?;
-            once(&mut state.keys.orders, cluster, orders)?;
+            insert_unique(&mut state.keys.orders, cluster, orders)?;
         }
-        Row::Lineage(row) => {
+        StateRow::Lineage(row) => {
             let (cluster, lineage) = keys::get_lineage(&row)?;
-            once(&mut state.keys.lineages, cluster, Arc::new(lineage))?;
+            insert_unique(&mut state.keys.lineages, cluster, Arc::new(lineage))?;
         }
-        Row::Hold(row) => {
+        StateRow::Hold(row) => {
             let ((cluster, sequence), hold) = erasure::get_hold_row(row)?;
             if state.point(&cluster, sequence).is_none() {
                 return Err(contradiction("a hold has no backup"));
             }
-            once(&mut state.holds, (cluster, sequence), hold)?;
+            insert_unique(&mut state.holds, (cluster, sequence), hold)?;
         }
-        Row::Erasure(row) => {
+        StateRow::Erasure(row) => {
             let (act, row) = erasure::get_erasure(row)?;
-            once(&mut state.erasures, act, Arc::new(row))?;
+            insert_unique(&mut state.erasures, act, Arc::new(row))?;
         }
-        Row::FormerAuthority(row) => {
+        StateRow::FormerAuthority(row) => {
             if state.authority.is_none() || state.authority_overlaps() {
                 return Err(contradiction(
                     "a former CA has no successor, or two former CAs are still trusted",
                 ));
             }
-            state.succession.former.push_back(Arc::new(succession::get_former(row)));
+            state.succession.former.push_back(Arc::new(ca_rotation::get_former(row)));
         }
-        Row::Moved(row) => {
-            let party = succession::get_moved(row)?;
+        StateRow::Moved(row) => {
+            let party = ca_rotation::get_migrated(row)?;
             let is_new = state.succession.moved.insert(party).is_none();
             if !is_new || !state.authority_overlaps() {
                 return Err(contradiction(
@@ -496,8 +496,8 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
                 ));
             }
         }
-        Row::Retention(row) => {
-            if state.retention != Retention::default() || state.level < RETENTION_LEVEL {
+        StateRow::Retention(row) => {
+            if state.retention != RetentionState::default() || state.level < RETENTION_LEVEL {
                 return Err(contradiction(
                     "policies are duplicated or need a higher feature level",
                 ));
@@ -505,7 +505,7 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
             state.retention = retention::get_row(&row)?;
         }
         // `read` handles these rows.
-        Row::Point(_) | Row::End(_) => {
+        StateRow::Point(_) | StateRow::End(_) => {
             return Err(contradiction("unexpected row after the last row"));
         }
     }
@@ -516,7 +516,7 @@ fn contradiction(what: &'static str) -> DecodeError {
     DecodeError::Contradiction { what }
 }
 
-fn once<K: Ord + Clone, V: Clone>(
+fn insert_unique<K: Ord + Clone, V: Clone>(
     map: &mut OrdMap<K, V>,
     key: K,
     value: V,

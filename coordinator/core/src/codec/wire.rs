@@ -12,17 +12,17 @@ use proto_types::{
 use super::DecodeError;
 use crate::audit::OperatorRole;
 use crate::command::UploadEnd;
-use crate::dropped::BundlePrefix;
+use crate::dropped_bundles::BundlePrefix;
 use crate::rows::{
-    BundleHome, FindingKey, Instance, Jump, NodeState, Proof, ProofState, ReadPurpose,
-    RecoveryPublicKey, Scope,
+    BundleHome, FindingKey, AgentInstanceId, ClockJump, NodeState, Proof, ProofState, ReadPurpose,
+    RecoveryPublicKey, FindingScope,
 };
 
 /// The data type and field name to report in a decoding error.
 #[derive(Clone, Copy)]
-pub(super) struct At(pub(super) &'static str, pub(super) &'static str);
+pub(super) struct FieldLocation(pub(super) &'static str, pub(super) &'static str);
 
-impl At {
+impl FieldLocation {
     pub(super) fn invalid(self) -> DecodeError {
         DecodeError::Field { what: self.0, field: self.1 }
     }
@@ -51,16 +51,16 @@ macro_rules! wire_ids {
 
 wire_ids! {
     BundlePrefix 8
-    FleetId 16 ClusterId 16 LeaseId 16 SessionId 16 DekId 16 Instance 16
+    FleetId 16 ClusterId 16 LeaseId 16 SessionId 16 DekId 16 AgentInstanceId 16
     BundleId 32 SigningPublicKey 32
 }
 
-pub(super) fn id<I: WireId>(at: At, bytes: &[u8]) -> Result<I, DecodeError> {
+pub(super) fn id<I: WireId>(at: FieldLocation, bytes: &[u8]) -> Result<I, DecodeError> {
     I::get(bytes).ok_or_else(|| at.invalid())
 }
 
 /// Decodes an optional ID. Empty bytes mean `None`.
-pub(super) fn id_or_none<I: WireId>(at: At, bytes: &[u8]) -> Result<Option<I>, DecodeError> {
+pub(super) fn id_or_none<I: WireId>(at: FieldLocation, bytes: &[u8]) -> Result<Option<I>, DecodeError> {
     if bytes.is_empty() { Ok(None) } else { id(at, bytes).map(Some) }
 }
 
@@ -74,19 +74,19 @@ pub(super) fn put_ids<'a, I: WireId + 'a>(ids: impl IntoIterator<Item = &'a I>) 
     ids.into_iter().flat_map(WireId::put).collect()
 }
 
-pub(super) fn ids<I: WireId>(at: At, bytes: &[u8]) -> Result<Vec<I>, DecodeError> {
+pub(super) fn ids<I: WireId>(at: FieldLocation, bytes: &[u8]) -> Result<Vec<I>, DecodeError> {
     bytes.chunks(I::LEN).map(|chunk| id(at, chunk)).collect()
 }
 
 /// Decodes an optional array. Empty bytes mean `None`.
 pub(super) fn array_or_none<const N: usize>(
-    at: At,
+    at: FieldLocation,
     bytes: &[u8],
 ) -> Result<Option<[u8; N]>, DecodeError> {
     if bytes.is_empty() { Ok(None) } else { array(at, bytes).map(Some) }
 }
 
-pub(super) fn array<const N: usize>(at: At, bytes: &[u8]) -> Result<[u8; N], DecodeError> {
+pub(super) fn array<const N: usize>(at: FieldLocation, bytes: &[u8]) -> Result<[u8; N], DecodeError> {
     bytes.try_into().map_err(|_| at.invalid())
 }
 
@@ -95,18 +95,18 @@ pub(super) fn put_nodes<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<
 }
 
 /// Decodes node IDs, which must be strictly ascending so that the encoding is canonical.
-pub(super) fn nodes(at: At, wire: &[u64]) -> Result<BTreeSet<NodeId>, DecodeError> {
+pub(super) fn nodes(at: FieldLocation, wire: &[u64]) -> Result<BTreeSet<NodeId>, DecodeError> {
     if !wire.is_sorted_by(|a, b| a < b) {
         return Err(at.invalid());
     }
     Ok(wire.iter().copied().map(NodeId::new).collect())
 }
 
-pub(super) fn level(at: At, number: u64) -> Result<Level, DecodeError> {
+pub(super) fn level(at: FieldLocation, number: u64) -> Result<Level, DecodeError> {
     u16::try_from(number).ok().filter(|n| *n > 0).map(Level::new).ok_or_else(|| at.invalid())
 }
 
-pub(super) fn present<T>(at: At, value: Option<T>) -> Result<T, DecodeError> {
+pub(super) fn present<T>(at: FieldLocation, value: Option<T>) -> Result<T, DecodeError> {
     value.ok_or_else(|| at.invalid())
 }
 
@@ -138,34 +138,34 @@ wire_words! {
     OperatorRole { Viewer = 1 Operator = 2 Admin = 3 }
 }
 
-pub(super) fn word<W: WireWord>(at: At, number: u32) -> Result<W, DecodeError> {
+pub(super) fn decode_enum<W: WireWord>(at: FieldLocation, number: u32) -> Result<W, DecodeError> {
     W::of(number).ok_or_else(|| at.invalid())
 }
 
-pub(super) fn kind(at: At, number: u32) -> Result<BundleKind, DecodeError> {
+pub(super) fn kind(at: FieldLocation, number: u32) -> Result<BundleKind, DecodeError> {
     u8::try_from(number).ok().and_then(BundleKind::from_byte).ok_or_else(|| at.invalid())
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WireRecovery {
+pub(super) struct WireRecoveryKey {
     #[prost(bytes = "vec", tag = "1")]
     hpke: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     signing: Vec<u8>,
 }
 
-impl WireRecovery {
+impl WireRecoveryKey {
     pub(super) fn put(key: &RecoveryPublicKey) -> Self {
         Self { hpke: key.hpke.to_vec(), signing: key.signing.to_vec() }
     }
-    pub(super) fn get(at: At, wire: Option<Self>) -> Result<RecoveryPublicKey, DecodeError> {
+    pub(super) fn get(at: FieldLocation, wire: Option<Self>) -> Result<RecoveryPublicKey, DecodeError> {
         let wire = present(at, wire)?;
         Ok(RecoveryPublicKey { hpke: array(at, &wire.hpke)?, signing: array(at, &wire.signing)? })
     }
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WireJump {
+pub(super) struct WireClockJump {
     #[prost(sint64, tag = "1")]
     by_ms: i64,
     #[prost(bool, tag = "2")]
@@ -175,13 +175,13 @@ pub(super) struct WireJump {
     nodes: Vec<u64>,
 }
 
-impl WireJump {
-    pub(super) fn put(jump: &Jump) -> Self {
+impl WireClockJump {
+    pub(super) fn put(jump: &ClockJump) -> Self {
         Self { by_ms: jump.by_ms, elapsed_known: jump.elapsed_known, nodes: put_nodes(&jump.nodes) }
     }
-    pub(super) fn get(at: At, wire: Option<Self>) -> Result<Jump, DecodeError> {
+    pub(super) fn get(at: FieldLocation, wire: Option<Self>) -> Result<ClockJump, DecodeError> {
         let wire = present(at, wire)?;
-        Ok(Jump {
+        Ok(ClockJump {
             by_ms: wire.by_ms,
             elapsed_known: wire.elapsed_known,
             nodes: nodes(at, &wire.nodes)?,
@@ -217,7 +217,7 @@ impl WireProof {
         };
         Self { source: proof.source.clone(), state, reason }
     }
-    pub(super) fn get(at: At, wire: Self) -> Result<Proof, DecodeError> {
+    pub(super) fn get(at: FieldLocation, wire: Self) -> Result<Proof, DecodeError> {
         let state = match wire.state {
             1 if wire.reason.is_empty() => ProofState::Proved,
             2 => ProofState::Unproved { reason: wire.reason },
@@ -246,18 +246,18 @@ pub(super) struct WireFindingKey {
 impl WireFindingKey {
     pub(super) fn put(key: &FindingKey) -> Self {
         let (scope, node, cluster) = match &key.scope {
-            Scope::Fleet => (1, 0, Vec::new()),
-            Scope::Node(node) => (2, node.get(), Vec::new()),
-            Scope::Cluster(cluster) => (3, 0, cluster.put()),
+            FindingScope::Fleet => (1, 0, Vec::new()),
+            FindingScope::Node(node) => (2, node.get(), Vec::new()),
+            FindingScope::Cluster(cluster) => (3, 0, cluster.put()),
         };
         Self { scope, node, cluster, kind: key.kind.clone(), subject: key.subject.clone() }
     }
-    pub(super) fn get(at: At, wire: Option<Self>) -> Result<FindingKey, DecodeError> {
+    pub(super) fn get(at: FieldLocation, wire: Option<Self>) -> Result<FindingKey, DecodeError> {
         let wire = present(at, wire)?;
         let scope = match (wire.scope, wire.node, wire.cluster.is_empty()) {
-            (1, 0, true) => Scope::Fleet,
-            (2, node, true) => Scope::Node(NodeId::new(node)),
-            (3, 0, false) => Scope::Cluster(id(at, &wire.cluster)?),
+            (1, 0, true) => FindingScope::Fleet,
+            (2, node, true) => FindingScope::Node(NodeId::new(node)),
+            (3, 0, false) => FindingScope::Cluster(id(at, &wire.cluster)?),
             _ => return Err(at.invalid()),
         };
         Ok(FindingKey { scope, kind: wire.kind, subject: wire.subject })

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use proto_types::{BundleFormat, BundleId, BundleKind, HeaderError, SignedHeader};
 
-use super::carried;
+use super::inline_bundles;
 use crate::command::{AddedBundle, ChangedContent, CommitPoint};
 use crate::keys;
-use crate::leases::within;
+use crate::leases::check_limit;
 use crate::limits::{ADDED_MAX, HOLDERS_MAX};
 use crate::refusal::{Field, HeaderField, HeaderProblem, Limit, Refusal, Role};
 use crate::rows::{BundleFacts, BundleRow, Cluster, Fleet, PointRow};
@@ -26,13 +26,13 @@ pub(super) fn check(
     command: &CommitPoint,
     content: &ChangedContent,
 ) -> Result<BTreeMap<BundleId, BundleRow>, Refusal> {
-    within(Limit::Added, content.added.len(), ADDED_MAX)?;
+    check_limit(Limit::Added, content.added.len(), ADDED_MAX)?;
     let mut rows = BTreeMap::new();
     for bundle in &content.added {
-        within(Limit::Holders, bundle.holders.len(), HOLDERS_MAX)?;
-        carried::check(bundle)?;
+        check_limit(Limit::Holders, bundle.holders.len(), HOLDERS_MAX)?;
+        inline_bundles::check(bundle)?;
         let row = BundleRow {
-            facts: Arc::new(facts(state, fleet, cluster, parent, command, content, bundle)?),
+            facts: Arc::new(verified_facts(state, fleet, cluster, parent, command, content, bundle)?),
             holders: bundle.holders.iter().copied().collect(),
             points: 0,
             object: None,
@@ -48,7 +48,7 @@ pub(super) fn check(
     Ok(rows)
 }
 
-fn facts(
+fn verified_facts(
     state: &State,
     fleet: &Fleet,
     cluster: &Cluster,
@@ -57,7 +57,7 @@ fn facts(
     content: &ChangedContent,
     bundle: &AddedBundle,
 ) -> Result<BundleFacts, Refusal> {
-    let signed = read(state, bundle)
+    let signed = parse_header(state, bundle)
         .and_then(|signed| signed.verify(&cluster.signing_key).map(|()| signed))
         .map_err(|error| Refusal::HeaderRefused { bundle: bundle.id, problem: problem(&error) })?;
     let header = signed.header();
@@ -83,7 +83,7 @@ fn facts(
     }
     let mut recovery = None;
     if matches!(header.kind, BundleKind::Key | BundleKind::Wraps) {
-        recovery = keys::number_of(state, fleet, header.recovery_key);
+        recovery = keys::recovery_key_generation(state, fleet, header.recovery_key);
         require(recovery.is_some(), HeaderField::RecoveryKey)?;
     }
     Ok(BundleFacts {
@@ -101,7 +101,7 @@ fn facts(
 ///
 /// All replicas must reach the same result: an older release would reject a newer format, and
 /// rejections are part of the audit log.
-fn read(state: &State, bundle: &AddedBundle) -> Result<SignedHeader, HeaderError> {
+fn parse_header(state: &State, bundle: &AddedBundle) -> Result<SignedHeader, HeaderError> {
     let signed = SignedHeader::from_parts(&bundle.header, &bundle.signature)?;
     let format = signed.header().format;
     if format > BundleFormat::of_level(state.level) {
@@ -121,10 +121,10 @@ pub(crate) fn wraps_facts(
     key_bundle: BundleId,
     bundle: &AddedBundle,
 ) -> Result<BundleFacts, Refusal> {
-    within(Limit::Holders, bundle.holders.len(), HOLDERS_MAX)?;
+    check_limit(Limit::Holders, bundle.holders.len(), HOLDERS_MAX)?;
     let refused =
         |error: HeaderError| Refusal::HeaderRefused { bundle: bundle.id, problem: problem(&error) };
-    let signed = read(state, bundle).map_err(refused)?;
+    let signed = parse_header(state, bundle).map_err(refused)?;
     let former = state.lineage_of(&cluster.id).map_or(&[][..], |row| &row.former);
     if !former.iter().any(|key| signed.verify(key).is_ok()) {
         signed.verify(&cluster.signing_key).map_err(refused)?;
@@ -150,7 +150,7 @@ pub(crate) fn wraps_facts(
         dek_ids: header.dek_ids.clone(),
         predecessor: some_id(header.predecessor),
         base: None,
-        recovery: keys::number_of(state, fleet, header.recovery_key).unwrap_or(0),
+        recovery: keys::recovery_key_generation(state, fleet, header.recovery_key).unwrap_or(0),
     })
 }
 

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use proto_types::{ClusterId, Level, LineageStatement, LogIndex, SigningPublicKey};
 
 use super::{ApproveLineage, BeginLineage, Lineage, refused};
-use crate::apply::Context;
+use crate::apply::ApplyContext;
 use crate::command::LogContext;
 use crate::finding_kinds::KEY_LINEAGE_UNAPPROVED;
 use crate::outcome::Outcome;
 use crate::refusal::{Field, KeysProblem, Refusal};
 use crate::rows::{Proof, ProofState};
 use crate::state::State;
-use crate::topic::Topic;
+use crate::finding_handle::FindingHandle;
 use crate::voters::Voters;
 use crate::{clusters, findings, fleet, leases};
 
@@ -24,13 +24,13 @@ use crate::{clusters, findings, fleet, leases};
 const FORMER_SIGNERS_MAX: usize = 64;
 /// From this feature level, returning to a signing key whose replacement was approved needs
 /// approval again.
-const REPLACED_FOR_GOOD: Level = Level::new(4);
+const FORMER_KEY_APPROVAL_LEVEL: Level = Level::new(4);
 /// The reason recorded for backups that are signed by an unapproved key.
-const UNAPPROVED: &str = "signed by a new key that no operator has approved";
+const UNAPPROVED_REASON: &str = "signed by a new key that no operator has approved";
 
 pub(super) fn begin(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &BeginLineage,
 ) -> Result<Outcome, Refusal> {
     let cluster = clusters::require_epoch(state, &command.cluster, command.epoch)?.clone();
@@ -71,7 +71,7 @@ pub(super) fn begin(
         }
         // Returning to the last approved key needs no approval. A key whose replacement was
         // approved is treated as compromised. Older releases accept any former key.
-        let known = if state.level >= REPLACED_FOR_GOOD {
+        let known = if state.level >= FORMER_KEY_APPROVAL_LEVEL {
             row.unapproved.is_some() && row.former.last() == Some(&command.signing_key)
         } else {
             row.former.contains(&command.signing_key)
@@ -85,7 +85,7 @@ pub(super) fn begin(
     (next.lineage, next.signing_key) = (command.lineage, command.signing_key);
     let id = next.id;
     if approved {
-        findings::end(state, context, Topic::of_cluster(&KEY_LINEAGE_UNAPPROVED, id).key());
+        findings::end(state, context, FindingHandle::of_cluster(&KEY_LINEAGE_UNAPPROVED, id).key());
     } else {
         raise(state, context, id, &command.signing_key);
     }
@@ -97,7 +97,7 @@ pub(super) fn begin(
 
 pub(super) fn approve(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: ApproveLineage,
 ) -> Result<Outcome, Refusal> {
     let cluster = clusters::require(state, &command.cluster)?;
@@ -110,7 +110,7 @@ pub(super) fn approve(
     };
     let row = Lineage { unapproved: None, ..row.as_ref().clone() };
     state.keys.lineages.insert(id, Arc::new(row));
-    findings::end(state, context, Topic::of_cluster(&KEY_LINEAGE_UNAPPROVED, id).key());
+    findings::end(state, context, FindingHandle::of_cluster(&KEY_LINEAGE_UNAPPROVED, id).key());
     Ok(Outcome::KeysNoted { new: true })
 }
 
@@ -126,18 +126,18 @@ pub(crate) fn set_unapproved_key(state: &mut State, id: ClusterId, key: SigningP
     state.keys.lineages.insert(id, Arc::new(row));
     let log = LogContext { index: LogIndex::new(0), voters: &Voters::default() };
     let mut context =
-        Context { log, now: state.time, events: Vec::new(), audit_note: String::new() };
+        ApplyContext { log, now: state.time, events: Vec::new(), audit_note: String::new() };
     raise(state, &mut context, id, &key);
 }
 
-fn raise(state: &mut State, context: &mut Context<'_>, id: ClusterId, signer: &SigningPublicKey) {
+fn raise(state: &mut State, context: &mut ApplyContext<'_>, id: ClusterId, signer: &SigningPublicKey) {
     let message = format!(
         "the cluster's agent signs with a new key, fingerprint {}: it says that the one before \
          is lost; no point is proved until an operator approves the key",
         signer.fingerprint()
     );
-    let finding = Topic::of_cluster(&KEY_LINEAGE_UNAPPROVED, id).raise(message);
-    findings::note(state, context, finding.with_remedy(REMEDY));
+    let finding = FindingHandle::of_cluster(&KEY_LINEAGE_UNAPPROVED, id).raise(message);
+    findings::raise_internal(state, context, finding.with_remedy(REMEDY));
 }
 
 const REMEDY: &str = "compare the fingerprint with what `strongroom agent keys` prints on the cluster, \
@@ -155,7 +155,7 @@ pub(crate) fn proofs(state: &State, cluster: &ClusterId, proofs: Vec<Proof>) -> 
 pub(crate) fn unapproved_proofs(proofs: Vec<Proof>) -> Vec<Proof> {
     let unapproved = |mut proof: Proof| {
         if proof.state == ProofState::Proved {
-            proof.state = ProofState::Unproved { reason: UNAPPROVED.to_owned() };
+            proof.state = ProofState::Unproved { reason: UNAPPROVED_REASON.to_owned() };
         }
         proof
     };

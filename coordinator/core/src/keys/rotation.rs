@@ -10,8 +10,8 @@ use std::sync::Arc;
 use imbl::OrdSet;
 use proto_types::{BundleId, BundleKind, ClusterId, RecoverySuccession, SigningPublicKey};
 
-use super::{FORMER_MAX, FormerKey, ReplaceWraps, RotateRecovery, refused};
-use crate::apply::Context;
+use super::{FORMER_KEYS_MAX, FormerRecoveryKeyRow, ReplaceWraps, RotateRecovery, refused};
+use crate::apply::ApplyContext;
 use crate::limits::AUTHORITY_KEY_BYTES_MAX;
 use crate::outcome::{LeaseEnd, Outcome};
 use crate::refusal::{Field, KeysProblem, Refusal};
@@ -23,7 +23,7 @@ use crate::{bucket, clusters, commit, fleet, leases};
 
 pub(super) fn begin(
     state: &mut State,
-    context: &Context<'_>,
+    context: &ApplyContext<'_>,
     command: &RotateRecovery,
 ) -> Result<Outcome, Refusal> {
     let fleet = fleet::require(state)?;
@@ -52,7 +52,7 @@ pub(super) fn begin(
     if !succession.is_signed_by(&signer, &command.signature) {
         return Err(refused(KeysProblem::NotSignedByFormer));
     }
-    if state.keys.former.len() >= FORMER_MAX {
+    if state.keys.former.len() >= FORMER_KEYS_MAX {
         return Err(refused(KeysProblem::TooMany));
     }
     let sealed = &command.sealed_root_key;
@@ -65,7 +65,7 @@ pub(super) fn begin(
         Some(_) | None => return Err(Refusal::InvalidField { field: Field::Authority }),
     };
     let mut next = fleet.clone();
-    let former = FormerKey {
+    let former = FormerRecoveryKeyRow {
         key: fleet.recovery,
         signature: command.signature,
         since: context.now,
@@ -84,7 +84,7 @@ pub(super) fn begin(
 
 pub(super) fn replace(
     state: &mut State,
-    context: &mut Context<'_>,
+    context: &mut ApplyContext<'_>,
     command: &ReplaceWraps,
 ) -> Result<Outcome, Refusal> {
     let cluster = clusters::require(state, &command.cluster)?;
@@ -132,7 +132,7 @@ pub(super) fn replace(
     if row.holders.len() != command.wraps.holders.len() {
         return Err(Refusal::InvalidField { field: Field::Holders });
     }
-    bucket::find_one_announced(state, Some(command.lease), &command.wraps, &mut row)?;
+    bucket::resolve_announced_object(state, Some(command.lease), &command.wraps, &mut row)?;
     let voters = state.durable_on(context.log.voters);
     bucket::require_durable(command.wraps.id, Some(&row), &voters)?;
     // Validation is complete.
@@ -144,14 +144,14 @@ pub(super) fn replace(
         state.objects.remove(&(generation, command.wraps.id));
     }
     state.bundles.insert(command.wraps.id, Arc::new(row));
-    rename(state, id, &old, command.wraps.id);
+    replace_in_points(state, id, &old, command.wraps.id);
     Ok(Outcome::KeysNoted { new: true })
 }
 
 /// Replaces the `old` bundle IDs with `new` in all backups of the cluster.
 ///
 /// Updating all of them keeps each backup's required bundles derivable from its parent's.
-fn rename(state: &mut State, cluster: ClusterId, old: &BTreeSet<BundleId>, new: BundleId) {
+fn replace_in_points(state: &mut State, cluster: ClusterId, old: &BTreeSet<BundleId>, new: BundleId) {
     let keys: Vec<_> = state
         .points
         .range((cluster, proto_types::Sequence::new(0))..)
@@ -172,8 +172,8 @@ fn rename(state: &mut State, cluster: ClusterId, old: &BTreeSet<BundleId>, new: 
         for id in old {
             if next.needs.remove(id).is_some() {
                 next.needs.insert(new);
-                bear(state, &new, 1);
-                bear(state, id, -1);
+                adjust_refcount(state, &new, 1);
+                adjust_refcount(state, id, -1);
             }
         }
         if old.contains(&next.wraps) {
@@ -198,7 +198,7 @@ fn rename(state: &mut State, cluster: ClusterId, old: &BTreeSet<BundleId>, new: 
     }
 }
 
-fn bear(state: &mut State, bundle: &BundleId, points: i64) {
+fn adjust_refcount(state: &mut State, bundle: &BundleId, points: i64) {
     if let Some(row) = state.bundle_mut(bundle) {
         row.points = row.points.saturating_add_signed(points);
     }
@@ -208,10 +208,10 @@ pub(super) fn finish(state: &mut State) -> Result<Outcome, Refusal> {
     let Some(last) = state.keys.former.last().filter(|former| !former.finished) else {
         return Ok(Outcome::KeysNoted { new: false });
     };
-    if state.wraps_owed().next().is_some() {
+    if state.outdated_wraps().next().is_some() {
         return Err(refused(KeysProblem::WrapsLeft));
     }
-    let finished = FormerKey { finished: true, ..last.as_ref().clone() };
+    let finished = FormerRecoveryKeyRow { finished: true, ..last.as_ref().clone() };
     state.keys.former.pop_back();
     state.keys.former.push_back(Arc::new(finished));
     Ok(Outcome::KeysNoted { new: true })
@@ -219,7 +219,7 @@ pub(super) fn finish(state: &mut State) -> Result<Outcome, Refusal> {
 
 /// Returns the generation of a recovery key, which is the number of keys before it. Returns `None`
 /// if new bundles may not be encrypted with this key.
-pub(crate) fn number_of(
+pub(crate) fn recovery_key_generation(
     state: &State,
     fleet: &Fleet,
     named: proto_types::KeyFingerprint,
@@ -241,7 +241,7 @@ fn generation(state: &State) -> u32 {
 impl State {
     /// Returns the wrapped keys that are still encrypted with a former recovery key, with their
     /// metadata.
-    pub fn wraps_owed(&self) -> impl Iterator<Item = (&BundleId, &BundleFacts)> {
+    pub fn outdated_wraps(&self) -> impl Iterator<Item = (&BundleId, &BundleFacts)> {
         let newest = generation(self);
         self.bundles
             .iter()
@@ -258,7 +258,7 @@ impl State {
 
     /// Returns the cluster's key bundles whose wrapped keys are encrypted with a former recovery
     /// key. Each appears once, with the oldest backup that needs it, in backup order.
-    pub fn key_bundles_owed(&self, cluster: &ClusterId) -> Vec<(BundleId, proto_types::Sequence)> {
+    pub fn key_bundles_to_rewrap(&self, cluster: &ClusterId) -> Vec<(BundleId, proto_types::Sequence)> {
         let newest = generation(self);
         let mut found: Vec<(BundleId, proto_types::Sequence)> = Vec::new();
         for point in self.points(cluster) {

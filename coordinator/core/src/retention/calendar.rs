@@ -8,7 +8,7 @@ use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
 use proto_types::LogTime;
 
-use super::keep::Rule;
+use super::keep::RetentionRule;
 use crate::limits::{POLICY_TEXT_BYTES_MAX, ZONE_CHANGES_MAX};
 
 /// The range for which offsets are stored, 2020 to 2100, in Unix seconds. The first and last
@@ -17,7 +17,7 @@ const YEARS: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
 
 /// A time zone, stored as a table of UTC offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Zone {
+pub struct PolicyTimeZone {
     name: String,
     /// Pairs of start time in Unix seconds and offset in seconds east of UTC. Sorted and never
     /// empty.
@@ -26,9 +26,9 @@ pub struct Zone {
 
 /// An hour, day, week, month or year. Values are meaningful only when compared for equality.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Period(i64, i32);
+pub(super) struct CalendarPeriod(i64, i32);
 
-impl Zone {
+impl PolicyTimeZone {
     /// Builds the offset table of a time zone.
     pub fn of(zone: &TimeZone) -> Self {
         let first = Timestamp::from_second(YEARS.start).unwrap_or_default();
@@ -41,7 +41,7 @@ impl Zone {
     }
 
     /// Creates a zone from its stored form, or returns `None` if that is invalid.
-    pub(crate) fn stored(name: String, offsets: Vec<(i64, i32)>) -> Option<Self> {
+    pub(crate) fn from_stored(name: String, offsets: Vec<(i64, i32)>) -> Option<Self> {
         let is_zone = name.len() <= POLICY_TEXT_BYTES_MAX
             && (1..=ZONE_CHANGES_MAX).contains(&offsets.len())
             && offsets.is_sorted_by(|a, b| a.0 < b.0)
@@ -71,21 +71,21 @@ impl Zone {
     }
 
     /// Returns the period of a calendar rule that contains `time`.
-    pub(super) fn period(&self, rule: Rule, time: LogTime) -> Period {
+    pub(super) fn period(&self, rule: RetentionRule, time: LogTime) -> CalendarPeriod {
         let offset = self.offset(second(time));
         let hour = (second(time) + i64::from(offset)).div_euclid(3600);
         let day = hour.div_euclid(24);
         match rule {
             // The hour that repeats when DST ends counts as two hours.
-            Rule::Last | Rule::Within | Rule::Hourly => Period(hour, offset),
-            Rule::Daily => Period(day, 0),
+            RetentionRule::Last | RetentionRule::Within | RetentionRule::Hourly => CalendarPeriod(hour, offset),
+            RetentionRule::Daily => CalendarPeriod(day, 0),
             // Day 0 was a Thursday, and weeks start on Monday.
-            Rule::Weekly => Period((day + 3).div_euclid(7), 0),
-            Rule::Monthly => {
+            RetentionRule::Weekly => CalendarPeriod((day + 3).div_euclid(7), 0),
+            RetentionRule::Monthly => {
                 let local = self.local(time);
-                Period(local.year().into(), local.month().into())
+                CalendarPeriod(local.year().into(), local.month().into())
             }
-            Rule::Yearly => Period(self.local(time).year().into(), 0),
+            RetentionRule::Yearly => CalendarPeriod(self.local(time).year().into(), 0),
         }
     }
 }

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use proto_types::{ClusterId, LogIndex, LogTime};
 
-use super::InForce;
-use super::policy::{Plan, Policies};
-use crate::apply::Context;
-use crate::audit::{Actor, Sender};
-use crate::delayed::{self, DelayedAct, DelayedRow};
+use super::ActivePolicies;
+use super::policy::{RetentionPlan, RetentionPolicies};
+use crate::apply::ApplyContext;
+use crate::audit::{Actor, AuditSender};
+use crate::pending_changes::{self, DelayedAct, DelayedRow};
 use crate::limits::WITHDRAWN_MAX;
 use crate::outcome::Outcome;
 use crate::refusal::{Field, Refusal};
@@ -29,7 +29,7 @@ pub type Labels = BTreeMap<String, String>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetPolicies {
     /// Replaces all current policies.
-    pub policies: Arc<Policies>,
+    pub policies: Arc<RetentionPolicies>,
 }
 
 /// See [`crate::Command::SetLabels`]. If the same labels are already pending, that change's ID is
@@ -53,8 +53,8 @@ impl SetLabels {
 
 pub(crate) fn set_policies(
     state: &mut State,
-    context: &mut Context<'_>,
-    sender: Option<&Sender>,
+    context: &mut ApplyContext<'_>,
+    sender: Option<&AuditSender>,
     command: &SetPolicies,
 ) -> Result<Outcome, Refusal> {
     fleet::require(state)?;
@@ -63,19 +63,19 @@ pub(crate) fn set_policies(
         return Err(Refusal::InvalidField { field: Field::Policies });
     }
     let is_own = matches!(sender.map(|sender| &sender.actor), Some(Actor::Coordinator(_)));
-    if is_own && state.takes_first_policies() {
+    if is_own && state.accepts_initial_policies() {
         put_policies(state, context.now, policies, "");
         return Ok(Outcome::RetentionSet { act: None, withdrawn: None });
     }
-    let by = delayed::admin(sender)?;
-    let waits = state.policies_waiting();
-    if let Some((act, _)) = waits.filter(|(_, waiting)| waiting.say_the_same(policies)) {
+    let by = pending_changes::require_admin(sender)?;
+    let waits = state.pending_policies();
+    if let Some((act, _)) = waits.filter(|(_, waiting)| waiting.is_equivalent_to(policies)) {
         return Ok(Outcome::RetentionSet { act: Some(act), withdrawn: None });
     }
     let withdrawn = waits.map(|(act, _)| act);
     if state.clusters().any(|cluster| state.policies_keep_less(policies, cluster)) {
         let what = DelayedAct::SetPolicies { policies: policies.clone() };
-        let act = delayed::begin(state, context, by, what, withdrawn)?;
+        let act = pending_changes::begin(state, context, by, what, withdrawn)?;
         return Ok(Outcome::RetentionSet { act: Some(act), withdrawn });
     }
     withdrawn.inspect(|act| withdraw(state, context, *act));
@@ -87,22 +87,22 @@ pub(crate) fn set_policies(
 
 pub(crate) fn set_labels(
     state: &mut State,
-    context: &mut Context<'_>,
-    sender: Option<&Sender>,
+    context: &mut ApplyContext<'_>,
+    sender: Option<&AuditSender>,
     command: &SetLabels,
 ) -> Result<Outcome, Refusal> {
-    let by = delayed::admin(sender)?;
+    let by = pending_changes::require_admin(sender)?;
     let cluster = clusters::require(state, &command.cluster)?;
     let labels = command.applied_to(&cluster.labels);
     clusters::check_labels(&labels)?;
-    let waits = state.labels_waiting(&cluster.id);
+    let waits = state.pending_labels(&cluster.id);
     if let Some((act, _)) = waits.filter(|(_, waiting)| **waiting == labels) {
         return Ok(Outcome::RetentionSet { act: Some(act), withdrawn: None });
     }
     let withdrawn = waits.map(|(act, _)| act);
     if state.labels_keep_less(&labels, cluster) {
         let what = DelayedAct::SetLabels { cluster: cluster.id, labels };
-        let act = delayed::begin(state, context, by, what, withdrawn)?;
+        let act = pending_changes::begin(state, context, by, what, withdrawn)?;
         return Ok(Outcome::RetentionSet { act: Some(act), withdrawn });
     }
     withdrawn.inspect(|act| withdraw(state, context, *act));
@@ -114,10 +114,10 @@ pub(crate) fn set_labels(
 ///
 /// Backups that the change was keeping stay protected for one more delay, so that a single admin
 /// cannot release them immediately.
-pub(crate) fn withdraw(state: &mut State, context: &mut Context<'_>, act: LogIndex) {
+pub(crate) fn withdraw(state: &mut State, context: &mut ApplyContext<'_>, act: LogIndex) {
     let keeps_more = |row: &&Arc<DelayedRow>| {
         state.clusters().any(|cluster| {
-            let plan = Plan::of(state.policies(), &cluster.labels);
+            let plan = RetentionPlan::of(state.policies(), &cluster.labels);
             state.plan_by(&row.what, cluster).is_some_and(|other| plan.keeps_less_than(&other))
         })
     };
@@ -128,12 +128,12 @@ pub(crate) fn withdraw(state: &mut State, context: &mut Context<'_>, act: LogInd
         let newest = lasting.rev().take(WITHDRAWN_MAX - 1).map(|(act, row)| (*act, row.clone()));
         state.retention.withdrawn = newest.chain([(act, row)]).collect();
     }
-    delayed::end(state, context, act);
+    pending_changes::end(state, context, act);
 }
 
 /// Activates the policies.
-pub(crate) fn put_policies(state: &mut State, now: LogTime, policies: &Arc<Policies>, by: &str) {
-    let in_force = InForce { policies: policies.clone(), by: by.to_owned(), since: now };
+pub(crate) fn put_policies(state: &mut State, now: LogTime, policies: &Arc<RetentionPolicies>, by: &str) {
+    let in_force = ActivePolicies { policies: policies.clone(), by: by.to_owned(), since: now };
     state.retention.in_force = Some(in_force);
 }
 
@@ -146,24 +146,24 @@ pub(crate) fn put_labels(state: &mut State, cluster: &ClusterId, labels: Labels)
 
 impl State {
     /// Returns the active policies, with the admin who applied them.
-    pub const fn in_force(&self) -> Option<&InForce> {
+    pub const fn active_policies(&self) -> Option<&ActivePolicies> {
         self.retention.in_force.as_ref()
     }
 
     /// Returns the active policies.
-    pub fn policies(&self) -> Option<&Policies> {
-        self.in_force().map(|in_force| &*in_force.policies)
+    pub fn policies(&self) -> Option<&RetentionPolicies> {
+        self.active_policies().map(|in_force| &*in_force.policies)
     }
 
     /// Returns whether the fleet is new enough for a coordinator to set its initial policies.
-    pub fn takes_first_policies(&self) -> bool {
-        self.in_force().is_none()
+    pub fn accepts_initial_policies(&self) -> bool {
+        self.active_policies().is_none()
             && self.points.is_empty()
             && self.fleet().is_some_and(|fleet| fleet.generation == 0)
     }
 
     /// Returns the pending policies, with the ID of their change.
-    pub fn policies_waiting(&self) -> Option<(LogIndex, &Policies)> {
+    pub fn pending_policies(&self) -> Option<(LogIndex, &RetentionPolicies)> {
         self.acts().find_map(|(act, row)| match &row.what {
             DelayedAct::SetPolicies { policies } => Some((act, &**policies)),
             _ => None,
@@ -171,7 +171,7 @@ impl State {
     }
 
     /// Returns a cluster's pending labels, with the ID of their change.
-    pub fn labels_waiting(&self, of: &ClusterId) -> Option<(LogIndex, &Labels)> {
+    pub fn pending_labels(&self, of: &ClusterId) -> Option<(LogIndex, &Labels)> {
         self.acts().find_map(|(act, row)| match &row.what {
             DelayedAct::SetLabels { cluster, labels } if cluster == of => Some((act, labels)),
             _ => None,
@@ -180,9 +180,9 @@ impl State {
 
     /// Returns whether a cluster would keep fewer backups under `policies`, with its current or
     /// pending labels.
-    pub fn policies_keep_less(&self, policies: &Policies, cluster: &Cluster) -> bool {
+    pub fn policies_keep_less(&self, policies: &RetentionPolicies, cluster: &Cluster) -> bool {
         self.all_labels(cluster).any(|labels| {
-            Plan::of(Some(policies), labels).keeps_less_than(&Plan::of(self.policies(), labels))
+            RetentionPlan::of(Some(policies), labels).keeps_less_than(&RetentionPlan::of(self.policies(), labels))
         })
     }
 
@@ -190,7 +190,7 @@ impl State {
     /// pending policies.
     pub fn labels_keep_less(&self, labels: &Labels, cluster: &Cluster) -> bool {
         self.all_policies().any(|policies| {
-            Plan::of(policies, labels).keeps_less_than(&Plan::of(policies, &cluster.labels))
+            RetentionPlan::of(policies, labels).keeps_less_than(&RetentionPlan::of(policies, &cluster.labels))
         })
     }
 
@@ -200,34 +200,34 @@ impl State {
         &'a self,
         cluster: &'a Cluster,
         now: LogTime,
-    ) -> impl Iterator<Item = Plan<'a>> {
+    ) -> impl Iterator<Item = RetentionPlan<'a>> {
         let lately = self.retention.withdrawn.values().filter(move |row| row.due > now);
         let lately = lately.filter_map(|row| self.plan_by(&row.what, cluster));
         let all = self.all_policies().flat_map(move |policies| {
-            self.all_labels(cluster).map(move |labels| Plan::of(policies, labels))
+            self.all_labels(cluster).map(move |labels| RetentionPlan::of(policies, labels))
         });
         all.chain(lately)
     }
 
     /// Returns the plan that a cluster would have under this change alone, or `None` if the change
     /// does not concern its retention.
-    fn plan_by<'a>(&'a self, act: &'a DelayedAct, of: &Cluster) -> Option<Plan<'a>> {
+    fn plan_by<'a>(&'a self, act: &'a DelayedAct, of: &Cluster) -> Option<RetentionPlan<'a>> {
         match act {
-            DelayedAct::SetPolicies { policies } => Some(Plan::of(Some(policies), &of.labels)),
+            DelayedAct::SetPolicies { policies } => Some(RetentionPlan::of(Some(policies), &of.labels)),
             DelayedAct::SetLabels { cluster, labels } if *cluster == of.id => {
-                Some(Plan::of(self.policies(), labels))
+                Some(RetentionPlan::of(self.policies(), labels))
             }
             _ => None,
         }
     }
 
-    fn all_policies(&self) -> impl Iterator<Item = Option<&Policies>> {
-        let waiting = self.policies_waiting().map(|(_, policies)| Some(policies));
+    fn all_policies(&self) -> impl Iterator<Item = Option<&RetentionPolicies>> {
+        let waiting = self.pending_policies().map(|(_, policies)| Some(policies));
         std::iter::once(self.policies()).chain(waiting)
     }
 
     fn all_labels<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = &'a Labels> {
-        let waiting = self.labels_waiting(&cluster.id).map(|(_, labels)| labels);
+        let waiting = self.pending_labels(&cluster.id).map(|(_, labels)| labels);
         std::iter::once(&cluster.labels).chain(waiting)
     }
 }

@@ -6,11 +6,11 @@ const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 /// Minimum interval, in seconds, between the backups of an agent in watch mode.
-const POINT_EVERY: u64 = 4;
+const MIN_BACKUP_INTERVAL_SECS: u64 = 4;
 
 /// A type of retention rule. Rules are independent: a backup is kept if any rule selects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rule {
+pub enum RetentionRule {
     /// Keeps the newest N backups.
     Last,
     /// Keeps all backups within N seconds before the newest one.
@@ -27,7 +27,7 @@ pub enum Rule {
     Yearly,
 }
 
-impl Rule {
+impl RetentionRule {
     /// All rules, in storage order.
     pub const ALL: [Self; 7] = [
         Self::Last,
@@ -56,7 +56,7 @@ impl Rule {
     }
 
     /// Returns the rule's maximum value.
-    pub const fn most(self) -> u64 {
+    pub const fn max_value(self) -> u64 {
         match self {
             Self::Within => 36_500 * DAY,
             _ => 1_000_000,
@@ -64,7 +64,7 @@ impl Rule {
     }
 
     /// Formats a value of this rule as it is written in a policy file.
-    pub fn show(self, number: u64) -> String {
+    pub fn format_value(self, number: u64) -> String {
         if self != Self::Within {
             return number.to_string();
         }
@@ -77,50 +77,50 @@ impl Rule {
 
 /// The value of each retention rule. Zero disables a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Keep([u64; Rule::ALL.len()]);
+pub struct RetentionRuleSet([u64; RetentionRule::ALL.len()]);
 
-impl Keep {
+impl RetentionRuleSet {
     /// Returns the value of a rule.
-    pub const fn get(&self, rule: Rule) -> u64 {
+    pub const fn get(&self, rule: RetentionRule) -> u64 {
         self.0[rule as usize]
     }
 
     /// Returns a copy with one rule's value replaced.
     #[must_use]
-    pub const fn with(mut self, rule: Rule, number: u64) -> Self {
+    pub const fn with(mut self, rule: RetentionRule, number: u64) -> Self {
         self.0[rule as usize] = number;
         self
     }
 
     /// Returns the enabled rules with their values.
-    pub fn rules(&self) -> impl Iterator<Item = (Rule, u64)> + use<> {
-        Rule::ALL.into_iter().zip(self.0).filter(|(_, number)| *number > 0)
+    pub fn rules(&self) -> impl Iterator<Item = (RetentionRule, u64)> + use<> {
+        RetentionRule::ALL.into_iter().zip(self.0).filter(|(_, number)| *number > 0)
     }
 
     /// Combines two rule sets by taking the larger value of each rule.
     #[must_use]
-    pub fn plus(self, other: Self) -> Self {
+    pub fn merged_with(self, other: Self) -> Self {
         other.rules().fold(self, |sum, (rule, number)| sum.with(rule, number.max(sum.get(rule))))
     }
 
     /// Returns whether any rule is time-based. With only a count, a compromised agent could
     /// displace every backup by committing new ones.
-    pub fn goes_by_time(&self) -> bool {
-        self.rules().any(|(rule, _)| rule != Rule::Last)
+    pub fn has_time_based_rule(&self) -> bool {
+        self.rules().any(|(rule, _)| rule != RetentionRule::Last)
     }
 
     /// Returns the maximum number of backups that these rules keep for a constantly changing
     /// cluster, excluding protected backups.
-    pub fn points_most(&self) -> u64 {
-        let newest = self.get(Rule::Last).max(self.get(Rule::Within) / POINT_EVERY + 1);
-        newest + Rule::CALENDAR.into_iter().map(|rule| self.get(rule)).sum::<u64>()
+    pub fn max_points(&self) -> u64 {
+        let newest = self.get(RetentionRule::Last).max(self.get(RetentionRule::Within) / MIN_BACKUP_INTERVAL_SECS + 1);
+        newest + RetentionRule::CALENDAR.into_iter().map(|rule| self.get(rule)).sum::<u64>()
     }
 }
 
 /// Formats the rules as they are written in a policy file, without the braces.
-impl fmt::Display for Keep {
+impl fmt::Display for RetentionRuleSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rules = self.rules().map(|(rule, n)| format!("{}: {}", rule.as_str(), rule.show(n)));
+        let rules = self.rules().map(|(rule, n)| format!("{}: {}", rule.as_str(), rule.format_value(n)));
         f.write_str(&rules.collect::<Vec<_>>().join(", "))
     }
 }

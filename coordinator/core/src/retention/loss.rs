@@ -10,9 +10,9 @@ use proto_types::{ClusterId, Sequence, count};
 use super::PROTECTION_LEVEL;
 use crate::command::RaiseFinding;
 use crate::finding_kinds::CLUSTER_MASS_DELETION;
-use crate::rows::{Cluster, Finding, FindingKey, PointRow, Scope};
+use crate::rows::{Cluster, Finding, FindingKey, PointRow, FindingScope};
 use crate::state::State;
-use crate::topic::Topic;
+use crate::finding_handle::FindingHandle;
 
 /// How long the largest backup is kept after a cluster shrinks. Changing this, or the thresholds in
 /// [`has_shrunk`], changes the results of `apply` and needs a new feature level.
@@ -35,7 +35,7 @@ pub(crate) fn is_cleared_by_users_only(key: &FindingKey) -> bool {
 
 /// Extracts the backups that the message of a level 7 agent names.
 pub(crate) fn named_in_message(key: &FindingKey, message: &str) -> Vec<Sequence> {
-    if !matches!(key.scope, Scope::Cluster(_)) || !key.kind.starts_with("source-") {
+    if !matches!(key.scope, FindingScope::Cluster(_)) || !key.kind.starts_with("source-") {
         return Vec::new();
     }
     let Some((_, rest)) = LEVEL_7_PHRASES.iter().find_map(|phrase| message.split_once(phrase))
@@ -49,7 +49,7 @@ pub(crate) fn named_in_message(key: &FindingKey, message: &str) -> Vec<Sequence>
 }
 
 /// Accepts the cluster's current content as intended, after a user has released a held backup.
-pub(crate) fn accept(state: &mut State, cluster: &ClusterId) {
+pub(crate) fn accept_as_baseline(state: &mut State, cluster: &ClusterId) {
     if let Some(cluster) = state.clusters.get_mut(cluster).map(Arc::make_mut) {
         cluster.baseline = cluster.head.sequence;
     }
@@ -86,7 +86,7 @@ impl State {
         &self,
         cluster: &ClusterId,
     ) -> impl Iterator<Item = (Sequence, &FindingKey, &Finding)> {
-        self.findings_of(Scope::Cluster(*cluster)).flat_map(|(key, finding)| {
+        self.findings_of(FindingScope::Cluster(*cluster)).flat_map(|(key, finding)| {
             self.held_by(key, finding).into_iter().map(move |sequence| (sequence, key, finding))
         })
     }
@@ -130,8 +130,8 @@ impl State {
         let is_held = |point: &PointRow| {
             self.finding_holds(&cluster.id).any(|(sequence, ..)| sequence == point.sequence)
         };
-        let topic = Topic::of_cluster(&CLUSTER_MASS_DELETION, cluster.id);
-        if topic.standing(self).is_some() || (is_held(largest) && is_held(last_good)) {
+        let topic = FindingHandle::of_cluster(&CLUSTER_MASS_DELETION, cluster.id);
+        if topic.open_finding(self).is_some() || (is_held(largest) && is_held(last_good)) {
             return None;
         }
         let message = format!(

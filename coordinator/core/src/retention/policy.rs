@@ -5,43 +5,43 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::calendar::Zone;
+use super::calendar::PolicyTimeZone;
 use super::changes::Labels;
-use super::keep::{Keep, Rule};
+use super::keep::{RetentionRuleSet, RetentionRule};
 use crate::findings::is_word;
 use crate::limits::{POLICIES_MAX, POLICY_TEXT_BYTES_MAX, SELECTOR_BYTES_MAX};
 
 /// All retention policies of a fleet, as defined by one policy file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Policies {
+pub struct RetentionPolicies {
     /// The file name, for display.
     pub file: String,
     /// The time zone that defines the calendar periods.
-    pub zone: Zone,
+    pub zone: PolicyTimeZone,
     /// The policies. Their order is not significant.
-    pub list: Vec<Policy>,
+    pub list: Vec<RetentionPolicyDefinition>,
 }
 
 /// Retention rules for a set of clusters.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Policy {
+pub struct RetentionPolicyDefinition {
     /// The policy's unique name.
     pub name: String,
     /// Selects the clusters to which the policy applies.
-    pub clusters: Selector,
+    pub clusters: PolicySelector,
     /// The retention rules.
-    pub keep: Keep,
-    /// The file line of each rule, in the order of [`Rule::ALL`].
-    pub lines: [u32; Rule::ALL.len()],
+    pub keep: RetentionRuleSet,
+    /// The file line of each rule, in the order of [`RetentionRule::ALL`].
+    pub lines: [u32; RetentionRule::ALL.len()],
 }
 
 /// A label selector. It matches the clusters that satisfy every term.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Selector(pub BTreeMap<String, Term>);
+pub struct PolicySelector(pub BTreeMap<String, PolicySelectorTerm>);
 
 /// A selector's requirement for one label.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Term {
+pub struct PolicySelectorTerm {
     /// The label must have one of these values.
     pub values: BTreeSet<String>,
     /// Inverts the requirement: the label must be absent or have none of the values.
@@ -50,16 +50,16 @@ pub struct Term {
 
 /// The effective retention of one cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Plan<'a> {
+pub enum RetentionPlan<'a> {
     /// No policy selects the cluster, so all backups are kept.
     Everything,
     /// The combined rules, with their time zone.
-    Rules(Keep, &'a Zone),
+    Rules(RetentionRuleSet, &'a PolicyTimeZone),
 }
 
-impl Selector {
+impl PolicySelector {
     /// Returns whether the selector matches `labels`.
-    pub fn names(&self, labels: &Labels) -> bool {
+    pub fn matches(&self, labels: &Labels) -> bool {
         self.0.iter().all(|(key, term)| {
             labels.get(key).is_some_and(|value| term.values.contains(value)) != term.is_negated
         })
@@ -67,22 +67,22 @@ impl Selector {
 
     /// Returns an upper bound on the selector's encoded size.
     pub fn bytes(&self) -> usize {
-        let values = |term: &Term| term.values.iter().map(|value| value.len() + 3).sum::<usize>();
+        let values = |term: &PolicySelectorTerm| term.values.iter().map(|value| value.len() + 3).sum::<usize>();
         self.0.iter().map(|(key, term)| key.len() + 8 + values(term)).sum()
     }
 }
 
-impl Policies {
+impl RetentionPolicies {
     /// Returns the policies that select a cluster with these labels.
-    pub fn naming<'a>(&'a self, labels: &'a Labels) -> impl Iterator<Item = &'a Policy> {
-        self.list.iter().filter(|policy| policy.clusters.names(labels))
+    pub fn matching<'a>(&'a self, labels: &'a Labels) -> impl Iterator<Item = &'a RetentionPolicyDefinition> {
+        self.list.iter().filter(|policy| policy.clusters.matches(labels))
     }
 
     /// Returns whether both sets define the same policies, ignoring order, file name and line
     /// numbers.
-    pub fn say_the_same(&self, other: &Self) -> bool {
-        let has = |policy: &Policy| {
-            let same = |that: &Policy| {
+    pub fn is_equivalent_to(&self, other: &Self) -> bool {
+        let has = |policy: &RetentionPolicyDefinition| {
+            let same = |that: &RetentionPolicyDefinition| {
                 (&that.name, &that.clusters, that.keep)
                     == (&policy.name, &policy.clusters, policy.keep)
             };
@@ -94,10 +94,10 @@ impl Policies {
     /// Returns whether the policies are valid and within all limits.
     pub fn are_valid(&self) -> bool {
         let names: BTreeSet<&str> = self.list.iter().map(|policy| &*policy.name).collect();
-        let is_valid = |policy: &Policy| {
+        let is_valid = |policy: &RetentionPolicyDefinition| {
             is_word(&policy.name, POLICY_TEXT_BYTES_MAX)
-                && policy.keep.goes_by_time()
-                && policy.keep.rules().all(|(rule, number)| number <= rule.most())
+                && policy.keep.has_time_based_rule()
+                && policy.keep.rules().all(|(rule, number)| number <= rule.max_value())
         };
         self.file.len() <= POLICY_TEXT_BYTES_MAX
             && self.list.len() <= POLICIES_MAX
@@ -107,11 +107,11 @@ impl Policies {
     }
 }
 
-impl<'a> Plan<'a> {
+impl<'a> RetentionPlan<'a> {
     /// Computes the effective retention of a cluster with these labels.
-    pub fn of(policies: Option<&'a Policies>, labels: &Labels) -> Self {
-        let sum = |policies: &'a Policies| {
-            let keep = policies.naming(labels).map(|policy| policy.keep).reduce(Keep::plus)?;
+    pub fn of(policies: Option<&'a RetentionPolicies>, labels: &Labels) -> Self {
+        let sum = |policies: &'a RetentionPolicies| {
+            let keep = policies.matching(labels).map(|policy| policy.keep).reduce(RetentionRuleSet::merged_with)?;
             Some(Self::Rules(keep, &policies.zone))
         };
         policies.and_then(sum).unwrap_or(Self::Everything)
@@ -123,8 +123,8 @@ impl<'a> Plan<'a> {
             (Self::Everything, _) => false,
             (Self::Rules(..), Self::Everything) => true,
             (Self::Rules(keep, zone), Self::Rules(before, zone_before)) => {
-                let counts_periods = Rule::CALENDAR.into_iter().any(|rule| before.get(rule) > 0);
-                keep.plus(*before) != *keep
+                let counts_periods = RetentionRule::CALENDAR.into_iter().any(|rule| before.get(rule) > 0);
+                keep.merged_with(*before) != *keep
                     || (counts_periods && zone.offsets() != zone_before.offsets())
             }
         }

@@ -7,20 +7,20 @@ use std::collections::BTreeSet;
 
 use proto_types::LogTime;
 
-use super::calendar::Zone;
-use super::keep::{Keep, Rule};
+use super::calendar::PolicyTimeZone;
+use super::keep::{RetentionRuleSet, RetentionRule};
 use crate::rows::{PointRow, Proof, ProofState, ReadPurpose};
 
 /// The properties of a backup that the rules evaluate.
 #[derive(Debug, Clone, Copy)]
-pub struct Candidate<'a> {
+pub struct RetentionCandidate<'a> {
     /// Log time of the commit.
     pub committed: LogTime,
     /// The status of each source.
     pub proofs: &'a [Proof],
 }
 
-impl<'a> From<&'a PointRow> for Candidate<'a> {
+impl<'a> From<&'a PointRow> for RetentionCandidate<'a> {
     fn from(point: &'a PointRow) -> Self {
         Self { committed: point.committed, proofs: &point.proofs }
     }
@@ -28,7 +28,7 @@ impl<'a> From<&'a PointRow> for Candidate<'a> {
 
 /// A reason to keep a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason<'a> {
+pub enum KeepReason<'a> {
     /// It is the newest backup.
     Newest,
     /// It is the newest backup in which this source is complete.
@@ -37,9 +37,9 @@ pub enum Reason<'a> {
     /// in some newer backup.
     LastWhole,
     /// This rule selects it.
-    Rule(Rule),
+    Rule(RetentionRule),
     /// It is the oldest of the best backups, and this rule has unused slots.
-    Oldest(Rule),
+    Oldest(RetentionRule),
     /// It is held until this time.
     Held(LogTime),
     /// Its agent's hold has expired, but the agent has not reported since.
@@ -66,13 +66,13 @@ pub enum Reason<'a> {
 
 /// The overall status of a backup, which is the worst status of its sources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Grade {
+pub(super) enum BackupGrade {
     Failed,
     Unproved,
     Proved,
 }
 
-impl Grade {
+impl BackupGrade {
     pub(super) fn of(proofs: &[Proof]) -> Self {
         let grades = proofs.iter().map(|proof| match proof.state {
             ProofState::Proved => Self::Proved,
@@ -85,59 +85,59 @@ impl Grade {
 
 /// Calls `note` with a backup's index for each reason to keep that backup. `points` must belong to
 /// one cluster, oldest first.
-pub fn stay<'a>(
-    points: &[Candidate<'a>],
-    keep: Keep,
-    zone: &Zone,
-    note: &mut dyn FnMut(usize, Reason<'a>),
+pub fn evaluate_rules<'a>(
+    points: &[RetentionCandidate<'a>],
+    keep: RetentionRuleSet,
+    zone: &PolicyTimeZone,
+    note: &mut dyn FnMut(usize, KeepReason<'a>),
 ) {
     let Some(newest) = points.last() else { return };
     let newest_first = || points.iter().enumerate().rev();
-    note(points.len() - 1, Reason::Newest);
+    note(points.len() - 1, KeepReason::Newest);
     let mut sources = BTreeSet::new();
     for (at, point) in newest_first() {
         for proof in point.proofs.iter().filter(|proof| proof.state == ProofState::Proved) {
             if sources.insert(&proof.source) {
-                note(at, Reason::LastProved(&proof.source));
+                note(at, KeepReason::LastProved(&proof.source));
             }
         }
     }
     // Newer backups may each have a different complete source, while only this one has them all.
-    let whole = newest_first().find(|(_, point)| Grade::of(point.proofs) == Grade::Proved);
-    let is_passed = |(at, point): &(usize, &Candidate<'_>)| {
+    let whole = newest_first().find(|(_, point)| BackupGrade::of(point.proofs) == BackupGrade::Proved);
+    let is_passed = |(at, point): &(usize, &RetentionCandidate<'_>)| {
         let is_proved = |proof: &Proof| proof.state == ProofState::Proved;
         let later =
             || points[at + 1..].iter().flat_map(|point| point.proofs).filter(|p| is_proved(p));
         point.proofs.iter().all(|proof| later().any(|other| other.source == proof.source))
     };
     if let Some((at, _)) = whole.filter(is_passed) {
-        note(at, Reason::LastWhole);
+        note(at, KeepReason::LastWhole);
     }
-    for ((at, _), _) in newest_first().zip(0..keep.get(Rule::Last)) {
-        note(at, Reason::Rule(Rule::Last));
+    for ((at, _), _) in newest_first().zip(0..keep.get(RetentionRule::Last)) {
+        note(at, KeepReason::Rule(RetentionRule::Last));
     }
-    let within_ms = keep.get(Rule::Within).saturating_mul(1000);
-    let is_within = |(_, point): &(usize, &Candidate<'_>)| {
+    let within_ms = keep.get(RetentionRule::Within).saturating_mul(1000);
+    let is_within = |(_, point): &(usize, &RetentionCandidate<'_>)| {
         within_ms > 0 && newest.committed.millis_since(point.committed) <= within_ms
     };
     for (at, _) in newest_first().take_while(is_within) {
-        note(at, Reason::Rule(Rule::Within));
+        note(at, KeepReason::Rule(RetentionRule::Within));
     }
-    let grade = |at: &usize| Grade::of(points[*at].proofs);
+    let grade = |at: &usize| BackupGrade::of(points[*at].proofs);
     let mut with_places = None;
-    for rule in Rule::CALENDAR {
+    for rule in RetentionRule::CALENDAR {
         let (mut places, mut end) = (keep.get(rule), points.len());
         while places > 0 && end > 0 {
-            let period = |point: &Candidate<'_>| zone.period(rule, point.committed);
+            let period = |point: &RetentionCandidate<'_>| zone.period(rule, point.committed);
             let this = period(&points[end - 1]);
             let begin = points[..end].iter().rposition(|p| period(p) != this).map_or(0, |n| n + 1);
             // If several backups have the best status, `max_by_key` returns the newest.
-            note((begin..end).max_by_key(grade).unwrap_or(begin), Reason::Rule(rule));
+            note((begin..end).max_by_key(grade).unwrap_or(begin), KeepReason::Rule(rule));
             (places, end) = (places - 1, begin);
         }
         with_places = (places > 0).then_some(rule).or(with_places);
     }
     if let Some(rule) = with_places {
-        note((0..points.len()).rev().max_by_key(grade).unwrap_or(0), Reason::Oldest(rule));
+        note((0..points.len()).rev().max_by_key(grade).unwrap_or(0), KeepReason::Oldest(rule));
     }
 }

@@ -5,43 +5,43 @@ use std::collections::BTreeMap;
 
 use proto_types::{BundleId, LogTime, Sequence};
 
-use super::calendar::Zone;
-use super::keep::Keep;
-use super::policy::Plan;
-use super::removal::Run;
-use super::rules::{Candidate, Reason, stay};
+use super::calendar::PolicyTimeZone;
+use super::keep::RetentionRuleSet;
+use super::policy::RetentionPlan;
+use super::pruning::SequenceRange;
+use super::rules::{RetentionCandidate, KeepReason, evaluate_rules};
 use crate::rows::{Cluster, PointRow};
 use crate::state::State;
 
 /// The backups of one cluster, with the reasons to keep each. A backup without a reason is pruned.
 #[derive(Debug)]
-pub struct Verdicts<'a> {
+pub struct RetentionVerdicts<'a> {
     state: &'a State,
-    pub(super) plan: Plan<'a>,
+    pub(super) plan: RetentionPlan<'a>,
     /// The backups, oldest first.
     pub(super) points: Vec<&'a PointRow>,
     /// The reasons for each entry of `points`.
-    pub(super) reasons: Vec<Vec<Reason<'a>>>,
+    pub(super) reasons: Vec<Vec<KeepReason<'a>>>,
 }
 
 impl State {
     /// Evaluates a cluster's retention in the current state.
-    pub fn verdicts<'a>(&'a self, cluster: &'a Cluster, now: LogTime) -> Verdicts<'a> {
-        let plan = Plan::of(self.policies(), &cluster.labels);
+    pub fn verdicts<'a>(&'a self, cluster: &'a Cluster, now: LogTime) -> RetentionVerdicts<'a> {
+        let plan = RetentionPlan::of(self.policies(), &cluster.labels);
         let mut verdicts = self.verdicts_by(cluster, plan, now);
         // A rule that keeps more backups takes effect immediately, even if it is part of a pending
         // change.
         for awaited in self.plans(cluster, now).filter(|awaited| plan.keeps_less_than(awaited)) {
             let other = self.verdicts_by(cluster, awaited, now);
-            verdicts.keep_also(Reason::Awaited, |at| !other.reasons[at].is_empty());
+            verdicts.keep_also(KeepReason::Awaited, |at| !other.reasons[at].is_empty());
         }
         if self.time_is_frozen() {
-            verdicts.keep_also(Reason::Frozen, |_| true);
+            verdicts.keep_also(KeepReason::Frozen, |_| true);
         }
         // The user may have restored an old snapshot to recover a backup whose hold expired long
         // ago.
         if self.restored_at().is_some() {
-            verdicts.keep_also(Reason::Restored, |_| true);
+            verdicts.keep_also(KeepReason::Restored, |_| true);
         }
         verdicts
     }
@@ -50,25 +50,25 @@ impl State {
     pub fn verdicts_by<'a>(
         &'a self,
         cluster: &Cluster,
-        plan: Plan<'a>,
+        plan: RetentionPlan<'a>,
         now: LogTime,
-    ) -> Verdicts<'a> {
+    ) -> RetentionVerdicts<'a> {
         let points: Vec<&PointRow> = self.points(&cluster.id).collect();
         let reasons = vec![Vec::new(); points.len()];
-        let mut verdicts = Verdicts { state: self, plan, points, reasons };
+        let mut verdicts = RetentionVerdicts { state: self, plan, points, reasons };
         match plan {
-            Plan::Everything => verdicts.keep_also(Reason::NoPolicy, |_| true),
-            Plan::Rules(keep, zone) => verdicts.follow(keep, zone),
+            RetentionPlan::Everything => verdicts.keep_also(KeepReason::NoPolicy, |_| true),
+            RetentionPlan::Rules(keep, zone) => verdicts.apply_rules(keep, zone),
         }
         let holds =
             self.holds_of(&cluster.id).filter_map(|(sequence, hold)| match hold.until > now {
-                true => Some((sequence, Reason::Held(hold.until))),
+                true => Some((sequence, KeepReason::Held(hold.until))),
                 false => {
-                    hold.outlasts(self.last_heard(cluster)).then_some((sequence, Reason::Unrenewed))
+                    hold.outlasts(self.last_heard(cluster)).then_some((sequence, KeepReason::Unrenewed))
                 }
             });
         let reads = self.reads.values().filter(|lease| lease.cluster == cluster.id);
-        let reads = reads.map(|lease| (lease.sequence, Reason::Read(lease.purpose)));
+        let reads = reads.map(|lease| (lease.sequence, KeepReason::Read(lease.purpose)));
         // Uploads need no reason of their own: each is based on the newest backup, or has been
         // ended.
         for (sequence, reason) in holds.chain(reads) {
@@ -79,19 +79,19 @@ impl State {
             }
         }
         for (sequence, key, _) in self.finding_holds(&cluster.id) {
-            verdicts.keep_last_good(sequence, Reason::Finding(&key.kind));
+            verdicts.keep_last_good(sequence, KeepReason::Finding(&key.kind));
         }
         if let Some(largest) = self.last_before_shrinking(cluster) {
-            verdicts.keep_last_good(largest.sequence, Reason::BeforeShrinking);
+            verdicts.keep_last_good(largest.sequence, KeepReason::BeforeShrinking);
         }
         verdicts
     }
 }
 
-impl<'a> Verdicts<'a> {
+impl<'a> RetentionVerdicts<'a> {
     /// Keeps a backup from before a loss. If it is damaged or already pruned, the newest intact backup
     /// before it is kept too.
-    fn keep_last_good(&mut self, sequence: Sequence, reason: Reason<'a>) {
+    fn keep_last_good(&mut self, sequence: Sequence, reason: KeepReason<'a>) {
         let end = self.points.partition_point(|point| point.sequence <= sequence);
         let exact = end.checked_sub(1).filter(|at| self.points[*at].sequence == sequence);
         let intact = self.points[..end].iter().rposition(|p| self.state.absent_of(p) == 0);
@@ -102,25 +102,25 @@ impl<'a> Verdicts<'a> {
         }
     }
 
-    fn follow(&mut self, keep: Keep, zone: &Zone) {
-        let all: Vec<_> = self.points.iter().map(|point| Candidate::from(*point)).collect();
-        stay(&all, keep, zone, &mut |at, reason| self.reasons[at].push(reason));
+    fn apply_rules(&mut self, keep: RetentionRuleSet, zone: &PolicyTimeZone) {
+        let all: Vec<_> = self.points.iter().map(|point| RetentionCandidate::from(*point)).collect();
+        evaluate_rules(&all, keep, zone, &mut |at, reason| self.reasons[at].push(reason));
         // A damaged backup must not displace a restorable one. It is also kept, because its bundles
         // may be recovered.
-        if self.lacking(self.staying()).contains(&true) {
-            let lacking = self.lacking(self.points.iter().copied());
+        if self.missing_bundle_flags(self.kept_points()).contains(&true) {
+            let lacking = self.missing_bundle_flags(self.points.iter().copied());
             let places: Vec<usize> = (0..all.len()).filter(|at| !lacking[*at]).collect();
             let whole: Vec<_> = places.iter().map(|at| all[*at]).collect();
             let mut wanted = vec![false; all.len()];
-            stay(&whole, keep, zone, &mut |at, _| wanted[places[at]] = true);
-            self.keep_also(Reason::StandsIn, |at| wanted[at]);
+            evaluate_rules(&whole, keep, zone, &mut |at, _| wanted[places[at]] = true);
+            self.keep_also(KeepReason::StandsIn, |at| wanted[at]);
             // Keep all backups, because it is unknown whose bundles will be recovered.
-            self.keep_also(Reason::NoneWhole, |_| whole.is_empty());
+            self.keep_also(KeepReason::NoneWhole, |_| whole.is_empty());
         }
     }
 
     /// Returns, for each backup, whether it requires a bundle that has no known copy.
-    pub(super) fn lacking(&self, points: impl Iterator<Item = &'a PointRow>) -> Vec<bool> {
+    pub(super) fn missing_bundle_flags(&self, points: impl Iterator<Item = &'a PointRow>) -> Vec<bool> {
         // Consecutive backups share most bundles, and a comparison is much cheaper than a lookup.
         let (mut before, mut now): (Vec<(&BundleId, bool)>, _) = (Vec::new(), Vec::new());
         let lacks = |point: &'a PointRow| {
@@ -128,7 +128,7 @@ impl<'a> Verdicts<'a> {
             now.clear();
             now.extend(point.needs.iter().map(|id| {
                 while known.next_if(|(other, _)| *other < id).is_some() {}
-                let look = || (id, self.state.bundle(id).is_none_or(|row| row.is_nowhere()));
+                let look = || (id, self.state.bundle(id).is_none_or(|row| row.has_no_copy()));
                 known.next_if(|(other, _)| *other == id).copied().unwrap_or_else(look)
             }));
             std::mem::swap(&mut before, &mut now);
@@ -138,7 +138,7 @@ impl<'a> Verdicts<'a> {
     }
 
     /// Adds `reason` to the selected backups that have no other reason.
-    fn keep_also(&mut self, reason: Reason<'a>, is_wanted: impl Fn(usize) -> bool) {
+    fn keep_also(&mut self, reason: KeepReason<'a>, is_wanted: impl Fn(usize) -> bool) {
         for (at, reasons) in self.reasons.iter_mut().enumerate() {
             if reasons.is_empty() && is_wanted(at) {
                 reasons.push(reason);
@@ -147,27 +147,27 @@ impl<'a> Verdicts<'a> {
     }
 
     /// Returns all backups, oldest first, with the reasons to keep them.
-    pub fn all(&self) -> impl DoubleEndedIterator<Item = (&'a PointRow, &[Reason<'a>])> {
+    pub fn all(&self) -> impl DoubleEndedIterator<Item = (&'a PointRow, &[KeepReason<'a>])> {
         self.points.iter().copied().zip(self.reasons.iter().map(Vec::as_slice))
     }
 
-    fn staying(&self) -> impl Iterator<Item = &'a PointRow> {
+    fn kept_points(&self) -> impl Iterator<Item = &'a PointRow> {
         self.all().filter(|(_, reasons)| !reasons.is_empty()).map(|(point, _)| point)
     }
 
     /// Returns the backups to prune, oldest first.
-    pub fn going(&self) -> impl Iterator<Item = &'a PointRow> {
+    pub fn prunable_points(&self) -> impl Iterator<Item = &'a PointRow> {
         self.all().filter(|(_, reasons)| reasons.is_empty()).map(|(point, _)| point)
     }
 
     /// Returns the sequence number ranges of the backups to prune.
-    pub fn runs(&self) -> Vec<Run> {
-        Run::join(self.going().map(|point| point.sequence))
+    pub fn runs(&self) -> Vec<SequenceRange> {
+        SequenceRange::join(self.prunable_points().map(|point| point.sequence))
     }
 
     /// Returns the number and total size of the bundles that pruning would free.
     pub fn freed(&self) -> (u64, u64) {
-        let rows = needed_by(self.going())
+        let rows = needed_by(self.prunable_points())
             .into_iter()
             .filter_map(|(id, points)| self.state.bundle(&id).filter(|row| row.points <= points));
         rows.fold((0, 0), |(count, bytes), row| (count + 1, bytes + row.facts.bytes))

@@ -5,18 +5,18 @@ use std::collections::BTreeSet;
 
 use proto_types::{BundleId, ClusterId, Sequence};
 
-use super::policy::Plan;
-use super::removal::Run;
-use super::rules::{Candidate, stay};
-use super::verdicts::Verdicts;
+use super::policy::RetentionPlan;
+use super::pruning::SequenceRange;
+use super::rules::{RetentionCandidate, evaluate_rules};
+use super::verdicts::RetentionVerdicts;
 use crate::limits::VERIFIED_RUNS_MAX;
 use crate::rows::PointRow;
 use crate::state::State;
 
-impl Verdicts<'_> {
+impl RetentionVerdicts<'_> {
     /// Returns the kept backups, which must be read back before any other backup is pruned.
-    pub(super) fn to_verify(&self) -> Vec<Run> {
-        let mut runs: Vec<Run> = Vec::new();
+    pub(super) fn to_verify(&self) -> Vec<SequenceRange> {
+        let mut runs: Vec<SequenceRange> = Vec::new();
         let mut follows_kept = false;
         for (point, reasons) in self.all() {
             // The last run may cover more backups than necessary, but never fewer.
@@ -25,7 +25,7 @@ impl Verdicts<'_> {
             match runs.last_mut() {
                 _ if reasons.is_empty() => {}
                 Some(run) if extends => run.last = point.sequence,
-                _ => runs.push(Run { first: point.sequence, last: point.sequence }),
+                _ => runs.push(SequenceRange { first: point.sequence, last: point.sequence }),
             }
         }
         runs
@@ -33,16 +33,16 @@ impl Verdicts<'_> {
 
     /// Whether the rules would still prune all of `pruned` (ascending) if the only other backups were
     /// the intact ones in `verified`. Backups committed or damaged since then do not count.
-    pub(super) fn are_replaced(&self, pruned: &[Sequence], verified: &[Run]) -> bool {
-        let Plan::Rules(keep, zone) = self.plan else { return false };
+    pub(super) fn are_replaced(&self, pruned: &[Sequence], verified: &[SequenceRange]) -> bool {
+        let RetentionPlan::Rules(keep, zone) = self.plan else { return false };
         let is_pruned = |point: &PointRow| pruned.binary_search(&point.sequence).is_ok();
         let mut points = self.points.clone();
-        points.retain(|point| is_pruned(point) || Run::any_contains(verified, point.sequence));
-        let mut lacking = self.lacking(points.iter().copied()).into_iter();
+        points.retain(|point| is_pruned(point) || SequenceRange::any_contains(verified, point.sequence));
+        let mut lacking = self.missing_bundle_flags(points.iter().copied()).into_iter();
         points.retain(|_| lacking.next() == Some(false));
-        let candidates: Vec<_> = points.iter().map(|point| Candidate::from(*point)).collect();
+        let candidates: Vec<_> = points.iter().map(|point| RetentionCandidate::from(*point)).collect();
         let mut is_needed = false;
-        stay(&candidates, keep, zone, &mut |at, _| is_needed |= is_pruned(points[at]));
+        evaluate_rules(&candidates, keep, zone, &mut |at, _| is_needed |= is_pruned(points[at]));
         !points.is_empty() && !is_needed
     }
 }
@@ -50,12 +50,12 @@ impl Verdicts<'_> {
 impl State {
     /// The bundles of the backups in `runs`, each once, with those of the newest backups last.
     /// Backups that are already known to lack a bundle are left out.
-    pub fn bundles_to_verify(&self, cluster: &ClusterId, runs: &[Run]) -> Vec<BundleId> {
+    pub fn bundles_to_verify(&self, cluster: &ClusterId, runs: &[SequenceRange]) -> Vec<BundleId> {
         let (mut seen, mut bundles) = (BTreeSet::<BundleId>::new(), Vec::<BundleId>::new());
         let points = self.points(cluster).rev();
-        for point in points.filter(|point| Run::any_contains(runs, point.sequence)) {
+        for point in points.filter(|point| SequenceRange::any_contains(runs, point.sequence)) {
             let unseen: Vec<_> = point.needs.iter().filter(|id| !seen.contains(*id)).collect();
-            if unseen.iter().all(|id| self.bundle(id).is_some_and(|row| !row.is_nowhere())) {
+            if unseen.iter().all(|id| self.bundle(id).is_some_and(|row| !row.has_no_copy())) {
                 seen.extend(unseen.iter().copied());
                 bundles.extend(unseen);
             }

@@ -7,47 +7,47 @@ use coordinator_core::limits::{
     AUDIT_ENTRY_BYTES_MAX, AUDIT_PENDING_MAX, AUDIT_REFUSAL_MS, AUDIT_SEGMENT_ENTRIES,
 };
 use coordinator_core::{
-    AcquireEpoch, Actor, Applied, AuditEntry, AuditHead, ChainError, ClearFinding, Command,
+    AcquireEpoch, Actor, ApplyResult, AuditEntry, AuditHead, ChainError, ClearFinding, Command,
     ConfirmTime, Event, Field, FindingKey, OperatorRole, Outcome, RaiseFinding, RaiseLevel,
-    RecordAct, RecoverByForce, Refusal, Request, Scope, Segment, Sender, State, Subject, When,
+    RecordAct, RecoverByForce, Refusal, Request, FindingScope, AuditSegment, AuditSender, State, AuditSubject, AuditCondition,
     codec,
 };
 use proto_types::{Code, FleetId, Level, LogIndex, LogTime, NodeId, Severity};
 
 use crate::fixtures::state_bytes;
 use crate::scenario::{
-    Draft, FLEET, World, cluster, init_fleet, instance, nodes, open_read, open_upload, register,
+    CommitDraft, FLEET, CoreTestWorld, cluster, init_fleet, instance, nodes, open_read, open_upload, register,
     seq, session,
 };
 
-fn via(actor: Actor) -> Sender {
-    Sender { actor, certificate: Some([0xce; 32]), via: NodeId::new(2) }
+fn via(actor: Actor) -> AuditSender {
+    AuditSender { actor, certificate: Some([0xce; 32]), via: NodeId::new(2) }
 }
 
-fn operator(name: &str) -> Sender {
+fn operator(name: &str) -> AuditSender {
     via(Actor::Operator { name: name.to_owned(), role: OperatorRole::Admin })
 }
 
-fn agent(n: u8) -> Sender {
+fn agent(n: u8) -> AuditSender {
     via(Actor::Agent(cluster(n)))
 }
 
-fn machine() -> Sender {
-    Sender { certificate: None, ..via(Actor::Coordinator(NodeId::new(1))) }
+fn coordinator_sender() -> AuditSender {
+    AuditSender { certificate: None, ..via(Actor::Coordinator(NodeId::new(1))) }
 }
 
 /// A sender, a command, and the expected audit action and subject.
-type Step = (Sender, Command, Option<(&'static str, Subject)>);
+type AuditStep = (AuditSender, Command, Option<(&'static str, AuditSubject)>);
 
 /// Returns a fleet at feature level 2, with cluster 1 and an empty audit log.
-fn world() -> World {
-    let mut world = World::new();
+fn world() -> CoreTestWorld {
+    let mut world = CoreTestWorld::new();
     world.ok(Command::RaiseLevel(RaiseLevel { to: Level::new(2) }));
     assert_eq!(world.state.audit().head(), AuditHead::default(), "nobody is named: nobody acted");
     world
 }
 
-fn send(world: &mut World, sender: &Sender, command: Command) -> Applied {
+fn send(world: &mut CoreTestWorld, sender: &AuditSender, command: Command) -> ApplyResult {
     let request = Request { sender: Some(sender.clone()), ..world.request(command) };
     world.apply(&request)
 }
@@ -56,19 +56,19 @@ fn send(world: &mut World, sender: &Sender, command: Command) -> Applied {
 fn entries(state: &State) -> Vec<AuditEntry> {
     let mut at = state.audit().base();
     let tail = state.audit().tail();
-    let entries: Vec<AuditEntry> = tail.map(|entry| at.follow(entry).unwrap()).collect();
+    let entries: Vec<AuditEntry> = tail.map(|entry| at.read_entry(entry).unwrap()).collect();
     assert_eq!(at, state.audit().head());
     entries
 }
 
-fn last(world: &World) -> AuditEntry {
+fn last(world: &CoreTestWorld) -> AuditEntry {
     entries(&world.state).pop().expect("an entry")
 }
 
 fn refusal(act: &str, code: &str, count: u64) -> Command {
     Command::RecordAct(Box::new(RecordAct {
         act: act.to_owned(),
-        subject: Subject::cluster(cluster(1)),
+        subject: AuditSubject::cluster(cluster(1)),
         refusal: code.to_owned(),
         count,
     }))
@@ -77,7 +77,7 @@ fn refusal(act: &str, code: &str, count: u64) -> Command {
 fn accepted(act: &str) -> Command {
     Command::RecordAct(Box::new(RecordAct {
         act: act.to_owned(),
-        subject: Subject::node(NodeId::new(2)).with_text("text"),
+        subject: AuditSubject::node(NodeId::new(2)).with_text("text"),
         refusal: String::new(),
         count: 1,
     }))
@@ -88,9 +88,9 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
     let senders = [
         ("operator", operator("ann")),
         ("agent", agent(1)),
-        ("coordinator", machine()),
-        ("token", Sender { certificate: None, ..via(Actor::Token([7; 8])) }),
-        ("console", Sender { certificate: None, ..via(Actor::Console(NodeId::new(3))) }),
+        ("coordinator", coordinator_sender()),
+        ("token", AuditSender { certificate: None, ..via(Actor::Token([7; 8])) }),
+        ("console", AuditSender { certificate: None, ..via(Actor::Console(NodeId::new(3))) }),
     ];
     let sent = senders.into_iter().map(|(kind, sender)| {
         (format!("sent-by-{kind}"), Some(sender), Command::ConfirmTime(ConfirmTime))
@@ -123,7 +123,7 @@ pub(crate) fn state() -> State {
 }
 
 #[test]
-fn audit_says_who_did_what_when_and_where_in_the_log() {
+fn audit_records_actor_action_time_and_index() {
     let mut world = world();
     world.now_ms += 5;
     let applied = send(&mut world, &operator("ann"), register(2));
@@ -135,7 +135,7 @@ fn audit_says_who_did_what_when_and_where_in_the_log() {
         index: LogIndex::new(world.index),
         sender: operator("ann"),
         act: "register-cluster".to_owned(),
-        subject: Subject::cluster(cluster(2)).with_text("c2"),
+        subject: AuditSubject::cluster(cluster(2)).with_text("c2"),
         refusal: String::new(),
         count: 1,
     };
@@ -149,7 +149,7 @@ fn audit_says_who_did_what_when_and_where_in_the_log() {
         index: LogIndex::new(world.index),
         sender: operator("eve"),
         refusal: Code::AlreadyExists.as_str().to_owned(),
-        subject: Subject::text("c2"),
+        subject: AuditSubject::text("c2"),
         ..expected
     };
     assert_eq!(last(&world), refused);
@@ -157,12 +157,12 @@ fn audit_says_who_did_what_when_and_where_in_the_log() {
 }
 
 #[test]
-fn audit_of_acts_names_their_subject_and_leaves_bookkeeping_out() {
+fn audit_records_subjects_and_omits_bookkeeping() {
     let mut world = world();
     let raise = |subject: &str| {
         Command::RaiseFinding(RaiseFinding {
             key: FindingKey {
-                scope: Scope::Cluster(cluster(1)),
+                scope: FindingScope::Cluster(cluster(1)),
                 kind: "key-missing".to_owned(),
                 subject: subject.to_owned(),
             },
@@ -179,9 +179,9 @@ fn audit_of_acts_names_their_subject_and_leaves_bookkeeping_out() {
     let epoch = world.epoch(1);
     let upload = crate::scenario::lease(9);
     let acquire = AcquireEpoch { cluster: cluster(1), instance: instance(1) };
-    let point = Subject { sequence: Some(seq(1)), ..Subject::cluster(cluster(1)) };
-    let of = Subject::cluster(cluster(1));
-    let steps: Vec<Step> = vec![
+    let point = AuditSubject { sequence: Some(seq(1)), ..AuditSubject::cluster(cluster(1)) };
+    let of = AuditSubject::cluster(cluster(1));
+    let steps: Vec<AuditStep> = vec![
         (
             agent(1),
             Command::AcquireEpoch(acquire),
@@ -190,7 +190,7 @@ fn audit_of_acts_names_their_subject_and_leaves_bookkeeping_out() {
         (agent(1), open_upload(1, epoch, upload, seq(0)), None),
         (
             agent(1),
-            Draft::first(&world, 1, upload).command(),
+            CommitDraft::first(&world, 1, upload).command(),
             Some(("commit-point", point.clone())),
         ),
         (
@@ -207,16 +207,16 @@ fn audit_of_acts_names_their_subject_and_leaves_bookkeeping_out() {
             Some(("clear-finding", of.with_text("key-missing store"))),
         ),
         // A coordinator's own bookkeeping is not recorded.
-        (machine(), clear("store"), None),
+        (coordinator_sender(), clear("store"), None),
         (
-            machine(),
+            coordinator_sender(),
             Command::RaiseLevel(RaiseLevel { to: Level::new(2) }),
-            Some(("raise-level", Subject::text("level 2"))),
+            Some(("raise-level", AuditSubject::text("level 2"))),
         ),
         (
             operator("ann"),
             Command::ConfirmTime(ConfirmTime),
-            Some(("confirm-time", Subject::default())),
+            Some(("confirm-time", AuditSubject::default())),
         ),
     ];
     for (sender, command, expected) in steps {
@@ -235,11 +235,11 @@ fn audit_of_acts_names_their_subject_and_leaves_bookkeeping_out() {
 }
 
 #[test]
-fn audit_of_a_forced_recovery_names_the_node_and_nobodys_certificate() {
-    let mut world = World::with_first_point();
+fn audit_records_forced_recovery_without_a_certificate() {
+    let mut world = CoreTestWorld::with_first_point();
     world.voters = nodes(&[1]);
     let console =
-        Sender { actor: Actor::Console(NodeId::new(1)), certificate: None, via: NodeId::new(1) };
+        AuditSender { actor: Actor::Console(NodeId::new(1)), certificate: None, via: NodeId::new(1) };
     let command = Command::RecoverByForce(Box::new(RecoverByForce {
         node: NodeId::new(1),
         name: "one".to_owned(),
@@ -252,13 +252,13 @@ fn audit_of_a_forced_recovery_names_the_node_and_nobodys_certificate() {
     send(&mut world, &console, command);
     let entry = last(&world);
     assert_eq!((&*entry.act, entry.sender), ("recover-by-force", console));
-    assert_eq!(entry.subject, Subject::node(NodeId::new(1)));
+    assert_eq!(entry.subject, AuditSubject::node(NodeId::new(1)));
 }
 
 /// Pins each command's action name and recording condition. A new command does not compile until
 /// these are defined, and fails this test until it is listed here.
 #[test]
-fn audit_table_of_acts_is_total_and_frozen() {
+fn audit_action_table_is_complete_and_stable() {
     let mut found: BTreeMap<&str, (&str, &str)> = BTreeMap::new();
     for (_, request) in crate::fixtures::requests() {
         let command = &request.command;
@@ -267,9 +267,9 @@ fn audit_table_of_acts_is_total_and_frozen() {
             continue;
         };
         let when = match act.when {
-            When::Always => "always",
-            When::ByOthers => "by others",
-            When::Refused => "refused",
+            AuditCondition::Always => "always",
+            AuditCondition::ByOthers => "by others",
+            AuditCondition::Refused => "refused",
         };
         if command.name() == "record_snapshot" && when == "refused" {
             continue;
@@ -353,7 +353,7 @@ fn audit_table_of_acts_is_total_and_frozen() {
 }
 
 #[test]
-fn audit_of_a_repeat_is_one_entry_and_of_a_lost_session_a_refusal() {
+fn audit_skips_duplicates_and_records_session_errors() {
     let mut world = world();
     let mut ask = |number| {
         let request = Request {
@@ -385,18 +385,18 @@ fn audit_of_a_repeat_is_one_entry_and_of_a_lost_session_a_refusal() {
         assert_eq!(world.state.audit().head().number, 1);
     }
     world.now_ms += AUDIT_REFUSAL_MS;
-    send(&mut world, &machine(), crate::scenario::open_read(1, crate::scenario::lease(8), 9));
+    send(&mut world, &coordinator_sender(), crate::scenario::open_read(1, crate::scenario::lease(8), 9));
     assert_eq!(world.state.audit().head().number, 1, "nothing was counted");
 }
 
 #[test]
-fn audit_of_a_flood_is_one_entry_a_minute_with_how_many() {
+fn audit_aggregates_a_rejection_flood_per_minute() {
     let mut world = world();
     let start = world.now_ms;
     // Send batched rejections through two coordinators, then one from another principal.
     for step in 0..600_u64 {
         world.now_ms = start + step * 500;
-        let sender = Sender { via: NodeId::new(1 + step % 2), ..agent(1) };
+        let sender = AuditSender { via: NodeId::new(1 + step % 2), ..agent(1) };
         send(&mut world, &sender, refusal("get-status", "PERMISSION_DENIED", 10));
     }
     send(&mut world, &agent(2), refusal("get-status", "PERMISSION_DENIED", 1));
@@ -435,7 +435,7 @@ fn audit_of_a_flood_is_one_entry_a_minute_with_how_many() {
 }
 
 #[test]
-fn audit_counts_so_many_kinds_at_one_time_and_loses_none() {
+fn audit_aggregate_overflow_loses_no_rejections() {
     let mut world = world();
     let kinds = 2 * AUDIT_PENDING_MAX;
     for round in 0..2 {
@@ -456,12 +456,12 @@ fn audit_counts_so_many_kinds_at_one_time_and_loses_none() {
 }
 
 #[test]
-fn audit_takes_no_act_without_a_sender_nor_words_of_anybodys() {
+fn audit_rejects_invalid_events_and_missing_senders() {
     let mut world = world();
     let mut bad = |act: &str, code: &str, text: &str, count| {
         let command = Command::RecordAct(Box::new(RecordAct {
             act: act.to_owned(),
-            subject: Subject { text: text.to_owned(), ..Subject::default() },
+            subject: AuditSubject { text: text.to_owned(), ..AuditSubject::default() },
             refusal: code.to_owned(),
             count,
         }));
@@ -487,13 +487,13 @@ fn audit_takes_no_act_without_a_sender_nor_words_of_anybodys() {
     assert!(applied.outcome.refusal().is_some(), "nobody did it");
     assert_eq!(world.state.audit().head().number, 0);
     // Subject text from commands is truncated and sanitized. It never causes a rejection.
-    let text = Subject::text(&format!("a\n{}", "\u{e9}".repeat(300))).text;
+    let text = AuditSubject::text(&format!("a\n{}", "\u{e9}".repeat(300))).text;
     assert!(text.starts_with("a \u{e9}") && text.len() <= 200 && text.len() > 197);
-    let mut empty = World::empty();
+    let mut empty = CoreTestWorld::empty();
     empty.run(Command::RaiseLevel(RaiseLevel { to: Level::new(2) }));
     let applied = send(&mut empty, &operator("ann"), accepted("get-status"));
     assert_eq!(applied.outcome, Outcome::Refused(Refusal::FleetMissing));
-    send(&mut empty, &machine(), init_fleet());
+    send(&mut empty, &coordinator_sender(), init_fleet());
     assert_eq!((&*last(&empty).act, last(&empty).number), ("init-fleet", 1));
 }
 
@@ -505,13 +505,13 @@ fn audit_entries_are_bounded() {
         number: u64::MAX,
         time: LogTime::from_millis(u64::MAX),
         index: LogIndex::new(u64::MAX),
-        sender: Sender {
+        sender: AuditSender {
             actor: Actor::Operator { name: "n".repeat(253), role: OperatorRole::Viewer },
             certificate: Some([255; 32]),
             via: NodeId::new(u64::MAX),
         },
         act: "a".repeat(40),
-        subject: Subject {
+        subject: AuditSubject {
             cluster: Some(cluster(255)),
             sequence: Some(seq(u64::MAX)),
             node: Some(NodeId::new(u64::MAX)),
@@ -527,7 +527,7 @@ fn audit_entries_are_bounded() {
 }
 
 /// Returns a world in which the next audit entry closes the first segment.
-fn before_the_first_segment() -> World {
+fn before_the_first_segment() -> CoreTestWorld {
     let mut world = world();
     for _ in 1..AUDIT_SEGMENT_ENTRIES {
         let applied = send(&mut world, &operator("ann"), Command::ConfirmTime(ConfirmTime));
@@ -536,7 +536,7 @@ fn before_the_first_segment() -> World {
     world
 }
 
-fn close(world: &mut World) -> Segment {
+fn close(world: &mut CoreTestWorld) -> AuditSegment {
     let applied = send(world, &operator("ann"), Command::ConfirmTime(ConfirmTime));
     let closed = applied.events.into_iter().find_map(|event| match event {
         Event::AuditSegmentClosed { segment } => Some((*segment).clone()),
@@ -546,7 +546,7 @@ fn close(world: &mut World) -> Segment {
 }
 
 #[test]
-fn audit_segment_leaves_the_state_whole_and_its_end_stays() {
+fn audit_closed_segment_leaves_only_its_end_position() {
     let mut world = before_the_first_segment();
     let first = AuditHead::first(FLEET);
     assert_eq!(world.state.audit().base(), first);
@@ -560,9 +560,9 @@ fn audit_segment_leaves_the_state_whole_and_its_end_stays() {
     assert_eq!((&read[..1023], end), (&full[..], head));
     // The segment can be decoded and verified, given its end position.
     let bytes = segment.encode();
-    assert_eq!(Segment::decode(&bytes, FLEET, head).unwrap(), segment);
+    assert_eq!(AuditSegment::decode(&bytes, FLEET, head).unwrap(), segment);
     let other = FleetId::from_bytes([9; 16]);
-    let refused = Segment::decode(&bytes, other, head).unwrap_err();
+    let refused = AuditSegment::decode(&bytes, other, head).unwrap_err();
     assert_eq!(refused, ChainError::OtherFleet { found: FLEET });
     // A state that is decoded between segments continues the same hash chain.
     let mut copy = world.clone();
@@ -574,11 +574,11 @@ fn audit_segment_leaves_the_state_whole_and_its_end_stays() {
     assert!(copy.state == world.state);
     let second = close(&mut world);
     assert_eq!((second.number(), second.previous), (1, head));
-    Segment::decode(&second.encode(), FLEET, world.state.audit().base()).unwrap();
+    AuditSegment::decode(&second.encode(), FLEET, world.state.audit().base()).unwrap();
 }
 
 #[test]
-fn audit_any_changed_byte_of_a_segment_is_found() {
+fn audit_segment_corruption_is_detected() {
     let mut world = before_the_first_segment();
     let bytes = close(&mut world).encode();
     let end = world.state.audit().base();
@@ -586,29 +586,29 @@ fn audit_any_changed_byte_of_a_segment_is_found() {
     for at in (0..200).chain((200..bytes.len()).step_by(step)).chain([bytes.len() - 1]) {
         let mut bad = bytes.clone();
         bad[at] ^= 1 << (at % 8);
-        assert!(Segment::decode(&bad, FLEET, end).is_err(), "byte {at}");
+        assert!(AuditSegment::decode(&bad, FLEET, end).is_err(), "byte {at}");
     }
     for cut in [0, 7, 8, 40, bytes.len() - 1] {
-        assert_eq!(Segment::decode(&bytes[..cut], FLEET, end), Err(ChainError::Form), "{cut}");
+        assert_eq!(AuditSegment::decode(&bytes[..cut], FLEET, end), Err(ChainError::Form), "{cut}");
     }
     let longer = [&bytes[..], &[0]].concat();
-    assert_eq!(Segment::decode(&longer, FLEET, end), Err(ChainError::Form));
+    assert_eq!(AuditSegment::decode(&longer, FLEET, end), Err(ChainError::Form));
     // A forged entry produces a chain with a different end.
-    let mut forged = Segment::parse(&bytes).unwrap();
+    let mut forged = AuditSegment::parse(&bytes).unwrap();
     let mut entry = codec::decode_audit_entry(&forged.entries[5]).unwrap();
     entry.sender = operator("somebody-else");
     forged.entries[5] = codec::encode_audit_entry(&entry).into();
-    let refused = Segment::decode(&forged.encode(), FLEET, end).unwrap_err();
+    let refused = AuditSegment::decode(&forged.encode(), FLEET, end).unwrap_err();
     assert_eq!(refused, ChainError::Hash { number: 1024 });
     // Swapped entries have numbers that are out of order.
-    let mut swapped = Segment::parse(&bytes).unwrap();
+    let mut swapped = AuditSegment::parse(&bytes).unwrap();
     swapped.entries.swap(3, 4);
-    let refused = Segment::decode(&swapped.encode(), FLEET, end).unwrap_err();
+    let refused = AuditSegment::decode(&swapped.encode(), FLEET, end).unwrap_err();
     assert_eq!(refused, ChainError::Number { number: 4, found: 5 });
 }
 
 #[test]
-fn audit_entries_in_a_state_must_lead_to_its_head() {
+fn audit_entries_in_state_must_match_the_head() {
     let mut world = world();
     for name in ["ann", "bob", "eve"] {
         send(&mut world, &operator(name), Command::ConfirmTime(ConfirmTime));
@@ -624,7 +624,7 @@ fn audit_entries_in_a_state_must_lead_to_its_head() {
 
 /// A restore keeps the new fleet's audit log, and records the old log's head in it.
 #[test]
-fn audit_after_a_restore_names_the_end_of_the_log_before() {
+fn audit_after_restore_records_the_previous_log_head() {
     let mut old = world();
     send(&mut old, &operator("ann"), register(2));
     send(&mut old, &operator("ann"), register(3));
@@ -636,5 +636,5 @@ fn audit_after_a_restore_names_the_end_of_the_log_before() {
     assert_eq!((written[0].number, &*written[0].act), (1, "finish-restore"));
     let expected =
         format!("generation 1, audit log before ended with entry 2 {}", hex::encode(head.hash));
-    assert_eq!(written[0].subject, Subject::text(&expected));
+    assert_eq!(written[0].subject, AuditSubject::text(&expected));
 }

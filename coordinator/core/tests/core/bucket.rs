@@ -2,18 +2,18 @@
 //! migrated.
 
 use coordinator_core::{
-    AnnounceObject, BundleHome, Command, EndUpload, Field, Home, Limit, Outcome, RecordHolders,
+    AnnounceObject, BundleHome, Command, EndUpload, Field, BundleHomeState, Limit, Outcome, RecordHolders,
     RecordObjects, RecordSnapshot, Refusal, SetBundleHome, SnapshotRow, UploadEnd,
 };
 use proto_types::{BundleId, LeaseId, LogIndex, LogTime, NodeId};
 
-use crate::scenario::{Draft, World, bundle, check, lease, nodes};
+use crate::scenario::{CommitDraft, CoreTestWorld, bundle, check, lease, nodes};
 
 pub(crate) fn begin(to: BundleHome) -> Command {
     Command::SetBundleHome(SetBundleHome::Begin { to })
 }
 
-fn settle(world: &World) -> Command {
+fn settle(world: &CoreTestWorld) -> Command {
     Command::SetBundleHome(SetBundleHome::Settle { began: world.state.home().began })
 }
 
@@ -21,7 +21,7 @@ fn announce(lease: LeaseId, label: &str, bytes: u64) -> Command {
     Command::AnnounceObject(AnnounceObject { lease, bundle: bundle(label), bytes })
 }
 
-fn report(world: &World, present: &[&str], absent: &[&str], gone: &[(u64, &str)]) -> Command {
+fn report(world: &CoreTestWorld, present: &[&str], absent: &[&str], gone: &[(u64, &str)]) -> Command {
     let of = |labels: &[&str]| labels.iter().map(|label| bundle(label)).collect();
     Command::RecordObjects(RecordObjects {
         began: world.state.home().began,
@@ -31,7 +31,7 @@ fn report(world: &World, present: &[&str], absent: &[&str], gone: &[(u64, &str)]
     })
 }
 
-fn holds(world: &World, node: u64, labels: &[&str]) -> Command {
+fn record_holders(world: &CoreTestWorld, node: u64, labels: &[&str]) -> Command {
     Command::RecordHolders(RecordHolders {
         node: NodeId::new(node),
         present: labels.iter().map(|label| bundle(label)).collect(),
@@ -41,9 +41,9 @@ fn holds(world: &World, node: u64, labels: &[&str]) -> Command {
 }
 
 /// Announces every bundle of a draft, and marks each as stored only in the bucket.
-pub(crate) fn to_bucket(world: &mut World, lease: LeaseId, draft: &mut Draft) {
+pub(crate) fn to_bucket(world: &mut CoreTestWorld, lease: LeaseId, draft: &mut CommitDraft) {
     let commit = draft.build();
-    let coordinator_core::Content::Changed(content) = commit.content else { unreachable!() };
+    let coordinator_core::CommitContent::Changed(content) = commit.content else { unreachable!() };
     for added in content.added {
         let command = AnnounceObject { lease, bundle: added.id, bytes: added.bytes };
         world.ok(Command::AnnounceObject(command));
@@ -54,24 +54,24 @@ pub(crate) fn to_bucket(world: &mut World, lease: LeaseId, draft: &mut Draft) {
     }
 }
 
-fn doomed(world: &World) -> Vec<(u64, BundleId)> {
+fn objects_to_delete(world: &CoreTestWorld) -> Vec<(u64, BundleId)> {
     world.state.objects_to_delete().map(|(at, id)| (at.get(), id)).collect()
 }
 
 /// Returns a world with backup 1 on the disks and a migration to the bucket in progress.
-fn moving() -> World {
-    let mut world = World::with_first_point();
+fn migrating_world() -> CoreTestWorld {
+    let mut world = CoreTestWorld::with_first_point();
     world.ok(begin(BundleHome::Bucket));
     world
 }
 
-const FIRST: [&str; 4] = ["c1", "k1", "m1", "w1"];
+const FIRST_POINT_BUNDLES: [&str; 4] = ["c1", "k1", "m1", "w1"];
 
 #[test]
-fn invariant_b1_a_point_in_the_bucket_needs_no_node_and_every_object_announced() {
-    let mut world = moving();
+fn invariant_b1_bucket_commit_requires_announced_objects_only() {
+    let mut world = migrating_world();
     let upload = world.open(1);
-    let mut draft = Draft::delta(&world, 1, upload);
+    let mut draft = CommitDraft::delta(&world, 1, upload);
     // An object that was not announced is rejected.
     draft.bundle('c').in_bucket = true;
     let refusal = Refusal::ObjectUnknown { bundle: bundle("c2") };
@@ -83,14 +83,14 @@ fn invariant_b1_a_point_in_the_bucket_needs_no_node_and_every_object_announced()
 
     let upload = world.open(1);
     let generation = world.state.upload(&upload).unwrap().index;
-    let mut draft = Draft::delta(&world, 1, upload);
+    let mut draft = CommitDraft::delta(&world, 1, upload);
     to_bucket(&mut world, upload, &mut draft);
     assert!(world.state.is_announced(generation, &bundle("c2")));
     world.ok(draft.command());
     assert_eq!(world.state.bundle(&bundle("c2")).unwrap().object, Some(generation));
     assert!(!world.state.is_announced(generation, &bundle("c2")), "it is the point's now");
     // The first upload's object for the same bundle is still due for deletion.
-    assert_eq!(doomed(&world).len(), 1);
+    assert_eq!(objects_to_delete(&world).len(), 1);
     // Only the first backup's four bundles block a voter change. Bundles in the bucket need no
     // copies on nodes.
     assert_eq!(world.state.not_durable_on(&nodes(&[7, 8, 9])), 4);
@@ -98,20 +98,20 @@ fn invariant_b1_a_point_in_the_bucket_needs_no_node_and_every_object_announced()
 }
 
 #[test]
-fn invariant_b2_objects_are_given_up_with_their_upload_and_never_by_another() {
-    let mut world = moving();
+fn invariant_b2_objects_are_released_only_with_their_upload() {
+    let mut world = migrating_world();
     let upload = world.open(1);
     let at = world.state.upload(&upload).unwrap().index;
     let said = Ok(Outcome::ObjectAnnounced { generation: at });
     world.ok(announce(upload, "c2", 9));
     check(&world, announce(upload, "c2", 9), said);
-    assert_eq!(doomed(&world), []);
+    assert_eq!(objects_to_delete(&world), []);
     // A reported deletion is ignored while an upload still holds the object.
     let at = at.get();
     let nothing = Ok(Outcome::ObjectsRecorded { changed: 0, unknown: 1 });
     check(&world, report(&world, &[], &[], &[(at, "c2")]), nothing);
     world.ok(Command::EndUpload(EndUpload { lease: upload, reason: UploadEnd::Abandoned }));
-    assert_eq!(doomed(&world), [(at, bundle("c2"))]);
+    assert_eq!(objects_to_delete(&world), [(at, bundle("c2"))]);
     check(&world, announce(upload, "c2", 9), Err(Refusal::LeaseGone { lease: upload }));
     // A second upload of the bundle creates another object, which a late deletion of the first does
     // not affect.
@@ -121,13 +121,13 @@ fn invariant_b2_objects_are_given_up_with_their_upload_and_never_by_another() {
     world.ok(announce(again, "c2", 9));
     let done = Outcome::ObjectsRecorded { changed: 1, unknown: 0 };
     assert_eq!(world.run(report(&world, &[], &[], &[(at, "c2")])).outcome, done);
-    assert_eq!(doomed(&world), []);
+    assert_eq!(objects_to_delete(&world), []);
     assert!(world.state.is_announced(world.state.upload(&again).unwrap().index, &bundle("c2")));
 }
 
 #[test]
-fn uploads_announce_only_while_bundles_go_to_the_bucket_and_not_without_end() {
-    let mut world = World::with_first_point();
+fn uploads_announce_limited_objects_only_in_bucket_mode() {
+    let mut world = CoreTestWorld::with_first_point();
     let upload = world.open(1);
     check(&world, announce(upload, "c2", 9), Err(Refusal::BundlesOnDisks));
     world.ok(begin(BundleHome::Bucket));
@@ -144,8 +144,8 @@ fn uploads_announce_only_while_bundles_go_to_the_bucket_and_not_without_end() {
 }
 
 #[test]
-fn bundles_move_to_the_bucket_and_copies_are_released_only_when_all_are_there() {
-    let mut world = moving();
+fn bundles_keep_local_copies_until_migration_completes() {
+    let mut world = migrating_world();
     let began = world.state.home().began;
     check(&world, begin(BundleHome::Bucket), Ok(Outcome::BundleHomeSet { began, settled: false }));
     check(&world, settle(&world), Err(Refusal::HomeNotReady { missing: 4 }));
@@ -162,22 +162,22 @@ fn bundles_move_to_the_bucket_and_copies_are_released_only_when_all_are_there() 
     check(&world, Command::RecordObjects(stale.clone()), nothing.clone());
     stale = RecordObjects { began, present: vec![bundle("nowhere")], ..stale };
     check(&world, Command::RecordObjects(stale), nothing);
-    world.ok(report(&world, &FIRST[..3], &[], &[]));
-    assert!(!FIRST.iter().any(|label| world.state.is_released(&bundle(label))));
+    world.ok(report(&world, &FIRST_POINT_BUNDLES[..3], &[], &[]));
+    assert!(!FIRST_POINT_BUNDLES.iter().any(|label| world.state.is_released(&bundle(label))));
     check(&world, settle(&world), Err(Refusal::HomeNotReady { missing: 1 }));
-    world.ok(report(&world, &FIRST, &[], &[]));
+    world.ok(report(&world, &FIRST_POINT_BUNDLES, &[], &[]));
     let copies = world.state.home().copies;
     assert_eq!((copies, world.state.bundle(&bundle("m1")).unwrap().object), (began, Some(began)));
-    let late = holds(&world, 4, &FIRST);
+    let late = record_holders(&world, 4, &FIRST_POINT_BUNDLES);
     world.ok(settle(&world));
-    for label in FIRST {
+    for label in FIRST_POINT_BUNDLES {
         assert!(world.state.is_released(&bundle(label)));
         assert_eq!(world.state.bundle(&bundle(label)).unwrap().holders, nodes(&[]));
     }
     // No node needs a copy, and holder reports are ignored.
     assert_eq!(world.state.missing_on(NodeId::new(1)), []);
     assert_eq!(world.state.under_replicated(&nodes(&[1, 2, 3])), []);
-    for command in [late.clone(), holds(&world, 1, &FIRST)] {
+    for command in [late.clone(), record_holders(&world, 1, &FIRST_POINT_BUNDLES)] {
         world.ok(command);
         assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[]));
     }
@@ -185,19 +185,19 @@ fn bundles_move_to_the_bucket_and_copies_are_released_only_when_all_are_there() 
     world.ok(begin(BundleHome::Disks));
     world.ok(late);
     assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[]));
-    world.ok(holds(&world, 1, &FIRST));
+    world.ok(record_holders(&world, 1, &FIRST_POINT_BUNDLES));
     assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[1]));
 }
 
 #[test]
-fn bundles_move_back_only_onto_a_majority_and_their_objects_go() {
-    let mut world = moving();
+fn bundles_leave_the_bucket_only_after_reaching_quorum() {
+    let mut world = migrating_world();
     let copies = world.state.home().copies.get();
-    world.ok(report(&world, &FIRST, &[], &[]));
+    world.ok(report(&world, &FIRST_POINT_BUNDLES, &[], &[]));
     world.ok(settle(&world));
     let upload = world.open(1);
     let generation = world.state.upload(&upload).unwrap().index.get();
-    let mut draft = Draft::delta(&world, 1, upload);
+    let mut draft = CommitDraft::delta(&world, 1, upload);
     to_bucket(&mut world, upload, &mut draft);
     world.ok(draft.command());
     let second = ["c2", "k1", "m2", "w1"];
@@ -208,12 +208,12 @@ fn bundles_move_back_only_onto_a_majority_and_their_objects_go() {
         .into_iter()
         .filter(|label| world.state.bundle(&bundle(label)).is_some())
         .collect();
-    world.ok(holds(&world, 1, &all));
+    world.ok(record_holders(&world, 1, &all));
     let missing = all.len() as u64;
     check(&world, settle(&world), Err(Refusal::HomeNotReady { missing }));
     // During the migration, a backup in the bucket is still durable.
     world.commit_unchanged(1);
-    world.ok(holds(&world, 2, &all));
+    world.ok(record_holders(&world, 2, &all));
     world.ok(settle(&world));
     let expect: Vec<(u64, BundleId)> = {
         let own = |label: &&&str| second.contains(label) && label.ends_with('2');
@@ -221,7 +221,7 @@ fn bundles_move_back_only_onto_a_majority_and_their_objects_go() {
             .iter()
             .map(|label| {
                 (
-                    if own(&label) || !FIRST.contains(label) { generation } else { copies },
+                    if own(&label) || !FIRST_POINT_BUNDLES.contains(label) { generation } else { copies },
                     bundle(label),
                 )
             })
@@ -229,24 +229,24 @@ fn bundles_move_back_only_onto_a_majority_and_their_objects_go() {
         expect.sort();
         expect
     };
-    assert_eq!(doomed(&world), expect);
+    assert_eq!(objects_to_delete(&world), expect);
     assert!(world.state.bundles().all(|(_, row)| row.object.is_none()));
     assert_eq!(world.state.not_durable_on(&nodes(&[1, 2, 3])), 0);
     // A second migration to the bucket uses new object names.
     world.ok(begin(BundleHome::Bucket));
     world.ok(report(&world, &all, &[], &[]));
     assert!(world.state.bundle(&bundle("c1")).unwrap().object.unwrap().get() > generation);
-    assert_eq!(doomed(&world), expect);
+    assert_eq!(objects_to_delete(&world), expect);
 }
 
 #[test]
-fn stragglers_of_a_settled_move_follow_it() {
+fn stragglers_committed_after_migration_are_also_migrated() {
     // Upload to the disks before the migration, and commit after it completes.
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     let upload = world.open(1);
-    let draft = Draft::delta(&world, 1, upload);
+    let draft = CommitDraft::delta(&world, 1, upload);
     world.ok(begin(BundleHome::Bucket));
-    world.ok(report(&world, &FIRST, &[], &[]));
+    world.ok(report(&world, &FIRST_POINT_BUNDLES, &[], &[]));
     world.ok(settle(&world));
     world.ok(draft.command());
     assert_eq!(world.state.bundle(&bundle("c2")).unwrap().holders, nodes(&[1, 2, 3]));
@@ -257,42 +257,42 @@ fn stragglers_of_a_settled_move_follow_it() {
 
     // Repeat in the opposite direction.
     let upload = world.open(1);
-    let mut draft = Draft::delta(&world, 1, upload);
+    let mut draft = CommitDraft::delta(&world, 1, upload);
     to_bucket(&mut world, upload, &mut draft);
     world.ok(begin(BundleHome::Disks));
     for node in [1, 2] {
-        world.ok(holds(&world, node, &["c1", "c2", "k1", "m1", "m2", "w1"]));
+        world.ok(record_holders(&world, node, &["c1", "c2", "k1", "m1", "m2", "w1"]));
     }
     world.ok(settle(&world));
-    let before = doomed(&world);
+    let before = objects_to_delete(&world);
     world.ok(draft.command());
     assert!(world.state.is_left_in_bucket());
     check(&world, settle(&world), Err(Refusal::HomeNotReady { missing: 2 }));
     for node in [1, 2] {
-        world.ok(holds(&world, node, &["c3", "m3"]));
+        world.ok(record_holders(&world, node, &["c3", "m3"]));
     }
     world.ok(settle(&world));
     assert!(!world.state.is_left_in_bucket());
-    assert_eq!(doomed(&world).len(), before.len() + 2);
+    assert_eq!(objects_to_delete(&world).len(), before.len() + 2);
 }
 
 #[test]
-fn copies_that_nobody_recorded_are_deleted_on_the_way_back_too() {
-    let mut world = moving();
+fn copies_never_recorded_are_deleted_when_migration_reverses() {
+    let mut world = migrating_world();
     let copies = world.state.home().copies.get();
     // The leader copied bundles and crashed before recording them. An admin then reverses the
     // migration.
     world.ok(begin(BundleHome::Disks));
     world.ok(settle(&world));
-    let mut expect: Vec<_> = FIRST.iter().map(|label| (copies, bundle(label))).collect();
+    let mut expect: Vec<_> = FIRST_POINT_BUNDLES.iter().map(|label| (copies, bundle(label))).collect();
     expect.sort();
-    assert_eq!(doomed(&world), expect);
+    assert_eq!(objects_to_delete(&world), expect);
 }
 
 #[test]
-fn an_object_that_is_lost_makes_its_bundle_wanted_on_disks() {
-    let mut world = moving();
-    world.ok(report(&world, &FIRST, &[], &[]));
+fn an_object_loss_makes_nodes_fetch_the_bundle() {
+    let mut world = migrating_world();
+    world.ok(report(&world, &FIRST_POINT_BUNDLES, &[], &[]));
     world.ok(settle(&world));
     world.ok(report(&world, &[], &["c1"], &[]));
     assert!(!world.state.is_released(&bundle("c1")));
@@ -300,7 +300,7 @@ fn an_object_that_is_lost_makes_its_bundle_wanted_on_disks() {
     let both = report(&world, &["c1"], &["c1"], &[]);
     check(&world, both, Err(Refusal::InvalidField { field: Field::Holders }));
     // A node that still has the file can report it, and the leader copies it again.
-    world.ok(holds(&world, 2, &["c1", "k1"]));
+    world.ok(record_holders(&world, 2, &["c1", "k1"]));
     assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[2]));
     assert_eq!(world.state.bundle(&bundle("k1")).unwrap().holders, nodes(&[]));
     world.ok(report(&world, &["c1"], &[], &[]));
@@ -308,11 +308,11 @@ fn an_object_that_is_lost_makes_its_bundle_wanted_on_disks() {
 }
 
 #[test]
-fn home_is_disks_until_somebody_says_otherwise() {
-    let world = World::new();
-    assert_eq!(*world.state.home(), Home::default());
+fn home_defaults_to_disks() {
+    let world = CoreTestWorld::new();
+    assert_eq!(*world.state.home(), BundleHomeState::default());
     assert!(world.state.home().settled);
-    let mut empty = World::empty();
+    let mut empty = CoreTestWorld::empty();
     assert_eq!(empty.refused(begin(BundleHome::Bucket)), Refusal::FleetMissing);
 }
 
@@ -336,8 +336,8 @@ pub(crate) fn record_snapshot(snapshot: SnapshotRow) -> Command {
 }
 
 #[test]
-fn the_last_snapshot_and_the_last_good_one_are_known() {
-    let mut world = World::new();
+fn the_latest_and_latest_good_snapshots_are_tracked() {
+    let mut world = CoreTestWorld::new();
     let recorded = |recorded| Outcome::SnapshotRecorded { recorded };
     assert_eq!(world.ok(record_snapshot(snapshot(10, ""))), recorded(true));
     world.now_ms += 5;

@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 
 use coordinator_core::{
-    BundleHome, CATALOG_LEVEL, CatalogMerge, CatalogRecord, Command, Content, DelayedAct, Outcome,
-    RaiseLevel, RecordExtent, RecordName, RecoveredCluster, RequestAct, Rule, Scope, SetBundleHome,
+    BundleHome, CATALOG_LEVEL, CatalogMerge, CatalogRecord, Command, CommitContent, DelayedAct, Outcome,
+    RaiseLevel, RecordExtent, RecordName, RecoveredCluster, RequestAct, RetentionRule, FindingScope, SetBundleHome,
     SnapshotRow, State, codec,
 };
 use proto_types::{BundleId, LogIndex, SignedHeader};
 
 use crate::bucket::{begin, record_snapshot, snapshot, to_bucket};
 use crate::fixtures::state_bytes;
-use crate::retention::{admin, everywhere, keep_by, prune, see_through};
-use crate::scenario::{Draft, World, bundle, cluster, public_key, seq, signing_key};
+use crate::retention::{admin, everywhere, activate_policies, prune, approve_and_perform};
+use crate::scenario::{CommitDraft, CoreTestWorld, bundle, cluster, public_key, seq, signing_key};
 
 /// A fleet whose bundles are in a bucket.
 struct BucketFleet {
-    world: World,
+    world: CoreTestWorld,
     headers: BTreeMap<BundleId, SignedHeader>,
     records: Vec<CatalogRecord>,
 }
@@ -24,25 +24,25 @@ struct BucketFleet {
 impl BucketFleet {
     /// Creates a fleet with one backup of cluster 1.
     fn new() -> Self {
-        let mut world = World::new();
+        let mut world = CoreTestWorld::new();
         world.ok(Command::RaiseLevel(RaiseLevel { to: CATALOG_LEVEL }));
         world.ok(begin(BundleHome::Bucket));
         let began = world.state.home().began;
         world.ok(Command::SetBundleHome(SetBundleHome::Settle { began }));
         let mut fleet = Self { world, headers: BTreeMap::new(), records: Vec::new() };
-        let draft = fleet.upload(Draft::first);
+        let draft = fleet.upload(CommitDraft::first);
         fleet.commit(&draft);
         fleet
     }
 
-    fn upload(&mut self, make: impl FnOnce(&World, u8, proto_types::LeaseId) -> Draft) -> Draft {
+    fn upload(&mut self, make: impl FnOnce(&CoreTestWorld, u8, proto_types::LeaseId) -> CommitDraft) -> CommitDraft {
         let lease = self.world.open(1);
         let mut draft = make(&self.world, 1, lease);
         to_bucket(&mut self.world, lease, &mut draft);
         draft
     }
 
-    fn commit(&mut self, draft: &Draft) {
+    fn commit(&mut self, draft: &CommitDraft) {
         self.world.ok(draft.command());
         self.headers.extend(headers_of(draft));
         let record =
@@ -53,8 +53,8 @@ impl BucketFleet {
     }
 
     /// Commits a backup that shares no bundle with the previous one.
-    fn repack(&mut self) -> Draft {
-        let draft = self.upload(Draft::repack);
+    fn repack(&mut self) -> CommitDraft {
+        let draft = self.upload(CommitDraft::repack);
         self.commit(&draft);
         draft
     }
@@ -86,19 +86,19 @@ impl BucketFleet {
     }
 }
 
-fn headers_of(draft: &Draft) -> Vec<(BundleId, SignedHeader)> {
-    let Content::Changed(content) = draft.build().content else { return Vec::new() };
+fn headers_of(draft: &CommitDraft) -> Vec<(BundleId, SignedHeader)> {
+    let CommitContent::Changed(content) = draft.build().content else { return Vec::new() };
     let added = content.added.into_iter();
     added.map(|b| (b.id, SignedHeader::from_parts(&b.header, &b.signature).unwrap())).collect()
 }
 
 #[test]
-fn catalog_keeps_objects_that_were_uploading_during_the_snapshot() {
+fn catalog_keeps_objects_uploaded_during_the_snapshot() {
     let mut fleet = BucketFleet::new();
-    let draft = fleet.upload(Draft::delta);
+    let draft = fleet.upload(CommitDraft::delta);
     let snapshot = fleet.snapshot();
     fleet.commit(&draft);
-    fleet.commit(&Draft::unchanged(&fleet.world, 1));
+    fleet.commit(&CommitDraft::unchanged(&fleet.world, 1));
     let (state, report) = fleet.recover(snapshot);
     assert_eq!(report.added, [seq(2), seq(3)]);
     assert_eq!(state.newest_proved_point(&cluster(1)).unwrap().sequence, seq(3));
@@ -114,8 +114,8 @@ fn catalog_older_than_the_snapshot_changes_nothing() {
 }
 
 #[test]
-fn invariant_k3_catalog_backups_with_wrong_headers_are_rejected() {
-    let changes: [fn(&mut Draft); 5] = [
+fn invariant_k3_catalog_rejects_backups_with_wrong_headers() {
+    let changes: [fn(&mut CommitDraft); 5] = [
         |draft| draft.bundle('m').signer = signing_key(9),
         |draft| draft.bundle('c').signer = signing_key(9),
         |draft| draft.edit('m', |header| header.sequence = seq(1)),
@@ -144,7 +144,7 @@ fn invariant_k3_catalog_cannot_approve_a_signing_key() {
     fleet
         .world
         .ok(Command::Keys(Box::new(coordinator_core::KeysCommand::ApproveLineage(approval))));
-    let mut draft = fleet.upload(Draft::repack);
+    let mut draft = fleet.upload(CommitDraft::repack);
     for bundle in draft.bundles.values_mut() {
         (bundle.header.lineage, bundle.header.signer) = (1, public_key(&key));
         bundle.signer = key.clone();
@@ -153,7 +153,7 @@ fn invariant_k3_catalog_cannot_approve_a_signing_key() {
     let (state, report) = fleet.recover(snapshot);
     assert_eq!((report.added, report.new_signing_key), (vec![seq(2)], Some(public_key(&key))));
     assert_eq!(state.newest_proved_point(&cluster(1)).unwrap().sequence, seq(1));
-    let mut findings = state.findings_of(Scope::Cluster(cluster(1)));
+    let mut findings = state.findings_of(FindingScope::Cluster(cluster(1)));
     assert!(findings.any(|(key, _)| key.kind == "key-lineage-unapproved"));
 }
 
@@ -192,7 +192,7 @@ fn pruned_after_snapshots() -> BucketFleet {
     let manual = fleet.index();
     fleet.repack();
     fleet.repack();
-    keep_by(&mut fleet.world, everywhere(&[(Rule::Daily, 1)]));
+    activate_policies(&mut fleet.world, everywhere(&[(RetentionRule::Daily, 1)]));
     assert_eq!(prune(&mut fleet.world), 3);
     // Record the manual snapshot late. Its state was read before the pruning.
     fleet.world.ok(Command::RecordManualSnapshot(manual));
@@ -200,7 +200,7 @@ fn pruned_after_snapshots() -> BucketFleet {
 }
 
 #[test]
-fn invariant_b2_pruned_objects_wait_for_a_newer_good_snapshot() {
+fn invariant_b2_pruned_objects_await_a_newer_good_snapshot() {
     let mut fleet = pruned_after_snapshots();
     let mut third = ["c3", "m3", "k3", "w3"].map(bundle);
     third.sort_unstable();
@@ -219,7 +219,7 @@ fn erasure_deletes_pruned_objects_that_a_snapshot_needs() {
     let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
     let requested = admin(&mut fleet.world, "ann", Command::RequestAct(RequestAct { what }));
     let Outcome::ActRequested { act } = requested else { panic!("{requested:?}") };
-    see_through(&mut fleet.world, act);
+    approve_and_perform(&mut fleet.world, act);
     assert_eq!(fleet.to_delete().len(), 16);
     let state = &fleet.world.state;
     assert_eq!(state.erasures().next().unwrap().1.objects.len(), 8, "every key bundle and wraps");

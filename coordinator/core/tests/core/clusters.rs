@@ -8,7 +8,7 @@ use coordinator_core::{
 use proto_types::{ClusterId, Code, Epoch, FleetId, SigningPublicKey};
 
 use crate::scenario::{
-    Draft, FLEET, RECOVERY, World, check, cluster, init_fleet, instance, lease, open_upload,
+    CommitDraft, FLEET, RECOVERY, CoreTestWorld, check, cluster, init_fleet, instance, lease, open_upload,
     register, register_cluster,
 };
 
@@ -18,7 +18,7 @@ fn acquire(n: u8, who: u8) -> Command {
 
 #[test]
 fn fleet_is_created_once() {
-    let mut world = World::empty();
+    let mut world = CoreTestWorld::empty();
     let applied = world.run(init_fleet());
     assert_eq!(applied.outcome, Outcome::FleetReady { fleet: FLEET });
     assert_eq!(applied.events, [Event::FleetCreated { fleet: FLEET }]);
@@ -48,7 +48,7 @@ fn fleet_is_created_once() {
 
 #[test]
 fn fleet_fields_are_checked() {
-    let world = World::empty();
+    let world = CoreTestWorld::empty();
     for (name, recovery, field) in [
         ("Home", RECOVERY, Field::FleetName),
         ("", RECOVERY, Field::FleetName),
@@ -61,15 +61,15 @@ fn fleet_fields_are_checked() {
 }
 
 #[test]
-fn nothing_comes_before_the_fleet() {
-    let world = World::empty();
+fn nothing_is_accepted_before_fleet_initialization() {
+    let world = CoreTestWorld::empty();
     check(&world, register(1), Err(Refusal::FleetMissing));
     check(&world, acquire(1, 1), Err(Refusal::ClusterUnknown { cluster: cluster(1) }));
 }
 
 #[test]
 fn cluster_is_registered_once() {
-    let mut world = World::empty();
+    let mut world = CoreTestWorld::empty();
     world.ok(init_fleet());
     let applied = world.run(register(1));
     assert_eq!(applied.outcome, Outcome::ClusterRegistered { cluster: cluster(1) });
@@ -111,7 +111,7 @@ fn cluster_is_registered_once() {
 
 #[test]
 fn cluster_fields_are_checked() {
-    let mut world = World::empty();
+    let mut world = CoreTestWorld::empty();
     world.ok(init_fleet());
     let base = || register_cluster(1);
     let labels = |count: usize, bytes: usize| -> BTreeMap<String, String> {
@@ -158,7 +158,7 @@ fn cluster_fields_are_checked() {
 
 #[test]
 fn invariant_e1_each_new_instance_gets_a_higher_epoch() {
-    let mut world = World::new();
+    let mut world = CoreTestWorld::new();
     let acquired =
         |epoch| Ok(Outcome::EpochAcquired { cluster: cluster(1), epoch: Epoch::new(epoch) });
     assert_eq!(world.epoch(1), Epoch::new(1));
@@ -177,15 +177,15 @@ fn invariant_e1_each_new_instance_gets_a_higher_epoch() {
 }
 
 #[test]
-fn invariant_b2_a_commit_ends_the_clusters_other_uploads_which_build_on_what_is_the_head_no_more() {
-    let mut world = World::with_first_point();
+fn invariant_b2_commit_ends_other_uploads_of_the_cluster() {
+    let mut world = CoreTestWorld::with_first_point();
     world.add_cluster(2);
     let left_behind = lease(9);
     let parent = world.state.cluster(&cluster(1)).unwrap().head.sequence;
     world.ok(open_upload(1, world.epoch(1), left_behind, parent));
     let upload = world.open(1);
     let of_another = world.open(2);
-    let command = Draft::delta(&world, 1, upload).command();
+    let command = CommitDraft::delta(&world, 1, upload).command();
     let applied = world.run(command);
     let end = |lease, end| Event::LeaseEnded { lease, cluster: cluster(1), end };
     assert_eq!(
@@ -197,8 +197,8 @@ fn invariant_b2_a_commit_ends_the_clusters_other_uploads_which_build_on_what_is_
 }
 
 #[test]
-fn invariant_e1_a_new_instance_ends_the_uploads_before() {
-    let mut world = World::new();
+fn invariant_e1_new_instance_ends_earlier_uploads() {
+    let mut world = CoreTestWorld::new();
     world.add_cluster(2);
     world.open(1);
     world.open(2);

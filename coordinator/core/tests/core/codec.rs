@@ -3,16 +3,16 @@
 
 use coordinator_core::codec::{self, DecodeError};
 use coordinator_core::{
-    Actor, Command, ExpireLeases, FindingKey, RaiseFinding, RecordHolders, Request, Scope, Sender,
+    Actor, Command, ExpireLeases, FindingKey, RaiseFinding, RecordHolders, Request, FindingScope, AuditSender,
     State,
 };
 use proto_types::{BundleKind, Code, LogTime, NodeId, Severity};
 
 use crate::fixtures::{outcomes, requests, state, state_bytes};
-use crate::scenario::{Draft, World, bundle, cluster, dek, lease, register_cluster, session};
+use crate::scenario::{CommitDraft, CoreTestWorld, bundle, cluster, dek, lease, register_cluster, session};
 
 #[test]
-fn codec_refuses_other_versions_and_nothing() {
+fn codec_rejects_other_versions_and_empty_input() {
     let mut request = codec::encode_request(&requests()[0].1);
     let mut outcome = codec::encode_outcome(&outcomes()[0].1);
     let mut state = state_bytes(&State::new());
@@ -42,7 +42,7 @@ fn codec_refuses_other_versions_and_nothing() {
 }
 
 #[test]
-fn codec_refuses_what_it_does_not_know() {
+fn codec_rejects_unknown_commands_fields_and_rows() {
     // Cases: a command from a newer release (tag 500), an unknown field next to a known command, an
     // unknown outcome, and an unknown row type.
     let unknown_command = [1, 0x18, 5, 0xa2, 0x1f, 0];
@@ -62,10 +62,10 @@ fn codec_refuses_what_it_does_not_know() {
 
 /// Any bytes that decode successfully are the only encoding of their value.
 #[test]
-fn codec_reads_only_what_it_writes() {
+fn codec_accepts_only_canonical_encodings() {
     for (name, request) in requests() {
         let bytes = codec::encode_request(&request);
-        for bad in spoilt(&bytes) {
+        for bad in corruptions(&bytes) {
             if let Ok(other) = codec::decode_request(&bad) {
                 assert_eq!(codec::encode_request(&other), bad, "{name}");
                 assert_ne!(other, request, "{name}");
@@ -74,7 +74,7 @@ fn codec_reads_only_what_it_writes() {
     }
     for (name, outcome) in outcomes() {
         let bytes = codec::encode_outcome(&outcome);
-        for bad in spoilt(&bytes) {
+        for bad in corruptions(&bytes) {
             if let Ok(other) = codec::decode_outcome(&bad) {
                 assert_eq!(codec::encode_outcome(&other), bad, "{name}");
                 assert_ne!(other, outcome, "{name}");
@@ -84,7 +84,7 @@ fn codec_reads_only_what_it_writes() {
 }
 
 /// Returns every truncation of `bytes`, and one single-bit flip for each byte.
-fn spoilt(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+fn corruptions(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let cut = (0..bytes.len()).map(|len| bytes[..len].to_vec());
     let flipped = (0..bytes.len()).map(|at| {
         let mut bad = bytes.to_vec();
@@ -121,8 +121,8 @@ fn stream(rows: &[Vec<u8>]) -> Vec<u8> {
 }
 
 #[test]
-fn state_round_trips_and_leaves_what_follows() {
-    for state in [State::new(), World::new().state, state()] {
+fn state_round_trips_without_consuming_trailing_bytes() {
+    for state in [State::new(), CoreTestWorld::new().state, state()] {
         let mut bytes = state_bytes(&state);
         bytes.extend(b"what follows");
         let mut input = &bytes[..];
@@ -132,7 +132,7 @@ fn state_round_trips_and_leaves_what_follows() {
 }
 
 #[test]
-fn state_cut_short_anywhere_is_refused() {
+fn state_truncated_anywhere_is_rejected() {
     let bytes = state_bytes(&state());
     for len in 0..bytes.len() {
         let error = codec::read_state(&mut &bytes[..len]).unwrap_err();
@@ -146,7 +146,7 @@ fn state_cut_short_anywhere_is_refused() {
 }
 
 #[test]
-fn state_with_a_row_lost_or_twice_is_refused() {
+fn state_with_missing_or_duplicate_row_is_rejected() {
     let state = state();
     let all = rows(&state_bytes(&state));
     assert!(codec::read_state(&mut &stream(&all)[..]).unwrap() == state);
@@ -178,8 +178,8 @@ fn state_with_a_row_lost_or_twice_is_refused() {
 }
 
 #[test]
-fn state_whose_heads_are_not_its_newest_points_is_refused() {
-    let mut world = World::with_first_point();
+fn state_with_inconsistent_cluster_head_is_rejected() {
+    let mut world = CoreTestWorld::with_first_point();
     world.commit_unchanged(1);
     let mut all = rows(&state_bytes(&world.state));
     assert_eq!(all.pop().unwrap()[0], 0x22, "the newest point is the last row");
@@ -188,7 +188,7 @@ fn state_whose_heads_are_not_its_newest_points_is_refused() {
 }
 
 #[test]
-fn state_with_an_absurd_row_length_is_refused_before_it_is_read() {
+fn state_with_oversized_row_is_rejected_before_reading() {
     let mut bytes = [&b"SRSTATE\0"[..], &[1, 0]].concat();
     bytes.extend(u32::MAX.to_le_bytes());
     let error = codec::read_state(&mut &bytes[..]).unwrap_err();
@@ -196,21 +196,21 @@ fn state_with_an_absurd_row_length_is_refused_before_it_is_read() {
 }
 
 #[test]
-fn state_read_errors_are_passed_on() {
-    struct Broken;
-    impl std::io::Read for Broken {
+fn state_read_errors_are_propagated() {
+    struct FailingReader;
+    impl std::io::Read for FailingReader {
         fn read(&mut self, _: &mut [u8]) -> std::io::Result<usize> {
             Err(std::io::Error::other("the disk is gone"))
         }
     }
-    let error = codec::read_state(&mut Broken).unwrap_err();
+    let error = codec::read_state(&mut FailingReader).unwrap_err();
     assert_eq!(error.code(), Code::LocalIo);
 }
 
 /// Each command at its limits encodes to a log entry under 4 KiB.
 #[test]
 fn entries_at_their_bounds_stay_under_4_kib() {
-    let mut world = World::new();
+    let mut world = CoreTestWorld::new();
     let mut labelled = register_cluster(2);
     labelled.name = "x".repeat(63);
     labelled.labels = (0..32).map(|n| (format!("{n:03}"), "x".repeat(61))).collect();
@@ -226,7 +226,7 @@ fn entries_at_their_bounds_stay_under_4_kib() {
         }),
         Command::RaiseFinding(RaiseFinding {
             key: FindingKey {
-                scope: Scope::Cluster(cluster(1)),
+                scope: FindingScope::Cluster(cluster(1)),
                 kind: "x".repeat(64),
                 subject: "x".repeat(256),
             },
@@ -247,10 +247,10 @@ fn entries_at_their_bounds_stay_under_4_kib() {
 #[test]
 fn entries_of_commits_are_never_longer_than_estimated() {
     // Repack more than 120 bundles, with an increasing number of keys.
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     for point in 2..=18_u64 {
         let lease = world.open(1);
-        let mut draft = Draft::delta(&world, 1, lease);
+        let mut draft = CommitDraft::delta(&world, 1, lease);
         for n in 0..6 {
             draft.add_labelled(BundleKind::Config, format!("c{point}-{n}"));
         }
@@ -258,7 +258,7 @@ fn entries_of_commits_are_never_longer_than_estimated() {
     }
     assert_eq!(world.head(1).unwrap().needs.len(), 124);
     let lease = world.open(1);
-    let mut draft = Draft::repack(&world, 1, lease);
+    let mut draft = CommitDraft::repack(&world, 1, lease);
     for at in 2.. {
         let commit = draft.build();
         let encoded = codec::encode_request(&worst_case(&draft.command())).len() as u64;
@@ -278,7 +278,7 @@ fn worst_case(command: &Command) -> Request {
     Request {
         session: Some((session(255), u64::MAX)),
         time: LogTime::from_millis(u64::MAX),
-        sender: Some(Sender {
+        sender: Some(AuditSender {
             actor: Actor::Agent(cluster(255)),
             certificate: Some([255; 32]),
             via: NodeId::new(u64::MAX),

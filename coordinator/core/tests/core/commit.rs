@@ -7,29 +7,29 @@ use coordinator_core::{
 use proto_types::{BundleId, BundleKind, Code, Epoch, LogIndex, LogTime, NodeId};
 
 use crate::scenario::{
-    Draft, World, bundle, check, cluster, dek, instance, lease, nodes, open_upload, proved, seq,
+    CommitDraft, CoreTestWorld, bundle, check, cluster, dek, instance, lease, nodes, open_upload, proved, seq,
     signing_key, unproved,
 };
 
 /// Returns a world with an open upload for the first backup, and the draft of that backup.
-fn first() -> (World, Draft) {
-    let mut world = World::new();
+fn first_point_draft() -> (CoreTestWorld, CommitDraft) {
+    let mut world = CoreTestWorld::new();
     let lease = world.open(1);
-    let draft = Draft::first(&world, 1, lease);
+    let draft = CommitDraft::first(&world, 1, lease);
     (world, draft)
 }
 
 /// Returns a world with one backup and an open upload for a delta, and the draft of that delta.
-fn delta() -> (World, Draft) {
-    let mut world = World::with_first_point();
+fn delta_draft() -> (CoreTestWorld, CommitDraft) {
+    let mut world = CoreTestWorld::with_first_point();
     let lease = world.open(1);
-    let draft = Draft::delta(&world, 1, lease);
+    let draft = CommitDraft::delta(&world, 1, lease);
     (world, draft)
 }
 
 #[test]
-fn commit_makes_a_point_and_ends_its_upload() {
-    let (mut world, draft) = first();
+fn commit_creates_point_and_ends_upload() {
+    let (mut world, draft) = first_point_draft();
     let applied = world.run(draft.command());
     assert_eq!(
         applied.outcome,
@@ -67,7 +67,7 @@ fn commit_makes_a_point_and_ends_its_upload() {
 
 #[test]
 fn commit_of_a_delta_inherits_and_drops() {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     world.commit_delta(1);
     world.commit_delta(1);
     let point = world.head(1).unwrap();
@@ -84,10 +84,10 @@ fn commit_of_a_delta_inherits_and_drops() {
 
 #[test]
 fn commit_of_a_repack_drops_everything_old() {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     world.commit_delta(1);
     let lease = world.open(1);
-    world.ok(Draft::repack(&world, 1, lease).command());
+    world.ok(CommitDraft::repack(&world, 1, lease).command());
     let point = world.head(1).unwrap();
     let mut needs: Vec<BundleId> = ["c3", "k3", "m3", "w3"].into_iter().map(bundle).collect();
     needs.sort();
@@ -97,7 +97,7 @@ fn commit_of_a_repack_drops_everything_old() {
 
 #[test]
 fn commit_of_an_unchanged_point_is_a_statement() {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     world.commit_delta(1);
     world.commit_unchanged(1);
     let (second, third) = (
@@ -117,27 +117,27 @@ fn commit_of_an_unchanged_point_is_a_statement() {
 /// Invariant B1: a backup commits only if every bundle is on a quorum of the voters at that log
 /// index.
 #[test]
-fn invariant_b1_each_added_bundle_is_on_a_majority() {
+fn invariant_b1_added_bundles_need_quorum() {
     for letter in ['c', 'm', 'k', 'w'] {
         for (holders, have) in [(&[1][..], 1), (&[], 0), (&[1, 7, 8, 9], 1), (&[3], 1)] {
-            let (world, mut draft) = first();
+            let (world, mut draft) = first_point_draft();
             draft.bundle(letter).holders = holders.to_vec();
             let id = draft.bundle(letter).id;
             let expect = Refusal::BundleNotDurable { bundle: id, have, need: 2 };
             assert_eq!(expect.code(), Code::BundleNotDurable);
             check(&world, draft.command(), Err(expect));
         }
-        let (mut world, mut draft) = first();
+        let (mut world, mut draft) = first_point_draft();
         draft.bundle(letter).holders = vec![1, 3];
         world.ok(draft.command());
     }
 }
 
 #[test]
-fn invariant_b1_inherited_bundles_count_too() {
+fn invariant_b1_inherited_bundles_need_quorum() {
     // Nodes 2 and 3 lost the first config bundle, so even an unchanged statement cannot depend on
     // it.
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     for node in [2, 3] {
         world.ok(Command::RecordHolders(RecordHolders {
             node: NodeId::new(node),
@@ -147,9 +147,9 @@ fn invariant_b1_inherited_bundles_count_too() {
         }));
     }
     let expect = Refusal::BundleNotDurable { bundle: bundle("c1"), have: 1, need: 2 };
-    check(&world, Draft::unchanged(&world, 1).command(), Err(expect.clone()));
+    check(&world, CommitDraft::unchanged(&world, 1).command(), Err(expect.clone()));
     let lease = world.open(1);
-    check(&world, Draft::delta(&world, 1, lease).command(), Err(expect));
+    check(&world, CommitDraft::delta(&world, 1, lease).command(), Err(expect));
     // The commit succeeds once one of them is repaired.
     world.ok(Command::RecordHolders(RecordHolders {
         node: NodeId::new(3),
@@ -157,12 +157,12 @@ fn invariant_b1_inherited_bundles_count_too() {
         absent: vec![],
         home: LogIndex::new(0),
     }));
-    world.ok(Draft::delta(&world, 1, lease).command());
+    world.ok(CommitDraft::delta(&world, 1, lease).command());
 }
 
 #[test]
-fn invariant_b1_the_voters_of_the_entry_are_what_counts() {
-    let (mut world, draft) = first();
+fn invariant_b1_quorum_uses_voters_at_log_entry() {
+    let (mut world, draft) = first_point_draft();
     for (voters, need) in [(&[1, 2, 3, 4, 5, 6][..], 4), (&[4, 5, 6], 2), (&[], 1)] {
         world.voters = nodes(voters);
         let refusal = world.refused(draft.command());
@@ -177,9 +177,9 @@ fn invariant_b1_the_voters_of_the_entry_are_what_counts() {
 
 /// Invariant B4: the key bundle holds every key that encrypts one of the backup's bundles.
 #[test]
-fn invariant_b4_the_key_bundle_opens_what_is_added() {
+fn invariant_b4_key_bundle_covers_added_bundles() {
     for letter in ['c', 'm'] {
-        let (world, mut draft) = first();
+        let (world, mut draft) = first_point_draft();
         draft.edit(letter, |header| header.dek_ids = vec![dek(1), dek(2), dek(3)]);
         let expect = Refusal::KeysMissing { key_bundle: bundle("k1"), missing: 2, first: dek(2) };
         assert_eq!(expect.code(), Code::KeyBundleIncomplete);
@@ -191,9 +191,9 @@ fn invariant_b4_the_key_bundle_opens_what_is_added() {
 }
 
 #[test]
-fn invariant_b4_the_key_bundle_opens_what_is_inherited() {
+fn invariant_b4_key_bundle_covers_inherited_bundles() {
     // The new key bundle omits the DEK of the inherited config bundle and base manifest.
-    let (world, mut draft) = delta();
+    let (world, mut draft) = delta_draft();
     draft.dropped = vec![bundle("k1"), bundle("w1")];
     draft.key_bundle = draft.add(BundleKind::Key);
     draft.wraps = draft.add(BundleKind::Wraps);
@@ -208,31 +208,31 @@ fn invariant_b4_the_key_bundle_opens_what_is_inherited() {
     world.ok(draft.command());
     // The check also applies to an inherited key bundle.
     let lease = world.open(1);
-    let mut draft = Draft::delta(&world, 1, lease);
+    let mut draft = CommitDraft::delta(&world, 1, lease);
     draft.edit('c', |header| header.dek_ids = vec![dek(3)]);
     let expect = Refusal::KeysMissing { key_bundle: bundle("k2"), missing: 1, first: dek(3) };
     check(&world, draft.command(), Err(expect));
 }
 
 #[test]
-fn invariant_b4_no_point_without_key_bundle_and_wraps() {
+fn invariant_b4_requires_key_bundle_and_wrapped_keys() {
     for (letter, role) in [('k', Role::KeyBundle), ('w', Role::Wraps), ('m', Role::Manifest)] {
-        let (world, mut draft) = first();
+        let (world, mut draft) = first_point_draft();
         draft.remove(letter);
         let id = bundle(&format!("{letter}1"));
         check(&world, draft.command(), Err(Refusal::RoleMissing { role, bundle: id }));
     }
     // Dropping the inherited key bundle, or naming none, is also rejected.
-    let (world, mut draft) = delta();
+    let (world, mut draft) = delta_draft();
     draft.dropped = vec![bundle("k1")];
     let missing = |bundle| Refusal::RoleMissing { role: Role::KeyBundle, bundle };
     assert_eq!(missing(bundle("k1")).code(), Code::KeyBundleIncomplete);
     check(&world, draft.command(), Err(missing(bundle("k1"))));
-    let (world, mut draft) = delta();
+    let (world, mut draft) = delta_draft();
     draft.key_bundle = BundleId::ZERO;
     check(&world, draft.command(), Err(missing(BundleId::ZERO)));
     // A new key bundle needs new wrapped keys; those of another key bundle are rejected.
-    let (world, mut draft) = delta();
+    let (world, mut draft) = delta_draft();
     draft.dropped = vec![bundle("k1")];
     draft.key_bundle = draft.add(BundleKind::Key);
     let wrong = Refusal::RoleWrong { role: Role::Wraps, bundle: bundle("w1") };
@@ -243,8 +243,8 @@ fn invariant_b4_no_point_without_key_bundle_and_wraps() {
 /// Invariant E1: of two agent instances, the one with the older epoch cannot commit.
 #[test]
 fn invariant_e1_an_older_epoch_commits_nothing() {
-    let (mut world, draft) = delta();
-    let statement = Draft::unchanged(&world, 1);
+    let (mut world, draft) = delta_draft();
+    let statement = CommitDraft::unchanged(&world, 1);
     world.ok(Command::AcquireEpoch(AcquireEpoch { cluster: cluster(1), instance: instance(9) }));
     let expect =
         Refusal::StaleEpoch { cluster: cluster(1), offered: Epoch::new(1), current: Epoch::new(2) };
@@ -253,7 +253,7 @@ fn invariant_e1_an_older_epoch_commits_nothing() {
     check(&world, statement.command(), Err(expect.clone()));
     check(&world, open_upload(1, Epoch::new(1), lease(9), seq(1)), Err(expect));
     // An epoch that has not been issued yet is also rejected.
-    let mut future = Draft::unchanged(&world, 1);
+    let mut future = CommitDraft::unchanged(&world, 1);
     future.commit.epoch = Epoch::new(3);
     assert!(matches!(world.refused(future.command()), Refusal::StaleEpoch { .. }));
     // The new instance can commit.
@@ -262,8 +262,8 @@ fn invariant_e1_an_older_epoch_commits_nothing() {
 }
 
 #[test]
-fn invariant_e1_without_an_epoch_nothing_is_committed() {
-    let mut world = World::new();
+fn invariant_e1_upload_without_epoch_is_rejected() {
+    let mut world = CoreTestWorld::new();
     world.ok(crate::scenario::register(2));
     let expect =
         Refusal::StaleEpoch { cluster: cluster(2), offered: Epoch::new(0), current: Epoch::new(0) };
@@ -272,7 +272,7 @@ fn invariant_e1_without_an_epoch_nothing_is_committed() {
 
 #[test]
 fn commit_must_follow_the_head() {
-    let (world, draft) = delta();
+    let (world, draft) = delta_draft();
     for offered in [0, 1, 3, u64::MAX] {
         let mut draft = draft.clone();
         draft.commit.sequence = seq(offered);
@@ -288,8 +288,8 @@ fn commit_must_follow_the_head() {
 }
 
 #[test]
-fn commit_repeated_exactly_answers_the_same() {
-    let (mut world, draft) = delta();
+fn commit_retry_is_idempotent() {
+    let (mut world, draft) = delta_draft();
     let outcome = world.ok(draft.command());
     let before = world.state.clone();
     world.now_ms += 5;
@@ -308,7 +308,7 @@ fn commit_repeated_exactly_answers_the_same() {
         "nothing is counted twice"
     );
     // Any other commit with the same sequence number is stale.
-    type Change = fn(&mut Draft);
+    type Change = fn(&mut CommitDraft);
     let changes: [Change; 9] = [
         |d| d.dropped.push(bundle("c1")),
         |d| d.commit.lease = Some(lease(77)),
@@ -329,9 +329,9 @@ fn commit_repeated_exactly_answers_the_same() {
 }
 
 #[test]
-fn commit_of_a_statement_repeats_too() {
-    let mut world = World::with_first_point();
-    let draft = Draft::unchanged(&world, 1);
+fn commit_retry_of_statement_is_idempotent() {
+    let mut world = CoreTestWorld::with_first_point();
+    let draft = CommitDraft::unchanged(&world, 1);
     let outcome = world.ok(draft.command());
     assert_eq!(world.ok(draft.command()), outcome);
     let mut later = draft;
@@ -341,7 +341,7 @@ fn commit_of_a_statement_repeats_too() {
 
 #[test]
 fn commit_needs_the_lease_of_its_upload() {
-    let (mut world, draft) = delta();
+    let (mut world, draft) = delta_draft();
     world.add_cluster(2);
     let other = world.open(2);
     for (lease_in_commit, expect) in [
@@ -354,52 +354,52 @@ fn commit_needs_the_lease_of_its_upload() {
         check(&world, draft.command(), Err(expect));
     }
     // An unchanged statement needs no lease, but a lease that it names must match.
-    let mut statement = Draft::unchanged(&world, 1);
+    let mut statement = CommitDraft::unchanged(&world, 1);
     statement.commit.lease = Some(other);
     check(&world, statement.command(), Err(Refusal::LeaseOfAnother { lease: other }));
     // A commit ends all uploads that were opened against the previous parent.
     let old = draft.commit.lease.unwrap();
     world.commit_unchanged(1);
-    let mut late = Draft::delta(&world, 1, old);
+    let mut late = CommitDraft::delta(&world, 1, old);
     late.commit.lease = Some(old);
     check(&world, late.command(), Err(Refusal::LeaseGone { lease: old }));
     // An expired lease remains valid until a log entry ends it.
     let fresh = lease(55);
     world.ok(open_upload(1, Epoch::new(1), fresh, seq(2)));
     world.now_ms += 48 * crate::scenario::HOUR_MS;
-    world.ok(Draft::delta(&world, 1, fresh).command());
+    world.ok(CommitDraft::delta(&world, 1, fresh).command());
 }
 
 #[test]
-fn commit_of_a_delta_needs_a_full_base_of_its_own_parent() {
+fn commit_of_delta_requires_inherited_full_base() {
     let wrong = |bundle| Refusal::RoleWrong { role: Role::Base, bundle };
     // The base is itself a delta.
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     world.commit_delta(1);
     let lease = world.open(1);
-    let mut draft = Draft::delta(&world, 1, lease);
+    let mut draft = CommitDraft::delta(&world, 1, lease);
     draft.dropped.clear();
     draft.edit('m', |header| header.base = bundle("m2"));
     check(&world, draft.command(), Err(wrong(bundle("m2"))));
     // The base is not a manifest.
-    let (world, mut draft) = delta();
+    let (world, mut draft) = delta_draft();
     draft.edit('m', |header| header.base = bundle("k1"));
     check(&world, draft.command(), Err(wrong(bundle("k1"))));
     // The base was dropped or is unknown. Any base of a first backup is unknown.
     let missing = |bundle| Refusal::RoleMissing { role: Role::Base, bundle };
-    let (world, mut draft) = delta();
+    let (world, mut draft) = delta_draft();
     draft.dropped.push(bundle("m1"));
     check(&world, draft.command(), Err(missing(bundle("m1"))));
-    let (world, mut draft) = first();
+    let (world, mut draft) = first_point_draft();
     draft.edit('m', |header| header.base = bundle("nowhere"));
     check(&world, draft.command(), Err(missing(bundle("nowhere"))));
     // The base is added by the same commit.
-    let (world, mut draft) = first();
+    let (world, mut draft) = first_point_draft();
     let twin = draft.add_labelled(BundleKind::Manifest, "twin".to_owned());
     draft.edit('m', |header| header.base = twin);
     check(&world, draft.command(), Err(wrong(twin)));
     // The base belongs to another cluster.
-    let (mut world, mut draft) = delta();
+    let (mut world, mut draft) = delta_draft();
     world.add_cluster(2);
     world.commit_first(2);
     draft.edit('m', |header| header.base = bundle("2/m1"));
@@ -407,68 +407,68 @@ fn commit_of_a_delta_needs_a_full_base_of_its_own_parent() {
 }
 
 #[test]
-fn commit_needs_nothing_in_the_wrong_role_and_nothing_useless() {
+fn commit_rejects_wrong_roles_and_surplus_bundles() {
     // The manifest must be a new bundle of the manifest kind.
     for (id, expect) in [
         ("m1", Refusal::RoleWrong { role: Role::Manifest, bundle: bundle("m1") }),
         ("c2", Refusal::RoleWrong { role: Role::Manifest, bundle: bundle("c2") }),
     ] {
-        let (world, mut draft) = delta();
+        let (world, mut draft) = delta_draft();
         draft.manifest = bundle(id);
         check(&world, draft.command(), Err(expect));
     }
-    let (world, mut draft) = delta();
+    let (world, mut draft) = delta_draft();
     draft.key_bundle = bundle("w1");
     let expect = Refusal::RoleWrong { role: Role::KeyBundle, bundle: bundle("w1") };
     check(&world, draft.command(), Err(expect));
-    let (world, mut draft) = delta();
+    let (world, mut draft) = delta_draft();
     draft.wraps = bundle("k1");
     let expect = Refusal::RoleWrong { role: Role::Wraps, bundle: bundle("k1") };
     check(&world, draft.command(), Err(expect));
     // A new key bundle names its predecessor, as wrapped keys do, but cannot replace them.
-    let (world, mut draft) = delta();
+    let (world, mut draft) = delta_draft();
     draft.dropped = vec![bundle("w1")];
     draft.wraps = draft.add(BundleKind::Key);
     let expect = Refusal::RoleWrong { role: Role::Wraps, bundle: bundle("k2") };
     check(&world, draft.command(), Err(expect));
     // The previous delta is no longer needed, so it must be dropped.
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     world.commit_delta(1);
     let lease = world.open(1);
-    let mut draft = Draft::delta(&world, 1, lease);
+    let mut draft = CommitDraft::delta(&world, 1, lease);
     draft.dropped.clear();
     check(&world, draft.command(), Err(Refusal::Surplus { bundle: bundle("m2") }));
 }
 
 #[test]
 fn commit_names_each_bundle_once() {
-    let (world, mut draft) = first();
+    let (world, mut draft) = first_point_draft();
     let twin = draft.bundle('c').clone();
     draft.bundles.insert("twin".to_owned(), twin);
     check(&world, draft.command(), Err(Refusal::BundleRepeated { bundle: bundle("c1") }));
     // A bundle that a backup of any cluster already needs cannot be added again.
-    let (mut world, mut draft) = delta();
+    let (mut world, mut draft) = delta_draft();
     draft.bundle('c').id = bundle("c1");
     check(&world, draft.command(), Err(Refusal::BundleRepeated { bundle: bundle("c1") }));
     world.add_cluster(2);
     world.commit_first(2);
     draft.bundle('c').id = bundle("2/c1");
     check(&world, draft.command(), Err(Refusal::BundleRepeated { bundle: bundle("2/c1") }));
-    let (world, mut draft) = delta();
+    let (world, mut draft) = delta_draft();
     draft.dropped = vec![bundle("nowhere")];
     check(
         &world,
         draft.command(),
         Err(Refusal::DroppedUnknown { prefix: BundlePrefix::of(&bundle("nowhere")) }),
     );
-    let (world, mut draft) = delta();
+    let (world, mut draft) = delta_draft();
     draft.dropped = vec![bundle("c1"), bundle("c1")];
     check(
         &world,
         draft.command(),
         Err(Refusal::DroppedUnknown { prefix: BundlePrefix::of(&bundle("c1")) }),
     );
-    let (world, mut draft) = delta();
+    let (world, mut draft) = delta_draft();
     draft.bundle('c').holders = vec![1, 2, 2];
     check(&world, draft.command(), Err(Refusal::InvalidField { field: Field::Holders }));
 }
@@ -476,14 +476,14 @@ fn commit_names_each_bundle_once() {
 #[test]
 fn commit_is_bounded() {
     let limit = |limit, have, max| Refusal::LimitReached { limit, have, max };
-    let (world, mut draft) = first();
+    let (world, mut draft) = first_point_draft();
     for n in 0..5 {
         draft.add_labelled(BundleKind::Config, format!("more-{n}"));
     }
     assert!(draft.build().entry_bytes() <= 4096);
     check(&world, draft.command(), Err(limit(Limit::Added, 9, 8)));
     // When headers list many keys, the entry size limit is reached first.
-    let (world, mut draft) = first();
+    let (world, mut draft) = first_point_draft();
     let many: Vec<_> = (1..=96).map(dek).collect();
     for letter in ['c', 'm', 'k'] {
         let deks = many.clone();
@@ -493,23 +493,23 @@ fn commit_is_bounded() {
     assert!(bytes > 4096);
     check(&world, draft.command(), Err(limit(Limit::CommitBytes, bytes, 4096)));
     assert_eq!(limit(Limit::CommitBytes, bytes, 4096).code(), Code::TooLarge);
-    let (world, mut draft) = first();
+    let (world, mut draft) = first_point_draft();
     draft.bundle('c').holders = (1..=17).collect();
     check(&world, draft.command(), Err(limit(Limit::Holders, 17, 16)));
-    let (world, mut draft) = delta();
+    let (world, mut draft) = delta_draft();
     draft.dropped = (0..133).map(|n| bundle(&format!("x{n}"))).collect();
     check(&world, draft.command(), Err(limit(Limit::Dropped, 133, 132)));
 }
 
 #[test]
 fn commit_needs_at_most_128_config_bundles() {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     // Each delta adds four config bundles: 1 + 31 × 4 = 125. Three more fit, and the fourth exceeds
     // the limit.
     for point in 2..=33_u64 {
         let id = lease(u8::try_from(point).unwrap());
         world.ok(open_upload(1, Epoch::new(1), id, seq(point - 1)));
-        let mut draft = Draft::delta(&world, 1, id);
+        let mut draft = CommitDraft::delta(&world, 1, id);
         for n in 0..3 {
             draft.add_labelled(BundleKind::Config, format!("c{point}-{n}"));
         }
@@ -524,7 +524,7 @@ fn commit_needs_at_most_128_config_bundles() {
 }
 
 #[test]
-fn proofs_name_each_source_once_and_are_kept_in_order() {
+fn proofs_are_validated_and_sorted_by_source() {
     let invalid = Refusal::InvalidField { field: Field::Proofs };
     let with = |source: &str, state| Proof { source: source.to_owned(), state };
     let long = "x".repeat(201);
@@ -535,15 +535,15 @@ fn proofs_name_each_source_once_and_are_kept_in_order() {
         vec![proved("a-source-with-a-name-of-33-letter")],
         vec![with("vault", ProofState::Failed { reason: long })],
     ] {
-        let (world, mut draft) = first();
+        let (world, mut draft) = first_point_draft();
         draft.commit.proofs = proofs;
         check(&world, draft.command(), Err(invalid.clone()));
     }
-    let (world, mut draft) = first();
+    let (world, mut draft) = first_point_draft();
     draft.commit.proofs = (0..17).map(|n| proved(&format!("s{n}"))).collect();
     let expect = Refusal::LimitReached { limit: Limit::Proofs, have: 17, max: 16 };
     check(&world, draft.command(), Err(expect));
-    let (mut world, mut draft) = first();
+    let (mut world, mut draft) = first_point_draft();
     draft.commit.proofs = vec![proved("vault"), proved("consul")];
     world.ok(draft.command());
     assert_eq!(world.head(1).unwrap().proofs, [proved("consul"), proved("vault")]);

@@ -6,14 +6,14 @@ use proto_types::{
     KeyFingerprint, Level, LogTime,
 };
 
-use crate::scenario::{Draft, World, bundle, check, cluster, public_key, seq, signing_key};
+use crate::scenario::{CommitDraft, CoreTestWorld, bundle, check, cluster, public_key, seq, signing_key};
 
 /// Returns a world with one backup and an open upload, and a draft that adds a bundle of every
 /// kind.
-fn everything() -> (World, Draft) {
-    let mut world = World::with_first_point();
+fn repack_draft() -> (CoreTestWorld, CommitDraft) {
+    let mut world = CoreTestWorld::with_first_point();
     let lease = world.open(1);
-    let draft = Draft::repack(&world, 1, lease);
+    let draft = CommitDraft::repack(&world, 1, lease);
     (world, draft)
 }
 
@@ -21,13 +21,13 @@ const LETTERS: [char; 4] = ['c', 'm', 'k', 'w'];
 
 /// Invariant K3: a bundle of any kind is accepted only if the cluster's registered key signed it.
 #[test]
-fn invariant_k3_bundles_of_strangers_are_refused() {
+fn invariant_k3_foreign_signer_is_rejected() {
     for letter in LETTERS {
         let id = bundle(&format!("{letter}2"));
         let refused = |problem| Refusal::HeaderRefused { bundle: id, problem };
         // A foreign key signs the header, which names first the cluster's key and then the foreign
         // key.
-        let (world, mut draft) = everything();
+        let (world, mut draft) = repack_draft();
         let stranger = signing_key(66);
         draft.bundle(letter).signer = stranger.clone();
         let expect = refused(HeaderProblem::BadSignature);
@@ -39,15 +39,15 @@ fn invariant_k3_bundles_of_strangers_are_refused() {
 }
 
 #[test]
-fn invariant_k3_a_flipped_bit_of_any_header_is_refused() {
-    let (world, draft) = everything();
+fn invariant_k3_header_bit_flip_is_rejected() {
+    let (world, draft) = repack_draft();
     let honest = draft.build();
-    let coordinator_core::Content::Changed(content) = &honest.content else { unreachable!() };
+    let coordinator_core::CommitContent::Changed(content) = &honest.content else { unreachable!() };
     let length = content.added[0].header.len();
     // Flipping every seventh bit covers all bytes and all bit positions.
     for bit in (0..length * 8).step_by(7) {
         let mut forged = honest.clone();
-        let coordinator_core::Content::Changed(content) = &mut forged.content else {
+        let coordinator_core::CommitContent::Changed(content) = &mut forged.content else {
             unreachable!()
         };
         content.added[0].header[bit / 8] ^= 1 << (bit % 8);
@@ -59,7 +59,7 @@ fn invariant_k3_a_flipped_bit_of_any_header_is_refused() {
 }
 
 #[test]
-fn invariant_k3_headers_are_of_exactly_this_point() {
+fn invariant_k3_headers_must_match_commit() {
     type Change = fn(&mut ClearHeader);
     let cases: [(HeaderField, Code, Change); 7] = [
         (HeaderField::Fleet, Code::WrongFleet, |h| h.fleet = FleetId::from_bytes([2; 16])),
@@ -75,7 +75,7 @@ fn invariant_k3_headers_are_of_exactly_this_point() {
     ];
     for letter in LETTERS {
         for (field, code, change) in cases {
-            let (world, mut draft) = everything();
+            let (world, mut draft) = repack_draft();
             draft.edit(letter, change);
             if field == HeaderField::Bytes {
                 draft.bundle(letter).extra_bytes = 1;
@@ -90,10 +90,10 @@ fn invariant_k3_headers_are_of_exactly_this_point() {
 /// The refusal must match that of an older version that does not know the format, because every
 /// coordinator records it in its audit log.
 #[test]
-fn level_a_newer_format_is_refused_until_every_member_reads_it() {
+fn level_gates_newer_bundle_formats() {
     for (format, level_min) in [(BundleFormat::V2, 5), (BundleFormat::V3, 6)] {
         for letter in LETTERS {
-            let (mut world, mut draft) = everything();
+            let (mut world, mut draft) = repack_draft();
             draft.edit(letter, |header| header.format = format);
             let bundle = bundle(&format!("{letter}2"));
             let refusal = Refusal::HeaderRefused { bundle, problem: HeaderProblem::Unsupported };
@@ -116,16 +116,16 @@ fn invariant_k3_manifests_and_key_bundles_name_their_predecessor() {
     assert_eq!(mismatch('m').code(), Code::Rollback);
     for letter in ['m', 'k', 'w'] {
         for other in [BundleId::ZERO, bundle("c1"), bundle("w1")] {
-            let (world, mut draft) = everything();
+            let (world, mut draft) = repack_draft();
             draft.edit(letter, |header| header.predecessor = other);
             check(&world, draft.command(), Err(mismatch(letter)));
         }
     }
     // The first manifest and key bundle have no predecessor.
     for letter in ['m', 'k'] {
-        let mut world = World::new();
+        let mut world = CoreTestWorld::new();
         let lease = world.open(1);
-        let mut draft = Draft::first(&world, 1, lease);
+        let mut draft = CommitDraft::first(&world, 1, lease);
         draft.edit(letter, |header| header.predecessor = bundle("x"));
         assert!(matches!(
             world.refused(draft.command()),
@@ -135,9 +135,9 @@ fn invariant_k3_manifests_and_key_bundles_name_their_predecessor() {
 }
 
 #[test]
-fn invariant_k3_keys_are_sealed_to_the_fleets_recovery_key() {
+fn invariant_k3_keys_must_use_fleet_recovery_key() {
     for letter in ['k', 'w'] {
-        let (world, mut draft) = everything();
+        let (world, mut draft) = repack_draft();
         draft.edit(letter, |header| header.recovery_key = KeyFingerprint::from_bytes([1; 32]));
         let expect = Refusal::HeaderMismatch {
             bundle: bundle(&format!("{letter}2")),
@@ -149,10 +149,10 @@ fn invariant_k3_keys_are_sealed_to_the_fleets_recovery_key() {
 }
 
 #[test]
-fn invariant_k3_wraps_may_be_replaced_alone() {
-    let mut world = World::with_first_point();
+fn invariant_k3_wrapped_keys_can_be_replaced_alone() {
+    let mut world = CoreTestWorld::with_first_point();
     let lease = world.open(1);
-    let mut draft = Draft::delta(&world, 1, lease);
+    let mut draft = CommitDraft::delta(&world, 1, lease);
     draft.dropped = vec![bundle("w1")];
     draft.wraps = draft.add(BundleKind::Wraps);
     world.ok(draft.command());
@@ -162,34 +162,34 @@ fn invariant_k3_wraps_may_be_replaced_alone() {
 
 #[test]
 fn invariant_k3_a_statement_is_signed_over_the_head() {
-    let world = World::with_first_point();
+    let world = CoreTestWorld::with_first_point();
     let expect = Refusal::BadStatement { cluster: cluster(1), sequence: seq(2) };
     assert_eq!(expect.code(), Code::BadSignature);
     // Signed by a foreign key.
-    let mut draft = Draft::unchanged(&world, 1);
+    let mut draft = CommitDraft::unchanged(&world, 1);
     draft.statement_signer = Some(signing_key(66));
     check(&world, draft.command(), Err(expect.clone()));
     // Signed over a manifest or key bundle other than the head's.
-    let mut draft = Draft::unchanged(&world, 1);
+    let mut draft = CommitDraft::unchanged(&world, 1);
     draft.manifest = bundle("c1");
     check(&world, draft.command(), Err(expect.clone()));
-    let mut draft = Draft::unchanged(&world, 1);
+    let mut draft = CommitDraft::unchanged(&world, 1);
     draft.key_bundle = bundle("c1");
     check(&world, draft.command(), Err(expect.clone()));
     // Sent with a time that differs from the signed time.
-    let mut commit = Draft::unchanged(&world, 1).build();
+    let mut commit = CommitDraft::unchanged(&world, 1).build();
     commit.taken = LogTime::from_millis(1);
     let command = coordinator_core::Command::CommitPoint(Box::new(commit));
     check(&world, command, Err(expect));
     // An unchanged statement requires a previous backup.
-    let world = World::new();
-    let draft = Draft::unchanged(&world, 1);
+    let world = CoreTestWorld::new();
+    let draft = CommitDraft::unchanged(&world, 1);
     check(&world, draft.command(), Err(Refusal::FirstPointUnchanged { cluster: cluster(1) }));
 }
 
 #[test]
-fn headers_that_cannot_be_read_say_why() {
-    let (world, draft) = everything();
+fn headers_with_parse_errors_report_the_cause() {
+    let (world, draft) = repack_draft();
     type Change = fn(&mut Vec<u8>);
     let cases: [(Change, HeaderProblem, Code); 4] = [
         (|h| h.truncate(40), HeaderProblem::Malformed, Code::Damaged),
@@ -199,7 +199,7 @@ fn headers_that_cannot_be_read_say_why() {
     ];
     for (change, problem, code) in cases {
         let mut commit = draft.build();
-        let coordinator_core::Content::Changed(content) = &mut commit.content else {
+        let coordinator_core::CommitContent::Changed(content) = &mut commit.content else {
             unreachable!()
         };
         change(&mut content.added[0].header);

@@ -2,23 +2,23 @@
 
 use coordinator_core::{
     AcknowledgeErasure, Actor, AddNode, BundleHome, Command, DecideAct, DelayedAct, FreezeTime,
-    HoldPoint, Jump, KeysCommand, OperatorRole, Outcome, PerformAct, RaiseLevel, Refusal,
-    RemoveNode, Request, RequestAct, Sender, State, limits,
+    HoldPoint, ClockJump, KeysCommand, OperatorRole, Outcome, PerformAct, RaiseLevel, Refusal,
+    RemoveNode, Request, RequestAct, AuditSender, State, limits,
 };
 use proto_types::{Code, Level, LogIndex, LogTime, NodeId};
 
-use crate::scenario::{HOUR_MS, World, bundle, cluster, nodes, register, seq};
+use crate::scenario::{HOUR_MS, CoreTestWorld, bundle, cluster, nodes, register, seq};
 
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-fn by(world: &mut World, name: &str, command: Command) -> Outcome {
+fn run_as_admin(world: &mut CoreTestWorld, name: &str, command: Command) -> Outcome {
     let actor = Actor::Operator { name: name.to_owned(), role: OperatorRole::Admin };
-    let sender = Some(Sender { actor, certificate: None, via: NodeId::new(1) });
+    let sender = Some(AuditSender { actor, certificate: None, via: NodeId::new(1) });
     let request = Request { sender, ..world.request(command) };
     world.apply(&request).outcome
 }
 
-fn hold(world: &World, sequence: u64, for_ms: u64) -> Command {
+fn hold(world: &CoreTestWorld, sequence: u64, for_ms: u64) -> Command {
     let until = LogTime::from_millis(world.now_ms + for_ms);
     Command::HoldPoint(HoldPoint { cluster: cluster(1), sequence: seq(sequence), until })
 }
@@ -28,22 +28,22 @@ fn acknowledge(act: LogIndex, node: u64) -> Command {
     Command::Keys(Box::new(KeysCommand::AcknowledgeErasure(command)))
 }
 
-fn ask() -> Command {
+fn request_deletion() -> Command {
     Command::RequestAct(RequestAct { what: DelayedAct::DeleteCluster { cluster: cluster(1) } })
 }
 
 /// Returns a world at feature level 3 with two clusters. The first has one backup.
-fn world() -> World {
-    let mut world = World::with_first_point();
+fn world() -> CoreTestWorld {
+    let mut world = CoreTestWorld::with_first_point();
     world.ok(register(2));
     world.ok(Command::RaiseLevel(RaiseLevel { to: Level::new(3) }));
     world
 }
 
 /// Requests and approves the deletion of the first cluster, and advances time until it is due.
-fn due(world: &mut World) -> LogIndex {
-    let Outcome::ActRequested { act } = by(world, "ann", ask()) else { panic!("not requested") };
-    by(world, "bob", Command::DecideAct(DecideAct { act, approve: true }));
+fn make_deletion_due(world: &mut CoreTestWorld) -> LogIndex {
+    let Outcome::ActRequested { act } = run_as_admin(world, "ann", request_deletion()) else { panic!("not requested") };
+    run_as_admin(world, "bob", Command::DecideAct(DecideAct { act, approve: true }));
     world.now_ms += 3 * DAY_MS;
     act
 }
@@ -65,30 +65,30 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
 /// Returns a state with a hold and the erasure record of a deleted cluster.
 pub(crate) fn state() -> State {
     let mut world = world();
-    let act = due(&mut world);
+    let act = make_deletion_due(&mut world);
     world.ok(perform(act));
     world.ok(acknowledge(act, 2));
     world.add_cluster(2);
     world.commit_first(2);
     let until = LogTime::from_millis(world.now_ms + DAY_MS);
     let held = HoldPoint { cluster: cluster(2), sequence: seq(1), until };
-    by(&mut world, "ann", Command::HoldPoint(held));
+    run_as_admin(&mut world, "ann", Command::HoldPoint(held));
     world.state
 }
 
 #[test]
-fn hold_grows_and_never_shrinks_and_ends_by_log_time() {
+fn hold_only_extends_and_expires_by_log_time() {
     let mut world = world();
     let day = hold(&world, 1, DAY_MS);
     let until = LogTime::from_millis(world.now_ms + DAY_MS);
-    assert_eq!(by(&mut world, "ann", day.clone()), Outcome::PointHeld { until });
+    assert_eq!(run_as_admin(&mut world, "ann", day.clone()), Outcome::PointHeld { until });
     let shorter = hold(&world, 1, HOUR_MS);
-    assert_eq!(by(&mut world, "bob", shorter), Outcome::PointHeld { until }, "nobody shortens it");
+    assert_eq!(run_as_admin(&mut world, "bob", shorter), Outcome::PointHeld { until }, "nobody shortens it");
     let (_, held) = world.state.holds_of(&cluster(1)).next().unwrap();
     assert_eq!((held.by.as_str(), held.until), ("ann", until));
     let longer = hold(&world, 1, 2 * DAY_MS);
     world.ok(longer);
-    let now = |world: &World| LogTime::from_millis(world.now_ms);
+    let now = |world: &CoreTestWorld| LogTime::from_millis(world.now_ms);
     assert_eq!(world.state.held_until(&cluster(1), now(&world)), Some(until.plus_millis(DAY_MS)));
     world.now_ms += 2 * DAY_MS;
     assert_eq!(world.state.held_until(&cluster(1), now(&world)), None);
@@ -104,13 +104,13 @@ fn hold_grows_and_never_shrinks_and_ends_by_log_time() {
 }
 
 #[test]
-fn hold_keeps_a_cluster_from_being_deleted_asked_for_before_or_after() {
+fn hold_blocks_new_and_pending_cluster_deletion() {
     let mut world = world();
     let command = hold(&world, 1, 30 * DAY_MS);
     world.ok(command);
-    assert_eq!(by(&mut world, "ann", ask()), Outcome::Refused(Refusal::HoldStands));
+    assert_eq!(run_as_admin(&mut world, "ann", request_deletion()), Outcome::Refused(Refusal::HoldStands));
     world.now_ms += 30 * DAY_MS;
-    let act = due(&mut world);
+    let act = make_deletion_due(&mut world);
     // A hold placed during the delay blocks the deletion, which is not reported as due.
     let command = hold(&world, 1, DAY_MS);
     world.ok(command);
@@ -118,7 +118,7 @@ fn hold_keeps_a_cluster_from_being_deleted_asked_for_before_or_after() {
     assert_eq!(world.state.acts_due(LogTime::from_millis(world.now_ms)), []);
     assert!(world.state.cluster(&cluster(1)).is_some());
     // Frozen log time also blocks the deletion.
-    let jump = Jump { by_ms: 3_600_000, elapsed_known: true, nodes: nodes(&[1]) };
+    let jump = ClockJump { by_ms: 3_600_000, elapsed_known: true, nodes: nodes(&[1]) };
     world.now_ms += DAY_MS - 1;
     world.ok(Command::FreezeTime(FreezeTime { jump }));
     world.now_ms += DAY_MS;
@@ -131,12 +131,12 @@ fn hold_keeps_a_cluster_from_being_deleted_asked_for_before_or_after() {
 }
 
 #[test]
-fn erasure_is_accounted_for_by_every_coordinator_of_then() {
+fn erasure_tracks_acknowledgment_from_every_coordinator() {
     let mut world = world();
     world
         .ok(Command::AddNode(AddNode { name: "four".to_owned(), address: "four:7410".to_owned() }));
     let registered = world.state.cluster(&cluster(1)).unwrap().registered;
-    let act = due(&mut world);
+    let act = make_deletion_due(&mut world);
     assert_eq!(world.state.erasures().count(), 0, "nothing is erased before it is due");
     world.ok(perform(act));
     let (of, row) = world.state.erasures().next().unwrap();
@@ -154,8 +154,8 @@ fn erasure_is_accounted_for_by_every_coordinator_of_then() {
     assert_eq!(world.ok(acknowledge(act, 2)), Outcome::KeysNoted { new: false });
     let (_, row) = world.state.erasures().next().unwrap();
     assert_eq!(row.nodes[&NodeId::new(2)], Some(said), "the first word counts");
-    assert_eq!(world.state.erasures_owed(NodeId::new(2)).count(), 0);
-    assert_eq!(world.state.erasures_owed(NodeId::new(3)).count(), 1);
+    assert_eq!(world.state.unacknowledged_erasures(NodeId::new(2)).count(), 0);
+    assert_eq!(world.state.unacknowledged_erasures(NodeId::new(3)).count(), 1);
     assert_eq!(world.refused(acknowledge(act, 9)).code(), Code::InvalidArgument);
     let unknown = LogIndex::new(9999);
     assert_eq!(world.refused(acknowledge(unknown, 1)), Refusal::ActUnknown { act: unknown });
@@ -163,13 +163,13 @@ fn erasure_is_accounted_for_by_every_coordinator_of_then() {
     // A removed node is no longer awaited, but its removal does not count as an acknowledgment.
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(4) }));
     let (_, row) = world.state.erasures().next().unwrap();
-    let silent: Vec<NodeId> = world.state.silent_on(row).collect();
+    let silent: Vec<NodeId> = world.state.nodes_pending_erasure(row).collect();
     assert_eq!(silent, [NodeId::new(1), NodeId::new(3)]);
     assert_eq!(row.nodes[&NodeId::new(4)], None);
 }
 
 #[test]
-fn erasure_names_the_keys_in_a_bucket_until_they_are_gone() {
+fn erasure_tracks_bucket_keys_until_deleted() {
     let mut world = world();
     world.ok(crate::bucket::begin(BundleHome::Bucket));
     let began = world.state.home().began;
@@ -185,13 +185,13 @@ fn erasure_names_the_keys_in_a_bucket_until_they_are_gone() {
         })
     };
     world.ok(record(&["c1", "k1", "w1"], &[]));
-    let act = due(&mut world);
+    let act = make_deletion_due(&mut world);
     world.ok(perform(act));
     let (_, row) = world.state.erasures().next().unwrap();
     let mut keys = vec![(began, bundle("k1")), (began, bundle("w1"))];
     keys.sort();
     assert_eq!(row.objects, keys, "keys and wraps, and no config bundle");
-    let left = |world: &World| {
+    let left = |world: &CoreTestWorld| {
         keys.iter().filter(|(generation, id)| world.state.has_object(*generation, id)).count()
     };
     assert_eq!(left(&world), 2);
@@ -201,10 +201,10 @@ fn erasure_names_the_keys_in_a_bucket_until_they_are_gone() {
 
 /// Below the required feature level, a deletion creates no erasure record.
 #[test]
-fn erasure_below_its_level_is_no_row() {
-    let mut world = World::with_first_point();
+fn erasure_is_not_recorded_below_required_level() {
+    let mut world = CoreTestWorld::with_first_point();
     world.ok(Command::RaiseLevel(RaiseLevel { to: Level::new(2) }));
-    let act = due(&mut world);
+    let act = make_deletion_due(&mut world);
     world.ok(perform(act));
     assert!(world.state.cluster(&cluster(1)).is_none());
     assert_eq!(world.state.erasures().count(), 0);

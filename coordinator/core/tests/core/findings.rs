@@ -1,17 +1,17 @@
 //! Tests for raising, clearing and listing findings.
 
 use coordinator_core::{
-    ClearFinding, Command, Event, Field, FindingKey, Limit, Outcome, RaiseFinding, Refusal, Scope,
+    ClearFinding, Command, Event, Field, FindingKey, Limit, Outcome, RaiseFinding, Refusal, FindingScope,
 };
 use proto_types::{LogTime, NodeId, Severity};
 
-use crate::scenario::{World, check, cluster};
+use crate::scenario::{CoreTestWorld, check, cluster};
 
-fn key(scope: Scope, subject: &str) -> FindingKey {
+fn key(scope: FindingScope, subject: &str) -> FindingKey {
     FindingKey { scope, kind: "rpo-missed".to_owned(), subject: subject.to_owned() }
 }
 
-fn finding(scope: Scope, subject: &str, severity: Severity) -> RaiseFinding {
+fn finding(scope: FindingScope, subject: &str, severity: Severity) -> RaiseFinding {
     RaiseFinding {
         key: key(scope, subject),
         severity,
@@ -21,14 +21,14 @@ fn finding(scope: Scope, subject: &str, severity: Severity) -> RaiseFinding {
     }
 }
 
-fn raise(scope: Scope, subject: &str, severity: Severity) -> Command {
+fn raise(scope: FindingScope, subject: &str, severity: Severity) -> Command {
     Command::RaiseFinding(finding(scope, subject, severity))
 }
 
 #[test]
-fn finding_keeps_its_beginning_while_it_is_raised_again() {
-    let mut world = World::new();
-    let scope = Scope::Cluster(cluster(1));
+fn finding_keeps_start_time_when_raised_again() {
+    let mut world = CoreTestWorld::new();
+    let scope = FindingScope::Cluster(cluster(1));
     let applied = world.run(raise(scope, "vault", Severity::Warning));
     assert_eq!(applied.outcome, Outcome::FindingRaised { new: true });
     assert_eq!(applied.events, [Event::FindingRaised { key: key(scope, "vault") }]);
@@ -54,24 +54,24 @@ fn finding_keeps_its_beginning_while_it_is_raised_again() {
 
 #[test]
 fn findings_are_listed_by_scope() {
-    let mut world = World::new();
+    let mut world = CoreTestWorld::new();
     world.add_cluster(2);
-    for scope in [Scope::Fleet, Scope::Node(NodeId::new(3)), Scope::Cluster(cluster(1))] {
+    for scope in [FindingScope::Fleet, FindingScope::Node(NodeId::new(3)), FindingScope::Cluster(cluster(1))] {
         world.ok(raise(scope, "a", Severity::Info));
         world.ok(raise(scope, "", Severity::Info));
         let subjects: Vec<_> =
             world.state.findings_of(scope).map(|(key, _)| key.subject.as_str()).collect();
         assert_eq!(subjects, ["", "a"]);
     }
-    assert_eq!(world.state.findings_of(Scope::Cluster(cluster(2))).count(), 0);
+    assert_eq!(world.state.findings_of(FindingScope::Cluster(cluster(2))).count(), 0);
     assert_eq!(world.state.findings().count(), 6);
     assert_eq!(world.state.cluster_status(&cluster(1)).unwrap().findings, 2);
 }
 
 #[test]
 fn finding_fields_are_checked() {
-    let mut world = World::new();
-    let scope = Scope::Fleet;
+    let mut world = CoreTestWorld::new();
+    let scope = FindingScope::Fleet;
     let good = || finding(scope, "x", Severity::Info);
     let with_kind = |kind: &str| {
         let mut command = good();
@@ -97,9 +97,9 @@ fn finding_fields_are_checked() {
     ] {
         check(&world, Command::RaiseFinding(command), Err(Refusal::InvalidField { field }));
     }
-    let unknown = raise(Scope::Cluster(cluster(5)), "x", Severity::Info);
+    let unknown = raise(FindingScope::Cluster(cluster(5)), "x", Severity::Info);
     check(&world, unknown, Err(Refusal::ClusterUnknown { cluster: cluster(5) }));
-    check(&World::empty(), raise(scope, "x", Severity::Info), Err(Refusal::FleetMissing));
+    check(&CoreTestWorld::empty(), raise(scope, "x", Severity::Info), Err(Refusal::FleetMissing));
     for n in 0..256 {
         world.ok(raise(scope, &n.to_string(), Severity::Info));
     }
@@ -107,5 +107,5 @@ fn finding_fields_are_checked() {
     check(&world, raise(scope, "one more", Severity::Info), Err(expect));
     // The limit does not affect an existing finding or another scope.
     world.ok(raise(scope, "7", Severity::Info));
-    world.ok(raise(Scope::Node(NodeId::new(1)), "one more", Severity::Info));
+    world.ok(raise(FindingScope::Node(NodeId::new(1)), "one more", Severity::Info));
 }

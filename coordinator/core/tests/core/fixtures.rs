@@ -8,16 +8,16 @@ use std::path::Path;
 use coordinator_core::{
     AbandonRestore, AcquireEpoch, AddNode, AnnounceObject, BeginChange, BundleHome, BundlePrefix,
     ClearFinding, Command, ConfirmTime, CreateJoinToken, EndReadLease, EndUpload, ExpireLeases,
-    ExpireSessions, Field, FindingKey, FinishRestore, FreezeTime, HeaderField, HeaderProblem, Jump,
-    KeysProblem, Limit, MoveNode, OfChange, Outcome, Proof, ProofState, RaiseFinding, RaiseLevel,
+    ExpireSessions, Field, FindingKey, FinishRestore, FreezeTime, HeaderField, HeaderProblem, ClockJump,
+    KeysProblem, Limit, MoveNode, VoterChangeRef, Outcome, Proof, ProofState, RaiseFinding, RaiseLevel,
     RecordHolders, RecordObjects, RecoverByForce, RedeemJoinToken, Refusal, RemoveNode, RenewLease,
-    Request, RestorePiece, RestoreProblem, Role, Scope, SealSnapshot, SetAuthority, SetBundleHome,
+    Request, RestorePiece, RestoreProblem, Role, FindingScope, SealSnapshot, SetAuthority, SetBundleHome,
     State, UploadEnd, codec,
 };
 use proto_types::{Epoch, Level, LogIndex, LogTime, NodeId, Severity};
 
 use crate::scenario::{
-    Draft, FLEET, World, bundle, cluster, dek, init_fleet, instance, lease, nodes, open_read,
+    CommitDraft, FLEET, CoreTestWorld, bundle, cluster, dek, init_fleet, instance, lease, nodes, open_read,
     open_upload, proved, register, seq, session,
 };
 
@@ -34,7 +34,7 @@ pub(crate) fn frozen(file: &str) -> BTreeMap<String, Vec<u8>> {
 }
 
 /// Asserts that every sample has a fixture line and still encodes to the same bytes.
-fn check_frozen(file: &str, samples: &[(String, Vec<u8>)]) {
+fn assert_matches_fixtures(file: &str, samples: &[(String, Vec<u8>)]) {
     let frozen = frozen(file);
     let missing: Vec<String> = samples
         .iter()
@@ -48,19 +48,19 @@ fn check_frozen(file: &str, samples: &[(String, Vec<u8>)]) {
     assert_eq!(frozen.len(), samples.len(), "{file} holds a line that no sample is for");
 }
 
-fn jump() -> Jump {
-    Jump { by_ms: 3_600_000, elapsed_known: true, nodes: nodes(&[1, 3]) }
+fn jump() -> ClockJump {
+    ClockJump { by_ms: 3_600_000, elapsed_known: true, nodes: nodes(&[1, 3]) }
 }
 
-fn jump_back() -> Jump {
-    Jump { by_ms: -300_001, elapsed_known: false, nodes: nodes(&[]) }
+fn jump_back() -> ClockJump {
+    ClockJump { by_ms: -300_001, elapsed_known: false, nodes: nodes(&[]) }
 }
 
 /// Returns at least one request for every command, some with a session and some without.
 pub(crate) fn requests() -> Vec<(String, Request)> {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     let upload = world.open(1);
-    let mut delta = Draft::delta(&world, 1, upload);
+    let mut delta = CommitDraft::delta(&world, 1, upload);
     delta.dropped.push(bundle("w1"));
     delta.commit.proofs = vec![
         proved("directory"),
@@ -73,9 +73,9 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
             state: ProofState::Failed { reason: "how".to_owned() },
         },
     ];
-    let mut in_bucket = Draft::delta(&world, 1, upload);
+    let mut in_bucket = CommitDraft::delta(&world, 1, upload);
     in_bucket.bundle('c').in_bucket = true;
-    let mut statement = Draft::unchanged(&world, 1);
+    let mut statement = CommitDraft::unchanged(&world, 1);
     statement.commit.proofs.clear();
     let key =
         |scope| FindingKey { scope, kind: "key-missing".to_owned(), subject: "store".to_owned() };
@@ -115,17 +115,17 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
         (
             "raise_finding",
             Command::RaiseFinding(RaiseFinding {
-                key: key(Scope::Cluster(cluster(1))),
+                key: key(FindingScope::Cluster(cluster(1))),
                 severity: Severity::Critical,
                 message: "the key is gone".to_owned(),
                 remedy: "bring it back".to_owned(),
                 held: Vec::new(),
             }),
         ),
-        ("clear_finding", Command::ClearFinding(ClearFinding { key: key(Scope::Fleet) })),
+        ("clear_finding", Command::ClearFinding(ClearFinding { key: key(FindingScope::Fleet) })),
         (
             "clear_finding-node",
-            Command::ClearFinding(ClearFinding { key: key(Scope::Node(NodeId::new(3))) }),
+            Command::ClearFinding(ClearFinding { key: key(FindingScope::Node(NodeId::new(3))) }),
         ),
         (
             "add_node",
@@ -142,8 +142,8 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
                 remove: Some(NodeId::new(2)),
             }),
         ),
-        ("seal_change", Command::SealChange(OfChange { begun: LogIndex::new(77) })),
-        ("end_change", Command::EndChange(OfChange { begun: LogIndex::new(77) })),
+        ("seal_change", Command::SealChange(VoterChangeRef { begun: LogIndex::new(77) })),
+        ("end_change", Command::EndChange(VoterChangeRef { begun: LogIndex::new(77) })),
         ("remove_node", Command::RemoveNode(RemoveNode { node: NodeId::new(4) })),
         ("seal_snapshot", Command::SealSnapshot(SealSnapshot { nonce: [7; 16] })),
         ("begin_restore", crate::restore::begin(lease(7), b"state", &[1, 2, 5])),
@@ -226,13 +226,13 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
         .zip(1_u64..)
         .chain(joining.into_iter().zip(3601..))
         .chain(crate::keys::commands().into_iter().zip(7501..));
-    let numbered = numbered.chain(crate::enrolment::commands().into_iter().zip(6301..));
-    let numbered = numbered.chain(crate::delayed::commands().into_iter().zip(6801..));
+    let numbered = numbered.chain(crate::enrollment::commands().into_iter().zip(6301..));
+    let numbered = numbered.chain(crate::pending_changes::commands().into_iter().zip(6801..));
     let numbered = numbered.chain(crate::erasure::commands().into_iter().zip(11_001..));
-    let numbered = numbered.chain(crate::succession::commands().into_iter().zip(11_101..));
+    let numbered = numbered.chain(crate::ca_rotation::commands().into_iter().zip(11_101..));
     let numbered = numbered.chain(crate::retention_changes::commands().into_iter().zip(12_001..));
     let numbered = numbered.chain(crate::retention_safety::commands().into_iter().zip(13_001..));
-    let carried = ("commit_point-carried", crate::carried::sample());
+    let carried = ("commit_point-carried", crate::inline_bundles::sample());
     let manual = ("record_manual_snapshot", Command::RecordManualSnapshot(LogIndex::new(41)));
     let numbered = numbered.chain([(carried, 8801), (manual, 12_602)]);
     numbered
@@ -483,7 +483,7 @@ pub(crate) fn refusals() -> Vec<(String, Refusal)> {
 
 /// Returns a small state with a row of every kind.
 pub(crate) fn state() -> State {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     world.ok(register(2));
     world.now_ms += 10;
     world.commit_delta(1);
@@ -506,7 +506,7 @@ pub(crate) fn state() -> State {
 
 /// Returns a state with added and removed nodes and a membership change in progress.
 pub(crate) fn state_of_members() -> State {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     let add = |name: &str| {
         Command::AddNode(AddNode { name: name.to_owned(), address: format!("{name}:7410") })
     };
@@ -521,7 +521,7 @@ pub(crate) fn state_of_members() -> State {
 
 /// Returns a state with a snapshot restore in progress.
 pub(crate) fn state_of_restore() -> State {
-    let mut world = World::empty();
+    let mut world = CoreTestWorld::empty();
     world.ok(init_fleet());
     world.ok(crate::restore::begin(lease(7), b"state", &[1, 2, 5]));
     let piece = RestorePiece { restore: lease(7), offset: 0, bytes: b"sta"[..].into() };
@@ -531,12 +531,12 @@ pub(crate) fn state_of_restore() -> State {
 
 /// Returns a state restored from a snapshot.
 pub(crate) fn state_restored() -> State {
-    crate::restore::restored(&World::with_first_point().state, &[1, 2, 9]).state
+    crate::restore::restored(&CoreTestWorld::with_first_point().state, &[1, 2, 9]).state
 }
 
 /// Returns a state in which a forced recovery left only node 1.
 pub(crate) fn state_recovered() -> State {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     world.voters = nodes(&[1]);
     world.ok(Command::RecoverByForce(Box::new(RecoverByForce {
         node: NodeId::new(1),
@@ -549,7 +549,7 @@ pub(crate) fn state_recovered() -> State {
 }
 /// Returns a state with a migration to the bucket in progress and with scheduled snapshots.
 pub(crate) fn state_of_bucket() -> State {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     world.ok(crate::bucket::begin(BundleHome::Bucket));
     let upload = world.open(1);
     for label in ["c2", "m2"] {
@@ -573,7 +573,7 @@ pub(crate) fn state_of_bucket() -> State {
 
 /// Returns a state with a CA and with both redeemed and unredeemed join tokens.
 pub(crate) fn state_of_joining() -> State {
-    let mut world = World::new();
+    let mut world = CoreTestWorld::new();
     world.ok(set_authority());
     world.ok(create_join_token(3));
     world.ok(create_join_token(4));
@@ -583,7 +583,7 @@ pub(crate) fn state_of_joining() -> State {
 
 /// Returns a state at feature level 2 with frozen log time.
 pub(crate) fn state_raised_and_frozen() -> State {
-    let mut world = World::new();
+    let mut world = CoreTestWorld::new();
     world.ok(Command::FreezeTime(FreezeTime { jump: jump() }));
     world.state
 }
@@ -598,7 +598,7 @@ pub(crate) fn state_bytes(state: &State) -> Vec<u8> {
 fn frozen_requests_of_version_1_are_read_and_written() {
     let samples = requests();
     let encoded = samples.iter().map(|(name, r)| (name.clone(), codec::encode_request(r)));
-    check_frozen("requests.hex", &encoded.collect::<Vec<_>>());
+    assert_matches_fixtures("requests.hex", &encoded.collect::<Vec<_>>());
     let frozen = frozen("requests.hex");
     for (name, request) in &samples {
         assert_eq!(&codec::decode_request(&frozen[name]).unwrap(), request, "{name}");
@@ -670,7 +670,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
 fn frozen_outcomes_of_version_1_are_read_and_written() {
     let samples = outcomes();
     let encoded = samples.iter().map(|(name, o)| (name.clone(), codec::encode_outcome(o)));
-    check_frozen("outcomes.hex", &encoded.collect::<Vec<_>>());
+    assert_matches_fixtures("outcomes.hex", &encoded.collect::<Vec<_>>());
     let frozen = frozen("outcomes.hex");
     for (name, outcome) in &samples {
         assert_eq!(&codec::decode_outcome(&frozen[name]).unwrap(), outcome, "{name}");
@@ -702,11 +702,11 @@ fn frozen_state_of_version_1_is_read_and_written() {
     let raised = state_raised_and_frozen();
     let audited = crate::audit::state();
     let keys = crate::keys::state();
-    let enrolment = crate::enrolment::state();
-    let acts = crate::delayed::state();
-    let carried = crate::carried::state();
+    let enrolment = crate::enrollment::state();
+    let acts = crate::pending_changes::state();
+    let carried = crate::inline_bundles::state();
     let erased = crate::erasure::state();
-    let succession = crate::succession::state();
+    let succession = crate::ca_rotation::state();
     let retention = crate::retention_changes::state();
     let protected = crate::retention_safety::state();
     let samples = [
@@ -729,7 +729,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
         ("state-protected", &protected),
     ];
     let samples = samples.map(|(name, state)| (name.to_owned(), state_bytes(state)));
-    check_frozen("state.hex", &samples);
+    assert_matches_fixtures("state.hex", &samples);
     let frozen = frozen("state.hex");
     assert!(codec::read_state(&mut &frozen["state-recovered"][..]).unwrap() == recovered);
     assert!(codec::read_state(&mut &frozen["state-members"][..]).unwrap() == members);
@@ -753,7 +753,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
 }
 
 #[test]
-fn refusals_say_what_to_do_with_a_stable_code() {
+fn refusals_have_remedy_and_stable_code() {
     for (name, refusal) in refusals() {
         let text = refusal.to_string();
         assert!(text.contains([':', ',']), "{name}: no remedy in {text:?}");

@@ -10,7 +10,7 @@ use proptest::sample::Index;
 
 /// A single mutation of a sample.
 #[derive(Debug, Clone)]
-enum Edit {
+enum SampleMutation {
     Flip(Index, u8),
     Set(Index, u8),
     Cut(Index, Index),
@@ -18,15 +18,15 @@ enum Edit {
     Insert(Index, Vec<u8>),
 }
 
-fn edit() -> impl Strategy<Value = Edit> {
+fn edit() -> impl Strategy<Value = SampleMutation> {
     prop_oneof![
-        4 => (any::<Index>(), 0_u8..8).prop_map(|(at, bit)| Edit::Flip(at, bit)),
+        4 => (any::<Index>(), 0_u8..8).prop_map(|(at, bit)| SampleMutation::Flip(at, bit)),
         3 => (any::<Index>(), prop_oneof![Just(0), Just(0xff), Just(0x7f), Just(0x80), any::<u8>()])
-            .prop_map(|(at, byte)| Edit::Set(at, byte)),
-        1 => (any::<Index>(), any::<Index>()).prop_map(|(a, b)| Edit::Cut(a, b)),
-        1 => (any::<Index>(), any::<Index>()).prop_map(|(a, b)| Edit::Double(a, b)),
+            .prop_map(|(at, byte)| SampleMutation::Set(at, byte)),
+        1 => (any::<Index>(), any::<Index>()).prop_map(|(a, b)| SampleMutation::Cut(a, b)),
+        1 => (any::<Index>(), any::<Index>()).prop_map(|(a, b)| SampleMutation::Double(a, b)),
         1 => (any::<Index>(), prop::collection::vec(any::<u8>(), 1..12))
-            .prop_map(|(at, bytes)| Edit::Insert(at, bytes)),
+            .prop_map(|(at, bytes)| SampleMutation::Insert(at, bytes)),
     ]
 }
 
@@ -35,20 +35,20 @@ fn range(a: Index, b: Index, len: usize) -> std::ops::Range<usize> {
     a.min(b)..a.max(b)
 }
 
-fn changed(sample: &[u8], edits: &[Edit]) -> Vec<u8> {
+fn mutate(sample: &[u8], edits: &[SampleMutation]) -> Vec<u8> {
     let mut bytes = sample.to_vec();
     for edit in edits {
         let len = bytes.len();
         match edit {
-            Edit::Flip(at, bit) if len > 0 => bytes[at.index(len)] ^= 1 << bit,
-            Edit::Set(at, byte) if len > 0 => bytes[at.index(len)] = *byte,
-            Edit::Flip(..) | Edit::Set(..) => {}
-            Edit::Cut(a, b) => drop(bytes.drain(range(*a, *b, len))),
-            Edit::Double(a, b) => {
+            SampleMutation::Flip(at, bit) if len > 0 => bytes[at.index(len)] ^= 1 << bit,
+            SampleMutation::Set(at, byte) if len > 0 => bytes[at.index(len)] = *byte,
+            SampleMutation::Flip(..) | SampleMutation::Set(..) => {}
+            SampleMutation::Cut(a, b) => drop(bytes.drain(range(*a, *b, len))),
+            SampleMutation::Double(a, b) => {
                 let again = bytes[range(*a, *b, len)].to_vec();
                 bytes.extend(again);
             }
-            Edit::Insert(at, more) => {
+            SampleMutation::Insert(at, more) => {
                 let at = at.index(len + 1);
                 bytes.splice(at..at, more.iter().copied());
             }
@@ -74,15 +74,15 @@ proptest! {
                 ["requests.hex", "outcomes.hex", "state.hex"].map(samples);
         }
         SAMPLES.with(|[requests, outcomes, states]| {
-            let bytes = changed(&requests[at.index(requests.len())], &edits);
+            let bytes = mutate(&requests[at.index(requests.len())], &edits);
             if let Ok(request) = codec::decode_request(&bytes) {
                 prop_assert_eq!(codec::encode_request(&request), bytes);
             }
-            let bytes = changed(&outcomes[at.index(outcomes.len())], &edits);
+            let bytes = mutate(&outcomes[at.index(outcomes.len())], &edits);
             if let Ok(outcome) = codec::decode_outcome(&bytes) {
                 prop_assert_eq!(codec::encode_outcome(&outcome), bytes);
             }
-            let bytes = changed(&states[at.index(states.len())], &edits);
+            let bytes = mutate(&states[at.index(states.len())], &edits);
             let mut rest = &bytes[..];
             if let Ok(state) = codec::read_state(&mut rest) {
                 let read = bytes.len() - rest.len();
@@ -97,7 +97,7 @@ proptest! {
     }
 
     #[test]
-    fn fuzz_bytes_from_nowhere(bytes in prop::collection::vec(any::<u8>(), 0..512)) {
+    fn fuzz_random_bytes(bytes in prop::collection::vec(any::<u8>(), 0..512)) {
         let _ = codec::decode_request(&bytes);
         let _ = codec::decode_outcome(&bytes);
         let _ = codec::decode_audit_entry(&bytes);

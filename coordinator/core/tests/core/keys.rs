@@ -2,9 +2,9 @@
 //! keys, lineages, rotation orders and share attestations.
 
 use coordinator_core::{
-    ATTEST_MS, AddedBundle, ApproveLineage, AttestShare, BeginLineage, Command, Content,
+    ATTESTATION_VALIDITY_MS, AddedBundle, ApproveLineage, AttestShare, BeginLineage, Command, CommitContent,
     HeaderField, KeyOrders, KeysCommand, KeysProblem, OrderKeys, Outcome, ProofState, RaiseLevel,
-    RecordKeys, RecoveryPublicKey, Refusal, ReplaceWraps, RotateRecovery, Scope, codec,
+    RecordKeys, RecoveryPublicKey, Refusal, ReplaceWraps, RotateRecovery, FindingScope, codec,
 };
 use ed25519_dalek::{Signer, SigningKey};
 use proto_types::{
@@ -13,7 +13,7 @@ use proto_types::{
 };
 
 use crate::scenario::{
-    Draft, FLEET, World, bundle, check, cluster, lease, nodes, public_key, seq, signing_key,
+    CommitDraft, FLEET, CoreTestWorld, bundle, check, cluster, lease, nodes, public_key, seq, signing_key,
 };
 
 /// Returns a recovery public key and its matching signing key.
@@ -23,8 +23,8 @@ fn recovery(n: u8) -> (RecoveryPublicKey, SigningKey) {
 }
 
 /// Returns a world with two backups. The first adds `k1` and `w1`, and the second inherits them.
-fn world() -> World {
-    let mut world = World::empty();
+fn world() -> CoreTestWorld {
+    let mut world = CoreTestWorld::empty();
     world.ok(Command::InitFleet(coordinator_core::InitFleet {
         fleet: FLEET,
         name: "home".to_owned(),
@@ -32,7 +32,7 @@ fn world() -> World {
     }));
     world.add_cluster(1);
     let id = world.open(1);
-    let mut draft = Draft::first(&world, 1, id);
+    let mut draft = CommitDraft::first(&world, 1, id);
     for letter in ['k', 'w'] {
         draft.edit(letter, |header| header.recovery_key = recovery(1).0.fingerprint());
     }
@@ -64,8 +64,8 @@ fn rotate(from: u8, to: u8) -> Command {
 
 /// Returns new wrapped keys for `key_bundle`, encrypted to recovery key `to`, as the bundle
 /// `label`.
-fn wraps(world: &World, id: LeaseId, key_bundle: BundleId, to: u8, label: &str) -> AddedBundle {
-    let mut draft = Draft::unchanged(world, 1);
+fn wraps(world: &CoreTestWorld, id: LeaseId, key_bundle: BundleId, to: u8, label: &str) -> AddedBundle {
+    let mut draft = CommitDraft::unchanged(world, 1);
     draft.statement_signer = None;
     draft.commit.lease = Some(id);
     draft.key_bundle = key_bundle;
@@ -73,7 +73,7 @@ fn wraps(world: &World, id: LeaseId, key_bundle: BundleId, to: u8, label: &str) 
     draft.add_labelled(BundleKind::Wraps, label.to_owned());
     let header = &mut draft.bundles.get_mut(label).unwrap().header;
     header.recovery_key = recovery(to).0.fingerprint();
-    let Content::Changed(mut content) = draft.build().content else { unreachable!() };
+    let CommitContent::Changed(mut content) = draft.build().content else { unreachable!() };
     content.added.remove(0)
 }
 
@@ -93,14 +93,14 @@ fn refused(problem: KeysProblem) -> Refusal {
 
 /// Asserts that the state, including each backup's required bundles, survives an encoding round
 /// trip.
-fn assert_round_trip(world: &World) {
+fn assert_round_trip(world: &CoreTestWorld) {
     let mut bytes = Vec::new();
     codec::write_state(&world.state, &mut bytes).unwrap();
     assert!(codec::read_state(&mut &bytes[..]).unwrap() == world.state);
 }
 
 #[test]
-fn invariant_k3_only_the_fleets_recovery_key_names_its_successor() {
+fn invariant_k3_recovery_key_must_sign_its_successor() {
     let world = world();
     check(&world, rotate(1, 2), Ok(Outcome::RecoveryRotated { generation: 1 }));
     // A coordinator offers a successor signed with its own key.
@@ -122,26 +122,26 @@ fn invariant_k3_only_the_fleets_recovery_key_names_its_successor() {
 }
 
 #[test]
-fn key_rotation_renews_every_wraps_file_and_is_over_only_then() {
+fn key_rotation_finishes_after_all_keys_are_rewrapped() {
     let mut world = world();
     // Finishing is a no-op when no rotation is in progress.
     check(&world, keys(KeysCommand::FinishRotation), Ok(Outcome::KeysNoted { new: false }));
-    assert_eq!(world.state.wraps_owed().count(), 0);
+    assert_eq!(world.state.outdated_wraps().count(), 0);
     world.ok(rotate(1, 2));
-    assert_eq!(world.state.key_bundles_owed(&cluster(1)), [(bundle("k1"), seq(1))]);
+    assert_eq!(world.state.key_bundles_to_rewrap(&cluster(1)), [(bundle("k1"), seq(1))]);
     check(&world, keys(KeysCommand::FinishRotation), Err(refused(KeysProblem::WrapsLeft)));
 
     // An agent that does not know the new key yet can still use the old one, but then has more key
     // bundles to rewrap.
     let id = world.open(1);
-    let mut late = Draft::repack(&world, 1, id);
+    let mut late = CommitDraft::repack(&world, 1, id);
     for letter in ['k', 'w'] {
         late.edit(letter, |header| header.recovery_key = recovery(1).0.fingerprint());
     }
     let mut other = world.clone();
     other.ok(late.command());
     let owed = [(bundle("k1"), seq(1)), (bundle("k3"), seq(3))];
-    assert_eq!(other.state.key_bundles_owed(&cluster(1)), owed);
+    assert_eq!(other.state.key_bundles_to_rewrap(&cluster(1)), owed);
 
     let added = wraps(&world, id, bundle("k1"), 2, "w1-new");
     // A replacement encrypted to the old key is rejected.
@@ -176,13 +176,13 @@ fn key_rotation_renews_every_wraps_file_and_is_over_only_then() {
     assert!(world.state.upload(&id).is_none());
     check(&world, command, Ok(Outcome::KeysNoted { new: false }));
     assert_round_trip(&world);
-    assert_eq!(world.state.wraps_owed().count(), 0);
+    assert_eq!(world.state.outdated_wraps().count(), 0);
     assert!(world.state.is_rotating());
     world.ok(keys(KeysCommand::FinishRotation));
     assert!(!world.state.is_rotating());
     // The old key is rejected from now on.
     let id = world.open(1);
-    let mut late = Draft::repack(&world, 1, id);
+    let mut late = CommitDraft::repack(&world, 1, id);
     for letter in ['k', 'w'] {
         late.edit(letter, |header| header.recovery_key = recovery(1).0.fingerprint());
     }
@@ -198,16 +198,16 @@ fn key_rotation_renews_every_wraps_file_and_is_over_only_then() {
 /// Covers backups whose wrapped keys an earlier commit replaced, and backups that dropped the key
 /// bundle.
 #[test]
-fn key_rotation_keeps_what_each_point_needs() {
+fn key_rotation_preserves_required_bundles() {
     let mut world = world();
     let id = world.open(1);
-    let mut alone = Draft::delta(&world, 1, id);
+    let mut alone = CommitDraft::delta(&world, 1, id);
     alone.dropped.push(bundle("w1"));
     alone.wraps = alone.add(BundleKind::Wraps);
     alone.edit('w', |header| header.recovery_key = recovery(1).0.fingerprint());
     world.ok(alone.command());
     let id = world.open(1);
-    let mut repack = Draft::repack(&world, 1, id);
+    let mut repack = CommitDraft::repack(&world, 1, id);
     for letter in ['k', 'w'] {
         repack.edit(letter, |header| header.recovery_key = recovery(1).0.fingerprint());
     }
@@ -223,13 +223,13 @@ fn key_rotation_keeps_what_each_point_needs() {
         assert_eq!(point.wraps, bundle("w1-new"));
     }
     assert_eq!(world.state.bundle(&bundle("w1-new")).unwrap().points, 3);
-    assert_eq!(world.state.key_bundles_owed(&cluster(1)), [(bundle("k4"), seq(4))]);
+    assert_eq!(world.state.key_bundles_to_rewrap(&cluster(1)), [(bundle("k4"), seq(4))]);
     // The next commit builds on the updated backups.
     world.commit_delta(1);
     assert_round_trip(&world);
 }
 
-pub(crate) fn begin(world: &World, n: u8, lineage: u32, key: &SigningKey) -> Command {
+pub(crate) fn begin(world: &CoreTestWorld, n: u8, lineage: u32, key: &SigningKey) -> Command {
     let statement = LineageStatement {
         fleet: FLEET,
         cluster: cluster(n),
@@ -247,8 +247,8 @@ pub(crate) fn begin(world: &World, n: u8, lineage: u32, key: &SigningKey) -> Com
 
 /// Returns a draft for the next backup of cluster 1 in `lineage`, with all bundles new and signed
 /// by `key`.
-fn anew(world: &World, id: LeaseId, lineage: u32, key: &SigningKey) -> Draft {
-    let mut draft = Draft::repack(world, 1, id);
+fn lineage_draft(world: &CoreTestWorld, id: LeaseId, lineage: u32, key: &SigningKey) -> CommitDraft {
+    let mut draft = CommitDraft::repack(world, 1, id);
     for letter in ['c', 'm', 'k', 'w'] {
         draft.edit(letter, |header| {
             header.lineage = lineage;
@@ -263,7 +263,7 @@ fn anew(world: &World, id: LeaseId, lineage: u32, key: &SigningKey) -> Draft {
 }
 
 #[test]
-fn a_lost_kek_begins_a_lineage_under_the_same_signing_key() {
+fn a_lost_kek_starts_lineage_with_same_signer() {
     let mut world = world();
     let ours = signing_key(1);
     let begun = Ok(Outcome::LineageBegun { lineage: 1, approved: true });
@@ -274,7 +274,7 @@ fn a_lost_kek_begins_a_lineage_under_the_same_signing_key() {
     check(&world, begin(&world, 1, 1, &ours), begun);
     assert!(world.state.upload(&id).is_none(), "what was sealed before cannot be committed");
     let id = world.open(1);
-    let draft = anew(&world, id, 1, &ours);
+    let draft = lineage_draft(&world, id, 1, &ours);
     world.ok(draft.command());
     let (old, new) = (world.state.point(&cluster(1), seq(2)).unwrap(), world.head(1).unwrap());
     assert_eq!((old.lineage, new.lineage), (0, 1));
@@ -283,7 +283,7 @@ fn a_lost_kek_begins_a_lineage_under_the_same_signing_key() {
 }
 
 #[test]
-fn invariant_k3_points_of_a_new_signing_key_are_unproved_until_an_operator_approves_it() {
+fn invariant_k3_unapproved_signing_key_makes_backups_incomplete() {
     let mut world = world();
     let new = signing_key(9);
     // The agent's certificate alone is not enough: the caller must hold the signing key that it
@@ -301,10 +301,10 @@ fn invariant_k3_points_of_a_new_signing_key_are_unproved_until_an_operator_appro
     );
 
     world.ok(begin(&world, 1, 1, &new));
-    let raised = |world: &World| {
+    let raised = |world: &CoreTestWorld| {
         world
             .state
-            .findings_of(Scope::Cluster(cluster(1)))
+            .findings_of(FindingScope::Cluster(cluster(1)))
             .any(|(key, _)| key.kind == "key-lineage-unapproved")
     };
     assert!(raised(&world));
@@ -315,7 +315,7 @@ fn invariant_k3_points_of_a_new_signing_key_are_unproved_until_an_operator_appro
          approve-lineage`; if nobody lost a key, revoke the agent",
     );
     let id = world.open(1);
-    let command = anew(&world, id, 1, &new).command();
+    let command = lineage_draft(&world, id, 1, &new).command();
     let first = world.ok(command.clone());
     assert_eq!(world.ok(command), first, "a repeat answers the same");
     let unproved = ProofState::Unproved {
@@ -335,7 +335,7 @@ fn invariant_k3_points_of_a_new_signing_key_are_unproved_until_an_operator_appro
     assert!(!raised(&world));
     check(&world, approve(&new), Ok(Outcome::KeysNoted { new: false }));
     let id = world.open(1);
-    let draft = anew(&world, id, 1, &new);
+    let draft = lineage_draft(&world, id, 1, &new);
     world.ok(draft.command());
     assert!(world.head(1).unwrap().is_proved());
     let before = world.state.point(&cluster(1), seq(3)).unwrap();
@@ -347,7 +347,7 @@ fn invariant_k3_points_of_a_new_signing_key_are_unproved_until_an_operator_appro
 /// Each feature level keeps its original behavior, so that coordinators of different versions do
 /// not diverge.
 #[test]
-fn invariant_k3_a_signing_key_that_an_operator_replaced_does_not_come_back_by_itself() {
+fn invariant_k3_replaced_signing_key_needs_new_approval() {
     for (level, comes_back) in [(3, true), (4, false)] {
         let mut world = world();
         world.ok(Command::RaiseLevel(RaiseLevel { to: Level::new(level) }));
@@ -366,11 +366,11 @@ fn invariant_k3_a_signing_key_that_an_operator_replaced_does_not_come_back_by_it
 }
 
 #[test]
-fn orders_for_keys_are_kept_until_the_agent_fulfilled_them() {
+fn orders_for_key_rotation_persist_until_fulfilled() {
     let mut world = world();
     let order =
         |kek, dek| keys(KeysCommand::OrderKeys(OrderKeys { cluster: cluster(1), kek, dek }));
-    let record = |world: &World, kek, dek| {
+    let record = |world: &CoreTestWorld, kek, dek| {
         let epoch = world.epoch(1);
         keys(KeysCommand::RecordKeys(RecordKeys { cluster: cluster(1), epoch, kek, dek }))
     };
@@ -393,13 +393,13 @@ pub(crate) fn attest(index: u8) -> AttestShare {
 }
 
 #[test]
-fn holders_who_do_not_show_their_shares_are_missed_after_180_days() {
+fn holders_must_attest_shares_every_180_days() {
     let mut world = world();
     let show = |share| keys(KeysCommand::AttestShare(share));
-    let day = ATTEST_MS / 180;
+    let day = ATTESTATION_VALIDITY_MS / 180;
     let made = world.state.fleet().unwrap().created;
     let overdue =
-        |world: &World, days: u64| world.state.attested(made.plus_millis(days * day)).is_overdue;
+        |world: &CoreTestWorld, days: u64| world.state.attestation_summary(made.plus_millis(days * day)).is_overdue;
     assert!(!overdue(&world, 179), "a new fleet has time");
     assert!(overdue(&world, 180));
     for bad in [
@@ -426,12 +426,12 @@ fn holders_who_do_not_show_their_shares_are_missed_after_180_days() {
     assert!(!overdue(&world, 180));
     assert!(!overdue(&world, 279));
     assert!(overdue(&world, 280), "the first two are too long ago");
-    let found = world.state.attested(LogTime::from_millis(world.now_ms));
+    let found = world.state.attestation_summary(LogTime::from_millis(world.now_ms));
     assert_eq!((found.holders, found.threshold), (3, 3));
     assert_round_trip(&world);
     // Attestations of the previous key's shares do not apply to the new key.
     world.ok(rotate(1, 2));
-    assert_eq!(world.state.attests().count(), 0);
+    assert_eq!(world.state.attestations().count(), 0);
 }
 
 /// Returns a sample of every command for the format fixtures.
@@ -470,7 +470,7 @@ pub(crate) fn state() -> coordinator_core::State {
     let order = OrderKeys { cluster: cluster(1), kek: true, dek: true };
     world.ok(keys(KeysCommand::OrderKeys(order)));
     let id = world.open(1);
-    let mut draft = anew(&world, id, 1, &signing_key(9));
+    let mut draft = lineage_draft(&world, id, 1, &signing_key(9));
     for letter in ['k', 'w'] {
         draft.edit(letter, |header| header.recovery_key = recovery(2).0.fingerprint());
     }

@@ -6,7 +6,7 @@ use coordinator_core::{
 };
 use proto_types::{BundleId, Code, Epoch, LeaseId, LogIndex, LogTime};
 
-use crate::scenario::{HOUR_MS, World, bundle, check, cluster, lease, open_read, open_upload, seq};
+use crate::scenario::{HOUR_MS, CoreTestWorld, bundle, check, cluster, lease, open_read, open_upload, seq};
 
 fn expire(leases: &[LeaseId]) -> Command {
     Command::ExpireLeases(ExpireLeases { leases: leases.to_vec() })
@@ -23,7 +23,7 @@ fn end_read(lease: LeaseId) -> Command {
 
 #[test]
 fn upload_opens_on_the_head() {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     let epoch = Epoch::new(1);
     let opened = Outcome::UploadOpened {
         lease: lease(9),
@@ -43,7 +43,7 @@ fn upload_opens_on_the_head() {
         check(&world, open_upload(1, epoch, lease(8), seq(parent)), Err(expect));
     }
     // The first backup has no parent manifest.
-    let mut world = World::new();
+    let mut world = CoreTestWorld::new();
     let Outcome::UploadOpened { parent_manifest, .. } =
         world.ok(open_upload(1, epoch, lease(9), seq(0)))
     else {
@@ -54,7 +54,7 @@ fn upload_opens_on_the_head() {
 
 #[test]
 fn lease_ids_are_used_once() {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     world.add_cluster(2);
     let epoch = Epoch::new(1);
     world.ok(open_upload(1, epoch, lease(9), seq(1)));
@@ -75,7 +75,7 @@ fn lease_ids_are_used_once() {
 
 #[test]
 fn lease_times_and_numbers_are_bounded() {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     let day = 24 * HOUR_MS;
     for (ttl_ms, valid) in [(0, false), (1, true), (day, true), (day + 1, false)] {
         let command = OpenUpload {
@@ -118,8 +118,8 @@ fn lease_times_and_numbers_are_bounded() {
 }
 
 #[test]
-fn read_opens_on_any_point_there_is() {
-    let mut world = World::with_first_point();
+fn read_opens_on_any_existing_point() {
+    let mut world = CoreTestWorld::with_first_point();
     world.commit_delta(1);
     let applied = world.run(open_read(1, lease(9), 1));
     let opened = Outcome::ReadOpened {
@@ -145,8 +145,8 @@ fn read_opens_on_any_point_there_is() {
 
 /// Invariant B2: the bundles that backups, uploads and reads depend on are retained.
 #[test]
-fn invariant_b2_what_a_point_or_lease_needs_is_needed() {
-    let mut world = World::with_first_point();
+fn invariant_b2_points_and_leases_pin_bundles() {
+    let mut world = CoreTestWorld::with_first_point();
     for label in ["c1", "m1", "k1", "w1"] {
         assert!(world.state.is_needed(&bundle(label)), "{label}");
     }
@@ -165,7 +165,7 @@ fn invariant_b2_what_a_point_or_lease_needs_is_needed() {
 /// Invariant B2: only a log entry ends a lease; the passage of time does not.
 #[test]
 fn invariant_b2_leases_end_by_log_entries_only() {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     world.ok(open_upload(1, Epoch::new(1), lease(9), seq(1)));
     world.open_read(1, lease(8), 1);
     world.now_ms += 1_000 * HOUR_MS;
@@ -184,8 +184,8 @@ fn invariant_b2_leases_end_by_log_entries_only() {
 
 /// Invariant B2: applying the entry rechecks the leader's decision that a lease has expired.
 #[test]
-fn invariant_b2_a_lease_that_is_not_due_is_not_ended() {
-    let mut world = World::with_first_point();
+fn invariant_b2_expiry_skips_leases_not_yet_due() {
+    let mut world = CoreTestWorld::with_first_point();
     world.ok(open_upload(1, Epoch::new(1), lease(9), seq(1)));
     world.open_read(1, lease(8), 1);
     let both = [lease(9), lease(8)];
@@ -215,7 +215,7 @@ fn invariant_b2_a_lease_that_is_not_due_is_not_ended() {
 
 #[test]
 fn uploads_and_reads_end_when_asked() {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     for (id, reason, end) in
         [(9, UploadEnd::Abandoned, LeaseEnd::Abandoned), (8, UploadEnd::Failed, LeaseEnd::Failed)]
     {

@@ -5,7 +5,7 @@ use coordinator_core::{Command, ConfirmTime, Event, Outcome, RaiseLevel, Refusal
 use proto_types::{Code, Level};
 
 use crate::fixtures::{requests, state_bytes};
-use crate::scenario::World;
+use crate::scenario::CoreTestWorld;
 
 const ONE: Level = Level::new(1);
 const TWO: Level = Level::new(2);
@@ -15,8 +15,8 @@ fn raise(to: Level) -> Command {
 }
 
 #[test]
-fn level_a_command_above_it_is_refused_and_changes_nothing() {
-    let mut world = World::new();
+fn level_too_low_rejects_command_without_changes() {
+    let mut world = CoreTestWorld::new();
     assert_eq!(world.state.level(), ONE);
     let before = world.state.clone();
     let applied = world.apply(&world.request(Command::ConfirmTime(ConfirmTime)));
@@ -35,7 +35,7 @@ fn level_a_command_above_it_is_refused_and_changes_nothing() {
 
 #[test]
 fn level_never_falls_and_needs_no_fleet() {
-    let mut world = World::empty();
+    let mut world = CoreTestWorld::empty();
     world.ok(raise(TWO));
     for to in [ONE, TWO] {
         let applied = world.run(raise(to));
@@ -94,12 +94,12 @@ fn varint(rest: &mut &[u8]) -> u64 {
 }
 
 #[test]
-fn level_above_the_programs_own_is_known_to_nobody_outside_of_the_fleet() {
+fn level_above_newest_fails_known_state_check() {
     let next = Level::new(Level::NEWEST.get() + 1);
     let is_unknown = |error| matches!(error, DecodeError::Unknown { .. });
     assert!(codec::require_known("log entry", Level::NEWEST).is_ok());
     assert!(codec::require_known("log entry", next).is_err_and(is_unknown));
-    let mut world = World::empty();
+    let mut world = CoreTestWorld::empty();
     for (to, is_known) in [(Level::NEWEST, true), (next, false)] {
         world.ok(raise(to));
         let bytes = state_bytes(&world.state);
@@ -109,13 +109,13 @@ fn level_above_the_programs_own_is_known_to_nobody_outside_of_the_fleet() {
 }
 
 #[test]
-fn level_has_one_form() {
-    let mut request = codec::encode_request(&World::new().request(raise(TWO)));
+fn level_has_one_canonical_encoding() {
+    let mut request = codec::encode_request(&CoreTestWorld::new().request(raise(TWO)));
     assert_eq!(request.pop(), Some(2));
     request.push(0);
     assert!(matches!(codec::decode_request(&request), Err(DecodeError::Field { .. })));
 
-    let mut world = World::empty();
+    let mut world = CoreTestWorld::empty();
     let first = state_bytes(&world.state);
     world.ok(raise(TWO));
     world.now_ms = 0;

@@ -6,7 +6,7 @@ use coordinator_core::{
 };
 use proto_types::{Code, NodeId};
 
-use crate::scenario::{Draft, World, bundle, nodes};
+use crate::scenario::{CommitDraft, CoreTestWorld, bundle, nodes};
 
 fn add(name: &str, port: u16) -> Command {
     Command::AddNode(AddNode { name: name.to_owned(), address: format!("10.0.0.1:{port}") })
@@ -21,7 +21,7 @@ fn removal(voters: &[u64], remove: u64) -> Command {
     Command::BeginChange(BeginChange { voters: nodes(voters), remove })
 }
 
-fn holds(node: u64, bundles: &[&str]) -> Command {
+fn record_holder(node: u64, bundles: &[&str]) -> Command {
     Command::RecordHolders(RecordHolders {
         node: NodeId::new(node),
         present: bundles.iter().map(|name| bundle(name)).collect(),
@@ -33,8 +33,8 @@ fn holds(node: u64, bundles: &[&str]) -> Command {
 const ALL: [&str; 4] = ["c1", "k1", "m1", "w1"];
 
 #[test]
-fn membership_ids_are_given_out_once() {
-    let mut world = World::new();
+fn membership_ids_are_never_reused() {
+    let mut world = CoreTestWorld::new();
     let added = |node| Outcome::NodeAdded { node: NodeId::new(node) };
     assert_eq!(world.ok(add("four", 4)), added(4), "after the first members");
     assert_eq!(world.ok(add("four", 4)), added(4), "the same again");
@@ -58,25 +58,25 @@ fn membership_ids_are_given_out_once() {
 /// Nodes hold no bundles when bundles are in a bucket, but a node that lost its disk must still be
 /// recognized.
 #[test]
-fn membership_knows_a_voter_that_was_added_without_a_bundle_on_it() {
-    let mut world = World::new();
+fn membership_recognizes_added_voter_without_bundles() {
+    let mut world = CoreTestWorld::new();
     world.ok(add("four", 4));
-    let known = |world: &World, voters: &[u64]| {
+    let known = |world: &CoreTestWorld, voters: &[u64]| {
         let voters = Voters::of(nodes(voters));
-        [1, 4].map(|node| world.state.has_taken_part(NodeId::new(node), &voters, node < 4))
+        [1, 4].map(|node| world.state.has_acknowledged_data(NodeId::new(node), &voters, node < 4))
     };
     assert_eq!(known(&world, &[1, 2, 3]), [false, false]);
     assert_eq!(known(&world, &[1, 2, 3, 4]), [false, true]);
     let (node, name) = (NodeId::new(1), "one".to_owned());
     world.ok(Command::MoveNode(MoveNode { node, name, address: "10.0.0.9:1".to_owned() }));
     assert_eq!(known(&world, &[1, 2, 3, 4]), [false, true], "moved before it ever ran");
-    let world = World::with_first_point();
+    let world = CoreTestWorld::with_first_point();
     assert_eq!(known(&world, &[1, 2, 3]), [true, false], "by what it holds");
 }
 
 #[test]
 fn membership_changes_one_voter_at_a_time() {
-    let mut world = World::new();
+    let mut world = CoreTestWorld::new();
     world.ok(add("four", 4));
     world.ok(add("five", 5));
     for voters in [&[1, 2, 3][..], &[1, 2, 3, 4, 5], &[1, 2, 4], &[1], &[]] {
@@ -123,8 +123,8 @@ fn membership_changes_one_voter_at_a_time() {
 }
 
 #[test]
-fn invariant_b1_voters_change_only_when_the_new_majority_has_every_bundle() {
-    let mut world = World::with_first_point();
+fn invariant_b1_new_quorum_must_hold_every_bundle() {
+    let mut world = CoreTestWorld::with_first_point();
     // Each bundle has three holders. Five voters need three, and six voters need four.
     world.voters = nodes(&[1, 2, 3, 4, 5]);
     world.ok(add("six", 6));
@@ -132,28 +132,28 @@ fn invariant_b1_voters_change_only_when_the_new_majority_has_every_bundle() {
     let refusal = world.refused(world.seal());
     assert!(matches!(refusal, Refusal::BundleNotDurable { have: 3, need: 4, .. }), "{refusal:?}");
     assert_eq!(world.state.not_durable_on(&nodes(&[1, 2, 3, 4, 5, 6])), 4);
-    world.ok(holds(6, &ALL[..3]));
+    world.ok(record_holder(6, &ALL[..3]));
     let last = Refusal::BundleNotDurable { bundle: bundle("w1"), have: 3, need: 4 };
     assert_eq!(world.refused(world.seal()), last);
-    world.ok(holds(6, &ALL[3..]));
+    world.ok(record_holder(6, &ALL[3..]));
     world.ok(world.seal());
     assert!(world.state.change().unwrap().sealed);
 }
 
 #[test]
-fn invariant_b1_after_the_seal_commits_need_both_majorities() {
-    let mut world = World::with_first_point();
+fn invariant_b1_commits_need_both_quorums_after_seal() {
+    let mut world = CoreTestWorld::with_first_point();
     world.ok(add("four", 4));
     world.ok(change(&[1, 2, 3, 4]));
     let lease = world.open(1);
     // Until the change is sealed, only the old voters count, so a slow new node does not block
     // commits.
-    let mut draft = Draft::delta(&world, 1, lease);
+    let mut draft = CommitDraft::delta(&world, 1, lease);
     draft.bundle('m').holders = vec![1, 2];
     let mut ahead = world.clone();
     ahead.ok(draft.command());
     // After sealing, two holders are not enough, because they are not a quorum of four.
-    world.ok(holds(4, &ALL));
+    world.ok(record_holder(4, &ALL));
     world.ok(world.seal());
     let refusal = world.refused(draft.command());
     assert!(matches!(refusal, Refusal::BundleNotDurable { have: 2, need: 3, .. }), "{refusal:?}");
@@ -162,8 +162,8 @@ fn invariant_b1_after_the_seal_commits_need_both_majorities() {
 }
 
 #[test]
-fn invariant_b1_a_node_that_goes_takes_its_copies_with_it() {
-    let mut world = World::with_first_point();
+fn invariant_b1_copies_on_removed_node_are_ignored() {
+    let mut world = CoreTestWorld::with_first_point();
     world.ok(Command::RecordHolders(RecordHolders {
         node: NodeId::new(1),
         present: vec![],
@@ -174,7 +174,7 @@ fn invariant_b1_a_node_that_goes_takes_its_copies_with_it() {
     world.ok(removal(&[1, 2], 3));
     let refusal = world.refused(world.seal());
     assert!(matches!(refusal, Refusal::BundleNotDurable { have: 1, need: 2, .. }), "{refusal:?}");
-    world.ok(holds(1, &["c1"]));
+    world.ok(record_holder(1, &["c1"]));
     world.ok(world.seal());
     world.voters = nodes(&[1, 2]);
     assert_eq!(world.ok(world.end()), Outcome::ChangeEnded { done: true });
@@ -189,7 +189,7 @@ fn invariant_b1_a_node_that_goes_takes_its_copies_with_it() {
 
 #[test]
 fn membership_is_bounded() {
-    let mut world = World::new();
+    let mut world = CoreTestWorld::new();
     for n in 0..limits::NODES_MAX {
         world.ok(add(&format!("n{n}"), 1));
     }

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::{
-    AcquireEpoch, Actor, AnnounceObject, Applied, BundleHome, ClearFinding, Command, EndReadLease,
+    AcquireEpoch, Actor, AnnounceObject, ApplyResult, BundleHome, ClearFinding, Command, EndReadLease,
     EndUpload, Event, ExpireLeases, ExpireSessions, FindingKey, LogContext, Outcome,
     RETENTION_LEVEL, RaiseFinding, RaiseLevel, RecordHolders, RecordObjects, RemovePoints,
-    RenewLease, Request, Rule, Run, Scope, Sender, SetBundleHome, State, UploadEnd, apply, codec,
+    RenewLease, Request, RetentionRule, SequenceRange, FindingScope, AuditSender, SetBundleHome, State, UploadEnd, apply, codec,
     majority,
 };
 use proptest::prelude::{
@@ -19,12 +19,12 @@ use proto_types::{BundleId, BundleKind, DekId, LeaseId, LogIndex, LogTime, NodeI
 
 use crate::retention::{everywhere, set};
 use crate::scenario::{
-    Draft, HOUR_MS, World, cluster, dek, instance, lease, open_read, open_upload, seq, session,
+    CommitDraft, HOUR_MS, CoreTestWorld, cluster, dek, instance, lease, open_read, open_upload, seq, session,
 };
 
 /// One random step. Indexes are taken modulo the number of available choices.
 #[derive(Debug, Clone)]
-enum Action {
+enum RandomAction {
     Acquire { n: u8, who: u8 },
     Open { n: u8, lease: u8, ahead: bool },
     Commit { n: u8, lease: u8, repack: bool, spoil: u8 },
@@ -48,37 +48,37 @@ enum Action {
     Remove { n: u8, first: u8, more: u8 },
 }
 
-fn action() -> impl Strategy<Value = Action> {
+fn action() -> impl Strategy<Value = RandomAction> {
     let n = 1..=2_u8;
     let id = 0..6_u8;
     prop_oneof![
-        1 => any::<bool>().prop_map(|bucket| Action::Home { bucket }),
-        1 => Just(Action::Settle),
-        5 => (n.clone(), 0..3_u8, 0..6_u8).prop_map(|(n, first, more)| Action::Remove { n, first, more }),
+        1 => any::<bool>().prop_map(|bucket| RandomAction::Home { bucket }),
+        1 => Just(RandomAction::Settle),
+        5 => (n.clone(), 0..3_u8, 0..6_u8).prop_map(|(n, first, more)| RandomAction::Remove { n, first, more }),
         8 => (n.clone(), id.clone(), 0..4_u8)
-            .prop_map(|(n, lease, which)| Action::Announce { n, lease, which }),
+            .prop_map(|(n, lease, which)| RandomAction::Announce { n, lease, which }),
         2 => (any::<u32>(), prop_oneof![3 => Just(0), 1 => any::<u32>()], any::<bool>())
-            .prop_map(|(present, absent, gone)| Action::Objects { present, absent, gone }),
-        1 => (n.clone(), 0..3_u8).prop_map(|(n, who)| Action::Acquire { n, who }),
+            .prop_map(|(present, absent, gone)| RandomAction::Objects { present, absent, gone }),
+        1 => (n.clone(), 0..3_u8).prop_map(|(n, who)| RandomAction::Acquire { n, who }),
         9 => (n.clone(), id.clone(), prop::bool::weighted(0.1))
-            .prop_map(|(n, lease, ahead)| Action::Open { n, lease, ahead }),
+            .prop_map(|(n, lease, ahead)| RandomAction::Open { n, lease, ahead }),
         12 => (n.clone(), id.clone(), prop::bool::weighted(0.2), 0..24_u8)
-            .prop_map(|(n, lease, repack, spoil)| Action::Commit { n, lease, repack, spoil }),
-        2 => (n.clone(), 0..12_u8).prop_map(|(n, spoil)| Action::Unchanged { n, spoil }),
-        1 => id.clone().prop_map(|lease| Action::EndUpload { lease }),
-        1 => id.clone().prop_map(|lease| Action::Renew { lease }),
+            .prop_map(|(n, lease, repack, spoil)| RandomAction::Commit { n, lease, repack, spoil }),
+        2 => (n.clone(), 0..12_u8).prop_map(|(n, spoil)| RandomAction::Unchanged { n, spoil }),
+        1 => id.clone().prop_map(|lease| RandomAction::EndUpload { lease }),
+        1 => id.clone().prop_map(|lease| RandomAction::Renew { lease }),
         2 => (n.clone(), id.clone(), 0..6_u8)
-            .prop_map(|(n, lease, sequence)| Action::OpenRead { n, lease, sequence }),
-        1 => id.prop_map(|lease| Action::EndRead { lease }),
-        1 => Just(Action::ExpireLeases),
-        1 => Just(Action::ExpireSessions),
+            .prop_map(|(n, lease, sequence)| RandomAction::OpenRead { n, lease, sequence }),
+        1 => id.prop_map(|lease| RandomAction::EndRead { lease }),
+        1 => Just(RandomAction::ExpireLeases),
+        1 => Just(RandomAction::ExpireSessions),
         2 => (0..5_u8, any::<u32>(), prop_oneof![3 => Just(0), 1 => any::<u32>()])
-            .prop_map(|(node, present, absent)| Action::Record { node, present, absent }),
-        1 => (n.clone(), 0..2_u8).prop_map(|(n, subject)| Action::Raise { n, subject }),
-        1 => (n, 0..2_u8).prop_map(|(n, subject)| Action::Clear { n, subject }),
-        1 => (1..=5_u8).prop_map(|count| Action::Voters { count }),
-        2 => (0..2 * HOUR_MS).prop_map(|ms| Action::Wait { ms }),
-        1 => (0..HOUR_MS).prop_map(|ms| Action::ClockBack { ms }),
+            .prop_map(|(node, present, absent)| RandomAction::Record { node, present, absent }),
+        1 => (n.clone(), 0..2_u8).prop_map(|(n, subject)| RandomAction::Raise { n, subject }),
+        1 => (n, 0..2_u8).prop_map(|(n, subject)| RandomAction::Clear { n, subject }),
+        1 => (1..=5_u8).prop_map(|count| RandomAction::Voters { count }),
+        2 => (0..2 * HOUR_MS).prop_map(|ms| RandomAction::Wait { ms }),
+        1 => (0..HOUR_MS).prop_map(|ms| RandomAction::ClockBack { ms }),
     ]
 }
 
@@ -88,17 +88,17 @@ fn sender() -> impl Strategy<Value = Option<(u8, u8)>> {
 }
 
 /// Returns the command for an action, or `None` if the action only changes the test world.
-fn command(world: &mut World, action: &Action) -> Option<Command> {
+fn command(world: &mut CoreTestWorld, action: &RandomAction) -> Option<Command> {
     Some(match *action {
-        Action::Acquire { n, who } => {
+        RandomAction::Acquire { n, who } => {
             Command::AcquireEpoch(AcquireEpoch { cluster: cluster(n), instance: instance(who) })
         }
-        Action::Open { n, lease: id, ahead } => {
+        RandomAction::Open { n, lease: id, ahead } => {
             let head = world.state.cluster(&cluster(n))?.head.sequence;
             let parent = if ahead { head.next() } else { head };
             open_upload(n, world.epoch(n), lease(id), parent)
         }
-        Action::Commit { n, lease: id, repack, spoil } => {
+        RandomAction::Commit { n, lease: id, repack, spoil } => {
             // Prefer the lease of a live upload, so that many commits succeed.
             let of_cluster = cluster(n);
             let live: Vec<LeaseId> =
@@ -106,11 +106,11 @@ fn command(world: &mut World, action: &Action) -> Option<Command> {
             let lease = live.get(usize::from(id) % live.len().max(1)).copied();
             let mut draft = draft(world, n, lease.unwrap_or(self::lease(id)), repack);
             into_bucket(world, lease, &mut draft);
-            spoil_commit(&mut draft, spoil);
+            corrupt_commit(&mut draft, spoil);
             draft.command()
         }
-        Action::Unchanged { n, spoil } => {
-            let mut draft = Draft::unchanged(world, n);
+        RandomAction::Unchanged { n, spoil } => {
+            let mut draft = CommitDraft::unchanged(world, n);
             match spoil {
                 0 => draft.commit.epoch = draft.commit.epoch.next(),
                 1 => draft.manifest = crate::scenario::bundle("other"),
@@ -119,19 +119,19 @@ fn command(world: &mut World, action: &Action) -> Option<Command> {
             }
             draft.command()
         }
-        Action::EndUpload { lease: id } => {
+        RandomAction::EndUpload { lease: id } => {
             Command::EndUpload(EndUpload { lease: lease(id), reason: UploadEnd::Abandoned })
         }
-        Action::Renew { lease: id } => Command::RenewLease(RenewLease { lease: lease(id) }),
-        Action::OpenRead { n, lease: id, sequence } => open_read(n, lease(id), sequence.into()),
-        Action::EndRead { lease: id } => Command::EndReadLease(EndReadLease { lease: lease(id) }),
-        Action::ExpireLeases => {
+        RandomAction::Renew { lease: id } => Command::RenewLease(RenewLease { lease: lease(id) }),
+        RandomAction::OpenRead { n, lease: id, sequence } => open_read(n, lease(id), sequence.into()),
+        RandomAction::EndRead { lease: id } => Command::EndReadLease(EndReadLease { lease: lease(id) }),
+        RandomAction::ExpireLeases => {
             Command::ExpireLeases(ExpireLeases { leases: (0..6).map(lease).collect() })
         }
-        Action::ExpireSessions => {
+        RandomAction::ExpireSessions => {
             Command::ExpireSessions(ExpireSessions { sessions: (1..3).map(session).collect() })
         }
-        Action::Record { node, present, absent } => {
+        RandomAction::Record { node, present, absent } => {
             let of = |mask: u32| -> Vec<BundleId> {
                 let known = world.state.bundles().map(|(id, _)| *id).take(32);
                 known.enumerate().filter(|(at, _)| mask >> at & 1 == 1).map(|(_, id)| id).collect()
@@ -143,32 +143,32 @@ fn command(world: &mut World, action: &Action) -> Option<Command> {
                 home: world.state.home().changed,
             })
         }
-        Action::Raise { n, subject } => Command::RaiseFinding(RaiseFinding {
+        RandomAction::Raise { n, subject } => Command::RaiseFinding(RaiseFinding {
             key: finding_key(n, subject),
             severity: Severity::Warning,
             message: "something".to_owned(),
             remedy: "do something".to_owned(),
             held: Vec::new(),
         }),
-        Action::Clear { n, subject } => {
+        RandomAction::Clear { n, subject } => {
             Command::ClearFinding(ClearFinding { key: finding_key(n, subject) })
         }
-        Action::Voters { count } => {
+        RandomAction::Voters { count } => {
             world.voters = (1..=u64::from(count)).map(NodeId::new).collect();
             return None;
         }
-        Action::Wait { ms } => {
+        RandomAction::Wait { ms } => {
             world.now_ms += ms;
             return None;
         }
-        Action::Home { bucket } => {
+        RandomAction::Home { bucket } => {
             let to = if bucket { BundleHome::Bucket } else { BundleHome::Disks };
             Command::SetBundleHome(SetBundleHome::Begin { to })
         }
-        Action::Settle => {
+        RandomAction::Settle => {
             Command::SetBundleHome(SetBundleHome::Settle { began: world.state.home().began })
         }
-        Action::Announce { n, lease: id, which } => {
+        RandomAction::Announce { n, lease: id, which } => {
             let of_cluster = cluster(n);
             let live: Vec<LeaseId> =
                 world.state.uploads_of(&of_cluster).map(|(id, _)| *id).collect();
@@ -176,11 +176,11 @@ fn command(world: &mut World, action: &Action) -> Option<Command> {
             let mut draft = draft(world, n, lease, false);
             draft.statement_signer = None;
             let commit = draft.build();
-            let coordinator_core::Content::Changed(content) = commit.content else { return None };
+            let coordinator_core::CommitContent::Changed(content) = commit.content else { return None };
             let added = content.added.get(usize::from(which) % content.added.len())?;
             Command::AnnounceObject(AnnounceObject { lease, bundle: added.id, bytes: added.bytes })
         }
-        Action::Objects { present, absent, gone } => {
+        RandomAction::Objects { present, absent, gone } => {
             let of = |mask: u32| -> Vec<BundleId> {
                 let known = world.state.bundles().map(|(id, _)| *id).take(32);
                 known.enumerate().filter(|(at, _)| mask >> at & 1 == 1).map(|(_, id)| id).collect()
@@ -193,27 +193,27 @@ fn command(world: &mut World, action: &Action) -> Option<Command> {
                 gone: deleted.collect(),
             })
         }
-        Action::Remove { n, first, more } => {
-            let runs = vec![Run { first: seq(first.into()), last: seq((first + more).into()) }];
+        RandomAction::Remove { n, first, more } => {
+            let runs = vec![SequenceRange { first: seq(first.into()), last: seq((first + more).into()) }];
             Command::RemovePoints(RemovePoints { cluster: cluster(n), runs, verified: Vec::new() })
         }
-        Action::ClockBack { ms } => {
+        RandomAction::ClockBack { ms } => {
             world.now_ms = world.now_ms.saturating_sub(ms);
             return None;
         }
     })
 }
 
-fn draft(world: &World, n: u8, lease: LeaseId, repack: bool) -> Draft {
+fn draft(world: &CoreTestWorld, n: u8, lease: LeaseId, repack: bool) -> CommitDraft {
     match (world.head(n).is_some(), repack) {
-        (false, _) => Draft::first(world, n, lease),
-        (true, false) => Draft::delta(world, n, lease),
-        (true, true) => Draft::repack(world, n, lease),
+        (false, _) => CommitDraft::first(world, n, lease),
+        (true, false) => CommitDraft::delta(world, n, lease),
+        (true, true) => CommitDraft::repack(world, n, lease),
     }
 }
 
 /// Marks the draft's announced bundles as stored only in the bucket.
-fn into_bucket(world: &World, lease: Option<LeaseId>, draft: &mut Draft) {
+fn into_bucket(world: &CoreTestWorld, lease: Option<LeaseId>, draft: &mut CommitDraft) {
     let Some(upload) = lease.and_then(|lease| world.state.upload(&lease)) else { return };
     for bundle in draft.bundles.values_mut() {
         if world.state.is_announced(upload.index, &bundle.id) {
@@ -223,7 +223,7 @@ fn into_bucket(world: &World, lease: Option<LeaseId>, draft: &mut Draft) {
     }
 }
 
-fn spoil_commit(draft: &mut Draft, spoil: u8) {
+fn corrupt_commit(draft: &mut CommitDraft, spoil: u8) {
     match spoil {
         0 => draft.bundle('c').holders = vec![1],
         1 => draft.bundle('m').holders = vec![],
@@ -242,35 +242,35 @@ fn spoil_commit(draft: &mut Draft, spoil: u8) {
 
 fn finding_key(n: u8, subject: u8) -> FindingKey {
     FindingKey {
-        scope: Scope::Cluster(cluster(n)),
+        scope: FindingScope::Cluster(cluster(n)),
         kind: "random".to_owned(),
         subject: subject.to_string(),
     }
 }
 
 /// One applied request, with its result and the states before and after it.
-struct Step<'a> {
+struct AppliedStep<'a> {
     before: &'a State,
     after: &'a State,
     request: &'a Request,
-    applied: &'a Applied,
+    applied: &'a ApplyResult,
     voters: &'a BTreeSet<NodeId>,
 }
 
-impl Step<'_> {
+impl AppliedStep<'_> {
     fn check(&self) {
         self.log_time_never_decreases();
         self.committed_points_never_change();
         self.points_are_a_chain();
-        self.bundle_rows_are_what_points_need();
-        self.leases_end_by_events_and_pin_what_is_needed();
-        self.objects_are_deleted_only_when_nobody_needs_them();
+        self.bundle_reference_counts_match();
+        self.leases_match_events_and_pin_bundles();
+        self.only_unused_objects_are_deleted();
         self.refusals_change_nothing();
         self.snapshot_round_trips();
         if let Outcome::Committed { cluster, sequence, .. } = self.applied.outcome
             && self.before.cluster(&cluster).is_some_and(|before| before.head.sequence < sequence)
         {
-            self.new_points_are_durable_and_open(cluster, sequence);
+            self.new_points_are_durable_and_decryptable(cluster, sequence);
         }
     }
 
@@ -304,7 +304,7 @@ impl Step<'_> {
         }
     }
 
-    fn bundle_rows_are_what_points_need(&self) {
+    fn bundle_reference_counts_match(&self) {
         let mut count: BTreeMap<BundleId, u64> = BTreeMap::new();
         for n in [1, 2] {
             for point in self.after.points(&cluster(n)) {
@@ -319,7 +319,7 @@ impl Step<'_> {
     }
 
     /// Invariant B2.
-    fn leases_end_by_events_and_pin_what_is_needed(&self) {
+    fn leases_match_events_and_pin_bundles(&self) {
         let live = |state: &State| -> BTreeSet<LeaseId> {
             state.uploads().map(|(id, _)| *id).chain(state.reads().map(|(id, _)| *id)).collect()
         };
@@ -343,7 +343,7 @@ impl Step<'_> {
     /// Invariant B2 for the bucket: an object that a backup or live upload uses is never scheduled
     /// for deletion, an object is tracked until its deletion is reported, and names are never
     /// reused.
-    fn objects_are_deleted_only_when_nobody_needs_them(&self) {
+    fn only_unused_objects_are_deleted(&self) {
         let doomed = |state: &State| state.objects_to_delete().collect::<BTreeSet<_>>();
         let (before, after) = (doomed(self.before), doomed(self.after));
         for (generation, bundle) in &after {
@@ -391,7 +391,7 @@ impl Step<'_> {
     }
 
     /// Invariants B1, B4 and E1.
-    fn new_points_are_durable_and_open(
+    fn new_points_are_durable_and_decryptable(
         &self,
         of: proto_types::ClusterId,
         at: proto_types::Sequence,
@@ -414,15 +414,15 @@ impl Step<'_> {
 }
 
 /// A log entry recorded by a test run.
-struct Entry {
+struct RecordedEntry {
     bytes: Vec<u8>,
     index: LogIndex,
     voters: BTreeSet<NodeId>,
-    applied: Applied,
+    applied: ApplyResult,
 }
 
-fn run(actions: &[(Action, Option<(u8, u8)>)]) -> (World, Vec<Entry>) {
-    let mut world = World::empty();
+fn run(actions: &[(RandomAction, Option<(u8, u8)>)]) -> (CoreTestWorld, Vec<RecordedEntry>) {
+    let mut world = CoreTestWorld::empty();
     let mut log = Vec::new();
     let mut setup = vec![crate::scenario::init_fleet()];
     for n in [1, 2] {
@@ -431,7 +431,7 @@ fn run(actions: &[(Action, Option<(u8, u8)>)]) -> (World, Vec<Entry>) {
         setup.push(Command::AcquireEpoch(acquire));
     }
     setup.push(Command::RaiseLevel(RaiseLevel { to: RETENTION_LEVEL }));
-    setup.push(set(everywhere(&[(Rule::Hourly, 1)])));
+    setup.push(set(everywhere(&[(RetentionRule::Hourly, 1)])));
     let setup_len = setup.len();
     for at in 0..setup_len + actions.len() {
         let (command, sender) = if at < setup_len {
@@ -444,7 +444,7 @@ fn run(actions: &[(Action, Option<(u8, u8)>)]) -> (World, Vec<Entry>) {
         let mut request = world.request(command);
         if matches!(request.command, Command::SetPolicies(_)) {
             let (actor, via) = (Actor::Coordinator(NodeId::new(1)), NodeId::new(1));
-            request.sender = Some(Sender { actor, certificate: None, via });
+            request.sender = Some(AuditSender { actor, certificate: None, via });
         }
         request.session = sender.map(|(id, number)| (session(id), number.into()));
         let before = world.state.clone();
@@ -452,9 +452,9 @@ fn run(actions: &[(Action, Option<(u8, u8)>)]) -> (World, Vec<Entry>) {
         if at >= setup_len {
             let (before, after) = (&before, &world.state);
             let voters = &world.voters;
-            Step { before, after, request: &request, applied: &applied, voters }.check();
+            AppliedStep { before, after, request: &request, applied: &applied, voters }.check();
         }
-        log.push(Entry {
+        log.push(RecordedEntry {
             bytes: codec::encode_request(&request),
             index: LogIndex::new(world.index),
             voters: world.voters.clone(),
@@ -465,7 +465,7 @@ fn run(actions: &[(Action, Option<(u8, u8)>)]) -> (World, Vec<Entry>) {
 }
 
 /// Invariant R1: another node that decodes and applies the log gets the same results.
-fn replay(mut state: State, log: &[Entry]) -> State {
+fn replay(mut state: State, log: &[RecordedEntry]) -> State {
     for entry in log {
         let request = codec::decode_request(&entry.bytes).unwrap();
         let context = LogContext {

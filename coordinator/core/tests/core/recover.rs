@@ -2,13 +2,13 @@
 
 use coordinator_core::{
     AcquireEpoch, AddNode, BeginChange, Command, MoveNode, NodeState, Outcome, RecordHolders,
-    RecoverByForce, Refusal, RemoveNode, Scope,
+    RecoverByForce, Refusal, RemoveNode, FindingScope,
 };
 use proto_types::{Code, Epoch, LogIndex, NodeId, Severity};
 
-use crate::scenario::{World, bundle, cluster, instance, nodes, seq};
+use crate::scenario::{CoreTestWorld, bundle, cluster, instance, nodes, seq};
 
-fn force(node: u64, members: &[u64]) -> Command {
+fn force_recovery(node: u64, members: &[u64]) -> Command {
     Command::RecoverByForce(Box::new(RecoverByForce {
         node: NodeId::new(node),
         name: "one".to_owned(),
@@ -27,7 +27,7 @@ fn lost_on(node: u64, bundles: &[&str]) -> Command {
     })
 }
 
-fn moved(node: u64, address: &str) -> Command {
+fn move_node(node: u64, address: &str) -> Command {
     let (name, address) = ("given".to_owned(), address.to_owned());
     Command::MoveNode(MoveNode { node: NodeId::new(node), name, address })
 }
@@ -37,21 +37,21 @@ fn add(name: &str) -> Command {
 }
 
 #[test]
-fn recover_leaves_one_node_and_removes_all_others_for_ever() {
-    let mut world = World::with_first_point();
+fn recover_permanently_removes_all_other_nodes() {
+    let mut world = CoreTestWorld::with_first_point();
     world.ok(add("four"));
     world.ok(add("five"));
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(5) }));
     world.ok(Command::BeginChange(BeginChange { voters: nodes(&[1, 2, 3, 4]), remove: None }));
-    let refused = world.refused(force(1, &[1, 2, 3, 4]));
+    let refused = world.refused(force_recovery(1, &[1, 2, 3, 4]));
     assert_eq!(refused, Refusal::NotTheOnlyVoter { node: NodeId::new(1) });
     world.voters = nodes(&[2]);
-    let refused = world.refused(force(1, &[1, 2, 3, 4]));
+    let refused = world.refused(force_recovery(1, &[1, 2, 3, 4]));
     assert_eq!(refused, Refusal::NotTheOnlyVoter { node: NodeId::new(1) });
 
     world.voters = nodes(&[1]);
     world.ok(lost_on(1, &["c1"]));
-    let outcome = world.ok(force(1, &[1, 2, 3, 4]));
+    let outcome = world.ok(force_recovery(1, &[1, 2, 3, 4]));
     assert_eq!(outcome, Outcome::RecoveredByForce { number: 1 });
     // Sequence numbers that the lost nodes may have acknowledged are never reused.
     assert_eq!(world.state.cluster(&cluster(1)).unwrap().next_sequence(), seq(1_000_001));
@@ -72,7 +72,7 @@ fn recover_leaves_one_node_and_removes_all_others_for_ever() {
     let recovery = state.recoveries().next().unwrap();
     assert_eq!((recovery.lost_bundles, recovery.lost_points), (1, 1));
     assert_eq!(recovery.removed, nodes(&[2, 3, 4]));
-    let (key, finding) = state.findings_of(Scope::Fleet).next().unwrap();
+    let (key, finding) = state.findings_of(FindingScope::Fleet).next().unwrap();
     assert_eq!((&*key.kind, &*key.subject), ("recovered-by-force", "1"));
     world.assert_frozen(
         "recovered-by-force",
@@ -94,14 +94,14 @@ fn recover_leaves_one_node_and_removes_all_others_for_ever() {
     );
     // A second recovery, from the new node, skips to the next hundred IDs.
     world.voters = nodes(&[101]);
-    assert_eq!(world.ok(force(101, &[1, 101])), Outcome::RecoveredByForce { number: 2 });
+    assert_eq!(world.ok(force_recovery(101, &[1, 101])), Outcome::RecoveredByForce { number: 2 });
     assert!(world.state.was_removed(NodeId::new(1)));
     assert_eq!(world.ok(add("then")), Outcome::NodeAdded { node: NodeId::new(201) });
 }
 
 #[test]
-fn recover_what_nobody_holds_counts_as_no_good_point_and_holds_up_no_change() {
-    let mut world = World::with_first_point();
+fn recover_lost_bundles_disqualify_backup_without_blocking_membership() {
+    let mut world = CoreTestWorld::with_first_point();
     world.commit_delta(1);
     let second: Vec<_> = world.head(1).unwrap().added.clone();
     // Node 1 never received the bundles that the second backup added.
@@ -115,7 +115,7 @@ fn recover_what_nobody_holds_counts_as_no_good_point_and_holds_up_no_change() {
     }));
     assert_eq!(world.state.newest_proved_point(&cluster(1)).unwrap().sequence, seq(2));
     world.voters = nodes(&[1]);
-    world.ok(force(1, &[1, 2, 3]));
+    world.ok(force_recovery(1, &[1, 2, 3]));
     let state = &world.state;
     assert_eq!(state.absent_bundles().len(), second.len());
     let newest = state.newest_point(&cluster(1)).unwrap();
@@ -142,8 +142,8 @@ fn recover_what_nobody_holds_counts_as_no_good_point_and_holds_up_no_change() {
 }
 
 #[test]
-fn move_names_a_node_s_new_address() {
-    let mut world = World::new();
+fn move_updates_node_address() {
+    let mut world = CoreTestWorld::new();
     world.ok(add("four"));
     for (node, address, expected) in [
         (9, "a:1", Refusal::NodeUnknown { node: NodeId::new(9) }),
@@ -153,21 +153,21 @@ fn move_names_a_node_s_new_address() {
             Refusal::NodeAddressTaken { address: "four:7410".to_owned(), node: NodeId::new(4) },
         ),
     ] {
-        assert_eq!(world.refused(moved(node, address)), expected, "{node} {address}");
+        assert_eq!(world.refused(move_node(node, address)), expected, "{node} {address}");
     }
     for address in ["", "nowhere", "a b:1", ":1"] {
-        assert_eq!(world.refused(moved(2, address)).code(), Code::InvalidArgument, "{address}");
+        assert_eq!(world.refused(move_node(2, address)).code(), Code::InvalidArgument, "{address}");
     }
-    let row = |world: &World, node: u64| {
+    let row = |world: &CoreTestWorld, node: u64| {
         let found = world.state.nodes().find(|row| row.id == NodeId::new(node)).cloned();
         found.map(|row| (row.name, row.address))
     };
     // An initial member has no row until it moves. A node that was added later keeps its name.
-    assert_eq!(world.ok(moved(2, "b:1")), Outcome::NodeMoved { node: NodeId::new(2) });
+    assert_eq!(world.ok(move_node(2, "b:1")), Outcome::NodeMoved { node: NodeId::new(2) });
     assert_eq!(row(&world, 2), Some(("given".to_owned(), "b:1".to_owned())));
-    world.ok(moved(4, "c:1"));
+    world.ok(move_node(4, "c:1"));
     assert_eq!(row(&world, 4), Some(("four".to_owned(), "c:1".to_owned())));
-    assert_eq!(world.run(moved(4, "c:1")).events, [], "the same again changes nothing");
+    assert_eq!(world.run(move_node(4, "c:1")).events, [], "the same again changes nothing");
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(4) }));
-    assert_eq!(world.refused(moved(4, "d:1")), Refusal::NodeWasRemoved { node: NodeId::new(4) });
+    assert_eq!(world.refused(move_node(4, "d:1")), Refusal::NodeWasRemoved { node: NodeId::new(4) });
 }

@@ -2,11 +2,11 @@
 
 use coordinator_core::{
     Command, Event, Field, Limit, MissingBundle, Outcome, RecordHolders, Refusal, Request,
-    UnderReplicated, majority,
+    UnderReplicatedBundle, majority,
 };
 use proto_types::{BundleId, LogTime, NodeId};
 
-use crate::scenario::{Draft, World, bundle, check, nodes};
+use crate::scenario::{CommitDraft, CoreTestWorld, bundle, check, nodes};
 
 fn record(node: u64, present: &[&str], absent: &[&str]) -> Command {
     Command::RecordHolders(RecordHolders {
@@ -26,7 +26,7 @@ fn invariant_b1_a_majority_is_more_than_half() {
 
 #[test]
 fn holders_are_recorded_as_nodes_report_them() {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     let applied = world.run(record(4, &["c1", "k1", "nowhere"], &["m1"]));
     assert_eq!(applied.outcome, Outcome::HoldersRecorded { changed: 2, unknown: 1 });
     assert_eq!(applied.events, []);
@@ -44,8 +44,8 @@ fn holders_are_recorded_as_nodes_report_them() {
 }
 
 #[test]
-fn holders_are_reported_once_and_not_too_many_at_once() {
-    let world = World::with_first_point();
+fn holders_report_rejects_duplicates_and_oversized_batches() {
+    let world = CoreTestWorld::with_first_point();
     let invalid = Err(Refusal::InvalidField { field: Field::Holders });
     check(&world, record(1, &["c1"], &["c1"]), invalid.clone());
     check(&world, record(1, &["c1", "c1"], &[]), invalid);
@@ -61,16 +61,16 @@ fn holders_are_reported_once_and_not_too_many_at_once() {
 }
 
 #[test]
-fn repairs_owed_are_listed() {
-    let mut world = World::new();
+fn repairs_list_under_replicated_bundles() {
+    let mut world = CoreTestWorld::new();
     let lease = world.open(1);
-    let mut draft = Draft::first(&world, 1, lease);
+    let mut draft = CommitDraft::first(&world, 1, lease);
     draft.bundle('c').holders = vec![1, 3];
     draft.bundle('k').holders = vec![1, 2, 9];
     world.ok(draft.command());
     let mut expect = vec![
-        UnderReplicated { bundle: bundle("c1"), missing: nodes(&[2]), holders: nodes(&[1, 3]) },
-        UnderReplicated { bundle: bundle("k1"), missing: nodes(&[3]), holders: nodes(&[1, 2, 9]) },
+        UnderReplicatedBundle { bundle: bundle("c1"), missing: nodes(&[2]), holders: nodes(&[1, 3]) },
+        UnderReplicatedBundle { bundle: bundle("k1"), missing: nodes(&[3]), holders: nodes(&[1, 2, 9]) },
     ];
     expect.sort_by_key(|row| row.bundle);
     assert_eq!(world.state.under_replicated(&world.voters), expect);
@@ -87,7 +87,7 @@ fn repairs_owed_are_listed() {
 /// leaders' clocks.
 #[test]
 fn invariant_r1_log_time_never_runs_backwards() {
-    let mut world = World::new();
+    let mut world = CoreTestWorld::new();
     world.commit_first(1);
     world.now_ms = 7;
     world.commit_delta(1);
@@ -100,8 +100,8 @@ fn invariant_r1_log_time_never_runs_backwards() {
 
 /// Invariant R3: a refusal is an ordinary outcome and changes nothing except log time.
 #[test]
-fn invariant_r3_a_refusal_moves_log_time_and_nothing_else() {
-    let mut world = World::with_first_point();
+fn invariant_r3_refusal_changes_only_log_time() {
+    let mut world = CoreTestWorld::with_first_point();
     let before = world.state.clone();
     let request = Request {
         session: None,

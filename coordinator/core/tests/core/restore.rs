@@ -2,13 +2,13 @@
 
 use coordinator_core::{
     AcquireEpoch, BeginRestore, Command, FinishRestore, NodeState, Outcome, RecordHolders, Refusal,
-    RestorePiece, RestoreProblem, Scope, SetAuthority, State, codec,
+    RestorePiece, RestoreProblem, FindingScope, SetAuthority, State, codec,
 };
 use proto_types::{Code, Epoch, FleetId, LeaseId, LogIndex, NodeId, Severity, Sha256};
 
 use crate::fixtures::state_bytes;
 use crate::scenario::{
-    Draft, FLEET, World, cluster, init_fleet, instance, lease, nodes, open_upload, register, seq,
+    CommitDraft, FLEET, CoreTestWorld, cluster, init_fleet, instance, lease, nodes, open_upload, register, seq,
 };
 
 const RESTORE: u8 = 7;
@@ -38,14 +38,14 @@ fn piece(offset: usize, bytes: &[u8]) -> Command {
 }
 
 /// Returns a new fleet with the same identity and different nodes.
-fn new_fleet() -> World {
-    let mut world = World::empty();
+fn new_fleet() -> CoreTestWorld {
+    let mut world = CoreTestWorld::empty();
     world.voters = nodes(&[10, 11, 12]);
     world.ok(init_fleet());
     world
 }
 
-fn send(world: &mut World, bytes: &[u8]) {
+fn send(world: &mut CoreTestWorld, bytes: &[u8]) {
     for (number, part) in bytes.chunks(1000).enumerate() {
         let received = ((number * 1000) + part.len()) as u64;
         assert_eq!(
@@ -58,7 +58,7 @@ fn send(world: &mut World, bytes: &[u8]) {
 
 /// Returns a new fleet that has received the whole snapshot, and the command that finishes the
 /// restore.
-pub(crate) fn ready(snapshot: &State, old: &[u64]) -> (World, Command) {
+pub(crate) fn ready(snapshot: &State, old: &[u64]) -> (CoreTestWorld, Command) {
     let bytes = state_bytes(snapshot);
     let mut world = new_fleet();
     world.ok(begin(lease(RESTORE), &bytes, old));
@@ -66,7 +66,7 @@ pub(crate) fn ready(snapshot: &State, old: &[u64]) -> (World, Command) {
     (world, finish())
 }
 
-pub(crate) fn restored(snapshot: &State, old: &[u64]) -> World {
+pub(crate) fn restored(snapshot: &State, old: &[u64]) -> CoreTestWorld {
     let (mut world, finish) = ready(snapshot, old);
     assert_eq!(world.ok(finish), Outcome::Restored { generation: 1 });
     world
@@ -77,8 +77,8 @@ fn problem(problem: RestoreProblem) -> Refusal {
 }
 
 #[test]
-fn snapshot_restore_brings_everything_but_the_coordinators_of_then() {
-    let mut old = World::with_first_point();
+fn snapshot_restore_keeps_everything_except_old_coordinators() {
+    let mut old = CoreTestWorld::with_first_point();
     old.commit_delta(1);
     old.commit_unchanged(1);
     old.ok(register(2));
@@ -107,7 +107,7 @@ fn snapshot_restore_brings_everything_but_the_coordinators_of_then() {
     }));
     assert_eq!(added, Outcome::NodeAdded { node: NodeId::new(13) });
     let finding = world.state.findings().find(|(key, _)| key.kind == "restored").unwrap();
-    assert_eq!((finding.0.scope, finding.0.subject.as_str()), (Scope::Fleet, "1"));
+    assert_eq!((finding.0.scope, finding.0.subject.as_str()), (FindingScope::Fleet, "1"));
     world.assert_frozen(
         "restored",
         Severity::Warning,
@@ -122,8 +122,8 @@ fn snapshot_restore_brings_everything_but_the_coordinators_of_then() {
 }
 
 #[test]
-fn snapshot_restore_issues_nothing_twice() {
-    let mut old = World::with_first_point();
+fn snapshot_restore_never_reuses_epochs_or_sequences() {
+    let mut old = CoreTestWorld::with_first_point();
     old.commit_delta(1);
     let epoch = old.epoch(1);
     let mut world = restored(&old.state, &[1, 2, 3]);
@@ -143,7 +143,7 @@ fn snapshot_restore_issues_nothing_twice() {
     assert_eq!(world.state.cluster(&cluster(1)).unwrap().next_sequence(), seq(1_000_001));
 
     // No node holds the bundles yet, so a backup that depends on them is rejected (B1).
-    let statement = Draft::unchanged(&world, 1).command();
+    let statement = CommitDraft::unchanged(&world, 1).command();
     assert_eq!(world.refused(statement).code(), Code::BundleNotDurable);
     assert_eq!(
         world.state.absent_of(world.head(1).unwrap()),
@@ -161,7 +161,7 @@ fn snapshot_restore_issues_nothing_twice() {
         }));
     }
     assert_eq!(world.state.absent_bundles().len(), 0);
-    let low = Draft::unchanged(&world, 1);
+    let low = CommitDraft::unchanged(&world, 1);
     let mut low = low;
     low.commit.sequence = seq(3);
     assert_eq!(world.refused(low.command()).code(), Code::StaleHead, "a number of before");
@@ -179,7 +179,7 @@ fn snapshot_restore_issues_nothing_twice() {
     assert_eq!(row.epoch, Epoch::new(next.get() + 1_000_000));
 }
 
-fn restored_again(snapshot: &State) -> World {
+fn restored_again(snapshot: &State) -> CoreTestWorld {
     let bytes = state_bytes(snapshot);
     let mut world = new_fleet();
     world.ok(begin(lease(RESTORE), &bytes, &[10, 11, 12]));
@@ -190,8 +190,8 @@ fn restored_again(snapshot: &State) -> World {
 }
 
 #[test]
-fn snapshot_restore_is_whole_or_refused() {
-    let bytes = state_bytes(&World::with_first_point().state);
+fn snapshot_restore_is_atomic() {
+    let bytes = state_bytes(&CoreTestWorld::with_first_point().state);
     let mut world = new_fleet();
     assert_eq!(world.refused(finish()), Refusal::LeaseGone { lease: lease(RESTORE) });
     let begun = world.ok(begin(lease(RESTORE), &bytes, &[1]));
@@ -218,7 +218,7 @@ fn snapshot_restore_is_whole_or_refused() {
     }
     // The state is validated when the restore finishes. Here, a cluster was registered in the
     // meantime.
-    let mut taken = World { state: world.state.clone(), ..new_fleet() };
+    let mut taken = CoreTestWorld { state: world.state.clone(), ..new_fleet() };
     taken.ok(register(3));
     assert_eq!(taken.refused(finish()), problem(RestoreProblem::NotEmpty));
     assert_eq!(taken.refused(begin(lease(5), b"other", &[])), problem(RestoreProblem::NotEmpty));
@@ -241,8 +241,8 @@ fn snapshot_restore_is_whole_or_refused() {
 }
 
 #[test]
-fn snapshot_restore_takes_only_the_same_fleet() {
-    let snapshot = World::with_first_point().state;
+fn snapshot_restore_requires_same_fleet() {
+    let snapshot = CoreTestWorld::with_first_point().state;
     let bytes = state_bytes(&snapshot);
     let Command::BeginRestore(ours) = begin(lease(RESTORE), &bytes, &[]) else { unreachable!() };
     let mut world = new_fleet();
@@ -257,7 +257,7 @@ fn snapshot_restore_takes_only_the_same_fleet() {
     // Every key bundle is encrypted to the recovery key, so `force` cannot override a mismatch.
     let Command::InitFleet(mut fleet) = init_fleet() else { unreachable!() };
     fleet.recovery.hpke = [77; 32];
-    let mut stranger = World::empty();
+    let mut stranger = CoreTestWorld::empty();
     stranger.ok(Command::InitFleet(fleet));
     stranger.ok(Command::BeginRestore(BeginRestore { force: true, ..ours }));
     send(&mut stranger, &bytes);
@@ -270,7 +270,7 @@ fn snapshot_restore_takes_only_the_same_fleet() {
             sealed_root_key: b"sealed".to_vec(),
         })
     };
-    let mut old = World::with_first_point();
+    let mut old = CoreTestWorld::with_first_point();
     old.ok(root(b"old"));
     let bytes = state_bytes(&old.state);
     for (certificate, fits) in [(b"new", false), (b"old", true)] {
@@ -287,8 +287,8 @@ fn snapshot_restore_takes_only_the_same_fleet() {
 }
 
 #[test]
-fn snapshot_restore_goes_on_behind_a_raft_snapshot() {
-    let bytes = state_bytes(&World::with_first_point().state);
+fn snapshot_restore_resumes_after_raft_snapshot() {
+    let bytes = state_bytes(&CoreTestWorld::with_first_point().state);
     let mut world = new_fleet();
     world.ok(begin(lease(RESTORE), &bytes, &[1]));
     world.ok(piece(0, &bytes[..100]));
@@ -303,8 +303,8 @@ fn snapshot_restore_goes_on_behind_a_raft_snapshot() {
 }
 
 #[test]
-fn snapshot_restore_begins_points_as_many_steps_later_as_its_state_says() {
-    let old = World::with_first_point();
+fn snapshot_restore_skips_sequences_by_recorded_steps() {
+    let old = CoreTestWorld::with_first_point();
     let next = [0, 1, 1440].map(|steps| {
         let world = restored(&old.state.with_later_points(steps), &[1, 2, 3]);
         world.state.cluster(&cluster(1)).unwrap().next_sequence()

@@ -3,62 +3,62 @@
 use std::sync::Arc;
 
 use coordinator_core::{
-    Actor, BundleHome, Command, DecideAct, EndReadLease, HoldPoint, Keep, OperatorRole, Outcome,
-    PerformAct, Policies, Policy, RETENTION_LEVEL, RaiseLevel, RecordHolders, Refusal,
-    RemovePoints, Request, Rule, Run, Selector, Sender, SetBundleHome, SetPolicies, State, Zone,
+    Actor, BundleHome, Command, DecideAct, EndReadLease, HoldPoint, RetentionRuleSet, OperatorRole, Outcome,
+    PerformAct, RetentionPolicies, RetentionPolicyDefinition, RETENTION_LEVEL, RaiseLevel, RecordHolders, Refusal,
+    RemovePoints, Request, RetentionRule, SequenceRange, PolicySelector, AuditSender, SetBundleHome, SetPolicies, State, PolicyTimeZone,
     codec, limits,
 };
 use jiff::tz::TimeZoneDatabase;
 use proto_types::{BundleId, Level, LogIndex, LogTime, NodeId};
 
-use crate::scenario::{Draft, HOUR_MS, World, bundle, cluster, lease, seq};
+use crate::scenario::{CommitDraft, HOUR_MS, CoreTestWorld, bundle, cluster, lease, seq};
 
-pub(crate) fn zone(name: &str) -> Zone {
-    Zone::of(&TimeZoneDatabase::bundled().get(name).unwrap())
+pub(crate) fn zone(name: &str) -> PolicyTimeZone {
+    PolicyTimeZone::of(&TimeZoneDatabase::bundled().get(name).unwrap())
 }
 
-pub(crate) fn keep(rules: &[(Rule, u64)]) -> Keep {
-    rules.iter().fold(Keep::default(), |keep, (rule, number)| keep.with(*rule, *number))
+pub(crate) fn keep(rules: &[(RetentionRule, u64)]) -> RetentionRuleSet {
+    rules.iter().fold(RetentionRuleSet::default(), |keep, (rule, number)| keep.with(*rule, *number))
 }
 
 /// Returns one policy that applies to all clusters, in UTC.
-pub(crate) fn everywhere(rules: &[(Rule, u64)]) -> Policies {
-    let (name, clusters) = ("everywhere".to_owned(), Selector::default());
-    let list = vec![Policy { name, clusters, keep: keep(rules), lines: [5; 7] }];
-    Policies { file: "fleet.yaml".to_owned(), zone: zone("UTC"), list }
+pub(crate) fn everywhere(rules: &[(RetentionRule, u64)]) -> RetentionPolicies {
+    let (name, clusters) = ("everywhere".to_owned(), PolicySelector::default());
+    let list = vec![RetentionPolicyDefinition { name, clusters, keep: keep(rules), lines: [5; 7] }];
+    RetentionPolicies { file: "fleet.yaml".to_owned(), zone: zone("UTC"), list }
 }
 
-pub(crate) fn set(policies: Policies) -> Command {
+pub(crate) fn set(policies: RetentionPolicies) -> Command {
     Command::SetPolicies(SetPolicies { policies: Arc::new(policies) })
 }
 
-pub(crate) fn by(world: &mut World, actor: Actor, command: Command) -> Outcome {
+pub(crate) fn run_as(world: &mut CoreTestWorld, actor: Actor, command: Command) -> Outcome {
     world.ok(Command::RaiseLevel(RaiseLevel { to: RETENTION_LEVEL }));
-    let sender = Some(Sender { actor, certificate: None, via: NodeId::new(1) });
+    let sender = Some(AuditSender { actor, certificate: None, via: NodeId::new(1) });
     world.apply(&Request { sender, ..world.request(command) }).outcome
 }
 
-pub(crate) fn admin(world: &mut World, name: &str, command: Command) -> Outcome {
-    by(world, Actor::Operator { name: name.to_owned(), role: OperatorRole::Admin }, command)
+pub(crate) fn admin(world: &mut CoreTestWorld, name: &str, command: Command) -> Outcome {
+    run_as(world, Actor::Operator { name: name.to_owned(), role: OperatorRole::Admin }, command)
 }
 
 /// Approves a pending change as a second admin, waits out the delay and performs it.
-pub(crate) fn see_through(world: &mut World, act: LogIndex) {
+pub(crate) fn approve_and_perform(world: &mut CoreTestWorld, act: LogIndex) {
     admin(world, "bo", Command::DecideAct(DecideAct { act, approve: true }));
     world.now_ms += limits::ACT_DELAY_MS;
     world.ok(Command::PerformAct(PerformAct { act }));
 }
 
 /// Puts the policies into effect, with approval and delay if required.
-pub(crate) fn keep_by(world: &mut World, policies: Policies) {
+pub(crate) fn activate_policies(world: &mut CoreTestWorld, policies: RetentionPolicies) {
     match admin(world, "ann", set(policies)) {
-        Outcome::RetentionSet { act: Some(act), .. } => see_through(world, act),
+        Outcome::RetentionSet { act: Some(act), .. } => approve_and_perform(world, act),
         outcome => assert!(outcome.refusal().is_none(), "{outcome:?}"),
     }
 }
 
 /// Prunes as the leader does, and returns the number of backups removed.
-pub(crate) fn prune(world: &mut World) -> u64 {
+pub(crate) fn prune(world: &mut CoreTestWorld) -> u64 {
     let now = LogTime::from_millis(world.now_ms);
     let due = |state: &State| state.clusters().find_map(|c| state.removal_due(c, now, 0));
     let mut all = 0;
@@ -69,11 +69,11 @@ pub(crate) fn prune(world: &mut World) -> u64 {
         };
         all += removed;
     }
-    assert_eq!(through_bytes(&world.state), world.state);
+    assert_eq!(round_trip(&world.state), world.state);
     all
 }
 
-pub(crate) fn numbers(world: &World) -> Vec<u64> {
+pub(crate) fn numbers(world: &CoreTestWorld) -> Vec<u64> {
     world.state.points(&cluster(1)).map(|point| point.sequence.get()).collect()
 }
 
@@ -83,13 +83,13 @@ fn bytes_of(state: &State) -> Vec<u8> {
     bytes
 }
 
-fn through_bytes(state: &State) -> State {
+fn round_trip(state: &State) -> State {
     codec::read_state(&mut &bytes_of(state)[..]).unwrap()
 }
 
 /// Requests the removal of every sequence number, the widest range that a leader could propose.
-fn remove_all(world: &mut World) -> Outcome {
-    let runs = vec![Run { first: seq(0), last: seq(u64::MAX) }];
+fn remove_all(world: &mut CoreTestWorld) -> Outcome {
+    let runs = vec![SequenceRange { first: seq(0), last: seq(u64::MAX) }];
     world.ok(Command::RemovePoints(RemovePoints {
         cluster: cluster(1),
         runs,
@@ -99,31 +99,31 @@ fn remove_all(world: &mut World) -> Outcome {
 
 /// Returns a world with six backups in one hour (full, delta, unchanged, repack, delta, delta) and
 /// a policy that keeps one per day.
-fn six() -> World {
-    let mut world = World::with_first_point();
+fn world_with_six_points() -> CoreTestWorld {
+    let mut world = CoreTestWorld::with_first_point();
     world.commit_delta(1);
     world.commit_unchanged(1);
     let lease = world.open(1);
-    world.ok(Draft::repack(&world, 1, lease).command());
+    world.ok(CommitDraft::repack(&world, 1, lease).command());
     world.commit_delta(1);
     world.commit_delta(1);
-    keep_by(&mut world, everywhere(&[(Rule::Daily, 1)]));
+    activate_policies(&mut world, everywhere(&[(RetentionRule::Daily, 1)]));
     world
 }
 
-fn held(world: &World) -> Vec<&'static str> {
+fn needed_bundles(world: &CoreTestWorld) -> Vec<&'static str> {
     let all = ["c1", "m1", "k1", "w1", "c2", "m2", "c4", "m4", "k4", "w4", "c5", "m5", "c6", "m6"];
     all.into_iter().filter(|label| world.state.is_needed(&bundle(label))).collect()
 }
 
 #[test]
-fn invariant_b2_points_go_with_what_only_they_need_and_bases_stay() {
-    let mut world = six();
+fn invariant_b2_prune_frees_only_unshared_bundles() {
+    let mut world = world_with_six_points();
     let state = world.state.clone();
     let verdicts = state.verdicts(state.cluster(&cluster(1)).unwrap(), state.log_time());
     let before: u64 = state.bundles().map(|(_, row)| row.facts.bytes).sum();
     assert_eq!(prune(&mut world), 5);
-    assert_eq!(held(&world), ["c4", "m4", "k4", "w4", "c5", "c6", "m6"]);
+    assert_eq!(needed_bundles(&world), ["c4", "m4", "k4", "w4", "c5", "c6", "m6"]);
     let after: u64 = world.state.bundles().map(|(_, row)| row.facts.bytes).sum();
     assert_eq!(verdicts.freed(), (7, before - after), "as it was foretold");
     assert_eq!(world.head(1), state.newest_point(&cluster(1)));
@@ -133,11 +133,11 @@ fn invariant_b2_points_go_with_what_only_they_need_and_bases_stay() {
 }
 
 #[test]
-fn invariant_b2_a_removal_is_decided_again_and_spares_what_is_held_or_read() {
-    let mut world = six();
+fn invariant_b2_prune_rechecks_holds_and_read_leases() {
+    let mut world = world_with_six_points();
     let now = LogTime::from_millis(world.now_ms);
     let due = world.state.removal_due(world.state.cluster(&cluster(1)).unwrap(), now, 0).unwrap();
-    assert_eq!(due.runs, [Run { first: seq(1), last: seq(5) }]);
+    assert_eq!(due.runs, [SequenceRange { first: seq(1), last: seq(5) }]);
     // A read lease and a hold arrive between the leader's decision and its log entry.
     world.open_read(1, lease(1), 3);
     let until = now.plus_millis(HOUR_MS);
@@ -146,7 +146,7 @@ fn invariant_b2_a_removal_is_decided_again_and_spares_what_is_held_or_read() {
     assert_eq!(world.ok(Command::RemovePoints(due)), Outcome::PointsRemoved { removed: 3 });
     assert_eq!(numbers(&world), [3, 5, 6]);
     // Backup 3 is an unchanged statement, so all its bundles came from pruned backups.
-    assert_eq!(held(&world).len(), 14);
+    assert_eq!(needed_bundles(&world).len(), 14);
     assert_eq!(prune(&mut world), 0);
     world.ok(Command::EndReadLease(EndReadLease { lease: lease(1) }));
     world.now_ms += HOUR_MS;
@@ -155,12 +155,12 @@ fn invariant_b2_a_removal_is_decided_again_and_spares_what_is_held_or_read() {
 }
 
 #[test]
-fn invariant_b2_nothing_goes_without_a_policy_nor_what_is_not_named() {
-    let mut world = World::with_first_point();
+fn invariant_b2_prune_requires_policy_and_listed_sequence() {
+    let mut world = CoreTestWorld::with_first_point();
     world.commit_delta(1);
     assert_eq!(remove_all(&mut world), Outcome::PointsRemoved { removed: 0 });
-    let mut world = six();
-    let runs = vec![Run { first: seq(2), last: seq(3) }];
+    let mut world = world_with_six_points();
+    let runs = vec![SequenceRange { first: seq(2), last: seq(3) }];
     world.ok(Command::RemovePoints(RemovePoints {
         cluster: cluster(1),
         runs,
@@ -170,8 +170,8 @@ fn invariant_b2_nothing_goes_without_a_policy_nor_what_is_not_named() {
 }
 
 #[test]
-fn retention_leaves_a_point_alone_until_the_next_is_old_enough() {
-    let mut world = six();
+fn retention_waits_until_next_backup_is_old_enough() {
+    let mut world = world_with_six_points();
     prune(&mut world);
     world.commit_delta(1);
     let due = |after_ms| {
@@ -182,10 +182,10 @@ fn retention_leaves_a_point_alone_until_the_next_is_old_enough() {
 }
 
 #[test]
-fn retention_a_point_that_lacks_bundles_pushes_out_no_whole_one() {
-    let mut world = six();
+fn retention_damaged_backup_does_not_displace_intact_one() {
+    let mut world = world_with_six_points();
     let home = world.state.home().changed;
-    let lose = |world: &mut World, label: &str| {
+    let lose = |world: &mut CoreTestWorld, label: &str| {
         for node in [1, 2, 3].map(NodeId::new) {
             let (present, absent) = (vec![], vec![bundle(label)]);
             world.ok(Command::RecordHolders(RecordHolders { node, present, absent, home }));
@@ -200,14 +200,14 @@ fn retention_a_point_that_lacks_bundles_pushes_out_no_whole_one() {
 }
 
 #[test]
-fn retention_what_an_agent_held_stays_while_that_is_silent() {
-    let mut world = six();
-    let hold = |world: &World, number| {
+fn retention_keeps_hold_of_silent_agent() {
+    let mut world = world_with_six_points();
+    let hold = |world: &CoreTestWorld, number| {
         let until = LogTime::from_millis(world.now_ms + HOUR_MS);
         Command::HoldPoint(HoldPoint { cluster: cluster(1), sequence: seq(number), until })
     };
     let command = hold(&world, 2);
-    by(&mut world, Actor::Agent(cluster(1)), command);
+    run_as(&mut world, Actor::Agent(cluster(1)), command);
     world.now_ms += 1000 * HOUR_MS;
     let command = hold(&world, 6);
     admin(&mut world, "ann", command);
@@ -223,13 +223,13 @@ fn retention_what_an_agent_held_stays_while_that_is_silent() {
 }
 
 #[test]
-fn retention_a_commit_said_again_is_known_when_its_parent_is_gone() {
+fn retention_commit_retry_succeeds_after_parent_is_pruned() {
     for is_changed in [true, false] {
-        let mut world = six();
+        let mut world = world_with_six_points();
         let lease = world.open(1);
         let draft = match is_changed {
-            true => Draft::delta(&world, 1, lease),
-            false => Draft::unchanged(&world, 1),
+            true => CommitDraft::delta(&world, 1, lease),
+            false => CommitDraft::unchanged(&world, 1),
         };
         let outcome = world.ok(draft.command());
         assert_eq!(prune(&mut world), 6);
@@ -238,8 +238,8 @@ fn retention_a_commit_said_again_is_known_when_its_parent_is_gone() {
 }
 
 #[test]
-fn invariant_b2_what_goes_during_a_move_is_deleted_in_the_bucket_too() {
-    let mut world = six();
+fn invariant_b2_prune_during_migration_deletes_bucket_objects() {
+    let mut world = world_with_six_points();
     world.ok(Command::SetBundleHome(SetBundleHome::Begin { to: BundleHome::Bucket }));
     prune(&mut world);
     let objects: Vec<(LogIndex, BundleId)> = world.state.objects_to_delete().collect();
@@ -248,21 +248,21 @@ fn invariant_b2_what_goes_during_a_move_is_deleted_in_the_bucket_too() {
 }
 
 #[test]
-fn retention_a_long_history_goes_in_entries_of_bounded_work() {
-    let mut world = World::with_first_point();
+fn retention_prunes_long_history_in_bounded_batches() {
+    let mut world = CoreTestWorld::with_first_point();
     for _ in 0..limits::REMOVED_POINTS_MAX + 10 {
         world.commit_unchanged(1);
     }
-    keep_by(&mut world, everywhere(&[(Rule::Daily, 1)]));
+    activate_policies(&mut world, everywhere(&[(RetentionRule::Daily, 1)]));
     let removed = limits::REMOVED_POINTS_MAX as u64;
     assert_eq!(remove_all(&mut world), Outcome::PointsRemoved { removed });
     assert_eq!(prune(&mut world), 10);
 }
 
 #[test]
-fn retention_of_a_busy_cluster_with_many_points_takes_few_entries() {
-    let mut world = World::with_first_point();
-    keep_by(&mut world, everywhere(&[(Rule::Within, 1024 * 4)]));
+fn retention_of_busy_cluster_uses_few_log_entries() {
+    let mut world = CoreTestWorld::with_first_point();
+    activate_policies(&mut world, everywhere(&[(RetentionRule::Within, 1024 * 4)]));
     let (mut entries, mut removed) = (0, 0);
     for _ in 0..1124 {
         world.now_ms += 4000;
@@ -283,8 +283,8 @@ fn retention_of_a_busy_cluster_with_many_points_takes_few_entries() {
 }
 
 #[test]
-fn retention_points_stand_alone_from_their_level_and_not_before() {
-    let mut world = World::with_first_point();
+fn retention_level_enables_self_contained_backup_rows() {
+    let mut world = CoreTestWorld::with_first_point();
     world.commit_delta(1);
     world.commit_unchanged(1);
     let before = Level::new(RETENTION_LEVEL.get() - 1);
@@ -303,12 +303,12 @@ fn retention_points_stand_alone_from_their_level_and_not_before() {
     world.ok(Command::RaiseLevel(RaiseLevel { to: RETENTION_LEVEL }));
     // Each backup adds a tag, a length and one byte per bundle (4, 6 and 6 bundles).
     assert_eq!(bytes_of(&world.state).len(), old.len() + 3 * 3 + 16);
-    assert_eq!(through_bytes(&world.state), world.state);
+    assert_eq!(round_trip(&world.state), world.state);
 }
 
 #[test]
-fn retention_a_state_whose_counts_are_wrong_is_refused() {
-    let mut world = six();
+fn retention_rejects_state_with_wrong_reference_counts() {
+    let mut world = world_with_six_points();
     prune(&mut world);
     let bytes = bytes_of(&world.state);
     // The remaining backup lists seven consecutive entries of the bundle table. Corrupt the list to

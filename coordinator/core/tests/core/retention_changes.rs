@@ -2,24 +2,24 @@
 //! takes effect immediately; one that keeps fewer becomes a pending change.
 
 use coordinator_core::{
-    Actor, Command, ConfirmTime, CreateEnrolToken, DecideAct, DelayedAct, EnrolGrant, FreezeTime,
-    Jump, OperatorRole, Outcome, PartyId, PerformAct, Policies, Policy, RedeemEnrolToken, Refusal,
-    RemovePoints, RequestAct, RevokeParty, Rule, Run, Selector, SetAuthority, SetLabels, State,
-    Term, Zone, codec, limits,
+    Actor, Command, ConfirmTime, CreateEnrolToken, DecideAct, DelayedAct, EnrollGrant, FreezeTime,
+    ClockJump, OperatorRole, Outcome, PrincipalId, PerformAct, RetentionPolicies, RetentionPolicyDefinition, RedeemEnrolToken, Refusal,
+    RemovePoints, RequestAct, RevokeParty, RetentionRule, SequenceRange, PolicySelector, SetAuthority, SetLabels, State,
+    PolicySelectorTerm, PolicyTimeZone, codec, limits,
 };
 use proto_types::{ClusterId, LogIndex, LogTime, NodeId, SigningPublicKey};
 
 use crate::retention::{
-    admin, by, everywhere, keep, keep_by, numbers, prune, see_through, set, zone,
+    admin, run_as, everywhere, keep, activate_policies, numbers, prune, approve_and_perform, set, zone,
 };
-use crate::scenario::{HOUR_MS, World, cluster, nodes, seq};
+use crate::scenario::{HOUR_MS, CoreTestWorld, cluster, nodes, seq};
 use OperatorRole::{Admin, Viewer};
-use Rule::{Daily, Hourly, Last};
+use RetentionRule::{Daily, Hourly, Last};
 
 const WAIT_MS: u64 = limits::ACT_DELAY_MS;
-const AT_ONCE: Outcome = Outcome::RetentionSet { act: None, withdrawn: None };
+const APPLIED_IMMEDIATELY: Outcome = Outcome::RetentionSet { act: None, withdrawn: None };
 
-fn waits(outcome: &Outcome) -> LogIndex {
+fn expect_pending(outcome: &Outcome) -> LogIndex {
     match outcome {
         Outcome::RetentionSet { act: Some(act), .. } => *act,
         other => panic!("{other:?}"),
@@ -27,10 +27,10 @@ fn waits(outcome: &Outcome) -> LogIndex {
 }
 
 /// Returns `policies` with an additional policy for clusters that have the given label.
-fn and(mut policies: Policies, (key, value): (&str, &str), rules: &[(Rule, u64)]) -> Policies {
-    let term = Term { values: [value.to_owned()].into(), is_negated: false };
-    let clusters = Selector([(key.to_owned(), term)].into());
-    policies.list.push(Policy { name: key.to_owned(), clusters, keep: keep(rules), lines: [9; 7] });
+fn with_label_policy(mut policies: RetentionPolicies, (key, value): (&str, &str), rules: &[(RetentionRule, u64)]) -> RetentionPolicies {
+    let term = PolicySelectorTerm { values: [value.to_owned()].into(), is_negated: false };
+    let clusters = PolicySelector([(key.to_owned(), term)].into());
+    policies.list.push(RetentionPolicyDefinition { name: key.to_owned(), clusters, keep: keep(rules), lines: [9; 7] });
     policies
 }
 
@@ -45,8 +45,8 @@ fn label(text: &str) -> Command {
 }
 
 /// Returns a world with three backups, one hour apart.
-fn world() -> World {
-    let mut world = World::with_first_point();
+fn world() -> CoreTestWorld {
+    let mut world = CoreTestWorld::with_first_point();
     for _ in 0..2 {
         world.now_ms += HOUR_MS;
         world.commit_delta(1);
@@ -55,57 +55,57 @@ fn world() -> World {
 }
 
 #[test]
-fn retention_that_keeps_less_takes_two_admins_and_the_wait() {
+fn retention_reduction_needs_two_admins_and_delay() {
     let mut world = world();
     let daily = || set(everywhere(&[(Daily, 1)]));
     let viewer = Actor::Operator { name: "vi".to_owned(), role: OperatorRole::Operator };
     for actor in [viewer, Actor::Agent(cluster(1)), Actor::Coordinator(NodeId::new(1))] {
         for command in [daily(), label("a=b")] {
-            let outcome = by(&mut world, actor.clone(), command);
+            let outcome = run_as(&mut world, actor.clone(), command);
             assert_eq!(outcome, Outcome::Refused(Refusal::SecondAdminNeeded), "{actor:?}");
         }
     }
     // Without a policy all backups are kept, so the first policy keeps fewer.
-    let act = waits(&admin(&mut world, "ann", daily()));
+    let act = expect_pending(&admin(&mut world, "ann", daily()));
     world.now_ms += 2 * WAIT_MS;
-    assert_eq!(waits(&admin(&mut world, "ann", daily())), act, "said again");
+    assert_eq!(expect_pending(&admin(&mut world, "ann", daily())), act, "said again");
     assert_eq!(world.refused(Command::PerformAct(PerformAct { act })), Refusal::ActNotDue { act });
     let own = admin(&mut world, "ann", Command::DecideAct(DecideAct { act, approve: true }));
     assert_eq!(own, Outcome::Refused(Refusal::SecondAdminNeeded));
     assert_eq!(prune(&mut world), 0);
-    see_through(&mut world, act);
+    approve_and_perform(&mut world, act);
     assert_eq!((prune(&mut world), world.state.findings().count()), (2, 0));
-    assert_eq!(world.state.in_force().unwrap().by, "ann");
+    assert_eq!(world.state.active_policies().unwrap().by, "ann");
 }
 
 #[test]
-fn retention_that_keeps_more_counts_at_once() {
+fn retention_increase_applies_immediately() {
     let mut before = world();
-    keep_by(&mut before, everywhere(&[(Daily, 7), (Last, 3)]));
+    activate_policies(&mut before, everywhere(&[(Daily, 7), (Last, 3)]));
     let same = || everywhere(&[(Daily, 7), (Last, 3)]);
     for (policies, counts) in [
         (same(), true),
         (everywhere(&[(Daily, 8), (Last, 3), (Hourly, 1)]), true),
         // An additional policy never weakens an existing one.
-        (and(same(), ("env", "prod"), &[(Daily, 1)]), true),
-        (Policies { list: vec![], ..same() }, true),
-        (Policies { zone: zone("Etc/UTC"), ..same() }, true),
+        (with_label_policy(same(), ("env", "prod"), &[(Daily, 1)]), true),
+        (RetentionPolicies { list: vec![], ..same() }, true),
+        (RetentionPolicies { zone: zone("Etc/UTC"), ..same() }, true),
         (everywhere(&[(Daily, 6), (Last, 3)]), false),
         (everywhere(&[(Daily, 700)]), false),
-        (Policies { zone: zone("Europe/Berlin"), ..same() }, false),
+        (RetentionPolicies { zone: zone("Europe/Berlin"), ..same() }, false),
     ] {
         let outcome = admin(&mut before.clone(), "ann", set(policies.clone()));
-        assert_eq!(outcome == AT_ONCE, counts, "{policies:?}: {outcome:?}");
+        assert_eq!(outcome == APPLIED_IMMEDIATELY, counts, "{policies:?}: {outcome:?}");
     }
     let alone = admin(&mut before, "ann", set(everywhere(&[(Last, 1000)])));
     assert!(matches!(alone, Outcome::Refused(Refusal::InvalidField { .. })), "{alone:?}");
 }
 
 #[test]
-fn retention_the_part_of_a_waiting_change_that_keeps_more_counts_already() {
+fn retention_increase_within_pending_change_applies_immediately() {
     let mut world = world();
-    keep_by(&mut world, everywhere(&[(Daily, 1)]));
-    let act = waits(&admin(&mut world, "ann", set(everywhere(&[(Hourly, 2)]))));
+    activate_policies(&mut world, everywhere(&[(Daily, 1)]));
+    let act = expect_pending(&admin(&mut world, "ann", set(everywhere(&[(Hourly, 2)]))));
     prune(&mut world);
     assert_eq!(numbers(&world), [2, 3]);
     admin(&mut world, "bo", Command::DecideAct(DecideAct { act, approve: false }));
@@ -117,13 +117,13 @@ fn retention_the_part_of_a_waiting_change_that_keeps_more_counts_already() {
 }
 
 #[test]
-fn retention_an_approval_is_not_for_the_change_that_comes_after_it() {
+fn retention_approval_does_not_cover_later_change() {
     let mut world = world();
-    keep_by(&mut world, everywhere(&[(Daily, 7)]));
-    let first = waits(&admin(&mut world, "ann", set(everywhere(&[(Daily, 6)]))));
+    activate_policies(&mut world, everywhere(&[(Daily, 7)]));
+    let first = expect_pending(&admin(&mut world, "ann", set(everywhere(&[(Daily, 6)]))));
     admin(&mut world, "bo", Command::DecideAct(DecideAct { act: first, approve: true }));
     let outcome = admin(&mut world, "ann", set(everywhere(&[(Daily, 1)])));
-    let second = waits(&outcome);
+    let second = expect_pending(&outcome);
     assert_eq!(outcome, Outcome::RetentionSet { act: Some(second), withdrawn: Some(first) });
     world.now_ms += WAIT_MS;
     assert_eq!(world.state.acts_due(LogTime::from_millis(world.now_ms)), []);
@@ -134,61 +134,61 @@ fn retention_an_approval_is_not_for_the_change_that_comes_after_it() {
 }
 
 #[test]
-fn retention_labels_wait_where_the_cluster_would_keep_less() {
+fn retention_reducing_label_change_is_delayed() {
     let mut world = world();
-    assert_eq!(admin(&mut world, "ann", label("team=a")), AT_ONCE, "there is no policy");
-    keep_by(&mut world, and(everywhere(&[(Daily, 1)]), ("env", "prod"), &[(Hourly, 9)]));
-    assert_eq!(admin(&mut world, "ann", label("team")), AT_ONCE);
+    assert_eq!(admin(&mut world, "ann", label("team=a")), APPLIED_IMMEDIATELY, "there is no policy");
+    activate_policies(&mut world, with_label_policy(everywhere(&[(Daily, 1)]), ("env", "prod"), &[(Hourly, 9)]));
+    assert_eq!(admin(&mut world, "ann", label("team")), APPLIED_IMMEDIATELY);
     for change in ["env", "env=dev"] {
         let mut world = world.clone();
-        let act = waits(&admin(&mut world, "ann", label(change)));
-        assert_eq!(waits(&admin(&mut world, "bo", label(change))), act);
+        let act = expect_pending(&admin(&mut world, "ann", label(change)));
+        assert_eq!(expect_pending(&admin(&mut world, "bo", label(change))), act);
         assert_eq!(world.state.cluster(&cluster(1)).unwrap().labels["env"], "prod");
         assert_eq!(prune(&mut world), 0);
-        see_through(&mut world, act);
+        approve_and_perform(&mut world, act);
         assert_eq!(prune(&mut world), 2);
-        assert_eq!(admin(&mut world, "ann", label("env=prod")), AT_ONCE);
+        assert_eq!(admin(&mut world, "ann", label("env=prod")), APPLIED_IMMEDIATELY);
     }
     // Deleting a cluster also removes its pending changes.
     let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
     let asked = admin(&mut world, "ann", Command::RequestAct(RequestAct { what }));
     let Outcome::ActRequested { act } = asked else { panic!("{asked:?}") };
-    waits(&admin(&mut world, "ann", label("env")));
-    see_through(&mut world, act);
+    expect_pending(&admin(&mut world, "ann", label("env")));
+    approve_and_perform(&mut world, act);
     assert_eq!(world.state.acts().count(), 0);
 }
 
 #[test]
-fn retention_two_harmless_changes_make_no_harmful_one() {
+fn retention_combined_changes_cannot_bypass_delay() {
     let mut before = world();
-    keep_by(&mut before, everywhere(&[(Daily, 30)]));
+    activate_policies(&mut before, everywhere(&[(Daily, 30)]));
     admin(&mut before, "ann", label("tier=gold"));
-    let split = || and(everywhere(&[(Daily, 1)]), ("tier", "gold"), &[(Daily, 29)]);
+    let split = || with_label_policy(everywhere(&[(Daily, 1)]), ("tier", "gold"), &[(Daily, 29)]);
     // The label has no effect yet, but it will under the pending policies, whose approval relies on
     // it.
     let mut world = before.clone();
-    waits(&admin(&mut world, "ann", set(split())));
-    waits(&admin(&mut world, "ann", label("tier")));
+    expect_pending(&admin(&mut world, "ann", set(split())));
+    expect_pending(&admin(&mut world, "ann", label("tier")));
     // The same applies in the reverse order.
     let mut world = before;
-    let gold = |daily| and(everywhere(&[(Daily, daily)]), ("tier", "gold"), &[(Daily, 31)]);
-    assert_eq!(admin(&mut world, "ann", set(gold(30))), AT_ONCE);
-    assert_eq!(admin(&mut world.clone(), "ann", set(gold(1))), AT_ONCE);
-    waits(&admin(&mut world, "ann", label("tier")));
-    waits(&admin(&mut world, "ann", set(gold(1))));
+    let gold = |daily| with_label_policy(everywhere(&[(Daily, daily)]), ("tier", "gold"), &[(Daily, 31)]);
+    assert_eq!(admin(&mut world, "ann", set(gold(30))), APPLIED_IMMEDIATELY);
+    assert_eq!(admin(&mut world.clone(), "ann", set(gold(1))), APPLIED_IMMEDIATELY);
+    expect_pending(&admin(&mut world, "ann", label("tier")));
+    expect_pending(&admin(&mut world, "ann", set(gold(1))));
 }
 
 #[test]
-fn retention_a_new_fleet_takes_its_first_policies_from_its_coordinator_once() {
-    let (mut world, own) = (World::new(), || Actor::Coordinator(NodeId::new(1)));
-    assert_eq!(by(&mut world, own(), set(everywhere(&[(Daily, 7)]))), AT_ONCE);
-    assert!(by(&mut world, own(), set(everywhere(&[(Daily, 1)]))).refusal().is_some());
+fn retention_coordinator_sets_initial_policies_only_once() {
+    let (mut world, own) = (CoreTestWorld::new(), || Actor::Coordinator(NodeId::new(1)));
+    assert_eq!(run_as(&mut world, own(), set(everywhere(&[(Daily, 7)]))), APPLIED_IMMEDIATELY);
+    assert!(run_as(&mut world, own(), set(everywhere(&[(Daily, 1)]))).refusal().is_some());
 }
 
 /// Enrolls a user with the given token and key, as the leader enrolls the first admin.
-fn enrol(world: &mut World, name: &str, role: OperatorRole, token: u8, key: u8) {
-    let again = world.state.party(&PartyId::Operator(name.to_owned())).is_some();
-    let grant = EnrolGrant::Operator { name: name.to_owned(), role, again };
+fn enroll(world: &mut CoreTestWorld, name: &str, role: OperatorRole, token: u8, key: u8) {
+    let again = world.state.principal(&PrincipalId::Operator(name.to_owned())).is_some();
+    let grant = EnrollGrant::Operator { name: name.to_owned(), role, again };
     let create = CreateEnrolToken { token: [token; 32], grant, count: 1, ttl_ms: 1000 };
     admin(world, "ann", Command::CreateEnrolToken(Box::new(create)));
     world.ok(Command::RedeemEnrolToken(Box::new(RedeemEnrolToken {
@@ -202,7 +202,7 @@ fn enrol(world: &mut World, name: &str, role: OperatorRole, token: u8, key: u8) 
     })));
 }
 
-fn with_authority() -> World {
+fn with_authority() -> CoreTestWorld {
     let mut world = world();
     let authority = SetAuthority { root_certificate: vec![1], sealed_root_key: vec![2] };
     world.ok(Command::SetAuthority(authority));
@@ -211,9 +211,9 @@ fn with_authority() -> World {
 
 /// Returns the number of delay periods, up to four, after which this admin's change is performed
 /// without approval.
-fn done_after(world: &World, name: &str) -> Option<u64> {
+fn delays_until_performed(world: &CoreTestWorld, name: &str) -> Option<u64> {
     let mut world = world.clone();
-    let act = waits(&admin(&mut world, name, set(everywhere(&[(Daily, 1)]))));
+    let act = expect_pending(&admin(&mut world, name, set(everywhere(&[(Daily, 1)]))));
     let began = world.now_ms;
     (1..=4).find(|waits| {
         world.now_ms = began + waits * WAIT_MS - 1;
@@ -227,15 +227,15 @@ fn done_after(world: &World, name: &str) -> Option<u64> {
 }
 
 #[test]
-fn retention_the_only_admin_needs_the_wait_alone() {
-    assert_eq!(done_after(&world(), "ann"), None, "certificates come from elsewhere");
+fn retention_sole_admin_needs_only_the_delay() {
+    assert_eq!(delays_until_performed(&world(), "ann"), None, "certificates come from elsewhere");
     let mut world = with_authority();
-    assert_eq!(done_after(&world, "ann"), Some(1), "a first admin who has no row");
-    enrol(&mut world, "ann", Admin, 1, 1);
-    enrol(&mut world, "vi", Viewer, 2, 12);
-    assert_eq!(done_after(&world, "ann"), Some(1));
-    enrol(&mut world, "ann", Admin, 3, 13);
-    assert_eq!(done_after(&world, "ann"), Some(1), "with a new key");
+    assert_eq!(delays_until_performed(&world, "ann"), Some(1), "a first admin who has no row");
+    enroll(&mut world, "ann", Admin, 1, 1);
+    enroll(&mut world, "vi", Viewer, 2, 12);
+    assert_eq!(delays_until_performed(&world, "ann"), Some(1));
+    enroll(&mut world, "ann", Admin, 3, 13);
+    assert_eq!(delays_until_performed(&world, "ann"), Some(1), "with a new key");
     // Deleting a cluster still requires two admins.
     let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
     admin(&mut world, "ann", Command::RequestAct(RequestAct { what }));
@@ -243,35 +243,35 @@ fn retention_the_only_admin_needs_the_wait_alone() {
 }
 
 #[test]
-fn retention_who_makes_himself_the_only_admin_waits_twice() {
+fn retention_removing_other_admin_doubles_delay() {
     let mut two = with_authority();
-    enrol(&mut two, "ann", Admin, 1, 1);
-    enrol(&mut two, "bo", Admin, 2, 12);
-    assert_eq!(done_after(&two, "ann"), None);
+    enroll(&mut two, "ann", Admin, 1, 1);
+    enroll(&mut two, "bo", Admin, 2, 12);
+    assert_eq!(delays_until_performed(&two, "ann"), None);
     let revoke =
-        |name: &str| Command::RevokeParty(RevokeParty { party: PartyId::Operator(name.into()) });
+        |name: &str| Command::RevokeParty(RevokeParty { party: PrincipalId::Operator(name.into()) });
     let mut world = two.clone();
     admin(&mut world, "ann", revoke("bo"));
-    assert_eq!(done_after(&world, "ann"), Some(2));
+    assert_eq!(delays_until_performed(&world, "ann"), Some(2));
     world.now_ms += WAIT_MS;
-    assert_eq!(done_after(&world, "ann"), Some(1));
+    assert_eq!(delays_until_performed(&world, "ann"), Some(1));
     let mut world = two;
-    enrol(&mut world, "bo", Viewer, 3, 13);
-    assert_eq!(done_after(&world, "ann"), Some(2));
+    enroll(&mut world, "bo", Viewer, 3, 13);
+    assert_eq!(delays_until_performed(&world, "ann"), Some(2));
     assert_eq!(prune(&mut world), 0);
     // If the first admin has no row, the second admin is still not treated as the only one.
     let mut world = with_authority();
-    enrol(&mut world, "bo", Admin, 2, 12);
-    assert_eq!(done_after(&world, "bo"), None);
+    enroll(&mut world, "bo", Admin, 2, 12);
+    assert_eq!(delays_until_performed(&world, "bo"), None);
     admin(&mut world, "bo", revoke("ann"));
-    assert_eq!(done_after(&world, "bo"), Some(2));
+    assert_eq!(delays_until_performed(&world, "bo"), Some(2));
 }
 
 #[test]
-fn invariant_t1_a_jump_of_the_clocks_is_no_wait_of_the_only_admin() {
+fn invariant_t1_clock_jump_cannot_skip_sole_admin_delay() {
     let mut world = with_authority();
-    let act = waits(&admin(&mut world, "ann", set(everywhere(&[(Daily, 1)]))));
-    let jump = Jump { by_ms: 1 << 40, elapsed_known: true, nodes: nodes(&[1, 2]) };
+    let act = expect_pending(&admin(&mut world, "ann", set(everywhere(&[(Daily, 1)]))));
+    let jump = ClockJump { by_ms: 1 << 40, elapsed_known: true, nodes: nodes(&[1, 2]) };
     world.ok(Command::FreezeTime(FreezeTime { jump }));
     world.now_ms += 10 * WAIT_MS;
     world.ok(Command::ConfirmTime(ConfirmTime));
@@ -283,28 +283,28 @@ fn retention_the_largest_policies_fit_a_log_entry() {
     let zones = jiff::tz::TimeZoneDatabase::bundled();
     let all = zones
         .available()
-        .map(|name| set(Policies { zone: zone(name.as_str()), ..everywhere(&[(Daily, 1)]) }));
-    let world = World::new();
+        .map(|name| set(RetentionPolicies { zone: zone(name.as_str()), ..everywhere(&[(Daily, 1)]) }));
+    let world = CoreTestWorld::new();
     let encoded = |command| codec::encode_request(&world.request(command));
     let longest = all.map(encoded).max_by_key(Vec::len).unwrap();
     let Command::SetPolicies(command) = codec::decode_request(&longest).unwrap().command else {
         panic!()
     };
-    let mut policies = Policies { list: vec![], ..(*command.policies).clone() };
+    let mut policies = RetentionPolicies { list: vec![], ..(*command.policies).clone() };
     let value = "v".repeat(limits::SELECTOR_BYTES_MAX / limits::POLICIES_MAX - 13);
     for n in 0..limits::POLICIES_MAX {
-        policies = and(policies, (&format!("{n:02}"), &value), &Rule::ALL.map(|r| (r, r.most())));
+        policies = with_label_policy(policies, (&format!("{n:02}"), &value), &RetentionRule::ALL.map(|r| (r, r.max_value())));
         let policy = policies.list.last_mut().unwrap();
         (policy.name, policy.lines) = (format!("{n:063}"), [200_000; 7]);
     }
     let bytes = encoded(set(policies.clone())).len();
     // The entry limit is 16 KiB, less some space for the sender.
     assert!(bytes <= 15 << 10, "{bytes}");
-    waits(&admin(
+    expect_pending(&admin(
         &mut world.clone(),
         "ann",
-        set(and(
-            Policies { list: policies.list[1..].to_vec(), ..policies },
+        set(with_label_policy(
+            RetentionPolicies { list: policies.list[1..].to_vec(), ..policies },
             ("env", "prod"),
             &[(Daily, 1)],
         )),
@@ -313,16 +313,16 @@ fn retention_the_largest_policies_fit_a_log_entry() {
 
 /// Returns sample policies. The zone has explicit offsets, so that a tzdata update cannot change
 /// the fixture bytes.
-fn sample() -> Policies {
-    let zone = Zone::of(&jiff::tz::TimeZone::posix("<+01>-1").unwrap());
-    let mut policies = and(everywhere(&[(Last, 1), (Daily, 1)]), ("env", "dev"), &[(Hourly, 48)]);
+fn sample() -> RetentionPolicies {
+    let zone = PolicyTimeZone::of(&jiff::tz::TimeZone::posix("<+01>-1").unwrap());
+    let mut policies = with_label_policy(everywhere(&[(Last, 1), (Daily, 1)]), ("env", "dev"), &[(Hourly, 48)]);
     policies.list[1].clusters.0.values_mut().for_each(|term| term.is_negated = true);
-    Policies { zone, ..policies }
+    RetentionPolicies { zone, ..policies }
 }
 
 /// Returns a sample of every command for the format fixtures.
 pub(crate) fn commands() -> Vec<(&'static str, Command)> {
-    let runs = [(1, 5), (9, 9)].map(|(first, last)| Run { first: seq(first), last: seq(last) });
+    let runs = [(1, 5), (9, 9)].map(|(first, last)| SequenceRange { first: seq(first), last: seq(last) });
     let removal = RemovePoints { cluster: cluster(1), runs: runs.to_vec(), verified: Vec::new() };
     vec![
         ("set_policies", set(sample())),
@@ -336,11 +336,11 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
 pub(crate) fn state() -> State {
     let mut world = with_authority();
     world.commit_unchanged(1);
-    enrol(&mut world, "bo", Admin, 1, 1);
-    keep_by(&mut world, sample());
-    enrol(&mut world, "bo", Viewer, 2, 12);
+    enroll(&mut world, "bo", Admin, 1, 1);
+    activate_policies(&mut world, sample());
+    enroll(&mut world, "bo", Viewer, 2, 12);
     assert_eq!(prune(&mut world), 1);
-    waits(&admin(&mut world, "ann", label("env=dev")));
-    waits(&admin(&mut world, "ann", set(everywhere(&[(Daily, 1)]))));
+    expect_pending(&admin(&mut world, "ann", label("env=dev")));
+    expect_pending(&admin(&mut world, "ann", set(everywhere(&[(Daily, 1)]))));
     world.state
 }

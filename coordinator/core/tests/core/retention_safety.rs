@@ -3,38 +3,38 @@
 
 use coordinator_core::{
     Actor, AgentVersion, ClearFinding, Command, DelayedAct, FindingKey, Outcome, PROTECTION_LEVEL,
-    RaiseFinding, RaiseLevel, RecordAgent, RecordHolders, Refusal, RemovePoints, RequestAct, Rule,
-    Run, Scope, State,
+    RaiseFinding, RaiseLevel, RecordAgent, RecordHolders, Refusal, RemovePoints, RequestAct, RetentionRule,
+    SequenceRange, FindingScope, State,
 };
 use proptest::prelude::*;
 use proto_types::{LogTime, NodeId, Severity};
 
-use crate::retention::{admin, by, everywhere, keep_by, numbers, prune};
-use crate::scenario::{Draft, HOUR_MS, World, bundle, cluster, seq};
+use crate::retention::{admin, run_as, everywhere, activate_policies, numbers, prune};
+use crate::scenario::{CommitDraft, HOUR_MS, CoreTestWorld, bundle, cluster, seq};
 
-fn upgrade(world: &mut World) {
+fn upgrade(world: &mut CoreTestWorld) {
     world.ok(Command::RaiseLevel(RaiseLevel { to: PROTECTION_LEVEL }));
 }
 
 /// Returns a world with one backup of 7 items and a policy that keeps `days` daily backups.
-fn keeping_days(days: u64) -> World {
-    let mut world = World::with_first_point();
-    keep_by(&mut world, everywhere(&[(Rule::Daily, days)]));
+fn keeping_days(days: u64) -> CoreTestWorld {
+    let mut world = CoreTestWorld::with_first_point();
+    activate_policies(&mut world, everywhere(&[(RetentionRule::Daily, days)]));
     upgrade(&mut world);
     world
 }
 
 /// Commits a full backup of `items` items, `hours` later.
-fn back_up(world: &mut World, hours: u64, items: u64) {
+fn back_up(world: &mut CoreTestWorld, hours: u64, items: u64) {
     world.now_ms += hours * HOUR_MS;
     let lease = world.open(1);
-    let mut commit = Draft::repack(world, 1, lease).build();
+    let mut commit = CommitDraft::repack(world, 1, lease).build();
     (commit.items, commit.logical_bytes) = (items, items * 100);
     world.ok(Command::CommitPoint(commit.into()));
 }
 
 /// Makes every coordinator report that its copy of a backup's content is damaged.
-fn damage(world: &mut World, number: u64) {
+fn damage(world: &mut CoreTestWorld, number: u64) {
     let home = world.state.home().changed;
     for node in [1, 2, 3].map(NodeId::new) {
         let (present, absent) = (vec![], vec![bundle(&format!("c{number}"))]);
@@ -43,7 +43,7 @@ fn damage(world: &mut World, number: u64) {
 }
 
 fn key(kind: &str) -> FindingKey {
-    FindingKey { scope: Scope::Cluster(cluster(1)), kind: kind.to_owned(), subject: "conf".into() }
+    FindingKey { scope: FindingScope::Cluster(cluster(1)), kind: kind.to_owned(), subject: "conf".into() }
 }
 
 fn raise(kind: &str, message: &str, held: &[u64]) -> Command {
@@ -62,7 +62,7 @@ fn clear(key: FindingKey) -> Command {
 
 fn removal(runs: &[(u64, u64)], verified: &[(u64, u64)]) -> Command {
     let of = |runs: &[(u64, u64)]| {
-        runs.iter().map(|(first, last)| Run { first: seq(*first), last: seq(*last) }).collect()
+        runs.iter().map(|(first, last)| SequenceRange { first: seq(*first), last: seq(*last) }).collect()
     };
     Command::RemovePoints(RemovePoints {
         cluster: cluster(1),
@@ -76,12 +76,12 @@ fn current_agent() -> Command {
     Command::RecordAgent(RecordAgent { cluster: cluster(1), agent })
 }
 
-fn mass_deletion(world: &World) -> Option<RaiseFinding> {
+fn mass_deletion(world: &CoreTestWorld) -> Option<RaiseFinding> {
     let cluster = world.state.cluster(&cluster(1)).unwrap();
     world.state.mass_deletion(cluster).map(|(finding, _)| finding)
 }
 
-fn last_good(world: &World) -> Option<u64> {
+fn last_good(world: &CoreTestWorld) -> Option<u64> {
     world.state.newest_proved_point(&cluster(1)).map(|point| point.sequence.get())
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
 
 /// Returns a state with every field that level 8 adds.
 pub(crate) fn state() -> State {
-    let mut world = World::with_first_point();
+    let mut world = CoreTestWorld::with_first_point();
     upgrade(&mut world);
     world.ok(current_agent());
     world.ok(raise("source-emptied", "it is empty", &[1]));
@@ -144,7 +144,7 @@ fn invariant_b6_open_finding_holds_its_backups_indefinitely() {
     world.ok(raise("source-mass-overwrite", "overwritten", &[1]));
     // A reinstalled agent does not know backup 1, and cannot release it.
     world.ok(raise("source-mass-overwrite", "overwritten again", &[2]));
-    by(&mut world, Actor::Agent(cluster(1)), clear(key("source-mass-overwrite")));
+    run_as(&mut world, Actor::Agent(cluster(1)), clear(key("source-mass-overwrite")));
     for _ in 0..3 {
         back_up(&mut world, 24 * 400, 7);
         prune(&mut world);
@@ -182,8 +182,8 @@ fn findings_of_level_7_agents_hold_backups() {
             "it is another cluster than before; last point of the first one: 2",
         ),
     ] {
-        let mut world = World::with_first_point();
-        keep_by(&mut world, everywhere(&[(Rule::Daily, 1)]));
+        let mut world = CoreTestWorld::with_first_point();
+        activate_policies(&mut world, everywhere(&[(RetentionRule::Daily, 1)]));
         (0..3).for_each(|_| back_up(&mut world, 24, 7));
         world.ok(raise(kind, message, &[]));
         // Entries of level 7 must have the same result as they had on level 7 coordinators.

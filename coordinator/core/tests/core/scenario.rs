@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::{
-    AcquireEpoch, AddedBundle, Applied, ChangedContent, Cluster, Command, CommitPoint, Content,
-    EndReadLease, InitFleet, Instance, LogContext, OfChange, OpenReadLease, OpenUpload, Outcome,
+    AcquireEpoch, AddedBundle, ApplyResult, ChangedContent, Cluster, Command, CommitPoint, CommitContent,
+    EndReadLease, InitFleet, AgentInstanceId, LogContext, VoterChangeRef, OpenReadLease, OpenUpload, Outcome,
     PointRow, Proof, ProofState, RaiseLevel, ReadPurpose, RecoveryPublicKey, Refusal,
     RegisterCluster, Request, State, apply,
 };
@@ -33,8 +33,8 @@ pub(crate) fn lease(n: u8) -> LeaseId {
 pub(crate) fn session(n: u8) -> SessionId {
     SessionId::from_bytes([n; 16])
 }
-pub(crate) fn instance(n: u8) -> Instance {
-    Instance::from_bytes([n; 16])
+pub(crate) fn instance(n: u8) -> AgentInstanceId {
+    AgentInstanceId::from_bytes([n; 16])
 }
 pub(crate) fn dek(n: u8) -> DekId {
     DekId::from_bytes([n; 16])
@@ -57,7 +57,7 @@ pub(crate) fn public_key(key: &SigningKey) -> SigningPublicKey {
 
 /// A replicated state with the log index, clock and voters that are needed to apply commands.
 #[derive(Clone)]
-pub(crate) struct World {
+pub(crate) struct CoreTestWorld {
     pub(crate) state: State,
     pub(crate) index: u64,
     pub(crate) now_ms: u64,
@@ -66,7 +66,7 @@ pub(crate) struct World {
     pub(crate) next_voters: Option<BTreeSet<NodeId>>,
 }
 
-impl World {
+impl CoreTestWorld {
     /// Creates a world with three voters and no fleet.
     pub(crate) fn empty() -> Self {
         Self {
@@ -114,7 +114,7 @@ impl World {
         Request { session: None, time, sender: None, command }
     }
 
-    pub(crate) fn apply(&mut self, request: &Request) -> Applied {
+    pub(crate) fn apply(&mut self, request: &Request) -> ApplyResult {
         self.index += 1;
         let sets = [Some(self.voters.clone()), self.next_voters.clone()];
         let voters = coordinator_core::Voters::joint(sets.into_iter().flatten());
@@ -126,9 +126,9 @@ impl World {
     }
 
     /// Runs a command, first raising the feature level if necessary, as the leader would.
-    pub(crate) fn run(&mut self, command: Command) -> Applied {
+    pub(crate) fn run(&mut self, command: Command) -> ApplyResult {
         let to = command.level();
-        if to > self.state.level() && command.waits_for_level() {
+        if to > self.state.level() && command.requires_active_level() {
             self.apply(&self.request(Command::RaiseLevel(RaiseLevel { to })));
         }
         self.apply(&self.request(command))
@@ -146,7 +146,7 @@ impl World {
         // Every entry advances log time, so apply a no-op before taking the copy for comparison.
         self.run(Command::EndReadLease(EndReadLease { lease: LeaseId::ZERO }));
         self.index -= 1;
-        if command.waits_for_level() {
+        if command.requires_active_level() {
             self.run(Command::RaiseLevel(RaiseLevel { to: command.level() }));
             self.index -= 1;
         }
@@ -160,9 +160,9 @@ impl World {
         }
     }
 
-    fn change(&self) -> OfChange {
+    fn change(&self) -> VoterChangeRef {
         let begun = self.state.change().map_or(LogIndex::new(0), |change| change.begun);
-        OfChange { begun }
+        VoterChangeRef { begun }
     }
 
     /// Returns the command that seals the current membership change.
@@ -194,18 +194,18 @@ impl World {
 
     pub(crate) fn commit_first(&mut self, n: u8) -> Outcome {
         let lease = self.open(n);
-        let draft = Draft::first(self, n, lease);
+        let draft = CommitDraft::first(self, n, lease);
         self.ok(draft.command())
     }
 
     pub(crate) fn commit_delta(&mut self, n: u8) -> Outcome {
         let lease = self.open(n);
-        let draft = Draft::delta(self, n, lease);
+        let draft = CommitDraft::delta(self, n, lease);
         self.ok(draft.command())
     }
 
     pub(crate) fn commit_unchanged(&mut self, n: u8) -> Outcome {
-        let draft = Draft::unchanged(self, n);
+        let draft = CommitDraft::unchanged(self, n);
         self.ok(draft.command())
     }
 
@@ -216,7 +216,7 @@ impl World {
 
 /// Asserts the command's outcome on a copy of `before`. A refusal must leave the copy unchanged.
 #[track_caller]
-pub(crate) fn check(before: &World, command: Command, expect: Result<Outcome, Refusal>) {
+pub(crate) fn check(before: &CoreTestWorld, command: Command, expect: Result<Outcome, Refusal>) {
     let mut world = before.clone();
     match expect {
         Ok(outcome) => assert_eq!(world.run(command).outcome, outcome),
@@ -273,7 +273,7 @@ pub(crate) struct DraftBundle {
 /// Bundles are identified by label: `c3` is the config bundle of backup 3, `m3` its manifest, `k3`
 /// its key bundle and `w3` its wrapped keys. Labels of other clusters have a prefix, as in `2/c3`.
 #[derive(Clone)]
-pub(crate) struct Draft {
+pub(crate) struct CommitDraft {
     pub(crate) commit: CommitPoint,
     pub(crate) bundles: BTreeMap<String, DraftBundle>,
     pub(crate) dropped: Vec<BundleId>,
@@ -288,8 +288,8 @@ pub(crate) struct Draft {
     voters: Vec<u64>,
 }
 
-impl Draft {
-    fn empty(world: &World, n: u8, lease: Option<LeaseId>) -> Self {
+impl CommitDraft {
+    fn empty(world: &CoreTestWorld, n: u8, lease: Option<LeaseId>) -> Self {
         let head = world.head(n);
         let manifest = head.map_or(BundleId::ZERO, |head| head.manifest);
         let key_bundle = head.map_or(BundleId::ZERO, |head| head.key_bundle);
@@ -301,7 +301,7 @@ impl Draft {
                 sequence: world.state.cluster(&cluster(n)).map_or(seq(1), Cluster::next_sequence),
                 parent_manifest: manifest,
                 taken: LogTime::from_millis(world.now_ms.saturating_sub(1_000)),
-                content: Content::Unchanged { signature: [0; 64] },
+                content: CommitContent::Unchanged { signature: [0; 64] },
                 proofs: vec![proved("directory")],
                 items: 7,
                 logical_bytes: 7_000,
@@ -321,7 +321,7 @@ impl Draft {
 
     /// Drafts a first backup with a config bundle, a full manifest, a key bundle with DEK 1, and
     /// wrapped keys.
-    pub(crate) fn first(world: &World, n: u8, lease: LeaseId) -> Self {
+    pub(crate) fn first(world: &CoreTestWorld, n: u8, lease: LeaseId) -> Self {
         let mut draft = Self::empty(world, n, Some(lease));
         draft.add(BundleKind::Config);
         draft.manifest = draft.add(BundleKind::Manifest);
@@ -332,7 +332,7 @@ impl Draft {
 
     /// Drafts a backup that adds a config bundle and a delta manifest based on the last full
     /// manifest.
-    pub(crate) fn delta(world: &World, n: u8, lease: LeaseId) -> Self {
+    pub(crate) fn delta(world: &CoreTestWorld, n: u8, lease: LeaseId) -> Self {
         let mut draft = Self::empty(world, n, Some(lease));
         let head = world.head(n).unwrap();
         let base = head.base.unwrap_or(head.manifest);
@@ -346,14 +346,14 @@ impl Draft {
     }
 
     /// Drafts a backup that replaces all existing bundles.
-    pub(crate) fn repack(world: &World, n: u8, lease: LeaseId) -> Self {
+    pub(crate) fn repack(world: &CoreTestWorld, n: u8, lease: LeaseId) -> Self {
         let mut draft = Self::first(world, n, lease);
         draft.dropped = world.head(n).unwrap().needs.iter().copied().collect();
         draft
     }
 
     /// Drafts a statement that nothing changed.
-    pub(crate) fn unchanged(world: &World, n: u8) -> Self {
+    pub(crate) fn unchanged(world: &CoreTestWorld, n: u8) -> Self {
         let mut draft = Self::empty(world, n, None);
         draft.statement_signer = Some(signing_key(n));
         draft
@@ -446,8 +446,8 @@ impl Draft {
     pub(crate) fn build(&self) -> CommitPoint {
         let mut commit = self.commit.clone();
         commit.content = match &self.statement_signer {
-            None => Content::Changed(ChangedContent {
-                added: self.bundles.values().map(added).collect(),
+            None => CommitContent::Changed(ChangedContent {
+                added: self.bundles.values().map(signed_bundle).collect(),
                 dropped: self.dropped.iter().copied().collect(),
                 manifest: self.manifest,
                 key_bundle: self.key_bundle,
@@ -465,7 +465,7 @@ impl Draft {
                     key_bundle: self.key_bundle,
                 };
                 let signature = signer.sign(&statement.signing_input()).to_bytes();
-                Content::Unchanged { signature }
+                CommitContent::Unchanged { signature }
             }
         };
         commit
@@ -476,7 +476,7 @@ impl Draft {
     }
 }
 
-fn added(draft: &DraftBundle) -> AddedBundle {
+fn signed_bundle(draft: &DraftBundle) -> AddedBundle {
     let header = draft.header.encode();
     let trailer_bytes = (header.len() + 64 + 4 + 8) as u64;
     let signature = draft.signer.sign(&header_signing_input(&header)).to_bytes();

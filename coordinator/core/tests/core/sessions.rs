@@ -1,22 +1,22 @@
 //! Tests for client sessions, which apply each request at most once.
 
 use coordinator_core::{
-    AcquireEpoch, Applied, Command, ExpireSessions, Field, InitFleet, Limit, Outcome, Refusal,
+    AcquireEpoch, ApplyResult, Command, ExpireSessions, Field, InitFleet, Limit, Outcome, Refusal,
     Request,
 };
 use proto_types::{Code, Epoch, LogTime, SessionId};
 
 use crate::scenario::{
-    Draft, HOUR_MS, World, cluster, init_fleet, instance, lease, nodes, open_upload, seq, session,
+    CommitDraft, HOUR_MS, CoreTestWorld, cluster, init_fleet, instance, lease, nodes, open_upload, seq, session,
 };
 
 /// Returns a command whose every execution is observable, because each new instance gets a new
 /// epoch.
-fn visible(n: u8) -> Command {
+fn acquire_epoch(n: u8) -> Command {
     Command::AcquireEpoch(AcquireEpoch { cluster: cluster(1), instance: instance(n) })
 }
 
-fn send(world: &mut World, id: SessionId, number: u64, command: Command) -> Applied {
+fn send(world: &mut CoreTestWorld, id: SessionId, number: u64, command: Command) -> ApplyResult {
     let request = Request { session: Some((id, number)), ..world.request(command) };
     world.apply(&request)
 }
@@ -30,36 +30,36 @@ fn expired(id: SessionId, number: u64) -> Outcome {
 }
 
 #[test]
-fn session_repeat_gives_the_same_result_and_has_no_second_effect() {
-    let mut world = World::new();
-    let first = send(&mut world, session(1), 1, visible(11));
+fn session_retry_returns_cached_result() {
+    let mut world = CoreTestWorld::new();
+    let first = send(&mut world, session(1), 1, acquire_epoch(11));
     assert_eq!((first.outcome, first.events.len()), (acquired(2), 1));
-    send(&mut world, session(1), 2, visible(12));
+    send(&mut world, session(1), 2, acquire_epoch(12));
     // A retry is identified by its request number, not by its content.
-    let repeat = send(&mut world, session(1), 1, visible(11));
+    let repeat = send(&mut world, session(1), 1, acquire_epoch(11));
     assert_eq!((repeat.outcome, repeat.events), (acquired(2), vec![]));
     assert_eq!(world.epoch(1), Epoch::new(3));
     // Request numbers are scoped to their session.
-    assert_eq!(send(&mut world, session(2), 1, visible(13)).outcome, acquired(4));
+    assert_eq!(send(&mut world, session(2), 1, acquire_epoch(13)).outcome, acquired(4));
 }
 
 #[test]
-fn session_keeps_refusals_that_time_does_not_heal() {
-    let mut world = World::new();
+fn session_caches_permanent_refusals() {
+    let mut world = CoreTestWorld::new();
     let early = open_upload(1, Epoch::new(2), lease(9), seq(0));
     let refused = send(&mut world, session(1), 1, early.clone()).outcome;
     assert!(matches!(refused, Outcome::Refused(Refusal::StaleEpoch { .. })));
-    world.ok(visible(11));
+    world.ok(acquire_epoch(11));
     // The command would now be accepted, but only under a new request number.
     assert_eq!(send(&mut world, session(1), 1, early.clone()).outcome, refused);
     assert!(send(&mut world, session(1), 2, early).outcome.refusal().is_none());
 }
 
 #[test]
-fn session_tries_again_what_time_may_heal() {
-    let mut world = World::new();
+fn session_retries_transient_refusals() {
+    let mut world = CoreTestWorld::new();
     let upload = world.open(1);
-    let draft = Draft::first(&world, 1, upload);
+    let draft = CommitDraft::first(&world, 1, upload);
     world.voters = nodes(&[1, 2, 3, 4, 5, 6]);
     let refused = send(&mut world, session(1), 1, draft.command()).outcome;
     assert!(matches!(refused, Outcome::Refused(Refusal::BundleNotDurable { .. })));
@@ -71,16 +71,16 @@ fn session_tries_again_what_time_may_heal() {
 
 #[test]
 fn session_keeps_64_results_and_refuses_older_repeats() {
-    let mut world = World::new();
+    let mut world = CoreTestWorld::new();
     for number in 1..=65_u8 {
-        let outcome = send(&mut world, session(1), u64::from(number), visible(100 + number));
+        let outcome = send(&mut world, session(1), u64::from(number), acquire_epoch(100 + number));
         assert_eq!(outcome.outcome, acquired(u64::from(number) + 1));
     }
     assert_eq!(world.state.session(&session(1)).unwrap().results.len(), 64);
     let epoch = world.epoch(1);
-    assert_eq!(send(&mut world, session(1), 1, visible(1)).outcome, expired(session(1), 1));
-    assert_eq!(send(&mut world, session(1), 2, visible(2)).outcome, acquired(3));
-    assert_eq!(send(&mut world, session(1), 65, visible(3)).outcome, acquired(66));
+    assert_eq!(send(&mut world, session(1), 1, acquire_epoch(1)).outcome, expired(session(1), 1));
+    assert_eq!(send(&mut world, session(1), 2, acquire_epoch(2)).outcome, acquired(3));
+    assert_eq!(send(&mut world, session(1), 65, acquire_epoch(3)).outcome, acquired(66));
     assert_eq!(world.epoch(1), epoch, "nothing was executed again");
     assert_eq!(
         Refusal::SessionExpired { session: session(1), number: 1 }.code(),
@@ -89,39 +89,39 @@ fn session_keeps_64_results_and_refuses_older_repeats() {
 }
 
 #[test]
-fn session_requests_may_overtake_each_other() {
-    let mut world = World::new();
-    assert_eq!(send(&mut world, session(1), 3, visible(13)).outcome, acquired(2));
-    assert_eq!(send(&mut world, session(1), 1, visible(11)).outcome, acquired(3));
-    assert_eq!(send(&mut world, session(1), 2, visible(12)).outcome, acquired(4));
-    assert_eq!(send(&mut world, session(1), 1, visible(11)).outcome, acquired(3));
+fn session_requests_may_arrive_out_of_order() {
+    let mut world = CoreTestWorld::new();
+    assert_eq!(send(&mut world, session(1), 3, acquire_epoch(13)).outcome, acquired(2));
+    assert_eq!(send(&mut world, session(1), 1, acquire_epoch(11)).outcome, acquired(3));
+    assert_eq!(send(&mut world, session(1), 2, acquire_epoch(12)).outcome, acquired(4));
+    assert_eq!(send(&mut world, session(1), 1, acquire_epoch(11)).outcome, acquired(3));
     // Once 64 higher numbers have been seen, a late request is refused as expired.
     for number in 10..=74 {
         send(&mut world, session(1), number, init_fleet());
     }
     assert_eq!(world.state.session(&session(1)).unwrap().forgotten, 10);
-    assert_eq!(send(&mut world, session(1), 9, visible(19)).outcome, expired(session(1), 9));
+    assert_eq!(send(&mut world, session(1), 9, acquire_epoch(19)).outcome, expired(session(1), 9));
 }
 
 #[test]
 fn session_numbers_begin_at_one() {
-    let mut world = World::new();
+    let mut world = CoreTestWorld::new();
     let refused = Outcome::Refused(Refusal::InvalidField { field: Field::RequestNumber });
-    assert_eq!(send(&mut world, session(1), 0, visible(11)).outcome, refused);
+    assert_eq!(send(&mut world, session(1), 0, acquire_epoch(11)).outcome, refused);
     // A first request with a number beyond the window must belong to an expired session.
-    assert_eq!(send(&mut world, session(1), 65, visible(11)).outcome, expired(session(1), 65));
+    assert_eq!(send(&mut world, session(1), 65, acquire_epoch(11)).outcome, expired(session(1), 65));
     assert!(world.state.session(&session(1)).is_none());
-    assert_eq!(send(&mut world, session(1), 64, visible(11)).outcome, acquired(2));
+    assert_eq!(send(&mut world, session(1), 64, acquire_epoch(11)).outcome, acquired(2));
 }
 
 #[test]
 fn session_expires_after_a_day_without_use() {
-    let mut world = World::new();
-    send(&mut world, session(1), 1, visible(11));
-    send(&mut world, session(2), 1, visible(12));
+    let mut world = CoreTestWorld::new();
+    send(&mut world, session(1), 1, acquire_epoch(11));
+    send(&mut world, session(2), 1, acquire_epoch(12));
     world.now_ms += 12 * HOUR_MS;
     // A retry counts as activity.
-    send(&mut world, session(2), 1, visible(12));
+    send(&mut world, session(2), 1, acquire_epoch(12));
     world.now_ms += 12 * HOUR_MS;
     let now = LogTime::from_millis(world.now_ms);
     assert_eq!(world.state.sessions_due(now), [session(1)]);
@@ -139,7 +139,7 @@ fn session_expires_after_a_day_without_use() {
 
 #[test]
 fn session_number_is_bounded() {
-    let mut world = World::empty();
+    let mut world = CoreTestWorld::empty();
     let same = InitFleet {
         fleet: crate::scenario::FLEET,
         name: "home".to_owned(),

@@ -2,17 +2,17 @@
 
 use proto_types::LogTime;
 
-use crate::scenario::{Draft, World, bundle, cluster, lease, proved, seq, unproved};
+use crate::scenario::{CommitDraft, CoreTestWorld, bundle, cluster, lease, proved, seq, unproved};
 
 #[test]
-fn status_tells_the_newest_and_the_last_good_point() {
-    let mut world = World::new();
+fn status_reports_newest_and_last_complete_backup() {
+    let mut world = CoreTestWorld::new();
     world.add_cluster(2);
     let status = world.state.cluster_status(&cluster(1)).unwrap();
     assert!(status.newest.is_none() && status.newest_proved.is_none());
     world.commit_first(1);
     for proofs in [vec![proved("vault"), unproved("consul")], vec![]] {
-        let mut draft = Draft::unchanged(&world, 1);
+        let mut draft = CommitDraft::unchanged(&world, 1);
         draft.commit.proofs = proofs;
         world.ok(draft.command());
     }
@@ -29,8 +29,8 @@ fn status_tells_the_newest_and_the_last_good_point() {
 }
 
 #[test]
-fn status_finds_the_point_of_a_moment() {
-    let mut world = World::new();
+fn status_finds_backup_at_point_in_time() {
+    let mut world = CoreTestWorld::new();
     world.add_cluster(2);
     world.commit_first(1);
     world.commit_first(2);
@@ -55,8 +55,8 @@ fn status_finds_the_point_of_a_moment() {
 }
 
 #[test]
-fn status_tells_what_a_point_needs() {
-    let world = World::with_first_point();
+fn status_lists_required_bundles() {
+    let world = CoreTestWorld::with_first_point();
     let mut needed: Vec<_> = world
         .state
         .bundles_of(world.head(1).unwrap())
@@ -74,9 +74,9 @@ fn status_tells_what_a_point_needs() {
 }
 
 #[test]
-fn agent_was_last_heard_with_its_newest_point_or_when_it_was_registered() {
-    let mut world = World::new();
-    let heard = |world: &World| {
+fn agent_last_contact_is_newest_backup_or_registration() {
+    let mut world = CoreTestWorld::new();
+    let heard = |world: &CoreTestWorld| {
         world.state.last_heard(world.state.cluster(&cluster(1)).unwrap()).as_millis()
     };
     world.now_ms = 1_000_500;

@@ -2,15 +2,15 @@
 //! confirmation.
 
 use coordinator_core::{
-    Command, ConfirmTime, Event, ExpireLeases, ExpireSessions, Freeze, FreezeTime, Jump, Outcome,
-    Refusal, Request, Scope,
+    Command, ConfirmTime, Event, ExpireLeases, ExpireSessions, TimeFreeze, FreezeTime, ClockJump, Outcome,
+    Refusal, Request, FindingScope,
 };
 use proto_types::{Code, Epoch, LogTime, Severity};
 
-use crate::scenario::{HOUR_MS, World, lease, nodes, open_upload, register, seq, session};
+use crate::scenario::{HOUR_MS, CoreTestWorld, lease, nodes, open_upload, register, seq, session};
 
 fn freeze(by_ms: i64) -> Command {
-    let jump = Jump { by_ms, elapsed_known: true, nodes: nodes(&[2, 3]) };
+    let jump = ClockJump { by_ms, elapsed_known: true, nodes: nodes(&[2, 3]) };
     Command::FreezeTime(FreezeTime { jump })
 }
 
@@ -27,8 +27,8 @@ fn expire_sessions() -> Command {
 }
 
 /// Returns a world with an upload lease, a read lease and a session.
-fn world() -> World {
-    let mut world = World::with_first_point();
+fn world() -> CoreTestWorld {
+    let mut world = CoreTestWorld::with_first_point();
     world.ok(open_upload(1, Epoch::new(1), lease(9), seq(1)));
     world.open_read(1, lease(8), 1);
     let request = world.request(register(2));
@@ -37,7 +37,7 @@ fn world() -> World {
 }
 
 #[test]
-fn invariant_t1_frozen_time_ends_nothing_until_it_is_confirmed() {
+fn invariant_t1_nothing_expires_until_time_is_confirmed() {
     let mut world = world();
     let year_ms = 365 * 24 * HOUR_MS;
     let applied = world.run(freeze(i64::try_from(year_ms).unwrap()));
@@ -71,9 +71,9 @@ fn invariant_t1_frozen_time_ends_nothing_until_it_is_confirmed() {
     let now = LogTime::from_millis(world.now_ms);
     let applied = world.run(confirm());
     assert_eq!(applied.outcome, Outcome::TimeConfirmed { was_frozen: true, time: now });
-    assert_eq!(applied.events, [Event::FindingCleared { key: Freeze::topic().key().clone() }]);
+    assert_eq!(applied.events, [Event::FindingCleared { key: TimeFreeze::topic().key().clone() }]);
     assert!(!world.state.time_is_frozen());
-    assert_eq!(world.state.findings_of(Scope::Fleet).count(), 0);
+    assert_eq!(world.state.findings_of(FindingScope::Fleet).count(), 0);
     assert_eq!(world.ok(expire_leases()), Outcome::Expired { ended: 0, skipped: 2 });
     assert_eq!(world.ok(expire_sessions()), Outcome::Expired { ended: 0, skipped: 1 });
 
@@ -84,7 +84,7 @@ fn invariant_t1_frozen_time_ends_nothing_until_it_is_confirmed() {
 }
 
 #[test]
-fn invariant_t1_confirmation_of_time_that_flows_changes_nothing() {
+fn invariant_t1_confirming_unfrozen_time_changes_nothing() {
     let mut world = world();
     world.ok(confirm());
     let before = world.state.clone();
@@ -94,15 +94,15 @@ fn invariant_t1_confirmation_of_time_that_flows_changes_nothing() {
     assert!(matches!(world.refused_in_empty(freeze(1)), Refusal::FleetMissing));
 }
 
-impl World {
+impl CoreTestWorld {
     fn refused_in_empty(&self, command: Command) -> Refusal {
-        World::empty().refused(command)
+        CoreTestWorld::empty().refused(command)
     }
 }
 
 #[test]
-fn jumps_are_told_in_words() {
-    let jump = Jump { by_ms: -301_000, elapsed_known: false, nodes: nodes(&[]) };
+fn jumps_have_readable_message() {
+    let jump = ClockJump { by_ms: -301_000, elapsed_known: false, nodes: nodes(&[]) };
     assert_eq!(
         jump.message(),
         "the voters' clocks jumped 0h 05m 01s back since the last log entry, while every \

@@ -4,16 +4,16 @@
 
 use std::collections::BTreeMap;
 
-use coordinator_core::{Event, Happened, Scope, State};
+use coordinator_core::{Event, StateUpdateKind, FindingScope, State};
 use proto_types::ClusterId;
 
-use crate::scenario::World;
+use crate::scenario::CoreTestWorld;
 
 /// Maximum number of backups to compare. With more, the comparison would dominate the test time.
 const POINTS_MAX: usize = 400;
 
 /// A client's view of the state: a text value for each cluster and name.
-type Mirror = BTreeMap<(Option<ClusterId>, String), String>;
+type ClientStateView = BTreeMap<(Option<ClusterId>, String), String>;
 
 fn cluster_text(row: &coordinator_core::Cluster, is_revoked: bool) -> String {
     let keys = (row.signing_key, row.epoch, row.lineage);
@@ -24,11 +24,11 @@ fn finding_text(row: &coordinator_core::Finding) -> String {
     format!("{:?} {:?} {} {}", row.severity, row.since, row.message, row.remedy)
 }
 
-fn listed(state: &State) -> Option<Mirror> {
-    let mut mirror = Mirror::new();
+fn client_view(state: &State) -> Option<ClientStateView> {
+    let mut mirror = ClientStateView::new();
     for row in state.clusters() {
-        let party = state.party(&coordinator_core::PartyId::Agent(row.id));
-        let is_revoked = party.is_some_and(coordinator_core::PartyRow::is_revoked);
+        let party = state.principal(&coordinator_core::PrincipalId::Agent(row.id));
+        let is_revoked = party.is_some_and(coordinator_core::PrincipalRow::is_revoked);
         mirror.insert((Some(row.id), String::new()), cluster_text(row, is_revoked));
         state.points(&row.id).nth(POINTS_MAX).is_none().then_some(())?;
         for point in state.points(&row.id) {
@@ -36,7 +36,7 @@ fn listed(state: &State) -> Option<Mirror> {
         }
     }
     for (key, row) in state.findings() {
-        let cluster = if let Scope::Cluster(id) = key.scope { Some(id) } else { None };
+        let cluster = if let FindingScope::Cluster(id) = key.scope { Some(id) } else { None };
         mirror.insert((cluster, format!("{key:?}")), finding_text(row));
     }
     Some(mirror)
@@ -44,13 +44,13 @@ fn listed(state: &State) -> Option<Mirror> {
 
 /// Panics if an update is missing or redundant.
 pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
-    let updates = before.watched().updates(after);
+    let updates = before.watch_snapshot().updates(after);
     let is_new_log =
         |event: &Event| matches!(event, Event::Restored { .. } | Event::RecoveredByForce { .. });
     assert_eq!(updates.is_none(), events.iter().any(is_new_log), "{events:?}");
     assert_eq!(updates.is_none(), before.log_id().get() != after.log_id().get());
     let (Some(updates), Some(mut mirror), Some(expected)) =
-        (updates, listed(before), listed(after))
+        (updates, client_view(before), client_view(after))
     else {
         return;
     };
@@ -60,22 +60,22 @@ pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
         let mut put =
             |name, text: String| assert_ne!(mirror.insert((id, name), text.clone()), Some(text));
         match &update.what {
-            Happened::Cluster { is_revoked, .. } => {
+            StateUpdateKind::Cluster { is_revoked, .. } => {
                 put(String::new(), cluster_text(row.unwrap(), *is_revoked))
             }
-            Happened::Point(point) => put(point.sequence.to_string(), point.index.to_string()),
-            Happened::Finding(key, row) => put(format!("{key:?}"), finding_text(row)),
-            Happened::FindingCleared(key, _) => {
+            StateUpdateKind::Point(point) => put(point.sequence.to_string(), point.index.to_string()),
+            StateUpdateKind::Finding(key, row) => put(format!("{key:?}"), finding_text(row)),
+            StateUpdateKind::FindingCleared(key, _) => {
                 assert!(mirror.remove(&(id, format!("{key:?}"))).is_some())
             }
-            Happened::PointsRemoved(sequences) => {
+            StateUpdateKind::PointsRemoved(sequences) => {
                 for sequence in sequences {
                     mirror.remove(&(id, sequence.to_string()));
                 }
                 assert_eq!(was - mirror.len(), sequences.len());
             }
-            Happened::ClusterDeleted => mirror.retain(|(of, _), _| *of != id),
-            Happened::Hold(sequence, hold) => {
+            StateUpdateKind::ClusterDeleted => mirror.retain(|(of, _), _| *of != id),
+            StateUpdateKind::Hold(sequence, hold) => {
                 assert!(after.holds_of(&id.unwrap()).any(|there| there == (*sequence, hold)));
             }
         }
@@ -85,15 +85,15 @@ pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
 
 /// Uses enough backups for multi-level maps, whose shared subtrees the diff skips.
 #[test]
-fn updates_of_one_entry_among_hundreds_of_points_are_that_entrys() {
-    let mut world = World::with_first_point();
+fn updates_cover_only_the_applied_entry() {
+    let mut world = CoreTestWorld::with_first_point();
     world.add_cluster(2);
     world.commit_first(2);
     for n in [1, 2].into_iter().cycle().take(POINTS_MAX) {
-        let before = world.state.watched();
+        let before = world.state.watch_snapshot();
         world.commit_unchanged(n);
         let updates = before.updates(&world.state).unwrap();
         let [update] = &updates[..] else { panic!("{updates:?}") };
-        assert!(matches!(&update.what, Happened::Point(point) if Some(&**point) == world.head(n)));
+        assert!(matches!(&update.what, StateUpdateKind::Point(point) if Some(&**point) == world.head(n)));
     }
 }

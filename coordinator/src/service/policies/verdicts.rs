@@ -3,24 +3,24 @@
 
 use std::sync::Arc;
 
-use coordinator_core::{Cluster, DelayedAct, Labels, Plan, Policies, Policy, Refusal, State};
+use coordinator_core::{Cluster, DelayedAct, Labels, RetentionPlan, RetentionPolicies, RetentionPolicyDefinition, Refusal, State};
 use proto::{ApiError, v1};
 use proto_types::{ClusterId, LogIndex, LogTime};
 
 use crate::service::convert;
 
 /// Number of backups per message. Each takes a few hundred bytes.
-const POINTS_AT_ONCE: usize = 1000;
+const POINTS_PER_MESSAGE: usize = 1000;
 
 /// A hypothetical policy or label change to evaluate.
 #[derive(Debug, Clone)]
-pub(super) enum Change {
+pub(super) enum ProposedRetentionChange {
     None,
-    Policies(Arc<Policies>),
+    Policies(Arc<RetentionPolicies>),
     Labels(ClusterId, Labels),
 }
 
-impl Change {
+impl ProposedRetentionChange {
     pub(super) fn of_act(state: &State, act: LogIndex) -> Result<Self, ApiError> {
         match state.acts().find(|(number, _)| *number == act).map(|(_, row)| &row.what) {
             Some(DelayedAct::SetPolicies { policies }) => Ok(Self::Policies(policies.clone())),
@@ -37,13 +37,13 @@ impl Change {
         }
     }
 
-    pub(super) fn is_about(&self, cluster: &Cluster) -> bool {
+    pub(super) fn affects(&self, cluster: &Cluster) -> bool {
         !matches!(self, Self::Labels(other, _) if *other != cluster.id)
     }
 
     /// Evaluates retention for a cluster. Returns the cluster's summary, followed by the result for
     /// each backup if `with_points` is set.
-    pub(super) fn judge(
+    pub(super) fn evaluate(
         &self,
         state: &State,
         cluster: &ClusterId,
@@ -62,26 +62,26 @@ impl Change {
             }
         };
         let verdicts = match then {
-            Some((policies, labels)) => state.verdicts_by(cluster, Plan::of(policies, labels), now),
+            Some((policies, labels)) => state.verdicts_by(cluster, RetentionPlan::of(policies, labels), now),
             None => state.verdicts(cluster, now),
         };
         let (bundles_freed, bytes_freed) = verdicts.freed();
         let runs = verdicts.runs().into_iter();
         let verdict = v1::ClusterVerdict {
             cluster: cluster.name.clone(),
-            now: Some(promise(state.policies(), &cluster.labels)),
-            then: then.map(|(policies, labels)| promise(policies, labels)),
+            now: Some(effective_rules(state.policies(), &cluster.labels)),
+            then: then.map(|(policies, labels)| effective_rules(policies, labels)),
             keeps_less,
             points: verdicts.all().count() as u64,
-            points_going: verdicts.going().count() as u64,
+            points_going: verdicts.prunable_points().count() as u64,
             going: runs
                 .map(|r| v1::PointRun { first: r.first.get(), last: r.last.get() })
                 .collect(),
             bundles_freed,
             bytes_freed,
-            labels_act: state.labels_waiting(&cluster.id).map_or(0, |(act, _)| act.get()),
+            labels_act: state.pending_labels(&cluster.id).map_or(0, |(act, _)| act.get()),
         };
-        let points = if with_points { verdicts.in_words() } else { Vec::new() };
+        let points = if with_points { verdicts.explanations() } else { Vec::new() };
         let points = points.into_iter().rev().map(|(point, stays, reasons)| v1::PointVerdict {
             sequence: point.sequence.get(),
             committed_ms: point.committed.as_millis(),
@@ -90,7 +90,7 @@ impl Change {
         });
         let points: Vec<_> = points.collect();
         let first = v1::JudgePointsResponse { cluster: Some(verdict), ..Default::default() };
-        let more = points.chunks(POINTS_AT_ONCE).map(|points| v1::JudgePointsResponse {
+        let more = points.chunks(POINTS_PER_MESSAGE).map(|points| v1::JudgePointsResponse {
             points: points.to_vec(),
             ..Default::default()
         });
@@ -98,20 +98,20 @@ impl Change {
     }
 }
 
-fn rules(policy: &Policy) -> impl Iterator<Item = (usize, v1::KeepRule)> {
+fn rules(policy: &RetentionPolicyDefinition) -> impl Iterator<Item = (usize, v1::KeepRule)> {
     policy.keep.rules().map(|(rule, number)| {
         let (name, line) = (policy.name.clone(), policy.lines[rule as usize]);
         (rule as usize, v1::KeepRule { rule: rule.as_str().to_owned(), number, policy: name, line })
     })
 }
 
-fn promise(policies: Option<&Policies>, labels: &Labels) -> v1::Promise {
-    let naming = policies.into_iter().flat_map(|policies| policies.naming(labels));
+fn effective_rules(policies: Option<&RetentionPolicies>, labels: &Labels) -> v1::Promise {
+    let naming = policies.into_iter().flat_map(|policies| policies.matching(labels));
     let mut all: Vec<_> = naming.flat_map(rules).collect();
     all.sort_by_key(|(order, rule)| (*order, std::cmp::Reverse(rule.number)));
-    let (time_zone, points_most) = match Plan::of(policies, labels) {
-        Plan::Everything => (String::new(), 0),
-        Plan::Rules(keep, zone) => (zone.name().to_owned(), keep.points_most()),
+    let (time_zone, points_most) = match RetentionPlan::of(policies, labels) {
+        RetentionPlan::Everything => (String::new(), 0),
+        RetentionPlan::Rules(keep, zone) => (zone.name().to_owned(), keep.max_points()),
     };
     v1::Promise {
         labels: labels.clone().into_iter().collect(),
@@ -121,8 +121,8 @@ fn promise(policies: Option<&Policies>, labels: &Labels) -> v1::Promise {
     }
 }
 
-pub(super) fn set(state: &State, policies: &Policies) -> v1::PolicySet {
-    let policy = |policy: &Policy| {
+pub(super) fn policy_set(state: &State, policies: &RetentionPolicies) -> v1::PolicySet {
+    let policy = |policy: &RetentionPolicyDefinition| {
         let terms = policy.clusters.0.iter().map(|(key, term)| v1::LabelTerm {
             key: key.clone(),
             values: term.values.iter().cloned().collect(),
@@ -132,10 +132,10 @@ pub(super) fn set(state: &State, policies: &Policies) -> v1::PolicySet {
             name: policy.name.clone(),
             selector: terms.collect(),
             keep: rules(policy).map(|(_, rule)| rule).collect(),
-            clusters: state.clusters().filter(|c| policy.clusters.names(&c.labels)).count() as u64,
+            clusters: state.clusters().filter(|c| policy.clusters.matches(&c.labels)).count() as u64,
         }
     };
-    let unnamed = state.clusters().filter(|c| policies.naming(&c.labels).next().is_none());
+    let unnamed = state.clusters().filter(|c| policies.matching(&c.labels).next().is_none());
     v1::PolicySet {
         file: policies.file.clone(),
         time_zone: policies.zone.name().to_owned(),

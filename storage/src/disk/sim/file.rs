@@ -4,8 +4,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::{Operation, SimDisk};
-use crate::disk::steps::Action;
+use super::{DiskOperation, SimDisk};
+use crate::disk::steps::FileAction;
 use crate::disk::{DiskFile, DiskLock};
 
 #[derive(Debug)]
@@ -21,39 +21,39 @@ pub(super) struct SimFile {
 impl DiskFile for SimFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.disk.lock();
-        state.note(Action::Write, &self.path, None);
-        state.step(Operation::Write, &self.path)?;
-        state.check_life(self.life)?;
+        state.record_step(FileAction::Write, &self.path, None);
+        state.step(DiskOperation::Write, &self.path)?;
+        state.check_handle_valid(self.life)?;
         state.write(self.inode, offset, bytes)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let mut state = self.disk.lock();
-        state.step(Operation::Read, &self.path)?;
-        state.check_life(self.life)?;
+        state.step(DiskOperation::Read, &self.path)?;
+        state.check_handle_valid(self.life)?;
         state.read(self.inode, offset, buffer)
     }
 
     fn len(&self) -> io::Result<u64> {
         let state = self.disk.lock();
-        state.check_life(self.life)?;
+        state.check_handle_valid(self.life)?;
         state.length(self.inode)
     }
 
     fn truncate(&self, bytes: u64) -> io::Result<()> {
         let mut state = self.disk.lock();
-        state.note(Action::Truncate, &self.path, None);
-        state.step(Operation::Write, &self.path)?;
-        state.check_life(self.life)?;
+        state.record_step(FileAction::Truncate, &self.path, None);
+        state.step(DiskOperation::Write, &self.path)?;
+        state.check_handle_valid(self.life)?;
         state.truncate(self.inode, bytes)
     }
 
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.disk.lock();
-        state.note(Action::Sync, &self.path, None);
-        state.step_sync(Operation::SyncFile, &self.path, |s| s.forget_file(self.inode))?;
-        state.check_life(self.life)?;
-        if state.notes_sync(Operation::SyncFile, &self.path) {
+        state.record_step(FileAction::Sync, &self.path, None);
+        state.step_sync(DiskOperation::SyncFile, &self.path, |s| s.forget_file(self.inode))?;
+        state.check_handle_valid(self.life)?;
+        if state.record_sync(DiskOperation::SyncFile, &self.path) {
             state.sync_file(self.inode);
         }
         Ok(())

@@ -7,7 +7,7 @@ fn path(text: &str) -> &Path {
 }
 
 #[test]
-fn sim_disk_forgets_what_was_not_synced() {
+fn sim_disk_loses_unsynced_data() {
     let disk = SimDisk::new();
     disk.create_dir_all(path("/d")).unwrap();
     disk.sync_dir(path("/")).unwrap();
@@ -18,16 +18,16 @@ fn sim_disk_forgets_what_was_not_synced() {
     file.write_at(3, b"two").unwrap();
     disk.create(path("/d/b")).unwrap().sync_all().unwrap();
 
-    disk.crash(Loss::Nothing);
+    disk.crash(CrashLoss::Nothing);
     assert_eq!(disk.content(path("/d/a")).unwrap(), b"onetwo");
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     assert_eq!(disk.content(path("/d/a")).unwrap(), b"one");
     assert_eq!(disk.files(), [path("/d/a")]);
     assert!(file.read_at(0, &mut [0]).is_err(), "a handle from before a crash");
 }
 
 #[test]
-fn sim_disk_undoes_renames_and_removals_that_were_not_synced() {
+fn sim_disk_undoes_unsynced_renames_and_removals() {
     let disk = SimDisk::new();
     for name in ["/a", "/b"] {
         let file = disk.create(path(name)).unwrap();
@@ -38,7 +38,7 @@ fn sim_disk_undoes_renames_and_removals_that_were_not_synced() {
     disk.rename(path("/a"), path("/c")).unwrap();
     disk.remove(path("/b")).unwrap();
     assert_eq!(disk.files(), [path("/c")]);
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     assert_eq!(disk.files(), [path("/a"), path("/b")]);
     assert_eq!(disk.content(path("/b")).unwrap(), b"/b");
 }
@@ -50,18 +50,18 @@ fn sim_disk_tears_the_last_write() {
     disk.sync_dir(path("/")).unwrap();
     file.write_at(0, b"first ").unwrap();
     file.write_at(6, b"second").unwrap();
-    disk.crash(Loss::TornLastWrite { kept_bytes: 3 });
+    disk.crash(CrashLoss::TornLastWrite { kept_bytes: 3 });
     assert_eq!(disk.content(path("/a")).unwrap(), b"first sec");
 }
 
 #[test]
-fn sim_disk_forgets_what_a_failed_sync_was_to_write() {
+fn sim_disk_drops_changes_after_failed_sync() {
     for is_written_again in [false, true] {
         let disk = SimDisk::new();
         let file = disk.create(path("/a")).unwrap();
         file.write_at(0, b"one").unwrap();
-        disk.fail_path(Operation::SyncFile, "a", io::ErrorKind::Other, 1);
-        disk.fail_path(Operation::SyncDir, "/", io::ErrorKind::Other, 1);
+        disk.fail_path(DiskOperation::SyncFile, "a", io::ErrorKind::Other, 1);
+        disk.fail_path(DiskOperation::SyncDir, "/", io::ErrorKind::Other, 1);
         file.sync_data().unwrap_err();
         disk.sync_dir(path("/")).unwrap_err();
         if is_written_again {
@@ -73,7 +73,7 @@ fn sim_disk_forgets_what_a_failed_sync_was_to_write() {
         disk.sync_dir(path("/")).unwrap();
         disk.sync_all(path("/")).unwrap();
         assert_eq!(disk.files().len(), 1, "readers see it");
-        disk.crash(Loss::Unsynced);
+        disk.crash(CrashLoss::Unsynced);
         if is_written_again {
             assert_eq!(disk.content(path("/b")).unwrap(), b"two");
         } else {
@@ -83,24 +83,24 @@ fn sim_disk_forgets_what_a_failed_sync_was_to_write() {
 }
 
 #[test]
-fn sim_disk_lets_a_process_die_at_an_operation() {
+fn sim_disk_kills_process_at_an_operation() {
     let disk = SimDisk::new();
     let file = disk.create(path("/a")).unwrap();
-    disk.kill_at(Operation::SyncFile, "a");
+    disk.kill_at(DiskOperation::SyncFile, "a");
     file.write_at(0, b"one").unwrap();
     file.sync_data().unwrap_err();
     disk.sync_dir(path("/")).unwrap_err();
-    disk.crash(Loss::Nothing);
+    disk.crash(CrashLoss::Nothing);
     assert_eq!(disk.content(path("/a")).unwrap(), b"one", "the kernel lives on");
     disk.sync_all(path("/")).unwrap();
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     assert_eq!(disk.content(path("/a")).unwrap(), b"one");
 }
 
 #[test]
-fn sim_disk_fails_lies_fills_and_locks_on_request() {
+fn sim_disk_simulates_faults_capacity_and_locks() {
     let disk = SimDisk::new();
-    disk.fail_path(Operation::Create, "bad", io::ErrorKind::PermissionDenied, 1);
+    disk.fail_path(DiskOperation::Create, "bad", io::ErrorKind::PermissionDenied, 1);
     let error = disk.create(path("/bad")).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
     let file = disk.create(path("/bad")).unwrap();
@@ -121,7 +121,7 @@ fn sim_disk_fails_lies_fills_and_locks_on_request() {
 
     disk.fail_from(disk.operations() + 1);
     assert!(disk.sync_dir(path("/")).is_err());
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     assert_eq!(disk.content(path("/bad")).unwrap(), b"", "the sync was a lie");
     disk.flip_bit(path("/bad"), 0, 0).unwrap_err();
     disk.overwrite(path("/bad"), b"\x01").unwrap();
@@ -130,7 +130,7 @@ fn sim_disk_fails_lies_fills_and_locks_on_request() {
 }
 
 #[test]
-fn disk_short_reads_are_errors_and_no_zeros() {
+fn disk_short_reads_fail_instead_of_returning_zeros() {
     let disk = SimDisk::new();
     let file = disk.create(path("/a")).unwrap();
     file.write_at(0, b"three").unwrap();

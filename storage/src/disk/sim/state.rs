@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{Loss, Operation, SyncCall};
-use crate::disk::steps::{self, Action};
-use crate::disk::{Entry, EntryKind};
+use super::{CrashLoss, DiskOperation, SyncCall};
+use crate::disk::steps::{self, FileAction};
+use crate::disk::{DiskEntry, EntryKind};
 
 /// The target of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Target {
+enum SimEntryTarget {
     File(u64),
     Directory,
 }
@@ -21,28 +21,28 @@ struct Inode {
     durable: Vec<u8>,
     current: Vec<u8>,
     /// Changes since the last sync, in order.
-    pending: Vec<Change>,
+    pending: Vec<SimFileChange>,
 }
 
 #[derive(Debug, Clone)]
-enum Change {
+enum SimFileChange {
     Write { offset: usize, bytes: Vec<u8> },
     Truncate { bytes: usize },
 }
 
 #[derive(Debug)]
 pub(super) struct PathFault {
-    operation: Operation,
+    operation: DiskOperation,
     fragment: String,
     kind: io::ErrorKind,
     times: u64,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(super) struct SimDiskState {
     inodes: BTreeMap<u64, Inode>,
-    current: BTreeMap<PathBuf, Target>,
-    durable: BTreeMap<PathBuf, Target>,
+    current: BTreeMap<PathBuf, SimEntryTarget>,
+    durable: BTreeMap<PathBuf, SimEntryTarget>,
     /// Entries whose change was dropped by a failed sync. No later sync makes such an entry durable
     /// until it is changed again.
     forgotten: BTreeSet<PathBuf>,
@@ -55,16 +55,16 @@ pub(super) struct State {
     pub(super) fail_from: Option<u64>,
     pub(super) faults: Vec<PathFault>,
     /// The operation and path fragment at which the process is killed.
-    pub(super) kill_at: Option<(Operation, String)>,
+    pub(super) kill_at: Option<(DiskOperation, String)>,
     is_killed: bool,
     pub(super) syncs: Vec<SyncCall>,
     pub(super) ignored_sync: Option<usize>,
     pub(super) during: &'static str,
 }
 
-impl State {
+impl SimDiskState {
     /// Records that this step was attempted.
-    pub(super) fn note(&mut self, action: Action, path: &Path, to: Option<&Path>) {
+    pub(super) fn record_step(&mut self, action: FileAction, path: &Path, to: Option<&Path>) {
         let name = steps::name(action, path, to);
         if !self.steps.contains(&name) {
             self.steps.insert(name);
@@ -72,8 +72,8 @@ impl State {
     }
 
     /// Counts an operation and applies any injected fault. Every operation starts here.
-    pub(super) fn step(&mut self, operation: Operation, path: &Path) -> io::Result<()> {
-        if !matches!(operation, Operation::Read | Operation::Open) {
+    pub(super) fn step(&mut self, operation: DiskOperation, path: &Path) -> io::Result<()> {
+        if !matches!(operation, DiskOperation::Read | DiskOperation::Open) {
             self.operations += 1;
         }
         if self.fail_from.is_some_and(|from| self.operations >= from) {
@@ -99,11 +99,11 @@ impl State {
         Ok(())
     }
 
-    /// Like [`State::step`], for a sync. An injected fault drops the pending changes. A power
+    /// Like [`SimDiskState::step`], for a sync. An injected fault drops the pending changes. A power
     /// failure or a killed process does not, because the crash then determines what is lost.
     pub(super) fn step_sync(
         &mut self,
-        operation: Operation,
+        operation: DiskOperation,
         path: &Path,
         forget: impl FnOnce(&mut Self),
     ) -> io::Result<()> {
@@ -138,7 +138,7 @@ impl State {
     }
 
     /// Sets or removes a directory entry.
-    fn set_name(&mut self, path: &Path, target: Option<Target>) {
+    fn set_name(&mut self, path: &Path, target: Option<SimEntryTarget>) {
         self.forgotten.remove(path);
         match target {
             Some(target) => self.current.insert(path.to_owned(), target),
@@ -148,7 +148,7 @@ impl State {
 
     pub(super) fn add_fault(
         &mut self,
-        operation: Operation,
+        operation: DiskOperation,
         fragment: &str,
         kind: io::ErrorKind,
         times: u64,
@@ -157,14 +157,14 @@ impl State {
     }
 
     /// Records a sync and returns `true` if it should take effect.
-    pub(super) fn notes_sync(&mut self, operation: Operation, path: &Path) -> bool {
+    pub(super) fn record_sync(&mut self, operation: DiskOperation, path: &Path) -> bool {
         let at = self.syncs.len();
         let (number, path) = (self.operations, path.to_owned());
         self.syncs.push(SyncCall { number, operation, path, during: self.during });
         self.ignored_sync != Some(at)
     }
 
-    pub(super) fn check_life(&self, life: u64) -> io::Result<()> {
+    pub(super) fn check_handle_valid(&self, life: u64) -> io::Result<()> {
         if life == self.life {
             Ok(())
         } else {
@@ -172,32 +172,32 @@ impl State {
         }
     }
 
-    pub(super) fn crash(&mut self, loss: Loss) {
+    pub(super) fn crash(&mut self, loss: CrashLoss) {
         self.life += 1;
         self.locks.clear();
         self.faults.clear();
         self.kill_at = None;
         self.is_killed = false;
         // A scheduled power failure that has not triggered yet survives a killed process.
-        if loss != Loss::Nothing || self.fail_from.is_some_and(|from| self.operations >= from) {
+        if loss != CrashLoss::Nothing || self.fail_from.is_some_and(|from| self.operations >= from) {
             self.fail_from = None;
         }
-        if loss == Loss::Nothing {
+        if loss == CrashLoss::Nothing {
             // The kernel keeps running, so written data stays visible and unsynced.
             return;
         }
         // An entry is lost if its parent directory is lost.
-        let mut names: BTreeMap<PathBuf, Target> = BTreeMap::new();
+        let mut names: BTreeMap<PathBuf, SimEntryTarget> = BTreeMap::new();
         for (path, target) in &self.durable {
             let parent = path.parent().unwrap_or(Path::new(""));
-            if is_root(parent) || names.get(parent) == Some(&Target::Directory) {
+            if is_root(parent) || names.get(parent) == Some(&SimEntryTarget::Directory) {
                 names.insert(path.clone(), *target);
             }
         }
         for inode in self.inodes.values_mut() {
             let pending = std::mem::take(&mut inode.pending);
             let mut content = std::mem::take(&mut inode.durable);
-            if let Loss::TornLastWrite { kept_bytes } = loss
+            if let CrashLoss::TornLastWrite { kept_bytes } = loss
                 && let Some((last, before)) = pending.split_last()
             {
                 before.iter().for_each(|change| change.apply(&mut content, usize::MAX));
@@ -209,7 +209,7 @@ impl State {
         self.current.clone_from(&names);
         self.durable = names;
         self.forgotten.clear();
-        self.forget_nameless();
+        self.drop_unlinked_inodes();
     }
 
     pub(super) fn fork(&self) -> Self {
@@ -235,7 +235,7 @@ impl State {
         }
         self.next_inode += 1;
         self.inodes.insert(self.next_inode, Inode::default());
-        self.set_name(path, Some(Target::File(self.next_inode)));
+        self.set_name(path, Some(SimEntryTarget::File(self.next_inode)));
         Ok((self.next_inode, self.life))
     }
 
@@ -246,7 +246,7 @@ impl State {
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         self.require_parent(to)?;
         let target = *self.current.get(from).ok_or(io::ErrorKind::NotFound)?;
-        if target == Target::Directory {
+        if target == SimEntryTarget::Directory {
             return Err(io::Error::new(
                 io::ErrorKind::Unsupported,
                 "the simulated disk renames files only",
@@ -275,31 +275,31 @@ impl State {
         let missing: Vec<&Path> =
             path.ancestors().filter(|p| !is_root(p) && !self.current.contains_key(*p)).collect();
         for dir in missing.into_iter().rev() {
-            self.set_name(dir, Some(Target::Directory));
+            self.set_name(dir, Some(SimEntryTarget::Directory));
         }
         match self.current.get(path) {
-            Some(Target::File(_)) => Err(io::ErrorKind::AlreadyExists.into()),
+            Some(SimEntryTarget::File(_)) => Err(io::ErrorKind::AlreadyExists.into()),
             _ => Ok(()),
         }
     }
 
-    pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
-        if !is_root(dir) && self.current.get(dir) != Some(&Target::Directory) {
+    pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>> {
+        if !is_root(dir) && self.current.get(dir) != Some(&SimEntryTarget::Directory) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let mut entries: Vec<Entry> = self
+        let mut entries: Vec<DiskEntry> = self
             .current
             .iter()
             .filter(|(path, _)| path.parent() == Some(dir))
             .map(|(path, target)| {
                 let name = path.file_name().unwrap_or_default().to_owned();
                 match target {
-                    Target::File(inode) => Entry {
+                    SimEntryTarget::File(inode) => DiskEntry {
                         name,
                         kind: EntryKind::File,
                         bytes: self.inodes.get(inode).map_or(0, |i| i.current.len() as u64),
                     },
-                    Target::Directory => Entry { name, kind: EntryKind::Directory, bytes: 0 },
+                    SimEntryTarget::Directory => DiskEntry { name, kind: EntryKind::Directory, bytes: 0 },
                 }
             })
             .collect();
@@ -312,7 +312,7 @@ impl State {
     }
 
     pub(super) fn sync_dir(&mut self, dir: &Path) -> io::Result<()> {
-        if !is_root(dir) && self.current.get(dir) != Some(&Target::Directory) {
+        if !is_root(dir) && self.current.get(dir) != Some(&SimEntryTarget::Directory) {
             return Err(io::ErrorKind::NotFound.into());
         }
         self.sync_names(|path| path.parent() == Some(dir));
@@ -356,7 +356,7 @@ impl State {
         if self.capacity.is_some() && grows as u64 > self.free_bytes() {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let change = Change::Write { offset, bytes: bytes.to_vec() };
+        let change = SimFileChange::Write { offset, bytes: bytes.to_vec() };
         let inode = self.inode_mut(inode)?;
         change.apply(&mut inode.current, usize::MAX);
         inode.pending.push(change);
@@ -364,7 +364,7 @@ impl State {
     }
 
     pub(super) fn truncate(&mut self, inode: u64, bytes: u64) -> io::Result<()> {
-        let change = Change::Truncate { bytes: usize::try_from(bytes).map_err(io::Error::other)? };
+        let change = SimFileChange::Truncate { bytes: usize::try_from(bytes).map_err(io::Error::other)? };
         let inode = self.inode_mut(inode)?;
         change.apply(&mut inode.current, usize::MAX);
         inode.pending.push(change);
@@ -400,7 +400,7 @@ impl State {
         }
     }
 
-    pub(super) fn rot(
+    pub(super) fn corrupt(
         &mut self,
         path: &Path,
         change: impl Fn(&mut Vec<u8>) -> io::Result<()>,
@@ -418,22 +418,22 @@ impl State {
     }
 
     pub(super) fn files(&self) -> Vec<PathBuf> {
-        let files = self.current.iter().filter(|(_, target)| matches!(target, Target::File(_)));
+        let files = self.current.iter().filter(|(_, target)| matches!(target, SimEntryTarget::File(_)));
         files.map(|(path, _)| path.clone()).collect()
     }
 
     fn used_bytes(&self) -> u64 {
         let named = self.current.values().filter_map(|target| match target {
-            Target::File(inode) => self.inodes.get(inode),
-            Target::Directory => None,
+            SimEntryTarget::File(inode) => self.inodes.get(inode),
+            SimEntryTarget::Directory => None,
         });
         named.map(|inode| inode.current.len() as u64).sum()
     }
 
     fn inode_of(&self, path: &Path) -> io::Result<u64> {
         match self.current.get(path) {
-            Some(Target::File(inode)) => Ok(*inode),
-            Some(Target::Directory) => Err(io::ErrorKind::IsADirectory.into()),
+            Some(SimEntryTarget::File(inode)) => Ok(*inode),
+            Some(SimEntryTarget::Directory) => Err(io::ErrorKind::IsADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
         }
     }
@@ -448,27 +448,27 @@ impl State {
 
     fn require_parent(&self, path: &Path) -> io::Result<()> {
         let parent = path.parent().unwrap_or(Path::new(""));
-        if is_root(parent) || self.current.get(parent) == Some(&Target::Directory) {
+        if is_root(parent) || self.current.get(parent) == Some(&SimEntryTarget::Directory) {
             Ok(())
         } else {
             Err(io::ErrorKind::NotFound.into())
         }
     }
 
-    fn forget_nameless(&mut self) {
+    fn drop_unlinked_inodes(&mut self) {
         let named: BTreeSet<u64> = self
             .current
             .values()
             .filter_map(|target| match target {
-                Target::File(inode) => Some(*inode),
-                Target::Directory => None,
+                SimEntryTarget::File(inode) => Some(*inode),
+                SimEntryTarget::Directory => None,
             })
             .collect();
         self.inodes.retain(|inode, _| named.contains(inode));
     }
 }
 
-impl Change {
+impl SimFileChange {
     /// Applies the change. For a write, only the first `limit` bytes are applied.
     fn apply(&self, content: &mut Vec<u8>, limit: usize) {
         match self {

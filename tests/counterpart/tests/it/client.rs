@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::IpAddr;
 
-use counterpart::{Controller, Identity, Keys, Start, State, free_ip};
+use counterpart::{Controller, Identity, Keys, ControllerOptions, InitialState, free_ip};
 use reqwest::RequestBuilder;
 use serde_json::Value;
 
@@ -20,8 +20,8 @@ pub(crate) fn keys(byte: u8) -> Keys {
     Keys::from([(1, vec![byte; 32])])
 }
 
-pub(crate) fn start(state: State) -> Start {
-    Start {
+pub(crate) fn start(state: InitialState) -> ControllerOptions {
+    ControllerOptions {
         ip: free_ip(),
         identity: Identity::new(),
         keys: keys(1),
@@ -32,7 +32,7 @@ pub(crate) fn start(state: State) -> Start {
 }
 
 impl Client {
-    pub(crate) async fn new(start: Start) -> Self {
+    pub(crate) async fn new(start: ControllerOptions) -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let trusted = reqwest::Certificate::from_pem(start.identity.certificate.as_bytes());
         let http = reqwest::Client::builder()

@@ -4,15 +4,15 @@
 use std::path::{Path, PathBuf};
 
 use base64::Engine;
-use counterpart::{Keys, Start, State};
+use counterpart::{Keys, ControllerOptions, InitialState};
 use serde_json::Value;
 
 use crate::client::{Client, gunzip, send, start};
 
 /// The directory of the recordings.
-pub(crate) struct Data(PathBuf);
+pub(crate) struct Recordings(PathBuf);
 
-impl Data {
+impl Recordings {
     pub(crate) fn find() -> Option<Self> {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/data/neuvector");
         if dir.is_dir() {
@@ -43,26 +43,26 @@ impl Data {
 }
 
 /// Removes the creation time, which differs between exports.
-pub(crate) fn timeless(export: &str) -> String {
+pub(crate) fn without_timestamp(export: &str) -> String {
     let (before, after) = export.split_once("\"created_at\":\"").unwrap();
     format!("{before}{}", &after["2000-01-01T00:00:00Z".len()..])
 }
 
 #[tokio::test]
-async fn each_set_is_exported_as_it_was() {
-    let Some(data) = Data::find() else { return };
+async fn each_recorded_set_exports_unchanged() {
+    let Some(data) = Recordings::find() else { return };
     for set in ["fresh", "small", "rotated", "wrapped", "short", "legacy", "large", "primary"] {
         let file = data.bytes(&format!("{set}/full.conf.gz"));
         let version = if set == "legacy" { "v5.4.6" } else { "v5.6.0" }.to_owned();
-        let client = Client::new(Start { version, ..start(State::Export(file.clone())) }).await;
-        assert!(timeless(&client.export().await) == timeless(&gunzip(&file)), "{set}");
+        let client = Client::new(ControllerOptions { version, ..start(InitialState::Export(file.clone())) }).await;
+        assert!(without_timestamp(&client.export().await) == without_timestamp(&gunzip(&file)), "{set}");
     }
 }
 
 #[tokio::test]
-async fn objects_look_as_they_did() {
-    let Some(data) = Data::find() else { return };
-    let client = Client::new(start(State::Export(data.bytes("small/full.conf.gz")))).await;
+async fn objects_match_recorded_responses() {
+    let Some(data) = Recordings::find() else { return };
+    let client = Client::new(start(InitialState::Export(data.bytes("small/full.conf.gz")))).await;
     for (path, recorded) in data.json("small/rest-objects.json").as_object().unwrap() {
         // The controller's own description consists of IDs and times. The transcript test covers
         // it.
@@ -73,9 +73,9 @@ async fn objects_look_as_they_did() {
 }
 
 #[tokio::test]
-async fn a_legacy_volume_is_sealed_anew() {
-    let Some(data) = Data::find() else { return };
-    let client = Client::new(start(State::Volume(data.0.join("legacy/pv")))).await;
+async fn a_legacy_volume_is_reencrypted() {
+    let Some(data) = Recordings::find() else { return };
+    let client = Client::new(start(InitialState::Volume(data.0.join("legacy/pv")))).await;
     let server = &client.controller.pairs()["object/config/server/ldap1"];
     assert!(server.contains("\"bind_password\":\"a-1-"), "{server}");
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use counterpart::{EXAMPLE_PASSWORD, Fault, Start, State};
+use counterpart::{EXAMPLE_PASSWORD, Fault, ControllerOptions, InitialState};
 use serde_json::json;
 use tokio::net::TcpStream;
 
@@ -11,7 +11,7 @@ use crate::client::{BOOTSTRAP, Client, keys, send, start};
 const LDAP: &str = "object/config/server/ldap1";
 
 async fn example() -> Client {
-    Client::new(start(State::Example)).await
+    Client::new(start(InitialState::Example)).await
 }
 
 #[tokio::test]
@@ -47,7 +47,7 @@ async fn an_import_fails_half_way_or_skips_an_endpoint() {
 }
 
 #[tokio::test]
-async fn a_reduced_file_purges_nothing_and_logs_everybody_out() {
+async fn a_sectionless_import_purges_nothing_and_ends_sessions() {
     let client = example().await;
     let controller = &client.controller;
     let (key, session) = (controller.add_api_key("backup", "reader"), controller.add_session());
@@ -74,7 +74,7 @@ async fn a_file_of_a_managed_cluster_is_refused() {
 
 #[tokio::test]
 async fn a_restart_under_a_replaced_secret_loses_the_webhooks() {
-    let client = tokio::spawn(Client::new(start(State::Empty))).await.unwrap();
+    let client = tokio::spawn(Client::new(start(InitialState::Empty))).await.unwrap();
     let ip = client.ip;
     let open = async |port: u16| TcpStream::connect((ip, port)).await.is_ok();
     client.controller.set_keys(keys(2));
@@ -96,16 +96,16 @@ async fn a_restart_under_a_replaced_secret_loses_the_webhooks() {
 }
 
 #[tokio::test]
-async fn a_volume_brings_all_back_and_an_empty_one_nothing() {
+async fn a_volume_restores_state_unless_empty() {
     let dir = tempfile::tempdir().unwrap();
     let login = async |password: &str| {
-        let client = Client::new(start(State::Volume(dir.path().into()))).await;
+        let client = Client::new(start(InitialState::Volume(dir.path().into()))).await;
         let body = json!({"password": {"username": "admin", "password": password}});
         let answer = send(client.request("POST", "/v1/auth").body(body.to_string())).await.1;
         (answer["need_to_reset_password"].clone(), client.controller.pairs().remove(LDAP))
     };
     assert_eq!(login(BOOTSTRAP).await, (json!(true), None));
-    let old = Client::new(Start { version: "v5.4.6".into(), ..start(State::Example) }).await;
+    let old = Client::new(ControllerOptions { version: "v5.4.6".into(), ..start(InitialState::Example) }).await;
     assert!(!old.controller.pairs()[LDAP].contains("\"a-1-"));
     old.controller.write_volume(dir.path());
     let (reset, server) = login(EXAMPLE_PASSWORD).await;

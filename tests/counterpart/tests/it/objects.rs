@@ -1,13 +1,13 @@
 //! Tests of REST writes to individual objects.
 
-use counterpart::State;
+use counterpart::InitialState;
 use serde_json::{Value, json};
 
 use crate::client::{Client, send, start};
 
 #[tokio::test]
-async fn network_rules_keep_id_and_place_and_admission_rules_do_not() {
-    let client = Client::new(start(State::Example)).await;
+async fn network_rules_keep_id_and_position_unlike_admission() {
+    let client = Client::new(start(InitialState::Example)).await;
     let write = |method, path, body: Value| send(client.admin(method, path).body(body.to_string()));
     let ids = async |path| -> Vec<Value> {
         let list = send(client.admin("GET", path)).await.1;
@@ -31,7 +31,7 @@ async fn network_rules_keep_id_and_place_and_admission_rules_do_not() {
 
 #[tokio::test]
 async fn a_change_leaves_the_other_fields_alone() {
-    let client = Client::new(start(State::Example)).await;
+    let client = Client::new(start(InitialState::Example)).await;
     for (path, config, shown, pointer) in [
         ("/v1/group/quay-db", json!({"name": "quay-db", "comment": "new"}), None, "/group/comment"),
         (

@@ -5,11 +5,11 @@
 //! after parsing. The recording has only the length of each export, so exports are compared with
 //! the `small` set, ignoring the header's timestamp and the new API key's line.
 
-use counterpart::{Start, State};
+use counterpart::{ControllerOptions, InitialState};
 use serde_json::{Value, json};
 
 use crate::client::{Client, form, gunzip, keys, start};
-use crate::data::{Data, timeless};
+use crate::data::{Recordings, without_timestamp};
 
 /// Fields that differ between any two runs. Only their presence and type are compared.
 const VARYING: [&str; 16] = [
@@ -36,10 +36,10 @@ const VARYING: [&str; 16] = [
 /// Lists that the real controller builds from sets, so their order varies.
 const UNORDERED: [&str; 2] = ["global_permissions", "fail_to_decrypt_key_fields"];
 
-fn normalise(value: &mut Value, unordered: bool) {
+fn normalize(value: &mut Value, unordered: bool) {
     match value {
         Value::Array(items) => {
-            items.iter_mut().for_each(|item| normalise(item, unordered));
+            items.iter_mut().for_each(|item| normalize(item, unordered));
             if unordered {
                 items.sort_by_key(Value::to_string);
             }
@@ -49,7 +49,7 @@ fn normalise(value: &mut Value, unordered: bool) {
                 match (VARYING.contains(&name.as_str()), &*field) {
                     (true, Value::String(text)) if !text.is_empty() => *field = json!("a text"),
                     (true, Value::Number(_)) => *field = json!("a number"),
-                    _ => normalise(field, unordered || UNORDERED.contains(&name.as_str())),
+                    _ => normalize(field, unordered || UNORDERED.contains(&name.as_str())),
                 }
             }
         }
@@ -81,25 +81,25 @@ fn comparable(step: usize, mut body: Value, ours: bool) -> Value {
         }
         _ => {}
     }
-    normalise(&mut body, false);
+    normalize(&mut body, false);
     body
 }
 
 /// Returns the lines of an export without the timestamp and the new API key.
-fn lasting(export: &str) -> Vec<String> {
-    let export = timeless(export);
+fn stable_lines(export: &str) -> Vec<String> {
+    let export = without_timestamp(export);
     export.lines().filter(|line| !line.contains("secret_key_hash")).map(str::to_owned).collect()
 }
 
 #[tokio::test]
-async fn all_recorded_requests_are_answered_alike() {
-    let Some(data) = Data::find() else { return };
+async fn all_recorded_requests_get_matching_responses() {
+    let Some(data) = Recordings::find() else { return };
     let (transcript, small) = (data.json("transcript.json"), data.bytes("small/full.conf.gz"));
     let steps = transcript.as_array().unwrap();
     assert_eq!(steps.len(), 69);
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let bootstrap_password = text(&steps[2]["request_json"]["password"]["password"]);
-    let first = Start { bootstrap_password, keys: data.keys("small"), ..start(State::Empty) };
+    let first = ControllerOptions { bootstrap_password, keys: data.keys("small"), ..start(InitialState::Empty) };
     let client = Client::new(first).await;
     let controller = &client.controller;
     let [mut token, mut temporary, mut api_key, mut tid] = [const { String::new() }; 4];
@@ -160,7 +160,7 @@ async fn all_recorded_requests_are_answered_alike() {
                 assert_eq!(gzip == 0, path.contains("raw=true"), "{at}");
                 let name = if path.ends_with("=policy") { "policy" } else { "full" };
                 let theirs = gunzip(&data.bytes(&format!("small/{name}.conf.gz")));
-                assert!(lasting(&gunzip(&bytes[gzip..])) == lasting(&theirs), "{at}");
+                assert!(stable_lines(&gunzip(&bytes[gzip..])) == stable_lines(&theirs), "{at}");
             }
             Some(yaml) => {
                 let parse = |text: &str| serde_saphyr::from_str::<Value>(text).unwrap();

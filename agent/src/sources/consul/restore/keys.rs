@@ -1,6 +1,6 @@
 //! Restores selected KV entries to a running Consul, with their flags, using check-and-set.
 
-use agent_archive::consul::Key;
+use agent_archive::consul::ConsulSnapshotKvEntry;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -9,22 +9,22 @@ use proto_types::Code;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::super::keys::{FOLDER, KeyFile, path_of, record_of};
-use super::{KIND, Reached};
-use crate::archives::{self, KEYS, Line, Origin, ServerError, Share, Taken, blocking, refusal};
+use super::super::keys::{FOLDER, ConsulKeyFile, path_of, record_of};
+use super::{KIND, ConsulConnection};
+use crate::archives::{self, KEYS, ServerPlanEntry, SnapshotOrigin, ServerError, BackedUpSource, SnapshotSource, blocking, refusal};
 use crate::restore::{
-    Action, Difference, ItemReport, Kept, Outcome, Part, Planned, Report, RestoreError, Run,
-    SafetyFile, Step,
+    RestoreAction, ItemDifference, ItemReport, SafetyCopy, ItemOutcome, TargetRestore, PlannedItemView, TargetReport, RestoreError, RestoreRun,
+    SafetyFile, RestoreStep,
 };
 
 /// The file that a safety file contains instead of a snapshot: KV entries in the format of Consul's
 /// API.
-pub(super) const FILE: &str = "kv.json";
-const CALLS_AT_ONCE: usize = 8;
+pub(super) const KV_FILE: &str = "kv.json";
+const MAX_CONCURRENT_REQUESTS: usize = 8;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Entry {
+struct ConsulKvEntry {
     key: String,
     /// Base64-encoded.
     value: Option<String>,
@@ -32,8 +32,8 @@ struct Entry {
     modify_index: u64,
 }
 
-impl Entry {
-    fn of(key: &Key) -> Self {
+impl ConsulKvEntry {
+    fn of(key: &ConsulSnapshotKvEntry) -> Self {
         let (name, value) =
             (String::from_utf8_lossy(&key.name), BASE64_STANDARD.encode(&key.value));
         Self {
@@ -44,9 +44,9 @@ impl Entry {
         }
     }
 
-    fn into_key(self) -> Option<Key> {
+    fn into_key(self) -> Option<ConsulSnapshotKvEntry> {
         let value = Zeroizing::new(BASE64_STANDARD.decode(self.value.unwrap_or_default()).ok()?);
-        Some(Key {
+        Some(ConsulSnapshotKvEntry {
             name: self.key.into_bytes(),
             value,
             flags: self.flags,
@@ -55,53 +55,53 @@ impl Entry {
     }
 }
 
-struct One {
-    key: Key,
-    live: Option<Key>,
-    line: Line,
+struct PlannedConsulKey {
+    key: ConsulSnapshotKvEntry,
+    live: Option<ConsulSnapshotKvEntry>,
+    line: ServerPlanEntry,
     failure: Option<String>,
 }
 
-pub(super) struct Keys<'p> {
-    share: Share<'p>,
-    consul: Reached,
-    keys: Vec<One>,
+pub(super) struct ConsulKeysRestore<'p> {
+    share: BackedUpSource<'p>,
+    consul: ConsulConnection,
+    keys: Vec<PlannedConsulKey>,
 }
 
 /// Returns whether the key's name can be used in a URL path without being normalized.
-fn can_be_named(key: &Key) -> bool {
+fn is_url_safe(key: &ConsulSnapshotKvEntry) -> bool {
     let name = std::str::from_utf8(&key.name).unwrap_or_default();
     name.strip_suffix('/').unwrap_or(name).split('/').all(|part| !["", ".", ".."].contains(&part))
 }
 
-async fn read(consul: &Reached, path: &str) -> Result<Option<Key>, ServerError> {
+async fn read(consul: &ConsulConnection, path: &str) -> Result<Option<ConsulSnapshotKvEntry>, ServerError> {
     let request = consul.server.request(Method::GET, path, consul.token.as_ref());
     let answer = request.query("consistent", "").send().await?;
     if answer.is_not_found() {
         return Ok(None);
     }
-    Ok(answer.json::<Vec<Entry>>()?.into_iter().find_map(Entry::into_key))
+    Ok(answer.json::<Vec<ConsulKvEntry>>()?.into_iter().find_map(ConsulKvEntry::into_key))
 }
 
 /// Plans the restore of the selected keys. `kept` holds the entries from a safety file, if one is
 /// being restored.
 pub(super) async fn plan<'p>(
-    share: Share<'p>,
-    consul: Reached,
+    share: BackedUpSource<'p>,
+    consul: ConsulConnection,
     kept: Option<Zeroizing<Vec<u8>>>,
-) -> Result<Keys<'p>, RestoreError> {
-    let chooser = share.chooser();
-    let is_chosen = move |key: &Key| chooser(&path_of(key));
-    let chosen: Vec<Key> = match kept {
+) -> Result<ConsulKeysRestore<'p>, RestoreError> {
+    let chooser = share.path_filter();
+    let is_chosen = move |key: &ConsulSnapshotKvEntry| chooser(&path_of(key));
+    let chosen: Vec<ConsulSnapshotKvEntry> = match kept {
         Some(bytes) => {
-            let entries: Vec<Entry> = serde_json::from_slice(&bytes).map_err(|_| {
+            let entries: Vec<ConsulKvEntry> = serde_json::from_slice(&bytes).map_err(|_| {
                 refusal(
                     Code::UnsupportedVersion,
                     "the saved Consul keys have an unsupported format",
                     "upgrade strongroom",
                 )
             })?;
-            entries.into_iter().filter_map(Entry::into_key).filter(is_chosen).collect()
+            entries.into_iter().filter_map(ConsulKvEntry::into_key).filter(is_chosen).collect()
         }
         None => {
             let snapshot = share.snapshot().await?;
@@ -117,21 +117,21 @@ pub(super) async fn plan<'p>(
     if chosen.is_empty() {
         return Err(RestoreError::NothingMatches);
     }
-    let look = async |key: Key| {
+    let look = async |key: ConsulSnapshotKvEntry| {
         let path = format!("{FOLDER}{}", String::from_utf8_lossy(&key.name));
-        let line = |action, reason| Line {
+        let line = |action, reason| ServerPlanEntry {
             bytes: key.value.len() as u64,
-            ..Line::new(&path, "key", action, reason)
+            ..ServerPlanEntry::new(&path, "key", action, reason)
         };
-        let live = if can_be_named(&key) { read(&consul, &path).await } else { Ok(None) };
+        let live = if is_url_safe(&key) { read(&consul, &path).await } else { Ok(None) };
         let line = match &live {
-            _ if !can_be_named(&key) => line(
-                Action::Refused,
+            _ if !is_url_safe(&key) => line(
+                RestoreAction::Refused,
                 "the key name cannot be used in a URL; only a full snapshot restore can restore it",
             ),
-            Ok(None) => line(Action::Create, "missing"),
-            Ok(Some(live)) if live.mark() == key.mark() => {
-                line(Action::Unchanged, "matches the backup")
+            Ok(None) => line(RestoreAction::Create, "missing"),
+            Ok(Some(live)) if live.fingerprint() == key.fingerprint() => {
+                line(RestoreAction::Unchanged, "matches the backup")
             }
             Ok(Some(live)) => {
                 let parts =
@@ -140,25 +140,25 @@ pub(super) async fn plan<'p>(
                     .iter()
                     .filter(|(_, differs)| *differs)
                     .map(|(part, _)| (*part).to_owned());
-                Line {
+                ServerPlanEntry {
                     changes: changes.collect(),
-                    ..line(Line::by_policy(share.request.on_conflict), "differs")
+                    ..line(ServerPlanEntry::by_policy(share.request.on_conflict), "differs")
                 }
             }
             Err(error) if error.is_forbidden() => {
-                line(Action::Refused, "the token lacks read permission")
+                line(RestoreAction::Refused, "the token lacks read permission")
             }
             Err(_) => return live.map(|_| None),
         };
-        Ok(Some(One { key, live: live.ok().flatten(), line, failure: None }))
+        Ok(Some(PlannedConsulKey { key, live: live.ok().flatten(), line, failure: None }))
     };
-    let keys: Vec<Option<One>> =
-        stream::iter(chosen).map(look).buffered(CALLS_AT_ONCE).try_collect().await?;
-    Ok(Keys { share, consul, keys: keys.into_iter().flatten().collect() })
+    let keys: Vec<Option<PlannedConsulKey>> =
+        stream::iter(chosen).map(look).buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
+    Ok(ConsulKeysRestore { share, consul, keys: keys.into_iter().flatten().collect() })
 }
 
-impl Keys<'_> {
-    async fn write(&self, One { key, live, line, .. }: &One) -> Result<(), String> {
+impl ConsulKeysRestore<'_> {
+    async fn write(&self, PlannedConsulKey { key, live, line, .. }: &PlannedConsulKey) -> Result<(), String> {
         let request =
             self.consul.server.request(Method::PUT, &line.path, self.consul.token.as_ref());
         let seen = live.as_ref().map_or(0, |live| live.modify_index);
@@ -168,7 +168,7 @@ impl Keys<'_> {
             .bytes(key.value.to_vec())
             .send()
             .await;
-        match answer.and_then(archives::Answer::json) {
+        match answer.and_then(archives::ServerResponse::json) {
             Ok(true) => Ok(()),
             Ok(false) => Err("modified after the restore was planned; not overwritten".to_owned()),
             Err(error) => Err(error.to_string()),
@@ -176,88 +176,88 @@ impl Keys<'_> {
     }
 
     /// Compares one key with the backup. Also returns whether the comparison took place.
-    async fn compared(&self, One { key, line, failure, .. }: &One) -> (ItemReport, bool) {
+    async fn compare_key(&self, PlannedConsulKey { key, line, failure, .. }: &PlannedConsulKey) -> (ItemReport, bool) {
         if let Some(failure) = failure {
-            return (line.ended(Outcome::Failed, failure), false);
+            return (line.report_with(ItemOutcome::Failed, failure), false);
         }
-        if !line.action.writes() && line.action != Action::Unchanged {
+        if !line.action.writes() && line.action != RestoreAction::Unchanged {
             return (line.as_planned(), false);
         }
         match read(&self.consul, &line.path).await {
-            Ok(Some(now)) if now.mark() == key.mark() => (line.as_planned(), true),
-            Ok(_) => (line.ended(Outcome::NotEqual, "the live key differs from the backup"), true),
-            Err(error) => (line.ended(Outcome::NotCompared, error), false),
+            Ok(Some(now)) if now.fingerprint() == key.fingerprint() => (line.as_planned(), true),
+            Ok(_) => (line.report_with(ItemOutcome::NotEqual, "the live key differs from the backup"), true),
+            Err(error) => (line.report_with(ItemOutcome::NotCompared, error), false),
         }
     }
 }
 
-impl Part for Keys<'_> {
+impl TargetRestore for ConsulKeysRestore<'_> {
     fn target(&self) -> &'static str {
         KIND.name
     }
 
-    fn to(&self) -> String {
+    fn destination(&self) -> String {
         self.consul.server.address().to_owned()
     }
 
-    fn planned(&self) -> Box<dyn Iterator<Item = Planned<'_>> + '_> {
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
         Box::new(self.keys.iter().map(|one| one.line.planned()))
     }
 
-    fn differences(&self) -> Step<'_, Vec<Difference>> {
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
         Box::pin(
             async move { Ok(self.keys.iter().filter_map(|one| one.line.difference()).collect()) },
         )
     }
 
-    fn keep<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, Option<Kept>> {
+    fn save_existing<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
-            let overwritten = self.keys.iter().filter(|one| one.line.action == Action::Overwrite);
-            let lost: Vec<&Key> = overwritten.filter_map(|one| one.live.as_ref()).collect();
+            let overwritten = self.keys.iter().filter(|one| one.line.action == RestoreAction::Overwrite);
+            let lost: Vec<&ConsulSnapshotKvEntry> = overwritten.filter_map(|one| one.live.as_ref()).collect();
             if lost.is_empty() {
                 return Ok(None);
             }
             let origin =
-                Origin { consul: vec![self.consul.server.endpoint.clone()], ..Origin::default() };
-            let mut taken = Taken::new(
+                SnapshotOrigin { consul: vec![self.consul.server.endpoint.clone()], ..SnapshotOrigin::default() };
+            let mut taken = SnapshotSource::new(
                 SafetyFile::SOURCE,
                 &origin,
                 "Consul's keys that a restore overwrote".to_owned(),
             );
             lost.iter().for_each(|key| taken.add_record(path_of(key), record_of(key)));
-            let entries: Vec<Entry> = lost.into_iter().map(Entry::of).collect();
-            taken.add_key(FILE, serde_json::to_vec(&entries).unwrap_or_default().into());
+            let entries: Vec<ConsulKvEntry> = lost.into_iter().map(ConsulKvEntry::of).collect();
+            taken.add_key(KV_FILE, serde_json::to_vec(&entries).unwrap_or_default().into());
             let acl_bootstrap_token = self.consul.past.first().map(|token| token.to_string());
-            taken.add_key(KEYS, KeyFile { acl_bootstrap_token, gossip_keys: Vec::new() }.bytes());
+            taken.add_key(KEYS, ConsulKeyFile { acl_bootstrap_token, gossip_keys: Vec::new() }.bytes());
             let directory = self.share.safety_directory();
-            archives::keep(self.share.point, &directory, KIND.name, taken, &run.progress).await
+            archives::write_safety_file(self.share.point, &directory, KIND.name, taken, &run.progress).await
         })
     }
 
-    fn apply<'a>(&'a mut self, _run: &'a Run<'_>) -> Step<'a, ()> {
+    fn apply<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
-            let write = async |one: &One| match one.line.action.writes() {
+            let write = async |one: &PlannedConsulKey| match one.line.action.writes() {
                 true => self.write(one).await.err(),
                 false => None,
             };
             let failures: Vec<_> =
-                stream::iter(&self.keys).map(write).buffered(CALLS_AT_ONCE).collect().await;
+                stream::iter(&self.keys).map(write).buffered(MAX_CONCURRENT_REQUESTS).collect().await;
             self.keys.iter_mut().zip(failures).for_each(|(one, failure)| one.failure = failure);
             Ok(())
         })
     }
 
-    fn compare<'a>(&'a mut self, _run: &'a Run<'_>) -> Step<'a, Report> {
+    fn compare<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
         Box::pin(async move {
-            let compared = stream::iter(&self.keys).map(|one| self.compared(one));
-            let compared: Vec<_> = compared.buffered(CALLS_AT_ONCE).collect().await;
+            let compared = stream::iter(&self.keys).map(|one| self.compare_key(one));
+            let compared: Vec<_> = compared.buffered(MAX_CONCURRENT_REQUESTS).collect().await;
             let written =
                 self.keys.iter().filter(|one| one.failure.is_none() && one.line.action.writes());
-            Ok(Report {
+            Ok(TargetReport {
                 compared: compared.iter().filter(|(_, is_compared)| *is_compared).count() as u64,
                 bytes_written: written.map(|one| one.line.bytes).sum(),
                 items: compared.into_iter().map(|(item, _)| item).collect(),
-                ..Report::default()
+                ..TargetReport::default()
             })
         })
     }

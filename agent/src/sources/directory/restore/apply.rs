@@ -12,31 +12,31 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bundle::{BlobRef, Item, ItemKind, Keyring, Location, Manifest, Piece, Secrets};
+use bundle::{BlobRef, Item, ItemKind, Keyring, BlobLocation, Manifest, Piece, KeyBundleSecrets};
 use proto_types::BundleId;
 
 use super::DirectoryError;
-use super::plan::{PlannedItem, Reason, TreePlan, writes_content};
-use super::tree::Tree;
+use super::plan::{TreePlanItem, ActionReason, TreePlan, writes_content};
+use super::tree::TargetTree;
 use crate::opened::{OpenedPoint, PointError};
 use crate::point_store::coalesce;
 use crate::progress::{Phase, Progress, ProgressEvent};
-use crate::restore::{Action, RestoreError};
+use crate::restore::{RestoreAction, RestoreError};
 
 /// Applies the plan and returns the number of content bytes written.
 pub(super) async fn apply(
     point: &OpenedPoint,
     plan: &Arc<TreePlan>,
-    target: &Arc<Tree>,
+    target: &Arc<TargetTree>,
     progress: &Arc<dyn Progress>,
 ) -> Result<u64, RestoreError> {
     let env = point.env();
-    let work = Arc::new(Work {
+    let work = Arc::new(TreeRestoreJob {
         manifest: point.manifest().clone(),
         keyring: point.keyring().clone(),
         secrets: point.secrets().clone(),
         plan: plan.clone(),
-        leaders: leaders(plan, point.manifest()),
+        leaders: hard_link_leaders(plan, point.manifest()),
         progress: progress.clone(),
         bytes_done: AtomicU64::new(0),
         items_done: AtomicU64::new(0),
@@ -48,16 +48,16 @@ pub(super) async fn apply(
         begun.write_small(&shared)
     })
     .await??;
-    let ranges = coalesce(work.wanted());
+    let ranges = coalesce(work.blobs_to_fetch());
     let (writing, shared) = (work.clone(), target.clone());
     point
-        .for_each_blob(ranges, move |part: Part, bytes| {
+        .for_each_blob(ranges, move |part: PieceDestination, bytes| {
             writing.write_part(&shared, &part, &bytes).map_err(RestoreError::from)
         })
         .await?;
     let (rest, shared) = (work.clone(), target.clone());
     env.blocking("finish a restore", move || {
-        rest.make_names(&shared)?;
+        rest.create_links(&shared)?;
         rest.finish_directories(&shared)?;
         shared.sync()
     })
@@ -66,10 +66,10 @@ pub(super) async fn apply(
 }
 
 /// Verifies that the key bundle has every required secret before anything is written.
-fn check_secrets(point: &OpenedPoint, work: &Work) -> Result<(), PointError> {
+fn check_secrets(point: &OpenedPoint, work: &TreeRestoreJob) -> Result<(), PointError> {
     for (_, item) in work.files_to_write() {
         for piece in &item.content {
-            if let Piece::Blob { id, location: Location::Key, .. } = piece {
+            if let Piece::Blob { id, location: BlobLocation::Key, .. } = piece {
                 point.secret(id)?;
             }
         }
@@ -79,12 +79,12 @@ fn check_secrets(point: &OpenedPoint, work: &Work) -> Result<(), PointError> {
 
 /// Chooses the plan entry to write for each group of hard links. The other entries become links to
 /// it.
-fn leaders(plan: &TreePlan, manifest: &Manifest) -> HashMap<(String, u64), usize> {
+fn hard_link_leaders(plan: &TreePlan, manifest: &Manifest) -> HashMap<(String, u64), usize> {
     let mut leaders = HashMap::new();
     for (at, planned) in plan.items.iter().enumerate() {
         let item = &manifest.items[planned.index];
         if let Some(group) = item.hard_link
-            && !matches!(planned.action, Action::Skip | Action::Conflict)
+            && !matches!(planned.action, RestoreAction::Skip | RestoreAction::Conflict)
         {
             leaders.entry((item.key.source.clone(), group)).or_insert(at);
         }
@@ -92,10 +92,10 @@ fn leaders(plan: &TreePlan, manifest: &Manifest) -> HashMap<(String, u64), usize
     leaders
 }
 
-struct Work {
+struct TreeRestoreJob {
     manifest: Arc<Manifest>,
     keyring: Arc<Keyring>,
-    secrets: Arc<Secrets>,
+    secrets: Arc<KeyBundleSecrets>,
     plan: Arc<TreePlan>,
     leaders: HashMap<(String, u64), usize>,
     progress: Arc<dyn Progress>,
@@ -104,20 +104,20 @@ struct Work {
 }
 
 /// A file whose pieces are being written. They arrive in any order, on two threads.
-struct Growing {
+struct PartialFile {
     at: usize,
     pending: AtomicUsize,
     begun: Mutex<bool>,
 }
 
 /// The destination of one piece.
-struct Part {
-    file: Arc<Growing>,
+struct PieceDestination {
+    file: Arc<PartialFile>,
     offset: u64,
 }
 
-impl Work {
-    fn planned(&self, at: usize) -> (&PlannedItem, &Item) {
+impl TreeRestoreJob {
+    fn planned(&self, at: usize) -> (&TreePlanItem, &Item) {
         let planned = &self.plan.items[at];
         (planned, &self.manifest.items[planned.index])
     }
@@ -137,32 +137,32 @@ impl Work {
         })
     }
 
-    fn make_directories(&self, target: &Tree) -> Result<(), DirectoryError> {
+    fn make_directories(&self, target: &TargetTree) -> Result<(), DirectoryError> {
         for planned in &self.plan.items {
             let item = &self.manifest.items[planned.index];
             if item.kind != ItemKind::Directory {
                 continue;
             }
             match planned.action {
-                Action::Create => target.make_directory(&planned.path, Some(item), false)?,
-                Action::Overwrite if planned.reason != Reason::AttributesDiffer => {
+                RestoreAction::Create => target.make_directory(&planned.path, Some(item), false)?,
+                RestoreAction::Overwrite if planned.reason != ActionReason::AttributesDiffer => {
                     target.make_directory(&planned.path, Some(item), true)?;
                 }
                 // Set the root's attributes immediately, so that restored files are never more
                 // exposed than in the backup, and a restarted restore recognizes the directory.
-                Action::Adjust if planned.path.is_empty() => {
+                RestoreAction::Adjust if planned.path.is_empty() => {
                     target.make_directory(&planned.path, Some(item), false)?;
                 }
-                Action::Overwrite | Action::Adjust => target.open_up(&planned.path)?,
-                Action::Unchanged if !planned.parent_only => target.open_up(&planned.path)?,
-                Action::Unchanged | Action::Skip | Action::Conflict | Action::Refused => {}
+                RestoreAction::Overwrite | RestoreAction::Adjust => target.make_accessible(&planned.path)?,
+                RestoreAction::Unchanged if !planned.parent_only => target.make_accessible(&planned.path)?,
+                RestoreAction::Unchanged | RestoreAction::Skip | RestoreAction::Conflict | RestoreAction::Refused => {}
             }
         }
         Ok(())
     }
 
     /// Writes the files that have no blob in a config bundle: empty files, holes and secrets.
-    fn write_small(&self, target: &Tree) -> Result<(), DirectoryError> {
+    fn write_small(&self, target: &TargetTree) -> Result<(), DirectoryError> {
         for (at, item) in self.files_to_write() {
             if item.content.iter().any(|piece| piece.config_blob().is_some()) {
                 continue;
@@ -178,14 +178,14 @@ impl Work {
     /// Writes the pieces of a file that are in the key bundle. The file may also have other pieces.
     fn write_secrets(
         &self,
-        target: &Tree,
+        target: &TargetTree,
         file: &std::fs::File,
         at: usize,
     ) -> Result<(), DirectoryError> {
         let (planned, item) = self.planned(at);
         let mut offset = 0;
         for piece in &item.content {
-            if let Piece::Blob { id, location: Location::Key, .. } = piece
+            if let Piece::Blob { id, location: BlobLocation::Key, .. } = piece
                 && let Some(secret) = self.secrets.get(id)
             {
                 target.write(file, &planned.path, offset, secret)?;
@@ -196,11 +196,11 @@ impl Work {
     }
 
     /// Returns the blobs to fetch, each with its destination.
-    fn wanted(&self) -> Vec<(BundleId, BlobRef, Part)> {
+    fn blobs_to_fetch(&self) -> Vec<(BundleId, BlobRef, PieceDestination)> {
         let mut wanted = Vec::new();
         for (at, item) in self.files_to_write() {
             let blobs = item.content.iter().filter(|p| p.config_blob().is_some()).count();
-            let growing = Arc::new(Growing {
+            let growing = Arc::new(PartialFile {
                 at,
                 pending: AtomicUsize::new(blobs),
                 begun: Mutex::new(false),
@@ -208,7 +208,7 @@ impl Work {
             let mut offset = 0;
             for piece in &item.content {
                 if let Some((bundle, blob)) = piece.config_blob() {
-                    wanted.push((bundle, blob, Part { file: growing.clone(), offset }));
+                    wanted.push((bundle, blob, PieceDestination { file: growing.clone(), offset }));
                 }
                 offset += piece.plain_len();
             }
@@ -216,7 +216,7 @@ impl Work {
         wanted
     }
 
-    fn write_part(&self, target: &Tree, part: &Part, bytes: &[u8]) -> Result<(), DirectoryError> {
+    fn write_part(&self, target: &TargetTree, part: &PieceDestination, bytes: &[u8]) -> Result<(), DirectoryError> {
         let (planned, item) = self.planned(part.file.at);
         let path = &planned.path;
         let file = {
@@ -245,19 +245,19 @@ impl Work {
 
     fn finish_file(
         &self,
-        target: &Tree,
+        target: &TargetTree,
         file: &std::fs::File,
         at: usize,
         bytes: u64,
     ) -> Result<(), DirectoryError> {
         let (planned, item) = self.planned(at);
-        let replace = planned.action == Action::Overwrite;
+        let replace = planned.action == RestoreAction::Overwrite;
         target.finish_file(file, &planned.path, item, &self.keyring, replace)?;
-        self.tell(bytes);
+        self.report_progress(bytes);
         Ok(())
     }
 
-    fn tell(&self, bytes: u64) {
+    fn report_progress(&self, bytes: u64) {
         let done = self.bytes_done.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let items = self.items_done.fetch_add(1, Ordering::Relaxed) + 1;
         self.progress.on(ProgressEvent {
@@ -271,33 +271,33 @@ impl Work {
 
     /// Creates hard links and symbolic links, and updates files that only need their attributes
     /// set.
-    fn make_names(&self, target: &Tree) -> Result<(), DirectoryError> {
+    fn create_links(&self, target: &TargetTree) -> Result<(), DirectoryError> {
         for (at, planned) in self.plan.items.iter().enumerate() {
             let item = &self.manifest.items[planned.index];
-            if planned.action == Action::Adjust && item.kind != ItemKind::Directory {
+            if planned.action == RestoreAction::Adjust && item.kind != ItemKind::Directory {
                 target.set_times(&planned.path, item)?;
             }
-            if !matches!(planned.action, Action::Create | Action::Overwrite) {
+            if !matches!(planned.action, RestoreAction::Create | RestoreAction::Overwrite) {
                 continue;
             }
-            let replace = planned.action == Action::Overwrite;
+            let replace = planned.action == RestoreAction::Overwrite;
             match (item.kind, self.leader(item)) {
                 (ItemKind::File | ItemKind::Object, Some(leader)) if leader != at => {
                     let leader = &self.plan.items[leader].path;
                     target.hard_link(leader, &planned.path, item, &self.keyring, replace)?;
-                    self.tell(0);
+                    self.report_progress(0);
                 }
                 (ItemKind::File | ItemKind::Object, _) if !writes_content(planned) => {
                     target.adjust(&planned.path, item, &self.keyring)?;
-                    self.tell(0);
+                    self.report_progress(0);
                 }
                 (ItemKind::Symlink, _) if writes_content(planned) => {
                     target.symlink(&planned.path, item, replace)?;
-                    self.tell(0);
+                    self.report_progress(0);
                 }
                 (ItemKind::Symlink, _) => {
                     target.adjust(&planned.path, item, &self.keyring)?;
-                    self.tell(0);
+                    self.report_progress(0);
                 }
                 (
                     ItemKind::File
@@ -313,13 +313,13 @@ impl Work {
     }
 
     /// Sets directory attributes, deepest first.
-    fn finish_directories(&self, target: &Tree) -> Result<(), DirectoryError> {
+    fn finish_directories(&self, target: &TargetTree) -> Result<(), DirectoryError> {
         for planned in self.plan.items.iter().rev() {
             let item = &self.manifest.items[planned.index];
             let ours = match planned.action {
-                Action::Create | Action::Overwrite | Action::Adjust => true,
-                Action::Unchanged => !planned.parent_only,
-                Action::Skip | Action::Conflict | Action::Refused => false,
+                RestoreAction::Create | RestoreAction::Overwrite | RestoreAction::Adjust => true,
+                RestoreAction::Unchanged => !planned.parent_only,
+                RestoreAction::Skip | RestoreAction::Conflict | RestoreAction::Refused => false,
             };
             if item.kind == ItemKind::Directory && ours {
                 target.adjust(&planned.path, item, &self.keyring)?;

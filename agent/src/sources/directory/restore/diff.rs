@@ -7,36 +7,36 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bundle::{Item, ItemKind, Location, Piece};
+use bundle::{Item, ItemKind, BlobLocation, Piece};
 use similar::TextDiff;
 use zeroize::Zeroizing;
 
 use super::DirectoryError;
-use super::observe::{Rights, attribute_changes};
-use super::plan::{PlannedItem, Reason, TreePlan};
-use super::tree::place;
-use crate::beneath::Root;
+use super::observe::{ProcessPrivileges, attribute_changes};
+use super::plan::{TreePlanItem, ActionReason, TreePlan};
+use super::tree::full_path;
+use crate::beneath::ConfinedRoot;
 use crate::opened::OpenedPoint;
 use crate::point_store::coalesce;
-use crate::restore::{Action, Difference, RestoreError};
+use crate::restore::{RestoreAction, ItemDifference, RestoreError};
 
 /// Maximum size of a file that is shown as a line diff.
 const TEXT_BYTES_MAX: u64 = 256 << 10;
 /// Time limit for one diff. Very dissimilar texts are slow to diff, so the result is approximated
 /// after this time.
-const COMPARING_MAX: Duration = Duration::from_secs(2);
+const DIFF_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum total size of all files shown as line diffs.
-const TEXTS_BYTES_MAX: u64 = 32 << 20;
+const TOTAL_TEXT_BYTES_MAX: u64 = 32 << 20;
 
 /// Describes every planned item that differs, in path order.
 pub(super) async fn diff(
     point: &OpenedPoint,
     plan: &TreePlan,
     to: &Path,
-) -> Result<Vec<Difference>, RestoreError> {
+) -> Result<Vec<ItemDifference>, RestoreError> {
     let manifest = point.manifest().clone();
-    let differing: Vec<PlannedItem> =
-        plan.items.iter().filter(|planned| planned.action != Action::Unchanged).cloned().collect();
+    let differing: Vec<TreePlanItem> =
+        plan.items.iter().filter(|planned| planned.action != RestoreAction::Unchanged).cloned().collect();
     let shown = show_as_text(&differing, &manifest.items);
     let mut wanted = Vec::new();
     for index in &shown {
@@ -74,12 +74,12 @@ pub(super) async fn diff(
     let texts = std::mem::take(&mut *texts.lock().unwrap_or_else(PoisonError::into_inner));
     let to = to.to_owned();
     let described = point.env().blocking("describe differences", move || {
-        let root = Root::open(&to).ok();
-        let describe = |planned: &PlannedItem| {
+        let root = ConfinedRoot::open(&to).ok();
+        let describe = |planned: &TreePlanItem| {
             let item = &manifest.items[planned.index];
             describe(planned, item, root.as_ref(), texts.get(&planned.index).map(|t| &t[..]))
                 .map_err(|source| DirectoryError::Observe {
-                    path: place(&to, &planned.path),
+                    path: full_path(&to, &planned.path),
                     source,
                 })
         };
@@ -89,7 +89,7 @@ pub(super) async fn diff(
 }
 
 /// Returns the manifest indexes of the items whose content is fetched for a line diff.
-fn show_as_text(differing: &[PlannedItem], items: &[Item]) -> Vec<usize> {
+fn show_as_text(differing: &[TreePlanItem], items: &[Item]) -> Vec<usize> {
     let mut total = 0;
     // Skip snapshot sources. Their other files are all keys, which a safety file stores outside its
     // key bundle.
@@ -98,13 +98,13 @@ fn show_as_text(differing: &[PlannedItem], items: &[Item]) -> Vec<usize> {
     let of_snapshots: Vec<&String> = roots.map(|root| &root.key.source).collect();
     differing
         .iter()
-        .filter(|planned| matches!(planned.reason, Reason::Absent | Reason::ContentDiffers))
+        .filter(|planned| matches!(planned.reason, ActionReason::Absent | ActionReason::ContentDiffers))
         .map(|planned| planned.index)
         .filter(|index| {
             let item = &items[*index];
             let fits = item.kind.is_bytes()
                 && item.size <= TEXT_BYTES_MAX
-                && total + item.size <= TEXTS_BYTES_MAX
+                && total + item.size <= TOTAL_TEXT_BYTES_MAX
                 && !is_secret(item)
                 && !of_snapshots.contains(&&item.key.source);
             total += if fits { item.size } else { 0 };
@@ -114,66 +114,66 @@ fn show_as_text(differing: &[PlannedItem], items: &[Item]) -> Vec<usize> {
 }
 
 fn is_secret(item: &Item) -> bool {
-    item.content.iter().any(|piece| matches!(piece, Piece::Blob { location: Location::Key, .. }))
+    item.content.iter().any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. }))
 }
 
 fn describe(
-    planned: &PlannedItem,
+    planned: &TreePlanItem,
     item: &Item,
-    root: Option<&Root>,
+    root: Option<&ConfinedRoot>,
     new: Option<&[u8]>,
-) -> std::io::Result<Difference> {
+) -> std::io::Result<ItemDifference> {
     let path = String::from_utf8_lossy(&planned.path).into_owned();
     let mut changes = Vec::new();
     let mut text = None;
     match planned.reason {
-        Reason::Absent => changes.push(format!("create {}", planned.kind)),
-        Reason::ContentDiffers if item.kind == ItemKind::Symlink => {
+        ActionReason::Absent => changes.push(format!("create {}", planned.kind)),
+        ActionReason::ContentDiffers if item.kind == ItemKind::Symlink => {
             changes.push(format!(
                 "link target becomes {}",
                 String::from_utf8_lossy(&item.link_target)
             ));
         }
-        Reason::ContentDiffers if is_secret(item) => {
+        ActionReason::ContentDiffers if is_secret(item) => {
             changes.push("secret content differs (not shown)".to_owned());
         }
-        Reason::ContentDiffers => changes.push("content differs".to_owned()),
-        Reason::OtherKind
-        | Reason::DirectoryInTheWay
-        | Reason::ParentInTheWay
-        | Reason::Unreadable => {
+        ActionReason::ContentDiffers => changes.push("content differs".to_owned()),
+        ActionReason::OtherKind
+        | ActionReason::DirectoryInTheWay
+        | ActionReason::ParentInTheWay
+        | ActionReason::Unreadable => {
             changes.push(planned.reason.as_str().to_owned());
         }
-        Reason::AttributesDiffer | Reason::Equal => {}
+        ActionReason::AttributesDiffer | ActionReason::Equal => {}
     }
     changes.extend(planned.changes.iter().cloned());
     if let Some(root) = root
-        && planned.reason == Reason::ContentDiffers
+        && planned.reason == ActionReason::ContentDiffers
     {
-        let rights = Rights::of_this_process();
+        let rights = ProcessPrivileges::of_this_process();
         let (_, found) =
             attribute_changes(root, &planned.path, item, rights).map_err(|error| error.source)?;
         changes.extend(found);
     }
     if let Some(new) = new {
         let old = match (planned.reason, root) {
-            (Reason::ContentDiffers, Some(root)) => read_small(root, &planned.path)?,
+            (ActionReason::ContentDiffers, Some(root)) => read_small(root, &planned.path)?,
             _ => Some(Zeroizing::new(Vec::new())),
         };
         text = old.and_then(|old| unified(&path, &old, new));
     }
-    Ok(Difference {
+    Ok(ItemDifference {
         path,
         action: planned.action,
         reason: planned.reason.as_str().to_owned(),
-        cause: Some(planned.reason.word()),
+        cause: Some(planned.reason.machine_name()),
         changes,
         text,
     })
 }
 
 /// Reads the existing file, if it is small enough to show.
-fn read_small(root: &Root, path: &[u8]) -> std::io::Result<Option<Zeroizing<Vec<u8>>>> {
+fn read_small(root: &ConfinedRoot, path: &[u8]) -> std::io::Result<Option<Zeroizing<Vec<u8>>>> {
     let file = root.file(path)?;
     let mut bytes = Zeroizing::new(Vec::new());
     file.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes)?;
@@ -184,8 +184,8 @@ fn read_small(root: &Root, path: &[u8]) -> std::io::Result<Option<Zeroizing<Vec<
 fn unified(path: &str, old: &[u8], new: &[u8]) -> Option<String> {
     let text = |bytes| std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let (old, new) = (text(old)?, text(new)?);
-    let diff = TextDiff::configure().timeout(COMPARING_MAX).diff_lines(old, new);
+    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old, new);
     // A newline in the path would inject lines into the diff.
-    let path = crate::shown::plain(path);
+    let path = crate::escape::plain(path);
     Some(diff.unified_diff().header(&format!("a/{path}"), &format!("b/{path}")).to_string())
 }

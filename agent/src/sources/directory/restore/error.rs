@@ -6,7 +6,7 @@ use proto_types::Code;
 
 use crate::home::io_code;
 use crate::restore::RestoreError;
-use crate::shown;
+use crate::escape;
 
 /// An error while restoring into a directory.
 #[derive(Debug, thiserror::Error)]
@@ -25,14 +25,14 @@ pub enum DirectoryError {
         /// The item's index in the manifest.
         index: usize,
     },
-    #[error("cannot read {}: {source}", shown::path(path))]
+    #[error("cannot read {}: {source}", escape::path(path))]
     Observe {
         path: PathBuf,
         source: std::io::Error,
     },
     #[error(
         "cannot {what} {}: {source}; fix the problem and run the restore again",
-        shown::path(path)
+        escape::path(path)
     )]
     Write {
         /// The operation that failed.
@@ -43,7 +43,7 @@ pub enum DirectoryError {
     /// Another process modified the target after planning.
     #[error(
         "{} changed after the restore was planned and was not overwritten: run the restore again",
-        shown::path(path)
+        escape::path(path)
     )]
     TargetChanged {
         path: PathBuf,
@@ -53,8 +53,8 @@ pub enum DirectoryError {
     #[error(
         "{} changed after the restore was planned and could not be moved back from {}: {source}; \
          move it back manually, then run the restore again",
-        shown::path(path),
-        shown::path(now)
+        escape::path(path),
+        escape::path(now)
     )]
     Displaced {
         /// The entry's original path.
@@ -63,7 +63,7 @@ pub enum DirectoryError {
         now: PathBuf,
         source: std::io::Error,
     },
-    #[error("another restore into {} is in progress", shown::path(path))]
+    #[error("another restore into {} is in progress", escape::path(path))]
     Busy {
         path: PathBuf,
     },

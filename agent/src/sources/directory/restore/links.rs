@@ -13,7 +13,7 @@ const LINKS_MAX: usize = 40;
 
 /// A link that is restored without its target.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LeftLink {
+pub(crate) struct UnresolvedLink {
     /// The link's path, relative to the restore target.
     pub(crate) path: Vec<u8>,
     /// The missing paths that it resolves through, relative to the restore target.
@@ -21,7 +21,7 @@ pub(crate) struct LeftLink {
 }
 
 /// Returns the planned links that point to backup items missing from the plan.
-pub(super) fn left_links(manifest: &Manifest, plan: &TreePlan) -> Vec<LeftLink> {
+pub(super) fn dangling_links(manifest: &Manifest, plan: &TreePlan) -> Vec<UnresolvedLink> {
     if plan.items.len() == manifest.items.len() {
         return Vec::new();
     }
@@ -32,7 +32,7 @@ pub(super) fn left_links(manifest: &Manifest, plan: &TreePlan) -> Vec<LeftLink> 
     let links = plan.items.iter().filter(|p| manifest.items[p.index].kind == ItemKind::Symlink);
     let left = links.filter_map(|planned| {
         let link = &manifest.items[planned.index];
-        let passed = passed(split(&link.key.path).0, &link.link_target, |path| {
+        let passed = resolve_path(split(&link.key.path).0, &link.link_target, |path| {
             places.get(&(&link.key.source, path)).map(|place| (*place, &manifest.items[*place]))
         })?;
         // With several sources, the path is prefixed with the source's directory.
@@ -45,14 +45,14 @@ pub(super) fn left_links(manifest: &Manifest, plan: &TreePlan) -> Vec<LeftLink> 
         let missing = passed.into_iter().filter(|place| !chosen.contains(place)).filter(is_needed);
         let needs: Vec<Vec<u8>> =
             missing.map(|place| [above, &manifest.items[place].key.path].concat()).collect();
-        (!needs.is_empty()).then(|| LeftLink { path: planned.path.clone(), needs })
+        (!needs.is_empty()).then(|| UnresolvedLink { path: planned.path.clone(), needs })
     });
     left.collect()
 }
 
 /// Resolves a path that contains symbolic links to a backup item. Item paths themselves never pass
 /// through links. The path may start with a source name.
-pub(crate) fn led_to<'m>(path: &str, items: &'m [Item]) -> Option<&'m Item> {
+pub(crate) fn resolve_item<'m>(path: &str, items: &'m [Item]) -> Option<&'m Item> {
     let path = path.trim_matches('/');
     let sources: BTreeSet<&str> = items.iter().map(|item| &*item.key.source).collect();
     sources.into_iter().find_map(|source| {
@@ -60,14 +60,14 @@ pub(crate) fn led_to<'m>(path: &str, items: &'m [Item]) -> Option<&'m Item> {
         let find = |path: &[u8]| of_source().find(|(_, item)| item.key.path == path);
         let within = path.strip_prefix(source).and_then(|rest| rest.strip_prefix('/'));
         let ways = [Some(path), within].into_iter().flatten();
-        let mut ends = ways.filter_map(|way| passed(b"", way.as_bytes(), find)?.pop());
+        let mut ends = ways.filter_map(|way| resolve_path(b"", way.as_bytes(), find)?.pop());
         ends.next().map(|place| &items[place])
     })
 }
 
 /// Resolves `way` from the directory `from`, and returns the manifest indexes of all items visited,
 /// including links. Returns `None` if the backup does not contain the target.
-fn passed<'m>(
+fn resolve_path<'m>(
     from: &[u8],
     way: &'m [u8],
     find: impl Fn(&[u8]) -> Option<(usize, &'m Item)>,

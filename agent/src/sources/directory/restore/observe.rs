@@ -9,21 +9,21 @@ use bundle::{Item, ItemKind, Keyring, Piece};
 use rustix::fs::{AtFlags, Dir, FileType, statat};
 use rustix::io::Errno;
 
-use super::attributes;
-pub(crate) use super::plan::Observed;
-use super::tree::{Excuse, Excuses, ReadBack};
-use crate::beneath::{Root, file_in, split};
-use crate::sources::directory::{Stat, Timestamp};
+use super::xattrs;
+pub(crate) use super::plan::ObservedState;
+use super::tree::{UnappliedAttributes, UnappliedByPath, VerifiedFiles};
+use crate::beneath::{ConfinedRoot, file_in, split};
+use crate::sources::directory::{FileStat, StatTimestamp};
 use crate::sources::directory::{attributes_of, stat};
 
 /// The privileges of this process, which determine the attributes that it sets and compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Rights {
+pub(crate) struct ProcessPrivileges {
     /// Whether the process may change file ownership.
     pub(crate) owners: bool,
 }
 
-impl Rights {
+impl ProcessPrivileges {
     pub(crate) fn of_this_process() -> Self {
         Self { owners: rustix::process::geteuid().is_root() }
     }
@@ -48,29 +48,29 @@ impl From<std::io::Error> for ObserveError {
 }
 
 /// Compares a target tree with backup items, one at a time in path order.
-pub(crate) struct Observer<'k> {
-    root: Option<Root>,
+pub(crate) struct TargetObserver<'k> {
+    root: Option<ConfinedRoot>,
     keyring: &'k Keyring,
-    rights: Rights,
+    rights: ProcessPrivileges,
     /// The most recently opened directory, or the result that applies to all of its entries. It is
     /// cached because siblings are visited consecutively.
-    near: Option<(Vec<u8>, Result<OwnedFd, Observed>)>,
+    near: Option<(Vec<u8>, Result<OwnedFd, ObservedState>)>,
     /// Device and inode of the first name of each hard-linked file.
     linked: HashMap<(String, u64), (u64, u64)>,
     /// Attributes that could not be set and are therefore not compared.
-    excuses: Excuses,
+    excuses: UnappliedByPath,
     /// Files that were verified while they were still readable.
-    read_back: ReadBack,
+    read_back: VerifiedFiles,
 }
 
-impl<'k> Observer<'k> {
+impl<'k> TargetObserver<'k> {
     /// Opens the target. A missing target is treated as empty.
     pub(crate) fn new(
         target: &Path,
         keyring: &'k Keyring,
-        rights: Rights,
+        rights: ProcessPrivileges,
     ) -> Result<Self, ObserveError> {
-        let root = match Root::open(target) {
+        let root = match ConfinedRoot::open(target) {
             Ok(root) => Some(root),
             Err(Errno::NOENT) => None,
             Err(error) => return Err(error.into()),
@@ -81,24 +81,24 @@ impl<'k> Observer<'k> {
             rights,
             near: None,
             linked: HashMap::new(),
-            excuses: Excuses::new(),
-            read_back: ReadBack::new(),
+            excuses: UnappliedByPath::new(),
+            read_back: VerifiedFiles::new(),
         })
     }
 
     /// Excludes attributes that could not be set from the comparison.
-    pub(crate) fn excusing(self, excuses: Excuses) -> Self {
+    pub(crate) fn ignoring_unapplied(self, excuses: UnappliedByPath) -> Self {
         Self { excuses, ..self }
     }
 
     /// Trusts the earlier verification of files that this process cannot read.
-    pub(crate) fn believing(self, read_back: ReadBack) -> Self {
+    pub(crate) fn trusting_read_back(self, read_back: VerifiedFiles) -> Self {
         Self { read_back, ..self }
     }
 
     /// Compares the entry at `path` with `item`.
-    pub(crate) fn observe(&mut self, path: &[u8], item: &Item) -> Result<Observed, ObserveError> {
-        let Some(root) = &self.root else { return Ok(Observed::Absent) };
+    pub(crate) fn observe(&mut self, path: &[u8], item: &Item) -> Result<ObservedState, ObserveError> {
+        let Some(root) = &self.root else { return Ok(ObservedState::Absent) };
         if path.is_empty() {
             let raw = rustix::fs::fstat(root.fd())?;
             let fd = root.directory(path)?;
@@ -107,18 +107,18 @@ impl<'k> Observer<'k> {
             let observed = self.directory(item, &found, Some(&fd), &excuse)?;
             let ours = self.rights.owners || found.uid == rustix::process::geteuid().as_raw();
             return Ok(match observed {
-                Observed::Attributes if ours && is_empty(&fd)? => Observed::EmptyTarget,
+                ObservedState::Attributes if ours && is_empty(&fd)? => ObservedState::EmptyTarget,
                 other => other,
             });
         }
         let (parent, name) = split(path);
         if self.near.as_ref().is_none_or(|(near, _)| near != parent) {
-            let fd = match root.passage(parent) {
+            let fd = match root.open_for_traversal(parent) {
                 Ok(fd) => Ok(fd),
                 // The parent is missing, or one of its components is a link or a file.
-                Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Err(Observed::Absent),
+                Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Err(ObservedState::Absent),
                 // The parent or one of its ancestors denies search permission.
-                Err(Errno::ACCESS) => Err(Observed::Unreadable),
+                Err(Errno::ACCESS) => Err(ObservedState::Unreadable),
                 Err(error) => return Err(error.into()),
             };
             self.near = Some((parent.to_vec(), fd));
@@ -126,12 +126,12 @@ impl<'k> Observer<'k> {
         let directory = match &self.near {
             Some((_, Ok(directory))) => directory.try_clone()?,
             Some((_, Err(all))) => return Ok(*all),
-            None => return Ok(Observed::Absent),
+            None => return Ok(ObservedState::Absent),
         };
         let raw = match statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(raw) => raw,
-            Err(Errno::NOENT) => return Ok(Observed::Absent),
-            Err(Errno::ACCESS) => return Ok(Observed::Unreadable),
+            Err(Errno::NOENT) => return Ok(ObservedState::Absent),
+            Err(Errno::ACCESS) => return Ok(ObservedState::Unreadable),
             Err(error) => return Err(error.into()),
         };
         let found = stat(&raw);
@@ -144,15 +144,15 @@ impl<'k> Observer<'k> {
                 self.link(item, &found, &directory, name, &excuse)
             }
             (FileType::Directory, ItemKind::Directory) => {
-                self.directory(item, &found, listed(root, path)?.as_ref(), &excuse)
+                self.directory(item, &found, open_for_listing(root, path)?.as_ref(), &excuse)
             }
-            (FileType::Directory, _) => match listed(root, path)? {
-                Some(fd) if is_empty(&fd)? => Ok(Observed::Other),
-                Some(_) => Ok(Observed::FullDirectory),
-                None => Ok(Observed::Unreadable),
+            (FileType::Directory, _) => match open_for_listing(root, path)? {
+                Some(fd) if is_empty(&fd)? => Ok(ObservedState::Other),
+                Some(_) => Ok(ObservedState::FullDirectory),
+                None => Ok(ObservedState::Unreadable),
             },
-            (FileType::RegularFile | FileType::Symlink, _) => Ok(Observed::Other),
-            _ => Ok(Observed::Special),
+            (FileType::RegularFile | FileType::Symlink, _) => Ok(ObservedState::Other),
+            _ => Ok(ObservedState::Special),
         }
     }
 
@@ -173,13 +173,13 @@ impl<'k> Observer<'k> {
     fn file(
         &mut self,
         item: &Item,
-        found: &Stat,
+        found: &FileStat,
         directory: &OwnedFd,
         name: &[u8],
-        excuse: &Excuse,
-    ) -> Result<Observed, ObserveError> {
+        excuse: &UnappliedAttributes,
+    ) -> Result<ObservedState, ObserveError> {
         if found.size != item.size {
-            return Ok(Observed::Content);
+            return Ok(ObservedState::Content);
         }
         let linked = excuse.link || self.links_equal(item, found);
         let file = match file_in(directory, name) {
@@ -187,24 +187,24 @@ impl<'k> Observer<'k> {
             // The mode denies read access. The verification through the writing descriptor remains
             // valid if the metadata is unchanged.
             Err(Errno::ACCESS) => match self.read_back.get(&(found.device, found.inode)) {
-                Some(kept) if kept.is(found) => None,
-                Some(_) | None => return Ok(Observed::Unreadable),
+                Some(kept) if kept.matches(found) => None,
+                Some(_) | None => return Ok(ObservedState::Unreadable),
             },
             Err(error) => return Err(error.into()),
         };
         let mode = found.mode == item.mode;
         let attributes = match &file {
             Some(file) if !content_equals(file, item, self.keyring)? => {
-                return Ok(Observed::Content);
+                return Ok(ObservedState::Content);
             }
             Some(file) => self.attributes_equal(item, mode, found, file, excuse)?,
             None => mode && self.owner_equals(item, found, excuse),
         };
-        Ok(if linked && attributes { times(item, found, excuse) } else { Observed::Attributes })
+        Ok(if linked && attributes { compare_times(item, found, excuse) } else { ObservedState::Attributes })
     }
 
     /// Returns whether all names of a hard-linked file refer to the same inode.
-    fn links_equal(&mut self, item: &Item, found: &Stat) -> bool {
+    fn links_equal(&mut self, item: &Item, found: &FileStat) -> bool {
         let Some(group) = item.hard_link else { return true };
         let inode = (found.device, found.inode);
         *self.linked.entry((item.key.source.clone(), group)).or_insert(inode) == inode
@@ -213,28 +213,28 @@ impl<'k> Observer<'k> {
     fn link(
         &self,
         item: &Item,
-        found: &Stat,
+        found: &FileStat,
         directory: &OwnedFd,
         name: &[u8],
-        excuse: &Excuse,
-    ) -> Result<Observed, ObserveError> {
+        excuse: &UnappliedAttributes,
+    ) -> Result<ObservedState, ObserveError> {
         let target = rustix::fs::readlinkat(directory, name, Vec::new())?;
         if target.as_bytes() != item.link_target {
-            return Ok(Observed::Content);
+            return Ok(ObservedState::Content);
         }
         let owner = self.owner_equals(item, found, excuse);
-        Ok(if owner { times(item, found, excuse) } else { Observed::Attributes })
+        Ok(if owner { compare_times(item, found, excuse) } else { ObservedState::Attributes })
     }
 
     fn directory(
         &self,
         item: &Item,
-        found: &Stat,
+        found: &FileStat,
         fd: Option<&OwnedFd>,
-        excuse: &Excuse,
-    ) -> Result<Observed, ObserveError> {
+        excuse: &UnappliedAttributes,
+    ) -> Result<ObservedState, ObserveError> {
         if item.kind != ItemKind::Directory {
-            return Ok(Observed::Other);
+            return Ok(ObservedState::Other);
         }
         // An interrupted restore leaves directories writable by their owner.
         let mode = found.mode == item.mode || found.mode == item.mode | 0o700;
@@ -244,14 +244,14 @@ impl<'k> Observer<'k> {
             None => mode && self.owner_equals(item, found, excuse),
         };
         if !equal {
-            return Ok(Observed::Attributes);
+            return Ok(ObservedState::Attributes);
         }
         let is_final = found.mode == item.mode || excuse.is_open;
-        let same = is_final && times(item, found, excuse) == Observed::Same;
-        Ok(if same { Observed::Same } else { Observed::Times })
+        let same = is_final && compare_times(item, found, excuse) == ObservedState::Same;
+        Ok(if same { ObservedState::Same } else { ObservedState::Times })
     }
 
-    fn owner_equals(&self, item: &Item, found: &Stat, excuse: &Excuse) -> bool {
+    fn owner_equals(&self, item: &Item, found: &FileStat, excuse: &UnappliedAttributes) -> bool {
         excuse.owner || !self.rights.owners || (found.uid == item.uid && found.gid == item.gid)
     }
 
@@ -259,30 +259,30 @@ impl<'k> Observer<'k> {
         &self,
         item: &Item,
         mode_equals: bool,
-        found: &Stat,
+        found: &FileStat,
         fd: impl AsFd,
-        excuse: &Excuse,
+        excuse: &UnappliedAttributes,
     ) -> Result<bool, ObserveError> {
         if !mode_equals || !self.owner_equals(item, found, excuse) {
             return Ok(false);
         }
-        attributes::are_equal(item, fd, excuse, self.rights)
+        xattrs::are_equal(item, fd, excuse, self.rights)
     }
 }
 
 /// Returns the existing entry's metadata and descriptions of the attributes that differ from the
 /// item's.
 pub(crate) fn attribute_changes(
-    root: &Root,
+    root: &ConfinedRoot,
     path: &[u8],
     item: &Item,
-    rights: Rights,
-) -> Result<(Stat, Vec<String>), ObserveError> {
+    rights: ProcessPrivileges,
+) -> Result<(FileStat, Vec<String>), ObserveError> {
     let raw = if path.is_empty() {
         rustix::fs::fstat(root.fd())?
     } else {
         let (parent, name) = split(path);
-        statat(root.passage(parent)?, name, AtFlags::SYMLINK_NOFOLLOW)?
+        statat(root.open_for_traversal(parent)?, name, AtFlags::SYMLINK_NOFOLLOW)?
     };
     let found = stat(&raw);
     let mut changes = Vec::new();
@@ -308,21 +308,21 @@ pub(crate) fn attribute_changes(
         ItemKind::Directory => root.directory(path).ok().and_then(|fd| attributes_of(fd).ok()),
         ItemKind::Symlink | ItemKind::Record | ItemKind::Other(_) => None,
     };
-    changes.extend(there.iter().flat_map(|there| attributes::changes(there, item, rights)));
+    changes.extend(there.iter().flat_map(|there| xattrs::changes(there, item, rights)));
     Ok((found, changes))
 }
 
 /// Compares the modification time of an entry that otherwise matches.
-fn times(item: &Item, found: &Stat, excuse: &Excuse) -> Observed {
+fn compare_times(item: &Item, found: &FileStat, excuse: &UnappliedAttributes) -> ObservedState {
     let (there, wanted) = (found.modified, item.modified);
     if (there.seconds, there.nanoseconds) == (wanted.seconds, wanted.nanos)
         || excuse.modified == Some(there)
     {
-        Observed::Same
+        ObservedState::Same
     } else if is_rounded(item, there) {
-        Observed::RoundedTime
+        ObservedState::RoundedTime
     } else {
-        Observed::Attributes
+        ObservedState::Attributes
     }
 }
 
@@ -332,7 +332,7 @@ const TIME_STEPS_NANOS: [i128; 5] = [100, 1_000, 1_000_000, 1_000_000_000, 2_000
 
 /// Returns whether `found` is the item's modification time rounded up or down to a known
 /// resolution.
-pub(crate) fn is_rounded(item: &Item, found: Timestamp) -> bool {
+pub(crate) fn is_rounded(item: &Item, found: StatTimestamp) -> bool {
     let nanos = |seconds: i64, nanos: u32| i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
     let wanted = nanos(item.modified.seconds, item.modified.nanos);
     let found = nanos(found.seconds, found.nanoseconds);
@@ -343,7 +343,7 @@ pub(crate) fn is_rounded(item: &Item, found: Timestamp) -> bool {
 }
 
 /// Opens a directory for listing. Returns `None` if permission is denied.
-fn listed(root: &Root, path: &[u8]) -> Result<Option<OwnedFd>, ObserveError> {
+fn open_for_listing(root: &ConfinedRoot, path: &[u8]) -> Result<Option<OwnedFd>, ObserveError> {
     match root.directory(path) {
         Ok(fd) => Ok(Some(fd)),
         Err(Errno::ACCESS) => Ok(None),
@@ -408,7 +408,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rounded_time_is_equal_only_where_it_was_read_back() {
+    fn a_rounded_time_matches_only_if_read_back() {
         let temp = tempfile::tempdir().unwrap();
         let random = &proto_types::env::SystemRandom;
         let (kek, signing) = (bundle::Kek::generate(random), bundle::SigningKey::generate(random));
@@ -434,21 +434,21 @@ mod tests {
             file.set_modified(time).unwrap();
         };
         let observe = |excuse: Option<i64>| {
-            let mut excuses = Excuses::new();
+            let mut excuses = UnappliedByPath::new();
             if let Some(seconds) = excuse {
-                let modified = Some(Timestamp { seconds, nanoseconds: 0 });
-                excuses.insert(b"file".to_vec(), Excuse { modified, ..Excuse::default() });
+                let modified = Some(StatTimestamp { seconds, nanoseconds: 0 });
+                excuses.insert(b"file".to_vec(), UnappliedAttributes { modified, ..UnappliedAttributes::default() });
             }
-            let observer = Observer::new(temp.path(), &keyring, Rights { owners: false }).unwrap();
-            observer.excusing(excuses).observe(b"file", &item).unwrap()
+            let observer = TargetObserver::new(temp.path(), &keyring, ProcessPrivileges { owners: false }).unwrap();
+            observer.ignoring_unapplied(excuses).observe(b"file", &item).unwrap()
         };
         at(1_000_000_000);
-        assert_eq!(observe(None), Observed::RoundedTime);
-        assert_eq!(observe(Some(1_000_000_000)), Observed::Same);
+        assert_eq!(observe(None), ObservedState::RoundedTime);
+        assert_eq!(observe(Some(1_000_000_000)), ObservedState::Same);
         // Only the exact timestamp that was read back is tolerated.
-        assert_eq!(observe(Some(1_000_000_002)), Observed::RoundedTime);
+        assert_eq!(observe(Some(1_000_000_002)), ObservedState::RoundedTime);
         at(999_999_998);
-        assert_eq!(observe(None), Observed::Attributes);
-        assert_eq!(observe(Some(1_000_000_000)), Observed::Attributes);
+        assert_eq!(observe(None), ObservedState::Attributes);
+        assert_eq!(observe(Some(1_000_000_000)), ObservedState::Attributes);
     }
 }

@@ -8,11 +8,11 @@ use bundle::{ItemKind, Manifest};
 use super::DirectoryError;
 use crate::beneath::split;
 use crate::patterns::{Patterns, Selection};
-use crate::restore::{Action, Planned, Policy, RestoreError, Totals, path_among};
+use crate::restore::{RestoreAction, PlannedItemView, ConflictPolicy, RestoreError, PlanTotals, qualified_path};
 
 /// The reason for an item's planned action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum ActionReason {
     Absent,
     Equal,
     /// The content or link target differs.
@@ -29,9 +29,9 @@ pub(crate) enum Reason {
     Unreadable,
 }
 
-impl Reason {
+impl ActionReason {
     /// Returns the machine-readable name.
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn machine_name(self) -> &'static str {
         match self {
             Self::Absent => "absent",
             Self::Equal => "equal",
@@ -61,7 +61,7 @@ impl Reason {
 
 /// The state of the existing entry at an item's path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Observed {
+pub(crate) enum ObservedState {
     Absent,
     /// The entry matches, as far as this process's privileges allow it to compare.
     Same,
@@ -88,12 +88,12 @@ pub(crate) enum Observed {
 
 /// A backup item with its planned action.
 #[derive(Debug, Clone)]
-pub(crate) struct PlannedItem {
+pub(crate) struct TreePlanItem {
     /// Path relative to the target directory, as arbitrary bytes.
     pub(crate) path: Vec<u8>,
     pub(crate) kind: &'static str,
-    pub(crate) action: Action,
-    pub(crate) reason: Reason,
+    pub(crate) action: RestoreAction,
+    pub(crate) reason: ActionReason,
     /// Descriptions of the attribute changes, if only attributes differ.
     pub(crate) changes: Vec<String>,
     /// Content size in bytes.
@@ -106,15 +106,15 @@ pub(crate) struct PlannedItem {
     pub(crate) index: usize,
 }
 
-impl PlannedItem {
+impl TreePlanItem {
     /// Returns the target-independent view of this item.
-    pub(crate) fn planned(&self) -> Planned<'_> {
-        Planned {
+    pub(crate) fn planned(&self) -> PlannedItemView<'_> {
+        PlannedItemView {
             path: &self.path,
             kind: self.kind,
             action: self.action,
             reason: self.reason.as_str(),
-            cause: Some(self.reason.word()),
+            cause: Some(self.reason.machine_name()),
             changes: &self.changes,
             bytes: self.bytes,
             is_written: writes_content(self),
@@ -130,23 +130,23 @@ impl PlannedItem {
 #[derive(Debug)]
 pub(crate) struct TreePlan {
     /// Sorted by path.
-    pub(crate) items: Vec<PlannedItem>,
-    pub(crate) totals: Totals,
+    pub(crate) items: Vec<TreePlanItem>,
+    pub(crate) totals: PlanTotals,
 }
 
 impl TreePlan {
-    pub(crate) fn new(items: Vec<PlannedItem>) -> Self {
-        let totals = Totals::of(items.iter().map(PlannedItem::planned));
+    pub(crate) fn new(items: Vec<TreePlanItem>) -> Self {
+        let totals = PlanTotals::of(items.iter().map(TreePlanItem::planned));
         Self { items, totals }
     }
 }
 
 /// Returns whether the item's content is written, as opposed to its attributes only.
-pub(crate) fn writes_content(item: &PlannedItem) -> bool {
+pub(crate) fn writes_content(item: &TreePlanItem) -> bool {
     match item.action {
-        Action::Create => true,
-        Action::Overwrite => item.reason != Reason::AttributesDiffer,
-        Action::Adjust | Action::Unchanged | Action::Skip | Action::Conflict | Action::Refused => {
+        RestoreAction::Create => true,
+        RestoreAction::Overwrite => item.reason != ActionReason::AttributesDiffer,
+        RestoreAction::Adjust | RestoreAction::Unchanged | RestoreAction::Skip | RestoreAction::Conflict | RestoreAction::Refused => {
             false
         }
     }
@@ -154,7 +154,7 @@ pub(crate) fn writes_content(item: &PlannedItem) -> bool {
 
 /// A selected item with its path relative to the target.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Chosen {
+pub(crate) struct SelectedItem {
     pub(crate) index: usize,
     pub(crate) path: Vec<u8>,
     pub(crate) parent_only: bool,
@@ -162,17 +162,17 @@ pub(crate) struct Chosen {
 
 /// Selects items and their ancestor directories, limited to the manifest indexes in `places` if
 /// given. Rejects a manifest that could write outside the target.
-pub(crate) fn choose(
+pub(crate) fn select_items(
     manifest: &Manifest,
     selection: &Selection,
     places: Option<&HashSet<usize>>,
-) -> Result<Vec<Chosen>, RestoreError> {
+) -> Result<Vec<SelectedItem>, RestoreError> {
     let several = manifest.proofs.len() > 1;
     let mut kinds: BTreeMap<Vec<u8>, (usize, ItemKind)> = BTreeMap::new();
     // A record only describes data that is stored in another item.
     let items = manifest.items.iter().enumerate().filter(|(_, item)| item.kind != ItemKind::Record);
     for (index, item) in items {
-        let path = path_among(item, several);
+        let path = qualified_path(item, several);
         if !is_safe(&path) || kinds.insert(path, (index, item.kind)).is_some() {
             return Err(DirectoryError::UnsafeItem { index }.into());
         }
@@ -182,7 +182,7 @@ pub(crate) fn choose(
     }
     let own =
         if several { within_sources(manifest, selection, &kinds) } else { Selection::default() };
-    let exclude = selection.exclude.understood(kinds.keys().map(Vec::as_slice));
+    let exclude = selection.exclude.disambiguated(kinds.keys().map(Vec::as_slice));
     let is_chosen = |path: &[u8], index: usize| {
         let (within, kind) = (&manifest.items[index].key.path, manifest.items[index].kind);
         let include = &selection.include;
@@ -228,7 +228,7 @@ pub(crate) fn choose(
         .iter()
         .filter_map(|(path, (index, _))| {
             let parent_only = !chosen.contains_key(path);
-            (!parent_only || parents.contains(&path[..])).then(|| Chosen {
+            (!parent_only || parents.contains(&path[..])).then(|| SelectedItem {
                 index: *index,
                 path: path.clone(),
                 parent_only,
@@ -238,7 +238,7 @@ pub(crate) fn choose(
 }
 
 /// Strips the source's directory prefix, so that its items are restored directly into the target.
-pub(crate) fn lift(chosen: &mut [Chosen], source: &str) {
+pub(crate) fn strip_source_prefix(chosen: &mut [SelectedItem], source: &str) {
     for chosen in chosen {
         let within = chosen.path.strip_prefix(source.as_bytes());
         let within = within.map(|path| path.strip_prefix(b"/").unwrap_or(path).to_vec());
@@ -258,7 +258,7 @@ fn within_sources(
     let own = manifest.items.iter().map(|item| &item.key.path[..]);
     Selection {
         include: left(&selection.include),
-        exclude: left(&selection.exclude).understood(own),
+        exclude: left(&selection.exclude).disambiguated(own),
     }
 }
 
@@ -273,70 +273,70 @@ fn is_safe(path: &[u8]) -> bool {
 }
 
 /// Decides the action for one item.
-pub(crate) fn decide(observed: Observed, policy: Policy, parent_only: bool) -> (Action, Reason) {
+pub(crate) fn decide(observed: ObservedState, policy: ConflictPolicy, parent_only: bool) -> (RestoreAction, ActionReason) {
     let differs = |reason| {
         let action = match policy {
-            Policy::Skip => Action::Skip,
-            Policy::Overwrite | Policy::Recreate => Action::Overwrite,
-            Policy::Fail => Action::Conflict,
+            ConflictPolicy::Skip => RestoreAction::Skip,
+            ConflictPolicy::Overwrite | ConflictPolicy::Recreate => RestoreAction::Overwrite,
+            ConflictPolicy::Fail => RestoreAction::Conflict,
         };
         (action, reason)
     };
     match observed {
-        Observed::Absent => (Action::Create, Reason::Absent),
-        Observed::Same => (Action::Unchanged, Reason::Equal),
+        ObservedState::Absent => (RestoreAction::Create, ActionReason::Absent),
+        ObservedState::Same => (RestoreAction::Unchanged, ActionReason::Equal),
         // A directory that is only an ancestor is left unchanged.
-        Observed::Times | Observed::Attributes | Observed::EmptyTarget if parent_only => {
-            (Action::Unchanged, Reason::Equal)
+        ObservedState::Times | ObservedState::Attributes | ObservedState::EmptyTarget if parent_only => {
+            (RestoreAction::Unchanged, ActionReason::Equal)
         }
-        Observed::Times | Observed::RoundedTime | Observed::EmptyTarget
-            if policy == Policy::Skip =>
+        ObservedState::Times | ObservedState::RoundedTime | ObservedState::EmptyTarget
+            if policy == ConflictPolicy::Skip =>
         {
-            (Action::Skip, Reason::AttributesDiffer)
+            (RestoreAction::Skip, ActionReason::AttributesDiffer)
         }
         // Setting the time again either makes it exact or shows that the file system rounds it.
-        Observed::RoundedTime => (Action::Adjust, Reason::AttributesDiffer),
-        Observed::Unreadable => never(differs(Reason::Unreadable)),
+        ObservedState::RoundedTime => (RestoreAction::Adjust, ActionReason::AttributesDiffer),
+        ObservedState::Unreadable => forbid_overwrite(differs(ActionReason::Unreadable)),
         // An empty target holds no user data. If it kept the mode from `mkdir`, it could expose
         // files that were private in the backup.
-        Observed::Times | Observed::EmptyTarget => (Action::Adjust, Reason::AttributesDiffer),
+        ObservedState::Times | ObservedState::EmptyTarget => (RestoreAction::Adjust, ActionReason::AttributesDiffer),
         // This includes a non-empty target root. Its permissions change only on request, after they
         // are saved in the safety file.
-        Observed::Attributes => differs(Reason::AttributesDiffer),
-        Observed::Content => differs(Reason::ContentDiffers),
-        Observed::Other => differs(Reason::OtherKind),
-        Observed::FullDirectory => never(differs(Reason::DirectoryInTheWay)),
-        Observed::Special => never(differs(Reason::OtherKind)),
+        ObservedState::Attributes => differs(ActionReason::AttributesDiffer),
+        ObservedState::Content => differs(ActionReason::ContentDiffers),
+        ObservedState::Other => differs(ActionReason::OtherKind),
+        ObservedState::FullDirectory => forbid_overwrite(differs(ActionReason::DirectoryInTheWay)),
+        ObservedState::Special => forbid_overwrite(differs(ActionReason::OtherKind)),
     }
 }
 
 /// Returns whether the existing entry is protected from every conflict policy.
-pub(crate) fn is_fixed(observed: Observed) -> bool {
-    decide(observed, Policy::Overwrite, false).0 == Action::Conflict
+pub(crate) fn is_fixed(observed: ObservedState) -> bool {
+    decide(observed, ConflictPolicy::Overwrite, false).0 == RestoreAction::Conflict
 }
 
 /// Turns an overwrite into a conflict, for entries that must never be overwritten.
-const fn never((action, reason): (Action, Reason)) -> (Action, Reason) {
+const fn forbid_overwrite((action, reason): (RestoreAction, ActionReason)) -> (RestoreAction, ActionReason) {
     match action {
-        Action::Overwrite => (Action::Conflict, reason),
+        RestoreAction::Overwrite => (RestoreAction::Conflict, reason),
         other => (other, reason),
     }
 }
 
 /// Skips the items below an entry that is in the way and will not be replaced.
-pub(crate) fn block_children(items: &mut [PlannedItem]) {
+pub(crate) fn block_children(items: &mut [TreePlanItem]) {
     let mut blocked: BTreeSet<Vec<u8>> = BTreeSet::new();
     for item in items {
         let parent = split(&item.path).0;
         if !item.path.is_empty() && blocked.contains(parent) {
-            if item.action != Action::Conflict {
-                item.action = Action::Skip;
+            if item.action != RestoreAction::Conflict {
+                item.action = RestoreAction::Skip;
             }
-            item.reason = Reason::ParentInTheWay;
+            item.reason = ActionReason::ParentInTheWay;
             item.changes.clear();
             blocked.insert(item.path.clone());
-        } else if matches!(item.action, Action::Skip | Action::Conflict)
-            && matches!(item.reason, Reason::OtherKind | Reason::DirectoryInTheWay)
+        } else if matches!(item.action, RestoreAction::Skip | RestoreAction::Conflict)
+            && matches!(item.reason, ActionReason::OtherKind | ActionReason::DirectoryInTheWay)
         {
             blocked.insert(item.path.clone());
         }

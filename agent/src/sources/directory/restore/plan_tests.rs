@@ -1,9 +1,9 @@
-use bundle::{FileTime, Form, Item, ItemKey, Proof, ProofState};
+use bundle::{FileTime, ManifestForm, Item, ItemKey, Proof, ProofState};
 use proto_types::{BundleId, Code, Sequence};
 
 use super::*;
 use crate::patterns::Patterns;
-use crate::sources::directory::restore::links::left_links;
+use crate::sources::directory::restore::links::dangling_links;
 
 fn item(path: &[u8], kind: ItemKind) -> Item {
     Item {
@@ -26,8 +26,8 @@ fn manifest(items: Vec<Item>, sources: usize) -> Manifest {
     Manifest {
         sequence: Sequence::new(1),
         key_bundle: BundleId::ZERO,
-        form: Form::Full,
-        totals: bundle::Totals::of(&items),
+        form: ManifestForm::Full,
+        totals: bundle::ManifestTotals::of(&items),
         items,
         proofs: (0..sources).map(proof).collect(),
         metadata: Default::default(),
@@ -35,12 +35,12 @@ fn manifest(items: Vec<Item>, sources: usize) -> Manifest {
 }
 
 fn selection(include: &[&str], exclude: &[&str]) -> Selection {
-    let exclude = Patterns::to_leave_out(exclude).unwrap();
+    let exclude = Patterns::for_exclusion(exclude).unwrap();
     Selection { include: Patterns::new(include).unwrap(), exclude }
 }
 
 #[test]
-fn plan_chooses_by_pattern_with_the_directories_above() {
+fn plan_selects_by_pattern_and_adds_ancestors() {
     use ItemKind::{Directory, File};
     let point = manifest(
         vec![
@@ -54,7 +54,7 @@ fn plan_chooses_by_pattern_with_the_directories_above() {
         1,
     );
     let names = |include: &[&str], exclude: &[&str]| -> Vec<(String, bool)> {
-        choose(&point, &selection(include, exclude), None)
+        select_items(&point, &selection(include, exclude), None)
             .unwrap()
             .into_iter()
             .map(|c| (String::from_utf8(c.path).unwrap(), c.parent_only))
@@ -73,15 +73,15 @@ fn plan_chooses_by_pattern_with_the_directories_above() {
     };
     assert_eq!(without(&["a*/"]), ["", "z"]);
     assert_eq!(without(&["z*/", "*l/", "g*/"]), ["", "a", "a/b", "a/b/f.yaml", "a/g.txt"]);
-    let error = choose(&point, &selection(&["nothing"], &[]), None).unwrap_err();
+    let error = select_items(&point, &selection(&["nothing"], &[]), None).unwrap_err();
     assert_eq!(error.code(), Code::NothingMatches);
     // A backup that contains only its root can be restored.
     let empty = manifest(vec![item(b"", Directory)], 1);
-    assert_eq!(choose(&empty, &Selection::default(), None).unwrap().len(), 1);
+    assert_eq!(select_items(&empty, &Selection::default(), None).unwrap().len(), 1);
 }
 
 #[test]
-fn plan_chooses_among_places_and_only_there() {
+fn plan_selects_only_among_given_indexes() {
     use ItemKind::{Directory, File, Object};
     let point = manifest(
         vec![
@@ -94,7 +94,7 @@ fn plan_chooses_among_places_and_only_there() {
     );
     let names = |places: &[usize], include: &[&str]| -> Result<Vec<String>, Code> {
         let places = places.iter().copied().collect();
-        let chosen = choose(&point, &selection(include, &[]), Some(&places));
+        let chosen = select_items(&point, &selection(include, &[]), Some(&places));
         let chosen = chosen.map_err(|error| error.code())?.into_iter();
         Ok(chosen.filter(|c| !c.parent_only).map(|c| String::from_utf8(c.path).unwrap()).collect())
     };
@@ -111,19 +111,19 @@ fn plan_gives_each_of_several_sources_a_directory() {
     let item = item(b"x", ItemKind::File);
     let mut root = item.clone();
     root.key.path.clear();
-    assert_eq!(path_among(&item, false), b"x");
-    assert_eq!(path_among(&item, true), b"directory/x");
-    assert_eq!(path_among(&root, true), b"directory");
-    assert_eq!(path_among(&root, false), b"");
+    assert_eq!(qualified_path(&item, false), b"x");
+    assert_eq!(qualified_path(&item, true), b"directory/x");
+    assert_eq!(qualified_path(&root, true), b"directory");
+    assert_eq!(qualified_path(&root, false), b"");
     // A single selected source is restored directly into the target.
-    let chosen = |path: &[u8]| Chosen { index: 0, path: path.to_vec(), parent_only: false };
+    let chosen = |path: &[u8]| SelectedItem { index: 0, path: path.to_vec(), parent_only: false };
     let mut one = [chosen(b"directory"), chosen(b"directory/x"), chosen(b"directory/directory")];
-    lift(&mut one, "directory");
+    strip_source_prefix(&mut one, "directory");
     assert_eq!(one, [chosen(b""), chosen(b"x"), chosen(b"directory")]);
 }
 
 #[test]
-fn plan_takes_paths_as_they_are_printed_also_with_several_sources() {
+fn plan_accepts_printed_paths_with_several_sources() {
     use ItemKind::{Directory, File};
     let items = ["", "a", "a/b [1].key", "a/b 1.key", "c"].map(|path| {
         let kind = if path.is_empty() || path == "a" { Directory } else { File };
@@ -131,7 +131,7 @@ fn plan_takes_paths_as_they_are_printed_also_with_several_sources() {
     });
     let point = manifest(items.to_vec(), 2);
     let names = |include: &[&str], exclude: &[&str]| -> Vec<String> {
-        let chosen = choose(&point, &selection(include, exclude), None).unwrap().into_iter();
+        let chosen = select_items(&point, &selection(include, exclude), None).unwrap().into_iter();
         let chosen = chosen.filter(|chosen| !chosen.parent_only);
         chosen.map(|chosen| String::from_utf8(chosen.path).unwrap()).collect()
     };
@@ -148,7 +148,7 @@ fn plan_takes_paths_as_they_are_printed_also_with_several_sources() {
 fn plan_refuses_items_that_lead_outside() {
     use ItemKind::{Directory, File, Symlink};
     let refused = |point: &Manifest| {
-        choose(point, &Selection::default(), None).err().map(|error| error.code())
+        select_items(point, &Selection::default(), None).err().map(|error| error.code())
     };
     for path in [&b".."[..], b"../x", b"a/../../x", b"/etc/x", b"a//b", b"a/", b"./a", b"a\0b"] {
         assert_eq!(refused(&manifest(vec![item(path, File)], 1)), Some(Code::Damaged), "{path:?}");
@@ -163,33 +163,33 @@ fn plan_refuses_items_that_lead_outside() {
 
 #[test]
 fn plan_decides_by_policy() {
-    use Policy::{Fail, Overwrite, Skip};
+    use ConflictPolicy::{Fail, Overwrite, Skip};
     let all = [Skip, Overwrite, Fail];
     let decided = |observed, parent_only| all.map(|policy| decide(observed, policy, parent_only).0);
-    assert_eq!(decided(Observed::Absent, false), [Action::Create; 3]);
-    assert_eq!(decided(Observed::Same, false), [Action::Unchanged; 3]);
-    let differs = [Action::Skip, Action::Overwrite, Action::Conflict];
-    assert_eq!(decided(Observed::Content, false), differs);
-    assert_eq!(decided(Observed::Attributes, false), differs);
-    assert_eq!(decided(Observed::Other, false), differs);
-    let never = [Action::Skip, Action::Conflict, Action::Conflict];
-    assert_eq!(decided(Observed::FullDirectory, false), never);
-    assert_eq!(decided(Observed::Special, false), never);
-    assert!(is_fixed(Observed::Special) && !is_fixed(Observed::Other));
-    let adjust = [Action::Skip, Action::Adjust, Action::Adjust];
-    assert_eq!(decided(Observed::Times, false), adjust);
-    assert_eq!(decided(Observed::EmptyTarget, false), adjust);
-    assert_eq!(decided(Observed::RoundedTime, false), adjust);
-    assert_eq!(decided(Observed::Unreadable, false), never);
-    assert_eq!(decided(Observed::EmptyTarget, true), [Action::Unchanged; 3]);
-    assert_eq!(decided(Observed::Times, true), [Action::Unchanged; 3]);
-    assert_eq!(decided(Observed::Attributes, true), [Action::Unchanged; 3]);
-    assert_eq!(decided(Observed::Other, true), differs);
+    assert_eq!(decided(ObservedState::Absent, false), [RestoreAction::Create; 3]);
+    assert_eq!(decided(ObservedState::Same, false), [RestoreAction::Unchanged; 3]);
+    let differs = [RestoreAction::Skip, RestoreAction::Overwrite, RestoreAction::Conflict];
+    assert_eq!(decided(ObservedState::Content, false), differs);
+    assert_eq!(decided(ObservedState::Attributes, false), differs);
+    assert_eq!(decided(ObservedState::Other, false), differs);
+    let never = [RestoreAction::Skip, RestoreAction::Conflict, RestoreAction::Conflict];
+    assert_eq!(decided(ObservedState::FullDirectory, false), never);
+    assert_eq!(decided(ObservedState::Special, false), never);
+    assert!(is_fixed(ObservedState::Special) && !is_fixed(ObservedState::Other));
+    let adjust = [RestoreAction::Skip, RestoreAction::Adjust, RestoreAction::Adjust];
+    assert_eq!(decided(ObservedState::Times, false), adjust);
+    assert_eq!(decided(ObservedState::EmptyTarget, false), adjust);
+    assert_eq!(decided(ObservedState::RoundedTime, false), adjust);
+    assert_eq!(decided(ObservedState::Unreadable, false), never);
+    assert_eq!(decided(ObservedState::EmptyTarget, true), [RestoreAction::Unchanged; 3]);
+    assert_eq!(decided(ObservedState::Times, true), [RestoreAction::Unchanged; 3]);
+    assert_eq!(decided(ObservedState::Attributes, true), [RestoreAction::Unchanged; 3]);
+    assert_eq!(decided(ObservedState::Other, true), differs);
 }
 
 #[test]
-fn plan_does_not_write_beneath_what_stays_in_the_way() {
-    let planned = |path: &str, action, reason| PlannedItem {
+fn plan_skips_children_of_blocked_paths() {
+    let planned = |path: &str, action, reason| TreePlanItem {
         path: path.as_bytes().to_vec(),
         kind: "file",
         action,
@@ -201,23 +201,23 @@ fn plan_does_not_write_beneath_what_stays_in_the_way() {
         index: 0,
     };
     let mut items = vec![
-        planned("", Action::Unchanged, Reason::Equal),
-        planned("a", Action::Skip, Reason::OtherKind),
-        planned("a/b", Action::Create, Reason::Absent),
-        planned("a/b/c", Action::Create, Reason::Absent),
-        planned("ab", Action::Create, Reason::Absent),
-        planned("b", Action::Skip, Reason::ContentDiffers),
+        planned("", RestoreAction::Unchanged, ActionReason::Equal),
+        planned("a", RestoreAction::Skip, ActionReason::OtherKind),
+        planned("a/b", RestoreAction::Create, ActionReason::Absent),
+        planned("a/b/c", RestoreAction::Create, ActionReason::Absent),
+        planned("ab", RestoreAction::Create, ActionReason::Absent),
+        planned("b", RestoreAction::Skip, ActionReason::ContentDiffers),
     ];
     block_children(&mut items);
-    let actions: Vec<Action> = items.iter().map(|item| item.action).collect();
-    use Action::{Create, Skip, Unchanged};
+    let actions: Vec<RestoreAction> = items.iter().map(|item| item.action).collect();
+    use RestoreAction::{Create, Skip, Unchanged};
     assert_eq!(actions, [Unchanged, Skip, Skip, Skip, Create, Skip]);
     let totals = TreePlan::new(items).totals;
     assert_eq!((totals.create, totals.skip, totals.bytes), (1, 4, 1));
 }
 
 #[test]
-fn links_without_what_they_lead_to_are_found() {
+fn links_without_their_targets_are_detected() {
     use ItemKind::{Directory, File, Symlink};
     // The layout of a mounted Secret, plus links to a sibling and to paths outside the tree.
     let tree = [
@@ -241,12 +241,12 @@ fn links_without_what_they_lead_to_are_found() {
     for sources in [1, 2] {
         let point = manifest(items.to_vec(), sources);
         let left = |include: &[&str]| -> Vec<(String, Vec<String>)> {
-            let chosen = choose(&point, &selection(include, &[]), None).unwrap().into_iter();
-            let planned = |chosen: Chosen| PlannedItem {
+            let chosen = select_items(&point, &selection(include, &[]), None).unwrap().into_iter();
+            let planned = |chosen: SelectedItem| TreePlanItem {
                 path: chosen.path,
                 kind: "file",
-                action: Action::Create,
-                reason: Reason::Absent,
+                action: RestoreAction::Create,
+                reason: ActionReason::Absent,
                 changes: Vec::new(),
                 bytes: 0,
                 parent_only: chosen.parent_only,
@@ -254,7 +254,7 @@ fn links_without_what_they_lead_to_are_found() {
                 index: chosen.index,
             };
             let plan = TreePlan::new(chosen.map(planned).collect());
-            let left = left_links(&point, &plan).into_iter();
+            let left = dangling_links(&point, &plan).into_iter();
             left.map(|link| (text(&link.path), link.needs.iter().map(|n| text(n)).collect()))
                 .collect()
         };

@@ -4,15 +4,15 @@
 use proto_types::count;
 use serde_json::json;
 
-use super::tree::Excuses;
-use crate::restore::{ItemReport, Outcome, Report};
-use crate::shown::plain;
+use super::tree::UnappliedByPath;
+use crate::restore::{ItemReport, ItemOutcome, TargetReport};
+use crate::escape::plain;
 
 /// Returns the report for an item that does not match the backup.
 pub(super) fn unequal(path: &[u8], what: &str) -> ItemReport {
     ItemReport {
         path: String::from_utf8_lossy(path).into_owned(),
-        outcome: Outcome::NotEqual,
+        outcome: ItemOutcome::NotEqual,
         note: what.to_owned(),
         wave: 0,
     }
@@ -20,7 +20,7 @@ pub(super) fn unequal(path: &[u8], what: &str) -> ItemReport {
 
 /// Creates the report before the comparison. `owners` is whether ownership was restored, which
 /// requires root.
-pub(super) fn begin(excuses: &Excuses, owners: bool) -> Report {
+pub(super) fn initial_report(excuses: &UnappliedByPath, owners: bool) -> TargetReport {
     let (mut not_set, mut notes) = (Vec::new(), Vec::new());
     let (mut times_rounded, mut attributes_not_set) = (0, 0);
     if !owners {
@@ -59,24 +59,24 @@ pub(super) fn begin(excuses: &Excuses, owners: bool) -> Report {
         ("not_set", json!(not_set)),
     ];
     let details = details.map(|(name, value)| (name.to_owned(), value)).into_iter().collect();
-    Report { details, notes, ..Report::default() }
+    TargetReport { details, notes, ..TargetReport::default() }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tree::Excuse;
+    use super::super::tree::UnappliedAttributes;
     use super::*;
-    use crate::sources::directory::Timestamp;
+    use crate::sources::directory::StatTimestamp;
 
     #[test]
-    fn what_could_not_be_set_is_told_without_driving_a_terminal() {
+    fn what_was_not_applied_is_reported_with_escaping() {
         let evil = "a\u{1b}]0;title\u{7}\nrestored b@1 to /";
-        let modified = Some(Timestamp { seconds: 2, nanoseconds: 0 });
-        let excuses = Excuses::from([
-            (evil.as_bytes().to_vec(), Excuse { owner: true, modified, ..Excuse::default() }),
-            (b"b".to_vec(), Excuse { modified, ..Excuse::default() }),
+        let modified = Some(StatTimestamp { seconds: 2, nanoseconds: 0 });
+        let excuses = UnappliedByPath::from([
+            (evil.as_bytes().to_vec(), UnappliedAttributes { owner: true, modified, ..UnappliedAttributes::default() }),
+            (b"b".to_vec(), UnappliedAttributes { modified, ..UnappliedAttributes::default() }),
         ]);
-        let report = begin(&excuses, true);
+        let report = initial_report(&excuses, true);
         assert_eq!(
             report.notes,
             [
@@ -86,6 +86,6 @@ mod tests {
         );
         assert_eq!(report.details["not_set"], json!([{ "path": evil, "what": "owner" }]));
         assert_eq!(report.details["times_rounded"], 2);
-        assert_eq!(begin(&Excuses::new(), false).details["owners"], false);
+        assert_eq!(initial_report(&UnappliedByPath::new(), false).details["owners"], false);
     }
 }

@@ -5,7 +5,7 @@
 //! under a temporary name and renamed, so a partial file never appears under its final name.
 //! Temporary names are unique to a run, and a run removes only its own.
 
-mod closed;
+mod deferred_modes;
 mod exchange;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -25,42 +25,42 @@ use rustix::fs::{
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
-use super::observe::{Rights, content_equals, is_rounded};
-use super::{DirectoryError, attributes};
-use crate::beneath::{Root, split};
-use crate::sources::directory::{Stat, Timestamp};
+use super::observe::{ProcessPrivileges, content_equals, is_rounded};
+use super::{DirectoryError, xattrs};
+use crate::beneath::{ConfinedRoot, split};
+use crate::sources::directory::{FileStat, StatTimestamp};
 
 /// Returns the full path of an entry in the target, for messages.
-pub(crate) fn place(to: &Path, path: &[u8]) -> PathBuf {
+pub(crate) fn full_path(to: &Path, path: &[u8]) -> PathBuf {
     if path.is_empty() { to.to_owned() } else { to.join(OsStr::from_bytes(path)) }
 }
 
 /// The open, locked target directory of a restore.
-pub(crate) struct Tree {
+pub(crate) struct TargetTree {
     to: PathBuf,
-    root: Root,
-    rights: Rights,
+    root: ConfinedRoot,
+    rights: ProcessPrivileges,
     /// Prefix of this run's temporary names.
     run: String,
     /// Directories and names of the temporary files that have not been renamed yet.
     begun: Mutex<BTreeSet<(Vec<u8>, Vec<u8>)>>,
     /// Attributes that the file system or user could not apply.
-    excuses: Mutex<Excuses>,
-    read_back: Mutex<ReadBack>,
+    excuses: Mutex<UnappliedByPath>,
+    read_back: Mutex<VerifiedFiles>,
     /// Device and inode of the hard-linked files that only had their attributes set.
     adjusted: Mutex<BTreeSet<(u64, u64)>>,
     /// Directories whose final modes are set after the comparison, deepest first.
     open: Mutex<Vec<(Vec<u8>, u32)>>,
     /// Fingerprints of the files to overwrite, as saved in the safety file.
-    kept: HashMap<Vec<u8>, Kept>,
+    kept: HashMap<Vec<u8>, FileFingerprint>,
 }
 
 /// Unapplied attributes by path. The post-restore comparison ignores exactly these.
-pub(crate) type Excuses = BTreeMap<Vec<u8>, Excuse>;
+pub(crate) type UnappliedByPath = BTreeMap<Vec<u8>, UnappliedAttributes>;
 
 /// The attributes of one item that could not be applied.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Excuse {
+pub(crate) struct UnappliedAttributes {
     /// The owner could not be set.
     pub(crate) owner: bool,
     /// The hard link could not be created.
@@ -70,53 +70,53 @@ pub(crate) struct Excuse {
     /// The directory's final mode is not set yet.
     pub(crate) is_open: bool,
     /// The rounded modification time that was read back after the exact one was set.
-    pub(crate) modified: Option<Timestamp>,
+    pub(crate) modified: Option<StatTimestamp>,
 }
 
 /// Files that only root can read once their mode is set, keyed by device and inode. They were
 /// verified through the writing descriptor before the mode was set.
-pub(crate) type ReadBack = BTreeMap<(u64, u64), Kept>;
+pub(crate) type VerifiedFiles = BTreeMap<(u64, u64), FileFingerprint>;
 
 /// Metadata that shows whether a file is unchanged since it was saved or verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Kept {
+pub(crate) struct FileFingerprint {
     device: u64,
     inode: u64,
     size: u64,
-    modified: Timestamp,
+    modified: StatTimestamp,
     /// `None` for hard-linked files, because removing any one link updates the `ctime`.
-    changed: Option<Timestamp>,
+    changed: Option<StatTimestamp>,
 }
 
-impl Kept {
-    pub(crate) fn of(stat: &Stat) -> Self {
+impl FileFingerprint {
+    pub(crate) fn of(stat: &FileStat) -> Self {
         let changed = (stat.links <= 1).then_some(stat.changed);
-        let Stat { device, inode, size, modified, .. } = *stat;
+        let FileStat { device, inode, size, modified, .. } = *stat;
         Self { device, inode, size, modified, changed }
     }
 
-    pub(crate) fn is(&self, stat: &Stat) -> bool {
-        self.is_but_moved(stat) && self.changed.is_none_or(|changed| changed == stat.changed)
+    pub(crate) fn matches(&self, stat: &FileStat) -> bool {
+        self.matches_after_rename(stat) && self.changed.is_none_or(|changed| changed == stat.changed)
     }
 
     /// Compares the metadata except `ctime`, which a rename updates.
-    fn is_but_moved(&self, stat: &Stat) -> bool {
+    fn matches_after_rename(&self, stat: &FileStat) -> bool {
         (self.device, self.inode, self.size, self.modified)
             == (stat.device, stat.inode, stat.size, stat.modified)
     }
 }
 
-impl Tree {
+impl TargetTree {
     /// Opens the target, creating it and its ancestors if necessary, and locks it against
     /// concurrent restores.
     pub(crate) fn open(
         to: &Path,
-        rights: Rights,
+        rights: ProcessPrivileges,
         random: &dyn Random,
     ) -> Result<Self, DirectoryError> {
         let write = |what, source| DirectoryError::Write { what, path: to.to_owned(), source };
         std::fs::create_dir_all(to).map_err(|error| write("create the directory", error))?;
-        let root = Root::open(to).map_err(|error| write("open", error.into()))?;
+        let root = ConfinedRoot::open(to).map_err(|error| write("open", error.into()))?;
         // Other errors mean that the file system does not support locks. The restore then continues
         // without one.
         let locked = rustix::fs::flock(root.fd(), FlockOperation::NonBlockingLockExclusive);
@@ -139,35 +139,35 @@ impl Tree {
     }
 
     /// Records the files in the safety file. No other files will be overwritten.
-    pub(crate) fn keep(&mut self, kept: HashMap<Vec<u8>, Kept>) {
+    pub(crate) fn set_saved_files(&mut self, kept: HashMap<Vec<u8>, FileFingerprint>) {
         self.kept = kept;
     }
 
     /// Returns the attributes that could not be applied.
-    pub(crate) fn excuses(&self) -> Excuses {
+    pub(crate) fn unapplied(&self) -> UnappliedByPath {
         self.excuses.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the unapplied attributes of one item.
-    fn excuse_of(&self, path: &[u8]) -> Option<Excuse> {
+    fn unapplied_for(&self, path: &[u8]) -> Option<UnappliedAttributes> {
         self.excuses.lock().unwrap_or_else(PoisonError::into_inner).get(path).cloned()
     }
 
     /// Returns the files that were verified while they were still readable.
-    pub(crate) fn read_back(&self) -> ReadBack {
+    pub(crate) fn read_back(&self) -> VerifiedFiles {
         self.read_back.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn excuse(&self, path: &[u8], note: impl FnOnce(&mut Excuse)) {
+    fn record_unapplied(&self, path: &[u8], note: impl FnOnce(&mut UnappliedAttributes)) {
         let mut excuses = self.excuses.lock().unwrap_or_else(PoisonError::into_inner);
         note(excuses.entry(path.to_vec()).or_default());
     }
 
     /// Fails if the entry no longer matches the safety file. A missing entry passes, because
     /// nothing can be lost.
-    fn check_kept(&self, parent: &OwnedFd, name: &[u8], path: &[u8]) -> Result<(), DirectoryError> {
+    fn check_saved(&self, parent: &OwnedFd, name: &[u8], path: &[u8]) -> Result<(), DirectoryError> {
         match rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(raw) if self.is_kept(path, &raw, Kept::is) => Ok(()),
+            Ok(raw) if self.is_saved(path, &raw, FileFingerprint::matches) => Ok(()),
             Ok(_) => Err(self.changed(path)),
             Err(Errno::NOENT) => Ok(()),
             Err(error) => Err(self.failed("stat", path)(error)),
@@ -177,18 +177,18 @@ impl Tree {
     /// Returns whether the entry at a path is saved in the safety file. Directories always pass:
     /// only their attributes are saved, filling them changes those, and a replaced directory is
     /// removed only if it is empty.
-    fn is_kept(
+    fn is_saved(
         &self,
         path: &[u8],
         raw: &rustix::fs::Stat,
-        same: impl FnOnce(&Kept, &Stat) -> bool,
+        same: impl FnOnce(&FileFingerprint, &FileStat) -> bool,
     ) -> bool {
         let found = crate::sources::directory::stat(raw);
         let adjusted = self.adjusted.lock().unwrap_or_else(PoisonError::into_inner);
         match self.kept.get(path) {
             // This run has already set the file's time through another hard link.
             Some(kept) if adjusted.contains(&(found.device, found.inode)) => {
-                same(&Kept { modified: found.modified, ..*kept }, &found)
+                same(&FileFingerprint { modified: found.modified, ..*kept }, &found)
             }
             Some(kept) => same(kept, &found),
             None => FileType::from_raw_mode(raw.st_mode) == FileType::Directory,
@@ -196,7 +196,7 @@ impl Tree {
     }
 
     fn changed(&self, path: &[u8]) -> DirectoryError {
-        DirectoryError::TargetChanged { path: place(&self.to, path) }
+        DirectoryError::TargetChanged { path: full_path(&self.to, path) }
     }
 
     /// Creates a directory with its attributes, but leaves it writable by its owner until the end.
@@ -220,8 +220,8 @@ impl Tree {
         }
         let (parent, name) = self.parent(path)?;
         if replace {
-            self.check_kept(&parent, name, path)?;
-            self.take_away(&parent, name, path)?;
+            self.check_saved(&parent, name, path)?;
+            self.remove_existing(&parent, name, path)?;
         }
         let made = match rustix::fs::mkdirat(&parent, name, Mode::RWXU) {
             Ok(()) => true,
@@ -259,7 +259,7 @@ impl Tree {
             OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mode = Mode::RUSR | Mode::WUSR;
         let file = rustix::fs::openat(&parent, &temporary[..], flags, mode).map_err(&failed)?;
-        self.begin(path, &temporary);
+        self.track_temporary(path, &temporary);
         let file = File::from(file);
         if size > 0 {
             // Holes are never written, so the file stays sparse.
@@ -287,7 +287,7 @@ impl Tree {
     ) -> Result<(), DirectoryError> {
         file.write_all_at(bytes, offset).map_err(|source| DirectoryError::Write {
             what: "write",
-            path: place(&self.to, path),
+            path: full_path(&self.to, path),
             source,
         })
     }
@@ -304,7 +304,7 @@ impl Tree {
         let equal = self.set_file_attributes(file, path, item, keyring)?;
         self.rename(path, &self.temporary_name(path), replace)?;
         // Record the fingerprint after the rename, which updates the `ctime`.
-        if equal { self.remember(file, path, item) } else { Ok(()) }
+        if equal { self.record_verified(file, path, item) } else { Ok(()) }
     }
 
     /// Sets all attributes of a file. If its mode denies the owner read access, the file is
@@ -319,20 +319,20 @@ impl Tree {
         self.set_owner_and_attributes(file, path, item)?;
         let mut equal = false;
         if item.mode & Mode::RUSR.bits() == 0 {
-            let failed = |source| DirectoryError::Observe { path: place(&self.to, path), source };
-            let excuse = self.excuse_of(path).unwrap_or_default();
+            let failed = |source| DirectoryError::Observe { path: full_path(&self.to, path), source };
+            let excuse = self.unapplied_for(path).unwrap_or_default();
             equal = content_equals(file, item, keyring).map_err(|e| failed(e.source))?
-                && attributes::are_equal(item, file, &excuse, self.rights)
+                && xattrs::are_equal(item, file, &excuse, self.rights)
                     .map_err(|e| failed(e.source))?;
         }
         self.set_mode_and_times(file, path, item)?;
         Ok(equal)
     }
 
-    fn remember(&self, file: &File, path: &[u8], item: &Item) -> Result<(), DirectoryError> {
+    fn record_verified(&self, file: &File, path: &[u8], item: &Item) -> Result<(), DirectoryError> {
         let raw = rustix::fs::fstat(file).map_err(self.failed("stat", path))?;
         let found = crate::sources::directory::stat(&raw);
-        let mut kept = Kept::of(&found);
+        let mut kept = FileFingerprint::of(&found);
         if item.hard_link.is_some() {
             // Creating the other hard links later will update the `ctime`.
             kept.changed = None;
@@ -357,20 +357,20 @@ impl Tree {
         let temporary = self.temporary_name(path);
         match rustix::fs::linkat(&from, from_name, &parent, &temporary[..], AtFlags::empty()) {
             Ok(()) => {
-                self.begin(path, &temporary);
+                self.track_temporary(path, &temporary);
                 // The link shares the file's unapplied attributes.
-                if let Some(excuse) = self.excuse_of(leader) {
-                    self.excuse(path, |own| *own = excuse);
+                if let Some(excuse) = self.unapplied_for(leader) {
+                    self.record_unapplied(path, |own| *own = excuse);
                 }
             }
             // Fall back to a copy if hard links are unsupported or the link limit is reached.
             Err(Errno::PERM | Errno::MLINK | Errno::NOTSUP) => {
-                self.excuse(path, |excuse| excuse.link = true);
+                self.record_unapplied(path, |excuse| excuse.link = true);
                 let mut from = self.root.file(leader).map_err(&failed)?;
                 let mut copy = self.begin_file(path, 0)?;
                 std::io::copy(&mut from, &mut copy).map_err(|source| DirectoryError::Write {
                     what: "write",
-                    path: place(&self.to, path),
+                    path: full_path(&self.to, path),
                     source,
                 })?;
                 return self.finish_file(&copy, path, item, keyring, replace);
@@ -397,7 +397,7 @@ impl Tree {
         let (parent, _) = self.parent(path)?;
         let temporary = self.temporary_name(path);
         rustix::fs::symlinkat(&item.link_target[..], &parent, &temporary[..]).map_err(failed)?;
-        self.begin(path, &temporary);
+        self.track_temporary(path, &temporary);
         self.link_attributes(&parent, &temporary, path, item)?;
         self.rename(path, &temporary, replace)
     }
@@ -413,14 +413,14 @@ impl Tree {
         match item.kind {
             ItemKind::Directory => {
                 let fd = self.root.directory(path).map_err(failed)?;
-                match self.is_shut(item) {
-                    true => self.leave_open(&fd, path, item),
+                match self.denies_access(item) {
+                    true => self.defer_mode(&fd, path, item),
                     false => self.set_attributes(fd, path, item),
                 }
             }
             ItemKind::Symlink => {
                 let (parent, name) = self.parent(path)?;
-                self.check_kept(&parent, name, path)?;
+                self.check_saved(&parent, name, path)?;
                 self.link_attributes(&parent, name, path, item)
             }
             ItemKind::File | ItemKind::Object | ItemKind::Record | ItemKind::Other(_) => {
@@ -428,7 +428,7 @@ impl Tree {
                 // Check the open descriptor, so that the checked file is the one changed even if
                 // its name is reassigned.
                 let raw = rustix::fs::fstat(&file).map_err(failed)?;
-                if !self.is_kept(path, &raw, Kept::is) {
+                if !self.is_saved(path, &raw, FileFingerprint::matches) {
                     return Err(self.changed(path));
                 }
                 if raw.st_nlink > 1 {
@@ -436,7 +436,7 @@ impl Tree {
                     adjusted.insert((raw.st_dev, raw.st_ino));
                 }
                 let equal = self.set_file_attributes(&file, path, item, keyring)?;
-                if equal { self.remember(&file, path, item) } else { Ok(()) }
+                if equal { self.record_verified(&file, path, item) } else { Ok(()) }
             }
         }
     }
@@ -458,14 +458,14 @@ impl Tree {
         let flags = AtFlags::SYMLINK_NOFOLLOW;
         rustix::fs::utimensat(parent, name, &times(item), flags).map_err(&failed)?;
         let raw = rustix::fs::statat(parent, name, flags).map_err(failed)?;
-        self.note_time(path, item, crate::sources::directory::stat(&raw).modified);
+        self.record_rounded_time(path, item, crate::sources::directory::stat(&raw).modified);
         Ok(())
     }
 
     /// Records a rounded timestamp, because reading it back has shown that this file system rounds.
-    fn note_time(&self, path: &[u8], item: &Item, read_back: Timestamp) {
+    fn record_rounded_time(&self, path: &[u8], item: &Item, read_back: StatTimestamp) {
         if is_rounded(item, read_back) {
-            self.excuse(path, |excuse| excuse.modified = Some(read_back));
+            self.record_unapplied(path, |excuse| excuse.modified = Some(read_back));
         }
     }
 
@@ -495,7 +495,7 @@ impl Tree {
         rustix::fs::fchmod(&fd, Mode::from_raw_mode(item.mode)).map_err(&failed)?;
         rustix::fs::futimens(&fd, &times(item)).map_err(&failed)?;
         let raw = rustix::fs::fstat(&fd).map_err(failed)?;
-        self.note_time(path, item, crate::sources::directory::stat(&raw).modified);
+        self.record_rounded_time(path, item, crate::sources::directory::stat(&raw).modified);
         Ok(())
     }
 
@@ -511,7 +511,7 @@ impl Tree {
             match rustix::fs::fchown(&fd, Some(uid), Some(gid)) {
                 Ok(()) => {}
                 // This is root in a user namespace, or the file system does not support ownership.
-                Err(Errno::PERM | Errno::INVAL) => self.excuse(path, |excuse| excuse.owner = true),
+                Err(Errno::PERM | Errno::INVAL) => self.record_unapplied(path, |excuse| excuse.owner = true),
                 Err(error) => return Err(failed(error)),
             }
         }
@@ -526,13 +526,13 @@ impl Tree {
                     | Errno::NOSPC
                     | Errno::TOOBIG
                     | Errno::RANGE,
-                ) => self.excuse(path, |excuse| {
+                ) => self.record_unapplied(path, |excuse| {
                     excuse.attributes.insert(attribute.name.to_vec());
                 }),
                 Err(error) => return Err(failed(error)),
             }
         }
-        attributes::remove_others(&fd, item, self.rights).map_err(failed)
+        xattrs::remove_extra(&fd, item, self.rights).map_err(failed)
     }
 
     fn link_attributes(
@@ -548,7 +548,7 @@ impl Tree {
             let (uid, gid) = (Uid::from_raw(item.uid), Gid::from_raw(item.gid));
             match rustix::fs::chownat(parent, name, Some(uid), Some(gid), flags) {
                 Ok(()) => {}
-                Err(Errno::PERM | Errno::INVAL) => self.excuse(path, |excuse| excuse.owner = true),
+                Err(Errno::PERM | Errno::INVAL) => self.record_unapplied(path, |excuse| excuse.owner = true),
                 Err(error) => return Err(failed(error)),
             }
         }
@@ -563,13 +563,13 @@ impl Tree {
     }
 
     /// Tracks a temporary name, so that it is removed after an error.
-    fn begin(&self, path: &[u8], temporary: &[u8]) {
+    fn track_temporary(&self, path: &[u8], temporary: &[u8]) {
         let name = (split(path).0.to_vec(), temporary.to_vec());
         self.begun.lock().unwrap_or_else(PoisonError::into_inner).insert(name);
     }
 
     /// Stops tracking a temporary name.
-    fn ended(&self, path: &[u8], temporary: &[u8]) {
+    fn untrack_temporary(&self, path: &[u8], temporary: &[u8]) {
         let name = (split(path).0.to_vec(), temporary.to_vec());
         self.begun.lock().unwrap_or_else(PoisonError::into_inner).remove(&name);
     }
@@ -577,10 +577,10 @@ impl Tree {
     /// Opens the parent directory of a path, creating it if the backup does not list it.
     fn parent<'p>(&self, path: &'p [u8]) -> Result<(OwnedFd, &'p [u8]), DirectoryError> {
         let (parent, name) = split(path);
-        let directory = match self.root.passage(parent) {
+        let directory = match self.root.open_for_traversal(parent) {
             Err(Errno::NOENT) if !parent.is_empty() => {
                 self.make_directory(parent, None, false)?;
-                self.root.passage(parent)
+                self.root.open_for_traversal(parent)
             }
             other => other,
         };
@@ -588,17 +588,17 @@ impl Tree {
     }
 
     fn failed(&self, what: &'static str, path: &[u8]) -> impl Fn(Errno) -> DirectoryError + use<> {
-        let path = place(&self.to, path);
+        let path = full_path(&self.to, path);
         move |error| DirectoryError::Write { what, path: path.clone(), source: error.into() }
     }
 }
 
-impl Drop for Tree {
+impl Drop for TargetTree {
     /// Removes unfinished temporary files, which would leave plaintext in unexpected places.
     fn drop(&mut self) {
         let begun = std::mem::take(self.begun.get_mut().unwrap_or_else(PoisonError::into_inner));
         for (parent, name) in begun {
-            if let Ok(parent) = self.root.passage(&parent) {
+            if let Ok(parent) = self.root.open_for_traversal(&parent) {
                 // If this fails, the file or the file system is gone and nothing more can be done.
                 let _ = rustix::fs::unlinkat(&parent, &name[..], AtFlags::empty());
             }

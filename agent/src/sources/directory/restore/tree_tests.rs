@@ -3,18 +3,18 @@ use proto_types::env::SystemRandom;
 use super::*;
 
 #[test]
-fn invariant_p1_what_changed_since_the_safety_copy_is_left_alone() {
+fn invariant_p1_file_changed_after_safety_copy_is_preserved() {
     let temp = tempfile::tempdir().unwrap();
-    let open = || Tree::open(temp.path(), Rights { owners: false }, &SystemRandom).unwrap();
+    let open = || TargetTree::open(temp.path(), ProcessPrivileges { owners: false }, &SystemRandom).unwrap();
     let name = b"file";
     let stat = || {
         let found = std::fs::File::open(temp.path().join("file")).unwrap();
         crate::sources::directory::stat(&rustix::fs::fstat(&found).unwrap())
     };
     std::fs::write(temp.path().join("file"), "kept").unwrap();
-    let kept = HashMap::from([(name.to_vec(), Kept::of(&stat()))]);
+    let kept = HashMap::from([(name.to_vec(), FileFingerprint::of(&stat()))]);
     let mut target = open();
-    target.keep(kept.clone());
+    target.set_saved_files(kept.clone());
     let temporary = target.temporary_name(name);
     target.begin_file(name, 0).unwrap();
     target.rename(name, &temporary, true).unwrap();
@@ -23,7 +23,7 @@ fn invariant_p1_what_changed_since_the_safety_copy_is_left_alone() {
 
     std::fs::write(temp.path().join("file"), "written meanwhile").unwrap();
     let mut target = open();
-    target.keep(kept);
+    target.set_saved_files(kept);
     let temporary = target.temporary_name(name);
     target.begin_file(name, 0).unwrap();
     let refused = target.rename(name, &temporary, true);
@@ -35,19 +35,19 @@ fn invariant_p1_what_changed_since_the_safety_copy_is_left_alone() {
 
 /// A target in which `file` contains "kept" and is recorded as saved, with its replacement under a
 /// temporary name.
-struct Scene {
+struct ReplacementFixture {
     temp: tempfile::TempDir,
-    target: Tree,
+    target: TargetTree,
 }
 
-impl Scene {
+impl ReplacementFixture {
     fn new() -> Self {
         let temp = tempfile::tempdir().unwrap();
         std::fs::write(temp.path().join("file"), "kept").unwrap();
-        let mut target = Tree::open(temp.path(), Rights { owners: false }, &SystemRandom).unwrap();
+        let mut target = TargetTree::open(temp.path(), ProcessPrivileges { owners: false }, &SystemRandom).unwrap();
         let raw = rustix::fs::statat(target.root.fd(), "file", AtFlags::SYMLINK_NOFOLLOW);
-        let kept = Kept::of(&crate::sources::directory::stat(&raw.unwrap()));
-        target.keep(HashMap::from([(b"file".to_vec(), kept)]));
+        let kept = FileFingerprint::of(&crate::sources::directory::stat(&raw.unwrap()));
+        target.set_saved_files(HashMap::from([(b"file".to_vec(), kept)]));
         std::io::Write::write_all(&mut target.begin_file(b"file", 0).unwrap(), b"restored")
             .unwrap();
         Self { temp, target }
@@ -63,13 +63,13 @@ impl Scene {
         self.target.exchange(&parent, name, &self.target.temporary_name(b"file"), b"file")
     }
 
-    fn take_away(&self) -> Result<(), DirectoryError> {
+    fn remove_existing(&self) -> Result<(), DirectoryError> {
         let (parent, name) = self.target.parent(b"file").unwrap();
-        self.target.take_away(&parent, name, b"file")
+        self.target.remove_existing(&parent, name, b"file")
     }
 
     /// Ends the restore and returns the names left in the directory.
-    fn left(self) -> Vec<String> {
+    fn remaining_names(self) -> Vec<String> {
         drop(self.target);
         let entries = std::fs::read_dir(self.temp.path()).unwrap();
         entries.map(|e| e.unwrap().file_name().into_string().unwrap()).collect()
@@ -77,9 +77,9 @@ impl Scene {
 }
 
 /// A named concurrent change between the check and the rename.
-type Injected = (&'static str, fn(&Path));
+type ConcurrentChange = (&'static str, fn(&Path));
 
-fn injected() -> Vec<Injected> {
+fn concurrent_changes() -> Vec<ConcurrentChange> {
     vec![
         ("another length", |file| std::fs::write(file, "written").unwrap()),
         ("the same length", |file| {
@@ -105,10 +105,10 @@ fn injected() -> Vec<Injected> {
 }
 
 #[test]
-fn invariant_p1_what_changes_between_check_and_rename_is_not_lost() {
-    for (what, inject) in injected() {
+fn invariant_p1_change_between_check_and_rename_is_preserved() {
+    for (what, inject) in concurrent_changes() {
         for in_one_step in [true, false] {
-            let scene = Scene::new();
+            let scene = ReplacementFixture::new();
             inject(&scene.file());
             let describe = || {
                 let meta = std::fs::symlink_metadata(scene.file()).unwrap();
@@ -116,35 +116,35 @@ fn invariant_p1_what_changes_between_check_and_rename_is_not_lost() {
                 (std::os::unix::fs::MetadataExt::ino(&meta), meta.modified().unwrap(), read)
             };
             let before = describe();
-            let done = if in_one_step { scene.exchange() } else { scene.take_away() };
+            let done = if in_one_step { scene.exchange() } else { scene.remove_existing() };
             let changed = matches!(done, Err(DirectoryError::TargetChanged { .. }));
             assert!(changed, "{what}, {in_one_step}: {done:?}");
             assert_eq!(describe(), before, "{what}, {in_one_step}");
-            assert_eq!(scene.left(), ["file"], "{what}, {in_one_step}");
+            assert_eq!(scene.remaining_names(), ["file"], "{what}, {in_one_step}");
         }
     }
 }
 
 #[test]
-fn what_did_not_change_is_replaced_and_what_is_gone_is_no_loss() {
+fn what_is_unchanged_or_missing_is_replaced() {
     for gone in [false, true] {
-        let scene = Scene::new();
+        let scene = ReplacementFixture::new();
         if gone {
             std::fs::remove_file(scene.file()).unwrap();
         }
         scene.exchange().unwrap();
         assert_eq!(std::fs::read(scene.file()).unwrap(), b"restored");
-        assert_eq!(scene.left(), ["file"]);
+        assert_eq!(scene.remaining_names(), ["file"]);
     }
-    let scene = Scene::new();
-    scene.take_away().unwrap();
-    assert!(scene.left().is_empty());
+    let scene = ReplacementFixture::new();
+    scene.remove_existing().unwrap();
+    assert!(scene.remaining_names().is_empty());
 }
 
 #[test]
 fn only_a_directory_is_replaced_without_a_safety_copy() {
-    let mut scene = Scene::new();
-    scene.target.keep(HashMap::new());
+    let mut scene = ReplacementFixture::new();
+    scene.target.set_saved_files(HashMap::new());
     let temporary = scene.target.temporary_name(b"file");
     let refused = scene.target.rename(b"file", &temporary, true);
     assert!(matches!(refused, Err(DirectoryError::TargetChanged { .. })), "{refused:?}");
@@ -153,12 +153,12 @@ fn only_a_directory_is_replaced_without_a_safety_copy() {
     std::fs::create_dir(scene.file()).unwrap();
     scene.target.rename(b"file", &temporary, true).unwrap();
     assert_eq!(std::fs::read(scene.file()).unwrap(), b"restored");
-    assert_eq!(scene.left(), ["file"]);
+    assert_eq!(scene.remaining_names(), ["file"]);
 }
 
 #[test]
-fn a_time_is_excused_only_if_what_was_set_came_back_rounded() {
-    let seconds = |seconds: i64, nanoseconds: u32| Timestamp { seconds, nanoseconds };
+fn a_time_is_tolerated_only_if_read_back_rounded() {
+    let seconds = |seconds: i64, nanoseconds: u32| StatTimestamp { seconds, nanoseconds };
     let item = Item {
         key: bundle::ItemKey { source: "directory".to_owned(), path: b"file".to_vec() },
         kind: ItemKind::File,
@@ -188,26 +188,26 @@ fn a_time_is_excused_only_if_what_was_set_came_back_rounded() {
         (seconds(999_999_998, 0), false),
         (seconds(315_532_800, 0), false),
     ] {
-        let scene = Scene::new();
-        scene.target.note_time(b"file", &item, read_back);
-        let excuse = Excuse { modified: Some(read_back), ..Excuse::default() };
+        let scene = ReplacementFixture::new();
+        scene.target.record_rounded_time(b"file", &item, read_back);
+        let excuse = UnappliedAttributes { modified: Some(read_back), ..UnappliedAttributes::default() };
         let expected = excused.then_some(excuse);
-        let found = scene.target.excuses().remove(&b"file"[..]);
+        let found = scene.target.unapplied().remove(&b"file"[..]);
         assert_eq!(found, expected, "{read_back:?}");
     }
     // A hard link inherits the rounded time.
-    let scene = Scene::new();
+    let scene = ReplacementFixture::new();
     let random = &SystemRandom;
     let (kek, signing) = (bundle::Kek::generate(random), bundle::SigningKey::generate(random));
     let now = proto_types::LogTime::ZERO;
     let keyring = Keyring::create(1, &kek, &signing, now, random);
-    scene.target.note_time(b"file", &item, seconds(1_000_000_000, 0));
+    scene.target.record_rounded_time(b"file", &item, seconds(1_000_000_000, 0));
     scene.target.hard_link(b"file", b"other", &item, &keyring, false).unwrap();
-    let excuses = scene.target.excuses();
+    let excuses = scene.target.unapplied();
     assert_eq!(excuses.get(&b"other"[..]), excuses.get(&b"file"[..]));
     assert_eq!(excuses.len(), 2);
     // A file system that does not round returns the exact time.
-    let scene = Scene::new();
+    let scene = ReplacementFixture::new();
     scene.target.set_times(b"file", &item).unwrap();
-    assert!(scene.target.excuses().is_empty());
+    assert!(scene.target.unapplied().is_empty());
 }

@@ -3,8 +3,8 @@
 use proto_types::check_cluster_name;
 use serde::Deserialize;
 
-use super::vendor::{self, Vendor};
-use super::{AutoRestore, Controller};
+use super::vendor::{self, VendorPreset};
+use super::{AutoRestore, MonitoredController};
 use crate::kubernetes::{KindCatalog, KindName, ObjectName};
 use crate::patterns::Patterns;
 
@@ -35,14 +35,14 @@ pub(crate) fn check(
     raw: Vec<RawController>,
     on_change: bool,
     problems: &mut Vec<String>,
-) -> Vec<Controller> {
+) -> Vec<MonitoredController> {
     if !raw.is_empty() && !on_change {
         problems.push(
             "sources.controllers: watching controllers requires on_change: remove on_change = false"
                 .to_owned(),
         );
     }
-    let mut controllers: Vec<Controller> = Vec::new();
+    let mut controllers: Vec<MonitoredController> = Vec::new();
     for raw in raw {
         if check_cluster_name(&raw.name).is_err() {
             problems.push(format!(
@@ -67,13 +67,13 @@ fn object_name(text: &str) -> Option<ObjectName> {
         [("apps", "Deployment"), ("apps", "StatefulSet"), ("", "Secret"), ("", "ConfigMap")];
     let mut kinds = kinds.into_iter().map(|(group, kind)| KindName::new(group, kind));
     let (spelled, rest) = text.split_at(text.rmatch_indices('/').nth(1)?.0);
-    match kinds.find(|kind| KindCatalog::default().is_called(kind, spelled)) {
+    match kinds.find(|kind| KindCatalog::default().matches_kind(kind, spelled)) {
         Some(kind) => ObjectName::parse(format!("{kind}{rest}").as_bytes()),
         None => ObjectName::parse(text.as_bytes()),
     }
 }
 
-fn check_one(raw: RawController, problems: &mut Vec<String>) -> Option<Controller> {
+fn check_one(raw: RawController, problems: &mut Vec<String>) -> Option<MonitoredController> {
     let mut problem = |key: &str, words: String| {
         problems.push(format!("sources.controllers.{key}: {words}"));
     };
@@ -95,7 +95,7 @@ fn check_one(raw: RawController, problems: &mut Vec<String>) -> Option<Controlle
             format!("unknown vendor {name:?}: use one of {known}, or set `objects` instead"),
         );
     }
-    let Vendor { objects, defaults, init_config, key_secret } = known.unwrap_or(Vendor {
+    let VendorPreset { objects, defaults, init_config, key_secret } = known.unwrap_or(VendorPreset {
         objects: Vec::new(),
         defaults: Vec::new(),
         init_config: String::new(),
@@ -121,7 +121,7 @@ fn check_one(raw: RawController, problems: &mut Vec<String>) -> Option<Controlle
         }
         name
     };
-    Some(Controller {
+    Some(MonitoredController {
         name: raw.name,
         init_config: object("init_config", raw.init_config, init_config),
         key_secret: object("key_secret", raw.key_secret, key_secret),

@@ -11,14 +11,14 @@ use proto::env::Env;
 use proto_types::Epoch;
 use serde_json::{Value, json};
 
-use crate::kubernetes::api::{Api, ApiFailure, Asked};
+use crate::kubernetes::api::{KubeApi, ApiFailure, RequestDescription};
 
 /// Name of the Lease, which is in the agent's own namespace.
 pub(crate) const NAME: &str = "strongroom-restore";
 /// Lease duration. A holder that does not renew within this time loses the Lease.
-const SECONDS: u64 = 15;
-const EPOCH: &str = "strongroom-epoch";
-const PAUSE: Duration = Duration::from_secs(1);
+const LEASE_SECONDS: u64 = 15;
+const EPOCH_ANNOTATION: &str = "strongroom-epoch";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum wait for another holder. The caller then retries later.
 const WAIT_MAX_MILLIS: u64 = 60_000;
 
@@ -42,7 +42,7 @@ pub(crate) enum LeaseError {
 
 /// The state of a Lease from the perspective of an agent that wants it.
 #[derive(Debug, PartialEq, Eq)]
-enum Standing {
+enum LeaseState {
     /// Unheld, or held by this agent.
     Free,
     /// Held by another agent, which may have died.
@@ -51,23 +51,23 @@ enum Standing {
     Newer(u64),
 }
 
-fn standing(lease: &Value, holder: &str, epoch: Epoch) -> Standing {
+fn lease_state(lease: &Value, holder: &str, epoch: Epoch) -> LeaseState {
     let theirs =
-        lease["metadata"]["annotations"][EPOCH].as_str().and_then(|text| text.parse().ok());
+        lease["metadata"]["annotations"][EPOCH_ANNOTATION].as_str().and_then(|text| text.parse().ok());
     let theirs: u64 = theirs.unwrap_or(0);
     let held_by = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();
     if theirs > epoch.get() {
-        Standing::Newer(theirs)
+        LeaseState::Newer(theirs)
     } else if held_by.is_empty() || held_by == holder {
-        Standing::Free
+        LeaseState::Free
     } else {
-        Standing::Held
+        LeaseState::Held
     }
 }
 
 /// An acquired Lease.
-pub(crate) struct Lease {
-    api: Api,
+pub(crate) struct RestoreLease {
+    api: KubeApi,
     env: Env,
     url: String,
     holder: String,
@@ -77,10 +77,10 @@ pub(crate) struct Lease {
     version: String,
 }
 
-impl Lease {
+impl RestoreLease {
     /// Acquires the Lease, waiting at most one minute.
-    pub(crate) async fn take(
-        api: &Api,
+    pub(crate) async fn acquire(
+        api: &KubeApi,
         holder: String,
         epoch: Epoch,
         env: &Env,
@@ -112,10 +112,10 @@ impl Lease {
                     now
                 }
             };
-            let is_free = match standing(&found, &lease.holder, epoch) {
-                Standing::Newer(theirs) => return Err(LeaseError::Newer { ours: epoch, theirs }),
-                Standing::Free => true,
-                Standing::Held => now.saturating_sub(since) > SECONDS * 1000,
+            let is_free = match lease_state(&found, &lease.holder, epoch) {
+                LeaseState::Newer(theirs) => return Err(LeaseError::Newer { ours: epoch, theirs }),
+                LeaseState::Free => true,
+                LeaseState::Held => now.saturating_sub(since) > LEASE_SECONDS * 1000,
             };
             if is_free {
                 version.clone_into(&mut lease.version);
@@ -129,7 +129,7 @@ impl Lease {
             if now.saturating_sub(begun) > WAIT_MAX_MILLIS {
                 return Err(LeaseError::Held);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -140,19 +140,19 @@ impl Lease {
     }
 
     /// Releases the Lease. If that fails, the next agent waits for it to expire.
-    pub(crate) async fn end(mut self) {
+    pub(crate) async fn release(mut self) {
         if let Err(error) = self.write("").await {
             tracing::warn!(%error, "cannot release the restore Lease");
         }
     }
 
-    fn asked(verb: &'static str) -> Asked {
-        Asked { verb, resource: "leases.coordination.k8s.io".to_owned() }
+    fn describe_request(verb: &'static str) -> RequestDescription {
+        RequestDescription { verb, resource: "leases.coordination.k8s.io".to_owned() }
     }
 
     async fn read(&self) -> Result<Value, ApiFailure> {
         let get = || Request::new(self.url.clone()).get(NAME, &GetParams::default());
-        self.api.ask(&Self::asked("get"), get).await
+        self.api.request(&Self::describe_request("get"), get).await
     }
 
     fn object(&self, holder: &str) -> Value {
@@ -162,8 +162,8 @@ impl Lease {
         let now = now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string();
         let mut object = json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
-            "metadata": {"name": NAME, "annotations": {EPOCH: self.epoch.get().to_string()}},
-            "spec": {"leaseDurationSeconds": SECONDS, "renewTime": now},
+            "metadata": {"name": NAME, "annotations": {EPOCH_ANNOTATION: self.epoch.get().to_string()}},
+            "spec": {"leaseDurationSeconds": LEASE_SECONDS, "renewTime": now},
         });
         if !holder.is_empty() {
             object["spec"]["holderIdentity"] = holder.into();
@@ -177,8 +177,8 @@ impl Lease {
     async fn create(&mut self) -> Result<(), ApiFailure> {
         let body = self.object(&self.holder).to_string().into_bytes();
         let create = || Request::new(self.url.clone()).create(&PostParams::default(), body.clone());
-        let made: Value = self.api.ask(&Self::asked("create"), create).await?;
-        self.note(&made);
+        let made: Value = self.api.request(&Self::describe_request("create"), create).await?;
+        self.record_version(&made);
         Ok(())
     }
 
@@ -186,9 +186,9 @@ impl Lease {
         let body = self.object(holder).to_string().into_bytes();
         let replace =
             || Request::new(self.url.clone()).replace(NAME, &PostParams::default(), body.clone());
-        match self.api.ask::<Value>(&Self::asked("update"), replace).await {
+        match self.api.request::<Value>(&Self::describe_request("update"), replace).await {
             Ok(made) => {
-                self.note(&made);
+                self.record_version(&made);
                 Ok(())
             }
             Err(ApiFailure::Conflict(_) | ApiFailure::NotFound) => Err(LeaseError::Held),
@@ -196,7 +196,7 @@ impl Lease {
         }
     }
 
-    fn note(&mut self, written: &Value) {
+    fn record_version(&mut self, written: &Value) {
         let version = written["metadata"]["resourceVersion"].as_str();
         version.unwrap_or_default().clone_into(&mut self.version);
     }
@@ -207,20 +207,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invariant_e1_a_lease_is_free_held_or_of_a_newer_agent() {
-        let lease = |holder: &str, epoch: &str| json!({"metadata": {"annotations": {EPOCH: epoch}}, "spec": {"holderIdentity": holder}});
+    fn invariant_e1_lease_is_free_held_or_superseded() {
+        let lease = |holder: &str, epoch: &str| json!({"metadata": {"annotations": {EPOCH_ANNOTATION: epoch}}, "spec": {"holderIdentity": holder}});
         for (lease, expected) in [
-            (json!({}), Standing::Free),
-            (lease("", "3"), Standing::Free),
-            (lease("me", "3"), Standing::Free),
-            (lease("other", "3"), Standing::Held),
-            (lease("other", "2"), Standing::Held),
-            (lease("other", "no number"), Standing::Held),
+            (json!({}), LeaseState::Free),
+            (lease("", "3"), LeaseState::Free),
+            (lease("me", "3"), LeaseState::Free),
+            (lease("other", "3"), LeaseState::Held),
+            (lease("other", "2"), LeaseState::Held),
+            (lease("other", "no number"), LeaseState::Held),
             // An older agent never starts, even if the Lease has been released.
-            (lease("other", "4"), Standing::Newer(4)),
-            (lease("", "4"), Standing::Newer(4)),
+            (lease("other", "4"), LeaseState::Newer(4)),
+            (lease("", "4"), LeaseState::Newer(4)),
         ] {
-            assert_eq!(standing(&lease, "me", Epoch::new(3)), expected, "{lease}");
+            assert_eq!(lease_state(&lease, "me", Epoch::new(3)), expected, "{lease}");
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Checks a controller's resilience against its vendor's recommendations.
 
-use super::workload::Workload;
+use super::workload::WorkloadSummary;
 
 /// Minimum number of replicas that survives a node failure.
 const REPLICAS_MIN: u64 = 3;
 
 /// Facts about a controller's environment. `None` means unknown or not configured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Surroundings {
+pub(crate) struct ControllerEnvironment {
     /// The number of nodes that run its pods, and the number of those pods.
     pub(crate) nodes: Option<(usize, usize)>,
     /// Whether its initialization ConfigMap exists.
@@ -36,7 +36,7 @@ pub(crate) enum Weakness {
 }
 
 /// Returns a controller's weaknesses. The replica count is not checked if it is scaled to zero.
-pub(crate) fn weaknesses(workload: &Workload, around: Surroundings) -> Vec<Weakness> {
+pub(crate) fn weaknesses(workload: &WorkloadSummary, around: ControllerEnvironment) -> Vec<Weakness> {
     let runs = workload.desired > 0;
     let one_node = around.nodes.is_some_and(|(nodes, pods)| nodes == 1 && pods > 1);
     [
@@ -57,22 +57,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_posture_is_judged_by_the_vendors_advice() {
+    fn kubernetes_posture_is_checked_against_vendor_advice() {
         use Weakness as W;
-        let good = Workload {
+        let good = WorkloadSummary {
             desired: 3,
             ready: 3,
             spreads: true,
             has_volume: true,
             selector: String::new(),
         };
-        let all_good = Surroundings {
+        let all_good = ControllerEnvironment {
             nodes: Some((3, 3)),
             init_config: Some(true),
             key_secret: Some(true),
             is_restored: false,
         };
-        let workload = |change: &dyn Fn(&mut Workload)| {
+        let workload = |change: &dyn Fn(&mut WorkloadSummary)| {
             let mut changed = good.clone();
             change(&mut changed);
             changed
@@ -80,21 +80,21 @@ mod tests {
         for (workload, around, expected) in [
             (good.clone(), all_good, vec![]),
             // Unknown facts are not reported as weaknesses.
-            (good.clone(), Surroundings::default(), vec![]),
+            (good.clone(), ControllerEnvironment::default(), vec![]),
             (workload(&|w| w.desired = 2), all_good, vec![W::FewReplicas]),
             (workload(&|w| w.desired = 0), all_good, vec![]),
             (workload(&|w| w.spreads = false), all_good, vec![W::NotSpread]),
             (workload(&|w| w.has_volume = false), all_good, vec![W::NoVolume]),
             (
                 workload(&|w| w.has_volume = false),
-                Surroundings { is_restored: true, ..all_good },
+                ControllerEnvironment { is_restored: true, ..all_good },
                 vec![],
             ),
-            (good.clone(), Surroundings { nodes: Some((1, 3)), ..all_good }, vec![W::OneNode]),
-            (good.clone(), Surroundings { nodes: Some((1, 1)), ..all_good }, vec![]),
+            (good.clone(), ControllerEnvironment { nodes: Some((1, 3)), ..all_good }, vec![W::OneNode]),
+            (good.clone(), ControllerEnvironment { nodes: Some((1, 1)), ..all_good }, vec![]),
             (
                 good.clone(),
-                Surroundings { init_config: Some(false), key_secret: Some(false), ..all_good },
+                ControllerEnvironment { init_config: Some(false), key_secret: Some(false), ..all_good },
                 vec![W::NoInitConfig, W::KeySecretNotKept],
             ),
         ] {

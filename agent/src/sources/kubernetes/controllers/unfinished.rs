@@ -11,7 +11,7 @@ use proto_types::Sequence;
 use serde::{Deserialize, Serialize};
 
 use crate::home::{self, HomeError};
-use crate::restore::Action;
+use crate::restore::RestoreAction;
 
 const FILE: &str = "restoring.json";
 const VERSION: u32 = 1;
@@ -24,7 +24,7 @@ const AGE_MAX_MILLIS: u64 = 24 * 60 * 60 * 1000;
 /// The progress of an unfinished restore.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Unfinished {
+pub(crate) struct UnfinishedRestore {
     /// The backup being restored.
     pub(super) point: Sequence,
     /// The backup that contains the state before the first attempt.
@@ -38,20 +38,20 @@ pub(crate) struct Unfinished {
     pub(super) begun_ms: u64,
 }
 
-impl Unfinished {
+impl UnfinishedRestore {
     /// Returns whether the restore should be abandoned.
-    pub(super) const fn is_over(&self, now_ms: u64) -> bool {
+    pub(super) const fn is_exhausted(&self, now_ms: u64) -> bool {
         self.tries >= TRIES_MAX || now_ms.saturating_sub(self.begun_ms) > AGE_MAX_MILLIS
     }
 
     /// Restricts the action for an object. An existing object is overwritten only if `gives_way` is
     /// set. An object that an earlier attempt restored is not recreated, because it was since
     /// deleted on purpose.
-    pub(super) fn narrow(&self, path: &str, action: Action, gives_way: bool) -> Action {
+    pub(super) fn narrow(&self, path: &str, action: RestoreAction, gives_way: bool) -> RestoreAction {
         let is_left = self.left.as_ref().is_none_or(|left| left.contains(path));
         match action {
-            Action::Create if !is_left => Action::Skip,
-            Action::Overwrite if !is_left || !gives_way => Action::Skip,
+            RestoreAction::Create if !is_left => RestoreAction::Skip,
+            RestoreAction::Overwrite if !is_left || !gives_way => RestoreAction::Skip,
             _ => action,
         }
     }
@@ -59,26 +59,26 @@ impl Unfinished {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Noted {
+struct RestoreJournalFile {
     version: u32,
     /// Keyed by controller label.
-    restores: BTreeMap<String, Unfinished>,
+    restores: BTreeMap<String, UnfinishedRestore>,
 }
 
 /// The file that records unfinished restores. Its methods block, so do not call them on async
 /// threads.
 #[derive(Clone)]
-pub(super) struct Begun(PathBuf);
+pub(super) struct RestoreJournal(PathBuf);
 
-impl Begun {
+impl RestoreJournal {
     pub(super) fn at(directory: &Path) -> Self {
-        Self(crate::notes::place(directory, FILE, VERSION))
+        Self(crate::state_files::versioned_path(directory, FILE, VERSION))
     }
 
     /// Returns all records. An unreadable file is treated as empty; the backups are unaffected.
-    pub(super) fn all(&self) -> BTreeMap<String, Unfinished> {
+    pub(super) fn all(&self) -> BTreeMap<String, UnfinishedRestore> {
         let Ok(bytes) = std::fs::read(&self.0) else { return BTreeMap::new() };
-        match serde_json::from_slice::<Noted>(&bytes) {
+        match serde_json::from_slice::<RestoreJournalFile>(&bytes) {
             Ok(noted) if noted.version == VERSION => noted.restores,
             Ok(_) | Err(_) => {
                 tracing::warn!("cannot read the record of unfinished restores");
@@ -89,18 +89,18 @@ impl Begun {
 
     /// Returns the records of the given controllers of a source. Records of the source's other
     /// controllers are deleted, because those are no longer restored automatically.
-    pub(super) fn of(
+    pub(super) fn for_source(
         &self,
         source: &str,
         labels: &BTreeSet<String>,
-    ) -> BTreeMap<String, Unfinished> {
+    ) -> BTreeMap<String, UnfinishedRestore> {
         let mut restores = self.all();
         let is_its = |label: &String| label.split_once('/').is_some_and(|(of, _)| of == source);
         restores.retain(|label, _| is_its(label));
         let others: Vec<_> = restores.keys().filter(|of| !labels.contains(*of)).cloned().collect();
         for label in others {
             restores.remove(&label);
-            if let Err(error) = self.note(&label, None) {
+            if let Err(error) = self.record(&label, None) {
                 tracing::warn!(%error, "cannot remove the record of an obsolete restore");
             }
         }
@@ -108,24 +108,24 @@ impl Begun {
     }
 
     /// Saves the progress of a controller's restore, or removes the record if `None`.
-    pub(super) fn note(&self, label: &str, is: Option<&Unfinished>) -> Result<(), HomeError> {
+    pub(super) fn record(&self, label: &str, is: Option<&UnfinishedRestore>) -> Result<(), HomeError> {
         let mut restores = self.all();
         match is {
             Some(unfinished) => restores.insert(label.to_owned(), unfinished.clone()),
             None => restores.remove(label),
         };
-        let noted = Noted { version: VERSION, restores };
+        let noted = RestoreJournalFile { version: VERSION, restores };
         home::replace(&self.0, &serde_json::to_vec(&noted).unwrap_or_default())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Action::{Create, Overwrite, Refused, Skip, Unchanged};
+    use super::RestoreAction::{Create, Overwrite, Refused, Skip, Unchanged};
     use super::*;
 
-    fn unfinished(left: Option<&str>) -> Unfinished {
-        Unfinished {
+    fn unfinished(left: Option<&str>) -> UnfinishedRestore {
+        UnfinishedRestore {
             point: Sequence::new(7),
             safety: Sequence::new(9),
             left: left.map(|path| BTreeSet::from([path.to_owned()])),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_another_try_leaves_alone_what_was_changed_since() {
+    fn kubernetes_another_attempt_preserves_later_changes() {
         let (all, one) = (unfinished(None), unfinished(Some("a")));
         for (unfinished, path, action, gives_way, expected) in [
             (&all, "a", Create, false, Create),
@@ -155,35 +155,35 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_tries_end_after_a_while() {
+    fn kubernetes_tries_are_limited_by_count_and_age() {
         let day_ms = 86_400_000;
         for (tries, now_ms, expected) in
             [(7, 1000 + day_ms, false), (8, 1000, true), (1, 1001 + day_ms, true), (1, 0, false)]
         {
-            let found = Unfinished { tries, ..unfinished(None) }.is_over(now_ms);
+            let found = UnfinishedRestore { tries, ..unfinished(None) }.is_exhausted(now_ms);
             assert_eq!(found, expected, "{tries} {now_ms}");
         }
     }
 
     #[test]
-    fn kubernetes_restores_that_were_begun_are_noted_until_they_end() {
+    fn kubernetes_restores_are_recorded_until_they_finish() {
         let directory = tempfile::tempdir().unwrap();
-        let begun = Begun::at(directory.path());
+        let begun = RestoreJournal::at(directory.path());
         assert!(begun.all().is_empty());
-        begun.note("kubernetes/a", Some(&unfinished(Some("x")))).unwrap();
-        begun.note("kubernetes/b", Some(&unfinished(None))).unwrap();
-        begun.note("kubernetes/b", None).unwrap();
+        begun.record("kubernetes/a", Some(&unfinished(Some("x")))).unwrap();
+        begun.record("kubernetes/b", Some(&unfinished(None))).unwrap();
+        begun.record("kubernetes/b", None).unwrap();
         let expected = BTreeMap::from([("kubernetes/a".to_owned(), unfinished(Some("x")))]);
-        assert_eq!(Begun::at(directory.path()).all(), expected);
+        assert_eq!(RestoreJournal::at(directory.path()).all(), expected);
         // This format must stay stable. See `docs/formats.md`.
         let text = std::fs::read_to_string(directory.path().join(FILE)).unwrap();
         assert_eq!(
             text,
             r#"{"version":1,"restores":{"kubernetes/a":{"point":7,"safety":9,"left":["x"],"written":0,"tries":1,"begun_ms":1000}}}"#
         );
-        assert_eq!(begun.of("kubernetes", &BTreeSet::from(["kubernetes/a".to_owned()])), expected);
-        assert!(begun.of("other", &BTreeSet::new()).is_empty() && !begun.all().is_empty());
-        assert!(begun.of("kubernetes", &BTreeSet::new()).is_empty() && begun.all().is_empty());
+        assert_eq!(begun.for_source("kubernetes", &BTreeSet::from(["kubernetes/a".to_owned()])), expected);
+        assert!(begun.for_source("other", &BTreeSet::new()).is_empty() && !begun.all().is_empty());
+        assert!(begun.for_source("kubernetes", &BTreeSet::new()).is_empty() && begun.all().is_empty());
         std::fs::write(directory.path().join(FILE), "{").unwrap();
         assert!(begun.all().is_empty());
     }

@@ -3,7 +3,7 @@
 
 /// The object patterns of a vendor's controller in one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Vendor {
+pub(crate) struct VendorPreset {
     pub(crate) objects: Vec<String>,
     pub(crate) defaults: Vec<String>,
     pub(crate) init_config: String,
@@ -20,13 +20,13 @@ pub(crate) const NEUVECTOR_STORE_SECRET: &str = agent_neuvector::SECRET_NAME;
 pub(crate) const KNOWN: [&str; 1] = ["neuvector"];
 
 /// Returns the preset for a vendor's controller in a namespace.
-pub(crate) fn vendor(name: &str, namespace: &str) -> Option<Vendor> {
+pub(crate) fn vendor(name: &str, namespace: &str) -> Option<VendorPreset> {
     let secret = |name: &str| format!("core/Secret/{namespace}/{name}");
     let map = |name: &str| format!("core/ConfigMap/{namespace}/{name}");
     match name {
         // The controller creates its store Secret if it is missing, and the chart installs the
         // initial configuration. Users create everything else.
-        "neuvector" => Some(Vendor {
+        "neuvector" => Some(VendorPreset {
             objects: vec![
                 "neuvector.com/**".to_owned(),
                 secret(NEUVECTOR_STORE_SECRET),

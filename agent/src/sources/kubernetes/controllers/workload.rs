@@ -4,7 +4,7 @@ use serde_json::Value;
 
 /// A summary of a Deployment or StatefulSet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Workload {
+pub(crate) struct WorkloadSummary {
     /// Number of desired replicas.
     pub(crate) desired: u64,
     /// Number of ready replicas.
@@ -17,7 +17,7 @@ pub(crate) struct Workload {
     pub(crate) selector: String,
 }
 
-impl Workload {
+impl WorkloadSummary {
     pub(crate) fn read(object: &Value) -> Self {
         let spec = &object["spec"];
         let pod = &spec["template"]["spec"];
@@ -60,34 +60,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_workloads_are_read_for_what_keeps_them_alive() {
+    fn kubernetes_workloads_expose_health_and_resilience_fields() {
         let bare = json!({"spec": {"selector": {"matchLabels": {"app": "nv", "tier": "c"}},
             "template": {"spec": {"volumes": [{"emptyDir": {}}]}}}});
-        let expected = Workload {
+        let expected = WorkloadSummary {
             desired: 1,
             ready: 0,
             spreads: false,
             has_volume: false,
             selector: "app=nv,tier=c".to_owned(),
         };
-        assert_eq!(Workload::read(&bare), expected);
+        assert_eq!(WorkloadSummary::read(&bare), expected);
         let preferred = json!({"affinity": {"podAntiAffinity":
             {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1}]}}});
         let spread = json!({"topologySpreadConstraints": [{"maxSkew": 1}]});
         let empty = json!({"affinity": {"podAntiAffinity": {}}, "topologySpreadConstraints": []});
         for (pod, spreads) in [(preferred, true), (spread, true), (empty, false)] {
-            let found = Workload::read(&json!({"spec": {"replicas": 3, "template": {"spec": pod}},
+            let found = WorkloadSummary::read(&json!({"spec": {"replicas": 3, "template": {"spec": pod}},
                 "status": {"readyReplicas": 2}}));
             assert_eq!((found.desired, found.ready, found.spreads), (3, 2, spreads));
         }
         let claim = json!({"spec": {"template": {"spec":
             {"volumes": [{"persistentVolumeClaim": {"claimName": "d"}}]}}}});
         let templates = json!({"spec": {"volumeClaimTemplates": [{}]}});
-        assert!(Workload::read(&claim).has_volume && Workload::read(&templates).has_volume);
+        assert!(WorkloadSummary::read(&claim).has_volume && WorkloadSummary::read(&templates).has_volume);
     }
 
     #[test]
-    fn kubernetes_nodes_of_pods_are_counted_without_ending_ones() {
+    fn kubernetes_nodes_are_counted_without_terminating_pods() {
         let pod = |node: &str| json!({"metadata": {}, "spec": {"nodeName": node}});
         let ending = json!({"metadata": {"deletionTimestamp": "t"}, "spec": {"nodeName": "c"}});
         let waiting = json!({"metadata": {}, "spec": {}});

@@ -12,25 +12,25 @@ use zeroize::Zeroizing;
 
 use super::plan::PlannedObject;
 use super::{status, tokens};
-use crate::kubernetes::api::{Api, ApiFailure};
-use crate::kubernetes::decide::{Found, differing};
-use crate::kubernetes::kinds::Kind;
-use crate::kubernetes::list::{Listed, Lister, Which};
+use crate::kubernetes::api::{KubeApi, ApiFailure};
+use crate::kubernetes::decide::{LiveObjectState, differing_fields};
+use crate::kubernetes::kinds::ServedKind;
+use crate::kubernetes::list::{ListEvent, Lister, ListSelector};
 use crate::kubernetes::source::name_of;
-use crate::kubernetes::{given, managers, normal, runs};
+use crate::kubernetes::{assigned_fields, managed_fields, normalize, run_detection};
 
 /// Maximum number of objects of a kind to fetch individually. Larger sets are listed.
 const SINGLE_MAX: usize = 20;
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_GETS: usize = 8;
 /// Number of kinds compared concurrently, so that the server prepares one page while another is
 /// parsed.
-const KINDS_AT_ONCE: usize = 4;
+const MAX_CONCURRENT_KINDS: usize = 4;
 /// Maximum number of differing fields to name.
 const FIELDS_MAX: usize = 5;
 
 /// A live object in the cluster.
 #[derive(Debug, Clone)]
-pub(super) struct Live {
+pub(super) struct LiveObject {
     /// The normalized object, without the status if that is a subresource.
     pub(super) bytes: Zeroizing<Vec<u8>>,
     /// The normalized object plus the status and field managers that a backup would store.
@@ -42,37 +42,37 @@ pub(super) struct Live {
     pub(super) uid: String,
 }
 
-impl Live {
-    pub(super) fn of(kind: &Kind, mut object: Value) -> Self {
+impl LiveObject {
+    pub(super) fn of(kind: &ServedKind, mut object: Value) -> Self {
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
         let (version, uid) = (text("resourceVersion"), text("uid"));
         object["apiVersion"] = kind.api_version().into();
         object["kind"] = kind.name.kind.clone().into();
         let keeps_status = kind.has_status_as_content();
-        let managers = managers::kept(&object, keeps_status);
-        normal::normalise(&kind.name, &mut object, keeps_status);
-        Self { bytes: normal::encode(&object), whole: None, managers, version, uid }
+        let managers = managed_fields::to_back_up(&object, keeps_status);
+        normalize::normalize(&kind.name, &mut object, keeps_status);
+        Self { bytes: normalize::encode(&object), whole: None, managers, version, uid }
     }
 
     /// Returns the object as a backup would store it.
-    pub(super) fn kept(&self) -> &Zeroizing<Vec<u8>> {
+    pub(super) fn backup_form(&self) -> &Zeroizing<Vec<u8>> {
         self.whole.as_ref().unwrap_or(&self.bytes)
     }
 
     /// Returns the paths of the fields that differ from the planned object.
-    pub(super) fn differing(&self, object: &PlannedObject) -> Vec<String> {
+    pub(super) fn differing_fields(&self, object: &PlannedObject) -> Vec<String> {
         let there = self.value();
         let wanted = object.with_defaults.as_ref().unwrap_or(&object.bytes);
         let mut wanted = serde_json::from_slice(wanted).unwrap_or_default();
-        given::fill(&object.name.kind, &there, &mut wanted);
-        let fields = differing(&there, &wanted, FIELDS_MAX);
+        assigned_fields::fill(&object.name.kind, &there, &mut wanted);
+        let fields = differing_fields(&there, &wanted, FIELDS_MAX);
         let is_status = fields.is_empty() && there.get("status").is_some();
         if is_status { vec!["status".to_owned()] } else { fields }
     }
 
     /// Returns whether this equals another normalized object, ignoring owner references. The
     /// cluster removes those when an owner is deleted without cascading.
-    pub(super) fn is_but_for_owners(&self, other: &[u8]) -> bool {
+    pub(super) fn equals_ignoring_owners(&self, other: &[u8]) -> bool {
         let without_owners = |bytes: &[u8]| {
             let mut value: Value = serde_json::from_slice(bytes).unwrap_or_default();
             let metadata = value.get_mut("metadata").and_then(Value::as_object_mut);
@@ -90,28 +90,28 @@ impl Live {
 
 /// The observed state of one planned object.
 #[derive(Debug, Clone)]
-pub(super) struct Seen {
-    pub(super) found: Found,
+pub(super) struct ObjectObservation {
+    pub(super) found: LiveObjectState,
     /// The live object, if it differs.
-    pub(super) live: Option<Live>,
+    pub(super) live: Option<LiveObject>,
     pub(super) uid: Option<String>,
     /// The UIDs in its owner references.
     pub(super) owner_uids: Vec<String>,
-    /// See [`given::is_released`].
+    /// See [`assigned_fields::is_released`].
     pub(super) is_released: bool,
     /// Whether it has no status.
     pub(super) lacks_status: bool,
-    /// See [`managers::are_owed`].
+    /// See [`managed_fields::is_owned_by_restore`].
     pub(super) is_owed: bool,
-    /// See [`managers::are_unfinished`].
+    /// See [`managed_fields::is_unfinished`].
     pub(super) is_unfinished: bool,
     /// For a terminating object, the reasons why its deletion is blocked.
     pub(super) waits_for: Vec<String>,
 }
 
-impl Seen {
+impl ObjectObservation {
     const ABSENT: Self = Self {
-        found: Found::Absent,
+        found: LiveObjectState::Absent,
         live: None,
         uid: None,
         owner_uids: Vec::new(),
@@ -122,40 +122,40 @@ impl Seen {
         waits_for: Vec::new(),
     };
 
-    pub(super) fn of(kind: &Kind, mut there: Value, wanted: &PlannedObject) -> Self {
+    pub(super) fn of(kind: &ServedKind, mut there: Value, wanted: &PlannedObject) -> Self {
         if wanted.token_anew {
-            tokens::take_out(&mut there);
+            tokens::remove_generated_keys(&mut there);
         }
         let is_ending = there["metadata"]["deletionTimestamp"].is_string();
-        let waits_for = if is_ending { waits_for(&there) } else { Vec::new() };
+        let waits_for = if is_ending { deletion_blockers(&there) } else { Vec::new() };
         let uid = there["metadata"]["uid"].as_str().map(str::to_owned);
         let owner_uids = owner_uids(&there);
-        let is_released = given::is_released(&kind.name, &there);
+        let is_released = assigned_fields::is_released(&kind.name, &there);
         let lacks_status = status::is_missing(&there);
         let (is_owed, is_unfinished) =
-            (managers::are_owed(&there), managers::are_unfinished(&there));
-        let keeps_status = wanted.is_with_status || runs::is_over(&kind.name, &there);
+            (managed_fields::is_owned_by_restore(&there), managed_fields::is_unfinished(&there));
+        let keeps_status = wanted.is_with_status || run_detection::is_finished(&kind.name, &there);
         let status = there.get("status").filter(|_| keeps_status).cloned();
-        let managers = managers::kept(&there, keeps_status);
-        let mut live = Live::of(kind, there);
-        let is_it = |wanted: &[u8]| given::is_same(&kind.name, &live.bytes, wanted);
+        let managers = managed_fields::to_back_up(&there, keeps_status);
+        let mut live = LiveObject::of(kind, there);
+        let is_it = |wanted: &[u8]| assigned_fields::is_same(&kind.name, &live.bytes, wanted);
         let is_same = || {
-            is_it(&status::whole(kind, wanted))
+            is_it(&status::with_inline_status(kind, wanted))
                 || wanted.with_defaults.as_ref().is_some_and(|wanted| is_it(wanted))
         };
         let (found, live) = match is_ending {
-            true => (Found::Ending, None),
-            false if is_same() => (Found::Same, None),
+            true => (LiveObjectState::Ending, None),
+            false if is_same() => (LiveObjectState::Same, None),
             false => {
                 if status.is_some() || managers.is_some() {
                     let mut value = live.value();
                     if let Some(status) = status {
                         value["status"] = status;
                     }
-                    managers::put(&mut value, managers);
-                    live.whole = Some(normal::encode(&value));
+                    managed_fields::put(&mut value, managers);
+                    live.whole = Some(normalize::encode(&value));
                 }
-                (Found::Different, Some(live))
+                (LiveObjectState::Different, Some(live))
             }
         };
         Self {
@@ -174,7 +174,7 @@ impl Seen {
 
 /// Returns the reasons why a deletion is blocked: the object's finalizers and, for a namespace, its
 /// conditions.
-fn waits_for(object: &Value) -> Vec<String> {
+fn deletion_blockers(object: &Value) -> Vec<String> {
     let conditions = object["status"]["conditions"].as_array().into_iter().flatten();
     let conditions = conditions.filter(|condition| {
         condition["status"] == "True"
@@ -196,21 +196,21 @@ pub(super) fn owner_uids(object: &Value) -> Vec<String> {
 }
 
 /// The result of observing one object.
-pub(super) type Look = Result<Seen, ApiFailure>;
+pub(super) type ObservationResult = Result<ObjectObservation, ApiFailure>;
 
 /// Observes the objects and returns the results in the same order. An unreadable kind does not
 /// affect other kinds, but no more requests are sent once the server is unreachable.
-pub(super) async fn observe(api: &Api, objects: &[PlannedObject]) -> Vec<Look> {
-    let mut groups: BTreeMap<String, (&Kind, Vec<usize>)> = BTreeMap::new();
+pub(super) async fn observe(api: &KubeApi, objects: &[PlannedObject]) -> Vec<ObservationResult> {
+    let mut groups: BTreeMap<String, (&ServedKind, Vec<usize>)> = BTreeMap::new();
     for (place, object) in objects.iter().enumerate() {
         let Some(kind) = &object.kind else { continue };
         groups.entry(kind.url(None)).or_insert_with(|| (kind, Vec::new())).1.push(place);
     }
-    let mut looks = vec![Ok(Seen::ABSENT); objects.len()];
+    let mut looks = vec![Ok(ObjectObservation::ABSENT); objects.len()];
     let silent = OnceLock::new();
     let mut looking = stream::iter(groups.into_values())
-        .map(|(kind, places)| look(api, kind, objects, places, &silent))
-        .buffer_unordered(KINDS_AT_ONCE);
+        .map(|(kind, places)| observe_kind(api, kind, objects, places, &silent))
+        .buffer_unordered(MAX_CONCURRENT_KINDS);
     while let Some(found) = looking.next().await {
         for (place, look) in found {
             looks[place] = look;
@@ -221,13 +221,13 @@ pub(super) async fn observe(api: &Api, objects: &[PlannedObject]) -> Vec<Look> {
 
 /// Observes the objects of one kind. `silent` is set to the failure once the server is found to be
 /// unreachable.
-async fn look(
-    api: &Api,
-    kind: &Kind,
+async fn observe_kind(
+    api: &KubeApi,
+    kind: &ServedKind,
     objects: &[PlannedObject],
     places: Vec<usize>,
     silent: &OnceLock<ApiFailure>,
-) -> Vec<(usize, Look)> {
+) -> Vec<(usize, ObservationResult)> {
     let all = |failure: &ApiFailure| {
         places.iter().map(|place| (*place, Err(failure.clone()))).collect::<Vec<_>>()
     };
@@ -235,23 +235,23 @@ async fn look(
         return all(failure);
     }
     let looks = if places.len() > SINGLE_MAX {
-        listed(api, kind, objects, &places).await.unwrap_or_else(|failure| all(&failure))
+        observe_by_listing(api, kind, objects, &places).await.unwrap_or_else(|failure| all(&failure))
     } else {
         let single = |place: usize| async move {
             let object = &objects[place];
             let look = match kind.read(api, &object.name).await {
-                Ok(there) => Ok(Seen::of(kind, there, object)),
-                Err(ApiFailure::NotFound) => Ok(Seen::ABSENT),
+                Ok(there) => Ok(ObjectObservation::of(kind, there, object)),
+                Err(ApiFailure::NotFound) => Ok(ObjectObservation::ABSENT),
                 Err(failure) => Err(failure),
             };
             (place, look)
         };
-        stream::iter(places.clone()).map(single).buffer_unordered(AT_ONCE).collect().await
+        stream::iter(places.clone()).map(single).buffer_unordered(MAX_CONCURRENT_GETS).collect().await
     };
     let failures = || looks.iter().filter_map(|(_, look)| look.as_ref().err());
-    let of_server = failures().find(|failure| failure.is_of_server());
+    let of_server = failures().find(|failure| failure.is_connection_failure());
     if let Some(failure) = of_server.or_else(|| failures().find(|failure| failure.is_failed()))
-        && api.is_away(failure).await
+        && api.is_down(failure).await
     {
         let failure = silent.get_or_init(|| ApiFailure::OutOfReach(failure.to_string()));
         return all(failure);
@@ -259,12 +259,12 @@ async fn look(
     looks
 }
 
-async fn listed(
-    api: &Api,
-    kind: &Kind,
+async fn observe_by_listing(
+    api: &KubeApi,
+    kind: &ServedKind,
     objects: &[PlannedObject],
     places: &[usize],
-) -> Result<Vec<(usize, Look)>, ApiFailure> {
+) -> Result<Vec<(usize, ObservationResult)>, ApiFailure> {
     let wanted: HashMap<_, usize> =
         places.iter().map(|place| (&objects[*place].name, *place)).collect();
     let namespaces: HashSet<Option<&str>> =
@@ -273,15 +273,15 @@ async fn listed(
         1 => namespaces.into_iter().next().flatten(),
         _ => None,
     };
-    let which = Which { namespace: only.map(str::to_owned), ..Which::default() };
+    let which = ListSelector { namespace: only.map(str::to_owned), ..ListSelector::default() };
     let mut found = Vec::new();
     let read = Lister::new(api, kind, which)
         .all(|listed| match listed {
-            Listed::Begin => found.clear(),
-            Listed::Object(there) => {
+            ListEvent::Begin => found.clear(),
+            ListEvent::Object(there) => {
                 let place = name_of(kind, &there).and_then(|name| wanted.get(&name));
                 let Some(place) = place else { return };
-                found.push((*place, Ok(Seen::of(kind, *there, &objects[*place]))));
+                found.push((*place, Ok(ObjectObservation::of(kind, *there, &objects[*place]))));
             }
         })
         .await;

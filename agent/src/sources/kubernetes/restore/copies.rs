@@ -8,11 +8,11 @@ use ::kube::api::{GetParams, Request};
 use serde_json::Value;
 
 use super::plan::PlannedObject;
-use super::{KubeError, KubeOptions};
-use crate::kubernetes::api::{Api, ApiFailure, Asked};
-use crate::kubernetes::moved::Told;
+use super::{KubeRestoreError, KubeOptions};
+use crate::kubernetes::api::{KubeApi, ApiFailure, RequestDescription};
+use crate::kubernetes::namespace_mapping::NamespaceMappingNotes;
 use crate::kubernetes::name::{KindName, ObjectName};
-use crate::kubernetes::{decide, moved};
+use crate::kubernetes::{decide, namespace_mapping};
 use crate::opened::OpenedPoint;
 use crate::restore::contents;
 
@@ -20,28 +20,28 @@ use crate::restore::contents;
 const FIELDS_MAX: usize = 5;
 
 /// A mapping from old to new namespace names.
-type Names = BTreeMap<String, String>;
+type NamespaceRenames = BTreeMap<String, String>;
 
 /// Applies a namespace mapping to objects.
-pub(super) struct Moves<'a> {
+pub(super) struct NamespaceMapper<'a> {
     /// The full mapping, used for objects in a mapped namespace.
-    names: &'a Names,
+    names: &'a NamespaceRenames,
     /// The mapped namespaces that still exist. Objects outside the mapped namespaces keep referring
     /// to them.
-    stay: Names,
+    stay: NamespaceRenames,
 }
 
-impl<'a> Moves<'a> {
+impl<'a> NamespaceMapper<'a> {
     /// Checks which original namespaces still exist. In another cluster, a namespace with the same
     /// name is not the original.
     pub(super) async fn find(
-        api: &Api,
-        names: &'a Names,
+        api: &KubeApi,
+        names: &'a NamespaceRenames,
         is_other: bool,
     ) -> Result<Self, ApiFailure> {
-        let mut stay = Names::new();
+        let mut stay = NamespaceRenames::new();
         for (from, to) in names.iter().filter(|_| !is_other) {
-            if is_there(api, from).await? {
+            if namespace_exists(api, from).await? {
                 stay.insert(from.clone(), to.clone());
             }
         }
@@ -53,13 +53,13 @@ impl<'a> Moves<'a> {
     pub(super) fn apply(&self, name: &ObjectName, object: &mut Value) -> (ObjectName, Vec<String>) {
         let to = decide::mapped(name, self.names);
         if to != *name {
-            return (to, still_named(&moved::namespaces(&name.kind, object, self.names)));
+            return (to, mapping_notes(&namespace_mapping::rewrite_namespaces(&name.kind, object, self.names)));
         }
         let mut left = Vec::new();
         for (first, copy) in &self.stay {
-            let one = Names::from([(first.clone(), copy.clone())]);
+            let one = NamespaceRenames::from([(first.clone(), copy.clone())]);
             let mut moved = object.clone();
-            let _ = moved::namespaces(&name.kind, &mut moved, &one);
+            let _ = namespace_mapping::rewrite_namespaces(&name.kind, &mut moved, &one);
             if moved != *object {
                 left.push(format!(
                     "it still refers to the existing namespace {first}, not to {copy}"
@@ -68,7 +68,7 @@ impl<'a> Moves<'a> {
         }
         let mut gone = self.names.clone();
         gone.retain(|first, _| !self.stay.contains_key(first));
-        left.extend(still_named(&moved::namespaces(&name.kind, object, &gone)));
+        left.extend(mapping_notes(&namespace_mapping::rewrite_namespaces(&name.kind, object, &gone)));
         (to, left)
     }
 
@@ -78,7 +78,7 @@ impl<'a> Moves<'a> {
         &self,
         point: &OpenedPoint,
         objects: &[PlannedObject],
-    ) -> Result<(), KubeError> {
+    ) -> Result<(), KubeRestoreError> {
         let is_in = |name: &ObjectName, from: &String| {
             name.namespace.as_ref() == Some(from)
                 || name.kind.is("", "Namespace") && name.name == *from
@@ -93,7 +93,7 @@ impl<'a> Moves<'a> {
             false => objects.iter().any(|object| object.copied_from.as_ref() == Some(*from)),
         };
         match self.names.keys().find(|from| !is_moved(from)) {
-            Some(from) => Err(KubeError::NothingMoved { namespace: from.clone() }),
+            Some(from) => Err(KubeRestoreError::NothingMoved { namespace: from.clone() }),
             None => Ok(()),
         }
     }
@@ -101,29 +101,29 @@ impl<'a> Moves<'a> {
 
 /// Returns whether a namespace exists and is not terminating. An unreadable namespace is assumed to
 /// exist, so references to it are left unchanged.
-pub(super) async fn is_there(api: &Api, namespace: &str) -> Result<bool, ApiFailure> {
-    let asked = Asked { verb: "get", resource: format!("namespaces ({namespace})") };
+pub(super) async fn namespace_exists(api: &KubeApi, namespace: &str) -> Result<bool, ApiFailure> {
+    let asked = RequestDescription { verb: "get", resource: format!("namespaces ({namespace})") };
     let get = || Request::new("/api/v1/namespaces").get(namespace, &GetParams::default());
-    match api.ask::<Value>(&asked, get).await {
+    match api.request::<Value>(&asked, get).await {
         Ok(found) => Ok(found["metadata"]["deletionTimestamp"].is_null()),
         Err(ApiFailure::NotFound) => Ok(false),
-        Err(failure) if failure.is_of_server() => Err(failure),
+        Err(failure) if failure.is_connection_failure() => Err(failure),
         Err(_) => Ok(true),
     }
 }
 
 /// Returns whether a ClusterRoleBinding exists. An unreadable one is assumed to exist.
-async fn is_bound(api: &Api, binding: &str) -> bool {
+async fn binding_exists(api: &KubeApi, binding: &str) -> bool {
     let resource = "clusterrolebindings.rbac.authorization.k8s.io".to_owned();
     let url = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
     let get = || Request::new(url).get(binding, &GetParams::default());
-    let found = api.ask::<Value>(&Asked { verb: "get", resource }, get).await;
+    let found = api.request::<Value>(&RequestDescription { verb: "get", resource }, get).await;
     found != Err(ApiFailure::NotFound)
 }
 
 /// Formats notes on fields that may still refer to a mapped namespace, or may have been mapped by
 /// mistake.
-fn still_named(told: &Told) -> Vec<String> {
+fn mapping_notes(told: &NamespaceMappingNotes) -> Vec<String> {
     let lines = [
         ("these fields may still refer to the original namespace:", &told.left),
         ("these fields were mapped because their names suggest a namespace:", &told.by_key),
@@ -143,14 +143,14 @@ fn still_named(told: &Told) -> Vec<String> {
 /// Adds a note to each ServiceAccount that lacks a ClusterRoleBinding from the backup, either
 /// because the binding refers only to the original account, or because it is missing and not
 /// selected.
-pub(super) async fn name_rights(
-    api: &Api,
+pub(super) async fn note_missing_permissions(
+    api: &KubeApi,
     point: &OpenedPoint,
     options: &KubeOptions,
     objects: &mut [PlannedObject],
-) -> Result<(), KubeError> {
+) -> Result<(), KubeRestoreError> {
     let account = KindName::new("", "ServiceAccount");
-    if options.choice.is_whole() && options.namespaces.is_empty()
+    if options.choice.selects_everything() && options.namespaces.is_empty()
         || !objects.iter().any(|o| o.name.kind == account)
     {
         return Ok(());
@@ -180,7 +180,7 @@ pub(super) async fn name_rights(
             };
             let why = match to {
                 Some(_) => "which refers only to the original ServiceAccount",
-                None if is_bound(api, &binding.name).await => continue,
+                None if binding_exists(api, &binding.name).await => continue,
                 None => "which does not exist; restore it with --include",
             };
             objects[place]

@@ -5,24 +5,24 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use similar::TextDiff;
 
-use super::super::told::SHOWN;
+use super::super::object_diff::NON_SECRET_FIELDS;
 use super::plan::{KubePlan, PlannedObject};
-use crate::restore::{Action, Difference};
+use crate::restore::{RestoreAction, ItemDifference};
 
 /// Describes every planned object that differs from the backup.
-pub(super) fn diff(plan: &KubePlan) -> Vec<Difference> {
-    let differs = |object: &&PlannedObject| object.action != Action::Unchanged;
+pub(super) fn diff(plan: &KubePlan) -> Vec<ItemDifference> {
+    let differs = |object: &&PlannedObject| object.action != RestoreAction::Unchanged;
     plan.objects.iter().filter(differs).map(describe).collect()
 }
 
-fn describe(object: &PlannedObject) -> Difference {
+fn describe(object: &PlannedObject) -> ItemDifference {
     let is_secret = object.name.kind.is("", "Secret");
     let shown = |bytes: &[u8]| {
         let mut value: Value = serde_json::from_slice(bytes).unwrap_or_default();
         if is_secret {
-            hide_values(&mut value, &SHOWN);
+            hide_values(&mut value, &NON_SECRET_FIELDS);
         } else if object.key {
-            hide_values(&mut value, &SHOWN[..3]);
+            hide_values(&mut value, &NON_SECRET_FIELDS[..3]);
         }
         serde_json::to_string_pretty(&value).unwrap_or_default() + "\n"
     };
@@ -30,7 +30,7 @@ fn describe(object: &PlannedObject) -> Difference {
         let (there, wanted) = (shown(&live.bytes), shown(&object.bytes));
         TextDiff::from_lines(&there, &wanted).unified_diff().context_radius(3).to_string()
     });
-    Difference {
+    ItemDifference {
         path: object.path.clone(),
         action: object.action,
         reason: object.reason.clone(),
@@ -52,14 +52,14 @@ fn hide_values(object: &mut Value, shown: &[&str]) {
 
 fn hide(value: &mut Value) {
     match value {
-        Value::Object(values) => values.values_mut().for_each(|value| *value = mark(value).into()),
-        value => *value = mark(value).into(),
+        Value::Object(values) => values.values_mut().for_each(|value| *value = redacted(value).into()),
+        value => *value = redacted(value).into(),
     }
 }
 
 /// Returns the placeholder for a value. The hash has a per-process salt, so it cannot be looked up
 /// in a password table.
-fn mark(value: &Value) -> String {
+fn redacted(value: &Value) -> String {
     use std::hash::{BuildHasher, RandomState};
     use std::sync::OnceLock;
     static SALT: OnceLock<u64> = OnceLock::new();
@@ -86,8 +86,8 @@ mod tests {
                 "data": {"password": password, "same": "c2FtZQ=="}, "type": "Opaque"})
         };
         let (mut left, mut right) = (secret("aHVudGVyMg=="), secret("aHVudGVyMw=="));
-        hide_values(&mut left, &SHOWN);
-        hide_values(&mut right, &SHOWN);
+        hide_values(&mut left, &NON_SECRET_FIELDS);
+        hide_values(&mut right, &NON_SECRET_FIELDS);
         assert_ne!(left["data"]["password"], right["data"]["password"]);
         assert_eq!(left["data"]["same"], right["data"]["same"]);
         assert_eq!(left["metadata"], right["metadata"]);
@@ -98,7 +98,7 @@ mod tests {
         // In a custom kind stored in the key bundle, any field may be secret.
         let mut custom = json!({"kind": "Vault", "token": "aHVudGVyMg==", "type": "aHVudGVyMg==",
             "spec": {"deep": {"er": "c2FtZQ=="}}, "list": ["c2FtZQ=="]});
-        hide_values(&mut custom, &SHOWN[..3]);
+        hide_values(&mut custom, &NON_SECRET_FIELDS[..3]);
         assert_eq!(custom["kind"], "Vault");
         for text in [left.to_string(), right.to_string(), custom.to_string()] {
             for hidden in ["aHVudGVy", "c2FtZQ", "H4sI"] {

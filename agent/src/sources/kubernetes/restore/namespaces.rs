@@ -6,22 +6,22 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use super::copies::is_there;
+use super::copies::namespace_exists;
 use super::plan::PlannedObject;
-use super::{KubeError, KubeOptions};
-use crate::kubernetes::api::Api;
+use super::{KubeRestoreError, KubeOptions};
+use crate::kubernetes::api::KubeApi;
 use crate::kubernetes::name::{KindName, ObjectName};
-use crate::kubernetes::normal;
+use crate::kubernetes::normalize;
 use crate::opened::OpenedPoint;
 
 /// Adds a bare Namespace to the plan for each missing namespace that objects are restored into. A
 /// namespace that is in the backup but was excluded is not created.
 pub(super) async fn add_missing(
-    api: &Api,
+    api: &KubeApi,
     point: &OpenedPoint,
     options: &KubeOptions,
     objects: &mut Vec<PlannedObject>,
-) -> Result<(), KubeError> {
+) -> Result<(), KubeRestoreError> {
     let named = |name: &str| ObjectName {
         kind: KindName::new("", "Namespace"),
         namespace: None,
@@ -38,7 +38,7 @@ pub(super) async fn add_missing(
         };
         if items.iter().any(|item| item.key.path == kept)
             || options.choice.exclude.matches(&kept)
-            || is_there(api, &namespace).await?
+            || namespace_exists(api, &namespace).await?
         {
             continue;
         }
@@ -51,7 +51,7 @@ pub(super) async fn add_missing(
         let made = PlannedObject {
             path: name.to_string(),
             name,
-            bytes: Arc::new(normal::encode(&value)),
+            bytes: Arc::new(normalize::encode(&value)),
             version: "v1".to_owned(),
             status: None,
             is_with_status: false,

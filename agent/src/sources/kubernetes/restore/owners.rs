@@ -6,16 +6,16 @@ use std::collections::{BTreeMap, HashMap};
 use futures::{StreamExt, stream};
 use serde_json::Value;
 
-use super::apply::{AT_ONCE, Done, Work};
-use super::compare::{Live, Seen, owner_uids};
+use super::apply::{MAX_CONCURRENT_WRITES, ObjectResult, PlanExecutor};
+use super::compare::{LiveObject, ObjectObservation, owner_uids};
 use super::plan::{PlannedObject, served};
 use crate::kubernetes::api::ApiFailure;
-use crate::kubernetes::decide::{self, Found};
+use crate::kubernetes::decide::{self, LiveObjectState};
 use crate::kubernetes::name::ObjectName;
 use crate::kubernetes::order::owners;
-use crate::restore::{Action, Outcome};
+use crate::restore::{RestoreAction, ItemOutcome};
 
-impl Work<'_> {
+impl PlanExecutor<'_> {
     /// Returns whether an otherwise unchanged object refers to a deleted object: a recreated owner,
     /// which would get it garbage-collected, or a volume's former PVC.
     pub(super) async fn is_stale(&self, object: &PlannedObject) -> bool {
@@ -28,27 +28,27 @@ impl Work<'_> {
     }
 
     /// Rewrites such an object so that it refers to the current objects.
-    pub(super) async fn renew(&self, object: &PlannedObject) -> Done {
+    pub(super) async fn refresh_references(&self, object: &PlannedObject) -> ObjectResult {
         let kind = match &object.kind {
             Some(kind) => Some(kind.clone()),
             None => served(&*self.kinds.read().await, object),
         };
-        let Some(kind) = &kind else { return Done::failed("the cluster does not serve its kind") };
+        let Some(kind) = &kind else { return ObjectResult::failed("the cluster does not serve its kind") };
         let mut again = object.clone();
         match kind.read(self.api, &object.name).await {
             Ok(there) => {
-                let Seen { found, live, .. } = Seen::of(kind, there.clone(), object);
-                let is_alike = live.is_some_and(|live| live.is_but_for_owners(&object.bytes));
-                if found != Found::Same && !is_alike {
-                    return Done::failed(
+                let ObjectObservation { found, live, .. } = ObjectObservation::of(kind, there.clone(), object);
+                let is_alike = live.is_some_and(|live| live.equals_ignoring_owners(&object.bytes));
+                if found != LiveObjectState::Same && !is_alike {
+                    return ObjectResult::failed(
                         "it changed after the restore was planned, and was not overwritten",
                     );
                 }
-                again.live = Some(Live::of(kind, there));
-                again.action = Action::Overwrite;
+                again.live = Some(LiveObject::of(kind, there));
+                again.action = RestoreAction::Overwrite;
             }
-            Err(ApiFailure::NotFound) => (again.action, again.uid) = (Action::Create, None),
-            Err(failure) => return Done::failed(failure.to_string()),
+            Err(ApiFailure::NotFound) => (again.action, again.uid) = (RestoreAction::Create, None),
+            Err(failure) => return ObjectResult::failed(failure.to_string()),
         }
         let mut done = self.write(&again).await;
         if done.note.is_empty() {
@@ -63,22 +63,22 @@ impl Work<'_> {
 
     /// Updates the owner references of objects that were created before their owners, or whose
     /// owners were recreated.
-    pub(super) async fn name_owners(&self, done: &mut BTreeMap<usize, Done>) {
-        let owned = |(place, _): &(&usize, &Done)| !self.plan.objects[**place].owners.is_empty();
+    pub(super) async fn update_owner_references(&self, done: &mut BTreeMap<usize, ObjectResult>) {
+        let owned = |(place, _): &(&usize, &ObjectResult)| !self.plan.objects[**place].owners.is_empty();
         let renewed = stream::iter(done.iter().filter(owned))
             .map(|(place, result)| async move {
                 let object = &self.plan.objects[*place];
-                Some((*place, self.named(object, result).await?))
+                Some((*place, self.update_owners_of(object, result).await?))
             })
-            .buffer_unordered(AT_ONCE);
-        let renewed: Vec<Option<(usize, Done)>> = renewed.collect().await;
+            .buffer_unordered(MAX_CONCURRENT_WRITES);
+        let renewed: Vec<Option<(usize, ObjectResult)>> = renewed.collect().await;
         done.extend(renewed.into_iter().flatten());
     }
 
     /// Updates an object's owner references if necessary, and returns its new result.
-    async fn named(&self, object: &PlannedObject, result: &Done) -> Option<Done> {
-        if result.outcome == Outcome::Unchanged && result.expected.is_none() {
-            return if self.is_stale(object).await { Some(self.renew(object).await) } else { None };
+    async fn update_owners_of(&self, object: &PlannedObject, result: &ObjectResult) -> Option<ObjectResult> {
+        if result.outcome == ItemOutcome::Unchanged && result.expected.is_none() {
+            return if self.is_stale(object).await { Some(self.refresh_references(object).await) } else { None };
         }
         result.expected.as_ref()?;
         let mut value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
@@ -89,24 +89,24 @@ impl Work<'_> {
         let named = if result.owners.is_empty() {
             // A server-side apply adds the references without disturbing concurrent changes.
             let uid = self.uid(&object.name).await.ok().flatten();
-            let again = PlannedObject { action: Action::Create, live: None, uid, ..object.clone() };
+            let again = PlannedObject { action: RestoreAction::Create, live: None, uid, ..object.clone() };
             self.write(&again).await
         } else {
-            self.renew(object).await
+            self.refresh_references(object).await
         };
         let (outcome, note) = match named.outcome {
-            Outcome::Failed => {
+            ItemOutcome::Failed => {
                 let note = format!("its owner reference could not be restored: {}", named.note);
-                (Outcome::NotEqual, note)
+                (ItemOutcome::NotEqual, note)
             }
             _ => (result.outcome, result.note.clone()),
         };
-        Some(Done { outcome, note, is_unfinished: result.is_unfinished, ..named })
+        Some(ObjectResult { outcome, note, is_unfinished: result.is_unfinished, ..named })
     }
 
     /// Returns whether a dry run would create this owner, which is named as in
     /// [`Self::resolve_owners`].
-    pub(super) fn is_coming(&self, object: &PlannedObject, owner: &str) -> bool {
+    pub(super) fn is_planned_owner(&self, object: &PlannedObject, owner: &str) -> bool {
         let is_it = |name: &&ObjectName| format!("{}/{}", name.kind.kind, name.name) == owner;
         object.owners.iter().filter(is_it).any(|name| {
             let planned = self.plan.objects.binary_search_by(|object| object.name.cmp(name));

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::kubernetes::api::{ApiFailure, Connection};
-use crate::kubernetes::kubeconfig::{self, Found};
+use crate::kubernetes::api::{ApiFailure, KubeConnection};
+use crate::kubernetes::kubeconfig::{self, KubeconfigLocation};
 use crate::kubernetes::{KindCatalog, KindName, ObjectName, decide};
 
 /// One object, such as `secret/db` or `deployments.apps/web`. The name is never a pattern.
@@ -25,16 +25,16 @@ impl ObjectReference {
 
     /// Returns whether the catalog has a kind with this spelling.
     pub fn has_known_kind(&self, catalog: &KindCatalog) -> bool {
-        catalog.knows(&self.kind)
+        catalog.matches_any_kind(&self.kind)
     }
 
     /// Returns whether this refers to `object`, ignoring the namespace. As in kubectl, a built-in
     /// kind hides a custom resource of the same name: `service/web` is never a Knative Service.
     pub fn matches(&self, object: &ObjectName, catalog: &KindCatalog) -> bool {
-        let is_named = |kind: &KindName| catalog.is_called(kind, &self.kind);
+        let is_named = |kind: &KindName| catalog.matches_kind(kind, &self.kind);
         let is_hidden = || {
-            decide::is_defined(&object.kind)
-                && catalog.iter().any(|(kind, _)| !decide::is_defined(kind) && is_named(kind))
+            decide::is_extension_kind(&object.kind)
+                && catalog.iter().any(|(kind, _)| !decide::is_extension_kind(kind) && is_named(kind))
         };
         object.name == self.name && is_named(&object.kind) && !is_hidden()
     }
@@ -47,11 +47,11 @@ impl fmt::Display for ObjectReference {
 }
 
 /// Returns the namespace that kubectl uses without `-n`: the context's, the pod's, or `default`.
-pub fn default_namespace(connection: &Connection) -> Result<String, ApiFailure> {
+pub fn default_namespace(connection: &KubeConnection) -> Result<String, ApiFailure> {
     // A missing context or ServiceAccount is reported when the restore connects.
     let namespace = match kubeconfig::find(connection, true, |name| std::env::var(name).ok())? {
-        Found::Pod => ::kube::Config::incluster().ok().map(|config| config.default_namespace),
-        Found::Files(files) => {
+        KubeconfigLocation::Pod => ::kube::Config::incluster().ok().map(|config| config.default_namespace),
+        KubeconfigLocation::Files(files) => {
             let (file, _) = kubeconfig::read(&files)?;
             let name = connection.context.clone().or(file.current_context);
             let named = file.contexts.into_iter().find(|named| Some(&named.name) == name.as_ref());

@@ -12,16 +12,16 @@ use std::sync::Arc;
 use bundle::{BlobId, ItemKind, Piece};
 use serde_json::json;
 
-use super::KubeError;
+use super::KubeRestoreError;
 use super::plan::{KubePlan, PlannedObject};
-use crate::kubernetes::{CLUSTER_ITEM, normal};
+use crate::kubernetes::{CLUSTER_ITEM, normalize};
 use crate::opened::OpenedPoint;
 use crate::progress::Progress;
 use crate::restore::{RestoreError, SafetyFile};
-use crate::sources::{HeldSource, Place, list_all};
+use crate::sources::{MemorySource, StorageClass, list_all};
 
 /// Returns whether a backup contains the current state of every object about to be overwritten.
-pub(super) fn holds(point: &OpenedPoint, plan: &KubePlan) -> bool {
+pub(super) fn contains_overwritten(point: &OpenedPoint, plan: &KubePlan) -> bool {
     let there = PointObjects::of(point, None);
     plan.overwritten().all(|object| there.has(object))
 }
@@ -54,7 +54,7 @@ impl<'a> PointObjects<'a> {
     /// not differ from the plan.
     fn has(&self, object: &PlannedObject) -> bool {
         let Some(live) = &object.live else { return false };
-        let id = self.point.keyring().blob_id(live.kept());
+        let id = self.point.keyring().blob_id(live.backup_form());
         self.contents.contains(&(object.name.path().as_slice(), id))
     }
 
@@ -65,7 +65,7 @@ impl<'a> PointObjects<'a> {
 }
 
 /// Writes the objects to a safety file in `directory` and returns its path.
-pub(super) async fn make(
+pub(super) async fn create_safety_file(
     point: &OpenedPoint,
     plan: &KubePlan,
     directory: &Path,
@@ -76,18 +76,18 @@ pub(super) async fn make(
         .filter_map(|object| {
             let live = object.live.as_ref()?;
             let secret = object.key || object.name.kind.is("", "Secret");
-            let place = if secret { Place::Secret } else { Place::Config };
-            Some((object.name.path(), (ItemKind::Object, place, live.kept().clone())))
+            let place = if secret { StorageClass::Secret } else { StorageClass::Config };
+            Some((object.name.path(), (ItemKind::Object, place, live.backup_form().clone())))
         })
         .collect();
     // Record the cluster's identity, so that the file is not restored into another cluster by
     // mistake.
-    let uid = plan.api.cluster_uid().await.map_err(KubeError::from)?;
-    let about = normal::encode(&json!({ "kubeSystemUid": uid }));
-    contents.insert(CLUSTER_ITEM.to_vec(), (ItemKind::File, Place::Config, about));
+    let uid = plan.api.cluster_uid().await.map_err(KubeRestoreError::from)?;
+    let about = normalize::encode(&json!({ "kubeSystemUid": uid }));
+    contents.insert(CLUSTER_ITEM.to_vec(), (ItemKind::File, StorageClass::Config, about));
     let file = SafetyFile::begin(point, directory, OsStr::new("kubernetes"), progress).await?;
     let made = point.env().blocking("create a safety file", move || {
-        let held = HeldSource::new(SafetyFile::SOURCE, contents);
+        let held = MemorySource::new(SafetyFile::SOURCE, contents);
         let (entries, _) = list_all(&held).map_err(|e| RestoreError::SafetySeal(e.into()))?;
         let output = file.seal(Arc::new(held), entries)?;
         file.finish(output)

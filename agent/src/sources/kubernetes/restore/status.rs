@@ -12,12 +12,12 @@ use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use super::plan::PlannedObject;
-use super::send::{CONFLICTS_MAX, Sender};
-use crate::kubernetes::api::{ApiFailure, Asked};
-use crate::kubernetes::definitions::Definitions;
-use crate::kubernetes::kinds::Kind;
+use super::writer::{CONFLICTS_MAX, KubeObjectWriter};
+use crate::kubernetes::api::{ApiFailure, RequestDescription};
+use crate::kubernetes::crds::CrdTracker;
+use crate::kubernetes::kinds::ServedKind;
 use crate::kubernetes::name::{KindName, ObjectName};
-use crate::kubernetes::normal;
+use crate::kubernetes::normalize;
 
 /// Returns whether an object has no status.
 pub(super) fn is_missing(object: &Value) -> bool {
@@ -25,31 +25,31 @@ pub(super) fn is_missing(object: &Value) -> bool {
 }
 
 /// Returns the planned object, including its status if that is an ordinary field.
-pub(super) fn whole(kind: &Kind, object: &PlannedObject) -> Arc<Zeroizing<Vec<u8>>> {
+pub(super) fn with_inline_status(kind: &ServedKind, object: &PlannedObject) -> Arc<Zeroizing<Vec<u8>>> {
     let status = object.status.as_ref().filter(|_| kind.has_status_as_content());
     let Some(status) = status else { return object.bytes.clone() };
     let read = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
     let mut value = read(&object.bytes);
     value["status"] = read(status);
-    Arc::new(normal::encode(&value))
+    Arc::new(normalize::encode(&value))
 }
 
 /// Returns the kinds of the planned CRDs that have a version without a status subresource. Only
 /// copies and finished runs need this before the kind is served.
-pub(super) fn as_content(objects: &[PlannedObject]) -> HashSet<KindName> {
+pub(super) fn kinds_with_inline_status(objects: &[PlannedObject]) -> HashSet<KindName> {
     let asks = |object: &PlannedObject| {
-        object.status.is_some() && (object.is_copy() || object.ran_to_its_end())
+        object.status.is_some() && (object.is_copy() || object.is_finished_run())
     };
     if !objects.iter().any(asks) {
         return HashSet::new();
     }
-    let definitions = objects.iter().filter(|object| Definitions::are(&object.name.kind));
+    let definitions = objects.iter().filter(|object| CrdTracker::is_crd_kind(&object.name.kind));
     let read = |object: &PlannedObject| serde_json::from_slice(&object.bytes).ok();
-    definitions.filter_map(read).filter_map(|definition| without_door(&definition)).collect()
+    definitions.filter_map(read).filter_map(|definition| kind_without_subresource(&definition)).collect()
 }
 
 /// Returns a CRD's kind if any served version lacks the status subresource.
-fn without_door(definition: &Value) -> Option<KindName> {
+fn kind_without_subresource(definition: &Value) -> Option<KindName> {
     let spec = &definition["spec"];
     let mut versions = spec["versions"].as_array()?.iter().filter(|v| v["served"] != false);
     let has_door = versions.all(|version| !version["subresources"]["status"].is_null());
@@ -57,19 +57,19 @@ fn without_door(definition: &Value) -> Option<KindName> {
     (!has_door).then_some(kind)
 }
 
-impl Sender<'_> {
+impl KubeObjectWriter<'_> {
     /// Writes a status through the subresource, unless a controller has already set a newer one.
     /// `metadata` is that of a newly created object. If it is `None`, the object is fetched first.
     pub(super) async fn write_status(
         &self,
         name: &ObjectName,
-        kind: &Kind,
+        kind: &ServedKind,
         status: &[u8],
         mut metadata: Option<Value>,
     ) -> Result<(), ApiFailure> {
         let namespace = name.namespace.as_deref();
         let url = kind.url(namespace);
-        let asked = Asked { verb: "update", resource: format!("{}/status", kind.resource()) };
+        let asked = RequestDescription { verb: "update", resource: format!("{}/status", kind.resource()) };
         let status: Value = serde_json::from_slice(status).unwrap_or_default();
         let mut tries = 0;
         loop {
@@ -84,14 +84,14 @@ impl Sender<'_> {
                     there["metadata"].take()
                 }
             };
-            let body = normal::encode(&json!({ "apiVersion": kind.api_version(),
+            let body = normalize::encode(&json!({ "apiVersion": kind.api_version(),
                 "kind": kind.name.kind, "metadata": metadata, "status": status }));
             let request = || {
                 let (request, parameters) = (Request::new(url.clone()), self.parameters());
                 request.replace_subresource("status", &name.in_url(), &parameters, body.to_vec())
             };
             tries += 1;
-            match self.api.ask::<Value>(&asked, request).await {
+            match self.api.request::<Value>(&asked, request).await {
                 Err(ApiFailure::Conflict(_)) if tries <= CONFLICTS_MAX => {}
                 written => return written.map(drop),
             }
@@ -104,10 +104,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_definitions_say_whose_status_is_a_field() {
+    fn kubernetes_definitions_without_status_subresource_are_detected() {
         let door = json!({"status": {}});
         let of = |subresources: &Value, is_served: bool| {
-            without_door(&json!({"spec": {"group": "port.example", "names": {"kind": "Crane"},
+            kind_without_subresource(&json!({"spec": {"group": "port.example", "names": {"kind": "Crane"},
                 "versions": [{"name": "v1", "subresources": door},
                     {"name": "v2", "served": is_served, "subresources": subresources}]}}))
         };

@@ -11,19 +11,19 @@ use futures::{StreamExt, stream};
 use serde_json::Value;
 
 use super::plan::PlannedObject;
-use crate::kubernetes::api::{Api, ApiFailure};
-use crate::kubernetes::kinds::Kinds;
+use crate::kubernetes::api::{KubeApi, ApiFailure};
+use crate::kubernetes::kinds::ServedKinds;
 use crate::kubernetes::name::ObjectName;
-use crate::kubernetes::normal;
+use crate::kubernetes::normalize;
 use crate::kubernetes::order::account_of;
 
 /// Maximum number of concurrent ServiceAccount lookups.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_LOOKUPS: usize = 16;
 /// The data keys that the cluster writes into a token Secret.
-const MADE: [&str; 3] = ["token", "ca.crt", "namespace"];
+const GENERATED_KEYS: [&str; 3] = ["token", "ca.crt", "namespace"];
 
 /// Removes invalid tokens from the token Secrets among these objects.
-pub(super) async fn leave_out_dead(api: &Api, kinds: &Kinds, objects: &mut [PlannedObject]) {
+pub(super) async fn remove_invalid_tokens(api: &KubeApi, kinds: &ServedKinds, objects: &mut [PlannedObject]) {
     let mut secrets = Vec::new();
     for (place, object) in objects.iter().enumerate() {
         // Only token Secrets depend on a ServiceAccount, so this avoids parsing every Secret.
@@ -37,21 +37,21 @@ pub(super) async fn leave_out_dead(api: &Api, kinds: &Kinds, objects: &mut [Plan
         }
     }
     let look = |(place, secret, account): (usize, Value, ObjectName)| async move {
-        (place, is_dead(api, kinds, &account, &secret).await, secret)
+        (place, is_token_invalid(api, kinds, &account, &secret).await, secret)
     };
-    let mut looking = stream::iter(secrets).map(look).buffer_unordered(AT_ONCE);
+    let mut looking = stream::iter(secrets).map(look).buffer_unordered(MAX_CONCURRENT_LOOKUPS);
     while let Some((place, is_dead, mut secret)) = looking.next().await {
         if is_dead {
-            take_out(&mut secret);
+            remove_generated_keys(&mut secret);
             let object = &mut objects[place];
-            (object.bytes, object.token_anew) = (normal::encode(&secret).into(), true);
+            (object.bytes, object.token_anew) = (normalize::encode(&secret).into(), true);
         }
     }
 }
 
 /// Returns whether the token's ServiceAccount was deleted or recreated. Returns `false` if that
 /// cannot be determined.
-async fn is_dead(api: &Api, kinds: &Kinds, account: &ObjectName, secret: &Value) -> bool {
+async fn is_token_invalid(api: &KubeApi, kinds: &ServedKinds, account: &ObjectName, secret: &Value) -> bool {
     let Some(kind) = kinds.get(&account.kind) else { return false };
     match kind.read(api, account).await {
         Ok(found) => found["metadata"]["uid"].as_str() != uid_in(secret).as_deref(),
@@ -61,10 +61,10 @@ async fn is_dead(api: &Api, kinds: &Kinds, account: &ObjectName, secret: &Value)
 }
 
 /// Removes the cluster-generated data keys.
-pub(super) fn take_out(secret: &mut Value) {
+pub(super) fn remove_generated_keys(secret: &mut Value) {
     let Some(object) = secret.as_object_mut() else { return };
     let Some(data) = object.get_mut("data").and_then(Value::as_object_mut) else { return };
-    MADE.iter().for_each(|field| drop(data.remove(*field)));
+    GENERATED_KEYS.iter().for_each(|field| drop(data.remove(*field)));
     if data.is_empty() {
         object.remove("data");
     }
@@ -90,18 +90,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubernetes_tokens_tell_their_account_and_are_left_out_with_what_else_is_made() {
+    fn kubernetes_tokens_expose_account_uid_and_are_removed() {
         // {"alg":"none"}.{"kubernetes.io/serviceaccount/service-account.uid":"u-1"}.
         let token = "ZXlKaGJHY2lPaUp1YjI1bEluMC5leUpyZFdKbGNtNWxkR1Z6TG1sdkwzTmxjblpwWTJWaFkyTnZkVzUwTDNObGNuWnBZMlV0WVdOamIzVnVkQzUxYVdRaU9pSjFMVEVpZlEu";
         let mut secret =
             json!({"kind": "Secret", "data": {"token": token, "ca.crt": "", "x": "eA=="}});
         assert_eq!(uid_in(&secret).as_deref(), Some("u-1"));
-        take_out(&mut secret);
+        remove_generated_keys(&mut secret);
         assert_eq!(secret, json!({"kind": "Secret", "data": {"x": "eA=="}}));
         assert_eq!(uid_in(&secret), None);
         let mut bare = json!({"data": {"token": "not base64", "namespace": ""}});
         assert_eq!(uid_in(&bare), None);
-        take_out(&mut bare);
+        remove_generated_keys(&mut bare);
         assert_eq!(bare, json!({}));
     }
 }

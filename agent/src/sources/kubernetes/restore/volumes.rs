@@ -9,16 +9,16 @@ use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
 use super::KubeOptions;
-use super::plan::{Chosen, PlannedObject};
-use crate::kubernetes::api::{Api, ApiFailure};
-use crate::kubernetes::kinds::Kinds;
+use super::plan::{SelectedObject, PlannedObject};
+use crate::kubernetes::api::{KubeApi, ApiFailure};
+use crate::kubernetes::kinds::ServedKinds;
 use crate::kubernetes::name::{KindName, ObjectName};
-use crate::kubernetes::{given, normal};
+use crate::kubernetes::{assigned_fields, normalize};
 use crate::opened::OpenedPoint;
-use crate::restore::Action;
+use crate::restore::RestoreAction;
 
 /// Maximum number of concurrent volume lookups.
-const CLAIMS_AT_ONCE: usize = 8;
+const MAX_CONCURRENT_LOOKUPS: usize = 8;
 
 impl PlannedObject {
     /// Returns a PVC's `volumeName`.
@@ -32,23 +32,23 @@ impl PlannedObject {
 }
 
 /// Returns the volumes of the selected PVCs.
-pub(super) fn needed(
+pub(super) fn required_volumes(
     point: &OpenedPoint,
     options: &KubeOptions,
     objects: &[PlannedObject],
-) -> Vec<Chosen> {
+) -> Vec<SelectedObject> {
     let known: HashSet<&ObjectName> = objects.iter().map(|object| &object.name).collect();
     let claimed: HashSet<String> = objects.iter().filter_map(PlannedObject::volume).collect();
     let items = point.manifest().items.iter().enumerate();
     let volume = |(place, item): (usize, &Item)| {
-        let of_source = options.choice.is_of_source(item);
+        let of_source = options.choice.matches_source(item);
         let name = ObjectName::parse(&item.key.path).filter(|_| item.kind == ItemKind::Object)?;
         let is_needed = name.kind.is("", "PersistentVolume") && claimed.contains(&name.name);
         (is_needed
             && of_source
             && !options.choice.exclude.matches(&item.key.path)
             && !known.contains(&name))
-        .then_some(Chosen { place, name, for_others: true })
+        .then_some(SelectedObject { place, name, for_others: true })
     };
     if claimed.is_empty() { Vec::new() } else { items.filter_map(volume).collect() }
 }
@@ -58,20 +58,20 @@ pub(super) fn needed(
 /// name.
 pub(super) fn claimed(objects: &[PlannedObject]) -> HashSet<String> {
     let volume = |claim: &PlannedObject| match &claim.live {
-        Some(live) if claim.action != Action::Overwrite => {
+        Some(live) if claim.action != RestoreAction::Overwrite => {
             live.value()["spec"]["volumeName"].as_str().map(str::to_owned)
         }
         _ => claim.volume(),
     };
     let claims = objects.iter().filter(|object| object.name.kind.is("", "PersistentVolumeClaim"));
     // A skipped PVC that does not exist needs no volume.
-    let claims = claims.filter(|claim| claim.live.is_some() || claim.action != Action::Skip);
+    let claims = claims.filter(|claim| claim.live.is_some() || claim.action != RestoreAction::Skip);
     claims.filter_map(volume).collect()
 }
 
 /// Clears the volume of PVCs whose volume is neither present nor restored, or is now bound to
 /// another PVC.
-pub(super) async fn free_claims(api: &Api, kinds: &Kinds, objects: &mut [PlannedObject]) {
+pub(super) async fn free_claims(api: &KubeApi, kinds: &ServedKinds, objects: &mut [PlannedObject]) {
     let Some(volumes) = kinds.get(&KindName::new("", "PersistentVolume")) else { return };
     let claims = objects.iter().enumerate();
     let claims = claims.filter_map(|(place, claim)| {
@@ -84,19 +84,19 @@ pub(super) async fn free_claims(api: &Api, kinds: &Kinds, objects: &mut [Planned
             Ok(there) => {
                 let its_own = json!({ "spec": { "claimRef":
                     { "namespace": claim.namespace, "name": claim.name } } });
-                given::robbed_claim(&volume.kind, &there, &its_own).is_some()
+                assigned_fields::displaced_claim(&volume.kind, &there, &its_own).is_some()
             }
             Err(failure) => failure == ApiFailure::NotFound && !is_restored,
         };
         is_lost.then_some(place)
     });
     let lost: Vec<Option<usize>> =
-        stream::iter(looks.collect::<Vec<_>>()).buffer_unordered(CLAIMS_AT_ONCE).collect().await;
+        stream::iter(looks.collect::<Vec<_>>()).buffer_unordered(MAX_CONCURRENT_LOOKUPS).collect().await;
     for place in lost.into_iter().flatten() {
         let claim = &mut objects[place];
         let mut value: Value = serde_json::from_slice(&claim.bytes).unwrap_or_default();
-        given::leave_open(&claim.name.kind, &mut value);
-        claim.bytes = Arc::new(normal::encode(&value));
+        assigned_fields::clear_assigned(&claim.name.kind, &mut value);
+        claim.bytes = Arc::new(normalize::encode(&value));
         claim.remark =
             "it gets a new volume, because its original volume is missing or bound to another PVC";
     }

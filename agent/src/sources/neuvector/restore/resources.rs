@@ -8,20 +8,20 @@ use std::sync::Arc;
 use bundle::{Item, ItemKind};
 
 use super::super::cluster::{CUSTOM_RULES, GROUP, INIT};
-use super::super::items::Installation;
-use super::reach::Reach;
-use crate::archives::Line;
-use crate::history::Wanted;
-use crate::kubernetes::restore::{Cluster, Objects};
+use super::super::items::NeuVectorInstallation;
+use super::connection::NeuVectorConnection;
+use crate::archives::ServerPlanEntry;
+use crate::history::HistoryItemFilter;
+use crate::kubernetes::restore::{KubernetesTarget, KubernetesRestore};
 use crate::opened::OpenedPoint;
 use crate::patterns::Patterns;
 use crate::restore::{
-    Action, Choice, ItemReport, Outcome, Part, Policy, Request, RestoreError, Run,
+    RestoreAction, RestoreItemSelection, ItemReport, ItemOutcome, TargetRestore, ConflictPolicy, RestoreOptions, RestoreError, RestoreRun,
 };
 
 /// Restore phase, relative to the import, which determines the objects to restore.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum ResourcePhase {
     /// The namespace, and the backup's custom resources with their CRDs.
     Before,
     /// The initial configuration. If it were restored earlier, replaced controllers could start
@@ -31,7 +31,7 @@ pub(super) enum Turn {
     Later,
 }
 
-pub(super) fn wanted_later() -> Wanted {
+pub(super) fn wanted_later() -> HistoryItemFilter {
     let group = format!("{GROUP}/");
     Arc::new(move |item: &Item| {
         item.kind == ItemKind::Object && item.key.path.starts_with(group.as_bytes())
@@ -39,30 +39,30 @@ pub(super) fn wanted_later() -> Wanted {
 }
 
 /// The Kubernetes objects to restore from one backup.
-pub(super) struct Resources<'a> {
+pub(super) struct NeuVectorResources<'a> {
     pub(super) point: &'a OpenedPoint,
-    pub(super) reach: &'a Reach<'a>,
+    pub(super) reach: &'a NeuVectorConnection<'a>,
     /// The installation that was backed up.
-    pub(super) installation: &'a Installation,
-    pub(super) turn: Turn,
+    pub(super) installation: &'a NeuVectorInstallation,
+    pub(super) turn: ResourcePhase,
 }
 
-impl Resources<'_> {
+impl NeuVectorResources<'_> {
     /// Plans the restore. Returns `None` if the backup has no matching objects.
-    async fn plan(&self) -> Result<Option<Objects<'_>>, RestoreError> {
+    async fn plan(&self) -> Result<Option<KubernetesRestore<'_>>, RestoreError> {
         let (was, is) = (&*self.installation.route.namespace, &self.reach.cluster.route.namespace);
         let mut globs = match self.turn {
-            Turn::After => [("Secret", INIT), ("ConfigMap", INIT), ("ConfigMap", CUSTOM_RULES)]
+            ResourcePhase::After => [("Secret", INIT), ("ConfigMap", INIT), ("ConfigMap", CUSTOM_RULES)]
                 .map(|(kind, name)| format!("core/{kind}/{was}/{name}"))
                 .to_vec(),
-            Turn::Before | Turn::Later => {
+            ResourcePhase::Before | ResourcePhase::Later => {
                 vec![
                     format!("{GROUP}/**"),
                     format!("apiextensions.k8s.io/CustomResourceDefinition/*.{GROUP}"),
                 ]
             }
         };
-        globs.extend((self.turn == Turn::Before).then(|| format!("core/Namespace/{was}")));
+        globs.extend((self.turn == ResourcePhase::Before).then(|| format!("core/Namespace/{was}")));
         let include = Patterns::new(&globs).unwrap_or_default();
         let items = self.point.manifest().items.iter();
         let chosen: Vec<&Item> = items
@@ -75,62 +75,62 @@ impl Resources<'_> {
             |item: &&Item| item.key.path.split(|byte| *byte == b'/').nth(2) == Some(was.as_bytes());
         let moved =
             (was != is && chosen.iter().any(is_within)).then(|| (was.to_owned(), is.clone()));
-        let cluster = Cluster {
+        let cluster = KubernetesTarget {
             connection: self.reach.target.connection.clone(),
             namespaces: moved.into_iter().collect(),
             into_cluster: self.reach.target.into_cluster.clone(),
         };
-        let sources = Some(Cluster::sources_in(self.point, &self.installation.cluster).await?);
-        let on_conflict = if self.turn == Turn::Later { Policy::Overwrite } else { Policy::Skip };
-        let request = Request {
-            choice: Choice { sources, include, ..Choice::default() },
+        let sources = Some(KubernetesTarget::sources_in(self.point, &self.installation.cluster).await?);
+        let on_conflict = if self.turn == ResourcePhase::Later { ConflictPolicy::Overwrite } else { ConflictPolicy::Skip };
+        let request = RestoreOptions {
+            choice: RestoreItemSelection { sources, include, ..RestoreItemSelection::default() },
             on_conflict,
             safety_directory: None,
         };
-        let mut objects = match cluster.objects(self.point, request).await {
+        let mut objects = match cluster.plan_objects(self.point, request).await {
             Err(RestoreError::NothingMatches) => return Ok(None),
             objects => objects?,
         };
         for object in &mut objects.plan.objects {
             // An existing CRD belongs to the installed chart.
-            let stays = object.action == Action::Overwrite && !object.path.starts_with(GROUP);
-            if stays || object.was_ending() {
-                object.action = Action::Skip;
+            let stays = object.action == RestoreAction::Overwrite && !object.path.starts_with(GROUP);
+            if stays || object.was_terminating() {
+                object.action = RestoreAction::Skip;
             }
         }
         Ok(Some(objects))
     }
 
     /// Returns plan lines for the objects that will be written or refused.
-    pub(super) async fn lines(&self) -> Result<Vec<Line>, RestoreError> {
+    pub(super) async fn lines(&self) -> Result<Vec<ServerPlanEntry>, RestoreError> {
         let Some(objects) = self.plan().await? else { return Ok(Vec::new()) };
         let when = match self.turn {
-            Turn::Before => "before the import".to_owned(),
-            Turn::After => "after the import".to_owned(),
-            Turn::Later => {
+            ResourcePhase::Before => "before the import".to_owned(),
+            ResourcePhase::After => "after the import".to_owned(),
+            ResourcePhase::Later => {
                 format!("after the import, from backup {}", self.point.info().sequence)
             }
         };
         let planned =
-            objects.planned().filter(|of| of.action.writes() || of.action == Action::Refused);
-        let line = |planned: crate::restore::Planned<'_>| {
+            objects.planned().filter(|of| of.action.writes() || of.action == RestoreAction::Refused);
+        let line = |planned: crate::restore::PlannedItemView<'_>| {
             let (action, reason) = match planned.action {
-                Action::Refused => (Action::Refused, planned.reason),
-                _ => (Action::Create, &*when),
+                RestoreAction::Refused => (RestoreAction::Refused, planned.reason),
+                _ => (RestoreAction::Create, &*when),
             };
-            let line = Line::new(&String::from_utf8_lossy(planned.path), "object", action, reason);
-            Line { bytes: planned.bytes, is_companion: self.turn == Turn::Before, ..line }
+            let line = ServerPlanEntry::new(&String::from_utf8_lossy(planned.path), "object", action, reason);
+            ServerPlanEntry { bytes: planned.bytes, is_companion: self.turn == ResourcePhase::Before, ..line }
         };
         Ok(planned.map(line).collect())
     }
 
     /// Restores the objects, and reports those that were written or failed. Plans again first,
     /// because another target may have restored them already.
-    pub(super) async fn restore(&self, run: &Run<'_>) -> Result<Vec<ItemReport>, RestoreError> {
+    pub(super) async fn restore(&self, run: &RestoreRun<'_>) -> Result<Vec<ItemReport>, RestoreError> {
         let Some(mut objects) = self.plan().await? else { return Ok(Vec::new()) };
         objects.apply(run).await?;
         let mut items = objects.compare(run).await?.items;
-        items.retain(|item| !matches!(item.outcome, Outcome::Unchanged | Outcome::Skipped));
+        items.retain(|item| !matches!(item.outcome, ItemOutcome::Unchanged | ItemOutcome::Skipped));
         Ok(items)
     }
 }

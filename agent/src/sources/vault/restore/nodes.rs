@@ -3,27 +3,27 @@
 
 use std::time::{Duration, Instant};
 
-use agent_archive::vault::Seal;
+use agent_archive::vault::VaultSealConfig;
 use proto_types::Code;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::super::api::{Node, Standing};
+use super::super::api::{VaultNode, VaultSealStatus};
 use super::super::key_file::KeyFile;
-use crate::archives::{Miss, ServerError, refusal};
+use crate::archives::{SnapshotAttemptError, ServerError, refusal};
 use crate::restore::RestoreError;
 
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
 /// How long to wait after submitting keys. A joining node accepts them but unseals seconds later.
-const OPENING: Duration = Duration::from_secs(10);
+const UNSEAL_DELAY: Duration = Duration::from_secs(10);
 /// Health status codes of active, standby and Enterprise performance standby nodes.
 const SERVING: [u16; 3] = [200, 429, 473];
 
 /// Initializes an empty Vault with the snapshot's share count and threshold. With other values,
 /// Vault would reject the snapshot's keys until it is restarted.
-pub(super) async fn initialise(node: &Node, seal: &Seal) -> Result<KeyFile, ServerError> {
+pub(super) async fn initialize(node: &VaultNode, seal: &VaultSealConfig) -> Result<KeyFile, ServerError> {
     #[derive(Deserialize)]
-    struct Made {
+    struct VaultInitResponse {
         keys: Option<Vec<String>>,
         root_token: String,
     }
@@ -31,7 +31,7 @@ pub(super) async fn initialise(node: &Node, seal: &Seal) -> Result<KeyFile, Serv
         true => json!({"secret_shares": seal.shares, "secret_threshold": seal.threshold}),
         false => json!({"recovery_shares": 1, "recovery_threshold": 1}),
     };
-    let Made { keys, root_token } = node.server.post("sys/init", None, &counts).await?.json()?;
+    let VaultInitResponse { keys, root_token } = node.server.post("sys/init", None, &counts).await?.json()?;
     Ok(KeyFile {
         unseal_keys_hex: keys.unwrap_or_default(),
         unseal_shares: seal.shares,
@@ -43,8 +43,8 @@ pub(super) async fn initialise(node: &Node, seal: &Seal) -> Result<KeyFile, Serv
 
 /// Submits unseal keys and returns whether the node accepted them. If an unsealer submits other
 /// keys at the same time, the node accepts neither set.
-async fn give(node: &Node, keys: &KeyFile) -> Result<bool, ServerError> {
-    let mut standing: Standing =
+async fn submit_unseal_keys(node: &VaultNode, keys: &KeyFile) -> Result<bool, ServerError> {
+    let mut standing: VaultSealStatus =
         node.server.post("sys/unseal", None, &json!({"reset": true})).await?.json()?;
     for key in keys.unseal_keys_hex.iter().take(usize::from(keys.unseal_threshold.max(1))) {
         standing = node.server.post("sys/unseal", None, &json!({"key": key})).await?.json()?;
@@ -55,13 +55,13 @@ async fn give(node: &Node, keys: &KeyFile) -> Result<bool, ServerError> {
 /// Checks a node and performs its next step. `leader` is the address at which other nodes reach the
 /// leader.
 async fn advance(
-    node: &mut Node,
+    node: &mut VaultNode,
     keys: &[&KeyFile],
     leader: &mut Option<String>,
     given: &mut Option<Instant>,
-) -> Result<(), Miss> {
-    let Standing { initialized, sealed, .. } = *node.refresh().await?;
-    let not = |what: &str| Err(Miss::NotReady(format!("{} {what}", node.server.address())));
+) -> Result<(), SnapshotAttemptError> {
+    let VaultSealStatus { initialized, sealed, .. } = *node.refresh().await?;
+    let not = |what: &str| Err(SnapshotAttemptError::NotReady(format!("{} {what}", node.server.address())));
     if !initialized {
         if let Some(leader) = leader {
             let join =
@@ -73,10 +73,10 @@ async fn advance(
     if sealed {
         let mut refused = None;
         for keys in keys.iter().filter(|keys| !keys.unseal_keys_hex.is_empty()) {
-            if given.is_some_and(|at| at.elapsed() < OPENING) {
+            if given.is_some_and(|at| at.elapsed() < UNSEAL_DELAY) {
                 break;
             }
-            match give(node, keys).await {
+            match submit_unseal_keys(node, keys).await {
                 Ok(is_taken) => *given = is_taken.then(Instant::now),
                 Err(error) => refused = Some(error),
             }
@@ -87,8 +87,8 @@ async fn advance(
         };
     }
     *given = None;
-    let health = node.server.look("sys/health").await?.status.as_u16();
-    let said: Value = node.server.look("sys/leader").await?.json()?;
+    let health = node.server.probe("sys/health").await?.status.as_u16();
+    let said: Value = node.server.probe("sys/leader").await?.json()?;
     if said["is_self"] == true {
         *leader = said["leader_address"].as_str().map(str::to_owned);
     }
@@ -102,8 +102,8 @@ async fn advance(
 
 /// Advances all nodes until they are all serving at the same time. Tries each set of keys on sealed
 /// nodes.
-pub(super) async fn follow(
-    nodes: &mut [Node],
+pub(super) async fn wait_until_serving(
+    nodes: &mut [VaultNode],
     keys: &[&KeyFile],
     patience: Duration,
 ) -> Result<(), RestoreError> {

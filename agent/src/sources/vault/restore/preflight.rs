@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use agent_archive::vault::{Opened, Outline};
+use agent_archive::vault::{DecryptedVault, VaultOutline};
 use proto_types::{ByteCount, Code};
 use serde_json::Value;
 
-use super::super::api::{FORCE, Node, SNAPSHOT, length, may};
-use super::super::take;
-use super::reach::{Reach, is_same};
-use crate::archives::{Miss, Patience, Server, Token, blocking, refusal};
+use super::super::api::{FORCE, VaultNode, SNAPSHOT, parse_vault_duration, has_capabilities};
+use super::super::snapshot;
+use super::connection::{VaultConnection, is_same_vault};
+use crate::archives::{SnapshotAttemptError, SnapshotRetryPolicy, ServerClient, Token, blocking, refusal};
 use crate::restore::RestoreError;
 
 /// Default `http_read_timeout` of a Vault listener, which limits the time to upload a request.
@@ -19,18 +19,18 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const RATES: [u64; 2] = [8 << 20, 400 << 20];
 
 /// A Vault snapshot, with its decrypted contents if the unseal keys are available.
-pub(super) struct Seen {
-    pub(super) outline: Outline,
-    pub(super) opened: Option<Opened>,
+pub(super) struct InspectedSnapshot {
+    pub(super) outline: VaultOutline,
+    pub(super) opened: Option<DecryptedVault>,
 }
 
-impl Seen {
+impl InspectedSnapshot {
     /// Tries to decrypt a snapshot. Wrong keys are not an error, but a snapshot that fails to
     /// decrypt with its own keys is.
-    pub(super) async fn of(outline: Outline, reach: &Reach) -> Result<Self, agent_archive::Flaw> {
+    pub(super) async fn of(outline: VaultOutline, reach: &VaultConnection) -> Result<Self, agent_archive::ArchiveError> {
         let keys = reach.keys.clone();
         blocking(move || match outline.open(&keys) {
-            Err(agent_archive::vault::OpenError::Flaw(flaw)) => Err(flaw),
+            Err(agent_archive::vault::VaultDecryptError::Flaw(flaw)) => Err(flaw),
             opened => Ok(Self { opened: opened.ok(), outline }),
         })
         .await
@@ -42,18 +42,18 @@ impl Seen {
 }
 
 /// Takes a snapshot from the leader, and returns it with the leader.
-pub(super) async fn snapshot(reach: &Reach, token: &Token) -> Result<(Outline, Server), Miss> {
+pub(super) async fn snapshot(reach: &VaultConnection, token: &Token) -> Result<(VaultOutline, ServerClient), SnapshotAttemptError> {
     let take = async |stall| {
         let (active, directory) = (reach.nodes.active().await?, std::env::temp_dir());
-        let snapshot = take::attested(&active, token, &directory, stall, false).await?;
+        let snapshot = snapshot::take_verified(&active, token, &directory, stall, false).await?;
         Ok((snapshot.vault(None)?, active.server))
     };
-    Patience::briefly(take).await
+    SnapshotRetryPolicy::retry_briefly(take).await
 }
 
 /// A running Vault that passed the preflight checks.
-pub(super) struct Serving {
-    pub(super) now: Seen,
+pub(super) struct ServingVault {
+    pub(super) now: InspectedSnapshot,
     pub(super) token: Token,
     pub(super) is_same: bool,
     /// Whether Vault needs different unseal keys after the restore.
@@ -64,8 +64,8 @@ pub(super) struct Serving {
 }
 
 /// Fails if a node's storage backend or seal type is incompatible with the snapshot.
-pub(super) fn require_seal(nodes: &[Node], past: &Outline) -> Result<(), RestoreError> {
-    for Node { server, standing } in nodes {
+pub(super) fn require_seal(nodes: &[VaultNode], past: &VaultOutline) -> Result<(), RestoreError> {
+    for VaultNode { server, standing } in nodes {
         let (address, storage, seal) = (server.address(), &standing.storage_type, &standing.seal);
         if !["raft", ""].contains(&storage.as_str()) {
             let words = format!(
@@ -91,14 +91,14 @@ pub(super) fn require_seal(nodes: &[Node], past: &Outline) -> Result<(), Restore
     Ok(())
 }
 
-pub(super) async fn look(
-    reach: &Reach,
-    nodes: &[Node],
-    past: &Seen,
-) -> Result<Serving, RestoreError> {
+pub(super) async fn check_target(
+    reach: &VaultConnection,
+    nodes: &[VaultNode],
+    past: &InspectedSnapshot,
+) -> Result<ServingVault, RestoreError> {
     let open = || nodes.iter().filter(|node| node.standing.initialized && !node.standing.sealed);
     let Some(first) = open().next() else {
-        return Err(Miss::NotReady("all Vault nodes are sealed".to_owned()).into());
+        return Err(SnapshotAttemptError::NotReady("all Vault nodes are sealed".to_owned()).into());
     };
     if let Some(other) = open().find(|node| node.standing.cluster_id != first.standing.cluster_id) {
         let words = format!(
@@ -113,18 +113,18 @@ pub(super) async fn look(
         ));
     }
     let is_known =
-        is_same(&first.standing, past.cluster_id(), past.outline.cluster_name.as_deref());
+        is_same_vault(&first.standing, past.cluster_id(), past.outline.cluster_name.as_deref());
     let is_same = reach.require_same(&first.server, is_known)?;
-    let active = Patience::briefly(async |_| reach.nodes.active().await).await?;
+    let active = SnapshotRetryPolicy::retry_briefly(async |_| reach.nodes.active().await).await?;
     reach.require_known_token(&active.server).await?;
-    let (token, may_update) = rights(reach, &active.server, is_same).await?;
+    let (token, may_update) = find_restore_token(reach, &active.server, is_same).await?;
     let (outline, leader) = snapshot(reach, &token).await?;
     // The current state is saved as it is, even if it is damaged.
-    let now = Seen::of(outline.clone(), reach).await.unwrap_or(Seen { outline, opened: None });
+    let now = InspectedSnapshot::of(outline.clone(), reach).await.unwrap_or(InspectedSnapshot { outline, opened: None });
 
     let (seal, is_other_generation) =
         (&past.outline.seal, now.outline.generation != past.outline.generation);
-    let shares = |seen: &Seen| Some(seen.opened.as_ref()?.shares.first()?.hex());
+    let shares = |seen: &InspectedSnapshot| Some(seen.opened.as_ref()?.shares.first()?.hex());
     let changes_keys = seal.is_shamir()
         && is_other_generation
         && (shares(past).is_none() || shares(past) != shares(&now));
@@ -147,13 +147,13 @@ pub(super) async fn look(
     let paths: Vec<&str> =
         paths.into_iter().filter(|(_, may)| *may).map(|(path, _)| path).collect();
     if paths.is_empty() {
-        return Err(too_weak(FORCE));
+        return Err(missing_permissions_error(FORCE));
     }
     let read_timeout = read_timeout(&leader, &token).await;
-    Ok(Serving { now, token, is_same, changes_keys, paths, read_timeout })
+    Ok(ServingVault { now, token, is_same, changes_keys, paths, read_timeout })
 }
 
-fn too_weak(path: &str) -> RestoreError {
+fn missing_permissions_error(path: &str) -> RestoreError {
     let words = format!(
         "no available token has `read` on {SNAPSHOT} and `update` on {path}; nothing was changed"
     );
@@ -166,13 +166,13 @@ fn too_weak(path: &str) -> RestoreError {
 
 /// Returns the first token that can take and restore snapshots, and whether it can restore without
 /// and with force.
-async fn rights(
-    reach: &Reach,
-    server: &Server,
+async fn find_restore_token(
+    reach: &VaultConnection,
+    server: &ServerClient,
     is_same: bool,
 ) -> Result<(Token, [bool; 2]), RestoreError> {
     for token in reach.tokens(is_same) {
-        match may(server, token, [("read", SNAPSHOT), ("update", SNAPSHOT), ("update", FORCE)])
+        match has_capabilities(server, token, [("read", SNAPSHOT), ("update", SNAPSHOT), ("update", FORCE)])
             .await
         {
             Some([true, gently, by_force]) if gently || by_force => {
@@ -183,17 +183,17 @@ async fn rights(
             Some(_) | None => {}
         }
     }
-    Err(too_weak(SNAPSHOT))
+    Err(missing_permissions_error(SNAPSHOT))
 }
 
 /// Returns the longest read timeout of the listeners, if the token can read the configuration.
-async fn read_timeout(server: &Server, token: &Token) -> Option<Duration> {
+async fn read_timeout(server: &ServerClient, token: &Token) -> Option<Duration> {
     let config: Value =
         server.get("sys/config/state/sanitized", Some(token)).await.ok()?.json().ok()?;
     let of = |listener: &Value| match &listener["config"]["http_read_timeout"] {
         Value::Null => Some(READ_TIMEOUT),
         Value::Number(seconds) => seconds.as_u64().map(Duration::from_secs),
-        text => length(text.as_str()?),
+        text => parse_vault_duration(text.as_str()?),
     };
     let all: Option<Vec<Duration>> =
         config["data"]["listeners"].as_array()?.iter().map(of).collect();
@@ -213,12 +213,12 @@ pub(super) fn check_size(
         ByteCount::new(bytes)
     );
     match RATES.map(|rate| bytes > rate.saturating_mul(seconds)) {
-        [_, true] if limit.is_some() => Err(refusal(Code::TooLarge, words, RAISE)),
+        [_, true] if limit.is_some() => Err(refusal(Code::TooLarge, words, READ_TIMEOUT_REMEDY)),
         [is_doubtful, _] => Ok(is_doubtful.then_some(words)),
     }
 }
 
-pub(super) const RAISE: &str = "increase http_read_timeout in each node's listener and restart the nodes, or restore from a \
+pub(super) const READ_TIMEOUT_REMEDY: &str = "increase http_read_timeout in each node's listener and restart the nodes, or restore from a \
  machine with a faster connection to Vault";
 
 #[cfg(test)]
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn vault_states_are_measured_against_the_listeners_time() {
+    fn vault_snapshot_size_is_checked_against_read_timeout() {
         let check = |mib: u64, seconds: Option<u64>| {
             check_size(mib << 20, seconds.map(Duration::from_secs))
                 .map(|doubt| doubt.is_some())

@@ -12,58 +12,58 @@ mod send;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::preflight::{Seen, Serving};
-use super::private::Private;
-use super::reach::{Reach, of_cluster};
-use super::{KIND, Vault, nodes, verdict};
-use crate::archives::{self, KEYS, Line, Share, Taken};
-use crate::restore::{Action, Difference, Kept, Part, Planned, Report, Run, SafetyFile, Step};
-use crate::sources::vault::api::Node;
+use super::preflight::{InspectedSnapshot, ServingVault};
+use super::private_file::PendingKeyFile;
+use super::connection::{VaultConnection, cluster_error};
+use super::{KIND, VaultTarget, nodes, comparison};
+use crate::archives::{self, KEYS, ServerPlanEntry, BackedUpSource, SnapshotSource};
+use crate::restore::{RestoreAction, ItemDifference, SafetyCopy, TargetRestore, PlannedItemView, TargetReport, RestoreRun, SafetyFile, RestoreStep};
+use crate::sources::vault::api::VaultNode;
 use crate::sources::vault::key_file::KeyFile;
 use crate::sources::vault::records;
 pub(super) use plan::plan;
 
 /// How long to wait for the nodes to load the state and elect a leader.
-const SETTLING: Duration = Duration::from_secs(300);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// State of the target before the restore.
-enum Start {
+enum InitialVaultState {
     /// No node is initialized.
     Fresh,
     /// An earlier run initialized it with these keys.
     Begun(KeyFile),
     /// It has data, but cannot be inspected until it is unsealed.
     Sealed,
-    Serving(Box<Serving>),
+    Serving(Box<ServingVault>),
 }
 
-pub(super) struct State<'p> {
-    vault: &'p Vault,
-    share: Share<'p>,
-    reach: Reach,
-    nodes: Vec<Node>,
-    past: Seen,
+pub(super) struct FullVaultRestore<'p> {
+    vault: &'p VaultTarget,
+    share: BackedUpSource<'p>,
+    reach: VaultConnection,
+    nodes: Vec<VaultNode>,
+    past: InspectedSnapshot,
     /// The keys that unseal the backed-up state.
     keys: KeyFile,
-    start: Start,
+    start: InitialVaultState,
     /// File for the temporary keys of a Vault that was initialized only to receive the snapshot.
     first_keys: PathBuf,
-    line: Line,
+    line: ServerPlanEntry,
     /// Plan line for the unsealer's Secret.
-    secret: Option<Line>,
+    secret: Option<ServerPlanEntry>,
     /// The endpoint that accepted the snapshot.
     sent_to: Option<&'static str>,
 }
 
-impl State<'_> {
-    fn lines(&self) -> impl Iterator<Item = &Line> {
+impl FullVaultRestore<'_> {
+    fn lines(&self) -> impl Iterator<Item = &ServerPlanEntry> {
         self.secret.iter().chain([&self.line])
     }
 
     /// Returns the unsealer's keys from before the restore.
     fn keys_before(&self) -> Option<KeyFile> {
         let seal = match &self.start {
-            Start::Serving(serving) => &serving.now.outline.seal,
+            InitialVaultState::Serving(serving) => &serving.now.outline.seal,
             _ => &self.past.outline.seal,
         };
         let (keys, prefix) = (self.reach.of_unsealer.as_ref()?, self.keys.key_prefix.clone());
@@ -71,24 +71,24 @@ impl State<'_> {
     }
 }
 
-impl Part for State<'_> {
+impl TargetRestore for FullVaultRestore<'_> {
     fn target(&self) -> &'static str {
         KIND.name
     }
 
-    fn to(&self) -> String {
+    fn destination(&self) -> String {
         self.nodes.iter().map(|node| node.server.address()).collect::<Vec<_>>().join(", ")
     }
 
-    fn planned(&self) -> Box<dyn Iterator<Item = Planned<'_>> + '_> {
-        Box::new(self.lines().map(Line::planned))
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
+        Box::new(self.lines().map(ServerPlanEntry::planned))
     }
 
-    fn differences(&self) -> Step<'_, Vec<Difference>> {
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
         Box::pin(async move {
-            let mut all: Vec<Difference> = self.lines().filter_map(Line::difference).collect();
-            if let (Start::Serving(serving), Some(last)) = (&self.start, all.last_mut())
-                && let Some(verdict) = verdict::compare(&self.past, &serving.now)
+            let mut all: Vec<ItemDifference> = self.lines().filter_map(ServerPlanEntry::difference).collect();
+            if let (InitialVaultState::Serving(serving), Some(last)) = (&self.start, all.last_mut())
+                && let Some(verdict) = comparison::compare(&self.past, &serving.now)
             {
                 let moved = verdict.moved.into_iter().map(|path| (path, "differs"));
                 last.changes.extend(
@@ -103,24 +103,24 @@ impl Part for State<'_> {
         })
     }
 
-    fn keep<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, Option<Kept>> {
+    fn save_existing<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
-            if self.lines().all(|line| line.action != Action::Overwrite) {
+            if self.lines().all(|line| line.action != RestoreAction::Overwrite) {
                 return Ok(None);
             }
-            if matches!(self.start, Start::Sealed) {
+            if matches!(self.start, InitialVaultState::Sealed) {
                 self.unseal().await?;
             }
             let now =
-                if let Start::Serving(serving) = &self.start { Some(&serving.now) } else { None };
+                if let InitialVaultState::Serving(serving) = &self.start { Some(&serving.now) } else { None };
             let about = now.map_or("unseal keys".to_owned(), |now| records::about(&now.outline));
-            let mut taken = Taken::new(
+            let mut taken = SnapshotSource::new(
                 SafetyFile::SOURCE,
                 &self.reach.origin(now.map(|now| &now.outline)),
                 about,
             );
             let mut keys = self.keys_before();
-            if let Some(Seen { outline, opened }) = now {
+            if let Some(InspectedSnapshot { outline, opened }) = now {
                 taken.add_snapshot(outline.snapshot().clone());
                 if let Some(opened) = opened {
                     records::all(&opened.catalog)
@@ -135,37 +135,37 @@ impl Part for State<'_> {
             }
             keys.iter().for_each(|keys| taken.add_key(KEYS, keys.bytes()));
             let directory = self.share.safety_directory();
-            archives::keep(self.share.point, &directory, KIND.name, taken, &run.progress).await
+            archives::write_safety_file(self.share.point, &directory, KIND.name, taken, &run.progress).await
         })
     }
 
-    fn apply<'a>(&'a mut self, _run: &'a Run<'_>) -> Step<'a, ()> {
+    fn apply<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
         Box::pin(async move {
             if !self.line.action.writes() {
                 return Ok(());
             }
             if let Some(path) = &self.vault.keys_to {
-                Private::begin(path)?.finish(&self.keys.bytes())?;
+                PendingKeyFile::begin(path)?.finish(&self.keys.bytes())?;
             }
             if let (Some(cluster), Some(secret)) = (&self.reach.cluster, &self.secret)
                 && secret.action.writes()
             {
-                cluster.put_keys(&self.keys).await.map_err(|failure| of_cluster(&failure))?;
+                cluster.put_keys(&self.keys).await.map_err(|failure| cluster_error(&failure))?;
             }
             match &self.start {
-                Start::Serving(serving) => {
+                InitialVaultState::Serving(serving) => {
                     self.sent_to = Some(self.send(&serving.token, &serving.paths).await?)
                 }
-                _ => self.found().await?,
+                _ => self.initialize_and_upload().await?,
             }
-            nodes::follow(&mut self.nodes, &[&self.keys], SETTLING).await?;
+            nodes::wait_until_serving(&mut self.nodes, &[&self.keys], SETTLE_TIMEOUT).await?;
             // The temporary keys no longer unseal anything.
             let _ = std::fs::remove_file(&self.first_keys);
             Ok(())
         })
     }
 
-    fn compare<'a>(&'a mut self, _run: &'a Run<'_>) -> Step<'a, Report> {
+    fn compare<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
         Box::pin(async move { Ok(self.report().await) })
     }
 }

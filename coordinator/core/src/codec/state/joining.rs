@@ -4,12 +4,12 @@ use prost::Message;
 use proto_types::{LogTime, NodeId};
 
 use super::super::DecodeError;
-use super::super::wire::{At, WireAuthority, array, array_or_none};
-use super::rows::Row;
-use crate::rows::{Authority, JoinToken, Redeemed};
+use super::super::wire::{FieldLocation, WireAuthority, array, array_or_none};
+use super::rows::StateRow;
+use crate::rows::{Authority, JoinToken, JoinTokenRedemption};
 
-pub(super) fn put_authority(authority: &Authority) -> Row {
-    Row::Authority(WireAuthority {
+pub(super) fn put_authority(authority: &Authority) -> StateRow {
+    StateRow::Authority(WireAuthority {
         root_certificate: authority.root_certificate.clone(),
         sealed_root_key: authority.sealed_root_key.clone(),
     })
@@ -36,8 +36,8 @@ pub(super) struct WireJoinToken {
     key: Vec<u8>,
 }
 
-pub(super) fn put_join_token(hash: &[u8; 32], token: &JoinToken) -> Row {
-    Row::JoinToken(WireJoinToken {
+pub(super) fn put_join_token(hash: &[u8; 32], token: &JoinToken) -> StateRow {
+    StateRow::JoinToken(WireJoinToken {
         hash: hash.to_vec(),
         name: token.name.clone(),
         address: token.address.clone(),
@@ -48,11 +48,11 @@ pub(super) fn put_join_token(hash: &[u8; 32], token: &JoinToken) -> Row {
 }
 
 pub(super) fn get_join_token(wire: WireJoinToken) -> Result<([u8; 32], JoinToken), DecodeError> {
-    let at = |field| At("join token row", field);
+    let at = |field| FieldLocation("join token row", field);
     let key = array_or_none(at("key"), &wire.key)?;
     let redeemed = match (wire.node, key) {
         (0, None) => None,
-        (node, Some(key)) if node != 0 => Some(Redeemed { node: NodeId::new(node), key }),
+        (node, Some(key)) if node != 0 => Some(JoinTokenRedemption { node: NodeId::new(node), key }),
         _ => return Err(at("node").invalid()),
     };
     let token = JoinToken {

@@ -13,13 +13,13 @@ use proto_types::{BundleId, ClusterId, Epoch, LeaseId, LogIndex, LogTime, Sequen
 use crate::rows::{PointRow, Proof, ProofState};
 
 /// The protobuf tag of a backup within a row.
-const POINT: u32 = 4;
+const POINT_TAG: u32 = 4;
 
 /// Appends the backup's row to `out`. `needs` is the encoded set of required bundles.
 pub(super) fn encode(point: &PointRow, needs: &[u8], body: &mut Vec<u8>, out: &mut Vec<u8>) {
     body.clear();
     put_point(point, needs, body);
-    put_bytes(POINT, body, out);
+    put_bytes(POINT_TAG, body, out);
 }
 
 fn put_point(point: &PointRow, needs: &[u8], out: &mut Vec<u8>) {
@@ -95,8 +95,8 @@ fn put_number(tag: u32, number: u64, out: &mut Vec<u8>) {
 /// Decodes a backup row and returns it with its encoded set of required bundles. Returns `None`
 /// unless the bytes are exactly as [`encode`] writes them.
 pub(super) fn decode(row: &[u8]) -> Option<(PointRow, &[u8])> {
-    let mut row = Fields(row);
-    let mut fields = Fields(row.bytes(POINT)?);
+    let mut row = CanonicalFieldReader(row);
+    let mut fields = CanonicalFieldReader(row.bytes(POINT_TAG)?);
     row.end()?;
     // Fields must be read in tag order.
     let mut point = PointRow {
@@ -131,12 +131,12 @@ pub(super) fn decode(row: &[u8]) -> Option<(PointRow, &[u8])> {
 
 /// A cursor over protobuf fields that accepts only the canonical encoding: ascending tags, minimal
 /// varints, and no zero or empty values.
-struct Fields<'a>(&'a [u8]);
+struct CanonicalFieldReader<'a>(&'a [u8]);
 
-impl<'a> Fields<'a> {
+impl<'a> CanonicalFieldReader<'a> {
     /// Consumes the next field's key if it matches, and returns whether it did.
     #[inline]
-    fn begins(&mut self, tag: u32, wire: WireType) -> bool {
+    fn consume_key(&mut self, tag: u32, wire: WireType) -> bool {
         let key = tag << 3 | wire as u32;
         let key = [(key & 0x7f) as u8 | if key < 0x80 { 0 } else { 0x80 }, (key >> 7) as u8];
         let rest = self.0.strip_prefix(&key[..key_len(tag)]);
@@ -152,12 +152,12 @@ impl<'a> Fields<'a> {
 
     #[inline]
     fn number(&mut self, tag: u32) -> Option<u64> {
-        if self.begins(tag, WireType::Varint) { self.varint() } else { Some(0) }
+        if self.consume_key(tag, WireType::Varint) { self.varint() } else { Some(0) }
     }
 
     #[inline]
     fn bytes(&mut self, tag: u32) -> Option<&'a [u8]> {
-        if !self.begins(tag, WireType::LengthDelimited) {
+        if !self.consume_key(tag, WireType::LengthDelimited) {
             return Some(&[]);
         }
         let length = self.varint()?.try_into().ok()?;
@@ -193,7 +193,7 @@ impl<'a> Fields<'a> {
         loop {
             let mut proof = match self.bytes(tag)? {
                 [] => break,
-                bytes => Fields(bytes),
+                bytes => CanonicalFieldReader(bytes),
             };
             let source = proof.text(1)?;
             let state = match (proof.number(2)?, proof.text(3)?) {
@@ -218,7 +218,7 @@ impl<'a> Fields<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::exact;
+    use super::super::decode_exact;
     use super::super::rows::{self, WireRow};
     use super::*;
 
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn point_rows_are_written_as_their_message_is() {
+    fn point_rows_encode_identically_to_prost() {
         for (point, needs) in [(blank(), &[][..]), (full(), &[0, 200, 1])] {
             let (mut body, mut written) = (vec![9], vec![1, 2]);
             encode(&point, needs, &mut body, &mut written);
@@ -291,15 +291,15 @@ mod tests {
     }
 
     /// Decodes the row through its prost message, rejecting unknown fields.
-    fn the_long_way(row: &[u8]) -> Option<(PointRow, Vec<u8>)> {
-        match exact::<WireRow>("row", row).ok()?.row? {
-            rows::Row::Point(wire) => Some((rows::get_point(wire.clone()).ok()?, wire.needs)),
+    fn decode_with_prost(row: &[u8]) -> Option<(PointRow, Vec<u8>)> {
+        match decode_exact::<WireRow>("row", row).ok()?.row? {
+            rows::StateRow::Point(wire) => Some((rows::get_point(wire.clone()).ok()?, wire.needs)),
             _ => None,
         }
     }
 
     #[test]
-    fn point_rows_are_read_as_their_message_is_whatever_happened_to_them() {
+    fn point_rows_decode_like_prost_when_corrupted() {
         let decode = |row: &[u8]| decode(row).map(|(point, needs)| (point, needs.to_vec()));
         let (mut rows_read, mut body) = (0, Vec::new());
         for (point, needs) in [(blank(), &[][..]), (full(), &[0, 200, 1])] {
@@ -311,12 +311,12 @@ mod tests {
                     let mut changed = row.clone();
                     changed[at] ^= 1 << bit;
                     let found = decode(&changed);
-                    assert_eq!(found, the_long_way(&changed), "bit {bit} of byte {at}");
+                    assert_eq!(found, decode_with_prost(&changed), "bit {bit} of byte {at}");
                     rows_read += u32::from(found.is_some());
                 }
                 let mut longer = row.clone();
                 longer.insert(at, 0);
-                assert_eq!(decode(&longer), the_long_way(&longer), "a zero before byte {at}");
+                assert_eq!(decode(&longer), decode_with_prost(&longer), "a zero before byte {at}");
             }
         }
         // Most bytes belong to IDs, so most corrupted rows still decode.

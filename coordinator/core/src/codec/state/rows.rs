@@ -11,31 +11,31 @@ use proto_types::{
 
 use super::super::outcome::{self, WireOutcome};
 use super::super::wire::{
-    At, WireAuthority, WireFindingKey, WireId, WireJump, WireProof, WireRecovery, WireWord, array,
+    FieldLocation, WireAuthority, WireFindingKey, WireId, WireClockJump, WireProof, WireRecoveryKey, WireWord, array,
     array_or_none, id, id_or_none, ids, kind, level, nodes, present, put_ids, put_nodes,
-    put_or_none, word,
+    put_or_none, decode_enum,
 };
 use super::super::{
-    DecodeError, agents, audit, bucket, delayed, enrolment, erasure, keys, retention, succession,
+    DecodeError, agents, audit, bucket, delayed, enrollment, erasure, keys, retention, ca_rotation,
 };
 use super::joining::WireJoinToken;
 use crate::rows::{
-    BundleFacts, BundleRow, Change, Cluster, Finding, FindingKey, Fleet, Freeze, Head, NodeRow,
-    PointRow, ReadLease, Recovery, Restore, Session, UploadLease,
+    BundleFacts, BundleRow, VoterChangeRow, Cluster, Finding, FindingKey, Fleet, TimeFreeze, ClusterHead, NodeRow,
+    PointRow, ReadLease, ForcedRecoveryRow, SnapshotRestoreRow, Session, UploadLease,
 };
 use crate::state::State;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireRow {
     #[prost(
-        oneof = "Row",
+        oneof = "StateRow",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15, 20, 21, 23, 24, 26, 27, 28, 32, 40, 41, 42, 43, 44, 45, 46, 47, 53, 54, 55, 56, 110, 111, 112, 113, 120, 124"
     )]
-    pub(super) row: Option<Row>,
+    pub(super) row: Option<StateRow>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
-pub(super) enum Row {
+pub(super) enum StateRow {
     #[prost(message, tag = "1")]
     Meta(WireMeta),
     #[prost(message, tag = "2")]
@@ -47,7 +47,7 @@ pub(super) enum Row {
     #[prost(message, tag = "5")]
     Upload(WireUpload),
     #[prost(message, tag = "6")]
-    Read(WireRead),
+    Read(WireReadLease),
     #[prost(message, tag = "7")]
     Session(WireSession),
     #[prost(message, tag = "8")]
@@ -55,7 +55,7 @@ pub(super) enum Row {
     #[prost(message, tag = "9")]
     Node(WireNode),
     #[prost(message, tag = "10")]
-    Change(WireChange),
+    Change(WireVoterChange),
     #[prost(message, tag = "15")]
     End(WireEnd),
     #[prost(message, tag = "23")]
@@ -64,7 +64,7 @@ pub(super) enum Row {
     #[prost(bytes = "vec", tag = "24")]
     RestorePiece(Vec<u8>),
     #[prost(message, tag = "32")]
-    Recovery(WireForced),
+    Recovery(WireForcedRecovery),
     #[prost(message, tag = "26")]
     Home(bucket::WireHome),
     #[prost(message, tag = "27")]
@@ -83,21 +83,21 @@ pub(super) enum Row {
     #[prost(bytes = "vec", tag = "41")]
     AuditEntry(Vec<u8>),
     #[prost(message, tag = "42")]
-    AuditPending(audit::WirePending),
+    AuditPending(audit::WirePendingRefusals),
     #[prost(message, tag = "43")]
-    Party(enrolment::WirePartyRow),
+    Party(enrollment::WirePrincipalRow),
     #[prost(message, tag = "44")]
-    EnrolToken(enrolment::WireToken),
+    EnrolToken(enrollment::WireEnrollToken),
     #[prost(message, tag = "45")]
-    Waiting(enrolment::WireWaiting),
+    Waiting(enrollment::WirePendingEnrollment),
     #[prost(message, tag = "46")]
     DelayedAct(delayed::WireActRow),
     #[prost(message, tag = "47")]
     ActDelay(delayed::WireDelay),
     #[prost(message, tag = "53")]
-    FormerKey(keys::WireFormer),
+    FormerKey(keys::WireFormerKey),
     #[prost(message, tag = "54")]
-    Attest(keys::WireAttest),
+    Attest(keys::WireShareAttestation),
     #[prost(message, tag = "55")]
     KeyOrders(keys::WireOrders),
     #[prost(message, tag = "56")]
@@ -107,9 +107,9 @@ pub(super) enum Row {
     #[prost(message, tag = "111")]
     Erasure(erasure::WireErasure),
     #[prost(message, tag = "112")]
-    FormerAuthority(succession::WireFormerAuthority),
+    FormerAuthority(ca_rotation::WireFormerAuthority),
     #[prost(message, tag = "113")]
-    Moved(succession::WireMoved),
+    Moved(ca_rotation::WireMigratedPrincipal),
     #[prost(message, tag = "120")]
     Retention(retention::WireRetention),
 }
@@ -145,7 +145,7 @@ pub(super) struct WireFreeze {
     #[prost(uint64, tag = "1")]
     since_ms: u64,
     #[prost(message, optional, tag = "2")]
-    jump: Option<WireJump>,
+    jump: Option<WireClockJump>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -157,22 +157,22 @@ struct WireFleet {
     #[prost(uint64, tag = "3")]
     created_ms: u64,
     #[prost(message, optional, tag = "4")]
-    recovery: Option<WireRecovery>,
+    recovery: Option<WireRecoveryKey>,
 }
 
-pub(super) fn put_meta(state: &State) -> Row {
+pub(super) fn put_meta(state: &State) -> StateRow {
     let fleet = state.fleet().map(|fleet| WireFleet {
         id: fleet.id.put(),
         name: fleet.name.clone(),
         created_ms: fleet.created.as_millis(),
-        recovery: Some(WireRecovery::put(&fleet.recovery)),
+        recovery: Some(WireRecoveryKey::put(&fleet.recovery)),
     });
     let level = Some(state.level).filter(|level| *level > Level::OLDEST);
     let freeze = state.freeze.as_ref().map(|freeze| WireFreeze {
         since_ms: freeze.since.as_millis(),
-        jump: Some(WireJump::put(&freeze.jump)),
+        jump: Some(WireClockJump::put(&freeze.jump)),
     });
-    Row::Meta(WireMeta {
+    StateRow::Meta(WireMeta {
         time_ms: state.log_time().as_millis(),
         fleet,
         generation: state.fleet().map_or(0, |fleet| fleet.generation),
@@ -186,38 +186,38 @@ pub(super) fn get_level(meta: &WireMeta) -> Result<Level, DecodeError> {
     if meta.level == 0 {
         return Ok(Level::OLDEST);
     }
-    let at = At("meta row", "level");
+    let at = FieldLocation("meta row", "level");
     match level(at, meta.level)? {
         Level::OLDEST => Err(at.invalid()),
         level => Ok(level),
     }
 }
 
-pub(super) fn get_freeze(meta: &WireMeta) -> Result<Option<Freeze>, DecodeError> {
+pub(super) fn get_freeze(meta: &WireMeta) -> Result<Option<TimeFreeze>, DecodeError> {
     let Some(wire) = &meta.freeze else { return Ok(None) };
-    Ok(Some(Freeze {
+    Ok(Some(TimeFreeze {
         since: LogTime::from_millis(wire.since_ms),
-        jump: WireJump::get(At("meta row", "jump"), wire.jump.clone())?,
+        jump: WireClockJump::get(FieldLocation("meta row", "jump"), wire.jump.clone())?,
     }))
 }
 
 pub(super) fn get_fleet(meta: WireMeta) -> Result<Option<Fleet>, DecodeError> {
-    let restored_from = id_or_none(At("fleet row", "restored_from"), &meta.restored_from)?;
+    let restored_from = id_or_none(FieldLocation("fleet row", "restored_from"), &meta.restored_from)?;
     if (meta.generation == 0) != restored_from.is_none() {
-        return Err(At("fleet row", "generation").invalid());
+        return Err(FieldLocation("fleet row", "generation").invalid());
     }
     let Some(wire) = meta.fleet else {
         return if meta.generation == 0 {
             Ok(None)
         } else {
-            Err(At("fleet row", "generation").invalid())
+            Err(FieldLocation("fleet row", "generation").invalid())
         };
     };
     Ok(Some(Fleet {
-        id: id(At("fleet row", "id"), &wire.id)?,
+        id: id(FieldLocation("fleet row", "id"), &wire.id)?,
         name: wire.name,
         created: LogTime::from_millis(wire.created_ms),
-        recovery: WireRecovery::get(At("fleet row", "recovery"), wire.recovery)?,
+        recovery: WireRecoveryKey::get(FieldLocation("fleet row", "recovery"), wire.recovery)?,
         generation: meta.generation,
         restored_from,
     }))
@@ -255,8 +255,8 @@ pub(super) struct WireCluster {
     agent: Option<agents::WireAgent>,
 }
 
-pub(super) fn put_cluster(cluster: &Cluster) -> Row {
-    Row::Cluster(WireCluster {
+pub(super) fn put_cluster(cluster: &Cluster) -> StateRow {
+    StateRow::Cluster(WireCluster {
         id: cluster.id.put(),
         name: cluster.name.clone(),
         signing_key: cluster.signing_key.put(),
@@ -275,7 +275,7 @@ pub(super) fn put_cluster(cluster: &Cluster) -> Row {
 }
 
 pub(super) fn get_cluster(wire: WireCluster) -> Result<Cluster, DecodeError> {
-    let at = |field| At("cluster row", field);
+    let at = |field| FieldLocation("cluster row", field);
     Ok(Cluster {
         id: id(at("id"), &wire.id)?,
         name: wire.name,
@@ -285,7 +285,7 @@ pub(super) fn get_cluster(wire: WireCluster) -> Result<Cluster, DecodeError> {
         registered: LogTime::from_millis(wire.registered_ms),
         epoch: Epoch::new(wire.epoch),
         instance: id_or_none(at("instance"), &wire.instance)?,
-        head: Head {
+        head: ClusterHead {
             sequence: Sequence::new(wire.head_sequence),
             manifest: id_or_none(at("head_manifest"), &wire.head_manifest)?,
         },
@@ -328,8 +328,8 @@ pub(super) struct WireBundle {
     in_log: bool,
 }
 
-pub(super) fn put_bundle(id: &BundleId, row: &BundleRow) -> Row {
-    Row::Bundle(WireBundle {
+pub(super) fn put_bundle(id: &BundleId, row: &BundleRow) -> StateRow {
+    StateRow::Bundle(WireBundle {
         id: id.put(),
         cluster: row.facts.cluster.put(),
         kind: u32::from(row.facts.kind.to_byte()),
@@ -346,7 +346,7 @@ pub(super) fn put_bundle(id: &BundleId, row: &BundleRow) -> Row {
 }
 
 pub(super) fn get_bundle(wire: WireBundle) -> Result<(BundleId, BundleRow), DecodeError> {
-    let at = |field| At("bundle row", field);
+    let at = |field| FieldLocation("bundle row", field);
     let facts = BundleFacts {
         cluster: id(at("cluster"), &wire.cluster)?,
         kind: kind(at("kind"), wire.kind)?,
@@ -420,8 +420,8 @@ pub(super) struct WirePoint {
 
 /// Reference encoder that the output of [`super::point`] must match.
 #[cfg(test)]
-pub(super) fn put_point(point: &PointRow, needs: &[u8]) -> Row {
-    Row::Point(WirePoint {
+pub(super) fn put_point(point: &PointRow, needs: &[u8]) -> StateRow {
+    StateRow::Point(WirePoint {
         cluster: point.cluster.put(),
         sequence: point.sequence.get(),
         parent: point.parent.get(),
@@ -449,7 +449,7 @@ pub(super) fn put_point(point: &PointRow, needs: &[u8]) -> Row {
 
 /// Decodes a backup, leaving its `needs` set empty.
 pub(super) fn get_point(wire: WirePoint) -> Result<PointRow, DecodeError> {
-    let at = |field| At("backup row", field);
+    let at = |field| FieldLocation("backup row", field);
     let proofs = wire.proofs.into_iter().map(|proof| WireProof::get(at("proofs"), proof));
     let mut proofs = proofs.collect::<Result<Vec<_>, _>>()?;
     // Most backups have one source, but `Vec` allocates for four. There may be a million backups.
@@ -498,8 +498,8 @@ pub(super) struct WireUpload {
     expires_ms: u64,
 }
 
-pub(super) fn put_upload(id: &LeaseId, lease: &UploadLease) -> Row {
-    Row::Upload(WireUpload {
+pub(super) fn put_upload(id: &LeaseId, lease: &UploadLease) -> StateRow {
+    StateRow::Upload(WireUpload {
         id: id.put(),
         cluster: lease.cluster.put(),
         epoch: lease.epoch.get(),
@@ -512,7 +512,7 @@ pub(super) fn put_upload(id: &LeaseId, lease: &UploadLease) -> Row {
 
 /// Decodes an upload lease. The caller fills in the pinned bundles from the parent backup.
 pub(super) fn get_upload(wire: WireUpload) -> Result<(LeaseId, UploadLease), DecodeError> {
-    let at = |field| At("upload row", field);
+    let at = |field| FieldLocation("upload row", field);
     let lease = UploadLease {
         cluster: id(at("cluster"), &wire.cluster)?,
         epoch: Epoch::new(wire.epoch),
@@ -526,7 +526,7 @@ pub(super) fn get_upload(wire: WireUpload) -> Result<(LeaseId, UploadLease), Dec
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WireRead {
+pub(super) struct WireReadLease {
     #[prost(bytes = "vec", tag = "1")]
     id: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -543,8 +543,8 @@ pub(super) struct WireRead {
     expires_ms: u64,
 }
 
-pub(super) fn put_read(id: &LeaseId, lease: &ReadLease) -> Row {
-    Row::Read(WireRead {
+pub(super) fn put_read(id: &LeaseId, lease: &ReadLease) -> StateRow {
+    StateRow::Read(WireReadLease {
         id: id.put(),
         cluster: lease.cluster.put(),
         sequence: lease.sequence.get(),
@@ -556,12 +556,12 @@ pub(super) fn put_read(id: &LeaseId, lease: &ReadLease) -> Row {
 }
 
 /// Decodes a read lease. The caller fills in the pinned bundles from the leased backup.
-pub(super) fn get_read(wire: WireRead) -> Result<(LeaseId, ReadLease), DecodeError> {
-    let at = |field| At("read row", field);
+pub(super) fn get_read(wire: WireReadLease) -> Result<(LeaseId, ReadLease), DecodeError> {
+    let at = |field| FieldLocation("read row", field);
     let lease = ReadLease {
         cluster: id(at("cluster"), &wire.cluster)?,
         sequence: Sequence::new(wire.sequence),
-        purpose: word(at("purpose"), wire.purpose)?,
+        purpose: decode_enum(at("purpose"), wire.purpose)?,
         index: LogIndex::new(wire.index),
         ttl_ms: wire.ttl_ms,
         expires: LogTime::from_millis(wire.expires_ms),
@@ -590,12 +590,12 @@ struct WireResult {
     outcome: Option<WireOutcome>,
 }
 
-pub(super) fn put_session(id: &SessionId, session: &Session) -> Row {
+pub(super) fn put_session(id: &SessionId, session: &Session) -> StateRow {
     let result = |(number, outcome): (&u64, &crate::outcome::Outcome)| WireResult {
         number: *number,
         outcome: Some(outcome::to_wire(outcome)),
     };
-    Row::Session(WireSession {
+    StateRow::Session(WireSession {
         id: id.put(),
         last_used_ms: session.last_used.as_millis(),
         forgotten: session.forgotten,
@@ -604,7 +604,7 @@ pub(super) fn put_session(id: &SessionId, session: &Session) -> Row {
 }
 
 pub(super) fn get_session(wire: WireSession) -> Result<(SessionId, Session), DecodeError> {
-    let at = |field| At("session row", field);
+    let at = |field| FieldLocation("session row", field);
     let mut results = OrdMap::new();
     for result in wire.results {
         let outcome = outcome::from_wire(present(at("outcome"), result.outcome)?)?;
@@ -638,8 +638,8 @@ pub(super) struct WireFinding {
     held: Vec<u64>,
 }
 
-pub(super) fn put_finding(key: &FindingKey, finding: &Finding) -> Row {
-    Row::Finding(WireFinding {
+pub(super) fn put_finding(key: &FindingKey, finding: &Finding) -> StateRow {
+    StateRow::Finding(WireFinding {
         key: Some(WireFindingKey::put(key)),
         severity: finding.severity.number(),
         since_ms: finding.since.as_millis(),
@@ -651,9 +651,9 @@ pub(super) fn put_finding(key: &FindingKey, finding: &Finding) -> Row {
 }
 
 pub(super) fn get_finding(wire: WireFinding) -> Result<(FindingKey, Finding), DecodeError> {
-    let at = |field| At("finding row", field);
+    let at = |field| FieldLocation("finding row", field);
     let finding = Finding {
-        severity: word(at("severity"), wire.severity)?,
+        severity: decode_enum(at("severity"), wire.severity)?,
         since: LogTime::from_millis(wire.since_ms),
         last_seen: LogTime::from_millis(wire.last_seen_ms),
         message: wire.message,
@@ -677,8 +677,8 @@ pub(super) struct WireNode {
     since_ms: u64,
 }
 
-pub(super) fn put_node(node: &NodeRow) -> Row {
-    Row::Node(WireNode {
+pub(super) fn put_node(node: &NodeRow) -> StateRow {
+    StateRow::Node(WireNode {
         id: node.id.get(),
         name: node.name.clone(),
         address: node.address.clone(),
@@ -692,13 +692,13 @@ pub(super) fn get_node(wire: WireNode) -> Result<NodeRow, DecodeError> {
         id: NodeId::new(wire.id),
         name: wire.name,
         address: wire.address,
-        state: word(At("node row", "state"), wire.state)?,
+        state: decode_enum(FieldLocation("node row", "state"), wire.state)?,
         since: LogTime::from_millis(wire.since_ms),
     })
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WireChange {
+pub(super) struct WireVoterChange {
     /// Node IDs in ascending order.
     #[prost(uint64, repeated, tag = "1")]
     voters: Vec<u64>,
@@ -711,8 +711,8 @@ pub(super) struct WireChange {
     sealed: bool,
 }
 
-pub(super) fn put_change(change: &Change) -> Row {
-    Row::Change(WireChange {
+pub(super) fn put_change(change: &VoterChangeRow) -> StateRow {
+    StateRow::Change(WireVoterChange {
         voters: put_nodes(&change.voters),
         remove: change.remove.map_or(0, NodeId::get),
         begun: change.begun.get(),
@@ -720,9 +720,9 @@ pub(super) fn put_change(change: &Change) -> Row {
     })
 }
 
-pub(super) fn get_change(wire: &WireChange) -> Result<Change, DecodeError> {
-    Ok(Change {
-        voters: nodes(At("change row", "voters"), &wire.voters)?,
+pub(super) fn get_change(wire: &WireVoterChange) -> Result<VoterChangeRow, DecodeError> {
+    Ok(VoterChangeRow {
+        voters: nodes(FieldLocation("change row", "voters"), &wire.voters)?,
         remove: (wire.remove != 0).then(|| NodeId::new(wire.remove)),
         begun: LogIndex::new(wire.begun),
         sealed: wire.sealed,
@@ -746,8 +746,8 @@ pub(super) struct WireRestore {
     nodes: Vec<u64>,
 }
 
-pub(super) fn put_restore(restore: &Restore) -> Row {
-    Row::Restore(WireRestore {
+pub(super) fn put_restore(restore: &SnapshotRestoreRow) -> StateRow {
+    StateRow::Restore(WireRestore {
         id: restore.id.put(),
         index: restore.index.get(),
         begun_ms: restore.begun.as_millis(),
@@ -758,9 +758,9 @@ pub(super) fn put_restore(restore: &Restore) -> Row {
 }
 
 /// Decodes a snapshot restore without its chunks, which follow as separate rows.
-pub(super) fn get_restore(wire: &WireRestore) -> Result<Restore, DecodeError> {
-    let at = |field| At("restore row", field);
-    Ok(Restore {
+pub(super) fn get_restore(wire: &WireRestore) -> Result<SnapshotRestoreRow, DecodeError> {
+    let at = |field| FieldLocation("restore row", field);
+    Ok(SnapshotRestoreRow {
         id: id(at("id"), &wire.id)?,
         index: LogIndex::new(wire.index),
         begun: LogTime::from_millis(wire.begun_ms),
@@ -773,7 +773,7 @@ pub(super) fn get_restore(wire: &WireRestore) -> Result<Restore, DecodeError> {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WireForced {
+pub(super) struct WireForcedRecovery {
     #[prost(uint64, tag = "1")]
     number: u64,
     #[prost(uint64, tag = "2")]
@@ -797,8 +797,8 @@ pub(super) struct WireForced {
     lost_points: u64,
 }
 
-pub(super) fn put_recovery(row: &Recovery) -> Row {
-    Row::Recovery(WireForced {
+pub(super) fn put_recovery(row: &ForcedRecoveryRow) -> StateRow {
+    StateRow::Recovery(WireForcedRecovery {
         number: row.number,
         node: row.node.get(),
         at_ms: row.at.as_millis(),
@@ -812,14 +812,14 @@ pub(super) fn put_recovery(row: &Recovery) -> Row {
     })
 }
 
-pub(super) fn get_recovery(wire: &WireForced) -> Result<Recovery, DecodeError> {
-    Ok(Recovery {
+pub(super) fn get_recovery(wire: &WireForcedRecovery) -> Result<ForcedRecoveryRow, DecodeError> {
+    Ok(ForcedRecoveryRow {
         number: wire.number,
         node: NodeId::new(wire.node),
         at: LogTime::from_millis(wire.at_ms),
         index: LogIndex::new(wire.index),
         committed: LogIndex::new(wire.committed),
-        removed: nodes(At("recovery row", "removed"), &wire.removed)?,
+        removed: nodes(FieldLocation("recovery row", "removed"), &wire.removed)?,
         ids_from: NodeId::new(wire.ids_from),
         epochs_from: Epoch::new(wire.epochs_from),
         lost_bundles: wire.lost_bundles,

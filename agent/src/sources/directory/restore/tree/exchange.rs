@@ -6,10 +6,10 @@ use std::os::fd::OwnedFd;
 use rustix::fs::{AtFlags, FileType, RenameFlags};
 use rustix::io::Errno;
 
-use super::{Kept, Tree, place, sibling};
+use super::{FileFingerprint, TargetTree, full_path, sibling};
 use crate::sources::directory::restore::DirectoryError;
 
-impl Tree {
+impl TargetTree {
     /// Renames a temporary file to its final name. Unless `replace` is set, an entry that has
     /// appeared there is left in place.
     pub(super) fn rename(
@@ -20,7 +20,7 @@ impl Tree {
     ) -> Result<(), DirectoryError> {
         let (parent, name) = self.parent(path)?;
         if replace {
-            self.check_kept(&parent, name, path)?;
+            self.check_saved(&parent, name, path)?;
             return self.exchange(&parent, name, temporary, path);
         }
         self.rename_to_free_name(&parent, name, temporary, path)
@@ -45,22 +45,22 @@ impl Tree {
             Err(Errno::NOENT) => return self.rename_to_free_name(parent, name, temporary, path),
             // The file system does not support `RENAME_EXCHANGE`, so use two steps.
             Err(Errno::INVAL | Errno::NOSYS | Errno::XDEV) => {
-                self.take_away(parent, name, path)?;
+                self.remove_existing(parent, name, path)?;
                 return self.rename_to_free_name(parent, name, temporary, path);
             }
             Err(error) => return Err(failed(error)),
         }
         // The temporary name now refers to the old entry, so error cleanup must not remove it.
-        self.ended(path, temporary);
-        match self.remove_kept(parent, temporary, path) {
+        self.untrack_temporary(path, temporary);
+        match self.remove_if_saved(parent, temporary, path) {
             Ok(()) => Ok(()),
             Err(refused) => {
                 change_places().map_err(|source| DirectoryError::Displaced {
-                    path: place(&self.to, path),
-                    now: place(&self.to, &sibling(path, temporary)),
+                    path: full_path(&self.to, path),
+                    now: full_path(&self.to, &sibling(path, temporary)),
                     source: source.into(),
                 })?;
-                self.begin(path, temporary);
+                self.track_temporary(path, temporary);
                 Err(refused)
             }
         }
@@ -68,7 +68,7 @@ impl Tree {
 
     /// Removes the entry at a path if it is in the safety file or is an empty directory. It is
     /// first renamed to a private name, so that only a checked entry is removed.
-    pub(super) fn take_away(
+    pub(super) fn remove_existing(
         &self,
         parent: &OwnedFd,
         name: &[u8],
@@ -93,11 +93,11 @@ impl Tree {
             }
             Err(error) => return Err(self.failed("rename", path)(error)),
         };
-        self.remove_kept(parent, &aside, path).or_else(|refused| {
+        self.remove_if_saved(parent, &aside, path).or_else(|refused| {
             rustix::fs::renameat_with(parent, &aside[..], parent, name, back).map_err(
                 |source| DirectoryError::Displaced {
-                    path: place(&self.to, path),
-                    now: place(&self.to, &sibling(path, &aside)),
+                    path: full_path(&self.to, path),
+                    now: full_path(&self.to, &sibling(path, &aside)),
                     source: source.into(),
                 },
             )?;
@@ -107,7 +107,7 @@ impl Tree {
 
     /// Removes the entry that was renamed from `path` to `now`, unless it has changed since it was
     /// checked.
-    pub(super) fn remove_kept(
+    pub(super) fn remove_if_saved(
         &self,
         parent: &OwnedFd,
         now: &[u8],
@@ -115,7 +115,7 @@ impl Tree {
     ) -> Result<(), DirectoryError> {
         let failed = self.failed("remove", path);
         let raw = rustix::fs::statat(parent, now, AtFlags::SYMLINK_NOFOLLOW).map_err(&failed)?;
-        if !self.is_kept(path, &raw, Kept::is_but_moved) {
+        if !self.is_saved(path, &raw, FileFingerprint::matches_after_rename) {
             return Err(self.changed(path));
         }
         let flags = match FileType::from_raw_mode(raw.st_mode) {
@@ -142,7 +142,7 @@ impl Tree {
         let flags = RenameFlags::NOREPLACE;
         match rustix::fs::renameat_with(parent, temporary, parent, name, flags) {
             Ok(()) => {
-                self.ended(path, temporary);
+                self.untrack_temporary(path, temporary);
                 Ok(())
             }
             Err(Errno::EXIST) => Err(self.changed(path)),
@@ -152,7 +152,7 @@ impl Tree {
                     return Err(self.changed(path));
                 }
                 rustix::fs::renameat(parent, temporary, parent, name).map_err(failed)?;
-                self.ended(path, temporary);
+                self.untrack_temporary(path, temporary);
                 Ok(())
             }
             Err(error) => Err(failed(error)),

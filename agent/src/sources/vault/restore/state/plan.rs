@@ -4,21 +4,21 @@
 use proto::input_file::InputLimit;
 use proto_types::{Code, Sha256};
 
-use super::send::knows_root;
-use super::{Start, State};
-use crate::archives::{Line, Share, refusal};
-use crate::restore::{Action, RestoreError};
-use crate::shown;
-use crate::sources::vault::api::Node;
+use super::send::accepts_root_token;
+use super::{InitialVaultState, FullVaultRestore};
+use crate::archives::{ServerPlanEntry, BackedUpSource, refusal};
+use crate::restore::{RestoreAction, RestoreError};
+use crate::escape;
+use crate::sources::vault::api::VaultNode;
 use crate::sources::vault::key_file::KeyFile;
-use crate::sources::vault::restore::preflight::{self, Seen, Serving};
-use crate::sources::vault::restore::reach::Reach;
-use crate::sources::vault::restore::{Vault, verdict};
+use crate::sources::vault::restore::preflight::{self, InspectedSnapshot, ServingVault};
+use crate::sources::vault::restore::connection::VaultConnection;
+use crate::sources::vault::restore::{VaultTarget, comparison};
 
 pub(in super::super) async fn plan<'p>(
-    vault: &'p Vault,
-    share: Share<'p>,
-) -> Result<State<'p>, RestoreError> {
+    vault: &'p VaultTarget,
+    share: BackedUpSource<'p>,
+) -> Result<FullVaultRestore<'p>, RestoreError> {
     if share.origin.folder.is_some() {
         let remedy =
             "stop Vault and restore with --to-consul, or restore individual secrets with --include";
@@ -28,11 +28,11 @@ pub(in super::super) async fn plan<'p>(
             remedy,
         ));
     }
-    let reach = Reach::of(vault, &share, true).await?;
-    let nodes = answering(vault, &reach).await?;
+    let reach = VaultConnection::of(vault, &share, true).await?;
+    let nodes = reachable_nodes(vault, &reach).await?;
     let snapshot = share.snapshot().await?;
     snapshot.require_exact(agent_archive::Product::Vault)?;
-    let past = Seen::of(snapshot.vault(None)?, &reach).await?;
+    let past = InspectedSnapshot::of(snapshot.vault(None)?, &reach).await?;
     preflight::require_seal(&nodes, &past.outline)?;
     let shares = past.opened.as_ref().map_or(&[][..], |opened| &opened.shares);
     let mut keys = KeyFile::new(
@@ -51,18 +51,18 @@ pub(in super::super) async fn plan<'p>(
         .and_then(|bytes| serde_json::from_slice::<KeyFile>(&bytes).ok());
     let open = nodes.iter().find(|node| node.standing.initialized && !node.standing.sealed);
     let start = match (begun, open) {
-        _ if nodes.iter().all(|node| !node.standing.initialized) => Start::Fresh,
-        (Some(first), None) => Start::Begun(first),
+        _ if nodes.iter().all(|node| !node.standing.initialized) => InitialVaultState::Fresh,
+        (Some(first), None) => InitialVaultState::Begun(first),
         // This cannot be checked without a leader. Nothing is uploaded until a leader has confirmed
         // it.
-        (Some(first), Some(_)) if knows_root(&reach.nodes, &first).await.unwrap_or(true) => {
-            Start::Begun(first)
+        (Some(first), Some(_)) if accepts_root_token(&reach.nodes, &first).await.unwrap_or(true) => {
+            InitialVaultState::Begun(first)
         }
-        (None, None) => Start::Sealed,
-        (_, Some(_)) => Start::Serving(Box::new(preflight::look(&reach, &nodes, &past).await?)),
+        (None, None) => InitialVaultState::Sealed,
+        (_, Some(_)) => InitialVaultState::Serving(Box::new(preflight::check_target(&reach, &nodes, &past).await?)),
     };
-    let line = Line::new("vault.snap", "snapshot", Action::Create, "");
-    let mut state = State {
+    let line = ServerPlanEntry::new("vault.snap", "snapshot", RestoreAction::Create, "");
+    let mut state = FullVaultRestore {
         vault,
         share,
         reach,
@@ -81,14 +81,14 @@ pub(in super::super) async fn plan<'p>(
 
 /// Connects to the nodes. Every address given by the user must respond. Of the addresses from the
 /// backup or the cluster, one is enough.
-async fn answering(vault: &Vault, reach: &Reach) -> Result<Vec<Node>, RestoreError> {
+async fn reachable_nodes(vault: &VaultTarget, reach: &VaultConnection) -> Result<Vec<VaultNode>, RestoreError> {
     let (mut nodes, mut silent) = (Vec::new(), None);
     for endpoint in &reach.nodes.endpoints {
         // Use the Service only if no individual node is reachable.
         if reach.is_service(endpoint) && !nodes.is_empty() {
             continue;
         }
-        match reach.nodes.reach(endpoint).await {
+        match reach.nodes.connect(endpoint).await {
             Ok(node) => nodes.push(node),
             Err(error) if vault.addresses.is_empty() => silent = Some(error),
             Err(error) => return Err(error.into()),
@@ -104,14 +104,14 @@ async fn answering(vault: &Vault, reach: &Reach) -> Result<Vec<Node>, RestoreErr
     }
 }
 
-impl State<'_> {
+impl FullVaultRestore<'_> {
     /// Builds the plan lines, and refuses a restore that would leave Vault impossible to unseal.
     pub(super) fn decide(&mut self) -> Result<(), RestoreError> {
         let (outline, policy) = (&self.past.outline, self.share.request.on_conflict);
         let serving =
-            if let Start::Serving(serving) = &self.start { Some(&**serving) } else { None };
+            if let InitialVaultState::Serving(serving) = &self.start { Some(&**serving) } else { None };
         let changes_keys = serving.map_or(outline.seal.is_shamir(), |serving| serving.changes_keys);
-        if changes_keys && let Err(error) = outline.fitting(&self.reach.keys) {
+        if changes_keys && let Err(error) = outline.matching_shares(&self.reach.keys) {
             let words = format!("no available keys can unseal the backup's snapshot: {error}");
             return Err(refusal(
                 error.code(),
@@ -119,16 +119,16 @@ impl State<'_> {
                 "pass the unseal keys with --vault-keys, or choose a complete backup",
             ));
         }
-        let place = self.reach.cluster.as_ref().and_then(|cluster| cluster.keys_place());
+        let place = self.reach.cluster.as_ref().and_then(|cluster| cluster.keys_location());
         self.secret = place.filter(|_| self.past.opened.is_some()).map(|place| {
             let (action, reason) = match &self.reach.of_unsealer {
-                None => (Action::Create, "has no unseal keys"),
-                Some(keys) if outline.fitting(keys).is_ok() => {
-                    (Action::Unchanged, "its unseal keys match the snapshot")
+                None => (RestoreAction::Create, "has no unseal keys"),
+                Some(keys) if outline.matching_shares(keys).is_ok() => {
+                    (RestoreAction::Unchanged, "its unseal keys match the snapshot")
                 }
-                Some(_) => (Line::by_policy(policy), "its unseal keys do not match the snapshot"),
+                Some(_) => (ServerPlanEntry::by_policy(policy), "its unseal keys do not match the snapshot"),
             };
-            Line { is_companion: true, ..Line::new(&place, "keys", action, reason) }
+            ServerPlanEntry { is_companion: true, ..ServerPlanEntry::new(&place, "keys", action, reason) }
         });
         let is_quiet = serving.is_some_and(|serving| serving.changes_keys && serving.is_same);
         if is_quiet && self.secret.is_none() && self.vault.keys_to.is_none() {
@@ -151,7 +151,7 @@ impl State<'_> {
                 } else {
                     "would be empty, because no unseal keys are available"
                 };
-                let words = format!("--keys-to: {} {what}", shown::path(path));
+                let words = format!("--keys-to: {} {what}", escape::path(path));
                 return Err(refusal(
                     Code::AlreadyExists,
                     words,
@@ -160,31 +160,31 @@ impl State<'_> {
             }
         }
         let (action, reason) = match (&self.start, serving) {
-            (Start::Fresh, _) => (Action::Create, "no node is initialized"),
-            (Start::Begun(_), _) => {
-                (Action::Create, "initialized by an earlier restore that did not finish")
+            (InitialVaultState::Fresh, _) => (RestoreAction::Create, "no node is initialized"),
+            (InitialVaultState::Begun(_), _) => {
+                (RestoreAction::Create, "initialized by an earlier restore that did not finish")
             }
             (_, None) => (
-                Line::by_policy(policy),
+                ServerPlanEntry::by_policy(policy),
                 "Vault is sealed, and will be unsealed first to save its current data",
             ),
-            (_, Some(Serving { is_same: false, .. })) => {
-                (Line::by_policy(policy), "a different Vault with existing data")
+            (_, Some(ServingVault { is_same: false, .. })) => {
+                (ServerPlanEntry::by_policy(policy), "a different Vault with existing data")
             }
-            (_, Some(_)) => (Line::by_policy(policy), "Vault has existing data"),
+            (_, Some(_)) => (ServerPlanEntry::by_policy(policy), "Vault has existing data"),
         };
-        let is_held_back = self.secret.as_ref().is_some_and(|secret| secret.action == Action::Skip);
-        self.line = Line::new(
+        let is_held_back = self.secret.as_ref().is_some_and(|secret| secret.action == RestoreAction::Skip);
+        self.line = ServerPlanEntry::new(
             "vault.snap",
             "snapshot",
-            if is_held_back { Action::Skip } else { action },
+            if is_held_back { RestoreAction::Skip } else { action },
             reason,
         );
-        if self.line.action == Action::Skip {
+        if self.line.action == RestoreAction::Skip {
             self.secret = None;
         }
         self.line.bytes = outline.snapshot().archive.meta.size;
-        let verdict = serving.and_then(|serving| verdict::compare(&self.past, &serving.now));
+        let verdict = serving.and_then(|serving| comparison::compare(&self.past, &serving.now));
         let differing = verdict
             .map(|of| format!("{} of the secrets and mounts", of.differing.len() + of.moved.len()));
         let keys = changes_keys

@@ -2,17 +2,17 @@
 
 use proto_types::{Code, count};
 
-use super::State;
-use crate::archives::{KEYS, Line};
-use crate::restore::{Action, Outcome, Report};
-use crate::shown;
+use super::FullVaultRestore;
+use crate::archives::{KEYS, ServerPlanEntry};
+use crate::restore::{RestoreAction, ItemOutcome, TargetReport};
+use crate::escape;
 use crate::sources::vault::api::FORCE;
-use crate::sources::vault::restore::preflight::{self, Seen};
-use crate::sources::vault::restore::verdict;
+use crate::sources::vault::restore::preflight::{self, InspectedSnapshot};
+use crate::sources::vault::restore::comparison;
 
-impl State<'_> {
-    pub(super) async fn report(&self) -> Report {
-        let mut report = Report::default();
+impl FullVaultRestore<'_> {
+    pub(super) async fn report(&self) -> TargetReport {
+        let mut report = TargetReport::default();
         if !self.line.action.writes() {
             report.items.push(self.line.as_planned());
             return report;
@@ -20,20 +20,20 @@ impl State<'_> {
         if let (Some(cluster), Some(secret)) = (&self.reach.cluster, &self.secret) {
             report.compared += 1;
             report.items.push(match cluster.keys_now().await {
-                Ok(Some(keys)) if self.past.outline.fitting(&keys).is_ok() => secret.as_planned(),
+                Ok(Some(keys)) if self.past.outline.matching_shares(&keys).is_ok() => secret.as_planned(),
                 Ok(_) => {
-                    secret.ended(Outcome::NotEqual, "its unseal keys do not match the snapshot")
+                    secret.report_with(ItemOutcome::NotEqual, "its unseal keys do not match the snapshot")
                 }
-                Err(failure) => secret.ended(Outcome::NotCompared, failure),
+                Err(failure) => secret.report_with(ItemOutcome::NotCompared, failure),
             });
         }
         match self.state_now().await {
-            Ok(now) => self.judge(&now, &mut report),
-            Err(why) => report.items.push(self.line.ended(Outcome::NotCompared, why)),
+            Ok(now) => self.verify(&now, &mut report),
+            Err(why) => report.items.push(self.line.report_with(ItemOutcome::NotCompared, why)),
         }
         let outline = &self.past.outline;
         let keys = match &self.vault.keys_to {
-            Some(path) => format!("the keys are in {}", shown::path(path)),
+            Some(path) => format!("the keys are in {}", escape::path(path)),
             None if self.secret.is_some() => "the unsealer has the keys".to_owned(),
             None => format!("to get the keys, run `strongroom restore --to DIR --include {KEYS}`"),
         };
@@ -56,12 +56,12 @@ impl State<'_> {
     }
 
     /// Takes a snapshot of the restored state with any token that works.
-    async fn state_now(&self) -> Result<Seen, String> {
+    async fn state_now(&self) -> Result<InspectedSnapshot, String> {
         let mut why = "the restored Vault accepts none of the available tokens".to_owned();
         for token in self.reach.tokens_after() {
             match preflight::snapshot(&self.reach, token).await {
                 Ok((outline, _)) => {
-                    return Seen::of(outline, &self.reach).await.map_err(|flaw| flaw.to_string());
+                    return InspectedSnapshot::of(outline, &self.reach).await.map_err(|flaw| flaw.to_string());
                 }
                 Err(miss) if miss.code() == Code::PermissionDenied => {}
                 Err(miss) => why = miss.to_string(),
@@ -70,30 +70,30 @@ impl State<'_> {
         Err(why)
     }
 
-    fn judge(&self, now: &Seen, report: &mut Report) {
-        let unequal = |note: &str| self.line.ended(Outcome::NotEqual, note);
+    fn verify(&self, now: &InspectedSnapshot, report: &mut TargetReport) {
+        let unequal = |note: &str| self.line.report_with(ItemOutcome::NotEqual, note);
         let id = &self.nodes[0].standing.cluster_id;
         if now.outline.generation != self.past.outline.generation {
             report.items.push(unequal("Vault's unseal keys differ from the backup's"));
         } else if self.nodes.iter().any(|node| node.standing.cluster_id != *id) {
             report.items.push(unequal("the nodes belong to different Vault clusters"));
-        } else if let Some(verdict) = verdict::compare(&self.past, now) {
+        } else if let Some(verdict) = comparison::compare(&self.past, now) {
             report.compared += verdict.compared;
             report.items.push(self.line.as_planned());
             for (path, how) in &verdict.differing {
                 report.items.push(
-                    Line::new(path, "secret", Action::Overwrite, "").ended(Outcome::NotEqual, how),
+                    ServerPlanEntry::new(path, "secret", RestoreAction::Overwrite, "").report_with(ItemOutcome::NotEqual, how),
                 );
             }
             if !verdict.moved.is_empty() {
-                let moved = shown::plain(&verdict.moved.join(", "));
+                let moved = escape::plain(&verdict.moved.join(", "));
                 report.notes.push(format!(
                     "not compared, because Vault has written to these mounts since the restore: \
                      {moved}"
                 ));
                 report.compared -= verdict.moved.len() as u64;
             }
-        } else if verdict::is_same_sealed(&self.past, now) {
+        } else if comparison::is_same_ciphertext(&self.past, now) {
             report.compared += 1;
             report.items.push(self.line.as_planned());
             report.notes.push(

@@ -6,22 +6,22 @@ use std::time::{Duration, Instant};
 use http::Method;
 use proto_types::Code;
 
-use super::{SETTLING, Start, State};
-use crate::archives::{Miss, Patience, ServerError, Token, refusal};
-use crate::restore::{Action, RestoreError};
-use crate::sources::vault::api::{Canary, FORCE, Nodes};
+use super::{SETTLE_TIMEOUT, InitialVaultState, FullVaultRestore};
+use crate::archives::{SnapshotAttemptError, SnapshotRetryPolicy, ServerError, Token, refusal};
+use crate::restore::{RestoreAction, RestoreError};
+use crate::sources::vault::api::{Canary, FORCE, VaultEndpoints};
 use crate::sources::vault::key_file::KeyFile;
 use crate::sources::vault::restore::nodes::{self, PAUSE};
-use crate::sources::vault::restore::preflight::{self, RAISE};
-use crate::sources::vault::restore::private::Private;
+use crate::sources::vault::restore::preflight::{self, READ_TIMEOUT_REMEDY};
+use crate::sources::vault::restore::private_file::PendingKeyFile;
 
 /// How long to wait for a sealed Vault to unseal. The right keys may not be available.
-const OPENING: Duration = Duration::from_secs(30);
+const UNSEAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait after an upload. Vault pauses for five seconds after it loads a snapshot.
-const RESTING: Duration = Duration::from_secs(8);
+const POST_UPLOAD_DELAY: Duration = Duration::from_secs(8);
 
 /// Returns whether the leader accepts the root token stored with these keys.
-pub(super) async fn knows_root(nodes: &Nodes, keys: &KeyFile) -> Result<bool, Miss> {
+pub(super) async fn accepts_root_token(nodes: &VaultEndpoints, keys: &KeyFile) -> Result<bool, SnapshotAttemptError> {
     let token = Token::new(keys.root_token.clone().unwrap_or_default());
     match nodes.active().await?.server.get("auth/token/lookup-self", Some(&token)).await?.ok() {
         Err(error) if error.is_forbidden() => Ok(false),
@@ -29,7 +29,7 @@ pub(super) async fn knows_root(nodes: &Nodes, keys: &KeyFile) -> Result<bool, Mi
     }
 }
 
-impl State<'_> {
+impl FullVaultRestore<'_> {
     /// Unseals Vault with the available keys, and plans again.
     pub(super) async fn unseal(&mut self) -> Result<(), RestoreError> {
         let mut seal = self.past.outline.seal.clone();
@@ -37,13 +37,13 @@ impl State<'_> {
         let given = KeyFile::new(&seal, &self.vault.keys.shares, &self.vault.keys, None);
         let mut before = self.keys_before().unwrap_or_default();
         before.unseal_threshold = seal.threshold;
-        nodes::follow(&mut self.nodes, &[&self.keys, &given, &before], OPENING).await.map_err(|error| {
+        nodes::wait_until_serving(&mut self.nodes, &[&self.keys, &given, &before], UNSEAL_TIMEOUT).await.map_err(|error| {
             let remedy = "pass this Vault's current unseal keys with --vault-keys. If its data is already \
              lost, empty the storage of every node and restart the nodes";
             refusal(Code::KeyMissing, format!("cannot save Vault's current data: {error}"), remedy)
         })?;
         self.start =
-            Start::Serving(Box::new(preflight::look(&self.reach, &self.nodes, &self.past).await?));
+            InitialVaultState::Serving(Box::new(preflight::check_target(&self.reach, &self.nodes, &self.past).await?));
         self.decide()
     }
 
@@ -54,7 +54,7 @@ impl State<'_> {
         token: &Token,
         paths: &[&'static str],
     ) -> Result<&'static str, RestoreError> {
-        let active = Patience::briefly(async |_| self.reach.nodes.active().await).await?;
+        let active = SnapshotRetryPolicy::retry_briefly(async |_| self.reach.nodes.active().await).await?;
         let canary = Canary::write(&active.server, token).await?;
         let mut sent = Err(ServerError::Config("no snapshot endpoint is available".to_owned()));
         for path in paths {
@@ -73,12 +73,12 @@ impl State<'_> {
         }
         let path = match sent {
             Ok(path) => path,
-            Err(error) => return Err(self.not_taken(error, canary).await),
+            Err(error) => return Err(self.handle_failed_upload(error, canary).await),
         };
         let began = Instant::now();
         while match &canary {
-            Some(canary) => !canary.is_gone().await && began.elapsed() < SETTLING,
-            None => began.elapsed() < RESTING,
+            Some(canary) => !canary.is_gone().await && began.elapsed() < SETTLE_TIMEOUT,
+            None => began.elapsed() < POST_UPLOAD_DELAY,
         } {
             tokio::time::sleep(PAUSE).await;
         }
@@ -87,11 +87,11 @@ impl State<'_> {
 
     /// Handles a failed upload. If Vault still has its old state, the unsealer's old keys are put
     /// back.
-    async fn not_taken(&self, error: ServerError, canary: Option<Canary<'_>>) -> RestoreError {
+    async fn handle_failed_upload(&self, error: ServerError, canary: Option<Canary<'_>>) -> RestoreError {
         let is_refused = matches!(error, ServerError::Refused { .. });
         let is_as_before = is_refused
             || match &canary {
-                Some(canary) => canary.stays(RESTING).await,
+                Some(canary) => canary.exists_after(POST_UPLOAD_DELAY).await,
                 None => false,
             };
         if let Some(canary) = canary {
@@ -99,12 +99,12 @@ impl State<'_> {
         }
         let mut words = format!("cannot restore the snapshot to Vault: {error}");
         let is_replaced =
-            self.secret.as_ref().is_some_and(|secret| secret.action == Action::Overwrite);
+            self.secret.as_ref().is_some_and(|secret| secret.action == RestoreAction::Overwrite);
         if let (Some(cluster), Some(before), true) =
             (&self.reach.cluster, self.keys_before(), is_replaced)
         {
             let is_back = is_as_before
-                && matches!(self.start, Start::Serving(_))
+                && matches!(self.start, InitialVaultState::Serving(_))
                 && cluster.put_keys(&before).await.is_ok();
             words += if is_back {
                 "; the unsealer's previous keys were restored"
@@ -116,25 +116,25 @@ impl State<'_> {
         refusal(
             error.code(),
             words,
-            if is_slow { RAISE } else { "check the Vault log, then run the same command again" },
+            if is_slow { READ_TIMEOUT_REMEDY } else { "check the Vault log, then run the same command again" },
         )
     }
 
     /// Initializes the first node and uploads the snapshot, skipping steps that an earlier run
     /// completed. The other nodes join afterward, because a node that misses the snapshot keeps the
     /// old keys and is locked out.
-    pub(super) async fn found(&mut self) -> Result<(), RestoreError> {
+    pub(super) async fn initialize_and_upload(&mut self) -> Result<(), RestoreError> {
         let first = match &self.start {
-            Start::Begun(first) => first.clone(),
+            InitialVaultState::Begun(first) => first.clone(),
             _ => {
-                let file = Private::begin(&self.first_keys)?;
-                let first = nodes::initialise(&self.nodes[0], &self.past.outline.seal).await?;
+                let file = PendingKeyFile::begin(&self.first_keys)?;
+                let first = nodes::initialize(&self.nodes[0], &self.past.outline.seal).await?;
                 file.finish(&first.bytes())?;
                 first
             }
         };
-        nodes::follow(&mut self.nodes[..1], &[&first, &self.keys], SETTLING).await?;
-        if Patience::briefly(async |_| knows_root(&self.reach.nodes, &first).await).await? {
+        nodes::wait_until_serving(&mut self.nodes[..1], &[&first, &self.keys], SETTLE_TIMEOUT).await?;
+        if SnapshotRetryPolicy::retry_briefly(async |_| accepts_root_token(&self.reach.nodes, &first).await).await? {
             let token = Token::new(first.root_token.clone().unwrap_or_default());
             self.sent_to = Some(self.send(&token, &[FORCE]).await?);
         }

@@ -1,0 +1,88 @@
+//! Raises a finding when the agent's disk is too full to encrypt a backup. Otherwise, the
+//! coordinators would notice only much later that backups have stopped.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use proto::v1;
+
+use crate::backup::BackupError;
+use crate::finding_kinds::AGENT_DISK_FULL;
+use crate::findings;
+
+/// Increase in free space at which the disk no longer counts as full. If a tenth of the earlier
+/// free space is more, that applies instead.
+const FREED_BYTES_MIN: u64 = 16 << 20;
+
+/// Tracks whether backups are failing because the disk that holds the state directory is full.
+pub(crate) struct AgentDiskMonitor {
+    directory: PathBuf,
+    /// Free bytes after the last backup that failed for lack of space, or `None` if the disk is not
+    /// full.
+    free_then: Mutex<Option<u64>>,
+}
+
+impl AgentDiskMonitor {
+    pub(crate) const fn under(directory: PathBuf) -> Self {
+        Self { directory, free_then: Mutex::new(None) }
+    }
+
+    /// Records the result of a backup.
+    pub(crate) fn record_result(&self, ended: &Result<v1::Point, BackupError>) {
+        let free_then = match ended {
+            Ok(_) => None,
+            Err(error) if error.is_local_disk_full() => {
+                Some(free_bytes(&self.directory).unwrap_or_default())
+            }
+            // Other errors reveal nothing about the disk.
+            Err(_) => return,
+        };
+        *self.free_then.lock().unwrap_or_else(PoisonError::into_inner) = free_then;
+    }
+
+    /// Returns the finding while the disk is full.
+    pub(crate) fn finding(&self) -> Option<v1::Finding> {
+        let mut free_then = self.free_then.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_room =
+            |then| free_bytes(&self.directory).is_ok_and(|now| has_freed_space(then, now));
+        if free_then.is_some_and(has_room) {
+            *free_then = None;
+        }
+        free_then.map(|_| {
+            let message = "the last backup failed and was discarded because the disk on the agent's host is full";
+            findings::raise(&AGENT_DISK_FULL, "", message)
+        })
+    }
+}
+
+/// Returns the free bytes available to non-root users.
+fn free_bytes(directory: &Path) -> std::io::Result<u64> {
+    let space = rustix::fs::statvfs(directory)?;
+    Ok(space.f_bavail.saturating_mul(space.f_frsize))
+}
+
+/// Returns whether enough space has been freed since a failed backup for another one to fit.
+const fn has_freed_space(free_then: u64, free_now: u64) -> bool {
+    let part = free_then / 10;
+    let more = if part > FREED_BYTES_MIN { part } else { FREED_BYTES_MIN };
+    free_now >= free_then.saturating_add(more)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_recovers_once_enough_space_is_freed() {
+        const MIB: u64 = 1 << 20;
+        for (then, now, expected) in [
+            (0, 0, false),
+            (0, 15 * MIB, false),
+            (0, 16 * MIB, true),
+            (1000 * MIB, 1050 * MIB, false),
+            (1000 * MIB, 1100 * MIB, true),
+        ] {
+            assert_eq!(has_freed_space(then, now), expected, "{then} {now}");
+        }
+    }
+}

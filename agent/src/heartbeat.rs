@@ -1,0 +1,161 @@
+//! Agent heartbeat, which ensures that only one instance of a cluster's agent is active.
+//!
+//! A cloned machine, a restored volume or a second replica runs from a copy of the agent's
+//! directory and has the same identity. Every instance sends a heartbeat every few seconds, and the
+//! coordinators keep all but one on standby. A backup requires a recent confirmation.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::env::Env;
+use proto::fleet_client::FleetClient;
+use proto::v1::backup_client::BackupClient;
+use proto::v1::{AgentProcess, AgentVersion, AttendRequest};
+use proto_types::{Code, Level, SessionId};
+
+use crate::backup::BackupError;
+use crate::retry_log::{RetryLog, retry_delays};
+
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum backoff while the coordinators reject the agent. Each rejected request adds an audit
+/// event.
+const REJECTED_BACKOFF_MAX: Duration = Duration::from_secs(600);
+/// How long a confirmation from the coordinators stays valid.
+const FRESH_MS: u64 = 10_000;
+/// Timeout for the final heartbeat at shutdown.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the agent's version, as reported to the coordinators.
+pub(crate) fn version() -> AgentVersion {
+    AgentVersion {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        level: Level::NEWEST.get().into(),
+    }
+}
+
+/// This process's identity and its latest active or standby status.
+#[derive(Clone)]
+pub(crate) struct AgentHeartbeatSender {
+    client: Arc<FleetClient>,
+    env: Env,
+    process: AgentProcess,
+    waits: RetryLog,
+    now: Arc<Mutex<AgentActivity>>,
+}
+
+#[derive(Default)]
+struct AgentActivity {
+    /// When the agent was last confirmed as active.
+    let_act_ms: Option<u64>,
+    /// When and why the agent was put on standby.
+    held: Option<(u64, String)>,
+}
+
+impl AgentHeartbeatSender {
+    /// Creates the heartbeat for an agent with the given directory ID and location ID.
+    pub(crate) fn new(
+        client: Arc<FleetClient>,
+        env: Env,
+        directory: SessionId,
+        place: SessionId,
+    ) -> Self {
+        // A sandbox may hide /proc/sys.
+        let mut host_files = ["/proc/sys/kernel/hostname", "/etc/hostname"].into_iter();
+        let host = host_files.find_map(|path| std::fs::read_to_string(path).ok());
+        let host = host.unwrap_or_else(|| "an unknown host".to_owned());
+        let process = AgentProcess {
+            directory_id: Bytes::copy_from_slice(directory.as_bytes()),
+            place_id: Bytes::copy_from_slice(place.as_bytes()),
+            host: host.trim().to_owned(),
+            started_ms: env.clock.now().as_millis(),
+            acts: false,
+        };
+        let waits = RetryLog::new("another agent", env.clock.clone());
+        Self { client, env, process, waits, now: Arc::default() }
+    }
+
+    /// Fails if this instance is on standby. Sends a heartbeat first unless there is a recent
+    /// confirmation.
+    pub(crate) async fn require_active(&self) -> Result<(), BackupError> {
+        let let_act_ms = self.with(|now| now.let_act_ms);
+        let now_ms = self.env.clock.elapsed_millis();
+        if let_act_ms.is_some_and(|at| now_ms.saturating_sub(at) < FRESH_MS) {
+            return Ok(());
+        }
+        self.send_heartbeat(false).await
+    }
+
+    /// Returns whether another instance is known to be active.
+    pub(crate) fn is_standby(&self) -> bool {
+        self.with(|now| now.held.is_some())
+    }
+
+    /// Sends a heartbeat every few seconds, forever.
+    pub(crate) async fn run(&self) -> Infallible {
+        let mut delays = retry_delays(HEARTBEAT_INTERVAL, REJECTED_BACKOFF_MAX);
+        let mut delay = HEARTBEAT_INTERVAL;
+        let fleet = RetryLog::new("fleet", self.env.clock.clone());
+        loop {
+            tokio::time::sleep(delay).await;
+            let said = self.send_heartbeat(false).await;
+            match &said {
+                Ok(()) | Err(BackupError::Held(_)) => fleet.succeeded(),
+                // Before the first confirmation, the code that opens the session reports the error.
+                Err(error) if self.with(|now| now.let_act_ms.is_some()) => {
+                    fleet.failed(error.code(), error);
+                }
+                Err(_) => {}
+            }
+            delay = match said {
+                Err(error) if !error.code().is_retryable() => delays.next().unwrap_or(REJECTED_BACKOFF_MAX),
+                Ok(()) | Err(_) => {
+                    delays = retry_delays(HEARTBEAT_INTERVAL, REJECTED_BACKOFF_MAX);
+                    HEARTBEAT_INTERVAL
+                }
+            };
+        }
+    }
+
+    /// Announces shutdown, so that another instance can take over without waiting for a timeout.
+    pub(crate) async fn leave(&self) {
+        let _ = tokio::time::timeout(LEAVE_TIMEOUT, self.send_heartbeat(true)).await;
+    }
+
+    fn with<T>(&self, look: impl FnOnce(&mut AgentActivity) -> T) -> T {
+        look(&mut self.now.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    async fn send_heartbeat(&self, leaves: bool) -> Result<(), BackupError> {
+        let now_ms = self.env.clock.elapsed_millis();
+        let request = self.with(|now| AttendRequest {
+            process: Some(AgentProcess { acts: now.let_act_ms.is_some(), ..self.process.clone() }),
+            waits_ms: now.held.as_ref().map_or(0, |(since, _)| now_ms.saturating_sub(*since)),
+            leaves,
+            agent: Some(version()),
+        });
+        let asked =
+            self.client.call("checking whether this agent is the active instance", |channel| {
+                let request = request.clone();
+                async move { BackupClient::new(channel).attend(request).await }
+            });
+        let held = match asked.await {
+            Ok(answer) => answer.held,
+            // Older coordinators never put an agent on standby.
+            Err(error) if error.code() == Code::UnsupportedVersion => String::new(),
+            Err(error) => return Err(error.into()),
+        };
+        if held.is_empty() {
+            self.with(|now| *now = AgentActivity { let_act_ms: Some(now_ms), held: None });
+            self.waits.succeeded();
+            return Ok(());
+        }
+        self.with(|now| {
+            let since = now.held.take().map_or(now_ms, |(since, _)| since);
+            *now = AgentActivity { let_act_ms: None, held: Some((since, held.clone())) };
+        });
+        self.waits.failed(Code::Busy, &held);
+        Err(BackupError::Held(held))
+    }
+}

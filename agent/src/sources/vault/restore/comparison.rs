@@ -1,0 +1,46 @@
+//! Compares the live state of a Vault with the backup. Performs no I/O.
+
+use super::super::records;
+use super::preflight::InspectedSnapshot;
+
+/// Differences between two decrypted snapshots.
+#[derive(Default)]
+pub(super) struct SnapshotComparison {
+    /// Paths of the secrets and mounts that differ, each with a description.
+    pub(super) differing: Vec<(String, &'static str)>,
+    /// Changed mounts of non-KV engines, which write data on their own.
+    pub(super) moved: Vec<String>,
+    pub(super) compared: u64,
+}
+
+/// Compares two snapshots. Returns `None` if either could not be decrypted.
+pub(super) fn compare(past: &InspectedSnapshot, now: &InspectedSnapshot) -> Option<SnapshotComparison> {
+    let (past, now) = (&past.opened.as_ref()?.catalog, &now.opened.as_ref()?.catalog);
+    let mut there: std::collections::BTreeMap<_, _> = records::all(now).collect();
+    let mut verdict = SnapshotComparison::default();
+    let is_kv =
+        |path: &str| past.mounts.iter().any(|of| of.path == path && of.kv_version.is_some());
+    for (path, record) in records::all(past) {
+        verdict.compared += 1;
+        match there.remove(path) {
+            None => verdict.differing.push((path.to_owned(), "only in the backup")),
+            Some(other) if other.mark == record.mark => {}
+            Some(_) if past.secrets.contains_key(path) || is_kv(path) => {
+                verdict.differing.push((path.to_owned(), "differs"))
+            }
+            Some(_) => verdict.moved.push(path.to_owned()),
+        }
+    }
+    // Ignore extra mounts, because a newer Vault version adds its own.
+    let more = there.into_keys().filter(|path| now.secrets.contains_key(*path));
+    verdict.differing.extend(more.map(|path| (path.to_owned(), "not in the backup")));
+    verdict.differing.sort();
+    Some(verdict)
+}
+
+/// Returns whether two snapshots have the same encrypted root key and encrypted secret versions.
+/// Nothing else can be compared without keys.
+pub(super) fn is_same_ciphertext(past: &InspectedSnapshot, now: &InspectedSnapshot) -> bool {
+    (&past.outline.generation, past.outline.versioned)
+        == (&now.outline.generation, now.outline.versioned)
+}

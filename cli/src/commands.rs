@@ -1,0 +1,29 @@
+//! The CLI commands, with one module per command group. Each module defines its arguments, calls
+//! into the other crates and prints the result.
+
+pub mod about;
+pub mod agent;
+mod archive;
+pub mod audit;
+pub mod backup;
+pub mod changes;
+pub mod cluster;
+mod confirm_time;
+pub mod consul;
+pub mod coordinator;
+pub mod explain;
+pub mod finding;
+pub mod fleet;
+pub mod key;
+pub mod neuvector;
+pub mod node;
+pub mod open_backup;
+pub mod operator;
+pub mod backup_history;
+pub mod pending;
+pub mod policy;
+pub mod restore;
+pub mod snapshot;
+pub mod source;
+pub mod status;
+pub mod vault;

@@ -1,0 +1,88 @@
+//! Shared code for the commands that read Vault and Consul snapshot files: validation and the
+//! common summary.
+
+use std::path::Path;
+
+use agent::escape::{self, plain};
+use agent_archive::{ArchiveError, Product, Server, Snapshot};
+use proto_types::{ByteCount, LogTime, count};
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::datetime;
+
+/// Returns a function that converts a flaw in the file at `path` into an error.
+pub(super) fn flaw_to_error(path: &Path) -> impl Fn(ArchiveError) -> CliError {
+    move |flaw| {
+        CliError::new(flaw.code(), format!("{}: {flaw}", escape::path(path)))
+            .with_remedy(flaw.remedy())
+    }
+}
+
+pub(super) fn open(path: &Path) -> Result<Snapshot> {
+    agent::archives::open_file(path).map_err(flaw_to_error(path))
+}
+
+/// Returns whether `name` equals `folder` or is a path below it.
+pub(super) fn is_within(name: &[u8], folder: &str) -> bool {
+    let folder = folder.trim_matches('/').as_bytes();
+    folder.is_empty()
+        || name.strip_prefix(folder).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+}
+
+/// Summary of an intact snapshot.
+#[derive(Serialize)]
+pub(super) struct ArchiveView<'a> {
+    file: String,
+    product: Product,
+    index: u64,
+    term: u64,
+    /// Snapshot time according to the server's clock.
+    taken: String,
+    #[serde(skip)]
+    taken_at: LogTime,
+    state_bytes: u64,
+    records: u64,
+    servers: &'a [Server],
+}
+
+impl<'a> ArchiveView<'a> {
+    pub(super) fn of(path: &Path, snapshot: &'a Snapshot) -> Self {
+        let (meta, taken) = (&snapshot.archive.meta, snapshot.archive.taken);
+        let taken_at = LogTime::from_millis(taken.saturating_mul(1000));
+        Self {
+            file: escape::path(path),
+            product: snapshot.product,
+            index: meta.index,
+            term: meta.term,
+            taken: datetime::rfc3339(taken_at),
+            taken_at,
+            state_bytes: meta.size,
+            records: snapshot.records,
+            servers: meta.servers(),
+        }
+    }
+
+    /// Returns the summary as pairs of label and text.
+    pub(super) fn rows(&self, context: &Context) -> Vec<(&'static str, String)> {
+        let Self { file, index, term, .. } = self;
+        let (taken, product) =
+            (datetime::local(self.taken_at, context.now.time_zone()), self.product.name());
+        let servers: Vec<String> = self.servers.iter().map(|server| plain(&server.id)).collect();
+        let (records, bytes) = (count(self.records, "record"), ByteCount::new(self.state_bytes));
+        vec![
+            ("file", format!("{file} ({product} snapshot)")),
+            ("taken", format!("{taken} (Raft index {index}, term {term})")),
+            ("servers", servers.join(", ")),
+            ("intact", format!("gzip, tar, members and checksums are valid; {records} in {bytes}")),
+        ]
+    }
+}
+
+/// Formats pairs of label and text with aligned labels.
+pub(super) fn labeled_rows(rows: &[(&str, String)]) -> String {
+    let rows: Vec<(&str, &str)> =
+        rows.iter().map(|(label, text)| (*label, text.as_str())).collect();
+    crate::output::labeled_rows(&rows)
+}

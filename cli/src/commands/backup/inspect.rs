@@ -1,0 +1,196 @@
+//! `strongroom backup show`: the details of one backup. Listing its items needs a key.
+
+use std::path::PathBuf;
+
+use agent::inspect::{self, ItemListing};
+use agent::escape::plain;
+use agent::stored_text;
+use clap::Args;
+use proto::v1;
+use proto::v1::ReadPurpose;
+use proto::v1::catalog_client::CatalogClient;
+use proto::v1::get_point_request::Which;
+use proto_types::ByteCount;
+use serde::Serialize;
+
+use super::super::open_backup::{LocatedPoint, OptionalKeyArgs, TrustView, open_export_file, find_in_fleet, require_intact};
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::operator;
+use crate::output::TextTable;
+use crate::commands::backup_history::{BackupRef, ItemArgs, ObjectSelectorArgs};
+use crate::views::PointView;
+
+// One backup: on the coordinators, or in an export file.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct BackupSelectionArgs {
+    /// A backup ID such as harbour@12, or a cluster name for its newest backup
+    #[arg(value_name = "CLUSTER[@NUMBER]", value_parser = BackupRef::parse, group = "which")]
+    point: Option<BackupRef>,
+    /// The same as the CLUSTER argument
+    #[arg(long, value_name = "NAME", value_parser = BackupRef::parse, group = "which")]
+    cluster: Option<BackupRef>,
+    /// Read this export file instead of contacting the coordinators
+    #[arg(long, value_name = "FILE", group = "which")]
+    pub from: Option<PathBuf>,
+}
+
+/// Arguments of `backup show`.
+#[derive(Debug, Args)]
+#[command(group(clap::ArgGroup::new("which")))]
+#[command(after_help = "Examples:
+  # Show the newest backup of a cluster
+  strongroom backup show harbour
+  # List the objects that a backup has in one namespace
+  strongroom backup show harbour@12 -n shop --kek kek.key
+  # Include hashes and the coordinators that store each bundle
+  strongroom backup show harbour@12 -o wide")]
+pub struct ShowArgs {
+    #[command(flatten)]
+    which: BackupSelectionArgs,
+    #[command(flatten)]
+    items: ItemArgs,
+    #[command(flatten)]
+    labels: ObjectSelectorArgs,
+    #[command(flatten)]
+    key: OptionalKeyArgs,
+}
+
+impl BackupSelectionArgs {
+    pub(super) fn backup(&self) -> Option<&BackupRef> {
+        self.point.as_ref().or(self.cluster.as_ref())
+    }
+
+    /// Fails unless a backup is selected. Call it before prompting for a key.
+    pub(super) fn require(&self) -> Result<()> {
+        if self.from.is_some() || self.backup().is_some() { Ok(()) } else { Err(none_selected()) }
+    }
+
+    /// Locates the backup. With `partial`, a damaged export file yields its intact parts.
+    pub(super) async fn find(&self, context: &Context, partial: bool) -> Result<LocatedPoint> {
+        match (&self.from, self.backup()) {
+            (Some(file), _) => open_export_file(context, file, partial).await,
+            (None, Some(backup)) => {
+                find_in_fleet(context, &backup.cluster, backup.selector(), ReadPurpose::Drill).await
+            }
+            (None, None) => Err(none_selected()),
+        }
+    }
+}
+
+fn none_selected() -> CliError {
+    CliError::usage("no backup is selected").with_remedy(
+        "pass a cluster name, a backup ID such as harbour@12, or --from FILE for an export",
+    )
+}
+
+#[derive(Serialize)]
+struct ShowView {
+    #[serde(flatten)]
+    point: PointView,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trust: Option<TrustView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    contents: Option<Vec<ItemListing>>,
+}
+
+pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> {
+    arguments.which.require()?;
+    let labels = arguments.labels.parse()?;
+    let key = arguments.key.read()?;
+    if key.is_none() && !(arguments.items.is_empty() && labels.selects_all()) {
+        return Err(CliError::usage(
+            "-n, -l and --source filter a backup's items, and listing them needs a key",
+        )
+        .with_remedy("pass --kek, --share, --shares or --recovery-key"));
+    }
+    let mut backup = arguments.which.backup().cloned();
+    let (mut trust, mut contents, mut is_whole) = (None, None, Ok(()));
+    if let Some(key) = &key {
+        let opened = arguments.which.find(context, true).await?.open(key, context).await?;
+        let wanted = arguments.items.choose(labels, &[&opened], context).await;
+        opened.store().end().await;
+        let wanted = wanted?;
+        let items = opened.manifest().items.iter().zip(inspect::show(&opened));
+        contents = Some(items.filter(|(item, _)| wanted(item)).map(|(_, shown)| shown).collect());
+        (trust, is_whole) = (Some(TrustView::of(&opened)), require_intact(&opened));
+        // A newer backup may have been committed since.
+        backup.iter_mut().for_each(|backup| backup.sequence = Some(opened.info().sequence));
+    }
+    let point = match &backup {
+        Some(backup) => get(backup, context).await?,
+        None => {
+            // Accept a damaged file only with a key, which is needed to report the lost items.
+            let found = arguments.which.find(context, key.is_some()).await?;
+            let safety_file = found.store.is_safety_file();
+            PointView { safety_file, ..PointView::from(found.store.point()) }
+        }
+    };
+    let view = ShowView { point, trust, contents };
+    if let Some(trust) = &view.trust {
+        trust.warn(&context.screen);
+    }
+    context.screen.show(&view, |view| {
+        let mut text = view.point.describe(context.now.time_zone());
+        if let Some(items) = &view.contents {
+            text.push('\n');
+            text.push_str(&item_rows(items));
+        }
+        text
+    })?;
+    is_whole
+}
+
+/// Fetches the backup's catalog entry, including the coordinators that store each bundle.
+async fn get(name: &BackupRef, context: &Context) -> Result<PointView> {
+    let (_, client) = operator::connect(context)?;
+    let request = v1::GetPointRequest {
+        cluster_name: name.cluster.clone(),
+        which: Some(
+            name.sequence.map_or(Which::Newest(true), |number| Which::Sequence(number.get())),
+        ),
+        stale: false,
+    };
+    let answer = client
+        .call("looking up the backup", |channel| {
+            let request = request.clone();
+            async move { CatalogClient::new(channel).get_point(request).await }
+        })
+        .await?;
+    Ok(PointView::from(&answer.point.unwrap_or_default()))
+}
+
+fn item_rows(items: &[ItemListing]) -> String {
+    // Paths are relative to their source.
+    let has_several = items.iter().any(|item| item.source != items[0].source);
+    let heads = ["SOURCE", "KIND", "MODE", "SIZE", "BUNDLE", "PATH"];
+    let first = usize::from(!has_several);
+    let mut rows = TextTable::new(&heads[first..]);
+    for item in items {
+        let path = match &item.link_target {
+            Some(target) => format!("{} -> {}", shown_path(item), plain(target)),
+            None => shown_path(item) + &description_suffix(item),
+        };
+        let cells = [
+            item.source.clone(),
+            item.kind.to_owned(),
+            format!("{:04o}", item.mode),
+            ByteCount::new(item.size).to_string(),
+            if item.secret { "key" } else { "config" }.to_owned(),
+            path,
+        ];
+        rows.push(&cells[first..]);
+    }
+    rows.render()
+}
+
+/// Returns a record's description, formatted as a suffix for its path.
+pub(super) fn description_suffix(item: &ItemListing) -> String {
+    let about = item.about.as_deref().map(stored_text::description);
+    about.map(|about| format!(" ({})", plain(&about))).unwrap_or_default()
+}
+
+pub(super) fn shown_path(item: &ItemListing) -> String {
+    if item.path.is_empty() { ".".to_owned() } else { plain(&item.path) }
+}

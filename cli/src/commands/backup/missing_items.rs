@@ -1,0 +1,156 @@
+//! History searches for `restore`: locates items that a restore did not find, and checks what later
+//! backups contain.
+
+use agent::OpenedPoint;
+use agent::history::{self, History, ItemNameMatcher, HistoryReader, BackupView, SearchDepth, HistoryItemFilter};
+use agent::escape::plain;
+use bundle::Item;
+
+use super::history::{manifest_progress, pattern};
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::quoted;
+use crate::commands::open_backup::PointKey;
+use crate::commands::backup_history::{FleetBackupReader, path_of};
+use crate::commands::restore::RestoreArgs;
+use crate::datetime;
+
+/// Searches the cluster's backups with a sequence number above `after`.
+async fn search(
+    opened: &OpenedPoint,
+    key: &PointKey,
+    after: u64,
+    what: (&HistoryItemFilter, SearchDepth),
+    context: &Context,
+) -> Result<History> {
+    let fleet = FleetBackupReader::connect(context)?;
+    let mut points = fleet.points(&opened.info().cluster_name, None).await?;
+    points.retain(|point| point.sequence.get() > after);
+    let heads = fleet.heads()?;
+    let reader = HistoryReader::with(opened, vec![key.opener()], &heads);
+    let (bar, listener) = manifest_progress(context);
+    let found = history::search(&reader, &points, what, &listener).await;
+    bar.finish_and_clear();
+    Ok(found?)
+}
+
+/// Searches the backups that are newer than `opened`.
+pub(crate) async fn search_newer(
+    opened: &OpenedPoint,
+    key: &PointKey,
+    wanted: &HistoryItemFilter,
+    context: &Context,
+) -> Result<History> {
+    search(opened, key, opened.info().sequence.get(), (wanted, SearchDepth::Beginning), context).await
+}
+
+/// The selection of a restore that matched nothing.
+pub(crate) struct UnmatchedRestore<'a> {
+    pub(crate) opened: &'a OpenedPoint,
+    pub(crate) key: &'a PointKey,
+    pub(crate) wanted: HistoryItemFilter,
+    /// The requested names, as the user typed them.
+    pub(crate) names: &'a [String],
+    /// The command line of the restore.
+    pub(crate) arguments: &'a RestoreArgs,
+    /// Whether a label selector was used. Labels are known only for decrypted items.
+    pub(crate) is_by_label: bool,
+    /// The `--kind` values that name no kind in this backup.
+    pub(crate) unknown_kinds: Vec<String>,
+}
+
+impl UnmatchedRestore<'_> {
+    /// Extends the restore's error with where the item can be found.
+    pub(crate) async fn explain(&self, error: CliError, context: &Context) -> CliError {
+        let info = self.opened.info();
+        let cluster = &info.cluster_name;
+        let here = BackupView::of(self.opened, &self.wanted);
+        let is_called_so = !here.items.is_empty();
+        let items = &self.opened.manifest().items;
+        // An item with the exact name was excluded for another reason, so suggesting it would not
+        // help.
+        let is_called = |name: &str, item: &Item| ItemNameMatcher::new(name, None, &[]).matches(item);
+        let alike =
+            |name: &String| history::nearest(name, items).filter(|item| !is_called(name, item));
+        let alike = || self.names.iter().find_map(alike);
+        if let Some(item) = here.items.iter().next().or_else(alike) {
+            let path = plain(&path_of(item));
+            if self.is_by_label && is_called_so {
+                let words = format!(
+                    "{}; the backup contains {path}, but its labels do not match",
+                    error.message()
+                );
+                return CliError::new(error.code(), words);
+            }
+            let words = format!("{}; the backup contains {path}", error.message());
+            let remedy = format!("to restore it, pass --include {}", quoted(&pattern(item, info)));
+            return CliError::new(error.code(), words).with_remedy(remedy);
+        }
+        if self.arguments.from.is_some() {
+            return error.with_remedy(
+                "an export file contains one backup. To search all backups, run `strongroom backup history OBJECT`; \
+                 to search several files, repeat --from",
+            );
+        }
+        let found = search(self.opened, self.key, 0, (&self.wanted, SearchDepth::Found), context);
+        let history = match found.await {
+            Ok(history) => history,
+            Err(failed) => {
+                context.screen.warn(&format!("could not search the other backups: {failed}"));
+                return error;
+            }
+        };
+        let newest = history.seen.last().filter(|seen| !seen.items.is_empty());
+        let Some((seen, item)) = newest.and_then(|seen| Some((seen, seen.items.iter().next()?)))
+        else {
+            let unread = match history.unread.len() {
+                0 => String::new(),
+                more => format!("; {more} more could not be read with this key"),
+            };
+            let is_here = |item: &&Item| self.names.iter().any(|name| is_called(name, item));
+            if let Some(item) = items.iter().find(is_here) {
+                let (path, source) = (plain(&path_of(item)), plain(&item.key.source));
+                let words = format!(
+                    "{}; the backup contains {path} in source {source}, but another flag excludes it",
+                    error.message()
+                );
+                return CliError::new(error.code(), words);
+            }
+            if let Some(kind) = self.unknown_kinds.first() {
+                let message =
+                    format!("--kind {}: this backup has no kind with that name", plain(kind));
+                return CliError::new(error.code(), message).with_remedy(format!(
+                    "check the spelling with `kubectl api-resources`; if its CRD was deleted, `strongroom backup \
+                     history {} --cluster {cluster}` searches older backups",
+                    quoted(&plain(kind))
+                ));
+            }
+            let others = match (history.unread.len(), history.seen.len()) {
+                (0, _) => format!("no other backup of {cluster} contains it either"),
+                (_, seen) => format!("it is in none of the {seen} backups that were read"),
+            };
+            let words = format!("{}; {others}{unread}", error.message());
+            return CliError::new(error.code(), words);
+        };
+        let path = path_of(item);
+        let more = match seen.items.len() {
+            1 => String::new(),
+            number => format!(" (and {} more)", number - 1),
+        };
+        let words = format!(
+            "{}; {}{more}{} is in {cluster}@{}, committed {}: {}",
+            error.message(),
+            plain(&path),
+            if self.is_by_label { " (labels not checked)" } else { "" },
+            seen.info.sequence,
+            datetime::local(seen.info.committed_ms, context.now.time_zone()),
+            self.arguments.how_to_select(&format!("{cluster}@{}", seen.info.sequence)),
+        );
+        let remedy = format!(
+            "to list its versions and the command that restores each, run \
+             `strongroom backup history {} --cluster {cluster} -o wide` with the same key",
+            quoted(&path)
+        );
+        CliError::new(error.code(), words).with_remedy(remedy)
+    }
+}

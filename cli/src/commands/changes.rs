@@ -1,0 +1,248 @@
+//! `strongroom changes`: shows the changes in one or more clusters since a point in time. Each
+//! cluster is read separately, and `view` groups related changes.
+
+mod view;
+
+use std::collections::BTreeSet;
+
+use agent::history::{self, BackupComparison, DiffDetail, ComparedBackup, Timeline, RenderedChange, UnreadBackups, HistoryItemFilter};
+use agent::point_store::PointInfo;
+use agent::progress::NoProgress;
+use bundle::{ItemKind, BundleOrigin};
+use clap::Args;
+use futures::{StreamExt, stream};
+use proto::v1;
+use proto_types::{Code, LogTime, Sequence};
+
+use super::open_backup::{PointKey, SeveralKeyArgs};
+use super::backup_history::{FleetBackupReader, ItemArgs, DiffOutputArgs, ClusterBackups};
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::count;
+use crate::selector::{Selector, SelectorArgs, unknown_cluster};
+use crate::datetime::TimeArgumentUsage;
+use view::ChangesView;
+
+/// Number of clusters read concurrently. Each issues several requests.
+const CLUSTERS_AT_ONCE: usize = 4;
+/// Maximum number of clusters named in an error.
+const NAMED_MAX: usize = 10;
+
+/// Arguments of `changes`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Show what changed in one cluster in the last hour
+  strongroom changes harbour --kek kek.key
+  # Show what changed in production since 14:00
+  strongroom changes --since 14:00 -l env=prod --shares
+  # List the changed objects in one namespace, without diffs
+  strongroom changes harbour -n shop --since yesterday --brief --kek kek.key")]
+pub struct ChangesArgs {
+    /// The clusters to read [default: all]
+    #[arg(value_name = "CLUSTER", value_delimiter = ',', conflicts_with_all = ["cluster", "selector"])]
+    cluster_name: Vec<String>,
+    /// Start of the time range, such as 14:00, "yesterday 22:00" or "2h ago"
+    #[arg(long, value_name = "TIME", default_value = "1h ago")]
+    pub since: String,
+    /// End of the time range [default: now]
+    #[arg(long, value_name = "TIME")]
+    pub until: Option<String>,
+    #[command(flatten)]
+    selector: SelectorArgs,
+    /// The same as the CLUSTER argument; separate several with commas, or repeat the flag
+    #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with = "selector")]
+    pub cluster: Vec<String>,
+    #[command(flatten)]
+    items: ItemArgs,
+    /// Include routine changes: file timestamps, counters and the raw bytes of snapshots
+    #[arg(long)]
+    pub all: bool,
+    #[command(flatten)]
+    lines: DiffOutputArgs,
+    #[command(flatten)]
+    keys: SeveralKeyArgs,
+}
+
+/// The query that is run for each cluster.
+struct ChangesQuery<'a> {
+    fleet: &'a FleetBackupReader,
+    keys: &'a [PointKey],
+    since: LogTime,
+    until: Option<LogTime>,
+    items: &'a ItemArgs,
+    wanted: HistoryItemFilter,
+    is_full: bool,
+}
+
+/// The changes found in one cluster.
+struct ClusterChanges {
+    /// Contains only the steps in the requested time range.
+    timeline: Timeline,
+    /// The diff of each pair in each timeline step.
+    told: Vec<Vec<RenderedChange>>,
+    /// Commit time of the cluster's latest backup.
+    newest: LogTime,
+    unread: UnreadBackups,
+    /// Backups that were pruned while being read.
+    removed: Vec<Sequence>,
+    is_origin_proven: bool,
+    /// Whether the cluster has or had any requested item.
+    has_any: bool,
+    /// The `-n` values that match a current or former item.
+    namespaces: BTreeSet<String>,
+    /// Sources that are stateful servers. A change-triggered backup carries them over without
+    /// reading them.
+    servers: Vec<String>,
+}
+
+pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()> {
+    let since = context.parse_time("--since", &arguments.since, TimeArgumentUsage::Since)?;
+    let until = arguments.until.as_ref();
+    let until = until.map(|text| context.parse_time("--until", text, TimeArgumentUsage::Until(Some(&since))));
+    let (since, until) = (since.time, until.transpose()?.map(|until| until.time));
+    if until.is_some_and(|until| until < since) {
+        return Err(CliError::usage("--until is before --since"));
+    }
+    let labels = arguments.selector.parse()?;
+    let keys = arguments.keys.read()?;
+    let fleet = FleetBackupReader::connect(context)?;
+    let clusters = select_clusters(arguments, &labels, fleet.clusters().await?)?;
+    let (wanted, is_full) = (arguments.items.all(), arguments.lines.full);
+    let items = &arguments.items;
+    let question = ChangesQuery { fleet: &fleet, keys: &keys, since, until, items, wanted, is_full };
+    let bar = context.screen.count_bar().with_message("clusters");
+    bar.set_length(clusters.len() as u64);
+    let answers = stream::iter(&clusters)
+        .map(|cluster| async { (cluster.name.as_str(), question.run_for_cluster(cluster, context).await) })
+        .buffer_unordered(CLUSTERS_AT_ONCE)
+        .inspect(|_| bar.inc(1));
+    let mut answers: Vec<(&str, Result<Option<ClusterChanges>>)> = answers.collect().await;
+    bar.finish_and_clear();
+    answers.sort_by_key(|(name, _)| *name);
+    let lacks_it = |answer: &Option<ClusterChanges>| {
+        answer.as_ref().is_none_or(|of| !of.has_any && of.unread.is_empty())
+    };
+    if let Some(error) = arguments.items.no_match_error(&count(answers.len() as u64, "cluster"))
+        && answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(lacks_it))
+    {
+        return Err(error);
+    }
+    // A cluster that could not be read may have the namespace.
+    if require_fully_read(&answers).is_ok() {
+        let read = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()?.as_ref());
+        items.warn_unmatched(&read.flat_map(|answer| answer.namespaces.clone()).collect(), context);
+    }
+    let view = ChangesView::of(&answers, (since, until), arguments, context.now.time_zone());
+    context.screen.show(&view, |view| view.describe(&arguments.lines))?;
+    require_fully_read(&answers)
+}
+
+/// Returns the selected clusters. Fails if there are none.
+fn select_clusters(
+    arguments: &ChangesArgs,
+    labels: &Selector,
+    mut all: Vec<v1::Cluster>,
+) -> Result<Vec<v1::Cluster>> {
+    let names = [&arguments.cluster[..], &arguments.cluster_name].concat();
+    if let Some(name) = names.iter().find(|name| all.iter().all(|of| of.name != **name)) {
+        return Err(unknown_cluster(name));
+    }
+    if all.is_empty() {
+        return Err(CliError::new(Code::NothingMatches, "no clusters are enrolled")
+            .with_remedy("enroll one with `strongroom cluster enroll NAME`"));
+    }
+    all.retain(|cluster| names.is_empty() || names.contains(&cluster.name));
+    labels.select(all)
+}
+
+impl ChangesQuery<'_> {
+    /// Returns `None` if the cluster has no backup yet.
+    async fn run_for_cluster(&self, cluster: &v1::Cluster, context: &Context) -> Result<Option<ClusterChanges>> {
+        if cluster.head_sequence == 0 {
+            return Ok(None);
+        }
+        let past = self.fleet.open_history(&cluster.name, Some(self.since), self.keys, context).await?;
+        let answer = self.read(&past).await;
+        past.opened.store().end().await;
+        let mut answer = answer?;
+        answer.removed = self.fleet.take_removed(&cluster.name, &mut answer.unread).await?;
+        Ok(Some(answer))
+    }
+
+    async fn read(&self, past: &ClusterBackups) -> Result<ClusterChanges> {
+        let is_later =
+            |info: &&PointInfo| self.until.is_some_and(|until| info.committed_ms > until);
+        // Include the first backup after the range, which closes a gap if there is one.
+        let points =
+            &past.points[past.points.iter().take_while(is_later).count().saturating_sub(1)..];
+        let reader = past.reader(self.keys);
+        let what = (&self.wanted, Some(self.since));
+        let (mut timeline, mut unread) =
+            history::timeline(&reader, points, what, &NoProgress).await?;
+        let has_any = !timeline.steps.is_empty()
+            || past.opened.manifest().items.iter().any(|item| (self.wanted)(item));
+        let changed = timeline
+            .steps
+            .iter()
+            .flat_map(|step| &step.pairs)
+            .flat_map(|pair| pair.sides())
+            .flatten();
+        let namespaces =
+            self.items.matched_namespaces(changed.chain(&past.opened.manifest().items));
+        timeline.keep_within(self.since, self.until);
+        let comparisons = timeline.steps.iter().map(|step| {
+            let infos = [step.newer + 1, step.newer].map(|place| &timeline.points[place].info);
+            let side =
+                |at: usize| ComparedBackup { reader: &reader, info: infos[at], beside: &step.beside[at] };
+            BackupComparison { sides: [side(0), side(1)], pairs: &step.pairs }
+        });
+        let detail = DiffDetail { is_full: self.is_full, has_homes: true };
+        let told = history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?;
+        unread.extend(told.iter().flatten().filter_map(|told| told.unread.clone()));
+        unread.sort_by_key(|(sequence, _)| std::cmp::Reverse(*sequence));
+        unread.dedup_by_key(|(sequence, _)| *sequence);
+        let roots = past.opened.manifest().items.iter().filter(|item| item.key.path.is_empty());
+        let roots = roots.filter(|root| root.kind == ItemKind::Record && (self.wanted)(root));
+        let servers = roots.map(|root| root.key.source.clone()).collect();
+        let is_origin_proven =
+            past.opened.origin() == BundleOrigin::Proven && !reader.has_seen_replaced_signer();
+        let (newest, removed) = (past.points[0].committed_ms, Vec::new());
+        Ok(ClusterChanges {
+            timeline,
+            told,
+            newest,
+            unread,
+            removed,
+            is_origin_proven,
+            has_any,
+            namespaces,
+            servers,
+        })
+    }
+}
+
+/// Fails unless every cluster was read fully. If all clusters failed with the same code, the error
+/// uses it.
+fn require_fully_read(answers: &[(&str, Result<Option<ClusterChanges>>)]) -> Result<()> {
+    let is_whole = |answer: &Option<ClusterChanges>| answer.as_ref().is_none_or(|of| of.unread.is_empty());
+    let lacking = answers.iter().filter(|(_, answer)| !answer.as_ref().is_ok_and(is_whole));
+    let names: Vec<&str> = lacking.map(|(name, _)| *name).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let code_of = |answer: &Result<_>| answer.as_ref().err().map(CliError::code);
+    let code = code_of(&answers[0].1)
+        .filter(|code| answers.iter().all(|of| code_of(&of.1) == Some(*code)));
+    let more = if names.len() > NAMED_MAX { ", ..." } else { "" };
+    let words = format!(
+        "changes may be missing: {} of {} could not be read fully: {}{more}",
+        names.len(),
+        count(answers.len() as u64, "cluster"),
+        names[..names.len().min(NAMED_MAX)].join(", ")
+    );
+    let remedy = match answers.iter().any(|of| code_of(&of.1) == Some(Code::WrongKey)) {
+        true => "pass --kek once for each cluster, or the recovery key, which decrypts all of them",
+        false => "the output shows the cause for each cluster",
+    };
+    Err(CliError::new(code.unwrap_or(Code::Partial), words).with_remedy(remedy))
+}

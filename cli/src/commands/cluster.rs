@@ -1,0 +1,257 @@
+//! `strongroom cluster`: manages the clusters that the fleet backs up.
+
+mod enroll;
+mod enroll_file;
+pub(super) mod erased;
+mod keys;
+mod label;
+mod show;
+
+use std::collections::BTreeMap;
+
+use agent::pin_store::KnownHeads;
+use agent::escape::plain;
+use clap::{Args, Subcommand};
+use proto::v1;
+use proto::v1::fleet_client::FleetClient;
+use proto_types::{ClusterId, Code, SigningPublicKey, check_cluster_name};
+
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::listing;
+use crate::selector::SelectorArgs;
+use crate::views::{ClusterView, cluster_rows, first_names};
+use crate::{key_files, operator};
+
+/// Commands for clusters.
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// List clusters
+    List(ListArgs),
+    /// Show a cluster's agent, backups, sources, retention, holds and findings
+    #[command(alias = "describe")]
+    Show(show::ShowArgs),
+    /// Create a one-time token that enrolls a cluster's agent (requires the admin role)
+    ///
+    /// The cluster is registered when its agent uses the token.
+    Enroll(enroll::EnrollArgs),
+    /// Set or remove a cluster's labels (requires the admin role)
+    ///
+    /// Labels decide which retention policies apply. A change that keeps fewer backups needs a second
+    /// admin's approval and a delay.
+    Label(label::LabelArgs),
+    /// Manage tokens that enroll several clusters (requires the admin role)
+    #[command(subcommand)]
+    Token(enroll::ClusterTokenCommand),
+    /// List agents that are waiting for approval
+    Pending(enroll::PendingArgs),
+    /// Approve a waiting agent (requires the admin role)
+    #[command(after_help = "Examples:
+  # Approve a waiting agent
+  strongroom cluster approve edge-7")]
+    Approve(enroll::DecideArgs),
+    /// Reject a waiting agent until its token expires (requires the admin role)
+    #[command(after_help = "Examples:
+  # Reject a waiting agent
+  strongroom cluster reject edge-8")]
+    Reject(enroll::DecideArgs),
+    /// Revoke the credentials of a cluster's agents, including open connections (requires the admin role)
+    #[command(after_help = "Examples:
+  # Revoke the certificates of a cluster's agents, and keep its backups
+  strongroom cluster revoke harbour")]
+    Revoke(enroll::RevokeArgs),
+    /// Request the deletion of a cluster with all its backups and keys (requires the admin role)
+    ///
+    /// The deletion needs a second admin's approval, and takes effect after a delay.
+    #[command(after_help = "Examples:
+  # Request the deletion of a cluster, its backups and its keys
+  strongroom cluster delete harbour")]
+    Delete(enroll::RevokeArgs),
+    /// Check that a deleted cluster's keys are erased
+    ///
+    /// Shows which coordinators have erased the keys, and which snapshots and exports may still contain them.
+    Erased(erased::ErasedArgs),
+    /// Register a cluster by its signing key, without a token (requires the admin role)
+    Register(RegisterArgs),
+    /// Rotate the cluster key (KEK) at the next backup (requires the admin role)
+    ///
+    /// Existing data is not re-encrypted or uploaded again.
+    #[command(after_help = "Examples:
+  # Rotate the cluster key with the next backup
+  strongroom cluster rotate-kek harbour")]
+    RotateKek(keys::RotateArgs),
+    /// Rotate the data key that encrypts new data (requires the admin role)
+    ///
+    /// Existing data is not re-encrypted or uploaded again.
+    #[command(after_help = "Examples:
+  # Encrypt new data with a new data key
+  strongroom cluster rotate-dek harbour")]
+    RotateDek(keys::RotateArgs),
+    /// Approve a cluster's new signing key after the old one was lost (requires the admin role)
+    ApproveLineage(keys::ApproveArgs),
+    /// Pin a cluster's signing key on this machine, to verify the origin of its backups
+    Pin(keys::PinArgs),
+}
+
+/// Arguments of `cluster register`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Register a cluster whose agent was set up with `agent init`
+  strongroom cluster register harbour --signing-key signing.key --label env=prod")]
+pub struct RegisterArgs {
+    /// The cluster's name: lowercase letters, digits and hyphens
+    pub name: String,
+    /// The public signing key that `agent init` printed (64 hexadecimal digits), a file that contains it,
+    /// or the signing.key file. Only the public key is sent
+    #[arg(long, value_name = "FILE|HEX")]
+    pub signing_key: String,
+    /// Set a label; separate several with commas, or repeat the flag
+    #[arg(long = "label", value_name = "KEY=VALUE")]
+    pub labels: Vec<String>,
+    /// UID of the cluster's kube-system namespace
+    #[arg(long, value_name = "UID", default_value = "")]
+    pub kube_system_uid: String,
+}
+
+/// Arguments of `cluster list`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # List all clusters
+  strongroom cluster list
+  # List the clusters outside the lab, with their signing keys and IDs
+  strongroom cluster list -l 'env notin (lab,test)' -o wide")]
+pub struct ListArgs {
+    #[command(flatten)]
+    selector: SelectorArgs,
+    /// Read from any one coordinator, without a quorum; the result may be out of date
+    #[arg(long)]
+    pub stale: bool,
+}
+
+fn label(text: &str) -> std::result::Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((key, value)) if !key.trim().is_empty() => {
+            Ok((key.trim().to_owned(), value.trim().to_owned()))
+        }
+        _ => Err(format!("{text:?} is not a label: expected KEY=VALUE")),
+    }
+}
+
+/// Collects labels into a map. Rejects a duplicate key, which would lose a value.
+fn labels(given: Vec<(String, String)>) -> Result<BTreeMap<String, String>> {
+    let mut labels = BTreeMap::new();
+    for (key, value) in given {
+        if let Some(before) = labels.insert(key.clone(), value) {
+            let also = &labels[&key];
+            return Err(CliError::usage(format!(
+                "the label {key} is set twice, to {before:?} and {also:?}: set it once"
+            )));
+        }
+    }
+    Ok(labels)
+}
+
+pub(crate) async fn run(verb: ClusterCommand, context: &Context) -> Result<()> {
+    match verb {
+        ClusterCommand::Register(arguments) => register(arguments, context).await,
+        ClusterCommand::Enroll(arguments) => enroll::enroll(arguments, context).await,
+        ClusterCommand::Revoke(arguments) => enroll::revoke(arguments, context).await,
+        ClusterCommand::Token(verb) => enroll::token(verb, context).await,
+        ClusterCommand::Pending(arguments) => enroll::pending(&arguments, context).await,
+        ClusterCommand::Approve(arguments) => enroll::decide(arguments, true, context).await,
+        ClusterCommand::Reject(arguments) => enroll::decide(arguments, false, context).await,
+        ClusterCommand::Delete(arguments) => erased::delete(&arguments.name, context).await,
+        ClusterCommand::Erased(arguments) => erased::run(&arguments, context).await,
+        ClusterCommand::List(arguments) => list(&arguments, context).await,
+        ClusterCommand::Show(arguments) => show::run(&arguments, context).await,
+        ClusterCommand::Label(arguments) => label::run(arguments, context).await,
+        ClusterCommand::RotateKek(arguments) => keys::rotate(&arguments, true, context).await,
+        ClusterCommand::RotateDek(arguments) => keys::rotate(&arguments, false, context).await,
+        ClusterCommand::ApproveLineage(arguments) => keys::approve(&arguments, context).await,
+        ClusterCommand::Pin(arguments) => keys::pin(&arguments, context).await,
+    }
+}
+
+async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
+    check_cluster_name(&arguments.name).map_err(|error| CliError::usage(error.to_string()))?;
+    let labels = label::from_flags(&arguments.labels, &context.screen)?;
+    let signing_key: SigningPublicKey = key_files::signing_public(&arguments.signing_key)?;
+    let (operator, client) = operator::connect(context)?;
+    let mut heads = KnownHeads::load(&operator.pins)?;
+    let request = v1::RegisterClusterRequest {
+        write_id: Some(client.next_write_id()),
+        name: arguments.name,
+        signing_key: signing_key.as_bytes().to_vec().into(),
+        labels: labels.into_iter().collect(),
+        kube_system_uid: arguments.kube_system_uid,
+    };
+    let answer = client
+        .call("registering the cluster", |channel| {
+            let request = request.clone();
+            async move { FleetClient::new(channel).register_cluster(request).await }
+        })
+        .await?;
+    let cluster = answer.cluster.unwrap_or_default();
+    let id = ClusterId::from_slice(&cluster.cluster_id).map_err(|error| {
+        CliError::new(
+            Code::Internal,
+            format!("the coordinator returned an invalid cluster ID: {error}"),
+        )
+    })?;
+    // Pin the key that the user passed, not the one that the coordinator echoes.
+    heads.pin(client.fleet(), id, &cluster.name, signing_key)?;
+    heads.save()?;
+    let view = ClusterView::from(&cluster);
+    context.screen.show(&view, |view| {
+        format!(
+            "registered   {}\ncluster id   {}\nsigning key  {}\n",
+            plain(&view.name),
+            view.cluster_id,
+            view.signing_key_fingerprint
+        )
+    })
+}
+
+async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
+    let selector = arguments.selector.parse()?;
+    let (_, client) = operator::connect(context)?;
+    let clusters = listing::selected(&client, &selector, arguments.stale).await?;
+    let views: Vec<ClusterView> = clusters.iter().map(ClusterView::from).collect();
+    context.screen.show(&views, |views| cluster_rows(views))?;
+    let stopped = views.iter().filter(|view| view.state() == "stopped");
+    let mut stopped: Vec<String> = stopped.map(|view| view.name.clone()).collect();
+    stopped.sort();
+    if !stopped.is_empty() {
+        context.screen.note(&format!(
+            "stopped agents: {}. Run `strongroom status` for details",
+            first_names(&stopped)
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labels_are_trimmed_and_validated() {
+        let read = |texts: &[&str]| {
+            let given = texts.iter().map(|text| label(text)).collect::<std::result::Result<_, _>>();
+            labels(given.map_err(CliError::usage)?)
+        };
+        let zone = BTreeMap::from([("zone".to_owned(), "x".to_owned())]);
+        for text in ["zone=x", "zone = x", " zone=x "] {
+            assert_eq!(read(&[text]).unwrap(), zone, "{text}");
+        }
+        assert_eq!(read(&["a=", "b=1=2"]).unwrap()["b"], "1=2");
+        for (texts, said) in [
+            (&["env=a", "env=b"][..], "set twice, to \"a\" and \"b\""),
+            (&["env"], "expected KEY=VALUE"),
+            (&[" =x"], "expected KEY=VALUE"),
+        ] {
+            let refused = read(texts).unwrap_err();
+            assert!(refused.message().contains(said), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! Cluster enrollment commands: `strongroom cluster enroll`, `revoke`, `token`, `pending`,
+//! `approve` and `reject`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use agent::escape::plain;
+use clap::{Args, Subcommand};
+use proto::v1;
+use proto::v1::enrolment_client::EnrolmentClient;
+use proto_types::{ClusterId, Code, KeyFingerprint, LogTime};
+use serde::Serialize;
+
+use super::{enroll_file, label};
+use crate::context::Context;
+use crate::enroll_token_issuer::{self, EnrollTokenIssuer, TokenView, EnrollTokenSpec};
+use crate::error::{CliError, Result};
+use crate::output::{TextTable, count};
+use crate::{operator, views, datetime};
+
+/// Arguments of `cluster enroll`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Create an enrollment token for a cluster
+  strongroom cluster enroll harbour --label env=prod
+
+  # Create a token for a replacement agent
+  strongroom cluster enroll harbour --again
+
+  # Create tokens for a list of clusters
+  strongroom cluster enroll --file clusters.yaml --out tokens")]
+pub struct EnrollArgs {
+    /// Name of the cluster: lowercase letters, digits and hyphens
+    #[arg(required_unless_present = "file")]
+    pub name: Option<String>,
+    /// Create tokens for all unregistered clusters in this YAML file, which has a `clusters:` list
+    /// with `name:` and `labels:`
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["name", "labels", "again"])]
+    pub file: Option<PathBuf>,
+    /// With --file, write each token to NAME.token in this directory. Existing tokens that are
+    /// still valid are kept
+    #[arg(long, value_name = "DIR", requires = "file", conflicts_with = "name")]
+    pub out: Option<PathBuf>,
+    /// Label for retention policies to select. Separate several with commas, or repeat the flag
+    #[arg(long = "label", value_name = "KEY=VALUE", conflicts_with = "again")]
+    pub labels: Vec<String>,
+    /// Re-enroll a registered cluster. It keeps its ID and backups. Its agents' current
+    /// certificates are revoked when the token is used
+    #[arg(long)]
+    pub again: bool,
+    /// Lifetime of the token, such as 90s, 2h or 7d
+    #[arg(long, value_name = "TIME", default_value = "2h", value_parser = datetime::parse_duration_ms)]
+    pub expires: u64,
+    /// The fleet's recovery.pub. The token's holder accepts no other recovery key
+    /// [default: the one in --operator-dir]
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key: Option<PathBuf>,
+}
+
+/// Arguments of `cluster revoke` and `cluster delete`.
+#[derive(Debug, Args)]
+pub struct RevokeArgs {
+    /// Name of the cluster
+    pub name: String,
+}
+
+/// Subcommands of `cluster token`.
+#[derive(Debug, Subcommand)]
+pub enum ClusterTokenCommand {
+    /// Create one enrollment token for several new clusters
+    ///
+    /// Each agent that uses the token waits for `strongroom cluster approve`.
+    #[command(after_help = "Examples:
+  # Allow up to 50 clusters to enroll within a week
+  strongroom cluster token create --count 50 --label env=edge")]
+    Create(TokenArgs),
+}
+
+/// Arguments of `cluster token create`.
+#[derive(Debug, Args)]
+pub struct TokenArgs {
+    /// Number of agents that can enroll with the token
+    #[arg(long, value_name = "N")]
+    pub count: u32,
+    /// Label for the enrolled clusters. Separate several with commas, or repeat the flag
+    #[arg(long = "label", value_name = "KEY=VALUE")]
+    pub labels: Vec<String>,
+    /// Lifetime of the token, such as 90s, 2h or 7d
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = datetime::parse_duration_ms)]
+    pub expires: u64,
+    /// The fleet's recovery.pub. The token's holder accepts no other recovery key
+    /// [default: the one in --operator-dir]
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key: Option<PathBuf>,
+}
+
+/// Arguments of `cluster pending`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # List the agents that are waiting for approval
+  strongroom cluster pending
+
+  # Include rejected agents
+  strongroom cluster pending --all")]
+pub struct PendingArgs {
+    /// Include rejected agents
+    #[arg(long)]
+    pub all: bool,
+}
+
+/// Arguments of `cluster approve` and `cluster reject`.
+#[derive(Debug, Args)]
+pub struct DecideArgs {
+    /// Name or ID of the cluster, from `strongroom cluster pending`
+    pub cluster: String,
+}
+
+pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
+    let recovery_key = arguments.recovery_key.as_ref();
+    if let Some(file) = &arguments.file {
+        let out = arguments.out.as_deref();
+        return enroll_file::enroll(file, out, arguments.expires, recovery_key, context).await;
+    }
+    let labels = label::from_flags(&arguments.labels, &context.screen)?;
+    let maker = EnrollTokenIssuer::connect(context, recovery_key).await?;
+    let wanted = EnrollTokenSpec {
+        cluster: arguments.name.unwrap_or_default(),
+        labels,
+        again: arguments.again,
+        count: 1,
+        ttl_ms: arguments.expires,
+        ..EnrollTokenSpec::default()
+    };
+    let view = maker.issue(&wanted, context).await.map_err(|error| match error.code() {
+        Code::AlreadyExists if !wanted.again => error.with_remedy(
+            "choose a different name, or pass --again to enroll a new agent for the existing \
+                 cluster",
+        ),
+        _ => error,
+    })?;
+    context.screen.show(&view, |view| {
+        format!(
+            "Created a one-time token for the agent of {}. It expires at {}. On the agent's host, \
+             run:\n\n  \
+             {}\n\n\
+             Add --metrics-listen IP:9464 to serve Prometheus metrics.\n\
+             Anyone with the token can enroll as this agent, so send it over a secure channel.\n\
+             It is not shown again.\n",
+            view.cluster,
+            view.expires,
+            view.command_with_default_dir()
+        )
+    })
+}
+
+pub(super) async fn token(verb: ClusterTokenCommand, context: &Context) -> Result<()> {
+    let ClusterTokenCommand::Create(arguments) = verb;
+    let labels = label::from_flags(&arguments.labels, &context.screen)?;
+    let maker = EnrollTokenIssuer::connect(context, arguments.recovery_key.as_ref()).await?;
+    let wanted =
+        EnrollTokenSpec { labels, count: arguments.count, ttl_ms: arguments.expires, ..EnrollTokenSpec::default() };
+    let view = maker.issue(&wanted, context).await?;
+    context.screen.show(&view, |view: &TokenView| {
+        format!(
+            "Created a token for {}. It expires at {}. On each agent's host, run:\n\n  \
+             {}\n\n\
+             Each agent waits until you run `strongroom cluster approve NAME`. The token is not \
+             shown again.\n",
+            count(arguments.count, "agent"),
+            view.expires,
+            view.command_with_default_dir()
+        )
+    })
+}
+
+#[derive(Serialize)]
+struct RevokedView {
+    cluster: String,
+    revoked: bool,
+}
+
+pub(super) async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
+    let (_, client) = operator::connect(context)?;
+    enroll_token_issuer::revoke(&client, &arguments.name, "").await?;
+    let view = RevokedView { cluster: arguments.name, revoked: true };
+    context.screen.show(&view, |view| {
+        format!(
+            "revoked      all agent certificates of {}\n\
+             To enroll an agent again, run `strongroom cluster enroll {} --again`.\n",
+            view.cluster, view.cluster
+        )
+    })
+}
+
+#[derive(Serialize)]
+struct PendingAgentView {
+    name: String,
+    cluster_id: String,
+    labels: BTreeMap<String, String>,
+    signing_key_fingerprint: String,
+    kube_system_uid: String,
+    since: String,
+    since_ms: u64,
+    token: String,
+    rejected: bool,
+}
+
+impl From<&v1::WaitingAgent> for PendingAgentView {
+    fn from(agent: &v1::WaitingAgent) -> Self {
+        Self {
+            name: agent.name.clone(),
+            cluster_id: hex::encode(&agent.cluster_id),
+            labels: agent.labels.clone().into_iter().collect(),
+            signing_key_fingerprint: KeyFingerprint::of(&agent.signing_key).to_string(),
+            kube_system_uid: agent.kube_system_uid.clone(),
+            since: views::time(agent.since_ms),
+            since_ms: agent.since_ms,
+            token: hex::encode(&agent.token_hash),
+            rejected: agent.rejected,
+        }
+    }
+}
+
+pub(super) async fn pending(arguments: &PendingArgs, context: &Context) -> Result<()> {
+    let (_, client) = operator::connect(context)?;
+    let listed = enroll_token_issuer::list(&client, false).await?;
+    let shown = listed.waiting.iter().filter(|waiting| arguments.all || !waiting.rejected);
+    let views: Vec<PendingAgentView> = shown.map(PendingAgentView::from).collect();
+    let now = context.log_now();
+    context.screen.show(&views, |views| {
+        if views.is_empty() {
+            return "No agents are waiting for approval.\n".to_owned();
+        }
+        let mut rows = TextTable::new(&["NAME", "WAITING", "LABELS", "SIGNING KEY", "TOKEN", "ID"])
+            .wide_only(&["TOKEN"]);
+        for view in views {
+            let labels: Vec<String> =
+                view.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+            rows.push([
+                view.name.clone(),
+                match view.rejected {
+                    true => "rejected".to_owned(),
+                    false => datetime::age(LogTime::from_millis(view.since_ms), now),
+                },
+                if labels.is_empty() { "-".to_owned() } else { labels.join(",") },
+                view.signing_key_fingerprint.chars().take(16).collect(),
+                view.token.clone(),
+                view.cluster_id.clone(),
+            ]);
+        }
+        rows.render()
+    })
+}
+
+#[derive(Serialize)]
+struct EnrollmentDecisionView {
+    cluster_id: String,
+    approved: bool,
+}
+
+pub(super) async fn decide(arguments: DecideArgs, approve: bool, context: &Context) -> Result<()> {
+    let (_, client) = operator::connect(context)?;
+    let cluster = match arguments.cluster.parse::<ClusterId>() {
+        Ok(id) => id.as_bytes().to_vec(),
+        Err(_) => {
+            let listed = enroll_token_issuer::list(&client, false).await?;
+            let named = listed.waiting.iter().find(|w| !w.rejected && w.name == arguments.cluster);
+            let named = named.ok_or_else(|| {
+                CliError::new(
+                    Code::NothingMatches,
+                    format!("no agent named {:?} is waiting for approval", arguments.cluster),
+                )
+                .with_remedy("list the waiting agents with `strongroom cluster pending`")
+            })?;
+            named.cluster_id.to_vec()
+        }
+    };
+    let request = v1::DecideEnrolmentRequest {
+        write_id: Some(client.next_write_id()),
+        cluster_id: cluster.clone().into(),
+        approve,
+        ..Default::default()
+    };
+    client
+        .call("recording the decision", |channel| {
+            let request = request.clone();
+            async move { EnrolmentClient::new(channel).decide_enrolment(request).await }
+        })
+        .await?;
+    let view = EnrollmentDecisionView { cluster_id: hex::encode(cluster), approved: approve };
+    context.screen.show(&view, |view| {
+        let word = if approve { "approved" } else { "rejected" };
+        format!("{word}     {} ({})\n", plain(&arguments.cluster), view.cluster_id)
+    })
+}

@@ -1,0 +1,76 @@
+//! `strongroom fleet`: initializes and manages the fleet.
+
+mod from_snapshot;
+mod authority;
+mod bundles;
+mod init;
+mod renew;
+
+use clap::Subcommand;
+
+use super::confirm_time;
+use crate::context::Context;
+use crate::error::Result;
+
+/// Commands for the fleet.
+#[derive(Debug, Subcommand)]
+pub enum FleetCommand {
+    /// Initialize a fleet with its CA, first coordinator and first admin
+    #[command(after_help = "Examples:
+  # Initialize a fleet on the host of its first coordinator
+  strongroom fleet init --name prod --recovery-key recovery.pub --dir /var/lib/strongroom/coordinator --listen 10.0.0.1:7401
+
+  # Recreate a lost fleet from a coordinator snapshot, prompting for the shares
+  strongroom fleet init --from-snapshot prod.snapshot --shares --dir /var/lib/strongroom/coordinator --listen 10.0.0.1:7401")]
+    Init(Box<init::InitArgs>),
+    /// Show or change where bundles are stored: on the coordinators' disks or in a bucket
+    #[command(after_help = "Examples:
+  # Move all bundles to the bucket
+  strongroom fleet bundles --to bucket
+
+  # Show the progress of the move
+  strongroom fleet bundles status")]
+    Bundles(bundles::BundlesArgs),
+    /// Renew a coordinator's expired certificate offline
+    ///
+    /// Run this command on the coordinator's host. It does not need a running coordinator. With the
+    /// recovery key, it also renews the coordinators' intermediate CA.
+    #[command(after_help = "Examples:
+  # Renew this coordinator's certificate
+  strongroom fleet renew --config coordinator.toml
+
+  # Also renew the intermediate CA, prompting for the shares
+  strongroom fleet renew --config coordinator.toml --shares")]
+    Renew(renew::RenewArgs),
+    /// Show or rotate the fleet's CA without downtime
+    #[command(subcommand)]
+    Authority(authority::AuthorityCommand),
+    /// Confirm that the coordinators' clocks are correct after a clock jump
+    ///
+    /// A large clock jump freezes log time, which pauses expiry and pruning. This command resumes
+    /// it from the coordinators' current time.
+    #[command(after_help = "Examples:
+  # Resume log time after you have checked the clocks
+  strongroom fleet confirm-time")]
+    ConfirmTime,
+}
+
+impl FleetCommand {
+    /// Returns whether the command runs until it is stopped.
+    pub const fn is_server(&self) -> bool {
+        match self {
+            Self::Init(arguments) => arguments.run,
+            _ => false,
+        }
+    }
+}
+
+pub(crate) async fn run(verb: FleetCommand, context: &Context) -> Result<()> {
+    match verb {
+        FleetCommand::Init(arguments) => init::run(*arguments, context).await,
+        FleetCommand::Bundles(arguments) => bundles::run(&arguments, context).await,
+        FleetCommand::Renew(arguments) => renew::run(&arguments, context),
+        FleetCommand::Authority(verb) => authority::run(verb, context).await,
+        FleetCommand::ConfirmTime => confirm_time::run(context).await,
+    }
+}

@@ -1,0 +1,98 @@
+//! `strongroom key`: manages the fleet's recovery key. The key is generated away from the
+//! coordinators, stored as shares, and needed only when a cluster or the whole fleet is lost. The
+//! private key is never sent to a coordinator: `rotate`, `attest` and `status` exchange only public
+//! information about it.
+
+mod attest;
+mod init;
+mod recover;
+mod rotate;
+mod split;
+mod status;
+mod verify;
+
+use clap::Subcommand;
+
+use crate::context::Context;
+use crate::error::Result;
+
+pub use attest::AttestArgs;
+pub use init::InitArgs;
+pub use recover::RecoverArgs;
+pub use rotate::RotateArgs;
+pub use split::SplitArgs;
+pub use status::StatusArgs;
+pub use verify::VerifyArgs;
+
+/// File name of the public recovery key.
+pub const RECOVERY_PUB: &str = "recovery.pub";
+
+/// Commands for keys.
+#[derive(Debug, Subcommand)]
+pub enum KeyCommand {
+    /// Generate a recovery key, split it into shares and write recovery.pub
+    #[command(after_help = "Examples:
+  # Write five shares, any three of which reconstruct the key
+  strongroom key init --out recovery
+
+  # Print three shares, any two of which reconstruct the key
+  strongroom key init --shares 3 --threshold 2")]
+    Init(InitArgs),
+    /// Show the recovery key's fingerprint, rotation progress and attested shares
+    ///
+    /// Lists the clusters whose keys are still encrypted with a previous recovery key. With
+    /// --recovery-pub, describes that file instead and does not contact the coordinators.
+    #[command(after_help = "Examples:
+  # Show the status of the fleet's recovery key
+  strongroom key status
+
+  # Describe a public key file
+  strongroom key status --recovery-pub recovery.pub")]
+    Status(StatusArgs),
+    /// Verify one share and record with the coordinators that it still exists
+    #[command(after_help = "Examples:
+  # Verify a share file
+  strongroom key attest share-1-of-5.txt --recovery-pub recovery.pub
+
+  # Type the share at a prompt, without contacting the coordinators
+  strongroom key attest --recovery-pub recovery.pub --offline")]
+    Attest(AttestArgs),
+    /// Verify that the shares decrypt a real key bundle, without writing anything
+    #[command(after_help = "Examples:
+  # Test the shares against an exported backup
+  strongroom key verify --file harbour.export --shares")]
+    Verify(VerifyArgs),
+    /// Extract cluster keys from exported backups, without the cluster or the coordinators
+    #[command(after_help = "Examples:
+  # Recover a cluster's keys, prompting for the shares
+  strongroom key recover --from harbour.export --out keys --shares")]
+    Recover(RecoverArgs),
+    /// Replace the recovery key (requires the admin role)
+    ///
+    /// You need the current recovery key. Each agent re-encrypts its keys with the new one during
+    /// its next backup. Use --finish-for for clusters that no longer have an agent.
+    #[command(after_help = "Examples:
+  # Generate a new recovery key, prompting for the current shares
+  strongroom key rotate --out new-recovery --shares
+
+  # Finish the rotation for a cluster without an agent, using the previous shares
+  strongroom key rotate --finish-for harbour --shares")]
+    Rotate(RotateArgs),
+    /// Split a recovery key file into shares
+    #[command(after_help = "Examples:
+  # Write five shares, any three of which reconstruct the key
+  strongroom key split --recovery-key recovery.key --out shares")]
+    Split(SplitArgs),
+}
+
+pub(crate) async fn run(verb: KeyCommand, context: &Context) -> Result<()> {
+    match verb {
+        KeyCommand::Init(arguments) => init::run(&arguments, context),
+        KeyCommand::Status(arguments) => status::run(&arguments, context).await,
+        KeyCommand::Attest(arguments) => attest::run(&arguments, context).await,
+        KeyCommand::Verify(arguments) => verify::run(&arguments, context).await,
+        KeyCommand::Recover(arguments) => recover::run(&arguments, context).await,
+        KeyCommand::Rotate(arguments) => rotate::run(&arguments, context).await,
+        KeyCommand::Split(arguments) => split::run(&arguments, context),
+    }
+}

@@ -1,0 +1,200 @@
+//! `strongroom key init`: generates the recovery key and splits it into shares. The full key is
+//! written to a file only on request.
+
+use std::path::{Path, PathBuf};
+
+use agent::escape;
+use bundle::{RecoveryPublic, RecoveryPublicFile, RecoverySecret, RecoveryShare, ShareDigests};
+use clap::Args;
+use proto_types::Code;
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+use super::RECOVERY_PUB;
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::private_file;
+
+/// Arguments of `key init`.
+#[derive(Debug, Args)]
+pub struct InitArgs {
+    /// Number of shares to create, one per holder
+    #[arg(long, value_name = "N", default_value_t = 5)]
+    pub shares: u8,
+    /// Number of shares needed to reconstruct the key
+    #[arg(long, value_name = "T", default_value_t = 3)]
+    pub threshold: u8,
+    /// Directory for recovery.pub and the share files, created if necessary. If omitted, the shares
+    /// are printed once and recovery.pub is written to the current directory
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+    /// Also write the full private key to this file, for tests and automation. The file alone
+    /// decrypts every backup. By default, the full key is never written to disk
+    #[arg(long, value_name = "FILE")]
+    pub seed_file: Option<PathBuf>,
+}
+
+/// Buffer capacity that exceeds the text for 64 shares, so that no reallocation leaves a copy in
+/// memory.
+const TEXT_BYTES_MAX: usize = 32 * 1024;
+
+#[derive(Serialize)]
+struct InitView<'a> {
+    recovery_pub: PathBuf,
+    fingerprint: String,
+    set: String,
+    threshold: u8,
+    total: u8,
+    /// The shares, if no output directory was given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shares: Option<Vec<&'a str>>,
+    /// The share files, if an output directory was given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    share_files: Option<Vec<&'a Path>>,
+    /// The file with the full key, if it was requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recovery_key: Option<PathBuf>,
+}
+
+pub(super) fn run(arguments: &InitArgs, context: &Context) -> Result<()> {
+    distribute_shares(&RecoverySecret::generate(&*context.env.random), arguments, context)
+}
+
+/// Splits a recovery key into shares, and writes them to files or prints them.
+pub(super) fn distribute_shares(
+    secret: &RecoverySecret,
+    arguments: &InitArgs,
+    context: &Context,
+) -> Result<()> {
+    let random = &*context.env.random;
+    let shares = secret
+        .split(arguments.threshold, arguments.shares, random)
+        .map_err(|error| CliError::usage(error.to_string()))?;
+    let public = secret.public();
+    let file = self_test_shares(&shares, public)?;
+    let set = *shares[0].set();
+
+    let directory = arguments.out.as_deref();
+    let mut files: Vec<(PathBuf, Zeroizing<String>)> = Vec::new();
+    if let Some(directory) = directory {
+        private_file::make_directory(directory)?;
+        files.extend(
+            shares.iter().map(|share| (directory.join(file_name(share)), share.to_file_text())),
+        );
+    }
+    let holders = files.len();
+    files.extend(arguments.seed_file.iter().map(|path| (path.clone(), secret.to_text())));
+    let recovery_pub =
+        directory.map_or_else(|| PathBuf::from(RECOVERY_PUB), |dir| dir.join(RECOVERY_PUB));
+    files.push((recovery_pub.clone(), file.to_text().into()));
+    // Write all files or none, because a partial set of shares is worse than none.
+    let made = private_file::create_all(&files)?;
+
+    let texts: Vec<_> = shares.iter().map(RecoveryShare::to_text).collect();
+    let is_shown = directory.is_none();
+    let view = InitView {
+        recovery_pub,
+        fingerprint: public.fingerprint().to_string(),
+        set: set.id(),
+        threshold: set.threshold(),
+        total: set.total(),
+        shares: is_shown.then(|| texts.iter().map(|text| text.as_str()).collect()),
+        share_files: (!is_shown)
+            .then(|| files[..holders].iter().map(|(path, _)| path.as_path()).collect()),
+        recovery_key: arguments.seed_file.clone(),
+    };
+    if is_shown {
+        // If the shares cannot be shown, discard the key. Backups encrypted to it could never be
+        // recovered.
+        context.screen.show_secret(&view, InitView::describe).map_err(|error| {
+            CliError::new(
+                Code::LocalIo,
+                format!("cannot print the shares, so no key was created: {}", error.message()),
+            )
+        })?;
+        made.keep();
+        return Ok(());
+    }
+    made.keep();
+    context.screen.show(&view, |view| view.describe().to_string())
+}
+
+pub(super) fn file_name(share: &RecoveryShare) -> String {
+    format!("share-{}-of-{}.txt", share.index(), share.set().total())
+}
+
+/// Self-tests new shares: parses them back from text, and reconstructs the key from both the first
+/// and the last threshold of them.
+pub(super) fn self_test_shares(
+    shares: &[RecoveryShare],
+    public: RecoveryPublic,
+) -> Result<RecoveryPublicFile> {
+    let bug = |what: &str| CliError::new(Code::Internal, format!("the new shares {what}"));
+    let read = shares
+        .iter()
+        .map(|share| RecoveryShare::from_text(&share.to_file_text()))
+        .collect::<std::result::Result<Vec<_>, _>>()
+        .map_err(|error| bug(&format!("cannot be parsed: {error}")))?;
+    let digests = ShareDigests::of(&read).ok_or_else(|| bug("are not a complete set"))?;
+    let threshold = usize::from(digests.set().threshold());
+    for chosen in [&read[..threshold], &read[read.len() - threshold..]] {
+        let rebuilt = RecoverySecret::from_shares(&chosen.iter().collect::<Vec<_>>())
+            .map_err(|error| bug(&format!("do not reconstruct the key: {error}")))?;
+        if rebuilt.public() != public {
+            return Err(bug("reconstruct a different key"));
+        }
+    }
+    Ok(RecoveryPublicFile { public, shares: Some(digests) })
+}
+
+impl InitView<'_> {
+    fn describe(&self) -> Zeroizing<String> {
+        let mut text = Zeroizing::new(String::with_capacity(TEXT_BYTES_MAX));
+        text.push_str(&format!(
+            "created      {}\n\
+             fingerprint  {}\n\
+             shares       {} in set {}; any {} of them reconstruct the key\n",
+            escape::path(&self.recovery_pub),
+            self.fingerprint,
+            self.total,
+            self.set,
+            self.threshold
+        ));
+        for path in self.share_files.iter().flatten() {
+            text.push_str(&format!("created      {}\n", escape::path(path)));
+        }
+        for (share, number) in self.shares.iter().flatten().zip(1..) {
+            text.push_str(&format!("\nshare {number}\n  "));
+            text.push_str(share);
+            text.push('\n');
+        }
+        text.push_str(match &self.shares {
+            Some(_) => {
+                "\n\
+                 The shares are shown only once. Write each one down for its holder, and have the \
+                 holder\n\
+                 verify it with\n  \
+                 strongroom key attest --recovery-pub recovery.pub\n"
+            }
+            None => {
+                "\n\
+                 Give each share file to its holder and keep no copies: together, the shares \
+                 decrypt every\n\
+                 backup in the fleet.\n"
+            }
+        });
+        text.push_str(&format!(
+            "You need {} shares to decrypt a lost cluster's backups. Coordinators and agents need \
+             only {RECOVERY_PUB}.\n",
+            self.threshold
+        ));
+        if let Some(path) = &self.recovery_key {
+            text.push_str(&format!(
+                "{} contains the full private key. Anyone who can read it can decrypt every \
+                 backup.\n",
+                escape::path(path)
+            ));
+        }
+        text
+    }
+}

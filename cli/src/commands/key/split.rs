@@ -1,0 +1,47 @@
+//! `strongroom key split`: splits a recovery key file into shares. The key does not change, so
+//! nothing has to be re-encrypted.
+
+use std::path::PathBuf;
+
+use agent::escape;
+use clap::Args;
+
+use super::init::{InitArgs, distribute_shares};
+use crate::context::Context;
+use crate::error::Result;
+use crate::key_files;
+
+/// Arguments of `key split`.
+#[derive(Debug, Args)]
+pub struct SplitArgs {
+    /// Private recovery key file, as written by `strongroom key init --seed-file`
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key: PathBuf,
+    /// Number of shares to create, one per holder
+    #[arg(long, value_name = "N", default_value_t = 5)]
+    pub shares: u8,
+    /// Number of shares needed to reconstruct the key
+    #[arg(long, value_name = "T", default_value_t = 3)]
+    pub threshold: u8,
+    /// Directory for recovery.pub and the share files, created if necessary. If omitted, the shares
+    /// are printed once and recovery.pub is written to the current directory
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+}
+
+pub(super) fn run(arguments: &SplitArgs, context: &Context) -> Result<()> {
+    let secret = key_files::recovery_secret(&arguments.recovery_key)?;
+    let init = InitArgs {
+        shares: arguments.shares,
+        threshold: arguments.threshold,
+        out: arguments.out.clone(),
+        seed_file: None,
+    };
+    distribute_shares(&secret, &init, context)?;
+    context.screen.warn(&format!(
+        "{} still contains the full private key; delete it after every holder has run `strongroom \
+         key attest`",
+        escape::path(&arguments.recovery_key)
+    ));
+    Ok(())
+}

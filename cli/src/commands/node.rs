@@ -1,0 +1,226 @@
+//! `strongroom node`: manages coordinator membership and scrubs coordinators.
+
+mod members;
+mod token;
+
+use clap::{Args, Subcommand};
+use proto::v1;
+use proto::v1::fleet_client::FleetClient;
+use proto_types::Code;
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::operator;
+use crate::output::count;
+
+/// Commands for managing coordinators.
+#[derive(Debug, Subcommand)]
+pub enum NodeCommand {
+    /// List the coordinators and any membership change in progress
+    #[command(after_help = "Examples:
+  # List the coordinators
+  strongroom node list
+
+  # Include Raft details
+  strongroom node list -o wide")]
+    List(members::ListArgs),
+    /// Register a coordinator that you configure manually (requires the admin role)
+    ///
+    /// Prints the node ID for its config and certificate. Only for fleets with an external CA;
+    /// otherwise use `strongroom node token`.
+    #[command(after_help = "Examples:
+  # Reserve a node ID
+  strongroom node add coordinator-4 --address 10.0.0.4:7401")]
+    Add(members::AddArgs),
+    /// Create a one-time join token for a new coordinator (requires the admin role)
+    #[command(after_help = "Examples:
+  # Create a token for a second coordinator
+  strongroom node token coordinator-2 --address 10.0.0.2:7401")]
+    Token(token::TokenArgs),
+    /// Promote a coordinator to a voter (requires the admin role)
+    ///
+    /// The change takes effect when the coordinator has caught up and a quorum of the new voters
+    /// stores every bundle.
+    #[command(after_help = "Examples:
+  # Promote a coordinator that has joined
+  strongroom node promote coordinator-2")]
+    Promote(members::ChangeArgs),
+    /// Permanently remove a coordinator (requires the admin role)
+    #[command(after_help = "Examples:
+  # Remove a failed coordinator
+  strongroom node remove coordinator-3")]
+    Remove(members::ChangeArgs),
+    /// Cancel a membership change that is still waiting (requires the admin role)
+    #[command(after_help = "Examples:
+  # Cancel a promotion or removal that cannot finish
+  strongroom node abandon-change")]
+    AbandonChange,
+    /// Change a coordinator's address (requires the admin role)
+    #[command(after_help = "Examples:
+  # Record a new address
+  strongroom node move coordinator-2 10.0.1.2:7401")]
+    Move(members::MoveArgs),
+    /// Transfer leadership to another coordinator (requires the admin role)
+    #[command(after_help = "Examples:
+  # Move leadership away before maintenance
+  strongroom node transfer-leader coordinator-2")]
+    TransferLeader(members::TransferArgs),
+    /// Verify every bundle that the coordinators store
+    ///
+    /// Damaged copies are quarantined and repaired from other coordinators.
+    #[command(after_help = "Examples:
+  # Scrub all coordinators, one at a time
+  strongroom node scrub
+
+  # Scrub one coordinator
+  strongroom node scrub --node coordinator-2")]
+    Scrub(ScrubArgs),
+}
+
+/// Arguments of `node scrub`.
+#[derive(Debug, Args)]
+pub struct ScrubArgs {
+    /// ID or name of the coordinator [default: all, one at a time]
+    #[arg(long, value_name = "NODE")]
+    pub node: Option<String>,
+}
+
+/// The result of scrubbing one coordinator.
+#[derive(Debug, Serialize)]
+struct ScrubView {
+    node_id: u64,
+    checked: u64,
+    damaged: u64,
+    missing: u64,
+    repaired: u64,
+    unrepaired: Vec<String>,
+}
+
+pub(crate) async fn run(verb: NodeCommand, context: &Context) -> Result<()> {
+    match verb {
+        NodeCommand::List(arguments) => members::list(&arguments, context).await,
+        NodeCommand::Add(arguments) => members::add(arguments, context).await,
+        NodeCommand::Token(arguments) => token::create(arguments, context).await,
+        NodeCommand::Promote(arguments) => members::promote(&arguments, context).await,
+        NodeCommand::Remove(arguments) => members::remove(&arguments, context).await,
+        NodeCommand::Move(arguments) => members::relocate(arguments, context).await,
+        NodeCommand::AbandonChange => members::abandon(context).await,
+        NodeCommand::TransferLeader(arguments) => members::transfer(&arguments, context).await,
+        NodeCommand::Scrub(arguments) => scrub(&arguments, context).await,
+    }
+}
+
+async fn scrub(arguments: &ScrubArgs, context: &Context) -> Result<()> {
+    let (_, client) = operator::connect(context)?;
+    let nodes = select_nodes(&client, arguments.node.as_deref()).await?;
+    let mut views = Vec::new();
+    for node in nodes {
+        views.push(scrub_one(&client, node, context).await?);
+    }
+    context.screen.show(&views, |views| views.iter().map(ScrubView::describe).collect())?;
+    let bad: usize = views.iter().map(|view| view.unrepaired.len()).sum();
+    if bad > 0 {
+        return Err(CliError::new(
+            Code::Damaged,
+            format!(
+                "cannot repair {}: no coordinator has an intact copy, or the node is out of disk \
+                 space",
+                count(bad as u64, "bundle")
+            ),
+        )
+        .with_remedy(
+            "start all coordinators, check for a disk-full finding and scrub again; a bundle that \
+             cannot be repaired is lost unless an export contains it",
+        ));
+    }
+    Ok(())
+}
+
+async fn select_nodes(
+    client: &proto::fleet_client::FleetClient,
+    wanted: Option<&str>,
+) -> Result<Vec<u64>> {
+    let status = members::status(client).await?;
+    match wanted {
+        Some(wanted) => resolve_node(&status, wanted).map(|node| vec![node]),
+        None => Ok(status.nodes.iter().map(|node| node.node_id).collect()),
+    }
+}
+
+/// Resolves a coordinator's name or ID to its node ID.
+fn resolve_node(status: &v1::GetStatusResponse, wanted: &str) -> Result<u64> {
+    let mut matching = status
+        .nodes
+        .iter()
+        .filter(|node| node.name == wanted || node.node_id.to_string() == wanted)
+        .map(|node| node.node_id);
+    let found = matching.next();
+    if matching.next().is_some() {
+        return Err(CliError::usage(format!(
+            "{wanted:?} is ambiguous: it is the ID of one node and the name of another"
+        ))
+        .with_remedy("pass the ID of the node with that name"));
+    }
+    drop(matching);
+    found.ok_or_else(|| {
+        let names: Vec<&str> = status.nodes.iter().map(|node| node.name.as_str()).collect();
+        CliError::usage(format!("coordinator {wanted:?} not found"))
+            .with_remedy(format!("the coordinators are {}", names.join(", ")))
+    })
+}
+
+async fn scrub_one(
+    client: &proto::fleet_client::FleetClient,
+    node_id: u64,
+    context: &Context,
+) -> Result<ScrubView> {
+    let mut stream = client
+        .call("starting the scrub", |channel| async move {
+            FleetClient::new(channel)
+                .scrub_node(v1::ScrubNodeRequest { node_id, ..Default::default() })
+                .await
+        })
+        .await?;
+    let bar = context.screen.count_bar();
+    bar.set_message(format!("node {node_id}"));
+    let mut last = None;
+    while let Some(progress) = stream.message().await.map_err(proto::ApiError::from)? {
+        bar.set_length(progress.total);
+        bar.set_position(progress.checked);
+        last = Some(progress);
+    }
+    bar.finish_and_clear();
+    match last {
+        Some(last) if last.done => Ok(ScrubView {
+            node_id,
+            checked: last.checked,
+            damaged: last.damaged,
+            missing: last.missing,
+            repaired: last.repaired,
+            unrepaired: last.unrepaired_ids.iter().map(hex::encode).collect(),
+        }),
+        _ => Err(CliError::new(
+            Code::Unavailable,
+            format!("node {node_id} stopped reporting progress before the scrub finished"),
+        )
+        .with_remedy("check `strongroom status`, then run the scrub again")),
+    }
+}
+
+impl ScrubView {
+    fn describe(&self) -> String {
+        let mut text = format!(
+            "node {}: {} checked, {} damaged, {} missing, {} repaired\n",
+            self.node_id,
+            count(self.checked, "bundle"),
+            self.damaged,
+            self.missing,
+            self.repaired
+        );
+        for id in &self.unrepaired {
+            text.push_str(&format!("  not repaired: {id}\n"));
+        }
+        text
+    }
+}

@@ -1,0 +1,295 @@
+//! `strongroom operator`: manages users and their roles.
+
+mod recover;
+
+use std::path::PathBuf;
+
+use agent::escape::{self, plain};
+use clap::{Args, Subcommand, ValueEnum};
+use proto::fleet_client::FleetClient;
+use proto::v1;
+use proto_types::Code;
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::enroll_token::{EnrollToken, TokenKind};
+use crate::enroll_token_issuer::{self, EnrollTokenIssuer, EnrollTokenSpec};
+use crate::enrollment;
+use crate::error::{CliError, Result};
+use crate::output::TextTable;
+use crate::commands::agent::TokenText;
+use crate::{operator, views, datetime};
+
+/// Commands for users.
+#[derive(Debug, Subcommand)]
+pub enum OperatorCommand {
+    /// Create a one-time enrollment token for a user (requires the admin role)
+    #[command(after_help = "Examples:
+  # Invite a second admin
+  strongroom operator add alice --role admin
+
+  # Replace a user's lost certificate
+  strongroom operator add bob --role viewer --again")]
+    Add(AddArgs),
+    /// Enroll as a user with a one-time token, and write your credentials
+    #[command(after_help = "Examples:
+  # Enroll with a token from `strongroom operator add`
+  strongroom operator enroll --token-file alice.token")]
+    Enroll(EnrollArgs),
+    /// Regain admin access with the recovery key
+    ///
+    /// Use this command when the credentials of all admins are lost. Run it on a coordinator's
+    /// host.
+    #[command(after_help = "Examples:
+  # Issue new admin credentials, prompting for the shares
+  strongroom operator recover --config coordinator.toml --shares --dir admin")]
+    Recover(recover::RecoverArgs),
+    /// Revoke a user's certificates, including on open connections (requires the admin role)
+    #[command(after_help = "Examples:
+  # Revoke a user's access
+  strongroom operator revoke bob")]
+    Revoke(RevokeArgs),
+    /// List users with recorded certificates or unused enrollment tokens
+    #[command(after_help = "Examples:
+  # List users and their roles
+  strongroom operator list")]
+    List(ListArgs),
+}
+
+/// A user's role.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum RoleArg {
+    /// Can read everything, and restore with a key
+    Viewer,
+    /// Can also hold backups, clear findings and save snapshots
+    Operator,
+    /// Can also change the fleet
+    Admin,
+}
+
+/// Arguments of `operator add`.
+#[derive(Debug, Args)]
+pub struct AddArgs {
+    /// Name of the user: lowercase letters, digits and hyphens
+    pub name: String,
+    /// Role of the user
+    #[arg(long)]
+    pub role: RoleArg,
+    /// Re-enroll an existing user. Their current certificates are revoked when the token is used
+    #[arg(long)]
+    pub again: bool,
+    /// Lifetime of the token, such as 90s, 2h or 7d
+    #[arg(long, value_name = "TIME", default_value = "2h", value_parser = datetime::parse_duration_ms)]
+    pub expires: u64,
+    /// The fleet's recovery.pub. The token's holder accepts no other recovery key
+    /// [default: the one in --operator-dir]
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key: Option<PathBuf>,
+}
+
+/// Arguments of `operator enroll`.
+#[derive(Debug, Args)]
+pub struct EnrollArgs {
+    #[command(flatten)]
+    token: TokenText,
+    /// Directory for operator.toml and the credentials. It must be empty, not exist, or belong to
+    /// this user [default: the --operator-dir directory]
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+}
+
+/// Arguments of `operator revoke`.
+#[derive(Debug, Args)]
+pub struct RevokeArgs {
+    /// Name of the user
+    pub name: String,
+    /// Revoke the name even if it is unknown, for a certificate that the coordinators never
+    /// recorded
+    #[arg(long)]
+    pub unlisted: bool,
+}
+
+/// Arguments of `operator list`.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Read from any one coordinator, without a quorum; the result may be out of date
+    #[arg(long)]
+    pub stale: bool,
+}
+
+pub(crate) async fn run(verb: OperatorCommand, context: &Context) -> Result<()> {
+    match verb {
+        OperatorCommand::Add(arguments) => add(arguments, context).await,
+        OperatorCommand::Enroll(arguments) => enroll(arguments, context).await,
+        OperatorCommand::Recover(arguments) => {
+            let enrolled = recover::run(arguments, context).await?;
+            context.screen.show(&enrolled, describe_enrolled)
+        }
+        OperatorCommand::Revoke(arguments) => revoke(arguments, context).await,
+        OperatorCommand::List(arguments) => list(&arguments, context).await,
+    }
+}
+
+async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
+    let maker = EnrollTokenIssuer::connect(context, arguments.recovery_key.as_ref()).await?;
+    let role = match arguments.role {
+        RoleArg::Viewer => "viewer",
+        RoleArg::Operator => "operator",
+        RoleArg::Admin => "admin",
+    };
+    let wanted = EnrollTokenSpec {
+        operator: arguments.name,
+        role: role.to_owned(),
+        again: arguments.again,
+        count: 1,
+        ttl_ms: arguments.expires,
+        ..EnrollTokenSpec::default()
+    };
+    let view = maker.issue(&wanted, context).await?;
+    context.screen.show(&view, |view| {
+        format!(
+            "Created a one-time token for {role} {}. It expires at {}. On the user's machine, \
+             run:\n\n  \
+             {}\n\n\
+             Anyone with the token can enroll as this user, so send it over a secure channel.\n\
+             It is not shown again.\n",
+            view.operator,
+            view.expires,
+            view.command_with_default_dir()
+        )
+    })
+}
+
+async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
+    let token = EnrollToken::from_text(&arguments.token.read()?)?;
+    if token.kind != TokenKind::Operator {
+        return Err(CliError::usage("this token is for an agent, not a user")
+            .with_remedy("use it with `strongroom agent enroll`"));
+    }
+    let directory = match arguments.dir {
+        Some(directory) => directory,
+        None => context.operator_dir()?,
+    };
+    let enrolled = enrollment::operator(&token, &directory, &context.env).await?;
+    context.screen.show(&enrolled, describe_enrolled)
+}
+
+fn describe_enrolled(enrolled: &enrollment::EnrolledOperator) -> String {
+    format!(
+        "enrolled     {} {} of fleet {}\nfiles        {}\n",
+        enrolled.role,
+        plain(&enrolled.name),
+        plain(&enrolled.fleet),
+        escape::path(&enrolled.operator_dir)
+    )
+}
+
+#[derive(Serialize)]
+struct RevokedView {
+    operator: String,
+    revoked: bool,
+    was_known: bool,
+}
+
+async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
+    let (_, client) = operator::connect(context)?;
+    if !arguments.unlisted
+        && let Err(unknown) =
+            require_known(&enroll_token_issuer::list(&client, false).await?, &arguments.name)
+        && !is_in_audit_log(&client, &arguments.name).await?
+    {
+        return Err(unknown);
+    }
+    let was_known = enroll_token_issuer::revoke(&client, "", &arguments.name).await?;
+    let view = RevokedView { operator: arguments.name, revoked: true, was_known };
+    context.screen.show(&view, |view| {
+        let note = match view.was_known {
+            true => "",
+            false => "note         no certificate was recorded for this name\n",
+        };
+        format!("revoked      all certificates of user {}\n{note}", plain(&view.operator))
+    })
+}
+
+/// Returns whether a user of this name appears in the audit log. This identifies users whose certificate
+/// was never recorded, such as the first admin of a fleet that release 47aa29c initialized.
+async fn is_in_audit_log(client: &FleetClient, name: &str) -> Result<bool> {
+    let request = v1::ListActsRequest { actor: format!("operator {name}"), ..Default::default() };
+    Ok(!super::audit::pages(client, request, 1).await?.is_empty())
+}
+
+/// Rejects a name that is neither enrolled nor invited, because a typo would leave the intended
+/// user with access.
+fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> {
+    let enrolled = listed.parties.iter().filter(|party| party.kind == "operator");
+    let enrolled = enrolled.map(|party| party.name.as_str());
+    let invited = listed.tokens.iter().map(|token| token.operator.as_str());
+    let known: Vec<&str> = enrolled.chain(invited).filter(|name| !name.is_empty()).collect();
+    if known.contains(&name) {
+        return Ok(());
+    }
+    let alike = agent::closest_match(name, known).map(|alike| format!("did you mean {}? ", plain(alike)));
+    let words = format!("user {name:?} not found; nothing was revoked");
+    Err(CliError::new(Code::NothingMatches, words).with_remedy(format!(
+        "{}`strongroom operator list` shows the known users; to revoke a certificate that is neither listed nor \
+         in the audit log, pass --unlisted",
+        alike.unwrap_or_default()
+    )))
+}
+
+#[derive(Serialize)]
+struct OperatorView {
+    name: String,
+    role: String,
+    state: &'static str,
+    since: Option<String>,
+    ends: Option<String>,
+}
+
+impl OperatorView {
+    fn of_party(party: &v1::PartyCertificate) -> Self {
+        let some = |millis: u64| (millis > 0).then(|| views::time(millis));
+        Self {
+            name: party.name.clone(),
+            role: party.role.clone(),
+            state: if party.revoked { "revoked" } else { "enrolled" },
+            since: some(party.since_ms),
+            ends: some(party.ends_ms),
+        }
+    }
+
+    fn of_token(token: &v1::OpenToken) -> Self {
+        Self {
+            name: token.operator.clone(),
+            role: token.role.clone(),
+            state: "invited",
+            since: None,
+            ends: Some(views::time(token.expires_ms)),
+        }
+    }
+}
+
+async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
+    let (_, client) = operator::connect(context)?;
+    let listed = enroll_token_issuer::list(&client, arguments.stale).await?;
+    let parties = listed.parties.iter().filter(|party| party.kind == "operator");
+    let invited = listed.tokens.iter().filter(|token| !token.operator.is_empty());
+    let views: Vec<OperatorView> =
+        parties.map(OperatorView::of_party).chain(invited.map(OperatorView::of_token)).collect();
+    context.screen.show(&views, |views| {
+        let mut rows = TextTable::new(&["NAME", "ROLE", "STATE", "SINCE", "EXPIRES"]);
+        for view in views {
+            let or_dash = |time: &Option<String>| {
+                views::local(time.as_deref().unwrap_or("-"), context.now.time_zone())
+            };
+            rows.push([
+                view.name.clone(),
+                if view.role.is_empty() { "-".to_owned() } else { view.role.clone() },
+                view.state.to_owned(),
+                or_dash(&view.since),
+                or_dash(&view.ends),
+            ]);
+        }
+        rows.render()
+    })
+}

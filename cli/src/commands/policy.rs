@@ -1,0 +1,253 @@
+//! `strongroom policy`: manages retention policies.
+
+pub(crate) mod file;
+pub(crate) mod protection;
+mod selectors;
+pub(crate) mod show;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use coordinator::policy_file::{DEFAULT, SCHEMA};
+use proto::fleet_client::FleetClient;
+use proto::v1::judge_points_request::Change;
+use proto::v1::policies_client::PoliciesClient;
+use proto::{ApiError, v1};
+use proto_types::count;
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::error::Result;
+use crate::selector::SelectorArgs;
+use crate::views::policy::{RetentionChangeView, PolicySetView, VerdictsView};
+use crate::{listing, operator};
+
+/// Commands for retention policies.
+#[derive(Debug, Subcommand)]
+pub enum PolicyCommand {
+    /// Validate a policy file and run its tests, without applying it
+    Check(CheckArgs),
+    /// Preview a policy file: show the changed rules and the backups that would be pruned
+    Diff(DiffArgs),
+    /// Replace all retention policies with those in a file (requires the admin role)
+    ///
+    /// A change that keeps more backups takes effect immediately. A change that keeps fewer needs a
+    /// second admin's approval and a delay, three days by default.
+    Apply(ApplyArgs),
+    /// Show the active policies, or the rules that apply to a cluster
+    Show(show::ShowArgs),
+    /// Print the default policy file
+    #[command(after_help = "Examples:
+  # Start a policy file from the default
+  strongroom policy default > fleet.yaml")]
+    Default,
+    /// Print the JSON schema of policy files, for completion in editors
+    #[command(after_help = "Examples:
+  # Save the schema next to your policy file
+  strongroom policy schema > policy.schema.json")]
+    Schema,
+}
+
+/// Arguments of `policy check`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Validate a file and run its tests against the enrolled clusters
+  strongroom policy check fleet.yaml
+  # Validate a file in CI, without access to the coordinators
+  strongroom policy check fleet.yaml --offline")]
+pub struct CheckArgs {
+    /// The policy file, or `default` for the built-in policy
+    pub file: PathBuf,
+    /// Do not contact the coordinators: skip the tests and the check for selectors that match no cluster
+    #[arg(long)]
+    pub offline: bool,
+}
+
+/// Arguments of `policy diff`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Preview a policy file
+  strongroom policy diff fleet.yaml
+  # Show why each backup of a cluster would be kept or pruned
+  strongroom policy diff fleet.yaml --cluster harbour --backups")]
+#[command(group(clap::ArgGroup::new("clusters").args(["cluster", "selector"])))]
+#[command(group(clap::ArgGroup::new("scope").args(["points", "selector"])))]
+pub struct DiffArgs {
+    /// The policy file, or `default` for the built-in policy
+    pub file: PathBuf,
+    #[command(flatten)]
+    pub(crate) detail: RetentionDetailArgs,
+    #[command(flatten)]
+    selector: SelectorArgs,
+}
+
+/// Selects the retention decisions to show.
+#[derive(Debug, Args, Default)]
+pub struct RetentionDetailArgs {
+    /// Show only this cluster
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub cluster: Option<String>,
+    /// List each backup of that cluster, and why it is kept or pruned
+    #[arg(long, visible_alias = "backups", requires = "cluster")]
+    pub points: bool,
+}
+
+/// Arguments of `policy apply`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Apply a policy file
+  strongroom policy apply fleet.yaml
+  # Apply the default policy
+  strongroom policy apply default")]
+pub struct ApplyArgs {
+    /// The policy file, or `default` for the built-in policy
+    pub file: PathBuf,
+}
+
+pub(crate) async fn run(verb: PolicyCommand, context: &Context) -> Result<()> {
+    match verb {
+        PolicyCommand::Check(arguments) => check(&arguments, context).await,
+        PolicyCommand::Diff(arguments) => diff(&arguments, context).await,
+        PolicyCommand::Apply(arguments) => apply(&arguments, context).await,
+        PolicyCommand::Show(arguments) => show::run(&arguments, context).await,
+        PolicyCommand::Default => {
+            context.screen.show(&serde_json::json!({ "text": DEFAULT }), |_| DEFAULT.to_owned())
+        }
+        PolicyCommand::Schema => context.screen.value(SCHEMA.as_bytes()),
+    }
+}
+
+/// Evaluates which backups are kept and pruned, under the current policies or after `change`.
+pub(crate) async fn evaluate_retention(
+    client: &FleetClient,
+    change: Option<Change>,
+    detail: &RetentionDetailArgs,
+    stale: bool,
+) -> Result<VerdictsView> {
+    let cluster_name = detail.cluster.clone().unwrap_or_default();
+    let request = v1::JudgePointsRequest { change, cluster_name, points: detail.points, stale };
+    let mut stream = client
+        .call("evaluating the retention policies", |channel| {
+            let request = request.clone();
+            async move { PoliciesClient::new(channel).judge_points(request).await }
+        })
+        .await?;
+    let mut view = VerdictsView::default();
+    while let Some(message) = stream.message().await.map_err(ApiError::from)? {
+        view.add(message);
+    }
+    Ok(view)
+}
+
+async fn check_on_server(client: &FleetClient, file: &v1::PolicyFile) -> Result<v1::CheckPoliciesResponse> {
+    let checked = client.call("checking the policy file", |channel| {
+        let request = v1::CheckPoliciesRequest { file: Some(file.clone()) };
+        async move { PoliciesClient::new(channel).check_policies(request).await }
+    });
+    Ok(checked.await?)
+}
+
+#[derive(Serialize)]
+struct PolicyCheckView {
+    file: String,
+    time_zone: String,
+    policies: usize,
+    tests: usize,
+    /// Whether the tests were run. If so, they passed.
+    tests_run: bool,
+}
+
+async fn check(arguments: &CheckArgs, context: &Context) -> Result<()> {
+    let (message, file) = file::read(&arguments.file)?;
+    file::warn(&file, context);
+    if file.tests() > 0 && !arguments.offline {
+        let offline =
+            "pass --offline to validate the file without its tests, which need the coordinators";
+        let (_, client) = operator::connect(context).map_err(|error| error.and_remedy(offline))?;
+        check_on_server(&client, &message).await?;
+        selectors::check(&file, &client, context).await?;
+    } else if !arguments.offline {
+        selectors::check_if_reachable(&file, context).await;
+    }
+    let view = PolicyCheckView {
+        tests: file.tests(),
+        tests_run: !arguments.offline,
+        time_zone: file.policies.zone.name().to_owned(),
+        policies: file.policies.list.len(),
+        file: file.policies.file,
+    };
+    context.screen.show(&view, |view| {
+        let tests = match (view.tests as u64, view.tests_run) {
+            (0, _) => "no tests".to_owned(),
+            (tests, true) => format!("{} passed", count(tests, "test")),
+            (tests, false) => format!("{} not run", count(tests, "test")),
+        };
+        let policies = if view.policies == 1 { "policy" } else { "policies" };
+        format!(
+            "{}: {} {policies}, time zone {}, {tests}\n",
+            view.file, view.policies, view.time_zone
+        )
+    })
+}
+
+async fn diff(arguments: &DiffArgs, context: &Context) -> Result<()> {
+    let selector = arguments.selector.parse()?;
+    let (file, read) = file::read(&arguments.file)?;
+    file::warn(&read, context);
+    let (_, client) = operator::connect(context)?;
+    let mut view = evaluate_retention(&client, Some(Change::File(file)), &arguments.detail, false).await?;
+    if !selector.is_empty() {
+        view.retain(&listing::selected(&client, &selector, false).await?);
+    }
+    let is_of_all = selector.is_empty() && arguments.detail.cluster.is_none();
+    selectors::check(&read, &client, context).await?;
+    context.screen.show(&view, |view| {
+        let then = match (view.keeps_less, is_of_all) {
+            (true, _) => {
+                "This file keeps fewer backups, so applying it creates a pending change.\n"
+            }
+            (false, true) => {
+                "No cluster keeps fewer backups, so this file would take effect immediately.\n"
+            }
+            (false, false) => "",
+        };
+        view.describe(context.now.time_zone()) + then
+    })
+}
+
+#[derive(Serialize)]
+struct PolicyApplyView {
+    #[serde(flatten)]
+    change: RetentionChangeView,
+    policies: PolicySetView,
+    diff: VerdictsView,
+}
+
+async fn apply(arguments: &ApplyArgs, context: &Context) -> Result<()> {
+    let (file, read) = file::read(&arguments.file)?;
+    file::warn(&read, context);
+    let (_, client) = operator::connect(context)?;
+    let policies = PolicySetView::from(check_on_server(&client, &file).await?.policies.unwrap_or_default());
+    selectors::check(&read, &client, context).await?;
+    let diff = evaluate_retention(&client, Some(Change::File(file.clone())), &RetentionDetailArgs::default(), false).await?;
+    if !read.policies.list.is_empty() {
+        let level = listing::brief(&client, false).await?.level;
+        if let Some(gap) = protection::gap(level, listing::clusters(&client, false).await?.iter()) {
+            context.screen.warn(&gap);
+        }
+    }
+    let write_id = Some(client.next_write_id());
+    let request = v1::ApplyPoliciesRequest { write_id, file: Some(file) };
+    let change = client
+        .call("applying the policy file", |channel| {
+            let request = request.clone();
+            async move { PoliciesClient::new(channel).apply_policies(request).await }
+        })
+        .await?;
+    let view = PolicyApplyView { change: change.into(), policies, diff };
+    context.screen.show(&view, |view| {
+        let zone = context.now.time_zone();
+        let (policies, diff) = (view.policies.describe(), view.diff.describe(zone));
+        format!("{policies}\n{diff}\n{}", view.change.describe(&view.policies.file, zone))
+    })
+}

@@ -1,0 +1,84 @@
+//! Suggests a restorable backup when the requested one has missing bundles.
+
+use std::time::Duration;
+
+use agent::point_store::PointInfo;
+use agent::escape::plain;
+use proto::v1::{self, ProofState};
+use proto_types::{Code, LogTime};
+
+use super::RestoreArgs;
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::count;
+use crate::commands::backup::points;
+use crate::datetime;
+
+/// Maximum time spent looking up a suggestion.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Coordinators record a missing bundle shortly after a read finds it missing.
+const POLLS: u32 = 8;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Adds the cause and an alternative to the error of a restore that could not read a bundle.
+pub(super) async fn explain(
+    error: CliError,
+    failed: &PointInfo,
+    arguments: &RestoreArgs,
+    context: &Context,
+) -> CliError {
+    if error.code() != Code::BundleNotFound {
+        return error;
+    }
+    let listing = tokio::time::timeout(TIMEOUT, list_once_absent(failed, context)).await;
+    let Ok(Ok(Some((missing, backups)))) = listing else { return error };
+    let (cluster, sequence) = (plain(&failed.cluster_name), failed.sequence.get());
+    let message = format!(
+        "cannot restore {cluster}@{sequence}: {} that it needs {} missing or damaged",
+        count(missing, "bundle"),
+        if missing == 1 { "is" } else { "are" }
+    );
+    // An older backup is the closest match for a point in time; a complete one beats an incomplete one.
+    let is_complete =
+        |point: &v1::Point| point.proofs.iter().all(|proof| proof.state() == ProofState::Proved);
+    let intact = backups.iter().filter(|point| point.absent_bundles == 0);
+    let best = intact.max_by_key(|p| (is_complete(p), p.sequence < sequence, p.sequence));
+    let remedy = match best {
+        Some(point) => {
+            let name = format!("{cluster}@{}", point.sequence);
+            let committed = LogTime::from_millis(point.committed_ms);
+            format!(
+                "the newest {}{} backup with all its bundles is {name}, committed {}: {}",
+                if point.sequence < sequence { "earlier " } else { "" },
+                if is_complete(point) { "complete" } else { "incomplete" },
+                datetime::local(committed, context.now.time_zone()),
+                arguments.how_to_select(&name),
+            )
+        }
+        None => format!(
+            "no other backup of {cluster} has all its bundles; restore from an export, or run \
+             `strongroom explain bundles-absent`"
+        ),
+    };
+    CliError::new(error.code(), message).with_remedy(remedy)
+}
+
+/// Waits until the coordinators have recorded the loss, then returns the number of missing bundles
+/// and the cluster's backups.
+async fn list_once_absent(
+    failed: &PointInfo,
+    context: &Context,
+) -> Result<Option<(u64, Vec<v1::Point>)>> {
+    let (_, client) = crate::operator::connect(context)?;
+    for _ in 0..POLLS {
+        let backups = points(&client, &failed.cluster_name, false, u64::MAX).await?;
+        match backups.iter().find(|point| point.sequence == failed.sequence.get()) {
+            None => break,
+            Some(point) if point.absent_bundles > 0 => {
+                return Ok(Some((point.absent_bundles, backups)));
+            }
+            Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,60 @@
+//! The Consul flags of `strongroom restore`: address, TLS and token.
+
+use std::path::PathBuf;
+
+use agent::restore::RestoreTarget;
+use agent::sources::consul::restore::ConsulTarget;
+use clap::Args;
+
+use super::server_env::{ServerEnvVars, variable};
+use crate::error::Result;
+
+const VARIABLES: ServerEnvVars = ServerEnvVars {
+    token: "CONSUL_HTTP_TOKEN",
+    ca: "CONSUL_CACERT",
+    certificate: "CONSUL_CLIENT_CERT",
+    key: "CONSUL_CLIENT_KEY",
+    server_name: "CONSUL_TLS_SERVER_NAME",
+};
+
+/// Arguments of a restore into Consul.
+#[derive(Debug, Args)]
+#[group(skip)]
+#[command(next_help_heading = "Consul")]
+pub(super) struct ConsulArgs {
+    /// Restore the keys that --include selects ('kv/app/**'), or else the full snapshot
+    #[arg(long)]
+    pub(super) to_consul: bool,
+    /// Server or agent address [default: CONSUL_HTTP_ADDR, or from the backup]
+    #[arg(long, value_name = "URL", requires = "to_consul")]
+    consul_address: Option<String>,
+    /// CA certificate [default: CONSUL_CACERT]
+    #[arg(long, value_name = "FILE", requires = "to_consul")]
+    consul_ca: Option<PathBuf>,
+    /// Token file [default: CONSUL_HTTP_TOKEN, or the backed-up bootstrap token]
+    #[arg(long, value_name = "FILE", requires = "to_consul")]
+    consul_token_file: Option<PathBuf>,
+}
+
+impl ConsulArgs {
+    /// Returns the Consul target, if `--to-consul` was passed.
+    pub(super) fn target(&self) -> Result<Option<Box<dyn RestoreTarget>>> {
+        if !self.to_consul {
+            return Ok(None);
+        }
+        // Choose the scheme as the Consul CLI does.
+        let with_scheme = |address: String| match variable("CONSUL_HTTP_SSL").as_deref() {
+            _ if address.contains("://") => address,
+            Some("true" | "1") => format!("https://{address}"),
+            _ => format!("http://{address}"),
+        };
+        Ok(Some(Box::new(ConsulTarget {
+            address: self
+                .consul_address
+                .clone()
+                .or_else(|| variable("CONSUL_HTTP_ADDR").map(with_scheme)),
+            tls: VARIABLES.tls(self.consul_ca.as_deref()),
+            token: VARIABLES.token(self.consul_token_file.as_deref())?,
+        })))
+    }
+}

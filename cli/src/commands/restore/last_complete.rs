@@ -1,0 +1,110 @@
+//! Finds the latest earlier backup that the coordinators report as complete, for when a restored
+//! source is not complete.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use agent::OpenedPoint;
+use agent::escape::plain;
+use proto::v1::catalog_client::CatalogClient;
+use proto::v1::{self, ProofState};
+use proto_types::LogTime;
+use serde::Serialize;
+
+use super::RestoreArgs;
+use super::point::incomplete_sources;
+use crate::context::Context;
+use crate::error::Result;
+use crate::datetime;
+
+/// Maximum time spent looking up a suggestion.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A complete backup to suggest instead.
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct CompleteBackup {
+    point: String,
+    committed: String,
+    #[serde(skip)]
+    committed_ms: LogTime,
+}
+
+/// The result of searching for an earlier complete backup.
+pub(super) enum EarlierCompleteBackup {
+    /// The latest earlier complete backup.
+    Proved(CompleteBackup),
+    /// No earlier backup is complete.
+    Nothing,
+}
+
+impl EarlierCompleteBackup {
+    /// Runs the search. Returns `None` if `sources` are complete in `opened` or the lookup fails.
+    pub(super) async fn find(
+        opened: &OpenedPoint,
+        sources: &BTreeSet<String>,
+        context: &Context,
+    ) -> Option<Self> {
+        incomplete_sources(opened).iter().find(|proof| sources.contains(&proof.source))?;
+        tokio::time::timeout(LOOKUP_TIMEOUT, search(opened, sources, context)).await.ok()?.ok()
+    }
+
+    pub(super) fn backup(&self) -> Option<CompleteBackup> {
+        match self {
+            Self::Proved(proved) => Some(proved.clone()),
+            Self::Nothing => None,
+        }
+    }
+
+    /// Returns the suggestion as text.
+    pub(super) fn advice(&self, arguments: &RestoreArgs, context: &Context) -> String {
+        let Self::Proved(CompleteBackup { point, committed_ms, .. }) = self else {
+            return "no earlier backup is complete either".to_owned();
+        };
+        let (point, committed) =
+            (plain(point), datetime::local(*committed_ms, context.now.time_zone()));
+        format!(
+            "the newest earlier complete backup is {point}, committed {committed}: to restore it, {}",
+            arguments.how_to_select(&point)
+        )
+    }
+}
+
+/// Pages through the backups, newest first, until it finds a complete one.
+async fn search(
+    opened: &OpenedPoint,
+    sources: &BTreeSet<String>,
+    context: &Context,
+) -> Result<EarlierCompleteBackup> {
+    let (info, (_, client)) = (opened.info(), crate::operator::connect(context)?);
+    let cluster_name = info.cluster_name.clone();
+    let mut request = v1::ListPointsRequest { cluster_name, ..Default::default() };
+    let is_it = |point: &&v1::Point| {
+        let is_proved = |source: &String| {
+            let mut proofs = point.proofs.iter();
+            proofs.any(|proof| proof.source == *source && proof.state() == ProofState::Proved)
+        };
+        point.sequence < info.sequence.get()
+            && point.absent_bundles == 0
+            && sources.iter().all(is_proved)
+    };
+    loop {
+        let listing = client.call("looking for a complete backup", |channel| {
+            let request = request.clone();
+            async move { CatalogClient::new(channel).list_points(request).await }
+        });
+        let page = listing.await?;
+        if let Some(found) = page.points.iter().find(is_it) {
+            let committed_ms = LogTime::from_millis(found.committed_ms);
+            let point = format!("{}@{}", info.cluster_name, found.sequence);
+            return Ok(EarlierCompleteBackup::Proved(CompleteBackup {
+                point,
+                committed: datetime::rfc3339(committed_ms),
+                committed_ms,
+            }));
+        }
+        if page.next_page_token.is_empty() {
+            return Ok(EarlierCompleteBackup::Nothing);
+        }
+        request.page_token = page.next_page_token;
+    }
+}

@@ -1,0 +1,54 @@
+//! Finds later backups with items that were created after the restored backup and have since been
+//! lost, for targets that request them.
+
+use std::sync::Arc;
+
+use agent::OpenedPoint;
+use agent::history::{HistoryItemFilter, last_before_loss};
+use agent::point_store::PointSelector;
+use agent::restore::RestorePlan;
+use proto::v1::ReadPurpose;
+
+use super::RestoreContext;
+use crate::error::Result;
+use crate::commands::backup::missing_items::search_newer;
+use crate::commands::open_backup::find_in_fleet;
+
+/// Provides each part of a plan with the later backup that it requests. The caller must release the
+/// read leases of the backups in `given`.
+pub(super) async fn attach_later_backups(
+    way: &RestoreContext<'_>,
+    opened: &OpenedPoint,
+    plan: &mut RestorePlan<'_>,
+    given: &mut Vec<Arc<OpenedPoint>>,
+) -> Result<()> {
+    // An export file contains only one backup.
+    for part in plan.parts_mut().filter(|_| way.arguments.from.is_none()) {
+        let Some(wanted) = part.history_request() else { continue };
+        if let Some(later) = find(way, opened, &wanted).await? {
+            given.push(later.clone());
+            part.add_from_later_point(later).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn find(
+    way: &RestoreContext<'_>,
+    opened: &OpenedPoint,
+    wanted: &HistoryItemFilter,
+) -> Result<Option<Arc<OpenedPoint>>> {
+    let history = search_newer(opened, way.key, wanted, way.context).await?;
+    for (point, why) in &history.unread {
+        way.context.screen.warn(&format!("cannot check backup {point} for newer items: {why}"));
+    }
+    let Some(sequence) = last_before_loss(&history.seen) else { return Ok(None) };
+    let (cluster, selector) = (&opened.info().cluster_name, PointSelector::Sequence(sequence));
+    let found = find_in_fleet(way.context, cluster, selector, ReadPurpose::Restore).await?;
+    let store = found.store.clone();
+    let later = found.open(way.key, way.context).await;
+    if later.is_err() {
+        store.end().await;
+    }
+    Ok(Some(Arc::new(later?)))
+}

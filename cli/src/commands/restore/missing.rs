@@ -1,0 +1,179 @@
+//! Diagnostics for a restore's selection: requested items that are not in the backup, and symlinks
+//! whose targets are not selected. Warnings are printed before anything is modified.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
+
+use agent::OpenedPoint;
+use agent::history::ItemNameMatcher;
+use agent::patterns::Patterns;
+use agent::point_store::RecencyClaim;
+use agent::restore::{RestoreItemSelection, DanglingLink, RestorePlan};
+use agent::escape::{self, plain};
+use bundle::Item;
+use proto_types::{Code, LogTime};
+
+use super::{RestoreContext, targets};
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::Screen;
+use crate::commands::backup::missing_items::UnmatchedRestore;
+use crate::datetime;
+
+/// Maximum number of dangling symlinks reported individually.
+const LINKS_LISTED_MAX: usize = 5;
+
+/// Warns about flags that match nothing in the backup, and returns them.
+pub(super) async fn warn_unmatched(
+    opened: &OpenedPoint,
+    choice: &RestoreItemSelection,
+    plan: &RestorePlan<'_>,
+    screen: &Screen,
+) -> Result<Vec<String>> {
+    let mut unmet = choice.unmatched_flags(opened).await?;
+    // The keys inside a Vault or Consul snapshot are not always listed in the manifest.
+    for (pattern, glob) in choice.include.each().zip(choice.include.globs()) {
+        let flag = format!("--include {glob}");
+        let mut planned = plan.parts().flat_map(|part| part.planned());
+        if unmet.contains(&flag)
+            && planned.any(|item| !item.is_companion && pattern.matches(item.path))
+        {
+            unmet.retain(|other| *other != flag);
+        }
+    }
+    for option in &unmet {
+        screen.warn(&format!("nothing in the backup matches {}", plain(option)));
+    }
+    Ok(unmet)
+}
+
+/// Warns about symlinks whose targets are in the backup but were not selected, and returns them.
+pub(super) fn warn_dangling(plan: &RestorePlan<'_>, screen: &Screen) -> Vec<DanglingLink> {
+    let left: Vec<DanglingLink> = plan.parts().flat_map(|part| part.dangling()).collect();
+    for DanglingLink { link, needs } in left.iter().take(LINKS_LISTED_MAX) {
+        let needs = needs.join(", ");
+        screen.warn(&format!("the symlink {link} points to items that are not selected: {needs}"));
+    }
+    if left.len() > LINKS_LISTED_MAX {
+        screen.warn(&format!(
+            "{} more symlinks point to items that are not selected",
+            left.len() - LINKS_LISTED_MAX
+        ));
+    }
+    left
+}
+
+/// Fails if the backup has no such source, instead of treating it as empty.
+pub(super) fn check_source(opened: &OpenedPoint, source: Option<&str>) -> Result<()> {
+    let sources = || opened.manifest().proofs.iter().map(|proof| proof.source.as_str());
+    match source {
+        Some(source) if !sources().any(|known| known == source) => {
+            let known = plain(&sources().collect::<Vec<_>>().join(", "));
+            let words =
+                format!("the backup has no source {}; its sources are {known}", plain(source));
+            Err(CliError::new(Code::NothingMatches, words))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Extends a `NOTHING_MATCHES` error with where the requested items can be found.
+pub(super) async fn explain_no_match(error: CliError, way: &RestoreContext<'_>, opened: &OpenedPoint) -> CliError {
+    if error.code() != Code::NothingMatches {
+        return error;
+    }
+    let RestoreContext { arguments, request, key, context, .. } = way;
+    let choice = request.choice.clone();
+    let (is_by_label, exclude) = (choice.needs_content(), choice.exclude.clone());
+    let named = |text: &String| ItemNameMatcher::new(text, None, &[]);
+    let named: Vec<ItemNameMatcher> = arguments.include.iter().map(named).collect();
+    let is_asked_for = move |item: &Item| {
+        let is_named =
+            named.iter().any(|named| named.matches(item)) || choice.include.matches(&item.key.path);
+        (named.is_empty() || is_named) && choice.matches_name(item)
+    };
+    let is_of_several = opened.manifest().proofs.len() > 1;
+    let mut items = opened.manifest().items.iter().filter(|item| !item.key.path.is_empty());
+    let is_hidden = |item: &&Item| is_asked_for(item) && is_excluded(item, &exclude, is_of_several);
+    if let Some(item) = items.find(is_hidden).filter(|_| !is_by_label) {
+        let path = escape::path(OsStr::from_bytes(&item.key.path));
+        let mut each = exclude.each().zip(exclude.globs());
+        let by = each.find(|(pattern, _)| is_excluded(item, pattern, is_of_several));
+        let by = by.map(|(_, glob)| plain(glob)).unwrap_or_default();
+        let words =
+            format!("{}; the backup has {path}, but --exclude {by} excludes it", error.message());
+        return CliError::new(error.code(), words)
+            .with_remedy("remove that flag, or use a narrower pattern");
+    }
+    let items = opened.manifest().items.iter().filter(|item| !item.key.path.is_empty());
+    if let Some(words) =
+        items.filter(|item| is_asked_for(item)).find_map(|item| targets::wrong_target_hint(arguments, item))
+    {
+        return error.with_remedy(plain(&words));
+    }
+    let wanted =
+        move |item: &Item| is_asked_for(item) && !is_excluded(item, &exclude, is_of_several);
+    let lost = UnmatchedRestore {
+        opened,
+        key,
+        wanted: Arc::new(wanted),
+        names: &arguments.include,
+        arguments,
+        is_by_label,
+        unknown_kinds: request
+            .choice
+            .filter
+            .iter()
+            .flat_map(|filter| filter.unknown_kinds())
+            .collect(),
+    };
+    lost.explain(error, context).await
+}
+
+/// Returns whether `exclude` matches an item. With several sources, a directory restore prefixes
+/// each path with the source name, so that form also matches.
+fn is_excluded(item: &Item, exclude: &Patterns, is_of_several: bool) -> bool {
+    let (path, kind) = (&item.key.path, item.kind);
+    let in_source = || [item.key.source.as_bytes(), b"/", path].concat();
+    exclude.matches_item(path, kind) || is_of_several && exclude.matches_item(&in_source(), kind)
+}
+
+/// Prints a hint if a restore from the latest backup changed nothing.
+pub(super) fn note_if_unchanged(opened: &OpenedPoint, is_idle: bool, context: &Context) {
+    let committed = opened.info().committed_ms;
+    let age = datetime::age(committed, LogTime::max(context.log_now(), committed));
+    if let Some(words) = unchanged_hint(opened.store().offered_as(), is_idle, &age) {
+        context.screen.note(&words);
+    }
+}
+
+/// Returns a hint that the item may have been deleted before the latest backup. It is unnecessary
+/// if the user chose a backup or a time.
+fn unchanged_hint(offered: RecencyClaim, is_idle: bool, age: &str) -> Option<String> {
+    (is_idle && offered == RecencyClaim::Newest).then(|| {
+        format!(
+            "nothing to restore: the target already matches the newest backup, made {age} ago. To find an \
+             item that was deleted before then, run `strongroom backup history NAME`"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unchanged_restore_from_latest_backup_suggests_history() {
+        let at = RecencyClaim::At(LogTime::from_millis(1));
+        for (offered, is_idle, is_told) in [
+            (RecencyClaim::Newest, true, true),
+            (RecencyClaim::Newest, false, false),
+            (at, true, false),
+            (RecencyClaim::Exactly, true, false),
+        ] {
+            let words = unchanged_hint(offered, is_idle, "4s");
+            assert_eq!(words.is_some_and(|words| words.contains("backup history")), is_told);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The NeuVector flags of `strongroom restore`: address, credentials and restore behavior.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use agent::archives::TlsFiles;
+use agent::restore::RestoreTarget;
+use agent::sources::neuvector::restore::NeuVectorTarget;
+use agent::sources::neuvector::{read_api_key, read_password};
+use agent_neuvector::endpoint;
+use clap::Args;
+
+use super::kubernetes::KubernetesArgs;
+use crate::error::{CliError, Result};
+use crate::datetime;
+
+/// Arguments of a restore into NeuVector.
+#[derive(Debug, Args)]
+#[group(skip)]
+#[command(next_help_heading = "NeuVector")]
+pub(super) struct NeuVectorArgs {
+    /// Restore the items that --include selects (group/web, rules/3), or else everything
+    #[arg(long)]
+    pub(super) to_neuvector: bool,
+    /// Restore items through the REST API: users stay logged in, but some IDs change
+    #[arg(long, requires = "to_neuvector")]
+    keep_sessions: bool,
+    /// Do not re-create missing custom resources that are newer than this backup
+    #[arg(long, requires = "to_neuvector")]
+    without_newer_resources: bool,
+    /// NeuVector's namespace [default: from the backup]
+    #[arg(long, value_name = "NAME", requires = "to_neuvector")]
+    neuvector_namespace: Option<String>,
+    /// Controller address, https://HOST:PORT [default: from the backup, or the pods]
+    #[arg(long, value_name = "URL", value_delimiter = ',', requires = "to_neuvector")]
+    neuvector_address: Vec<String>,
+    /// CA certificate [default: pin the certificate in the controllers' Secret]
+    #[arg(long, value_name = "FILE", requires = "to_neuvector")]
+    neuvector_ca: Option<PathBuf>,
+    /// Admin API key as NAME:SECRET [default: from the backup, or the bootstrap password]
+    #[arg(long, value_name = "FILE", requires = "to_neuvector")]
+    neuvector_key_file: Option<PathBuf>,
+    /// Password of `admin`, if there is no API key
+    #[arg(long, value_name = "FILE", requires = "to_neuvector")]
+    neuvector_password_file: Option<PathBuf>,
+    /// How long to wait for controllers to start [default: 5m]
+    #[arg(long, value_name = "DURATION", requires = "to_neuvector", value_parser = datetime::parse_duration_ms)]
+    neuvector_wait: Option<u64>,
+}
+
+impl NeuVectorArgs {
+    /// Returns the NeuVector target, if `--to-neuvector` was passed.
+    pub(super) fn target(&self, cluster: &KubernetesArgs) -> Result<Option<Box<dyn RestoreTarget>>> {
+        if !self.to_neuvector {
+            return Ok(None);
+        }
+        if let Some(address) =
+            self.neuvector_address.iter().find(|address| !address.starts_with("https://"))
+        {
+            return Err(CliError::usage(format!(
+                "--neuvector-address {address}: expected https://HOST:PORT"
+            )));
+        }
+        let password = self.neuvector_password_file.as_deref().map(read_password).transpose()?;
+        let usual = NeuVectorTarget::default();
+        Ok(Some(Box::new(NeuVectorTarget {
+            connection: cluster.connection(),
+            into_cluster: cluster.into_cluster.clone(),
+            namespace: self.neuvector_namespace.clone(),
+            addresses: self.neuvector_address.clone(),
+            tls: TlsFiles { ca: self.neuvector_ca.clone(), ..TlsFiles::default() },
+            key: self.neuvector_key_file.as_deref().map(read_api_key).transpose()?,
+            login: password.map(|password| ("admin".to_owned(), password)),
+            keeps_sessions: self.keep_sessions,
+            leaves_newer: self.without_newer_resources,
+            wait: self.neuvector_wait.map_or(usual.wait, Duration::from_millis),
+            ..usual
+        })))
+    }
+}
+
+/// Expands short key names in patterns.
+pub(super) fn expand_key_names(patterns: &[String]) -> Vec<String> {
+    let one = |pattern: &String| {
+        let is_short = !pattern.trim_start_matches('/').starts_with(endpoint::PREFIX);
+        match &endpoint::resolve_name(pattern)[..] {
+            [key] if is_short => format!("{}{key}", endpoint::PREFIX),
+            // A rule ID can belong to either kind of admission rule, so match both.
+            [deny, _] => format!("{}{}", endpoint::PREFIX, deny.replacen("/deny", "/*", 1)),
+            _ => pattern.clone(),
+        }
+    };
+    patterns.iter().map(one).collect()
+}

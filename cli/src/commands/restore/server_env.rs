@@ -1,0 +1,46 @@
+//! Reads Vault and Consul connection settings from the environment variables that their own CLIs
+//! use.
+
+use std::path::{Path, PathBuf};
+
+use agent::archives::{TlsFiles, read_token};
+use zeroize::Zeroizing;
+
+use crate::error::{CliError, Result};
+
+/// Returns a variable's trimmed value. An empty variable counts as unset.
+pub(super) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// The names of one product's environment variables.
+pub(super) struct ServerEnvVars {
+    pub(super) token: &'static str,
+    pub(super) ca: &'static str,
+    pub(super) certificate: &'static str,
+    pub(super) key: &'static str,
+    pub(super) server_name: &'static str,
+}
+
+impl ServerEnvVars {
+    /// Returns the TLS settings. `ca`, from the command line, overrides the environment.
+    pub(super) fn tls(&self, ca: Option<&Path>) -> TlsFiles {
+        let path = |name| variable(name).map(PathBuf::from);
+        TlsFiles {
+            ca: ca.map(Path::to_owned).or_else(|| path(self.ca)),
+            certificate: path(self.certificate),
+            key: path(self.key),
+            server_name: variable(self.server_name),
+        }
+    }
+
+    /// Returns the token from `file`, if it was passed, or from the environment.
+    pub(super) fn token(&self, file: Option<&Path>) -> Result<Option<Zeroizing<String>>> {
+        match file {
+            Some(file) => {
+                read_token(file).map(Some).map_err(|error| CliError::usage(error.to_string()))
+            }
+            None => Ok(variable(self.token).map(Zeroizing::new)),
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The Vault flags of `strongroom restore`: address, token and keys.
+
+use std::path::PathBuf;
+
+use agent::kubernetes::KubeConnection;
+use agent::restore::RestoreTarget;
+use agent::sources::vault::BindingName;
+use agent::sources::vault::restore::VaultTarget;
+use clap::Args;
+
+use super::server_env::{ServerEnvVars, variable};
+use crate::error::Result;
+use crate::commands::vault::read_all;
+
+const VARIABLES: ServerEnvVars = ServerEnvVars {
+    token: "VAULT_TOKEN",
+    ca: "VAULT_CACERT",
+    certificate: "VAULT_CLIENT_CERT",
+    key: "VAULT_CLIENT_KEY",
+    server_name: "VAULT_TLS_SERVER_NAME",
+};
+
+/// Arguments of a restore into Vault.
+#[derive(Debug, Args)]
+#[group(skip)]
+#[command(next_help_heading = "Vault")]
+pub(super) struct VaultArgs {
+    /// Restore the secrets that --include selects, or else the full snapshot
+    #[arg(long)]
+    pub(super) to_vault: bool,
+    /// Vault address; list every node for a full restore [default: VAULT_ADDR, or from the backup]
+    #[arg(long, value_name = "URL", value_delimiter = ',', requires = "to_vault")]
+    vault_address: Vec<String>,
+    /// KubeVault AppBinding of the target Vault [default: from the backup; none with an address]
+    #[arg(long, value_name = "NAMESPACE/NAME", requires = "to_vault")]
+    app_binding: Option<BindingName>,
+    /// CA certificate [default: VAULT_CACERT]
+    #[arg(long, value_name = "FILE", requires = "to_vault")]
+    vault_ca: Option<PathBuf>,
+    /// Token file [default: VAULT_TOKEN, or the backed-up root token]
+    #[arg(long, value_name = "FILE", requires = "to_vault")]
+    vault_token_file: Option<PathBuf>,
+    /// Unseal keys that the backup lacks (repeatable)
+    #[arg(long, value_name = "FILE", requires = "to_vault")]
+    vault_keys: Vec<PathBuf>,
+    /// Write the unseal keys and root token of a full restore to this new file
+    #[arg(long, value_name = "FILE", requires = "to_vault")]
+    keys_to: Option<PathBuf>,
+    /// Secret version to restore, even a deleted one [default: the newest]
+    #[arg(long, value_name = "NUMBER", requires = "to_vault", value_parser = clap::value_parser!(u64).range(1..))]
+    secret_version: Option<u64>,
+    /// Allow restoring into a different Vault
+    #[arg(long, requires = "to_vault")]
+    into_other_vault: bool,
+}
+
+impl VaultArgs {
+    /// Returns the Vault target, if `--to-vault` was passed.
+    pub(super) fn target(&self, connection: KubeConnection) -> Result<Option<Box<dyn RestoreTarget>>> {
+        if !self.to_vault {
+            return Ok(None);
+        }
+        let mut addresses = self.vault_address.clone();
+        // Flags take precedence over the environment.
+        if addresses.is_empty() && self.app_binding.is_none() {
+            addresses.extend(variable("VAULT_ADDR"));
+        }
+        Ok(Some(Box::new(VaultTarget {
+            addresses,
+            app_binding: self.app_binding.clone(),
+            connection,
+            tls: VARIABLES.tls(self.vault_ca.as_deref()),
+            token: VARIABLES.token(self.vault_token_file.as_deref())?,
+            keys: read_all(&self.vault_keys)?,
+            keys_to: self.keys_to.clone(),
+            version: self.secret_version,
+            may_be_another: self.into_other_vault,
+        })))
+    }
+}

@@ -1,0 +1,177 @@
+//! Adds the backups that were made after a snapshot, from the catalog in the bucket.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use agent::escape::plain;
+use bytes::Bytes;
+use coordinator::snapshot_file::{RecoveredCluster, SnapshotCatalog, RestorableSnapshot};
+use proto::ApiError;
+use proto::fleet_client::FleetClient as Client;
+use proto::v1;
+use proto::v1::restore_client::RestoreClient;
+use proto_types::{BundleId, Code, LogIndex, Sequence, SignedHeader};
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::{Screen, count};
+
+/// Idle timeout for the catalog stream.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const HEADERS_PER_CALL: usize = 32;
+
+/// The backups that the catalog added to the snapshot.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(super) struct CatalogView {
+    /// The number of added backups.
+    backups: u64,
+    /// The newest added backup of each cluster.
+    newest: Vec<String>,
+    /// Clusters that enrolled after the snapshot.
+    new_clusters: Vec<String>,
+    /// Backups that failed verification, and records that are damaged.
+    rejected: Vec<String>,
+}
+
+impl CatalogView {
+    fn add(&mut self, cluster: &RecoveredCluster, screen: &Screen) {
+        let name = plain(&cluster.name);
+        let backup = |sequence: &Sequence| format!("{name}@{sequence}");
+        self.backups += cluster.added.len() as u64;
+        self.newest.extend(cluster.added.last().map(backup));
+        self.new_clusters.extend(cluster.is_new.then(|| name.clone()));
+        self.rejected.extend(cluster.rejected.iter().map(backup));
+        if let Some(key) = cluster.new_signing_key.map(|key| key.fingerprint()) {
+            screen.warn(&format!(
+                "signing key {key} of cluster {name} is not in the snapshot; compare it with \
+                 `strongroom agent keys` on that cluster"
+            ));
+        }
+        if let Some(renamed) = &cluster.renamed_predecessor {
+            screen.warn(&format!(
+                "cluster {name} was deleted and enrolled again after the snapshot; the deleted one \
+                 is now named {renamed}"
+            ));
+        }
+        if cluster.has_newer_recovery_key {
+            screen.warn(&format!(
+                "the recovery key was rotated after the snapshot; restore backups of {name} with \
+                 the new recovery key or the cluster key"
+            ));
+        }
+    }
+
+    /// Returns a line for the restore summary.
+    pub(super) fn describe(&self) -> String {
+        match self.backups {
+            0 => String::new(),
+            backups => format!(
+                "catalog  {} made after the snapshot, newest: {}\n",
+                count(backups, "backup"),
+                self.newest.join(", ")
+            ),
+        }
+    }
+
+    /// Fails if the catalog may list backups that were not recovered.
+    pub(super) fn require_complete(&self) -> Result<()> {
+        if self.rejected.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "the snapshot is restored, but these entries of the bucket's catalog are damaged or \
+             failed signature verification and were left out: {}",
+            self.rejected.join(", ")
+        );
+        Err(CliError::new(Code::Partial, message).with_remedy(
+            "check each cluster's newest backup with `strongroom backup list`, and check who can \
+             write to the bucket",
+        ))
+    }
+}
+
+/// Merges the catalog into `found`. Returns the new encoded state, if it changed.
+///
+/// A restored fleet deletes the objects that it has fetched, and newer backups share them. So if the
+/// snapshot depends on the bucket, an unreadable catalog is an error.
+pub(super) async fn merge(
+    client: &Client,
+    found: &mut RestorableSnapshot,
+    has_other_bundles: bool,
+    context: &Context,
+) -> Result<(CatalogView, Option<Vec<u8>>)> {
+    let mut view = CatalogView::default();
+    let records = match read_records(client).await {
+        Ok(records) => records,
+        Err(error) if found.needs_catalog() && !has_other_bundles => {
+            let message =
+                format!("cannot read the bucket's catalog, so nothing was restored: {error}");
+            return Err(CliError::new(error.code(), message).with_remedy(
+                "give the coordinator the lost fleet's [bucket] section and restart it; to give up \
+                 all backups made after the snapshot, pass --skip-catalog",
+            ));
+        }
+        // The coordinator has no bucket, or is of a release without a catalog.
+        Err(error) if error.code() == Code::InvalidConfig && !found.uses_bucket() => Vec::new(),
+        Err(error) => {
+            context.screen.warn(&format!(
+                "cannot read the bucket's catalog, so backups made after the snapshot are not \
+                 recovered: {error}"
+            ));
+            Vec::new()
+        }
+    };
+    let catalog = SnapshotCatalog::decode(found, records)?;
+    let headers = read_headers(client, &catalog.objects()).await?;
+    view.rejected.extend(catalog.damaged().iter().map(|name| format!("catalog/{name}")));
+    let (clusters, state) = catalog.merge_into(found, &headers).unzip();
+    clusters.iter().flatten().for_each(|cluster| view.add(cluster, &context.screen));
+    Ok((view, state))
+}
+
+/// Reads all catalog records with their names.
+async fn read_records(client: &Client) -> std::result::Result<Vec<(String, Vec<u8>)>, ApiError> {
+    let opening = client.call("reading the bucket's catalog", |channel| async move {
+        let opened = RestoreClient::new(channel).read_catalog(v1::ReadCatalogRequest {}).await;
+        opened.map_err(|status| match status.code() {
+            tonic::Code::Unimplemented => {
+                ApiError::new(Code::InvalidConfig, "the coordinator runs an older release").into()
+            }
+            _ => status,
+        })
+    });
+    let mut parts = opening.await?;
+    let mut records: BTreeMap<String, Vec<u8>> = BTreeMap::new();
+    let timed_out = |_| ApiError::new(Code::DeadlineExceeded, "timed out waiting for the bucket");
+    while let Some(part) =
+        tokio::time::timeout(READ_TIMEOUT, parts.message()).await.map_err(timed_out)??
+    {
+        records.entry(part.name).or_default().extend_from_slice(&part.data);
+    }
+    Ok(records.into_iter().collect())
+}
+
+/// Reads the signed headers of the objects that exist.
+async fn read_headers(
+    client: &Client,
+    objects: &[(BundleId, LogIndex)],
+) -> Result<BTreeMap<BundleId, SignedHeader>> {
+    let mut headers = BTreeMap::new();
+    for batch in objects.chunks(HEADERS_PER_CALL) {
+        let objects = batch.iter().map(|(bundle, generation)| v1::BucketObject {
+            bundle_id: Bytes::copy_from_slice(bundle.as_bytes()),
+            generation: generation.get(),
+        });
+        let request = v1::ReadObjectHeadersRequest { objects: objects.collect() };
+        let reading = client.call("reading bundle headers from the bucket", |channel| {
+            let request = request.clone();
+            async move { RestoreClient::new(channel).read_object_headers(request).await }
+        });
+        for ((bundle, _), found) in batch.iter().zip(reading.await?.headers) {
+            let header = SignedHeader::from_parts(&found.header, &found.signature).ok();
+            headers.extend(header.map(|header| (*bundle, header)));
+        }
+    }
+    Ok(headers)
+}

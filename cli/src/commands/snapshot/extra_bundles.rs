@@ -1,0 +1,45 @@
+//! Finds bundle files outside the snapshot (`--bundles-from`), such as those in an old data
+//! directory.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use coordinator::snapshot_file::RestorableSnapshot;
+use proto_types::{BundleId, Code};
+
+use crate::context::Context;
+use crate::error::{CliError, Result};
+
+/// Returns the path and expected size of each needed bundle in `directories`, by ID. The receiving
+/// coordinator verifies the content.
+pub(super) async fn find_extra_bundles(
+    directories: &[PathBuf],
+    found: &RestorableSnapshot,
+    context: &Context,
+) -> Result<Vec<(BundleId, PathBuf, u64)>> {
+    let needed: BTreeMap<BundleId, u64> =
+        found.state.bundles().map(|(id, row)| (*id, row.facts.bytes)).collect();
+    let directories = directories.to_vec();
+    let walked = context.env.blocking("find bundles", move || {
+        let mut stock = Vec::new();
+        for directory in &directories {
+            for entry in walkdir::WalkDir::new(directory) {
+                let entry = entry.map_err(|error| {
+                    CliError::new(
+                        Code::LocalIo,
+                        format!("cannot read {}: {error}", agent::escape::path(directory)),
+                    )
+                })?;
+                let id = entry.file_name().to_str().and_then(|name| name.parse::<BundleId>().ok());
+                let Some((id, bytes)) = id.and_then(|id| Some((id, *needed.get(&id)?))) else {
+                    continue;
+                };
+                if entry.file_type().is_file() {
+                    stock.push((id, entry.into_path(), bytes));
+                }
+            }
+        }
+        Ok(stock)
+    });
+    walked.await.map_err(|error| CliError::new(Code::Internal, error.to_string()))?
+}

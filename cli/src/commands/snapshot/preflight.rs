@@ -1,0 +1,86 @@
+//! Preflight checks that a fleet can accept a snapshot. They run before the upload, which can take
+//! hours.
+
+use std::time::Duration;
+
+use coordinator::snapshot_file::RestorableSnapshot;
+use proto::fleet_client::FleetClient as Client;
+use proto::identity::Principal;
+use proto::tls::TlsMaterial;
+use proto::v1;
+use proto_types::{Code, KeyFingerprint};
+
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::listing;
+
+/// A newly initialized fleet reaches its feature level within seconds.
+const LEVEL_DEADLINE: Duration = Duration::from_secs(30);
+const LEVEL_PAUSE: Duration = Duration::from_millis(250);
+
+/// Rejects an admin whose certificate would be invalid after the restore, when the snapshot's
+/// records for that name take effect.
+pub(super) fn require_admin_stays_valid(admin: &TlsMaterial, found: &RestorableSnapshot) -> Result<()> {
+    let Principal::Operator { name, .. } = &admin.identity().party else { return Ok(()) };
+    if found.accepts_user_certificate(name, admin.certificate_metadata().generation) {
+        return Ok(());
+    }
+    Err(CliError::new(
+        Code::Conflict,
+        format!(
+            "the snapshot lists the certificates of user {name} as revoked or replaced, so the \
+             restore would lock you out. Nothing was changed"
+        ),
+    )
+    .with_remedy(
+        "restore as an admin who is not in the snapshot: run `strongroom operator add NAME --role \
+         admin`, then `strongroom operator enroll`; with an external CA, use a certificate with a \
+         different name",
+    ))
+}
+
+/// Checks the fleet's recovery key and waits until it reaches the snapshot's feature level. Returns
+/// its status.
+pub(super) async fn require_compatible_fleet(
+    client: &Client,
+    found: &RestorableSnapshot,
+    context: &Context,
+) -> Result<v1::GetStatusResponse> {
+    let needed = u32::from(found.state.level().get());
+    let started = context.env.clock.elapsed_millis();
+    loop {
+        let status = listing::brief(client, false).await?;
+        if let Some(fleet) = found.state.fleet() {
+            let key =
+                KeyFingerprint::of_recovery_key(&fleet.recovery.hpke, &fleet.recovery.signing);
+            let said = &status.recovery_key_fingerprint;
+            if !said.is_empty() && said[..] != key.as_bytes()[..] {
+                return Err(CliError::new(
+                    Code::WrongFleet,
+                    "the snapshot's recovery key differs from this fleet's",
+                )
+                .with_remedy(
+                    "initialize the coordinators with `strongroom fleet init --from-snapshot`",
+                ));
+            }
+        }
+        if status.level >= needed {
+            return Ok(status);
+        }
+        let waited = context.env.clock.elapsed_millis().saturating_sub(started);
+        if u128::from(waited) > LEVEL_DEADLINE.as_millis() {
+            return Err(CliError::new(
+                Code::UnsupportedVersion,
+                format!(
+                    "the coordinators are too old to restore this snapshot (it requires feature \
+                     level {needed}, and they are at level {})",
+                    status.level
+                ),
+            )
+            .with_remedy(
+                "upgrade every coordinator to the release that saved the snapshot, or a newer one",
+            ));
+        }
+        tokio::time::sleep(LEVEL_PAUSE).await;
+    }
+}

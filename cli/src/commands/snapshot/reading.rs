@@ -1,0 +1,113 @@
+//! Streams the entries of a snapshot file that the fleet does not have yet, for a restore.
+
+use std::collections::BTreeSet;
+use std::io::{BufReader, Read};
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+
+use bytes::Bytes;
+use coordinator::snapshot_file::{self, SnapshotFileEntry, SnapshotFileError};
+use proto::input_file;
+use proto_types::BundleId;
+use tokio::sync::mpsc;
+
+use super::file_error;
+use crate::error::{CliError, Result};
+
+/// Size of one message, in bytes.
+const PIECE_BYTES: usize = 1 << 20;
+/// Number of messages buffered between the file and the network.
+pub(super) const PIECES_MAX: usize = 4;
+
+/// A snapshot entry that is being streamed to the fleet.
+pub(super) struct SnapshotUploadItem {
+    pub(super) entry: SnapshotFileEntry,
+    pub(super) bytes: u64,
+    pub(super) pieces: mpsc::Receiver<Bytes>,
+}
+
+/// The entries that have already been uploaded.
+#[derive(Default)]
+pub(super) struct SnapshotUploadProgress {
+    pub(super) state: bool,
+    pub(super) bundles: BTreeSet<BundleId>,
+    /// Number of those bundles that the fleet was missing.
+    pub(super) taken: u64,
+}
+
+enum SnapshotReadError {
+    /// The receiver was dropped. The consumer reports the cause.
+    Stopped,
+    File(SnapshotFileError),
+}
+
+impl From<SnapshotFileError> for SnapshotReadError {
+    fn from(error: SnapshotFileError) -> Self {
+        Self::File(error)
+    }
+}
+
+/// Streams the remaining entries in two passes, because the state precedes the bundles in the file
+/// but is sent after them.
+pub(super) fn read_snapshot(
+    path: &Path,
+    whole: Option<&BTreeSet<BundleId>>,
+    renumbered: Option<&Bytes>,
+    done: &Mutex<SnapshotUploadProgress>,
+    received: u64,
+    items: &mpsc::Sender<SnapshotUploadItem>,
+) -> Result<()> {
+    for state in [false, true] {
+        let file =
+            input_file::open_regular(path).map_err(|error| CliError::io("open", path, &error))?;
+        let each = |entry, bytes, content: &mut dyn Read| {
+            let is_due = {
+                let done = done.lock().unwrap_or_else(PoisonError::into_inner);
+                match entry {
+                    SnapshotFileEntry::State => state && !done.state,
+                    SnapshotFileEntry::Bundle(id) => !state && !done.bundles.contains(&id),
+                }
+            };
+            if !is_due {
+                return Ok(());
+            }
+            let (pieces, receiver) = mpsc::channel(PIECES_MAX);
+            let item = SnapshotUploadItem { entry, bytes, pieces: receiver };
+            items.blocking_send(item).map_err(|_| SnapshotReadError::Stopped)?;
+            let mut renumbered =
+                renumbered.filter(|_| entry == SnapshotFileEntry::State).map(|state| &state[..]);
+            let content: &mut dyn Read = match &mut renumbered {
+                Some(state) => state,
+                None => content,
+            };
+            let io = |source| SnapshotReadError::File(SnapshotFileError::Io { what: "read", source });
+            if entry == SnapshotFileEntry::State {
+                std::io::copy(&mut content.take(received), &mut std::io::sink()).map_err(io)?;
+            }
+            // A coordinator that already has the entry responds without reading it, so continue
+            // with the next. After a rejection, sending the next entry fails.
+            pump(content, &pieces).map_err(io)
+        };
+        let read = match whole {
+            None => snapshot_file::entries(BufReader::with_capacity(1 << 20, file), each),
+            Some(whole) => snapshot_file::intact_entries(file, whole, each),
+        };
+        match read {
+            Ok(()) => {}
+            Err(SnapshotReadError::Stopped) => return Ok(()),
+            Err(SnapshotReadError::File(error)) => return Err(file_error(&error, path)),
+        }
+    }
+    Ok(())
+}
+
+/// Copies `content` into the channel until EOF or until the receiver is dropped.
+pub(super) fn pump(content: &mut dyn Read, pieces: &mpsc::Sender<Bytes>) -> std::io::Result<()> {
+    loop {
+        let mut piece = Vec::with_capacity(PIECE_BYTES);
+        content.take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
+        if piece.is_empty() || pieces.blocking_send(piece.into()).is_err() {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! `strongroom source`: discovers the applications in a cluster that can be backed up.
+
+use std::path::PathBuf;
+
+use agent::kubernetes::{KubeApi, AppBinding, KubeConnection, app_bindings};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::error::Result;
+use crate::output::TextTable;
+
+/// Commands for sources.
+#[derive(Debug, Subcommand)]
+pub enum SourceCommand {
+    /// Find applications to back up from a cluster's AppBindings
+    #[command(after_help = "Examples:
+  # List the applications, with a source for agent.toml for each one
+  strongroom source discover --context harbour")]
+    Discover(DiscoverArgs),
+}
+
+/// Arguments of `source discover`.
+#[derive(Debug, Args)]
+pub struct DiscoverArgs {
+    /// Path to the kubeconfig [default: the pod's ServiceAccount, or ~/.kube/config]
+    #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
+    kubeconfig: Option<PathBuf>,
+    /// Kubeconfig context [default: the current context]
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+}
+
+#[derive(Serialize)]
+struct SourceDiscoveryView {
+    applications: Vec<AppBinding>,
+}
+
+pub(crate) async fn run(verb: SourceCommand, context: &Context) -> Result<()> {
+    let SourceCommand::Discover(arguments) = verb;
+    let connection = KubeConnection { kubeconfig: arguments.kubeconfig, context: arguments.context };
+    let api = KubeApi::connect(&connection).await?;
+    let view = SourceDiscoveryView { applications: app_bindings(&api).await? };
+    context.screen.show(&view, |view| {
+        if view.applications.is_empty() {
+            return "the cluster has no AppBindings\n".to_owned();
+        }
+        let mut table =
+            TextTable::new(&["NAMESPACE", "NAME", "TYPE", "VERSION", "ADDRESS", "SECRET", "SOURCE"]);
+        for app in &view.applications {
+            table.push([
+                &app.namespace,
+                &app.name,
+                &app.kind,
+                &app.version,
+                &app.address,
+                &app.secret,
+                app.source.unwrap_or("-"),
+            ]);
+        }
+        let mut text = table.render();
+        for app in &view.applications {
+            if let Some(why) = &app.obstacle {
+                let words = format!(
+                    "# {}/{} cannot be backed up from this machine: {why}",
+                    app.namespace, app.name
+                );
+                text.push_str(&format!("\n{}\n", agent::escape::plain(&words)));
+            }
+            text.extend(app.config.iter().map(|table| format!("\n# for agent.toml\n{table}")));
+        }
+        text
+    })
+}

@@ -1,0 +1,147 @@
+//! Probes each coordinator individually to distinguish a loss of quorum from a leader election,
+//! which is worth waiting for.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use proto::fleet_client::FleetClient;
+use proto::v1;
+use proto_types::count;
+
+use crate::error::CliError;
+use crate::listing;
+
+/// Delay before each probe. A healthy fleet usually responds before the first one.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// Total probe time. A coordinator waits 800 ms before it reports a peer as unreachable.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The status as a single coordinator reports it.
+pub(super) struct SingleNodeStatus {
+    pub(super) address: Arc<str>,
+    pub(super) client: FleetClient,
+    pub(super) status: v1::GetStatusResponse,
+}
+
+pub(super) enum QuorumVerdict {
+    /// This coordinator reaches a quorum, or has a non-retryable error to report.
+    Ask { address: Arc<str> },
+    /// No coordinator has responded, but some still may.
+    Slow { who: String },
+    /// There is no quorum. `alone` is the responding coordinator that reaches the most voters, if
+    /// any.
+    NoMajority { who: String, alone: Option<Box<SingleNodeStatus>> },
+}
+
+enum CoordinatorProbeResult {
+    /// The connection failed, with the reason.
+    Away(String),
+    /// The connection succeeded, but there was no response.
+    Slow,
+    Refused(CliError),
+    Answered(Box<v1::GetStatusResponse>),
+}
+
+/// Returns the number of voters that the responding coordinator reaches, including itself, and the
+/// total number of voters.
+fn reachable_voters(status: &v1::GetStatusResponse) -> (usize, usize) {
+    let voters = status.nodes.iter().filter(|node| node.voter);
+    (voters.clone().filter(|node| node.reachable).count(), voters.count())
+}
+
+impl CoordinatorProbeResult {
+    fn is_worth_asking(&self) -> bool {
+        match self {
+            Self::Answered(status) => {
+                let (reached, voters) = reachable_voters(status);
+                voters == 0 || reached > voters / 2
+            }
+            Self::Refused(error) => !error.code().is_retryable(),
+            Self::Away(_) | Self::Slow => false,
+        }
+    }
+
+    fn reason(&self) -> &str {
+        match self {
+            Self::Away(why) => why,
+            Self::Slow => "accepts connections but does not respond",
+            Self::Refused(error) => error.message(),
+            Self::Answered(_) => "reachable from this machine, but not from that coordinator",
+        }
+    }
+}
+
+/// Probes a coordinator repeatedly, in case it is just starting, and returns the last result.
+async fn probe(address: &str, client: &FleetClient) -> CoordinatorProbeResult {
+    let mut heard = CoordinatorProbeResult::Away("connection timed out".to_owned());
+    let asking = async {
+        while !heard.is_worth_asking() {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            if !matches!(heard, CoordinatorProbeResult::Answered(_)) {
+                // The kernel accepts a connection even if the process is busy.
+                heard = match client.env().net.connect(address).await {
+                    Ok(_) => CoordinatorProbeResult::Slow,
+                    Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
+                        CoordinatorProbeResult::Away("connection refused".to_owned())
+                    }
+                    Err(error) => CoordinatorProbeResult::Away(error.to_string()),
+                };
+            }
+            if !matches!(heard, CoordinatorProbeResult::Away(_)) {
+                let answer = listing::brief(client, true).await;
+                heard = answer.map_or_else(CoordinatorProbeResult::Refused, |status| CoordinatorProbeResult::Answered(status.into()));
+            }
+        }
+    };
+    // On a timeout, return the last result.
+    let _ = tokio::time::timeout(PROBE_TIMEOUT, asking).await;
+    heard
+}
+
+pub(super) async fn probe_all(client: &FleetClient) -> QuorumVerdict {
+    let asked = client.per_coordinator_clients().into_iter().map(|(address, client)| async move {
+        let heard = probe(&address, &client).await;
+        (address, client, heard)
+    });
+    let mut asked: FuturesUnordered<_> = asked.collect();
+    let mut all = Vec::new();
+    while let Some((address, client, heard)) = asked.next().await {
+        if heard.is_worth_asking() {
+            return QuorumVerdict::Ask { address };
+        }
+        all.push((address, client, heard));
+    }
+    all.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    let answers = all.iter().enumerate().filter_map(|(at, (_, _, heard))| match heard {
+        CoordinatorProbeResult::Answered(status) => Some((at, status)),
+        _ => None,
+    });
+    let best = answers.min_by_key(|(_, status)| std::cmp::Reverse(reachable_voters(status).0));
+    let Some((at, status)) = best else {
+        let each: Vec<String> =
+            all.iter().map(|(address, _, heard)| format!("{address}: {}", heard.reason())).collect();
+        let who = format!("no coordinator is reachable ({})", each.join("; "));
+        return match all.iter().any(|(_, _, heard)| matches!(heard, CoordinatorProbeResult::Slow)) {
+            true => QuorumVerdict::Slow { who },
+            false => QuorumVerdict::NoMajority { who, alone: None },
+        };
+    };
+    let absent = status.nodes.iter().filter(|node| node.voter && !node.reachable).map(|node| {
+        let heard = all.iter().find(|(address, _, _)| **address == *node.address);
+        let why = heard.map_or("unreachable from that coordinator", |(_, _, heard)| heard.reason());
+        format!("{} at {}: {why}", node.name, node.address)
+    });
+    let (reached, voters) = reachable_voters(status);
+    let who = format!(
+        "no quorum: the coordinator at {} reaches {reached} of {}, including itself, and {} are needed ({})",
+        all[at].0,
+        count(voters as u64, "voter"),
+        voters / 2 + 1,
+        absent.collect::<Vec<_>>().join("; ")
+    );
+    let status = (**status).clone();
+    let (address, client, _) = all.swap_remove(at);
+    QuorumVerdict::NoMajority { who, alone: Some(Box::new(SingleNodeStatus { address, client, status })) }
+}

@@ -1,0 +1,134 @@
+//! `strongroom vault get`: prints a KV secret from a Vault snapshot.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use agent::escape::plain;
+use agent_archive::vault::{KvSecret, KvVersionState, KvSecretVersion};
+use clap::Args;
+use proto_types::{Code, LogTime};
+use serde_json::value::RawValue;
+
+use super::keys::KeyArgs;
+use super::list::{resolve_path, not_found_error};
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::TextTable;
+use crate::commands::archive::{flaw_to_error, is_within, labeled_rows};
+use crate::datetime;
+
+/// Arguments of `vault get`.
+#[derive(Debug, Args)]
+pub struct GetArgs {
+    /// Vault snapshot file
+    file: PathBuf,
+    /// Path of the secret, such as secret/shop/db
+    path: String,
+    /// Version to print, which may be a deleted version [default: latest]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
+    version: Option<u64>,
+    /// Print only the raw value of this field
+    #[arg(long, value_name = "NAME")]
+    field: Option<String>,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+/// Formats a string without its quotes, and any other value as JSON.
+pub(super) fn format_value(value: &RawValue) -> String {
+    serde_json::from_str(value.get()).unwrap_or_else(|_| value.get().to_owned())
+}
+
+pub(super) fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
+    let [opened] = arguments.keys.open([&arguments.file])?;
+    let (catalog, screen) = (&opened.catalog, &context.screen);
+    let path = resolve_path(catalog, &arguments.path);
+    let secrets = opened.secrets([path.as_str()]).map_err(flaw_to_error(&arguments.file))?;
+    let Some(secret) = secrets.get(&path) else {
+        let is_folder = catalog.secrets.keys().any(|name| is_within(name.as_bytes(), &path));
+        let folder =
+            CliError::new(Code::NothingMatches, format!("{path} is a folder, not a secret"));
+        let folder =
+            folder.with_remedy("run `strongroom vault list FILE PATH` to list its secrets");
+        return Err(if is_folder { folder } else { not_found_error(catalog, &path) });
+    };
+    let (version, data) = select_version(&path, secret, arguments.version)?;
+    if version.state == KvVersionState::Deleted {
+        screen.warn(&format!(
+            "version {} was deleted before the snapshot was taken, but not destroyed",
+            version.number
+        ));
+    }
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_str(data.get()).unwrap_or_default();
+    let Some(name) = &arguments.field else {
+        return screen.show_data(&data, |_| describe(&path, secret, version, &fields, context));
+    };
+    let Some(value) = fields.get(name) else {
+        let has = fields.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let error = CliError::new(Code::NothingMatches, format!("{path} has no field {name}"));
+        return Err(error.with_remedy(format!("available fields: {}", plain(&has))));
+    };
+    match screen.is_json() {
+        true => screen.show_data(value, |_| String::new()),
+        false => screen.value(format_value(value).as_bytes()),
+    }
+}
+
+fn select_version<'s>(
+    path: &str,
+    secret: &'s KvSecret,
+    number: Option<u64>,
+) -> Result<(&'s KvSecretVersion, &'s RawValue)> {
+    if secret.kv_version == 1 && number.is_some() {
+        let error = CliError::usage(format!(
+            "--version: {} is a KV version 1 mount, which does not keep versions",
+            secret.mount
+        ));
+        return Err(
+            error.with_remedy("omit --version; to get an earlier value, use an older snapshot")
+        );
+    }
+    let version = secret.version(number);
+    if let Some(found) = version.and_then(|version| Some((version, version.data.as_deref()?))) {
+        return Ok(found);
+    }
+    let words = match (version, number) {
+        (Some(version), _) => {
+            format!("version {} of {path} was destroyed before the snapshot", version.number)
+        }
+        (None, Some(number)) => format!("the snapshot has no version {number} of {path}"),
+        (None, None) => format!("{path} has metadata but no versions"),
+    };
+    let has =
+        Some(secret.versions_text()).filter(|has| !has.is_empty()).unwrap_or("none".to_owned());
+    let remedy = format!(
+        "versions in this snapshot: {has}. Choose one with --version, or use another snapshot"
+    );
+    Err(CliError::new(Code::NothingMatches, words).with_remedy(remedy))
+}
+
+fn describe(
+    path: &str,
+    secret: &KvSecret,
+    version: &KvSecretVersion,
+    fields: &BTreeMap<String, &RawValue>,
+    context: &Context,
+) -> String {
+    let mut about = vec![("path", plain(path))];
+    if let Some(created) = version.created_ms {
+        let created = datetime::local(LogTime::from_millis(created), context.now.time_zone());
+        about.push((
+            "version",
+            format!("{} of {}, written {created}", version.number, secret.current),
+        ));
+    }
+    about.extend(
+        secret
+            .custom_metadata
+            .iter()
+            .map(|(key, value)| ("metadata", plain(&format!("{key}={value}")))),
+    );
+    let mut rows = TextTable::new(&["FIELD", "VALUE"]);
+    fields.iter().for_each(|(name, value)| rows.push([name.clone(), format_value(value)]));
+    format!("{}\n{}", labeled_rows(&about), rows.render_unbroken())
+}

@@ -1,0 +1,133 @@
+//! Decrypts Vault snapshots with unseal keys that are read from files or entered at a prompt.
+
+use std::io::{ErrorKind, IsTerminal};
+use std::path::{Path, PathBuf};
+
+use agent::escape;
+use agent::sources::vault::read_keys;
+use agent_archive::vault::{UnsealKeySet, VaultDecryptError, DecryptedVault, VaultOutline};
+use agent_archive::{ArchiveError, Product};
+use clap::Args;
+use proto_types::Code;
+use zeroize::Zeroizing;
+
+use crate::error::{CliError, Result};
+use crate::share_entry::{MAX_INVALID_ENTRIES, NoEchoGuard};
+use crate::commands::archive::{self, flaw_to_error};
+
+const KEY_FORMATS_HINT: &str = "--keys accepts the output of `vault operator init` (text or JSON), the unsealer's Secret \
+ (YAML, JSON or a mounted directory), or a file with one hex or base64 key per line";
+
+/// Keys that decrypt a Vault snapshot.
+#[derive(Debug, Args)]
+pub(super) struct KeyArgs {
+    /// File with unseal keys: the output of `vault operator init`, the unsealer's Secret, or one
+    /// key per line; repeatable [default: prompt for the keys]
+    #[arg(long, value_name = "FILE")]
+    pub(super) keys: Vec<PathBuf>,
+    /// Storage `path` of the Vault to read, if a Consul snapshot contains several Vaults
+    #[arg(long, value_name = "FOLDER")]
+    consul_path: Option<String>,
+}
+
+/// Reads the unseal keys from all `files`.
+pub(crate) fn read_all(files: &[PathBuf]) -> Result<UnsealKeySet> {
+    let mut keys = UnsealKeySet::default();
+    for file in files {
+        keys.extend(read_keys(file).map_err(|error| match error.code() {
+            Code::LocalIo => CliError::new(error.code(), error.to_string()),
+            code => CliError::new(code, error.to_string()).with_remedy(KEY_FORMATS_HINT),
+        })?);
+    }
+    Ok(keys)
+}
+
+/// Returns a function that converts a failure to decrypt the snapshot at `path` into a CLI error.
+pub(super) fn decrypt_error(path: &Path) -> impl Fn(VaultDecryptError) -> CliError {
+    move |error| {
+        CliError::new(error.code(), format!("{}: {error}", escape::path(path)))
+            .with_remedy(error.remedy())
+    }
+}
+
+impl KeyArgs {
+    /// Reads the Vault snapshot metadata that is available without keys.
+    pub(super) fn outline(&self, path: &Path) -> Result<VaultOutline> {
+        let snapshot = archive::open(path)?;
+        let folders = snapshot.vault_folders();
+        match (snapshot.product, &self.consul_path, snapshot.vault(self.consul_path.as_deref())) {
+            (Product::Vault, Some(_), _) => Err(CliError::usage(format!(
+                "--consul-path does not apply: {} is a Vault snapshot, not a Consul snapshot",
+                escape::path(path)
+            ))),
+            (Product::Consul, _, Err(ArchiveError::OtherProduct(_) | ArchiveError::Lacks(_)))
+                if !folders.is_empty() =>
+            {
+                let (path, folders) = (escape::path(path), folders.join(", "));
+                let words = format!("{path} is a Consul snapshot with Vault data under {folders}");
+                Err(CliError::usage(words)
+                    .with_remedy("choose one of these paths with --consul-path"))
+            }
+            (.., outline) => outline.map_err(flaw_to_error(path)),
+        }
+    }
+
+    /// Decrypts each file. Keys entered for one file are also tried on the following files.
+    pub(super) fn open<const N: usize>(&self, paths: [&Path; N]) -> Result<[DecryptedVault; N]> {
+        let mut keys = read_all(&self.keys)?;
+        let mut opened = Vec::new();
+        for path in paths {
+            let outline = self.outline(path)?;
+            if self.keys.is_empty() && outline.seal.is_shamir() && outline.matching_shares(&keys).is_err() {
+                keys.extend(prompt_for_keys(path, &outline)?);
+            }
+            opened.push(outline.open(&keys).map_err(decrypt_error(path))?);
+        }
+        opened
+            .try_into()
+            .map_err(|_| CliError::new(Code::Internal, "an input file was not decrypted"))
+    }
+}
+
+fn prompt_for_keys(path: &Path, outline: &VaultOutline) -> Result<UnsealKeySet> {
+    let wants = format!(
+        "{} requires {} of generation {}",
+        escape::path(path),
+        outline.seal,
+        outline.short_generation()
+    );
+    if !std::io::stdin().is_terminal() {
+        let words = format!("{wants}, but there is no terminal to prompt for them");
+        return Err(CliError::new(Code::KeyMissing, words).with_remedy(KEY_FORMATS_HINT));
+    }
+    let failed = |error: std::io::Error| {
+        CliError::new(Code::LocalIo, format!("cannot prompt for unseal keys: {error}"))
+    };
+    let _unseen = NoEchoGuard::begin().map_err(failed)?;
+    let (mut keys, mut before, mut slips) = (UnsealKeySet::default(), format!("{wants}\n"), 0);
+    let threshold = usize::from(outline.seal.threshold.max(1));
+    while keys.shares.len() < threshold && slips < MAX_INVALID_ENTRIES {
+        let number = keys.shares.len() + 1;
+        let prompt =
+            format!("{}unseal key {number} of {threshold} (hidden): ", std::mem::take(&mut before));
+        let typed = match rpassword::prompt_password(prompt) {
+            Ok(typed) if !typed.trim().is_empty() => Zeroizing::new(typed),
+            Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(failed(error)),
+            Ok(_) | Err(_) => break,
+        };
+        let slip = match keys.add_share(format!("entered key {number}"), &typed) {
+            Err(error) => format!("{error}; try again\n"),
+            Ok(())
+                if keys.shares[..number - 1]
+                    .iter()
+                    .any(|of| of.hex() == keys.shares[number - 1].hex()) =>
+            {
+                keys.shares.pop();
+                "you already entered that key; enter a different one\n".to_owned()
+            }
+            Ok(()) => continue,
+        };
+        (before, slips) = (slip, slips + 1);
+    }
+    Ok(keys)
+}

@@ -1,0 +1,184 @@
+//! `strongroom vault list`: lists the mounts and secrets in a Vault snapshot.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use agent::escape::plain;
+use agent_archive::vault::{VaultCatalog, VaultMount, KvSecret, KvVersionState};
+use clap::Args;
+use proto_types::{Code, LogTime, count};
+use serde::Serialize;
+
+use super::keys::KeyArgs;
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::TextTable;
+use crate::commands::archive::is_within;
+use crate::datetime;
+
+/// Arguments of `vault list`.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Vault snapshot file
+    file: PathBuf,
+    /// List only this mount, folder or secret, such as secret/shop [default: all mounts and
+    /// secrets]
+    path: Option<String>,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+#[derive(Serialize)]
+struct ListView<'a> {
+    mounts: Vec<&'a VaultMount>,
+    secrets: Vec<SecretView<'a>>,
+}
+
+#[derive(Serialize)]
+struct SecretView<'a> {
+    path: &'a str,
+    mount: &'a str,
+    kv_version: u8,
+    /// `None` if the secrets engine is not versioned.
+    current_version: Option<u64>,
+    updated: Option<String>,
+    custom_metadata: &'a BTreeMap<String, String>,
+    versions: Vec<VersionView>,
+    #[serde(skip)]
+    secret: &'a KvSecret,
+}
+
+#[derive(Serialize)]
+struct VersionView {
+    version: u64,
+    created: Option<String>,
+    state: KvVersionState,
+}
+
+impl<'a> SecretView<'a> {
+    fn of((path, secret): (&'a String, &'a KvSecret)) -> Self {
+        let time = |millis: Option<u64>| millis.map(LogTime::from_millis).map(datetime::rfc3339);
+        let is_versioned = secret.kv_version == 2;
+        let versions = secret.versions.iter().filter(|_| is_versioned);
+        Self {
+            path,
+            mount: &secret.mount,
+            kv_version: secret.kv_version,
+            current_version: is_versioned.then_some(secret.current),
+            updated: time(secret.updated_ms),
+            custom_metadata: &secret.custom_metadata,
+            versions: versions
+                .map(|of| VersionView {
+                    version: of.number,
+                    created: time(of.created_ms),
+                    state: of.state,
+                })
+                .collect(),
+            secret,
+        }
+    }
+}
+
+/// Converts a user-supplied path to the path in the snapshot. KV version 2 paths in policies and
+/// `vault read` have an extra `data/` or `metadata/` segment after the mount.
+pub(super) fn resolve_path(catalog: &VaultCatalog, typed: &str) -> String {
+    let typed = typed.trim_start_matches('/');
+    if catalog.secrets.keys().any(|path| is_within(path.as_bytes(), typed)) {
+        return typed.to_owned();
+    }
+    let mut versioned = catalog.mounts.iter().filter(|mount| mount.kv_version == Some(2));
+    let without = versioned.find_map(|mount| {
+        let rest = typed.strip_prefix(&mount.path)?;
+        Some(mount.path.clone() + rest.strip_prefix("data/").or(rest.strip_prefix("metadata/"))?)
+    });
+    without.unwrap_or_else(|| typed.to_owned())
+}
+
+/// Returns a not-found error for `path`, with a hint about what the snapshot contains.
+pub(super) fn not_found_error(catalog: &VaultCatalog, path: &str) -> CliError {
+    let mount = catalog.mounts.iter().find(|mount| format!("{path}/").starts_with(&mount.path));
+    let readable = catalog.mounts.iter().filter(|mount| mount.kv_version.is_some());
+    let readable: Vec<&str> = readable.map(|mount| mount.path.as_str()).collect();
+    let remedy = match mount {
+        Some(mount) if mount.kv_version.is_none() => format!(
+            "{} is a mount of type {}, and only KV secrets can be read from a snapshot. To read \
+             other data, restore the snapshot into a spare Vault",
+            mount.path, mount.engine
+        ),
+        Some(mount) => format!(
+            "run `strongroom vault list FILE {}` to list the secrets in this mount",
+            mount.path
+        ),
+        None if readable.is_empty() => "the snapshot has no KV mounts".to_owned(),
+        None => format!("start the path with a KV mount: {}", readable.join(", ")),
+    };
+    CliError::new(Code::NothingMatches, format!("secret {path} not found in the snapshot"))
+        .with_remedy(plain(&remedy))
+}
+
+pub(super) fn run(arguments: &ListArgs, context: &Context) -> Result<()> {
+    let [opened] = arguments.keys.open([&arguments.file])?;
+    let catalog = &opened.catalog;
+    let path = resolve_path(catalog, arguments.path.as_deref().unwrap_or_default());
+    let secrets = catalog.secrets.iter().filter(|(name, _)| is_within(name.as_bytes(), &path));
+    let view = ListView {
+        mounts: catalog
+            .mounts
+            .iter()
+            .filter(|mount| is_within(mount.path.as_bytes(), &path))
+            .collect(),
+        secrets: secrets.map(SecretView::of).collect(),
+    };
+    if view.mounts.is_empty() && view.secrets.is_empty() {
+        return Err(not_found_error(catalog, &path));
+    }
+    if catalog.unopened > 0 {
+        context.screen.warn("namespaces that have their own seal are not listed");
+    }
+    context.screen.show(&view, |view| {
+        let is_one_of_kv = matches!(view.mounts[..], [mount] if mount.kv_version.is_some());
+        let tables = [
+            (!view.mounts.is_empty() && (!is_one_of_kv || view.secrets.is_empty()))
+                .then(|| mounts(view)),
+            (!view.secrets.is_empty()).then(|| secrets_table(view, context)),
+        ];
+        tables.into_iter().flatten().collect::<Vec<_>>().join("\n")
+    })
+}
+
+fn mounts(view: &ListView<'_>) -> String {
+    let mut secrets: BTreeMap<&str, u64> = BTreeMap::new();
+    view.secrets.iter().for_each(|secret| *secrets.entry(secret.mount).or_default() += 1);
+    let mut rows = TextTable::new(&["MOUNT", "ENGINE", "CONTENTS"]);
+    for mount in &view.mounts {
+        rows.push(match mount.kv_version {
+            Some(version) => {
+                let number = secrets.get(mount.path.as_str()).copied().unwrap_or(0);
+                [mount.path.clone(), format!("kv {version}"), count(number, "secret")]
+            }
+            None => [mount.path.clone(), mount.engine.clone(), count(mount.entries, "item")],
+        });
+    }
+    rows.render()
+}
+
+fn secrets_table(view: &ListView<'_>, context: &Context) -> String {
+    let mut rows = TextTable::new(&["PATH", "STATE", "UPDATED", "VERSIONS"]);
+    for SecretView { path, secret, .. } in &view.secrets {
+        let updated = secret
+            .updated_ms
+            .map(|at| datetime::local(LogTime::from_millis(at), context.now.time_zone()));
+        let versions = Some(secret.versions_text()).filter(|text| !text.is_empty());
+        let state = secret.version(None).map_or("empty", |version| match version.state {
+            KvVersionState::There => "active",
+            state => state.as_str(),
+        });
+        rows.push([
+            *path,
+            state,
+            updated.as_deref().unwrap_or("-"),
+            versions.as_deref().unwrap_or("-"),
+        ]);
+    }
+    rows.render()
+}

@@ -1,0 +1,129 @@
+//! `strongroom vault verify`: checks a Vault snapshot's integrity and whether the given keys
+//! decrypt it.
+
+use std::path::PathBuf;
+
+use agent::escape::plain;
+use agent_archive::vault::{UnsealKeySet, DecryptedVault, VaultSealConfig};
+use clap::Args;
+use proto_types::count;
+use serde::Serialize;
+
+use super::keys::{KeyArgs, read_all, decrypt_error};
+use crate::context::Context;
+use crate::error::Result;
+use crate::commands::archive::{ArchiveView, flaw_to_error, labeled_rows};
+
+/// Arguments of `vault verify`.
+#[derive(Debug, Args)]
+#[command(mut_arg("keys", |keys| keys.help("File with unseal keys, in any format that `vault list` accepts [default: none; skip decryption]")))]
+pub struct VerifyArgs {
+    /// Vault snapshot file
+    file: PathBuf,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+#[derive(Serialize)]
+struct VaultVerifyView<'a> {
+    #[serde(flatten)]
+    archive: ArchiveView<'a>,
+    seal: &'a VaultSealConfig,
+    generation: &'a str,
+    /// `proved` or `unproved`.
+    proof: &'static str,
+    /// The reason why verification is incomplete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    opened: Option<DecryptedVaultView<'a>>,
+}
+
+#[derive(Serialize)]
+struct DecryptedVaultView<'a> {
+    entries: u64,
+    terms: &'a [u32],
+    mounts: usize,
+    secrets: usize,
+    /// Number of provided keys that belong to this snapshot.
+    keys: usize,
+    /// Locations of the provided keys that do not belong to this snapshot.
+    other_keys: Vec<&'a str>,
+}
+
+impl<'a> DecryptedVaultView<'a> {
+    fn of(DecryptedVault { catalog, shares, .. }: &'a DecryptedVault, given: &'a UnsealKeySet) -> Self {
+        let others =
+            given.shares.iter().filter(|share| shares.iter().all(|own| own.hex() != share.hex()));
+        Self {
+            entries: catalog.opened,
+            terms: &catalog.terms,
+            mounts: catalog.mounts.len(),
+            secrets: catalog.secrets.len(),
+            keys: shares.len(),
+            other_keys: others.map(|share| share.place.as_str()).collect(),
+        }
+    }
+}
+
+pub(super) fn run(VerifyArgs { file, keys }: &VerifyArgs, context: &Context) -> Result<()> {
+    let (given, outline) = (read_all(&keys.keys)?, keys.outline(file)?);
+    let snapshot = outline.snapshot();
+    snapshot.require_exact(snapshot.product).map_err(flaw_to_error(file))?;
+    let opened =
+        (!keys.keys.is_empty()).then(|| outline.open(&given)).transpose().map_err(decrypt_error(file))?;
+    let reason = match &opened {
+        Some(opened) => (opened.catalog.unopened > 0).then_some("a namespace has its own seal"),
+        None if outline.seal.is_shamir() => {
+            Some("decryption was not checked: pass --keys to check it")
+        }
+        None => Some(
+            "the snapshot uses auto-unseal, so only a Vault with access to the seal key can decrypt it",
+        ),
+    };
+    let view = VaultVerifyView {
+        archive: ArchiveView::of(file, snapshot),
+        seal: &outline.seal,
+        generation: &outline.generation,
+        proof: if reason.is_none() { "proved" } else { "unproved" },
+        reason,
+        opened: opened.as_ref().map(|opened| DecryptedVaultView::of(opened, &given)),
+    };
+    context.screen.show(&view, |view| {
+        let mut rows = view.archive.rows(context);
+        rows.push((
+            "requires",
+            plain(&format!("{}, generation {}", view.seal, outline.short_generation())),
+        ));
+        if let Some(opened) = &view.opened {
+            let [mounts, secrets] = [(opened.mounts, "mount"), (opened.secrets, "secret")];
+            let [mounts, secrets] =
+                [mounts, secrets].map(|(number, what)| count(number as u64, what));
+            let sums = if snapshot.product == agent_archive::Product::Vault {
+                ", the sealed checksums"
+            } else {
+                ""
+            };
+            rows.push((
+                "decrypted",
+                format!("the keyring{sums} and {} entries: {mounts}, {secrets}", opened.entries),
+            ));
+            rows.push((
+                "keys",
+                format!("{} of the provided keys belong to this snapshot", opened.keys),
+            ));
+            rows.extend(
+                opened
+                    .other_keys
+                    .iter()
+                    .map(|place| ("", plain(&format!("{place} does not belong to it")))),
+            );
+        }
+        let status = if view.reason.is_none() { "complete" } else { "incomplete" };
+        rows.push((
+            status,
+            view.reason.unwrap_or("these keys decrypt the entire snapshot").to_owned(),
+        ));
+        labeled_rows(&rows)
+    })
+}

@@ -1,0 +1,254 @@
+//! Resolves the value of a time flag to a timestamp.
+//!
+//! The value is interpreted in the user's time zone and checked against the range that the flag
+//! accepts. The caller supplies the current time.
+
+use jiff::civil::{Date, DateTime};
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
+use jiff::{Span, Timestamp, ToSpan, Zoned};
+use proto_types::LogTime;
+
+use super::time_parser::{self, TimeOfDaySpec, DaySpec, TimeComponents};
+
+/// The accepted formats, for error messages.
+const EXPECTED: &str = "use a time such as 2026-12-24 14:05 (optionally with a UTC offset), \
+                        24.12.2026, 14:05, yesterday 14:05 or 2h ago";
+/// How far in the future a time may be. Tables show the coordinators' time, which may be ahead of
+/// the local clock.
+const CLOCK_SKEW_MAX_MS: i64 = 60_000;
+
+/// How a flag uses a time. This determines which end of a whole day or second is selected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TimeArgumentUsage<'a> {
+    /// The state at that time. A date means the end of that day. Future times are rejected.
+    AsOf,
+    /// The start of a range. A date means the start of that day.
+    Since,
+    /// The end of a range, with the range's start if there is one. A date means the end of that
+    /// day.
+    Until(Option<&'a TimeArgument>),
+    /// An expiry time. A date includes the whole day. Past times are rejected.
+    Deadline,
+}
+
+/// A parsed time argument.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TimeArgument {
+    /// The absolute timestamp.
+    pub time: LogTime,
+    /// The display form, including the UTC offset.
+    pub said: String,
+    /// Whether the input included a time of day.
+    has_clock: bool,
+}
+
+/// Parses the value of a time flag.
+pub fn parse_time(text: &str, sense: TimeArgumentUsage<'_>, now: &Zoned) -> Result<TimeArgument, String> {
+    let wrong = |what: String| format!("invalid time {text:?}: {what}; {EXPECTED}");
+    let trimmed = text.trim();
+    let (first, last, has_clock) = match relative(trimmed, sense, now).map_err(wrong)? {
+        Some(time) => (time, time, false),
+        None => {
+            let written = time_parser::read(trimmed, now).map_err(wrong)?;
+            let (first, last) = absolute(&written, sense, now)
+                .map_err(|what| format!("invalid time {text:?}: {what}"))?;
+            (first, last, written.clock.is_some())
+        }
+    };
+    let time = match sense {
+        TimeArgumentUsage::Since => first,
+        TimeArgumentUsage::AsOf | TimeArgumentUsage::Until(_) | TimeArgumentUsage::Deadline => last,
+    };
+    let said = describe_time(time, now);
+    let present = now.timestamp().as_millisecond();
+    let refused = match sense {
+        TimeArgumentUsage::AsOf | TimeArgumentUsage::Since => {
+            (first.as_millisecond() > present + CLOCK_SKEW_MAX_MS).then_some("the future")
+        }
+        TimeArgumentUsage::Deadline => (time.as_millisecond() <= present).then_some("the past"),
+        TimeArgumentUsage::Until(_) => None,
+    };
+    if let Some(place) = refused {
+        let here = now.strftime("%Y-%m-%d %H:%M:%S %:z");
+        return Err(format!(
+            "invalid time {text:?}: {said} is in {place}; the current time is {here}"
+        ));
+    }
+    let millis = u64::try_from(time.as_millisecond());
+    let time = millis.map_err(|_| format!("invalid time {text:?}: it is before 1970"))?;
+    Ok(TimeArgument { time: LogTime::from_millis(time), said, has_clock })
+}
+
+/// Parses `now`, a relative time in the past or future, or a Unix timestamp.
+fn relative(text: &str, sense: TimeArgumentUsage<'_>, now: &Zoned) -> Result<Option<Timestamp>, String> {
+    let lower = lowercase_units(text);
+    if lower == "now" {
+        return Ok(Some(now.timestamp()));
+    }
+    if let Some(time) = parse_unix_timestamp(&lower) {
+        return Ok(Some(time));
+    }
+    // Require a unit, because a time of day can also parse as a duration.
+    let span = |text: &str| {
+        let span = text.trim().parse::<Span>().ok().filter(|span| !span.is_negative());
+        span.filter(|_| text.contains(|c: char| c.is_ascii_alphabetic()))
+    };
+    let no_length = || "the duration is not valid".to_owned();
+    let far = |_| "it is out of range".to_owned();
+    if let Some(age) = lower.strip_suffix("ago") {
+        let before = now.checked_sub(span(age).ok_or_else(no_length)?).map_err(far)?;
+        return Ok(Some(before.timestamp()));
+    }
+    let to_come = lower.strip_prefix("in ").or_else(|| lower.strip_suffix("from now"));
+    match (to_come, span(&lower)) {
+        (Some(length), _) => {
+            let after = now.checked_add(span(length).ok_or_else(no_length)?).map_err(far)?;
+            Ok(Some(after.timestamp()))
+        }
+        (None, Some(length)) if sense == TimeArgumentUsage::Deadline => {
+            Ok(Some(now.checked_add(length).map_err(far)?.timestamp()))
+        }
+        // As in `kubectl logs --since 1h`.
+        (None, Some(length)) => Ok(Some(now.checked_sub(length).map_err(far)?.timestamp())),
+        (None, None) => Ok(None),
+    }
+}
+
+/// Lowercases the text for duration parsing.
+///
+/// As in systemd, the unit `M` means months and `m` means minutes, so `M` becomes `mo`. ISO 8601
+/// durations such as `PT6M` are already unambiguous.
+fn lowercase_units(text: &str) -> String {
+    let mut lower = String::with_capacity(text.len());
+    for (at, c) in text.char_indices() {
+        let before = text[..at].trim_end();
+        let word = before.rsplit(' ').next().unwrap_or_default();
+        let is_unit = word.ends_with(|c: char| c.is_ascii_digit())
+            && !text[at + c.len_utf8()..].starts_with(char::is_alphabetic);
+        match c {
+            'M' if is_unit && !word.starts_with(['P', 'p']) => lower.push_str("mo"),
+            _ => lower.extend(c.to_lowercase()),
+        }
+    }
+    lower
+}
+
+/// Parses `@1795269930`, or a plain Unix timestamp in seconds or milliseconds.
+fn parse_unix_timestamp(text: &str) -> Option<Timestamp> {
+    let digits = text.strip_prefix('@').unwrap_or(text);
+    let number: i64 = digits.parse().ok().filter(|_| !digits.starts_with(['+', '-']))?;
+    match digits.len() {
+        13 => Timestamp::from_millisecond(number).ok(),
+        10 => Timestamp::from_second(number).ok(),
+        _ if text.starts_with('@') => Timestamp::from_second(number).ok(),
+        _ => None,
+    }
+}
+
+/// Returns the first and last millisecond of the period that the input denotes.
+fn absolute(
+    written: &TimeComponents,
+    sense: TimeArgumentUsage<'_>,
+    now: &Zoned,
+) -> Result<(Timestamp, Timestamp), String> {
+    let zone = written.zone.as_ref().unwrap_or_else(|| now.time_zone());
+    let today = now.with_time_zone(zone.clone()).date();
+    let is_to_come = sense == TimeArgumentUsage::Deadline;
+    // An approximate comparison is enough: the choice of day does not depend on an hour that DST
+    // skipped.
+    let is_by = |date: Date, clock: TimeOfDaySpec, limit: Timestamp| {
+        let time = zone.to_timestamp(date.to_datetime(clock.time));
+        time.is_ok_and(|time| time <= limit)
+    };
+    let is_reached = |date: Date, clock: TimeOfDaySpec| is_by(date, clock, now.timestamp());
+    let days = |date: Date, days: i32| {
+        date.checked_add(days.days()).map_err(|_| "it is out of range".to_owned())
+    };
+    let date = match (written.day, written.clock) {
+        (None, None) => return Err(format!("it has no date and no time of day; {EXPECTED}")),
+        (Some(DaySpec::Date(date)), _) => date,
+        (Some(DaySpec::FromToday(number)), _) => days(today, number)?,
+        // If the range starts at a time of day, it ends at the next occurrence of this time.
+        // Otherwise it ends today.
+        (None, Some(clock)) if let TimeArgumentUsage::Until(since) = sense => {
+            let since = since.filter(|since| since.has_clock);
+            match since.and_then(|since| super::timestamp(since.time)) {
+                Some(since) => {
+                    let date = since.to_zoned(zone.clone()).date();
+                    days(date, i32::from(is_by(date, clock, since)))?
+                }
+                None => today,
+            }
+        }
+        // Use the most recent occurrence of this time, or the next one for a deadline.
+        (None, Some(clock)) => match (is_to_come, is_reached(today, clock)) {
+            (false, false) => days(today, -1)?,
+            (true, true) => days(today, 1)?,
+            _ => today,
+        },
+        (Some(DaySpec::Weekday(weekday)), clock) => {
+            let reached = |date| clock.is_none_or(|clock| is_reached(date, clock));
+            if is_to_come {
+                let next = days(today, i32::from(today.weekday().until(weekday)))?;
+                let is_over = clock.is_some() && reached(next);
+                if is_over { days(next, 7)? } else { next }
+            } else {
+                let last = days(today, -i32::from(today.weekday().since(weekday)))?;
+                if reached(last) { last } else { days(last, -7)? }
+            }
+        }
+    };
+    let Some(clock) = written.clock else {
+        let start = |date: Date| {
+            let start = date.to_zoned(zone.clone()).and_then(|midnight| midnight.start_of_day());
+            start.map(|start| start.timestamp()).map_err(|_| "it is out of range".to_owned())
+        };
+        return Ok((start(date)?, start(days(date, 1)?)? - 1.millisecond()));
+    };
+    let time = in_zone(date.to_datetime(clock.time), zone)?;
+    // Tables print whole seconds, so the input 14:05:30 must match anything displayed as 14:05:30.
+    let last = if clock.is_exact { time } else { time + 999.milliseconds() };
+    Ok((time, last))
+}
+
+/// Converts a local time to a timestamp. Fails if a clock change skipped or repeated that time.
+fn in_zone(time: DateTime, zone: &TimeZone) -> Result<Timestamp, String> {
+    let at = |offset: Offset| time.strftime("%Y-%m-%d %H:%M:%S").to_string() + &offset.to_string();
+    let found = zone.to_ambiguous_timestamp(time);
+    match found.offset() {
+        AmbiguousOffset::Unambiguous { .. } => {}
+        AmbiguousOffset::Gap { before, after } => {
+            return Err(format!(
+                "this local time does not exist, because the clocks moved forward from {before} to \
+                 {after}; use an earlier or later time"
+            ));
+        }
+        AmbiguousOffset::Fold { before, after } => {
+            return Err(format!(
+                "this local time occurs twice, because the clocks moved back; use {} for the first \
+                 occurrence or {} for the second",
+                at(before),
+                at(after)
+            ));
+        }
+    }
+    found.unambiguous().map_err(|_| "it is out of range".to_owned())
+}
+
+/// Formats a timestamp in the user's time zone, with its distance from the current time.
+fn describe_time(time: Timestamp, now: &Zoned) -> String {
+    let local = time.to_zoned(now.time_zone().clone());
+    let millis = |time: Timestamp| {
+        LogTime::from_millis(u64::try_from(time.as_millisecond()).unwrap_or_default())
+    };
+    let (then, present) = (millis(time), millis(now.timestamp()));
+    let distance = match time > now.timestamp() {
+        true => format!("in {}", super::age(present, then)),
+        false => format!("{} ago", super::age(then, present)),
+    };
+    format!("{} ({distance})", local.strftime("%Y-%m-%d %H:%M:%S %:z"))
+}
+
+#[cfg(test)]
+#[path = "time_argument_tests.rs"]
+mod tests;

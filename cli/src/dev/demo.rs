@@ -1,0 +1,125 @@
+//! The state of a demo run: its directory, processes and progress reporter. Sibling modules
+//! implement the steps, and `once` and `tour` define their order.
+
+use std::path::{Path, PathBuf};
+
+use proto_types::Code;
+use serde::Serialize;
+
+use super::DemoMode;
+use super::fleet::DemoFleet;
+use super::progress::{DemoReporter, DemoStepRecord};
+use super::pki::DemoPki;
+use super::process::ServerProcess;
+use super::runner::CliRunner;
+use super::state::DemoStateDir;
+use crate::context::Context;
+use crate::error::{CliError, Result};
+
+/// A demo run in progress.
+pub(super) struct Demo<'a> {
+    pub(super) context: &'a Context,
+    pub(super) narrator: DemoReporter<'a>,
+    pub(super) state: DemoStateDir,
+    pub(super) pki: DemoPki,
+    pub(super) exe: PathBuf,
+    pub(super) runner: CliRunner,
+    pub(super) fleet: Option<DemoFleet>,
+    pub(super) agent: Option<ServerProcess>,
+    /// The cluster that is currently being backed up.
+    pub(super) cluster: DemoCluster,
+}
+
+/// The demo's workload cluster.
+#[derive(Debug, Clone, Default)]
+pub(super) struct DemoCluster {
+    pub(super) name: String,
+    pub(super) id: String,
+    /// Path of the agent's config file.
+    pub(super) agent_config: PathBuf,
+    /// Path of the agent's Unix socket.
+    pub(super) socket: PathBuf,
+}
+
+#[derive(Serialize)]
+struct DemoSummary<'s> {
+    state: &'s Path,
+    cluster: &'s str,
+    steps: &'s [DemoStepRecord],
+}
+
+impl<'a> Demo<'a> {
+    /// Opens or creates the state directory. The tour uses the default ports if they are free.
+    pub(super) fn open(data: &Path, is_tour: bool, context: &'a Context) -> Result<Self> {
+        let exe = std::env::current_exe().map_err(|error| {
+            CliError::new(Code::Internal, format!("cannot locate the strongroom binary: {error}"))
+        })?;
+        let state = DemoStateDir::open(data, context, is_tour)?;
+        let pki = DemoPki::open(&state.path("pki"), state.saved.fleet, context.now.date())?;
+        Ok(Self {
+            context,
+            narrator: DemoReporter::new(context, is_tour),
+            runner: CliRunner::new(exe.clone(), state.path("operator")),
+            state,
+            pki,
+            exe,
+            fleet: None,
+            agent: None,
+            cluster: DemoCluster::default(),
+        })
+    }
+
+    /// Returns the coordinators. Calling this before they are started is an internal error.
+    pub(super) fn fleet(&mut self) -> Result<&mut DemoFleet> {
+        self.fleet
+            .as_mut()
+            .ok_or_else(|| CliError::new(Code::Internal, "the coordinators have not been started"))
+    }
+
+    /// Adds the current step and the log location to an error.
+    pub(super) fn add_error_context(&self, told: Result<()>) -> Result<()> {
+        told.map_err(|error| {
+            let remedy = format!(
+                "the logs of all processes are in {}",
+                agent::escape::path(self.state.path("logs"))
+            );
+            error.during(self.narrator.step()).and_remedy(&remedy)
+        })
+    }
+
+    /// Gracefully stops all processes. Fails if one had to be killed.
+    pub(super) async fn stop_all(&mut self) -> Result<()> {
+        let agent = match self.agent.take() {
+            Some(agent) => agent.stop().await,
+            None => Ok(()),
+        };
+        let fleet = match &mut self.fleet {
+            Some(fleet) => fleet.stop_all().await,
+            None => Ok(()),
+        };
+        agent.and(fleet)
+    }
+
+    /// Removes the state directory.
+    pub(super) fn remove(&self) -> Result<()> {
+        self.state.remove()
+    }
+
+    /// Prints the final summary.
+    pub(super) fn finish(&self, job: &DemoMode) -> Result<()> {
+        if self.context.screen.is_json() {
+            return self.context.screen.json(&DemoSummary {
+                state: self.state.root(),
+                cluster: &self.cluster.name,
+                steps: self.narrator.records(),
+            });
+        }
+        match job {
+            DemoMode::Once(_) => self.context.screen.line("All checks passed."),
+            DemoMode::Tour => self
+                .context
+                .screen
+                .line("Stopped. Run the same command to start the demo fleet again."),
+        }
+    }
+}

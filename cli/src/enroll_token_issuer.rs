@@ -1,0 +1,227 @@
+//! Issues enrollment tokens: generates the secret, pins the root CA and recovery key that the user
+//! trusts, and registers the token's hash with the coordinators.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use proto::fleet_client::FleetClient;
+use proto::v1;
+use proto::v1::enrolment_client::EnrolmentClient;
+use proto_types::{Code, FleetId, KeyFingerprint, LogTime};
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::enroll_token::{EnrollToken, TokenKind};
+use crate::error::{CliError, Result};
+use crate::listing;
+use crate::operator::OperatorProfile;
+use crate::operator_files::RECOVERY;
+use crate::systemd::ServerUnit;
+use crate::{key_files, datetime};
+
+/// Parameters of a new enrollment token.
+#[derive(Debug, Clone, Default)]
+pub struct EnrollTokenSpec {
+    /// Name of the cluster to enroll, or empty.
+    pub cluster: String,
+    /// Name of the user to enroll, or empty.
+    pub operator: String,
+    /// The user's role.
+    pub role: String,
+    /// Labels for new clusters.
+    pub labels: BTreeMap<String, String>,
+    /// Whether using the token revokes the principal's existing certificates.
+    pub again: bool,
+    /// Number of agents that can use the token if it names neither a cluster nor a user.
+    /// Otherwise 1.
+    pub count: u32,
+    /// Token lifetime in milliseconds.
+    pub ttl_ms: u64,
+}
+
+/// Output for a newly issued token.
+#[derive(Debug, Serialize)]
+pub struct TokenView {
+    /// The token text, which is a secret.
+    pub token: String,
+    /// The cluster name, if the token is for one cluster.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cluster: String,
+    /// The ID of that cluster.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cluster_id: String,
+    /// The user name, if the token is for a user.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub operator: String,
+    /// The command that uses the token.
+    pub command: String,
+    /// Expiry time in RFC 3339 format.
+    pub expires: String,
+    /// Expiry time in Unix milliseconds.
+    pub expires_ms: u64,
+}
+
+/// Issues enrollment tokens for one fleet.
+pub struct EnrollTokenIssuer {
+    client: Arc<FleetClient>,
+    root: [u8; 32],
+    fleet: FleetId,
+    recovery: KeyFingerprint,
+    coordinators: Vec<String>,
+}
+
+impl EnrollTokenIssuer {
+    /// Connects as the current user. `recovery_key` is the public key file that tokens pin. It
+    /// defaults to the one in the operator directory.
+    ///
+    /// # Errors
+    /// Returns `WRONG_KEY` if the fleet's recovery key differs from the one that the user trusts.
+    pub async fn connect(context: &Context, recovery_key: Option<&PathBuf>) -> Result<Self> {
+        let directory = context.operator_dir()?;
+        let operator = OperatorProfile::load(&directory)?;
+        let own = directory.join(RECOVERY);
+        let pinned = recovery_key.or_else(|| own.exists().then_some(&own));
+        // A bad file is reported without waiting for the coordinators.
+        let pinned = pinned.map(|path| key_files::recovery_public(path).map(|key| (path, key)));
+        let pinned = pinned.transpose()?;
+        let client = operator.connect(context)?;
+        let status = listing::brief(&client, false).await?;
+        let fleet = FleetId::from_slice(&status.fleet_id).map_err(|_| {
+            CliError::new(Code::Internal, "the coordinator's status has no fleet ID")
+        })?;
+        let said = KeyFingerprint::from_slice(&status.recovery_key_fingerprint).map_err(|_| {
+            // A coordinator serves requests shortly before the fleet is initialized.
+            CliError::new(Code::Unavailable, "the coordinators are still initializing the fleet")
+                .with_remedy("retry in a few seconds")
+        })?;
+        match pinned {
+            Some((path, key)) => {
+                let trusted = key.fingerprint();
+                if trusted != said {
+                    return Err(CliError::new(
+                        Code::WrongKey,
+                        format!(
+                            "the coordinators report recovery key {said}, but {} contains \
+                             {trusted}",
+                            agent::escape::path(path)
+                        ),
+                    )
+                    .with_remedy(
+                        "if the recovery key was rotated, pass the new recovery.pub with \
+                         --recovery-key; otherwise, do not trust these coordinators",
+                    ));
+                }
+            }
+            None => context.screen.warn(&format!(
+                "the token pins the recovery key that the coordinators reported ({said}); verify \
+                 this fingerprint, or pass recovery.pub with --recovery-key"
+            )),
+        }
+        // List voters first, because learners are more likely to be removed.
+        let (voters, learners): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.voter);
+        let coordinators =
+            voters.into_iter().chain(learners).map(|node| node.address.clone()).collect();
+        let root = operator.root_pin(context).await?;
+        Ok(Self { client, root, fleet, recovery: said, coordinators })
+    }
+
+    /// Issues one token. Returns `WRONG_FLEET` if the fleet's root CA is not the one that the user
+    /// trusts.
+    pub async fn issue(&self, wanted: &EnrollTokenSpec, context: &Context) -> Result<TokenView> {
+        let kind = match (wanted.cluster.is_empty(), wanted.operator.is_empty()) {
+            (false, _) => TokenKind::Agent,
+            (true, false) => TokenKind::Operator,
+            (true, true) => TokenKind::Agents,
+        };
+        let token = EnrollToken::generate(
+            kind,
+            self.fleet,
+            self.root,
+            self.recovery,
+            &self.coordinators,
+            &*context.env.random,
+        )?;
+        let request = v1::CreateEnrolTokenRequest {
+            write_id: Some(self.client.next_write_id()),
+            token_hash: token.hash().to_vec().into(),
+            cluster: wanted.cluster.clone(),
+            operator: wanted.operator.clone(),
+            role: wanted.role.clone(),
+            labels: wanted.labels.clone().into_iter().collect(),
+            again: wanted.again,
+            count: wanted.count,
+            ttl_ms: wanted.ttl_ms,
+            ..v1::CreateEnrolTokenRequest::default()
+        };
+        let answer = self
+            .client
+            .call("creating the token", |channel| {
+                let request = request.clone();
+                async move { EnrolmentClient::new(channel).create_enrol_token(request).await }
+            })
+            .await?;
+        if answer.root_sha256[..] != self.root {
+            return Err(CliError::new(
+                Code::WrongFleet,
+                "the fleet's root CA certificate differs from the one that you trust",
+            )
+            .with_remedy(
+                "compare the `ca` file in operator.toml with tls/ca.pem on the coordinators",
+            ));
+        }
+        let text = token.to_text().to_string();
+        let command = match kind {
+            TokenKind::Agent => format!("strongroom agent enroll {text} --dir DIR"),
+            TokenKind::Agents => format!("strongroom agent enroll {text} --dir DIR --name NAME"),
+            TokenKind::Operator => format!("strongroom operator enroll {text} --dir DIR"),
+        };
+        Ok(TokenView {
+            token: text,
+            cluster: wanted.cluster.clone(),
+            cluster_id: hex::encode(&answer.cluster_id),
+            operator: wanted.operator.clone(),
+            command,
+            expires: datetime::rfc3339(LogTime::from_millis(answer.expires_ms)),
+            expires_ms: answer.expires_ms,
+        })
+    }
+
+    pub const fn client(&self) -> &Arc<FleetClient> {
+        &self.client
+    }
+}
+
+impl TokenView {
+    /// Returns the command for the default directory of the agent's systemd unit or of the user's
+    /// CLI.
+    pub fn command_with_default_dir(&self) -> String {
+        match self.operator.is_empty() {
+            true => {
+                self.command.replace("--dir DIR", &format!("--dir {}", ServerUnit::Agent.directory()))
+            }
+            false => self.command.replace(" --dir DIR", ""),
+        }
+    }
+}
+
+/// Revokes the certificates of a cluster's agents or of a user.
+pub async fn revoke(client: &FleetClient, cluster: &str, named: &str) -> Result<bool> {
+    let request = v1::RevokeRequest {
+        write_id: Some(client.next_write_id()),
+        cluster: cluster.to_owned(),
+        operator: named.to_owned(),
+    };
+    let answer = client
+        .call("revoking the certificates", |channel| {
+            let request = request.clone();
+            async move { EnrolmentClient::new(channel).revoke(request).await }
+        })
+        .await?;
+    Ok(answer.was_known)
+}
+
+/// Lists enrolled principals, unused tokens and enrollments that await approval.
+pub async fn list(client: &FleetClient, stale: bool) -> Result<v1::ListEnrolmentsResponse> {
+    listing::enrollments(client, stale).await
+}

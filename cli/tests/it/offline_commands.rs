@@ -1,0 +1,185 @@
+//! Tests commands without a running fleet: local validation, and errors that name the unreachable
+//! component.
+
+use crate::{run_in, strongroom};
+
+#[test]
+fn backup_now_reports_an_unreachable_agent() {
+    let directory = tempfile::tempdir().unwrap();
+    let words = ["--output", "json", "backup", "now", "--socket", "agent.sock", "--full"];
+    let ran = run_in(directory.path(), words.into_iter().chain(["--limit-rate", "16MiB"]));
+    assert_eq!(ran.code, 3, "{}", ran.stderr);
+    assert_eq!(ran.error()["code"], "UNAVAILABLE");
+    assert!(ran.error()["message"].as_str().unwrap().contains("agent.sock"));
+}
+
+#[test]
+fn restore_rejects_missing_or_conflicting_selectors() {
+    let directory = tempfile::tempdir().unwrap();
+    assert_eq!(run_in(directory.path(), ["agent", "init", "--dir", "agent"]).code, 0);
+    let restore = |words: &[&str]| {
+        let mut all = vec!["restore", "--to", "out", "--kek", "agent/kek.key"];
+        all.extend(words);
+        run_in(directory.path(), all)
+    };
+    for (words, said) in [
+        (&[][..], "no backup is selected"),
+        (&["--at", "14:05"], "no backup is selected"),
+        (&["--cluster", "a", "--at", "tomorrow"], "invalid time"),
+        (&["--cluster", "a", "--at", "now", "--point", "1"], "cannot be used with"),
+        (&["--cluster", "a", "--from", "file"], "cannot be used with"),
+        (&["--point", "7"], "the cluster name is missing"),
+        (&["--point", "a"], "is not a backup ID"),
+        (&["--cluster", "a", "--point", "b@1"], "does not belong to cluster a"),
+        (&["--cluster", "a", "--include", "*[z-"], "--include: "),
+        (&["--cluster", "a", "--on-conflict", "ask"], "invalid value 'ask'"),
+        (&["a", "--cluster", "a"], "cannot be used with --cluster"),
+        (&["a@1", "--at", "now"], "cannot be used with --at"),
+        (&["a", "secret", "db"], "KIND/NAME"),
+        (&["a", "secret/db", "-l", "x"], "cannot be used with --selector"),
+        (&["a", "secret/db", "-n", "b,c"], "more than one namespace"),
+        (&["a", "secret/db", "--to-vault"], "--include"),
+        // Flags that do not apply to a directory target, then invalid label selectors.
+        (&["--cluster", "a", "--map-namespace", "shop=x"], "cannot be used with"),
+        (&["--cluster", "a", "--into-cluster", "b"], "cannot be used with"),
+        (&["--cluster", "a", "--context", "b"], "cannot be used with"),
+        (&["--cluster", "a", "--kubeconfig", "f"], "cannot be used with '--to'"),
+        (&["--cluster", "a", "--socket", "s"], "cannot be used with '--to'"),
+        (&["--cluster", "a", "--label", "x=1", "--label", "x=2"], "x cannot be both"),
+        (&["--cluster", "a", "--label", "x=1,x==2"], "x cannot be both"),
+        (&["--cluster", "a", "--label", "x>1"], "invalid label selector"),
+        (&["--cluster", "a", "--label", "x in (1,2"], "invalid label selector"),
+    ] {
+        let ran = restore(words);
+        assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
+        assert!(ran.stderr.contains(said), "{words:?}: {}", ran.stderr);
+    }
+}
+
+#[test]
+fn what_kubernetes_variables_set_is_ignored_for_directories() {
+    let mut command = strongroom();
+    command.env("KUBECONFIG", "nowhere").env("STRONGROOM_SOCKET", "nowhere");
+    let words = ["restore", "--from", "none.srx", "--to", "out", "--kek", "none.key"];
+    let ran = command.args(words).output().unwrap();
+    let said = String::from_utf8(ran.stderr).unwrap();
+    assert!(said.starts_with("error[KEY_MISSING]"), "{said}");
+}
+
+#[test]
+fn empty_variables_are_treated_as_unset() {
+    const VARIABLES: [&str; 5] =
+        ["KUBECONFIG", "STRONGROOM_SOCKET", "STRONGROOM_OUTPUT", "STRONGROOM_OPERATOR_DIR", "HOME"];
+    for (words, expected) in [
+        (&["restore", "--cluster", "harbour", "--to-kubernetes"][..], "the key is missing"),
+        (&["status"], "cannot locate operator.toml"),
+    ] {
+        let mut command = strongroom();
+        command.envs(VARIABLES.map(|name| (name, "")));
+        let ran = command.args(words).output().unwrap();
+        let said = String::from_utf8(ran.stderr).unwrap();
+        assert!(said.contains(expected), "{words:?}: {said}");
+    }
+}
+
+#[test]
+fn a_non_export_file_is_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    assert_eq!(run_in(directory.path(), ["agent", "init", "--dir", "agent"]).code, 0);
+    std::fs::write(directory.path().join("file"), "something else entirely").unwrap();
+    for words in [
+        &["restore", "--from", "file", "--to", "out", "--kek", "agent/kek.key"][..],
+        &["backup", "verify", "--from", "file"],
+        &["backup", "show", "--from", "file"],
+    ] {
+        let ran = run_in(directory.path(), words);
+        assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
+        assert!(
+            ran.stderr.contains("file is an unrecognized text file, not an exported backup"),
+            "{words:?}: {}",
+            ran.stderr
+        );
+    }
+    assert!(!directory.path().join("out").exists());
+}
+
+#[test]
+fn dev_rejects_unsafe_data_and_target_directories() {
+    let directory = tempfile::tempdir().unwrap();
+    let at = |name: &str| directory.path().join(name);
+    std::fs::create_dir_all(at("source")).unwrap();
+    std::fs::write(at("source/config.yaml"), "replicas: 3").unwrap();
+    std::fs::create_dir_all(at("mine")).unwrap();
+    std::fs::write(at("mine/thesis"), "precious").unwrap();
+    for (out, data, code, said) in [
+        ("mine", "state", 8, "is not an empty directory"),
+        ("out", "mine", 4, "contains thesis and is not a demo directory"),
+        ("source/out", "state", 2, "is inside --source"),
+    ] {
+        let ran = run_in(
+            directory.path(),
+            ["dev", "--once", "--source", "source", "--restore-to", out, "--data", data],
+        );
+        assert_eq!(ran.code, code, "{}", ran.stderr);
+        assert!(ran.stderr.contains(said), "{}", ran.stderr);
+    }
+    assert_eq!(std::fs::read_to_string(at("mine/thesis")).unwrap(), "precious");
+    assert!(!at("state").exists());
+}
+
+#[test]
+fn findings_commands_require_user_credentials() {
+    let directory = tempfile::tempdir().unwrap();
+    for words in [&["finding", "list"][..], &["finding", "clear", "--kind", "disk-full"]] {
+        let ran = run_in(directory.path(), ["--operator-dir", "nowhere"].iter().chain(words));
+        assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
+        assert!(ran.stderr.starts_with("error[INVALID_CONFIG]: "), "{}", ran.stderr);
+        assert!(ran.stderr.contains("nowhere/operator.toml"), "{}", ran.stderr);
+    }
+}
+
+#[test]
+fn settings_come_from_the_environment_too() {
+    let ran =
+        strongroom().env("STRONGROOM_OPERATOR_DIR", "/nowhere").arg("status").output().unwrap();
+    let text = String::from_utf8(ran.stderr).unwrap();
+    assert!(text.starts_with("error[INVALID_CONFIG]: "), "{text}");
+    assert!(text.contains("/nowhere/operator.toml"), "{text}");
+}
+
+#[test]
+fn every_time_flag_prints_the_parsed_time() {
+    let directory = tempfile::tempdir().unwrap();
+    assert_eq!(run_in(directory.path(), ["agent", "init", "--dir", "agent"]).code, 0);
+    let restore = ["restore", "--cluster", "a", "--to", "out", "--kek", "agent/kek.key", "--at"];
+    let export = ["backup", "export", "--offline", "agent", "--out", "out", "--at"];
+    let run = |words: &[&str], moment: &str| {
+        let mut command = strongroom();
+        command.current_dir(directory.path()).env("TZ", "Europe/Berlin");
+        command.args(["--operator-dir", "nowhere"]).args(words).arg(moment);
+        let ran = command.output().unwrap();
+        assert!(!ran.status.success(), "{words:?}");
+        String::from_utf8(ran.stderr).unwrap()
+    };
+    for (words, option) in [(&restore[..], "--at"), (&export, "--at")] {
+        let said = run(words, "24.12.2020 00:50");
+        let understood = format!("{option} is 2020-12-24 00:50:00 +01:00 (");
+        assert!(said.starts_with(&understood), "{words:?}: {said}");
+    }
+    for (words, option, day) in [
+        (&restore[..], "--at", "23:59:59"),
+        (&export, "--at", "23:59:59"),
+        (&["audit", "list", "--since"], "--since", "00:00:00"),
+        (&["audit", "list", "--until"], "--until", "23:59:59"),
+    ] {
+        let said = run(words, "2020-12-24");
+        assert!(said.starts_with(&format!("{option} is 2020-12-24 {day} +01:00 (")), "{said}");
+        let refused = run(words, "12/24/2020");
+        assert!(refused.starts_with("error[INVALID_ARGUMENT]: "), "{refused}");
+        let named = format!("{option}: invalid time \"12/24/2020\": the order of day and month");
+        assert!(refused.contains(&named), "{refused}");
+    }
+    let hold = ["backup", "hold", "a@1", "--until"];
+    assert!(run(&hold, "2035-06-30").starts_with("--until is 2035-06-30 23:59:59 +02:00 (in "));
+    assert!(run(&hold, "2020-06-30").contains("is in the past"));
+}

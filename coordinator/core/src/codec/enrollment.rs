@@ -1,0 +1,382 @@
+//! Encodes principals, enrollment tokens and pending enrollments, in log entries and in the state.
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+use proto_types::{ClusterId, LogTime, NodeId, SigningPublicKey};
+
+use super::DecodeError;
+use super::wire::{FieldLocation, WireId, WireWord, array, id, present, decode_enum};
+use crate::enrollment::{
+    CreateEnrolToken, DecideEnrolment, EnrollGrant, EnrollToken, EnrollmentRecord, PrincipalId, PrincipalRow,
+    PendingEnrollment, RecordCertificate, RedeemEnrolToken,
+};
+
+const ENTRY: &str = "log entry";
+const STATE: &str = "state";
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WirePrincipal {
+    /// 1 coordinator, 2 agent, 3 operator.
+    #[prost(uint32, tag = "1")]
+    kind: u32,
+    /// Set for a coordinator.
+    #[prost(uint64, tag = "2")]
+    node: u64,
+    /// Set for an agent.
+    #[prost(bytes = "vec", tag = "3")]
+    cluster: Vec<u8>,
+    /// Set for a user.
+    #[prost(string, tag = "4")]
+    name: String,
+}
+
+impl WirePrincipal {
+    pub(super) fn put(party: &PrincipalId) -> Self {
+        let empty = Self::default();
+        match party {
+            PrincipalId::Coordinator(node) => Self { kind: 1, node: node.get(), ..empty },
+            PrincipalId::Agent(cluster) => Self { kind: 2, cluster: cluster.put(), ..empty },
+            PrincipalId::Operator(name) => Self { kind: 3, name: name.clone(), ..empty },
+        }
+    }
+
+    pub(super) fn get(wire: Option<Self>) -> Result<PrincipalId, DecodeError> {
+        let at = FieldLocation(ENTRY, "party");
+        let wire = present(at, wire)?;
+        let party = match wire.kind {
+            1 => PrincipalId::Coordinator(NodeId::new(wire.node)),
+            2 => PrincipalId::Agent(id(at, &wire.cluster)?),
+            3 => PrincipalId::Operator(wire.name.clone()),
+            _ => return Err(at.invalid()),
+        };
+        // Reject fields that do not apply to this kind.
+        if Self::put(&party) == wire { Ok(party) } else { Err(at.invalid()) }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WireGrant {
+    /// 1 for one cluster, 2 for a user, 3 for multiple clusters that need approval.
+    #[prost(uint32, tag = "1")]
+    kind: u32,
+    #[prost(bytes = "vec", tag = "2")]
+    cluster: Vec<u8>,
+    #[prost(string, tag = "3")]
+    name: String,
+    #[prost(btree_map = "string, string", tag = "4")]
+    labels: BTreeMap<String, String>,
+    #[prost(uint32, tag = "5")]
+    role: u32,
+    #[prost(bool, tag = "6")]
+    again: bool,
+}
+
+impl WireGrant {
+    fn put(grant: &EnrollGrant) -> Self {
+        let empty = Self::default();
+        match grant {
+            EnrollGrant::Cluster { cluster, name, labels, again } => Self {
+                kind: 1,
+                cluster: cluster.put(),
+                name: name.clone(),
+                labels: labels.clone(),
+                again: *again,
+                ..empty
+            },
+            EnrollGrant::Operator { name, role, again } => {
+                Self { kind: 2, name: name.clone(), role: role.number(), again: *again, ..empty }
+            }
+            EnrollGrant::Clusters { labels } => Self { kind: 3, labels: labels.clone(), ..empty },
+        }
+    }
+
+    fn get(wire: Option<Self>) -> Result<EnrollGrant, DecodeError> {
+        let at = FieldLocation(ENTRY, "grant");
+        let wire = present(at, wire)?;
+        let grant = match wire.kind {
+            1 => EnrollGrant::Cluster {
+                cluster: id(at, &wire.cluster)?,
+                name: wire.name.clone(),
+                labels: wire.labels.clone(),
+                again: wire.again,
+            },
+            2 => EnrollGrant::Operator {
+                name: wire.name.clone(),
+                role: decode_enum(at, wire.role)?,
+                again: wire.again,
+            },
+            3 => EnrollGrant::Clusters { labels: wire.labels.clone() },
+            _ => return Err(at.invalid()),
+        };
+        if Self::put(&grant) == wire { Ok(grant) } else { Err(at.invalid()) }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WireEnrollmentRecord {
+    #[prost(bytes = "vec", tag = "1")]
+    token: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    key: Vec<u8>,
+    #[prost(uint64, tag = "3")]
+    until_ms: u64,
+}
+
+impl WireEnrollmentRecord {
+    fn put(enrolled: &EnrollmentRecord) -> Self {
+        Self {
+            token: enrolled.token.to_vec(),
+            key: enrolled.key.to_vec(),
+            until_ms: enrolled.until.as_millis(),
+        }
+    }
+
+    fn get(wire: &Self) -> Result<EnrollmentRecord, DecodeError> {
+        Ok(EnrollmentRecord {
+            token: array(FieldLocation(STATE, "token"), &wire.token)?,
+            key: array(FieldLocation(STATE, "key"), &wire.key)?,
+            until: LogTime::from_millis(wire.until_ms),
+        })
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireCreateEnrollToken {
+    #[prost(bytes = "vec", tag = "1")]
+    token: Vec<u8>,
+    #[prost(message, optional, tag = "2")]
+    grant: Option<WireGrant>,
+    #[prost(uint32, tag = "3")]
+    count: u32,
+    #[prost(uint64, tag = "4")]
+    ttl_ms: u64,
+}
+
+pub(super) fn put_create(command: &CreateEnrolToken) -> WireCreateEnrollToken {
+    WireCreateEnrollToken {
+        token: command.token.to_vec(),
+        grant: Some(WireGrant::put(&command.grant)),
+        count: command.count,
+        ttl_ms: command.ttl_ms,
+    }
+}
+
+pub(super) fn get_create(wire: WireCreateEnrollToken) -> Result<CreateEnrolToken, DecodeError> {
+    Ok(CreateEnrolToken {
+        token: array(FieldLocation(ENTRY, "token"), &wire.token)?,
+        grant: WireGrant::get(wire.grant)?,
+        count: wire.count,
+        ttl_ms: wire.ttl_ms,
+    })
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireRedeemEnrollToken {
+    #[prost(bytes = "vec", tag = "1")]
+    token: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    key: Vec<u8>,
+    #[prost(string, tag = "3")]
+    name: String,
+    #[prost(bytes = "vec", tag = "4")]
+    candidate: Vec<u8>,
+    #[prost(bytes = "vec", tag = "5")]
+    signing_key: Vec<u8>,
+    #[prost(string, optional, tag = "6")]
+    kube_system_uid: Option<String>,
+    #[prost(uint64, tag = "7")]
+    ends_ms: u64,
+}
+
+pub(super) fn put_redeem(command: &RedeemEnrolToken) -> WireRedeemEnrollToken {
+    WireRedeemEnrollToken {
+        token: command.token.to_vec(),
+        key: command.key.to_vec(),
+        name: command.name.clone(),
+        candidate: command.candidate.put(),
+        signing_key: command.signing_key.put(),
+        kube_system_uid: command.kube_system_uid.clone(),
+        ends_ms: command.ends.as_millis(),
+    }
+}
+
+pub(super) fn get_redeem(wire: WireRedeemEnrollToken) -> Result<RedeemEnrolToken, DecodeError> {
+    let at = |field| FieldLocation(ENTRY, field);
+    Ok(RedeemEnrolToken {
+        token: array(at("token"), &wire.token)?,
+        key: array(at("key"), &wire.key)?,
+        name: wire.name,
+        candidate: id::<ClusterId>(at("candidate"), &wire.candidate)?,
+        signing_key: id::<SigningPublicKey>(at("signing_key"), &wire.signing_key)?,
+        kube_system_uid: wire.kube_system_uid,
+        ends: LogTime::from_millis(wire.ends_ms),
+    })
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireRecordCertificate {
+    #[prost(message, optional, tag = "1")]
+    party: Option<WirePrincipal>,
+    #[prost(uint32, tag = "2")]
+    generation: u32,
+    #[prost(uint64, tag = "3")]
+    ends_ms: u64,
+}
+
+pub(super) fn put_record(command: &RecordCertificate) -> WireRecordCertificate {
+    WireRecordCertificate {
+        party: Some(WirePrincipal::put(&command.party)),
+        generation: command.generation,
+        ends_ms: command.ends.as_millis(),
+    }
+}
+
+pub(super) fn get_record(wire: WireRecordCertificate) -> Result<RecordCertificate, DecodeError> {
+    Ok(RecordCertificate {
+        party: WirePrincipal::get(wire.party)?,
+        generation: wire.generation,
+        ends: LogTime::from_millis(wire.ends_ms),
+    })
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireDecideEnrollment {
+    #[prost(bytes = "vec", tag = "1")]
+    cluster: Vec<u8>,
+    #[prost(bool, tag = "2")]
+    approve: bool,
+}
+
+pub(super) fn put_decide(command: &DecideEnrolment) -> WireDecideEnrollment {
+    WireDecideEnrollment { cluster: command.cluster.put(), approve: command.approve }
+}
+
+pub(super) fn get_decide(wire: &WireDecideEnrollment) -> Result<DecideEnrolment, DecodeError> {
+    let cluster = id(FieldLocation(ENTRY, "cluster"), &wire.cluster)?;
+    Ok(DecideEnrolment { cluster, approve: wire.approve })
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WirePrincipalRow {
+    #[prost(message, optional, tag = "1")]
+    party: Option<WirePrincipal>,
+    #[prost(uint32, tag = "2")]
+    least: u32,
+    #[prost(uint32, tag = "3")]
+    issued: u32,
+    #[prost(uint64, tag = "4")]
+    since_ms: u64,
+    #[prost(uint64, tag = "5")]
+    ends_ms: u64,
+    /// 0 if the principal has no role.
+    #[prost(uint32, tag = "6")]
+    role: u32,
+    #[prost(message, optional, tag = "7")]
+    enrolled: Option<WireEnrollmentRecord>,
+}
+
+pub(super) fn put_principal(party: &PrincipalId, row: &PrincipalRow) -> WirePrincipalRow {
+    WirePrincipalRow {
+        party: Some(WirePrincipal::put(party)),
+        least: row.least,
+        issued: row.issued,
+        since_ms: row.since.as_millis(),
+        ends_ms: row.ends.as_millis(),
+        role: row.role.map_or(0, |role| role.number()),
+        enrolled: row.enrolled.as_ref().map(WireEnrollmentRecord::put),
+    }
+}
+
+pub(super) fn get_principal(wire: WirePrincipalRow) -> Result<(PrincipalId, PrincipalRow), DecodeError> {
+    let role = match wire.role {
+        0 => None,
+        number => Some(decode_enum(FieldLocation(STATE, "role"), number)?),
+    };
+    let row = PrincipalRow {
+        least: wire.least,
+        issued: wire.issued,
+        since: LogTime::from_millis(wire.since_ms),
+        ends: LogTime::from_millis(wire.ends_ms),
+        role,
+        enrolled: wire.enrolled.as_ref().map(WireEnrollmentRecord::get).transpose()?,
+    };
+    Ok((WirePrincipal::get(wire.party)?, row))
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireEnrollToken {
+    #[prost(bytes = "vec", tag = "1")]
+    hash: Vec<u8>,
+    #[prost(message, optional, tag = "2")]
+    grant: Option<WireGrant>,
+    #[prost(uint32, tag = "3")]
+    left: u32,
+    #[prost(uint64, tag = "4")]
+    expires_ms: u64,
+}
+
+pub(super) fn put_token(hash: &[u8; 32], token: &EnrollToken) -> WireEnrollToken {
+    WireEnrollToken {
+        hash: hash.to_vec(),
+        grant: Some(WireGrant::put(&token.grant)),
+        left: token.left,
+        expires_ms: token.expires.as_millis(),
+    }
+}
+
+pub(super) fn get_token(wire: WireEnrollToken) -> Result<([u8; 32], EnrollToken), DecodeError> {
+    let token = EnrollToken {
+        grant: WireGrant::get(wire.grant)?,
+        left: wire.left,
+        expires: LogTime::from_millis(wire.expires_ms),
+    };
+    Ok((array(FieldLocation(STATE, "hash"), &wire.hash)?, token))
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WirePendingEnrollment {
+    #[prost(bytes = "vec", tag = "1")]
+    cluster: Vec<u8>,
+    #[prost(string, tag = "2")]
+    name: String,
+    #[prost(btree_map = "string, string", tag = "3")]
+    labels: BTreeMap<String, String>,
+    #[prost(bytes = "vec", tag = "4")]
+    signing_key: Vec<u8>,
+    #[prost(string, optional, tag = "5")]
+    kube_system_uid: Option<String>,
+    #[prost(message, optional, tag = "6")]
+    enrolled: Option<WireEnrollmentRecord>,
+    #[prost(uint64, tag = "7")]
+    since_ms: u64,
+    #[prost(bool, tag = "8")]
+    rejected: bool,
+}
+
+pub(super) fn put_pending_enrollment(cluster: &ClusterId, row: &PendingEnrollment) -> WirePendingEnrollment {
+    WirePendingEnrollment {
+        cluster: cluster.put(),
+        name: row.name.clone(),
+        labels: row.labels.clone(),
+        signing_key: row.signing_key.put(),
+        kube_system_uid: row.kube_system_uid.clone(),
+        enrolled: Some(WireEnrollmentRecord::put(&row.enrolled)),
+        since_ms: row.since.as_millis(),
+        rejected: row.rejected,
+    }
+}
+
+pub(super) fn get_pending_enrollment(wire: WirePendingEnrollment) -> Result<(ClusterId, PendingEnrollment), DecodeError> {
+    let at = |field| FieldLocation(STATE, field);
+    let row = PendingEnrollment {
+        name: wire.name,
+        labels: wire.labels,
+        signing_key: id(at("signing_key"), &wire.signing_key)?,
+        kube_system_uid: wire.kube_system_uid,
+        enrolled: WireEnrollmentRecord::get(&present(at("enrolled"), wire.enrolled)?)?,
+        since: LogTime::from_millis(wire.since_ms),
+        rejected: wire.rejected,
+    };
+    Ok((id(at("cluster"), &wire.cluster)?, row))
+}

@@ -1,0 +1,174 @@
+//! Background verification and repair of this node's audit log segments.
+//!
+//! Every segment is verified at startup, on request and every few hours. Missing or damaged
+//! segments are fetched from a peer and reported as findings. A peer's copy is accepted only if it
+//! matches the hash chain.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use coordinator_core::finding_kinds::{AUDIT_INCOMPLETE, AUDIT_SEGMENT_DAMAGED};
+use coordinator_core::{AuditHead, Command, RaiseFinding, FindingScope, State, FindingHandle};
+use proto::env::Env;
+use proto::{ApiError, v1};
+use proto_types::{Code, NodeId};
+
+use super::store::{AuditStore, QuarantinedSegment, AuditSegmentFault, AuditSegmentError, first_entry_number, last_entry_number};
+use crate::peers::Peers;
+use crate::raft::RaftNode;
+use crate::service::core_request;
+use crate::telemetry;
+
+/// Interval between checks for missing segments.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which every segment is verified again, like bundles, to detect bit rot.
+const REVERIFY_INTERVAL_MS: u64 = 6 * 60 * 60 * 1000;
+/// Timeout for fetching a segment from one peer.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of failed repair rounds before a finding is raised, since peers may still be starting.
+const FAILED_ROUNDS_BEFORE_FINDING: u32 = 3;
+
+/// Verifies and repairs the log until the future is dropped.
+pub(crate) async fn verify_and_repair(env: &Env, raft: &RaftNode, peers: &Peers, book: &AuditStore) {
+    let mut keeper =
+        AuditRepairer { env, raft, peers, book, whole: BTreeSet::new(), since_ms: 0, in_vain: 0 };
+    loop {
+        if let Err(error) = keeper.round().await {
+            tracing::debug!(%error, "audit log maintenance failed; will retry");
+        }
+        tokio::select! {
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            () = book.recheck_requested() => keeper.whole.clear(),
+        }
+    }
+}
+
+struct AuditRepairer<'a> {
+    env: &'a Env,
+    raft: &'a RaftNode,
+    peers: &'a Peers,
+    book: &'a AuditStore,
+    /// Segments found intact since the current full pass began.
+    whole: BTreeSet<u64>,
+    since_ms: u64,
+    in_vain: u32,
+}
+
+impl AuditRepairer<'_> {
+    async fn round(&mut self) -> Result<(), ApiError> {
+        let now_ms = self.env.clock.elapsed_millis();
+        if now_ms.saturating_sub(self.since_ms) >= REVERIFY_INTERVAL_MS {
+            self.whole.clear();
+            self.since_ms = now_ms;
+        }
+        let state = self.raft.local().state;
+        telemetry::audit_head(state.audit().head().number);
+        let mut lacks = None;
+        let mut mended = BTreeSet::new();
+        while let Some(problem) = self.check(state.audit().base()).await? {
+            // Repair each segment once per round, so that a disk that corrupts writes cannot cause
+            // an endless loop.
+            if !mended.insert(problem.segment) || !self.repair(&problem).await? {
+                lacks = Some(problem);
+                break;
+            }
+        }
+        self.report(&state, lacks).await
+    }
+
+    /// Verifies the segments not yet checked in this pass, and returns the first error.
+    async fn check(&mut self, base: AuditHead) -> Result<Option<AuditSegmentError>, ApiError> {
+        let (book, whole) = (self.book.clone(), self.whole.clone());
+        let checked = move || book.check_files(base, |segment| whole.contains(&segment));
+        let (read, problem) = self.blocking(checked).await?;
+        self.whole.extend(read);
+        Ok(problem)
+    }
+
+    /// Tries to fetch the segment from a peer, and returns whether it was repaired.
+    async fn repair(&self, problem: &AuditSegmentError) -> Result<bool, ApiError> {
+        let (segment, end) = (problem.segment, problem.end);
+        if let AuditSegmentFault::Damaged(_) | AuditSegmentFault::Io(_) = problem.lack {
+            let (book, what) = (self.book.clone(), problem.lack.to_string());
+            let aside = self.blocking(move || book.quarantine(segment, &what)).await?;
+            if let Err(error) = aside {
+                tracing::warn!(segment, %error, "cannot quarantine a damaged audit log segment");
+            }
+            telemetry::audit_segment("damaged");
+        }
+        for (node, mut peer) in self.peers.all_for_bundles() {
+            let request = v1::FetchAuditSegmentRequest { segment };
+            let asked = tokio::time::timeout(FETCH_TIMEOUT, peer.fetch_audit_segment(request)).await;
+            let Ok(Ok(answer)) = asked else { continue };
+            let bytes = answer.into_inner().segment;
+            if bytes.is_empty() {
+                continue;
+            }
+            let book = self.book.clone();
+            match self.blocking(move || book.import_segment(&bytes, end)).await? {
+                Ok(()) => {
+                    let (segment, from) = (problem.segment, node.get());
+                    tracing::info!(event = "audit_segment_repaired", segment, from);
+                    telemetry::audit_segment("repaired");
+                    return Ok(true);
+                }
+                Err(error) => {
+                    tracing::warn!(event = "audit_segment_refused", segment, from = node.get(), %error);
+                }
+            }
+        }
+        telemetry::audit_segment("missing");
+        Ok(false)
+    }
+
+    async fn report(&mut self, state: &State, lacks: Option<AuditSegmentError>) -> Result<(), ApiError> {
+        let this = self.raft.this();
+        for damage in self.book.unreported_quarantines() {
+            self.propose(damaged_segment_finding(this, &damage).into()).await?;
+            self.book.mark_reported(&damage);
+        }
+        self.in_vain = if lacks.is_some() { self.in_vain.saturating_add(1) } else { 0 };
+        let incomplete = FindingHandle::of_node(&AUDIT_INCOMPLETE, this);
+        let due = match lacks {
+            Some(_) if self.in_vain < FAILED_ROUNDS_BEFORE_FINDING => return Ok(()),
+            lacks => lacks.map(|problem| {
+                incomplete.raise(format!(
+                    "node {this} is missing audit log entries and cannot fetch them from another \
+                     coordinator: {problem}"
+                ))
+            }),
+        };
+        match incomplete.reconcile(state, due) {
+            Some(command) => self.propose(command).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn propose(&self, command: Command) -> Result<(), ApiError> {
+        let (outcome, _) = self.raft.propose(core_request(None, command)).await?;
+        match outcome.refusal() {
+            None => Ok(()),
+            Some(refusal) => Err(ApiError::new(refusal.code(), refusal.to_string())),
+        }
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let done = self.env.blocking("keep-audit", work).await;
+        done.map_err(|error| ApiError::new(Code::Internal, error.to_string()))
+    }
+}
+
+fn damaged_segment_finding(this: NodeId, damage: &QuarantinedSegment) -> RaiseFinding {
+    let segment = damage.segment;
+    let name = damage.aside.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    FindingHandle::new(&AUDIT_SEGMENT_DAMAGED, FindingScope::Node(this), segment).raise(format!(
+        "node {this} found that audit log entries {} to {} were modified on its disk ({}); it \
+         quarantined the file as {name} and is fetching an intact copy from another coordinator",
+        first_entry_number(segment),
+        last_entry_number(segment),
+        damage.what
+    ))
+}

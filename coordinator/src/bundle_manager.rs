@@ -1,0 +1,296 @@
+//! Manages this node's bundles: receives them from agents and peers, claims them for uploads, and
+//! reads, repairs, scrubs and deletes them. It cannot decrypt them.
+//!
+//! One lock, the gate, serializes claims and deletions (invariant B2). A bundle is acknowledged
+//! only while its upload lease is live in a state applied at least up to the lease's index. The
+//! leftovers of an ended upload are deleted only under the same lock.
+
+mod ledger_flush;
+mod bucket;
+mod bucket_scrub;
+mod inline_bundles;
+mod catalog;
+mod claim;
+mod storage_errors;
+mod erase;
+mod fan_out;
+mod migration;
+mod inventory;
+mod marker;
+mod damaged_snapshots;
+mod read;
+mod read_back;
+mod receive;
+mod repair;
+mod disk_space;
+mod scrub;
+mod bucket_probe;
+mod housekeeping;
+mod gc;
+mod upload;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::pin::Pin;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use futures::Stream;
+use proto::ApiError;
+use proto::env::Env;
+use proto_types::{BundleId, Code, LeaseId, LogIndex, NodeId, SignedHeader};
+use storage::bundles::{BucketBundleStore, BundleStore};
+use storage::disk::ReservedDisk;
+use storage::ledger::{LedgerBundleRow, Ledger};
+use storage::snapshots::SnapshotStore;
+use tokio::sync::{Notify, watch};
+
+use crate::peers::Peers;
+use crate::raft::RaftNode;
+
+pub(crate) use inline_bundles::{InlineBundleGuard, InlineBundleWriter, InlineBundleError};
+pub(crate) use erase::run_erasures;
+pub(crate) use migration::maintain_bucket;
+pub(crate) use inventory::BucketListingResult;
+pub(crate) use disk_space::classify_disk_full_exit;
+pub(crate) use housekeeping::{run_housekeeping, findings_of_removed_nodes};
+
+/// A stream of encrypted bundle chunks of at most 1 MiB each.
+pub(crate) type BundleChunkStream = Pin<Box<dyn Stream<Item = Result<Bytes, ApiError>> + Send>>;
+
+/// An incoming bundle under an upload lease.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct IncomingBundle {
+    /// The upload lease.
+    pub(crate) lease: LeaseId,
+    /// Log index at which the lease was opened.
+    pub(crate) lease_index: LogIndex,
+    /// The bundle's ID.
+    pub(crate) bundle: BundleId,
+    /// Total size of the bundle.
+    pub(crate) bytes: u64,
+    /// Offset at which the stream begins. This node already has the earlier bytes.
+    pub(crate) offset: u64,
+}
+
+/// The storage backends of this node.
+pub(crate) struct NodeStores {
+    pub(crate) store: Arc<dyn BundleStore>,
+    /// The bucket store, not yet bound to a generation.
+    pub(crate) bucket: Option<BucketBundleStore>,
+    pub(crate) ledger: Arc<dyn Ledger>,
+    /// Writes the bundles that arrive in log entries to `store`.
+    pub(crate) carried: InlineBundleWriter,
+    pub(crate) snapshots: SnapshotStore,
+    /// The disk, with reserved space that other programs cannot use.
+    pub(crate) room: ReservedDisk,
+}
+
+/// Entry point for all bundle operations on this node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct BundleManager {
+    inner: Arc<BundleManagerInner>,
+}
+
+struct BundleManagerInner {
+    env: Env,
+    this: NodeId,
+    store: Arc<dyn BundleStore>,
+    /// Stores bundles once an admin moves them to the bucket. Select a generation before use.
+    bucket: Option<BucketBundleStore>,
+    ledger: Arc<dyn Ledger>,
+    carried: InlineBundleWriter,
+    /// When this node last reported which inline bundles it holds, in elapsed milliseconds.
+    named: AtomicU64,
+    snapshots: SnapshotStore,
+    room: ReservedDisk,
+    /// When the disk usage forecast was last updated, in elapsed milliseconds, or 0 if never.
+    looked_ahead: AtomicU64,
+    /// The latest disk usage forecast.
+    outlook: Mutex<Option<disk_space::DiskForecast>>,
+    /// Log index at which this process first caught up. Claims of earlier uploads may have been
+    /// lost with the ledger.
+    started: std::sync::OnceLock<LogIndex>,
+    raft: RaftNode,
+    peers: Peers,
+    /// Serializes acknowledgment and deletion. Work on a blocking thread owns the guard, so that a
+    /// canceled request or stopped housekeeping cannot release the lock while files are still being
+    /// deleted.
+    gate: Arc<tokio::sync::Mutex<()>>,
+    /// The probe that this node wrote to the bucket for the other coordinators to find.
+    sign: tokio::sync::Mutex<bucket_probe::BucketProbeState>,
+    /// The bucket's contents as of the last listing.
+    looks: inventory::BucketListingChannel,
+    /// Bundles that are being written. No other task writes or repairs them in the meantime.
+    receiving: Mutex<BTreeSet<BundleId>>,
+    /// Notified when such a write ends.
+    received: Notify,
+    /// When each bundle was last verified, in elapsed milliseconds.
+    verified: Mutex<HashMap<BundleId, u64>>,
+    /// When each bucket object was last verified, by bundle and generation.
+    verified_objects: Mutex<HashMap<(BundleId, LogIndex), u64>>,
+    /// Cloned by every snapshot that is being saved: no pruned object is deleted meanwhile.
+    saving_snapshot: Arc<()>,
+    /// Wakes the housekeeping task.
+    wake: Notify,
+    /// The reason why this node must exit, set after a durable write fails (invariant R3).
+    fatal: watch::Sender<Option<String>>,
+}
+
+/// Marks a bundle as being written until the last reference is dropped. The writer thread holds
+/// one, so that a retry of a canceled request cannot write concurrently.
+struct BundleWriteGuard {
+    inner: Arc<BundleManagerInner>,
+    bundle: BundleId,
+}
+
+impl Drop for BundleWriteGuard {
+    fn drop(&mut self) {
+        lock(&self.inner.receiving).remove(&self.bundle);
+        self.inner.received.notify_waiters();
+    }
+}
+
+/// Locks the mutex, ignoring poisoning, because a panic leaves the data in a consistent state.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl BundleManagerInner {
+    fn begin_write(self: &Arc<Self>, bundle: BundleId) -> Result<Arc<BundleWriteGuard>, ApiError> {
+        if lock(&self.receiving).insert(bundle) {
+            Ok(Arc::new(BundleWriteGuard { inner: self.clone(), bundle }))
+        } else {
+            Err(ApiError::new(
+                Code::Busy,
+                format!(
+                    "bundle {} is already being written to node {}; try again",
+                    bundle.short(),
+                    self.this
+                ),
+            ))
+        }
+    }
+
+    /// Records an intact bundle in the ledger.
+    fn record_held(&self, bundle: BundleId, bytes: u64) -> Result<(), ApiError> {
+        let row = LedgerBundleRow { bytes, last_scrubbed: Some(self.env.clock.now()) };
+        self.check_ledger(self.ledger.put_bundle(&bundle, row))
+    }
+}
+
+impl BundleManager {
+    pub(crate) fn new(
+        env: Env,
+        this: NodeId,
+        stores: NodeStores,
+        raft: RaftNode,
+        peers: Peers,
+    ) -> Self {
+        let NodeStores { store, bucket, ledger, carried, snapshots, room } = stores;
+        Self {
+            inner: Arc::new(BundleManagerInner {
+                env,
+                this,
+                store,
+                bucket,
+                ledger,
+                carried,
+                named: AtomicU64::new(0),
+                snapshots,
+                room,
+                looked_ahead: AtomicU64::new(0),
+                outlook: Mutex::default(),
+                started: std::sync::OnceLock::new(),
+                raft,
+                peers,
+                gate: Arc::default(),
+                sign: tokio::sync::Mutex::default(),
+                looks: inventory::BucketListingChannel::default(),
+                receiving: Mutex::default(),
+                received: Notify::new(),
+                verified: Mutex::default(),
+                verified_objects: Mutex::default(),
+                saving_snapshot: Arc::default(),
+                wake: Notify::new(),
+                fatal: watch::Sender::new(None),
+            }),
+        }
+    }
+
+    fn begin_write(&self, bundle: BundleId) -> Result<Arc<BundleWriteGuard>, ApiError> {
+        self.inner.begin_write(bundle)
+    }
+
+    /// Runs storage work on a blocking thread.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        work: impl FnOnce(&Arc<BundleManagerInner>) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let inner = self.inner.clone();
+        self.inner
+            .env
+            .blocking(name, move || work(&inner))
+            .await
+            .map_err(|error| ApiError::new(Code::Internal, error.to_string()))?
+    }
+
+    /// Returns whether this node has the complete bundle on stable storage.
+    async fn holds(&self, bundle: BundleId) -> Result<bool, ApiError> {
+        self.blocking("look-up", move |inner| inner.store.contains(&bundle).map_err(store_error))
+            .await
+    }
+
+    /// Returns the signed header of a bundle that this node holds.
+    pub(crate) async fn header(&self, bundle: BundleId) -> Result<SignedHeader, ApiError> {
+        self.blocking("read-header", move |inner| inner.store.header(&bundle).map_err(store_error))
+            .await
+    }
+
+    /// Returns how many bytes of a bundle this node has, and whether it is complete.
+    pub(crate) async fn upload_offset(&self, bundle: BundleId) -> Result<(u64, bool), ApiError> {
+        self.blocking("read-offset", move |inner| {
+            if let Some(bytes) = inner.store.size(&bundle).map_err(store_error)? {
+                return Ok((bytes, true));
+            }
+            let partials = inner.store.partials().map_err(store_error)?;
+            let partial = partials.iter().find(|partial| partial.id == bundle);
+            Ok((partial.map_or(0, |partial| partial.bytes), false))
+        })
+        .await
+    }
+
+    /// Returns the number of bundles on this node, their total size, and the free disk space.
+    pub(crate) async fn usage(&self) -> Result<(u64, u64, u64), ApiError> {
+        let bundles =
+            self.blocking("read-usage", |inner| inner.check_ledger(inner.ledger.bundles())).await?;
+        let bytes = bundles.iter().map(|(_, row)| row.bytes).sum();
+        Ok((bundles.len() as u64, bytes, self.space().await?.free_bytes))
+    }
+
+    /// Wakes the housekeeping task.
+    pub(crate) fn wake(&self) {
+        self.inner.wake.notify_one();
+    }
+}
+
+/// Converts a storage error to an API error.
+fn store_error(error: storage::bundles::BundleError) -> ApiError {
+    ApiError::new(error.code(), error_chain(&error))
+}
+
+/// Formats an error and its chain of causes on one line.
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        text.push_str(": ");
+        text.push_str(&cause.to_string());
+        source = cause.source();
+    }
+    text
+}
+
+/// The nodes that hold each bundle.
+pub(crate) type BundleHolders = BTreeMap<BundleId, Vec<NodeId>>;

@@ -1,0 +1,293 @@
+//! Writes and reads the bucket catalog (decision 0030). The coordinator that takes a commit writes a
+//! head record before it answers. The leader replaces those with one full record per cluster.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::Write;
+use std::time::Duration;
+
+use coordinator_core::{
+    BundleHome, CATALOG_LEVEL, CatalogRecord, Cluster, PrincipalId, RecordExtent, RecordName, FindingScope,
+    State, limits,
+};
+use futures::StreamExt;
+use proto::ApiError;
+use proto_types::{BundleId, ClusterId, Code, LogIndex, Sha256, SignedHeader};
+use storage::bucket::{Bucket, PART_BYTES};
+use storage::bundles::{BundleError, BundleStore};
+
+use super::{BundleManagerInner, BundleManager, error_chain, store_error};
+use crate::raft::AppliedStateView;
+
+const DIRECTORY: &str = "catalog";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const BACKOFF: Duration = Duration::from_secs(10);
+/// How long a commit waits for its head record. After that, the leader writes the record.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
+/// The catalog is listed at least this often, so that deleted records are written again.
+const RELIST_MS: u64 = 300_000;
+/// A full record is rewritten after this long at the earliest, plus one millisecond per byte.
+const REWRITE_MS: u64 = 5_000;
+const CONCURRENT_CLUSTERS: usize = 8;
+
+/// Hashes of the parts of the state that a cluster's full record is made of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Fingerprint {
+    /// Changes that make the previous record point to deleted objects, or outdate its keys or
+    /// the backups that findings hold.
+    urgent: u64,
+    routine: u64,
+}
+
+impl Fingerprint {
+    fn of(state: &State, cluster: &Cluster) -> Self {
+        let (mut urgent, mut routine) = (DefaultHasher::new(), DefaultHasher::new());
+        let agent = state.principal(&PrincipalId::Agent(cluster.id)).map(|row| (row.least, row.issued));
+        (state.home().changed.get(), cluster.lineage, agent).hash(&mut urgent);
+        let mut wraps = BundleId::ZERO;
+        for point in state.points(&cluster.id) {
+            point.sequence.get().hash(&mut routine);
+            if std::mem::replace(&mut wraps, point.wraps) != wraps {
+                wraps.hash(&mut urgent);
+            }
+        }
+        for (sequence, hold) in state.holds_of(&cluster.id) {
+            (sequence.get(), hold.until.as_millis()).hash(&mut routine);
+        }
+        for (sequence, ..) in state.finding_holds(&cluster.id) {
+            sequence.get().hash(&mut urgent);
+        }
+        for (key, _) in state.findings_of(FindingScope::Cluster(cluster.id)) {
+            (&key.kind, &key.subject).hash(&mut routine);
+        }
+        Self { urgent: urgent.finish(), routine: routine.finish() }
+    }
+}
+
+/// The last full record that this leader wrote for a cluster.
+#[derive(Clone, Copy)]
+struct WrittenRecord {
+    name: RecordName,
+    fingerprint: Fingerprint,
+    rewrite_after_ms: u64,
+}
+
+/// The leader's catalog state between rounds.
+#[derive(Default)]
+struct CatalogSync {
+    written: BTreeMap<ClusterId, WrittenRecord>,
+    /// The fingerprints of all clusters at the last complete round.
+    synced: Vec<(ClusterId, Fingerprint)>,
+    /// Elapsed time at which the next round is due even if nothing changed.
+    next_round_ms: u64,
+}
+
+/// Keeps the catalog current while this node is the leader, until the future is dropped.
+pub(super) async fn maintain(keeper: &BundleManager, is_trial: bool) {
+    let mut sync = CatalogSync::default();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let view = keeper.inner.raft.local();
+        let home = view.state.home();
+        let is_active = keeper.inner.bucket.is_some()
+            && keeper.inner.raft.status().is_leader
+            && view.state.level() >= CATALOG_LEVEL
+            && home.changed.get() != 0
+            && home.settled;
+        // A trial shares the bucket with a running fleet.
+        if is_trial || !is_active {
+            sync = CatalogSync::default();
+        } else if let Err(error) = sync.round(keeper, &view).await {
+            if home.to == BundleHome::Bucket {
+                tracing::warn!(%error, "cannot update the catalog in the bucket; will retry");
+            }
+            tokio::time::sleep(BACKOFF).await;
+        }
+    }
+}
+
+impl CatalogSync {
+    async fn round(&mut self, keeper: &BundleManager, view: &AppliedStateView) -> Result<(), ApiError> {
+        let state = view.state.clone();
+        let in_bucket = state.home().to == BundleHome::Bucket;
+        let current = keeper.blocking("fingerprint-clusters", move |_| {
+            let of = |cluster| match in_bucket {
+                true => Fingerprint::of(&state, cluster),
+                false => Fingerprint { urgent: 0, routine: 0 },
+            };
+            Ok(state.clusters().map(|cluster| (cluster.id, of(cluster))).collect::<Vec<_>>())
+        });
+        let current = current.await?;
+        let now_ms = keeper.inner.env.clock.elapsed_millis();
+        if current == self.synced && now_ms < self.next_round_ms {
+            return Ok(());
+        }
+        keeper.reach_bucket().await?;
+        let names = keeper.list_catalog().await?;
+        let state = &view.state;
+        let generation = state.fleet().map_or(0, |fleet| fleet.generation);
+        let is_obsolete = |name: &RecordName| {
+            let is_ours = name.generation == generation && name.index <= view.applied;
+            state.was_deleted(&name.cluster) || (is_ours && !in_bucket)
+        };
+        let obsolete: Vec<RecordName> = names.iter().copied().filter(is_obsolete).collect();
+        keeper.blocking("delete-catalog-records", move |inner| delete(inner, &obsolete)).await?;
+        self.written.retain(|id, _| in_bucket && state.cluster(id).is_some());
+
+        let mut next_round_ms = if in_bucket { now_ms + RELIST_MS } else { u64::MAX };
+        let log_time = keeper.inner.raft.log_time_now().await;
+        let mut due = Vec::new();
+        for (id, fingerprint) in current.iter().copied().filter(|_| in_bucket) {
+            let own: Vec<RecordName> = names.iter().copied().filter(|n| n.cluster == id).collect();
+            let due_ms = match self.written.get(&id).filter(|last| own.contains(&last.name)) {
+                Some(last) if last.fingerprint == fingerprint => continue,
+                Some(last) if last.fingerprint.urgent == fingerprint.urgent => {
+                    match state.newest_point(&id) {
+                        // Its head record is still being written, or the write failed.
+                        Some(head) if own.iter().all(|name| name.head != head.sequence) => {
+                            now_ms
+                                + REWRITE_MS.saturating_sub(log_time.millis_since(head.committed))
+                        }
+                        _ => last.rewrite_after_ms,
+                    }
+                }
+                _ => now_ms,
+            };
+            if due_ms <= now_ms {
+                due.push((id, fingerprint, own));
+            } else {
+                next_round_ms = next_round_ms.min(due_ms);
+            }
+        }
+        let writes = due.into_iter().map(|(id, fingerprint, own)| {
+            let (state, index) = (view.state.clone(), view.applied);
+            keeper.blocking("write-full-record", move |inner| {
+                let (name, bytes) = write(inner, &state, index, &id, RecordExtent::Full)?;
+                // The newest of the older records stays, in case this one gets damaged.
+                let older = &own[..own.partition_point(|other| *other < name)];
+                delete(inner, &older[..older.len().saturating_sub(1)])?;
+                let rewrite_after_ms = now_ms + REWRITE_MS + bytes;
+                Ok((id, WrittenRecord { name, fingerprint, rewrite_after_ms }))
+            })
+        });
+        let results = futures::stream::iter(writes).buffer_unordered(CONCURRENT_CLUSTERS);
+        let results: Vec<_> = results.collect().await;
+        self.written.extend(results.iter().flatten().copied());
+        results.into_iter().try_for_each(|result| result.map(drop))?;
+        (self.synced, self.next_round_ms) = (current, next_round_ms);
+        Ok(())
+    }
+}
+
+impl BundleManager {
+    /// Records a cluster's newest backup in the catalog. The backup is committed already, so a failure
+    /// is only logged: the leader retries.
+    pub(crate) async fn write_head_record(&self, view: &AppliedStateView, cluster: ClusterId) {
+        let (state, index) = (view.state.clone(), view.applied);
+        if state.home().to != BundleHome::Bucket || state.level() < CATALOG_LEVEL {
+            return;
+        }
+        let writing = self.blocking("write-head-record", move |inner| {
+            inner.check_bucket_marker()?;
+            write(inner, &state, index, &cluster, RecordExtent::Head)
+        });
+        let error = match tokio::time::timeout(HEAD_TIMEOUT, writing).await {
+            Ok(Ok(_)) => return,
+            Ok(Err(error)) => error.to_string(),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        tracing::warn!(%cluster, error, "the backup is not in the bucket's catalog yet");
+    }
+
+    /// Returns the names of all catalog records, sorted.
+    pub(crate) async fn list_catalog(&self) -> Result<Vec<RecordName>, ApiError> {
+        self.blocking("list-catalog", |inner| {
+            inner.check_bucket_marker()?;
+            let listed = bucket(inner)?.list(DIRECTORY).map_err(|error| failed(&error))?;
+            let parse = |path: &str| path.split_once('/')?.1.parse().ok();
+            let mut names: Vec<RecordName> =
+                listed.iter().filter_map(|object| parse(&object.name)).collect();
+            names.sort_unstable();
+            Ok(names)
+        })
+        .await
+    }
+
+    /// Returns the bytes of a record, or `None` if it was deleted after the listing.
+    pub(crate) async fn read_record(&self, name: RecordName) -> Result<Option<Vec<u8>>, ApiError> {
+        let bytes_max = usize::try_from(limits::RESTORE_BYTES_MAX).unwrap_or(usize::MAX);
+        self.blocking("read-catalog-record", move |inner| {
+            match bucket(inner)?.read_range(&path(name), 0, bytes_max) {
+                Ok(bytes) => Ok(Some(bytes)),
+                Err(error) if error.is_not_found() => Ok(None),
+                Err(error) => Err(failed(&error)),
+            }
+        })
+        .await
+    }
+
+    /// Returns the signed header of an object, or `None` if the object is missing or has no
+    /// readable header.
+    pub(crate) async fn object_header(
+        &self,
+        bundle: BundleId,
+        generation: LogIndex,
+    ) -> Result<Option<SignedHeader>, ApiError> {
+        self.blocking("read-object-header", move |inner| {
+            match inner.objects(generation)?.header(&bundle) {
+                Ok(header) => Ok(Some(header)),
+                Err(BundleError::NotFound { .. } | BundleError::Header { .. }) => {
+                    inner.check_bucket_marker().map(|()| None)
+                }
+                Err(error) => Err(store_error(error)),
+            }
+        })
+        .await
+    }
+}
+
+/// Writes a record and reads it back. Returns its name and size.
+fn write(
+    inner: &BundleManagerInner,
+    state: &State,
+    index: LogIndex,
+    cluster: &ClusterId,
+    extent: RecordExtent,
+) -> Result<(RecordName, u64), ApiError> {
+    let record = CatalogRecord::of(state, index, cluster, extent)
+        .ok_or_else(|| ApiError::new(Code::ClusterNotFound, "the cluster was deleted"))?;
+    let (bucket, path, bytes) = (bucket(inner)?, path(record.name()), record.encode());
+    let (digest, size) = (Sha256::digest(&bytes), bytes.len() as u64);
+    if bytes.len() <= PART_BYTES {
+        bucket.put_new(&path, bytes).map_err(|error| failed(&error))?;
+    } else {
+        let mut writer = bucket.writer(&path, size).map_err(|error| failed(&error))?;
+        writer.write_all(&bytes).map_err(|error| failed(&error))?;
+        writer.finish().map_err(|error| failed(&error))?;
+    }
+    if bucket.digest(&path).map_err(|error| failed(&error))? != (digest, size) {
+        delete(inner, &[record.name()])?;
+        return Err(ApiError::new(
+            Code::Damaged,
+            format!("{path} has a wrong checksum after writing"),
+        ));
+    }
+    Ok((record.name(), size))
+}
+
+fn delete(inner: &BundleManagerInner, names: &[RecordName]) -> Result<(), ApiError> {
+    let bucket = bucket(inner)?;
+    names.iter().try_for_each(|name| bucket.delete(&path(*name)).map_err(|error| failed(&error)))
+}
+
+fn bucket(inner: &BundleManagerInner) -> Result<Bucket, ApiError> {
+    Ok(inner.objects(LogIndex::new(0))?.bucket().clone())
+}
+
+fn path(name: RecordName) -> String {
+    format!("{DIRECTORY}/{name}")
+}
+
+fn failed(error: &dyn std::error::Error) -> ApiError {
+    ApiError::new(Code::Unavailable, error_chain(error))
+}

@@ -1,0 +1,151 @@
+//! The ownership marker `strongroom.json`, which identifies the fleet that a bucket belongs to.
+//!
+//! The marker is written only on an admin's command, and every use of the bucket checks it. An
+//! unmounted share or a wrong endpoint is therefore neither mistaken for an emptied bucket nor
+//! written to.
+
+use proto::ApiError;
+use proto_types::{Code, FleetId};
+use serde::{Deserialize, Serialize};
+use storage::bucket::Bucket;
+
+/// Name of the marker object.
+const MARKER: &str = "strongroom.json";
+/// An object name that never exists.
+const NONEXISTENT_OBJECT: &str = "strongroom.none";
+const FORMAT: &str = "strongroom bucket";
+const MARKER_BYTES_MAX: usize = 4096;
+const VERSION: u32 = 2;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct BucketMarker {
+    format: String,
+    version: u32,
+    fleet: FleetId,
+}
+
+/// Checks that the bucket has this fleet's marker. The error is always `Unavailable`, so that the
+/// client retries later or on another node.
+pub(super) fn find(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
+    let found = read(bucket)?.ok_or_else(|| {
+        ApiError::new(
+            Code::Unavailable,
+            format!(
+                "{bucket} has no {MARKER}, so it is not recognized as this fleet's bucket; mount \
+                 the share or correct [bucket]. If it is the right bucket, run `strongroom fleet \
+                 bundles --to bucket` again"
+            ),
+        )
+    })?;
+    check(bucket, &found, fleet)
+        .map_err(|error| ApiError::new(Code::Unavailable, error.to_string()))
+}
+
+/// Checks that the bucket is unmarked or already belongs to this fleet.
+pub(super) fn require_free(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
+    require_listable(bucket)?;
+    read(bucket)?.map_or(Ok(()), |found| check(bucket, &found, fleet))
+}
+
+/// Refuses a bucket that cannot be listed, because backups in it could never be checked.
+pub(super) fn require_listable(bucket: &Bucket) -> Result<(), ApiError> {
+    bucket.check_listable().map_err(|error| failed(&error))
+}
+
+/// Marks the bucket as this fleet's. Fails if it belongs to another fleet.
+pub(super) fn mark(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
+    if let Some(found) = read(bucket)? {
+        return check(bucket, &found, fleet);
+    }
+    // Test the delete permission now, so that the first backup does not discover that it is
+    // missing.
+    bucket.delete(NONEXISTENT_OBJECT).map_err(|error| failed(&error))?;
+    let marker = BucketMarker { format: FORMAT.to_owned(), version: VERSION, fleet };
+    let text = serde_json::to_vec_pretty(&marker).map_err(|error| failed(&error))?;
+    bucket.put_new(MARKER, text).map_err(|error| failed(&error))?;
+    // Read it back: another fleet may have written concurrently, and write permission does not
+    // imply read permission.
+    read(bucket)?.map_or_else(|| find(bucket, fleet), |found| check(bucket, &found, fleet))
+}
+
+fn read(bucket: &Bucket) -> Result<Option<Vec<u8>>, ApiError> {
+    match bucket.read_range(MARKER, 0, MARKER_BYTES_MAX) {
+        Ok(found) => Ok(Some(found)),
+        Err(error) if error.is_not_found() => Ok(None),
+        Err(error) => Err(failed(&error)),
+    }
+}
+
+/// Checks that a marker belongs to this fleet.
+fn check(bucket: &Bucket, found: &[u8], fleet: FleetId) -> Result<(), ApiError> {
+    let found: Option<BucketMarker> = serde_json::from_slice(found).ok();
+    match found {
+        Some(found) if found.format == FORMAT && found.fleet != fleet => Err(ApiError::new(
+            Code::WrongFleet,
+            format!(
+                "{bucket} belongs to fleet {}; use a separate bucket or prefix for each fleet",
+                found.fleet
+            ),
+        )),
+        // A marker of this version was not written on an admin's command.
+        Some(found) if found.format == FORMAT && found.version < VERSION => Err(ApiError::new(
+            Code::UnsupportedVersion,
+            format!(
+                "{MARKER} in {bucket} has version {}, which no strongroom release wrote; delete \
+                 it and run `strongroom fleet bundles --to bucket` again",
+                found.version
+            ),
+        )),
+        Some(found) if found.format == FORMAT => Ok(()),
+        Some(_) | None => Err(ApiError::new(
+            Code::Damaged,
+            format!("{MARKER} in {bucket} is not a strongroom marker file; use another prefix"),
+        )),
+    }
+}
+
+fn failed(error: &dyn std::error::Error) -> ApiError {
+    ApiError::new(Code::Unavailable, format!("{}; check the [bucket] section", super::error_chain(error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use storage::bucket::sim::{SimRequestOutcome, SimObjects};
+
+    use super::*;
+
+    fn bucket() -> Bucket {
+        SimObjects::new(Arc::new(|| SimRequestOutcome::Answered)).bucket()
+    }
+
+    #[test]
+    fn mark_of_old_version_is_rejected() {
+        let (bucket, ours) = (bucket(), FleetId::from_bytes([1; 16]));
+        let old = r#"{"format":"strongroom bucket","version":1,"fleet":"01010101010101010101010101010101"}"#;
+        bucket.put_new(MARKER, old.as_bytes().to_vec()).unwrap();
+        assert_eq!(mark(&bucket, ours).unwrap_err().code(), Code::UnsupportedVersion);
+        let error = find(&bucket, ours).unwrap_err();
+        assert_eq!(error.code(), Code::Unavailable);
+        assert!(error.to_string().contains("has version 1"), "{error}");
+    }
+
+    #[test]
+    fn bucket_marker_is_written_only_when_claimed() {
+        let (ours, other) = (FleetId::from_bytes([1; 16]), FleetId::from_bytes([2; 16]));
+        let bucket = &bucket();
+        let find = |fleet| find(bucket, fleet);
+        let missing = find(ours).unwrap_err();
+        assert_eq!(missing.code(), Code::Unavailable);
+        assert!(missing.to_string().contains("mount the share"), "{missing}");
+        assert_eq!(bucket.list("").unwrap(), [], "who looks writes nothing");
+
+        mark(bucket, ours).unwrap();
+        mark(bucket, ours).unwrap();
+        find(ours).unwrap();
+        assert_eq!(mark(bucket, other).unwrap_err().code(), Code::WrongFleet);
+        // An agent would take `WrongFleet` to mean that its own fleet is wrong.
+        assert_eq!(find(other).unwrap_err().code(), Code::Unavailable);
+    }
+}

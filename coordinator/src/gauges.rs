@@ -1,0 +1,268 @@
+//! Periodically refreshes the gauges that no event updates: Raft status, disk, process, and the
+//! clusters and findings in the applied state.
+//!
+//! It runs only if metrics are served.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use coordinator_core::{PrincipalId, FindingScope, State};
+use proto::tls::TlsMaterial;
+use proto_types::{ClusterId, LogTime, NodeId, Severity};
+
+use crate::active_agent::AgentHeartbeatRegistry;
+use crate::service::ServiceContext;
+use crate::telemetry;
+
+/// Refresh interval for the Raft gauges.
+const RAFT_REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// Refresh interval for the disk gauges, and the minimum interval for the state gauges.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Ratio of idle time to work. A state scan visits all backups and bundles, and should take 1% of
+/// the time.
+const IDLE_TO_WORK_RATIO: u32 = 99;
+/// Maximum interval between state scans, so that the gauges stay current.
+const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(120);
+/// Maximum number of distinct finding kinds per cluster. Agents choose the kinds, and a metric
+/// series is never removed.
+const KINDS_MAX: usize = 128;
+/// Label for all kinds beyond the limit.
+const OTHER: &str = "other";
+
+/// The severities, in the order of the per-severity counts.
+pub(crate) const SEVERITIES: [Severity; 3] =
+    [Severity::Info, Severity::Warning, Severity::Critical];
+
+/// Refreshes the gauges until the future is dropped.
+pub(crate) async fn refresh_gauges(shared: &ServiceContext, tls: &TlsMaterial) {
+    if shared.config.metrics_listen.is_none() {
+        return std::future::pending().await;
+    }
+    futures::join!(refresh_raft(shared), refresh_node(shared, tls), refresh_process(shared), refresh_state(shared));
+}
+
+async fn refresh_raft(shared: &ServiceContext) {
+    let raft = &shared.raft;
+    loop {
+        let status = raft.status();
+        let figures = raft.leader_stats();
+        let leads = status.is_leader && figures.has_majority(raft.leader_timeout()) == Some(true);
+        telemetry::raft_times(shared.env.clock.now(), &status, &figures);
+        telemetry::raft_status(&status, leads, raft.local().state.level());
+        let ready = status.voters.iter().filter(|node| status.is_leader && raft.is_ready(**node));
+        let has_leader = if status.is_leader { leads } else { raft.has_recent_leader_contact() };
+        telemetry::voters(has_leader, status.voters.len() as u64, ready.count() as u64);
+        tokio::time::sleep(RAFT_REFRESH_INTERVAL).await;
+    }
+}
+
+async fn refresh_node(shared: &ServiceContext, tls: &TlsMaterial) {
+    loop {
+        let authority = shared.authority.as_ref().map(|authority| authority.intermediate().expires_at());
+        telemetry::certificates(tls.certificate_metadata().ends, authority);
+        shared.keeper.update_disk_metrics(shared.config.limits.disk_reserve_bytes).await;
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+    }
+}
+
+async fn refresh_process(shared: &ServiceContext) {
+    let began = shared.env.clock.now();
+    loop {
+        let told = shared.env.blocking("read-process", move || proto::metric::process(began)).await;
+        telemetry::process(&told.unwrap_or_default());
+        tokio::time::sleep(proto::metric::PROCESS_METRICS_INTERVAL).await;
+    }
+}
+
+async fn refresh_state(shared: &ServiceContext) {
+    let mut overview = GaugeTracker::default();
+    loop {
+        let began = shared.env.clock.elapsed_millis();
+        let parts = shared.clone();
+        let look = move || {
+            let (state, clock) = (parts.raft.local().state, &parts.env.clock);
+            let heard = |id| last_heartbeat(&parts.attendance, id, clock.now(), clock.elapsed_millis());
+            for (name, figures) in overview.clusters(&state, heard) {
+                telemetry::cluster(&name, figures.as_ref());
+            }
+            for (which, count) in overview.findings(&state) {
+                telemetry::open_findings(&which, count);
+            }
+            for severity in SEVERITIES {
+                let found = state.findings().filter(|(_, finding)| finding.severity == severity);
+                telemetry::findings(severity, found.count() as u64);
+            }
+            let saved = state.last_good_snapshot().map(|row| row.ended);
+            telemetry::snapshot_time(parts.config.snapshots.is_some(), saved);
+            overview
+        };
+        overview = shared.env.blocking("overview", look).await.unwrap_or_default();
+        let took = Duration::from_millis(shared.env.clock.elapsed_millis().saturating_sub(began));
+        tokio::time::sleep((took * IDLE_TO_WORK_RATIO).clamp(REFRESH_INTERVAL, REFRESH_INTERVAL_MAX)).await;
+    }
+}
+
+/// Returns the time of the last heartbeat that this node received from the cluster's agent.
+fn last_heartbeat(attendance: &AgentHeartbeatRegistry, id: ClusterId, now: LogTime, now_ms: u64) -> Option<LogTime> {
+    let silent_ms = attendance.agents_of(id, now_ms).iter().map(|agent| agent.silent_ms).min()?;
+    Some(LogTime::from_millis(now.as_millis().saturating_sub(silent_ms)))
+}
+
+/// The metric values of one cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ClusterGauges {
+    pub(crate) registered: LogTime,
+    /// Commit time of the newest complete backup that has no lost bundles.
+    pub(crate) proved: Option<LogTime>,
+    pub(crate) points: u64,
+    pub(crate) stored_bytes: u64,
+    /// Number of findings, in the order of [`SEVERITIES`].
+    pub(crate) findings: [u64; 3],
+    pub(crate) agent_seen: Option<LogTime>,
+    /// Expiry of the agent's certificate, if the fleet issued it and has not revoked it.
+    pub(crate) certificate_ends: Option<LogTime>,
+}
+
+/// The scope label of a findings gauge.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FindingScopeLabel {
+    Fleet,
+    Node(NodeId),
+    Cluster(String),
+}
+
+/// The labels under which findings are counted together.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FindingSeries {
+    pub(crate) whose: FindingScopeLabel,
+    pub(crate) kind: String,
+    pub(crate) severity: Severity,
+}
+
+/// Remembers the reported series, so that they can be reset and stop alerting when their subject is
+/// gone. Does no I/O.
+#[derive(Debug, Default)]
+struct GaugeTracker {
+    clusters: BTreeSet<String>,
+    standing: BTreeSet<FindingSeries>,
+    kinds: BTreeMap<FindingScopeLabel, BTreeSet<String>>,
+}
+
+impl GaugeTracker {
+    /// Returns the values for each cluster by name. A deleted cluster is returned once with `None`.
+    fn clusters(
+        &mut self,
+        state: &State,
+        heard: impl Fn(ClusterId) -> Option<LogTime>,
+    ) -> BTreeMap<String, Option<ClusterGauges>> {
+        let mut stored: BTreeMap<ClusterId, u64> = BTreeMap::new();
+        for (_, row) in state.bundles() {
+            *stored.entry(row.facts.cluster).or_default() += row.facts.bytes;
+        }
+        let before = std::mem::take(&mut self.clusters);
+        let mut told: BTreeMap<_, _> = before.into_iter().map(|name| (name, None)).collect();
+        for cluster in state.clusters() {
+            let id = cluster.id;
+            let findings = |severity| {
+                let all = state.findings_of(FindingScope::Cluster(id));
+                all.filter(|(_, finding)| finding.severity == severity).count() as u64
+            };
+            let party = state.principal(&PrincipalId::Agent(id)).filter(|party| !party.is_revoked());
+            let figures = ClusterGauges {
+                registered: cluster.registered,
+                proved: state.newest_proved_point(&id).map(|point| point.committed),
+                points: state.points(&id).count() as u64,
+                stored_bytes: stored.get(&id).copied().unwrap_or_default(),
+                findings: SEVERITIES.map(findings),
+                agent_seen: heard(id).max(state.newest_point(&id).map(|point| point.committed)),
+                certificate_ends: party.map(|party| party.ends).filter(|at| *at > LogTime::ZERO),
+            };
+            self.clusters.insert(cluster.name.clone());
+            told.insert(cluster.name.clone(), Some(figures));
+        }
+        told
+    }
+
+    /// Returns the number of open findings per series. A series is returned once with 0 after its
+    /// last finding clears.
+    fn findings(&mut self, state: &State) -> BTreeMap<FindingSeries, u64> {
+        let before = std::mem::take(&mut self.standing);
+        let mut told: BTreeMap<_, _> = before.into_iter().map(|which| (which, 0)).collect();
+        for (key, finding) in state.findings() {
+            let whose = match key.scope {
+                FindingScope::Fleet => FindingScopeLabel::Fleet,
+                FindingScope::Node(node) => FindingScopeLabel::Node(node),
+                FindingScope::Cluster(id) => state
+                    .cluster(&id)
+                    .map_or(FindingScopeLabel::Fleet, |cluster| FindingScopeLabel::Cluster(cluster.name.clone())),
+            };
+            let kinds = self.kinds.entry(whose.clone()).or_default();
+            if kinds.len() < KINDS_MAX {
+                kinds.insert(key.kind.clone());
+            }
+            let kind = kinds.get(&key.kind).map_or(OTHER, String::as_str).to_owned();
+            let which = FindingSeries { whose, kind, severity: finding.severity };
+            self.standing.insert(which.clone());
+            *told.entry(which).or_default() += 1;
+        }
+        told
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coordinator_core::{ClearFinding, Command, FindingKey, RaiseFinding};
+
+    use super::*;
+    use crate::authority::tests::run_at;
+
+    /// Returns a fleet whose cluster `c1` has backups, none of which is both complete and intact.
+    fn fleet() -> State {
+        let fixture: &[u8] = include_bytes!("../tests/fixtures/v4.snapshot");
+        crate::snapshot_file::inspect(fixture).unwrap().state
+    }
+
+    #[test]
+    fn metrics_report_cluster_until_it_is_deleted() {
+        let (state, mut overview) = (fleet(), GaugeTracker::default());
+        let told = overview.clusters(&state, |_| None).remove("c1").flatten().unwrap();
+        let newest = Some(LogTime::from_millis(1_000_000));
+        assert_eq!((told.proved, Some(told.registered), told.agent_seen), (None, newest, newest));
+        let bytes: u64 = state.bundles().map(|(_, row)| row.facts.bytes).sum();
+        assert_eq!((told.points, told.stored_bytes), (state.status()[0].points, bytes));
+        let later = Some(LogTime::from_millis(2_000_000));
+        let told = overview.clusters(&state, |_| later).remove("c1").flatten().unwrap();
+        assert_eq!((told.proved, told.agent_seen), (None, later));
+
+        let gone = overview.clusters(&State::default(), |_| None);
+        assert_eq!(gone, [("c1".to_owned(), None)].into());
+        assert_eq!(overview.clusters(&State::default(), |_| None), BTreeMap::new());
+    }
+
+    #[test]
+    fn metrics_count_findings_with_bounded_cardinality() {
+        let (mut state, mut overview) = (fleet(), GaugeTracker::default());
+        let (scope, now) = (FindingScope::Cluster(state.clusters().next().unwrap().id), state.log_time());
+        let mut series = BTreeSet::new();
+        for number in 0..2 * KINDS_MAX {
+            let key = FindingKey { scope, kind: format!("made-up-{number}"), subject: "".into() };
+            let (message, remedy) = ("m".to_owned(), "r".to_owned());
+            let raise = RaiseFinding {
+                key: key.clone(),
+                severity: Severity::Info,
+                message,
+                remedy,
+                held: Vec::new(),
+            };
+            run_at(&mut state, now, Command::RaiseFinding(raise));
+            let is_it = |which: &FindingSeries| which.kind == key.kind || which.kind == OTHER;
+            let told = overview.findings(&state).into_iter().find(|(which, _)| is_it(which));
+            let (which, count) = told.unwrap();
+            assert_eq!((&which.whose, count), (&FindingScopeLabel::Cluster("c1".to_owned()), 1));
+            run_at(&mut state, now, Command::ClearFinding(ClearFinding { key }));
+            assert_eq!(overview.findings(&state)[&which], 0);
+            series.insert(which.kind);
+        }
+        assert!(series.contains("made-up-0") && series.len() <= KINDS_MAX + 1, "{series:?}");
+    }
+}

@@ -1,0 +1,99 @@
+//! Raises a finding for required bundles that no coordinator has.
+//!
+//! This happens after a restore from a snapshot without bundles, or when every copy is lost. The
+//! affected backups are kept but cannot be restored.
+
+use std::collections::BTreeSet;
+
+use coordinator_core::finding_kinds::BUNDLES_ABSENT;
+use coordinator_core::{Command, State, FindingHandle};
+use proto_types::{BundleId, count};
+
+/// Maximum number of backups that the finding lists.
+const LISTED_POINTS_MAX: usize = 10;
+
+/// The leader's state between checks for missing bundles.
+#[derive(Debug, Default)]
+pub(crate) struct MissingBundleMonitor {
+    last: usize,
+}
+
+impl MissingBundleMonitor {
+    /// Returns the command that raises or clears the finding, if one is needed.
+    ///
+    /// Coordinators report their bundles shortly after a change, so the finding is raised only when
+    /// two consecutive checks see the same count.
+    pub(crate) fn check(&mut self, state: &State) -> Option<Command> {
+        let finding = FindingHandle::of_fleet(&BUNDLES_ABSENT);
+        let absent = state.absent_bundles();
+        let before = std::mem::replace(&mut self.last, absent.len());
+        let standing = finding.open_finding(state).map(|row| &row.message);
+        if absent.is_empty() {
+            return standing.map(|_| finding.clear());
+        }
+        if before != absent.len() {
+            return None;
+        }
+        let points = affected_points(state, &absent);
+        let message = format!(
+            "no coordinator has a copy of {}, so {} cannot be restored: {}",
+            count(absent.len() as u64, "bundle"),
+            count(points.len() as u64, "backup"),
+            format_point_list(&points)
+        );
+        (standing != Some(&message)).then(|| finding.raise(message).into())
+    }
+}
+
+/// Returns the IDs of the backups that need any of these bundles, newest first within each cluster.
+fn affected_points(state: &State, absent: &BTreeSet<BundleId>) -> Vec<String> {
+    let mut names = Vec::new();
+    for cluster in state.clusters() {
+        for point in state.points(&cluster.id).rev() {
+            if point.needs.iter().any(|id| absent.contains(id)) {
+                names.push(format!("{}@{}", cluster.name, point.sequence));
+            }
+        }
+    }
+    names
+}
+
+/// Formats the first few backup IDs, followed by the number of remaining ones.
+fn format_point_list(points: &[String]) -> String {
+    let shown = points.len().min(LISTED_POINTS_MAX);
+    let mut text = points[..shown].join(", ");
+    if points.len() > shown {
+        text.push_str(&format!(" and {} more", points.len() - shown));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use coordinator_core::{InitFleet, LogContext, RecoveryPublicKey, Request, Voters, apply};
+    use proto_types::{FleetId, LogIndex, LogTime};
+
+    use super::*;
+
+    fn run(state: &mut State, command: Command) {
+        let request =
+            Request { session: None, time: LogTime::from_millis(5), sender: None, command };
+        let voters = Voters::default();
+        let log = LogContext { index: LogIndex::new(1), voters: &voters };
+        let outcome = apply(state, &request, &log).outcome;
+        assert!(outcome.refusal().is_none(), "{outcome:?}");
+    }
+
+    #[test]
+    fn absent_finding_clears_when_no_bundles_are_missing() {
+        let mut state = State::new();
+        let recovery = RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] };
+        let (fleet, name) = (FleetId::from_bytes([1; 16]), "home".to_owned());
+        run(&mut state, Command::InitFleet(InitFleet { fleet, name, recovery }));
+        let mut watch = MissingBundleMonitor::default();
+        assert_eq!(watch.check(&state), None);
+        let finding = FindingHandle::of_fleet(&BUNDLES_ABSENT);
+        run(&mut state, finding.raise("m").into());
+        assert_eq!(watch.check(&state), Some(finding.clear()));
+    }
+}

@@ -1,0 +1,57 @@
+//! Messages for the findings that peer heartbeats raise.
+
+use std::collections::BTreeMap;
+
+use coordinator_core::{RaiseFinding, FindingHandle};
+use proto_types::{NodeId, count};
+
+use super::slow_disk::VoterDiskStats;
+use crate::config::Member;
+
+pub(super) fn behind(topic: &FindingHandle, behind_ms: u64) -> RaiseFinding {
+    topic.raise(format!(
+        "the voters' clocks are {} behind log time, which is paused until they catch up; until \
+         then, backup timestamps do not advance and nothing expires",
+        count(behind_ms / 60_000, "minute")
+    ))
+}
+
+pub(super) fn skewed(topic: &FindingHandle, node: NodeId, offset_ms: i64) -> RaiseFinding {
+    let way = if offset_ms < 0 { "behind" } else { "ahead of" };
+    topic.raise(format!(
+        "the clock of node {node} is {} seconds {way} log time; this has no effect while most \
+         voters' clocks are correct",
+        offset_ms.unsigned_abs() / 1000
+    ))
+}
+
+pub(super) fn silent(topic: &FindingHandle, node: NodeId, member: &Member, away_ms: u64) -> RaiseFinding {
+    let message = format!(
+        "coordinator {} (node {node}, {}) has not responded to the leader for at least {}",
+        member.name,
+        member.address,
+        count(away_ms.div_ceil(60_000), "minute")
+    );
+    topic.raise(message).with_remedy(format!(
+        "check that the coordinator is running and reachable from the others, and read its log. \
+         This finding clears when it responds. If its host is permanently lost, add a replacement \
+         with `strongroom node token`, then run `strongroom node remove {node}`"
+    ))
+}
+
+pub(super) fn rolled_back(topic: &FindingHandle, node: NodeId, began: u64, had: u64) -> RaiseFinding {
+    topic.raise(format!(
+        "the data directory of node {node} was rolled back: at startup its log ended at entry \
+         {began}, but it had already acknowledged entry {had}. The leader is bringing it up to \
+         date"
+    ))
+}
+
+pub(super) fn slow(topic: &FindingHandle, node: NodeId, voters: &BTreeMap<NodeId, VoterDiskStats>) -> RaiseFinding {
+    let syncs = voters.get(&node).map(|voter| voter.syncs).unwrap_or_default();
+    topic.raise(format!(
+        "the disk of node {node} takes {} ms to sync the log (recent median), many times longer \
+         than another voter's; if it is the leader, leadership is transferred automatically",
+        syncs.median_micros / 1000
+    ))
+}

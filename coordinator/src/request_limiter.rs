@@ -1,0 +1,277 @@
+//! Limits concurrent requests per client, so that unfinished requests and unread responses cannot
+//! exhaust memory.
+//!
+//! Clients are counted by certificate, and all clients without one share a limit. Coordinators are
+//! exempt, because they already wait for each other.
+
+use std::collections::{HashMap, HashSet};
+use std::convert::Infallible;
+use std::hash::{BuildHasher, RandomState};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use coordinator_core::PrincipalId;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http_body::Frame;
+use proto::ApiError;
+use proto_types::Code;
+use tokio::time::Sleep;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::{Service, http};
+use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
+
+use crate::auth::ClientCertificateCache;
+
+/// Maximum number of concurrent requests per certificate. An agent needs a handful, and a dashboard
+/// somewhat more.
+const REQUESTS_MAX: usize = 128;
+/// Maximum number of concurrent streaming uploads per certificate. An agent sends the four bundles
+/// of a backup.
+const STREAMS_MAX: usize = 16;
+/// Maximum number of concurrent requests from all clients without a certificate. They only join,
+/// which is rare.
+const ANONYMOUS_REQUESTS_MAX: usize = 64;
+/// Maximum size of a single-message request. Requests that become log entries are much smaller.
+const MESSAGE_BYTES_MAX: usize = 256 << 10;
+/// Timeout for receiving the body of a single-message request.
+const REQUEST_BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Methods whose request streams chunks of a bundle or state, excluding the peer service.
+const STREAMING_METHODS: [&str; 3] = [
+    "/strongroom.v1.Backup/UploadBundle",
+    "/strongroom.v1.Restore/SendState",
+    "/strongroom.v1.Restore/SendBundle",
+];
+const PEER_SERVICE_PREFIX: &str = "/strongroom.v1.Peer/";
+
+/// Identifies a client by the hash of its certificate, keyed with a per-process secret.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum RequestClientKey {
+    Certificate(u64),
+    Stranger,
+}
+
+#[derive(Default)]
+struct InFlightCounts {
+    under_way: HashMap<(RequestClientKey, bool), usize>,
+    coordinators: HashSet<u64>,
+}
+
+/// Tower layer that counts and limits each client's in-flight requests.
+#[derive(Clone, Default)]
+pub(crate) struct RequestLimiter {
+    counted: Arc<Mutex<InFlightCounts>>,
+    hasher: RandomState,
+}
+
+/// Counts one in-flight request until it is dropped.
+struct InFlightPermit {
+    crowd: RequestLimiter,
+    key: (RequestClientKey, bool),
+}
+
+impl Drop for InFlightPermit {
+    fn drop(&mut self) {
+        let mut counted = self.crowd.lock();
+        if let Some(count) = counted.under_way.get_mut(&self.key) {
+            *count -= 1;
+            if *count == 0 {
+                counted.under_way.remove(&self.key);
+            }
+        }
+    }
+}
+
+impl RequestLimiter {
+    fn lock(&self) -> MutexGuard<'_, InFlightCounts> {
+        self.counted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a permit for one more request, or `None` if the client has reached its limit.
+    fn try_acquire(&self, who: RequestClientKey, is_stream: bool) -> Option<InFlightPermit> {
+        let max = match (who, is_stream) {
+            (RequestClientKey::Stranger, _) => ANONYMOUS_REQUESTS_MAX,
+            (RequestClientKey::Certificate(_), true) => STREAMS_MAX,
+            (RequestClientKey::Certificate(_), false) => REQUESTS_MAX,
+        };
+        let key = (who, is_stream);
+        let mut counted = self.lock();
+        let count = counted.under_way.entry(key).or_default();
+        if *count >= max {
+            return None;
+        }
+        *count += 1;
+        drop(counted);
+        Some(InFlightPermit { crowd: self.clone(), key })
+    }
+
+    /// Returns whether a coordinator is calling the peer service. A coordinator's certificate is
+    /// parsed only once.
+    fn is_peer(&self, who: RequestClientKey, path: &str, leaf: Option<&[u8]>) -> bool {
+        let (RequestClientKey::Certificate(hash), Some(leaf)) = (who, leaf) else { return false };
+        if !path.starts_with(PEER_SERVICE_PREFIX) {
+            return false;
+        }
+        if self.lock().coordinators.contains(&hash) {
+            return true;
+        }
+        let is_peer = ClientCertificateCache::default()
+            .read(leaf)
+            .is_ok_and(|shown| matches!(shown.party().0, PrincipalId::Coordinator(_)));
+        if is_peer {
+            self.lock().coordinators.insert(hash);
+        }
+        is_peer
+    }
+}
+
+fn too_many(who: RequestClientKey) -> ApiError {
+    let whose = match who {
+        RequestClientKey::Certificate(_) => "from this certificate",
+        RequestClientKey::Stranger => "from clients without a certificate",
+    };
+    ApiError::new(
+        Code::Busy,
+        format!("too many concurrent requests {whose}; wait for some to finish, then retry"),
+    )
+}
+
+impl<S> tower::Layer<S> for RequestLimiter {
+    type Service = RequestLimitService<S>;
+    fn layer(&self, inner: S) -> RequestLimitService<S> {
+        RequestLimitService { inner, crowd: self.clone() }
+    }
+}
+
+/// A service that rejects requests beyond the concurrency limit.
+#[derive(Clone)]
+pub(crate) struct RequestLimitService<S> {
+    inner: S,
+    crowd: RequestLimiter,
+}
+
+impl<S> Service<http::Request<Body>> for RequestLimitService<S>
+where
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+    S::Future: Send + 'static,
+{
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
+        let certificates = connection.and_then(TlsConnectInfo::peer_certs);
+        let leaf = certificates.as_ref().and_then(|all| all.first()).map(AsRef::as_ref);
+        let who = leaf.map_or(RequestClientKey::Stranger, |leaf: &[u8]| {
+            RequestClientKey::Certificate(self.crowd.hasher.hash_one(leaf))
+        });
+        let path = request.uri().path();
+        if self.crowd.is_peer(who, path, leaf) {
+            return self.inner.call(request).boxed();
+        }
+        let is_stream = who != RequestClientKey::Stranger && STREAMING_METHODS.contains(&path);
+        let Some(place) = self.crowd.try_acquire(who, is_stream) else {
+            return std::future::ready(Ok(Status::from(too_many(who)).into_http())).boxed();
+        };
+        let request = if is_stream {
+            request
+        } else {
+            request.map(|body| Body::new(LimitedRequestBody { body, left: MESSAGE_BYTES_MAX, until: None }))
+        };
+        let answering = self.inner.call(request);
+        async move {
+            let answer = answering.await?;
+            Ok(answer.map(|body| Body::new(PermitResponseBody { body, _place: place })))
+        }
+        .boxed()
+    }
+}
+
+/// The body of a single-message request, with a size limit and a timeout.
+struct LimitedRequestBody {
+    body: Body,
+    left: usize,
+    until: Option<Pin<Box<Sleep>>>,
+}
+
+impl http_body::Body for LimitedRequestBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        match Pin::new(&mut self.body).poll_frame(cx) {
+            Poll::Ready(Some(Ok(frame))) => {
+                let bytes = frame.data_ref().map_or(0, Bytes::len);
+                let Some(left) = self.left.checked_sub(bytes) else {
+                    let what =
+                        format!("the request exceeds the limit of {MESSAGE_BYTES_MAX} bytes");
+                    return Poll::Ready(Some(Err(ApiError::new(Code::TooLarge, what).into())));
+                };
+                self.left = left;
+                Poll::Ready(Some(Ok(frame)))
+            }
+            Poll::Pending => {
+                // Most bodies arrive immediately and need no timer.
+                let until =
+                    self.until.get_or_insert_with(|| Box::pin(tokio::time::sleep(REQUEST_BODY_TIMEOUT)));
+                until.as_mut().poll(cx).map(|()| {
+                    let what =
+                        format!("timed out after {REQUEST_BODY_TIMEOUT:?} waiting for the request body");
+                    Some(Err(ApiError::new(Code::DeadlineExceeded, what).into()))
+                })
+            }
+            ended => ended,
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> http_body::SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// A response body that holds the request's permit until it is read or dropped.
+struct PermitResponseBody {
+    body: Body,
+    _place: InFlightPermit,
+}
+
+impl http_body::Body for PermitResponseBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> http_body::SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+#[path = "request_limiter_tests.rs"]
+mod tests;

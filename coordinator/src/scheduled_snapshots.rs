@@ -1,0 +1,358 @@
+//! Scheduled coordinator snapshots.
+//!
+//! The leader saves a due snapshot through the same code as `snapshot save` (invariant S1) and
+//! reads it back from the target. It records the result in the replicated state, so that the next
+//! leader continues the schedule.
+
+mod plan;
+mod repository;
+mod target;
+mod monitor;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordinator_core::finding_kinds::{SNAPSHOT_FAILED, SNAPSHOT_STALE, SNAPSHOT_UNSCHEDULED};
+use coordinator_core::{Command, Outcome, RecordSnapshot, SnapshotRow, State, FindingHandle, limits};
+use futures::StreamExt;
+use proto::ApiError;
+use proto_types::{Code, FindingKind, LogIndex, LogTime, NodeId, count};
+use tokio::sync::mpsc;
+
+pub use proto::schedule::Schedule;
+pub use repository::SnapshotRepository;
+
+use crate::config::{Config, SnapshotsConfig};
+use crate::service::{ServiceContext, core_request};
+use crate::telemetry;
+use target::{SavedScheduledSnapshot, ScheduledSnapshotTarget};
+use monitor::LastSnapshotMonitor;
+
+/// Interval between schedule checks.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of parts buffered between the state and the target.
+const PARTS_IN_FLIGHT: usize = 4;
+/// Number of attempts if the leader briefly loses contact with its peers, as on a busy machine.
+const TRIES: usize = 3;
+/// Idle timeout for the snapshot stream.
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+const FINDINGS: [&FindingKind; 3] = [&SNAPSHOT_FAILED, &SNAPSHOT_STALE, &SNAPSHOT_UNSCHEDULED];
+
+/// Saves due snapshots while this node is the leader, until the future is dropped.
+pub(crate) async fn run(shared: &ServiceContext) {
+    if let Some(config) = &shared.config.snapshots {
+        let next = config.schedule.format_upcoming(shared.env.clock.now());
+        tracing::info!(next, "scheduled snapshots are enabled");
+    }
+    let mut watch = LastSnapshotMonitor::default();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let state = shared.raft.local().state;
+        telemetry::snapshot_age(age_ms(&state, shared.raft.log_time_now().await));
+        if state.fleet().is_none() || !shared.raft.status().is_leader {
+            continue;
+        }
+        if let Err(error) = round(shared).await {
+            tracing::debug!(%error, "the snapshot scheduler failed; will retry");
+        }
+        if let Err(error) = replace_lost(shared, &mut watch).await {
+            tracing::debug!(%error, "cannot replace a lost snapshot; will retry");
+        }
+    }
+}
+
+/// Saves an extra snapshot if the last good one is gone, or needs a recovery key that has been
+/// rotated since. A failed one is retried by the schedule.
+async fn replace_lost(shared: &ServiceContext, watch: &mut LastSnapshotMonitor) -> Result<(), ApiError> {
+    let state = shared.raft.local().state;
+    let (Some(config), Some(good)) = (&shared.config.snapshots, state.last_good_snapshot()) else {
+        return Ok(());
+    };
+    let is_outdated = state.former_recovery_keys().any(|former| former.since > good.due)
+        && !state.time_is_frozen();
+    if state.last_snapshot().is_some_and(SnapshotRow::is_good)
+        && (is_outdated || watch.is_lost(shared, config, good).await)
+    {
+        save(shared, config, shared.raft.log_time_now().await).await?;
+    }
+    Ok(())
+}
+
+fn age_ms(state: &State, now: LogTime) -> Option<u64> {
+    state.last_good_snapshot().map(|row| now.millis_since(row.ended))
+}
+
+async fn round(shared: &ServiceContext) -> Result<(), ApiError> {
+    // Use log time, never this node's clock (invariant T1). A clock that is a year ahead would save
+    // once and then stop for a year, and a jump of all clocks would prune snapshots that are kept
+    // by age.
+    let now = shared.raft.log_time_now().await;
+    let local = shared.raft.local();
+    let is_first = local.members.contains_key(&FIRST_NODE);
+    if waits_for_restore(&local.state, is_first) || !has_work(&shared.config, &local.state, now) {
+        return Ok(());
+    }
+    // First apply everything that an earlier leader recorded.
+    let view = shared.raft.applied(shared.raft.read_index().await?).await?;
+    let state = view.state;
+    let Some(config) = &shared.config.snapshots else {
+        if is_schedule_missing(&shared.config, &state) {
+            let last = state
+                .last_good_snapshot()
+                .map(|row| format!("; the last successful snapshot is {}", row.name));
+            let message = format!(
+                "scheduled snapshots have stopped because the leader has no [snapshots] section \
+                 in its config{}",
+                last.unwrap_or_default()
+            );
+            return raise(shared, &state, &SNAPSHOT_UNSCHEDULED, message).await;
+        }
+        for kind in FINDINGS {
+            clear(shared, &state, kind).await?;
+        }
+        return Ok(());
+    };
+    clear(shared, &state, &SNAPSHOT_UNSCHEDULED).await?;
+    if let Some(due) = plan::due(&config.schedule, now, state.last_snapshot(), state.restored_at())
+    {
+        save(shared, config, due).await?;
+    }
+    let state = shared.raft.local().state;
+    let created = state.fleet().map_or(now, |fleet| fleet.created);
+    if plan::is_stale(now, created, state.last_good_snapshot(), config.stale_after_hours) {
+        let message = match state.last_good_snapshot() {
+            Some(row) => format!(
+                "the last successful snapshot, {}, was saved {} ago, but one is expected at least \
+                 every {}",
+                row.name,
+                count(now.millis_since(row.ended) / 3_600_000, "hour"),
+                count(config.stale_after_hours, "hour")
+            ),
+            None => format!(
+                "no scheduled snapshot has succeeded yet, after at least {}",
+                count(config.stale_after_hours, "hour")
+            ),
+        };
+        raise(shared, &state, &SNAPSHOT_STALE, message).await?;
+    } else {
+        clear(shared, &state, &SNAPSHOT_STALE).await?;
+    }
+    Ok(())
+}
+
+/// The ID of a new fleet's first coordinator. A fleet that is recreated from a snapshot continues
+/// after the last ID.
+const FIRST_NODE: NodeId = NodeId::new(1);
+
+/// Returns whether this fleet was created from a snapshot that is not restored yet. A snapshot
+/// saved now would be empty, yet newer than the one that is needed.
+fn waits_for_restore(state: &State, has_first_node: bool) -> bool {
+    let is_new = state.fleet().is_some_and(|fleet| fleet.generation == 0);
+    let had_first_node = has_first_node || state.nodes().any(|node| node.id == FIRST_NODE);
+    let is_empty = state.clusters().next().is_none();
+    state.restore().is_some() || (is_new && is_empty && !had_first_node)
+}
+
+/// Returns whether the fleet had a schedule that this config omits without disabling it explicitly.
+fn is_schedule_missing(config: &Config, state: &State) -> bool {
+    config.snapshots.is_none() && !config.never_snapshots && state.last_snapshot().is_some()
+}
+
+/// Returns whether there is work to do, judging from the local state.
+fn has_work(config: &Config, state: &State, now: LogTime) -> bool {
+    let stands = |kind| FindingHandle::of_fleet(kind).open_finding(state).is_some();
+    match &config.snapshots {
+        None if is_schedule_missing(config, state) => !stands(&SNAPSHOT_UNSCHEDULED),
+        None => FINDINGS.into_iter().any(stands),
+        Some(_) if stands(&SNAPSHOT_UNSCHEDULED) => true,
+        Some(config) => {
+            let created = state.fleet().map_or(now, |fleet| fleet.created);
+            let good = state.last_good_snapshot();
+            plan::due(&config.schedule, now, state.last_snapshot(), state.restored_at()).is_some()
+                || plan::is_stale(now, created, good, config.stale_after_hours)
+                    != stands(&SNAPSHOT_STALE)
+        }
+    }
+}
+
+/// Saves a snapshot and records the result. Fails only if the result cannot be recorded.
+async fn save(shared: &ServiceContext, config: &SnapshotsConfig, due: LogTime) -> Result<(), ApiError> {
+    let _protected = shared.keeper.protect_pruned_objects();
+    let began = shared.env.clock.elapsed_millis();
+    tracing::info!(event = "scheduled_snapshot_began", due = due.as_millis(), "snapshot started");
+    let mut tries = 1;
+    let saved = loop {
+        match save_to_target(shared, config, due).await {
+            // The target is not at fault, so retry immediately instead of after the usual delay.
+            Err(ScheduledSnapshotFailure::Fleet(error)) if tries < TRIES && shared.raft.status().is_leader => {
+                tracing::info!(event = "scheduled_snapshot_again", %error, "retrying the snapshot");
+                tries += 1;
+            }
+            Err(ScheduledSnapshotFailure::Fleet(error) | ScheduledSnapshotFailure::Other(error)) => break Err(error),
+            Ok(saved) => break Ok(saved),
+        }
+    };
+    let took_ms = shared.env.clock.elapsed_millis().saturating_sub(began);
+    let blank = SnapshotRow { due, target: config.to.url.clone(), took_ms, ..Default::default() };
+    let row = match &saved {
+        Ok((_, saved)) => SnapshotRow {
+            name: saved.name.clone(),
+            index: LogIndex::new(saved.index),
+            term: saved.term,
+            bytes: saved.bytes,
+            sha256: Some(saved.sha256),
+            ..blank
+        },
+        Err(error) => SnapshotRow { problem: one_line(&error.to_string()), ..blank },
+    };
+    telemetry::scheduled_snapshot(&row);
+    if saved.is_err() && !shared.raft.status().is_leader {
+        // The next leader saves it.
+        return Ok(());
+    }
+    let command = Command::RecordSnapshot(Box::new(RecordSnapshot { snapshot: row }));
+    if let (Outcome::Refused(refusal), _) = shared.raft.propose(core_request(None, command)).await?
+    {
+        return Err(ApiError::new(refusal.code(), refusal.to_string()));
+    }
+    let state = shared.raft.local().state;
+    match saved {
+        Ok((target, saved)) => {
+            clear(shared, &state, &SNAPSHOT_FAILED).await?;
+            // Do not prune by age while log time is frozen.
+            if !state.time_is_frozen() {
+                prune_old_snapshots(shared, config, &target, &saved.name).await;
+            }
+            Ok(())
+        }
+        Err(error) => {
+            let message = format!("cannot save the scheduled snapshot: {error}");
+            raise(shared, &state, &SNAPSHOT_FAILED, message).await
+        }
+    }
+}
+
+/// The reason why a snapshot was not saved.
+enum ScheduledSnapshotFailure {
+    /// The coordinators lost contact before the snapshot was complete.
+    Fleet(ApiError),
+    Other(ApiError),
+}
+
+impl From<ApiError> for ScheduledSnapshotFailure {
+    fn from(error: ApiError) -> Self {
+        Self::Other(error)
+    }
+}
+
+async fn save_to_target(
+    shared: &ServiceContext,
+    config: &SnapshotsConfig,
+    due: LogTime,
+) -> Result<(Arc<ScheduledSnapshotTarget>, SavedScheduledSnapshot), ScheduledSnapshotFailure> {
+    // Reopen the target each time, because credentials rotate and a missing target may have
+    // appeared.
+    let target = Arc::new(ScheduledSnapshotTarget::open(config)?);
+    let bytes_max = {
+        let state = shared.raft.local().state;
+        let bundles = state.bundles().take_while(|_| config.include_bundles);
+        plan::bytes_max(bundles.map(|(_, row)| row.facts.bytes))
+    };
+    target.require_fitting(bytes_max)?;
+    let mut stream = shared.save_scheduled_snapshot(config.include_bundles);
+    let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
+    let writing = {
+        let target = target.clone();
+        shared
+            .env
+            .blocking("write-scheduled-snapshot", move || target.save(due, bytes_max, receiver))
+    };
+    // This future owns the sender, so the writer's input ends with it.
+    let reading = async move {
+        loop {
+            let part = tokio::time::timeout(STREAM_IDLE_TIMEOUT, stream.next()).await.map_err(|_| {
+                ApiError::new(
+                    Code::DeadlineExceeded,
+                    format!("received no data for {STREAM_IDLE_TIMEOUT:?}"),
+                )
+            })?;
+            let Some(message) = part else { return Ok(()) };
+            let Some(part) = message.map_err(ApiError::from)?.part else { continue };
+            if sender.send(part).await.is_err() {
+                // The writer reports the cause.
+                return Ok(());
+            }
+        }
+    };
+    let (read, written): (Result<(), ApiError>, _) = futures::join!(reading, writing);
+    let written = written.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
+    // Report a broken stream first, because it is the cause of the truncated file.
+    read.map_err(|error| match error.code() {
+        Code::Unavailable => ScheduledSnapshotFailure::Fleet(error),
+        _ => ScheduledSnapshotFailure::Other(error),
+    })?;
+    Ok((target, written?))
+}
+
+/// Deletes the snapshots that are no longer retained. A failure is only logged and does not fail
+/// the new snapshot.
+async fn prune_old_snapshots(shared: &ServiceContext, config: &SnapshotsConfig, target: &Arc<ScheduledSnapshotTarget>, good: &str) {
+    let keep = plan::SnapshotRetention { last: config.keep_last, days: config.keep_days };
+    let now = shared.raft.log_time_now().await;
+    let (target, good) = (target.clone(), good.to_owned());
+    let thinned = shared
+        .env
+        .blocking("thin-out-snapshots", move || {
+            let names = target.names()?;
+            let surplus = plan::surplus(&names, keep, now, &good);
+            for name in &surplus {
+                target.remove(name)?;
+            }
+            Ok::<_, ApiError>(surplus)
+        })
+        .await;
+    match thinned {
+        Ok(Ok(removed)) => {
+            for name in removed {
+                tracing::info!(event = "scheduled_snapshot_removed", name, "old snapshot removed");
+            }
+        }
+        Ok(Err(error)) => tracing::warn!(%error, "cannot remove old snapshots"),
+        Err(error) => tracing::warn!(%error, "cannot remove old snapshots"),
+    }
+}
+
+/// Reduces a message to one line that fits in the replicated state.
+fn one_line(text: &str) -> String {
+    let mut line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    line.truncate(line.floor_char_boundary(limits::SNAPSHOT_PROBLEM_BYTES_MAX));
+    line
+}
+
+async fn raise(
+    shared: &ServiceContext,
+    state: &State,
+    kind: &'static FindingKind,
+    message: String,
+) -> Result<(), ApiError> {
+    let (finding, message) = (FindingHandle::of_fleet(kind), one_line(&message));
+    // Raise the finding again only if its message changed, not every second.
+    let is_said = finding
+        .open_finding(state)
+        .is_some_and(|standing| *kind != SNAPSHOT_FAILED || standing.message == message);
+    if is_said {
+        return Ok(());
+    }
+    shared.raft.propose(core_request(None, finding.raise(message).into())).await.map(drop)
+}
+
+async fn clear(shared: &ServiceContext, state: &State, kind: &'static FindingKind) -> Result<(), ApiError> {
+    match FindingHandle::of_fleet(kind).reconcile(state, None) {
+        Some(command) => shared.raft.propose(core_request(None, command)).await.map(drop),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,58 @@
+//! Checks that the last good snapshot still exists with its full size. If it was deleted or
+//! truncated, a new one is due immediately.
+
+use std::sync::Arc;
+
+use coordinator_core::SnapshotRow;
+
+use super::target::ScheduledSnapshotTarget;
+use crate::config::SnapshotsConfig;
+use crate::service::ServiceContext;
+
+/// Interval between checks.
+const CHECK_INTERVAL_MS: u64 = 10_000;
+
+/// The leader's state between checks.
+#[derive(Debug, Default)]
+pub(super) struct LastSnapshotMonitor {
+    looked_ms: Option<u64>,
+    /// Name of the snapshot that this node last saw at the destination.
+    seen: Option<String>,
+}
+
+impl LastSnapshotMonitor {
+    /// Returns whether the last good snapshot is missing or truncated. Returns `false` if the check
+    /// itself fails.
+    pub(super) async fn is_lost(
+        &mut self,
+        shared: &ServiceContext,
+        config: &SnapshotsConfig,
+        good: &SnapshotRow,
+    ) -> bool {
+        let now_ms = shared.env.clock.elapsed_millis();
+        let is_due = self.looked_ms.is_none_or(|at| now_ms >= at.saturating_add(CHECK_INTERVAL_MS));
+        if !is_due || good.target != config.to.url {
+            return false;
+        }
+        self.looked_ms = Some(now_ms);
+        let Ok(target) = ScheduledSnapshotTarget::open(config).map(Arc::new) else { return false };
+        let (name, is_shared) = (good.name.clone(), target.is_shared());
+        let look = shared.env.blocking("look-for-snapshot", move || target.size(&name));
+        let Ok(Ok(bytes)) = look.await else { return false };
+        if bytes == Some(good.bytes) {
+            self.seen = Some(good.name.clone());
+            return false;
+        }
+        // A snapshot in a directory may be on the node that was the leader when it was saved.
+        let is_lost = is_shared || self.seen.as_ref() == Some(&good.name);
+        if is_lost {
+            tracing::error!(
+                event = "scheduled_snapshot_lost",
+                name = good.name,
+                target = good.target,
+                "the last successful snapshot is missing or truncated; saving a new one"
+            );
+        }
+        is_lost
+    }
+}

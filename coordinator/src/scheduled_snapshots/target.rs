@@ -1,0 +1,287 @@
+//! Writes scheduled snapshots to a directory or bucket. A snapshot counts as saved only after it is
+//! read back.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use proto::ApiError;
+use proto::v1::snapshot_part::Part;
+use proto_types::{Code, LogTime};
+use storage::bucket::{Bucket, BucketError, READ_ONLY_ADVICE};
+use storage::disk::reopen_from_disk;
+use tokio::sync::mpsc;
+
+use super::plan;
+use crate::config::SnapshotsConfig;
+use crate::bundle_manager::error_chain;
+use crate::snapshot_file::{Sha256Reader, META, SnapshotFileMeta, VerifyingSnapshotWriter, SnapshotFileError, WrittenSnapshot};
+
+const PARTIAL: &str = ".partial";
+/// Maximum size of `meta.json`.
+const META_BYTES_MAX: u64 = 64 << 10;
+
+/// A destination for snapshots.
+#[derive(Debug)]
+pub(super) enum ScheduledSnapshotTarget {
+    Directory(PathBuf),
+    Bucket(Bucket),
+}
+
+/// A snapshot that was read back and verified.
+#[derive(Debug)]
+pub(super) struct SavedScheduledSnapshot {
+    pub(super) name: String,
+    pub(super) index: u64,
+    pub(super) term: u64,
+    pub(super) bytes: u64,
+    pub(super) sha256: [u8; 32],
+}
+
+pub(super) fn io_error<'a>(
+    doing: &'a str,
+    path: &'a Path,
+) -> impl FnOnce(io::Error) -> ApiError + 'a {
+    move |error| {
+        let code = match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Code::NoSpace,
+            _ => Code::LocalIo,
+        };
+        let mut text = format!("cannot {doing} {}: {error}", path.display());
+        if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
+            text = format!("{text}; {READ_ONLY_ADVICE}");
+        }
+        ApiError::new(code, text)
+    }
+}
+
+fn bucket_error(error: BucketError) -> ApiError {
+    ApiError::new(error.code(), format!("{}; check the [snapshots] section", error_chain(&error)))
+}
+
+fn file_error(error: SnapshotFileError) -> ApiError {
+    ApiError::new(error.code(), error_chain(&error))
+}
+
+impl ScheduledSnapshotTarget {
+    pub(super) fn open(config: &SnapshotsConfig) -> Result<Self, ApiError> {
+        match config.to.url.strip_prefix("file://") {
+            Some(path) => Ok(Self::Directory(PathBuf::from(path))),
+            None => config.to.open("snapshots").map(Self::Bucket),
+        }
+    }
+
+    /// Rejects a snapshot that could be too large for this destination. Sends no request.
+    pub(super) fn require_fitting(&self, bytes_max: u64) -> Result<(), ApiError> {
+        let Self::Bucket(bucket) = self else { return Ok(()) };
+        bucket.check_object_size("a snapshot", bytes_max).map_err(|error| {
+            let text = format!("{error}; set include_bundles = false, or save to a directory");
+            ApiError::new(error.code(), text)
+        })
+    }
+
+    /// Writes a snapshot's parts under its final name and reads it back. An invalid snapshot is
+    /// deleted. This call blocks.
+    pub(super) fn save(
+        &self,
+        due: LogTime,
+        bytes_max: u64,
+        mut parts: mpsc::Receiver<Part>,
+    ) -> Result<SavedScheduledSnapshot, ApiError> {
+        let (meta, meta_bytes) = read_meta(&mut parts)?;
+        let name = plan::name(meta.index, meta.term, due);
+        let begun = SnapshotPartStream { meta_bytes, parts };
+        let (bytes, sha256) = match self {
+            Self::Directory(directory) => save_to_directory(directory, &name, begun),
+            Self::Bucket(bucket) => {
+                // Without a listing, `snapshot fetch` could not find it and old snapshots are never pruned.
+                bucket.check_listable().map_err(bucket_error)?;
+                save_to_bucket(bucket, &name, bytes_max, begun)
+            }
+        }?;
+        Ok(SavedScheduledSnapshot { name, index: meta.index, term: meta.term, bytes, sha256 })
+    }
+
+    /// Lists the names of all files at the destination.
+    pub(super) fn names(&self) -> Result<Vec<String>, ApiError> {
+        match self {
+            Self::Directory(directory) => {
+                let entries = fs::read_dir(directory).map_err(io_error("list", directory))?;
+                let mut names = Vec::new();
+                for entry in entries {
+                    let entry = entry.map_err(io_error("list", directory))?;
+                    names.extend(entry.file_name().into_string());
+                }
+                Ok(names)
+            }
+            Self::Bucket(bucket) => {
+                let listed = bucket.list("").map_err(bucket_error)?;
+                Ok(listed.into_iter().map(|object| object.name).collect())
+            }
+        }
+    }
+
+    /// Returns the size of the file with this name, if it exists.
+    pub(super) fn size(&self, name: &str) -> Result<Option<u64>, ApiError> {
+        match self {
+            Self::Directory(directory) => {
+                let path = directory.join(name);
+                match fs::metadata(&path) {
+                    Ok(found) => Ok(Some(found.len())),
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                    Err(error) => Err(io_error("inspect", &path)(error)),
+                }
+            }
+            Self::Bucket(bucket) => bucket.size(name).map_err(bucket_error),
+        }
+    }
+
+    /// Returns whether all coordinators share this destination.
+    pub(super) const fn is_shared(&self) -> bool {
+        matches!(self, Self::Bucket(_))
+    }
+
+    pub(super) fn remove(&self, name: &str) -> Result<(), ApiError> {
+        match self {
+            Self::Directory(directory) => {
+                let path = directory.join(name);
+                fs::remove_file(&path).map_err(io_error("remove", &path))
+            }
+            Self::Bucket(bucket) => bucket.delete(name).map_err(bucket_error),
+        }
+    }
+}
+
+/// A snapshot stream whose `meta.json` has already been read.
+struct SnapshotPartStream {
+    meta_bytes: Vec<u8>,
+    parts: mpsc::Receiver<Part>,
+}
+
+fn truncated_error() -> ApiError {
+    ApiError::new(Code::Unavailable, "the snapshot is truncated because the leader lost leadership")
+}
+
+fn malformed_error(what: &str) -> ApiError {
+    ApiError::new(Code::Internal, format!("the snapshot {what}"))
+}
+
+/// Reads the first entry, which determines the snapshot's name.
+fn read_meta(parts: &mut mpsc::Receiver<Part>) -> Result<(SnapshotFileMeta, Vec<u8>), ApiError> {
+    let bytes = match parts.blocking_recv() {
+        Some(Part::Entry(entry)) if entry.name == META && entry.bytes <= META_BYTES_MAX => {
+            entry.bytes
+        }
+        Some(_) => return Err(malformed_error("does not begin with its meta.json")),
+        None => return Err(truncated_error()),
+    };
+    let mut text = Vec::new();
+    while (text.len() as u64) < bytes {
+        match parts.blocking_recv() {
+            Some(Part::Data(data)) => text.extend_from_slice(&data),
+            Some(_) => return Err(malformed_error("has another entry before the end of its meta.json")),
+            None => return Err(truncated_error()),
+        }
+    }
+    let meta = serde_json::from_slice(&text).map_err(|error| malformed_error(&error.to_string()))?;
+    Ok((meta, text))
+}
+
+/// Writes all parts and validates them as `snapshot inspect` does. Nothing is synced.
+fn write<W: Write>(out: W, mut begun: SnapshotPartStream) -> Result<(W, WrittenSnapshot), ApiError> {
+    let mut writer = VerifyingSnapshotWriter::new(out).map_err(file_error)?;
+    writer.entry(META, begun.meta_bytes.len() as u64).map_err(file_error)?;
+    writer.data(&begun.meta_bytes).map_err(file_error)?;
+    while let Some(part) = begun.parts.blocking_recv() {
+        match part {
+            Part::Entry(entry) => writer.entry(&entry.name, entry.bytes).map_err(file_error)?,
+            Part::Data(data) => writer.data(&data).map_err(file_error)?,
+            Part::Seal(seal) => return writer.finish(&seal.into()).map_err(file_error),
+            Part::LeaderAddress(_) => return Err(malformed_error("was not taken by this leader")),
+        }
+    }
+    Err(truncated_error())
+}
+
+fn save_to_directory(
+    directory: &Path,
+    name: &str,
+    begun: SnapshotPartStream,
+) -> Result<(u64, [u8; 32]), ApiError> {
+    remove_leftovers(directory)?;
+    let partial = directory.join(format!("{name}{PARTIAL}"));
+    let saved = write_file(&partial, begun).and_then(|found| {
+        let path = directory.join(name);
+        // Use a hard link, which unlike a rename never overwrites an existing file.
+        fs::hard_link(&partial, &path).map_err(io_error("name", &path))?;
+        fs::remove_file(&partial).map_err(io_error("remove", &partial))?;
+        let synced = File::open(directory).and_then(|directory| directory.sync_all());
+        synced.map_err(io_error("sync", directory))?;
+        Ok(found)
+    });
+    if saved.is_err() {
+        // Report the original error, not a cleanup failure.
+        let _ = fs::remove_file(&partial);
+    }
+    saved
+}
+
+fn write_file(path: &Path, begun: SnapshotPartStream) -> Result<(u64, [u8; 32]), ApiError> {
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    let file = file.map_err(io_error("write", path))?;
+    let (file, written) = write(file, begun)?;
+    file.sync_all().map_err(io_error("sync", path))?;
+    let synced = reopen_from_disk(file, path).map_err(io_error("read back", path))?;
+    let mut synced = Sha256Reader::new(synced);
+    written.read_back(&mut synced).map_err(file_error)?;
+    let proof = written.wait_for_verification().map_err(file_error)?;
+    Ok((proof.bytes, synced.finalize()))
+}
+
+/// Deletes the partial files of a crashed leader. A deposed leader that is still writing then
+/// fails, which is harmless because the new leader saves the snapshot.
+fn remove_leftovers(directory: &Path) -> Result<(), ApiError> {
+    for entry in fs::read_dir(directory).map_err(io_error("list", directory))? {
+        let entry = entry.map_err(io_error("list", directory))?;
+        let name = entry.file_name();
+        let Some(whole) = name.to_str().and_then(|name| name.strip_suffix(PARTIAL)) else {
+            continue;
+        };
+        if plan::is_snapshot_name(whole) {
+            let path = entry.path();
+            fs::remove_file(&path).map_err(io_error("remove", &path))?;
+        }
+    }
+    Ok(())
+}
+
+fn save_to_bucket(
+    bucket: &Bucket,
+    name: &str,
+    bytes_max: u64,
+    begun: SnapshotPartStream,
+) -> Result<(u64, [u8; 32]), ApiError> {
+    if bucket.size(name).map_err(bucket_error)?.is_some() {
+        return Err(ApiError::new(
+            Code::AlreadyExists,
+            format!("{name} already exists in {bucket} and was not written by this leader"),
+        ));
+    }
+    // The object becomes visible only after its last byte is written.
+    let (out, written) = write(bucket.writer(name, bytes_max).map_err(bucket_error)?, begun)?;
+    let proof = written.wait_for_verification().map_err(file_error)?;
+    out.finish().map_err(bucket_error)?;
+    let mut there = Sha256Reader::new(bucket.reader(name));
+    let found = proof.read_back(&mut there).map_err(file_error);
+    if found.is_err()
+        && let Err(error) = bucket.delete(name)
+    {
+        tracing::warn!(%error, "cannot remove an invalid snapshot");
+    }
+    found.map(|()| (proof.bytes, there.finalize()))
+}
+
+#[cfg(test)]
+#[path = "target_tests.rs"]
+mod tests;

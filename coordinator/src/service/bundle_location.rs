@@ -1,0 +1,141 @@
+//! Handlers that set the bundle storage location (disks or bucket) and report the migration
+//! progress.
+
+use coordinator_core::{BundleHome, Command, Outcome, SetBundleHome, SnapshotRow, State};
+use proto::{ApiError, v1};
+use proto_types::{Code, LogTime};
+
+use super::{ServiceContext, convert};
+use crate::bundle_manager::BucketListingResult;
+
+impl ServiceContext {
+    pub(super) async fn set_bundle_home(
+        &self,
+        message: v1::SetBundleHomeRequest,
+    ) -> Result<v1::SetBundleHomeResponse, ApiError> {
+        let to = match message.home() {
+            v1::BundleHome::Disks => BundleHome::Disks,
+            v1::BundleHome::Bucket => BundleHome::Bucket,
+            v1::BundleHome::Unspecified => {
+                return Err(convert::invalid("home: specify either disks or bucket"));
+            }
+        };
+        self.view(false).await?;
+        // This runs even if the bucket is already the location, because a bucket that has lost its
+        // marker is reused only at an admin's request.
+        if to == BundleHome::Bucket {
+            if self.config.is_trial {
+                let why = "this is a trial fleet, and its bucket belongs to the live fleet; once the live \
+                    fleet is permanently gone, remove [trial] from every config";
+                return Err(ApiError::new(Code::Conflict, why));
+            }
+            self.require_bucket_everywhere().await?;
+            self.keeper.claim_bucket(self.config.fleet.id).await?;
+        }
+        let command = Command::SetBundleHome(SetBundleHome::Begin { to });
+        match self.write(message.write_id.as_ref(), command).await? {
+            Outcome::BundleHomeSet { .. } => {}
+            outcome => return Err(super::unexpected(&outcome)),
+        }
+        self.keeper.wake();
+        let look = self.keeper.fresh_bucket_listing().await;
+        let status = self.bundle_home_of(&self.raft.local().state, &look);
+        Ok(v1::SetBundleHomeResponse { status: Some(status) })
+    }
+
+    /// Checks that every reachable coordinator is configured with this node's bucket. A coordinator
+    /// without it could neither store nor serve bundles.
+    async fn require_bucket_everywhere(&self) -> Result<(), ApiError> {
+        let refused = |text: String| ApiError::new(Code::InvalidConfig, text);
+        let ours = self.keeper.bucket_url().ok_or_else(|| {
+            refused(format!(
+                "node {} has no [bucket] section in its config; add the same section on every \
+                 coordinator, restart them one at a time, then run this command again",
+                self.config.node_id
+            ))
+        })?;
+        let view = self.raft.local();
+        for node in view.members.keys() {
+            let Some(status) = self.status_of(*node).await else { continue };
+            if status.bucket != ours {
+                let theirs = match &*status.bucket {
+                    "" => "no [bucket] in its config".to_owned(),
+                    url => format!("the bucket {url}"),
+                };
+                return Err(refused(format!(
+                    "node {node} has {theirs}, but node {} has {ours}; configure the same bucket \
+                     on every coordinator",
+                    self.config.node_id
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn bundle_home(
+        &self,
+        stale: bool,
+    ) -> Result<v1::GetBundleHomeResponse, ApiError> {
+        let look = self.keeper.fresh_bucket_listing().await;
+        let view = self.view(stale).await?;
+        let status = self.bundle_home_of(&view.state, &look);
+        Ok(v1::GetBundleHomeResponse {
+            read: Some(self.read_info(&view, stale)),
+            status: Some(status),
+        })
+    }
+
+    fn bundle_home_of(&self, state: &State, look: &BucketListingResult) -> v1::BundleHomeStatus {
+        let home = state.home();
+        let voters = self.raft.local().durable_on();
+        let (mut bundles, mut bytes, mut in_bucket, mut bucket_bytes) = (0, 0, 0, 0);
+        for (_, row) in state.bundles() {
+            bundles += 1;
+            bytes += row.facts.bytes;
+            if row.object.is_some() {
+                in_bucket += 1;
+                bucket_bytes += row.facts.bytes;
+            }
+        }
+        v1::BundleHomeStatus {
+            home: match home.to {
+                BundleHome::Disks => v1::BundleHome::Disks,
+                BundleHome::Bucket => v1::BundleHome::Bucket,
+            }
+            .into(),
+            settled: home.settled,
+            began_index: home.began.get(),
+            bundles,
+            bytes,
+            in_bucket,
+            bytes_in_bucket: bucket_bytes,
+            on_disks: bundles - state.not_on_disks(&voters),
+            objects_to_delete: state.objects_to_delete().count() as u64,
+            objects_kept_for_snapshots: state.objects_kept_for_snapshots().count() as u64,
+            bytes_kept_for_snapshots: state.objects_kept_for_snapshots().map(|row| row.bytes).sum(),
+            bucket: self.keeper.bucket_url().unwrap_or_default(),
+            bucket_seen_ms: if in_bucket == 0 {
+                0
+            } else {
+                look.confirmed_at(state.bundles().map(|(id, _)| id)).map_or(0, LogTime::as_millis)
+            },
+        }
+    }
+}
+
+/// Converts the result of a scheduled snapshot to its API message.
+pub(super) fn scheduled_snapshot(row: &SnapshotRow) -> v1::ScheduledSnapshot {
+    v1::ScheduledSnapshot {
+        due_ms: row.due.as_millis(),
+        ended_ms: row.ended.as_millis(),
+        target: row.target.clone(),
+        name: row.name.clone(),
+        log_index: row.index.get(),
+        term: row.term,
+        bytes: row.bytes,
+        took_ms: row.took_ms,
+        sha256: row.sha256.map(|digest| convert::bytes_of(&digest)).unwrap_or_default(),
+        good: row.is_good(),
+        problem: row.problem.clone(),
+    }
+}

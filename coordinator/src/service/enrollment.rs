@@ -1,0 +1,271 @@
+//! The `Enrolment` gRPC service: enrollment tokens, agent approval, certificate revocation and
+//! renewal, and CA rotation.
+
+use coordinator_core::{
+    Command, CreateEnrolToken, DecideEnrolment, EnrollGrant, OperatorRole, Outcome, PrincipalId,
+    RecordCertificate, RevokeParty, State,
+};
+use proto::authority::{CertificateTerms, certificate_digest};
+use proto::identity::{Identity, Role};
+use proto::v1::enrolment_server::Enrolment;
+use proto::{ApiError, v1};
+use proto_types::{ClusterId, Code};
+use tonic::{Request, Response, Status};
+
+use super::{ServiceContext, selection, convert};
+use crate::auth::Caller;
+use crate::authority::Authority;
+
+pub(crate) struct EnrollmentService(pub(crate) ServiceContext);
+
+fn role_of(word: &str) -> Result<OperatorRole, ApiError> {
+    [OperatorRole::Viewer, OperatorRole::Operator, OperatorRole::Admin]
+        .into_iter()
+        .find(|role| role.as_str() == word)
+        .ok_or_else(|| convert::invalid("role: expected viewer, operator or admin"))
+}
+
+fn grant_of(message: &v1::CreateEnrolTokenRequest, id: ClusterId) -> Result<EnrollGrant, ApiError> {
+    let labels = message.labels.clone().into_iter().collect();
+    match (message.cluster.as_str(), message.operator.as_str()) {
+        ("", "") => Ok(EnrollGrant::Clusters { labels }),
+        (name, "") => Ok(EnrollGrant::Cluster {
+            cluster: id,
+            name: name.to_owned(),
+            labels,
+            again: message.again,
+        }),
+        ("", name) => Ok(EnrollGrant::Operator {
+            name: name.to_owned(),
+            role: role_of(&message.role)?,
+            again: message.again,
+        }),
+        _ => Err(convert::invalid("specify exactly one of cluster and operator")),
+    }
+}
+
+impl ServiceContext {
+    /// Returns the CA with which this coordinator issues certificates.
+    pub(super) fn require_authority(&self) -> Result<&Authority, ApiError> {
+        self.authority.as_deref().ok_or_else(|| {
+            ApiError::new(
+                Code::Unavailable,
+                "this coordinator does not have the CA key; use another coordinator",
+            )
+        })
+    }
+
+    async fn create_enrol_token(
+        &self,
+        mut message: v1::CreateEnrolTokenRequest,
+    ) -> Result<v1::CreateEnrolTokenResponse, ApiError> {
+        let token = <[u8; 32]>::try_from(&message.token_hash[..])
+            .map_err(|_| convert::invalid("token_hash: expected 32 bytes"))?;
+        let state = self.view(false).await?.state;
+        if self.authority.as_ref().is_some_and(|authority| authority.needs_recording(&state)) {
+            return Err(ApiError::new(
+                Code::Unavailable,
+                "the fleet was just initialized and has not recorded its CA yet; try again",
+            ));
+        }
+        if let Ok(known) = selection::cluster(&state, &message.cluster) {
+            message.cluster.clone_from(&known.name);
+        }
+        let command = Command::CreateEnrolToken(Box::new(CreateEnrolToken {
+            token,
+            grant: grant_of(&message, ClusterId::random(&*self.env.random))?,
+            count: message.count,
+            ttl_ms: message.ttl_ms,
+        }));
+        let (cluster, expires) = match self.write(message.write_id.as_ref(), command).await? {
+            Outcome::EnrolTokenCreated { cluster, expires } => (cluster, expires),
+            outcome => return Err(super::unexpected(&outcome)),
+        };
+        let root = state.authority().ok_or_else(|| super::missing_after_write_error("authority"))?;
+        Ok(v1::CreateEnrolTokenResponse {
+            expires_ms: expires.as_millis(),
+            cluster_id: cluster.map(|id| convert::bytes_of(id.as_bytes())).unwrap_or_default(),
+            root_sha256: convert::bytes_of(&certificate_digest(&root.root_certificate)),
+        })
+    }
+
+    async fn revoke(&self, message: v1::RevokeRequest) -> Result<v1::RevokeResponse, ApiError> {
+        let party = match (message.cluster.as_str(), message.operator.as_str()) {
+            (name, "") if !name.is_empty() => {
+                PrincipalId::Agent(selection::cluster(&self.view(false).await?.state, name)?.id)
+            }
+            ("", name) if !name.is_empty() => PrincipalId::Operator(name.to_owned()),
+            _ => return Err(convert::invalid("specify exactly one of cluster and operator")),
+        };
+        let command = Command::RevokeParty(RevokeParty { party });
+        match self.write(message.write_id.as_ref(), command).await? {
+            Outcome::PartyRevoked { was_known } => Ok(v1::RevokeResponse { was_known }),
+            outcome => Err(super::unexpected(&outcome)),
+        }
+    }
+
+    async fn renew(
+        &self,
+        caller: &Caller,
+        message: v1::RenewCertificateRequest,
+    ) -> Result<v1::RenewCertificateResponse, ApiError> {
+        let authority = self.require_authority()?;
+        let now = self.raft.certifying_time().await;
+        let party = caller.party();
+        let life_ms = self.config.certificates.life_ms(party);
+        let ends = now.plus_millis(life_ms).min(authority.intermediate().expires_at());
+        // Validate the certificate request before writing anything to the log.
+        proto::authority::requested_key(&message.request)?;
+        let (id, generation) = (caller.party_id(), caller.generation());
+        let command = Command::RecordCertificate(RecordCertificate { party: id, generation, ends });
+        let request = super::core_request(None, command);
+        match self.propose_checked(request).await? {
+            Outcome::CertificateRecorded { .. } => {}
+            outcome => return Err(super::unexpected(&outcome)),
+        }
+        let identity = Identity { fleet: self.config.fleet.id, party: party.clone() };
+        let term = CertificateTerms { generation, life_ms };
+        let random = &*self.env.random;
+        let certified = authority.intermediate().certify_request(
+            &identity,
+            &message.request,
+            &term,
+            now,
+            random,
+        )?;
+        Ok(v1::RenewCertificateResponse {
+            certificate_pem: certified.chain,
+            ends_ms: ends.as_millis(),
+        })
+    }
+}
+
+/// Finds the agent that awaits approval under this name or ID. Agents choose their own names, so a
+/// name can be ambiguous.
+fn find_waiting_agent(state: &State, named: &str) -> Result<ClusterId, ApiError> {
+    let is_meant = |id: &ClusterId, name: &str| name == named || named.parse().ok() == Some(*id);
+    let meant = state.pending_enrollments().filter(|(id, row)| is_meant(id, &row.name));
+    match meant.map(|(id, _)| *id).collect::<Vec<_>>()[..] {
+        [one] => Ok(one),
+        [] => Err(ApiError::new(
+            Code::ClusterNotFound,
+            format!(
+                "no agent {named:?} is waiting for approval; run `strongroom cluster pending` to \
+                 list the waiting agents"
+            ),
+        )),
+        _ => Err(convert::invalid(format!(
+            "several agents named {named:?} are waiting for approval; specify one by its ID"
+        ))),
+    }
+}
+
+#[tonic::async_trait]
+impl Enrolment for EnrollmentService {
+    async fn create_enrol_token(
+        &self,
+        request: Request<v1::CreateEnrolTokenRequest>,
+    ) -> Result<Response<v1::CreateEnrolTokenResponse>, Status> {
+        let work = async {
+            let caller = self.0.caller(&request)?;
+            let message = request.into_inner();
+            if message.recovery_signature.is_empty() {
+                caller.operator("create an enrollment token", Role::Admin)?;
+            } else {
+                self.0.authorize_admin_recovery(&caller, &message).await?;
+            }
+            self.0.create_enrol_token(message).await
+        };
+        self.0.handle_rpc("CreateEnrolToken", work).await
+    }
+
+    async fn list_enrolments(
+        &self,
+        request: Request<v1::ListEnrolmentsRequest>,
+    ) -> Result<Response<v1::ListEnrolmentsResponse>, Status> {
+        let work = async {
+            self.0.caller(&request)?.operator("list enrolled users and agents", Role::Viewer)?;
+            self.0.list_enrollments(request.get_ref()).await
+        };
+        self.0.handle_rpc("ListEnrolments", work).await
+    }
+
+    async fn decide_enrolment(
+        &self,
+        request: Request<v1::DecideEnrolmentRequest>,
+    ) -> Result<Response<v1::DecideEnrolmentResponse>, Status> {
+        let work = async {
+            self.0.caller(&request)?.operator("approve or reject an agent", Role::Admin)?;
+            let message = request.into_inner();
+            let cluster = match (&*message.cluster, message.cluster_id.is_empty()) {
+                ("", _) => convert::cluster_id(&message.cluster_id, "cluster_id")?,
+                (named, true) => find_waiting_agent(&self.0.view(false).await?.state, named)?,
+                (_, false) => {
+                    return Err(convert::invalid("specify exactly one of cluster and cluster_id"));
+                }
+            };
+            let command =
+                Command::DecideEnrolment(DecideEnrolment { cluster, approve: message.approve });
+            match self.0.write(message.write_id.as_ref(), command).await? {
+                Outcome::EnrolmentDecided { .. } => Ok(v1::DecideEnrolmentResponse {}),
+                outcome => Err(super::unexpected(&outcome)),
+            }
+        };
+        self.0.handle_rpc("DecideEnrolment", work).await
+    }
+
+    async fn revoke(
+        &self,
+        request: Request<v1::RevokeRequest>,
+    ) -> Result<Response<v1::RevokeResponse>, Status> {
+        let work = async {
+            self.0.caller(&request)?.operator("revoke a certificate", Role::Admin)?;
+            self.0.revoke(request.into_inner()).await
+        };
+        self.0.handle_rpc("Revoke", work).await
+    }
+
+    async fn renew_certificate(
+        &self,
+        request: Request<v1::RenewCertificateRequest>,
+    ) -> Result<Response<v1::RenewCertificateResponse>, Status> {
+        let work = async {
+            let caller = self.0.caller(&request)?;
+            self.0.renew(&caller, request.into_inner()).await
+        };
+        self.0.handle_rpc("RenewCertificate", work).await
+    }
+
+    async fn get_authority(
+        &self,
+        request: Request<v1::GetAuthorityRequest>,
+    ) -> Result<Response<v1::GetAuthorityResponse>, Status> {
+        let work = async {
+            let caller = self.0.caller(&request)?;
+            self.0.get_authority(&caller, request.get_ref()).await
+        };
+        self.0.handle_rpc("GetAuthority", work).await
+    }
+
+    async fn succeed_authority(
+        &self,
+        request: Request<v1::SucceedAuthorityRequest>,
+    ) -> Result<Response<v1::SucceedAuthorityResponse>, Status> {
+        let work = async {
+            self.0.caller(&request)?.operator("rotate the CA", Role::Admin)?;
+            self.0.succeed_authority(request.into_inner()).await
+        };
+        self.0.handle_rpc("SucceedAuthority", work).await
+    }
+
+    async fn end_authority(
+        &self,
+        request: Request<v1::EndAuthorityRequest>,
+    ) -> Result<Response<v1::EndAuthorityResponse>, Status> {
+        let work = async {
+            self.0.caller(&request)?.operator("retire a CA", Role::Admin)?;
+            self.0.end_authority(request.into_inner()).await
+        };
+        self.0.handle_rpc("EndAuthority", work).await
+    }
+}

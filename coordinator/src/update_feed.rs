@@ -1,0 +1,142 @@
+//! In-memory buffer of the updates from recently applied log entries, from which watches resume.
+//!
+//! It starts at the snapshot that the node started from. All coordinators produce the same updates
+//! for an entry.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use coordinator_core::{Cluster, StateUpdateKind, StateUpdate};
+use proto_types::{ClusterId, LogIndex, LogTime};
+
+/// Number of updates retained: one hour for a thousand clusters with one backup per minute each.
+const RETAINED_UPDATES_MAX: usize = 60_000;
+/// Number of pruned backups that count as one update.
+const REMOVED_PER_UPDATE: usize = 16;
+
+/// The updates caused by one log entry.
+#[derive(Debug)]
+pub(crate) struct FeedEntry {
+    pub(crate) index: LogIndex,
+    pub(crate) time: LogTime,
+    pub(crate) updates: Vec<StateUpdate>,
+}
+
+impl FeedEntry {
+    fn weight(&self) -> usize {
+        let of = |update: &StateUpdate| match &update.what {
+            StateUpdateKind::PointsRemoved(sequences) => sequences.len().div_ceil(REMOVED_PER_UPDATE),
+            _ => 1,
+        };
+        self.updates.iter().map(of).sum()
+    }
+}
+
+/// The requested updates are no longer retained. All updates after this index are.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct UpdatesExpired(pub(crate) LogIndex);
+
+#[derive(Default)]
+struct FeedBuffer {
+    /// All updates after this index are retained.
+    floor: LogIndex,
+    entries: VecDeque<Arc<FeedEntry>>,
+    weight: usize,
+    /// One shared row per cluster for updates that need only its name and labels. Otherwise each
+    /// backup would retain another copy.
+    rows: BTreeMap<ClusterId, Arc<Cluster>>,
+}
+
+/// A shared handle to the buffer of recent updates.
+#[derive(Clone, Default)]
+pub(crate) struct UpdateFeed(Arc<Mutex<FeedBuffer>>);
+
+impl UpdateFeed {
+    fn lock(&self) -> MutexGuard<'_, FeedBuffer> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Clears the buffer, so that it covers only entries after `index`.
+    pub(crate) fn begin_after(&self, index: LogIndex) {
+        *self.lock() = FeedBuffer { floor: index, ..FeedBuffer::default() };
+    }
+
+    /// Records an entry's updates. Call this before the resulting state is published.
+    pub(crate) fn push(&self, mut entry: FeedEntry) {
+        if entry.updates.is_empty() {
+            return;
+        }
+        let mut kept = self.lock();
+        for StateUpdate { cluster, what } in &mut entry.updates {
+            let Some(row) = cluster else { continue };
+            match what {
+                StateUpdateKind::Cluster { .. } => drop(kept.rows.insert(row.id, row.clone())),
+                StateUpdateKind::ClusterDeleted => drop(kept.rows.remove(&row.id)),
+                _ => *row = kept.rows.entry(row.id).or_insert_with(|| row.clone()).clone(),
+            }
+        }
+        kept.weight += entry.weight();
+        kept.entries.push_back(Arc::new(entry));
+        while kept.weight > RETAINED_UPDATES_MAX {
+            let Some(oldest) = kept.entries.pop_front() else { break };
+            kept.weight -= oldest.weight();
+            kept.floor = oldest.index;
+        }
+    }
+
+    /// Returns up to `most` entries with updates, after `after` and up to and including `last`.
+    pub(crate) fn between(
+        &self,
+        after: LogIndex,
+        last: LogIndex,
+        most: usize,
+    ) -> Result<Vec<Arc<FeedEntry>>, UpdatesExpired> {
+        let kept = self.lock();
+        if after < kept.floor {
+            return Err(UpdatesExpired(kept.floor));
+        }
+        let first = kept.entries.partition_point(|entry| entry.index <= after);
+        let entries = kept.entries.range(first..).take_while(|entry| entry.index <= last);
+        Ok(entries.take(most).cloned().collect())
+    }
+
+    /// Returns the earliest index from which a watch can resume.
+    pub(crate) fn floor(&self) -> LogIndex {
+        self.lock().floor
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto_types::Sequence;
+
+    use super::*;
+
+    fn removal(index: u64, points: usize) -> FeedEntry {
+        let what = StateUpdateKind::PointsRemoved(vec![Sequence::new(1); points]);
+        let updates = vec![StateUpdate { cluster: None, what }];
+        FeedEntry { index: LogIndex::new(index), time: LogTime::ZERO, updates }
+    }
+
+    #[test]
+    fn feed_returns_later_entries_or_reports_expiry() {
+        let feed = UpdateFeed::default();
+        let between = |after, last, most| {
+            let found = feed.between(LogIndex::new(after), LogIndex::new(last), most);
+            found.map(|found| found.iter().map(|entry| entry.index.get()).collect::<Vec<_>>())
+        };
+        feed.begin_after(LogIndex::new(5));
+        for index in [7, 8, 12] {
+            feed.push(removal(index, 1));
+        }
+        assert_eq!(between(5, 20, 9), Ok(vec![7, 8, 12]));
+        assert_eq!(between(7, 11, 9), Ok(vec![8]));
+        assert_eq!(between(6, 20, 1), Ok(vec![7]));
+        assert_eq!(between(12, 20, 9), Ok(vec![]));
+        assert_eq!(between(4, 20, 9), Err(UpdatesExpired(LogIndex::new(5))));
+
+        feed.push(removal(13, (RETAINED_UPDATES_MAX - 1) * REMOVED_PER_UPDATE));
+        assert_eq!(between(7, 20, 9), Err(UpdatesExpired(LogIndex::new(8))));
+        assert_eq!(between(8, 20, 9), Ok(vec![12, 13]));
+    }
+}

@@ -1,1 +1,0 @@
-../../cli/src/enrol_token.rs

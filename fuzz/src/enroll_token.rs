@@ -1,0 +1,1 @@
+../../cli/src/enroll_token.rs

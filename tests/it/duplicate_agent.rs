@@ -1,0 +1,38 @@
+//! Tests an agent that runs alongside a copy of its directory, as on a cloned machine or a second
+//! replica.
+
+use proto_types::Code;
+use tests::wait::until_true;
+use tests::{Agent, SharedFleet};
+
+async fn has_copied_finding(agent: &Agent) -> bool {
+    let found = agent.findings().await;
+    found.as_array().expect("a list").iter().any(|finding| finding["kind"] == "agent-copied")
+}
+
+#[tokio::test]
+async fn copied_agent_is_blocked_while_original_is_alive() {
+    let fleet = SharedFleet::fleet().await;
+    let files = fleet.scratch("files");
+    std::fs::write(files.join("conf"), "a = 1\n").expect("a file");
+    let mut agent = Agent::enroll(&fleet, fleet.cluster(), &files, &[]).await;
+    assert_eq!(agent.backup().await, 1);
+    let mut copy = agent.copied();
+    copy.start().await;
+    let refused = copy.try_backup().await;
+    refused.assert_refused("a copy", Code::Busy, &["copies of the same directory", "127.0.0.1"]);
+    until_true("people are told of both", async || has_copied_finding(&agent).await).await;
+    // A restarted agent resumes immediately, although the copy is waiting to take over.
+    agent.kill();
+    agent.start().await;
+    assert_eq!(agent.backup().await, 2);
+    copy.try_backup().await.assert_refused(
+        "the copy",
+        Code::Busy,
+        &["copies of the same directory"],
+    );
+    // Once the original's heartbeats stop, the copy becomes the cluster's agent.
+    agent.kill();
+    assert_eq!(copy.backup().await, 3);
+    until_true("there is nothing to tell any more", async || !has_copied_finding(&copy).await).await;
+}

@@ -1,0 +1,41 @@
+//! Tests restoring a backup that is not complete.
+
+use proto_types::Code;
+use serde_json::Value;
+use tests::{Agent, SharedFleet};
+
+#[tokio::test]
+async fn not_proved_restore_suggests_the_latest_complete_backup() {
+    let fleet = SharedFleet::fleet().await;
+    let (conf, data) = (fleet.scratch("conf"), fleet.scratch("data"));
+    std::fs::write(conf.join("a"), "first").expect("a file");
+    std::fs::write(data.join("b"), "first").expect("a file");
+    let table = |name, path| {
+        format!("[[sources]]\nkind = \"directory\"\nname = {name:?}\npath = {path:?}\n")
+    };
+    let tables = table("conf", &conf) + &table("data", &data);
+    let agent = Agent::enroll_with(&fleet, fleet.cluster(), &conf, &tables).await;
+    let proved = format!("{}@{}", agent.cluster, agent.backup().await);
+    std::fs::remove_dir_all(&data).expect("removed");
+    for content in ["second", "third"] {
+        std::fs::write(conf.join("a"), content).expect("a file");
+        assert_eq!(agent.try_backup().await.error().0, "PARTIAL");
+    }
+    let out = fleet.scratch("out");
+    let whole = agent.restore(&[], &out.join("whole")).await;
+    whole.assert_refused("not proved", Code::Partial, &["source data"]);
+    assert!(whole.stderr.contains(&format!("pass --point {proved}")), "{whole:?}");
+    assert_eq!(std::fs::read_to_string(out.join("whole/conf/a")).expect("restored"), "third");
+    // A dry run and a partial restore also report it, but exit with code 0.
+    for more in [&["--dry-run"][..], &["--include", "b"]] {
+        let told = agent.restore(&[more, &["--source", "data"]].concat(), &out.join("part")).await;
+        let told = told.success().json();
+        assert_eq!(
+            (&told["not_proved"][0]["source"], &told["newest_proved"]["point"]),
+            (&"data".into(), &proved.as_str().into())
+        );
+    }
+    // No other backup is suggested if the selected source is complete in this one.
+    let told = agent.restore(&["--source", "conf"], &out.join("conf")).await.success().json();
+    assert_eq!(told["newest_proved"], Value::Null);
+}
