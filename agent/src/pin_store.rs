@@ -22,7 +22,7 @@ const VERSION: u32 = 1;
 #[derive(Debug, thiserror::Error)]
 pub enum HeadsError {
     /// A file system operation failed.
-    #[error("cannot {what} the pin store {}: {source}", crate::escape::path(path))]
+    #[error("cannot {what} the file of trusted cluster signing keys, {}: {source}", crate::escape::path(path))]
     Io {
         /// The operation that failed.
         what: &'static str,
@@ -30,7 +30,7 @@ pub enum HeadsError {
         source: std::io::Error,
     },
     #[error(
-        "the pin store {} is damaged ({source}). Replace it with a copy, or move it away to continue. \
+        "the file of trusted cluster signing keys, {}, is damaged ({source}). Replace it with a copy, or move it away to continue. \
          Without it, this machine cannot detect a rollback until it has seen each cluster again",
         crate::escape::path(path)
     )]
@@ -40,7 +40,7 @@ pub enum HeadsError {
     },
     /// The file was written by a newer version.
     #[error(
-        "the pin store {} has the unsupported version {found}; use a newer strongroom",
+        "the file of trusted cluster signing keys, {}, has the unsupported version {found}; use a newer strongroom",
         crate::escape::path(path)
     )]
     Version {
@@ -50,7 +50,7 @@ pub enum HeadsError {
     /// A different key is already pinned.
     #[error(
         "cluster {name} is pinned to signing key {pinned}, not {offered}. If its agent was set up again, \
-         remove the cluster's entry from the pin store (pins.json)"
+         remove the cluster's entry from pins.json"
     )]
     OtherKey {
         name: String,

@@ -291,7 +291,8 @@ pub enum StoreError {
     #[error("the coordinator returned a statement whose signature is not 64 bytes long")]
     Statement,
     /// The response was not confirmed by a quorum (invariant R4).
-    #[error("the coordinator returned a response that no quorum confirmed")]
+    #[error("the coordinator's answer may be outdated, because a quorum did not confirm it; try \
+        again")]
     Stale,
     #[error("bundle {0} is needed, but the backup does not list it")]
     NotListed(BundleId),

@@ -135,8 +135,8 @@ pub enum OpenError {
     },
     /// A backup is marked as unchanged without a valid signature from the cluster.
     #[error(
-        "this backup is marked as unchanged since backup {since}, but that claim is not signed by \
-         the cluster's signing key: try another coordinator"
+        "the coordinator reports this backup as identical to backup {since}, but that record is \
+         not signed by the cluster, so it may be forged: try another coordinator"
     )]
     BadStatement {
         /// The earlier backup that it claims to equal.
@@ -267,8 +267,8 @@ pub enum OpenError {
     },
     /// The wrapped keys belong to another key bundle.
     #[error(
-        "cannot decrypt key bundle {expected}: the wrapped keys provided for it belong to key \
-         bundle {found}"
+        "cannot decrypt this backup: its stored keys belong to a different backup (expected key \
+         bundle {expected}, found {found})"
     )]
     WrongWraps {
         /// The key bundle being decrypted.

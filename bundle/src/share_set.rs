@@ -93,7 +93,7 @@ pub enum CombineError {
     /// The shares are well formed, but reconstruct a different key.
     #[error(
         "the shares (set {set}) reconstruct the wrong key, {found}: at least one of them has been \
-         altered, although its checksum is valid"
+         altered: it does not match the other shares"
     )]
     OtherKey {
         /// The shares' set.
@@ -103,8 +103,8 @@ pub enum CombineError {
     },
     /// The shares are well formed, but reconstruct the key only if one of them is left out.
     #[error(
-        "share {index} (set {set}) has been altered, although its checksum is valid: the other \
-         shares reconstruct the key without it"
+        "share {index} (set {set}) has been altered: it does not match the other shares, which \
+         reconstruct the key without it"
     )]
     OddOne {
         /// Zero-based input position of that share.
@@ -245,7 +245,7 @@ pub enum AttestError {
         expected: ShareSet,
     },
     /// The share names this set, but does not match the recorded digest.
-    #[error("share {index} (set {set}) has been altered, although its checksum is valid")]
+    #[error("share {index} (set {set}) has been altered: it does not match the other shares")]
     OtherShare {
         /// Index of the share.
         index: u8,

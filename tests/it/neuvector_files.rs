@@ -286,7 +286,7 @@ async fn neuvector_files_are_parsed_leniently_or_rejected_with_cause() {
     run(fixture_dir_with(&[]).path(), "verify nv.gz --keys nv.gz").await.assert_refused(
         "no Secret",
         Code::KeyMissing,
-        &["not a NeuVector store Secret"],
+        &["not NeuVector's encryption key Secret"],
     );
 }
 

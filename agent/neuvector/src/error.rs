@@ -14,7 +14,7 @@ pub enum NeuVectorFileError {
     Damaged(String),
     #[error("the export exceeds the limit of 512 MiB uncompressed")]
     TooLarge,
-    #[error("not a NeuVector store Secret: {0}")]
+    #[error("not NeuVector's encryption key Secret: {0}")]
     NoSecret(String),
 }
 

@@ -33,10 +33,11 @@ proto_types::finding_kinds! {
     /// if any, and are incomplete.
     INCOMPLETE = "source-incomplete", Critical, ByItself,
         "fix the error shown in the agent's log, then run `strongroom backup now --config agent.toml`";
-    /// A source contains values encrypted with a vendor's publicly known fixed key. They are safe in
+    /// The backed-up application, such as an old NeuVector, encrypts values with a publicly
+    /// known, hard-coded key. They are safe in
     /// backups, but effectively plaintext in the source.
     FIXED_KEY = "source-fixed-key", Critical, ByPerson,
-        "upgrade the product to a version that generates its own key, let it re-encrypt its data, \
+        "upgrade that application to a version that generates its own key, let it re-encrypt its data, \
          then run `strongroom finding clear`. Rotate the affected secrets if others could have \
          read them";
     /// A cluster's keys exceed the key bundle's limit of 64 MiB. The remaining keys are padded and
@@ -60,36 +61,39 @@ proto_types::finding_kinds! {
     EMPTIED = "source-emptied", Warning, Either,
         "if this was not intended, check for an unmounted volume, or restore the backup named in \
          the finding with `strongroom restore --point ID`. If it was intended, run `strongroom \
-         finding clear`. The backup is held until then";
+         finding clear`. Clearing the finding allows that backup to be pruned";
     /// A directory or namespace still exists but lost all of its items, and it had at least five. The last
     /// backup before the loss is held.
     PART_EMPTIED = "source-part-emptied", Warning, Either,
         "see the agent's log for the name. If this was not intended, check for an unmounted \
          volume, or restore the backup named in the finding with `strongroom restore --point ID`. \
-         If it was intended, run `strongroom finding clear`. The backup is held until then";
+         If it was intended, run `strongroom finding clear`. Clearing the finding allows that \
+         backup to be pruned";
     /// A source lost most of its bytes because a large file is now almost empty, as after a failed dump.
     /// The last backup before the loss is held.
     FILES_EMPTIED = "source-files-emptied", Warning, Either,
         "see the agent's log for the file name. If this was not intended, recreate the file, or \
          restore the backup named in the finding with `strongroom restore --point ID`. If it was \
-         intended, run `strongroom finding clear`. The backup is held until then";
+         intended, run `strongroom finding clear`. Clearing the finding allows that backup to be \
+         pruned";
     /// A source lost all of its keys, or more than half and at least five. Keys are the items in the key
     /// bundle. The last backup before the loss is held.
     KEYS_GONE = "source-keys-gone", Warning, Either,
         "if this was not intended, check the source's `keys` in agent.toml, or restore the backup \
          named in the finding with `strongroom restore --point ID`. If it was intended, run \
-         `strongroom finding clear`. The backup is held until then";
-    /// A source was removed from `agent.toml`. Its data remains in older backups, and the last of those is
-    /// held.
+         `strongroom finding clear`. Clearing the finding allows that backup to be pruned";
+    /// A source was removed from `agent.toml`. Its data remains in older backups, and the last
+    /// of those is protected from pruning while this finding is open.
     DROPPED = "source-dropped", Warning, Either,
         "if this was not intended, add the source back to agent.toml. If you removed or renamed \
-         it on purpose, run `strongroom finding clear`. The backup is held until then";
+         it on purpose, run `strongroom finding clear`. Clearing the finding allows that backup \
+         to be pruned";
     /// A source now points to a different cluster, for example because its kubeconfig's current context
     /// changed. New backups contain the new cluster. The last backup of the original cluster is held.
     OTHER_CLUSTER = "source-other-cluster", Critical, Either,
         "point agent.toml at the right cluster. With a kubeconfig, set `context`, or the agent \
          uses the current context. If the cluster was rebuilt, run `strongroom finding clear`. \
-         The backup is held until then";
+         Clearing the finding allows that backup to be pruned";
     /// A source has been empty since its first backup.
     EMPTY = "source-empty", Warning, Either,
         "check for an unmounted volume, and check `path` and the patterns in agent.toml. If the \

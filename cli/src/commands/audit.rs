@@ -105,7 +105,8 @@ pub struct VerifyArgs {
     /// Verify only the coordinator with this node ID [default: all]
     #[arg(long, value_name = "NODE", conflicts_with = "file")]
     pub node: Option<u64>,
-    /// Check that the log continues this earlier export or snapshot
+    /// Check that the audit events in this earlier export or snapshot are still in the log,
+    /// unchanged
     #[arg(long, value_name = "FILE")]
     pub continues: Option<PathBuf>,
 }

@@ -49,7 +49,7 @@ pub enum OperatorCommand {
   # Revoke a user's access
   strongroom operator revoke bob")]
     Revoke(RevokeArgs),
-    /// List users with recorded certificates or unused enrollment tokens
+    /// List users, including those who have not enrolled yet
     #[command(after_help = "Examples:
   # List users and their roles
   strongroom operator list")]

@@ -45,7 +45,8 @@ pub enum PendingCommand {
     Cancel(DecideArgs),
     /// Set the delay before approved changes take effect (requires the admin role)
     ///
-    /// A longer delay applies immediately. Shortening the delay is itself a pending change.
+    /// A longer delay applies immediately. A shorter one needs the same approval and delay as
+    /// any other destructive change.
     #[command(after_help = "Examples:
   # Wait five days after approval
   strongroom pending delay 5d

@@ -24,17 +24,18 @@ proto_types::finding_kinds! {
          correct them, then run `strongroom fleet confirm-time` to accept the current time";
     /// A coordinator cannot access the bucket that stores the fleet's backups. It can neither store
     /// nor serve backups. Coordinators that can reach the bucket are unaffected.
-    BUCKET_UNREACHABLE = "bucket-unreachable", Critical or Warning "if the bucket holds only unneeded data", ByItself,
+    BUCKET_UNREACHABLE = "bucket-unreachable", Critical or Warning "if no backup depends on the \
+        bucket", ByItself,
         "check [bucket] in the coordinator's config, the credentials and the network; without the \
-         bucket, this node cannot store or serve bundles. If the bucket was permanently emptied, \
-         run `strongroom fleet bundles --to bucket` to reinitialize it and detect the lost data, \
-         then `strongroom fleet bundles --to disks` to stop using it";
+         bucket, this coordinator cannot store or serve backups. If the bucket was permanently \
+         emptied, run `strongroom fleet bundles --to bucket` to reinitialize it and detect the \
+         lost data. If you then want to use local disks instead, run `strongroom fleet bundles \
+         --to disks`";
     /// A coordinator sees a different bucket or network share than most of the others. It accepts
     /// no backups until it sees the same storage.
-    BUCKET_DIFFERS = "bucket-differs", Critical or Warning "if the bucket holds only unneeded data", ByItself,
+    BUCKET_DIFFERS = "bucket-differs", Critical or Warning "if no backup depends on the bucket", ByItself,
         "mount the same share, not a copy, on every coordinator, and use the same [bucket] \
-         settings on all of them; until most coordinators see the same storage as this node, it \
-         neither accepts bundles nor reports the bucket's contents. This finding clears \
+         settings on all of them. Until then, this coordinator accepts no backups. This finding clears \
          automatically";
     /// A coordinator found a damaged or missing bundle, and no other coordinator had an intact
     /// copy. Backups that need this bundle cannot be fully restored until it is repaired.

@@ -35,7 +35,8 @@ proto_types::finding_kinds! {
     CONTROLLER_IN_DOUBT = "controller-in-doubt", Warning, ByPerson,
         "if you need the objects, restore the last backup that contains them with `strongroom \
          restore --to-kubernetes --point ID`. Then run `strongroom finding clear`";
-    /// The agent could not restore all of a controller's objects. It keeps retrying.
+    /// A controller that the agent protects, such as NeuVector, restarted without its objects.
+    /// The agent's automatic restore of them failed, and it keeps retrying.
     CONTROLLER_RESTORE_FAILED = "controller-restore-failed", Critical, ByItself,
         "see unrestored.txt in the agent's state_dir for the cause. The agent keeps retrying; to \
          restore manually, run `strongroom restore --to-kubernetes`";

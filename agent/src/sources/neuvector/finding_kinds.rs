@@ -40,11 +40,11 @@ proto_types::finding_kinds! {
     /// keep working, but any controller that starts exits immediately with code 254.
     SECRET_SHORT = "source-neuvector-secret-short", Critical, ByItself,
         "remove that key from neuvector-store-secret, or add 32 random bytes under the next number";
-    /// Encrypted NeuVector fields are damaged. They were modified, or were encrypted twice while a
-    /// different store Secret was in place. NeuVector still uses the damaged values as passwords.
+    /// Encrypted NeuVector fields are damaged. They were modified, or NeuVector ran with the
+    /// wrong encryption key and encrypted them a second time. NeuVector still uses the damaged values as passwords.
     DAMAGED = "source-neuvector-damaged", Critical, ByItself,
-        "restore the affected keys from the last complete backup with --to-neuvector --include, \
-         or re-enter the values. They are listed in skipped.txt in the agent's state_dir";
+        "re-enter the values, or restore the affected settings from the last complete backup with \
+         `strongroom restore --to-neuvector --include PATH`. They are listed in skipped.txt in the agent's state_dir";
     /// NeuVector is older than 5.4.7. It encrypts with a hard-coded key that all installations
     /// share (GHSA-h773-7gf7-9m2x), and strongroom does not restore into it.
     OLD = "source-neuvector-old", Critical, ByItself,
@@ -54,15 +54,16 @@ proto_types::finding_kinds! {
     /// agent does not have. The fields are backed up, but their decryption was not checked.
     OTHER_BUILD = "source-neuvector-other-build", Warning, ByItself,
         "upgrade NeuVector to 5.4.7 or later, which re-encrypts these fields with its store Secret";
-    /// Four NeuVector exports in a row were missing endpoints that always have at least one key.
-    /// This can happen when another operation holds a lock. The latest backup keeps these endpoints
-    /// from the previous backup.
+    /// Four NeuVector exports in a row were missing configuration sections (endpoints) that are
+    /// never empty.
+    /// This can happen when another operation holds a lock. The latest backup reuses the
+    /// previous backup's copy of these sections.
     SHORT = "source-neuvector-short", Warning, ByItself,
         "run another backup. If the problem persists, search the controller logs for `lock`. \
          The affected endpoints are listed in skipped.txt in the agent's state_dir";
     /// Four NeuVector exports in a row were missing keys that are in the previous backup and that
     /// the REST API still lists. The REST API can lag after large deletions. If an entire endpoint
-    /// is missing, the latest backup keeps it from the previous backup.
+    /// is missing, the latest backup reuses the previous backup's copy.
     LOST = "source-neuvector-lost", Warning, ByItself,
         "run another backup. If the problem persists, search the controller logs for `lock`. \
          The affected endpoints are listed in skipped.txt in the agent's state_dir";
