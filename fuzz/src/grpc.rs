@@ -23,7 +23,7 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 
 use crate::pki::Pki;
-use crate::raw_codec::Raw;
+use crate::raw_codec::RawBytesCodec;
 
 /// Time to wait for the first response before abandoning a call.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(50);
@@ -61,7 +61,7 @@ pub fn call(bytes: &[u8]) {
         client.ready().await.expect("the coordinator is there");
         let answer = tokio::time::timeout(RESPONSE_TIMEOUT, async {
             let request = tonic::Request::new(message);
-            client.server_streaming(request, path, Raw).await?.into_inner().message().await
+            client.server_streaming(request, path, RawBytesCodec).await?.into_inner().message().await
         });
         if let Ok(Err(status)) = answer.await {
             // tonic returns this error for an undecodable message, before it reaches the

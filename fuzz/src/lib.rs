@@ -46,7 +46,7 @@ pub fn key_text(bytes: &[u8]) {
 /// Parses enrollment and join tokens as users paste them.
 pub fn token(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    if let Ok(token) = enroll_token::EnrolToken::from_text(text) {
+    if let Ok(token) = enroll_token::EnrollToken::from_text(text) {
         assert_eq!(token.to_text().as_str(), text.trim());
     }
     if let Ok(token) = join_token::JoinToken::from_text(text) {
@@ -88,7 +88,7 @@ pub fn unseal_keys(bytes: &[u8]) {
 /// Parses a NeuVector export in any format, or its store Secret. An accepted export must
 /// round-trip.
 pub fn neuvector_file(bytes: &[u8]) {
-    use agent_neuvector::{Export, FieldDecryptor, PartialRestore, StoreSecret, ExportValidation, summary, ordered_keys};
+    use agent_neuvector::{Export, FieldDecryptor, PartialRestore, StoreSecret, ExportValidation, summarize_key, ordered_keys};
     let _ = StoreSecret::read(bytes);
     let Ok(export) = Export::read(bytes) else { return };
     assert_eq!(Export::read(&export.gzip()).expect("a valid export").pairs, export.pairs);

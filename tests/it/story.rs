@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tests::binary::workspace;
 use tests::crash_points::noise;
 use tests::skip::{kube_prometheus, print_uncaptured, skip};
-use tests::story::{big_file, many_files, run_and_verify};
+use tests::dev_scenario::{big_file, many_files, run_and_verify};
 
 #[tokio::test]
 async fn story_once_on_kube_prometheus() {

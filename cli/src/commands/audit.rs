@@ -105,8 +105,8 @@ pub struct VerifyArgs {
     /// Verify only the coordinator with this node ID [default: all]
     #[arg(long, value_name = "NODE", conflicts_with = "file")]
     pub node: Option<u64>,
-    /// Check that the audit events in this earlier export or snapshot are still in the log,
-    /// unchanged
+    /// Check that the audit log was not replaced or rolled back since this earlier audit export
+    /// or coordinator snapshot
     #[arg(long, value_name = "FILE")]
     pub continues: Option<PathBuf>,
 }

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 
 use agent::export::write_export;
 use agent::point_store::{PointSelector, ProofInfo};
-use agent::{shown, stored_text};
+use agent::{escape, stored_text};
 use clap::{Args, Subcommand};
 use proto::fleet_client::FleetClient;
 use proto::v1;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_neuvector::{NeuVectorFieldChange, Export, summary, changes, endpoint, ordered_keys};
+use agent_neuvector::{NeuVectorFieldChange, Export, summarize_key, changes, endpoint, ordered_keys};
 use clap::Args;
 use serde::Serialize;
 use serde_json::Value;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_neuvector::{Export, EncryptedField, FieldDecryptor, FieldDecryptError, summary, endpoint, ordered_keys};
+use agent_neuvector::{Export, EncryptedField, FieldDecryptor, FieldDecryptError, summarize_key, endpoint, ordered_keys};
 use clap::Args;
 use proto_types::Code;
 use serde::Serialize;

@@ -96,7 +96,7 @@ struct SnapshotRestoreView {
     /// Backups made after the snapshot, recovered from the bucket.
     catalog: CatalogView,
     /// The data that could not be restored, if the snapshot was damaged.
-    #[serde(skip_serializing_if = "Option::is_harmless")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     damage: Option<DamageView>,
 }
 
