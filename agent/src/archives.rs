@@ -4,26 +4,28 @@
 //! The NeuVector source also uses the HTTP client, the retry policy and the plan entries.
 
 mod file;
-mod plan_entry;
-mod origin;
-mod retry;
-mod tls_pinning;
-mod point;
 mod http_client;
-mod spool;
+mod origin;
+mod plan_entry;
+mod point;
+mod retry;
 mod snapshot_source;
+mod spool;
 mod tls;
+mod tls_pinning;
 
 pub use file::open_file;
-pub(crate) use plan_entry::{ServerPlanEntry, refusal};
-pub(crate) use origin::SnapshotOrigin;
-pub(crate) use retry::{SnapshotAttemptError, SnapshotRetryPolicy};
-pub(crate) use point::{BackedUpSource, fit, write_safety_file};
-pub(crate) use http_client::{ServerResponse, ServerRequest, ServerClient, Token};
+pub(crate) use http_client::{ServerClient, ServerRequest, ServerResponse, Token};
 pub use http_client::{ServerEndpoint, ServerError};
+pub(crate) use origin::SnapshotOrigin;
+pub(crate) use plan_entry::{ServerPlanEntry, refusal};
+pub(crate) use point::{BackedUpSource, fit, write_safety_file};
+pub(crate) use retry::{SnapshotAttemptError, SnapshotRetryPolicy};
+pub(crate) use snapshot_source::{
+    ABOUT, ITEMS, KEYS, SnapshotEntryRecord, SnapshotSource, TOKEN, attribute, file_of, is_snapshot,
+};
+pub use snapshot_source::{is_record_of, record_summary};
 pub(crate) use spool::Spool;
-pub(crate) use snapshot_source::{ABOUT, ITEMS, KEYS, SnapshotEntryRecord, TOKEN, SnapshotSource, attribute, file_of, is_snapshot};
-pub use snapshot_source::{record_summary, is_record_of};
 pub(crate) use tls::{Addresses, token_of};
 pub use tls::{TlsFiles, read_token};
 

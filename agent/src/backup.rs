@@ -3,30 +3,30 @@
 //!
 //! A run that ends early commits nothing.
 
+mod ack_journal;
 mod assemble;
 mod base;
 mod bundle_writer;
 mod changes;
 mod commit;
+mod config_digests;
+mod confirmation;
 mod decide;
 mod emptied;
 mod engine;
 mod files;
 mod findings;
 mod item_collector;
-mod version_cache;
 mod keys;
 mod known_blobs;
 mod loss;
 mod lost_keys;
-mod ack_journal;
 mod previous;
-mod rewrap;
 mod report;
+mod rewrap;
 mod run;
 pub(crate) mod seal;
-mod confirmation;
-mod config_digests;
+mod version_cache;
 
 use proto::ApiError;
 use proto::env::BlockingPanicked;
@@ -35,8 +35,8 @@ use proto_types::{Code, KeyFingerprint, Sequence};
 
 use bundle::{ManifestError, OpenError, SealError};
 
-use crate::pin_store::HeadsError;
 use crate::home::HomeError;
+use crate::pin_store::HeadsError;
 use crate::point_store::StoreError;
 use crate::sources::SourceError;
 

@@ -15,8 +15,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 use bundle::{BundleExpectation, Kek, Keyring, OpenError, OpenedWraps};
 use proto_types::env::Random;
 
-use decide::{KekRefreshAction, before_backup};
 pub(crate) use decide::{KekPresence, KekStartupAction, at_start};
+use decide::{KekRefreshAction, before_backup};
 pub(crate) use file::{FileKekStorage, KEK_FILE};
 pub(crate) use secret::SecretKekStorage;
 

@@ -17,8 +17,8 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
 use crate::kubernetes::{KubeConnection, SecretLocation};
-use crate::suggestions::closest_match;
 use crate::sources::{SourceKind, SourceTable};
+use crate::suggestions::closest_match;
 
 pub use crate::sources::SourceConfig;
 pub use backups::BackupsConfig;
@@ -85,10 +85,7 @@ impl Default for UploadConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("cannot read the config file {}: {source}", crate::escape::path(path))]
-    Read {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Read { path: PathBuf, source: std::io::Error },
     /// The file has invalid syntax or structure.
     #[error("{}:{line}: {problem}", crate::escape::path(path))]
     Syntax {

@@ -3,8 +3,8 @@
 //! An export is a tar of `point.json`, `bundles/<sha256>` and `SHA256SUMS`, so standard tools can
 //! inspect it. The bundles stay encrypted. Safety files (P1) use the same format.
 
-mod salvage;
 mod reader;
+mod salvage;
 mod writer;
 
 use std::path::PathBuf;
@@ -61,10 +61,11 @@ pub enum ExportError {
         source: std::io::Error,
     },
     /// The file already exists. Exports are never overwritten.
-    #[error("{} already exists; choose another name, or remove the file", crate::escape::path(path))]
-    Exists {
-        path: PathBuf,
-    },
+    #[error(
+        "{} already exists; choose another name, or remove the file",
+        crate::escape::path(path)
+    )]
+    Exists { path: PathBuf },
     #[error("{} is not a strongroom export: {what}", crate::escape::path(path))]
     NotAnExport {
         path: PathBuf,
@@ -76,10 +77,7 @@ pub enum ExportError {
         "{} has the unsupported export version {found}; use a newer strongroom",
         crate::escape::path(path)
     )]
-    Version {
-        path: PathBuf,
-        found: u32,
-    },
+    Version { path: PathBuf, found: u32 },
     #[error(
         "the export {} is truncated ({bytes} bytes); copy it again from an intact source",
         crate::escape::path(path)
@@ -90,12 +88,11 @@ pub enum ExportError {
         bytes: u64,
     },
     /// An entry has changed since the file was written.
-    #[error("the export {} is damaged: {entry} {what}; use another copy", crate::escape::path(path))]
-    Damaged {
-        path: PathBuf,
-        entry: String,
-        what: &'static str,
-    },
+    #[error(
+        "the export {} is damaged: {entry} {what}; use another copy",
+        crate::escape::path(path)
+    )]
+    Damaged { path: PathBuf, entry: String, what: &'static str },
     /// A bundle in the export is invalid.
     #[error("cannot read the export {}: bundle {id}: {source}", crate::escape::path(path))]
     Bundle {

@@ -21,9 +21,11 @@ use crate::finding_kinds::{
     AGENT_DISK_FULL, BACKUP_FAILING, BACKUPS_NOT_SCHEDULED, POINTS_TOO_OLD,
 };
 use crate::local::LocalAgentService;
-use crate::sources::{ChangeWatchers, SourceGuard, PointListener, ObservedPoint, SourceConfig, GuardContext};
+use crate::sources::{
+    ChangeWatchers, GuardContext, ObservedPoint, PointListener, SourceConfig, SourceGuard,
+};
 use crate::{findings, scheduled};
-use saved_state::{SavedGuardState, GuardStateFile};
+use saved_state::{GuardStateFile, SavedGuardState};
 
 const GUARD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Findings about the agent itself, which clear when their cause is gone.
@@ -156,7 +158,10 @@ async fn guard_loop(
         }
         told.extend(unsure);
         let known = SavedGuardState {
-            controllers: guards.iter().map(|guard| (guard.label(), guard.persistent_state())).collect(),
+            controllers: guards
+                .iter()
+                .map(|guard| (guard.label(), guard.persistent_state()))
+                .collect(),
             told: told.keys().cloned().collect(),
             proved_ms: proved.map(LogTime::as_millis),
             since_ms: Some(since.as_millis()),

@@ -109,7 +109,9 @@ impl AgentHeartbeatSender {
                 Err(_) => {}
             }
             delay = match said {
-                Err(error) if !error.code().is_retryable() => delays.next().unwrap_or(REJECTED_BACKOFF_MAX),
+                Err(error) if !error.code().is_retryable() => {
+                    delays.next().unwrap_or(REJECTED_BACKOFF_MAX)
+                }
                 Ok(()) | Err(_) => {
                     delays = retry_delays(HEARTBEAT_INTERVAL, REJECTED_BACKOFF_MAX);
                     HEARTBEAT_INTERVAL

@@ -4,12 +4,12 @@
 //! alone. Only the manifest reader and the diff renderer fetch data. The other modules perform no
 //! I/O.
 
+mod before_loss;
 pub(crate) mod fields;
 mod groups;
 pub(crate) mod items;
 mod labels;
 pub(crate) mod lines;
-mod before_loss;
 mod name_matcher;
 pub(crate) mod pair;
 mod reader;
@@ -24,17 +24,19 @@ use bundle::{Item, Proof, SourceMetadata};
 use futures::{StreamExt, stream};
 use proto_types::{BundleId, LogTime, Sequence};
 
+pub use before_loss::last_before_loss;
 pub use groups::{ChangeBurst, ChangeEvent, groups};
 pub use items::LayeredItems;
 pub use labels::matching_labels;
-pub use lines::{ItemGrouping, ContentComparison, RenderedChange};
-pub use before_loss::last_before_loss;
+pub use lines::{ContentComparison, ItemGrouping, RenderedChange};
 pub use name_matcher::{ItemNameMatcher, nearest};
 pub use pair::{ItemChangeKind, ItemPair};
 pub use reader::HistoryReader;
 pub(crate) use render::context_items;
-pub use render::{BackupComparison, DiffDetail, ComparedBackup, render_changes};
-pub use timeline::{TimelinePoint, TimelineStep, ItemVersionRun, Timeline, RestoreCandidate, RestoreCandidateIndex};
+pub use render::{BackupComparison, ComparedBackup, DiffDetail, render_changes};
+pub use timeline::{
+    ItemVersionRun, RestoreCandidate, RestoreCandidateIndex, Timeline, TimelinePoint, TimelineStep,
+};
 
 use crate::opened::{OpenedPoint, PointError};
 use crate::point_store::PointInfo;
@@ -190,7 +192,10 @@ pub(crate) async fn walk(
 }
 
 /// Combines a backup's manifest with its base, applying the same checks as opening the backup.
-fn list(info: &PointInfo, parts: &HashMap<BundleId, Result<ManifestView, String>>) -> Result<BackupView, String> {
+fn list(
+    info: &PointInfo,
+    parts: &HashMap<BundleId, Result<ManifestView, String>>,
+) -> Result<BackupView, String> {
     let part = |id: &BundleId| match parts.get(id) {
         Some(Ok(part)) => Ok(part),
         Some(Err(why)) => Err(why.clone()),

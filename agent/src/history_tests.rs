@@ -1,4 +1,4 @@
-use bundle::{BlobId, FileTime, ItemKey, ItemKind, BlobLocation, Piece, ProofState};
+use bundle::{BlobId, BlobLocation, FileTime, ItemKey, ItemKind, Piece, ProofState};
 use proto_types::{ClusterId, Epoch, FleetId, SigningPublicKey};
 
 use super::*;
@@ -171,7 +171,14 @@ fn history_never_suggests_backup_with_failed_source() {
     }));
     let (stretches, ways) = (timeline.version_runs(), timeline.restore_candidates());
     let found: Vec<_> = stretches.values().flatten().map(|stretch| ways.of(stretch)).collect();
-    assert_eq!(found, [RestoreCandidate::Failed("away"), RestoreCandidate::Unproved(2, "slow"), RestoreCandidate::Proved(5)]);
+    assert_eq!(
+        found,
+        [
+            RestoreCandidate::Failed("away"),
+            RestoreCandidate::Unproved(2, "slow"),
+            RestoreCandidate::Proved(5)
+        ]
+    );
 }
 
 fn key(path: &str) -> ItemKey {
@@ -185,9 +192,12 @@ fn files(items: &[(&str, u8)]) -> Vec<Item> {
 #[test]
 fn history_compares_only_deltas_for_shared_base() {
     let names: Vec<String> = (0..1000).map(|number| format!("{number:03}")).collect();
-    let base = LayeredItems::full(files(&names.iter().map(|name| (name.as_str(), 1)).collect::<Vec<_>>()));
-    let old =
-        LayeredItems::delta(files(&[("001", 2), ("002", 2), ("new", 1)]), vec![key("003"), key("004")]);
+    let base =
+        LayeredItems::full(files(&names.iter().map(|name| (name.as_str(), 1)).collect::<Vec<_>>()));
+    let old = LayeredItems::delta(
+        files(&[("001", 2), ("002", 2), ("new", 1)]),
+        vec![key("003"), key("004")],
+    );
     let new = LayeredItems::delta(files(&[("002", 2), ("005", 2)]), vec![key("004"), key("006")]);
     let (old, new) = (old.with_base(&base), new.with_base(&base));
     assert_eq!(old.candidates(&new).count(), 5);
@@ -209,7 +219,8 @@ fn history_compares_only_deltas_for_shared_base() {
 #[test]
 fn a_backup_lists_base_items_with_delta_applied() {
     let part = |info: &PointInfo, items: LayeredItems| {
-        let (claims, signer) = (SignedManifestClaims::expected(info), SigningPublicKey::from_bytes([3; 32]));
+        let (claims, signer) =
+            (SignedManifestClaims::expected(info), SigningPublicKey::from_bytes([3; 32]));
         Ok(ManifestView {
             claims,
             signer,
@@ -222,7 +233,10 @@ fn a_backup_lists_base_items_with_delta_applied() {
     let (full, delta, lost) = (info(1, 1, 1, None), info(2, 1, 2, Some(1)), info(3, 1, 3, Some(4)));
     let parts = HashMap::from([
         (full.manifest, part(&full, LayeredItems::full(files(&[("a", 1), ("b", 1)])))),
-        (delta.manifest, part(&delta, LayeredItems::delta(files(&[("b", 2), ("c", 1)]), vec![key("a")]))),
+        (
+            delta.manifest,
+            part(&delta, LayeredItems::delta(files(&[("b", 2), ("c", 1)]), vec![key("a")])),
+        ),
         (lost.manifest, part(&lost, LayeredItems::delta(files(&[("d", 1)]), Vec::new()))),
         (BundleId::from_bytes([4; 32]), Err("it is gone".to_owned())),
     ]);

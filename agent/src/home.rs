@@ -17,9 +17,11 @@ use rustix::fs::{FlockOperation, flock};
 use std::sync::{Arc, PoisonError, RwLock};
 use zeroize::Zeroizing;
 
+use crate::cluster_key::{
+    ClusterKeyStore, FileKekStorage, KEK_FILE, KekChange, KekStorage, SecretKekStorage,
+};
 use crate::key_notices::KeyNotice;
 use crate::kubernetes::{ApiFailure, SecretLocation};
-use crate::cluster_key::{KekChange, FileKekStorage, KEK_FILE, SecretKekStorage, KekStorage, ClusterKeyStore};
 
 const SIGNING_FILE: &str = "signing.key";
 /// Replacement for a lost signing key. It is moved into place once the coordinators have registered
@@ -46,17 +48,13 @@ pub enum HomeError {
          directory, or move the file first",
         crate::escape::path(path)
     )]
-    KeyExists {
-        path: PathBuf,
-    },
+    KeyExists { path: PathBuf },
     #[error(
         "the key file {} is missing: restore it from your copy; `strongroom agent init` creates \
          keys only for a new cluster",
         crate::escape::path(path)
     )]
-    KeyMissing {
-        path: PathBuf,
-    },
+    KeyMissing { path: PathBuf },
     /// A key file does not contain a valid key.
     #[error("{}: {source}", crate::escape::path(path))]
     Key {
@@ -68,17 +66,13 @@ pub enum HomeError {
         "another agent is already running in {}: stop it, or give this agent its own state_dir",
         crate::escape::path(path)
     )]
-    Locked {
-        path: PathBuf,
-    },
+    Locked { path: PathBuf },
     /// Other users could replace the keys.
     #[error(
         "the key directory {} is writable by other users: run chmod go-w on it, or use another directory",
         crate::escape::path(path)
     )]
-    Shared {
-        path: PathBuf,
-    },
+    Shared { path: PathBuf },
     /// The Secret that holds the cluster key cannot be read or written.
     #[error("cannot access the cluster key in Secret {name}: {source}")]
     StoreSecret {
@@ -262,7 +256,10 @@ impl AgentHome {
         self.signing.read().unwrap_or_else(PoisonError::into_inner).is_new
     }
     /// Installs the cluster's previous signing key, recovered from a key bundle.
-    pub(crate) fn install_recovered_signing_key(&self, found: &SigningKey) -> Result<(), HomeError> {
+    pub(crate) fn install_recovered_signing_key(
+        &self,
+        found: &SigningKey,
+    ) -> Result<(), HomeError> {
         let path = self.directory.join(SIGNING_NEXT_FILE);
         if std::fs::symlink_metadata(&path).is_ok() {
             std::fs::remove_file(&path).map_err(io("remove", &path))?;
@@ -284,7 +281,8 @@ impl AgentHome {
     /// Returns the key notices that have not been reported yet.
     pub(crate) fn notices(&self) -> Vec<KeyNotice> {
         let text = std::fs::read_to_string(self.directory.join(NOTICES_FILE)).unwrap_or_default();
-        let mut notices: Vec<KeyNotice> = text.lines().filter_map(KeyNotice::from_stored_name).collect();
+        let mut notices: Vec<KeyNotice> =
+            text.lines().filter_map(KeyNotice::from_stored_name).collect();
         notices.sort_unstable();
         notices.dedup();
         notices

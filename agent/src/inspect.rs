@@ -5,20 +5,21 @@ use std::collections::BTreeMap;
 use std::io::BufReader;
 use std::sync::Arc;
 
-use bundle::{BundleExpectation, Freshness, Item, ItemKind, BlobLocation, BundleOrigin, Piece};
+use bundle::{BlobLocation, BundleExpectation, BundleOrigin, Freshness, Item, ItemKind, Piece};
 use futures::future::join;
 use proto::env::Env;
 use proto_types::{BundleId, BundleKind, KeyFingerprint, SigningPublicKey};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use crate::pin_store::KnownHeads;
 use crate::history::items::find;
 use crate::history::pair::have_same_keys;
 use crate::history::{
-    BackupComparison, DiffDetail, ContentComparison, ItemPair, HistoryReader, ComparedBackup, RenderedChange, HistoryItemFilter, context_items, render_changes,
+    BackupComparison, ComparedBackup, ContentComparison, DiffDetail, HistoryItemFilter,
+    HistoryReader, ItemPair, RenderedChange, context_items, render_changes,
 };
 use crate::opened::{OpenedPoint, PointError, opening};
+use crate::pin_store::KnownHeads;
 use crate::point_store::{ChannelReader, SharedStore, coalesce, pump};
 use crate::progress::{Phase, Progress, ProgressEvent};
 
@@ -72,7 +73,10 @@ pub async fn verify_sealed(
     let mut bundles = Vec::new();
     let mut signer: Option<SigningPublicKey> = None;
     for entry in &info.bundles {
-        let expect = BundleExpectation { signer, ..BundleExpectation::of(info.fleet, info.cluster).with_id(entry.id) };
+        let expect = BundleExpectation {
+            signer,
+            ..BundleExpectation::of(info.fleet, info.cluster).with_id(entry.id)
+        };
         let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
         let verifying = env.blocking("verify a bundle", move || {
             let reader = BufReader::with_capacity(1 << 20, ChannelReader::new(receiver));

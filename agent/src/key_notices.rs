@@ -7,12 +7,12 @@
 use proto::v1;
 use proto_types::FindingKind;
 
+use crate::cluster_key::KekChange;
 use crate::finding_kinds::{
     KEY_LINEAGE_BEGUN, SIGNING_KEY_FOUND, STORE_SECRET_CHANGED, STORE_SECRET_CREATED,
     STORE_SECRET_REPLACED,
 };
 use crate::findings;
-use crate::cluster_key::KekChange;
 
 /// A key event that must be reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

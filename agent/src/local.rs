@@ -24,9 +24,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use crate::heartbeat::AgentHeartbeatSender;
 use crate::backup::{AgentBackupAccess, BackupError, BackupRequest, Engine, EngineStatus};
 use crate::disk_monitor::AgentDiskMonitor;
+use crate::heartbeat::AgentHeartbeatSender;
 use crate::progress::{NoProgress, Phase, Progress, ProgressEvent};
 use crate::retry_log::RetryLog;
 
@@ -282,7 +282,9 @@ impl LocalAgentService {
         self.disk.record_result(&result);
         let is_fleet_away = match &result {
             // The coordinators may be reachable but unable to store anything.
-            Err(error) if UNREACHABLE_CODES.contains(&error.code()) && self.is_failing_persistently() => {
+            Err(error)
+                if UNREACHABLE_CODES.contains(&error.code()) && self.is_failing_persistently() =>
+            {
                 engine.poll_key_requests().await.is_err()
             }
             _ => false,
@@ -331,8 +333,11 @@ impl LocalAgent for LocalAgentService {
             full: request.full,
             ..BackupRequest::default()
         };
-        let progress =
-            Arc::new(ProgressForwarder { events, env: self.env.clone(), told: Mutex::new((0, Phase::Done)) });
+        let progress = Arc::new(ProgressForwarder {
+            events,
+            env: self.env.clone(),
+            told: Mutex::new((0, Phase::Done)),
+        });
         let local = self.clone();
         // Use a separate task, so that the backup continues if the client disconnects.
         let backup: BoxFuture<'static, ()> = Box::pin(async move {
@@ -373,7 +378,8 @@ impl LocalAgent for LocalAgentService {
             let _ = last.send(message);
         });
         self.env.spawn.task("backup", backup);
-        let events = BackupProgressStream { listener, client: self.client.clone(), last: None, told: None };
+        let events =
+            BackupProgressStream { listener, client: self.client.clone(), last: None, told: None };
         let events = stream::unfold(events, |mut events| async move {
             events.next().await.map(|event| (Ok(event), events))
         });

@@ -32,14 +32,20 @@ pub(crate) fn watch_all(followers: &ChangeWatchers, env: &Env, stop: &Cancellati
 }
 
 /// Backs up changes as they become due. Returns only on a fatal error.
-pub(crate) async fn run_change_backups(service: &LocalAgentService, followers: &ChangeWatchers) -> BackupError {
+pub(crate) async fn run_change_backups(
+    service: &LocalAgentService,
+    followers: &ChangeWatchers,
+) -> BackupError {
     match change_backup_loop(service, followers).await {
         Ok(never) => match never {},
         Err(error) => error,
     }
 }
 
-async fn change_backup_loop(service: &LocalAgentService, followers: &ChangeWatchers) -> Result<Infallible, BackupError> {
+async fn change_backup_loop(
+    service: &LocalAgentService,
+    followers: &ChangeWatchers,
+) -> Result<Infallible, BackupError> {
     let mut pause = BACKOFF_INITIAL;
     let mut unproved = IncompleteSourceRetry::default();
     loop {

@@ -9,8 +9,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bundle::{
-    BlobId, BlobOpener, BlobRef, BundleExpectation, Freshness, Kek, KeyBundle, Keyring, Manifest,
-    ManifestError, OpenError, OpenedManifest, OpenedWraps, BundleOrigin, Piece, RecoverySecret, KeyBundleSecrets,
+    BlobId, BlobOpener, BlobRef, BundleExpectation, BundleOrigin, Freshness, Kek, KeyBundle,
+    KeyBundleSecrets, Keyring, Manifest, ManifestError, OpenError, OpenedManifest, OpenedWraps,
+    Piece, RecoverySecret,
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::env::{BlockingPanicked, Env};
@@ -19,10 +20,11 @@ use proto_types::{
 };
 use zeroize::Zeroizing;
 
-use crate::pin_store::{HeadsError, KnownCluster, KnownHeads, SeenHead};
 use crate::home::{HomeError, load_kek, load_recovery_secret};
+use crate::pin_store::{HeadsError, KnownCluster, KnownHeads, SeenHead};
 use crate::point_store::{
-    COPIES_TRIED_MAX, RecencyClaim, PointInfo, RangeRead, SharedStore, StoreError, read_all, read_small,
+    COPIES_TRIED_MAX, PointInfo, RangeRead, RecencyClaim, SharedStore, StoreError, read_all,
+    read_small,
 };
 use crate::restore::is_safety_manifest;
 
@@ -86,9 +88,7 @@ pub enum PointError {
     #[error("the incremental manifest does not match its base: {0}")]
     Merge(#[from] ManifestError),
     #[error("the backup's metadata does not match its signed contents: {what}")]
-    Contradiction {
-        what: &'static str,
-    },
+    Contradiction { what: &'static str },
     /// The backup was not signed with the signing key in its keyring.
     #[error("the backup is signed by {signer}, but its key bundle holds the signing key {keyring}")]
     StrangeSigner {
@@ -165,9 +165,11 @@ impl OpenedPoint {
         let seen = known.and_then(|known| known.head);
         let wraps = read_small(&*store, info.wraps, BundleKind::Wraps).await?;
         let keys = read_small(&*store, info.key_bundle, BundleKind::Key).await?;
-        let UnlockedKeyBundle { keys, signer, pinned } = unlock(&info, opener, known, &wraps, &keys)?;
+        let UnlockedKeyBundle { keys, signer, pinned } =
+            unlock(&info, opener, known, &wraps, &keys)?;
         let is_signer_replaced = known.is_some_and(|known| known.has_replaced(&signer));
-        let expect = BundleExpectation { signer: pinned, ..BundleExpectation::of(info.fleet, info.cluster) };
+        let expect =
+            BundleExpectation { signer: pinned, ..BundleExpectation::of(info.fleet, info.cluster) };
         // All remaining bundles must be signed with the keyring's signing key.
         let expect = expect.signed_by(signer);
 
@@ -206,7 +208,9 @@ impl OpenedPoint {
             // backups.
             _ if is_signer_replaced => BundleOrigin::Unproven(signer.fingerprint()),
             // Only a holder of the KEK can create wrapped keys that it decrypts.
-            (Some(_), _) | (None, DecryptionKey::Kek(_) | DecryptionKey::Keyring(_)) => BundleOrigin::Proven,
+            (Some(_), _) | (None, DecryptionKey::Kek(_) | DecryptionKey::Keyring(_)) => {
+                BundleOrigin::Proven
+            }
             (None, DecryptionKey::Recovery(_)) => BundleOrigin::Unproven(signer.fingerprint()),
         };
         // Anyone can encrypt to a public key, so an unverified backup must not become the baseline
@@ -258,7 +262,9 @@ impl OpenedPoint {
                 }
                 let opens = match known.entry((bundle, blob.offset)) {
                     Entry::Occupied(known) => *known.get(),
-                    Entry::Vacant(place) => *place.insert(self.is_blob_readable(bundle, blob).await?),
+                    Entry::Vacant(place) => {
+                        *place.insert(self.is_blob_readable(bundle, blob).await?)
+                    }
                 };
                 is_whole &= opens;
             }
@@ -474,7 +480,8 @@ pub(crate) fn unlock(
     if let Some(signer) = signer.filter(|signer| former.contains(signer)) {
         pinned = Some(signer);
     }
-    let expect = BundleExpectation { signer: pinned, ..BundleExpectation::of(info.fleet, info.cluster) };
+    let expect =
+        BundleExpectation { signer: pinned, ..BundleExpectation::of(info.fleet, info.cluster) };
     let wraps = opener
         .open(wraps, &expect.with_id(info.wraps))
         .map_err(opening("cannot decrypt the backup"))?;
@@ -568,7 +575,8 @@ pub(crate) fn check_head(
     // A different manifest with a known sequence number is a fork, regardless of the request.
     if offered.sequence == seen.sequence || offered_as == RecencyClaim::Newest {
         // An unchanged backup must not refer to a manifest older than one already seen.
-        if offered_as == RecencyClaim::Newest && offered.manifest_sequence < seen.manifest_sequence {
+        if offered_as == RecencyClaim::Newest && offered.manifest_sequence < seen.manifest_sequence
+        {
             return older(seen.manifest_sequence, offered.manifest_sequence);
         }
         let freshness = bundle::check_freshness(Some((seen.sequence, seen.manifest)), head)

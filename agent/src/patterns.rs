@@ -173,9 +173,11 @@ impl Patterns {
         let alias_globs = aliases.iter().map(|(number, glob)| (*number, glob));
         for (number, glob) in globs.iter().enumerate().chain(alias_globs) {
             let error = |problem: String| PatternError { glob: glob.clone(), problem };
-            let place = AnchoredPattern::of(glob).ok_or_else(|| error("the pattern is empty".to_owned()))?;
+            let place = AnchoredPattern::of(glob)
+                .ok_or_else(|| error("the pattern is empty".to_owned()))?;
             for reading in [PatternMode::Name, PatternMode::Glob] {
-                if !counts(number, reading) || reading == PatternMode::Glob && !is_special(&place.text)
+                if !counts(number, reading)
+                    || reading == PatternMode::Glob && !is_special(&place.text)
                 {
                     continue;
                 }
@@ -334,7 +336,8 @@ impl Patterns {
     /// Returns the same patterns without directory-only matching, for items that are not in
     /// directories.
     pub(crate) fn without_directory_only(&self) -> Self {
-        Self::compile(self.globs.clone(), self.aliases.clone(), false, |_, _| true).unwrap_or_default()
+        Self::compile(self.globs.clone(), self.aliases.clone(), false, |_, _| true)
+            .unwrap_or_default()
     }
 
     /// Resolves ambiguous exclude patterns against `paths`. A user who copied a file's name means

@@ -13,8 +13,8 @@ use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime, Sequence, Signing
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
-use crate::json_checksum;
 use crate::home::io_code;
+use crate::json_checksum;
 
 const VERSION: u32 = 1;
 
@@ -22,7 +22,10 @@ const VERSION: u32 = 1;
 #[derive(Debug, thiserror::Error)]
 pub enum HeadsError {
     /// A file system operation failed.
-    #[error("cannot {what} the file of trusted cluster signing keys, {}: {source}", crate::escape::path(path))]
+    #[error(
+        "cannot {what} the file of trusted cluster signing keys, {}: {source}",
+        crate::escape::path(path)
+    )]
     Io {
         /// The operation that failed.
         what: &'static str,
@@ -34,19 +37,13 @@ pub enum HeadsError {
          Without it, this machine cannot detect a rollback until it has seen each cluster again",
         crate::escape::path(path)
     )]
-    Damaged {
-        path: PathBuf,
-        source: serde_json::Error,
-    },
+    Damaged { path: PathBuf, source: serde_json::Error },
     /// The file was written by a newer version.
     #[error(
         "the file of trusted cluster signing keys, {}, has the unsupported version {found}; use a newer strongroom",
         crate::escape::path(path)
     )]
-    Version {
-        path: PathBuf,
-        found: u32,
-    },
+    Version { path: PathBuf, found: u32 },
     /// A different key is already pinned.
     #[error(
         "cluster {name} is pinned to signing key {pinned}, not {offered}. If its agent was set up again, \
@@ -161,8 +158,8 @@ impl KnownHeads {
         };
         let damaged = |source| HeadsError::Damaged { path: path.to_owned(), source };
         // Check the version first, because a newer file has unknown fields.
-        if let Some(found) =
-            crate::state_files::newer_version(&bytes, VERSION).filter(|_| json_checksum::is_intact(&bytes))
+        if let Some(found) = crate::state_files::newer_version(&bytes, VERSION)
+            .filter(|_| json_checksum::is_intact(&bytes))
         {
             return Err(HeadsError::Version { path: path.to_owned(), found });
         }

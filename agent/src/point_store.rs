@@ -273,44 +273,31 @@ pub enum StoreError {
     #[error(
         "the coordinator returned backup {answered}, but the request was for {asked}; try another coordinator"
     )]
-    OtherPoint {
-        asked: String,
-        answered: String,
-    },
+    OtherPoint { asked: String, answered: String },
     /// The backup was pruned while it was being read.
     #[error(
         "cannot finish reading {cluster}@{sequence}: the backup was pruned after its read lease expired, which \
          happens when a command is paused or cannot reach the coordinators for five minutes; choose another backup \
          from `strongroom backup list --cluster {cluster}` and run the command again"
     )]
-    Pruned {
-        cluster: String,
-        sequence: Sequence,
-    },
+    Pruned { cluster: String, sequence: Sequence },
     /// The statement of an unchanged backup has a malformed signature.
     #[error("the coordinator returned a statement whose signature is not 64 bytes long")]
     Statement,
     /// The response was not confirmed by a quorum (invariant R4).
-    #[error("the coordinator's answer may be outdated, because a quorum did not confirm it; try \
-        again")]
+    #[error(
+        "the coordinator's answer may be outdated, because a quorum did not confirm it; try \
+        again"
+    )]
     Stale,
     #[error("bundle {0} is needed, but the backup does not list it")]
     NotListed(BundleId),
     /// The store returned a different number of bytes than requested.
     #[error("bundle {id} ended after {found} bytes; expected {expected}")]
-    Length {
-        id: BundleId,
-        expected: u64,
-        found: u64,
-    },
+    Length { id: BundleId, expected: u64, found: u64 },
     /// The bundle is too large to hold in memory.
     #[error("the {kind} bundle {id} has {bytes} bytes, which exceeds the limit of {limit}")]
-    TooLarge {
-        id: BundleId,
-        kind: &'static str,
-        bytes: u64,
-        limit: u64,
-    },
+    TooLarge { id: BundleId, kind: &'static str, bytes: u64, limit: u64 },
     /// An error from an export file.
     #[error(transparent)]
     Export(#[from] ExportError),

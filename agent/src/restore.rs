@@ -7,9 +7,9 @@
 //! This module is independent of the target kinds. Each is implemented next to its source, as in
 //! `sources/directory/restore.rs` and `sources/kubernetes/restore.rs`.
 
-mod item_selection;
 mod contents;
 mod error;
+mod item_selection;
 mod plan;
 mod report;
 mod safety;
@@ -21,14 +21,19 @@ use std::collections::BTreeSet;
 use crate::opened::OpenedPoint;
 use crate::progress::{Phase, ProgressEvent};
 
-pub(crate) use item_selection::qualified_path;
-pub use item_selection::{RestoreItemSelection, RestoreFilter};
-pub(crate) use contents::{read_pieces, contents};
+pub(crate) use contents::{contents, read_pieces};
 pub use error::RestoreError;
-pub use plan::{RestoreAction, DanglingLink, ItemDifference, OmissionReason, PlannedItemView, ConflictPolicy, PlanTotals};
-pub use report::{ItemReport, SafetyCopy, ItemOutcome, TargetReport};
+pub(crate) use item_selection::qualified_path;
+pub use item_selection::{RestoreFilter, RestoreItemSelection};
+pub use plan::{
+    ConflictPolicy, DanglingLink, ItemDifference, OmissionReason, PlanTotals, PlannedItemView,
+    RestoreAction,
+};
+pub use report::{ItemOutcome, ItemReport, SafetyCopy, TargetReport};
 pub(crate) use safety::{SafetyFile, hold, is_safety_manifest};
-pub use target::{Fence, TargetFit, TargetRestore, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget};
+pub use target::{
+    Fence, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, TargetFit, TargetRestore,
+};
 
 /// The plan of a restore across all of its targets.
 pub struct RestorePlan<'p> {
@@ -49,7 +54,8 @@ impl<'p> RestorePlan<'p> {
     ) -> Result<Self, RestoreError> {
         check_policy(request.on_conflict, targets)?;
         let manifest = point.manifest();
-        let shares = source_assignment::assign_sources(manifest, request.choice.sources.as_ref(), targets);
+        let shares =
+            source_assignment::assign_sources(manifest, request.choice.sources.as_ref(), targets);
         let sources = shares.iter().flatten().cloned().collect();
         let mut parts = Vec::with_capacity(targets.len());
         let (mut empty, is_whole) = (None, request.choice.selects_everything());
@@ -109,7 +115,10 @@ impl<'p> RestorePlan<'p> {
     }
 
     /// Performs a dry run on each target that supports one.
-    pub async fn dry_run(&mut self, run: &RestoreRun<'_>) -> Result<Vec<Option<TargetReport>>, RestoreError> {
+    pub async fn dry_run(
+        &mut self,
+        run: &RestoreRun<'_>,
+    ) -> Result<Vec<Option<TargetReport>>, RestoreError> {
         let mut reports = Vec::with_capacity(self.parts.len());
         for part in &mut self.parts {
             reports.push(part.dry_run(run).await?);
@@ -122,7 +131,10 @@ impl<'p> RestorePlan<'p> {
     /// Returns [`RestoreError::Conflicts`] before any target is modified, and fails before
     /// overwriting anything if the existing data cannot be saved. A failure to write a target is an
     /// error, but failures of individual items are in the reports.
-    pub async fn execute(&mut self, run: &RestoreRun<'_>) -> Result<Vec<TargetReport>, RestoreError> {
+    pub async fn execute(
+        &mut self,
+        run: &RestoreRun<'_>,
+    ) -> Result<Vec<TargetReport>, RestoreError> {
         self.refuse_conflicts()?;
         if self.parts().any(overwrites) {
             run.progress.on(ProgressEvent::begin(Phase::Safety));
@@ -143,8 +155,10 @@ impl<'p> RestorePlan<'p> {
         for (part, kept) in self.parts.iter_mut().take(applied).zip(&kept) {
             match part.compare(run).await {
                 // A target that did not exist yet could save its data only after it was created.
-                Ok(report) => reports
-                    .push((part.destination(), TargetReport { kept: kept.clone().or(report.kept), ..report })),
+                Ok(report) => reports.push((
+                    part.destination(),
+                    TargetReport { kept: kept.clone().or(report.kept), ..report },
+                )),
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
@@ -165,11 +179,14 @@ impl<'p> RestorePlan<'p> {
     fn refuse_conflicts(&self) -> Result<(), RestoreError> {
         let (mut count, mut first) = (0, None::<(bool, String)>);
         for part in self.parts() {
-            for planned in part.planned().filter(|planned| planned.action == RestoreAction::Conflict) {
+            for planned in
+                part.planned().filter(|planned| planned.action == RestoreAction::Conflict)
+            {
                 count += 1;
                 // Prefer an example that no conflict policy can resolve.
                 if first.as_ref().is_none_or(|(is_fixed, _)| planned.is_fixed && !is_fixed) {
-                    let example = format!("{} ({})", part.display_location(planned.path), planned.reason);
+                    let example =
+                        format!("{} ({})", part.display_location(planned.path), planned.reason);
                     first = Some((planned.is_fixed, example));
                 }
             }
@@ -182,7 +199,10 @@ impl<'p> RestorePlan<'p> {
 }
 
 /// Returns [`RestoreError::UnknownPolicy`] if a target does not support the conflict policy.
-pub fn check_policy(policy: ConflictPolicy, targets: &[Box<dyn RestoreTarget>]) -> Result<(), RestoreError> {
+pub fn check_policy(
+    policy: ConflictPolicy,
+    targets: &[Box<dyn RestoreTarget>],
+) -> Result<(), RestoreError> {
     match targets.iter().find(|target| !target.supports_policy(policy)) {
         Some(target) => Err(RestoreError::UnknownPolicy { policy, target: target.kind() }),
         None => Ok(()),

@@ -20,13 +20,13 @@ use proto_types::Code;
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
-use crate::heartbeat::AgentHeartbeatSender;
 use crate::backup::{BackupError, Engine};
 use crate::config::Config;
+use crate::heartbeat::AgentHeartbeatSender;
 use crate::home::{AgentHome, HomeError, load_recovery_public};
 use crate::local::{self, LocalAgentService, SocketError};
 use crate::retry_log::{RetryLog, retry_delays};
-use crate::{guards, key_polling, on_change, certificate_reload, scheduled, telemetry};
+use crate::{certificate_reload, guards, key_polling, on_change, scheduled, telemetry};
 
 const SESSION_DELAY_MIN: Duration = Duration::from_millis(500);
 const SESSION_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -46,15 +46,9 @@ pub enum AgentError {
     #[error(transparent)]
     Socket(#[from] SocketError),
     #[error("the local socket {} stopped serving: {source}", crate::escape::path(path))]
-    Serve {
-        path: PathBuf,
-        source: tonic::transport::Error,
-    },
+    Serve { path: PathBuf, source: tonic::transport::Error },
     #[error("cannot serve metrics at {address}: {source}")]
-    Metrics {
-        address: std::net::SocketAddr,
-        source: metrics_exporter_prometheus::BuildError,
-    },
+    Metrics { address: std::net::SocketAddr, source: metrics_exporter_prometheus::BuildError },
     /// The agent was re-enrolled for a different cluster with the same name.
     #[error("the agent's new certificate is for a re-registered cluster: restart the agent")]
     Registered,
@@ -102,7 +96,8 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
     let recovery = load_recovery_public(&config.recovery_key)?;
     let tls = config.tls.load()?;
     let policy = RetryPolicy::default();
-    let (coordinators, met) = (config.coordinators.clone(), config.state_dir.join(COORDINATORS_FILE));
+    let (coordinators, met) =
+        (config.coordinators.clone(), config.state_dir.join(COORDINATORS_FILE));
     let client = FleetClient::with_address_cache(env.clone(), coordinators, &tls, policy, met)?;
     let files = config.tls.clone();
     let taken_over = Arc::new(Notify::new());
@@ -137,8 +132,14 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
 
     let stop = shutdown.child_token();
     let (fatal, mut fatals) = mpsc::channel(1);
-    let service =
-        LocalAgentService::new(cluster.clone(), env.clone(), engine, attendance.clone(), stop.clone(), fatal);
+    let service = LocalAgentService::new(
+        cluster.clone(),
+        env.clone(),
+        engine,
+        attendance.clone(),
+        stop.clone(),
+        fatal,
+    );
     on_change::watch_all(&followers, &env, &stop);
     tracing::info!(cluster, socket = %socket.display(), "agent_ready");
     if let Some(backups) = &config.backups {
@@ -222,7 +223,11 @@ fn is_fatal(error: &BackupError) -> bool {
 
 /// Retries until the session is open. Each backup handles later session failures itself. Returns
 /// only on a fatal error.
-async fn establish_session(service: &LocalAgentService, env: &Env, taken_over: &Notify) -> BackupError {
+async fn establish_session(
+    service: &LocalAgentService,
+    env: &Env,
+    taken_over: &Notify,
+) -> BackupError {
     let waits = RetryLog::new("fleet", env.clock.clone());
     let mut delays = retry_delays(SESSION_DELAY_MIN, SESSION_DELAY_MAX);
     let mut delays_refused = retry_delays(SESSION_DELAY_MIN, REFUSED_DELAY_MAX);

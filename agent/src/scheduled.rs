@@ -69,7 +69,11 @@ pub(crate) async fn run(service: &LocalAgentService, config: &Config, env: &Env)
     }
 }
 
-async fn run_schedule(service: &LocalAgentService, config: &Config, env: &Env) -> Result<Infallible, BackupError> {
+async fn run_schedule(
+    service: &LocalAgentService,
+    config: &Config,
+    env: &Env,
+) -> Result<Infallible, BackupError> {
     let cluster = loop {
         match service.cluster() {
             Some(cluster) => break cluster,
@@ -98,7 +102,8 @@ async fn run_schedule(service: &LocalAgentService, config: &Config, env: &Env) -
                 // permanently unreadable, so it is retried only three times.
                 Ok(point)
                     if failed_sources(&point).next().is_some()
-                        || incomplete_sources(&point).next().is_some() && pause <= INCOMPLETE_RETRY_DELAY_MAX =>
+                        || incomplete_sources(&point).next().is_some()
+                            && pause <= INCOMPLETE_RETRY_DELAY_MAX =>
                 {
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(RETRY_DELAY_MAX);
@@ -115,7 +120,10 @@ async fn run_schedule(service: &LocalAgentService, config: &Config, env: &Env) -
             continue;
         }
         let wait = schedule.and_then(|backups| wait_millis(backups, delay, now));
-        tokio::time::sleep(wait.map_or(CHECK_INTERVAL_MAX, Duration::from_millis).min(CHECK_INTERVAL_MAX)).await;
+        tokio::time::sleep(
+            wait.map_or(CHECK_INTERVAL_MAX, Duration::from_millis).min(CHECK_INTERVAL_MAX),
+        )
+        .await;
     }
 }
 

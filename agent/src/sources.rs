@@ -4,18 +4,18 @@
 //! branches on the kind. Sources know nothing about keys, bundles or coordinators, and never report
 //! themselves complete without checking.
 
+mod change_watcher;
 pub mod command;
 pub mod consul;
 pub mod directory;
-mod change_watcher;
 mod guard;
-mod memory;
+mod issue;
 mod kind;
 pub mod kubernetes;
 pub(crate) mod loss;
+mod memory;
 pub mod neuvector;
 mod pieces;
-mod issue;
 mod unmatched;
 pub mod vault;
 
@@ -26,16 +26,19 @@ use bundle::{FileTime, ItemKind, Xattr};
 use proto_types::Code;
 
 pub(crate) use bundle::Xattr as Attribute;
-pub use directory::DirectorySource;
 pub(crate) use change_watcher::{ChangeWatcher, ChangeWatchers};
-pub(crate) use guard::{SourceGuard, PointListener, ObservedPoint, GuardContext};
-pub(crate) use memory::MemorySource;
-pub(crate) use kind::{SourceItemType, SourceKind, ItemNameQuery, SourceOpenContext, SettingsFingerprint, SourceSettings, SourceTable};
-pub use kind::{SourceConfig, configs_of};
-pub(crate) use pieces::InMemoryContent;
-pub use pieces::{PieceSplitter, PIECE_BYTES, PieceData, PieceReader, by_content, fixed_size};
+pub use directory::DirectorySource;
+pub(crate) use guard::{GuardContext, ObservedPoint, PointListener, SourceGuard};
 pub(crate) use issue::IssueScope;
 pub use issue::{IssueDetails, SourceIssue};
+pub(crate) use kind::{
+    ItemNameQuery, SettingsFingerprint, SourceItemType, SourceKind, SourceOpenContext,
+    SourceSettings, SourceTable,
+};
+pub use kind::{SourceConfig, configs_of};
+pub(crate) use memory::MemorySource;
+pub(crate) use pieces::InMemoryContent;
+pub use pieces::{PIECE_BYTES, PieceData, PieceReader, PieceSplitter, by_content, fixed_size};
 pub(crate) use unmatched::unmatched;
 
 /// The registry of source kinds.

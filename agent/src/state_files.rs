@@ -20,7 +20,8 @@ pub(crate) fn newer_version(text: &[u8], known: u32) -> Option<u32> {
 /// a newer version wrote the file at `name`.
 pub(crate) fn versioned_path(directory: &Path, name: &str, version: u32) -> PathBuf {
     let path = directory.join(name);
-    let Some(found) = std::fs::read(&path).ok().and_then(|text| newer_version(&text, version)) else {
+    let Some(found) = std::fs::read(&path).ok().and_then(|text| newer_version(&text, version))
+    else {
         return path;
     };
     tracing::warn!(

@@ -8,7 +8,8 @@ use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gau
 use metrics_exporter_prometheus::{BuildError, PrometheusBuilder};
 use proto::env::Env;
 use proto::metric::{
-    BUILD_INFO, CERTIFICATE_EXPIRY, COMMON, MetricKind, PROCESS_METRICS_INTERVAL, SECONDS, as_f64, seconds,
+    BUILD_INFO, CERTIFICATE_EXPIRY, COMMON, MetricKind, PROCESS_METRICS_INTERVAL, SECONDS, as_f64,
+    seconds,
 };
 use proto::tls::TlsMaterial;
 use proto::v1;

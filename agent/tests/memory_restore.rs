@@ -19,7 +19,7 @@ use agent::export::{ExportPointStore, write_export};
 use agent::pin_store::KnownHeads;
 use agent::point_store::PointSelector;
 use agent::progress::NoProgress;
-use agent::{OpenedPoint, DecryptionKey};
+use agent::{DecryptionKey, OpenedPoint};
 use proto::env::Env;
 use story::{AgentFixture, options, restore};
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
+use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::files;
 use crate::restic::{self, Restic};
 
@@ -36,21 +36,34 @@ pub(crate) const fn versus_restic(
     target: Option<f64>,
     note: &'static str,
 ) -> Figure {
-    Figure { name, unit, better: BetterDirection::Less, target, peer_name: "restic", how: restic::INSTALL_HINT, note }
+    Figure {
+        name,
+        unit,
+        better: BetterDirection::Less,
+        target,
+        peer_name: "restic",
+        how: restic::INSTALL_HINT,
+        note,
+    }
 }
 
 /// Looks for restic, and prints its version or installation instructions.
 pub(crate) fn find_restic() -> Result<Option<Restic>> {
     let restic = Restic::find()?;
     match &restic {
-        Some(restic) => crate::progress::print_progress(&format!("comparing with {}", restic.version)),
+        Some(restic) => {
+            crate::progress::print_progress(&format!("comparing with {}", restic.version))
+        }
         None => crate::progress::print_progress(&format!("restic is {}", restic::INSTALL_HINT)),
     }
     Ok(restic)
 }
 
 /// Adds several figures to the report.
-pub(crate) fn report_all(report: &mut BenchmarkReport, figures: &[(Figure, &RunSamples)]) -> Result<()> {
+pub(crate) fn report_all(
+    report: &mut BenchmarkReport,
+    figures: &[(Figure, &RunSamples)],
+) -> Result<()> {
     figures.iter().try_for_each(|(figure, runs)| report.add(*figure, runs))
 }
 

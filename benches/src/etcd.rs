@@ -169,7 +169,8 @@ impl EtcdCluster {
         command.args(["--command-timeout", "2s", "endpoint", "status", "--write-out", "json"]);
         let answer: Value =
             serde_json::from_slice(&process::run(&mut command).ok()?.stdout).ok()?;
-        let nodes: Option<Vec<EtcdNodeStatus>> = answer.as_array()?.iter().map(EtcdNodeStatus::read).collect();
+        let nodes: Option<Vec<EtcdNodeStatus>> =
+            answer.as_array()?.iter().map(EtcdNodeStatus::read).collect();
         nodes.filter(|nodes| nodes.len() == NODES)
     }
 }

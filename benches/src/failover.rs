@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 use crate::etcd::{self, EtcdBinaries};
-use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
+use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::interrupt;
 use crate::memory::MemoryPeaks;
 use crate::process::{self, BackgroundCommand, POLL_INTERVAL};

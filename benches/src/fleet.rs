@@ -3,13 +3,13 @@
 //! cluster, directory and connections.
 
 mod agents;
-mod synthetic_state;
 mod points;
 mod puts;
 mod rates;
 mod restart;
 mod retention;
 mod snapshot_save;
+mod synthetic_state;
 mod transfer;
 
 use std::path::Path;
@@ -31,7 +31,11 @@ const CLUSTER_COUNT: usize = 64;
 const POINTS: usize = 100_000;
 
 /// Measures and reports commits per second.
-pub(crate) fn measure_rates(program: &StrongroomBinary, work: &Path, report: &mut BenchmarkReport) -> Result<()> {
+pub(crate) fn measure_rates(
+    program: &StrongroomBinary,
+    work: &Path,
+    report: &mut BenchmarkReport,
+) -> Result<()> {
     let directory = work.join("rates");
     let (runtime, fleet, etcd) = start(program, &directory)?;
     let peer = etcd.as_ref().map(|etcd| etcd.start(&directory.join("etcd"))).transpose()?;
@@ -81,7 +85,11 @@ pub(crate) fn measure_sizes(
 }
 
 /// Measures and reports the cost and savings of retention policies.
-pub(crate) fn measure_retention(program: &StrongroomBinary, work: &Path, report: &mut BenchmarkReport) -> Result<()> {
+pub(crate) fn measure_retention(
+    program: &StrongroomBinary,
+    work: &Path,
+    report: &mut BenchmarkReport,
+) -> Result<()> {
     let directory = work.join("retention");
     for measure in [retention::measure, retention::measure_year] {
         let (runtime, mut fleet, _) = start(program, &directory)?;
@@ -91,7 +99,10 @@ pub(crate) fn measure_retention(program: &StrongroomBinary, work: &Path, report:
     Ok(())
 }
 
-fn start(program: &StrongroomBinary, directory: &Path) -> Result<(Runtime, BenchFleet, Option<EtcdBinaries>)> {
+fn start(
+    program: &StrongroomBinary,
+    directory: &Path,
+) -> Result<(Runtime, BenchFleet, Option<EtcdBinaries>)> {
     proto::tls::install_crypto_provider();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let fleet = BenchFleet::start(program, &directory.join("ours"))?;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::backups::{alternate, bytes};
-use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
+use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::files;
 use crate::memory::MemoryPeaks;
 use crate::process;
@@ -45,7 +45,11 @@ const fn figure(name: &'static str, unit: &'static str, target: f64, peer: &'sta
 }
 
 /// Runs the benchmarks and reports the results.
-pub(crate) fn measure(program: &StrongroomBinary, work: &Path, report: &mut BenchmarkReport) -> Result<()> {
+pub(crate) fn measure(
+    program: &StrongroomBinary,
+    work: &Path,
+    report: &mut BenchmarkReport,
+) -> Result<()> {
     let directory = work.join("kubernetes");
     let server = BenchApiServer::start(&directory.join("cluster"))?;
     let load = KubernetesLoad::new(&server)?;
@@ -138,7 +142,11 @@ pub(crate) fn measure(program: &StrongroomBinary, work: &Path, report: &mut Benc
 }
 
 /// Measures an agent's list requests and CPU use while nothing changes.
-fn measure_idle(fleet: &BenchFleet, agent: &AgentProcess, server: &BenchApiServer) -> Result<(Vec<f64>, Vec<f64>)> {
+fn measure_idle(
+    fleet: &BenchFleet,
+    agent: &AgentProcess,
+    server: &BenchApiServer,
+) -> Result<(Vec<f64>, Vec<f64>)> {
     fleet.wait_for_point(agent)?;
     // Let the activity after the first backup subside.
     process::pause(Duration::from_secs(10))?;

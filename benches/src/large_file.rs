@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::backups::{alternate, versus_restic, find_restic, report_all};
+use crate::backups::{alternate, find_restic, report_all, versus_restic};
 use crate::data;
 use crate::figure::{BenchmarkReport, RunSamples};
 use crate::memory::MemoryPeaks;

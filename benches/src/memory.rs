@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 
-use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
+use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::process::ServerProcess;
 
 const AGENT: Figure = Figure {

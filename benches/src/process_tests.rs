@@ -39,7 +39,8 @@ fn process_server_is_measured_and_killed_on_drop() {
     drop(server);
     assert!(!proc.exists());
 
-    let mut server = ServerProcess::start("sh", &mut shell("echo last words; exit 1"), &log).unwrap();
+    let mut server =
+        ServerProcess::start("sh", &mut shell("echo last words; exit 1"), &log).unwrap();
     let error = until("its end", Duration::from_secs(60), || Ok(server.require_alive().err()));
     let error = error.unwrap().to_string();
     assert!(error.contains("last words"), "{error}");

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::backups::{alternate, versus_restic, bytes, find_restic, report_all};
+use crate::backups::{alternate, bytes, find_restic, report_all, versus_restic};
 use crate::data;
-use crate::figure::{Figure, BenchmarkReport, RunSamples};
+use crate::figure::{BenchmarkReport, Figure, RunSamples};
 use crate::files::require_equal;
 use crate::memory::MemoryPeaks;
 use crate::process::CommandResult;

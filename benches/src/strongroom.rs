@@ -354,7 +354,11 @@ impl BenchFleet {
     }
 
     /// Restores a cluster's newest backup into a Kubernetes cluster.
-    pub(crate) fn restore_kubernetes(&self, agent: &AgentProcess, kubeconfig: &Path) -> Result<CommandResult> {
+    pub(crate) fn restore_kubernetes(
+        &self,
+        agent: &AgentProcess,
+        kubeconfig: &Path,
+    ) -> Result<CommandResult> {
         let mut command = self.operator();
         command
             .args(["restore", "--cluster", &agent.name, "--to-kubernetes", "--kek"])

@@ -113,7 +113,9 @@ pub fn seal_authority(
         AesGcm256,
         HkdfSha256,
         RecoveryKem,
-    >(&OpModeS::Base, &public, &context, &mut RngAdapter(random))
+    >(
+        &OpModeS::Base, &public, &context, &mut RngAdapter(random)
+    )
     .map_err(|_| invalid())?;
     let mut commitment = [0; 32];
     sender.export(COMMITMENT_INFO, &mut commitment).map_err(|_| SealError::Cipher)?;

@@ -37,7 +37,8 @@ pub fn file(bytes: &[u8]) -> bool {
     let _ = SignedHeader::from_tail(bytes, bytes.len() as u64);
     let _ = crate::read_wrapped_keys_info(bytes, &expect);
     let _ = crate::open_wraps_with_kek(bytes, &Kek::generate(&FixedRandom), &expect);
-    let _ = crate::open_wraps_with_recovery(bytes, &RecoverySecret::generate(&FixedRandom), &expect);
+    let _ =
+        crate::open_wraps_with_recovery(bytes, &RecoverySecret::generate(&FixedRandom), &expect);
     let _ = crate::open_manifest(bytes, &keyring(), &expect);
     let _ = crate::read_header(&mut std::io::Cursor::new(bytes), &expect);
     crate::verify_bytes(bytes, &expect).is_ok()

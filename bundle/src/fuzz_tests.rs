@@ -12,8 +12,8 @@ use proto_types::{BundleId, DekId};
 use crate::fuzz::{self, keyring};
 use crate::manifest_wire::ManifestWriter;
 use crate::{
-    FileTime, ManifestForm, Item, ItemKey, ItemKind, BlobLocation, Manifest, Piece, Proof, ProofState,
-    RecoveryShare, ManifestTotals, keyring_wire,
+    BlobLocation, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestForm, ManifestTotals, Piece,
+    Proof, ProofState, RecoveryShare, keyring_wire,
 };
 
 #[derive(Debug, Clone)]

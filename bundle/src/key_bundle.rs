@@ -17,7 +17,7 @@ use crate::file::{FileWriter, SealedBundle};
 use crate::identity::{BundleExpectation, BundleIdentity, blank_header};
 use crate::keyring::Keyring;
 use crate::keys::{ContentKey, Kek};
-use crate::manifest::{Item, BlobLocation, Piece};
+use crate::manifest::{BlobLocation, Item, Piece};
 use crate::record::{self, MAX_BLOB_BYTES, associated_data};
 use crate::recovery_public::RecoveryPublic;
 use crate::verify::{VerifiedBundle, records, verify_bytes};

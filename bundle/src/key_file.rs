@@ -241,7 +241,9 @@ impl<'a> KeyFileReader<'a> {
         let wanted = kind.kind;
         let mut lines = Box::new(lines(text).skip_while(move |line| *line != wanted));
         if lines.next().is_none() {
-            return Err(kind.newer_version_error(text).unwrap_or_else(|| kind.first_line_error(first)));
+            return Err(kind
+                .newer_version_error(text)
+                .unwrap_or_else(|| kind.first_line_error(first)));
         }
         Ok(Self { what, lines, checksum: begin_checksum(kind.kind) })
     }

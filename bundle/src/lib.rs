@@ -47,27 +47,28 @@ mod verify;
 mod wraps;
 
 pub use authority::{
-    AuthorityError, AuthorityKeyOwner, MAX_AUTHORITY_KEY_BYTES, open_authority, read_authority_key_owner,
-    seal_authority,
+    AuthorityError, AuthorityKeyOwner, MAX_AUTHORITY_KEY_BYTES, open_authority,
+    read_authority_key_owner, seal_authority,
 };
 pub use blob::{BlobId, BlobOpener, BlobRef, BlobSealer, PlainBlob, SealedBlob};
 pub use config::ConfigSealer;
 pub use encoding::Encoding;
 pub use error::{OpenError, SealError};
 pub use file::SealedBundle;
-pub use identity::{BundleExpectation, Freshness, BundleIdentity, BundleOrigin, check_freshness};
+pub use identity::{BundleExpectation, BundleIdentity, BundleOrigin, Freshness, check_freshness};
 pub use key_bundle::{
-    KeyBundle, KeyRequirements, KeyBundleSecrets, check_key_bundle, open_key_bundle, seal_key_bundle,
+    KeyBundle, KeyBundleSecrets, KeyRequirements, check_key_bundle, open_key_bundle,
+    seal_key_bundle,
 };
 pub use key_file::{KeyFileError, MAX_KEY_FILE_BYTES};
 pub use keyring::{DEK_LIFETIME_MILLIS, Keyring};
 pub use keys::{ContentKey, Kek, RecoverySecret, SigningKey};
 pub use manifest::{
-    FileTime, ManifestForm, Item, ItemKey, ItemKind, BlobLocation, MAX_SOURCE_BYTES, Manifest, ManifestError,
-    Piece, Proof, ProofState, SourceMetadata, ManifestTotals, Xattr,
+    BlobLocation, FileTime, Item, ItemKey, ItemKind, MAX_SOURCE_BYTES, Manifest, ManifestError,
+    ManifestForm, ManifestTotals, Piece, Proof, ProofState, SourceMetadata, Xattr,
 };
 pub use manifest_file::{OpenedManifest, open_manifest, seal_list, seal_manifest};
-pub use manifest_merge::{ManifestItemChange, ManifestDiff, delta, diff, merge};
+pub use manifest_merge::{ManifestDiff, ManifestItemChange, delta, diff, merge};
 pub use record::MAX_BLOB_BYTES;
 pub use recovery_public::{RecoveryPublic, RecoveryPublicFile};
 pub use share::{MAX_SHARES, MIN_THRESHOLD, RecoveryShare, ShareError, ShareSet};
@@ -75,8 +76,8 @@ pub use share_set::{AttestError, CombineError, ShareDigests, SplitError, check_n
 pub use succession::PreviousRecoveryKey;
 pub use verify::{VerifiedBundle, read_header, verify_bytes, verify_file};
 pub use wraps::{
-    OpenedWraps, WrappedKeysInfo, open_wraps_with_kek, open_wraps_with_recovery, read_wrapped_keys_info,
-    seal_wraps,
+    OpenedWraps, WrappedKeysInfo, open_wraps_with_kek, open_wraps_with_recovery,
+    read_wrapped_keys_info, seal_wraps,
 };
 
 /// Checks that a bundle is encrypted with the keyring of its own lineage.

@@ -441,7 +441,9 @@ impl Manifest {
             return Err(ManifestError::Field { what: "its source statuses are out of order" });
         }
         match self.form {
-            ManifestForm::Full if self.totals != ManifestTotals::of(items.clone()) => Err(ManifestError::Totals),
+            ManifestForm::Full if self.totals != ManifestTotals::of(items.clone()) => {
+                Err(ManifestError::Totals)
+            }
             ManifestForm::Delta { base, .. } if base.is_zero() => {
                 Err(ManifestError::Field { what: "it is incremental but has no base manifest" })
             }

@@ -12,8 +12,8 @@ use proto_types::{BundleId, DekId, Sequence};
 
 use crate::blob::BlobId;
 use crate::manifest::{
-    FileTime, ManifestForm, Item, ItemKey, ItemKind, BlobLocation, Manifest, ManifestError, Piece, Proof,
-    ProofState, ManifestTotals, Xattr,
+    BlobLocation, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestError, ManifestForm,
+    ManifestTotals, Piece, Proof, ProofState, Xattr,
 };
 
 /// Maximum size of one message. It is enough for a 4 TiB item in 1 MiB blobs.
@@ -323,7 +323,9 @@ impl ManifestReader {
         match &mut manifest.form {
             ManifestForm::Delta { removed, .. } => *removed = self.removed,
             ManifestForm::Full if self.removed.is_empty() => {}
-            ManifestForm::Full => return Err(invalid_manifest("it is a full manifest but lists removed items")),
+            ManifestForm::Full => {
+                return Err(invalid_manifest("it is a full manifest but lists removed items"));
+            }
         }
         manifest.check()?;
         Ok(manifest)
@@ -350,7 +352,8 @@ impl ManifestReader {
 impl ManifestHead {
     fn from_wire(wire: HeadWire) -> Result<Self, ManifestError> {
         let bundle = |bytes: &[u8]| {
-            BundleId::from_slice(bytes).map_err(|_| invalid_manifest("a bundle ID has the wrong length"))
+            BundleId::from_slice(bytes)
+                .map_err(|_| invalid_manifest("a bundle ID has the wrong length"))
         };
         let form = if wire.base.is_empty() {
             ManifestForm::Full
@@ -358,8 +361,11 @@ impl ManifestHead {
             ManifestForm::Delta { base: bundle(&wire.base)?, removed: Vec::new() }
         };
         let proofs = wire.proofs.into_iter().map(proof_from_wire).collect::<Result<_, _>>()?;
-        let totals =
-            ManifestTotals { items: wire.total_items, files: wire.total_files, bytes: wire.total_bytes };
+        let totals = ManifestTotals {
+            items: wire.total_items,
+            files: wire.total_files,
+            bytes: wire.total_bytes,
+        };
         let manifest = Manifest {
             sequence: Sequence::new(wire.sequence),
             key_bundle: bundle(&wire.key_bundle)?,
@@ -376,7 +382,8 @@ impl ManifestHead {
                 .deks
                 .iter()
                 .map(|id| {
-                    DekId::from_slice(id).map_err(|_| invalid_manifest("a data key ID has the wrong length"))
+                    DekId::from_slice(id)
+                        .map_err(|_| invalid_manifest("a data key ID has the wrong length"))
                 })
                 .collect::<Result<_, _>>()?,
             sources: wire.sources,
@@ -472,7 +479,11 @@ fn split_message(bytes: &[u8]) -> Result<Option<MessageAndRest<'_>>, ManifestErr
     let mut rest = bytes;
     let Ok(len) = prost::encoding::decode_varint(&mut rest) else {
         // A varint has at most ten bytes, so a shorter input may be incomplete.
-        return if bytes.len() < 10 { Ok(None) } else { Err(invalid_manifest("cannot parse a length")) };
+        return if bytes.len() < 10 {
+            Ok(None)
+        } else {
+            Err(invalid_manifest("cannot parse a length"))
+        };
     };
     if len > MAX_MESSAGE_BYTES {
         return Err(invalid_manifest("a message is too long"));

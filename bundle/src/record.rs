@@ -79,7 +79,11 @@ pub(crate) enum RecordOpenError {
 
 impl RecordOpenError {
     /// Converts this to the error for a record of a manifest or key bundle.
-    pub(crate) const fn into_open_error(self, kind: proto_types::BundleKind, index: u32) -> crate::OpenError {
+    pub(crate) const fn into_open_error(
+        self,
+        kind: proto_types::BundleKind,
+        index: u32,
+    ) -> crate::OpenError {
         match self {
             Self::Damaged => crate::OpenError::Sealed { kind, index },
             Self::Newer => crate::OpenError::NewerRecord { kind, index },
@@ -96,7 +100,11 @@ pub(crate) fn open(
     limit: usize,
 ) -> Result<Zeroizing<Vec<u8>>, RecordOpenError> {
     let encoded = decrypt(key, aad, record).ok_or(RecordOpenError::Damaged)?;
-    let why = if encoding::is_newer(&encoded) { RecordOpenError::Newer } else { RecordOpenError::Damaged };
+    let why = if encoding::is_newer(&encoded) {
+        RecordOpenError::Newer
+    } else {
+        RecordOpenError::Damaged
+    };
     decoder.decode(&encoded, limit).ok_or(why)
 }
 
@@ -159,7 +167,10 @@ mod tests {
         let mut sealed =
             seal(&mut encoder, &key, b"", b"x", Encoding::Compress, &SystemRandom).unwrap();
         let mut decoder = Decoder::new();
-        assert_eq!(open(&mut decoder, &key, b"", &sealed, 0).unwrap_err(), RecordOpenError::Damaged);
+        assert_eq!(
+            open(&mut decoder, &key, b"", &sealed, 0).unwrap_err(),
+            RecordOpenError::Damaged
+        );
         let nonce: [u8; NONCE_BYTES] = sealed[4..PREFIX_BYTES].try_into().unwrap();
         let mut newer = [5, b'x'];
         let tag = cipher(&key)
@@ -169,9 +180,13 @@ mod tests {
         sealed.extend(newer);
         sealed.extend_from_slice(&tag);
         assert_eq!(open(&mut decoder, &key, b"", &sealed, 1).unwrap_err(), RecordOpenError::Newer);
-        let of_manifest = RecordOpenError::Newer.into_open_error(proto_types::BundleKind::Manifest, 0);
+        let of_manifest =
+            RecordOpenError::Newer.into_open_error(proto_types::BundleKind::Manifest, 0);
         assert_eq!(of_manifest.code(), proto_types::Code::UnsupportedVersion);
         sealed[PREFIX_BYTES] ^= 1;
-        assert_eq!(open(&mut decoder, &key, b"", &sealed, 1).unwrap_err(), RecordOpenError::Damaged);
+        assert_eq!(
+            open(&mut decoder, &key, b"", &sealed, 1).unwrap_err(),
+            RecordOpenError::Damaged
+        );
     }
 }

@@ -235,7 +235,8 @@ impl RecoveryShare {
         if data.len() > CHARACTERS {
             return Err(ShareError::TooLong);
         }
-        let checked = CheckedHrpstring::new::<Bech32m>(&written).map_err(|_| locate_typo(&written))?;
+        let checked =
+            CheckedHrpstring::new::<Bech32m>(&written).map_err(|_| locate_typo(&written))?;
         let mut bytes = Zeroizing::new([0; SHARE_BYTES]);
         for (place, byte) in bytes.iter_mut().zip(checked.byte_iter()) {
             *place = byte;

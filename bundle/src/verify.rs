@@ -31,7 +31,10 @@ pub struct VerifiedBundle {
 ///
 /// Returns the first error, in this order: not a bundle, truncation, header, expectation, body
 /// hash, records.
-pub fn verify_file(mut reader: impl Read, expect: &BundleExpectation) -> Result<VerifiedBundle, OpenError> {
+pub fn verify_file(
+    mut reader: impl Read,
+    expect: &BundleExpectation,
+) -> Result<VerifiedBundle, OpenError> {
     let mut chunk = vec![0; 64 * 1024];
     let mut tail: Vec<u8> = Vec::with_capacity(chunk.len() + MAX_TRAILER_BYTES);
     let mut scan = BodyScanner::default();

@@ -102,7 +102,10 @@ pub fn seal_wraps<W: Write>(
 }
 
 /// Verifies a wrapped keys file and returns its metadata, without decrypting it.
-pub fn read_wrapped_keys_info(file: &[u8], expect: &BundleExpectation) -> Result<WrappedKeysInfo, OpenError> {
+pub fn read_wrapped_keys_info(
+    file: &[u8],
+    expect: &BundleExpectation,
+) -> Result<WrappedKeysInfo, OpenError> {
     WrappedKeysFile::read(file, expect).map(|wraps| wraps.names())
 }
 
@@ -344,7 +347,9 @@ fn wrap_to_recovery(
         AesGcm256,
         HkdfSha256,
         RecoveryKem,
-    >(&OpModeS::Base, &public, &context, &mut RngAdapter(random))
+    >(
+        &OpModeS::Base, &public, &context, &mut RngAdapter(random)
+    )
     .map_err(|_| invalid())?;
     let mut commitment = [0; 32];
     sender.export(RECOVERY_COMMITMENT_INFO, &mut commitment).map_err(|_| SealError::Cipher)?;

@@ -86,7 +86,11 @@ pub(crate) fn classify_args(mut command: &Command, mut matches: &ArgMatches) -> 
         let takes = value_kind(&verb, option)?;
         let values = matches.get_raw(option.get_id().as_str()).into_iter().flatten();
         let values = values.map(OsString::from).collect();
-        Some(ClassifiedArg { option: option.get_long().map(|long| format!("--{long}")), takes, values })
+        Some(ClassifiedArg {
+            option: option.get_long().map(|long| format!("--{long}")),
+            takes,
+            values,
+        })
     };
     command.get_arguments().filter_map(given).collect()
 }

@@ -8,12 +8,12 @@ use clap::builder::Resettable;
 use clap::error::ErrorKind;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
-use crate::error::CliError;
 use crate::arg_kinds::{self, ClassifiedArg};
 use crate::commands::{
     about, agent, audit, backup, cluster, consul, coordinator, explain, finding, fleet, key,
     neuvector, node, operator, pending, restore, snapshot, source, status, vault,
 };
+use crate::error::CliError;
 use crate::{dev, exit_codes, help, output};
 
 /// Make encrypted backups of Kubernetes cluster configuration and secrets
@@ -266,7 +266,10 @@ fn try_parse_cli(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error
         let words = format!("the argument '--{one}' cannot be used with '--{other}'");
         return Err(command.error(ErrorKind::ArgumentConflict, words.replace('_', "-")));
     }
-    Ok(Cli { given: arg_kinds::classify_args(&command, &matches), ..Cli::from_arg_matches(&matches)? })
+    Ok(Cli {
+        given: arg_kinds::classify_args(&command, &matches),
+        ..Cli::from_arg_matches(&matches)?
+    })
 }
 
 fn usage_error(error: &clap::Error, arguments: &[OsString]) -> ParseOutcome {

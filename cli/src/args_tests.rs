@@ -68,7 +68,12 @@ fn missing(refusal: Option<&clap::Error>) -> Vec<String> {
 
 /// Returns whether the command parses with `given` plus any other required options, but without
 /// `needed`.
-fn parses_without(verb: &LeafCommand, all: &[(&Arg, &str)], given: &[(&Arg, &str)], needed: &str) -> bool {
+fn parses_without(
+    verb: &LeafCommand,
+    all: &[(&Arg, &str)],
+    given: &[(&Arg, &str)],
+    needed: &str,
+) -> bool {
     let mut given = given.to_vec();
     loop {
         let Some(refusal) = verb.parse_error(&given) else { return true };

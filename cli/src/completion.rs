@@ -13,9 +13,9 @@ use clap_complete::env::{EnvCompleter, Fish, Zsh};
 use proto_types::Code;
 
 use self::fleet::FleetCompleter;
+use crate::arg_kinds::{self, ArgValueKind};
 use crate::args::{self, Cli};
 use crate::finding_kinds;
-use crate::arg_kinds::{self, ArgValueKind};
 
 /// Environment variable that names the shell requesting completions.
 const COMPLETE_ENV_VAR: &str = "STRONGROOM_COMPLETE";
@@ -76,12 +76,18 @@ pub fn complete_if_requested() -> Option<Vec<u8>> {
             let at = std::env::var("_CLAP_COMPLETE_INDEX").ok().and_then(|at| at.parse().ok());
             at.and_then(|at| complete_with_clap(&Zsh, words, at))
         }
-        Shell::Fish => words.len().checked_sub(1).and_then(|at| complete_with_clap(&Fish, words, at)),
+        Shell::Fish => {
+            words.len().checked_sub(1).and_then(|at| complete_with_clap(&Fish, words, at))
+        }
     };
     Some(answer.unwrap_or_default())
 }
 
-fn complete_with_clap(shell: &dyn EnvCompleter, words: Vec<OsString>, at: usize) -> Option<Vec<u8>> {
+fn complete_with_clap(
+    shell: &dyn EnvCompleter,
+    words: Vec<OsString>,
+    at: usize,
+) -> Option<Vec<u8>> {
     let (mut command, mut answer) = (command(&words, at, false), Vec::new());
     let here = std::env::current_dir().ok();
     shell.write_complete(&mut command, words, here.as_deref(), &mut answer).ok()?;
@@ -98,7 +104,8 @@ fn complete_for_bash(asked: &[OsString]) -> Option<String> {
     let words = ["", "'", "\""].into_iter().find_map(split)?;
     let stays = words.last()?.strip_suffix(PLACEHOLDER)?;
     let stays = stays.strip_suffix(replaced.to_str()?).unwrap_or_default();
-    let words: Vec<OsString> = words.iter().map(|word| word.replace(PLACEHOLDER, "").into()).collect();
+    let words: Vec<OsString> =
+        words.iter().map(|word| word.replace(PLACEHOLDER, "").into()).collect();
     let at = words.len() - 1;
     let found = engine::complete(&mut command(&words, at, true), words, at, None).ok()?;
     let found: Vec<&str> = found.iter().filter_map(|found| found.get_value().to_str()).collect();
@@ -161,16 +168,22 @@ impl CompletionContext {
         let kinds = || finding_kinds::all().map(|(_, kind)| CompletionCandidate::new(kind.name));
         let codes = || Code::ALL.iter().map(|code| CompletionCandidate::new(code.as_str()));
         let takes = arg_kinds::value_kind(verb, &option);
-        let is_path =
-            matches!(takes, Some(ArgValueKind::File(_))) || option.get_value_hint() == ValueHint::AnyPath;
+        let is_path = matches!(takes, Some(ArgValueKind::File(_)))
+            || option.get_value_hint() == ValueHint::AnyPath;
         match takes {
-            Some(ArgValueKind::Cluster) => option.add(ArgValueCompleter::new(move |typed: &OsStr| {
-                fleet.clusters(&typed.to_string_lossy())
-            })),
-            Some(ArgValueKind::Point) => option.add(ArgValueCompleter::new(move |typed: &OsStr| {
-                fleet.points(&typed.to_string_lossy(), cluster.as_deref())
-            })),
-            Some(ArgValueKind::Finding) => option.add(ArgValueCandidates::new(move || kinds().collect())),
+            Some(ArgValueKind::Cluster) => {
+                option.add(ArgValueCompleter::new(move |typed: &OsStr| {
+                    fleet.clusters(&typed.to_string_lossy())
+                }))
+            }
+            Some(ArgValueKind::Point) => {
+                option.add(ArgValueCompleter::new(move |typed: &OsStr| {
+                    fleet.points(&typed.to_string_lossy(), cluster.as_deref())
+                }))
+            }
+            Some(ArgValueKind::Finding) => {
+                option.add(ArgValueCandidates::new(move || kinds().collect()))
+            }
             Some(ArgValueKind::FindingOrCode) => {
                 let topics = || [CompletionCandidate::new("exit-codes")];
                 option.add(ArgValueCandidates::new(move || {

@@ -12,10 +12,10 @@ use proto::tls::{TlsFiles, TlsMaterial};
 use proto_types::LogTime;
 
 use crate::args::GlobalArgs;
+use crate::datetime::{self, TimeArgument, TimeArgumentUsage};
 use crate::error::{CliError, Result};
 use crate::output::Screen;
 use crate::read_leases::ReadLeaseTracker;
-use crate::datetime::{self, TimeArgument, TimeArgumentUsage};
 
 /// The external dependencies of a command.
 pub struct Context {
@@ -77,7 +77,12 @@ impl Context {
 
     /// Parses the point in time passed to `option` and prints how it was interpreted. Fails if it
     /// is invalid or out of range for the option.
-    pub(crate) fn parse_time(&self, option: &str, text: &str, sense: TimeArgumentUsage<'_>) -> Result<TimeArgument> {
+    pub(crate) fn parse_time(
+        &self,
+        option: &str,
+        text: &str,
+        sense: TimeArgumentUsage<'_>,
+    ) -> Result<TimeArgument> {
         let moment = datetime::parse_time(text, sense, &self.now);
         let moment = moment.map_err(|error| CliError::usage(format!("{option}: {error}")))?;
         self.screen.note(&format!("{option} is {}", moment.said));
@@ -85,7 +90,12 @@ impl Context {
     }
 
     /// Records the certificate and client that the command uses to connect to the fleet.
-    pub(crate) fn record_credentials(&self, files: TlsFiles, tls: TlsMaterial, client: Arc<FleetClient>) {
+    pub(crate) fn record_credentials(
+        &self,
+        files: TlsFiles,
+        tls: TlsMaterial,
+        client: Arc<FleetClient>,
+    ) {
         let used = Some(ActiveCredentials { files, tls: Arc::new(tls), client });
         *self.used.lock().unwrap_or_else(PoisonError::into_inner) = used;
     }
@@ -134,7 +144,9 @@ impl Context {
             Err(_) => false,
         };
         let used = self.used.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let is_due = |used: &ActiveCredentials| is_behind || used.tls.certificate_metadata().renewal_time() <= self.env.clock.now();
+        let is_due = |used: &ActiveCredentials| {
+            is_behind || used.tls.certificate_metadata().renewal_time() <= self.env.clock.now()
+        };
         let Some(ActiveCredentials { files, tls, client }) = used.filter(is_due) else { return };
         let ask = |request| {
             let client = client.clone();
@@ -147,7 +159,9 @@ impl Context {
                 if is_behind {
                     // Report the new CA, so that the rotation no longer waits for this user.
                     client.reconnect_if_ca_changed(tls.certificate_metadata().authority);
-                    let _ = tokio::time::timeout(CA_CHECK_TIMEOUT, renewal::fetch_authorities(&client)).await;
+                    let _ =
+                        tokio::time::timeout(CA_CHECK_TIMEOUT, renewal::fetch_authorities(&client))
+                            .await;
                 }
             }
             Ok(Err(error)) => self.screen.warn(&format!("cannot renew your certificate: {error}")),

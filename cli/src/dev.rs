@@ -7,21 +7,21 @@
 pub mod compare;
 mod configs;
 mod copy;
+mod demo;
+mod disaster_recovery;
 mod events;
 mod examples;
 mod failover;
 mod fleet;
-mod disaster_recovery;
-mod progress;
+mod keyless_commit;
 mod once;
 mod pki;
 mod ports;
-mod keyless_commit;
 mod process;
+mod progress;
 mod runner;
 mod state;
 mod steps;
-mod demo;
 mod tour;
 mod wait;
 
@@ -66,7 +66,9 @@ pub struct DevArgs {
 
 pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
     let job = match (arguments.source, arguments.restore_to) {
-        (Some(source), Some(out)) => DemoMode::Once(once::OnceJob::check(&source, &out, &arguments.data)?),
+        (Some(source), Some(out)) => {
+            DemoMode::Once(once::OnceJob::check(&source, &out, &arguments.data)?)
+        }
         _ => DemoMode::Tour,
     };
     let interrupted = signals::interrupted()?;

@@ -18,7 +18,7 @@ use crate::listing;
 use crate::operator::OperatorProfile;
 use crate::operator_files::RECOVERY;
 use crate::systemd::ServerUnit;
-use crate::{key_files, datetime};
+use crate::{datetime, key_files};
 
 /// Parameters of a new enrollment token.
 #[derive(Debug, Clone, Default)]
@@ -197,9 +197,9 @@ impl TokenView {
     /// CLI.
     pub fn command_with_default_dir(&self) -> String {
         match self.operator.is_empty() {
-            true => {
-                self.command.replace("--dir DIR", &format!("--dir {}", ServerUnit::Agent.directory()))
-            }
+            true => self
+                .command
+                .replace("--dir DIR", &format!("--dir {}", ServerUnit::Agent.directory())),
             false => self.command.replace(" --dir DIR", ""),
         }
     }

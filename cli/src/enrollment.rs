@@ -165,7 +165,8 @@ async fn reenroll_agent(token: &EnrollToken, config: &Path, env: &Env) -> Result
     })?;
     let directory = config.parent().unwrap_or(Path::new(""));
     let signing = signing_key(&directory.join(&file.state_dir))?;
-    let new = AgentEnrollOptions { name: Some(file.cluster.clone()), ..AgentEnrollOptions::default() };
+    let new =
+        AgentEnrollOptions { name: Some(file.cluster.clone()), ..AgentEnrollOptions::default() };
     let files = file.tls.relative_to(directory);
     require_fleet(token, &files)?;
     let key = files.next_key()?;
@@ -199,7 +200,11 @@ async fn reenroll_agent(token: &EnrollToken, config: &Path, env: &Env) -> Result
 }
 
 /// Enrolls a user into `directory`. Returns the same errors as [`agent()`].
-pub async fn operator(token: &EnrollToken, directory: &Path, env: &Env) -> Result<EnrolledOperator> {
+pub async fn operator(
+    token: &EnrollToken,
+    directory: &Path,
+    env: &Env,
+) -> Result<EnrolledOperator> {
     StagingDir::recover(directory, operator::FILE)?;
     let new = AgentEnrollOptions::default();
     let again = directory.join(operator::FILE).exists();
@@ -207,14 +212,18 @@ pub async fn operator(token: &EnrollToken, directory: &Path, env: &Env) -> Resul
         let files = operator::OperatorProfile::load(directory)?.tls;
         require_fleet(token, &files)?;
         let key = files.next_key()?;
-        let answer = EnrollmentAttempt { token, key: &key, signing: None, new: &new, env }.send_request().await?;
+        let answer = EnrollmentAttempt { token, key: &key, signing: None, new: &new, env }
+            .send_request()
+            .await?;
         let certified = verify_response(token, &answer)?;
         replace(&files, &certified, &answer.certificate_pem, &key)?;
         (answer, certified)
     } else {
         let staging = StagingDir::resume(directory, operator::FILE)?;
         let key = joining::load_or_generate_key(&staging, KEY)?;
-        let answer = EnrollmentAttempt { token, key: &key, signing: None, new: &new, env }.send_request().await?;
+        let answer = EnrollmentAttempt { token, key: &key, signing: None, new: &new, env }
+            .send_request()
+            .await?;
         let certified = verify_response(token, &answer)?;
         staging.clear_except(&[KEY])?;
         OperatorFiles {
@@ -257,7 +266,12 @@ fn require_fleet(token: &EnrollToken, files: &TlsFiles) -> Result<()> {
     .with_remedy("pass a new directory with --dir"))
 }
 
-fn replace(files: &TlsFiles, certified: &VerifiedEnrollment, chain: &str, key: &PrivateKey) -> Result<()> {
+fn replace(
+    files: &TlsFiles,
+    certified: &VerifiedEnrollment,
+    chain: &str,
+    key: &PrivateKey,
+) -> Result<()> {
     let leaf = certificates_of(chain.as_bytes())?.remove(0);
     if !proto::authority::is_key_of(key, &leaf)? {
         return Err(untrusted_response("a certificate for a different key"));
@@ -387,7 +401,9 @@ fn verify_response(token: &EnrollToken, answer: &v1::EnrolResponse) -> Result<Ve
     let identity = Identity::from_certificate(&chain[0])?;
     let named = match &identity.party {
         Principal::Agent(cluster) => cluster.as_bytes()[..] == answer.cluster_id[..],
-        Principal::Operator { name, role } => *name == answer.name && role_word(*role) == answer.role,
+        Principal::Operator { name, role } => {
+            *name == answer.name && role_word(*role) == answer.role
+        }
         Principal::Coordinator(_) => false,
     };
     if identity.fleet != token.fleet || !named {
@@ -395,8 +411,9 @@ fn verify_response(token: &EnrollToken, answer: &v1::EnrolResponse) -> Result<Ve
     }
     let root = chain.iter().find(|der| certificate_digest(der) == token.root);
     let root = root.ok_or_else(|| untrusted_response("a root CA that does not match the token"))?;
-    let half =
-        |bytes: &[u8]| <[u8; 32]>::try_from(bytes).map_err(|_| untrusted_response("an invalid recovery key"));
+    let half = |bytes: &[u8]| {
+        <[u8; 32]>::try_from(bytes).map_err(|_| untrusted_response("an invalid recovery key"))
+    };
     let recovery = RecoveryPublic {
         hpke: half(&answer.recovery_hpke)?,
         signing: half(&answer.recovery_signing)?,
@@ -439,7 +456,11 @@ fn agent_config(answer: &v1::EnrolResponse, metrics: Option<SocketAddr>) -> Resu
         state_dir: STATE,
         recovery_key: "recovery.pub",
         metrics_listen: metrics,
-        tls: EnrolledAgentTls { ca: "tls/ca.pem", certificate: "tls/agent.pem", key: "tls/agent.key" },
+        tls: EnrolledAgentTls {
+            ca: "tls/ca.pem",
+            certificate: "tls/agent.pem",
+            key: "tls/agent.key",
+        },
     };
     let text = toml::to_string(&config)
         .map_err(|error| CliError::new(Code::Internal, format!("{CONFIG}: {error}")))?;

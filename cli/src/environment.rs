@@ -22,7 +22,9 @@ pub fn settings() -> Result<Vec<(String, String)>> {
     select_settings(all)
 }
 
-fn select_settings(variables: impl IntoIterator<Item = (String, String)>) -> Result<Vec<(String, String)>> {
+fn select_settings(
+    variables: impl IntoIterator<Item = (String, String)>,
+) -> Result<Vec<(String, String)>> {
     let known = cli_variables();
     let mut settings = Vec::new();
     for (name, value) in variables {

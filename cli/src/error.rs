@@ -6,10 +6,10 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
+use agent::escape::{self, plain, plain_json, plain_lines};
 use agent::opened::PointError;
 use agent::point_store::StoreError;
 use agent::restore::RestoreError;
-use agent::escape::{self, plain, plain_json, plain_lines};
 use proto::ApiError;
 use proto::input_file;
 use proto_types::Code;

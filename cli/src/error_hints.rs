@@ -8,14 +8,18 @@ use std::path::Path;
 use agent::escape;
 use proto_types::Code;
 
+use crate::arg_kinds::{ArgValueKind, ClassifiedArg};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::file_kind::{self, FileKind};
 use crate::names;
-use crate::arg_kinds::{ClassifiedArg, ArgValueKind};
 
 /// Returns `error` with a more specific message or remedy, if the arguments suggest one.
-pub(crate) async fn refine_error(error: CliError, given: &[ClassifiedArg], context: &Context) -> CliError {
+pub(crate) async fn refine_error(
+    error: CliError,
+    given: &[ClassifiedArg],
+    context: &Context,
+) -> CliError {
     if let Some(wrong) = wrong_file(&error, given) {
         return wrong;
     }
@@ -42,7 +46,9 @@ pub(crate) async fn refine_error(error: CliError, given: &[ClassifiedArg], conte
 }
 
 /// Yields each file argument with its option and the file kinds that the option accepts.
-fn files(given: &[ClassifiedArg]) -> impl Iterator<Item = (&ClassifiedArg, &'static [FileKind], &Path)> {
+fn files(
+    given: &[ClassifiedArg],
+) -> impl Iterator<Item = (&ClassifiedArg, &'static [FileKind], &Path)> {
     let of_files = given.iter().filter_map(|given| match given.takes {
         ArgValueKind::File(kinds) => Some((given, kinds)),
         _ => None,
@@ -78,7 +84,8 @@ fn wrong_file(error: &CliError, all: &[ClassifiedArg]) -> Option<CliError> {
         };
         let (what, source) = wanted.description();
         let option = given.option.as_ref().map(|option| format!("{option}: ")).unwrap_or_default();
-        let takes_it = |other: &&ClassifiedArg| matches!(other.takes, ArgValueKind::File(of) if of[0] == is);
+        let takes_it =
+            |other: &&ClassifiedArg| matches!(other.takes, ArgValueKind::File(of) if of[0] == is);
         let other = all.iter().find(takes_it).and_then(|other| other.option.as_ref());
         let other =
             other.map(|other| format!("; this file belongs with {other}")).unwrap_or_default();
@@ -89,7 +96,9 @@ fn wrong_file(error: &CliError, all: &[ClassifiedArg]) -> Option<CliError> {
 
 /// Returns the known cluster name that is closest to an unknown one in the arguments.
 fn suggest_cluster<'k>(given: &[ClassifiedArg], known: &[&'k str]) -> Option<&'k str> {
-    let named = given.iter().filter(|given| matches!(given.takes, ArgValueKind::Cluster | ArgValueKind::Point));
+    let named = given
+        .iter()
+        .filter(|given| matches!(given.takes, ArgValueKind::Cluster | ArgValueKind::Point));
     let values = named.flat_map(|given| &given.values).filter_map(|value| value.to_str());
     let names = values.flat_map(|value| value.split(',')).filter_map(|of| of.split('@').next());
     names

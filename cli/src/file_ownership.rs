@@ -89,8 +89,11 @@ fn chown_recursive(directory: &OwnedFd, (uid, gid): (u32, u32)) -> io::Result<u6
         // Skip symlinks, sockets and entries that were just removed.
         let Ok(found) = open(directory, name) else { continue };
         let is_directory = FileType::from_raw_mode(fstat(&found)?.st_mode) == FileType::Directory;
-        given +=
-            if is_directory { chown_recursive(&found, (uid, gid))? } else { chown_entry(&found, (uid, gid))? };
+        given += if is_directory {
+            chown_recursive(&found, (uid, gid))?
+        } else {
+            chown_entry(&found, (uid, gid))?
+        };
     }
     Ok(given)
 }

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use bundle::{RecoveryPublic, RecoverySecret, open_authority, seal_authority};
 use coordinator::config::SharedFleetSettings;
-use proto::authority::{IntermediateCa, PrivateKey, RootCa, CertificateTerms, certificate_pem};
+use proto::authority::{CertificateTerms, IntermediateCa, PrivateKey, RootCa, certificate_pem};
+use proto::ca_rotation::FormerRoot;
 use proto::env::Env;
 use proto::identity::{Identity, Principal, Role};
-use proto::ca_rotation::FormerRoot;
 use proto::tls::ClientTls;
 use proto_types::{FleetId, NodeId};
 

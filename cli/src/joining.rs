@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use bundle::RecoveryPublic;
-use coordinator::config::{SharedFleetSettings, SettingsFile};
+use coordinator::config::{SettingsFile, SharedFleetSettings};
 use proto::authority::{
     IntermediateCa, PrivateKey, certificate_digest, certificate_pem, certificates_of,
 };

@@ -2,23 +2,26 @@
 //! crate is only the user interface to the other crates. See `docs/commands.md` for output and exit
 //! codes, and `docs/configuration.md` for files.
 
-mod error_hints;
+mod arg_kinds;
 pub mod args;
+pub mod commands;
 pub mod completion;
 pub mod config_file;
 pub mod context;
 pub mod coordinator_files;
+pub mod datetime;
 pub mod dev;
 pub mod enroll_token;
 pub mod enroll_token_issuer;
 pub mod enrollment;
 pub mod environment;
 pub mod error;
+mod error_hints;
 pub mod exit_codes;
 mod file_kind;
+pub mod file_ownership;
 pub mod finding_kinds;
 pub mod fleet_bootstrap;
-pub mod open_file_limit;
 mod help;
 pub mod join_token;
 pub mod joining;
@@ -27,11 +30,11 @@ mod listing;
 pub mod log_file;
 mod names;
 mod offline_store;
+pub mod open_file_limit;
 pub mod operator;
 pub mod operator_files;
 pub mod out_file;
 pub mod output;
-pub mod file_ownership;
 pub mod private_file;
 pub mod progress;
 mod read_leases;
@@ -42,12 +45,9 @@ mod share_entry;
 pub mod signals;
 pub mod size;
 pub mod staging;
-mod arg_kinds;
-pub mod telemetry;
 pub mod systemd;
-pub mod commands;
+pub mod telemetry;
 pub mod views;
-pub mod datetime;
 
 use args::{Cli, Command};
 use context::Context;

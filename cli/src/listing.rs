@@ -14,7 +14,10 @@ use crate::selector::Selector;
 
 const STATUS: &str = "getting the fleet status";
 
-async fn get_status(client: &Client, request: v1::GetStatusRequest) -> Result<v1::GetStatusResponse> {
+async fn get_status(
+    client: &Client,
+    request: v1::GetStatusRequest,
+) -> Result<v1::GetStatusResponse> {
     let asked = client
         .call(STATUS, |channel| async move { FleetClient::new(channel).get_status(request).await });
     Ok(asked.await?)
@@ -88,7 +91,10 @@ pub(crate) async fn holds(client: &Client, stale: bool) -> Result<Vec<v1::HeldPo
     Ok(listed.await?.holds)
 }
 
-pub(crate) async fn enrollments(client: &Client, stale: bool) -> Result<v1::ListEnrolmentsResponse> {
+pub(crate) async fn enrollments(
+    client: &Client,
+    stale: bool,
+) -> Result<v1::ListEnrolmentsResponse> {
     let request = v1::ListEnrolmentsRequest { stale, ..Default::default() };
     let listed = client.all_pages("listing enrollments", request, |channel, request| async move {
         EnrolmentClient::new(channel).list_enrolments(request).await

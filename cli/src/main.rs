@@ -25,7 +25,9 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     match args::parse(std::env::args_os()) {
-        ParseOutcome::Print(text) => report_and_exit_code(Screen::for_process(Format::Table).text(&text), Format::Table),
+        ParseOutcome::Print(text) => {
+            report_and_exit_code(Screen::for_process(Format::Table).text(&text), Format::Table)
+        }
         ParseOutcome::Refused(error, format) => report_and_exit_code(Err(error), format),
         ParseOutcome::Run(cli) => {
             let format = cli.global.output;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use agent::export::ExportError;
-use agent::point_store::{RecencyClaim, PointInfo, PointStore, StoreError};
+use agent::point_store::{PointInfo, PointStore, RecencyClaim, StoreError};
 use bytes::Bytes;
 use coordinator::offline::OfflineDataDir;
 use futures::StreamExt;

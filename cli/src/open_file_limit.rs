@@ -10,7 +10,8 @@ const MAX_OPEN_FILES: u64 = 1 << 20;
 /// limit.
 pub fn raise() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let (now, most) = (current.unwrap_or(u64::MAX), maximum.unwrap_or(u64::MAX).min(MAX_OPEN_FILES));
+    let (now, most) =
+        (current.unwrap_or(u64::MAX), maximum.unwrap_or(u64::MAX).min(MAX_OPEN_FILES));
     if now >= most {
         return now;
     }

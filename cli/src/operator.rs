@@ -143,7 +143,8 @@ impl OperatorProfile {
         let policy =
             RetryPolicy { total_timeout: RETRY_TIMEOUT, call_timeout, ..RetryPolicy::default() };
         let (env, coordinators) = (context.env.clone(), self.coordinators.clone());
-        let client = FleetClient::with_address_cache(env, coordinators, &tls, policy, self.met.clone())?;
+        let client =
+            FleetClient::with_address_cache(env, coordinators, &tls, policy, self.met.clone())?;
         context.record_credentials(self.tls.clone(), tls, client.clone());
         Ok(client)
     }

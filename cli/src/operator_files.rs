@@ -47,7 +47,11 @@ impl OperatorFiles<'_> {
         private_file::make_directory(directory)?;
         let config = NewOperatorToml {
             coordinators: &self.coordinators,
-            tls: OperatorTlsSection { ca: "ca.pem", certificate: "operator.pem", key: "operator.key" },
+            tls: OperatorTlsSection {
+                ca: "ca.pem",
+                certificate: "operator.pem",
+                key: "operator.key",
+            },
         };
         let text = toml::to_string(&config)
             .map_err(|error| CliError::new(Code::Internal, format!("operator.toml: {error}")))?;

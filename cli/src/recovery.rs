@@ -62,8 +62,14 @@ impl LoadedRecoveryKey {
         if shares.share.is_empty() {
             return Ok(None);
         }
-        reconstruct(&shares.share.iter().map(|path| ProvidedShare::read(path)).collect::<Result<Vec<_>>>()?)
-            .map(Some)
+        reconstruct(
+            &shares
+                .share
+                .iter()
+                .map(|path| ProvidedShare::read(path))
+                .collect::<Result<Vec<_>>>()?,
+        )
+        .map(Some)
     }
 
     /// Returns `WRONG_KEY` unless the key's fingerprint is `expected`. `whose` names the encrypted
@@ -111,7 +117,9 @@ impl LoadedRecoveryKey {
 
     const fn other_key_remedy(&self) -> &'static str {
         match &self.origin {
-            RecoveryKeyOrigin::File(_) => "pass the recovery key that the fleet was initialized with",
+            RecoveryKeyOrigin::File(_) => {
+                "pass the recovery key that the fleet was initialized with"
+            }
             RecoveryKeyOrigin::Shares(_) => {
                 "pass shares of the expected recovery key; each share and its recovery.pub show \
                  the start of the key's fingerprint"
@@ -150,9 +158,12 @@ pub(crate) fn reject_inline_share(path: &Path) -> Result<()> {
 fn reconstruct(given: &[ProvidedShare]) -> Result<LoadedRecoveryKey> {
     let places: Vec<&str> = given.iter().map(|given| given.place.as_str()).collect();
     let shares: Vec<&RecoveryShare> = given.iter().map(|given| &given.share).collect();
-    let secret = RecoverySecret::from_shares(&shares).map_err(|error| combine_error(&error, &places))?;
+    let secret =
+        RecoverySecret::from_shares(&shares).map_err(|error| combine_error(&error, &places))?;
     match shares.first() {
-        Some(first) => Ok(LoadedRecoveryKey { secret, origin: RecoveryKeyOrigin::Shares(*first.set()) }),
+        Some(first) => {
+            Ok(LoadedRecoveryKey { secret, origin: RecoveryKeyOrigin::Shares(*first.set()) })
+        }
         None => Err(combine_error(&CombineError::None, &places)),
     }
 }

@@ -29,7 +29,8 @@ pub(crate) fn read_shares() -> Result<Vec<ProvidedShare>> {
 
 /// Reads exactly one share.
 pub(crate) fn read_one_share() -> Result<ProvidedShare> {
-    let given = if std::io::stdin().is_terminal() { prompt_for_shares(Some(1))? } else { read_lines()? };
+    let given =
+        if std::io::stdin().is_terminal() { prompt_for_shares(Some(1))? } else { read_lines()? };
     let mut given = given.into_iter();
     match (given.next(), given.next()) {
         (Some(share), None) => Ok(share),

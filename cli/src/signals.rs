@@ -83,7 +83,8 @@ impl ShutdownSignal {
 /// `dev` even if `dev` is killed.
 pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<ShutdownSignal> {
     let mut heard = subscribe(&SIGNAL_ACTIONS)?;
-    let ending = ShutdownSignal { in_order: CancellationToken::new(), at_once: CancellationToken::new() };
+    let ending =
+        ShutdownSignal { in_order: CancellationToken::new(), at_once: CancellationToken::new() };
     let told = ending.clone();
     tokio::spawn(async move {
         let mut asked: Option<Instant> = None;

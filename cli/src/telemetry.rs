@@ -65,7 +65,8 @@ fn parse_filter(text: &str) -> std::result::Result<EnvFilter, String> {
         // Accept the name that syslog and Python use.
         if part.eq_ignore_ascii_case("warning") {
             Ok("warn")
-        } else if is_word && part.parse::<LevelFilter>().is_err() && !KNOWN_TARGETS.contains(&part) {
+        } else if is_word && part.parse::<LevelFilter>().is_err() && !KNOWN_TARGETS.contains(&part)
+        {
             Err(format!("{part:?} is not a log level"))
         } else {
             Ok(part)

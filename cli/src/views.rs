@@ -6,23 +6,25 @@
 mod audit;
 mod cluster;
 mod fleet;
+mod health_summary;
 mod point;
 pub(crate) mod policy;
 pub(crate) mod restore;
-mod health_summary;
 
-pub use audit::{ActorView, EntryView, AuditPositionView, SubjectView, entry_rows};
+pub use audit::{ActorView, AuditPositionView, EntryView, SubjectView, entry_rows};
 pub use cluster::{ClusterView, cluster_rows, revoked_line};
-pub use fleet::{VoterChangeView, ClusterStatusView, FindingView, NodeView, StatusView, finding_rows};
-pub use point::{BundleView, PointView, ProofView, point_rows, status_word, time_skew_warning};
+pub use fleet::{
+    ClusterStatusView, FindingView, NodeView, StatusView, VoterChangeView, finding_rows,
+};
 pub use health_summary::{HealthProblem, HealthSummary, first_names};
+pub use point::{BundleView, PointView, ProofView, point_rows, status_word, time_skew_warning};
 
 use proto_types::{ByteCount, LogTime};
 use serde::Serialize;
 
+use crate::datetime;
 use crate::error::Result;
 use crate::output::Screen;
-use crate::datetime;
 
 /// Like [`Screen::show`], but also prints warnings. In text output they come last, so that a long
 /// table cannot scroll them off the screen.

@@ -38,7 +38,13 @@ struct ReceivedAgentHeartbeat {
 
 impl AgentHeartbeatRegistry {
     /// Records a heartbeat received at `now_ms`.
-    pub(crate) fn record(&self, cluster: ClusterId, agent: HeardAgent, now_ms: u64, gathered: bool) {
+    pub(crate) fn record(
+        &self,
+        cluster: ClusterId,
+        agent: HeardAgent,
+        now_ms: u64,
+        gathered: bool,
+    ) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let heard = all.entry(cluster).or_default();
         let place = place(&agent);
@@ -67,11 +73,18 @@ impl AgentHeartbeatRegistry {
     }
 
     /// Returns whether the other coordinators must be queried before this agent gets a response.
-    pub(crate) fn needs_peer_query(&self, cluster: ClusterId, asks: &AgentProcess, now_ms: u64) -> bool {
+    pub(crate) fn needs_peer_query(
+        &self,
+        cluster: ClusterId,
+        asks: &AgentProcess,
+        now_ms: u64,
+    ) -> bool {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let known = all.get(&cluster).into_iter().flatten();
         let mut known = known.filter(|known| place(&known.agent) == asks.place_id);
-        let is_fresh = |known: &ReceivedAgentHeartbeat| now_ms.saturating_sub(known.gathered_ms) < PEER_QUERY_INTERVAL_MS;
+        let is_fresh = |known: &ReceivedAgentHeartbeat| {
+            now_ms.saturating_sub(known.gathered_ms) < PEER_QUERY_INTERVAL_MS
+        };
         !asks.acts || !known.next().is_some_and(is_fresh)
     }
 }
@@ -101,7 +114,8 @@ pub(crate) fn preferred_agent<'a>(
 ) -> Option<&'a HeardAgent> {
     let mut here = heard.iter().filter(|agent| place(agent) == asks.place_id);
     let acted = |agent: &HeardAgent| agent.process.as_ref().is_some_and(|process| process.acts);
-    let acts = asks.acts || here.any(|agent| agent.silent_ms < HEARTBEAT_TIMEOUT_MS && acted(agent));
+    let acts =
+        asks.acts || here.any(|agent| agent.silent_ms < HEARTBEAT_TIMEOUT_MS && acted(agent));
     // If two agents became active without knowing of each other, the older one wins.
     let rank = |acts: bool, process: &'a AgentProcess| {
         (acts, Reverse(process.started_ms), &process.place_id[..])

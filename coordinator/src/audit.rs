@@ -4,10 +4,10 @@
 //! Authentication identifies the sender once and stores it in a task-local context. The sender
 //! reaches the log from there, so a handler cannot omit it.
 
-mod store;
-mod repair;
 mod recent_reads;
 mod refusals;
+mod repair;
+mod store;
 
 use std::cell::RefCell;
 
@@ -15,12 +15,15 @@ use proto_types::Code;
 
 /// Encodes entries for programs that verify an audit export.
 pub use coordinator_core::codec::encode_audit_entry;
-pub use coordinator_core::{Actor, AuditEntry, AuditHead, OperatorRole, AuditSender, AuditSubject};
+pub use coordinator_core::{Actor, AuditEntry, AuditHead, AuditSender, AuditSubject, OperatorRole};
 
-pub(crate) use store::{AuditStore, HashedAuditEntry, ENTRIES_PER_SEGMENT, AuditSegmentError, with_chain_hashes, last_entry_number};
-pub(crate) use repair::verify_and_repair;
 pub(crate) use recent_reads::RecentReads;
 pub(crate) use refusals::{RefusalBuffer, record_refusals};
+pub(crate) use repair::verify_and_repair;
+pub(crate) use store::{
+    AuditSegmentError, AuditStore, ENTRIES_PER_SEGMENT, HashedAuditEntry, last_entry_number,
+    with_chain_hashes,
+};
 
 tokio::task_local! {
     static ASKED: RefCell<AuditContext>;

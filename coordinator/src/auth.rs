@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-use coordinator_core::{Actor, OperatorRole, PrincipalId, AuditSender, State};
+use coordinator_core::{Actor, AuditSender, OperatorRole, PrincipalId, State};
 use proto::ApiError;
 use proto::authority::CertificateMetadata;
 use proto::identity::{Identity, Principal, Role};
@@ -77,7 +77,8 @@ impl ClientCertificateCache {
             return Ok(certified.clone());
         }
         let facts = CertificateMetadata::of(leaf)?;
-        let certified = ParsedClientCertificate { identity: Identity::from_certificate(leaf)?, facts, sha256 };
+        let certified =
+            ParsedClientCertificate { identity: Identity::from_certificate(leaf)?, facts, sha256 };
         if known.len() >= CERTIFICATES_MAX {
             known.clear();
         }
@@ -99,7 +100,9 @@ impl Caller {
     /// Identifies the caller from the connection's certificate, which [`crate::revocation`] has
     /// already parsed.
     pub(crate) fn of<T>(request: &Request<T>, fleet: FleetId) -> Result<Self, ApiError> {
-        if let Some(ParsedClientCertificate { identity, facts, sha256 }) = request.extensions().get().cloned() {
+        if let Some(ParsedClientCertificate { identity, facts, sha256 }) =
+            request.extensions().get().cloned()
+        {
             return Self::from_identity(identity, sha256, facts, fleet);
         }
         // Parsing failed earlier, so parse again to get the error.
@@ -107,7 +110,8 @@ impl Caller {
         let leaf = certificates.first().ok_or_else(|| {
             ApiError::new(Code::Unauthenticated, "the client certificate chain is empty")
         })?;
-        let ParsedClientCertificate { identity, facts, sha256 } = ClientCertificateCache::default().read(leaf)?;
+        let ParsedClientCertificate { identity, facts, sha256 } =
+            ClientCertificateCache::default().read(leaf)?;
         Self::from_identity(identity, sha256, facts, fleet)
     }
 
@@ -153,7 +157,8 @@ impl Caller {
         }
         // A removed coordinator gets a more specific error elsewhere.
         let is_coordinator = matches!(self.party, Principal::Coordinator(_));
-        if !is_coordinator && state.is_certificate_revoked(&self.party_id(), self.facts.generation) {
+        if !is_coordinator && state.is_certificate_revoked(&self.party_id(), self.facts.generation)
+        {
             return Err(revocation::revoked_error());
         }
         Ok(())
@@ -313,7 +318,10 @@ mod tests {
         let cluster = ClusterId::from_bytes([7; 16]);
         assert_eq!(caller(Principal::Agent(cluster)).sender(via).actor, Actor::Agent(cluster));
         let node = NodeId::new(1);
-        assert_eq!(caller(Principal::Coordinator(node)).sender(via).actor, Actor::Coordinator(node));
+        assert_eq!(
+            caller(Principal::Coordinator(node)).sender(via).actor,
+            Actor::Coordinator(node)
+        );
     }
 
     #[test]

@@ -7,19 +7,19 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use coordinator_core::finding_kinds::AUTHORITY_EXPIRES;
-use coordinator_core::{Command, Outcome, SetAuthority, State, FindingHandle};
+use coordinator_core::{Command, FindingHandle, Outcome, SetAuthority, State};
 use proto::ApiError;
-use proto::authority::{IntermediateCa, EXPIRY_WARNING_MS};
+use proto::authority::{EXPIRY_WARNING_MS, IntermediateCa};
 use proto::input_file::InputLimit;
 use proto_types::{Code, LogTime, Severity, count};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
+use crate::ca_rotation;
 use crate::config::AuthorityFiles;
 use crate::first_admin::FirstAdmin;
 use crate::raft::RaftNode;
 use crate::service::core_request;
-use crate::ca_rotation;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 

@@ -2,7 +2,7 @@ use coordinator_core::{
     InitFleet, LogContext, OperatorRole, PrincipalId, RaiseLevel, RecoveryPublicKey, Request,
     RevokeParty, Voters, apply,
 };
-use proto::authority::{PrivateKey, CertificateTerms};
+use proto::authority::{CertificateTerms, PrivateKey};
 use proto::identity::{Identity, Principal, Role};
 use proto_types::env::SystemRandom;
 use proto_types::{FleetId, Level, LogIndex};

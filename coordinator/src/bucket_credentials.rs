@@ -25,7 +25,11 @@ pub(crate) async fn watch_credentials(env: &Env, bucket: Option<(BucketConfig, B
     let mut known = BucketCredentialsTracker::default();
     loop {
         let config = config.clone();
-        let read = env.blocking("read the bucket's credentials", move || BucketCredentialsSnapshot::read(&config)).await;
+        let read = env
+            .blocking("read the bucket's credentials", move || {
+                BucketCredentialsSnapshot::read(&config)
+            })
+            .await;
         let read = read.map_err(|error| ApiError::new(Code::Internal, error.to_string()));
         match read.flatten().and_then(|said| known.observe(said)) {
             Ok(Some(now)) => bucket.use_credentials_of(&now),
@@ -116,13 +120,18 @@ mod tests {
         let options = options.into_iter().filter(|_| !secret.is_empty()).collect();
         // The bucket is only opened; nothing is written.
         let url = format!("file://{}", std::env::temp_dir().display());
-        BucketCredentialsSnapshot { settings: BucketSettings { url, options, ..Default::default() }, keys: Vec::new() }
+        BucketCredentialsSnapshot {
+            settings: BucketSettings { url, options, ..Default::default() },
+            keys: Vec::new(),
+        }
     }
 
     #[tokio::test]
     async fn bucket_credentials_apply_after_two_identical_reads() {
         let mut known = BucketCredentialsTracker::default();
-        let mut hear = |secret: &str| known.observe(snapshot_with_secret(secret)).map(|bucket| bucket.is_some());
+        let mut hear = |secret: &str| {
+            known.observe(snapshot_with_secret(secret)).map(|bucket| bucket.is_some())
+        };
         assert!(!hear("old").unwrap());
         assert!(hear("old").unwrap());
         assert!(!hear("old").unwrap());

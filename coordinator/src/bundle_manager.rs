@@ -5,28 +5,28 @@
 //! only while its upload lease is live in a state applied at least up to the lease's index. The
 //! leftovers of an ended upload are deleted only under the same lock.
 
-mod ledger_flush;
 mod bucket;
+mod bucket_probe;
 mod bucket_scrub;
-mod inline_bundles;
 mod catalog;
 mod claim;
-mod storage_errors;
+mod damaged_snapshots;
+mod disk_space;
 mod erase;
 mod fan_out;
-mod migration;
+mod gc;
+mod housekeeping;
+mod inline_bundles;
 mod inventory;
+mod ledger_flush;
 mod marker;
-mod damaged_snapshots;
+mod migration;
 mod read;
 mod read_back;
 mod receive;
 mod repair;
-mod disk_space;
 mod scrub;
-mod bucket_probe;
-mod housekeeping;
-mod gc;
+mod storage_errors;
 mod upload;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -41,19 +41,19 @@ use proto::env::Env;
 use proto_types::{BundleId, Code, LeaseId, LogIndex, NodeId, SignedHeader};
 use storage::bundles::{BucketBundleStore, BundleStore};
 use storage::disk::ReservedDisk;
-use storage::ledger::{LedgerBundleRow, Ledger};
+use storage::ledger::{Ledger, LedgerBundleRow};
 use storage::snapshots::SnapshotStore;
 use tokio::sync::{Notify, watch};
 
 use crate::peers::Peers;
 use crate::raft::RaftNode;
 
-pub(crate) use inline_bundles::{InlineBundleGuard, InlineBundleWriter, InlineBundleError};
-pub(crate) use erase::run_erasures;
-pub(crate) use migration::maintain_bucket;
-pub(crate) use inventory::BucketListingResult;
 pub(crate) use disk_space::classify_disk_full_exit;
-pub(crate) use housekeeping::{run_housekeeping, findings_of_removed_nodes};
+pub(crate) use erase::run_erasures;
+pub(crate) use housekeeping::{findings_of_removed_nodes, run_housekeeping};
+pub(crate) use inline_bundles::{InlineBundleError, InlineBundleGuard, InlineBundleWriter};
+pub(crate) use inventory::BucketListingResult;
+pub(crate) use migration::maintain_bucket;
 
 /// A stream of encrypted bundle chunks of at most 1 MiB each.
 pub(crate) type BundleChunkStream = Pin<Box<dyn Stream<Item = Result<Bytes, ApiError>> + Send>>;

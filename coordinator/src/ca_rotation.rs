@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use coordinator_core::{Command, KeysCommand, PrincipalId, State};
 use proto::authority::IntermediateCa;
-use proto::env::Env;
 use proto::ca_rotation::{CaHistory, FormerRoot};
+use proto::env::Env;
 use proto::tls::{TlsFiles, TlsMaterial};
 use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
@@ -78,7 +78,8 @@ pub(crate) async fn own_authorities(
     // Update the peer connections before recording the move, after which the previous CA may be
     // retired.
     peers.reconnect_on_ca_change(tls.certificate_metadata().authority);
-    record_presented_ca(raft, PrincipalId::Coordinator(this), tls.certificate_metadata().authority).await?;
+    record_presented_ca(raft, PrincipalId::Coordinator(this), tls.certificate_metadata().authority)
+        .await?;
     Ok(Some(advertised_authorities(&state, &authority.intermediate())))
 }
 
@@ -143,7 +144,9 @@ async fn fetch_and_adopt(
 }
 
 /// Parses a CA from the message that coordinators exchange.
-pub(crate) fn decode_authority(message: v1::CoordinatorsAuthority) -> Result<IntermediateCa, ApiError> {
+pub(crate) fn decode_authority(
+    message: v1::CoordinatorsAuthority,
+) -> Result<IntermediateCa, ApiError> {
     let key = Zeroizing::new(message.authority_key_pem);
     IntermediateCa::from_pem(message.authority_pem.as_bytes(), &key)
 }

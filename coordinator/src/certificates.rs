@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::CERTIFICATE_EXPIRES;
 use coordinator_core::{
-    Command, Outcome, PrincipalId, PrincipalRow, RecordCertificate, FindingScope, State, FindingHandle,
+    Command, FindingHandle, FindingScope, Outcome, PrincipalId, PrincipalRow, RecordCertificate,
+    State,
 };
 use proto::ApiError;
 use proto::authority::CertificateTerms;
@@ -18,11 +19,11 @@ use proto::tls::TlsMaterial;
 use proto_types::{Code, LogTime, Severity};
 
 use crate::authority::Authority;
+use crate::ca_rotation;
 use crate::config::Config;
 use crate::peers::Peers;
 use crate::raft::RaftNode;
 use crate::service::core_request;
-use crate::ca_rotation;
 
 /// Maximum number of findings that the leader changes in one round.
 const FINDINGS_PER_ROUND_MAX: usize = 32;
@@ -41,7 +42,9 @@ pub(crate) async fn maintain_own_certificate(
         let Some(authority) = authority else { return std::future::pending().await };
         let ask =
             async |request: Vec<u8>| certify_own(config, env, tls, authority, raft, request).await;
-        let look = async || ca_rotation::own_authorities(config.node_id, authority, tls, raft, peers).await;
+        let look = async || {
+            ca_rotation::own_authorities(config.node_id, authority, tls, raft, peers).await
+        };
         let mut newer = authority.watch();
         let mut changes = raft.watch();
         loop {
@@ -106,7 +109,8 @@ async fn certify_own(
 
 /// Returns the commands that raise or clear expiry findings for agent and user certificates.
 pub(crate) fn expiry_finding_commands(state: &State, now: LogTime) -> Vec<Command> {
-    let told = state.principals().filter(|(party, _)| !matches!(party, PrincipalId::Coordinator(_)));
+    let told =
+        state.principals().filter(|(party, _)| !matches!(party, PrincipalId::Coordinator(_)));
     let owed = told.filter_map(|(party, row)| {
         let PrincipalRow { since, ends, .. } = *row;
         finding(state, party, since, ends, now)
@@ -125,7 +129,9 @@ fn finding(
     let finding = match party {
         PrincipalId::Coordinator(node) => FindingHandle::of_node(&CERTIFICATE_EXPIRES, *node),
         PrincipalId::Agent(cluster) => FindingHandle::of_cluster(&CERTIFICATE_EXPIRES, *cluster),
-        PrincipalId::Operator(name) => FindingHandle::new(&CERTIFICATE_EXPIRES, FindingScope::Fleet, name),
+        PrincipalId::Operator(name) => {
+            FindingHandle::new(&CERTIFICATE_EXPIRES, FindingScope::Fleet, name)
+        }
     };
     let standing = finding.open_finding(state).map(|standing| standing.severity);
     // A revoked principal has no expiry time.
@@ -185,7 +191,11 @@ mod tests {
         };
         let at = |hours: u64| begins.plus_millis(hours * 3_600_000);
         run_at(&mut state, begins, record(0, at(60)));
-        assert_eq!(expiry_finding_commands(&state, at(49)), [], "it renews itself at two thirds of its life");
+        assert_eq!(
+            expiry_finding_commands(&state, at(49)),
+            [],
+            "it renews itself at two thirds of its life"
+        );
         let raised = expiry_finding_commands(&state, at(50));
         let [Command::RaiseFinding(finding)] = &raised[..] else { panic!("{raised:?}") };
         assert_eq!((&*finding.key.kind, &*finding.key.subject), ("certificate-expires", "ann"));

@@ -19,7 +19,7 @@ use serde::Deserialize;
 
 use crate::peer_heartbeat::levels::FeatureLevelRange;
 pub use certificates::CertificatesConfig;
-pub use settings::{SharedFleetSettings, SettingsFile};
+pub use settings::{SettingsFile, SharedFleetSettings};
 use targets::SnapshotsFile;
 pub use targets::{BucketConfig, SnapshotsConfig};
 
@@ -367,8 +367,8 @@ impl Config {
             return Self::parse(&text, directory).map_err(failed);
         }
         let names = environment::names(&overrides);
-        let mut table: toml::Table =
-            toml::from_str(&text).map_err(|error| failed(vec![describe_toml_error(&text, &error)]))?;
+        let mut table: toml::Table = toml::from_str(&text)
+            .map_err(|error| failed(vec![describe_toml_error(&text, &error)]))?;
         environment::apply(&mut table, overrides).map_err(failed)?;
         let sections = settings::sections_of(&table);
         RawCoordinatorConfig::deserialize(toml::Value::Table(table))
@@ -395,7 +395,11 @@ impl Config {
         SharedFleetSettings::read(self.sections.clone(), &self.directory)
     }
 
-    fn check(file: RawCoordinatorConfig, sections: toml::Table, directory: &Path) -> Result<Self, Vec<String>> {
+    fn check(
+        file: RawCoordinatorConfig,
+        sections: toml::Table,
+        directory: &Path,
+    ) -> Result<Self, Vec<String>> {
         let mut problems = Vec::new();
         let mut hex32 = |key: &str, text: &str| {
             let mut bytes = [0; 32];

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use coordinator_core::finding_kinds::CONNECTIONS_SCARCE;
-use coordinator_core::{Command, Outcome, State, FindingHandle};
+use coordinator_core::{Command, FindingHandle, Outcome, State};
 use proto::serving::{ConnectionLimits, ConnectionTracker, ConnectionUsage};
 use proto_types::NodeId;
 
@@ -24,7 +24,9 @@ pub(crate) async fn watch(raft: &RaftNode, doors: ConnectionLimits, held: &Conne
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let state = raft.local().state;
-        let Some(command) = finding_command(&state, raft.this(), doors.usage(held)) else { continue };
+        let Some(command) = finding_command(&state, raft.this(), doors.usage(held)) else {
+            continue;
+        };
         match raft.propose(core_request(None, command)).await {
             Ok((Outcome::Refused(refusal), _)) => {
                 tracing::warn!(%refusal, "the connection limit finding was rejected");
@@ -39,7 +41,11 @@ pub(crate) async fn watch(raft: &RaftNode, doors: ConnectionLimits, held: &Conne
 }
 
 /// Returns the command that raises or clears the finding, if one is needed. Has no side effects.
-fn finding_command(state: &State, this: NodeId, (all, agents): (ConnectionUsage, ConnectionUsage)) -> Option<Command> {
+fn finding_command(
+    state: &State,
+    this: NodeId,
+    (all, agents): (ConnectionUsage, ConnectionUsage),
+) -> Option<Command> {
     state.fleet()?;
     let finding = FindingHandle::of_node(&CONNECTIONS_SCARCE, this);
     let is_from = |taken: ConnectionUsage, part: usize| taken.held * 100 >= taken.max * part;
@@ -74,7 +80,9 @@ mod tests {
         let (name, address) = ("two".to_owned(), "two.example:7401".to_owned());
         run_at(&mut state, now, Command::AddNode(AddNode { name, address }));
         let this = state.nodes().next().expect("it was added").id;
-        let taken = |all, agents| (ConnectionUsage { held: all, max: 100 }, ConnectionUsage { held: agents, max: 50 });
+        let taken = |all, agents| {
+            (ConnectionUsage { held: all, max: 100 }, ConnectionUsage { held: agents, max: 50 })
+        };
         assert_eq!(finding_command(&state, this, taken(89, 44)), None);
         for (of, expected) in [
             (taken(90, 0), "90 open connections; it rejects new connections at the limit of 100"),
@@ -93,6 +101,9 @@ mod tests {
         assert_eq!(finding_command(&state, this, taken(99, 10)), None, "it stands");
         assert_eq!(finding_command(&state, this, taken(75, 10)), None);
         assert_eq!(finding_command(&state, this, taken(74, 38)), None);
-        assert!(matches!(finding_command(&state, this, taken(74, 37)), Some(Command::ClearFinding(_))));
+        assert!(matches!(
+            finding_command(&state, this, taken(74, 37)),
+            Some(Command::ClearFinding(_))
+        ));
     }
 }

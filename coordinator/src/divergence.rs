@@ -4,8 +4,8 @@
 use proto::ApiError;
 use proto::env::Env;
 use proto_types::{Code, NodeId};
-use storage::history;
 use storage::data_dir::DataDir;
+use storage::history;
 
 /// The runbook for coordinators that were restored from old disk images.
 pub const RUNBOOK: &str = "docs/operations/disks-rolled-back.md";

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use coordinator_core::{PrincipalId, FindingScope, State};
+use coordinator_core::{FindingScope, PrincipalId, State};
 use proto::tls::TlsMaterial;
 use proto_types::{ClusterId, LogTime, NodeId, Severity};
 
@@ -38,7 +38,12 @@ pub(crate) async fn refresh_gauges(shared: &ServiceContext, tls: &TlsMaterial) {
     if shared.config.metrics_listen.is_none() {
         return std::future::pending().await;
     }
-    futures::join!(refresh_raft(shared), refresh_node(shared, tls), refresh_process(shared), refresh_state(shared));
+    futures::join!(
+        refresh_raft(shared),
+        refresh_node(shared, tls),
+        refresh_process(shared),
+        refresh_state(shared)
+    );
 }
 
 async fn refresh_raft(shared: &ServiceContext) {
@@ -58,7 +63,8 @@ async fn refresh_raft(shared: &ServiceContext) {
 
 async fn refresh_node(shared: &ServiceContext, tls: &TlsMaterial) {
     loop {
-        let authority = shared.authority.as_ref().map(|authority| authority.intermediate().expires_at());
+        let authority =
+            shared.authority.as_ref().map(|authority| authority.intermediate().expires_at());
         telemetry::certificates(tls.certificate_metadata().ends, authority);
         shared.keeper.update_disk_metrics(shared.config.limits.disk_reserve_bytes).await;
         tokio::time::sleep(REFRESH_INTERVAL).await;
@@ -81,7 +87,8 @@ async fn refresh_state(shared: &ServiceContext) {
         let parts = shared.clone();
         let look = move || {
             let (state, clock) = (parts.raft.local().state, &parts.env.clock);
-            let heard = |id| last_heartbeat(&parts.attendance, id, clock.now(), clock.elapsed_millis());
+            let heard =
+                |id| last_heartbeat(&parts.attendance, id, clock.now(), clock.elapsed_millis());
             for (name, figures) in overview.clusters(&state, heard) {
                 telemetry::cluster(&name, figures.as_ref());
             }
@@ -98,12 +105,20 @@ async fn refresh_state(shared: &ServiceContext) {
         };
         overview = shared.env.blocking("overview", look).await.unwrap_or_default();
         let took = Duration::from_millis(shared.env.clock.elapsed_millis().saturating_sub(began));
-        tokio::time::sleep((took * IDLE_TO_WORK_RATIO).clamp(REFRESH_INTERVAL, REFRESH_INTERVAL_MAX)).await;
+        tokio::time::sleep(
+            (took * IDLE_TO_WORK_RATIO).clamp(REFRESH_INTERVAL, REFRESH_INTERVAL_MAX),
+        )
+        .await;
     }
 }
 
 /// Returns the time of the last heartbeat that this node received from the cluster's agent.
-fn last_heartbeat(attendance: &AgentHeartbeatRegistry, id: ClusterId, now: LogTime, now_ms: u64) -> Option<LogTime> {
+fn last_heartbeat(
+    attendance: &AgentHeartbeatRegistry,
+    id: ClusterId,
+    now: LogTime,
+    now_ms: u64,
+) -> Option<LogTime> {
     let silent_ms = attendance.agents_of(id, now_ms).iter().map(|agent| agent.silent_ms).min()?;
     Some(LogTime::from_millis(now.as_millis().saturating_sub(silent_ms)))
 }
@@ -167,7 +182,8 @@ impl GaugeTracker {
                 let all = state.findings_of(FindingScope::Cluster(id));
                 all.filter(|(_, finding)| finding.severity == severity).count() as u64
             };
-            let party = state.principal(&PrincipalId::Agent(id)).filter(|party| !party.is_revoked());
+            let party =
+                state.principal(&PrincipalId::Agent(id)).filter(|party| !party.is_revoked());
             let figures = ClusterGauges {
                 registered: cluster.registered,
                 proved: state.newest_proved_point(&id).map(|point| point.committed),
@@ -192,9 +208,11 @@ impl GaugeTracker {
             let whose = match key.scope {
                 FindingScope::Fleet => FindingScopeLabel::Fleet,
                 FindingScope::Node(node) => FindingScopeLabel::Node(node),
-                FindingScope::Cluster(id) => state
-                    .cluster(&id)
-                    .map_or(FindingScopeLabel::Fleet, |cluster| FindingScopeLabel::Cluster(cluster.name.clone())),
+                FindingScope::Cluster(id) => {
+                    state.cluster(&id).map_or(FindingScopeLabel::Fleet, |cluster| {
+                        FindingScopeLabel::Cluster(cluster.name.clone())
+                    })
+                }
             };
             let kinds = self.kinds.entry(whose.clone()).or_default();
             if kinds.len() < KINDS_MAX {
@@ -242,7 +260,8 @@ mod tests {
     #[test]
     fn metrics_count_findings_with_bounded_cardinality() {
         let (mut state, mut overview) = (fleet(), GaugeTracker::default());
-        let (scope, now) = (FindingScope::Cluster(state.clusters().next().unwrap().id), state.log_time());
+        let (scope, now) =
+            (FindingScope::Cluster(state.clusters().next().unwrap().id), state.log_time());
         let mut series = BTreeSet::new();
         for number in 0..2 * KINDS_MAX {
             let key = FindingKey { scope, kind: format!("made-up-{number}"), subject: "".into() };

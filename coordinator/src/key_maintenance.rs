@@ -4,7 +4,7 @@
 use coordinator_core::finding_kinds::{
     AUTHORITY_OVERLAPS, KEYS_NOT_ERASED, RECOVERY_SHARES_NOT_ATTESTED,
 };
-use coordinator_core::{Command, KeysCommand, FindingScope, State, FindingHandle};
+use coordinator_core::{Command, FindingHandle, FindingScope, KeysCommand, State};
 use proto_types::{LogTime, count};
 
 /// Time allowed for key erasure. A running coordinator needs only seconds.
@@ -43,7 +43,8 @@ fn shares(state: &State, now: LogTime) -> Option<Command> {
 /// within an hour.
 fn erasures(state: &State, now: LogTime) -> Option<Command> {
     state.erasures().find_map(|(act, row)| {
-        let silent: Vec<String> = state.nodes_pending_erasure(row).map(|node| node.to_string()).collect();
+        let silent: Vec<String> =
+            state.nodes_pending_erasure(row).map(|node| node.to_string()).collect();
         let is_late = !silent.is_empty() && now.millis_since(row.erased) >= ERASED_WITHIN_MS;
         let finding = FindingHandle::new(&KEYS_NOT_ERASED, FindingScope::Fleet, act);
         let due = is_late.then(|| {
@@ -60,8 +61,8 @@ fn erasures(state: &State, now: LogTime) -> Option<Command> {
 /// Updates the finding for a previous CA that is still trusted although every principal uses the
 /// new one.
 fn overlap(state: &State) -> Option<Command> {
-    let is_ready =
-        state.authority_overlaps() && state.unmigrated_principals(state.log_time()).next().is_none();
+    let is_ready = state.authority_overlaps()
+        && state.unmigrated_principals(state.log_time()).next().is_none();
     let finding = FindingHandle::of_fleet(&AUTHORITY_OVERLAPS);
     let due = is_ready.then(|| {
         finding.raise(

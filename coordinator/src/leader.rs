@@ -12,13 +12,13 @@ use coordinator_core::{
 use proto::ApiError;
 use proto_types::Code;
 
-use crate::missing_bundles::MissingBundleMonitor;
 use crate::authority::Authority;
+use crate::bundle_manager;
 use crate::certificates;
 use crate::config::Config;
-use crate::bundle_manager;
 use crate::key_maintenance;
 use crate::membership;
+use crate::missing_bundles::MissingBundleMonitor;
 use crate::raft::RaftNode;
 use crate::redundancy;
 use crate::retention;
@@ -64,7 +64,12 @@ pub(crate) async fn lead(config: &Config, authority: Option<&Authority>, raft: &
             || authority.is_some_and(|authority| authority.needs_recording(&state))
             || retention::needs_initial_policies(config, &state)
             || membership::needs_reconciliation(raft, &state);
-        tokio::time::sleep(if waited_for { MAINTENANCE_INTERVAL / 20 } else { MAINTENANCE_INTERVAL }).await;
+        tokio::time::sleep(if waited_for {
+            MAINTENANCE_INTERVAL / 20
+        } else {
+            MAINTENANCE_INTERVAL
+        })
+        .await;
     }
 }
 
@@ -137,7 +142,9 @@ async fn round(
         let command = Command::ClearFinding(ClearFinding { key });
         raft.propose_here(core_request(None, command)).await?;
     }
-    if let Some(command) = redundancy::finding_command(config.findings, &state, &raft.membership(), now) {
+    if let Some(command) =
+        redundancy::finding_command(config.findings, &state, &raft.membership(), now)
+    {
         raft.propose_here(core_request(None, command)).await?;
     }
     for command in silence.pending_commands(config.findings, &state, now) {

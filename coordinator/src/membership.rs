@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use coordinator_core::{VoterChangeRow, Command, NodeRow, NodeState, VoterChangeRef, Outcome, State, Voters};
+use coordinator_core::{
+    Command, NodeRow, NodeState, Outcome, State, VoterChangeRef, VoterChangeRow, Voters,
+};
 use proto::ApiError;
 use proto_types::NodeId;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use coordinator_core::finding_kinds::BUNDLES_ABSENT;
-use coordinator_core::{Command, State, FindingHandle};
+use coordinator_core::{Command, FindingHandle, State};
 use proto_types::{BundleId, count};
 
 /// Maximum number of backups that the finding lists.

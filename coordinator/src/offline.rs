@@ -11,8 +11,8 @@ use coordinator_core::{Cluster, PointRow, State};
 use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, FleetId, LogIndex, LogTime, NodeId};
 use storage::bundles::{BundleError, BundleStore, FileBundleStore};
-use storage::disk::ReadOnlyDisk;
 use storage::data_dir::DataDir;
+use storage::disk::ReadOnlyDisk;
 use storage::raft_log::LogContents;
 use storage::snapshots::{SnapshotStore, StoredSnapshot};
 
@@ -20,7 +20,7 @@ use crate::bundle_manager::error_chain;
 use crate::raft::{ReplayedState, replay};
 use crate::service::convert;
 
-pub use selection::{UnavailableBundle, OfflinePointSelector};
+pub use selection::{OfflinePointSelector, UnavailableBundle};
 
 /// An open data directory of a stopped coordinator. It holds the directory's lock, so that no
 /// coordinator can start on it.
@@ -93,8 +93,10 @@ fn read_parts(
         Ok(log) => log,
         // An older state is better than none, and the snapshot has its own checksums.
         Err(error) if error.code() == Code::Damaged && snapshot.is_some() => {
-            problems
-                .push(format!("{}; changes after the Raft snapshot are not shown", error_chain(&error)));
+            problems.push(format!(
+                "{}; changes after the Raft snapshot are not shown",
+                error_chain(&error)
+            ));
             LogContents::default()
         }
         Err(error) => return Err(error_of(error.code(), &error)),
@@ -175,7 +177,11 @@ impl OfflineDataDir {
     /// long time.
     ///
     /// Fails with `CLUSTER_NOT_FOUND`, `POINT_NOT_FOUND` or an I/O error.
-    pub fn choose(&self, cluster: &str, which: OfflinePointSelector) -> Result<OfflinePointSelection, ApiError> {
+    pub fn choose(
+        &self,
+        cluster: &str,
+        which: OfflinePointSelector,
+    ) -> Result<OfflinePointSelection, ApiError> {
         let Some(row) = self.state.cluster_named(cluster) else {
             return Err(ApiError::new(
                 Code::ClusterNotFound,
@@ -185,9 +191,10 @@ impl OfflineDataDir {
                 ),
             ));
         };
-        let (complete, incomplete) = selection::choose(&self.state, row, which, |bundle, bytes| {
-            self.problem_of(bundle, bytes)
-        })?;
+        let (complete, incomplete) =
+            selection::choose(&self.state, row, which, |bundle, bytes| {
+                self.problem_of(bundle, bytes)
+            })?;
         let point = |(point, lacks)| self.point(row, point, lacks);
         Ok(OfflinePointSelection {
             complete: complete.into_iter().map(|row| point((row, Vec::new()))).collect(),
@@ -195,7 +202,12 @@ impl OfflineDataDir {
         })
     }
 
-    fn point(&self, cluster: &Cluster, row: &PointRow, lacks: Vec<UnavailableBundle>) -> OfflinePoint {
+    fn point(
+        &self,
+        cluster: &Cluster,
+        row: &PointRow,
+        lacks: Vec<UnavailableBundle>,
+    ) -> OfflinePoint {
         OfflinePoint {
             point: convert::point_with_bundles(&self.state, row, cluster),
             committed_known: row.index <= self.about.committed_index,

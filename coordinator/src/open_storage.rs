@@ -11,17 +11,17 @@ use proto::env::Env;
 use proto_types::{Code, LogIndex};
 use storage::bucket::Bucket;
 use storage::bundles::{BundleOptions, BundleStore, FileBundleStore};
-use storage::disk::{Disk, RealDisk, ReservedDisk};
 use storage::data_dir::{DataDir, DataDirIdentity};
+use storage::disk::{Disk, RealDisk, ReservedDisk};
 use storage::ledger::{Ledger, LedgerError, SledLedger};
 use storage::log::LogOptions;
 use storage::raft_log::RaftLogStore;
 use storage::snapshots::SnapshotStore;
 use storage::spawn::Driver;
 
+use crate::bundle_manager::error_chain;
 use crate::config::Config;
 use crate::divergence;
-use crate::bundle_manager::error_chain;
 
 /// The opened storage components, which together hold the directory's lock.
 pub(crate) struct OpenedStorage {
@@ -85,7 +85,11 @@ impl StorageBackends {
 }
 
 /// Opens all components on a blocking thread.
-pub(crate) async fn open(config: &Config, env: &Env, machine: StorageBackends) -> Result<OpenedStorage, ApiError> {
+pub(crate) async fn open(
+    config: &Config,
+    env: &Env,
+    machine: StorageBackends,
+) -> Result<OpenedStorage, ApiError> {
     let config = config.clone();
     env.blocking("open-data", move || open_blocking(&config, machine))
         .await

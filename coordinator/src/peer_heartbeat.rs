@@ -4,14 +4,14 @@
 //! This module stores the responses for the rest of the coordinator. `rounds` polls and acts on the
 //! results, and the other submodules contain the decision logic.
 
-mod unreachable;
-mod findings;
-mod slow_disk;
 mod debounce;
+mod findings;
+pub(crate) mod high_water_marks;
 pub(crate) mod levels;
 mod log_clock;
-pub(crate) mod high_water_marks;
 mod rounds;
+mod slow_disk;
+mod unreachable;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,9 +26,9 @@ use storage::log::{SyncLatencyStats, SyncTimes};
 use tokio::sync::watch;
 
 use crate::raft::{AppliedStateView, RAFT_MESSAGES_VERSION};
-use levels::{LevelBlocker, FeatureLevelRange};
-use log_clock::{ClockReading, LogTimeEstimate, LogClock, ClockRoundInput, ClockRoundResult};
-use high_water_marks::{LogHighWaterMarks, CoordinatorStart};
+use high_water_marks::{CoordinatorStart, LogHighWaterMarks};
+use levels::{FeatureLevelRange, LevelBlocker};
+use log_clock::{ClockReading, ClockRoundInput, ClockRoundResult, LogClock, LogTimeEstimate};
 
 pub(crate) use rounds::run_heartbeats;
 
@@ -79,7 +79,10 @@ impl PeerHeartbeatResponse {
             levels: FeatureLevelRange::from_reported(status.level_min, status.level_max),
             version: status.version.clone(),
             clock: time(status.clock_ms),
-            log_time: LogTimeEstimate::from_reported(status.log_time_ms, status.log_time_as_of_index),
+            log_time: LogTimeEstimate::from_reported(
+                status.log_time_ms,
+                status.log_time_as_of_index,
+            ),
             syncs: SyncLatencyStats {
                 recent: status.log_syncs_recent,
                 median_micros: status.log_sync_median_micros,
@@ -193,7 +196,8 @@ impl PeerHeartbeat {
     pub(crate) fn require_disk_space_on_all(&self) -> Result<(), ApiError> {
         let now_ms = self.elapsed_ms();
         let heard = self.responses();
-        let mut recent = heard.iter().filter(|(_, a)| a.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms);
+        let mut recent =
+            heard.iter().filter(|(_, a)| a.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms);
         let Some((node, _)) = recent.find(|(_, answer)| answer.lacks_room) else { return Ok(()) };
         Err(ApiError::new(
             Code::UploadFirst,
@@ -204,7 +208,9 @@ impl PeerHeartbeat {
     /// Records the log time and the acknowledged indexes from the leader's heartbeat.
     pub(crate) fn record_leader_heartbeat(&self, request: &v1::GetNodeStatusRequest) {
         self.marks.merge(&request.acknowledged);
-        if let Some(known) = LogTimeEstimate::from_reported(request.log_time_ms, request.log_time_as_of_index) {
+        if let Some(known) =
+            LogTimeEstimate::from_reported(request.log_time_ms, request.log_time_as_of_index)
+        {
             self.log_clock().set(known, self.elapsed_ms());
         }
     }

@@ -2,15 +2,15 @@
 //! list of its invalid lines. Does no I/O.
 
 mod expectations;
-mod yaml;
 mod reader;
+mod yaml;
 
 use coordinator_core::{RetentionPolicies, limits};
 use proto::ApiError;
 use proto::input_file::InputLimit;
 use proto_types::Code;
 
-pub use coordinator_core::{RetentionRuleSet, RetentionRule};
+pub use coordinator_core::{RetentionRule, RetentionRuleSet};
 use expectations::PolicyExpectation;
 
 /// The policy file that the name `default` selects.

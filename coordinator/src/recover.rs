@@ -13,19 +13,19 @@ use proto::ApiError;
 use proto::env::Env;
 use proto_types::{BundleId, Code, LogIndex, LogTime, NodeId};
 use storage::bundles::{BundleStore, FileBundleStore};
-use storage::disk::{Disk, ReadOnlyDisk, RealDisk};
 use storage::data_dir::{DataDir, DataDirIdentity};
+use storage::disk::{Disk, ReadOnlyDisk, RealDisk};
 use storage::log::LogOptions;
 use storage::raft_log::{LogContents, RaftLogStore};
 use storage::raft_types::LogId;
 use storage::snapshots::SnapshotStore;
 use storage::spawn::Driver;
 
+use crate::bundle_manager::error_chain;
 use crate::config::{Config, Member};
 use crate::divergence;
-use crate::bundle_manager::error_chain;
 use crate::peers::Peers;
-use crate::raft::{ReplayedState, single_voter_entries, replay};
+use crate::raft::{ReplayedState, replay, single_voter_entries};
 use crate::server::load_tls;
 use crate::startup_checks;
 
@@ -102,12 +102,17 @@ struct ExaminedDataDir {
     held: BTreeSet<BundleId>,
 }
 
-fn examine_data_dir(config: &Config, home: &DataDir, held: BTreeSet<BundleId>) -> Result<ExaminedDataDir, ApiError> {
+fn examine_data_dir(
+    config: &Config,
+    home: &DataDir,
+    held: BTreeSet<BundleId>,
+) -> Result<ExaminedDataDir, ApiError> {
     let this = config.node_id;
     let (snapshot, _) = SnapshotStore::inspect(home).map_err(|e| refusal(e.code(), &e))?;
     let log = LogContents::read(home).map_err(|e| refusal(e.code(), &e))?;
     let replayed = replay(snapshot.as_ref(), &log)?;
-    let ReplayedState { state, last, committed, voters, mut members, has_gap, carried: _ } = replayed;
+    let ReplayedState { state, last, committed, voters, mut members, has_gap, carried: _ } =
+        replayed;
     if has_gap {
         return Err(ApiError::new(
             Code::Damaged,
@@ -240,7 +245,11 @@ pub fn is_unneeded(plan: &ForcedRecoveryPlan, answering: &[ResponsivePeer]) -> b
 /// the recovery entry.
 ///
 /// Fails if the directory is damaged or has changed since it was examined.
-pub async fn force(config: &Config, env: &Env, expected: &ForcedRecoveryPlan) -> Result<LogIndex, ApiError> {
+pub async fn force(
+    config: &Config,
+    env: &Env,
+    expected: &ForcedRecoveryPlan,
+) -> Result<LogIndex, ApiError> {
     let (config, expected) = (config.clone(), expected.clone());
     let now = env.clock.now();
     let opening = move || {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::finding_kinds::FEW_VOTERS;
-use coordinator_core::{Command, State, FindingHandle};
+use coordinator_core::{Command, FindingHandle, State};
 use proto_types::{LogTime, NodeId};
 
 use crate::config::{FindingsConfig, Member};
@@ -104,7 +104,11 @@ mod tests {
         let config = FindingsConfig::default();
         let all = [(1, "one"), (2, "two"), (3, "three")];
         let one = membership(&[1], &all[..1]);
-        assert_eq!(finding_command(config, &state, &one, founded.plus_millis(HOUR_MS - 1)), None, "it is new");
+        assert_eq!(
+            finding_command(config, &state, &one, founded.plus_millis(HOUR_MS - 1)),
+            None,
+            "it is new"
+        );
         let later = founded.plus_millis(HOUR_MS);
         assert_eq!(finding_command(config, &state, &membership(&[1, 2, 3], &all), later), None);
         let off = FindingsConfig { few_voters_after_seconds: 0, ..config };
@@ -117,7 +121,8 @@ mod tests {
             (membership(&[1, 2], &all), "node promote three`. If"),
             (membership(&[1, 2], &all[..2]), "add coordinators until"),
         ] {
-            let raised = finding_command(config, &state, &now, later).expect("another state, other words");
+            let raised =
+                finding_command(config, &state, &now, later).expect("another state, other words");
             let Command::RaiseFinding(finding) = &raised else { panic!("{raised:?}") };
             assert_eq!((&*finding.key.kind, finding.severity), ("few-voters", Severity::Warning));
             assert!(finding.remedy.contains(said), "{}", finding.remedy);

@@ -186,7 +186,9 @@ where
         let request = if is_stream {
             request
         } else {
-            request.map(|body| Body::new(LimitedRequestBody { body, left: MESSAGE_BYTES_MAX, until: None }))
+            request.map(|body| {
+                Body::new(LimitedRequestBody { body, left: MESSAGE_BYTES_MAX, until: None })
+            })
         };
         let answering = self.inner.call(request);
         async move {
@@ -225,11 +227,13 @@ impl http_body::Body for LimitedRequestBody {
             }
             Poll::Pending => {
                 // Most bodies arrive immediately and need no timer.
-                let until =
-                    self.until.get_or_insert_with(|| Box::pin(tokio::time::sleep(REQUEST_BODY_TIMEOUT)));
+                let until = self
+                    .until
+                    .get_or_insert_with(|| Box::pin(tokio::time::sleep(REQUEST_BODY_TIMEOUT)));
                 until.as_mut().poll(cx).map(|()| {
-                    let what =
-                        format!("timed out after {REQUEST_BODY_TIMEOUT:?} waiting for the request body");
+                    let what = format!(
+                        "timed out after {REQUEST_BODY_TIMEOUT:?} waiting for the request body"
+                    );
                     Some(Err(ApiError::new(Code::DeadlineExceeded, what).into()))
                 })
             }

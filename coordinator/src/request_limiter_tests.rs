@@ -25,8 +25,9 @@ fn crowd_limit_applies_per_certificate() {
 #[test]
 fn crowd_limit_is_shared_by_anonymous_clients() {
     let crowd = RequestLimiter::default();
-    let places: Vec<InFlightPermit> =
-        (0..=ANONYMOUS_REQUESTS_MAX).filter_map(|_| crowd.try_acquire(RequestClientKey::Stranger, false)).collect();
+    let places: Vec<InFlightPermit> = (0..=ANONYMOUS_REQUESTS_MAX)
+        .filter_map(|_| crowd.try_acquire(RequestClientKey::Stranger, false))
+        .collect();
     assert_eq!(places.len(), ANONYMOUS_REQUESTS_MAX);
 }
 

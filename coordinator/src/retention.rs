@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordinator_core::{
-    Cluster, Command, Outcome, PROTECTION_LEVEL, RETENTION_LEVEL, RaiseFinding, SequenceRange, SetPolicies,
-    State,
+    Cluster, Command, Outcome, PROTECTION_LEVEL, RETENTION_LEVEL, RaiseFinding, SequenceRange,
+    SetPolicies, State,
 };
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -42,7 +42,10 @@ pub(crate) fn needs_initial_policies(config: &Config, state: &State) -> bool {
 }
 
 /// Installs the initial policies once the feature level supports them.
-pub(crate) async fn install_initial_policies(config: &Config, raft: &RaftNode) -> Result<(), ApiError> {
+pub(crate) async fn install_initial_policies(
+    config: &Config,
+    raft: &RaftNode,
+) -> Result<(), ApiError> {
     let state = raft.local().state;
     let is_due = needs_initial_policies(config, &state) && state.level() >= RETENTION_LEVEL;
     let Some(path) = config.fleet.policy.as_ref().filter(|_| is_due) else { return Ok(()) };
@@ -83,7 +86,12 @@ struct RetentionTimes {
     grace_ms: u64,
 }
 
-fn next_task(state: &State, cluster: &Cluster, progress: ReadBackProgress, now: RetentionTimes) -> Option<RetentionTask> {
+fn next_task(
+    state: &State,
+    cluster: &Cluster,
+    progress: ReadBackProgress,
+    now: RetentionTimes,
+) -> Option<RetentionTask> {
     if let Some((finding, first_loss)) = state.mass_deletion(cluster) {
         let is_late = now.log.millis_since(first_loss.committed) >= AGENT_REPORTS_WITHIN_MS;
         return is_late.then_some(RetentionTask::Report(finding));
@@ -100,7 +108,8 @@ fn next_task(state: &State, cluster: &Cluster, progress: ReadBackProgress, now: 
     let newest = state.newest_point(&cluster.id)?.sequence;
     let interval_ms = if progress.checked == Some(newest) { RECHECK_MS } else { now.grace_ms };
     let is_due = since_check_ms >= interval_ms;
-    (is_due && progress.budget.allows_checking(now.monotonic_ms)).then_some(RetentionTask::CheckNewest)
+    (is_due && progress.budget.allows_checking(now.monotonic_ms))
+        .then_some(RetentionTask::CheckNewest)
 }
 
 /// Runs the due tasks of all clusters whenever this coordinator is the leader, until the future is

@@ -40,7 +40,11 @@ pub(crate) struct RevocationService<S> {
 }
 
 impl<S> RevocationService<S> {
-    pub(crate) const fn new(inner: S, raft: RaftNode, certificates: Arc<ClientCertificateCache>) -> Self {
+    pub(crate) const fn new(
+        inner: S,
+        raft: RaftNode,
+        certificates: Arc<ClientCertificateCache>,
+    ) -> Self {
         Self { inner, raft, certificates }
     }
 }
@@ -50,7 +54,10 @@ impl<S: NamedService> NamedService for RevocationService<S> {
 }
 
 /// Returns the parsed client certificate of the connection.
-fn client_certificate(request: &http::Request<Body>, certificates: &ClientCertificateCache) -> Option<ParsedClientCertificate> {
+fn client_certificate(
+    request: &http::Request<Body>,
+    certificates: &ClientCertificateCache,
+) -> Option<ParsedClientCertificate> {
     let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>()?;
     certificates.read(connection.peer_certs()?.first()?).ok()
 }

@@ -4,16 +4,18 @@
 //! reads it back from the target. It records the result in the replicated state, so that the next
 //! leader continues the schedule.
 
+mod monitor;
 mod plan;
 mod repository;
 mod target;
-mod monitor;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use coordinator_core::finding_kinds::{SNAPSHOT_FAILED, SNAPSHOT_STALE, SNAPSHOT_UNSCHEDULED};
-use coordinator_core::{Command, Outcome, RecordSnapshot, SnapshotRow, State, FindingHandle, limits};
+use coordinator_core::{
+    Command, FindingHandle, Outcome, RecordSnapshot, SnapshotRow, State, limits,
+};
 use futures::StreamExt;
 use proto::ApiError;
 use proto_types::{Code, FindingKind, LogIndex, LogTime, NodeId, count};
@@ -25,8 +27,8 @@ pub use repository::SnapshotRepository;
 use crate::config::{Config, SnapshotsConfig};
 use crate::service::{ServiceContext, core_request};
 use crate::telemetry;
-use target::{SavedScheduledSnapshot, ScheduledSnapshotTarget};
 use monitor::LastSnapshotMonitor;
+use target::{SavedScheduledSnapshot, ScheduledSnapshotTarget};
 
 /// Interval between schedule checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,7 +66,10 @@ pub(crate) async fn run(shared: &ServiceContext) {
 
 /// Saves an extra snapshot if the last good one is gone, or needs a recovery key that has been
 /// rotated since. A failed one is retried by the schedule.
-async fn replace_lost(shared: &ServiceContext, watch: &mut LastSnapshotMonitor) -> Result<(), ApiError> {
+async fn replace_lost(
+    shared: &ServiceContext,
+    watch: &mut LastSnapshotMonitor,
+) -> Result<(), ApiError> {
     let state = shared.raft.local().state;
     let (Some(config), Some(good)) = (&shared.config.snapshots, state.last_good_snapshot()) else {
         return Ok(());
@@ -177,7 +182,11 @@ fn has_work(config: &Config, state: &State, now: LogTime) -> bool {
 }
 
 /// Saves a snapshot and records the result. Fails only if the result cannot be recorded.
-async fn save(shared: &ServiceContext, config: &SnapshotsConfig, due: LogTime) -> Result<(), ApiError> {
+async fn save(
+    shared: &ServiceContext,
+    config: &SnapshotsConfig,
+    due: LogTime,
+) -> Result<(), ApiError> {
     let _protected = shared.keeper.protect_pruned_objects();
     let began = shared.env.clock.elapsed_millis();
     tracing::info!(event = "scheduled_snapshot_began", due = due.as_millis(), "snapshot started");
@@ -185,11 +194,15 @@ async fn save(shared: &ServiceContext, config: &SnapshotsConfig, due: LogTime) -
     let saved = loop {
         match save_to_target(shared, config, due).await {
             // The target is not at fault, so retry immediately instead of after the usual delay.
-            Err(ScheduledSnapshotFailure::Fleet(error)) if tries < TRIES && shared.raft.status().is_leader => {
+            Err(ScheduledSnapshotFailure::Fleet(error))
+                if tries < TRIES && shared.raft.status().is_leader =>
+            {
                 tracing::info!(event = "scheduled_snapshot_again", %error, "retrying the snapshot");
                 tries += 1;
             }
-            Err(ScheduledSnapshotFailure::Fleet(error) | ScheduledSnapshotFailure::Other(error)) => break Err(error),
+            Err(
+                ScheduledSnapshotFailure::Fleet(error) | ScheduledSnapshotFailure::Other(error),
+            ) => break Err(error),
             Ok(saved) => break Ok(saved),
         }
     };
@@ -271,12 +284,13 @@ async fn save_to_target(
     // This future owns the sender, so the writer's input ends with it.
     let reading = async move {
         loop {
-            let part = tokio::time::timeout(STREAM_IDLE_TIMEOUT, stream.next()).await.map_err(|_| {
-                ApiError::new(
-                    Code::DeadlineExceeded,
-                    format!("received no data for {STREAM_IDLE_TIMEOUT:?}"),
-                )
-            })?;
+            let part =
+                tokio::time::timeout(STREAM_IDLE_TIMEOUT, stream.next()).await.map_err(|_| {
+                    ApiError::new(
+                        Code::DeadlineExceeded,
+                        format!("received no data for {STREAM_IDLE_TIMEOUT:?}"),
+                    )
+                })?;
             let Some(message) = part else { return Ok(()) };
             let Some(part) = message.map_err(ApiError::from)?.part else { continue };
             if sender.send(part).await.is_err() {
@@ -297,7 +311,12 @@ async fn save_to_target(
 
 /// Deletes the snapshots that are no longer retained. A failure is only logged and does not fail
 /// the new snapshot.
-async fn prune_old_snapshots(shared: &ServiceContext, config: &SnapshotsConfig, target: &Arc<ScheduledSnapshotTarget>, good: &str) {
+async fn prune_old_snapshots(
+    shared: &ServiceContext,
+    config: &SnapshotsConfig,
+    target: &Arc<ScheduledSnapshotTarget>,
+    good: &str,
+) {
     let keep = plan::SnapshotRetention { last: config.keep_last, days: config.keep_days };
     let now = shared.raft.log_time_now().await;
     let (target, good) = (target.clone(), good.to_owned());
@@ -347,7 +366,11 @@ async fn raise(
     shared.raft.propose(core_request(None, finding.raise(message).into())).await.map(drop)
 }
 
-async fn clear(shared: &ServiceContext, state: &State, kind: &'static FindingKind) -> Result<(), ApiError> {
+async fn clear(
+    shared: &ServiceContext,
+    state: &State,
+    kind: &'static FindingKind,
+) -> Result<(), ApiError> {
     match FindingHandle::of_fleet(kind).reconcile(state, None) {
         Some(command) => shared.raft.propose(core_request(None, command)).await.map(drop),
         None => Ok(()),

@@ -38,25 +38,26 @@ use crate::active_agent::AgentHeartbeatRegistry;
 use crate::audit;
 use crate::auth::require_certificate;
 use crate::authority::Authority;
-use crate::config::Config;
-use crate::request_limiter::RequestLimiter;
-use crate::fatal_error::fatal;
 use crate::bundle_manager::{
-    InlineBundleWriter, BundleManager, NodeStores, classify_disk_full_exit, run_erasures, maintain_bucket, run_housekeeping,
+    BundleManager, InlineBundleWriter, NodeStores, classify_disk_full_exit, maintain_bucket,
+    run_erasures, run_housekeeping,
 };
+use crate::config::Config;
+use crate::fatal_error::fatal;
 use crate::open_storage::StorageBackends;
+use crate::peer_heartbeat::{self, PeerHeartbeat};
 use crate::peers::Peers;
 use crate::raft::{RaftNode, StateMachine};
+use crate::request_limiter::RequestLimiter;
 use crate::revocation::RevocationService;
-use crate::peer_heartbeat::{self, PeerHeartbeat};
 use crate::service::{
-    ActsService, UploadAdmission, AuditService, BackupService, CatalogService, EnrollmentService,
-    FleetService, JOIN_BYTES_MAX, JoinService, KeysService, SessionPool, ServiceComponents, PeerService,
-    PoliciesService, RestoreService, ServiceContext, UpdatesService,
+    ActsService, AuditService, BackupService, CatalogService, EnrollmentService, FleetService,
+    JOIN_BYTES_MAX, JoinService, KeysService, PeerService, PoliciesService, RestoreService,
+    ServiceComponents, ServiceContext, SessionPool, UpdatesService, UploadAdmission,
 };
 use crate::{
-    bucket_credentials, certificates, connections, leader, open_storage, scheduled_snapshots, ca_rotation, telemetry,
-    startup_checks,
+    bucket_credentials, ca_rotation, certificates, connections, leader, open_storage,
+    scheduled_snapshots, startup_checks, telemetry,
 };
 
 /// The error that stopped a coordinator or prevented it from starting.
@@ -89,7 +90,12 @@ pub fn run(config: Config, env: Env, shutdown: CancellationToken) -> Coordinator
 }
 
 /// Like [`run`], but uses the given disk.
-pub fn run_on(config: Config, env: Env, machine: StorageBackends, shutdown: CancellationToken) -> CoordinatorFuture {
+pub fn run_on(
+    config: Config,
+    env: Env,
+    machine: StorageBackends,
+    shutdown: CancellationToken,
+) -> CoordinatorFuture {
     Box::pin(serve(config, env, machine, shutdown))
 }
 
@@ -102,7 +108,8 @@ async fn serve(
     let tls = load_tls(&config)?;
     let authority = config.authority.as_ref().map(Authority::load).transpose()?.map(Arc::new);
     let metrics = config.metrics_listen.as_deref().map(serve_metrics).transpose()?;
-    let listener = env.net.listen(&config.listen).await.map_err(|e| bind_error(&config.listen, &e))?;
+    let listener =
+        env.net.listen(&config.listen).await.map_err(|e| bind_error(&config.listen, &e))?;
     let (witness, handed_in) = (machine.witness.clone(), machine.bucket.clone());
     let opened = open_storage::open(&config, &env, machine).await?;
     let named = config.bucket.as_ref().filter(|_| handed_in.is_none());
@@ -129,8 +136,11 @@ async fn serve(
         Some(last) => startup_checks::check_not_rolled_back(config.node_id, last, &peers).await?,
     }
     let (snapshots, room, home) = (opened.snapshots, opened.room, opened.home.clone());
-    let marks = peer_heartbeat::high_water_marks::LogHighWaterMarks::load(&env, &home, last.unwrap_or(0)).await;
-    let carried = InlineBundleWriter::new(env.clone(), opened.bundles.clone(), opened.ledger.clone());
+    let marks =
+        peer_heartbeat::high_water_marks::LogHighWaterMarks::load(&env, &home, last.unwrap_or(0))
+            .await;
+    let carried =
+        InlineBundleWriter::new(env.clone(), opened.bundles.clone(), opened.ledger.clone());
     let machine = StateMachine::new(
         env.clone(),
         snapshots.clone(),
@@ -357,7 +367,8 @@ async fn router(shared: &ServiceContext) -> Result<Router, ApiError> {
         ))
         .add_service(with_client_auth(
             shared,
-            EnrolmentServer::new(EnrollmentService(shared.clone())).max_decoding_message_size(limit),
+            EnrolmentServer::new(EnrollmentService(shared.clone()))
+                .max_decoding_message_size(limit),
         ))
         .add_service(with_client_auth(
             shared,
@@ -381,7 +392,8 @@ type AuthenticatedService<S> =
 
 /// Wraps a service so that it requires a valid, unrevoked client certificate from this fleet.
 fn with_client_auth<S>(shared: &ServiceContext, service: S) -> AuthenticatedService<S> {
-    let revocable = RevocationService::new(service, shared.raft.clone(), shared.certificates.clone());
+    let revocable =
+        RevocationService::new(service, shared.raft.clone(), shared.certificates.clone());
     InterceptedService::new(revocable, require_certificate)
 }
 

@@ -2,6 +2,7 @@
 //! linearizable and stale reads, Raft writes, audit recording and error conversion.
 
 mod acts;
+mod admin_recovery;
 mod admission;
 mod agent_heartbeat;
 mod audit;
@@ -9,22 +10,21 @@ mod authority;
 mod backup;
 mod bundle_location;
 mod catalog;
-mod selection;
 pub(crate) mod convert;
 mod enroll;
-mod enrollment_list;
 mod enrollment;
+mod enrollment_list;
 mod fleet;
 mod join;
 mod keys;
-mod session_pool;
 mod lists;
 mod members;
 mod pagination;
 mod peer;
 mod policies;
-mod admin_recovery;
 mod restore;
+mod selection;
+mod session_pool;
 mod snapshot;
 mod stored_text;
 mod updates;
@@ -36,7 +36,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordinator_core::{
-    Actor, Command, Outcome, RecordAct, Request as CoreRequest, State, AuditSubject,
+    Actor, AuditSubject, Command, Outcome, RecordAct, Request as CoreRequest, State,
 };
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -50,18 +50,20 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use crate::active_agent::AgentHeartbeatRegistry;
-use crate::audit::{AuditContext, AuditStore, RecentReads, RefusalBuffer, is_refusal, audit_event_name};
+use crate::audit::{
+    AuditContext, AuditStore, RecentReads, RefusalBuffer, audit_event_name, is_refusal,
+};
 use crate::auth::{Caller, ClientCertificateCache};
 use crate::authority::Authority;
+use crate::bundle_manager::BundleManager;
 use crate::config::Config;
-use crate::update_feed::UpdateFeed;
 use crate::generation;
 use crate::heartbeats::Heartbeats;
-use crate::bundle_manager::BundleManager;
+use crate::peer_heartbeat::levels::FeatureLevelRange;
 use crate::peers::Peers;
 use crate::raft::{AppliedStateView, RaftNode};
-use crate::peer_heartbeat::levels::FeatureLevelRange;
 use crate::telemetry;
+use crate::update_feed::UpdateFeed;
 
 pub(crate) use acts::ActsService;
 pub(crate) use admission::UploadAdmission;
@@ -72,10 +74,10 @@ pub(crate) use enrollment::EnrollmentService;
 pub(crate) use fleet::{FleetService, core_request};
 pub(crate) use join::{JoinService, MESSAGE_BYTES_MAX as JOIN_BYTES_MAX};
 pub(crate) use keys::KeysService;
-pub(crate) use session_pool::SessionPool;
 pub(crate) use peer::PeerService;
 pub(crate) use policies::PoliciesService;
 pub(crate) use restore::RestoreService;
+pub(crate) use session_pool::SessionPool;
 pub(crate) use updates::UpdatesService;
 
 /// The stream type of all server-streaming methods.

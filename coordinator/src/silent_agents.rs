@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use coordinator_core::finding_kinds::AGENT_SILENT;
-use coordinator_core::{Cluster, Command, PrincipalId, FindingScope, State, FindingHandle, limits};
+use coordinator_core::{Cluster, Command, FindingHandle, FindingScope, PrincipalId, State, limits};
 use proto_types::{ClusterId, LogTime, Severity, count};
 
 use crate::config::FindingsConfig;
@@ -118,7 +118,7 @@ fn finding(cluster: &Cluster, severity: Option<Severity>, silent_ms: u64) -> Com
 
 #[cfg(test)]
 mod tests {
-    use coordinator_core::{ConfirmTime, FindingKey, FreezeTime, ClockJump, RaiseFinding};
+    use coordinator_core::{ClockJump, ConfirmTime, FindingKey, FreezeTime, RaiseFinding};
 
     use super::*;
     use crate::authority::tests::run_at;

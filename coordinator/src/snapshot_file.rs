@@ -4,17 +4,17 @@
 //! `bundles/<sha256>`, `SHA256SUMS` and finally `seal.json`, without which it is invalid.
 //! `docs/formats-snapshot.md` specifies the format.
 
-mod new_fleet;
 mod audit;
-mod damage_scan;
 mod catalog;
+mod damage_scan;
 mod frames;
+mod new_fleet;
 mod parity;
 mod partial_recovery;
 mod pipe;
-mod verifying_writer;
 mod reader;
 mod unpack;
+mod verifying_writer;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -27,11 +27,13 @@ pub(crate) use audit::entry_name as audit_entry_name;
 pub use audit::{SnapshotAuditSummary, audit_entries};
 pub use catalog::SnapshotCatalog;
 pub use coordinator_core::RecoveredCluster;
-pub use partial_recovery::{SnapshotDamage, RestorableSnapshot, salvage, intact_entries};
-pub use verifying_writer::{VerifiedSnapshot, VerifyingSnapshotWriter, WrittenSnapshot};
+pub use partial_recovery::{RestorableSnapshot, SnapshotDamage, intact_entries, salvage};
 pub(crate) use reader::Sha256Reader;
-pub use reader::{SnapshotRowCounts, SnapshotFileEntry, SnapshotInspection, SnapshotFileSummary, entries, inspect};
+pub use reader::{
+    SnapshotFileEntry, SnapshotFileSummary, SnapshotInspection, SnapshotRowCounts, entries, inspect,
+};
 pub use storage::disk::reopen_from_disk;
+pub use verifying_writer::{VerifiedSnapshot, VerifyingSnapshotWriter, WrittenSnapshot};
 use writer::SnapshotArchiveWriter;
 
 pub(crate) const META: &str = "meta.json";

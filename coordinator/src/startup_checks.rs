@@ -10,9 +10,9 @@ use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 
 use crate::divergence::RUNBOOK;
+use crate::peer_heartbeat::levels::FeatureLevelRange;
 use crate::peers::Peers;
 use crate::raft::RaftNode;
-use crate::peer_heartbeat::levels::FeatureLevelRange;
 
 /// A peer that does not respond within this time is assumed not to have started yet.
 const PEER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -96,7 +96,11 @@ fn check_levels(
 /// Refuses to start with an empty data directory if the fleet's feature level is too high for this
 /// version, or if another coordinator reports that this node was removed or was already an active
 /// member.
-pub(crate) async fn check_empty_data_dir(this: NodeId, levels: FeatureLevelRange, peers: &Peers) -> Result<(), ApiError> {
+pub(crate) async fn check_empty_data_dir(
+    this: NodeId,
+    levels: FeatureLevelRange,
+    peers: &Peers,
+) -> Result<(), ApiError> {
     let answers = query_peers(peers).await;
     check_levels(levels, &answers)?;
     if answers.iter().any(|(_, answer)| answer.removed_caller) {
@@ -177,7 +181,11 @@ mod tests {
                 recoveries: theirs,
                 ..Default::default()
             };
-            assert_eq!(reports_removal(&answer, ours), expected, "{removed_caller} {theirs} {ours}");
+            assert_eq!(
+                reports_removal(&answer, ours),
+                expected,
+                "{removed_caller} {theirs} {ours}"
+            );
         }
     }
 

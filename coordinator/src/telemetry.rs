@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use coordinator_core::{Outcome, AuditSender, SnapshotRow};
+use coordinator_core::{AuditSender, Outcome, SnapshotRow};
 use metrics::Unit;
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
-use proto::metric::{BUILD_INFO, CERTIFICATE_EXPIRY, COMMON, SECONDS, as_f64, seconds};
 use proto::log_throttle::LogThrottle;
+use proto::metric::{BUILD_INFO, CERTIFICATE_EXPIRY, COMMON, SECONDS, as_f64, seconds};
 use proto_types::{
     BundleId, ClusterId, Code, LeaseId, Level, LogIndex, LogTime, NodeId, Sequence, Severity,
 };
 
 use crate::config::Member;
-use crate::gauges::{ClusterGauges, SEVERITIES, FindingSeries, FindingScopeLabel};
+use crate::gauges::{ClusterGauges, FindingScopeLabel, FindingSeries, SEVERITIES};
 use crate::raft::{LeaderStats, RaftStatus};
 
 pub use proto::metric::{Metric, MetricKind};
@@ -223,7 +223,12 @@ pub(crate) fn coordinator_unreachable(node: NodeId, member: &Member, reason: &st
     );
 }
 
-pub(crate) fn coordinator_still_unreachable(node: NodeId, member: &Member, reason: &str, seconds: u64) {
+pub(crate) fn coordinator_still_unreachable(
+    node: NodeId,
+    member: &Member,
+    reason: &str,
+    seconds: u64,
+) {
     tracing::warn!(
         event = "coordinator_still_gone",
         peer = node.get(),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use coordinator_core::{Cluster, StateUpdateKind, StateUpdate};
+use coordinator_core::{Cluster, StateUpdate, StateUpdateKind};
 use proto_types::{ClusterId, LogIndex, LogTime};
 
 /// Number of updates retained: one hour for a thousand clusters with one backup per minute each.
@@ -25,7 +25,9 @@ pub(crate) struct FeedEntry {
 impl FeedEntry {
     fn weight(&self) -> usize {
         let of = |update: &StateUpdate| match &update.what {
-            StateUpdateKind::PointsRemoved(sequences) => sequences.len().div_ceil(REMOVED_PER_UPDATE),
+            StateUpdateKind::PointsRemoved(sequences) => {
+                sequences.len().div_ceil(REMOVED_PER_UPDATE)
+            }
             _ => 1,
         };
         self.updates.iter().map(of).sum()

@@ -61,7 +61,12 @@ pub fn call(bytes: &[u8]) {
         client.ready().await.expect("the coordinator is there");
         let answer = tokio::time::timeout(RESPONSE_TIMEOUT, async {
             let request = tonic::Request::new(message);
-            client.server_streaming(request, path, RawBytesCodec).await?.into_inner().message().await
+            client
+                .server_streaming(request, path, RawBytesCodec)
+                .await?
+                .into_inner()
+                .message()
+                .await
         });
         if let Ok(Err(status)) = answer.await {
             // tonic returns this error for an undecodable message, before it reaches the

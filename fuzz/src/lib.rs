@@ -88,13 +88,18 @@ pub fn unseal_keys(bytes: &[u8]) {
 /// Parses a NeuVector export in any format, or its store Secret. An accepted export must
 /// round-trip.
 pub fn neuvector_file(bytes: &[u8]) {
-    use agent_neuvector::{Export, FieldDecryptor, PartialRestore, StoreSecret, ExportValidation, summarize_key, ordered_keys};
+    use agent_neuvector::{
+        Export, ExportValidation, FieldDecryptor, PartialRestore, StoreSecret, ordered_keys,
+        summarize_key,
+    };
     let _ = StoreSecret::read(bytes);
     let Ok(export) = Export::read(bytes) else { return };
     assert_eq!(Export::read(&export.gzip()).expect("a valid export").pairs, export.pairs);
     let mut opener = FieldDecryptor::default();
     let _ = ExportValidation::of(&export, &mut opener).state();
-    ordered_keys(&export).into_iter().for_each(|(key, place)| drop(summarize_key(&export, key, place)));
+    ordered_keys(&export)
+        .into_iter()
+        .for_each(|(key, place)| drop(summarize_key(&export, key, place)));
     let mut live = export.clone();
     live.pairs.retain(|key, value| (key.len() + value.len()) % 3 != 0);
     let part = PartialRestore::of(&export, &live, [&|_| true, &|_| false], &mut opener);
@@ -175,8 +180,14 @@ mod tests {
         fuzz_with_mutations(super::export_file, &files("agent/tests/fixtures"));
         fuzz_with_mutations(super::archive_file, &files("agent/archive/tests/fixtures/consul"));
         fuzz_with_mutations(super::neuvector_file, &files("agent/neuvector/tests/fixtures"));
-        fuzz_with_mutations(super::policy_file, &[include_bytes!("../../deploy/fleet.yaml").to_vec()]);
-        fuzz_with_mutations(super::unseal_keys, &[format!("Unseal Key 1: {}\n", "ab".repeat(33)).into_bytes()]);
+        fuzz_with_mutations(
+            super::policy_file,
+            &[include_bytes!("../../deploy/fleet.yaml").to_vec()],
+        );
+        fuzz_with_mutations(
+            super::unseal_keys,
+            &[format!("Unseal Key 1: {}\n", "ab".repeat(33)).into_bytes()],
+        );
         let lines = files("coordinator/core/tests/fixtures/v1");
         let lines = lines.iter().flat_map(|file| file.split(|byte| *byte == b'\n'));
         let rows: Vec<Vec<u8>> = lines
@@ -185,6 +196,9 @@ mod tests {
             .collect();
         assert!(rows.len() > 50, "{} rows", rows.len());
         fuzz_with_mutations(super::state_codec, &rows);
-        fuzz_with_mutations(super::token, &[b"strongroom-join-AAAA".to_vec(), b"strongroom-enroll-AAAA".to_vec()]);
+        fuzz_with_mutations(
+            super::token,
+            &[b"strongroom-join-AAAA".to_vec(), b"strongroom-enroll-AAAA".to_vec()],
+        );
     }
 }

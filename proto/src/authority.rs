@@ -141,19 +141,23 @@ pub struct PrivateKey(Zeroizing<KeyPair>);
 impl PrivateKey {
     /// Generates an ECDSA P-256 key.
     pub fn generate() -> Result<Self, ApiError> {
-        KeyPair::generate().map(|key| Self(Zeroizing::new(key))).map_err(|error| signing_error(&error))
+        KeyPair::generate()
+            .map(|key| Self(Zeroizing::new(key)))
+            .map_err(|error| signing_error(&error))
     }
 
     /// Parses a PEM key. Fails with `UNAUTHENTICATED` if it is invalid.
     pub fn from_pem(pem: &str) -> Result<Self, ApiError> {
         let key = KeyPair::from_pem(pem);
-        key.map(|key| Self(Zeroizing::new(key))).map_err(|error| unusable_ca_error(&error.to_string()))
+        key.map(|key| Self(Zeroizing::new(key)))
+            .map_err(|error| unusable_ca_error(&error.to_string()))
     }
 
     /// Parses a PKCS#8 key. Fails with `UNAUTHENTICATED` if it is invalid.
     pub fn from_der(der: &[u8]) -> Result<Self, ApiError> {
         let key = KeyPair::try_from(&PrivatePkcs8KeyDer::from(der));
-        key.map(|key| Self(Zeroizing::new(key))).map_err(|error| unusable_ca_error(&error.to_string()))
+        key.map(|key| Self(Zeroizing::new(key)))
+            .map_err(|error| unusable_ca_error(&error.to_string()))
     }
 
     /// Encodes the key as PEM. Store it only in a file that is readable by its owner alone.
@@ -262,7 +266,8 @@ impl IntermediateCa {
     /// Loads the CA from its PEM chain (its certificate, then the root's) and its key. Fails with
     /// `UNAUTHENTICATED` if they do not match.
     pub fn from_pem(chain: &[u8], key: &str) -> Result<Self, ApiError> {
-        let chain = std::str::from_utf8(chain).map_err(|_| unusable_ca_error("it is not in PEM format"))?;
+        let chain =
+            std::str::from_utf8(chain).map_err(|_| unusable_ca_error("it is not in PEM format"))?;
         Self::new(chain.to_owned(), PrivateKey::from_pem(key)?)
     }
 
@@ -276,7 +281,9 @@ impl IntermediateCa {
         let parsed = parse(own)?;
         let issued = parsed.verify_signature(Some(parse(root)?.public_key())).is_ok();
         if !parsed.is_ca() || !issued || !is_key_of(&key, own)? {
-            return Err(unusable_ca_error("the certificate, root certificate and key do not match"));
+            return Err(unusable_ca_error(
+                "the certificate, root certificate and key do not match",
+            ));
         }
         let number = number_in(parsed.subject());
         let (root, certificate, ends) = (root.to_vec(), own.to_vec(), not_after(own)?);
@@ -413,7 +420,9 @@ fn set_validity(params: &mut CertificateParams, now: LogTime, end: LogTime, rand
 
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, ApiError> {
     let parsed = X509Certificate::from_der(der);
-    parsed.map(|(_, certificate)| certificate).map_err(|_| unusable_ca_error("a certificate is damaged"))
+    parsed
+        .map(|(_, certificate)| certificate)
+        .map_err(|_| unusable_ca_error("a certificate is damaged"))
 }
 
 fn not_after(der: &[u8]) -> Result<LogTime, ApiError> {

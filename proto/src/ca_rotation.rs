@@ -49,7 +49,10 @@ impl From<v1::GetAuthorityResponse> for CaHistory {
 /// # Errors
 /// Fails with `UNAUTHENTICATED` if no trusted root leads to the newest one. The server may be an
 /// impostor.
-pub fn resolve_trusted_roots(trusted: &[Vec<u8>], said: &CaHistory) -> Result<Vec<Vec<u8>>, ApiError> {
+pub fn resolve_trusted_roots(
+    trusted: &[Vec<u8>],
+    said: &CaHistory,
+) -> Result<Vec<Vec<u8>>, ApiError> {
     let roots: Vec<&Vec<u8>> =
         said.former.iter().map(|former| &former.certificate).chain([&said.root]).collect();
     let mut believed: Vec<bool> = roots.iter().map(|root| trusted.contains(root)).collect();

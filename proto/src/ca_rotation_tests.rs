@@ -8,7 +8,7 @@ use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
 
 use super::*;
-use crate::authority::{PrivateKey, RootCa, CertificateTerms, certificates_of};
+use crate::authority::{CertificateTerms, PrivateKey, RootCa, certificates_of};
 use crate::identity::{Identity, Principal};
 use crate::trust::ReloadableVerifier;
 
@@ -76,13 +76,14 @@ fn invariant_k3_new_root_needs_link_from_trusted_root() {
     let mut gap = both.clone();
     gap.former[0].link = link(&stranger, &second);
     assert!(resolve_trusted_roots(&trusted, &gap).is_err(), "a step nobody vouches for");
-    assert_eq!(resolve_trusted_roots(&[der(&third)], &both).unwrap(), [der(&third)], "no step back");
+    assert_eq!(
+        resolve_trusted_roots(&[der(&third)], &both).unwrap(),
+        [der(&third)],
+        "no step back"
+    );
     // Only the intermediate is new.
-    let same = CaHistory {
-        number: 1,
-        root: der(&first),
-        former: vec![former(&first, Vec::new(), false)],
-    };
+    let same =
+        CaHistory { number: 1, root: der(&first), former: vec![former(&first, Vec::new(), false)] };
     assert_eq!(resolve_trusted_roots(&trusted, &same).unwrap(), [der(&first)]);
 }
 

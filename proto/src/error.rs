@@ -135,7 +135,9 @@ impl From<Status> for ApiError {
             tonic::Code::InvalidArgument => Code::InvalidArgument,
             tonic::Code::Unimplemented => Code::UnsupportedVersion,
             // A connection that breaks during a call is reported as `Unknown` or `Internal`.
-            tonic::Code::Unknown | tonic::Code::Internal if is_transport_error(&status) => Code::Unavailable,
+            tonic::Code::Unknown | tonic::Code::Internal if is_transport_error(&status) => {
+                Code::Unavailable
+            }
             _ => Code::Internal,
         };
         Self::new(code, message_with_causes(&status))

@@ -345,7 +345,12 @@ impl FleetClient {
         Ok(())
     }
 
-    fn superseded_fleet_error(&self, address: &str, said: Generation, newest: Generation) -> ApiError {
+    fn superseded_fleet_error(
+        &self,
+        address: &str,
+        said: Generation,
+        newest: Generation,
+    ) -> ApiError {
         let kept = match &self.generation_file {
             Some(path) => format!(
                 "; if the newer fleet has been permanently abandoned, remove {}",
@@ -369,9 +374,10 @@ impl FleetClient {
     pub fn convert_status(&self, status: Status, address: &str) -> ApiError {
         let newest = *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         match Generation::of(status.metadata()) {
-            Some(said) if said.is_before(newest) => {
-                ApiError::new(Code::Unavailable, self.superseded_fleet_error(address, said, newest).message())
-            }
+            Some(said) if said.is_before(newest) => ApiError::new(
+                Code::Unavailable,
+                self.superseded_fleet_error(address, said, newest).message(),
+            ),
             _ => convert_status(status),
         }
     }

@@ -5,6 +5,7 @@
 //! committed.
 
 pub mod authority;
+pub mod ca_rotation;
 pub mod certificate_time;
 pub mod channel;
 pub mod env;
@@ -14,16 +15,15 @@ pub mod generation;
 pub mod identity;
 pub mod input_file;
 pub mod local_socket;
+pub mod log_throttle;
 pub mod metric;
 pub mod pagination;
-mod tls_pinning;
 pub mod reload;
 pub mod renewal;
 pub mod schedule;
-pub mod log_throttle;
 pub mod serving;
-pub mod ca_rotation;
 pub mod tls;
+mod tls_pinning;
 mod trust;
 
 pub use error::ApiError;

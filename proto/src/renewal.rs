@@ -23,10 +23,10 @@ use proto_types::Code;
 use zeroize::Zeroizing;
 
 use crate::authority::{PrivateKey, certificate_pem};
+use crate::ca_rotation::{CaHistory, resolve_trusted_roots};
 use crate::env::Env;
 use crate::error::ApiError;
 use crate::fleet_client::FleetClient;
-use crate::ca_rotation::{CaHistory, resolve_trusted_roots};
 use crate::tls::{TlsFiles, TlsMaterial};
 use crate::v1;
 use crate::v1::enrolment_client::EnrolmentClient;
@@ -43,8 +43,13 @@ const DELAY_MAX: Duration = Duration::from_secs(600);
 ///
 /// `ask` submits a certificate signing request (PKCS#10, DER) and returns the PEM chain. `look`
 /// returns the fleet's CAs, or `None` if the fleet uses an external CA.
-pub async fn run_renewal_loop<F, Fut, L, Look>(env: &Env, files: &TlsFiles, tls: &TlsMaterial, ask: F, look: L)
-where
+pub async fn run_renewal_loop<F, Fut, L, Look>(
+    env: &Env,
+    files: &TlsFiles,
+    tls: &TlsMaterial,
+    ask: F,
+    look: L,
+) where
     F: Fn(Vec<u8>) -> Fut,
     Fut: Future<Output = Result<String, ApiError>>,
     L: Fn() -> Look,
@@ -153,7 +158,10 @@ pub async fn fetch_authorities(client: &FleetClient) -> Result<Option<CaHistory>
 }
 
 /// Requests a certificate for a new key under the client's current identity.
-pub async fn request_certificate(client: &FleetClient, request: Vec<u8>) -> Result<String, ApiError> {
+pub async fn request_certificate(
+    client: &FleetClient,
+    request: Vec<u8>,
+) -> Result<String, ApiError> {
     let request = v1::RenewCertificateRequest { request: request.into() };
     let renewed = client
         .call("renewing the certificate", |channel| {
@@ -214,7 +222,9 @@ impl TlsFiles {
             // Discard a partially written key.
             Ok(text) => match PrivateKey::from_pem(&text) {
                 Ok(key) => return Ok(key),
-                Err(_) => std::fs::remove_file(&path).map_err(|error| renewal_io_error(&path, &error))?,
+                Err(_) => {
+                    std::fs::remove_file(&path).map_err(|error| renewal_io_error(&path, &error))?
+                }
             },
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(renewal_io_error(&path, &error)),

@@ -7,7 +7,7 @@ use proto_types::env::{Clock, SystemClock, SystemRandom};
 use proto_types::{FleetId, NodeId};
 
 use super::*;
-use crate::authority::{IntermediateCa, RootCa, CertificateTerms, certificate_pem};
+use crate::authority::{CertificateTerms, IntermediateCa, RootCa, certificate_pem};
 use crate::identity::{Identity, Principal};
 
 const FLEET: FleetId = FleetId::from_bytes([7; 16]);

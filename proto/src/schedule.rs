@@ -8,7 +8,8 @@ use jiff::{Timestamp, Zoned};
 use proto_types::LogTime;
 
 /// The syntax hint appended to errors about a pattern.
-const SYNTAX_HINT: &str = "use five cron fields (minute hour day month weekday), such as \"30 2 * * *\"";
+const SYNTAX_HINT: &str =
+    "use five cron fields (minute hour day month weekday), such as \"30 2 * * *\"";
 
 /// A cron pattern in a time zone.
 #[derive(Debug, Clone)]
@@ -56,7 +57,8 @@ impl Schedule {
 
     /// Formats the next few run times after `now`, which are easier to check than the pattern.
     pub fn format_upcoming(&self, now: LogTime) -> String {
-        let times = std::iter::successors(self.next(now), |time| self.next(*time)).take(UPCOMING_COUNT);
+        let times =
+            std::iter::successors(self.next(now), |time| self.next(*time)).take(UPCOMING_COUNT);
         let told = times.filter_map(|time| self.zoned(time));
         let told = told.map(|time| time.strftime("%a %Y-%m-%d %H:%M:%S %:z").to_string());
         told.collect::<Vec<_>>().join(", ")

@@ -75,7 +75,11 @@ fn client_network(address: IpAddr) -> IpAddr {
 }
 
 impl ConnectionPermit {
-    fn try_acquire(inside: &Arc<Mutex<ConnectionCounts>>, doors: ConnectionLimits, address: Option<IpAddr>) -> Option<Self> {
+    fn try_acquire(
+        inside: &Arc<Mutex<ConnectionCounts>>,
+        doors: ConnectionLimits,
+        address: Option<IpAddr>,
+    ) -> Option<Self> {
         let address = address.map(client_network);
         let mut now = lock(inside);
         let of_address = address.and_then(|address| now.by_address.get(&address).copied());
@@ -159,7 +163,9 @@ impl ConnectionLimits {
             let kept = connection.map(|mut connection| {
                 let (io, session) = connection.get_mut();
                 if is_agent(session) {
-                    let Some(place) = AgentConnectionPermit::try_acquire(&inside, self.agents_max()) else {
+                    let Some(place) =
+                        AgentConnectionPermit::try_acquire(&inside, self.agents_max())
+                    else {
                         refused(io.remote().map(|remote| remote.ip()));
                         return None;
                     };
@@ -204,7 +210,8 @@ pub fn accept_tls(
         .map(move |connection| {
             let acceptor = acceptor.clone();
             async move {
-                let accepted = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(connection?));
+                let accepted =
+                    tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(connection?));
                 accepted.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
             }
         })
@@ -224,7 +231,11 @@ mod tests {
     #[test]
     fn agents_cannot_use_reserved_connections() {
         for (all, expected) in [(1, 1), (8, 4), (100, 50), (1000, 936), (8192, 8128)] {
-            assert_eq!(ConnectionLimits { all, of_one_address: all }.agents_max(), expected, "{all}");
+            assert_eq!(
+                ConnectionLimits { all, of_one_address: all }.agents_max(),
+                expected,
+                "{all}"
+            );
         }
     }
 
@@ -232,7 +243,8 @@ mod tests {
     fn doors_limit_connections_per_address_and_in_total() {
         let inside = Arc::new(Mutex::new(ConnectionCounts::default()));
         let doors = ConnectionLimits { all: 4, of_one_address: 2 };
-        let take = |address: &str| ConnectionPermit::try_acquire(&inside, doors, address.parse().ok());
+        let take =
+            |address: &str| ConnectionPermit::try_acquire(&inside, doors, address.parse().ok());
         let first = [take("10.0.0.1"), take("10.0.0.1")];
         assert!(first.iter().all(Option::is_some));
         assert!(take("10.0.0.1").is_none());

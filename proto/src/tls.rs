@@ -239,9 +239,14 @@ impl TlsMaterial {
         &self.identity
     }
 
-    fn new(trust: Arc<ReloadableVerifier>, own: LoadedCertificate, identity: Identity) -> Result<Self, ApiError> {
+    fn new(
+        trust: Arc<ReloadableVerifier>,
+        own: LoadedCertificate,
+        identity: Identity,
+    ) -> Result<Self, ApiError> {
         let own = Arc::new(OwnCertificate(RwLock::new(own)));
-        let client = ClientTls::with_client_certificate(trust.clone(), Some(own.clone()), identity.fleet)?;
+        let client =
+            ClientTls::with_client_certificate(trust.clone(), Some(own.clone()), identity.fleet)?;
         Ok(Self { trust, own, identity, client, taken_over: Notify::new() })
     }
 
@@ -257,7 +262,11 @@ impl TlsMaterial {
 
     /// Validates a replacement certificate. Fails with `UNAUTHENTICATED` unless it has the same
     /// identity, matches `key` and is currently trusted.
-    pub fn validate_replacement(&self, chain: &str, key: &PrivateKey) -> Result<LoadedCertificate, ApiError> {
+    pub fn validate_replacement(
+        &self,
+        chain: &str,
+        key: &PrivateKey,
+    ) -> Result<LoadedCertificate, ApiError> {
         let renewed = certified(chain.as_bytes(), key.to_pem().as_bytes())?;
         let all = certificates_of(chain.as_bytes())?;
         if Identity::from_certificate(&all[0])? != self.identity {

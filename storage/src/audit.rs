@@ -4,8 +4,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::disk::{self, EntryKind};
 use crate::data_dir::DataDir;
+use crate::disk::{self, EntryKind};
 
 const SUFFIX: &str = ".audit";
 const DAMAGED_SUFFIX: &str = ".damaged";

@@ -11,8 +11,8 @@ mod directory;
 mod error;
 mod open;
 mod options;
-mod timeouts;
 pub mod sim;
+mod timeouts;
 mod transfer;
 
 use std::fmt;
@@ -28,8 +28,8 @@ use object_store::{
 use proto_types::{Code, Sha256};
 use tokio::runtime::{EnterGuard, Handle};
 
-use error::{BucketOperation, BucketErrorCause};
 pub use error::{BucketError, READ_ONLY_ADVICE};
+use error::{BucketErrorCause, BucketOperation};
 use open::Scheme;
 pub use open::{BucketSettings, BucketSettingsError};
 pub use transfer::{ObjectReader, ObjectWriter};
@@ -172,7 +172,12 @@ impl Bucket {
         name.split('/').fold(self.prefix.clone(), |path, part| path.join(part))
     }
 
-    fn failed(&self, action: BucketOperation, name: &str, cause: impl Into<BucketErrorCause>) -> BucketError {
+    fn failed(
+        &self,
+        action: BucketOperation,
+        name: &str,
+        cause: impl Into<BucketErrorCause>,
+    ) -> BucketError {
         let what = if name.is_empty() { self.to_string() } else { format!("{name} in {self}") };
         BucketError::new(action, what, self.scheme, cause.into())
     }
@@ -192,8 +197,10 @@ impl Bucket {
                 self.failed(BucketOperation::Read, name, error)
             }
             Ok(_) => {
-                let absent =
-                    BucketErrorCause::Own(Code::BundleNotFound, "the object does not exist".to_owned());
+                let absent = BucketErrorCause::Own(
+                    Code::BundleNotFound,
+                    "the object does not exist".to_owned(),
+                );
                 self.failed(BucketOperation::Read, name, absent)
             }
             Err(error) => self.failed(BucketOperation::List, "", error),
@@ -231,7 +238,11 @@ impl Bucket {
     }
 
     /// Puts an object of up to a few megabytes, unless one with this name exists.
-    pub fn put_new(&self, name: &str, bytes: impl Into<PutPayload>) -> Result<PutOutcome, BucketError> {
+    pub fn put_new(
+        &self,
+        name: &str,
+        bytes: impl Into<PutPayload>,
+    ) -> Result<PutOutcome, BucketError> {
         let bytes = bytes.into();
         for tried in 0..PUT_ATTEMPTS {
             self.waits.pause(PUT_PAUSE * tried);
@@ -251,7 +262,11 @@ impl Bucket {
             "the object store reported {PUT_ATTEMPTS} times that the object exists, but does not \
                  return it"
         );
-        Err(self.failed(BucketOperation::Write, name, BucketErrorCause::Own(Code::Unavailable, text)))
+        Err(self.failed(
+            BucketOperation::Write,
+            name,
+            BucketErrorCause::Own(Code::Unavailable, text),
+        ))
     }
 
     /// Returns an object's size, or `None` if it does not exist.

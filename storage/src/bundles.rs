@@ -20,7 +20,7 @@ use proto_types::{BundleId, ByteCount, Code, HeaderError, SignedHeader};
 use crate::bucket::BucketError;
 
 pub use bucket::{BucketBundleStore, ObjectVersion};
-pub use faulty::{BundleFault, FaultyBundleStore, BundleOperation};
+pub use faulty::{BundleFault, BundleOperation, FaultyBundleStore};
 pub use file::{BundleOptions, FileBundleStore};
 
 /// Stores immutable files named by the SHA-256 of their contents. Methods block, so call them on a
@@ -183,20 +183,12 @@ pub enum BundleError {
          automatically when space is available", ByteCount::new(*free_bytes),
         ByteCount::new(*reserve_bytes)
     )]
-    NoSpace {
-        id: BundleId,
-        free_bytes: u64,
-        reserve_bytes: u64,
-    },
+    NoSpace { id: BundleId, free_bytes: u64, reserve_bytes: u64 },
     #[error("bundle {id} is not stored on this node")]
-    NotFound {
-        id: BundleId,
-    },
+    NotFound { id: BundleId },
     /// A write arrived without a preceding `begin`.
     #[error("no upload of bundle {id} is in progress on this node: start it again")]
-    NotBegun {
-        id: BundleId,
-    },
+    NotBegun { id: BundleId },
     /// A write does not start at the upload's current length.
     #[error(
         "cannot continue the upload of bundle {id} at offset {offset}: this node has {have} bytes"
@@ -237,9 +229,7 @@ pub enum BundleError {
     },
     /// The object store returned an error or did not respond.
     #[error(transparent)]
-    Bucket {
-        source: Box<BucketError>,
-    },
+    Bucket { source: Box<BucketError> },
     #[error("this node's copy of bundle {id} has an invalid or unsupported header")]
     Header {
         id: BundleId,

@@ -51,16 +51,12 @@ pub enum DataDirError {
         "the data directory {} is in use by another process: stop that coordinator first, or use \
          a separate directory", path.display()
     )]
-    InUse {
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
     #[error(
         "{} is not a coordinator data directory: it has no HOME file; initialize it first, or \
          correct the path", path.display()
     )]
-    NotInitialised {
-        path: PathBuf,
-    },
+    NotInitialised { path: PathBuf },
     #[error("{} is already the data directory of {found}", path.display())]
     AlreadyInitialised {
         path: PathBuf,
@@ -211,7 +207,13 @@ impl DataDir {
         // subdirectories, then `HOME` with `ready`. A log without `HOME`, or a `ready` state
         // without a log, can therefore only result from damage.
         disk.sync_dir(disk::parent(path)).map_err(io_error("sync", disk::parent(path)))?;
-        write_identity(&*disk, path, identity, DataDirState::Initialising, UpgradeMarker::at(Level::OLDEST))?;
+        write_identity(
+            &*disk,
+            path,
+            identity,
+            DataDirState::Initialising,
+            UpgradeMarker::at(Level::OLDEST),
+        )?;
         let inner = DataDirInner {
             disk,
             path: path.to_owned(),
@@ -225,7 +227,13 @@ impl DataDir {
         }
         dir.disk().sync_dir(path).map_err(io_error("sync", path))?;
         log::create(&**dir.disk(), &dir.log_dir(), identity)?;
-        write_identity(&**dir.disk(), path, identity, DataDirState::Ready, UpgradeMarker::at(Level::OLDEST))?;
+        write_identity(
+            &**dir.disk(),
+            path,
+            identity,
+            DataDirState::Ready,
+            UpgradeMarker::at(Level::OLDEST),
+        )?;
         Ok(dir)
     }
 
@@ -339,7 +347,13 @@ impl DataDir {
             return Ok(());
         }
         let (disk, path, identity) = (&**self.disk(), self.path(), self.identity());
-        write_identity(disk, path, identity, DataDirState::Ready, UpgradeMarker { from: *level, to })?;
+        write_identity(
+            disk,
+            path,
+            identity,
+            DataDirState::Ready,
+            UpgradeMarker { from: *level, to },
+        )?;
         // Idempotent file migrations for the new level belong between the two writes. The upgrade
         // from 1 to 2 needs none, because its new data is in new record types.
         write_identity(disk, path, identity, DataDirState::Ready, UpgradeMarker::at(to))?;
@@ -537,7 +551,8 @@ mod tests {
     #[test]
     fn home_file_format_v1_is_stable() {
         let disk = SimDisk::new();
-        let identity = DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(3) };
+        let identity =
+            DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(3) };
         let dir = DataDir::create(Arc::new(disk.clone()), Path::new("/h"), identity).unwrap();
         assert_eq!(
             String::from_utf8(disk.content(Path::new("/h/HOME")).unwrap()).unwrap(),
@@ -559,12 +574,20 @@ mod tests {
     #[test]
     fn home_file_format_v2_and_upgrade_are_stable() {
         let disk = SimDisk::new();
-        let identity = DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(3) };
+        let identity =
+            DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(3) };
         let path = Path::new("/h");
         let dir = DataDir::create(Arc::new(disk.clone()), path, identity).unwrap();
         let text = || String::from_utf8(disk.content(Path::new("/h/HOME")).unwrap()).unwrap();
         let (one, two) = (Level::new(1), Level::new(2));
-        write_identity(&disk, path, identity, DataDirState::Ready, UpgradeMarker { from: one, to: two }).unwrap();
+        write_identity(
+            &disk,
+            path,
+            identity,
+            DataDirState::Ready,
+            UpgradeMarker { from: one, to: two },
+        )
+        .unwrap();
         let expected = "strongroom coordinator data directory\n\
              version 2\n\
              upgrade from 1 to 2\n\

@@ -3,8 +3,8 @@
 
 use std::io;
 
-use crate::disk;
 use crate::data_dir::DataDir;
+use crate::disk;
 
 const SUMMARY_FILE: &str = "HISTORY";
 const DIVERGED_FILE: &str = "DIVERGED";

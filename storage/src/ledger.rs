@@ -182,9 +182,7 @@ pub enum LedgerError {
         "the ledger {} contains an unreadable row: delete the directory while the coordinator is \
          stopped, and it is rebuilt at the next start", path.display()
     )]
-    Damaged {
-        path: PathBuf,
-    },
+    Damaged { path: PathBuf },
 }
 
 impl LedgerError {

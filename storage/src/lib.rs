@@ -6,15 +6,15 @@
 //! same code on [`disk::sim::SimDisk`]. The only exception is sled, which does its own file I/O.
 //! That is one reason why it stores only the ledger (decision 0001).
 
-pub mod log_marks;
 pub mod audit;
 pub mod bucket;
 pub mod bundles;
+pub mod data_dir;
 pub mod disk;
 pub mod history;
-pub mod data_dir;
 pub mod ledger;
 pub mod log;
+pub mod log_marks;
 pub mod raft_codec;
 pub mod raft_log;
 pub mod raft_runtime;

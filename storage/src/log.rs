@@ -21,8 +21,8 @@ use std::path::{Path, PathBuf};
 
 use proto_types::{Code, FleetId, NodeId};
 
-use crate::disk::{self, Disk};
 use crate::data_dir::{DataDirIdentity, REJOIN};
+use crate::disk::{self, Disk};
 
 pub(crate) use frame::{WalRecord, WalRecordKind};
 pub(crate) use queue::{LogHandle, WalSubmission, to_io_error};
@@ -98,9 +98,7 @@ pub enum LogError {
     },
     /// A required file or directory is missing.
     #[error("the log's {} is missing; {REJOIN}", path.display())]
-    Missing {
-        path: PathBuf,
-    },
+    Missing { path: PathBuf },
     /// A segment belongs to another fleet or node.
     #[error(
         "the log file {} was written by node {found_node} of fleet {found_fleet}: it does not \
@@ -124,9 +122,7 @@ pub enum LogError {
         found: u8,
     },
     #[error("a record of {bytes} bytes exceeds the log's limit of {RECORD_BYTES_MAX}")]
-    TooLarge {
-        bytes: usize,
-    },
+    TooLarge { bytes: usize },
     /// An earlier write or sync failed. The state of the disk is unknown, so all further writes are
     /// rejected.
     #[error(

@@ -66,7 +66,8 @@ mod tests {
         let (disk, dir) = (SimDisk::new(), Path::new("/d"));
         disk.create_dir_all(dir).unwrap();
         assert_eq!(read_marks(&disk, dir).unwrap(), AcknowledgedMarks::new());
-        let mark = |node, log_index| (NodeId::new(node), AcknowledgedMark { start_id: 77, log_index });
+        let mark =
+            |node, log_index| (NodeId::new(node), AcknowledgedMark { start_id: 77, log_index });
         let marks = AcknowledgedMarks::from([mark(1, 120), mark(2, 95)]);
         write_marks(&disk, dir, &marks).unwrap();
         assert_eq!(read_marks(&disk, dir).unwrap(), marks);

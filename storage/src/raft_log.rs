@@ -15,11 +15,11 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
-use crate::disk::DiskFile;
 use crate::data_dir::DataDir;
+use crate::disk::DiskFile;
 use crate::log::{
-    RecordLocation, LogError, LogHandle, LogOptions, WalRecord, WalRecordKind, RecoveredLog, WalSubmission,
-    SyncTimes, to_io_error,
+    LogError, LogHandle, LogOptions, RecordLocation, RecoveredLog, SyncTimes, WalRecord,
+    WalRecordKind, WalSubmission, to_io_error,
 };
 use crate::raft_codec;
 use crate::raft_types::{Entry, LogId, TypeConfig, Vote};
@@ -54,8 +54,8 @@ impl RaftLogStore {
     /// if a newer version wrote it. It never falls back to an empty log.
     pub fn open(home: &DataDir, options: LogOptions, driver: Driver) -> Result<Self, LogError> {
         let (log, recovered) = LogHandle::open(home, options, driver)?;
-        let memory =
-            load(recovered, options.cache_bytes).map_err(|source| undecodable_record_error(home, source))?;
+        let memory = load(recovered, options.cache_bytes)
+            .map_err(|source| undecodable_record_error(home, source))?;
         Ok(Self { log, memory: Arc::new(Mutex::new(memory)) })
     }
 
@@ -97,7 +97,10 @@ impl RaftLogStore {
 
     /// Applies a change and enqueues it under the same lock, so that the order on disk matches the
     /// order in memory.
-    fn submit(&self, change: impl FnOnce(&mut LogCache) -> io::Result<WalSubmission>) -> io::Result<()> {
+    fn submit(
+        &self,
+        change: impl FnOnce(&mut LogCache) -> io::Result<WalSubmission>,
+    ) -> io::Result<()> {
         {
             let mut memory = self.lock();
             if let Some(reason) = self.log.poisoned() {
@@ -111,7 +114,11 @@ impl RaftLogStore {
     }
 
     /// Submits one record and waits until it is durable.
-    async fn submit_one(&self, record: WalRecord, change: impl FnOnce(&mut LogCache)) -> io::Result<()> {
+    async fn submit_one(
+        &self,
+        record: WalRecord,
+        change: impl FnOnce(&mut LogCache),
+    ) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         self.submit(|memory| {
             change(memory);
@@ -168,7 +175,11 @@ impl RaftLogStore {
     /// # Errors
     /// Fails if the entries do not follow the last entry, or on an I/O error. The node must then
     /// not be started until this call has been retried.
-    pub async fn append_atomically(&self, vote: Vote, entries: Vec<Entry>) -> Result<(), io::Error> {
+    pub async fn append_atomically(
+        &self,
+        vote: Vote,
+        entries: Vec<Entry>,
+    ) -> Result<(), io::Error> {
         let (sender, receiver) = oneshot::channel();
         self.submit(move |memory| {
             let Some(last) = entries.last().map(|entry| entry.log_id) else {
@@ -186,7 +197,8 @@ impl RaftLogStore {
             memory.vote = Some(vote);
             memory.committed = Some(last);
             // The caller may have dropped the receiver.
-            let done = move |result: Result<Vec<RecordLocation>, _>| drop(sender.send(result.map(drop)));
+            let done =
+                move |result: Result<Vec<RecordLocation>, _>| drop(sender.send(result.map(drop)));
             Ok(WalSubmission { records, done: Box::new(done), begins_segment: false })
         })?;
         match receiver.await {
@@ -333,7 +345,11 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
                 let error = LogError::TooLarge { bytes: payload.len() };
                 return Err(to_io_error(Arc::new(error)));
             }
-            records.push(WalRecord { kind: WalRecordKind::Entry, index: entry.log_id.index, payload });
+            records.push(WalRecord {
+                kind: WalRecordKind::Entry,
+                index: entry.log_id.index,
+                payload,
+            });
         }
         let shared = Arc::clone(&self.memory);
         let cache_bytes = self.log.options().cache_bytes;
@@ -341,13 +357,14 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
         self.submit(move |memory| {
             let sizes = records.iter().map(|r| r.payload.len());
             let ticket = memory.append(entries, sizes)?;
-            let done = Box::new(move |result: Result<Vec<RecordLocation>, Arc<LogError>>| match result {
-                Ok(locations) => {
-                    lock(&shared).mark_written(ticket, first_index, &locations, cache_bytes);
-                    callback.io_completed(Ok(()));
-                }
-                Err(error) => callback.io_completed(Err(to_io_error(error))),
-            });
+            let done =
+                Box::new(move |result: Result<Vec<RecordLocation>, Arc<LogError>>| match result {
+                    Ok(locations) => {
+                        lock(&shared).mark_written(ticket, first_index, &locations, cache_bytes);
+                        callback.io_completed(Ok(()));
+                    }
+                    Err(error) => callback.io_completed(Err(to_io_error(error))),
+                });
             Ok(WalSubmission { records, done, begins_segment: false })
         })
     }
@@ -362,7 +379,8 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
                 committed.index
             )));
         }
-        let record = WalRecord { kind: WalRecordKind::TruncateFrom, index: from, payload: Vec::new() };
+        let record =
+            WalRecord { kind: WalRecordKind::TruncateFrom, index: from, payload: Vec::new() };
         self.submit_one(record, |memory| memory.truncate_from(from)).await
     }
 

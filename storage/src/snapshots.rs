@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use proto_types::{Code, FleetId};
 
-use crate::disk;
 use crate::data_dir::REJOIN;
+use crate::disk;
 use crate::raft_codec::CodecError;
 
 pub use store::SnapshotStore;
@@ -79,15 +79,9 @@ pub enum SnapshotError {
         "the snapshot file {} has format version {found}, but this build supports version \
          {SNAPSHOT_VERSION}: run the newer strongroom that wrote it", path.display()
     )]
-    UnsupportedVersion {
-        path: PathBuf,
-        found: u16,
-    },
+    UnsupportedVersion { path: PathBuf, found: u16 },
     #[error("the snapshot file {} belongs to another fleet ({found})", path.display())]
-    WrongFleet {
-        path: PathBuf,
-        found: FleetId,
-    },
+    WrongFleet { path: PathBuf, found: FleetId },
     /// The state cannot be rebuilt without this file, because the log starts after the previous
     /// snapshot.
     #[error(
@@ -101,10 +95,7 @@ pub enum SnapshotError {
         source: Option<Box<SnapshotError>>,
     },
     #[error("the received snapshot has digest {found}, but the sender's has {expected}")]
-    WrongDigest {
-        found: SnapshotDigest,
-        expected: SnapshotDigest,
-    },
+    WrongDigest { found: SnapshotDigest, expected: SnapshotDigest },
 }
 
 impl SnapshotError {

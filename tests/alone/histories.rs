@@ -2,7 +2,9 @@
 //! `cargo run --release -p tests --bin histories`.
 
 use tests::binary::workspace;
-use tests::histories::{self, HistoryCallOutcome, HistoryCall, HistoryCallKind, ReadConsistency, LinearizabilityVerdict};
+use tests::histories::{
+    self, HistoryCall, HistoryCallKind, HistoryCallOutcome, LinearizabilityVerdict, ReadConsistency,
+};
 use tests::skip::skip;
 
 /// One call: kind, response, epoch, new backup, parent backup, start time, and end time (0 if there
@@ -36,8 +38,8 @@ fn verdict(rows: &[CallRow]) -> LinearizabilityVerdict {
 
 #[test]
 fn histories_checker_detects_violations() {
-    use HistoryCallOutcome::{Done, StaleEpoch, StaleHead, Unknown};
     use HistoryCallKind::{Commit, Open, Read, Start};
+    use HistoryCallOutcome::{Done, StaleEpoch, StaleHead, Unknown};
     if let Err(why) = histories::checker() {
         skip("histories_*", &why);
         return;
@@ -78,7 +80,11 @@ fn histories_checker_detects_violations() {
         ),
     ] {
         let rows: Vec<CallRow> = [start].into_iter().chain(rows).collect();
-        let expected = if is_right { LinearizabilityVerdict::Linearizable } else { LinearizabilityVerdict::NotLinearizable };
+        let expected = if is_right {
+            LinearizabilityVerdict::Linearizable
+        } else {
+            LinearizabilityVerdict::NotLinearizable
+        };
         assert_eq!(verdict(&rows), expected, "{what}");
     }
 }

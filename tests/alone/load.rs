@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tests::load::{self, MEMORY_MAX, LoadTestOptions};
+use tests::load::{self, LoadTestOptions, MEMORY_MAX};
 use tests::netns::NamespaceNetwork;
 use tests::skip::skip;
 

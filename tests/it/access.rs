@@ -11,7 +11,7 @@ use tests::pki::Pki;
 use tests::raw::read_bundle;
 use tests::test_bundles::TestFileContent;
 use tests::wait::until;
-use tests::{GrpcResultExt, Cli, Fleet, TestPrincipal, RawCluster};
+use tests::{Cli, Fleet, GrpcResultExt, RawCluster, TestPrincipal};
 
 use crate::restart::bundles_of;
 
@@ -63,7 +63,8 @@ async fn assert_unauthenticated_rejected(fleet: &Fleet) {
     assert_refused("signed by another CA", refused, Code::WrongFleet, &["another fleet"]);
     // A certificate from this fleet's CA that names another fleet.
     let named = fleet.pki.issue_identity("named", &Identity { fleet: strange, party: admin });
-    let refused = status(&TestPrincipal::trusting(&named, &fleet.pki.ca(), fleet.id), &address).await;
+    let refused =
+        status(&TestPrincipal::trusting(&named, &fleet.pki.ca(), fleet.id), &address).await;
     assert_refused(
         "names another fleet",
         refused,

@@ -11,14 +11,14 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use serde_json::json;
+use tests::crash_points::noise;
 use tests::fleet::NODES;
 use tests::grafana::{self, DashboardQuery};
 use tests::metrics::scrape;
-use tests::crash_points::noise;
 use tests::ports::Port;
 use tests::prometheus::{self, Prometheus, RuleRanges, Series};
-use tests::test_bundles::TestFileContent;
 use tests::skip::{faketime, skip};
+use tests::test_bundles::TestFileContent;
 use tests::tmpfs::Tmpfs;
 use tests::wait::{WAIT_TIMEOUT, until, until_true};
 use tests::{Agent, Fleet, RawCluster, TestFleetSettings};
@@ -47,9 +47,11 @@ struct PrometheusPair {
 /// Retries `ask` until it succeeds. Panics with its last error on timeout.
 async fn eventually(mut ask: impl AsyncFnMut() -> Result<(), String>) {
     let began = Instant::now();
-    tests::wait::until_with_timeout(WAIT_TIMEOUT * 2, "Prometheus agrees", async || match ask().await {
-        Err(why) if began.elapsed() > WAIT_TIMEOUT => panic!("{why}"),
-        answer => answer.ok(),
+    tests::wait::until_with_timeout(WAIT_TIMEOUT * 2, "Prometheus agrees", async || {
+        match ask().await {
+            Err(why) if began.elapsed() > WAIT_TIMEOUT => panic!("{why}"),
+            answer => answer.ok(),
+        }
     })
     .await;
 }
@@ -84,7 +86,11 @@ impl PrometheusPair {
         plain.zip(labelled).map(Into::into).ok_or_else(|| "Prometheus does not answer".to_owned())
     }
 
-    async fn check(&self, expression: &str, is_so: impl Fn(&[Series]) -> bool) -> Result<(), String> {
+    async fn check(
+        &self,
+        expression: &str,
+        is_so: impl Fn(&[Series]) -> bool,
+    ) -> Result<(), String> {
         let answers = self.query_both(expression).await?;
         let agree = answers.iter().all(|answer| is_so(answer));
         agree.then_some(()).ok_or_else(|| format!("{expression} gives {answers:?}"))
@@ -143,7 +149,10 @@ impl PrometheusPair {
 }
 
 /// Returns the problem, if any, with a query's results on a healthy fleet.
-fn query_problem(query: &DashboardQuery, [plain, labelled]: &[Vec<Series>; 2]) -> Option<&'static str> {
+fn query_problem(
+    query: &DashboardQuery,
+    [plain, labelled]: &[Vec<Series>; 2],
+) -> Option<&'static str> {
     let all = || plain.iter().chain(labelled);
     if EMPTY_WHEN_HEALTHY.contains(&query.place.as_str()) {
         return all().next().map(|_| "not empty");
@@ -200,7 +209,8 @@ async fn alerts_and_panels_reflect_live_fleet() {
     if let Err(why) = prometheus::available().and_then(|()| faketime().map(drop)) {
         return skip("alerts_*", &why);
     }
-    let settings = TestFleetSettings { disk_reserve_bytes: 32 * MIB, ..TestFleetSettings::default() };
+    let settings =
+        TestFleetSettings { disk_reserve_bytes: 32 * MIB, ..TestFleetSettings::default() };
     let mut fleet = Fleet::prepare(settings).await;
     let snapshots = fleet.scratch("shelf").join("snapshots");
     let section = format!(

@@ -16,7 +16,7 @@ use tests::ports::Port;
 use tests::process::Process;
 use tests::tree::{Tree, assert_same};
 use tests::wait::until_true;
-use tests::{Cli, BootstrappedFleet, CoordinatorHost, Runbook, until};
+use tests::{BootstrappedFleet, Cli, CoordinatorHost, Runbook, until};
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
@@ -85,7 +85,8 @@ impl ManualAgent {
     async fn backup(&self) -> u64 {
         let config = self.directory.join("agent.toml");
         let done = until("the agent takes a backup", async || {
-            let done = Cli::without_operator().run(&["backup", "now", "--config", text(&config)]).await;
+            let done =
+                Cli::without_operator().run(&["backup", "now", "--config", text(&config)]).await;
             let is_busy = done.exit != 0 && done.error().0 == "BUSY";
             (!is_busy).then_some(done)
         })

@@ -13,7 +13,7 @@ use tests::metrics::scrape;
 use tests::raw::read_bundle;
 use tests::test_bundles::TestFileContent;
 use tests::wait::until_true;
-use tests::{GrpcResultExt, Cli, Fleet, TestPrincipal, RawCluster, TestFleetSettings};
+use tests::{Cli, Fleet, GrpcResultExt, RawCluster, TestFleetSettings, TestPrincipal};
 
 use crate::restart::bundles_of;
 
@@ -85,7 +85,8 @@ fn single_entry<'a>(entries: &'a [Value], act: &str, code: Option<&str>) -> &'a 
 async fn audit_log_is_replicated_and_survives_node_loss() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register_at(&fleet, "harbour", 2).await;
-    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file(ITEM, b"and its content")]).await;
+    let point =
+        harbour.backup(&fleet.address(1), &[TestFileContent::file(ITEM, b"and its content")]).await;
     let (viewer, admin) = (fleet.operator(Role::Viewer), fleet.operator(Role::Admin));
     // These requests are refused before they reach the Raft log, each on a different node.
     register_refused(&viewer, &fleet.address(3)).await;
@@ -159,8 +160,14 @@ async fn audit_log_is_replicated_and_survives_node_loss() {
         (&"viewer".into(), &"harbour".into())
     );
     // These are recorded before they run, once per attempt.
-    assert_eq!(matching_entries(&entries, "save-snapshot", None)[0]["actor"]["via_node_id"], follower);
-    assert_eq!(matching_entries(&entries, "transfer-leader", None)[0]["subject"]["node_id"], follower);
+    assert_eq!(
+        matching_entries(&entries, "save-snapshot", None)[0]["actor"]["via_node_id"],
+        follower
+    );
+    assert_eq!(
+        matching_entries(&entries, "transfer-leader", None)[0]["subject"]["node_id"],
+        follower
+    );
     // The first entry is the fleet's initialization, or the raise to the feature level that has the
     // audit log.
     let first = entries.last().expect("one");
@@ -200,7 +207,9 @@ async fn audit_log_is_replicated_and_survives_node_loss() {
         nodes.iter().any(|node| node["node_id"] == new && node["verdict"] == "good")
     })
     .await;
-    let seen = Cli::without_operator().json(&["audit", "list", "--file", text(&saved), "--limit", "0"]).await;
+    let seen = Cli::without_operator()
+        .json(&["audit", "list", "--file", text(&saved), "--limit", "0"])
+        .await;
     let in_snapshot = seen.as_array().expect("a list");
     assert_eq!(single_entry(in_snapshot, "commit-point", None)["hash"], committed["hash"]);
     fleet.assert_no_logged_errors(&[]);
@@ -280,13 +289,18 @@ async fn wait_for_finding(fleet: &Fleet, asked: u64, kind: &str, node: u64) {
 
 #[tokio::test]
 async fn audit_segment_damage_is_detected_and_repaired() {
-    let settings =
-        TestFleetSettings { snapshot_every_entries: 300, snapshot_keep_entries: 50, ..TestFleetSettings::default() };
+    let settings = TestFleetSettings {
+        snapshot_every_entries: 300,
+        snapshot_keep_entries: 50,
+        ..TestFleetSettings::default()
+    };
     let mut fleet = Fleet::start_with(settings).await;
     fill(&fleet, 2 * SEGMENT_ENTRIES + 100).await;
     for node in tests::fleet::NODES {
-        until_true(&format!("node {node} has its files"), async || segments(&fleet, node).len() == 2)
-            .await;
+        until_true(&format!("node {node} has its files"), async || {
+            segments(&fleet, node).len() == 2
+        })
+        .await;
     }
     let head = assert_audit_intact(&fleet, 2).await;
     assert!(head > 2 * SEGMENT_ENTRIES, "{head}");
@@ -442,7 +456,8 @@ async fn audit_aggregates_flood_of_refusals() {
     assert!(now - after <= 2, "{after} to {now}");
     // A coordinator's certificate is audited like any other principal when it is denied.
     let node = fleet.pki.issue("rogue", Who::Coordinator(proto_types::NodeId::new(9)));
-    let refused = TestPrincipal::from_files(&node).fleet(&fleet.address(1)).get_status(status).await.answer();
+    let refused =
+        TestPrincipal::from_files(&node).fleet(&fleet.address(1)).get_status(status).await.answer();
     assert_refused("a node's status", refused, Code::PermissionDenied, &["role viewer"]);
     until_true("it is recorded", async || {
         !list(&cli, &["--actor", "coordinator 9", "--refused"]).await.is_empty()

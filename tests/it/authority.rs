@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use proto::authority::{IntermediateCa, PrivateKey, CertificateTerms};
+use proto::authority::{CertificateTerms, IntermediateCa, PrivateKey};
 use proto::identity::{Identity, Principal as Who, Role};
 use proto::tls::TlsFiles;
 use proto::v1;
@@ -10,7 +10,7 @@ use proto_types::Code;
 use proto_types::env::{Clock, SystemClock, SystemRandom};
 use serde_json::Value;
 use tests::wait::{until, until_true};
-use tests::{GrpcResultExt, BootstrappedFleet, TestPrincipal, Runbook};
+use tests::{BootstrappedFleet, GrpcResultExt, Runbook, TestPrincipal};
 
 use crate::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, operate, text};
 
@@ -135,8 +135,10 @@ async fn authority_rotation_keeps_backups_and_locks_out_thief() {
     }
     assert_eq!(fleet.json(0, &again).await["root_stays"], true);
     let _ = operate(&ann, &["status"]).await.success();
-    until_true("the other one has moved on", async || old_ca_users(&status(&fleet).await) == ["agent quay"])
-        .await;
+    until_true("the other one has moved on", async || {
+        old_ca_users(&status(&fleet).await) == ["agent quay"]
+    })
+    .await;
     let done = fleet.json(0, &["fleet", "authority", "end", "--leave-behind"]).await;
     assert_eq!(done["ended"], true);
     let said = page.run_in(&host, &variables).await;

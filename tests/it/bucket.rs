@@ -16,7 +16,7 @@ use storage::bundles::{BucketBundleStore, BundleStore, conformance};
 use tests::raw::read_bundle;
 use tests::s3::S3Availability;
 use tests::test_bundles::TestFileContent;
-use tests::wait::{until_with_timeout, until_true};
+use tests::wait::{until_true, until_with_timeout};
 use tests::{Agent, Cli, Fleet, RawCluster, S3, TestFleetSettings, until};
 
 use tests::crash_points::noise;
@@ -41,7 +41,11 @@ pub(crate) async fn fleet_with_more(s3: &S3, more: &str) -> Fleet {
 }
 
 /// Polls `fleet bundles status` until `is_so` accepts it, and returns that status.
-pub(crate) async fn wait_for_bundle_status(fleet: &Fleet, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+pub(crate) async fn wait_for_bundle_status(
+    fleet: &Fleet,
+    what: &str,
+    is_so: impl Fn(&Value) -> bool,
+) -> Value {
     until_with_timeout(Duration::from_secs(180), what, async || {
         let status = fleet.admin_cli().json(&["fleet", "bundles", "status"]).await;
         is_so(&status).then_some(status)
@@ -177,7 +181,10 @@ async fn bucket_migration_survives_backups_and_leader_kills() {
     until_true("some bundles are there", async || objects(&s3).len() > 2).await;
     let leader = fleet.leader().await;
     fleet.node_mut(leader).kill();
-    let there = wait_for_bundle_status(&fleet, "all bundles are in the bucket", |s| is_settled(s, "bucket")).await;
+    let there = wait_for_bundle_status(&fleet, "all bundles are in the bucket", |s| {
+        is_settled(s, "bucket")
+    })
+    .await;
     assert_eq!(there["bundles"], there["in_bucket"], "{there}");
     fleet.start_node(leader).await;
     until_true("the copies on disks are gone", async || files_on_disks(&fleet) == 0).await;
@@ -188,7 +195,8 @@ async fn bucket_migration_survives_backups_and_leader_kills() {
     assert_eq!((&begun["home"], &begun["settled"]), (&"disks".into(), &false.into()));
     let leader = fleet.leader().await;
     fleet.node_mut(leader).kill();
-    wait_for_bundle_status(&fleet, "all bundles are on disks again", |s| is_settled(s, "disks")).await;
+    wait_for_bundle_status(&fleet, "all bundles are on disks again", |s| is_settled(s, "disks"))
+        .await;
     fleet.start_node(leader).await;
     enough.store(true, Ordering::Relaxed);
     let (mut harbour, written) = writer.await.expect("no backup failed");
@@ -200,7 +208,8 @@ async fn bucket_migration_survives_backups_and_leader_kills() {
         harbour.open_session(&fleet.address(1)).await.is_ok()
     })
     .await;
-    points.push(harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"the last")]).await);
+    points
+        .push(harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"the last")]).await);
     until_true("no object is left", async || objects(&s3).is_empty()).await;
     // Everything is readable without the bucket.
     s3.set_availability(S3Availability::Down);
@@ -367,7 +376,8 @@ async fn bucket_credentials_that_change_are_used_without_a_restart() {
         let _ = fleet.node(node).log().wait_for("bucket_credentials_changed", |_| true).await;
     }
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point = harbour.backup(&fleet.address(3), &[TestFileContent::file("a", b"through any node")]).await;
+    let point =
+        harbour.backup(&fleet.address(3), &[TestFileContent::file("a", b"through any node")]).await;
     assert_readable(&fleet, &[point]).await;
 }
 
@@ -378,7 +388,8 @@ async fn bucket_corrupted_object_raises_finding() {
     let (fleet, mut harbour) = in_bucket(&s3).await;
     let contents = [TestFileContent::file("a", &noise(50_000, 1))];
     let point = harbour.backup(&fleet.address(1), &contents).await;
-    let second = harbour.backup(&fleet.address(1), &[TestFileContent::file("b", b"the second")]).await;
+    let second =
+        harbour.backup(&fleet.address(1), &[TestFileContent::file("b", b"the second")]).await;
     let bundles = &fleet.admin_cli().json(&["fleet", "bundles", "status"]).await["bundles"];
     let scrubbed = fleet.admin_cli().json(&["node", "scrub", "--node", "2"]).await;
     assert_eq!((&scrubbed[0]["checked"], &scrubbed[0]["damaged"]), (bundles, &0.into()));
@@ -492,7 +503,8 @@ async fn bucket_external_changes_mark_backups_incomplete() {
     let changes: [fn(&mut Vec<u8>); 2] = [|bytes| bytes.truncate(1000), |bytes| bytes[5000] ^= 1];
     for change in changes {
         // An object that was put back has two names until the leader deletes the unused one.
-        wait_for_bundle_status(&fleet, "only needed objects are left", |s| is_settled(s, "bucket")).await;
+        wait_for_bundle_status(&fleet, "only needed objects are left", |s| is_settled(s, "bucket"))
+            .await;
         // A same-size overwrite is detected by comparison with the previous listing, so take one
         // first.
         assert_eq!(points().await, [point(2, whole), point(1, whole)]);
@@ -502,7 +514,8 @@ async fn bucket_external_changes_mark_backups_incomplete() {
         change(&mut changed);
         s3.put(&name, &changed);
         let changed_at = Timestamp::now();
-        let status = wait_for_bundle_status(&fleet, "listed again", |s| is_seen_since(s, changed_at)).await;
+        let status =
+            wait_for_bundle_status(&fleet, "listed again", |s| is_seen_since(s, changed_at)).await;
         let in_bucket = status["in_bucket"].as_u64();
         assert_eq!(status["bundles"].as_u64(), in_bucket.map(|n| n + 1), "{status}");
         s3.put(&name, &content);
@@ -522,8 +535,7 @@ async fn bucket_external_changes_mark_backups_incomplete() {
         facts(list().await) == [point(2, unseen), point(1, unseen)]
     })
     .await;
-    let shown =
-        Cli::finish(fleet.admin_cli().table_command(&["backup", "list"])).await.success();
+    let shown = Cli::finish(fleet.admin_cli().table_command(&["backup", "list"])).await.success();
     assert!(shown.stdout.contains("unchecked") && !shown.stdout.contains("complete"), "{shown:?}");
     s3.set_availability(S3Availability::Good);
     until_true("it is seen again", async || points().await == [point(2, whole), point(1, whole)])
@@ -563,7 +575,8 @@ fn captured_request_head(url: &str, options: &[(&str, &str)]) -> String {
 #[test]
 fn bucket_supports_gcs_and_azure_credentials() {
     let account = r#"{"private_key": "k", "private_key_id": "i", "client_email": "e", "disable_oauth": true}"#;
-    let head = captured_request_head("gs://vault/fleet", &[("GOOGLE_SERVICE_ACCOUNT_KEY", account)]);
+    let head =
+        captured_request_head("gs://vault/fleet", &[("GOOGLE_SERVICE_ACCOUNT_KEY", account)]);
     assert!(head.starts_with("head /vault/fleet%2fa%2fb "), "{head}");
     let key = "bm90IGEgcmVhbCBrZXk=";
     let options = [("AZURE_STORAGE_ACCOUNT_NAME", "home"), ("AZURE_STORAGE_ACCOUNT_KEY", key)];

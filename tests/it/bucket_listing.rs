@@ -22,7 +22,8 @@ async fn bucket_name_in_the_endpoint_is_refused_with_advice() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
     // A single coordinator has no peers, so nothing else lists the bucket before the move.
-    let mut fleet = BootstrappedFleet::prepare(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
+    let mut fleet =
+        BootstrappedFleet::prepare(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
     let _ = fleet.init(&[]).await.success();
     let config = fleet.hosts[0].directory().join("coordinator.toml");
     let text = format!(
@@ -38,7 +39,9 @@ async fn bucket_name_in_the_endpoint_is_refused_with_advice() {
     let moved = fleet.run_as_admin(0, &["fleet", "bundles", "--to", "bucket"]).await;
     let (config, out) = (config.to_str().expect("UTF-8"), directory.path().join("out"));
     let fetch = ["snapshot", "fetch", "--config", config, out.to_str().expect("UTF-8")];
-    for (done, section) in [(moved, "[bucket]"), (Cli::without_operator().run(&fetch).await, "[snapshots]")] {
+    for (done, section) in
+        [(moved, "[bucket]"), (Cli::without_operator().run(&fetch).await, "[snapshots]")]
+    {
         done.assert_refused(section, Code::Unavailable, &["from `endpoint`", section]);
         assert!(
             !["majority", "quorum"].iter().any(|word| done.stderr.contains(word)),
@@ -105,7 +108,9 @@ async fn bucket_is_listed_again_after_one_slow_listing() {
     cli.json(&["fleet", "bundles", "--to", "bucket"]).await;
     wait_for_bundle_status(&fleet, "settled", |status| is_settled(status, "bucket")).await;
     let mut harbour = tests::RawCluster::register(&fleet, "harbour").await;
-    harbour.backup(&fleet.address(1), &[tests::test_bundles::TestFileContent::file("a", b"1")]).await;
+    harbour
+        .backup(&fleet.address(1), &[tests::test_bundles::TestFileContent::file("a", b"1")])
+        .await;
     let is_fresh = async || {
         let asked = jiff::Timestamp::now();
         is_seen_since(&cli.json(&["fleet", "bundles", "status"]).await, asked)

@@ -84,7 +84,9 @@ async fn bucket_copy_on_one_coordinator_is_not_trusted() {
     fleet.start_node(3).await;
 
     // The copy has the marker and every object that existed when it was made.
-    let lost = harbour.try_backup(&fleet.address(3), &[TestFileContent::file("a", b"into the copy")]).await;
+    let lost = harbour
+        .try_backup(&fleet.address(3), &[TestFileContent::file("a", b"into the copy")])
+        .await;
     let lost = lost.expect_err("the others would not find it");
     assert_eq!(lost.code(), Code::Unavailable, "{lost}");
     assert_eq!(points(&fleet, 3).await, [(1, false, false)]);
@@ -102,7 +104,8 @@ async fn bucket_copy_on_one_coordinator_is_not_trusted() {
     fleet.node(3).edit_config(&wrong, &right);
     fleet.start_node(3).await;
     harbour.backup(&fleet.address(3), &[TestFileContent::file("a", b"with the others")]).await;
-    until("the finding goes", async || mismatch_finding(&fleet, 3).await.is_none().then_some(())).await;
+    until("the finding goes", async || mismatch_finding(&fleet, 3).await.is_none().then_some(()))
+        .await;
     let all = [(3, false, true), (2, false, true), (1, false, true)];
     assert_eq!(points(&fleet, 3).await, all);
 }

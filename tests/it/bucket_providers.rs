@@ -9,20 +9,20 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::{BundleId, Code, LogIndex};
 use serde_json::{Value, json};
-use storage::bucket::{Bucket, BucketSettings, BucketLimits, PART_BYTES, PutOutcome};
+use storage::bucket::{Bucket, BucketLimits, BucketSettings, PART_BYTES, PutOutcome};
 use storage::bundles::{BucketBundleStore, BundleError, BundleStore, conformance};
 use tests::binary::workspace;
-use tests::fleet::NODES;
 use tests::crash_points::noise;
+use tests::fleet::NODES;
 use tests::raw::read_bundle;
 use tests::s3::{S3Operation, S3RequestFault};
-use tests::test_bundles::TestFileContent;
 use tests::skip::skip;
+use tests::test_bundles::TestFileContent;
 use tests::tmpfs::Tmpfs;
-use tests::{GrpcResultExt, Cli, Fleet, RawCluster, S3, TestFleetSettings, until};
+use tests::{Cli, Fleet, GrpcResultExt, RawCluster, S3, TestFleetSettings, until};
 use tokio::runtime::Runtime;
 
-use crate::bucket::{is_settled, wait_for_bundle_status, objects};
+use crate::bucket::{is_settled, objects, wait_for_bundle_status};
 use crate::restart::bundles_of;
 
 const TO_BUCKET: [&str; 4] = ["fleet", "bundles", "--to", "bucket"];
@@ -126,7 +126,8 @@ async fn assert_documented_permissions_suffice(s3: &S3) {
     fleet.admin_cli().json(&TO_BUCKET).await;
     wait_for_bundle_status(&fleet, "settled", |status| is_settled(status, "bucket")).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(50_000, 1))]).await;
+    let point =
+        harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(50_000, 1))]).await;
     let viewer = fleet.operator(Role::Viewer);
     for id in bundles_of(&point) {
         let bytes = read_bundle(&viewer, &fleet.address(2), id).await.expect("readable");
@@ -144,8 +145,7 @@ async fn bucket_with_object_lock_needs_only_documented_permissions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn bucket_of_minio_object_lock_retains_deleted_objects()
-{
+async fn bucket_of_minio_object_lock_retains_deleted_objects() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = match S3::minio(directory.path()) {
         Ok(s3) => s3,
@@ -241,7 +241,8 @@ fn bucket_uploads_and_quarantines_within_provider_limits() {
     let store = TestObjectStore::start();
     store.s3.rules().parts_max = Some(1);
     store.s3.rules().copy_bytes_max = Some(PART_BYTES as u64);
-    let limits = BucketLimits { parts_max: 1, object_bytes_max: 9 << 20, ..BucketLimits::default() };
+    let limits =
+        BucketLimits { parts_max: 1, object_bytes_max: 9 << 20, ..BucketLimits::default() };
     let bucket = store.bucket(|settings| settings.limits = limits);
     let refused = bucket.writer("endless", (9 << 20) + 1).expect_err("too long");
     assert_eq!((refused.code(), store.s3.rules().asked.len()), (Code::ResourceExhausted, 0));
@@ -320,7 +321,10 @@ fn bucket_upload_survives_lost_completion_response() {
     let bucket = store.bucket(|settings| settings.limits.silence = Duration::from_millis(200));
     store.s3.rules().once = vec![(S3Operation::Join, S3RequestFault::Unanswered)];
     put_in_parts(&bucket, "long").expect("it has become the object");
-    assert_eq!((store.s3.read("fleet/long"), store.count(S3Operation::Join)), (b"part".to_vec(), 2));
+    assert_eq!(
+        (store.s3.read("fleet/long"), store.count(S3Operation::Join)),
+        (b"part".to_vec(), 2)
+    );
 }
 
 #[test]

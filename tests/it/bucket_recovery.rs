@@ -13,7 +13,10 @@ use tests::wait::until_true;
 use tests::{Agent, Fleet};
 
 use crate::bucket::{is_settled, wait_for_bundle_status};
-use crate::retention::{agent_of, assert_restores, change_and_back_up, start_fleet_keeping_last_two, backup_sequences, text, until_left};
+use crate::retention::{
+    agent_of, assert_restores, backup_sequences, change_and_back_up, start_fleet_keeping_last_two,
+    text, until_left,
+};
 
 /// Starts a fleet that keeps its last two backups and uses a directory as its bucket.
 async fn fleet_with_bucket(bucket: &Path) -> Fleet {
@@ -22,7 +25,10 @@ async fn fleet_with_bucket(bucket: &Path) -> Fleet {
 
 async fn move_to_bucket(fleet: &Fleet) {
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
-    wait_for_bundle_status(fleet, "the bundles are in the bucket", |status| is_settled(status, "bucket")).await;
+    wait_for_bundle_status(fleet, "the bundles are in the bucket", |status| {
+        is_settled(status, "bucket")
+    })
+    .await;
 }
 
 async fn save_snapshot(fleet: &Fleet, name: &str) -> PathBuf {
@@ -87,7 +93,8 @@ async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
     change_and_back_up(&agent, 4).await;
     let fifth = change_and_back_up(&agent, 5).await;
     until_left(&cli, "harbour", &[4, 5]).await;
-    wait_for_bundle_status(&fleet, "backup 3 is deleted", |status| is_settled(status, "bucket")).await;
+    wait_for_bundle_status(&fleet, "backup 3 is deleted", |status| is_settled(status, "bucket"))
+        .await;
     cli.json(&["backup", "hold", "harbour@5", "--until", "1h"]).await;
     cli.json(&["cluster", "rotate-kek", "harbour"]).await;
     cli.json(&["cluster", "rotate-dek", "harbour"]).await;
@@ -107,7 +114,10 @@ async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
     assert_newest(&fleet, &late, &Tree::read(&late.source)).await;
     assert_eq!(restored["catalog"]["new_clusters"], json!(["late"]), "{restored}");
     assert_eq!(backup_sequences(&cli, "harbour").await.last(), Some(&newest));
-    wait_for_bundle_status(&fleet, "the old objects are deleted", |status| is_settled(status, "disks")).await;
+    wait_for_bundle_status(&fleet, "the old objects are deleted", |status| {
+        is_settled(status, "disks")
+    })
+    .await;
     for (number, tree) in [(1, &first), (2, &second), (5, &fifth)] {
         assert_restores(&fleet, &agent, number, tree).await;
     }
@@ -140,17 +150,25 @@ async fn pruned_objects_stay_until_a_newer_snapshot_is_saved() {
         change_and_back_up(&agent, number).await;
     }
     until_left(&cli, "harbour", &[4, 5]).await;
-    let status = wait_for_bundle_status(&fleet, "backup 3 is deleted", |status| is_settled(status, "bucket")).await;
+    let status = wait_for_bundle_status(&fleet, "backup 3 is deleted", |status| {
+        is_settled(status, "bucket")
+    })
+    .await;
     assert!(needed.is_subset(&files(bucket.path())));
     assert!(status["bytes_kept_for_snapshots"].as_u64() > Some(40_000), "{status}");
 
     save_snapshot(&fleet, "second").await;
-    let status = wait_for_bundle_status(&fleet, "backup 2 is deleted", |status| is_settled(status, "bucket")).await;
+    let status = wait_for_bundle_status(&fleet, "backup 2 is deleted", |status| {
+        is_settled(status, "bucket")
+    })
+    .await;
     assert_eq!(status["objects_kept_for_snapshots"], 0);
     // All files except `strongroom.json` are bundles.
     assert_eq!(status["bundles"], files(bucket.path()).len() - 1);
-    until_true("the catalog is compacted", async || files(&bucket.path().join("catalog")).len() == 2)
-        .await;
+    until_true("the catalog is compacted", async || {
+        files(&bucket.path().join("catalog")).len() == 2
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -211,7 +229,10 @@ async fn restore_names_an_intact_backup_when_bundles_are_lost() {
 async fn recovery_key_rotation_triggers_a_scheduled_snapshot() {
     let directory = tempfile::tempdir().expect("a directory");
     let to = format!("file://{}", text(directory.path()));
-    let fleet = start_fleet_keeping_last_two(&format!("[snapshots]\nschedule = \"0 0 1 1 *\"\nto = {to:?}\n")).await;
+    let fleet = start_fleet_keeping_last_two(&format!(
+        "[snapshots]\nschedule = \"0 0 1 1 *\"\nto = {to:?}\n"
+    ))
+    .await;
     let cli = fleet.admin_cli();
     let last_good =
         async || cli.json(&["snapshot", "status"]).await["last_good"]["log_index"].as_u64();

@@ -11,7 +11,7 @@ use tests::fleet::NODES;
 use tests::raw::{read_bundle, scrub};
 use tests::test_bundles::TestFileContent;
 use tests::wait::until_true;
-use tests::{GrpcResultExt, Fleet, RawCluster, until};
+use tests::{Fleet, GrpcResultExt, RawCluster, until};
 
 use tests::crash_points::noise;
 
@@ -92,11 +92,14 @@ async fn invariant_b2_only_abandoned_uploads_are_deleted() {
     ended.upload(&address, &ended_lease, &ended_files.key).await.expect("taken");
     // Add a bundle that is only half uploaded.
     let half = ended_files.config.file.len() / 2;
-    let sending =
-        ended.begin(&fleet.address(2), RawCluster::begin_message(&ended_lease, &ended_files.config, 0));
+    let sending = ended
+        .begin(&fleet.address(2), RawCluster::begin_message(&ended_lease, &ended_files.config, 0));
     sending.send(&ended_files.config.file[..half]).await;
     let id = ended_files.config.id();
-    until_true("half of it is on node 2's disk", async || !files_of_bundle(&fleet, 2, id).is_empty()).await;
+    until_true("half of it is on node 2's disk", async || {
+        !files_of_bundle(&fleet, 2, id).is_empty()
+    })
+    .await;
     sending.abort().await;
     for node in NODES {
         until_true("every node has the whole one", async || {
@@ -206,7 +209,8 @@ async fn invariant_b3_read_and_scrub_repair_flipped_bit() {
 async fn invariant_b3_damage_on_all_nodes_raises_finding() {
     let mut fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let point = cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"lost for ever")]).await;
+    let point =
+        cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"lost for ever")]).await;
     let bundle = *bundles_of(&point).first().expect("a bundle");
     for node in NODES {
         let path = fleet.node(node).bundle_path(bundle);

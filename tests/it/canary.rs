@@ -6,7 +6,8 @@ use tests::canary::{self, CanaryOptions};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invariant_s1_canary_five_snapshots_under_writes() {
     let seed = fastrand::u64(..1 << 48);
-    let options = CanaryOptions { snapshots: 5, seed, only: None, filler_bytes: 16 << 20, tell: false };
+    let options =
+        CanaryOptions { snapshots: 5, seed, only: None, filler_bytes: 16 << 20, tell: false };
     let report = canary::run(options).await;
     assert!(report.wrong.is_empty(), "seed {seed}: {:#?}", report.wrong);
     // The leader is killed during the third snapshot and partitioned during the fifth. The command

@@ -80,9 +80,11 @@ async fn changes_show_file_diffs_and_hide_keys() {
     let brief = run_human_output(&[&agent], &[&history[..], &["--brief"]].concat()).await.success();
     assert!(!brief.stdout.contains("soup"));
     // Each version has its own key bundle.
-    let keys =
-        run_human_output(&[&agent], &["backup", "history", "safe.key", "--cluster", &agent.cluster])
-            .await;
+    let keys = run_human_output(
+        &[&agent],
+        &["backup", "history", "safe.key", "--cluster", &agent.cluster],
+    )
+    .await;
     assert_eq!(keys.stdout.matches("secret content differs (hidden)").count(), 2);
 
     let diff = ["backup", "diff", &points[0], &points[1]];
@@ -94,7 +96,8 @@ async fn changes_show_file_diffs_and_hide_keys() {
         assert!(change["note"].as_str().is_some_and(|said| said.contains(note)), "{change}");
         assert_eq!((&change["lines"], &change["content"]), (&json!([]), &json!(true)));
     }
-    let full = run_human_output(&[&agent], &[&diff[..], &["--full"]].concat()).await.success().stdout;
+    let full =
+        run_human_output(&[&agent], &[&diff[..], &["--full"]].concat()).await.success().stdout;
     assert!(full.matches("    + 2\n").count() == 100 && !(full + &keys.stdout).contains("hunter"));
     let nowhere = run_with_kek(&agent, &[&diff[..], &["-n", "shop"]].concat()).await;
     nowhere.assert_refused("no such namespace", Code::NothingMatches, &["-n shop"]);
@@ -218,7 +221,8 @@ async fn changes_group_clusters_and_report_unreadable_ones() {
         (&["--cluster", "dock", "--source", "vault"], Code::NothingMatches, "--source vault"),
         (&["--since", "1h ago", "--until", "2h ago"], Code::InvalidArgument, "before --since"),
     ] {
-        let (found, message) = run_with_kek(dock, &[&["changes"], arguments].concat()).await.error();
+        let (found, message) =
+            run_with_kek(dock, &[&["changes"], arguments].concat()).await.error();
         assert!(
             found == code.as_str() && message.contains(said),
             "{arguments:?}: {found} {message}"

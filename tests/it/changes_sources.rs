@@ -4,12 +4,12 @@ use counterpart::InitialState;
 use serde_json::{Value, json};
 use tests::consul::Consul;
 use tests::neuvector::NeuVector;
-use tests::vault::{VaultClusterOptions, Vault};
+use tests::vault::{Vault, VaultClusterOptions};
 use tests::{Agent, KubeServer, SharedFleet};
 
-use crate::changes::{entry, run_human_output, run_json_output, point};
+use crate::changes::{entry, point, run_human_output, run_json_output};
 use crate::neuvector::{change, enrol_with};
-use crate::vault::{enroll_agent, back_up_complete, table, text};
+use crate::vault::{back_up_complete, enroll_agent, table, text};
 
 /// Returns the versions of one item, newest first.
 async fn states(agent: &Agent, name: &str) -> Value {
@@ -107,7 +107,10 @@ async fn kubernetes_changes_are_grouped_and_hide_secret_values() {
 
 #[tokio::test]
 async fn vault_changes_name_fields_and_suggest_working_restore() {
-    let Some(vault) = Vault::start("vault_changes_name_*", VaultClusterOptions::default()).await else { return };
+    let Some(vault) = Vault::start("vault_changes_name_*", VaultClusterOptions::default()).await
+    else {
+        return;
+    };
     let (fleet, agent) = enroll_agent(&table(&vault).await).await;
     vault.put("secret/shop/db", json!({"password": "hunter-1", "user": "hunter", "port": 1})).await;
     let first = back_up_complete(&agent).await;
@@ -166,7 +169,8 @@ async fn consul_changes_name_the_key_and_never_its_value() {
 
 #[tokio::test]
 async fn neuvector_changes_show_only_policy_values() {
-    let Some(neuvector) = NeuVector::install("neuvector_changes_show_*", InitialState::Example).await
+    let Some(neuvector) =
+        NeuVector::install("neuvector_changes_show_*", InitialState::Example).await
     else {
         return;
     };
@@ -206,6 +210,7 @@ async fn neuvector_changes_show_only_policy_values() {
     assert!(rule[0]["command"].as_str().is_some_and(|command| command.contains(&by_second)));
     let registry = states(&agent, "object/config/registry/quay-hub").await;
     assert!(registry[0]["command"].is_null() && registry[0]["caveat"].is_string());
-    let said = run_human_output(&[&agent], &["changes", "--cluster", &agent.cluster]).await.success();
+    let said =
+        run_human_output(&[&agent], &["changes", "--cluster", &agent.cluster]).await.success();
     assert!(said.stdout.contains("changes in source neuvector may be missing"));
 }

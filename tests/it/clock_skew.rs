@@ -5,7 +5,7 @@ use proto_types::Code;
 use tests::process::Process;
 use tests::skip::{clock_ahead, clock_behind, faketime, skip};
 use tests::wait::until_true;
-use tests::{Cli, BootstrappedFleet};
+use tests::{BootstrappedFleet, Cli};
 
 use crate::enroll::{EnrolledAgent, cluster_token, loopback, text};
 
@@ -40,8 +40,13 @@ async fn clock_skew_is_named_by_cli_and_agent() {
             assert_eq!(code, Code::Unauthenticated.as_str(), "{message}");
             assert!(names_clock(&message, hours), "{message}");
         }
-        let mut command =
-            Cli::without_operator().command(&["--log", "json", "agent", "run", "--stop-with-stdin"]);
+        let mut command = Cli::without_operator().command(&[
+            "--log",
+            "json",
+            "agent",
+            "run",
+            "--stop-with-stdin",
+        ]);
         command.arg("--config").arg(agent.directory.join("agent.toml")).envs(clock);
         let process = Process::start("agent", &mut command, &agent.directory.join("log.json"));
         let is_logged = async || agent.log().text().lines().any(|line| names_clock(line, hours));

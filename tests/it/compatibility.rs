@@ -51,7 +51,8 @@ async fn upgrade_from(old: &Path) {
     std::fs::write(source.join("app.yaml"), "replicas: 3\n").expect("made");
     let tables =
         format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\nkeys = [\"keys/**\"]\n");
-    let mut agent = Agent::enroll_with_cli(old_cli.clone(), &fleet, "harbour", &source, &tables).await;
+    let mut agent =
+        Agent::enroll_with_cli(old_cli.clone(), &fleet, "harbour", &source, &tables).await;
     assert_eq!(agent.backup().await, 1);
     let first = Tree::read(&source);
 

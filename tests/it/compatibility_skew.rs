@@ -26,7 +26,8 @@ async fn compatibility_old_cli_saves_snapshot_or_reports_version() {
 
 async fn save_at_level(level: u16, programs: &[PathBuf]) {
     let extra = format!("[upgrade]\nlevel_max = {level}\n");
-    let mut fleet = Fleet::start_with(TestFleetSettings { extra, ..TestFleetSettings::default() }).await;
+    let mut fleet =
+        Fleet::start_with(TestFleetSettings { extra, ..TestFleetSettings::default() }).await;
     until_true("the level rises", async || fleet.status(1).await.level == u32::from(level)).await;
     let (cli, source, files) = (fleet.admin_cli(), fleet.scratch("source"), fleet.scratch("files"));
     let mut agent = Agent::enroll(&fleet, "harbour", &source, &[]).await;

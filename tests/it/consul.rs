@@ -6,7 +6,8 @@ use tests::Cli;
 use tests::consul::{Consul, GOSSIP_KEY};
 
 use crate::vault::{
-    assert_findings, back_up, enroll_agent, item, run_with_kek, outcome, back_up_complete, failing_backup, restore, show, text,
+    assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, item, outcome,
+    restore, run_with_kek, show, text,
 };
 
 #[tokio::test]
@@ -114,8 +115,11 @@ async fn consul_restores_partially_fully_and_with_consul_cli() {
 #[tokio::test]
 async fn consul_without_acls_needs_only_an_address() {
     let Some(consul) = Consul::start("consul_without_acls_*", false).await else { return };
-    let (_fleet, agent) =
-        enroll_agent(&format!("[[sources]]\nkind = \"consul\"\naddress = {:?}\n", consul.address())).await;
+    let (_fleet, agent) = enroll_agent(&format!(
+        "[[sources]]\nkind = \"consul\"\naddress = {:?}\n",
+        consul.address()
+    ))
+    .await;
     let point = back_up_complete(&agent).await;
     consul.call("DELETE", "kv/first", "").await;
     restore(&agent, point, &["--to-consul"]).await.assert_refused(

@@ -7,7 +7,7 @@ use proto_types::Code;
 use tests::metrics::scrape;
 use tests::ports::Port;
 use tests::wait::until_true;
-use tests::{Cli, BootstrappedFleet, CoordinatorHost};
+use tests::{BootstrappedFleet, Cli, CoordinatorHost};
 
 fn one_host(root: &Path) -> Vec<CoordinatorHost> {
     vec![CoordinatorHost::on_loopback(root, 1)]

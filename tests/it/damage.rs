@@ -52,7 +52,13 @@ impl DataDirCopy {
 }
 
 /// Starts node 3 and checks that it fails with `code` and a message containing `parts`.
-async fn check_start_refused(fleet: &Fleet, problems: &mut TableTestFailures, what: &str, code: Code, parts: &[&str]) {
+async fn check_start_refused(
+    fleet: &Fleet,
+    problems: &mut TableTestFailures,
+    what: &str,
+    code: Code,
+    parts: &[&str],
+) {
     let mut command = fleet.node(3).command();
     command.args(["--output", "json"]);
     let done = Cli::finish(command).await;
@@ -61,8 +67,11 @@ async fn check_start_refused(fleet: &Fleet, problems: &mut TableTestFailures, wh
 
 #[tokio::test]
 async fn bad_input_damaged_data_directory_prevents_startup() {
-    let settings =
-        TestFleetSettings { snapshot_every_entries: 15, snapshot_keep_entries: 1, ..TestFleetSettings::default() };
+    let settings = TestFleetSettings {
+        snapshot_every_entries: 15,
+        snapshot_keep_entries: 1,
+        ..TestFleetSettings::default()
+    };
     let mut fleet = Fleet::start_with(settings).await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     for round in 0..12 {
@@ -100,23 +109,37 @@ async fn bad_input_damaged_data_directory_prevents_startup() {
     let used = std::fs::read(&segment).expect("read");
     let end = used.iter().rposition(|byte| *byte != 0).expect("used");
     std::fs::write(&segment, &used[..end / 2]).expect("written");
-    check_start_refused(&fleet, &mut problems, "a log cut short", Code::Damaged, &[&shown, rejoin]).await;
+    check_start_refused(&fleet, &mut problems, "a log cut short", Code::Damaged, &[&shown, rejoin])
+        .await;
     kept.restore();
 
     // Delete the segment, then the marker, then the entire log.
     std::fs::remove_file(&segment).expect("removed");
-    check_start_refused(&fleet, &mut problems, "a segment gone", Code::Damaged, &[&shown, "missing", rejoin])
-        .await;
+    check_start_refused(
+        &fleet,
+        &mut problems,
+        "a segment gone",
+        Code::Damaged,
+        &[&shown, "missing", rejoin],
+    )
+    .await;
     kept.restore();
     let marker = log.join("MARKER");
     std::fs::remove_file(&marker).expect("removed");
     let shown = marker.display().to_string();
-    check_start_refused(&fleet, &mut problems, "the marker gone", Code::Damaged, &[&shown, "missing", rejoin])
-        .await;
+    check_start_refused(
+        &fleet,
+        &mut problems,
+        "the marker gone",
+        Code::Damaged,
+        &[&shown, "missing", rejoin],
+    )
+    .await;
     kept.restore();
     std::fs::remove_dir_all(&log).expect("removed");
     let shown = log.display().to_string();
-    check_start_refused(&fleet, &mut problems, "the log gone", Code::Damaged, &[&shown, rejoin]).await;
+    check_start_refused(&fleet, &mut problems, "the log gone", Code::Damaged, &[&shown, rejoin])
+        .await;
     assert!(!log.exists(), "nothing was begun anew");
     kept.restore();
 
@@ -126,27 +149,49 @@ async fn bad_input_damaged_data_directory_prevents_startup() {
         flip(&snapshot);
     }
     let shown = snapshots.display().to_string();
-    check_start_refused(&fleet, &mut problems, "damaged state", Code::Damaged, &[&shown, "damaged", rejoin])
-        .await;
+    check_start_refused(
+        &fleet,
+        &mut problems,
+        "damaged state",
+        Code::Damaged,
+        &[&shown, "damaged", rejoin],
+    )
+    .await;
     kept.restore();
     std::fs::remove_dir_all(&snapshots).expect("removed");
-    check_start_refused(&fleet, &mut problems, "state gone", Code::Damaged, &[&shown, rejoin]).await;
+    check_start_refused(&fleet, &mut problems, "state gone", Code::Damaged, &[&shown, rejoin])
+        .await;
     kept.restore();
 
     // The identity file is unreadable, missing, or belongs to another node.
     let home = data.join("HOME");
     std::fs::write(&home, b"strongroom coordinator data directory\nversion 1\nnode").expect("");
     let shown = home.display().to_string();
-    check_start_refused(&fleet, &mut problems, "a damaged identity", Code::Damaged, &[&shown, rejoin]).await;
+    check_start_refused(
+        &fleet,
+        &mut problems,
+        "a damaged identity",
+        Code::Damaged,
+        &[&shown, rejoin],
+    )
+    .await;
     kept.restore();
     std::fs::remove_file(&home).expect("removed");
     let shown = data.display().to_string();
-    check_start_refused(&fleet, &mut problems, "identity gone", Code::Damaged, &[&shown, "HOME", rejoin]).await;
+    check_start_refused(
+        &fleet,
+        &mut problems,
+        "identity gone",
+        Code::Damaged,
+        &[&shown, "HOME", rejoin],
+    )
+    .await;
     kept.restore();
     std::fs::remove_dir_all(&data).expect("removed");
     copy_tree(fleet.node(2).data(), &data);
     let parts = [&shown[..], "belongs to node 2", "coordinator is node 3"];
-    check_start_refused(&fleet, &mut problems, "another node's data", Code::InvalidConfig, &parts).await;
+    check_start_refused(&fleet, &mut problems, "another node's data", Code::InvalidConfig, &parts)
+        .await;
     kept.restore();
 
     // Delete everything, as after a disk loss. Its peers know this node, so it is not treated as

@@ -58,7 +58,10 @@ fn referenced_metrics(expression: &str) -> Result<BTreeSet<&'static str>, &str> 
 
 #[test]
 fn dashboards_and_rules_match_exported_metrics() {
-    assert_eq!(referenced_metrics("1 + strongroom_cluster_pionts{}"), Err("strongroom_cluster_pionts"));
+    assert_eq!(
+        referenced_metrics("1 + strongroom_cluster_pionts{}"),
+        Err("strongroom_cluster_pionts")
+    );
     let of_rules = rules().into_iter().map(|rule| text(&rule["expr"]).to_owned());
     let mut left: BTreeSet<_> = metrics().map(|metric| metric.name).collect();
     for expression in queries().into_iter().map(|query| query.expression).chain(of_rules) {

@@ -9,8 +9,8 @@ use proto_types::Code;
 use tests::metrics::value;
 use tests::proxy::BlackholeProxy;
 use tests::test_bundles::TestFileContent;
-use tests::wait::{until, until_with_timeout, until_true};
-use tests::{GrpcResultExt, Fleet, RawCluster, TestFleetSettings};
+use tests::wait::{until, until_true, until_with_timeout};
+use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings};
 
 use crate::in_process::{InProcessFleet, has_active_finding};
 
@@ -27,7 +27,8 @@ async fn hot_slow_disk_moves_leadership_and_raises_finding() {
         let status = viewer.fleet(&inside.fleet.address(2)).get_status(request).await.answer();
         let status = status.ok()?;
         assert!(status.time_frozen_since_ms == 0);
-        (status.leader_id > 1 && has_active_finding(&status, "disk-slow", 1)).then_some(status.leader_id)
+        (status.leader_id > 1 && has_active_finding(&status, "disk-slow", 1))
+            .then_some(status.leader_id)
     })
     .await;
     assert!([2, 3].contains(&leader));
@@ -108,8 +109,11 @@ async fn hot_silent_connection_times_out() {
 
 #[tokio::test]
 async fn hot_metrics_track_refusals_snapshots_elections_and_quorum() {
-    let settings =
-        TestFleetSettings { snapshot_every_entries: 20, snapshot_keep_entries: 5, ..TestFleetSettings::default() };
+    let settings = TestFleetSettings {
+        snapshot_every_entries: 20,
+        snapshot_keep_entries: 5,
+        ..TestFleetSettings::default()
+    };
     let mut fleet = Fleet::prepare(settings).await;
     fleet.start_all();
     fleet.ready().await;

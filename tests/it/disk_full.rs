@@ -6,11 +6,11 @@ use proto::v1;
 use proto_types::Code;
 use tests::client::assert_refused;
 use tests::raw::RawUploadLease;
-use tests::test_bundles::TestFileContent;
 use tests::skip::skip;
+use tests::test_bundles::TestFileContent;
 use tests::tmpfs::Tmpfs;
 use tests::wait::{until, until_true};
-use tests::{Agent, GrpcResultExt, Cli, Fleet, RawCluster, TestFleetSettings};
+use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster, TestFleetSettings};
 
 use tests::crash_points::noise;
 
@@ -25,7 +25,8 @@ fn free(tmpfs: &Tmpfs) -> u64 {
 
 #[tokio::test]
 async fn bad_input_no_space_under_the_bundles_recovers_automatically() {
-    let settings = TestFleetSettings { disk_reserve_bytes: RESERVE, ..TestFleetSettings::default() };
+    let settings =
+        TestFleetSettings { disk_reserve_bytes: RESERVE, ..TestFleetSettings::default() };
     let mut fleet = Fleet::prepare(settings).await;
     // A log segment is 16 MiB and is preallocated, and there may be a second one.
     let disk = fleet.directory().join("small-disk");
@@ -169,7 +170,8 @@ async fn bad_input_no_space_under_the_log_stops_safely() {
     assert!(said.contains("No space left on device"), "{}", fleet.node(3).log().tail());
     assert!(said.contains("start it again"), "{}", fleet.node(3).log().tail());
     fleet.node_mut(3).kill();
-    let point = cluster.backup(&fleet.address(2), &[TestFileContent::file("a", b"by the others")]).await;
+    let point =
+        cluster.backup(&fleet.address(2), &[TestFileContent::file("a", b"by the others")]).await;
 
     // After space is freed and the node is restarted, it has all its data and catches up.
     std::fs::remove_file(tmpfs.path().join("ballast")).expect("removed");
@@ -265,8 +267,11 @@ fn noise_text(length: usize, seed: u64) -> String {
 
 #[tokio::test]
 async fn bad_input_no_space_for_leaders_snapshot_stops_node() {
-    let settings =
-        TestFleetSettings { snapshot_every_entries: 20, snapshot_keep_entries: 5, ..TestFleetSettings::default() };
+    let settings = TestFleetSettings {
+        snapshot_every_entries: 20,
+        snapshot_keep_entries: 5,
+        ..TestFleetSettings::default()
+    };
     let mut fleet = Fleet::start_with(settings).await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     // Move the node's snapshot directory to a small file system of its own.

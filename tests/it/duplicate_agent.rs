@@ -34,5 +34,6 @@ async fn copied_agent_is_blocked_while_original_is_alive() {
     // Once the original's heartbeats stop, the copy becomes the cluster's agent.
     agent.kill();
     assert_eq!(copy.backup().await, 3);
-    until_true("there is nothing to tell any more", async || !has_copied_finding(&copy).await).await;
+    until_true("there is nothing to tell any more", async || !has_copied_finding(&copy).await)
+        .await;
 }

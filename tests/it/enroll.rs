@@ -20,11 +20,11 @@ use serde_json::Value;
 use tests::binary::strongroom;
 use tests::cli::{Cli, CliOutput, clear_inherited_env};
 use tests::client::assert_refused;
-use tests::malicious_coordinator::MaliciousCoordinator;
 use tests::logs::ServerLog;
+use tests::malicious_coordinator::MaliciousCoordinator;
 use tests::process::Process;
 use tests::wait::{until, until_true};
-use tests::{GrpcResultExt, BootstrappedFleet, CoordinatorHost, TestPrincipal, Runbook};
+use tests::{BootstrappedFleet, CoordinatorHost, GrpcResultExt, Runbook, TestPrincipal};
 use tonic::Status;
 use tonic_prost::ProstCodec;
 
@@ -99,7 +99,8 @@ impl EnrolledAgent {
     pub(crate) async fn backup(&self) -> CliOutput {
         let socket = self.directory.join("state/agent.sock");
         until("the agent takes a backup", async || {
-            let done = Cli::without_operator().run(&["backup", "now", "--socket", text(&socket)]).await;
+            let done =
+                Cli::without_operator().run(&["backup", "now", "--socket", text(&socket)]).await;
             let is_busy = done.exit != 0 && done.error().0 == "BUSY";
             (!is_busy).then_some(done)
         })
@@ -130,7 +131,11 @@ impl RawEnrollmentClient {
         Self { id, party, address: fleet.hosts[0].address().to_owned() }
     }
 
-    async fn request_enrollment(&self, secret: [u8; 32], key: &PrivateKey) -> Result<v1::EnrolResponse, ApiError> {
+    async fn request_enrollment(
+        &self,
+        secret: [u8; 32],
+        key: &PrivateKey,
+    ) -> Result<v1::EnrolResponse, ApiError> {
         let request = v1::EnrolRequest {
             fleet_id: self.id.as_bytes().to_vec().into(),
             secret: secret.to_vec().into(),
@@ -252,7 +257,12 @@ async fn enroll_detects_substituted_recovery_key() {
     // The reverse case: a coordinator offers a different recovery key.
     let certificate = fleet.certify("liar", Who::Coordinator(NodeId::new(1)));
     let honest = fleet.hosts[0].address().to_owned();
-    let liar = MaliciousCoordinator::start(&certificate, &honest, &TestPrincipal::from_files(&fleet.admin())).await;
+    let liar = MaliciousCoordinator::start(
+        &certificate,
+        &honest,
+        &TestPrincipal::from_files(&fleet.admin()),
+    )
+    .await;
     let address = liar.address();
     liar.rewrite_responses(move |path, message| {
         let mut answer = v1::GetStatusResponse::decode(message).ok()?;
@@ -289,7 +299,9 @@ pub(crate) async fn enroll_operator(
     let made = fleet.json(0, &[&arguments[..], more].concat()).await;
     let token = made["token"].as_str().expect("a token");
     let directory = fleet.directory().join(format!("operator-{name}"));
-    let done = Cli::without_operator().run(&["operator", "enroll", token, "--dir", text(&directory)]).await;
+    let done = Cli::without_operator()
+        .run(&["operator", "enroll", token, "--dir", text(&directory)])
+        .await;
     assert_eq!(done.success().json()["role"], role);
     directory
 }
@@ -349,7 +361,10 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     let address = fleet.hosts[0].address().to_owned();
     let bob = enroll_operator(&fleet, "bob", "admin", &[]).await;
     let ann = enroll_operator(&fleet, "ann", "viewer", &[]).await;
-    let (of_bob, of_ann) = (TestPrincipal::from_files(&operator_tls(&bob)), TestPrincipal::from_files(&operator_tls(&ann)));
+    let (of_bob, of_ann) = (
+        TestPrincipal::from_files(&operator_tls(&bob)),
+        TestPrincipal::from_files(&operator_tls(&ann)),
+    );
     let (cut, stays) = (watch(&of_bob, &address).await, watch(&of_ann, &address).await);
     let own = operate(&bob, &["operator", "revoke", "bob"]).await;
     own.assert_refused("oneself", Code::Conflict, &["your own certificate"]);
@@ -423,7 +438,9 @@ async fn revoke_through_one_coordinator_ends_streams_on_all_others() {
     for host in [1, 2] {
         fleet.join_and_promote(host).await;
     }
-    let bob = TestPrincipal::from_files(&operator_tls(&enroll_operator(&fleet, "bob", "viewer", &[]).await));
+    let bob = TestPrincipal::from_files(&operator_tls(
+        &enroll_operator(&fleet, "bob", "viewer", &[]).await,
+    ));
     let addresses: Vec<String> = fleet.hosts.iter().map(|host| host.address().to_owned()).collect();
     let mut open = Vec::new();
     for address in &addresses {
@@ -438,7 +455,10 @@ async fn revoke_through_one_coordinator_ends_streams_on_all_others() {
     let cli = Cli::for_fleet(&directory, std::slice::from_ref(asked), &fleet.admin());
     assert_eq!(cli.json(&["operator", "revoke", "bob"]).await["revoked"], true);
     for stream in open {
-        assert_eq!(ApiError::from(wait_for_stream_error(stream).await).code(), Code::Unauthenticated);
+        assert_eq!(
+            ApiError::from(wait_for_stream_error(stream).await).code(),
+            Code::Unauthenticated
+        );
     }
 }
 
@@ -563,7 +583,7 @@ async fn renewal_of_all_certificates_needs_no_restart() {
 
 /// Reissues a certificate with a lifetime of one second.
 fn reissue_short_lived(fleet: &BootstrappedFleet, files: &TlsFiles) {
-    use proto::authority::{IntermediateCa, CertificateTerms};
+    use proto::authority::{CertificateTerms, IntermediateCa};
     let host = &fleet.hosts[0];
     let authority = IntermediateCa::from_pem(
         host.text("tls/authority.pem").as_bytes(),
@@ -572,7 +592,8 @@ fn reissue_short_lived(fleet: &BootstrappedFleet, files: &TlsFiles) {
     let present = files.load().expect("certificates");
     let identity = present.identity().clone();
     let key = PrivateKey::generate().expect("a key");
-    let term = CertificateTerms { generation: present.certificate_metadata().generation, life_ms: 1000 };
+    let term =
+        CertificateTerms { generation: present.certificate_metadata().generation, life_ms: 1000 };
     let now = SystemClock.now();
     let certified = authority.and_then(|a| a.certify(&identity, &key, &term, now, &SystemRandom));
     std::fs::write(&files.certificate, certified.expect("certified").chain).expect("written");

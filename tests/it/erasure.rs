@@ -12,9 +12,9 @@ use tests::cli::Cli;
 use tests::fleet::NODES;
 use tests::raw::read_bundle;
 use tests::wait::{until, until_with_timeout};
-use tests::{Agent, GrpcResultExt, Fleet, RawCluster};
+use tests::{Agent, Fleet, GrpcResultExt, RawCluster};
 
-use crate::in_process::{InProcessFleet, CLOCK_SPEED, has_active_finding};
+use crate::in_process::{CLOCK_SPEED, InProcessFleet, has_active_finding};
 use crate::keys::{contains, files_below};
 
 const HOUR: i64 = 3600 * 1000;
@@ -85,11 +85,12 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
     let asking = ["cluster", "delete", "harbour"];
     let refused = gone.cli.run(&asking).await;
     refused.assert_refused("a held point", Code::Conflict, &["backup holds"]);
-    let asked = until_with_timeout(std::time::Duration::from_secs(120), "the hold is over", async || {
-        let done = gone.cli.run(&asking).await;
-        (done.exit == 0).then(|| done.json())
-    })
-    .await;
+    let asked =
+        until_with_timeout(std::time::Duration::from_secs(120), "the hold is over", async || {
+            let done = gone.cli.run(&asking).await;
+            (done.exit == 0).then(|| done.json())
+        })
+        .await;
     let kinds: Vec<&str> = asked["copies"]
         .as_array()
         .expect("a list")
@@ -128,14 +129,15 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
     inside.status_when("people are told", told).await;
     inside.start_only(&[3]);
     let address = inside.fleet.address(1);
-    let erased = until_with_timeout(std::time::Duration::from_secs(90), "every node says so", async || {
-        let request = v1::ListErasuresRequest { stale: false };
-        let mut client = ActsClient::new(viewer.channel(&address));
-        let listed = client.list_erasures(request).await.answer().ok()?;
-        let row = listed.erasures.into_iter().next()?;
-        row.nodes.iter().all(|node| node.acknowledged_ms > 0).then_some(row)
-    })
-    .await;
+    let erased =
+        until_with_timeout(std::time::Duration::from_secs(90), "every node says so", async || {
+            let request = v1::ListErasuresRequest { stale: false };
+            let mut client = ActsClient::new(viewer.channel(&address));
+            let listed = client.list_erasures(request).await.answer().ok()?;
+            let row = listed.erasures.into_iter().next()?;
+            row.nodes.iter().all(|node| node.acknowledged_ms > 0).then_some(row)
+        })
+        .await;
     inside.status_when("nothing is left to do", |status| !told(status)).await;
     assert_eq!((erased.cluster.as_str(), erased.nodes.len()), ("harbour", 3));
     assert_eq!((erased.requested_by.as_str(), erased.approved_by.as_str()), ("test", "second"));

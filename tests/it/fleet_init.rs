@@ -14,7 +14,7 @@ use proto_types::env::{Random, SystemRandom};
 use proto_types::{Code, FleetId, join_token_hash};
 use tests::client::assert_refused;
 use tests::wait::until_true;
-use tests::{GrpcResultExt, Cli, Fleet, BootstrappedFleet, CoordinatorHost, TestPrincipal};
+use tests::{BootstrappedFleet, Cli, CoordinatorHost, Fleet, GrpcResultExt, TestPrincipal};
 
 /// Returns a factory for `count` hosts on the loopback interface.
 fn loopback(count: u64) -> impl FnOnce(&Path) -> Vec<CoordinatorHost> {

@@ -16,7 +16,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tests::tree::{Tree, assert_same};
 use tests::wait::{until, until_true};
-use tests::{Agent, GrpcResultExt, Cli, Fleet, TestFleetSettings};
+use tests::{Agent, Cli, Fleet, GrpcResultExt, TestFleetSettings};
 
 use tests::crash_points::noise;
 
@@ -140,7 +140,8 @@ async fn interrupt_restore(fleet: &Fleet, snapshot: &Path) {
     }
     assert_eq!(sent, found.bundles);
     use v1::send_state_request::Part;
-    let state = contents.iter().find(|(entry, _)| *entry == SnapshotFileEntry::State).expect("the state");
+    let state =
+        contents.iter().find(|(entry, _)| *entry == SnapshotFileEntry::State).expect("the state");
     let begin = v1::SendStateBegin { restore_id: begun.restore_id, offset: 0 };
     let parts = [Part::Begin(begin), Part::Data(state.1[..100].to_vec().into())];
     let parts = parts.map(|part| v1::SendStateRequest { part: Some(part) });

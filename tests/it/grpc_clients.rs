@@ -8,7 +8,7 @@ use proto_types::env::{Clock, SystemClock};
 use tests::binary::workspace;
 use tests::peers::{client, clients_available, tied_to_stdin};
 use tests::wait::until_true;
-use tests::{Cli, BootstrappedFleet};
+use tests::{BootstrappedFleet, Cli};
 
 use crate::enroll::{EnrolledAgent, cluster_token, enroll_operator, loopback, operate, text};
 
@@ -61,13 +61,14 @@ async fn grpc_clients_watch_through_restart_and_renewal() {
     let mut in_python = tied_to_stdin(&python);
     in_python.arg(workspace().join("deploy/examples/python/client.py"));
     in_python.env("PYTHONPATH", workspace().join("proto"));
-    let mut clients = [("python", in_python), ("go", tied_to_stdin(&go))].map(|(name, mut command)| {
-        let out = fleet.directory().join(name);
-        command.args([id, text(&dashboard), &nobody, &address]).stdin(Stdio::piped());
-        command.stdout(std::fs::File::create(&out).expect("a file"));
-        command.stderr(std::fs::File::create(out.with_extension("errors")).expect("a file"));
-        (command.spawn().expect("it starts"), out)
-    });
+    let mut clients =
+        [("python", in_python), ("go", tied_to_stdin(&go))].map(|(name, mut command)| {
+            let out = fleet.directory().join(name);
+            command.args([id, text(&dashboard), &nobody, &address]).stdin(Stdio::piped());
+            command.stdout(std::fs::File::create(&out).expect("a file"));
+            command.stderr(std::fs::File::create(out.with_extension("errors")).expect("a file"));
+            (command.spawn().expect("it starts"), out)
+        });
     let mut expected = vec![format!("harbour has {first} backups")];
     for round in 0..4 {
         match round {

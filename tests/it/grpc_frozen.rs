@@ -6,7 +6,7 @@ use proto::identity::Role;
 use tests::binary::workspace;
 use tests::peers::{client, clients_available};
 use tests::process::Process;
-use tests::wait::{until_with_timeout, until_true};
+use tests::wait::{until_true, until_with_timeout};
 use tests::{Agent, Fleet};
 
 /// The clients wait 10 seconds. gRPC's own keepalive takes 30 in Go, and 70 in Python.
@@ -32,22 +32,25 @@ async fn grpc_clients_leave_a_frozen_coordinator() {
     let mut in_python = tests::peers::tied_to_stdin(&python);
     in_python.arg(workspace().join("deploy/examples/python/client.py"));
     in_python.env("PYTHONPATH", workspace().join("proto"));
-    let clients =
-        [("python", in_python), ("go", tests::peers::tied_to_stdin(&go))].map(|(name, mut command)| {
+    let clients = [("python", in_python), ("go", tests::peers::tied_to_stdin(&go))].map(
+        |(name, mut command)| {
             command.arg(fleet.id.to_string()).arg(&directory);
             command.args([fleet.address(frozen), fleet.address(other)]);
             Process::start(name, &mut command, &directory.join(name))
-        });
+        },
+    );
     let output = |client: &Process| std::fs::read_to_string(client.log()).expect("a log");
     let all_printed = |text: &str| clients.iter().all(|client| output(client).contains(text));
-    until_true("both clients have listed the clusters", async || all_printed("harbour has 1")).await;
+    until_true("both clients have listed the clusters", async || all_printed("harbour has 1"))
+        .await;
     agent.backup().await;
     until_true("both clients watch", async || all_printed("harbour@2\n")).await;
 
     fleet.node_mut(frozen).pause();
     let have_left =
         async || clients.iter().all(|c| !output(c).ends_with("harbour@2\n")).then_some(());
-    until_with_timeout(FAILOVER_DEADLINE, "both clients report the frozen coordinator", have_left).await;
+    until_with_timeout(FAILOVER_DEADLINE, "both clients report the frozen coordinator", have_left)
+        .await;
     fleet.node_mut(frozen).kill();
     agent.backup().await;
     until_true("both clients resume the watch", async || all_printed("harbour@3\n")).await;

@@ -13,7 +13,7 @@ use proto_types::Code;
 use proto_types::env::{Clock, SystemClock};
 use tests::client::assert_refused;
 use tests::test_bundles::TestFileContent;
-use tests::{GrpcResultExt, Cli, Fleet, BootstrappedFleet, TestPrincipal, RawCluster};
+use tests::{BootstrappedFleet, Cli, Fleet, GrpcResultExt, RawCluster, TestPrincipal};
 
 use crate::enroll::loopback;
 
@@ -67,7 +67,8 @@ async fn grpc_lists_handle_fleet_larger_than_one_message() {
     for verb in [&["key", "status"][..], &["finding", "list"], &["cluster", "enroll", "one-more"]] {
         let _ = fleet.run_as_admin(0, verb).await.success();
     }
-    let screen = Cli::finish(Cli::with_operator_dir(&fleet.operator()).table_command(&["status"])).await;
+    let screen =
+        Cli::finish(Cli::with_operator_dir(&fleet.operator()).table_command(&["status"])).await;
     let screen = screen.success().stdout;
     assert!(
         crate::status::summary(&screen).starts_with("2200 of 2200 clusters have no")
@@ -90,7 +91,8 @@ async fn grpc_lists_support_filters_ordering_names_and_ids() {
         .answer()
         .expect("no write id is needed");
     cli.json(&["cluster", "label", &quay.id.to_string(), "env=prod"]).await;
-    quay.backup(&address, &[TestFileContent::file("a", &tests::crash_points::noise(50_000, 1))]).await;
+    quay.backup(&address, &[TestFileContent::file("a", &tests::crash_points::noise(50_000, 1))])
+        .await;
     harbour.backup(&address, &[TestFileContent::file("a", b"1")]).await;
     let last = harbour.backup(&address, &[TestFileContent::file("a", b"2")]).await;
 

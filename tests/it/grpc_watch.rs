@@ -14,13 +14,17 @@ use tests::client::assert_refused;
 use tests::fleet::{NODES, TestFleetSettings};
 use tests::test_bundles::TestFileContent;
 use tests::wait::{WAIT_TIMEOUT, until, until_true};
-use tests::{Fleet, TestPrincipal, RawCluster};
+use tests::{Fleet, RawCluster, TestPrincipal};
 use tonic::{Status, Streaming};
 use tonic_types::StatusExt;
 
 type WatchStream = Streaming<v1::WatchResponse>;
 
-async fn watch(party: &TestPrincipal, address: &str, request: v1::WatchRequest) -> Result<WatchStream, Status> {
+async fn watch(
+    party: &TestPrincipal,
+    address: &str,
+    request: v1::WatchRequest,
+) -> Result<WatchStream, Status> {
     Ok(UpdatesClient::new(party.channel(address)).watch(request).await?.into_inner())
 }
 
@@ -102,7 +106,8 @@ async fn grpc_watch_resumes_from_list_on_any_coordinator() {
         v1::WatchRequest { cluster: quay.id.to_string(), ..after(listed) },
     ];
     let told = NODES.into_iter().zip(asked).map(async |(node, request)| {
-        collect_updates(watch(&viewer, &fleet.address(node), request).await.expect("a watch"), end).await
+        collect_updates(watch(&viewer, &fleet.address(node), request).await.expect("a watch"), end)
+            .await
     });
     let (told, live) = tokio::join!(futures::future::join_all(told), collect_updates(live, end));
     let of_clusters = |words: &[String]| -> Vec<String> {

@@ -12,9 +12,9 @@ use tests::agent::text;
 use tests::cli::Cli;
 use tests::malicious_coordinator::MaliciousCoordinator;
 use tests::process::Process;
-use tests::test_bundles::{TestFileContent, ParentBundles, PointFiles};
+use tests::test_bundles::{ParentBundles, PointFiles, TestFileContent};
 use tests::wait::until_true;
-use tests::{Agent, GrpcResultExt, Fleet, TestPrincipal};
+use tests::{Agent, Fleet, GrpcResultExt, TestPrincipal};
 
 const GET_POINT: &str = "/strongroom.v1.Catalog/GetPoint";
 const OPEN_SESSION: &str = "/strongroom.v1.Backup/OpenAgentSession";
@@ -77,7 +77,12 @@ pub(crate) async fn insert_proxy(fleet: &Fleet, agent: &Agent) -> MaliciousCoord
     let certificate = fleet.pki.issue("between", Who::Coordinator(NodeId::new(1)));
     let config = std::fs::read_to_string(agent.config()).expect("agent.toml");
     let files = fleet.pki.issue("harbour-again", Who::Agent(agent.id));
-    let liar = MaliciousCoordinator::start(&certificate, &fleet.address(1), &TestPrincipal::from_files(&files)).await;
+    let liar = MaliciousCoordinator::start(
+        &certificate,
+        &fleet.address(1),
+        &TestPrincipal::from_files(&files),
+    )
+    .await;
     let from = config.find("coordinators = [").expect("coordinators");
     let to = from + config[from..].find('\n').expect("a line");
     let misled =

@@ -80,8 +80,10 @@ async fn hosts_three_survive_leader_partition() {
         skip("hosts_three_*", "network namespaces are not permitted to this user");
         return;
     };
-    let mut fleet =
-        BootstrappedFleet::bootstrap(|root| (1..=3).map(|number| host(&net, root, number)).collect()).await;
+    let mut fleet = BootstrappedFleet::bootstrap(|root| {
+        (1..=3).map(|number| host(&net, root, number)).collect()
+    })
+    .await;
     fleet.join_and_promote(1).await;
     fleet.join_and_promote(2).await;
     let source = fleet.directory().join("source");
@@ -137,8 +139,10 @@ async fn invariant_s1_a_leader_cut_off_from_its_peers_seals_nothing() {
         skip(WHAT, &why);
         return;
     }
-    let mut fleet =
-        BootstrappedFleet::bootstrap(|root| (1..=3).map(|number| host(&net, root, number)).collect()).await;
+    let mut fleet = BootstrappedFleet::bootstrap(|root| {
+        (1..=3).map(|number| host(&net, root, number)).collect()
+    })
+    .await;
     fleet.join_and_promote(1).await;
     fleet.join_and_promote(2).await;
     let source = fleet.directory().join("source");

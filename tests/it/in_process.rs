@@ -13,10 +13,10 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::env::Clock;
 use proto_types::{Code, Level, LogTime};
-use storage::disk::{Disk, DiskFile, DiskLock, DiskEntry, RealDisk};
+use storage::disk::{Disk, DiskEntry, DiskFile, DiskLock, RealDisk};
 use tests::fleet::NODES;
 use tests::wait::until_with_timeout;
-use tests::{GrpcResultExt, Fleet, TestFleetSettings};
+use tests::{Fleet, GrpcResultExt, TestFleetSettings};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 

@@ -297,7 +297,8 @@ async fn signing_key_lost_is_recovered_or_needs_approval() {
     let key = fleet.recovery_files();
     for (option, key) in [("--recovery-key", &key), ("--kek", &lost_kek)] {
         let to = fleet.scratch(&format!("before{option}"));
-        let restore = ["restore", "--point", "harbour@2", "--to", path_str(&to), option, path_str(key)];
+        let restore =
+            ["restore", "--point", "harbour@2", "--to", path_str(&to), option, path_str(key)];
         let trust = agent.cli.json(&restore).await["trust"].clone();
         assert!(trust["origin"] == "unproven" && trust["signer_replaced"] == true, "{trust}");
     }
@@ -424,7 +425,9 @@ async fn key_rotate_rewraps_online_and_offline_clusters() {
     let status = agent.cli.json(&["key", "status"]).await;
     assert_eq!(status["attested"][0]["share"], Value::from(1));
     let old_pub = old.join("recovery.pub");
-    let refused =
-        agent.cli.run(&["key", "attest", &old_shares[0], "--recovery-pub", path_str(&old_pub)]).await;
+    let refused = agent
+        .cli
+        .run(&["key", "attest", &old_shares[0], "--recovery-pub", path_str(&old_pub)])
+        .await;
     refused.assert_refused("a share of before", Code::WrongKey, &["does not belong to"]);
 }

@@ -11,12 +11,13 @@ use proto_types::env::{Clock, SystemClock, SystemRandom};
 use tests::client::assert_refused;
 use tests::metrics::scrape;
 use tests::raw::{RawUploadLease, read_bundle};
-use tests::test_bundles::{TestFileContent, PointFiles, TestBundle};
-use tests::{Agent, GrpcResultExt, Fleet, RawCluster, Runbook};
+use tests::test_bundles::{PointFiles, TestBundle, TestFileContent};
+use tests::{Agent, Fleet, GrpcResultExt, RawCluster, Runbook};
 
 use crate::restart::bundles_of;
 
-const SAMPLE_CONTENTS: fn() -> [TestFileContent; 1] = || [TestFileContent::file("a", b"something worth keeping")];
+const SAMPLE_CONTENTS: fn() -> [TestFileContent; 1] =
+    || [TestFileContent::file("a", b"something worth keeping")];
 
 async fn upload_all(cluster: &RawCluster, address: &str, files: &[&TestBundle]) -> RawUploadLease {
     let lease = cluster.open_upload(address).await.expect("a lease");
@@ -122,7 +123,13 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
     let mut elsewhere = cluster.identity();
     elsewhere.cluster = proto_types::ClusterId::from_bytes([9; 16]);
     let recovery = fleet.recovery_public();
-    let moved = PointFiles::seal(&cluster.keyring, elsewhere, cluster.parent(), &SAMPLE_CONTENTS(), &recovery);
+    let moved = PointFiles::seal(
+        &cluster.keyring,
+        elsewhere,
+        cluster.parent(),
+        &SAMPLE_CONTENTS(),
+        &recovery,
+    );
     for sealed in moved.all() {
         cluster.upload(&address, &lease, sealed).await.expect("sealed bytes like any other");
     }
@@ -131,8 +138,13 @@ async fn invariant_b4_e1_k3_invalid_commits_are_rejected() {
 
     // K3: encrypted for a recovery key other than the fleet's.
     let recovery = bundle::RecoverySecret::generate(random).public();
-    let lost =
-        PointFiles::seal(&cluster.keyring, cluster.identity(), cluster.parent(), &SAMPLE_CONTENTS(), &recovery);
+    let lost = PointFiles::seal(
+        &cluster.keyring,
+        cluster.identity(),
+        cluster.parent(),
+        &SAMPLE_CONTENTS(),
+        &recovery,
+    );
     for sealed in lost.all() {
         cluster.upload(&address, &lease, sealed).await.expect("sealed bytes like any other");
     }
@@ -374,7 +386,8 @@ async fn invariant_k3_bundles_are_served_unmodified() {
     let request = cluster.commit_request(&lease, cluster.changed(&files));
     let point = cluster.commit(&address, request).await.expect("committed");
     let viewer = fleet.operator(Role::Viewer);
-    let expect = bundle::BundleExpectation::of(fleet.id, cluster.id).signed_by(cluster.signing.public());
+    let expect =
+        bundle::BundleExpectation::of(fleet.id, cluster.id).signed_by(cluster.signing.public());
     for sealed in files.all() {
         let read = read_bundle(&viewer, &fleet.address(3), sealed.id()).await.expect("read");
         assert_eq!(read, sealed.file);

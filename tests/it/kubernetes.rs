@@ -19,12 +19,19 @@ pub(crate) fn source(server: &KubeServer, account: &str, more: &str) -> String {
 }
 
 /// Starts a fleet, an API server and an agent for that cluster.
-pub(crate) async fn start_cluster(test: &str, more: &str) -> Option<(SharedFleet, KubeServer, Agent)> {
+pub(crate) async fn start_cluster(
+    test: &str,
+    more: &str,
+) -> Option<(SharedFleet, KubeServer, Agent)> {
     start_cluster_with(test, more, &[]).await
 }
 
 /// Starts a fleet, an agent, and an API server with extra flags.
-async fn start_cluster_with(test: &str, more: &str, flags: &[&str]) -> Option<(SharedFleet, KubeServer, Agent)> {
+async fn start_cluster_with(
+    test: &str,
+    more: &str,
+    flags: &[&str],
+) -> Option<(SharedFleet, KubeServer, Agent)> {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let server = KubeServer::start_with(test, &directory, flags).await?;
     let fleet = SharedFleet::fleet().await;
@@ -60,7 +67,9 @@ pub(crate) async fn items_of(agent: &Agent, sequence: u64) -> Vec<(String, bool)
 #[tokio::test]
 async fn kubernetes_collects_user_objects_and_ignores_noise() {
     let keys = "keys = [\"core/Secret/shop/unseal\"]\nstatus = [\"core/Namespace/shop\"]\n";
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_collects_*", keys).await else { return };
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_collects_*", keys).await else {
+        return;
+    };
     let namespace = json!({"metadata": {"name": "shop"}});
     server.create("/api/v1/namespaces", &namespace).await;
     let map = json!({"metadata": {"name": "app"}, "data": {"greeting": "hello"}});
@@ -214,7 +223,9 @@ async fn kubernetes_printed_permissions_are_enough_to_restore() {
     // Some distributions enable this plugin. Setting `blockOwnerDeletion` then requires permissions
     // on the owner.
     let strict = ["--enable-admission-plugins=OwnerReferencesPermissionEnforcement"];
-    let Some((_fleet, mut server, agent)) = start_cluster_with(test, "", &strict).await else { return };
+    let Some((_fleet, mut server, agent)) = start_cluster_with(test, "", &strict).await else {
+        return;
+    };
     server.start_controllers();
     let (shop, rights) =
         ("/api/v1/namespaces/shop", "/apis/rbac.authorization.k8s.io/v1/namespaces/shop");

@@ -49,7 +49,8 @@ fn crane() -> Value {
 
 #[tokio::test]
 async fn kubernetes_modified_builtin_objects_are_restored() {
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_what_a_cluster_*", "").await else {
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_what_a_cluster_*", "").await
+    else {
         return;
     };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
@@ -112,7 +113,8 @@ async fn kubernetes_modified_builtin_objects_are_restored() {
         (format!("{PORT}/berths"), berth),
         (quays.to_owned(), quay.clone()),
     ] {
-        until("they are served", async || server.request("POST", &url, Some(&object)).await.ok()).await;
+        until("they are served", async || server.request("POST", &url, Some(&object)).await.ok())
+            .await;
     }
 
     assert_eq!(agent.backup().await, 1);

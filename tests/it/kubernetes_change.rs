@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 use tests::wait::{until, until_with_timeout};
-use tests::{Agent, KubeProxyFault, KubeProxy, KubeServer, SharedFleet};
+use tests::{Agent, KubeProxy, KubeProxyFault, KubeServer, SharedFleet};
 
 use crate::kubernetes::{items, items_of, newest};
 
@@ -102,7 +102,8 @@ async fn kubernetes_a_kind_missing_from_discovery_is_awaited() {
     .await;
     let proxy = KubeProxy::start(&server).await;
     let hide = |times| {
-        let hidden = KubeProxyFault::Replace("\"kind\":\"Boat\"".to_owned(), "\"is\":\"hidden\"".to_owned());
+        let hidden =
+            KubeProxyFault::Replace("\"kind\":\"Boat\"".to_owned(), "\"is\":\"hidden\"".to_owned());
         proxy.add(&["GET /apis$"], times, hidden);
     };
     let kubeconfig = proxy.kubeconfig();
@@ -193,7 +194,8 @@ async fn schedule_of_an_agent_catches_up_once() {
     // Watching is disabled, so changes alone trigger no backup.
     let tables = schedule.to_owned() + &crate::kubernetes::source(&server, "admin", "");
     let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &directory, &tables).await;
-    until("the first points", async || (capture_times(&agent).await.len() >= 2).then_some(())).await;
+    until("the first points", async || (capture_times(&agent).await.len() >= 2).then_some(()))
+        .await;
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "late"}})).await;
     until("the next one holds it", async || {
         newest_contains(&agent, "core/Namespace/late").await.then_some(())

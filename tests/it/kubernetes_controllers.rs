@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tests::wait::until_with_timeout;
-use tests::{Agent, KubeProxyFault, KubeProxy, KubeServer, SharedFleet, until};
+use tests::{Agent, KubeProxy, KubeProxyFault, KubeServer, SharedFleet, until};
 use tokio::sync::Notify;
 
 use crate::kubernetes::{account_with_permissions, items, newest};
@@ -172,7 +172,9 @@ fn workload(name: &str, replicas: u64, pod: &Value) -> Value {
 }
 
 /// Starts an API server with the namespace `nv` and a ready Deployment named `controller`.
-async fn start_controller_cluster(test: &str) -> Option<(SharedFleet, KubeServer, KubeProxy, std::path::PathBuf)> {
+async fn start_controller_cluster(
+    test: &str,
+) -> Option<(SharedFleet, KubeServer, KubeProxy, std::path::PathBuf)> {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let server = KubeServer::start(test, &directory).await?;
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "nv"}})).await;
@@ -202,7 +204,9 @@ async fn has_finding(agent: &Agent, kind: &str, controller: &str) -> bool {
 #[tokio::test]
 async fn kubernetes_controllers_at_risk_are_reported_unlike_maintenance() {
     let test = "kubernetes_controllers_that_would_not_*";
-    let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else { return };
+    let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
+        return;
+    };
     // This workload has a spread constraint and a volume, but only two replicas, both on one node.
     let apart = json!({"topologySpreadConstraints": [{"maxSkew": 1, "whenUnsatisfiable":
         "ScheduleAnyway", "topologyKey": "kubernetes.io/hostname"}]});
@@ -295,9 +299,16 @@ async fn lose_everything(server: &KubeServer, agent: &Agent) {
 #[tokio::test]
 async fn kubernetes_a_failed_auto_restore_is_retried() {
     let test = "kubernetes_a_restore_by_itself_*";
-    let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else { return };
-    let agent =
-        Agent::enroll_with(&fleet, fleet.cluster(), &directory, &source(&proxy, GUARD_CONTROLLER_CONFIG)).await;
+    let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
+        return;
+    };
+    let agent = Agent::enroll_with(
+        &fleet,
+        fleet.cluster(),
+        &directory,
+        &source(&proxy, GUARD_CONTROLLER_CONFIG),
+    )
+    .await;
     lose_everything(&server, &agent).await;
     // Without the hold, retention could prune this backup in favor of later ones.
     until_with_timeout(DEADLINE, "the point that has it all is held", async || {
@@ -317,8 +328,10 @@ async fn kubernetes_a_failed_auto_restore_is_retried() {
     assert!(words.contains("PARTIAL") && !words.contains("rule-1"), "{words}");
     // Everything except the rejected object has been restored.
     assert!(server.has(&format!("{ACCOUNTS}/robot")).await);
-    until_with_timeout(DEADLINE, "the rest is back", async || finding_message(&agent, "controller-restored").await)
-        .await;
+    until_with_timeout(DEADLINE, "the rest is back", async || {
+        finding_message(&agent, "controller-restored").await
+    })
+    .await;
     assert_eq!(server.get(&format!("{MAPS}/rule-1")).await["data"]["deny"], "all");
     until_with_timeout(DEADLINE, "the failure is over", async || {
         finding_message(&agent, "controller-restore-failed").await.is_none().then_some(())
@@ -329,9 +342,16 @@ async fn kubernetes_a_failed_auto_restore_is_retried() {
 #[tokio::test]
 async fn invariant_e1_superseded_agent_stops_restore_between_phases() {
     let test = "invariant_e1_an_agent_that_is_overtaken_*";
-    let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else { return };
-    let mut agent =
-        Agent::enroll_with(&fleet, fleet.cluster(), &directory, &source(&proxy, GUARD_CONTROLLER_CONFIG)).await;
+    let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
+        return;
+    };
+    let mut agent = Agent::enroll_with(
+        &fleet,
+        fleet.cluster(),
+        &directory,
+        &source(&proxy, GUARD_CONTROLLER_CONFIG),
+    )
+    .await;
     lose_everything(&server, &agent).await;
     let go_on = Arc::new(Notify::new());
     proxy.add(&["POST", "/configmaps?"], 1, KubeProxyFault::Held(go_on.clone()));
@@ -403,14 +423,24 @@ async fn lose_the_volume(agent: &mut Agent) {
 #[tokio::test]
 async fn kubernetes_an_agent_without_state_restores_only_outages() {
     let test = "kubernetes_an_agent_on_an_empty_volume_*";
-    let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else { return };
-    let mut agent =
-        Agent::enroll_with(&fleet, fleet.cluster(), &directory, &source(&proxy, GUARD_CONTROLLER_CONFIG)).await;
+    let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
+        return;
+    };
+    let mut agent = Agent::enroll_with(
+        &fleet,
+        fleet.cluster(),
+        &directory,
+        &source(&proxy, GUARD_CONTROLLER_CONFIG),
+    )
+    .await;
     lose_everything(&server, &agent).await;
     lose_the_volume(&mut agent).await;
     set_ready(&server, 3).await;
     agent.start().await;
-    until_with_timeout(DEADLINE, "they are back", async || finding_message(&agent, "controller-restored").await).await;
+    until_with_timeout(DEADLINE, "they are back", async || {
+        finding_message(&agent, "controller-restored").await
+    })
+    .await;
     assert_eq!(server.get(&format!("{MAPS}/rule-1")).await["data"]["deny"], "all");
     assert!(server.has(&format!("{ACCOUNTS}/robot")).await);
 

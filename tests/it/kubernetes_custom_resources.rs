@@ -21,7 +21,8 @@ fn definition(kind: &str, versions: &Value) -> Value {
 }
 
 async fn create(server: &KubeServer, url: &str, object: &Value) {
-    until("its kind is served", async || server.request("POST", url, Some(object)).await.ok()).await;
+    until("its kind is served", async || server.request("POST", url, Some(object)).await.ok())
+        .await;
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tests::wait::until;
-use tests::{KubeProxyFault, KubeProxy, KubeServer};
+use tests::{KubeProxy, KubeProxyFault, KubeServer};
 
 use crate::kubernetes::start_cluster;
 use crate::kubernetes_restore::{arguments_by, note, outcome, restore};
@@ -66,7 +66,10 @@ async fn kubernetes_terminating_objects_are_skipped_unless_included() {
     }
     let mut namespace = server.get(gone).await;
     namespace["spec"]["finalizers"] = json!([]);
-    server.request("PUT", &format!("{gone}/finalize"), Some(&namespace)).await.expect("it is empty");
+    server
+        .request("PUT", &format!("{gone}/finalize"), Some(&namespace))
+        .await
+        .expect("it is empty");
     let report = restore(&agent, &server, &[]).await.success().json();
     assert_eq!(outcome(&report, "core/Secret/shop/kept"), "created");
     for (path, why) in [

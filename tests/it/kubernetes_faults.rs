@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tests::wait::{until, until_with_timeout};
-use tests::{Agent, KubeProxyFault, KubeProxy, KubeServer, SharedFleet};
+use tests::{Agent, KubeProxy, KubeProxyFault, KubeServer, SharedFleet};
 use tokio::sync::Notify;
 
 use crate::kubernetes::{items, newest};
@@ -17,7 +17,10 @@ const SHOP: &str = "/api/v1/namespaces/shop";
 
 /// Starts a fleet, an API server with the namespace `shop`, a proxy in front of it, and an agent
 /// that connects through the proxy.
-async fn start_with_proxy(test: &str, more: &str) -> Option<(SharedFleet, KubeServer, KubeProxy, Agent)> {
+async fn start_with_proxy(
+    test: &str,
+    more: &str,
+) -> Option<(SharedFleet, KubeServer, KubeProxy, Agent)> {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let server = KubeServer::start(test, &directory).await?;
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
@@ -64,7 +67,8 @@ pub(crate) async fn create_rich(server: &KubeServer) {
 #[tokio::test]
 async fn kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported() {
     let test = "kubernetes_expired_tokens_*";
-    let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await else {
+    let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
+    else {
         return;
     };
     // Create more objects than fit on the first page.
@@ -149,10 +153,12 @@ async fn kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported() {
     definition["kind"] = json!("CustomResourceDefinition");
     let path = format!("{definitions}/boats.example.com");
     server.apply(&path, &definition).await;
-    until("the conversion fails", async || server.request("GET", &boats("v2"), None).await.err()).await;
+    until("the conversion fails", async || server.request("GET", &boats("v2"), None).await.err())
+        .await;
     until("the boat is read in the other version", async || {
         let done = agent.try_backup().await;
-        (done.exit == 0 && latest_backup_contains(&agent, "example.com/Boat/shop/one").await).then_some(())
+        (done.exit == 0 && latest_backup_contains(&agent, "example.com/Boat/shop/one").await)
+            .then_some(())
     })
     .await;
     assert_eq!(proxy.seen(&["GET /apis/example.com/v2/boats"]), [""; 0], "it was to be converted");
@@ -204,7 +210,8 @@ async fn kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported() {
 #[tokio::test]
 async fn kubernetes_a_kind_that_vanishes_during_backup_is_reported() {
     let test = "kubernetes_a_kind_that_vanishes_*";
-    let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await else {
+    let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
+    else {
         return;
     };
     server.create(&format!("{SHOP}/configmaps"), &config_map("fine", "1")).await;
@@ -320,7 +327,8 @@ async fn kubernetes_watches_resume_or_relist_when_expired() {
     server.create(&maps, &kept("second")).await;
     until("the new list is in a point", async || {
         let is_there = latest_backup_contains(&agent, "core/ConfigMap/shop/second").await;
-        (is_there && !latest_backup_contains(&agent, "core/ConfigMap/shop/first").await).then_some(())
+        (is_there && !latest_backup_contains(&agent, "core/ConfigMap/shop/first").await)
+            .then_some(())
     })
     .await;
     assert!(proxy.seen(&["GET", "/configmaps?", "limit=100"]).len() > lists + 1);
@@ -398,7 +406,8 @@ async fn kubernetes_a_lost_connection_is_reported_and_reestablished() {
 #[tokio::test]
 async fn kubernetes_what_server_rejects_does_not_stop_restore() {
     let test = "kubernetes_what_a_server_refuses_*";
-    let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await else {
+    let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
+    else {
         return;
     };
     let maps = format!("{SHOP}/configmaps");
@@ -476,7 +485,8 @@ async fn kubernetes_what_server_rejects_does_not_stop_restore() {
 #[tokio::test]
 async fn kubernetes_a_restore_reports_unreadable_and_differing_objects() {
     let test = "kubernetes_a_restore_reports_*";
-    let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await else {
+    let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
+    else {
         return;
     };
     let secret = json!({"metadata": {"name": "db"}, "data": {"password": "eA=="}});
@@ -542,7 +552,8 @@ async fn kubernetes_a_restore_reports_unreadable_and_differing_objects() {
 #[tokio::test]
 async fn kubernetes_a_status_change_does_not_block_restore() {
     let test = "kubernetes_a_status_that_moves_*";
-    let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await else {
+    let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
+    else {
         return;
     };
     let deployments = "/apis/apps/v1/namespaces/shop/deployments";

@@ -4,7 +4,7 @@
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::wait::until;
-use tests::{Agent, KubeProxyFault, KubeProxy, KubeServer};
+use tests::{Agent, KubeProxy, KubeProxyFault, KubeServer};
 
 use crate::kubernetes::start_cluster;
 use crate::kubernetes_restore::{note, outcome, restore, restore_by};
@@ -185,14 +185,17 @@ async fn recreated_priority_classes_are_restored(server: &KubeServer, agent: &Ag
     let pods = format!("{ranks}/pods");
     let usual = format!("{classes}/usual");
     server.create(classes, &class("captain", 100)).await;
-    until("its class is known", async || server.request("POST", &pods, Some(&pod)).await.ok()).await;
+    until("its class is known", async || server.request("POST", &pods, Some(&pod)).await.ok())
+        .await;
     agent.backup().await;
     delete_and_wait(server, &format!("{pods}/first")).await;
     for (name, value) in [("captain", 200), ("usual", 20)] {
         delete_and_wait(server, &format!("{classes}/{name}")).await;
         let class = class(name, value);
-        until("it is the only one", async || server.request("POST", classes, Some(&class)).await.ok())
-            .await;
+        until("it is the only one", async || {
+            server.request("POST", classes, Some(&class)).await.ok()
+        })
+        .await;
     }
     let report = restore(agent, server, &["-n", "ranks"]).await.success().json();
     let words = note(&report, "core/Pod/ranks/first");
@@ -211,8 +214,10 @@ async fn services_keep_ips_of_restored_cidr(server: &KubeServer, agent: &Agent) 
     server.create(ranges, &range).await;
     let services = format!("{}/services", namespace(server, "addresses", json!({})).await);
     let service = json!({"metadata": {"name": "fixed"}, "spec": {"clusterIP": "127.97.0.10", "ports": [{"port": 80}]}});
-    until("the range is in use", async || server.request("POST", &services, Some(&service)).await.ok())
-        .await;
+    until("the range is in use", async || {
+        server.request("POST", &services, Some(&service)).await.ok()
+    })
+    .await;
     agent.backup().await;
     let fixed = format!("{services}/fixed");
     delete_and_wait(server, &fixed).await;
@@ -230,20 +235,25 @@ async fn object_violating_newer_schema_is_restored(server: &KubeServer, agent: &
     server.create(definitions, &crate::kubernetes_change::boat_crd()).await;
     let boats = "/apis/example.com/v1/namespaces/sea/boats";
     let boat = |name: &str| json!({"apiVersion": "example.com/v1", "kind": "Boat", "metadata": {"name": name}, "spec": {"length": 7}});
-    until("boats are served", async || server.request("POST", boats, Some(&boat("old"))).await.ok())
-        .await;
+    until("boats are served", async || {
+        server.request("POST", boats, Some(&boat("old"))).await.ok()
+    })
+    .await;
     change(server, &definition, |definition| {
         let schema = &mut definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
         schema["required"] = json!(["captain"]);
         schema["properties"]["captain"] = json!({"type": "string"});
     })
     .await;
-    let refused =
-        async || server.request("POST", &format!("{boats}?dryRun=All"), Some(&boat("new"))).await.err();
+    let refused = async || {
+        server.request("POST", &format!("{boats}?dryRun=All"), Some(&boat("new"))).await.err()
+    };
     until("a boat needs a captain", refused).await;
     agent.backup().await;
-    let before =
-        (server.get(&definition).await["spec"].clone(), managed_fields(&server.get(&definition).await));
+    let before = (
+        server.get(&definition).await["spec"].clone(),
+        managed_fields(&server.get(&definition).await),
+    );
     for lost in [format!("{boats}/old"), definition.clone()] {
         delete_and_wait(server, &lost).await;
         let report = restore(agent, server, &["-n", "sea"]).await.success().json();
@@ -290,14 +300,18 @@ async fn field_managers_are_preserved(server: &KubeServer, agent: &Agent) {
     let editor = format!("{known}?fieldManager=editor");
     change(server, &editor, |known| known["data"]["added"] = json!("by hand")).await;
     agent.backup().await;
-    let before = [managed_fields(&server.get(web).await), managed_fields(&server.get(&known).await)];
+    let before =
+        [managed_fields(&server.get(web).await), managed_fields(&server.get(&known).await)];
     assert_eq!((before[0].len(), before[1].len()), (2, 2), "{before:?}");
 
     for path in [site.as_str(), &format!("{owned}/configmaps/made"), web, &known] {
         delete_and_wait(server, path).await;
     }
     let _ = restore(agent, server, &["-n", "owned"]).await.success();
-    assert_eq!([managed_fields(&server.get(web).await), managed_fields(&server.get(&known).await)], before);
+    assert_eq!(
+        [managed_fields(&server.get(web).await), managed_fields(&server.get(&known).await)],
+        before
+    );
     // The original manager can still remove and change its fields without conflicts.
     let check = async || {
         let after =

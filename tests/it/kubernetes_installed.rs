@@ -10,7 +10,7 @@ use tests::cli::clear_inherited_env;
 use tests::metrics::get;
 use tests::ports::Port;
 use tests::process::Process;
-use tests::{Cli, BootstrappedFleet, CoordinatorHost, KubeServer, until};
+use tests::{BootstrappedFleet, Cli, CoordinatorHost, KubeServer, until};
 
 fn objects() -> Vec<Value> {
     let path = workspace().join("deploy/kubernetes/agent.yaml");
@@ -66,7 +66,8 @@ async fn kubernetes_agent_manifest_commands_enroll_and_back_up() {
     };
     let namespace = json!({"metadata": {"name": "strongroom"}});
     server.create("/api/v1/namespaces", &namespace).await;
-    let fleet = BootstrappedFleet::bootstrap(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
+    let fleet =
+        BootstrappedFleet::bootstrap(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
 
     // Map the pod's paths into the test's directory.
     let at = |name: &str| text(&directory.path().join(name)).to_owned();

@@ -28,7 +28,8 @@ async fn populate(server: &KubeServer) {
     let mouse =
         json!({"apiVersion": "zoo.example.com/v1", "kind": "Mouse", "metadata": {"name": "one"}});
     let url = "/apis/zoo.example.com/v1/namespaces/dock/mice";
-    until("the kind is served", async || server.request("POST", url, Some(&mouse)).await.ok()).await;
+    until("the kind is served", async || server.request("POST", url, Some(&mouse)).await.ok())
+        .await;
 }
 
 /// Returns the paths that a dry run with these flags would restore.
@@ -58,7 +59,9 @@ async fn finding_kinds(agent: &Agent) -> Vec<String> {
 async fn kubernetes_kinds_resolve_from_stored_discovery() {
     let test = "kubernetes_kinds_resolve_from_stored_discovery";
     // Without the CRD in the backup, only discovery data knows the names.
-    let Some((fleet, server, agent)) = start_cluster(test, "exclude = [\"crds\"]\n").await else { return };
+    let Some((fleet, server, agent)) = start_cluster(test, "exclude = [\"crds\"]\n").await else {
+        return;
+    };
     populate(&server).await;
     let first = format!("{}@{}", agent.cluster, agent.backup().await);
     assert!(!items(&agent).await.iter().any(|(path, _)| path.contains("CustomResourceDefinition")));

@@ -17,8 +17,10 @@ async fn operations_cluster_lost_runbook_works() {
     let boat = json!({"apiVersion": "example.com/v1", "kind": "Boat",
         "metadata": {"name": "one"}, "spec": {"length": 7}});
     let boats = "/apis/example.com/v1/namespaces/shop/boats";
-    tests::until("boats are served", async || server.request("POST", boats, Some(&boat)).await.ok())
-        .await;
+    tests::until("boats are served", async || {
+        server.request("POST", boats, Some(&boat)).await.ok()
+    })
+    .await;
     let secret = json!({"metadata": {"name": "db"}, "data": {"password": "aHVudGVyMg=="}});
     server.create(&format!("{shop}/secrets"), &secret).await;
     // Infrastructure configuration of the old cluster must not be restored into the new one.

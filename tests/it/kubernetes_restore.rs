@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tests::cli::CliOutput;
 use tests::tree::Tree;
 use tests::wait::until;
-use tests::{Agent, KubeProxyFault, KubeProxy, KubeServer, SharedFleet};
+use tests::{Agent, KubeProxy, KubeProxyFault, KubeServer, SharedFleet};
 
 use crate::kubernetes::start_cluster;
 
@@ -74,7 +74,8 @@ const SHOP: &str = "/api/v1/namespaces/shop";
 
 #[tokio::test]
 async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_objects_come_back_*", "").await else {
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_objects_come_back_*", "").await
+    else {
         return;
     };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
@@ -318,8 +319,10 @@ async fn kubernetes_status_is_restored_on_created_objects() {
         let all = format!("/apis/example.com/v1/namespaces/shop/{plural}");
         let object = json!({"apiVersion": "example.com/v1", "kind": kind, "metadata": {"name": "one"},
             "spec": {"length": 7}, "status": kept});
-        until("its kind is served", async || server.request("POST", &all, Some(&object)).await.ok())
-            .await;
+        until("its kind is served", async || {
+            server.request("POST", &all, Some(&object)).await.ok()
+        })
+        .await;
         paths.push(format!("{all}/one"));
     }
     let status = async |path: &str| server.get(path).await["status"].clone();
@@ -342,7 +345,10 @@ async fn kubernetes_status_is_restored_on_created_objects() {
     for (said, expected) in [(&newer, &newer), (&json!({}), &kept)] {
         let mut boat = server.get(&paths[0]).await;
         boat["status"] = said.clone();
-        server.request("PUT", &format!("{}/status", paths[0]), Some(&boat)).await.expect("a status");
+        server
+            .request("PUT", &format!("{}/status", paths[0]), Some(&boat))
+            .await
+            .expect("a status");
         let report = restore(&agent, &server, &[]).await.success().json();
         assert_eq!(outcome(&report, "example.com/Boat/shop/one"), "unchanged");
         assert_eq!(status(&paths[0]).await, *expected);
@@ -548,7 +554,11 @@ async fn plurals(server: &KubeServer) -> Vec<(String, String, bool)> {
     plurals
 }
 
-async fn wait_until_served(server: &KubeServer, group: &str, kinds: usize) -> Vec<(String, String, bool)> {
+async fn wait_until_served(
+    server: &KubeServer,
+    group: &str,
+    kinds: usize,
+) -> Vec<(String, String, bool)> {
     tests::wait::until("the defined kinds are served", async || {
         let plurals = plurals(server).await;
         let count = |group: &str| plurals.iter().filter(|(k, _, _)| k.starts_with(group)).count();
@@ -707,7 +717,10 @@ async fn kubernetes_bad_input_fails_only_affected_objects() {
     stuck["status"]["conditions"] = json!([
         {"type": "NamespaceDeletionDiscoveryFailure", "status": "True", "message": "metrics is stale"},
         {"type": "NamespaceContentRemaining", "status": "False", "message": "all is removed"}]);
-    server.request("PUT", "/api/v1/namespaces/stuck/status", Some(&stuck)).await.expect("its status");
+    server
+        .request("PUT", "/api/v1/namespaces/stuck/status", Some(&stuck))
+        .await
+        .expect("its status");
     let policies = "/apis/admissionregistration.k8s.io/v1";
     let policy = json!({"metadata": {"name": "no-denied"}, "spec": {"failurePolicy": "Fail",
         "matchConstraints": {"resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"],

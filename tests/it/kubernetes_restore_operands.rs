@@ -62,7 +62,8 @@ fn paths(objects: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn kubernetes_named_objects_restore_into_the_current_context() {
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_named_objects_restore_*", "").await
+    let Some((_fleet, server, agent)) =
+        start_cluster("kubernetes_named_objects_restore_*", "").await
     else {
         return;
     };
@@ -135,7 +136,8 @@ async fn kubernetes_named_objects_restore_into_the_current_context() {
 
 #[tokio::test]
 async fn kubernetes_selectors_support_every_operator() {
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_selectors_support_*", "").await else {
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_selectors_support_*", "").await
+    else {
         return;
     };
     populate(&server).await;

@@ -29,9 +29,10 @@ async fn create_with_status(
     let all = format!("/apis/{group}/v1/namespaces/shop/{plural}");
     let object = json!({"apiVersion": format!("{group}/v1"), "kind": kind,
         "metadata": {"name": "one"}, "spec": spec});
-    let mut made =
-        until("its kind is served", async || server.request("POST", &all, Some(&object)).await.ok())
-            .await;
+    let mut made = until("its kind is served", async || {
+        server.request("POST", &all, Some(&object)).await.ok()
+    })
+    .await;
     made["status"] = status.clone();
     let path = format!("{all}/one");
     server.request("PUT", &format!("{path}/status"), Some(&made)).await.expect("a status");
@@ -40,7 +41,8 @@ async fn create_with_status(
 
 #[tokio::test]
 async fn kubernetes_finished_runs_are_not_restored() {
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_what_ran_to_its_end_*", "").await else {
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_what_ran_to_its_end_*", "").await
+    else {
         return;
     };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;

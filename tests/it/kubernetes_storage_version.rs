@@ -33,7 +33,8 @@ async fn create_tank(server: &KubeServer, version: &str, name: &str, field: &str
     let tank = json!({"apiVersion": format!("up.example/{version}"), "kind": "Tank",
         "metadata": {"name": name}, "spec": {"both": "b", field: "precious"}});
     let all = format!("{TANKS}/{version}/namespaces/default/tanks");
-    until("its version is served", async || server.request("POST", &all, Some(&tank)).await.ok()).await;
+    until("its version is served", async || server.request("POST", &all, Some(&tank)).await.ok())
+        .await;
 }
 
 /// Returns the `spec` of a `Tank` in the latest backup.

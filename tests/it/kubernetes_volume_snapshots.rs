@@ -25,9 +25,10 @@ async fn create_snapshot(server: &KubeServer, name: &str) -> (String, String) {
     let snapshot = json!({"apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshot",
         "metadata": {"name": name}, "spec": {"source": {"persistentVolumeClaimName": "data"}}});
     let all = format!("{API}/namespaces/shop/volumesnapshots");
-    let made =
-        until("its kind is served", async || server.request("POST", &all, Some(&snapshot)).await.ok())
-            .await;
+    let made = until("its kind is served", async || {
+        server.request("POST", &all, Some(&snapshot)).await.ok()
+    })
+    .await;
     let uid = made["metadata"]["uid"].as_str().expect("a uid");
     let content = json!({"apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshotContent",
         "metadata": {"name": format!("snapcontent-{uid}")},

@@ -14,7 +14,7 @@ use tests::ports::Port;
 use tests::process::Process;
 use tests::tree::{Tree, assert_same};
 use tests::wait::until_true;
-use tests::{Cli, BootstrappedFleet, CoordinatorHost, Runbook, S3, until};
+use tests::{BootstrappedFleet, Cli, CoordinatorHost, Runbook, S3, until};
 
 use tests::crash_points::noise;
 
@@ -72,7 +72,8 @@ impl RunningAgent {
     async fn backup(&self) -> Value {
         let socket = self.directory.join("state/agent.sock");
         let done = until("the agent takes a backup", async || {
-            let done = Cli::without_operator().run(&["backup", "now", "--socket", text(&socket)]).await;
+            let done =
+                Cli::without_operator().run(&["backup", "now", "--socket", text(&socket)]).await;
             let is_busy = done.exit != 0 && done.error().0 == "BUSY";
             (!is_busy).then_some(done)
         })
@@ -86,7 +87,11 @@ async fn start_enrolled_agent(fleet: &BootstrappedFleet, source: &Path) -> Runni
     let made = fleet.json(0, &["cluster", "enroll", "harbour"]).await;
     let token = made["token"].as_str().expect("a token");
     let directory = fleet.directory().join("agent");
-    Cli::without_operator().run(&["agent", "enroll", token, "--dir", text(&directory)]).await.success().json();
+    Cli::without_operator()
+        .run(&["agent", "enroll", token, "--dir", text(&directory)])
+        .await
+        .success()
+        .json();
     RunningAgent::start(&directory, source).await
 }
 

@@ -7,15 +7,15 @@ use std::path::Path;
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::consul::Consul;
-use tests::fleet::NODES;
 use tests::crash_points::noise;
-use tests::vault::{VaultClusterOptions, Vault};
+use tests::fleet::NODES;
+use tests::vault::{Vault, VaultClusterOptions};
 use tests::wait::until_true;
-use tests::{Agent, Cli, Fleet, TestFleetSettings, SharedFleet};
+use tests::{Agent, Cli, Fleet, SharedFleet, TestFleetSettings};
 
 use crate::kubernetes::start_cluster;
 use crate::retention::text;
-use crate::vault::{enroll_agent, back_up_complete, table};
+use crate::vault::{back_up_complete, enroll_agent, table};
 
 const DELETION: &str = "source-mass-deletion";
 const OVERWRITE: &str = "source-mass-overwrite";
@@ -227,7 +227,10 @@ async fn mass_loss_in_kubernetes_is_found_but_a_release_is_not() {
 
 #[tokio::test]
 async fn mass_loss_in_vault_is_found() {
-    let Some(vault) = Vault::start("mass_loss_in_vault_*", VaultClusterOptions::default()).await else { return };
+    let Some(vault) = Vault::start("mass_loss_in_vault_*", VaultClusterOptions::default()).await
+    else {
+        return;
+    };
     let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
     let put = async |numbers: Range<u32>, value: &str| {
         for number in numbers {

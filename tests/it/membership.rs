@@ -10,7 +10,7 @@ use proto_types::Code;
 use tests::raw::read_bundle;
 use tests::test_bundles::TestFileContent;
 use tests::wait::until_true;
-use tests::{GrpcResultExt, Fleet, RawCluster, TestFleetSettings, until};
+use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings, until};
 
 use tests::crash_points::noise;
 
@@ -44,7 +44,8 @@ async fn wait_for_exit(fleet: &mut Fleet, node: u64) -> String {
 async fn membership_three_to_five_to_three_under_load_loses_nothing() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let first = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(200_000, 1))]).await;
+    let first =
+        harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(200_000, 1))]).await;
 
     // Take backups continuously through a node that remains a member.
     let address = fleet.address(3);
@@ -106,7 +107,8 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
 #[tokio::test]
 async fn membership_below_three_voters_raises_finding_with_remedy() {
     let extra = "[findings]\nfew_voters_after_seconds = 1\n".to_owned();
-    let mut fleet = Fleet::start_with(TestFleetSettings { extra, ..TestFleetSettings::default() }).await;
+    let mut fleet =
+        Fleet::start_with(TestFleetSettings { extra, ..TestFleetSettings::default() }).await;
     let remedy = async |fleet: &Fleet| {
         let findings = fleet.status(1).await.findings.into_iter();
         findings.filter(|finding| finding.kind == "few-voters").map(|found| found.remedy).next()

@@ -13,7 +13,8 @@ use tests::{Agent, Cli, SharedFleet, until};
 
 use crate::kubernetes::account_with_permissions;
 use crate::vault::{
-    assert_findings, back_up, enroll_agent, item, run_with_kek, back_up_complete, failing_backup, restore, show, text,
+    assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, item, restore,
+    run_with_kek, show, text,
 };
 
 /// The `include` patterns that `docs/neuvector.md` gives for the Kubernetes source.
@@ -33,8 +34,14 @@ pub(crate) async fn table(neuvector: &NeuVector) -> String {
 /// that `agent rbac` prints.
 pub(crate) async fn enrol_with(neuvector: &NeuVector, more: &str) -> (SharedFleet, Agent) {
     let tables = format!("{OBJECTS}{}{more}", table(neuvector).await);
-    let (_, tables) =
-        account_with_permissions(&neuvector.server, &Cli::without_operator(), "agent", &tables, &[]).await;
+    let (_, tables) = account_with_permissions(
+        &neuvector.server,
+        &Cli::without_operator(),
+        "agent",
+        &tables,
+        &[],
+    )
+    .await;
     let (fleet, agent) = enroll_agent(&tables).await;
     until("the rights count", async || {
         (agent.try_backup().await.exit == 0 && back_up(&agent).await.1 == "proved").then_some(())
@@ -44,7 +51,12 @@ pub(crate) async fn enrol_with(neuvector: &NeuVector, more: &str) -> (SharedFlee
 }
 
 /// Runs `restore --to-neuvector` as the cluster admin.
-pub(crate) async fn restore_to_neuvector(neuvector: &NeuVector, agent: &Agent, point: u64, more: &[&str]) -> CliOutput {
+pub(crate) async fn restore_to_neuvector(
+    neuvector: &NeuVector,
+    agent: &Agent,
+    point: u64,
+    more: &[&str],
+) -> CliOutput {
     restore(
         agent,
         point,
@@ -107,7 +119,8 @@ async fn export_count(neuvector: &NeuVector) -> usize {
 
 #[tokio::test]
 async fn neuvector_points_complete_with_reader_key_and_export_retries() {
-    let Some(neuvector) = NeuVector::install("neuvector_points_*", InitialState::Example).await else {
+    let Some(neuvector) = NeuVector::install("neuvector_points_*", InitialState::Example).await
+    else {
         return;
     };
     neuvector.server.create(RULES, &rule("edge", 443)).await;
@@ -116,7 +129,8 @@ async fn neuvector_points_complete_with_reader_key_and_export_retries() {
     let advice = ["neuvector-secret-alert", "neuvector-no-resources"];
     assert_findings(&agent, &advice).await;
     for weak in ["controller-no-volume", "controller-not-spread", "controller-no-init-config"] {
-        let told = until("the vendor's advice is told", async || find_finding(&agent, weak).await).await;
+        let told =
+            until("the vendor's advice is told", async || find_finding(&agent, weak).await).await;
         assert_eq!(told["subject"], "neuvector/controller");
     }
     let shown = show(&agent, point).await;
@@ -133,7 +147,8 @@ async fn neuvector_points_complete_with_reader_key_and_export_retries() {
     assert_eq!(show(&agent, back_up_complete(&agent).await).await["added_bytes"], 0);
     let files = fleet.scratch("files");
     restore(&agent, point, &["--source", "neuvector", "--to", text(&files)]).await.success();
-    let server = Cli::without_operator().json(&["neuvector", "get", text(&files), "server/ldap1"]).await;
+    let server =
+        Cli::without_operator().json(&["neuvector", "get", text(&files), "server/ldap1"]).await;
     assert_eq!(server["ldap"]["bind_password"], EXAMPLE_BIND_PASSWORD);
     assert_eq!(neuvector.controller().await.sessions(), 0);
 
@@ -169,8 +184,11 @@ async fn neuvector_points_complete_with_reader_key_and_export_retries() {
     }
     change(&neuvector, "registry/quay-hub", |registry| *registry = Value::Null).await;
     assert!(
-        item(&show(&agent, back_up_complete(&agent).await).await, "object/config/registry/quay-hub")
-            .is_null()
+        item(
+            &show(&agent, back_up_complete(&agent).await).await,
+            "object/config/registry/quay-hub"
+        )
+        .is_null()
     );
     let history = run_with_kek(
         &agent,
@@ -201,7 +219,8 @@ async fn neuvector_points_complete_with_reader_key_and_export_retries() {
 
 #[tokio::test]
 async fn neuvector_troubles_with_secret_or_admin_key_raise_findings() {
-    let Some(neuvector) = NeuVector::install("neuvector_troubles_*", InitialState::Example).await else {
+    let Some(neuvector) = NeuVector::install("neuvector_troubles_*", InitialState::Example).await
+    else {
         return;
     };
     let first = neuvector.keys().await;
@@ -217,8 +236,10 @@ async fn neuvector_troubles_with_secret_or_admin_key_raise_findings() {
         point
     };
     told("unproved the store Secret does not exist", &["secret-missing"]).await;
-    until("it was never kept", async || find_finding(&agent, "controller-key-secret-not-kept").await)
-        .await;
+    until("it was never kept", async || {
+        find_finding(&agent, "controller-key-secret-not-kept").await
+    })
+    .await;
     neuvector.put_keys(&first).await;
     told("proved", &[]).await;
     let with =
@@ -280,13 +301,16 @@ async fn neuvector_troubles_with_secret_or_admin_key_raise_findings() {
 
 #[tokio::test]
 async fn neuvector_under_the_fixed_key_needs_newer_restore_target() {
-    let Some(neuvector) = NeuVector::install("neuvector_under_the_fixed_*", InitialState::Empty).await
+    let Some(neuvector) =
+        NeuVector::install("neuvector_under_the_fixed_*", InitialState::Empty).await
     else {
         return;
     };
     neuvector.server.create(RULES, &rule("edge", 443)).await;
     neuvector.scale(0).await;
-    neuvector.configure_next_start(|next| (next.state, next.version) = (Some(InitialState::Example), "v5.4.6".to_owned()));
+    neuvector.configure_next_start(|next| {
+        (next.state, next.version) = (Some(InitialState::Example), "v5.4.6".to_owned())
+    });
     neuvector.scale(3).await;
     neuvector.server.delete(STORE_SECRET).await;
     let (_fleet, agent) = enrol_with(&neuvector, "").await;

@@ -55,7 +55,8 @@ async fn run_for_text(directory: &Path, arguments: &str) -> String {
 /// Creates a temporary directory with `nv.gz`, `keys` and the given files.
 fn fixture_dir_with(files: &[(&str, &[u8])]) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory can be made");
-    let (export, keys) = (gzip(read_fixture("example.conf").as_bytes()), read_fixture("store-secret.yaml"));
+    let (export, keys) =
+        (gzip(read_fixture("example.conf").as_bytes()), read_fixture("store-secret.yaml"));
     for (name, bytes) in [("nv.gz", &export[..]), ("keys", keys.as_bytes())].iter().chain(files) {
         std::fs::write(directory.path().join(name), bytes).expect("a file can be made");
     }
@@ -279,7 +280,8 @@ async fn neuvector_files_are_parsed_leniently_or_rejected_with_cause() {
             "pass its directory",
         ),
     ] {
-        let done = run(fixture_dir_with(&[("file", bytes)]).path(), "verify file --keys keys").await;
+        let done =
+            run(fixture_dir_with(&[("file", bytes)]).path(), "verify file --keys keys").await;
         let (said, message) = done.error();
         assert!(said == code.as_str() && message.contains(words), "{words}: {said} {message}");
     }
@@ -362,7 +364,9 @@ async fn neuvector_files_list_and_diff_hide_values_unlike_get() {
     assert_eq!(json!(changes), expected);
     assert!(!diff.to_string().contains("cn=other"));
     assert!(
-        run_for_text(here, "diff nv.gz new --show-values").await.contains("order: \"1 2 3\" -> \"3 1 7\"")
+        run_for_text(here, "diff nv.gz new --show-values")
+            .await
+            .contains("order: \"1 2 3\" -> \"3 1 7\"")
     );
 
     run(here, "split nv.gz --to volume --keys keys").await.success();

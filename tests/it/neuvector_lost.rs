@@ -9,11 +9,11 @@ use proto_types::Code;
 use serde_json::json;
 use tests::Runbook;
 use tests::neuvector::{DEFINITION, NeuVector, RULES, STORE_SECRET, rule};
-use tests::wait::{until_with_timeout, until_true};
+use tests::wait::{until_true, until_with_timeout};
 
 use crate::kubernetes::{account_with_permissions, items};
-use crate::neuvector::{OBJECTS, restore_to_neuvector, change, enrol_with, find_finding, state};
-use crate::vault::{enroll_agent, back_up_complete, restore, text};
+use crate::neuvector::{OBJECTS, change, enrol_with, find_finding, restore_to_neuvector, state};
+use crate::vault::{back_up_complete, enroll_agent, restore, text};
 
 /// Controllers count as stopped only after 15 s, each start takes seconds, and the test machine may
 /// be busy.
@@ -28,7 +28,8 @@ async fn port_of(neuvector: &NeuVector, name: &str) -> String {
 
 #[tokio::test]
 async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
-    let Some(neuvector) = NeuVector::install("operations_neuvector_lost_*", InitialState::Example).await
+    let Some(neuvector) =
+        NeuVector::install("operations_neuvector_lost_*", InitialState::Example).await
     else {
         return;
     };
@@ -159,7 +160,8 @@ async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
 
 #[tokio::test]
 async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
-    let Some(neuvector) = NeuVector::install("invariant_e1_a_neuvector_*", InitialState::Example).await
+    let Some(neuvector) =
+        NeuVector::install("invariant_e1_a_neuvector_*", InitialState::Example).await
     else {
         return;
     };
@@ -168,8 +170,10 @@ async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
     let (_fleet, agent) = enrol_with(&neuvector, "auto_restore = \"on_empty\"\n").await;
     let (point, then, keys) =
         (back_up_complete(&agent).await, state(&neuvector).await, neuvector.keys().await);
-    until_with_timeout(DEADLINE, "the advice is told", async || find_finding(&agent, "controller-not-spread").await)
-        .await;
+    until_with_timeout(DEADLINE, "the advice is told", async || {
+        find_finding(&agent, "controller-not-spread").await
+    })
+    .await;
     assert!(find_finding(&agent, "controller-no-volume").await.is_none());
     let asked = async |times: usize| {
         let looks = async || {
@@ -226,7 +230,8 @@ async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
 
 #[tokio::test]
 async fn invariant_e1_a_neuvector_with_data_is_not_overwritten() {
-    let Some(neuvector) = NeuVector::install("invariant_e1_a_neuvector_*", InitialState::Empty).await
+    let Some(neuvector) =
+        NeuVector::install("invariant_e1_a_neuvector_*", InitialState::Empty).await
     else {
         return;
     };
@@ -251,7 +256,8 @@ async fn invariant_e1_a_neuvector_with_data_is_not_overwritten() {
 
 #[tokio::test]
 async fn neuvector_whose_objects_are_auto_restored_keeps_its_secret() {
-    let Some(neuvector) = NeuVector::install("neuvector_whose_objects_*", InitialState::Empty).await
+    let Some(neuvector) =
+        NeuVector::install("neuvector_whose_objects_*", InitialState::Empty).await
     else {
         return;
     };
@@ -274,8 +280,10 @@ async fn neuvector_whose_objects_are_auto_restored_keeps_its_secret() {
         neuvector.server.delete(path).await;
     }
     neuvector.configure_next_start(|next| next.fails = false);
-    until_with_timeout(DEADLINE, "the restore is told", async || find_finding(&agent, "controller-restored").await)
-        .await;
+    until_with_timeout(DEADLINE, "the restore is told", async || {
+        find_finding(&agent, "controller-restored").await
+    })
+    .await;
     assert_eq!(port_of(&neuvector, "edge").await, "tcp/80");
     let keys = neuvector.keys().await;
     neuvector.put_keys(&keys).await;
@@ -288,7 +296,8 @@ async fn neuvector_restore_into_another_cluster_requires_its_name() {
     let Some(lost) = NeuVector::install(test, InitialState::Example).await else { return };
     lost.server.create(RULES, &rule("edge", 80)).await;
     let (_fleet, mut agent) = enrol_with(&lost, "").await;
-    let (point, then, keys) = (back_up_complete(&agent).await, state(&lost).await, lost.keys().await);
+    let (point, then, keys) =
+        (back_up_complete(&agent).await, state(&lost).await, lost.keys().await);
     agent.kill();
     drop(lost);
     let new = NeuVector::install(test, InitialState::Empty).await.expect("it started once");

@@ -6,8 +6,8 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::neuvector::NeuVector;
 
-use crate::neuvector::{restore_to_neuvector, change, enrol_with, missed_locks, state, table};
-use crate::vault::{enroll_agent, run_with_kek, outcome, back_up_complete, restore, text};
+use crate::neuvector::{change, enrol_with, missed_locks, restore_to_neuvector, state, table};
+use crate::vault::{back_up_complete, enroll_agent, outcome, restore, run_with_kek, text};
 
 const ORDER: &str = "policy/default/ziprules";
 const DENY: &str = "admission_control/default/rule/validate/deny/1000";
@@ -56,7 +56,8 @@ async fn lose_group(neuvector: &NeuVector) -> Vec<String> {
 
 #[tokio::test]
 async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
-    let Some(neuvector) = NeuVector::install("neuvector_parts_*", InitialState::Example).await else {
+    let Some(neuvector) = NeuVector::install("neuvector_parts_*", InitialState::Example).await
+    else {
         return;
     };
     let (_fleet, agent) = enrol_with(&neuvector, "").await;
@@ -144,7 +145,9 @@ async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
         "--safety-dir",
         text(agent.directory()),
     ];
-    run_with_kek(&agent, &[&undo[..], &OVERWRITE, &["--include", "server/ldap1"]].concat()).await.success();
+    run_with_kek(&agent, &[&undo[..], &OVERWRITE, &["--include", "server/ldap1"]].concat())
+        .await
+        .success();
     assert_eq!(state(&neuvector).await["server/ldap1"]["ldap"]["port"], 1);
 
     // Encrypted fields are restored only if the live store Secret can decrypt them.
@@ -172,14 +175,16 @@ async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
 
 #[tokio::test]
 async fn neuvector_parts_by_rest_keep_sessions_and_report_differences() {
-    let Some(neuvector) = NeuVector::install("neuvector_parts_by_rest_*", InitialState::Example).await
+    let Some(neuvector) =
+        NeuVector::install("neuvector_parts_by_rest_*", InitialState::Example).await
     else {
         return;
     };
     let (_fleet, agent) = enrol_with(&neuvector, "").await;
     let (point, then) = (back_up_complete(&agent).await, state(&neuvector).await);
     let part = async |more: &[&str]| {
-        restore_to_neuvector(&neuvector, &agent, point, &[&["--keep-sessions"], more].concat()).await
+        restore_to_neuvector(&neuvector, &agent, point, &[&["--keep-sessions"], more].concat())
+            .await
     };
     lose_group(&neuvector).await;
     remove(&neuvector, &[DENY, "server/ldap1", "registry/quay-hub"]).await;
@@ -217,7 +222,8 @@ async fn neuvector_parts_by_rest_keep_sessions_and_report_differences() {
 
 #[tokio::test]
 async fn neuvector_full_restore_retries_import_until_export_matches() {
-    let Some(neuvector) = NeuVector::install("neuvector_whole_*", InitialState::Example).await else {
+    let Some(neuvector) = NeuVector::install("neuvector_whole_*", InitialState::Example).await
+    else {
         return;
     };
     let (_fleet, agent) = enrol_with(&neuvector, "").await;

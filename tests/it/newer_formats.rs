@@ -103,7 +103,8 @@ async fn newer_exports_are_distinguished_from_damaged_ones() {
     replace(&mut format[0].1, old.as_bytes(), new.as_bytes());
 
     let (to, kek) = (fleet.scratch("out").join("to"), agent.kek());
-    let restore = ["restore", "--from", path_str(&file), "--to", path_str(&to), "--kek", path_str(&kek)];
+    let restore =
+        ["restore", "--from", path_str(&file), "--to", path_str(&to), "--kek", path_str(&kek)];
     for (what, entries) in [("another entry", &more), ("a bundle", &format)] {
         std::fs::write(&file, export(entries, entries)).expect("written");
         for partial in [&[][..], &["--partial"]] {

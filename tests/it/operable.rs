@@ -13,7 +13,7 @@ use tests::fleet::NODES;
 use tests::metrics::scrape;
 use tests::test_bundles::TestFileContent;
 use tests::wait::until_true;
-use tests::{Agent, GrpcResultExt, Cli, Fleet, RawCluster};
+use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster};
 use tonic_health::pb::health_client::HealthClient;
 use tonic_reflection::pb::v1 as reflection;
 
@@ -230,7 +230,8 @@ async fn operable_stopping_node_finishes_active_upload() {
     let follower = Fleet::others(fleet.leader().await)[0];
     let address = fleet.address(follower);
     let lease = harbour.open_upload(&address).await.expect("a lease");
-    let sealed = harbour.seal(&[TestFileContent::file("a", &tests::crash_points::noise(3 << 20, 5))]).config;
+    let sealed =
+        harbour.seal(&[TestFileContent::file("a", &tests::crash_points::noise(3 << 20, 5))]).config;
     let sending = harbour.begin(&address, RawCluster::begin_message(&lease, &sealed, 0));
     let (first, rest) = sealed.file.split_at(1 << 20);
     sending.send(first).await;
@@ -289,7 +290,8 @@ fn metrics_page_matches_exported_metrics() {
     let page = page.expect("docs/metrics.md");
     let all = || METRICS.iter().chain(agent::METRICS).chain(COMMON);
     for metric in all() {
-        let row = format!("| `{}` | {} | {} |", metric.name, metric_type_name(metric.kind), metric.help);
+        let row =
+            format!("| `{}` | {} | {} |", metric.name, metric_type_name(metric.kind), metric.help);
         assert!(page.lines().any(|line| line == row), "docs/metrics.md lacks\n{row}");
     }
     // Every metric that the page mentions exists.

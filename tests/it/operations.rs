@@ -13,7 +13,7 @@ use tests::ports::Port;
 use tests::test_bundles::TestFileContent;
 use tests::tree::{Tree, assert_same};
 use tests::wait::until_true;
-use tests::{Agent, GrpcResultExt, Cli, Fleet, RawCluster, Runbook, until};
+use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster, Runbook, until};
 
 use tests::crash_points::noise;
 
@@ -524,13 +524,14 @@ async fn operations_filling_disk_is_forecast_and_replaced() {
         let found = fleet.status(2).await.findings.into_iter();
         found.map(|finding| (finding.kind, finding.message)).collect::<Vec<_>>()
     };
-    until_true("the finding comes before the disk is full", async || !told(&fleet).await.is_empty())
-        .await;
+    until_true("the finding comes before the disk is full", async || {
+        !told(&fleet).await.is_empty()
+    })
+    .await;
     let [(kind, message)] = &told(&fleet).await[..] else { panic!("one finding") };
     assert_eq!(kind, "disk-filling");
     assert!(message.contains("the disk of node 1 will be full in about 3 days"), "{message}");
-    let status =
-        Cli::finish(fleet.admin_cli().table_command(&["status"])).await.success().stdout;
+    let status = Cli::finish(fleet.admin_cli().table_command(&["status"])).await.success().stdout;
     assert!(status.contains("the disk of node 1 will be full in about "), "{status}");
     // The policy that the finding suggests can be used as printed.
     let remedy = fleet.status(2).await.findings.remove(0).remedy;
@@ -558,7 +559,8 @@ async fn operations_filling_disk_is_forecast_and_replaced() {
 async fn operations_a_fleet_moves_as_a_whole() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(100_000, 7))]).await;
+    let point =
+        harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(100_000, 7))]).await;
     let old = fleet.addresses();
     fleet.stop_all().await;
     let mut page = Runbook::open(&fleet, "fleet-moves.md", &old);

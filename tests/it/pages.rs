@@ -73,7 +73,8 @@ async fn operations_every_key_of_the_config_files_is_explained() {
                 true => format!("{heading}\n"),
             };
             let mut expected =
-                valid_config_keys(file, directory.path(), &format!("{above}nobody_knows = 1\n")).await;
+                valid_config_keys(file, directory.path(), &format!("{above}nobody_knows = 1\n"))
+                    .await;
             // Nested tables have their own sections.
             let inner = |key: &String| match above.is_empty() {
                 true => tables.contains(key),

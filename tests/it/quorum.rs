@@ -10,7 +10,7 @@ use proto_types::Code;
 use tests::fleet::{LEADER_WAIT_TIMEOUT, NODES};
 use tests::raw::read_bundle;
 use tests::test_bundles::TestFileContent;
-use tests::{GrpcResultExt, Fleet, RawCluster};
+use tests::{Fleet, GrpcResultExt, RawCluster};
 
 use crate::restart::bundles_of;
 

@@ -14,7 +14,7 @@ use proto::identity::{Principal as Who, Role};
 use proto::v1;
 use proto_types::{ClusterId, Code};
 use tests::raw_codec::RawBytesCodec;
-use tests::{Fleet, TestPrincipal, RawCluster};
+use tests::{Fleet, RawCluster, TestPrincipal};
 
 /// Number of requests per method and caller.
 const REQUESTS_PER_METHOD: usize = 12;
@@ -134,7 +134,8 @@ async fn bad_input_random_requests_cause_no_internal_errors() {
                     let message = made.message(method.input_type(), 0);
                     client.ready().await.expect("it connects");
                     let at: http::uri::PathAndQuery = path.parse().expect("a path");
-                    let call = client.server_streaming(tonic::Request::new(message), at, RawBytesCodec);
+                    let call =
+                        client.server_streaming(tonic::Request::new(message), at, RawBytesCodec);
                     let answer = tokio::time::timeout(Duration::from_secs(20), async {
                         call.await?.into_inner().message().await
                     });
@@ -156,5 +157,7 @@ async fn bad_input_random_requests_cause_no_internal_errors() {
     // The coordinators still work afterward.
     cluster.new_instance();
     cluster.open_session(&fleet.address(2)).await.expect("a session");
-    cluster.backup(&fleet.address(2), &[tests::test_bundles::TestFileContent::file("a", b"kept")]).await;
+    cluster
+        .backup(&fleet.address(2), &[tests::test_bundles::TestFileContent::file("a", b"kept")])
+        .await;
 }

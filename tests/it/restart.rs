@@ -4,12 +4,12 @@
 use proto::identity::Role;
 use proto::v1;
 use proto_types::BundleId;
-use tests::fleet::NODES;
 use tests::crash_points::noise;
+use tests::fleet::NODES;
 use tests::raw::read_bundle;
 use tests::test_bundles::TestFileContent;
 use tests::wait::until_true;
-use tests::{GrpcResultExt, Fleet, RawCluster, TestFleetSettings, until};
+use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings, until};
 
 /// Returns the IDs of all bundles that a backup needs.
 pub(crate) fn bundles_of(point: &v1::Point) -> Vec<BundleId> {
@@ -19,7 +19,11 @@ pub(crate) fn bundles_of(point: &v1::Point) -> Vec<BundleId> {
 }
 
 /// Asserts that every node knows these backups and serves all their bundles intact.
-pub(crate) async fn assert_all_nodes_serve(fleet: &Fleet, cluster: &RawCluster, points: &[v1::Point]) {
+pub(crate) async fn assert_all_nodes_serve(
+    fleet: &Fleet,
+    cluster: &RawCluster,
+    points: &[v1::Point],
+) {
     let viewer = fleet.operator(Role::Viewer);
     for node in NODES {
         let address = fleet.address(node);
@@ -82,7 +86,9 @@ async fn restart_of_any_nodes_loses_no_acknowledged_data() {
     assert_all_nodes_serve(&fleet, &cluster, &points).await;
 
     // Kill all nodes right after an acknowledgment, as in a power failure.
-    points.push(cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"last words")]).await);
+    points.push(
+        cluster.backup(&fleet.address(3), &[TestFileContent::file("a", b"last words")]).await,
+    );
     for node in NODES {
         fleet.node_mut(node).kill();
     }
@@ -104,10 +110,14 @@ async fn restart_upload_completes_after_leader_is_killed() {
     let leader = fleet.leader().await;
     let leader_address = fleet.address(leader);
 
-    let files = cluster.seal(&[TestFileContent::file("big", &noise(800_000, 7)), TestFileContent::file("a", b"2")]);
+    let files = cluster.seal(&[
+        TestFileContent::file("big", &noise(800_000, 7)),
+        TestFileContent::file("a", b"2"),
+    ]);
     let lease = cluster.open_upload(&leader_address).await.expect("a lease");
     let half = files.config.file.len() / 2;
-    let sending = cluster.begin(&leader_address, RawCluster::begin_message(&lease, &files.config, 0));
+    let sending =
+        cluster.begin(&leader_address, RawCluster::begin_message(&lease, &files.config, 0));
     sending.send(&files.config.file[..half]).await;
     // The leader's log shows that the upload has started but not finished.
     let id = files.config.id().to_string();
@@ -151,8 +161,11 @@ async fn restart_upload_completes_after_leader_is_killed() {
 
 #[tokio::test]
 async fn restart_after_downtime_installs_snapshot_and_repairs_bundles() {
-    let settings =
-        TestFleetSettings { snapshot_every_entries: 20, snapshot_keep_entries: 1, ..TestFleetSettings::default() };
+    let settings = TestFleetSettings {
+        snapshot_every_entries: 20,
+        snapshot_keep_entries: 1,
+        ..TestFleetSettings::default()
+    };
     let mut fleet = Fleet::start_with(settings).await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let mut points =

@@ -8,11 +8,11 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::{BundleId, Code};
 use serde_json::{Value, json};
-use tests::fleet::NODES;
 use tests::crash_points::noise;
+use tests::fleet::NODES;
 use tests::tree::{Tree, assert_same};
 use tests::wait::until_true;
-use tests::{Agent, GrpcResultExt, Cli, Fleet, RawCluster, S3, TestFleetSettings, until};
+use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster, S3, TestFleetSettings, until};
 
 use crate::bucket::{is_settled, wait_for_bundle_status};
 use crate::restart::bundles_of;
@@ -32,8 +32,11 @@ pub(crate) fn without_grace(fleet: &Fleet, node: u64) {
 
 /// Starts a fleet that is initialized with the policy [`LAST_TWO`].
 pub(crate) async fn start_fleet_keeping_last_two(more: &str) -> Fleet {
-    let settings =
-        TestFleetSettings { snapshot_every_entries: 20, snapshot_keep_entries: 2, ..TestFleetSettings::default() };
+    let settings = TestFleetSettings {
+        snapshot_every_entries: 20,
+        snapshot_keep_entries: 2,
+        ..TestFleetSettings::default()
+    };
     let mut fleet = Fleet::prepare(settings).await;
     for id in NODES {
         let node = fleet.node(id);
@@ -58,8 +61,10 @@ pub(crate) async fn backup_sequences(cli: &Cli, cluster: &str) -> Vec<u64> {
 }
 
 pub(crate) async fn until_left(cli: &Cli, cluster: &str, left: &[u64]) {
-    until_true(&format!("points {left:?} are left"), async || backup_sequences(cli, cluster).await == left)
-        .await;
+    until_true(&format!("points {left:?} are left"), async || {
+        backup_sequences(cli, cluster).await == left
+    })
+    .await;
 }
 
 /// Returns the IDs of all bundles that the backups of `harbour` need.
@@ -213,7 +218,8 @@ async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
 async fn invariant_b2_pruning_deletes_bundles_from_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
-    let mut fleet = start_fleet_keeping_last_two(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
+    let mut fleet =
+        start_fleet_keeping_last_two(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
     let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
     change_and_back_up(&agent, 1).await;
     cli.json(&["fleet", "bundles", "--to", "bucket"]).await;
@@ -223,7 +229,8 @@ async fn invariant_b2_pruning_deletes_bundles_from_bucket() {
     let last = change_and_back_up(&agent, 5).await;
     until_left(&cli, "harbour", &[4, 5]).await;
     let status: Value =
-        wait_for_bundle_status(&fleet, "all is deleted", |status| is_settled(status, "bucket")).await;
+        wait_for_bundle_status(&fleet, "all is deleted", |status| is_settled(status, "bucket"))
+            .await;
     assert_eq!(status["objects_to_delete"], json!(0));
     let needed = needed_bundles(&fleet, 1).await;
     let objects = crate::bucket::objects(&s3);

@@ -7,15 +7,15 @@ use coordinator_core::RETENTION_LEVEL;
 use proto::identity::{Principal as Who, Role};
 use proto_types::{Code, Level};
 use serde_json::json;
-use tests::fleet::NODES;
 use tests::bootstrapped_fleet::{BootstrappedFleet, CoordinatorHost};
+use tests::fleet::NODES;
 use tests::skip::{clock_ahead, faketime, skip};
 use tests::wait::until_true;
 use tests::{Agent, Cli, Fleet, TestFleetSettings, released, until};
 
 use crate::retention::{
-    assert_restores, change_and_back_up, backup_sequences, text, until_disks_hold_only_needed_bundles, until_left,
-    without_grace,
+    assert_restores, backup_sequences, change_and_back_up, text,
+    until_disks_hold_only_needed_bundles, until_left, without_grace,
 };
 
 const FLEET: &str = "\
@@ -57,8 +57,11 @@ async fn compatibility_a_released_fleet_keeps_backups_until_policy_applies() {
 
 async fn first_policy_after(old: &Path) {
     // Take Raft snapshots often, so that the released binary writes backups into them.
-    let settings =
-        TestFleetSettings { snapshot_every_entries: 10, snapshot_keep_entries: 2, ..TestFleetSettings::default() };
+    let settings = TestFleetSettings {
+        snapshot_every_entries: 10,
+        snapshot_keep_entries: 2,
+        ..TestFleetSettings::default()
+    };
     let mut fleet = Fleet::prepare(settings).await;
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
     fleet.start_all();
@@ -66,7 +69,8 @@ async fn first_policy_after(old: &Path) {
     let (ann, bo) = (operator(&fleet, "ann", Role::Admin), operator(&fleet, "bo", Role::Admin));
     let source = fleet.scratch("source");
     let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
-    let agent = Agent::enroll_with_cli(ann.with_program(old), &fleet, "harbour", &source, &tables).await;
+    let agent =
+        Agent::enroll_with_cli(ann.with_program(old), &fleet, "harbour", &source, &tables).await;
     std::fs::write(source.join("lasting"), "from the first point on\n").expect("written");
     for number in 1..=3 {
         change_and_back_up(&agent, number).await;
@@ -161,7 +165,8 @@ async fn first_policy_after(old: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_a_new_fleet_sole_admin_needs_no_approval() {
-    let mut founded = BootstrappedFleet::prepare(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
+    let mut founded =
+        BootstrappedFleet::prepare(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
     let file = founded.directory().join("fleet.yaml");
     std::fs::write(&file, FLEET.replace("keep: {last: 1,", "rpo: 1h\n    keep: {"))
         .expect("written");
@@ -186,7 +191,8 @@ async fn retention_a_new_fleet_sole_admin_needs_no_approval() {
     let less = format!("\u{feff}{less}");
     std::fs::write(&file, less.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
         .expect("written");
-    let offline = Cli::without_operator().json(&["policy", "check", "--offline", text(&file)]).await;
+    let offline =
+        Cli::without_operator().json(&["policy", "check", "--offline", text(&file)]).await;
     assert_eq!((&offline["tests"], &offline["tests_run"]), (&json!(1), &json!(false)));
     let applied = founded.json(0, &["policy", "apply", text(&file)]).await;
     assert!(applied["counts"] == false && applied["due"].is_string(), "{applied}");
@@ -214,7 +220,8 @@ async fn retention_a_new_fleet_sole_admin_needs_no_approval() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_reinitialized_fleet_takes_policy_from_snapshot() {
     for policy in [&["--policy", "default"][..], &[]] {
-        let mut founded = BootstrappedFleet::prepare(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
+        let mut founded =
+            BootstrappedFleet::prepare(|root| vec![CoordinatorHost::on_loopback(root, 1)]).await;
         let _ = founded.init(policy).await.success();
         founded.hosts[0].start();
         founded.wait_until_serving().await;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use coordinator::policy_file::PolicyFile;
-use coordinator_core::{RetentionCandidate, Proof, ProofState, KeepReason, evaluate_rules};
+use coordinator_core::{KeepReason, Proof, ProofState, RetentionCandidate, evaluate_rules};
 use jiff::Timestamp;
 use proto_types::LogTime;
 use serde_json::Value;
@@ -70,7 +70,10 @@ async fn retention_keeps_what_real_restic_keeps() {
     let ours = TIMES.map(|time| {
         let local: jiff::civil::DateTime = time.parse().expect("a time");
         let millis = local.to_zoned(zone.clone()).expect("it exists").timestamp().as_millisecond();
-        RetentionCandidate { committed: LogTime::from_millis(millis.cast_unsigned()), proofs: &proofs }
+        RetentionCandidate {
+            committed: LogTime::from_millis(millis.cast_unsigned()),
+            proofs: &proofs,
+        }
     });
     for rules in POLICIES {
         let flags: Vec<String> =

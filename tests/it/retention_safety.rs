@@ -7,14 +7,16 @@ use proto::identity::Role;
 use proto::v1;
 use proto_types::BundleId;
 use serde_json::{Value, json};
-use tests::fleet::NODES;
 use tests::crash_points::noise;
+use tests::fleet::NODES;
 use tests::tree::Tree;
 use tests::wait::until_true;
-use tests::{Agent, GrpcResultExt, Cli, Fleet, S3, released, until};
+use tests::{Agent, Cli, Fleet, GrpcResultExt, S3, released, until};
 
 use crate::bucket::{is_settled, wait_for_bundle_status};
-use crate::retention::{agent_of, assert_restores, start_fleet_keeping_last_two, backup_sequences, until_left};
+use crate::retention::{
+    agent_of, assert_restores, backup_sequences, start_fleet_keeping_last_two, until_left,
+};
 
 /// Returns the ID of a backup's largest bundle, which is the config bundle that it added to those
 /// of its parent.
@@ -41,7 +43,10 @@ async fn assert_survives_damage(fleet: &Fleet, agent: &Agent, damage: impl Async
     damage(largest_bundle(fleet, 2).await).await;
     assert_eq!(agent.backup().await, 3);
     until_true("the damage is found without a scrub or a restore", async || {
-        assert!(backup_sequences(&cli, "harbour").await.contains(&1), "the last good backup was pruned");
+        assert!(
+            backup_sequences(&cli, "harbour").await.contains(&1),
+            "the last good backup was pruned"
+        );
         cli.json(&["status"]).await["absent_bundles"] != 0
     })
     .await;
@@ -77,11 +82,15 @@ async fn invariant_b5_bit_flip_on_all_disks_keeps_the_older_backup() {
 async fn invariant_b5_bit_flip_in_the_bucket_keeps_the_older_backup() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
-    let fleet = start_fleet_keeping_last_two(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
+    let fleet =
+        start_fleet_keeping_last_two(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
     let agent = agent_of(&fleet).await;
     agent.backup().await;
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
-    wait_for_bundle_status(&fleet, "the bundles are in the bucket", |status| is_settled(status, "bucket")).await;
+    wait_for_bundle_status(&fleet, "the bundles are in the bucket", |status| {
+        is_settled(status, "bucket")
+    })
+    .await;
     assert_survives_damage(&fleet, &agent, async |bundle| {
         let files = walkdir::WalkDir::new(directory.path()).into_iter().flatten();
         let is_object = |file: &walkdir::DirEntry| {
@@ -127,7 +136,9 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
         fill(&source);
         let full = Tree::read(&source);
         let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
-        let mut agent = Agent::enroll_with_cli(cli.with_program(program), fleet, &cluster, &source, &tables).await;
+        let mut agent =
+            Agent::enroll_with_cli(cli.with_program(program), fleet, &cluster, &source, &tables)
+                .await;
         // A clock this far ahead used to make the coordinators reject the agent's hold.
         agent.kill();
         agent.set_clock_ahead(48);
@@ -137,8 +148,10 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
             delete(&source, step * 4..step * 4 + 4);
             agent.backup().await;
         }
-        until_true("a finding holds backup 1", async || !findings_holding_first_backup(cli, &cluster).await.is_empty())
-            .await;
+        until_true("a finding holds backup 1", async || {
+            !findings_holding_first_backup(cli, &cluster).await.is_empty()
+        })
+        .await;
 
         // A reinstalled agent has lost its state files.
         agent.kill();
@@ -147,8 +160,10 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
         for _ in 0..3 {
             agent.backup().await;
         }
-        until_true("other backups are pruned", async || !backup_sequences(cli, &cluster).await.contains(&7))
-            .await;
+        until_true("other backups are pruned", async || {
+            !backup_sequences(cli, &cluster).await.contains(&7)
+        })
+        .await;
         assert_restores(fleet, &agent, 1, &full).await;
         let status = cli.json(&["status"]).await;
         assert!(status["clusters_with_loss"].as_array().expect("a list").contains(&json!(cluster)));

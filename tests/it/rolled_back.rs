@@ -108,8 +108,11 @@ async fn invariant_r5_runbook_recovers_the_newer_backups() {
 
 #[tokio::test]
 async fn invariant_r5_leader_snapshot_does_not_replace_newer_state() {
-    let settings =
-        TestFleetSettings { snapshot_every_entries: 8, snapshot_keep_entries: 2, ..TestFleetSettings::default() };
+    let settings = TestFleetSettings {
+        snapshot_every_entries: 8,
+        snapshot_keep_entries: 2,
+        ..TestFleetSettings::default()
+    };
     let mut fleet = Fleet::start_with(settings).await;
     let back_up = async |fleet: &Fleet, name: &str, count: u8| {
         let mut cluster = RawCluster::register_at(fleet, name, 2).await;

@@ -10,8 +10,8 @@ use proto_types::Code;
 use tests::metrics::value;
 use tests::s3::S3Availability;
 use tests::test_bundles::TestFileContent;
-use tests::wait::{until_with_timeout, until_true};
-use tests::{GrpcResultExt, Fleet, RawCluster, S3, TestFleetSettings, until};
+use tests::wait::{until_true, until_with_timeout};
+use tests::{Fleet, GrpcResultExt, RawCluster, S3, TestFleetSettings, until};
 
 use tests::crash_points::noise;
 
@@ -81,8 +81,11 @@ async fn schedule_saves_to_directory_and_prunes_only_own_files() {
     std::fs::write(&leftover, "of a leader that died").expect("write");
     let mut fleet = fleet_with(&section).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(50_000, 1))]).await;
-    let row = wait_for_good_snapshot(&fleet, "one with the point", |row| row.log_index > point.log_index).await;
+    let point =
+        harbour.backup(&fleet.address(1), &[TestFileContent::file("a", &noise(50_000, 1))]).await;
+    let row =
+        wait_for_good_snapshot(&fleet, "one with the point", |row| row.log_index > point.log_index)
+            .await;
     // The snapshot may already have been pruned, or be pruned at any moment.
     let kept = tempfile::tempdir().expect("a directory");
     let path = kept.path().join(&row.name);

@@ -56,7 +56,13 @@ fn simulation_eight_seeds_lose_nothing_and_heal() {
     for seeds in (3..=10).collect::<Vec<u64>>().chunks(2) {
         let runs: Vec<_> = seeds.iter().map(|seed| run(*seed)).collect();
         for report in runs.into_iter().map(|run| run.join().unwrap()) {
-            assert_eq!(report.failure, None, "again: {}\n{}", report.reproduce_command(), report.tail);
+            assert_eq!(
+                report.failure,
+                None,
+                "again: {}\n{}",
+                report.reproduce_command(),
+                report.tail
+            );
             assert!(report.totals.0 > 0, "seed {} acknowledged nothing", report.seed);
             pruned += report.pruned;
         }

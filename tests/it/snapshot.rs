@@ -10,7 +10,7 @@ use proto::v1::snapshot_part::Part;
 use proto_types::Code;
 use tests::test_bundles::TestFileContent;
 use tests::wait::until_true;
-use tests::{Agent, GrpcResultExt, Cli, Fleet, RawCluster};
+use tests::{Agent, Cli, Fleet, GrpcResultExt, RawCluster};
 
 use crate::in_process::InProcessFleet;
 use tests::crash_points::noise;
@@ -22,8 +22,9 @@ const BYTES: usize = 40 << 20;
 async fn start_fleet_with_data() -> (Fleet, RawCluster) {
     let fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let contents: Vec<TestFileContent> =
-        (0..4_u64).map(|n| TestFileContent::file(&format!("file-{n}"), &noise(BYTES / 4, 3 + n))).collect();
+    let contents: Vec<TestFileContent> = (0..4_u64)
+        .map(|n| TestFileContent::file(&format!("file-{n}"), &noise(BYTES / 4, 3 + n)))
+        .collect();
     harbour.backup(&fleet.address(1), &contents).await;
     (fleet, harbour)
 }

@@ -66,7 +66,8 @@ async fn bad_input_coordinator_config_errors_give_location_and_fix() {
     }
     problems.assert_none();
     // A missing config file, and another node's certificate.
-    let done = Cli::without_operator().run(&["coordinator", "run", "--config", "/nowhere/c.toml"]).await;
+    let done =
+        Cli::without_operator().run(&["coordinator", "run", "--config", "/nowhere/c.toml"]).await;
     done.assert_refused("no file", Code::InvalidConfig, &["/nowhere/c.toml", "check the path"]);
     let _ = fleet.pki.issue("node-1", Who::Coordinator(NodeId::new(2)));
     let mut command = fleet.node(1).command();

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 use tests::binary::workspace;
 use tests::crash_points::noise;
-use tests::skip::{kube_prometheus, print_uncaptured, skip};
 use tests::dev_scenario::{big_file, many_files, run_and_verify};
+use tests::skip::{kube_prometheus, print_uncaptured, skip};
 
 #[tokio::test]
 async fn story_once_on_kube_prometheus() {
@@ -60,7 +60,9 @@ async fn story_once_on_a_nasty_directory() {
     symlink(OsString::from_vec(vec![0xff, b'x']), root.join("odd target")).expect("linked");
     let marked = file(&root, b"marked", b"with attributes", 0o644);
     if xattr::set(&marked, "user.colour", b"blue\0\xff").is_err() {
-        print_uncaptured("story_once_on_a_nasty_directory: this file system keeps no extended attributes");
+        print_uncaptured(
+            "story_once_on_a_nasty_directory: this file system keeps no extended attributes",
+        );
     }
     let old = std::time::UNIX_EPOCH + std::time::Duration::new(1, 999_999_999);
     let times = std::fs::FileTimes::new().set_modified(old);

@@ -9,7 +9,7 @@ use tests::binary::workspace;
 use tests::cli::TableTestFailures;
 use tests::ports::Port;
 use tests::wait::until_true;
-use tests::{Cli, BootstrappedFleet, terminal, web};
+use tests::{BootstrappedFleet, Cli, terminal, web};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::enroll::{EnrolledAgent, cluster_token, loopback, text};

@@ -35,7 +35,8 @@ async fn invariant_t1_skewed_leader_clock_has_no_effect() {
     assert_near(log_time_offset_ms(&inside, 1).await, 0);
     // Once the skew is reported, make the clock slow instead of fast. Check with this node and with
     // another as the leader.
-    let status = inside.status_when("it is found", |s| has_active_finding(s, "clock-skewed", 1)).await;
+    let status =
+        inside.status_when("it is found", |s| has_active_finding(s, "clock-skewed", 1)).await;
     let skewed = status.findings.iter().filter(|finding| finding.kind == "clock-skewed").count();
     assert_eq!(skewed, 1, "{:?}", status.findings);
     inside.clock(1).set_offset(-HOUR);
@@ -83,7 +84,8 @@ async fn invariant_t1_jump_freezes_lease_expiry_until_confirmed() {
     for node in [2, 3] {
         inside.clock(node).set_offset(HOUR);
     }
-    let status = inside.status_when("time is frozen", |s| has_active_finding(s, "clock-jumped", 0)).await;
+    let status =
+        inside.status_when("time is frozen", |s| has_active_finding(s, "clock-jumped", 0)).await;
     assert!(status.time_frozen_since_ms > 0);
     let finding = status.findings.iter().find(|f| f.kind == "clock-jumped").expect("it stands");
     assert!(finding.message.contains("(nodes 2, 3)"), "{}", finding.message);
@@ -95,8 +97,10 @@ async fn invariant_t1_jump_freezes_lease_expiry_until_confirmed() {
 
     // The lease stays valid although its TTL has passed on every clock.
     let opened = inside.clock(1).true_millis();
-    until("its time is over", async || (inside.clock(1).true_millis() > opened + 70_000).then_some(()))
-        .await;
+    until("its time is over", async || {
+        (inside.clock(1).true_millis() > opened + 70_000).then_some(())
+    })
+    .await;
     inside.log_time(1).await;
     assert!(until("an answer", async || lives(&lease).await).await);
 
@@ -111,7 +115,8 @@ async fn invariant_t1_jump_freezes_lease_expiry_until_confirmed() {
     let confirmed = admin.fleet(&address).confirm_time(request).await.answer().expect("confirmed");
     assert!(confirmed.was_frozen);
     assert_near(log_time_offset_ms(&inside, 1).await, HOUR);
-    let status = inside.status_when("it is over", |s| !has_active_finding(s, "clock-jumped", 0)).await;
+    let status =
+        inside.status_when("it is over", |s| !has_active_finding(s, "clock-jumped", 0)).await;
     assert_eq!(status.time_frozen_since_ms, 0);
     // Leases expire again. The one that was open during the jump does not, because it had no chance
     // to be renewed in the skipped time.
@@ -139,7 +144,8 @@ async fn invariant_t1_downtime_over_one_day_freezes_time() {
         inside.clock(node).set_offset(23 * HOUR + 25 * HOUR);
     }
     inside.start_all().await;
-    let status = inside.status_when("time is frozen", |s| has_active_finding(s, "clock-jumped", 0)).await;
+    let status =
+        inside.status_when("time is frozen", |s| has_active_finding(s, "clock-jumped", 0)).await;
     let finding = status.findings.iter().find(|f| f.kind == "clock-jumped").expect("it stands");
     // If the first leader failed before it raised the finding, the second one measures the jump
     // from the time that the first one set.
@@ -160,7 +166,8 @@ async fn invariant_t1_downtime_over_one_day_freezes_time() {
         inside.clock(node).set_offset(0);
     }
     inside.start_all().await;
-    let status = inside.status_when("it is told", |s| has_active_finding(s, "clock-behind", 0)).await;
+    let status =
+        inside.status_when("it is told", |s| has_active_finding(s, "clock-behind", 0)).await;
     assert_eq!(status.time_frozen_since_ms, 0);
     let (one, two) = (inside.log_time(1).await, inside.log_time(2).await);
     assert_eq!(one, two, "it stands still");

@@ -17,7 +17,7 @@ use tests::client::{TestPrincipal, assert_refused};
 use tests::fleet::NODES;
 use tests::test_bundles::TestFileContent;
 use tests::wait::until_true;
-use tests::{GrpcResultExt, Cli, Fleet, RawCluster, TestFleetSettings, released, until};
+use tests::{Cli, Fleet, GrpcResultExt, RawCluster, TestFleetSettings, released, until};
 use tokio::task::JoinHandle;
 
 use crate::in_process::InProcessCoordinator;
@@ -105,13 +105,15 @@ async fn upgrade_one_node_at_a_time_fails_no_write() {
 
 async fn rise_from_the_first_level(old: &Path) {
     let newest = u32::from(Level::NEWEST.get());
-    let settings = TestFleetSettings { extra: LEVEL_CAP_CONFIG.to_owned(), ..TestFleetSettings::default() };
+    let settings =
+        TestFleetSettings { extra: LEVEL_CAP_CONFIG.to_owned(), ..TestFleetSettings::default() };
     let mut fleet = Fleet::prepare(settings).await;
     NODES.into_iter().for_each(|id| fleet.node_mut(id).set_program(old));
     fleet.start_all();
     fleet.ready().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    let mut points = vec![cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"1")]).await];
+    let mut points =
+        vec![cluster.backup(&fleet.address(1), &[TestFileContent::file("a", b"1")]).await];
     let admin = fleet.operator(Role::Admin);
     assert_eq!(fleet.status(1).await.level, 1);
     let refused = confirm_time(&admin, &fleet.address(1)).await;
@@ -129,7 +131,9 @@ async fn rise_from_the_first_level(old: &Path) {
         fleet.node_mut(node).set_program(&strongroom());
         let other = fleet.address(Fleet::others(node)[1]);
         points.push(
-            cluster.backup(&other, &[TestFileContent::file("a", &[u8::try_from(node).unwrap()])]).await,
+            cluster
+                .backup(&other, &[TestFileContent::file("a", &[u8::try_from(node).unwrap()])])
+                .await,
         );
         fleet.start_node(node).await;
         fleet.caught_up(node).await;
@@ -275,8 +279,10 @@ async fn rise_to_the_next_level(old: &Path) {
         done.assert_refused("an older program", Code::UnsupportedVersion, &parts);
     }
     running.push(start_next(&fleet, 1));
-    until_true("it is back", async || fleet.status(2).await.nodes.iter().all(|node| node.reachable))
-        .await;
+    until_true("it is back", async || {
+        fleet.status(2).await.nodes.iter().all(|node| node.reachable)
+    })
+    .await;
     for coordinator in running {
         coordinator.stop().await;
     }

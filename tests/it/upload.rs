@@ -8,9 +8,9 @@ use proto::v1;
 use proto_types::{BundleId, Code};
 use tests::client::assert_refused;
 use tests::fleet::NODES;
-use tests::test_bundles::{TestFileContent, TestBundle};
+use tests::test_bundles::{TestBundle, TestFileContent};
 use tests::wait::until_true;
-use tests::{GrpcResultExt, Fleet, RawCluster, TestFleetSettings};
+use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings};
 
 use tests::crash_points::noise;
 
@@ -85,7 +85,8 @@ async fn check_interrupted_upload(fleet: &Fleet, cluster: &RawCluster) {
     sending.send(&sealed.file[2 * third + 10..]).await;
     assert_refused("a gap", sending.finish().await, Code::Unavailable, &["resume from the end"]);
     // Sending only the remaining bytes completes the upload.
-    let sending = cluster.begin(&address, RawCluster::begin_message(&lease, &sealed, 2 * third as u64));
+    let sending =
+        cluster.begin(&address, RawCluster::begin_message(&lease, &sealed, 2 * third as u64));
     sending.send(&sealed.file[2 * third..]).await;
     let holders = sending.finish().await.expect("complete").holders;
     assert!(holders.len() >= 2, "{holders:?}");

@@ -5,7 +5,7 @@ use std::path::Path;
 use proto_types::Code;
 use serde_json::{Value, json};
 use tests::cli::CliOutput;
-use tests::vault::{VaultClusterOptions, SAMPLE_POLICY, VERSIONS, Vault};
+use tests::vault::{SAMPLE_POLICY, VERSIONS, Vault, VaultClusterOptions};
 use tests::{Agent, Cli, SharedFleet};
 
 /// Returns the Vault policy from `docs/vault.md` that permits taking and restoring snapshots.
@@ -59,7 +59,10 @@ pub(crate) async fn restore(agent: &Agent, point: u64, arguments: &[&str]) -> Cl
 
 /// Returns the JSON output of `backup show`.
 pub(crate) async fn show(agent: &Agent, point: u64) -> Value {
-    run_with_kek(agent, &["backup", "show", &format!("{}@{point}", agent.cluster)]).await.success().json()
+    run_with_kek(agent, &["backup", "show", &format!("{}@{point}", agent.cluster)])
+        .await
+        .success()
+        .json()
 }
 
 /// Returns the item at `path` in the output of `backup show`, or `Null` if there is none.
@@ -127,16 +130,20 @@ pub(crate) fn outcome<'r>(report: &'r Value, path: &str) -> &'r str {
 }
 
 #[tokio::test]
-async fn vault_points_of_each_version_are_complete_and_restorable()
-{
+async fn vault_points_of_each_version_are_complete_and_restorable() {
     for version in VERSIONS {
         let has_tls = version == VERSIONS[1];
-        let plan = VaultClusterOptions { version: Some(version), has_tls, ..VaultClusterOptions::default() };
+        let plan = VaultClusterOptions {
+            version: Some(version),
+            has_tls,
+            ..VaultClusterOptions::default()
+        };
         let Some(vault) = Vault::start("vault_points_of_each_version_*", plan).await else {
             return;
         };
         let tls = format!("ca = {:?}\nserver_name = \"vault.test\"\n", vault.path("ca.pem"));
-        let (fleet, agent) = enroll_agent(&(table(&vault).await + if has_tls { &tls } else { "" })).await;
+        let (fleet, agent) =
+            enroll_agent(&(table(&vault).await + if has_tls { &tls } else { "" })).await;
         vault.put("secret/shop/db", json!({"password": "hunter-1"})).await;
         vault.put("legacy/mail", json!({"password": "hunter-a"})).await;
         let first = back_up_complete(&agent).await;
@@ -161,9 +168,11 @@ async fn vault_points_of_each_version_are_complete_and_restorable()
             ["legacy/mail", "secret/shop/db", "vault.snap"],
             "{version}"
         );
-        let history =
-            run_with_kek(&agent, &["backup", "history", "secret/shop/db", "--cluster", &agent.cluster])
-                .await;
+        let history = run_with_kek(
+            &agent,
+            &["backup", "history", "secret/shop/db", "--cluster", &agent.cluster],
+        )
+        .await;
         assert!(
             history
                 .success()
@@ -200,7 +209,10 @@ async fn vault_points_of_each_version_are_complete_and_restorable()
 
 #[tokio::test]
 async fn vault_troubles_raise_findings_that_clear_when_fixed() {
-    let Some(mut vault) = Vault::start("vault_troubles_*", VaultClusterOptions::default()).await else { return };
+    let Some(mut vault) = Vault::start("vault_troubles_*", VaultClusterOptions::default()).await
+    else {
+        return;
+    };
     let (_fleet, agent) = enroll_agent(&(table(&vault).await + "wait_seconds = 1\n")).await;
     let good = std::fs::read_to_string(vault.path("token")).expect("a token");
     vault.file("token", &vault.token("sample", SAMPLE_POLICY).await);
@@ -243,10 +255,9 @@ async fn vault_troubles_raise_findings_that_clear_when_fixed() {
 
     vault.call("POST", "sys/seal", Value::Null).await;
     let config = agent.config();
-    let told =
-        Cli::finish(agent.cli.table_command(&["backup", "now", "--config", text(&config)]))
-            .await
-            .stderr;
+    let told = Cli::finish(agent.cli.table_command(&["backup", "now", "--config", text(&config)]))
+        .await
+        .stderr;
     assert!(
         told.contains("the agent is waiting") && told.matches("is sealed").count() == 2,
         "{told}"
@@ -293,7 +304,11 @@ async fn vault_with_auto_unseal_is_incomplete_but_restorable() {
     assert_eq!(fresh.get("secret/first").await["is"], "there");
 
     service.call("POST", "auth/token/revoke", json!({"token": token})).await;
-    failing_backup(&agent).await.assert_refused("200 and a cut body", Code::Unavailable, &["truncated"]);
+    failing_backup(&agent).await.assert_refused(
+        "200 and a cut body",
+        Code::Unavailable,
+        &["truncated"],
+    );
     assert_findings(&agent, &["out-of-reach", "snapshot-spoilt"]).await;
 }
 

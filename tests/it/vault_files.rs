@@ -31,8 +31,7 @@ fn each(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 async fn run_as(is_json: bool, directory: &Path, arguments: &[&str]) -> CliOutput {
     let cli = Cli::without_operator();
-    let mut command =
-        if is_json { cli.command(arguments) } else { cli.table_command(arguments) };
+    let mut command = if is_json { cli.command(arguments) } else { cli.table_command(arguments) };
     command.current_dir(directory);
     Cli::finish(command).await
 }
@@ -208,7 +207,8 @@ async fn vault_snapshot_files_diff_hides_values_by_default() {
                 .await
                 .contains(&format!("-3 -> {password}\n"))
         );
-        let listed = run_for_text(&set, &["vault", "ls", "rekeyed.snap", "--keys", "shares-2.json"]).await;
+        let listed =
+            run_for_text(&set, &["vault", "ls", "rekeyed.snap", "--keys", "shares-2.json"]).await;
         assert!(
             listed.contains("2 items")
                 && listed.contains("1 deleted")
@@ -238,17 +238,24 @@ async fn vault_files_from_openbao_decrypt_with_namespaces() {
     ];
     let apart = vec![
         synthetic::plaintext_record("namespaces/u2/core/seal-config", b"{}".to_vec()),
-        synthetic::plaintext_record("namespaces/u2/logical/m3/db", [&[0, 0, 0, 1, 2][..], &[7; 40]].concat()),
+        synthetic::plaintext_record(
+            "namespaces/u2/logical/m3/db",
+            [&[0, 0, 0, 1, 2][..], &[7; 40]].concat(),
+        ),
     ];
     // An entry that was encrypted for a different path.
     let moved = synthetic::barrier_record("logical/m1/dc", "{}");
     let at = moved.windows(2).position(|pair| pair == b"dc").expect("its name");
     let moved = vec![[&moved[..at], b"dd", &moved[at + 2..]].concat()];
     for (name, more) in [("open.snap", vec![]), ("apart.snap", apart), ("moved.snap", moved)] {
-        std::fs::write(directory.path().join(name), synthetic::archive([open.clone(), more].concat()))
-            .expect("written");
+        std::fs::write(
+            directory.path().join(name),
+            synthetic::archive([open.clone(), more].concat()),
+        )
+        .expect("written");
     }
-    std::fs::write(directory.path().join("key"), hex::encode(synthetic::UNSEAL_KEY)).expect("written");
+    std::fs::write(directory.path().join("key"), hex::encode(synthetic::UNSEAL_KEY))
+        .expect("written");
     let run = async |arguments: &[&str]| {
         run(directory.path(), &[&["vault"], arguments, &["--keys", "key"]].concat()).await
     };

@@ -11,12 +11,13 @@ use proto_types::Code;
 use serde_json::{Map, Value, json};
 use tests::consul::Consul;
 use tests::vault::stub::{VaultStub, fixed_snapshot};
-use tests::vault::{VaultClusterOptions, SAMPLE_POLICY, Vault};
+use tests::vault::{SAMPLE_POLICY, Vault, VaultClusterOptions};
 use tests::wait::until_true;
 use tests::{Agent, Cli, KubeServer, Runbook};
 
 use crate::vault::{
-    assert_findings, back_up, enroll_agent, item, outcome, back_up_complete, failing_backup, restore, show, text,
+    assert_findings, back_up, back_up_complete, enroll_agent, failing_backup, item, outcome,
+    restore, show, text,
 };
 
 const PREFIX: &str = "k8s.kubevault.com.demo.vault";
@@ -152,7 +153,8 @@ async fn kubevault_needs_its_app_binding_alone_and_restores_keys() {
     let Some(mut vault) = Vault::start(test, VaultClusterOptions::default()).await else { return };
     put_all(&server, &vault, &vault.address(0)).await;
     let admin = server.kubeconfig("admin");
-    let found = Cli::without_operator().json(&["source", "discover", "--kubeconfig", text(&admin)]).await;
+    let found =
+        Cli::without_operator().json(&["source", "discover", "--kubeconfig", text(&admin)]).await;
     let pasted = found["applications"][0]["config"].as_str().expect("a table");
     assert_eq!(
         pasted,
@@ -264,11 +266,15 @@ async fn kubevault_objects_yield_complete_backup_or_finding() {
         put(&server, object).await;
     }
     // Override the address, because the Service's address is not reachable outside the cluster.
-    let stub =
-        VaultStub::start(fixed_snapshot(std::fs::read(set.join("one-term.snap")).expect("a snapshot"))).await;
-    let (_fleet, agent) =
-        enroll_agent(&source(&server, &format!("address = {:?}\nwait_seconds = 2\n", stub.address())))
-            .await;
+    let stub = VaultStub::start(fixed_snapshot(
+        std::fs::read(set.join("one-term.snap")).expect("a snapshot"),
+    ))
+    .await;
+    let (_fleet, agent) = enroll_agent(&source(
+        &server,
+        &format!("address = {:?}\nwait_seconds = 2\n", stub.address()),
+    ))
+    .await;
     server.delete(KEYS).await;
     assert!(
         back_up(&agent).await.1.starts_with("unproved intact, but not decrypted: the unseal keys")
@@ -333,8 +339,11 @@ async fn kubevault_with_consul_as_backend_stores_snapshot_and_keys() {
         consul.host(),
         consul.root
     );
-    let Some(mut vault) =
-        Vault::start(test, VaultClusterOptions { storage: Some(storage), ..VaultClusterOptions::default() }).await
+    let Some(mut vault) = Vault::start(
+        test,
+        VaultClusterOptions { storage: Some(storage), ..VaultClusterOptions::default() },
+    )
+    .await
     else {
         return;
     };
@@ -400,17 +409,25 @@ async fn run_unsealer(server: &KubeServer, vault: &Vault, prefix: &str) {
 async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
     let test = "operations_vault_lost_*";
     let Some(server) = cluster(test).await else { return };
-    let Some(lost) = Vault::start(test, VaultClusterOptions { nodes: 2, ..VaultClusterOptions::default() }).await else { return };
+    let Some(lost) =
+        Vault::start(test, VaultClusterOptions { nodes: 2, ..VaultClusterOptions::default() })
+            .await
+    else {
+        return;
+    };
     // A Service may route to a standby node.
     put_all(&server, &lost, &lost.address(1 - lost.leader().await)).await;
     let (fleet, agent): (_, Agent) = enroll_agent(&source(&server, "")).await;
-    let (point, root, keys) = (back_up_complete(&agent).await, lost.root.clone(), lost.keys.clone());
+    let (point, root, keys) =
+        (back_up_complete(&agent).await, lost.root.clone(), lost.keys.clone());
     drop(lost);
     server.delete(KEYS).await;
 
     // In a new cluster, the keys have a different prefix.
-    let (prefix, plan) =
-        ("k8s.new-uid.demo.vault", VaultClusterOptions { nodes: 3, retries_join: true, ..VaultClusterOptions::default() });
+    let (prefix, plan) = (
+        "k8s.new-uid.demo.vault",
+        VaultClusterOptions { nodes: 3, retries_join: true, ..VaultClusterOptions::default() },
+    );
     let mut fresh = Vault::empty(test, plan).await.expect("it started once");
     put(&server, &binding(&fresh.address(0), prefix, "raft")).await;
     let (kek, admin, safety) = (agent.kek(), server.kubeconfig("admin"), fleet.scratch("safety"));
@@ -427,13 +444,15 @@ async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
     let mut page = Runbook::open(&fleet, "vault-lost.md", &fleet.addresses());
     assert!(page.run(&variables).await.contains(" complete"));
     assert!(page.run(&variables).await.contains("2 to create"));
-    let printed =
-        match select(Box::pin(page.run(&variables)), Box::pin(run_unsealer(&server, &fresh, prefix)))
-            .await
-        {
-            Either::Left((printed, _)) => printed,
-            Either::Right(_) => unreachable!("it never ends"),
-        };
+    let printed = match select(
+        Box::pin(page.run(&variables)),
+        Box::pin(run_unsealer(&server, &fresh, prefix)),
+    )
+    .await
+    {
+        Either::Left((printed, _)) => printed,
+        Either::Right(_) => unreachable!("it never ends"),
+    };
     assert!(printed.contains("all equal") && printed.contains("3 nodes serving"), "{printed}");
     let printed = page.run(&variables).await;
     assert!(printed.contains("0 of the secrets and mounts"), "{printed}");

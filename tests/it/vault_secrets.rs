@@ -2,13 +2,15 @@
 
 use proto_types::Code;
 use serde_json::{Value, json};
-use tests::vault::{VaultClusterOptions, Vault};
+use tests::vault::{Vault, VaultClusterOptions};
 
-use crate::vault::{enroll_agent, run_with_kek, outcome, back_up_complete, restore, table, text};
+use crate::vault::{back_up_complete, enroll_agent, outcome, restore, run_with_kek, table, text};
 
 #[tokio::test]
 async fn vault_secrets_restore_individually_without_touching_others() {
-    let Some(vault) = Vault::start("vault_secrets_come_back_*", VaultClusterOptions::default()).await else {
+    let Some(vault) =
+        Vault::start("vault_secrets_come_back_*", VaultClusterOptions::default()).await
+    else {
         return;
     };
     let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
@@ -174,7 +176,8 @@ async fn vault_secrets_restore_individually_without_touching_others() {
 
 #[tokio::test]
 async fn vault_secrets_written_after_planning_are_not_overwritten() {
-    let Some(vault) = Vault::start("vault_secrets_that_somebody_writes_*", VaultClusterOptions::default()).await
+    let Some(vault) =
+        Vault::start("vault_secrets_that_somebody_writes_*", VaultClusterOptions::default()).await
     else {
         return;
     };
@@ -199,7 +202,10 @@ async fn vault_secrets_written_after_planning_are_not_overwritten() {
 
 #[tokio::test]
 async fn vault_secrets_keep_versions_and_settings_or_report_loss() {
-    let Some(vault) = Vault::start("vault_secrets_keep_*", VaultClusterOptions::default()).await else { return };
+    let Some(vault) = Vault::start("vault_secrets_keep_*", VaultClusterOptions::default()).await
+    else {
+        return;
+    };
     let (fleet, agent) = enroll_agent(&table(&vault).await).await;
     let metadata = async |path: &str| {
         vault.call("GET", &format!("secret/metadata/{path}"), Value::Null).await["data"].take()
@@ -233,9 +239,10 @@ async fn vault_secrets_keep_versions_and_settings_or_report_loss() {
         vault.call("DELETE", &format!("secret/metadata/{path}"), Value::Null).await;
     }
     vault.put("secret/app/db", json!({"is": "newer"})).await;
-    let history = run_with_kek(&agent, &["backup", "history", "secret/app", "--cluster", &agent.cluster])
-        .await
-        .success();
+    let history =
+        run_with_kek(&agent, &["backup", "history", "secret/app", "--cluster", &agent.cluster])
+            .await
+            .success();
     assert!(
         history.stdout.contains("--include secret/app --exclude 'secret/app/*' --to-vault"),
         "{}",

@@ -10,18 +10,25 @@ use futures::future::{Either, join, select};
 use proto_types::Code;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tests::vault::stub::{VaultStub, StubSnapshotWriter, fixed_snapshot};
-use tests::vault::{VaultClusterOptions, Vault, synthetic};
+use tests::vault::stub::{StubSnapshotWriter, VaultStub, fixed_snapshot};
+use tests::vault::{Vault, VaultClusterOptions, synthetic};
 use tests::{Agent, Cli, Fleet, TestFleetSettings, web};
 
-use crate::vault::{assert_findings, enroll_agent, item, back_up_complete, failing_backup, restore, show, table, text};
+use crate::vault::{
+    assert_findings, back_up_complete, enroll_agent, failing_backup, item, restore, show, table,
+    text,
+};
 
 fn env_number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
 }
 
 /// Writes continuously to each node in turn, and records the acknowledged paths.
-async fn write_continuously(addresses: Vec<String>, root: String, acknowledged: &Mutex<Vec<String>>) {
+async fn write_continuously(
+    addresses: Vec<String>,
+    root: String,
+    acknowledged: &Mutex<Vec<String>>,
+) {
     let client = web::client(None);
     for number in 0_usize.. {
         let url = format!("{}/v1/legacy/load/{number}", addresses[number % addresses.len()]);
@@ -45,7 +52,8 @@ async fn vault_no_point_lacks_a_write_despite_leader_faults() {
     vault.wait_for_all_voters().await;
     let (_fleet, agent) = enroll_agent(&(table(&vault).await + "stall_seconds = 80\n")).await;
     let acknowledged = Mutex::new(Vec::new());
-    let writing = Box::pin(write_continuously(vault.addresses(), vault.root.clone(), &acknowledged));
+    let writing =
+        Box::pin(write_continuously(vault.addresses(), vault.root.clone(), &acknowledged));
     let (rounds, mut again) = (env_number("STRONGROOM_VAULT_ROUNDS", 10), [0; 3]);
     let all = Box::pin(async {
         for round in 0..rounds {
@@ -54,7 +62,8 @@ async fn vault_no_point_lacks_a_write_despite_leader_faults() {
             vault.put(&canary, json!({"round": round})).await;
             let before = [acknowledged.lock().expect("whole").clone(), vec![canary]].concat();
             let (flowing, _) = (vault.tap.intercept_snapshot(), vault.tap.calls());
-            let (point, leader) = join(back_up_complete(&agent), disrupt_leader(&mut vault, flowing, fault)).await;
+            let (point, leader) =
+                join(back_up_complete(&agent), disrupt_leader(&mut vault, flowing, fault)).await;
             let shown = show(&agent, point).await;
             let has: std::collections::HashSet<&str> = shown["contents"]
                 .as_array()
@@ -138,7 +147,8 @@ fn cut(archive: &[u8], number: usize, random: &mut fastrand::Rng) -> Vec<u8> {
 
 #[tokio::test]
 async fn vault_snapshots_are_retried_after_truncation_stall_or_rekey() {
-    let Some(mut vault) = Vault::start("vault_snapshots_that_are_cut_*", VaultClusterOptions::default()).await
+    let Some(mut vault) =
+        Vault::start("vault_snapshots_that_are_cut_*", VaultClusterOptions::default()).await
     else {
         return;
     };
@@ -176,7 +186,8 @@ async fn vault_snapshots_are_retried_after_truncation_stall_or_rekey() {
     assert!(agent.log().text().contains("the download stalled for 4 s"));
     assert_findings(&agent, &[]).await;
 
-    let (flowing, old) = (vault.tap.intercept_snapshot(), item(&show(&agent, 1).await, "")["about"].clone());
+    let (flowing, old) =
+        (vault.tap.intercept_snapshot(), item(&show(&agent, 1).await, "")["about"].clone());
     let rekeying = async {
         let flowing = flowing.await.expect("a snapshot is asked for");
         let archive = flowing.from.bytes().await.expect("all of it");
@@ -191,14 +202,19 @@ async fn vault_snapshots_are_retried_after_truncation_stall_or_rekey() {
     restore(&agent, point, &["--to", text(&out)]).await.success();
     let [file, keys] = [out.join("vault.snap"), vault.path("init.json")];
     assert_eq!(
-        Cli::without_operator().json(&["vault", "verify", text(&file), "--keys", text(&keys)]).await["proof"],
+        Cli::without_operator()
+            .json(&["vault", "verify", text(&file), "--keys", text(&keys)])
+            .await["proof"],
         "proved"
     );
 }
 
 /// Starts a stub Vault server and an agent for it. The agent's config lists the addresses of
 /// `others` first.
-async fn start_stub_with_agent(snapshot: StubSnapshotWriter, others: &[&VaultStub]) -> (VaultStub, Fleet, Agent) {
+async fn start_stub_with_agent(
+    snapshot: StubSnapshotWriter,
+    others: &[&VaultStub],
+) -> (VaultStub, Fleet, Agent) {
     // Use the coordinator's default bundle size limit.
     let settings = TestFleetSettings { bundle_bytes_max: 64 << 30, ..TestFleetSettings::default() };
     let (stub, fleet) = (VaultStub::start(snapshot).await, Fleet::start_with(settings).await);
@@ -226,15 +242,17 @@ fn mounts() -> Vec<u8> {
 async fn vault_leader_is_found_despite_a_stale_leader() {
     let deposed = VaultStub::start(fixed_snapshot(Vec::new())).await;
     deposed.behavior().is_deposed = true;
-    let (_stub, _fleet, agent) = start_stub_with_agent(fixed_snapshot(synthetic::archive(vec![mounts()])), &[&deposed]).await;
+    let (_stub, _fleet, agent) =
+        start_stub_with_agent(fixed_snapshot(synthetic::archive(vec![mounts()])), &[&deposed])
+            .await;
     back_up_complete(&agent).await;
     assert!(agent.log().text().contains("node is not the leader"));
 }
 
 #[tokio::test]
-async fn vault_whole_snapshots_fail_on_reelection_or_missing_canary()
-{
-    let (stub, _fleet, agent) = start_stub_with_agent(fixed_snapshot(synthetic::archive(vec![mounts()])), &[]).await;
+async fn vault_whole_snapshots_fail_on_reelection_or_missing_canary() {
+    let (stub, _fleet, agent) =
+        start_stub_with_agent(fixed_snapshot(synthetic::archive(vec![mounts()])), &[]).await;
     stub.behavior().is_reelected = true;
     failing_backup(&agent).await.assert_refused(
         "another term of office",
@@ -251,7 +269,8 @@ async fn vault_whole_snapshots_fail_on_reelection_or_missing_canary()
     stub.behavior().takes_canaries = false;
     assert_eq!((back_up_complete(&agent).await, stub.behavior().asked), (1, 9));
 
-    let damaged = synthetic::plaintext_record("logical/m/db", [&[0, 0, 0, 1, 2][..], &[7; 40]].concat());
+    let damaged =
+        synthetic::plaintext_record("logical/m/db", [&[0, 0, 0, 1, 2][..], &[7; 40]].concat());
     stub.behavior().snapshot = fixed_snapshot(synthetic::archive(vec![mounts(), damaged]));
     assert_eq!(
         crate::vault::back_up(&agent).await.1,
@@ -264,8 +283,10 @@ async fn vault_whole_snapshots_fail_on_reelection_or_missing_canary()
 /// secrets.
 #[tokio::test]
 async fn vault_memory_is_bounded_and_increments_are_small() {
-    let (mebibytes, edition) = (env_number("STRONGROOM_VAULT_MIB", 320), Arc::new(AtomicU64::new(0)));
-    let (secrets, changed) = (env_number("STRONGROOM_VAULT_SECRETS", mebibytes * 16), edition.clone());
+    let (mebibytes, edition) =
+        (env_number("STRONGROOM_VAULT_MIB", 320), Arc::new(AtomicU64::new(0)));
+    let (secrets, changed) =
+        (env_number("STRONGROOM_VAULT_SECRETS", mebibytes * 16), edition.clone());
     let value = "x".repeat(usize::try_from((mebibytes << 20) / secrets).expect("small"));
     let (_stub, _fleet, agent) = start_stub_with_agent(
         Arc::new(move |to| {

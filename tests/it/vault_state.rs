@@ -5,9 +5,9 @@ use proto_types::Code;
 use serde_json::{Value, json};
 use tests::Agent;
 use tests::cli::CliOutput;
-use tests::vault::{VaultClusterOptions, SAMPLE_POLICY, VERSIONS, Vault};
+use tests::vault::{SAMPLE_POLICY, VERSIONS, Vault, VaultClusterOptions};
 
-use crate::vault::{enroll_agent, run_with_kek, outcome, back_up_complete, restore, table, text};
+use crate::vault::{back_up_complete, enroll_agent, outcome, restore, run_with_kek, table, text};
 
 async fn overwrite(agent: &Agent, point: u64, more: &[&str]) -> CliOutput {
     restore(agent, point, &[&["--to-vault", "--on-conflict", "overwrite"], more].concat()).await
@@ -19,7 +19,9 @@ fn write_requests(vault: &Vault) -> Vec<String> {
 
 #[tokio::test]
 async fn vault_state_restore_forces_only_for_older_keys() {
-    let Some(mut vault) = Vault::start("vault_state_goes_back_*", VaultClusterOptions::default()).await else {
+    let Some(mut vault) =
+        Vault::start("vault_state_goes_back_*", VaultClusterOptions::default()).await
+    else {
         return;
     };
     let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
@@ -56,8 +58,10 @@ async fn vault_state_restore_forces_only_for_older_keys() {
     );
     assert_eq!(write_requests(&vault), ["POST snapshot"]);
     // The state is visible immediately, because the restore waits for it.
-    let (status, _) =
-        vault.request(0, "GET", "legacy/later", &vault.root, &Value::Null).await.expect("it serves");
+    let (status, _) = vault
+        .request(0, "GET", "legacy/later", &vault.root, &Value::Null)
+        .await
+        .expect("it serves");
     assert_eq!(status, 404);
     let safety = report["report"]["safety_file"].as_str().expect("a safety file");
     let directory = agent.directory().join("safety");
@@ -108,8 +112,11 @@ async fn vault_state_restore_forces_only_for_older_keys() {
 #[tokio::test]
 async fn vault_state_restore_needs_flag_only_for_other_vault() {
     let test = "vault_state_goes_into_another_*";
-    let Some(lost) =
-        Vault::start(test, VaultClusterOptions { version: Some(VERSIONS[2]), ..VaultClusterOptions::default() }).await
+    let Some(lost) = Vault::start(
+        test,
+        VaultClusterOptions { version: Some(VERSIONS[2]), ..VaultClusterOptions::default() },
+    )
+    .await
     else {
         return;
     };
@@ -123,7 +130,8 @@ async fn vault_state_restore_needs_flag_only_for_other_vault() {
     );
 
     for (shares, threshold) in [(1, 1), (5, 3)] {
-        let mut other = Vault::empty(test, VaultClusterOptions::default()).await.expect("it started once");
+        let mut other =
+            Vault::empty(test, VaultClusterOptions::default()).await.expect("it started once");
         other.initialize(shares, threshold).await;
         let (address, keys) = (other.address(0), other.keys_file());
         let there = ["--vault-address", &address, "--vault-keys", text(&keys)];
@@ -150,7 +158,9 @@ async fn vault_state_restore_needs_flag_only_for_other_vault() {
 
     // These nodes do not join each other automatically.
     let mut fresh =
-        Vault::empty(test, VaultClusterOptions { nodes: 2, ..VaultClusterOptions::default() }).await.expect("it started once");
+        Vault::empty(test, VaultClusterOptions { nodes: 2, ..VaultClusterOptions::default() })
+            .await
+            .expect("it started once");
     let there = ["--to-vault", "--vault-address", &fresh.addresses().join(",")];
     restore(&agent, point, &[&there[..], &["--dry-run"]].concat()).await.success();
     assert_eq!(fresh.seal_status(0).await.expect("it answers")["initialized"], false);

@@ -180,8 +180,9 @@ impl BootstrappedFleet {
         let keys = directory.path().join("keys");
         let seed = keys.join("recovery.key");
         let [key, init, out, seed_file] = ["key", "init", "--out", "--seed-file"].map(OsStr::new);
-        let made =
-            Cli::without_operator().run(&[key, init, out, keys.as_ref(), seed_file, seed.as_ref()]).await;
+        let made = Cli::without_operator()
+            .run(&[key, init, out, keys.as_ref(), seed_file, seed.as_ref()])
+            .await;
         let _ = made.success();
         let text = std::fs::read_to_string(seed).expect("a key");
         let recovery = RecoverySecret::from_text(&text).expect("a recovery key");
@@ -267,7 +268,7 @@ impl BootstrappedFleet {
 
     /// Issues a certificate for a principal, as a coordinator would.
     pub fn certify(&self, name: &str, party: Who) -> TlsFiles {
-        use proto::authority::{IntermediateCa, PrivateKey, CertificateTerms};
+        use proto::authority::{CertificateTerms, IntermediateCa, PrivateKey};
         use proto_types::env::{Clock, SystemClock, SystemRandom};
         let host = &self.hosts[0];
         let authority = IntermediateCa::from_pem(
@@ -301,7 +302,10 @@ impl Drop for BootstrappedFleet {
         if std::thread::panicking()
             && let Some(directory) = self.directory.take()
         {
-            print_uncaptured(&format!("the fleet's files are kept in {}", directory.keep().display()));
+            print_uncaptured(&format!(
+                "the fleet's files are kept in {}",
+                directory.keep().display()
+            ));
         }
     }
 }

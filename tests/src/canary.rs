@@ -12,7 +12,7 @@ mod writers;
 
 use std::time::Instant;
 
-pub use check::{Canary, SnapshotCanaries, SaveInterval, check};
+pub use check::{Canary, SaveInterval, SnapshotCanaries, check};
 pub use plan::{CanaryFault, CanaryRoundPlan};
 
 use crate::fleet::Fleet;
@@ -76,7 +76,8 @@ pub async fn run(options: CanaryOptions) -> CanaryReport {
         }
         let plan = CanaryRoundPlan::generate(options.seed, round);
         let began = Instant::now();
-        let range = CanaryRoundSetup { directory: fleet.scratch("canary"), filler: options.filler_bytes };
+        let range =
+            CanaryRoundSetup { directory: fleet.scratch("canary"), filler: options.filler_bytes };
         let ended = round::run(&mut fleet, &writers, plan, &range).await;
         if options.tell {
             eprintln!("round {round}: {plan:?}: {ended} ({:.1} s)", began.elapsed().as_secs_f64());

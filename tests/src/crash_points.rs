@@ -12,7 +12,7 @@ use std::process::Command;
 use proto_types::BundleId;
 use storage::disk::steps;
 
-use crate::traced::{TracedExit, TracedStep, TracedProcess};
+use crate::traced::{TracedExit, TracedProcess, TracedStep};
 use crate::tree::{Tree, assert_same};
 use crate::wait::until_true;
 use crate::{Agent, Cli, Fleet, TestFleetSettings};
@@ -149,7 +149,8 @@ pub async fn backup(fleet: &Fleet, agent: &mut Agent, every: usize) -> CrashPoin
     for last in (0_u64..).step_by(every) {
         std::fs::write(agent.source.join("changing"), format!("{last}\n")).expect("written");
         agent.kill();
-        let traced = TracedProcess::start("agent", &agent.run_command(), &scratch.join("agent.log"));
+        let traced =
+            TracedProcess::start("agent", &agent.run_command(), &scratch.join("agent.log"));
         let mut begun = 0;
         let killing = tokio::spawn(traced.kill_before(Box::new(move |_| {
             begun += 1;
@@ -287,8 +288,11 @@ pub const COORDINATOR_CRASH_POINTS: [(&str, usize); 24] = [
 /// Kills one coordinator repeatedly while backups continue. After each restart it must have all
 /// acknowledged data, only intact bundles, and no partial file under a final name.
 pub async fn coordinator(steps: &[(&str, usize)]) -> CrashPointTally {
-    let settings =
-        TestFleetSettings { snapshot_every_entries: 12, snapshot_keep_entries: 2, ..TestFleetSettings::default() };
+    let settings = TestFleetSettings {
+        snapshot_every_entries: 12,
+        snapshot_keep_entries: 2,
+        ..TestFleetSettings::default()
+    };
     let mut fleet = Fleet::start_with(settings).await;
     let source = fleet.scratch("source");
     std::fs::write(source.join("small"), "0").expect("written");

@@ -6,8 +6,8 @@ use std::path::Path;
 use tempfile::TempDir;
 
 use crate::cli::Cli;
-use crate::fleet_slots;
 use crate::crash_points::noise;
+use crate::fleet_slots;
 use crate::tree::{Tree, assert_same};
 
 /// Runs the scenario on a directory, and asserts that the restored files equal the source.

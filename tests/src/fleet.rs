@@ -357,7 +357,9 @@ impl Fleet {
         let who = Who::Operator { name: "test".to_owned(), role };
         // Use new files, because earlier ones may still be in use.
         let number = self.operators.fetch_add(1, Ordering::Relaxed);
-        TestPrincipal::from_files(&self.pki.issue(&format!("operator-{}-{number}", role.as_str()), who))
+        TestPrincipal::from_files(
+            &self.pki.issue(&format!("operator-{}-{number}", role.as_str()), who),
+        )
     }
 
     /// Keeps the fleet's directory on drop, for debugging a failed test.
@@ -436,7 +438,11 @@ impl Drop for Fleet {
             let kept = directory.keep();
             print_uncaptured(&format!("the failed test's fleet is kept in {}", kept.display()));
             for node in &self.nodes {
-                print_uncaptured(&format!("end of the log of node {}:\n{}", node.id, node.log().tail()));
+                print_uncaptured(&format!(
+                    "end of the log of node {}:\n{}",
+                    node.id,
+                    node.log().tail()
+                ));
             }
         }
     }

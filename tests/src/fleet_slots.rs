@@ -22,7 +22,8 @@ pub struct FleetSlot(#[allow(dead_code, reason = "holds the lock")] File);
 /// Waits for a free slot. Only one caller polls at a time, so that earlier callers go first. Panics
 /// on a timeout.
 pub async fn acquire() -> FleetSlot {
-    let _turn = until_with_timeout(SLOT_TIMEOUT, "a turn at the gate", async || try_lock("turn")).await;
+    let _turn =
+        until_with_timeout(SLOT_TIMEOUT, "a turn at the gate", async || try_lock("turn")).await;
     until_with_timeout(SLOT_TIMEOUT, "a place to run a fleet in", async || {
         (0..SLOT_COUNT).find_map(|number| try_lock(&number.to_string()))
     })

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use check::{LinearizabilityVerdict, check, checker};
-pub use fault::{NodeFault, HistoryFaultPlan};
-pub use history::{HistoryCallOutcome, HistoryCall, HistoryCallKind, write};
+pub use fault::{HistoryFaultPlan, NodeFault};
+pub use history::{HistoryCall, HistoryCallKind, HistoryCallOutcome, write};
 
 use crate::fleet::{Fleet, NODES, TestFleetSettings};
 use crate::netns::NamespaceNetwork;
@@ -63,7 +63,8 @@ impl LinearizabilityRun {
 /// Checks that network namespaces, a packet filter and the checker are available. The error
 /// explains which one is missing.
 pub fn available() -> Result<(), String> {
-    let net = NamespaceNetwork::create(2).ok_or("network namespaces are not permitted to this user")?;
+    let net =
+        NamespaceNetwork::create(2).ok_or("network namespaces are not permitted to this user")?;
     net.try_partition(&[(1, 2)]).map_err(|why| format!("no packet filter: {why}"))?;
     checker().map(drop)
 }
@@ -80,12 +81,18 @@ pub enum ReadConsistency {
 
 /// Performs one run, which takes about five seconds. If it fails, its files are saved under `keep`.
 pub fn run(seed: u64, reads: ReadConsistency, keep: &Path) -> LinearizabilityRun {
-    let net = Arc::new(NamespaceNetwork::create(CLIENTS).expect("network namespaces are permitted"));
+    let net =
+        Arc::new(NamespaceNetwork::create(CLIENTS).expect("network namespaces are permitted"));
     let (inside, keep) = (net.clone(), keep.to_owned());
     net.on_host(CLIENTS, move || run_inside(seed, reads, inside, keep))
 }
 
-async fn run_inside(seed: u64, reads: ReadConsistency, net: Arc<NamespaceNetwork>, keep: PathBuf) -> LinearizabilityRun {
+async fn run_inside(
+    seed: u64,
+    reads: ReadConsistency,
+    net: Arc<NamespaceNetwork>,
+    keep: PathBuf,
+) -> LinearizabilityRun {
     let plan = HistoryFaultPlan::generate(seed);
     let settings = TestFleetSettings { hosts: Some(net.clone()), ..TestFleetSettings::default() };
     let mut fleet = Fleet::start_with(settings).await;

@@ -124,7 +124,13 @@ impl HostileClients {
 
     /// Adds separate connections that each send a permitted request periodically.
     #[must_use]
-    pub fn many_connections(self, party: &TestPrincipal, address: &str, cluster: &str, count: usize) -> Self {
+    pub fn many_connections(
+        self,
+        party: &TestPrincipal,
+        address: &str,
+        cluster: &str,
+        count: usize,
+    ) -> Self {
         const ASKS_EVERY: Duration = Duration::from_secs(5);
         let cluster = cluster.to_owned();
         self.each(count, move |_| {
@@ -225,7 +231,13 @@ impl HostileClients {
 
     /// Adds clients that send random bytes as the message to each of `paths` in turn.
     #[must_use]
-    pub fn malformed(self, party: &TestPrincipal, address: &str, paths: &[String], count: usize) -> Self {
+    pub fn malformed(
+        self,
+        party: &TestPrincipal,
+        address: &str,
+        paths: &[String],
+        count: usize,
+    ) -> Self {
         let paths = paths.to_vec();
         self.each(count, move |number| {
             let (mut channel, paths) = (party.channel(address), paths.clone());

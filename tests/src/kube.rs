@@ -130,7 +130,10 @@ impl KubeServer {
         let client = self.client_of(ADMIN).await;
         let ready = until_with_timeout(START_DEADLINE, "the API server is ready", async || {
             if let Some(status) = process.exit_status() {
-                panic!("it ended with {status}: {}", ServerLog::at(&self.path("server.log")).tail());
+                panic!(
+                    "it ended with {status}: {}",
+                    ServerLog::at(&self.path("server.log")).tail()
+                );
             }
             let ready = http::Request::get("/readyz").body(Vec::new()).expect("a request");
             client.request_text(ready).await.ok()?;
@@ -243,7 +246,9 @@ impl KubeServer {
 
     /// Reads an object. Panics if it does not exist.
     pub async fn get(&self, path: &str) -> Value {
-        self.request("GET", path, None).await.unwrap_or_else(|error| panic!("GET {path}: {error:?}"))
+        self.request("GET", path, None)
+            .await
+            .unwrap_or_else(|error| panic!("GET {path}: {error:?}"))
     }
 
     /// Returns whether an object exists.
@@ -269,7 +274,9 @@ impl KubeServer {
 
     /// Deletes an object. Panics if the server rejects the request.
     pub async fn delete(&self, path: &str) {
-        self.request("DELETE", path, None).await.unwrap_or_else(|error| panic!("{path}: {error:?}"));
+        self.request("DELETE", path, None)
+            .await
+            .unwrap_or_else(|error| panic!("{path}: {error:?}"));
     }
 
     /// Returns the UID of the `kube-system` namespace.

@@ -115,7 +115,8 @@ impl NodeResourceHistory {
 /// Runs a fleet with legitimate and hostile clients. Panics if the fleet cannot start or a node
 /// exits.
 pub fn run(options: LoadTestOptions) -> LoadTestReport {
-    let net = Arc::new(NamespaceNetwork::create(HOSTILE).expect("network namespaces are permitted"));
+    let net =
+        Arc::new(NamespaceNetwork::create(HOSTILE).expect("network namespaces are permitted"));
     let hostile = net.runtime(HOSTILE);
     let (enemies, hosts) = (hostile.handle().clone(), net.clone());
     let report = net.on_host(HONEST, move || async move {
@@ -127,7 +128,11 @@ pub fn run(options: LoadTestOptions) -> LoadTestReport {
     report
 }
 
-async fn run_with(fleet: &mut Fleet, enemies: &tokio::runtime::Handle, options: LoadTestOptions) -> LoadTestReport {
+async fn run_with(
+    fleet: &mut Fleet,
+    enemies: &tokio::runtime::Handle,
+    options: LoadTestOptions,
+) -> LoadTestReport {
     // A cluster with a compromised agent and a large backup.
     let mut taken = RawCluster::register(fleet, "taken-over").await;
     let mut noise = vec![0; BIG_BYTES / 2];
@@ -151,7 +156,8 @@ async fn run_with(fleet: &mut Fleet, enemies: &tokio::runtime::Handle, options: 
     tokio::time::sleep(Duration::from_secs(3)).await;
     let mut report = LoadTestReport::default();
     for id in NODES {
-        report.nodes[node_index(id)].before = ProcessResourceUsage::sample(fleet.node(id).process_id());
+        report.nodes[node_index(id)].before =
+            ProcessResourceUsage::sample(fleet.node(id).process_id());
     }
     tally.count.store(true, Ordering::SeqCst);
     let attacks = {
@@ -257,7 +263,8 @@ async fn write(register: ClusterRegister, tally: Arc<LoadWriterState>) {
     let mut number = 0_u64;
     while !tally.over.load(Ordering::SeqCst) {
         number += 1;
-        let request = register.next_commit_request(&head, register.raw.epoch, number.is_multiple_of(4));
+        let request =
+            register.next_commit_request(&head, register.raw.epoch, number.is_multiple_of(4));
         let began = Instant::now();
         let answer = register.patient.call("a commit", |channel| {
             let request = request.clone();

@@ -53,7 +53,10 @@ impl ServerLog {
 
     /// Returns all events, skipping partially written lines.
     pub fn events(&self) -> Vec<ServerLogEvent> {
-        self.text().lines().filter_map(|line| serde_json::from_str(line).ok().map(ServerLogEvent)).collect()
+        self.text()
+            .lines()
+            .filter_map(|line| serde_json::from_str(line).ok().map(ServerLogEvent))
+            .collect()
     }
 
     /// Returns the events with this name.
@@ -62,7 +65,11 @@ impl ServerLog {
     }
 
     /// Waits for an event with this name that satisfies `is`. Panics on a timeout.
-    pub async fn wait_for(&self, name: &str, is: impl Fn(&ServerLogEvent) -> bool) -> ServerLogEvent {
+    pub async fn wait_for(
+        &self,
+        name: &str,
+        is: impl Fn(&ServerLogEvent) -> bool,
+    ) -> ServerLogEvent {
         let what = format!("event {name} in {}", self.0.display());
         crate::wait::until(&what, async || self.named(name).into_iter().find(|event| is(event)))
             .await

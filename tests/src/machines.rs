@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::cli::{Cli, clear_inherited_env};
-use crate::runbook::{RunbookBlock, blocks, kill, install_tools, units};
+use crate::runbook::{RunbookBlock, blocks, install_tools, kill, units};
 
 /// Fake `scp [-r] FROM TO` for the simulated machines, where one operand is `root@MACHINE:PATH`.
 const SCP: &str = r#"#!/usr/bin/env bash

@@ -183,8 +183,13 @@ where
                     Ok(whole) => whole,
                     Err(status) => return Ok(status.into_http()),
                 };
-                let own =
-                    |data: &Bytes| if swallows { fake_commit_response(data) } else { passing.forged_response(data) };
+                let own = |data: &Bytes| {
+                    if swallows {
+                        fake_commit_response(data)
+                    } else {
+                        passing.forged_response(data)
+                    }
+                };
                 if let Some(answer) = whole.data.as_ref().and_then(own) {
                     return Ok(answer);
                 }

@@ -75,12 +75,18 @@ impl NamespaceNetwork {
 
     /// Disconnects a host from the bridge. Its traffic is silently dropped in both directions.
     pub fn disconnect(&self, number: u8) {
-        assert!(ip(&format!("-n {} link set port{number} down", self.bridge_namespace())), "host {number}");
+        assert!(
+            ip(&format!("-n {} link set port{number} down", self.bridge_namespace())),
+            "host {number}"
+        );
     }
 
     /// Reconnects a host to the bridge.
     pub fn reconnect(&self, number: u8) {
-        assert!(ip(&format!("-n {} link set port{number} up", self.bridge_namespace())), "host {number}");
+        assert!(
+            ip(&format!("-n {} link set port{number} up", self.bridge_namespace())),
+            "host {number}"
+        );
     }
 
     fn enter(&self, number: u8) -> impl Fn() + Send + Sync + 'static {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use counterpart::{Controller, Fault, Identity, Keys, ControllerOptions, InitialState};
+use counterpart::{Controller, ControllerOptions, Fault, Identity, InitialState, Keys};
 use serde_json::{Map, Value, json};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio_util::task::AbortOnDropHandle;
@@ -162,8 +162,10 @@ impl NeuVector {
         self.node.scale(replicas).await;
         match replicas {
             0 => {
-                until_true("they have stopped", async || self.node.controller.read().await.is_none())
-                    .await
+                until_true("they have stopped", async || {
+                    self.node.controller.read().await.is_none()
+                })
+                .await
             }
             _ => self.await_start(starts + 1).await,
         }
@@ -276,7 +278,11 @@ impl NeuVectorDeploymentSimulator {
         let (state, version, faults) = {
             let mut next = self.start_config();
             let state = next.state.take().or(next.volume.clone().map(InitialState::Volume));
-            (state.unwrap_or(InitialState::Empty), next.version.clone(), std::mem::take(&mut next.faults))
+            (
+                state.unwrap_or(InitialState::Empty),
+                next.version.clone(),
+                std::mem::take(&mut next.faults),
+            )
         };
         let names: Vec<String> = (0..replicas).map(|number| format!("{NAME}-{number}")).collect();
         for name in &names {

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::client::{GrpcResultExt, TestPrincipal};
 use crate::fleet::Fleet;
-use crate::test_bundles::{TestFileContent, ParentBundles, PointFiles, TestBundle};
+use crate::test_bundles::{ParentBundles, PointFiles, TestBundle, TestFileContent};
 use crate::wait::WAIT_TIMEOUT;
 
 /// Size of one upload chunk, in bytes.
@@ -96,7 +96,8 @@ impl RawCluster {
         let cluster = registered.await.expect("it is registered").cluster.expect("a cluster");
         let id = ClusterId::from_slice(&cluster.cluster_id).expect("a cluster id");
         let keyring = Keyring::create(0, &kek, &signing, SystemClock.now(), random);
-        let party = TestPrincipal::from_files(&fleet.pki.issue(&format!("raw-{name}"), Who::Agent(id)));
+        let party =
+            TestPrincipal::from_files(&fleet.pki.issue(&format!("raw-{name}"), Who::Agent(id)));
         let mut instance = [0; 16];
         random.fill(&mut instance);
         let mut raw = Self {
@@ -227,7 +228,11 @@ impl RawCluster {
     }
 
     /// Builds the first message of a bundle upload that starts at `offset`.
-    pub fn begin_message(lease: &RawUploadLease, sealed: &TestBundle, offset: u64) -> v1::UploadBundleBegin {
+    pub fn begin_message(
+        lease: &RawUploadLease,
+        sealed: &TestBundle,
+        offset: u64,
+    ) -> v1::UploadBundleBegin {
         v1::UploadBundleBegin {
             lease_id: lease.id.clone(),
             lease_log_index: lease.index,

@@ -26,7 +26,7 @@ use minio::Minio;
 pub use minio::program as minio_program;
 use objects::S3ObjectAccess;
 use rules::EmulatedS3Service;
-pub use rules::{S3Operation, S3RequestFault, S3EmulationRules};
+pub use rules::{S3EmulationRules, S3Operation, S3RequestFault};
 
 /// Environment variable with the path of a MinIO binary. If it is set, all tests that need no
 /// emulated rules use MinIO.
@@ -95,7 +95,10 @@ impl S3 {
         let other = minio.map(|program| Minio::start(&program, &root));
         let rules = Arc::<Mutex<S3EmulationRules>>::default();
         let (behind, objects) = match &other {
-            None => (S3Backend::files(root.clone(), rules.clone()), S3ObjectAccess::Files(root.join(BUCKET))),
+            None => (
+                S3Backend::files(root.clone(), rules.clone()),
+                S3ObjectAccess::Files(root.join(BUCKET)),
+            ),
             Some(minio) => {
                 let settings = settings(&format!("http://{}", minio.address()), "", ACCESS);
                 (S3Backend::Other(minio.address()), S3ObjectAccess::Asked(Box::new(settings)))

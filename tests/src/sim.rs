@@ -6,6 +6,7 @@
 //! end with a disaster: rolled-back disks, or a bundle that is corrupted everywhere. The same seed
 //! produces the same log, byte for byte.
 
+pub mod blocking;
 pub mod checks;
 pub mod corruption;
 pub mod faults;
@@ -19,7 +20,6 @@ pub mod retention;
 pub mod rollback;
 pub mod snapshot;
 pub mod trace;
-pub mod blocking;
 pub mod workload;
 pub mod world;
 

@@ -6,8 +6,8 @@
 pub mod agent;
 pub mod archives;
 pub mod coordinator;
-pub mod nodes;
 pub mod full;
+pub mod nodes;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

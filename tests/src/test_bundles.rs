@@ -2,8 +2,9 @@
 //! the production encryption code. Tests can then corrupt them as needed.
 
 use bundle::{
-    ConfigSealer, Encoding, FileTime, ManifestForm, BundleIdentity, Item, ItemKey, ItemKind, Keyring, Manifest,
-    Piece, Proof, ProofState, RecoveryPublic, SealedBundle, KeyBundleSecrets, ManifestTotals,
+    BundleIdentity, ConfigSealer, Encoding, FileTime, Item, ItemKey, ItemKind, KeyBundleSecrets,
+    Keyring, Manifest, ManifestForm, ManifestTotals, Piece, Proof, ProofState, RecoveryPublic,
+    SealedBundle,
 };
 use bytes::Bytes;
 use proto_types::env::SystemRandom;

@@ -74,7 +74,8 @@ impl TracedProcess {
         let mut traced = Command::new("strace");
         traced.args(["-f", "-qq", "-y", "-s", "0", "-o"]).arg(&trace);
         traced.args(["-e", &format!("trace={TRACED_SYSCALLS}")]);
-        traced.args(["-e", &format!("inject={TRACED_SYSCALLS}:delay_enter={SYSCALL_DELAY_MICROS}")]);
+        traced
+            .args(["-e", &format!("inject={TRACED_SYSCALLS}:delay_enter={SYSCALL_DELAY_MICROS}")]);
         traced.arg("--").arg(command.get_program()).args(command.get_args());
         for (variable, value) in command.get_envs() {
             match value {

@@ -4,8 +4,8 @@
 //! snapshots that no server here could produce, and a stub server that serves them.
 
 pub mod proxy;
-pub mod synthetic;
 pub mod stub;
+pub mod synthetic;
 
 use std::path::{Path, PathBuf};
 
@@ -241,8 +241,11 @@ impl Vault {
         } else {
             15
         };
-        web::request_json(if body.is_null() { request } else { request.body(body.to_string()) }, seconds)
-            .await
+        web::request_json(
+            if body.is_null() { request } else { request.body(body.to_string()) },
+            seconds,
+        )
+        .await
     }
 
     /// Returns a node's `sys/seal-status` response.

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Minimum and maximum delay between polls. Expensive checks, such as those that run a program, are
 /// polled less often so that they do not starve the awaited operation.
-const POLL_DELAY_RANGE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(500));
+const POLL_DELAY_RANGE: (Duration, Duration) =
+    (Duration::from_millis(25), Duration::from_millis(500));
 
 /// Polls `ask` until it returns `Some`. Panics after [`WAIT_TIMEOUT`].
 pub async fn until<T>(what: &str, ask: impl AsyncFnMut() -> Option<T>) -> T {
@@ -28,7 +29,8 @@ pub async fn until_with_timeout<T>(
             return found;
         }
         assert!(started.elapsed() < deadline, "not so after {deadline:?}: {what}");
-        tokio::time::sleep((asked.elapsed() * 3).clamp(POLL_DELAY_RANGE.0, POLL_DELAY_RANGE.1)).await;
+        tokio::time::sleep((asked.elapsed() * 3).clamp(POLL_DELAY_RANGE.0, POLL_DELAY_RANGE.1))
+            .await;
     }
 }
 

@@ -195,8 +195,9 @@ pub(crate) fn read(
     let state = members.state.ok_or(ArchiveError::Lacks("state.bin"))?;
     let sums = sums?;
     check_sums(&sums, &Sha256::digest(&meta), &state.sum)?;
-    let meta: RaftSnapshotMeta = serde_json::from_slice(&meta)
-        .map_err(|_| ArchiveError::Other("an archive whose meta.json is not Raft snapshot metadata"))?;
+    let meta: RaftSnapshotMeta = serde_json::from_slice(&meta).map_err(|_| {
+        ArchiveError::Other("an archive whose meta.json is not Raft snapshot metadata")
+    })?;
     if meta.version != 1 {
         return Err(ArchiveError::Unknown("meta.json has a format version other than 1"));
     }
@@ -217,7 +218,9 @@ fn members<R: Read>(
     let between = ArchiveError::at("before the last archive member");
     for entry in tar.entries().map_err(&between)? {
         let mut entry = match entry.map_err(&between) {
-            Err(ArchiveError::Damaged(what)) if members.order.is_empty() && what.contains("tar") => {
+            Err(ArchiveError::Damaged(what))
+                if members.order.is_empty() && what.contains("tar") =>
+            {
                 return Err(ArchiveError::Other("gzip data that does not contain a tar archive"));
             }
             entry => entry?,
@@ -230,7 +233,9 @@ fn members<R: Read>(
             });
         };
         if members.order.contains(&name) || !entry.header().entry_type().is_file() {
-            return Err(ArchiveError::Damaged("an archive member is duplicated or is not a regular file"));
+            return Err(ArchiveError::Damaged(
+                "an archive member is duplicated or is not a regular file",
+            ));
         }
         members.order.push(name);
         members.taken = members.taken.max(entry.header().mtime().unwrap_or(0));

@@ -61,7 +61,13 @@ impl SnapshotChunker {
         head.map_err(ArchiveError::at("before state.bin"))?;
         let state = BufReader::with_capacity(BUFFER, tar.take(archive.meta.size));
         let stage = ChunkerStage::State(Box::new(StateRecordReader::new(state)?));
-        Ok(Self { stage, ready, given: 0, mean: mean_chunk_size(archive.meta.size), sum: Crc::new() })
+        Ok(Self {
+            stage,
+            ready,
+            given: 0,
+            mean: mean_chunk_size(archive.meta.size),
+            sum: Crc::new(),
+        })
     }
 
     /// Returns the next chunk, or `None` at the end.
@@ -113,7 +119,8 @@ impl SnapshotChunker {
             }
         }
         if self.ready.is_empty()
-            && let ChunkerStage::State(records) = std::mem::replace(&mut self.stage, ChunkerStage::End)
+            && let ChunkerStage::State(records) =
+                std::mem::replace(&mut self.stage, ChunkerStage::End)
         {
             let mut tar = records.into_inner().into_inner().into_inner();
             tar.read_to_end(&mut self.ready).map_err(ArchiveError::at("after state.bin"))?;

@@ -75,7 +75,10 @@ impl Snapshot {
     /// deleted.
     ///
     /// Fails for a Vault snapshot.
-    pub fn consul(&self, see: &mut dyn FnMut(ConsulSnapshotKvEntry)) -> Result<Option<Zeroizing<String>>, ArchiveError> {
+    pub fn consul(
+        &self,
+        see: &mut dyn FnMut(ConsulSnapshotKvEntry),
+    ) -> Result<Option<Zeroizing<String>>, ArchiveError> {
         if self.product != Product::Consul {
             return Err(ArchiveError::OtherProduct(self.product));
         }

@@ -6,18 +6,18 @@
 //! servers and which come from their source code.
 
 mod archive;
+mod chunker;
 pub mod consul;
 mod error;
-mod chunker;
 mod records;
 mod snapshot;
 pub mod spool;
 pub mod vault;
 
 pub use archive::{Archive, RaftSnapshotMeta, Server};
-pub use error::ArchiveError;
 pub use chunker::{PIECE_BYTES_MAX, SnapshotChunker};
-pub use snapshot::{SnapshotBytes, Product, Snapshot};
+pub use error::ArchiveError;
+pub use snapshot::{Product, Snapshot, SnapshotBytes};
 
 /// A truncated SHA-256 hash for detecting changes. It reveals nothing about content that cannot be
 /// guessed.

@@ -72,7 +72,10 @@ impl<R: BufRead> StateRecordReader<R> {
     /// Creates a reader, detecting the product from the first bytes.
     pub(crate) fn new(mut from: R) -> Result<Self, ArchiveError> {
         let mut head = Vec::new();
-        from.by_ref().take(CONSUL_HEADER.len() as u64).read_to_end(&mut head).map_err(map_read_error)?;
+        from.by_ref()
+            .take(CONSUL_HEADER.len() as u64)
+            .read_to_end(&mut head)
+            .map_err(map_read_error)?;
         let product = if head == CONSUL_HEADER { Product::Consul } else { Product::Vault };
         let from = io::Cursor::new(head).chain(from);
         Ok(Self { from, product, is_first: true, raw: Zeroizing::default() })
@@ -89,7 +92,9 @@ impl<R: BufRead> StateRecordReader<R> {
             Product::Vault => entry(&mut from)?,
             Product::Consul if is_first => value(&mut from).map(|_| StateRecord::Header)?,
             Product::Consul => match (byte(&mut from)?, value(&mut from)?) {
-                (CONSUL_KEY, value) => StateRecord::Key(ConsulSnapshotKvEntry::of(value).ok_or(INVALID_RECORD)?),
+                (CONSUL_KEY, value) => {
+                    StateRecord::Key(ConsulSnapshotKvEntry::of(value).ok_or(INVALID_RECORD)?)
+                }
                 (kind, value) => StateRecord::Other(kind, value),
             },
         };
@@ -109,7 +114,8 @@ fn byte(from: &mut impl Read) -> Result<u8, ArchiveError> {
 }
 
 fn value(from: &mut impl Read) -> Result<Value, ArchiveError> {
-    rmpv::decode::read_value_with_max_depth(from, DEPTH_MAX).map_err(|error| map_read_error(error.into()))
+    rmpv::decode::read_value_with_max_depth(from, DEPTH_MAX)
+        .map_err(|error| map_read_error(error.into()))
 }
 
 fn entry<R: Read>(from: &mut RecordingReader<'_, R>) -> Result<StateRecord, ArchiveError> {
@@ -120,6 +126,7 @@ fn entry<R: Read>(from: &mut RecordingReader<'_, R>) -> Result<StateRecord, Arch
     if from.take(length as u64).read_to_end(raw).map_err(map_read_error)? < length {
         return Err(INVALID_RECORD);
     }
-    let StorageEntry { key, value } = StorageEntry::decode(&raw[begin..]).map_err(|_| INVALID_RECORD)?;
+    let StorageEntry { key, value } =
+        StorageEntry::decode(&raw[begin..]).map_err(|_| INVALID_RECORD)?;
     if key.is_empty() { Err(INVALID_RECORD) } else { Ok(StateRecord::Entry { key, value }) }
 }

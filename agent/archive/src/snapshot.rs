@@ -71,7 +71,10 @@ impl Snapshot {
     }
 
     /// Like [`Self::check`], but also calls `see` with each Vault storage key.
-    pub fn check_with(bytes: Arc<dyn SnapshotBytes>, see: &mut dyn FnMut(&str)) -> Result<Self, ArchiveError> {
+    pub fn check_with(
+        bytes: Arc<dyn SnapshotBytes>,
+        see: &mut dyn FnMut(&str),
+    ) -> Result<Self, ArchiveError> {
         let (mut records, mut types, mut core) = (0, BTreeMap::new(), VaultCoreEntries::default());
         let (product, archive) = each(&*bytes, &mut |record| {
             match &record {
@@ -126,7 +129,10 @@ impl Snapshot {
 
     /// Rereads the snapshot, calling `see` for each record. Fails if the snapshot has changed since
     /// it was validated.
-    pub(crate) fn for_each_record(&self, see: &mut dyn FnMut(StateRecord) -> Result<(), ArchiveError>) -> Result<(), ArchiveError> {
+    pub(crate) fn for_each_record(
+        &self,
+        see: &mut dyn FnMut(StateRecord) -> Result<(), ArchiveError>,
+    ) -> Result<(), ArchiveError> {
         match each(&*self.bytes, see)?.1.sums == self.archive.sums {
             true => Ok(()),
             false => Err(ArchiveError::Damaged("the file changed while it was being read")),

@@ -92,7 +92,10 @@ impl<W: Write> SpoolWriter<W> {
         if !self.frame.is_empty() {
             self.seal()?;
         }
-        Ok((self.to, SpoolKey { frames: SpoolCipher { done: 0, ..self.frames }, bytes: self.bytes }))
+        Ok((
+            self.to,
+            SpoolKey { frames: SpoolCipher { done: 0, ..self.frames }, bytes: self.bytes },
+        ))
     }
 }
 
@@ -100,7 +103,13 @@ impl SpoolKey {
     /// Returns a reader that decrypts the spool in `from`.
     pub fn decrypting_reader(&self, from: Box<dyn Read + Send>) -> Box<dyn Read + Send> {
         let frame = Zeroizing::new(Vec::with_capacity(FRAME));
-        Box::new(SpoolReader { from, frames: self.frames.clone(), left: self.bytes, frame, given: 0 })
+        Box::new(SpoolReader {
+            from,
+            frames: self.frames.clone(),
+            left: self.bytes,
+            frame,
+            given: 0,
+        })
     }
 }
 

@@ -14,10 +14,10 @@ pub(crate) mod outline;
 mod secret;
 mod unseal;
 
-pub use catalog::{VaultCatalog, DecryptedVault};
+pub use catalog::{DecryptedVault, VaultCatalog};
 pub use changes::{FieldChange, changes, field_changes, is_same};
-pub use keys::{UnsealKeySet, UnsealKeyParseError, UnsealKeyShare};
+pub use keys::{UnsealKeyParseError, UnsealKeySet, UnsealKeyShare};
 pub use mounts::VaultMount;
 pub use outline::{VaultOutline, VaultSealConfig};
-pub use secret::{KvSettings, KvSecret, KvVersionState, KvSecretVersion};
+pub use secret::{KvSecret, KvSecretVersion, KvSettings, KvVersionState};
 pub use unseal::VaultDecryptError;

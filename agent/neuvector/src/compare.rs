@@ -78,7 +78,12 @@ fn walk(field: &str, old: &Value, new: &Value, found: &mut Vec<NeuVectorFieldCha
 }
 
 /// Returns the differences between two values of a key.
-pub fn changes(key: &str, old: &str, new: &str, opener: &mut FieldDecryptor) -> Vec<NeuVectorFieldChange> {
+pub fn changes(
+    key: &str,
+    old: &str,
+    new: &str,
+    opener: &mut FieldDecryptor,
+) -> Vec<NeuVectorFieldChange> {
     changes_after(key, [old, new], opener, |_| {})
 }
 
@@ -178,10 +183,14 @@ impl<'e> ExportPair<'e> {
             }
             _ if endpoint::of_key(key).is_none() => KeyComparison::Own("not used by this version"),
             _ if found.is_none() => KeyComparison::Missing,
-            _ if cfg_type_of(&was) == LEARNED && changes.iter().all(|change| is_learned(key, change)) => {
+            _ if cfg_type_of(&was) == LEARNED
+                && changes.iter().all(|change| is_learned(key, change)) =>
+            {
                 KeyComparison::Own("NeuVector has learned more since the backup")
             }
-            _ if changes.iter().all(|change| change.is_unopened) => KeyComparison::Unopened(names()),
+            _ if changes.iter().all(|change| change.is_unopened) => {
+                KeyComparison::Unopened(names())
+            }
             _ => KeyComparison::Differs(names()),
         }
     }
@@ -205,7 +214,8 @@ impl<'e> ExportPair<'e> {
 /// Removes entries contributed by custom resources. In a rule list, also removes learned rules,
 /// which are transient.
 fn remove_generated_entries(value: &mut Value, is_list: bool) {
-    let stays = |one: &Value| cfg_type_of(one) != CRD_DEFINED && !(is_list && cfg_type_of(one) == LEARNED);
+    let stays =
+        |one: &Value| cfg_type_of(one) != CRD_DEFINED && !(is_list && cfg_type_of(one) == LEARNED);
     match value {
         Value::Array(all) => all.retain(stays),
         Value::Object(fields) => {

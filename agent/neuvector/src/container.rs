@@ -42,9 +42,9 @@ fn decompress(bytes: &[u8]) -> Result<Vec<u8>, NeuVectorFileError> {
     match MultiGzDecoder::new(bytes).take(BYTES_MAX + 1).read_to_end(&mut text) {
         Ok(length) if length as u64 > BYTES_MAX => Err(NeuVectorFileError::TooLarge),
         Ok(_) => Ok(text),
-        Err(error) => {
-            Err(NeuVectorFileError::Damaged(format!("the gzip stream is truncated or corrupt ({error})")))
-        }
+        Err(error) => Err(NeuVectorFileError::Damaged(format!(
+            "the gzip stream is truncated or corrupt ({error})"
+        ))),
     }
 }
 
@@ -62,7 +62,11 @@ fn first_part(bytes: &[u8], boundary: String) -> Result<Vec<u8>, NeuVectorFileEr
     let part = async { parts.next_field().await.ok()??.bytes().await.ok() };
     // The whole body is in memory, so the future is ready immediately.
     let part = part.now_or_never().flatten();
-    let cut = || NeuVectorFileError::Damaged("the multipart body is truncated or was saved as text".to_owned());
+    let cut = || {
+        NeuVectorFileError::Damaged(
+            "the multipart body is truncated or was saved as text".to_owned(),
+        )
+    };
     part.map(Vec::from).ok_or_else(cut)
 }
 

@@ -240,29 +240,48 @@ impl FieldDecryptor {
         };
         let is_text =
             |text: &&str| text.chars().all(|c| !c.is_control() || c.is_ascii_whitespace());
-        if field.seal == FieldEncryption::Fixed && std::str::from_utf8(&plain).ok().filter(is_text).is_none() {
+        if field.seal == FieldEncryption::Fixed
+            && std::str::from_utf8(&plain).ok().filter(is_text).is_none()
+        {
             return Err(FieldDecryptError::OtherBuild);
         }
         let text = Zeroizing::new(String::from_utf8_lossy(&plain).into_owned());
-        if FieldCiphertext::parse(&text).is_some() { Err(FieldDecryptError::Wrapped) } else { Ok(text) }
+        if FieldCiphertext::parse(&text).is_some() {
+            Err(FieldDecryptError::Wrapped)
+        } else {
+            Ok(text)
+        }
     }
 
-    fn open_parts(&mut self, parts: &FieldCiphertext) -> Result<Zeroizing<Vec<u8>>, FieldDecryptError> {
+    fn open_parts(
+        &mut self,
+        parts: &FieldCiphertext,
+    ) -> Result<Zeroizing<Vec<u8>>, FieldDecryptError> {
         let (sources, aad) = (self.sources(parts), [&parts.salt[..], &parts.nonce].concat());
         for source in &sources {
-            let key =
-                self.derived.entry(*source).or_insert_with(|| derive_pbkdf2_key(&source.0, &source.1));
+            let key = self
+                .derived
+                .entry(*source)
+                .or_insert_with(|| derive_pbkdf2_key(&source.0, &source.1));
             let sealed = Payload { msg: &parts.bytes, aad: &aad };
             if let Ok(plain) = Aes256Gcm::new((&**key).into()).decrypt(&parts.nonce.into(), sealed)
             {
                 return Ok(plain.into());
             }
         }
-        Err(if sources.is_empty() { FieldDecryptError::KeyMissing } else { FieldDecryptError::WrongKey }(parts.number))
+        Err(if sources.is_empty() {
+            FieldDecryptError::KeyMissing
+        } else {
+            FieldDecryptError::WrongKey
+        }(parts.number))
     }
 
     /// Returns the value with its fields decrypted, and the fields that could not be decrypted.
-    pub fn decrypt_value(&mut self, key: &str, value: &str) -> (Value, Vec<(EncryptedField, FieldDecryptError)>) {
+    pub fn decrypt_value(
+        &mut self,
+        key: &str,
+        value: &str,
+    ) -> (Value, Vec<(EncryptedField, FieldDecryptError)>) {
         let (mut opened, mut shut) = (parsed(value), Vec::new());
         for field in EncryptedField::within(key, value) {
             match (self.open(&field), opened.pointer_mut(&field.pointer)) {

@@ -43,7 +43,12 @@ impl Endpoint {
     }
 }
 
-const fn of(name: &'static str, section: &'static str, shape: KeyLayout, is_always: bool) -> Endpoint {
+const fn of(
+    name: &'static str,
+    section: &'static str,
+    shape: KeyLayout,
+    is_always: bool,
+) -> Endpoint {
     Endpoint { name, section, shape, is_always }
 }
 

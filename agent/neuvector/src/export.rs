@@ -10,7 +10,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::endpoint::{self, PREFIX, SECTIONS, KeyLayout};
+use crate::endpoint::{self, KeyLayout, PREFIX, SECTIONS};
 use crate::{NeuVectorFileError, NeuVectorVersion, container, order};
 
 /// The file on a volume that records which NeuVector version wrote the other files.
@@ -89,7 +89,8 @@ impl Export {
     pub fn read(bytes: &[u8]) -> Result<Self, NeuVectorFileError> {
         let (text, remark) = container::text_of(bytes)?;
         let (first, rest) = text.split_once('\n').unwrap_or((&text, ""));
-        let header = serde_json::from_str(first).map_err(|_| container::diagnose_non_export(&text))?;
+        let header =
+            serde_json::from_str(first).map_err(|_| container::diagnose_non_export(&text))?;
         let mut export = Self { header, pairs: BTreeMap::new(), remarks: Vec::from_iter(remark) };
         export.add_lines(rest, 2)?;
         Ok(export)
@@ -101,14 +102,18 @@ impl Export {
     pub fn of_volume(files: &BTreeMap<String, Vec<u8>>) -> Result<Self, NeuVectorFileError> {
         let header = files.get(VERSION_FILE).and_then(|bytes| proto_types::file_text(bytes));
         let header = header.and_then(|text| serde_json::from_str::<Header>(&text).ok());
-        let header =
-            header.ok_or_else(|| NeuVectorFileError::Damaged(format!("{VERSION_FILE} is missing or invalid")))?;
+        let header = header.ok_or_else(|| {
+            NeuVectorFileError::Damaged(format!("{VERSION_FILE} is missing or invalid"))
+        })?;
         let mut export = Self { header, pairs: BTreeMap::new(), remarks: Vec::new() };
         for (name, bytes) in files.iter().filter(|(name, _)| *name != VERSION_FILE) {
             let text = proto_types::file_text(bytes);
-            let text = text.ok_or_else(|| NeuVectorFileError::Damaged(format!("{name} is not a text file")))?;
+            let text = text
+                .ok_or_else(|| NeuVectorFileError::Damaged(format!("{name} is not a text file")))?;
             export.add_lines(&text, 1).map_err(|flaw| match flaw {
-                NeuVectorFileError::Damaged(why) => NeuVectorFileError::Damaged(format!("{name}: {why}")),
+                NeuVectorFileError::Damaged(why) => {
+                    NeuVectorFileError::Damaged(format!("{name}: {why}"))
+                }
                 flaw => flaw,
             })?;
         }
@@ -139,8 +144,12 @@ impl Export {
             let shape = endpoint::of_key(key).map(|endpoint| endpoint.shape);
             let value = match value {
                 Some((value, _)) => value,
-                None if shape.is_some_and(|shape| shape != KeyLayout::Single) || key == "system" => {
-                    return Err(NeuVectorFileError::Damaged(format!("the key on line {number} has no value")));
+                None if shape.is_some_and(|shape| shape != KeyLayout::Single)
+                    || key == "system" =>
+                {
+                    return Err(NeuVectorFileError::Damaged(format!(
+                        "the key on line {number} has no value"
+                    )));
                 }
                 None => {
                     self.remark("the blank lines that NeuVector requires were removed");
@@ -174,7 +183,10 @@ impl Export {
     }
 
     /// Returns the keys that start with `start`.
-    pub(crate) fn keys_with_prefix<'e>(&'e self, start: &'e str) -> impl Iterator<Item = &'e String> {
+    pub(crate) fn keys_with_prefix<'e>(
+        &'e self,
+        start: &'e str,
+    ) -> impl Iterator<Item = &'e String> {
         let from = self.pairs.range(start.to_owned()..).map(|(key, _)| key);
         from.take_while(move |key| key.starts_with(start))
     }

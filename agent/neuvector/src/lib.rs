@@ -3,30 +3,30 @@
 //!
 //! This crate performs no I/O. `docs/formats.md` describes the format.
 
-mod summary;
 mod access;
-pub mod endpoint;
-mod export;
-mod encrypted_field;
-mod container;
-mod error;
-mod rule_ids;
 mod compare;
+mod container;
+mod encrypted_field;
+pub mod endpoint;
+mod error;
+mod export;
 mod order;
 mod partial_restore;
 pub mod rest;
-mod store_secret;
+mod rule_ids;
 mod sensor;
+mod store_secret;
+mod summary;
 mod validation;
 mod version;
 
-pub use summary::{summarize_key, ordered_keys};
 pub use access::{ApiKey, ApiKeyStatus, has_password};
-pub use export::{Export, Header, VERSION_FILE};
-pub use encrypted_field::{EncryptedField, FieldDecryptor, FieldEncryption, FieldDecryptError};
+pub use compare::{ExportPair, KeyComparison, NeuVectorFieldChange, changes};
+pub use encrypted_field::{EncryptedField, FieldDecryptError, FieldDecryptor, FieldEncryption};
 pub use error::{BYTES_MAX, NeuVectorFileError};
-pub use compare::{NeuVectorFieldChange, KeyComparison, ExportPair, changes};
-pub use partial_restore::{PartialRestore, PartialRestoreEntry, InclusionReason};
+pub use export::{Export, Header, VERSION_FILE};
+pub use partial_restore::{InclusionReason, PartialRestore, PartialRestoreEntry};
 pub use store_secret::{KEY_BYTES, SECRET_NAME, StoreSecret};
+pub use summary::{ordered_keys, summarize_key};
 pub use validation::{ExportStatus, ExportValidation};
 pub use version::{ADVISORY, NeuVectorVersion};

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use serde_json::value::RawValue;
 
 use crate::Export;
-use crate::export::{USER_DEFINED, CRD_DEFINED, FEDERATED, cfg_type_of, parsed};
+use crate::export::{CRD_DEFINED, FEDERATED, USER_DEFINED, cfg_type_of, parsed};
 
 pub(crate) const NETWORK_RULES: &str = "policy/default/rule/";
 const NETWORK_LIST: &str = "policy/default/ziprules";
@@ -75,7 +75,11 @@ pub(crate) fn heads(export: &Export, list: &str) -> Vec<RuleListEntry> {
     let all = export.pairs.get(list).and_then(|text| serde_json::from_str(text).ok());
     let head = |text: &RawValue| {
         let value = parsed(text.get());
-        Some(RuleListEntry { id: value["id"].as_u64()?, maker: cfg_type_of(&value), text: text.get().to_owned() })
+        Some(RuleListEntry {
+            id: value["id"].as_u64()?,
+            maker: cfg_type_of(&value),
+            text: text.get().to_owned(),
+        })
     };
     Vec::<&RawValue>::into_iter(all.unwrap_or_default()).filter_map(head).collect()
 }
@@ -86,7 +90,11 @@ pub(crate) fn text(heads: &[RuleListEntry]) -> String {
 
 /// Returns the chosen rules that are missing from `live` or have moved relative to their neighbors
 /// in `past`.
-pub(crate) fn out_of_place(live: &[RuleListEntry], past: &[RuleListEntry], chosen: &BTreeSet<u64>) -> BTreeSet<u64> {
+pub(crate) fn out_of_place(
+    live: &[RuleListEntry],
+    past: &[RuleListEntry],
+    chosen: &BTreeSet<u64>,
+) -> BTreeSet<u64> {
     let places: HashMap<u64, usize> = live.iter().map(|head| head.id).zip(0..).collect();
     let mut next = usize::MAX;
     let mut before: Vec<usize> = Vec::with_capacity(past.len());
@@ -109,8 +117,13 @@ pub(crate) fn out_of_place(live: &[RuleListEntry], past: &[RuleListEntry], chose
 
 /// Returns the live list with each rule in `moved` placed after its predecessor in `past`. All
 /// other rules keep their order.
-pub(crate) fn merged(live: &[RuleListEntry], past: &[RuleListEntry], moved: &BTreeSet<u64>) -> Vec<RuleListEntry> {
-    let staying: Vec<&RuleListEntry> = live.iter().filter(|head| !moved.contains(&head.id)).collect();
+pub(crate) fn merged(
+    live: &[RuleListEntry],
+    past: &[RuleListEntry],
+    moved: &BTreeSet<u64>,
+) -> Vec<RuleListEntry> {
+    let staying: Vec<&RuleListEntry> =
+        live.iter().filter(|head| !moved.contains(&head.id)).collect();
     let places: HashMap<u64, usize> = staying.iter().map(|head| head.id).zip(0..).collect();
     // Rules without a predecessor go before their first remaining successor.
     let mut gap = past.iter().find_map(|head| places.get(&head.id)).copied().unwrap_or(0);

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::endpoint::{self, PER_GROUP};
 use crate::export::{CRD_DEFINED, FEDERATED, cfg_type_of};
-use crate::{Export, Header, KeyComparison, FieldDecryptor, ExportPair, rule_ids, order, sensor};
+use crate::{Export, ExportPair, FieldDecryptor, Header, KeyComparison, order, rule_ids, sensor};
 
 /// The reason why a key is included in a partial restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,7 +72,11 @@ impl PartialRestore {
     }
 
     /// Compares each restored key with its value in `found`.
-    pub fn compare_entries(&self, found: &Export, opener: &mut FieldDecryptor) -> Vec<KeyComparison> {
+    pub fn compare_entries(
+        &self,
+        found: &Export,
+        opener: &mut FieldDecryptor,
+    ) -> Vec<KeyComparison> {
         let mut misplaced = BTreeSet::new();
         for (list, ids) in by_list(self.pieces.iter()) {
             let [live, past] = [found, &self.wanted].map(|of| order::heads(of, &list));
@@ -147,14 +151,20 @@ impl PartialRestore {
 
     /// Returns the keys of `found` that are in the same order list as `piece` and are not in
     /// `before`.
-    pub fn new_keys_in_same_list<'e>(piece: &PartialRestoreEntry, before: &Export, found: &'e Export) -> Vec<&'e String> {
+    pub fn new_keys_in_same_list<'e>(
+        piece: &PartialRestoreEntry,
+        before: &Export,
+        found: &'e Export,
+    ) -> Vec<&'e String> {
         let list = |key: &str| order::list_of(key).map(|(list, _)| list);
         let new = found.pairs.keys().filter(|key| !before.pairs.contains_key(*key));
         new.filter(|key| list(key) == list(&piece.target)).collect()
     }
 }
 
-fn by_list<'p>(pieces: impl Iterator<Item = &'p PartialRestoreEntry>) -> BTreeMap<String, BTreeSet<u64>> {
+fn by_list<'p>(
+    pieces: impl Iterator<Item = &'p PartialRestoreEntry>,
+) -> BTreeMap<String, BTreeSet<u64>> {
     let mut lists = BTreeMap::<String, BTreeSet<u64>>::new();
     for (list, id) in pieces.filter_map(|piece| order::list_of(&piece.target)) {
         lists.entry(list).or_default().insert(id);

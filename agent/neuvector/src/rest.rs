@@ -6,12 +6,12 @@
 //! those calls can achieve.
 
 mod access;
-mod verify;
 mod group;
 mod profile;
 mod rule;
 #[cfg(test)]
 mod tests;
+mod verify;
 
 use serde_json::{Map, Value};
 
@@ -82,8 +82,8 @@ type Refusal = &'static str;
 ///
 /// The error is the reason why the REST API cannot restore the object.
 pub fn plan_calls(object: &RestObject<'_>) -> Result<RestCallPlan, &'static str> {
-    let kind =
-        RestObjectKind::of(object.key).ok_or("this kind of object can only be restored by an import")?;
+    let kind = RestObjectKind::of(object.key)
+        .ok_or("this kind of object can only be restored by an import")?;
     if !object.wanted.is_object() {
         return Err("its value in the backup is not a JSON object");
     }
@@ -113,8 +113,17 @@ pub fn plan_calls(object: &RestObject<'_>) -> Result<RestCallPlan, &'static str>
 pub fn restore_priority(key: &str) -> u8 {
     match RestObjectKind::of(key) {
         Some(RestObjectKind::Group(_)) => 0,
-        Some(RestObjectKind::Processes(_) | RestObjectKind::Files(_) | RestObjectKind::FileRule | RestObjectKind::Sensors { .. }) => 1,
-        Some(RestObjectKind::Network(_) | RestObjectKind::Admission { .. } | RestObjectKind::Response(_)) => 2,
+        Some(
+            RestObjectKind::Processes(_)
+            | RestObjectKind::Files(_)
+            | RestObjectKind::FileRule
+            | RestObjectKind::Sensors { .. },
+        ) => 1,
+        Some(
+            RestObjectKind::Network(_)
+            | RestObjectKind::Admission { .. }
+            | RestObjectKind::Response(_),
+        ) => 2,
         Some(RestObjectKind::Server(_) | RestObjectKind::Registry(_)) | None => 3,
     }
 }

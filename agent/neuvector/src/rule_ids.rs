@@ -100,7 +100,8 @@ pub(crate) fn renumbered(past: &Export, targets: &BTreeMap<String, String>) -> E
         lists.entry(list).or_default().insert(old, new);
     }
     for (list, ids) in lists {
-        let head = |head: RuleListEntry| ids.get(&head.id).map_or(head.clone(), |id| head.renumbered(*id));
+        let head =
+            |head: RuleListEntry| ids.get(&head.id).map_or(head.clone(), |id| head.renumbered(*id));
         let heads: Vec<RuleListEntry> = order::heads(past, &list).into_iter().map(head).collect();
         wanted.pairs.insert(list, order::text(&heads));
     }

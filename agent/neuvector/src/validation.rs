@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::{Export, EncryptedField, FieldDecryptor, FieldEncryption, FieldDecryptError};
+use crate::{EncryptedField, Export, FieldDecryptError, FieldDecryptor, FieldEncryption};
 
 /// The most severe validation result for an export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -45,7 +45,9 @@ impl ExportValidation {
     }
 
     /// Returns the fields that could not be decrypted.
-    pub fn undecryptable_fields(&self) -> impl Iterator<Item = (&EncryptedField, FieldDecryptError)> {
+    pub fn undecryptable_fields(
+        &self,
+    ) -> impl Iterator<Item = (&EncryptedField, FieldDecryptError)> {
         self.fields.iter().filter_map(|(field, shut)| Some((field, (*shut)?)))
     }
 
@@ -74,7 +76,9 @@ impl ExportValidation {
         let by_key = self.by_key();
         self.undecryptable_fields().any(|(_, shut)| match shut {
             FieldDecryptError::Wrapped | FieldDecryptError::Malformed => true,
-            FieldDecryptError::WrongKey(number) => by_key.get(&number).is_some_and(|(_, open)| *open > 0),
+            FieldDecryptError::WrongKey(number) => {
+                by_key.get(&number).is_some_and(|(_, open)| *open > 0)
+            }
             FieldDecryptError::KeyMissing(_) | FieldDecryptError::OtherBuild => false,
         })
     }

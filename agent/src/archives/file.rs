@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use agent_archive::{SnapshotBytes, ArchiveError, Snapshot};
+use agent_archive::{ArchiveError, Snapshot, SnapshotBytes};
 use proto::input_file::InputLimit;
 
 use super::Spool;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_archive::{SnapshotBytes, Product, Snapshot};
+use agent_archive::{Product, Snapshot, SnapshotBytes};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use proto::certificate_time;
 use proto_types::Code;
@@ -79,10 +79,7 @@ pub enum ServerError {
     Config(String),
     /// The server did not respond, or the response was incomplete.
     #[error("cannot reach {address}: {why}")]
-    Silent {
-        address: String,
-        why: String,
-    },
+    Silent { address: String, why: String },
     /// The server returned an error or an unexpected response.
     #[error("{address} returned HTTP {}: {words}", status.as_u16())]
     Refused {
@@ -199,7 +196,8 @@ impl ServerClient {
             .user_agent(concat!("strongroom/", env!("CARGO_PKG_VERSION")))
             .tls_danger_accept_invalid_certs(endpoint.is_unverified);
         if let Some(pem) = &endpoint.pin {
-            let pinned = super::tls_pinning::pinned_client_config(pem).ok_or_else(|| unusable("the certificate"))?;
+            let pinned = super::tls_pinning::pinned_client_config(pem)
+                .ok_or_else(|| unusable("the certificate"))?;
             client = client.tls_backend_preconfigured(pinned);
         } else if let Some(ca) = &endpoint.ca {
             let all =
@@ -217,7 +215,8 @@ impl ServerClient {
         if let Some(name) = endpoint.server_name.as_ref().filter(|_| base.scheme() == "https") {
             let (host, port) = (base.host_str().unwrap_or_default(), base.port_or_known_default());
             let found = tokio::net::lookup_host(format!("{host}:{}", port.unwrap_or(443))).await;
-            let found: Vec<SocketAddr> = found.map_err(|error| unreachable_error(endpoint, &error))?.collect();
+            let found: Vec<SocketAddr> =
+                found.map_err(|error| unreachable_error(endpoint, &error))?.collect();
             client = client.resolve_to_addrs(name, &found);
             if base.set_host(Some(name)).is_err() || base.domain().is_none() {
                 return Err(ServerError::Config(format!("{name:?} is not a valid hostname")));
@@ -232,7 +231,12 @@ impl ServerClient {
     }
 
     /// Builds a request to a path under `/v1/`. Each path segment is taken literally.
-    pub(crate) fn request(&self, method: Method, path: &str, token: Option<&Token>) -> ServerRequest<'_> {
+    pub(crate) fn request(
+        &self,
+        method: Method,
+        path: &str,
+        token: Option<&Token>,
+    ) -> ServerRequest<'_> {
         let request = self.request_at(method, &format!("/v1/{path}"));
         match (self.product, token) {
             (Some(Product::Vault), Some(token)) => request.header("x-vault-token", token),
@@ -281,8 +285,13 @@ impl ServerClient {
 
     async fn answer(&self, response: Response) -> Result<ServerResponse, ServerError> {
         let status = response.status();
-        let body = response.bytes().await.map_err(|error| unreachable_error(&self.endpoint, &error))?;
-        Ok(ServerResponse { address: self.address().to_owned(), status, body: Zeroizing::new(body.into()) })
+        let body =
+            response.bytes().await.map_err(|error| unreachable_error(&self.endpoint, &error))?;
+        Ok(ServerResponse {
+            address: self.address().to_owned(),
+            status,
+            body: Zeroizing::new(body.into()),
+        })
     }
 
     fn stalled(&self, what: &str, after: Duration) -> ServerError {
@@ -301,7 +310,10 @@ fn cause(error: &(dyn std::error::Error + 'static)) -> String {
     plain(&causes.last().map(ToString::to_string).unwrap_or_default())
 }
 
-fn unreachable_error(endpoint: &ServerEndpoint, error: &(dyn std::error::Error + 'static)) -> ServerError {
+fn unreachable_error(
+    endpoint: &ServerEndpoint,
+    error: &(dyn std::error::Error + 'static),
+) -> ServerError {
     ServerError::Silent { address: endpoint.address.clone(), why: cause(error) }
 }
 
@@ -401,7 +413,9 @@ impl ServerRequest<'_> {
             loop {
                 let chunk = timeout(stall, response.chunk()).await;
                 let chunk = chunk.map_err(|_| server.stalled("the download stalled", stall))?;
-                let Some(chunk) = chunk.map_err(|error| unreachable_error(&server.endpoint, &error))? else {
+                let Some(chunk) =
+                    chunk.map_err(|error| unreachable_error(&server.endpoint, &error))?
+                else {
                     return Ok(());
                 };
                 match timeout(stall, sender.send(chunk)).await {
@@ -432,6 +446,8 @@ impl ServerRequest<'_> {
                 Ok::<_, std::io::Error>((!chunk.is_empty()).then_some((chunk, from)))
             })
         });
-        Self { body: Some(Body::wrap_stream(chunks)), patience: UPLOAD_TIMEOUT, ..self }.send().await
+        Self { body: Some(Body::wrap_stream(chunks)), patience: UPLOAD_TIMEOUT, ..self }
+            .send()
+            .await
     }
 }

@@ -3,9 +3,10 @@
 use agent_archive::ArchiveError;
 use proto_types::Code;
 
-use super::{SnapshotAttemptError, ServerError};
+use super::{ServerError, SnapshotAttemptError};
 use crate::restore::{
-    RestoreAction, ItemDifference, ItemReport, OmissionReason, ItemOutcome, PlannedItemView, ConflictPolicy, RestoreError,
+    ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, OmissionReason, PlannedItemView,
+    RestoreAction, RestoreError,
 };
 
 /// The planned action for one item.
@@ -69,9 +70,13 @@ impl ServerPlanEntry {
     pub(crate) fn as_planned(&self) -> ItemReport {
         match self.action {
             RestoreAction::Create => self.report_with(ItemOutcome::Created, ""),
-            RestoreAction::Overwrite | RestoreAction::Adjust => self.report_with(ItemOutcome::Overwritten, ""),
+            RestoreAction::Overwrite | RestoreAction::Adjust => {
+                self.report_with(ItemOutcome::Overwritten, "")
+            }
             RestoreAction::Unchanged => self.report_with(ItemOutcome::Unchanged, ""),
-            RestoreAction::Skip | RestoreAction::Conflict => self.report_with(ItemOutcome::Skipped, &self.reason),
+            RestoreAction::Skip | RestoreAction::Conflict => {
+                self.report_with(ItemOutcome::Skipped, &self.reason)
+            }
             RestoreAction::Refused => self.report_with(ItemOutcome::Failed, &self.reason),
         }
     }

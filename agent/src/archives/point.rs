@@ -11,11 +11,12 @@ use proto_types::Code;
 use zeroize::Zeroizing;
 
 use super::snapshot_source::file_of;
-use super::{SnapshotOrigin, ServerError, Spool, TOKEN, Token, blocking, refusal, token_of};
+use super::{ServerError, SnapshotOrigin, Spool, TOKEN, Token, blocking, refusal, token_of};
 use crate::opened::OpenedPoint;
 use crate::progress::Progress;
 use crate::restore::{
-    RestoreItemSelection, TargetFit, SafetyCopy, RestoreOptions, RestoreError, SafetyFile, read_pieces, contents, qualified_path,
+    RestoreError, RestoreItemSelection, RestoreOptions, SafetyCopy, SafetyFile, TargetFit,
+    contents, qualified_path, read_pieces,
 };
 use crate::sources::{Source, list_all};
 
@@ -24,7 +25,11 @@ const CHUNKS_PER_BATCH: usize = 16;
 
 /// Returns `Fit::Home` if the item is a source root whose origin satisfies `is_home`.
 pub(crate) fn fit(item: &Item, is_home: fn(&SnapshotOrigin) -> bool) -> TargetFit {
-    if SnapshotOrigin::of(item).is_some_and(|origin| is_home(&origin)) { TargetFit::Home } else { TargetFit::Never }
+    if SnapshotOrigin::of(item).is_some_and(|origin| is_home(&origin)) {
+        TargetFit::Home
+    } else {
+        TargetFit::Never
+    }
 }
 
 /// One snapshot source within a backup.
@@ -43,7 +48,8 @@ impl<'p> BackedUpSource<'p> {
         is_home: fn(&SnapshotOrigin) -> bool,
     ) -> Result<Self, RestoreError> {
         let items = point.manifest().items.iter().filter(|item| request.choice.matches_name(item));
-        let roots = items.filter_map(|item| Some((item, SnapshotOrigin::of(item).filter(is_home)?)));
+        let roots =
+            items.filter_map(|item| Some((item, SnapshotOrigin::of(item).filter(is_home)?)));
         match <[_; 1]>::try_from(roots.collect::<Vec<_>>()) {
             Ok([(root, origin)]) => Ok(Self { point, origin, request, root }),
             Err(roots) if roots.is_empty() => Err(RestoreError::NothingMatches),
@@ -64,7 +70,8 @@ impl<'p> BackedUpSource<'p> {
     /// Returns a predicate that tests whether a path in the snapshot is selected.
     pub(crate) fn path_filter(&self) -> impl Fn(&[u8]) -> bool + Send + use<> {
         let RestoreItemSelection { include, exclude, .. } = self.request.choice.clone();
-        let source = (self.point.manifest().proofs.len() > 1).then(|| qualified_path(self.root, true));
+        let source =
+            (self.point.manifest().proofs.len() > 1).then(|| qualified_path(self.root, true));
         move |path| {
             let among = source.as_ref().map(|source| [source, &b"/"[..], path].concat());
             let [is_in, is_out] = [&include, &exclude].map(|patterns| {

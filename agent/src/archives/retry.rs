@@ -8,7 +8,7 @@ use proto_types::Code;
 
 use super::ServerError;
 use crate::progress::{NoProgress, Progress};
-use crate::sources::{SourceOpenContext, SourceError, SourceTable, SourceIssue};
+use crate::sources::{SourceError, SourceIssue, SourceOpenContext, SourceTable};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const ATTEMPTS_MAX: u32 = 4;
@@ -84,7 +84,11 @@ pub(crate) struct SnapshotRetryPolicy {
 
 impl SnapshotRetryPolicy {
     /// Validates the timeouts from a source's config table and applies the defaults.
-    pub(crate) fn checked(wait: Option<u64>, stall: Option<u64>, table: &mut SourceTable<'_>) -> Self {
+    pub(crate) fn checked(
+        wait: Option<u64>,
+        stall: Option<u64>,
+        table: &mut SourceTable<'_>,
+    ) -> Self {
         let (wait, stall) = (wait.unwrap_or(120), stall.unwrap_or(10));
         for (key, seconds, least) in [("wait_seconds", wait, 0), ("stall_seconds", stall, 1)] {
             if !(least..=SECONDS_MAX).contains(&seconds) {

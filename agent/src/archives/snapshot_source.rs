@@ -9,8 +9,9 @@ use zeroize::Zeroizing;
 
 use super::SnapshotOrigin;
 use crate::sources::{
-    EntryAttributes, EntryMetadata, Entry, InMemoryContent, SourceItemType, SourceListing, ItemNameQuery, PieceData, StorageClass, ReadError, EntryReader,
-    Source, SourceError, SourceIssue, SourceIssues, EntryVersion,
+    Entry, EntryAttributes, EntryMetadata, EntryReader, EntryVersion, InMemoryContent,
+    ItemNameQuery, PieceData, ReadError, Source, SourceError, SourceIssue, SourceIssues,
+    SourceItemType, SourceListing, StorageClass,
 };
 
 /// Item name of the keys that decrypt the snapshot or that its servers need.
@@ -24,7 +25,8 @@ const OF: &str = "of";
 pub(super) const ORIGIN: &str = "origin";
 
 /// Describes the items that represent snapshot entries.
-pub(crate) const ITEMS: SourceItemType = SourceItemType { kind: ItemKind::Record, is_called: matches_name };
+pub(crate) const ITEMS: SourceItemType =
+    SourceItemType { kind: ItemKind::Record, is_called: matches_name };
 
 fn matches_name(path: &[u8], name: ItemNameQuery<'_>) -> bool {
     name.namespaces.is_empty() && (path == name.text.as_bytes() || name.pattern.matches(path))
@@ -87,8 +89,12 @@ pub(crate) struct SnapshotSource {
 impl SnapshotSource {
     /// Creates a source with only the root record.
     pub(crate) fn new(name: &str, origin: &SnapshotOrigin, about: String) -> Self {
-        let root =
-            SnapshotItemContent::Record(SnapshotEntryRecord { of: None, about, mark: ContentFingerprint::default(), modified_ms: None });
+        let root = SnapshotItemContent::Record(SnapshotEntryRecord {
+            of: None,
+            about,
+            mark: ContentFingerprint::default(),
+            modified_ms: None,
+        });
         Self {
             name: name.to_owned(),
             origin: serde_json::to_vec(origin).unwrap_or_default(),
@@ -99,8 +105,10 @@ impl SnapshotSource {
     }
 
     pub(crate) fn add_snapshot(&mut self, snapshot: Snapshot) {
-        self.contents
-            .insert(file_of(snapshot.product).into(), SnapshotItemContent::Snapshot(Box::new(snapshot)));
+        self.contents.insert(
+            file_of(snapshot.product).into(),
+            SnapshotItemContent::Snapshot(Box::new(snapshot)),
+        );
     }
 
     /// Adds a file that is stored in the key bundle.
@@ -166,9 +174,12 @@ impl Source for SnapshotSource {
                     let place = if is_clear { StorageClass::Secret } else { StorageClass::Config };
                     (ItemKind::File, snapshot.archive.meta.size, place, EntryMetadata::of(None))
                 }
-                SnapshotItemContent::Key(bytes) => {
-                    (ItemKind::File, bytes.len() as u64, StorageClass::KeyBundle, EntryMetadata::of(None))
-                }
+                SnapshotItemContent::Key(bytes) => (
+                    ItemKind::File,
+                    bytes.len() as u64,
+                    StorageClass::KeyBundle,
+                    EntryMetadata::of(None),
+                ),
                 SnapshotItemContent::Record(record) => {
                     (ItemKind::Record, 0, StorageClass::Config, self.end(path, record))
                 }
@@ -176,7 +187,8 @@ impl Source for SnapshotSource {
             let EntryMetadata { attributes, version, .. } = end;
             found(Entry { path: path.clone(), kind, size, attributes, version, place, bond: None });
         }
-        let mut listing = SourceListing { troubles: self.troubles.clone(), ..SourceListing::default() };
+        let mut listing =
+            SourceListing { troubles: self.troubles.clone(), ..SourceListing::default() };
         if self.keys_stay {
             listing.unknown.add(KEYS.into());
         }
@@ -187,8 +199,12 @@ impl Source for SnapshotSource {
     /// the wrong keys.
     fn read(&self, entry: &Entry) -> Result<Box<dyn EntryReader + '_>, ReadError> {
         Ok(match self.contents.get(&entry.path).ok_or(ReadError::OutOfReach)? {
-            SnapshotItemContent::Snapshot(snapshot) => Box::new(snapshot.chunks().map_err(spool_read_error)?),
-            SnapshotItemContent::Key(bytes) => Box::new(InMemoryContent::new(bytes.clone(), EntryMetadata::of(None))),
+            SnapshotItemContent::Snapshot(snapshot) => {
+                Box::new(snapshot.chunks().map_err(spool_read_error)?)
+            }
+            SnapshotItemContent::Key(bytes) => {
+                Box::new(InMemoryContent::new(bytes.clone(), EntryMetadata::of(None)))
+            }
             SnapshotItemContent::Record(record) => {
                 Box::new(InMemoryContent::new(Zeroizing::default(), self.end(&entry.path, record)))
             }

@@ -74,7 +74,10 @@ impl TlsFiles {
 
     /// Returns `endpoint` with these settings applied. The files are read on every call, because
     /// they may be renewed.
-    pub(crate) fn apply_to(&self, mut endpoint: ServerEndpoint) -> Result<ServerEndpoint, ServerError> {
+    pub(crate) fn apply_to(
+        &self,
+        mut endpoint: ServerEndpoint,
+    ) -> Result<ServerEndpoint, ServerError> {
         if let Some(ca) = &self.ca {
             (endpoint.ca, endpoint.is_unverified) =
                 (Some(read(InputLimit::PEM, ca)?.to_string()), false);

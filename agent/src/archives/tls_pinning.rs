@@ -20,7 +20,8 @@ struct PinnedCertVerifier {
 pub(super) fn pinned_client_config(pem: &str) -> Option<ClientConfig> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     let provider = Arc::new(crypto::ring::default_provider());
-    let pin = PinnedCertVerifier { certificate, algorithms: provider.signature_verification_algorithms };
+    let pin =
+        PinnedCertVerifier { certificate, algorithms: provider.signature_verification_algorithms };
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder.with_safe_default_protocol_versions().ok()?.dangerous();
     Some(builder.with_custom_certificate_verifier(Arc::new(pin)).with_no_client_auth())

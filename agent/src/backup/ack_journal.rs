@@ -161,8 +161,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn burst_writes_first_immediately_and_last_on_close()
-    {
+    async fn burst_writes_first_immediately_and_last_on_close() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("head.json");
         let on_disk = || {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use bundle::{Item, ItemKey, ItemKind, BlobLocation, Piece};
+use bundle::{BlobLocation, Item, ItemKey, ItemKind, Piece};
 use proto_types::BundleId;
 
 use super::changes::{ItemListChanges, retain_by_index};
@@ -12,7 +12,10 @@ use super::findings::was_read;
 use super::item_collector::{self, ItemCollector};
 use super::previous::PreviousBackup;
 use super::seal::SealOutput;
-use crate::sources::{EntryAttributes, AtomicGroup, Entry, StorageClass, SourceIssue, SourceIssues, UnknownPaths, EntryVersion, ancestors};
+use crate::sources::{
+    AtomicGroup, Entry, EntryAttributes, EntryVersion, SourceIssue, SourceIssues, StorageClass,
+    UnknownPaths, ancestors,
+};
 
 /// Maximum number of bundles retained for items that could not be listed. The same limit applies
 /// separately to items that were listed but could not be read.
@@ -55,7 +58,10 @@ impl EntryDisposition {
     fn last(&self) -> Option<u32> {
         match self {
             Self::Same { item, .. } | Self::Carried { item } => Some(*item),
-            Self::Read { last: PreviousItemMatch::Alike(item) | PreviousItemMatch::Other(item), .. } => Some(*item),
+            Self::Read {
+                last: PreviousItemMatch::Alike(item) | PreviousItemMatch::Other(item),
+                ..
+            } => Some(*item),
             Self::Read { last: PreviousItemMatch::Nothing, .. } => None,
         }
     }
@@ -289,7 +295,8 @@ fn entry_of(item: &Item, version: Option<EntryVersion>) -> Entry {
 /// Returns whether nothing needs to be read and nothing was deleted.
 pub(crate) fn is_unchanged(surveys: &[SourceSurvey], previous: &PreviousBackup) -> bool {
     let mut fates = surveys.iter().flat_map(|survey| &survey.fates);
-    fates.all(|fate| !matches!(fate, EntryDisposition::Read { .. })) && is_probably_unchanged(surveys, previous)
+    fates.all(|fate| !matches!(fate, EntryDisposition::Read { .. }))
+        && is_probably_unchanged(surveys, previous)
 }
 
 /// Returns whether everything appears to match the previous backup, without reading it.
@@ -301,11 +308,17 @@ pub(crate) fn is_probably_unchanged(surveys: &[SourceSurvey], previous: &Previou
 }
 
 /// Returns the number of key bundle bytes used by items that are not reread.
-pub(crate) fn kept_secret_bytes(surveys: &[SourceSurvey], previous: Option<&PreviousBackup>) -> u64 {
+pub(crate) fn kept_secret_bytes(
+    surveys: &[SourceSurvey],
+    previous: Option<&PreviousBackup>,
+) -> u64 {
     let fates = surveys.iter().flat_map(|survey| &survey.fates);
-    let kept = fates.filter(|fate| !matches!(fate, EntryDisposition::Read { .. })).filter_map(EntryDisposition::last);
+    let kept = fates
+        .filter(|fate| !matches!(fate, EntryDisposition::Read { .. }))
+        .filter_map(EntryDisposition::last);
     let pieces = kept.flat_map(|item| &items_of(previous)[item as usize].content);
-    let is_secret = |piece: &&Piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. });
+    let is_secret =
+        |piece: &&Piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. });
     pieces.filter(is_secret).map(Piece::plain_len).sum()
 }
 
@@ -320,7 +333,9 @@ pub(crate) fn delta_items(surveys: &[SourceSurvey], previous: &PreviousBackup) -
         for fate in &survey.fates {
             let (place, is_fresh) = match (fate.alike(), fate) {
                 (Some(item), _) => (Some(item), false),
-                (None, EntryDisposition::Read { last: PreviousItemMatch::Other(item), .. }) => (Some(*item as usize), true),
+                (None, EntryDisposition::Read { last: PreviousItemMatch::Other(item), .. }) => {
+                    (Some(*item as usize), true)
+                }
                 (None, _) => (None, true),
             };
             if let Some(stays) = place.and_then(|item| stays.get_mut(item)) {
@@ -437,7 +452,9 @@ impl ChangesBuilder<'_> {
                     }
                     harvest.versions[place] = version;
                 }
-                (EntryDisposition::Same { item, .. }, None) => self.keep_item(*item, self.hint(*item)),
+                (EntryDisposition::Same { item, .. }, None) => {
+                    self.keep_item(*item, self.hint(*item))
+                }
                 (EntryDisposition::Carried { item }, None) if survey.is_as_last => {
                     self.keep_item(*item, self.hint(*item));
                 }
@@ -494,7 +511,8 @@ impl ChangesBuilder<'_> {
 /// the numbers of those entries.
 fn incomplete_groups(survey: &SourceSurvey, missed: &[u32]) -> HashSet<AtomicGroup> {
     let reads = survey.fates.iter().filter(|fate| matches!(fate, EntryDisposition::Read { .. }));
-    let missed = reads.zip(item_collector::item_indexes(missed)).filter(|(_, place)| place.is_none());
+    let missed =
+        reads.zip(item_collector::item_indexes(missed)).filter(|(_, place)| place.is_none());
     missed.filter_map(|(fate, _)| fate.bond()).collect()
 }
 

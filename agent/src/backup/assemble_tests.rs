@@ -1,4 +1,4 @@
-use bundle::{FileTime, ManifestForm, Keyring, Manifest, SigningKey, ManifestTotals, Xattr};
+use bundle::{FileTime, Keyring, Manifest, ManifestForm, ManifestTotals, SigningKey, Xattr};
 use proto_types::env::SystemRandom;
 use proto_types::{DekId, LogTime, Sequence};
 use std::sync::Arc;
@@ -27,8 +27,12 @@ fn entry(path: &str) -> Entry {
 
 fn item(path: &str, bundle: BundleId, blob: u8) -> Item {
     let id = bundle::BlobId::from_bytes([blob; 32]);
-    let location =
-        BlobLocation::Config { bundle, dek: DekId::ZERO, offset: 16 + u64::from(blob), sealed_len: 84 };
+    let location = BlobLocation::Config {
+        bundle,
+        dek: DekId::ZERO,
+        offset: 16 + u64::from(blob),
+        sealed_len: 84,
+    };
     Item {
         key: ItemKey { source: "directory".into(), path: path.into() },
         kind: ItemKind::File,
@@ -66,7 +70,8 @@ fn previous(base: Vec<Item>, current: Vec<Item>) -> PreviousBackup {
     PreviousBackup {
         head,
         keyring: Arc::new(keyring),
-        base: BaseManifest::of(A, base.sequence, None, base.items.iter()).before(&delta, &base.items),
+        base: BaseManifest::of(A, base.sequence, None, base.items.iter())
+            .before(&delta, &base.items),
         hints,
         current,
         needs: BTreeSet::new(),
@@ -229,7 +234,10 @@ fn simulate_read(survey: &mut SourceSurvey, is_read: impl Fn(&Entry) -> bool) ->
 }
 
 /// Returns the new backup's items and their cached versions.
-fn list(changes: ItemListChanges, last: Option<&PreviousBackup>) -> (Vec<Item>, Vec<Option<EntryVersion>>) {
+fn list(
+    changes: ItemListChanges,
+    last: Option<&PreviousBackup>,
+) -> (Vec<Item>, Vec<Option<EntryVersion>>) {
     let mut list = last.map(|last| (last.current.items.clone(), last.hints.clone()));
     let (items, hints) = list.get_or_insert_default();
     changes.apply(items, hints);

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bundle::{ManifestForm, Item, ItemKey, Manifest, ManifestError, Piece, SourceMetadata};
+use bundle::{Item, ItemKey, Manifest, ManifestError, ManifestForm, Piece, SourceMetadata};
 use proto_types::{BundleId, DekId, Sequence};
 
 use super::changes::ItemListChanges;

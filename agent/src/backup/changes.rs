@@ -54,7 +54,11 @@ impl ItemListChanges {
         let stay = self.hints.iter().map(|(place, hint)| (&last[*place as usize].key, *hint));
         let new = self.items.iter().map(|item| &item.key).zip(self.versions.iter().copied());
         let mut notes = Vec::with_capacity(self.gone.len() + self.hints.len() + self.items.len());
-        notes.extend(gone.chain(stay).chain(new).map(|(key, hint)| (version_cache::item_name_hash(key), hint)));
+        notes.extend(
+            gone.chain(stay)
+                .chain(new)
+                .map(|(key, hint)| (version_cache::item_name_hash(key), hint)),
+        );
         notes
     }
 

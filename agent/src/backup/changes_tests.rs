@@ -1,4 +1,4 @@
-use bundle::{FileTime, ManifestForm, ItemKind, Manifest, ManifestTotals};
+use bundle::{FileTime, ItemKind, Manifest, ManifestForm, ManifestTotals};
 use proto_types::Sequence;
 
 use super::*;
@@ -81,8 +81,10 @@ fn changes_transform_any_list_into_any_other() {
 #[test]
 fn changes_produce_version_cache_updates() {
     let last = [item(b'a', 1), item(b'b', 1), item(b'c', 1)];
-    let changes =
-        ItemListChanges { hints: vec![(0, None)], ..changes(&last, &[item(b'a', 1), item(b'b', 2)]) };
+    let changes = ItemListChanges {
+        hints: vec![(0, None)],
+        ..changes(&last, &[item(b'a', 1), item(b'b', 2)])
+    };
     let name = |place: usize| version_cache::item_name_hash(&last[place].key);
     let expected =
         [(name(1), None), (name(2), None), (name(0), None), (name(1), hint(&item(b'b', 2)))];

@@ -16,13 +16,13 @@ use proto_types::{BundleId, Code, PointStatement, Sequence};
 
 use super::BackupError;
 use super::changes::ItemListChanges;
+use super::confirmation::CommittedBackup;
 use super::files::{self, PreparedBackup};
 use super::findings::SourceIssueCounts;
-use super::version_cache::ItemNameHash;
 use super::loss::{CommittedChange, ItemDiff};
 use super::previous::PreviousBackup;
-use super::run::{CacheUpdate, BackupRunOutcome, BackupRun};
-use super::confirmation::CommittedBackup;
+use super::run::{BackupRun, BackupRunOutcome, CacheUpdate};
+use super::version_cache::ItemNameHash;
 use crate::home::AgentHome;
 use crate::progress::{Phase, Progress, ProgressEvent};
 use crate::sources::EntryVersion;
@@ -134,7 +134,11 @@ impl BackupRun<'_> {
     }
 
     /// Renews the lease until the future is dropped. Returns only on a non-retryable error.
-    async fn renew_lease_loop(&self, lease: &AgentUploadLease, renew_every: Duration) -> BackupError {
+    async fn renew_lease_loop(
+        &self,
+        lease: &AgentUploadLease,
+        renew_every: Duration,
+    ) -> BackupError {
         loop {
             tokio::time::sleep(renew_every).await;
             let request = v1::RenewUploadRequest {

@@ -44,7 +44,8 @@ impl SourceConfigDigests {
     pub(super) fn load(directory: &Path, sources: &[SourceConfig]) -> Self {
         let path = crate::state_files::versioned_path(directory, FILE, VERSION);
         let noted = std::fs::read(&path).ok();
-        let noted = noted.and_then(|bytes| serde_json::from_slice::<SavedConfigDigests>(&bytes).ok());
+        let noted =
+            noted.and_then(|bytes| serde_json::from_slice::<SavedConfigDigests>(&bytes).ok());
         let noted = noted.filter(|notes| notes.version == VERSION).map(|notes| notes.sources);
         let now = sources.iter().map(|source| (source.name.clone(), digest(source)));
         let now: Digests = now.collect();
@@ -155,8 +156,12 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let two = "[[sources]]\nkind = \"directory\"\nname = \"a\"\npath = \"/a\"\n\
                    [[sources]]\nkind = \"directory\"\nname = \"b\"\npath = \"/b\"\n";
-        assert!(!SourceConfigDigests::load(temp.path(), &sources(two)).are_changed(), "nobody took notes");
-        let none = serde_json::to_vec(&SavedConfigDigests { version: VERSION, sources: Digests::new() });
+        assert!(
+            !SourceConfigDigests::load(temp.path(), &sources(two)).are_changed(),
+            "nobody took notes"
+        );
+        let none =
+            serde_json::to_vec(&SavedConfigDigests { version: VERSION, sources: Digests::new() });
         std::fs::write(temp.path().join(FILE), none.unwrap()).unwrap();
         let mut tables = SourceConfigDigests::load(temp.path(), &sources(two));
         let proof = |source: &str, state| Proof { source: source.to_owned(), state };

@@ -61,7 +61,9 @@ enum ConfirmationVerdict {
 
 /// Evaluates the responses. The first one is the acknowledgement.
 fn evaluate_responses(words: &[ConfirmationResponse]) -> ConfirmationVerdict {
-    let count = |is_meant: fn(&ConfirmationResponse) -> bool| words.iter().filter(|word| is_meant(word)).count();
+    let count = |is_meant: fn(&ConfirmationResponse) -> bool| {
+        words.iter().filter(|word| is_meant(word)).count()
+    };
     let (have, given_have) = (count(|word| word.has_it), count(|w| w.is_given && w.has_it));
     let (lack, given_lack) = (count(|word| !word.has_it), count(|w| w.is_given && !w.has_it));
     if given_have >= 2 {
@@ -140,7 +142,11 @@ impl Engine {
     /// Checks with other coordinators that the backup acknowledged at `by` exists.
     ///
     /// On [`BackupError::Denied`], the client has switched to the coordinator that denied it.
-    pub(super) async fn confirm(&self, point: &CommittedBackup, by: &str) -> Result<(), BackupError> {
+    pub(super) async fn confirm(
+        &self,
+        point: &CommittedBackup,
+        by: &str,
+    ) -> Result<(), BackupError> {
         let words = self.collect_responses(point, by).await;
         let verdict = evaluate_responses(&words);
         let mut known = self.opinions.lock();
@@ -154,7 +160,9 @@ impl Engine {
             tracing::error!(event = "point_disputed", %sequence, by, against, ?verdict);
             let outcome = match verdict {
                 ConfirmationVerdict::Denied => "the agent rejected the acknowledgment",
-                ConfirmationVerdict::Confirmed | ConfirmationVerdict::Unconfirmed => "a third coordinator confirmed it",
+                ConfirmationVerdict::Confirmed | ConfirmationVerdict::Unconfirmed => {
+                    "a third coordinator confirmed it"
+                }
             };
             known.dispute = Some(format!(
                 "the coordinator at {by} acknowledged backup {sequence}, but the coordinator at \
@@ -200,28 +208,43 @@ impl Engine {
 
     /// Returns the acknowledgement and the other coordinators' responses. Stops once the backup is
     /// confirmed, all have responded, or the timeout expires.
-    async fn collect_responses(&self, point: &CommittedBackup, by: &str) -> Vec<ConfirmationResponse> {
+    async fn collect_responses(
+        &self,
+        point: &CommittedBackup,
+        by: &str,
+    ) -> Vec<ConfirmationResponse> {
         let (given, now) = (self.client.configured_addresses(), self.env.clock.elapsed_millis());
-        let word =
-            |address: String, has_it| ConfirmationResponse { is_given: given.contains(&address), address, has_it };
+        let word = |address: String, has_it| ConfirmationResponse {
+            is_given: given.contains(&address),
+            address,
+            has_it,
+        };
         let mut words = vec![word(by.to_owned(), true)];
         let (witness, is_hurried) = {
             let known = self.opinions.lock();
             (known.witness.clone(), now < known.hurried_until)
         };
         let mut unasked = VecDeque::new();
-        for address in witness.into_iter().chain(given.clone()).chain(self.client.discovered_addresses()) {
+        for address in
+            witness.into_iter().chain(given.clone()).chain(self.client.discovered_addresses())
+        {
             if address != by && !unasked.contains(&address) {
                 unasked.push_back(address);
             }
         }
         let is_patient = !is_hurried && unasked.iter().any(|address| given.contains(address));
-        let mut over =
-            std::pin::pin!(tokio::time::sleep(if is_patient { CONFIRM_TIMEOUT } else { SHORT_CONFIRM_TIMEOUT }));
+        let mut over = std::pin::pin!(tokio::time::sleep(if is_patient {
+            CONFIRM_TIMEOUT
+        } else {
+            SHORT_CONFIRM_TIMEOUT
+        }));
         let mut asked = FuturesUnordered::new();
         while evaluate_responses(&words) != ConfirmationVerdict::Confirmed {
             asked.extend(unasked.pop_front().map(|address| async move {
-                (query_coordinator(&self.client, &address, &self.config.cluster, point).await, address)
+                (
+                    query_coordinator(&self.client, &address, &self.config.cluster, point).await,
+                    address,
+                )
             }));
             tokio::select! {
                 biased;
@@ -290,7 +313,11 @@ mod tests {
                 is_given: letter.is_uppercase(),
                 has_it: letter.eq_ignore_ascii_case(&'y'),
             };
-            assert_eq!(evaluate_responses(&said.chars().map(word).collect::<Vec<_>>()), expected, "{said}");
+            assert_eq!(
+                evaluate_responses(&said.chars().map(word).collect::<Vec<_>>()),
+                expected,
+                "{said}"
+            );
         }
     }
 }

@@ -139,13 +139,15 @@ impl EmptiedSourceDetector {
     pub(super) fn load(directory: &Path, sources: &[SourceConfig]) -> Self {
         let path = crate::state_files::versioned_path(directory, FILE, VERSION);
         let read = std::fs::read(&path).ok();
-        let notes = read.and_then(|bytes| serde_json::from_slice::<EmptiedSourceState>(&bytes).ok());
+        let notes =
+            read.and_then(|bytes| serde_json::from_slice::<EmptiedSourceState>(&bytes).ok());
         let notes = notes.filter(|notes| notes.version == VERSION).unwrap_or_default();
         let notes = EmptiedSourceState { version: VERSION, ..notes };
         let mut seen = BTreeMap::new();
         // Older agents that did not count bytes also did not report sources that were always empty.
-        let is_told =
-            |of: &str| notes.newest.iter().any(|(s, part, _)| s == of && *part == SourcePart::Bytes);
+        let is_told = |of: &str| {
+            notes.newest.iter().any(|(s, part, _)| s == of && *part == SourcePart::Bytes)
+        };
         for (source, part, items) in notes.newest.clone() {
             if items == 0 && part == SourcePart::Whole && !is_told(&source) {
                 continue;
@@ -219,12 +221,20 @@ impl EmptiedSourceDetector {
                 if census.partial.contains(source) {
                     continue;
                 }
-                self.record_loss(key, ItemCountSample { point, at_millis: now, items: 0 }, 0, Vec::new());
+                self.record_loss(
+                    key,
+                    ItemCountSample { point, at_millis: now, items: 0 },
+                    0,
+                    Vec::new(),
+                );
             }
             let gone = match part {
                 SourcePart::Whole => self.census.replaced(source, &census, manifest),
                 SourcePart::Bytes => self.census.truncated_files(source, manifest),
-                SourcePart::Keys | SourcePart::Top(_) | SourcePart::Dropped | SourcePart::Cluster => Vec::new(),
+                SourcePart::Keys
+                | SourcePart::Top(_)
+                | SourcePart::Dropped
+                | SourcePart::Cluster => Vec::new(),
             };
             let seen = self.seen.entry(key.clone()).or_default();
             if *part == SourcePart::Keys && self.census.is_reclassified(source, manifest) {
@@ -249,7 +259,8 @@ impl EmptiedSourceDetector {
         let is_in_config =
             |source: &str| census.counts.contains_key(&(source.to_owned(), SourcePart::Whole));
         let dropped = self.seen.iter().filter_map(|((source, part), seen)| {
-            let last = *seen.last().filter(|_| *part == SourcePart::Whole && !is_in_config(source))?;
+            let last =
+                *seen.last().filter(|_| *part == SourcePart::Whole && !is_in_config(source))?;
             let mut losses = self.notes.losses.iter();
             let was_emptied = losses.any(|l| l.source == *source && l.part == *part && l.held > 0);
             (last.items > 0 || was_emptied).then(|| (source.clone(), last))
@@ -259,11 +270,13 @@ impl EmptiedSourceDetector {
         }
         self.seen
             .retain(|key, _| census.counts.contains_key(key) || census.failed.contains(&key.0));
-        let left = |loss: &ContentLoss| census.counts.get(&(loss.source.clone(), loss.part.clone()));
+        let left =
+            |loss: &ContentLoss| census.counts.get(&(loss.source.clone(), loss.part.clone()));
         let stands = |loss: &ContentLoss| {
             let is_failed = census.failed.contains(&loss.source);
             let is_dropped = loss.part == SourcePart::Dropped && !is_in_config(&loss.source);
-            let is_elsewhere = loss.part == SourcePart::Cluster && loss.persists(0, &census, manifest);
+            let is_elsewhere =
+                loss.part == SourcePart::Cluster && loss.persists(0, &census, manifest);
             is_failed
                 || is_dropped
                 || is_elsewhere
@@ -287,10 +300,13 @@ impl EmptiedSourceDetector {
             let whole = (source.clone(), SourcePart::Whole);
             let last = self.seen.get(&whole).and_then(|seen| seen.last().copied());
             let is_back = |loss: &ContentLoss| {
-                loss.source == *source && loss.part == SourcePart::Cluster && loss.gone.contains(cluster)
+                loss.source == *source
+                    && loss.part == SourcePart::Cluster
+                    && loss.gone.contains(cluster)
             };
             if !self.notes.losses.iter().any(is_back) {
-                let before_it = ItemCountSample { point: point.saturating_sub(1), at_millis: now, items: 1 };
+                let before_it =
+                    ItemCountSample { point: point.saturating_sub(1), at_millis: now, items: 1 };
                 let left = census.counts.get(&whole).copied().unwrap_or(0);
                 let part = (source.clone(), SourcePart::Cluster);
                 self.record_loss(&part, last.unwrap_or(before_it), left, vec![before]);
@@ -339,7 +355,8 @@ impl EmptiedSourceDetector {
             _ => (point, held, until_ms),
         };
         let ended = before.iter().filter(|loss| loss.part != *part).map(ContentLoss::key).collect();
-        let names = gone.iter().map(|path| SourcePart::Top(path.clone()).shown()).collect::<Vec<_>>();
+        let names =
+            gone.iter().map(|path| SourcePart::Top(path.clone()).shown()).collect::<Vec<_>>();
         match held {
             _ if *part == SourcePart::Cluster => {
                 tracing::warn!(source, point, "source now points to a different cluster");
@@ -456,7 +473,9 @@ fn finding(losses: &[&ContentLoss]) -> Option<v1::Finding> {
                 "the source now points to a different cluster; last point of the first one: {points}"
             )
         }
-        SourcePart::Whole if held == 0 => format!("the source has been empty since backup {points}"),
+        SourcePart::Whole if held == 0 => {
+            format!("the source has been empty since backup {points}")
+        }
         SourcePart::Whole if left > 0 && !first.gone.is_empty() => format!(
             "the source lost all of its {} and now has {}; last full point: {points}",
             count(held, "item"),
@@ -535,7 +554,8 @@ impl Engine {
             self.emptied.notes.losses.iter_mut().for_each(|loss| loss.told = true);
         }
         // A namespace that is being deleted is briefly empty, which does not justify a hold.
-        let is_first = |loss: &ContentLoss| loss.until_ms == 0 && !matches!(loss.part, SourcePart::Top(_));
+        let is_first =
+            |loss: &ContentLoss| loss.until_ms == 0 && !matches!(loss.part, SourcePart::Top(_));
         let is_due = |loss: &&ContentLoss| {
             let left = loss.until_ms.saturating_sub(now);
             loss.held > 0 && left < HOLD_LEFT_MILLIS && (is_known || is_first(loss))

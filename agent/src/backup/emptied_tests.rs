@@ -1,5 +1,6 @@
 use bundle::{
-    BlobId, FileTime, ManifestForm, Item, ItemKey, ItemKind, BlobLocation, Piece, Proof, ProofState, ManifestTotals,
+    BlobId, BlobLocation, FileTime, Item, ItemKey, ItemKind, ManifestForm, ManifestTotals, Piece,
+    Proof, ProofState,
 };
 use proto::v1::Severity;
 
@@ -136,7 +137,8 @@ fn emptied_finding_is_raised_until_content_returns() {
             say("the source had 26 items and now has 6; last full point: 1"),
         ),
     ] {
-        let messages: Vec<String> = findings_after(&points).into_iter().map(|(_, message)| message).collect();
+        let messages: Vec<String> =
+            findings_after(&points).into_iter().map(|(_, message)| message).collect();
         assert_eq!(messages, expected, "{points:?}");
     }
 }
@@ -147,8 +149,9 @@ fn emptied_is_not_reported_for_replaced_cluster() {
     let others = (0..20).map(|n| format!("core/ConfigMap/other/{n}")).collect::<Vec<_>>();
     let first: Vec<&str> = others.iter().map(String::as_str).chain([one]).collect();
     let second = vec!["core/ConfigMap/shop/a", two];
-    let told =
-        |points: &[Vec<&str>]| findings_after(points).into_iter().map(|(kind, _)| kind).collect::<Vec<_>>();
+    let told = |points: &[Vec<&str>]| {
+        findings_after(points).into_iter().map(|(kind, _)| kind).collect::<Vec<_>>()
+    };
     const OTHER: &str = "source-other-cluster";
     assert_eq!(told(&[first.clone(), second.clone()]), [OTHER]);
     // The finding stays open while the other cluster is in place, and is resolved when the first
@@ -232,7 +235,8 @@ fn emptied_is_detected_even_for_small_sources() {
         (vec![mounted.clone(), unmounted, mounted.clone()], vec![]),
         (vec![mounted.clone(), vec!["data/"]], vec![EMPTIED]),
     ] {
-        let kinds: Vec<String> = findings_after(&points).into_iter().map(|(kind, _)| kind).collect();
+        let kinds: Vec<String> =
+            findings_after(&points).into_iter().map(|(kind, _)| kind).collect();
         assert_eq!(kinds, expected, "{points:?}");
     }
     let [(_, message)] = &findings_after(&[mounted.clone(), emptied])[..] else { panic!("one") };

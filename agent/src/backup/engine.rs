@@ -24,28 +24,28 @@ use proto_types::{
 };
 use tokio::sync::oneshot;
 
+use super::ack_journal::AckJournal;
+use super::config_digests::SourceConfigDigests;
+use super::confirmation::ConfirmationTracker;
 use super::decide;
 use super::emptied::EmptiedSourceDetector;
 use super::findings::{self, DetectedRollback, SourceIssueCounts};
-use super::version_cache::VersionCache;
-use super::keys::{UndecryptableParent, KeyRotationRequests};
+use super::keys::{KeyRotationRequests, UndecryptableParent};
 use super::loss::LossDetector;
 use super::lost_keys::listed_bundles;
-use super::ack_journal::AckJournal;
-use super::previous::{BackupHead, PreviousBackup, BundleLoader};
-use super::run::{CacheUpdate, BackupRunOutcome, BackupRun};
-use super::confirmation::ConfirmationTracker;
-use super::config_digests::SourceConfigDigests;
+use super::previous::{BackupHead, BundleLoader, PreviousBackup};
+use super::run::{BackupRun, BackupRunOutcome, CacheUpdate};
+use super::version_cache::VersionCache;
 use super::{BackupError, opening};
 use crate::config::Config;
 use crate::guards::BackupNotifier;
-use crate::pin_store::KnownHeads;
 use crate::home::AgentHome;
 use crate::opened::check_head;
-use crate::point_store::{RecencyClaim, PointInfo};
+use crate::pin_store::KnownHeads;
+use crate::point_store::{PointInfo, RecencyClaim};
 use crate::progress::{Phase, Progress, ProgressEvent};
-use crate::sources::{ChangeWatchers, ObservedPoint};
 use crate::retry_log::RetryLog;
+use crate::sources::{ChangeWatchers, ObservedPoint};
 
 /// Maximum number of immediate follow-up backups when items are renamed during a backup.
 const FOLLOW_UP_BACKUPS_MAX: usize = 3;
@@ -199,10 +199,9 @@ impl Engine {
         let mut config = config;
         // Manifests are sorted by source.
         config.sources.sort_by(|a, b| a.name.cmp(&b.name));
-        let followers = config
-            .sources
-            .iter()
-            .filter_map(|source| Some((source.name.clone(), source.settings.change_watcher(&env)?)));
+        let followers = config.sources.iter().filter_map(|source| {
+            Some((source.name.clone(), source.settings.change_watcher(&env)?))
+        });
         let followers = followers.collect();
         let emptied = EmptiedSourceDetector::load(&config.state_dir, &config.sources);
         let loss = LossDetector::load(&config.state_dir, !emptied.is_new());
@@ -437,7 +436,10 @@ impl Engine {
         }
     }
 
-    pub(super) async fn open_previous(&self, point: &v1::Point) -> Result<PreviousBackup, BackupError> {
+    pub(super) async fn open_previous(
+        &self,
+        point: &v1::Point,
+    ) -> Result<PreviousBackup, BackupError> {
         let session = self.session.as_ref().ok_or(BackupError::Lost)?;
         let info = PointInfo::from_wire(session.fleet, point.clone())?;
         let mut previous = self.shelf(session).open(BackupHead::from_wire(point)?).await?;

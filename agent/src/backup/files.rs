@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bundle::{
-    ManifestForm, BundleIdentity, KeyRequirements, Keyring, Manifest, Proof, ProofState, RecoveryPublic, KeyBundleSecrets,
-    SourceMetadata, ManifestTotals,
+    BundleIdentity, KeyBundleSecrets, KeyRequirements, Keyring, Manifest, ManifestForm,
+    ManifestTotals, Proof, ProofState, RecoveryPublic, SourceMetadata,
 };
 use proto::env::Env;
 use proto::v1;
@@ -20,7 +20,7 @@ use super::assemble::{SourceSurvey, items_of};
 use super::base::BaseManifest;
 use super::changes::ItemListChanges;
 use super::findings::{self, SourceIssueCounts};
-use super::previous::{BackupHead, PreviousBackup, BundleLoader, needs_of};
+use super::previous::{BackupHead, BundleLoader, PreviousBackup, needs_of};
 use super::{BackupError, opening};
 use crate::home::create_private;
 use crate::upload::UploadFile;

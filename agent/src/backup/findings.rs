@@ -30,7 +30,11 @@ pub(crate) struct DetectedRollback {
 }
 
 /// Adds a source's issues to the counts.
-pub(crate) fn count(troubles: &mut SourceIssueCounts, source: &str, found: &[(SourceIssue, Vec<u8>)]) {
+pub(crate) fn count(
+    troubles: &mut SourceIssueCounts,
+    source: &str,
+    found: &[(SourceIssue, Vec<u8>)],
+) {
     for (trouble, _) in found {
         tracing::debug!(
             source,
@@ -251,10 +255,14 @@ mod tests {
         );
         assert_eq!(incomplete_reason(&troubles, "keys"), None);
         assert!(incomplete(&troubles).starts_with("conf: 2 items could not be read, 1 file "));
-        let harmless = SourceIssueCounts::from([(("conf".to_owned(), SourceIssue::PATTERN_UNUSED), 1)]);
+        let harmless =
+            SourceIssueCounts::from([(("conf".to_owned(), SourceIssue::PATTERN_UNUSED), 1)]);
         assert_eq!(incomplete(&harmless), "");
         let silent = SourceIssueCounts::from([(("conf".to_owned(), SourceIssue::UNREACHABLE), 1)]);
-        assert_eq!(incomplete_reason(&silent, "conf").unwrap(), "out of reach: as the last point has it");
+        assert_eq!(
+            incomplete_reason(&silent, "conf").unwrap(),
+            "out of reach: as the last point has it"
+        );
         assert!(incomplete(&silent).starts_with("conf: could not be read"));
     }
 }

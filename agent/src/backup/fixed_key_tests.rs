@@ -7,7 +7,9 @@ use sha2::{Digest, Sha256};
 use super::*;
 use crate::progress::NoProgress;
 use crate::sources::directory::DirectoryConfig;
-use crate::sources::{DirectorySource, FixedKeyDetector, SourceListing, EntryReader, SourceError, list_all};
+use crate::sources::{
+    DirectorySource, EntryReader, FixedKeyDetector, SourceError, SourceListing, list_all,
+};
 
 /// The key that is hard-coded in the vendor's program.
 const FIXED: &[u8] = b"a key that everybody has";

@@ -1,7 +1,7 @@
 //! Builds the new backup's items in place while a source is read, because two copies may not fit in
 //! memory. Blob locations are filled in after the config bundle is finished. Performs no I/O.
 
-use bundle::{BlobId, Item, ItemKey, ItemKind, BlobLocation, Piece};
+use bundle::{BlobId, BlobLocation, Item, ItemKey, ItemKind, Piece};
 use proto_types::{BundleId, DekId};
 
 use super::BackupError;
@@ -39,7 +39,11 @@ pub(super) struct PieceSlot {
 
 /// Returns a placeholder piece whose blob has no ID or location yet.
 pub(super) const fn placeholder_piece(plain_len: u32) -> Piece {
-    Piece::Blob { id: BlobId::from_bytes([0; BlobId::LEN]), plain_len, location: UNRESOLVED_LOCATION }
+    Piece::Blob {
+        id: BlobId::from_bytes([0; BlobId::LEN]),
+        plain_len,
+        location: UNRESOLVED_LOCATION,
+    }
 }
 
 impl ItemCollector {
@@ -55,7 +59,8 @@ impl ItemCollector {
 
     /// Starts the next entry and returns its index.
     pub(super) fn begin(&mut self, source: &str, kind: ItemKind) -> usize {
-        let EntryMetadata { attributes, link_target, hard_link, xattrs, .. } = EntryMetadata::of(None);
+        let EntryMetadata { attributes, link_target, hard_link, xattrs, .. } =
+            EntryMetadata::of(None);
         self.items.push(Item {
             key: ItemKey { source: source.to_owned(), path: Vec::new() },
             kind,

@@ -55,7 +55,10 @@ pub(super) struct UndecryptableParent {
 }
 
 impl Engine {
-    pub(super) fn with_key_requests<T>(&self, work: impl FnOnce(&mut KeyRotationRequests) -> T) -> T {
+    pub(super) fn with_key_requests<T>(
+        &self,
+        work: impl FnOnce(&mut KeyRotationRequests) -> T,
+    ) -> T {
         work(&mut self.wanted.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -72,8 +75,9 @@ impl Engine {
         // If the cluster key changed during the commit, the backup still needs the previous key.
         let is_changed = self.home.store_secret().is_unchanged().is_ok_and(|same| !same);
         is_changed
-            || self
-                .with_key_requests(|wanted| wanted.has_pending() || wanted.generation > self.known_generation)
+            || self.with_key_requests(|wanted| {
+                wanted.has_pending() || wanted.generation > self.known_generation
+            })
     }
 
     /// Drops the session if there is a newer recovery key. The next session response has the key
@@ -100,7 +104,10 @@ impl Engine {
             keys.cluster.as_ref().is_some_and(|row| row.cluster_id == cluster.as_bytes()[..])
         };
         let Some(ours) = found.clusters.iter().find(is_ours) else { return Ok(false) };
-        self.record_key_requests(ours.orders, u32::try_from(found.former.len()).unwrap_or(u32::MAX));
+        self.record_key_requests(
+            ours.orders,
+            u32::try_from(found.former.len()).unwrap_or(u32::MAX),
+        );
         let wanted = self.is_key_change_pending();
         if wanted {
             self.refresh_recovery_key();
@@ -164,7 +171,10 @@ impl Engine {
 
 impl BackupRun<'_> {
     /// Returns the newest backup, which is the parent of the next one.
-    pub(super) fn parent<'a>(&'a self, previous: Option<&'a PreviousBackup>) -> Option<&'a BackupHead> {
+    pub(super) fn parent<'a>(
+        &'a self,
+        previous: Option<&'a PreviousBackup>,
+    ) -> Option<&'a BackupHead> {
         let blind = self.session.blind.as_ref();
         previous.map(|previous| &previous.head).or_else(|| blind.map(|blind| &blind.head))
     }

@@ -76,7 +76,7 @@ fn id_prefix(id: BlobId) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use bundle::{BlobRef, FileTime, ManifestForm, Item, ItemKey, ItemKind, ManifestTotals};
+    use bundle::{BlobRef, FileTime, Item, ItemKey, ItemKind, ManifestForm, ManifestTotals};
     use proto_types::{DekId, Sequence};
 
     use super::*;

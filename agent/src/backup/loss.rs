@@ -25,7 +25,7 @@ use super::BackupError;
 use super::engine::Engine;
 use super::previous::{BackupHead, PreviousBackup};
 use crate::sources::loss::{Comparison, Damage, FILE_RULES, HEAD_BYTES, compare};
-use crate::sources::{SourceKind, SourceConfig};
+use crate::sources::{SourceConfig, SourceKind};
 use diff::Sample;
 use ledger::{SourceLedger, SourceTransition};
 use reader::{BackupReader, list_backups};

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use bundle::{BundleExpectation, PreviousRecoveryKey, OpenError, RecoveryPublic};
+use bundle::{BundleExpectation, OpenError, PreviousRecoveryKey, RecoveryPublic};
 use bytes::Bytes;
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
@@ -78,7 +78,10 @@ impl Engine {
         if point.lineage == session.lineage {
             return self.open_previous(point).await.map(Some);
         }
-        let blind = UndecryptableParent { head: BackupHead::from_wire(point)?, needs: listed_bundles(point)? };
+        let blind = UndecryptableParent {
+            head: BackupHead::from_wire(point)?,
+            needs: listed_bundles(point)?,
+        };
         let session = self.session.as_mut().ok_or(BackupError::Lost)?;
         session.blind = Some(blind);
         Ok(None)

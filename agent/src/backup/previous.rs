@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 
 use super::base::BaseManifest;
 use super::{BackupError, opening};
-use crate::pin_store::SeenHead;
 use crate::home::AgentHome;
+use crate::pin_store::SeenHead;
 use crate::point_store::{FleetPointStore, PointSelector, PointStore, read_small};
 use crate::sources::EntryVersion;
 

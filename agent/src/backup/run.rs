@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 use super::BackupError;
 use super::assemble::{self, SourceSurvey};
 use super::changes::ItemListChanges;
-use super::decide::{self, FullReason, DeltaStats};
-use super::engine::{BackupRequest, Engine, AgentSession};
+use super::decide::{self, DeltaStats, FullReason};
+use super::engine::{AgentSession, BackupRequest, Engine};
 use super::files::{self, BackupFileBuilder};
 use super::findings::{self, SourceIssueCounts};
 use super::known_blobs::KnownBlobs;
@@ -24,7 +24,8 @@ use super::previous::PreviousBackup;
 use super::seal::{self, SealInput, SourceReadList};
 use crate::progress::{Phase, Progress, ProgressEvent};
 use crate::sources::{
-    MemorySource, SourceOpenContext, Source, SourceConfig, SourceError, SourceIssue, SourceIssues as Paths,
+    MemorySource, Source, SourceConfig, SourceError, SourceIssue, SourceIssues as Paths,
+    SourceOpenContext,
 };
 use crate::upload::UploadFile;
 
@@ -106,7 +107,10 @@ impl BackupRun<'_> {
     }
 
     /// Adds the reasons why sources could not be read to `skipped.txt`, and returns them for `backup now`.
-    fn record_read_failures(&self, sources: &[Arc<dyn Source>]) -> Result<Vec<String>, BackupError> {
+    fn record_read_failures(
+        &self,
+        sources: &[Arc<dyn Source>],
+    ) -> Result<Vec<String>, BackupError> {
         let mut failures = Vec::new();
         for source in sources {
             let Some(reason) = source.read_failure() else { continue };
@@ -118,7 +122,10 @@ impl BackupRun<'_> {
     }
 
     /// Runs the backup from listing to acknowledgement.
-    pub(super) async fn run(&self, previous: Option<PreviousBackup>) -> Result<BackupRunOutcome, BackupError> {
+    pub(super) async fn run(
+        &self,
+        previous: Option<PreviousBackup>,
+    ) -> Result<BackupRunOutcome, BackupError> {
         self.progress.on(ProgressEvent::begin(Phase::Scanning));
         self.engine.home.clear_skipped()?;
         let (mut troubles, mut surveys) = (SourceIssueCounts::new(), Vec::new());
@@ -154,7 +161,12 @@ impl BackupRun<'_> {
             && files::proofs(&surveys, &troubles) == known.current.proofs
         {
             let point = self.commit_unchanged(known).await?;
-            return self.acknowledge_unchanged(previous, ItemListChanges::default(), point, troubles);
+            return self.acknowledge_unchanged(
+                previous,
+                ItemListChanges::default(),
+                point,
+                troubles,
+            );
         }
         // Boxed, because most backups do not get here and every enclosing future would grow by its
         // size.
@@ -170,7 +182,10 @@ impl BackupRun<'_> {
 
     /// Lists every source and compares it with the previous backup. A failure of one source does
     /// not affect the others.
-    async fn survey(&self, previous: Option<Arc<PreviousBackup>>) -> Result<Vec<SurveyResult>, BackupError> {
+    async fn survey(
+        &self,
+        previous: Option<Arc<PreviousBackup>>,
+    ) -> Result<Vec<SurveyResult>, BackupError> {
         let config = &self.engine.config;
         let (configs, state_dir) = (config.sources.clone(), config.state_dir.clone());
         let followers = self.request.changes_only.then(|| self.engine.followers.clone());
@@ -183,7 +198,8 @@ impl BackupRun<'_> {
             let previous = previous.as_deref();
             if is_known
                 && config.settings.is_costly()
-                && let Some(survey) = previous.and_then(|p| SourceSurvey::of_skipped(&config.name, p))
+                && let Some(survey) =
+                    previous.and_then(|p| SourceSurvey::of_skipped(&config.name, p))
             {
                 let nothing = MemorySource::new(&config.name, BTreeMap::new());
                 return Ok((Arc::new(nothing) as Arc<dyn Source>, survey, Vec::new()));
@@ -223,8 +239,7 @@ impl BackupRun<'_> {
     ) -> Result<SourceSurvey, BackupError> {
         let source = error.source_name();
         tracing::warn!(source, code = %error.code(), %error, "source is unreachable");
-        let found: Paths =
-            error.issues().map(|of| (of, error.to_string().into_bytes())).collect();
+        let found: Paths = error.issues().map(|of| (of, error.to_string().into_bytes())).collect();
         self.record_issues(troubles, source, &found)?;
         Ok(SourceSurvey::of_unreachable(source, previous))
     }
@@ -333,7 +348,8 @@ impl BackupRun<'_> {
         let mut is_owed_another = false;
         for (source, survey) in sources.iter().zip(surveys).filter(|(_, s)| !s.is_failed) {
             let source = source.clone();
-            let proving = self.engine.env.blocking("verify a source", move || source.check_complete());
+            let proving =
+                self.engine.env.blocking("verify a source", move || source.check_complete());
             match proving.await? {
                 Ok(proof) => {
                     self.record_issues(troubles, &survey.source, &proof.troubles)?;
@@ -345,7 +361,11 @@ impl BackupRun<'_> {
         Ok(is_owed_another)
     }
 
-    fn decide(&self, surveys: &[SourceSurvey], previous: Option<&PreviousBackup>) -> Option<FullReason> {
+    fn decide(
+        &self,
+        surveys: &[SourceSurvey],
+        previous: Option<&PreviousBackup>,
+    ) -> Option<FullReason> {
         let shape = previous.map(|previous| DeltaStats {
             base_items: previous.base.items,
             delta_items: assemble::delta_items(surveys, previous),

@@ -13,19 +13,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Scope;
 
 use bundle::{
-    BlobId, BlobSealer, Encoding, BundleIdentity, Keyring, BlobLocation, Piece, SealedBlob, SealedBundle,
-    KeyBundleSecrets,
+    BlobId, BlobLocation, BlobSealer, BundleIdentity, Encoding, KeyBundleSecrets, Keyring, Piece,
+    SealedBlob, SealedBundle,
 };
 use proto::env::Env;
 use proto_types::{BundleFormat, ClusterId};
 use zeroize::Zeroizing;
 
 use super::BackupError;
-use super::bundle_writer::{BundleWriter, BlobPosition};
+use super::bundle_writer::{BlobPosition, BundleWriter};
 use super::item_collector::{self, ItemCollector, PieceSlot};
 use super::known_blobs::KnownBlobs;
 use crate::progress::{Phase, Progress, ProgressEvent};
-use crate::sources::{Entry, PieceData, StorageClass, ReadError, Source, SourceIssue, SourceIssues};
+use crate::sources::{
+    Entry, PieceData, ReadError, Source, SourceIssue, SourceIssues, StorageClass,
+};
 
 /// Plaintext size at which a batch is dispatched.
 const BATCH_BYTES: usize = 2 << 20;
@@ -91,7 +93,10 @@ fn lock(claims: &BlobClaims) -> MutexGuard<'_, HashMap<[u8; 16], Option<NonZeroU
 }
 
 /// Reads and encrypts the given entries of each source.
-pub(crate) fn seal(input: &SealInput, sources: Vec<SourceReadList>) -> Result<SealOutput, BackupError> {
+pub(crate) fn seal(
+    input: &SealInput,
+    sources: Vec<SourceReadList>,
+) -> Result<SealOutput, BackupError> {
     std::thread::scope(|scope| {
         let mut line = SealPipeline::new(scope, input, &sources);
         for (index, (source, mut entries)) in sources.into_iter().enumerate() {
@@ -158,7 +163,11 @@ struct SealPipeline<'scope, 'env> {
 }
 
 impl<'scope, 'env> SealPipeline<'scope, 'env> {
-    fn new(scope: &'scope Scope<'scope, 'env>, input: &'env SealInput, sources: &[SourceReadList]) -> Self {
+    fn new(
+        scope: &'scope Scope<'scope, 'env>,
+        input: &'env SealInput,
+        sources: &[SourceReadList],
+    ) -> Self {
         let (sender, receiver) = sync_channel(BATCHES_IN_FLIGHT);
         let entries = sources.iter().map(|(_, entries)| entries.len()).sum();
         Self {
@@ -200,7 +209,9 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
                 }
                 ReadError::Vanished => {}
                 ReadError::Because(trouble) => self.record_issue(index, trouble, &entry),
-                ReadError::Unreadable(_) => self.record_issue(index, SourceIssue::UNREADABLE, &entry),
+                ReadError::Unreadable(_) => {
+                    self.record_issue(index, SourceIssue::UNREADABLE, &entry)
+                }
                 ReadError::OutOfReach => self.lost[index] = true,
             }
         } else {
@@ -302,7 +313,12 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
     ///
     /// The first byte of such an item still goes into the key bundle. A piece there marks the item
     /// as secret, so that its content is never displayed.
-    fn split_to_fit(&self, data: PieceData, place: StorageClass, is_known: bool) -> (PieceParts, bool) {
+    fn split_to_fit(
+        &self,
+        data: PieceData,
+        place: StorageClass,
+        is_known: bool,
+    ) -> (PieceParts, bool) {
         let room = self.input.secret_room.filter(|_| place == StorageClass::KeyBundle);
         let lacks_room =
             |more: usize| room.is_some_and(|room| self.secret_bytes + more as u64 > room);
@@ -318,7 +334,12 @@ impl<'scope, 'env> SealPipeline<'scope, 'env> {
         }
     }
 
-    fn add_piece(&mut self, slot: PieceSlot, data: PieceData, place: StorageClass) -> Result<Piece, BackupError> {
+    fn add_piece(
+        &mut self,
+        slot: PieceSlot,
+        data: PieceData,
+        place: StorageClass,
+    ) -> Result<Piece, BackupError> {
         let bytes = match data {
             PieceData::Hole(len) => {
                 self.event.bytes_done += len;

@@ -174,7 +174,10 @@ mod tests {
         {
             let hints = VersionCache::open(temp.path()).unwrap();
             assert_eq!(hints.load(head, &items).unwrap(), [None, None]);
-            let changed = [(item_name_hash(&items[0].key), Some(HINT)), (item_name_hash(&items[1].key), Some(HINT))];
+            let changed = [
+                (item_name_hash(&items[0].key), Some(HINT)),
+                (item_name_hash(&items[1].key), Some(HINT)),
+            ];
             hints.update(None, head, changed.to_vec()).unwrap();
             hints.update(Some(head), head, vec![(item_name_hash(&items[1].key), None)]).unwrap();
         }
@@ -183,7 +186,9 @@ mod tests {
         let (other, forked) = (BundleId::from_bytes([5; 32]), BundleId::ZERO);
         assert_eq!(hints.load(forked, &items).unwrap(), [None, None]);
         // Entries of another manifest must not reappear under the new one.
-        hints.update(Some(other), forked, vec![(item_name_hash(&items[1].key), Some(HINT))]).unwrap();
+        hints
+            .update(Some(other), forked, vec![(item_name_hash(&items[1].key), Some(HINT))])
+            .unwrap();
         assert_eq!(hints.load(forked, &items).unwrap(), [None, Some(HINT)]);
     }
 }

@@ -28,7 +28,11 @@ pub(crate) enum KekStartupAction {
     NeverMade,
 }
 
-pub(crate) const fn at_start(current: KekPresence, is_prepared: bool, used_before: bool) -> KekStartupAction {
+pub(crate) const fn at_start(
+    current: KekPresence,
+    is_prepared: bool,
+    used_before: bool,
+) -> KekStartupAction {
     match (current, is_prepared, used_before) {
         (KekPresence::There, _, _) => KekStartupAction::Use,
         (_, true, _) => KekStartupAction::UsePrepared,
@@ -49,7 +53,10 @@ pub(super) enum KekRefreshAction {
     Make(KekChange),
 }
 
-pub(super) const fn before_backup(current: KekPresence, is_the_one_in_use: bool) -> KekRefreshAction {
+pub(super) const fn before_backup(
+    current: KekPresence,
+    is_the_one_in_use: bool,
+) -> KekRefreshAction {
     match (current, is_the_one_in_use) {
         (KekPresence::There, true) => KekRefreshAction::Keep,
         (KekPresence::There, false) => KekRefreshAction::TakeOver(KekChange::ByHand),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use bundle::Kek;
 use proto::input_file::InputLimit;
 
-use super::{StoredKek, KekStorage};
+use super::{KekStorage, StoredKek};
 use crate::home::{HomeError, load_kek, move_durably, sync_directory, write_new};
 
 /// File with the current key.
@@ -62,7 +62,9 @@ fn read(path: &Path) -> Result<StoredKek, HomeError> {
         Err(HomeError::KeyMissing { .. }) => Ok(StoredKek::Missing),
         // A different type of key, or one from a newer version, is an error instead: it was put
         // there by mistake, and nothing is lost yet.
-        Err(HomeError::Key { source, .. }) if !source.is_other_kind_or_version() => Ok(StoredKek::Unusable),
+        Err(HomeError::Key { source, .. }) if !source.is_other_kind_or_version() => {
+            Ok(StoredKek::Unusable)
+        }
         Err(error) => Err(error),
     }
 }

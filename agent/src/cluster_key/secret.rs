@@ -10,10 +10,10 @@ use proto_types::file_text;
 use tokio::runtime::Handle;
 use zeroize::Zeroizing;
 
-use super::file::{UNUSABLE_FILE, FileKekStorage, KEK_FILE, NEXT_FILE};
-use super::{StoredKek, KekStorage};
+use super::file::{FileKekStorage, KEK_FILE, NEXT_FILE, UNUSABLE_FILE};
+use super::{KekStorage, StoredKek};
 use crate::home::HomeError;
-use crate::kubernetes::{ApiFailure, AgentSecret, SecretData, SecretLocation};
+use crate::kubernetes::{AgentSecret, ApiFailure, SecretData, SecretLocation};
 
 /// Key storage in a Kubernetes Secret that has been queried at least once.
 pub(crate) struct SecretKekStorage {
@@ -51,7 +51,8 @@ fn promote_prepared(data: &mut SecretData) {
     let Some(next) = data.remove(NEXT_FILE) else { return };
     if let (Ok(StoredKek::Unusable), Some(bytes)) = (read_kek(data, KEK_FILE), data.get(KEK_FILE)) {
         let bytes = bytes.clone();
-        let free = (1_u32..).map(|n| format!("{UNUSABLE_FILE}.{n}")).find(|key| !data.contains_key(key));
+        let free =
+            (1_u32..).map(|n| format!("{UNUSABLE_FILE}.{n}")).find(|key| !data.contains_key(key));
         data.extend(free.map(|key| (key, bytes)));
     }
     data.insert(KEK_FILE.to_owned(), next);

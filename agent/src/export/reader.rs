@@ -18,10 +18,10 @@ use sha2::{Digest, Sha256};
 
 use super::salvage::{self, ExportDamage};
 use super::{
-    BLOCK_BYTES, ExportDescription, END_BYTES, ExportError, ExportKind, FORMAT, POINT_NAME, SUMS_NAME,
-    VERSION, bundle_name,
+    BLOCK_BYTES, END_BYTES, ExportDescription, ExportError, ExportKind, FORMAT, POINT_NAME,
+    SUMS_NAME, VERSION, bundle_name,
 };
-use crate::point_store::{RecencyClaim, PointInfo, PointStore, StoreError};
+use crate::point_store::{PointInfo, PointStore, RecencyClaim, StoreError};
 
 /// Maximum size of `point.json` and `SHA256SUMS`, enough for tens of thousands of bundles.
 pub(super) const TEXT_BYTES_MAX: u64 = 16 << 20;
@@ -107,7 +107,8 @@ impl ExportIndex {
         self.verify_sums()?;
         let info = &self.description.point;
         for (id, place) in &self.bundles {
-            let section = FileRangeReader { file: &self.file, offset: place.offset, left: place.bytes };
+            let section =
+                FileRangeReader { file: &self.file, offset: place.offset, left: place.bytes };
             let failed = |source| ExportError::Bundle {
                 path: self.path.clone(),
                 id: *id,
@@ -123,7 +124,9 @@ impl ExportIndex {
                 }
                 verified => verified.map_err(failed)?,
             };
-            BundleExpectation::of(info.fleet, info.cluster).check(&verified.header).map_err(failed)?;
+            BundleExpectation::of(info.fleet, info.cluster)
+                .check(&verified.header)
+                .map_err(failed)?;
         }
         Ok(())
     }
@@ -131,7 +134,8 @@ impl ExportIndex {
     /// Returns whether a bundle's hash matches its name, regardless of its format.
     pub(super) fn is_intact(&self, id: BundleId) -> bool {
         let Some(place) = self.bundles.get(&id) else { return false };
-        let mut section = FileRangeReader { file: &self.file, offset: place.offset, left: place.bytes };
+        let mut section =
+            FileRangeReader { file: &self.file, offset: place.offset, left: place.bytes };
         let (mut hash, mut piece) = (Sha256::new(), vec![0; 64 << 10]);
         while let Ok(length @ 1..) = section.read(&mut piece) {
             hash.update(&piece[..length]);
@@ -183,7 +187,11 @@ struct ExportFormatHeader {
 
 /// Rejects a file whose first entry declares a newer version, unless the checksum shows that the
 /// entry is damaged.
-pub(super) fn require_supported_version(path: &Path, file: &File, file_bytes: u64) -> Result<(), ExportError> {
+pub(super) fn require_supported_version(
+    path: &Path,
+    file: &File,
+    file_bytes: u64,
+) -> Result<(), ExportError> {
     let header = salvage::read_range(file, 0, BLOCK_BYTES);
     let header = header.first_chunk::<{ BLOCK_BYTES as usize }>();
     let bytes = header.and_then(|header| tar::Header::from_byte_slice(header).entry_size().ok());
@@ -219,8 +227,10 @@ pub(super) fn non_export_reason(file: &File) -> Option<&'static str> {
         [] => Some("it is empty"),
         begin if POINT_NAME.as_bytes().starts_with(begin) => None,
         begin => {
-            let packed =
-                COMPRESSION_MAGIC.iter().find(|(mark, _)| begin.starts_with(mark)).map(|(_, what)| *what);
+            let packed = COMPRESSION_MAGIC
+                .iter()
+                .find(|(mark, _)| begin.starts_with(mark))
+                .map(|(_, what)| *what);
             Some(packed.unwrap_or(FOREIGN))
         }
     }
@@ -300,7 +310,12 @@ impl TarEntryRanges {
     }
 }
 
-fn read_text(path: &Path, file: &File, name: &str, place: TarEntryRange) -> Result<Vec<u8>, ExportError> {
+fn read_text(
+    path: &Path,
+    file: &File,
+    name: &str,
+    place: TarEntryRange,
+) -> Result<Vec<u8>, ExportError> {
     if place.bytes > TEXT_BYTES_MAX {
         return Err(ExportError::Damaged {
             path: path.to_owned(),

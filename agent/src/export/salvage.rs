@@ -13,9 +13,13 @@ use proto::input_file;
 use proto_types::{BundleId, Code, check_cluster_name};
 use sha2::{Digest, Sha256};
 
-use super::reader::{ExportIndex, TarEntryRange, FileRangeReader, TEXT_BYTES_MAX, non_export_reason, require_supported_version};
+use super::reader::{
+    ExportIndex, FileRangeReader, TEXT_BYTES_MAX, TarEntryRange, non_export_reason,
+    require_supported_version,
+};
 use super::{
-    BLOCK_BYTES, ExportDescription, ExportError, FORMAT, POINT_NAME, SUMS_NAME, VERSION, bundle_name,
+    BLOCK_BYTES, ExportDescription, ExportError, FORMAT, POINT_NAME, SUMS_NAME, VERSION,
+    bundle_name,
 };
 
 /// Maximum size searched for a flipped bit, which takes a few seconds of hashing.
@@ -42,13 +46,15 @@ pub(super) fn salvage(path: &Path) -> Result<(ExportIndex, ExportDamage), Export
     let file_bytes = file.metadata().map_err(io("read"))?.len();
     require_supported_version(path, &file, file_bytes)?;
     let text = read_range(&file, BLOCK_BYTES, TEXT_BYTES_MAX.min(file_bytes));
-    let (description, text_bytes) = parse_description(&file, file_bytes, text).ok_or_else(|| {
-        if let Some(what) = non_export_reason(&file) {
-            return ExportError::NotAnExport { path: path.to_owned(), what };
-        }
-        let (path, what) = (path.to_owned(), "is corrupt, and no item can be located without it");
-        ExportError::Damaged { path, entry: POINT_NAME.to_owned(), what }
-    })?;
+    let (description, text_bytes) =
+        parse_description(&file, file_bytes, text).ok_or_else(|| {
+            if let Some(what) = non_export_reason(&file) {
+                return ExportError::NotAnExport { path: path.to_owned(), what };
+            }
+            let (path, what) =
+                (path.to_owned(), "is corrupt, and no item can be located without it");
+            ExportError::Damaged { path, entry: POINT_NAME.to_owned(), what }
+        })?;
     // Compute the offsets from the order in which the bundles were written.
     let mut bundles = BTreeMap::new();
     let mut at = BLOCK_BYTES.saturating_add(text_bytes.next_multiple_of(BLOCK_BYTES));
@@ -63,7 +69,8 @@ pub(super) fn salvage(path: &Path) -> Result<(ExportIndex, ExportDamage), Export
     let contents = ExportIndex::located(path, file, file_bytes, description, point, bundles);
     let mut damage = ExportDamage::default();
     for (id, place) in contents.bundles() {
-        let section = FileRangeReader { file: contents.file(), offset: place.offset, left: place.bytes };
+        let section =
+            FileRangeReader { file: contents.file(), offset: place.offset, left: place.bytes };
         let expect = BundleExpectation::anything().with_id(*id);
         match bundle::verify_file(BufReader::with_capacity(1 << 20, section), &expect) {
             Ok(_) => continue,
@@ -77,7 +84,9 @@ pub(super) fn salvage(path: &Path) -> Result<(ExportIndex, ExportDamage), Export
             Err(_) => {}
         }
         let mut bytes = match place.bytes {
-            small if small <= BIT_BYTES_MAX as u64 => read_range(contents.file(), place.offset, small),
+            small if small <= BIT_BYTES_MAX as u64 => {
+                read_range(contents.file(), place.offset, small)
+            }
             _ => Vec::new(),
         };
         if repair_single_byte(&mut bytes, id.as_bytes()) {
@@ -111,9 +120,14 @@ pub(super) fn read_range(file: &File, offset: u64, bytes: u64) -> Vec<u8> {
 
 /// Parses the description at the start of `text` and returns it with its length. It is unsigned, so
 /// it is checked against its checksum here and against the signed bundles later.
-fn parse_description(file: &File, file_bytes: u64, mut text: Vec<u8>) -> Option<(ExportDescription, u64)> {
+fn parse_description(
+    file: &File,
+    file_bytes: u64,
+    mut text: Vec<u8>,
+) -> Option<(ExportDescription, u64)> {
     let read = |text: &[u8]| {
-        let mut values = serde_json::Deserializer::from_slice(text).into_iter::<ExportDescription>();
+        let mut values =
+            serde_json::Deserializer::from_slice(text).into_iter::<ExportDescription>();
         let description = values.next()?.ok()?;
         let is_ours = description.format == FORMAT
             && description.version == VERSION

@@ -12,8 +12,8 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
 use super::{
-    ExportDescription, ExportError, ExportKind, FORMAT, POINT_NAME, SUMS_NAME, VERSION, bundle_name,
-    reader,
+    ExportDescription, ExportError, ExportKind, FORMAT, POINT_NAME, SUMS_NAME, VERSION,
+    bundle_name, reader,
 };
 use crate::point_store::{ChannelReader, PointInfo, SharedStore, pump};
 use crate::progress::{Phase, Progress, ProgressEvent};
@@ -50,7 +50,8 @@ pub async fn write_export(
     let total = info.bundles.iter().map(|entry| entry.bytes).sum();
     let writing = env.blocking("write an export", move || {
         let mut writer = ExportWriter::create(&out, ExportKind::RecoveryPoint, &info)?;
-        let mut source = ExportProgressReader { inner: ChannelReader::new(receiver), done: 0, total, progress };
+        let mut source =
+            ExportProgressReader { inner: ChannelReader::new(receiver), done: 0, total, progress };
         for entry in &info.bundles {
             writer.add(entry.id, entry.bytes, &mut source)?;
         }
@@ -131,8 +132,12 @@ impl ExportWriter {
             written: info.committed_ms,
             bundles: 0,
         };
-        let description =
-            ExportDescription { format: FORMAT.to_owned(), version: VERSION, kind, point: info.clone() };
+        let description = ExportDescription {
+            format: FORMAT.to_owned(),
+            version: VERSION,
+            kind,
+            point: info.clone(),
+        };
         let mut text = serde_json::to_vec_pretty(&description)
             .map_err(|error| writer.io("write")(error.into()))?;
         text.push(b'\n');

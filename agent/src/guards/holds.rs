@@ -20,7 +20,12 @@ pub(super) struct GuardHolds(BTreeMap<(Sequence, u64), u64>);
 impl GuardHolds {
     /// Places or renews the holds that are due. `wanted` has each backup and its hold duration in
     /// milliseconds.
-    pub(super) async fn renew(&mut self, wanted: Vec<(Sequence, u64)>, service: &LocalAgentService, env: &Env) {
+    pub(super) async fn renew(
+        &mut self,
+        wanted: Vec<(Sequence, u64)>,
+        service: &LocalAgentService,
+        env: &Env,
+    ) {
         self.0.retain(|hold, _| wanted.contains(hold));
         for (point, millis) in wanted {
             let now = env.clock.elapsed_millis();

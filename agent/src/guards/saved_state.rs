@@ -46,7 +46,8 @@ impl GuardStateFile {
         let path = crate::state_files::versioned_path(directory, FILE, VERSION);
         let file = path.clone();
         let read = env.blocking("read controller watch state", move || std::fs::read(file)).await;
-        let known = match read.map(|read| read.map(|bytes| serde_json::from_slice::<SavedGuardState>(&bytes)))
+        let known = match read
+            .map(|read| read.map(|bytes| serde_json::from_slice::<SavedGuardState>(&bytes)))
         {
             Ok(Ok(Ok(known))) if known.version == VERSION => known,
             Ok(Ok(Ok(_) | Err(_))) => {

@@ -43,7 +43,9 @@ pub(crate) fn diff_values(path: &str, values: JsonValuePair<'_>, lines: &mut Vec
         return;
     }
     if let Some(fields) = fields_of(values) {
-        return fields.into_iter().for_each(|(name, both)| diff_values(&child_path(path, name), both, lines));
+        return fields
+            .into_iter()
+            .for_each(|(name, both)| diff_values(&child_path(path, name), both, lines));
     }
     let lists =
         values.map(|value| value.map_or(Some(&[][..]), |of| of.as_array().map(Vec::as_slice)));

@@ -126,7 +126,8 @@ mod tests {
             let paths = burst.iter().map(|of| String::from_utf8_lossy(&of.pair.item.key.path));
             format!("{}:{}", burst[0].cluster, paths.collect::<String>())
         };
-        let group = |group: &Vec<ChangeBurst<'_>>| group.iter().map(burst).collect::<Vec<_>>().join(" ");
+        let group =
+            |group: &Vec<ChangeBurst<'_>>| group.iter().map(burst).collect::<Vec<_>>().join(" ");
         groups(events.collect()).iter().map(group).collect()
     }
 

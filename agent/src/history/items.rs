@@ -42,7 +42,8 @@ impl LayeredItems {
     /// Iterates over all items in key order.
     pub fn iter(&self) -> impl Iterator<Item = &Item> {
         let stays = |item: &&Item| self.removed.binary_search(&item.key).is_err();
-        merge_join(self.base.iter().filter(stays), self.own.iter()).filter_map(|(of, own)| own.or(of))
+        merge_join(self.base.iter().filter(stays), self.own.iter())
+            .filter_map(|(of, own)| own.or(of))
     }
 
     pub fn len(&self) -> usize {

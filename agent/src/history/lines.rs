@@ -93,7 +93,8 @@ impl RenderedChange {
     /// Returns whether a user may have made the change, because more than timestamps, counters or
     /// snapshot bytes differ.
     pub fn is_significant(&self) -> bool {
-        self.has_other_attributes || matches!(self.likeness, ContentComparison::Differs | ContentComparison::Unknown)
+        self.has_other_attributes
+            || matches!(self.likeness, ContentComparison::Differs | ContentComparison::Unknown)
     }
 
     /// Computes the fingerprint, then truncates the lines unless `is_full` is set.
@@ -217,7 +218,10 @@ fn render_file_diff(file: &DifferingItem) -> RenderedChange {
         Some((old, new)) => RenderedChange::of(line_diff(old, new)),
         None => {
             let sizes = sizes(file.contents.each_ref().map(|bytes| bytes.len() as u64));
-            RenderedChange::with_note(ContentComparison::Differs, format!("binary content differs, {sizes}"))
+            RenderedChange::with_note(
+                ContentComparison::Differs,
+                format!("binary content differs, {sizes}"),
+            )
         }
     }
 }

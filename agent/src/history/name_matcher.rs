@@ -9,7 +9,7 @@ use icu_normalizer::ComposingNormalizerBorrowed;
 use crate::kubernetes::KindCatalog;
 use crate::patterns::Patterns;
 use crate::sources::directory::restore::resolve_item;
-use crate::sources::{SourceKind, ItemNameQuery};
+use crate::sources::{ItemNameQuery, SourceKind};
 
 /// Unicode normalization, because other systems may encode accented letters differently.
 const NFC: ComposingNormalizerBorrowed<'static> = ComposingNormalizerBorrowed::new_nfc();
@@ -126,7 +126,11 @@ mod tests {
             let namespaces: Vec<String> =
                 namespaces.iter().map(|name| (*name).to_owned()).collect();
             let named = ItemNameMatcher::new(text, None, &namespaces);
-            assert_eq!([&secret, &web, &role, &shop].map(|item| named.matches(item)), found, "{text}");
+            assert_eq!(
+                [&secret, &web, &role, &shop].map(|item| named.matches(item)),
+                found,
+                "{text}"
+            );
             assert!(!ItemNameMatcher::new(text, Some("test"), &namespaces).matches(&secret));
         }
     }
@@ -148,7 +152,10 @@ mod tests {
         ] {
             let item = item("files", path, ItemKind::File, 1);
             assert_eq!(ItemNameMatcher::new(text, None, &[]).matches(&item), found, "{text}");
-            assert!(!ItemNameMatcher::new(text, None, &["shop".to_owned()]).matches(&item), "{text}");
+            assert!(
+                !ItemNameMatcher::new(text, None, &["shop".to_owned()]).matches(&item),
+                "{text}"
+            );
         }
     }
 

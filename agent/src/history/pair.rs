@@ -1,6 +1,6 @@
 //! Compares an item between two backups, using only their manifests. Performs no I/O.
 
-use bundle::{Item, ItemKind, BlobLocation, Piece};
+use bundle::{BlobLocation, Item, ItemKind, Piece};
 
 use crate::archives::record_summary;
 use crate::point_store::PointInfo;
@@ -38,7 +38,9 @@ pub(crate) fn have_same_keys(one: &PointInfo, other: &PointInfo) -> bool {
 
 /// Returns whether any of the item's content is in the key bundle.
 pub(super) fn is_key(item: &Item) -> bool {
-    item.content.iter().any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. }))
+    item.content
+        .iter()
+        .any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. }))
 }
 
 impl ItemPair {
@@ -80,7 +82,10 @@ impl ItemPair {
                 ("owner", format!("{}:{}", item.uid, item.gid)),
                 ("link", String::from_utf8_lossy(&item.link_target).into_owned()),
                 ("hard link", if item.hard_link.is_some() { "yes" } else { "no" }.to_owned()),
-                ("description", stored_text::description(&record_summary(item).unwrap_or_default())),
+                (
+                    "description",
+                    stored_text::description(&record_summary(item).unwrap_or_default()),
+                ),
             ]
         };
         let differing = said(old).into_iter().zip(said(new)).filter(|(old, new)| old != new);

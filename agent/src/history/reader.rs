@@ -7,17 +7,21 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bundle::{
-    BlobId, BlobOpener, BlobRef, BundleExpectation, ManifestForm, Item, Keyring, OpenError, Piece, Proof, KeyBundleSecrets,
-    SourceMetadata,
+    BlobId, BlobOpener, BlobRef, BundleExpectation, Item, KeyBundleSecrets, Keyring, ManifestForm,
+    OpenError, Piece, Proof, SourceMetadata,
 };
 use futures::{StreamExt, stream};
 use proto_types::{BundleId, Code, HeaderError, SigningPublicKey};
 use zeroize::Zeroizing;
 
-use super::{LayeredItems, HistoryItemFilter};
+use super::{HistoryItemFilter, LayeredItems};
+use crate::opened::{
+    DecryptionKey, OpenedPoint, PointError, SignedManifestClaims, opening, unlock,
+};
 use crate::pin_store::KnownHeads;
-use crate::opened::{SignedManifestClaims, OpenedPoint, DecryptionKey, PointError, opening, unlock};
-use crate::point_store::{COPIES_TRIED_MAX, PointInfo, RangeRead, coalesce, read_all, read_unlisted};
+use crate::point_store::{
+    COPIES_TRIED_MAX, PointInfo, RangeRead, coalesce, read_all, read_unlisted,
+};
 
 /// Number of ranges fetched concurrently. Most hold one small object.
 const RANGES_AT_ONCE: usize = 16;
@@ -61,7 +65,11 @@ impl<'a> HistoryReader<'a> {
 
     /// Creates a reader for all of the cluster's backups that this backup's keys or one of
     /// `openers` can decrypt.
-    pub fn with(through: &'a OpenedPoint, openers: Vec<&'a DecryptionKey>, heads: &'a KnownHeads) -> Self {
+    pub fn with(
+        through: &'a OpenedPoint,
+        openers: Vec<&'a DecryptionKey>,
+        heads: &'a KnownHeads,
+    ) -> Self {
         Self { others: Some((openers, heads)), ..Self::of(through) }
     }
 
@@ -70,8 +78,9 @@ impl<'a> HistoryReader<'a> {
     pub fn has_seen_replaced_signer(&self) -> bool {
         let cluster = self.through.info().cluster;
         let known = self.others.as_ref().and_then(|(_, heads)| heads.cluster(cluster));
-        let is_replaced =
-            |(_, keys): &(BundleId, HistoryKeys)| known.is_some_and(|it| it.has_replaced(&keys.signer));
+        let is_replaced = |(_, keys): &(BundleId, HistoryKeys)| {
+            known.is_some_and(|it| it.has_replaced(&keys.signer))
+        };
         self.with_loaded_keys(|all| all.iter().any(is_replaced))
     }
 
@@ -115,7 +124,8 @@ impl<'a> HistoryReader<'a> {
         let bytes = Arc::new(read_unlisted(&**self.through.store(), id).await?);
         let open = async |keys: HistoryKeys| {
             let (bytes, wanted) = (bytes.clone(), wanted.cloned());
-            let expect = BundleExpectation::of(info.fleet, info.cluster).signed_by(keys.signer).with_id(id);
+            let expect =
+                BundleExpectation::of(info.fleet, info.cluster).signed_by(keys.signer).with_id(id);
             let work = move || open_manifest_view(&bytes, &keys, &expect, wanted);
             self.through.env().blocking("inspect a manifest", work).await
         };
@@ -244,7 +254,9 @@ impl<'a> HistoryReader<'a> {
 ///
 /// A missing bundle is permanent: every coordinator has been asked by then, so its backup was
 /// pruned or it is lost.
-pub(super) fn split_transient_error<T>(found: Result<T, PointError>) -> Result<Result<T, String>, PointError> {
+pub(super) fn split_transient_error<T>(
+    found: Result<T, PointError>,
+) -> Result<Result<T, String>, PointError> {
     match found {
         Err(error) if error.code().is_retryable() && error.code() != Code::BundleNotFound => {
             Err(error)
@@ -260,7 +272,8 @@ fn open_manifest_view(
     wanted: Option<HistoryItemFilter>,
 ) -> Result<ManifestView, OpenError> {
     let opened = bundle::open_manifest(bytes, &keys.keyring, expect)?;
-    let (claims, predecessor) = (SignedManifestClaims::of(&opened), opened.file.header.header().predecessor);
+    let (claims, predecessor) =
+        (SignedManifestClaims::of(&opened), opened.file.header.header().predecessor);
     let mut items = opened.manifest.items;
     if let Some(wanted) = wanted {
         items.retain(|item| wanted(item));

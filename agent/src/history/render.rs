@@ -7,10 +7,10 @@ use bundle::{Item, ItemKey, ItemKind};
 use proto_types::{ByteCount, Sequence};
 
 use super::items::find;
-use super::lines::{DiffContext, DifferingItem, FILE_RENDERER, HIDDEN, DiffRenderer, sizes};
+use super::lines::{DiffContext, DiffRenderer, DifferingItem, FILE_RENDERER, HIDDEN, sizes};
 use super::pair::is_key;
 use super::reader::ItemPlaintext;
-use super::{ItemChangeKind, ContentComparison, ItemPair, HistoryReader, RenderedChange};
+use super::{ContentComparison, HistoryReader, ItemChangeKind, ItemPair, RenderedChange};
 use crate::archives::is_snapshot;
 use crate::opened::PointError;
 use crate::point_store::PointInfo;
@@ -62,7 +62,10 @@ fn key_in(source: &str, path: &str) -> ItemKey {
 }
 
 /// Returns the context items that are needed to render `pairs`, sorted.
-pub(crate) fn context_items<'i>(pairs: &[ItemPair], get: impl Fn(&ItemKey) -> Option<&'i Item>) -> Vec<Item> {
+pub(crate) fn context_items<'i>(
+    pairs: &[ItemPair],
+    get: impl Fn(&ItemKey) -> Option<&'i Item>,
+) -> Vec<Item> {
     let items = pairs.iter().flat_map(ItemPair::sides).flatten();
     let sources: BTreeSet<&str> = items.map(|item| item.key.source.as_str()).collect();
     let names: BTreeSet<&str> = diff_renderers().flat_map(|of| of.beside).copied().collect();
@@ -122,7 +125,10 @@ impl DiffJob<'_> {
 ///
 /// Fails if the coordinators are unreachable. Damaged or pruned content is reported in the result
 /// instead.
-pub async fn render_changes(all: &[BackupComparison<'_>], detail: DiffDetail) -> Result<Vec<Vec<RenderedChange>>, PointError> {
+pub async fn render_changes(
+    all: &[BackupComparison<'_>],
+    detail: DiffDetail,
+) -> Result<Vec<Vec<RenderedChange>>, PointError> {
     // An item that is a key in any of these backups is treated as a key in all of them.
     let items = all.iter().flat_map(|of| of.pairs).flat_map(ItemPair::sides).flatten();
     let keys: HashSet<&ItemKey> = items.filter(|item| is_key(item)).map(|item| &item.key).collect();
@@ -184,7 +190,8 @@ fn plan<'a>(
             // another kind is also treated as a key.
             || telling.is_none()
                 && (root.is_some() || pair.sides().iter().flatten().any(|item| has_renderer(item, root)));
-        let (mut told, is_compared) = render_from_manifest(pair, telling.is_some(), is_key, root.is_some());
+        let (mut told, is_compared) =
+            render_from_manifest(pair, telling.is_some(), is_key, root.is_some());
         let telling = telling.unwrap_or(&FILE_RENDERER);
         if detail.has_homes {
             told.home = (telling.home)(&pair.item, &[]);
@@ -232,10 +239,17 @@ fn has_renderer(item: &Item, root: Option<&Item>) -> bool {
 ///
 /// `is_told` means that the source kind has a renderer for the item. `is_of_server` means that the
 /// source has a root record.
-fn render_from_manifest(pair: &ItemPair, is_told: bool, is_key: bool, is_of_server: bool) -> (RenderedChange, bool) {
+fn render_from_manifest(
+    pair: &ItemPair,
+    is_told: bool,
+    is_key: bool,
+    is_of_server: bool,
+) -> (RenderedChange, bool) {
     let said = |likeness, note: &str| (RenderedChange::with_note(likeness, note), false);
     let bare = |likeness| RenderedChange { likeness, ..RenderedChange::default() };
-    let (Some(old), new) = (&pair.before, &pair.item) else { return (RenderedChange::default(), false) };
+    let (Some(old), new) = (&pair.before, &pair.item) else {
+        return (RenderedChange::default(), false);
+    };
     let is_sealed = pair.change == ItemChangeKind::Sealed;
     let (largest, sizes) = (old.size.max(new.size), sizes([old.size, new.size]));
     match new.kind {
@@ -290,11 +304,16 @@ async fn fetch(jobs: &[DiffJob<'_>]) -> Result<Vec<FetchedContent>, PointError> 
 }
 
 /// Runs `jobs` and stores their results in `all`.
-async fn run(jobs: &[DiffJob<'_>], detail: DiffDetail, all: &mut [Vec<RenderedChange>]) -> Result<(), PointError> {
+async fn run(
+    jobs: &[DiffJob<'_>],
+    detail: DiffDetail,
+    all: &mut [Vec<RenderedChange>],
+) -> Result<(), PointError> {
     let mut fetched = fetch(jobs).await?.into_iter();
     let (mut works, mut places) = (Vec::new(), Vec::new());
     for job in jobs {
-        let mut beside = job.roots.map(|root| DiffContext { root: root.cloned(), files: Vec::new() });
+        let mut beside =
+            job.roots.map(|root| DiffContext { root: root.cloned(), files: Vec::new() });
         let mut lacking = None;
         for ((side, name, _), content) in job.beside.iter().zip(&mut fetched) {
             match content {
@@ -325,7 +344,8 @@ async fn run(jobs: &[DiffJob<'_>], detail: DiffDetail, all: &mut [Vec<RenderedCh
             if item.kind != ItemKind::Record && contents[0] == contents[1] {
                 told.likeness = ContentComparison::Same;
             } else if item.size > TEXT_BYTES_MAX {
-                *told = RenderedChange { home: told.home.clone(), ..too_large(item.size, item.size) };
+                *told =
+                    RenderedChange { home: told.home.clone(), ..too_large(item.size, item.size) };
             } else {
                 differing.push(DifferingItem { item: item.clone(), contents, is_key: task.is_key });
                 places.push((job.number, task.place));

@@ -7,7 +7,7 @@ use bundle::{Item, ItemKey, Proof, ProofState};
 use proto_types::{BundleId, LogTime};
 
 use super::pair::have_same_keys;
-use super::{ItemChangeKind, LayeredItems, ItemPair, BackupView, HistoryItemFilter, context_items};
+use super::{BackupView, HistoryItemFilter, ItemChangeKind, ItemPair, LayeredItems, context_items};
 use crate::point_store::PointInfo;
 
 /// A backup's metadata, without its items.
@@ -85,7 +85,8 @@ impl Timeline {
                 .filter_map(|both| ItemPair::of(both, has_same_keys, &*self.wanted))
                 .collect();
             if !pairs.is_empty() {
-                let beside = [&items, &self.oldest].map(|of| context_items(&pairs, |key| of.get(key)));
+                let beside =
+                    [&items, &self.oldest].map(|of| context_items(&pairs, |key| of.get(key)));
                 self.steps.push(TimelineStep { newer: self.points.len() - 1, pairs, beside });
             }
         }

@@ -17,7 +17,7 @@ use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime, SigningPublicKey}
 use tonic::Streaming;
 
 use super::lease::ReadLease;
-use super::{RecencyClaim, PointInfo, PointSelector, PointStore, StoreError};
+use super::{PointInfo, PointSelector, PointStore, RecencyClaim, StoreError};
 
 /// Time without data after which a coordinator is abandoned.
 const READ_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -155,8 +155,15 @@ impl PointStore for FleetPointStore {
     ) -> BoxStream<'_, Result<Bytes, StoreError>> {
         let end = (length > 0).then(|| offset.saturating_add(length));
         let address = Arc::default();
-        let state =
-            ResumableBundleRead { store: self, bundle, offset, end, stream: None, address, fruitless: 0 };
+        let state = ResumableBundleRead {
+            store: self,
+            bundle,
+            offset,
+            end,
+            stream: None,
+            address,
+            fruitless: 0,
+        };
         stream::try_unfold(state, |mut reading| async move {
             Ok(reading.next().await?.map(|chunk| (chunk, reading)))
         })

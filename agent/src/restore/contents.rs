@@ -18,8 +18,11 @@ pub(crate) async fn contents(
     places: &[usize],
 ) -> Result<ItemContents, PointError> {
     let items = &point.manifest().items;
-    read_item_pieces(point, places.iter().map(|place| (*place, &items[*place].content[..])).collect())
-        .await
+    read_item_pieces(
+        point,
+        places.iter().map(|place| (*place, &items[*place].content[..])).collect(),
+    )
+    .await
 }
 
 /// Reads consecutive pieces of an item that is too large to hold in memory.

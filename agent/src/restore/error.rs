@@ -8,9 +8,9 @@ use proto_types::Code;
 use super::plan::ConflictPolicy;
 use super::report::SafetyCopy;
 use crate::backup::BackupError;
+use crate::escape;
 use crate::export::ExportError;
 use crate::opened::PointError;
-use crate::escape;
 
 /// An error that prevented or interrupted a restore.
 #[derive(Debug, thiserror::Error)]

@@ -53,7 +53,8 @@ impl RestoreItemSelection {
     /// Returns whether the item passes the source and name filters. Patterns and content are
     /// ignored.
     pub fn matches_name(&self, item: &Item) -> bool {
-        self.matches_source(item) && self.filter.as_ref().is_none_or(|filter| filter.matches_name(item))
+        self.matches_source(item)
+            && self.filter.as_ref().is_none_or(|filter| filter.matches_name(item))
     }
 
     /// Returns whether the filter needs the content of items.
@@ -63,7 +64,9 @@ impl RestoreItemSelection {
 
     /// Returns whether the content passes the filter.
     pub(crate) fn matches_content(&self, content: &[u8]) -> bool {
-        let is_taken = |filter: &Arc<dyn RestoreFilter>| !filter.needs_content() || filter.matches_content(content);
+        let is_taken = |filter: &Arc<dyn RestoreFilter>| {
+            !filter.needs_content() || filter.matches_content(content)
+        };
         self.filter.as_ref().is_none_or(is_taken)
     }
 
@@ -99,7 +102,11 @@ impl RestoreItemSelection {
     }
 
     /// Like [`Self::unmatched_flags`], where `selected` holds the items that pass the source and the filter.
-    pub(crate) fn unmatched_flags_among(&self, mut selected: Vec<&Item>, manifest: &Manifest) -> Vec<String> {
+    pub(crate) fn unmatched_flags_among(
+        &self,
+        mut selected: Vec<&Item>,
+        manifest: &Manifest,
+    ) -> Vec<String> {
         let Self { include, exclude, .. } = self;
         let matches = |patterns: &Patterns, item: &Item| {
             patterns.matches_item(&item.key.path, item.kind)
@@ -136,7 +143,8 @@ impl RestoreItemSelection {
             return Ok(Some(named.into_iter().collect()));
         }
         let contents = contents(point, &named).await?.into_iter();
-        let taken = contents.filter(|(_, bytes)| self.matches_content(bytes)).map(|(place, _)| place);
+        let taken =
+            contents.filter(|(_, bytes)| self.matches_content(bytes)).map(|(place, _)| place);
         Ok(Some(taken.collect()))
     }
 }

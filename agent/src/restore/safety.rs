@@ -10,7 +10,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bundle::{ManifestForm, BundleIdentity, Item, Manifest, Proof, ProofState, ManifestTotals};
+use bundle::{BundleIdentity, Item, Manifest, ManifestForm, ManifestTotals, Proof, ProofState};
 use proto_types::{BundleFormat, BundleKind, LogTime};
 
 use super::RestoreError;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bundle::Manifest;
 
-use super::target::{TargetFit, RestoreTarget};
+use super::target::{RestoreTarget, TargetFit};
 
 /// Returns the selected sources that each target restores. A source goes to the target with the
 /// best fit for any of its items. On a tie, the first target wins.
@@ -18,7 +18,8 @@ pub(super) fn assign_sources(
         best.insert(&proof.source, vec![TargetFit::Never; targets.len()]);
     }
     for item in &manifest.items {
-        let fits = best.entry(&item.key.source).or_insert_with(|| vec![TargetFit::Never; targets.len()]);
+        let fits =
+            best.entry(&item.key.source).or_insert_with(|| vec![TargetFit::Never; targets.len()]);
         for (fit, target) in fits.iter_mut().zip(targets) {
             if *fit < TargetFit::Home {
                 *fit = target.fit(item).max(*fit);

@@ -10,13 +10,13 @@ use bundle::Item;
 use futures::future::LocalBoxFuture;
 use proto::env::BoxFuture;
 
-use super::plan::{DanglingLink, ItemDifference, PlannedItemView, ConflictPolicy};
+use super::plan::{ConflictPolicy, DanglingLink, ItemDifference, PlannedItemView};
 use super::report::{SafetyCopy, TargetReport};
-use super::{RestoreItemSelection, RestoreError};
+use super::{RestoreError, RestoreItemSelection};
+use crate::escape;
 use crate::history::HistoryItemFilter;
 use crate::opened::OpenedPoint;
 use crate::progress::Progress;
-use crate::escape;
 
 /// The future of one restore step. It is not `Send`, so it can borrow from the calling thread.
 pub type RestoreStep<'a, T> = LocalBoxFuture<'a, Result<T, RestoreError>>;
@@ -52,8 +52,11 @@ pub trait RestoreTarget {
     /// Returns how well the item fits this target.
     fn fit(&self, item: &Item) -> TargetFit;
     /// Inspects the target and plans an action for every selected item. Changes nothing.
-    fn plan<'a>(&'a self, point: &'a OpenedPoint, request: RestoreOptions)
-    -> RestoreStep<'a, Box<dyn TargetRestore + 'a>>;
+    fn plan<'a>(
+        &'a self,
+        point: &'a OpenedPoint,
+        request: RestoreOptions,
+    ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>>;
 }
 
 /// One target's part of a restore. The steps are called in the order in which they are declared.
@@ -100,12 +103,18 @@ pub trait TargetRestore {
         false
     }
     /// Performs a dry run at the target, if the target supports one.
-    fn dry_run<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<TargetReport>> {
+    fn dry_run<'a>(
+        &'a mut self,
+        _run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<TargetReport>> {
         Box::pin(async move { Ok(None) })
     }
     /// Saves the data about to be overwritten and returns its location (invariant P1). No target
     /// has been changed at this stage.
-    fn save_existing<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>>;
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>>;
     /// Applies the plan.
     fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()>;
     /// Reads back every item that the plan did not skip and compares it with the backup.

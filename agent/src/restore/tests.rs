@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use bundle::{FileTime, ManifestForm, Item, ItemKey, ItemKind, Manifest, Proof, ProofState};
+use bundle::{FileTime, Item, ItemKey, ItemKind, Manifest, ManifestForm, Proof, ProofState};
 use proto_types::{BundleId, Code, Sequence};
 
 use super::*;
@@ -86,7 +86,10 @@ impl TargetRestore for FakeTargetRestore {
         Box::pin(async move { Ok(Vec::new()) })
     }
 
-    fn save_existing<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
+    fn save_existing<'a>(
+        &'a mut self,
+        _run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
             self.step("keep")?;
             Ok((self.action == RestoreAction::Overwrite).then(|| SafetyCopy::File(self.to.into())))
@@ -111,7 +114,8 @@ async fn restore(
 ) -> (Result<Vec<TargetReport>, RestoreError>, String) {
     let steps = Arc::new(Mutex::new(Vec::new()));
     let part = |(to, (action, fails)): (&'static str, (RestoreAction, &'static str))| {
-        Box::new(FakeTargetRestore { to, action, fails, steps: steps.clone() }) as Box<dyn TargetRestore>
+        Box::new(FakeTargetRestore { to, action, fails, steps: steps.clone() })
+            as Box<dyn TargetRestore>
     };
     let mut plan = RestorePlan::of(["a", "b"].into_iter().zip(parts).map(part).collect());
     let done = plan.execute(&RestoreRun::with_progress(Arc::new(NoProgress))).await;
@@ -121,7 +125,8 @@ async fn restore(
 
 #[tokio::test]
 async fn invariant_p1_all_targets_are_saved_before_any_write() {
-    let (done, steps) = restore([(RestoreAction::Overwrite, ""), (RestoreAction::Create, "")]).await;
+    let (done, steps) =
+        restore([(RestoreAction::Overwrite, ""), (RestoreAction::Create, "")]).await;
     assert_eq!(steps, "keep a, keep b, apply a, apply b, compare a, compare b");
     let kept: Vec<_> = done.unwrap().into_iter().map(|report| report.kept).collect();
     assert_eq!(kept, [Some(SafetyCopy::File("a".into())), None]);
@@ -131,20 +136,23 @@ async fn invariant_p1_all_targets_are_saved_before_any_write() {
     assert_eq!((error.code(), steps.as_str()), (Code::Conflict, ""));
     assert!(error.to_string().contains("item (it is different)"), "{error}");
 
-    let (done, steps) = restore([(RestoreAction::Overwrite, ""), (RestoreAction::Overwrite, "keep")]).await;
+    let (done, steps) =
+        restore([(RestoreAction::Overwrite, ""), (RestoreAction::Overwrite, "keep")]).await;
     assert_eq!((done.is_err(), steps.as_str()), (true, "keep a, keep b"));
 }
 
 #[tokio::test]
 async fn what_completed_before_failure_is_compared_and_reported() {
-    let (done, steps) = restore([(RestoreAction::Overwrite, ""), (RestoreAction::Create, "apply")]).await;
+    let (done, steps) =
+        restore([(RestoreAction::Overwrite, ""), (RestoreAction::Create, "apply")]).await;
     assert_eq!(steps, "keep a, keep b, apply a, apply b, compare a");
     let error = done.unwrap_err();
     assert_eq!(error.code(), Code::StaleEpoch);
     assert_eq!(error.safety_files(), [std::path::PathBuf::from("a")]);
     assert!(error.to_string().ends_with("is saved in a; a was restored"), "{error}");
     // If nothing was changed, the error is returned unwrapped.
-    let (done, steps) = restore([(RestoreAction::Create, "apply"), (RestoreAction::Create, "")]).await;
+    let (done, steps) =
+        restore([(RestoreAction::Create, "apply"), (RestoreAction::Create, "")]).await;
     assert_eq!(steps, "keep a, keep b, apply a");
     assert!(matches!(done, Err(RestoreError::Fenced(_))), "{done:?}");
 }
@@ -169,7 +177,11 @@ impl RestoreTarget for FakeTarget {
         }
     }
 
-    fn plan<'a>(&'a self, _: &'a OpenedPoint, _: RestoreOptions) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
+    fn plan<'a>(
+        &'a self,
+        _: &'a OpenedPoint,
+        _: RestoreOptions,
+    ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
         Box::pin(async move { Err(RestoreError::NothingMatches) })
     }
 }
@@ -188,7 +200,8 @@ fn each_source_goes_to_its_best_fitting_target() {
     ]);
     let shares = |kinds: &[Option<ItemKind>], chosen: Option<&str>| {
         let chosen = chosen.map(|source| BTreeSet::from([source.to_owned()]));
-        let shares = source_assignment::assign_sources(&point, chosen.as_ref(), &fake_targets(kinds));
+        let shares =
+            source_assignment::assign_sources(&point, chosen.as_ref(), &fake_targets(kinds));
         let share = |share: BTreeSet<String>| share.into_iter().collect::<Vec<_>>().join(" ");
         shares.into_iter().map(share).collect::<Vec<_>>()
     };

@@ -17,8 +17,8 @@ use proto_types::count;
 use tokio::runtime::Handle;
 
 use super::{
-    EntryAttributes, EntryMetadata, Entry, SourceListing, PieceData, PieceReader, StorageClass, ReadError, EntryReader, Source,
-    SourceError, SourceIssue, by_content,
+    Entry, EntryAttributes, EntryMetadata, EntryReader, PieceData, PieceReader, ReadError, Source,
+    SourceError, SourceIssue, SourceListing, StorageClass, by_content,
 };
 pub use config::CommandConfig;
 pub(crate) use config::KIND;
@@ -60,10 +60,15 @@ impl Source for CommandSource {
     }
 
     fn read(&self, _entry: &Entry) -> Result<Box<dyn EntryReader + '_>, ReadError> {
-        let begun = CommandProcess::spawn(&self.config, &self.directory, &self.runtime, &self.traces);
+        let begun =
+            CommandProcess::spawn(&self.config, &self.directory, &self.runtime, &self.traces);
         let mut process = begun.map_err(|error| self.failed(error, ""))?;
         let from = process.output().map_err(|error| self.failed(error, &process.stderr_tail()))?;
-        Ok(Box::new(CommandOutputReader { source: self, process, pieces: PieceReader::new(from, by_content()) }))
+        Ok(Box::new(CommandOutputReader {
+            source: self,
+            process,
+            pieces: PieceReader::new(from, by_content()),
+        }))
     }
 
     fn read_failure(&self) -> Option<String> {

@@ -5,8 +5,8 @@ mod config;
 pub mod finding_kinds;
 mod keys;
 pub mod restore;
-mod source;
 pub(crate) mod snapshot;
+mod source;
 
 pub use config::ConsulConfig;
 pub(crate) use config::KIND;

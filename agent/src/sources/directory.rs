@@ -6,11 +6,11 @@
 mod config;
 mod content;
 pub mod finding_kinds;
-mod ordered_walk;
+mod issues;
 mod links;
+mod ordered_walk;
 mod rename_tracker;
 pub mod restore;
-mod issues;
 
 use std::collections::HashMap;
 use std::ffi::CStr;
@@ -23,8 +23,8 @@ use proto_types::{LogTime, Sha256};
 use rustix::fs::{AtFlags, Dir, FileType, statat};
 
 use super::{
-    EntryAttributes, EntryMetadata, Entry, InMemoryContent, SourceListing, StorageClass, SourceCheck, ReadError, EntryReader, Source, SourceError,
-    SourceIssue, EntryVersion, unmatched,
+    Entry, EntryAttributes, EntryMetadata, EntryReader, EntryVersion, InMemoryContent, ReadError,
+    Source, SourceCheck, SourceError, SourceIssue, SourceListing, StorageClass, unmatched,
 };
 use crate::beneath::{ConfinedRoot, split};
 use crate::home::io_code;
@@ -32,8 +32,8 @@ use crate::patterns::{PatternHits, Patterns, Selection};
 pub use config::DirectoryConfig;
 pub(crate) use config::KIND;
 use content::FileReader;
-use rename_tracker::RenameTracker;
 use issues::{ATTRIBUTES_UNREADABLE, SPECIAL};
+use rename_tracker::RenameTracker;
 
 /// Linux's size limit for an extended attribute name list or value.
 const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
@@ -263,7 +263,11 @@ impl DirectorySource {
     }
 
     /// Lists one directory and returns its subdirectories.
-    fn list_directory(&self, path: &[u8], walk: &mut WalkResult) -> rustix::io::Result<Vec<Vec<u8>>> {
+    fn list_directory(
+        &self,
+        path: &[u8],
+        walk: &mut WalkResult,
+    ) -> rustix::io::Result<Vec<Vec<u8>>> {
         let exclude = &self.selection().exclude;
         let fd = self.root.directory(path)?;
         let mut below = Vec::new();
@@ -370,7 +374,8 @@ impl Source for DirectorySource {
         let walk = self.walk_in_order(&mut |entry| {
             let is_first = entry.kind == ItemKind::File && entry.size > 0 && !has_files;
             has_files |= is_first;
-            if is_first || entry.kind == ItemKind::Symlink || entry.place == StorageClass::KeyBundle {
+            if is_first || entry.kind == ItemKind::Symlink || entry.place == StorageClass::KeyBundle
+            {
                 notable.push(entry.clone());
             }
             hand_over(entry);
@@ -396,10 +401,13 @@ impl Source for DirectorySource {
             return Ok(SourceCheck::default());
         }
         // If the root has disappeared, the next backup reports it.
-        let Ok(WalkResult { entries, .. }) = self.walk_sorted() else { return Ok(SourceCheck::default()) };
+        let Ok(WalkResult { entries, .. }) = self.walk_sorted() else {
+            return Ok(SourceCheck::default());
+        };
         let missed = self.moves.missed(&entries);
         let is_owed_another = !missed.is_empty();
-        let troubles = missed.into_iter().map(|path| (SourceIssue::CHANGED_WHILE_READ, path)).collect();
+        let troubles =
+            missed.into_iter().map(|path| (SourceIssue::CHANGED_WHILE_READ, path)).collect();
         Ok(SourceCheck { troubles, is_owed_another })
     }
 }
@@ -435,7 +443,10 @@ impl DirectorySource {
     }
 
     /// Opens an entry and returns its reader with its current metadata.
-    fn open_entry(&self, entry: &Entry) -> Result<(Box<dyn EntryReader + '_>, FileStat), ReadError> {
+    fn open_entry(
+        &self,
+        entry: &Entry,
+    ) -> Result<(Box<dyn EntryReader + '_>, FileStat), ReadError> {
         match entry.kind {
             ItemKind::Directory => {
                 let fd = self.root.directory(&entry.path)?;
@@ -554,8 +565,14 @@ pub(crate) fn stat(raw: &rustix::fs::Stat) -> FileStat {
         mode: raw.st_mode & 0o7777,
         uid: raw.st_uid,
         gid: raw.st_gid,
-        modified: StatTimestamp { seconds: raw.st_mtime, nanoseconds: nanoseconds(raw.st_mtime_nsec) },
-        changed: StatTimestamp { seconds: raw.st_ctime, nanoseconds: nanoseconds(raw.st_ctime_nsec) },
+        modified: StatTimestamp {
+            seconds: raw.st_mtime,
+            nanoseconds: nanoseconds(raw.st_mtime_nsec),
+        },
+        changed: StatTimestamp {
+            seconds: raw.st_ctime,
+            nanoseconds: nanoseconds(raw.st_ctime_nsec),
+        },
         device: raw.st_dev,
         inode: raw.st_ino,
         links: raw.st_nlink,

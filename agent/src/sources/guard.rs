@@ -58,7 +58,10 @@ pub(crate) trait SourceGuard: Send + Sync {
     fn persistent_state(&self) -> Value;
 
     /// Performs any action that is due, which can take minutes. Errors are fatal to the agent.
-    fn act<'a>(&'a mut self, service: &'a LocalAgentService) -> BoxFuture<'a, Result<(), BackupError>>;
+    fn act<'a>(
+        &'a mut self,
+        service: &'a LocalAgentService,
+    ) -> BoxFuture<'a, Result<(), BackupError>>;
 }
 
 /// The context from which a source creates its guards.

@@ -19,7 +19,7 @@ use toml::Spanned;
 use toml::de::{DeValue, Error, ValueDeserializer};
 
 use super::loss::LossRules;
-use super::{ChangeWatcher, SourceGuard, KINDS, Source, SourceError, SourceIssue, GuardContext};
+use super::{ChangeWatcher, GuardContext, KINDS, Source, SourceError, SourceGuard, SourceIssue};
 use crate::history::lines::DiffRenderer;
 use crate::kubernetes::{KindCatalog, SecretLocation};
 use crate::patterns::{PatternError, Patterns};
@@ -148,7 +148,11 @@ pub(crate) trait SourceSettings: Any + Debug + Send + Sync {
 
     /// Opens the source for one backup. Call it within a Tokio runtime, but not on an async thread.
     /// Fails if the source is unreachable.
-    fn open(&self, name: &str, opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError>;
+    fn open(
+        &self,
+        name: &str,
+        opening: &SourceOpenContext<'_>,
+    ) -> Result<Arc<dyn Source>, SourceError>;
 
     /// Returns whether the source is watched, so that each change is backed up within seconds.
     fn is_watched(&self) -> bool {
@@ -227,7 +231,11 @@ impl SourceConfig {
     /// Wraps an already open source, for programs that embed the agent as a library. `agent.toml`
     /// cannot configure such a source.
     pub fn from_open_source(source: Arc<dyn Source>) -> Self {
-        Self { name: source.name().to_owned(), kind: None, settings: Arc::new(PreopenedSource(source)) }
+        Self {
+            name: source.name().to_owned(),
+            kind: None,
+            settings: Arc::new(PreopenedSource(source)),
+        }
     }
 
     /// Returns the settings if they are of type `T`.
@@ -248,7 +256,11 @@ impl Debug for PreopenedSource {
 impl SourceSettings for PreopenedSource {
     fn fingerprint(&self, _said: &mut SettingsFingerprint) {}
 
-    fn open(&self, _name: &str, _opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError> {
+    fn open(
+        &self,
+        _name: &str,
+        _opening: &SourceOpenContext<'_>,
+    ) -> Result<Arc<dyn Source>, SourceError> {
         Ok(self.0.clone())
     }
 }

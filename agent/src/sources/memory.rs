@@ -7,7 +7,8 @@ use bundle::ItemKind;
 use zeroize::Zeroizing;
 
 use super::{
-    EntryAttributes, EntryMetadata, Entry, InMemoryContent, SourceListing, StorageClass, ReadError, EntryReader, Source, SourceError,
+    Entry, EntryAttributes, EntryMetadata, EntryReader, InMemoryContent, ReadError, Source,
+    SourceError, SourceListing, StorageClass,
 };
 
 /// Item kind, storage class and content, by path.

@@ -5,17 +5,17 @@
 mod api;
 mod cluster;
 mod config;
+mod diff;
+mod export;
 mod file;
 pub mod finding_kinds;
 mod import;
+mod issues;
 mod items;
 mod key_checks;
-pub mod restore;
 mod rbac;
+pub mod restore;
 mod source;
-mod export;
-mod diff;
-mod issues;
 mod watch;
 
 pub(crate) use config::KIND;

@@ -7,7 +7,7 @@ use std::io::{ErrorKind, Read};
 use fastcdc::v2020::FastCDC;
 use zeroize::Zeroizing;
 
-use super::{EntryMetadata, ReadError, EntryReader};
+use super::{EntryMetadata, EntryReader, ReadError};
 
 /// Maximum size of a piece. Files are split at multiples of this size.
 pub const PIECE_BYTES: u64 = 1 << 20;

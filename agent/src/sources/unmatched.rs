@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Entry, StorageClass, SourceIssue, SourceIssues};
+use super::{Entry, SourceIssue, SourceIssues, StorageClass};
 use crate::patterns::{Patterns, Selection};
 
 /// Returns an issue for each pattern that matches nothing. Patterns that may be precautions (all of

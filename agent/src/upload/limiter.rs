@@ -83,7 +83,10 @@ mod tests {
         let free = BandwidthLimiter::new(0, clock);
         assert_eq!(free.reserve(u64::MAX), Duration::ZERO);
         assert_eq!(free.chunk_bytes(1 << 20), 1 << 20);
-        assert_eq!(BandwidthLimiter::new(1 << 20, limiter.clock.clone()).chunk_bytes(1 << 20), 256 << 10);
+        assert_eq!(
+            BandwidthLimiter::new(1 << 20, limiter.clock.clone()).chunk_bytes(1 << 20),
+            256 << 10
+        );
         assert_eq!(limiter.chunk_bytes(1 << 20), 4 << 10);
     }
 }

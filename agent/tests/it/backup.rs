@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use agent::backup::BackupRequest;
 use agent::export::{ExportPointStore, write_export};
-use agent::pin_store::KnownHeads;
 use agent::opened::OpenedPoint;
+use agent::pin_store::KnownHeads;
 use agent::point_store::PointSelector;
 use agent::progress::{NoProgress, Phase, Progress, ProgressEvent};
 use proto::v1;

@@ -29,12 +29,17 @@ async fn coordinators_of_older_generation_are_skipped_after_restart() {
     let client = || {
         let (env, tls) = (Env::system(), fleet.tls("agent").load().unwrap());
         let memory = directory.path().join("coordinators.met");
-        FleetClient::with_address_cache(env, fleet.addresses.clone(), &tls, quick_retries(), memory).unwrap()
+        FleetClient::with_address_cache(env, fleet.addresses.clone(), &tls, quick_retries(), memory)
+            .unwrap()
     };
     let of = |number| Generation { number, restored: None };
     let say = |all: [Generation; 3]| fleet.lock().generations = (1..).zip(all).collect();
     say([of(0), of(0), of(1)]);
-    assert_eq!(request_missing_backup(&client()).await.code(), Code::PointNotFound, "nothing newer is known yet");
+    assert_eq!(
+        request_missing_backup(&client()).await.code(),
+        Code::PointNotFound,
+        "nothing newer is known yet"
+    );
     let first = client();
     first.prefer(&fleet.addresses[2]);
     assert_eq!(request_missing_backup(&first).await.code(), Code::PointNotFound);
@@ -51,15 +56,20 @@ async fn coordinators_of_older_generation_are_skipped_after_restart() {
         assert!(refused.message().contains(part), "{part} in {refused}");
     }
     std::fs::remove_file(kept).unwrap();
-    assert_eq!(request_missing_backup(&client()).await.code(), Code::PointNotFound, "a person gave the newer one up");
+    assert_eq!(
+        request_missing_backup(&client()).await.code(),
+        Code::PointNotFound,
+        "a person gave the newer one up"
+    );
 }
 
 #[tokio::test]
 async fn coordinators_of_another_fleet_are_skipped() {
     let (fleet, other) = (FakeFleet::start(1).await, FakeFleet::start(1).await);
     let tls = fleet.tls("agent").load().unwrap();
-    let client =
-        |addresses: Vec<String>| FleetClient::new(Env::system(), addresses, &tls, quick_retries()).unwrap();
+    let client = |addresses: Vec<String>| {
+        FleetClient::new(Env::system(), addresses, &tls, quick_retries()).unwrap()
+    };
     let (own, strange) = (fleet.addresses[0].clone(), other.addresses[0].clone());
     let both = client(vec![strange.clone(), own]);
     assert_eq!(request_missing_backup(&both).await.code(), Code::PointNotFound);

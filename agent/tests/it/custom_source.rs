@@ -5,8 +5,9 @@ use std::io::Cursor;
 use std::sync::{Arc, Mutex};
 
 use agent::sources::{
-    EntryAttributes, AtomicGroup, EntryMetadata, Entry, SourceListing, PieceData, PieceReader, StorageClass, SourceCheck, ReadError, EntryReader,
-    Source, SourceConfig, SourceError, SourceIssue,
+    AtomicGroup, Entry, EntryAttributes, EntryMetadata, EntryReader, PieceData, PieceReader,
+    ReadError, Source, SourceCheck, SourceConfig, SourceError, SourceIssue, SourceListing,
+    StorageClass,
 };
 use bundle::ItemKind;
 use proto::v1::{self, ProofState};
@@ -60,13 +61,19 @@ impl Source for FakeAtomicSource {
     fn read(&self, entry: &Entry) -> Result<Box<dyn EntryReader + '_>, ReadError> {
         let (KeyAndState { key, state }, mood) = self.0.lock().unwrap().clone();
         let bytes = if entry.path == b"key" { key } else { state };
-        let is_cut = matches!(mood, FakeSourceBehavior::Cuts(path) if path.as_bytes() == entry.path);
-        Ok(Box::new(FakeReading(PieceReader::new(Cursor::new(bytes), Box::new(|_| RECORD_BYTES)), is_cut)))
+        let is_cut =
+            matches!(mood, FakeSourceBehavior::Cuts(path) if path.as_bytes() == entry.path);
+        Ok(Box::new(FakeReading(
+            PieceReader::new(Cursor::new(bytes), Box::new(|_| RECORD_BYTES)),
+            is_cut,
+        )))
     }
 
     fn check_complete(&self) -> Result<SourceCheck, SourceError> {
         match self.0.lock().unwrap().1 {
-            FakeSourceBehavior::Deposed => Err(SourceError::new("safe", Code::Unavailable, "deposed".to_owned())),
+            FakeSourceBehavior::Deposed => {
+                Err(SourceError::new("safe", Code::Unavailable, "deposed".to_owned()))
+            }
             FakeSourceBehavior::Good | FakeSourceBehavior::Cuts(_) => Ok(SourceCheck::default()),
         }
     }
@@ -78,7 +85,11 @@ impl EntryReader for FakeReading {
     }
 
     fn finish(&mut self) -> Result<EntryMetadata, ReadError> {
-        if self.1 { Err(ReadError::Because(SourceIssue::INCOMPLETE)) } else { Ok(EntryMetadata::of(None)) }
+        if self.1 {
+            Err(ReadError::Because(SourceIssue::INCOMPLETE))
+        } else {
+            Ok(EntryMetadata::of(None))
+        }
     }
 }
 
@@ -113,8 +124,11 @@ async fn restored(story: &AgentFixture, point: &v1::Point) -> Option<KeyAndState
 async fn seam_state_and_key_commit_together_only_when_verified() {
     use ProofState::{Failed, Proved, Unproved};
     let (mut story, safe) = begin().await;
-    let bad =
-        [(FakeSourceBehavior::Cuts("key"), Unproved), (FakeSourceBehavior::Cuts("state"), Unproved), (FakeSourceBehavior::Deposed, Failed)];
+    let bad = [
+        (FakeSourceBehavior::Cuts("key"), Unproved),
+        (FakeSourceBehavior::Cuts("state"), Unproved),
+        (FakeSourceBehavior::Deposed, Failed),
+    ];
     // Run the failures both before and after a successful backup.
     let rounds = bad.into_iter().chain([(FakeSourceBehavior::Good, Proved)]);
     let mut good = None;

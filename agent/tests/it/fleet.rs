@@ -181,8 +181,9 @@ fn make_pki(directory: &Path, nodes: u64) {
     let ca = params.self_signed(&ca_key).unwrap();
     write("ca.pem".into(), ca.pem());
     let issuer = rcgen::Issuer::from_params(&params, &ca_key);
-    let mut parties: Vec<(String, Principal)> =
-        (1..=nodes).map(|id| (format!("node-{id}"), Principal::Coordinator(NodeId::new(id)))).collect();
+    let mut parties: Vec<(String, Principal)> = (1..=nodes)
+        .map(|id| (format!("node-{id}"), Principal::Coordinator(NodeId::new(id))))
+        .collect();
     parties.push(("agent".into(), Principal::Agent(CLUSTER)));
     let operator = Principal::Operator { name: "ann".into(), role: Role::Admin };
     parties.push(("operator".into(), operator));
@@ -491,7 +492,8 @@ impl Backup for FakeCoordinator {
                 return refuse(Code::DigestMismatch, "other bytes");
             }
             assert_eq!(bytes.len() as u64, begin.bytes);
-            let file = bundle::verify_bytes(&bytes, &bundle::BundleExpectation::of(FLEET, CLUSTER)).unwrap();
+            let file = bundle::verify_bytes(&bytes, &bundle::BundleExpectation::of(FLEET, CLUSTER))
+                .unwrap();
             assert_eq!(file.header.header().kind.as_str(), begin.kind);
             let mut state = self.state.lock().unwrap();
             state.headers.insert(id.clone(), file.header);

@@ -1,8 +1,8 @@
 //! Integration test for backups that are pruned after the history lists them and before it reads
 //! them.
 
+use agent::history::{self, BackupComparison, ComparedBackup, DiffDetail, HistoryReader};
 use agent::pin_store::KnownHeads;
-use agent::history::{self, BackupComparison, DiffDetail, HistoryReader, ComparedBackup};
 use agent::point_store::PointInfo;
 use agent::progress::NoProgress;
 
@@ -40,7 +40,9 @@ async fn history_skips_backups_pruned_while_it_reads() {
         };
         BackupComparison { sides: [side(step.newer + 1), side(step.newer)], pairs: &step.pairs }
     });
-    let told = history::render_changes(&comparisons.collect::<Vec<_>>(), DiffDetail::default()).await.unwrap();
+    let told = history::render_changes(&comparisons.collect::<Vec<_>>(), DiffDetail::default())
+        .await
+        .unwrap();
     assert_eq!(told[1][0].lines, ["@@ line 1", "- stew", "+ fish"]);
     assert!(
         told[2][0].note.as_ref().unwrap().starts_with("cannot read it from backup 1"),

@@ -10,7 +10,7 @@ use agent::backup::{BackupError, BackupRequest};
 use agent::pin_store::KnownHeads;
 use agent::point_store::PointSelector;
 use agent::progress::{Phase, Progress, ProgressEvent};
-use agent::{OpenedPoint, DecryptionKey};
+use agent::{DecryptionKey, OpenedPoint};
 use bundle::Kek;
 use proto::v1;
 use proto_types::env::{Clock, SystemClock, SystemRandom};
@@ -60,7 +60,8 @@ async fn assert_every_point_decrypts(story: &AgentFixture) {
     for sequence in 1..=sequence {
         let selector = PointSelector::Sequence(proto_types::Sequence::new(sequence));
         let store = story.store(selector).await;
-        let older = OpenedPoint::open(store, &opener, &mut KnownHeads::in_memory(), &story.env).await;
+        let older =
+            OpenedPoint::open(store, &opener, &mut KnownHeads::in_memory(), &story.env).await;
         assert!(older.is_ok(), "point {sequence}: {:?}", older.err().map(|e| e.to_string()));
     }
 }
@@ -301,7 +302,11 @@ async fn invariant_k3_unsigned_recovery_key_is_rejected() {
 /// Simulates a malicious coordinator that replaces the newest key bundle with its own keyring, for
 /// this cluster or another. The keyring is wrapped to the fleet's recovery key and an arbitrary
 /// KEK.
-fn replace_keys(story: &AgentFixture, cluster: proto_types::ClusterId, signing: &bundle::SigningKey) {
+fn replace_keys(
+    story: &AgentFixture,
+    cluster: proto_types::ClusterId,
+    signing: &bundle::SigningKey,
+) {
     let random = &SystemRandom;
     let recovery = agent::home::load_recovery_public(&story.path("recovery.pub")).unwrap();
     let kek = Kek::generate(random);

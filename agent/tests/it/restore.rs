@@ -8,9 +8,9 @@ use agent::export::ExportPointStore;
 use agent::pin_store::KnownHeads;
 use agent::point_store::PointSelector;
 use agent::progress::NoProgress;
-use agent::restore::{RestoreAction, ConflictPolicy, PlanTotals};
-use agent::{OpenedPoint, DecryptionKey};
-use bundle::{Freshness, BundleIdentity, Kek, Keyring, BundleOrigin, SigningKey};
+use agent::restore::{ConflictPolicy, PlanTotals, RestoreAction};
+use agent::{DecryptionKey, OpenedPoint};
+use bundle::{BundleIdentity, BundleOrigin, Freshness, Kek, Keyring, SigningKey};
 use bytes::Bytes;
 use proto_types::{ClusterId, Code, Epoch, LogTime, Sequence};
 
@@ -172,9 +172,11 @@ async fn restore_never_writes_through_a_link_in_the_target() {
     std::fs::create_dir_all(outside.join("deep/er")).unwrap();
     tree::write(&outside, "a.yaml", b"untouched");
     let before = tree::describe(&outside);
-    for (on_conflict, code) in
-        [(ConflictPolicy::Fail, Some(Code::Conflict)), (ConflictPolicy::Skip, None), (ConflictPolicy::Overwrite, None)]
-    {
+    for (on_conflict, code) in [
+        (ConflictPolicy::Fail, Some(Code::Conflict)),
+        (ConflictPolicy::Skip, None),
+        (ConflictPolicy::Overwrite, None),
+    ] {
         let to = story.path(&format!("to-{on_conflict:?}"));
         std::fs::create_dir(&to).unwrap();
         symlink(&outside, to.join("conf")).unwrap();

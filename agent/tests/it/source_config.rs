@@ -37,7 +37,12 @@ async fn a_source_config_change_triggers_one_backup() {
 }
 
 /// Runs an agent until a condition holds.
-async fn run_until(story: &AgentFixture, config: &Config, what: &str, is_so: impl Fn(&AgentFixture) -> bool) {
+async fn run_until(
+    story: &AgentFixture,
+    config: &Config,
+    what: &str,
+    is_so: impl Fn(&AgentFixture) -> bool,
+) {
     let stop = CancellationToken::new();
     let running = tokio::spawn(agent::run(config.clone(), story.env.clone(), stop.clone()));
     let waiting = async {

@@ -5,14 +5,17 @@ use std::sync::Arc;
 
 use agent::backup::{BackupError, BackupRequest, Engine};
 use agent::config::Config;
-use agent::pin_store::KnownHeads;
 use agent::home::AgentHome;
 use agent::patterns::Patterns;
+use agent::pin_store::KnownHeads;
 use agent::point_store::{FleetPointStore, PointSelector, SharedStore};
 use agent::progress::NoProgress;
-use agent::restore::{RestorePlan, PlannedItemView, ConflictPolicy, RestoreOptions, RestoreError, RestoreRun, RestoreTarget, PlanTotals};
+use agent::restore::{
+    ConflictPolicy, PlanTotals, PlannedItemView, RestoreError, RestoreOptions, RestorePlan,
+    RestoreRun, RestoreTarget,
+};
 use agent::sources::directory::restore::DirectoryTarget;
-use agent::{OpenedPoint, DecryptionKey};
+use agent::{DecryptionKey, OpenedPoint};
 use bundle::RecoverySecret;
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
@@ -76,7 +79,8 @@ impl AgentFixture {
 
     pub(crate) fn agent_client(&self) -> Arc<FleetClient> {
         let tls = self.fleet.tls("agent").load().unwrap();
-        FleetClient::new(self.env.clone(), self.fleet.addresses.clone(), &tls, quick_retries()).unwrap()
+        FleetClient::new(self.env.clone(), self.fleet.addresses.clone(), &tls, quick_retries())
+            .unwrap()
     }
 
     /// Starts the agent, or restarts it as after a crash.
@@ -122,7 +126,9 @@ impl AgentFixture {
     pub(crate) async fn open(&self, sequence: u64) -> OpenedPoint {
         let selector = PointSelector::Sequence(proto_types::Sequence::new(sequence));
         let store = self.store(selector).await;
-        OpenedPoint::open(store, &self.kek(), &mut KnownHeads::in_memory(), &self.env).await.unwrap()
+        OpenedPoint::open(store, &self.kek(), &mut KnownHeads::in_memory(), &self.env)
+            .await
+            .unwrap()
     }
 
     pub(crate) async fn restore(&self, sequence: u64, to: &Path) -> TestRestoreSummary {
@@ -166,7 +172,10 @@ pub(crate) fn options(to: &Path) -> TestRestoreOptions {
     TestRestoreOptions { to: to.to_owned(), request: RestoreOptions::default() }
 }
 
-pub(crate) async fn plan<'p>(point: &'p OpenedPoint, options: &TestRestoreOptions) -> RestorePlan<'p> {
+pub(crate) async fn plan<'p>(
+    point: &'p OpenedPoint,
+    options: &TestRestoreOptions,
+) -> RestorePlan<'p> {
     let directory = DirectoryTarget { to: options.to.clone() };
     RestorePlan::of(vec![Box::new(directory.plan_files(point, &options.request).await.unwrap())])
 }
@@ -183,7 +192,8 @@ pub(crate) async fn restore(
     point: &OpenedPoint,
     options: &TestRestoreOptions,
 ) -> Result<TestRestoreSummary, RestoreError> {
-    let targets: [Box<dyn RestoreTarget>; 1] = [Box::new(DirectoryTarget { to: options.to.clone() })];
+    let targets: [Box<dyn RestoreTarget>; 1] =
+        [Box::new(DirectoryTarget { to: options.to.clone() })];
     let mut plan = RestorePlan::make(point, &options.request, &targets).await?;
     let report = plan.execute(&run()).await?.remove(0);
     assert_eq!(report.problem(), None, "{report:?}");

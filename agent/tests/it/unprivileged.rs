@@ -11,8 +11,8 @@ use agent::export::{ExportPointStore, write_export};
 use agent::pin_store::KnownHeads;
 use agent::point_store::PointSelector;
 use agent::progress::NoProgress;
-use agent::restore::{RestoreAction, ConflictPolicy};
-use agent::{OpenedPoint, DecryptionKey};
+use agent::restore::{ConflictPolicy, RestoreAction};
+use agent::{DecryptionKey, OpenedPoint};
 use proto::env::Env;
 use proto_types::Code;
 
@@ -78,7 +78,9 @@ async fn files_without_read_permission_are_compared_without_root() {
     assert!(done.status.success() && said.contains("1 passed"), "{said}");
     // Verify the restored files as root.
     let within = RESTRICTED_DIRECTORIES.map(|(path, _)| format!("{path}/within"));
-    for path in UNREADABLE_FILES.into_iter().chain(["open"]).chain(within.iter().map(String::as_str)) {
+    for path in
+        UNREADABLE_FILES.into_iter().chain(["open"]).chain(within.iter().map(String::as_str))
+    {
         let (from, to) = (source.join(path), place.join("to").join(path));
         assert_eq!(std::fs::read(&from).unwrap(), std::fs::read(&to).unwrap(), "{path}");
         let (from, to) = (from.metadata().unwrap(), to.metadata().unwrap());

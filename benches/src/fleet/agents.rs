@@ -71,7 +71,11 @@ pub(super) struct BenchAgentParts {
 }
 
 /// Opens an agent created by [`enroll`]. If `first` is set, that coordinator is tried first.
-pub(super) fn open(fleet: &BenchFleet, number: usize, first: Option<&str>) -> Result<BenchAgentParts> {
+pub(super) fn open(
+    fleet: &BenchFleet,
+    number: usize,
+    first: Option<&str>,
+) -> Result<BenchAgentParts> {
     let directory = fleet.agent_directory(&name(number));
     let mut config = Config::load(&directory.join("agent.toml"))?;
     if let Some(first) = first {
@@ -94,7 +98,11 @@ pub(super) struct BackupWriter {
 
 impl BackupWriter {
     /// Starts an agent, opens its session and makes its first backup.
-    pub(super) async fn start(fleet: &BenchFleet, number: usize, first: Option<&str>) -> Result<Self> {
+    pub(super) async fn start(
+        fleet: &BenchFleet,
+        number: usize,
+        first: Option<&str>,
+    ) -> Result<Self> {
         let BenchAgentParts { config, home, client } = open(fleet, number, first)?;
         let file = fleet.agent_directory(&name(number)).join("source/item");
         let recovery = agent::home::load_recovery_public(&config.recovery_key)?;

@@ -29,7 +29,11 @@ pub(super) struct UnchangedPointWriter {
 
 impl UnchangedPointWriter {
     /// Takes over the session of a stopped agent that has at least one backup.
-    pub(super) async fn start(fleet: &BenchFleet, number: usize, first: Option<&str>) -> Result<Self> {
+    pub(super) async fn start(
+        fleet: &BenchFleet,
+        number: usize,
+        first: Option<&str>,
+    ) -> Result<Self> {
         let BenchAgentParts { home, client, .. } = agents::open(fleet, number, first)?;
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(client.next_write_id()),

@@ -10,7 +10,7 @@ use super::CLUSTER_COUNT;
 use super::agents::{BackupWriter, ITEM_BYTES};
 use super::puts::EtcdPutWriter;
 use crate::etcd::{self, EtcdCluster};
-use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
+use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::interrupt;
 use crate::progress::print_progress;
 use crate::strongroom::BenchFleet;

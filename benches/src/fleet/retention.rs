@@ -14,8 +14,8 @@ use tokio::runtime::Runtime;
 
 use super::agents::{self, BackupWriter};
 use super::rates::DurableWriter;
-use super::{CLUSTER_COUNT, synthetic_state, points};
-use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
+use super::{CLUSTER_COUNT, points, synthetic_state};
+use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::progress::print_progress;
 use crate::strongroom::{BenchFleet, NODES, json};
 use crate::{interrupt, process};
@@ -63,7 +63,8 @@ pub(super) fn measure(
     let mut agent = runtime.block_on(BackupWriter::start(fleet, CLUSTER_COUNT, None))?;
     rustix::fs::sync();
     let began = Instant::now();
-    let before = runtime.block_on(commit_until(&mut agent, || began.elapsed() > BASELINE_WINDOW))?;
+    let before =
+        runtime.block_on(commit_until(&mut agent, || began.elapsed() > BASELINE_WINDOW))?;
 
     let verb =
         |words: &[&str]| process::run(fleet.operator().args(["--output", "json"]).args(words));
@@ -82,7 +83,10 @@ pub(super) fn measure(
         (meanwhile, waiting.join())
     });
     let (meanwhile, (points_gone, files_gone)) = (meanwhile?, gone.ok().context("panicked")??);
-    print_progress(&format!("coordinator memory is {}", ByteCount::new(fleet.peak_resident_bytes()?)));
+    print_progress(&format!(
+        "coordinator memory is {}",
+        ByteCount::new(fleet.peak_resident_bytes()?)
+    ));
     let began = Instant::now();
     process::run(std::process::Command::new("find").arg(&copies).args(["-type", "f", "-delete"]))?;
     rustix::fs::sync();

@@ -15,8 +15,8 @@ use super::puts::EtcdPutWriter;
 use super::rates::DurableWriter;
 use super::{CLUSTER_COUNT, POINTS};
 use crate::backups::bytes;
-use crate::etcd::{self, EtcdCluster, EtcdBinaries};
-use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
+use crate::etcd::{self, EtcdBinaries, EtcdCluster};
+use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::interrupt;
 use crate::process::{self, CommandResult};
 use crate::progress::print_progress;
@@ -132,7 +132,8 @@ pub(super) fn measure(
         peer.wait_healthy()?;
     }
     let rate = |finished: &CommandResult| bytes(content_bytes) / 1e6 / finished.wall.as_secs_f64();
-    let (mut saves, mut pauses, mut gaps) = (RunSamples::default(), RunSamples::default(), RunSamples::default());
+    let (mut saves, mut pauses, mut gaps) =
+        (RunSamples::default(), RunSamples::default(), RunSamples::default());
     pauses.peer.push(PAUSE_LIMIT_MS);
     for run in 0..RUNS {
         print_progress(&format!("snapshot of {} backups, run {} of {RUNS}", size.points, run + 1));

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use coordinator::snapshot_file::{self, SnapshotInspection};
 use coordinator_core::{
-    Actor, Command, CommitPoint, CommitContent, Event, LogContext, Outcome, Request, AuditSegment, AuditSender,
-    State, Voters, apply, codec,
+    Actor, AuditSegment, AuditSender, Command, CommitContent, CommitPoint, Event, LogContext,
+    Outcome, Request, State, Voters, apply, codec,
 };
 use proto_types::{ClusterId, LogIndex, NodeId, PointStatement};
 use storage::audit::AuditFiles;
-use storage::disk::RealDisk;
 use storage::data_dir::DataDir;
+use storage::disk::RealDisk;
 use storage::log::LogOptions;
 use storage::raft_log::RaftLogStore;
 use storage::raft_types::{SnapshotMeta, log_id};
@@ -43,7 +43,10 @@ pub(super) fn grow(fleet: &mut BenchFleet, points: usize, directory: &Path) -> R
 }
 
 /// Stops the coordinators and returns their state.
-pub(super) fn stop_and_read_state(fleet: &mut BenchFleet, directory: &Path) -> Result<SnapshotInspection> {
+pub(super) fn stop_and_read_state(
+    fleet: &mut BenchFleet,
+    directory: &Path,
+) -> Result<SnapshotInspection> {
     let file = directory.join("grown.snapshot");
     snapshot_save::save_to(fleet, &file)?;
     let found = snapshot_file::inspect(BufReader::new(File::open(&file)?))?;
@@ -163,7 +166,9 @@ fn statement(
         sequence: statement.sequence,
         parent_manifest: head.manifest,
         taken: statement.taken,
-        content: CommitContent::Unchanged { signature: home.signing_key().sign_statement(&statement) },
+        content: CommitContent::Unchanged {
+            signature: home.signing_key().sign_statement(&statement),
+        },
         proofs: head.proofs.clone(),
         items: head.items,
         logical_bytes: head.logical_bytes,

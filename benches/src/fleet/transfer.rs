@@ -9,7 +9,7 @@ use proto_types::Code;
 use tokio::runtime::Runtime;
 
 use super::points::UnchangedPointWriter;
-use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
+use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::interrupt;
 use crate::progress::print_progress;
 use crate::strongroom::{BenchFleet, NODES};
@@ -33,7 +33,11 @@ const FIGURE: Figure = Figure {
 const LIMIT_MS: f64 = 50.0;
 
 /// Runs the benchmark and reports the result.
-pub(super) fn measure(runtime: &Runtime, fleet: &mut BenchFleet, report: &mut BenchmarkReport) -> Result<()> {
+pub(super) fn measure(
+    runtime: &Runtime,
+    fleet: &mut BenchFleet,
+    report: &mut BenchmarkReport,
+) -> Result<()> {
     let mut runs = RunSamples { ours: Vec::new(), peer: vec![LIMIT_MS] };
     for run in 0..RUNS {
         if run.is_multiple_of(5) {

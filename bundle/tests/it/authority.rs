@@ -5,13 +5,14 @@ use std::fs;
 use std::io::Write;
 
 use bundle::{
-    AuthorityError, RecoverySecret, SealError, open_authority, read_authority_key_owner, seal_authority,
+    AuthorityError, RecoverySecret, SealError, open_authority, read_authority_key_owner,
+    seal_authority,
 };
 use proto_types::{Code, FleetId};
 use sha2::{Digest, Sha256};
 
-use crate::frozen::directory;
 use crate::cluster_fixture::{CounterRandom, FLEET};
+use crate::frozen::directory;
 
 const CERTIFICATE: &[u8] = b"a root certificate in DER";
 const KEY: &[u8] = b"a private key in PKCS#8";

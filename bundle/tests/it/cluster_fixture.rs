@@ -4,9 +4,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bundle::{
-    BlobId, ConfigSealer, ContentKey, Encoding, BundleExpectation, FileTime, ManifestForm, BundleIdentity, Item, ItemKey,
-    ItemKind, Kek, Keyring, BlobLocation, Manifest, Piece, Proof, ProofState, RecoverySecret,
-    SealedBundle, KeyBundleSecrets, SigningKey, ManifestTotals, Xattr, seal_key_bundle, seal_manifest, seal_wraps,
+    BlobId, BlobLocation, BundleExpectation, BundleIdentity, ConfigSealer, ContentKey, Encoding,
+    FileTime, Item, ItemKey, ItemKind, Kek, KeyBundleSecrets, Keyring, Manifest, ManifestForm,
+    ManifestTotals, Piece, Proof, ProofState, RecoverySecret, SealedBundle, SigningKey, Xattr,
+    seal_key_bundle, seal_manifest, seal_wraps,
 };
 use ed25519_dalek::Signer;
 use proto_types::env::Random;

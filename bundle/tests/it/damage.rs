@@ -3,11 +3,14 @@
 use std::io::Read;
 
 use bundle::{
-    BlobOpener, BundleExpectation, OpenError, check_key_bundle, open_manifest, verify_bytes, verify_file,
+    BlobOpener, BundleExpectation, OpenError, check_key_bundle, open_manifest, verify_bytes,
+    verify_file,
 };
 use proto_types::{BundleFormat, BundleId, Code};
 
-use crate::cluster_fixture::{CLUSTER, FLEET, ClusterFixture, config_of, forge, header_of, records_of};
+use crate::cluster_fixture::{
+    CLUSTER, ClusterFixture, FLEET, config_of, forge, header_of, records_of,
+};
 
 /// A reader that returns a few bytes at a time, like a network stream.
 struct ShortReader<'a>(&'a [u8], usize);
@@ -91,7 +94,8 @@ fn invariant_b3_the_stream_and_the_slice_agree() {
             let mut bad = file.to_vec();
             bad[at] ^= 4;
             let slice = verify_bytes(&bad, &world.expect()).unwrap_err().to_string();
-            let stream = verify_file(ShortReader(&bad, 0), &world.expect()).unwrap_err().to_string();
+            let stream =
+                verify_file(ShortReader(&bad, 0), &world.expect()).unwrap_err().to_string();
             assert_eq!(slice, stream, "{name} at {at}");
         }
         let stream = verify_file(ShortReader(file, 0), &world.expect()).unwrap();

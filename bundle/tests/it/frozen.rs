@@ -6,14 +6,16 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use bundle::{
-    BlobOpener, FileTime, ManifestForm, ItemKind, Kek, BlobLocation, Piece, ProofState, RecoveryPublic,
-    RecoverySecret, SigningKey, merge, open_key_bundle, open_manifest, open_wraps_with_kek,
-    open_wraps_with_recovery, verify_bytes,
+    BlobLocation, BlobOpener, FileTime, ItemKind, Kek, ManifestForm, Piece, ProofState,
+    RecoveryPublic, RecoverySecret, SigningKey, merge, open_key_bundle, open_manifest,
+    open_wraps_with_kek, open_wraps_with_recovery, verify_bytes,
 };
 use proto_types::{Sequence, SigningPublicKey};
 use sha2::{Digest, Sha256};
 
-use crate::cluster_fixture::{CLUSTER, CONFIG_MAP, FLEET, STORE_SECRET, TINY, TOKEN, UNSEAL_KEY, ClusterFixture};
+use crate::cluster_fixture::{
+    CLUSTER, CONFIG_MAP, ClusterFixture, FLEET, STORE_SECRET, TINY, TOKEN, UNSEAL_KEY,
+};
 
 /// Name and SHA-256 of each fixture, also listed in `docs/formats.md`.
 const FILES: [(&str, &str); 9] = [
@@ -107,7 +109,9 @@ fn frozen_v1_files_open() {
     let mut opener = BlobOpener::new(&keys.keyring, FLEET, CLUSTER);
     let mut content = |piece: &Piece| match piece {
         Piece::Hole { len } => format!("{len} zeros").into_bytes(),
-        Piece::Blob { id, location: BlobLocation::Key, .. } => keys.secrets.get(id).unwrap().to_vec(),
+        Piece::Blob { id, location: BlobLocation::Key, .. } => {
+            keys.secrets.get(id).unwrap().to_vec()
+        }
         Piece::Blob { .. } => {
             let (bundle, blob) = piece.config_blob().unwrap();
             assert_eq!(bundle, config_id);

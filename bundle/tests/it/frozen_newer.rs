@@ -9,7 +9,7 @@ use bundle::{BlobOpener, BlobRef, ConfigSealer, Encoding, verify_bytes};
 use proto_types::{BundleFormat, SignedHeader};
 use sha2::{Digest, Sha256};
 
-use crate::cluster_fixture::{CLUSTER, CONFIG_MAP, CounterRandom, FLEET, ClusterFixture, identity};
+use crate::cluster_fixture::{CLUSTER, CONFIG_MAP, ClusterFixture, CounterRandom, FLEET, identity};
 
 pub(crate) struct FormatFixture {
     pub(crate) format: BundleFormat,

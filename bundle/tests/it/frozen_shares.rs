@@ -11,8 +11,8 @@ use bundle::{
 };
 use sha2::{Digest, Sha256};
 
+use crate::cluster_fixture::{CLUSTER, ClusterFixture, CounterRandom, FLEET};
 use crate::independent_share::DecodedShare;
-use crate::cluster_fixture::{CLUSTER, CounterRandom, FLEET, ClusterFixture};
 
 /// Name and SHA-256 of each fixture, also listed in `docs/formats.md`.
 const FILES: [(&str, &str); 6] = [

@@ -3,15 +3,17 @@
 //! reported.
 
 use bundle::{
-    BlobOpener, BundleExpectation, Freshness, OpenError, BundleOrigin, check_freshness, open_key_bundle,
-    open_manifest, open_wraps_with_kek, open_wraps_with_recovery, verify_bytes,
+    BlobOpener, BundleExpectation, BundleOrigin, Freshness, OpenError, check_freshness,
+    open_key_bundle, open_manifest, open_wraps_with_kek, open_wraps_with_recovery, verify_bytes,
 };
 use proto_types::{
     BundleId, BundleKind, ClearHeader, ClusterId, Code, FleetId, Generation, KeyFingerprint,
     Sequence,
 };
 
-use crate::cluster_fixture::{CLUSTER, FLEET, ClusterFixture, config_of, forge, forge_header, item, records_of};
+use crate::cluster_fixture::{
+    CLUSTER, ClusterFixture, FLEET, config_of, forge, forge_header, item, records_of,
+};
 
 type HeaderMutation = fn(&mut ClearHeader);
 
@@ -23,7 +25,10 @@ fn expectations_are_compared_one_by_one() {
     assert_eq!(verify_bytes(file, &good).unwrap().origin, BundleOrigin::Proven);
     let code = |expect: BundleExpectation| verify_bytes(file, &expect).unwrap_err().code();
     assert_eq!(code(BundleExpectation { fleet: Some(FleetId::ZERO), ..good }), Code::WrongCluster);
-    assert_eq!(code(BundleExpectation { cluster: Some(ClusterId::ZERO), ..good }), Code::WrongCluster);
+    assert_eq!(
+        code(BundleExpectation { cluster: Some(ClusterId::ZERO), ..good }),
+        Code::WrongCluster
+    );
     assert_eq!(code(good.of_kind(BundleKind::Key)), Code::Damaged);
     // An older backup is offered as a newer one, and then the reverse.
     assert_eq!(code(good.at(Sequence::new(2))), Code::Rollback);

@@ -415,7 +415,12 @@ fn manifest(file: &ParsedBundleFile, keys: &DecryptedKeys) -> Vec<ProtobufMessag
 }
 
 /// Returns an item's content, with each hole rendered as its length in text.
-fn content(item: &ProtobufMessage, head: &ProtobufMessage, config: &ParsedBundleFile, keys: &DecryptedKeys) -> Vec<u8> {
+fn content(
+    item: &ProtobufMessage,
+    head: &ProtobufMessage,
+    config: &ParsedBundleFile,
+    keys: &DecryptedKeys,
+) -> Vec<u8> {
     let mut content = Vec::new();
     for piece in item.all(13).iter().map(|piece| ProtobufMessage::parse(piece)) {
         let id = piece.bytes(2);

@@ -4,13 +4,15 @@
 use std::collections::BTreeSet;
 
 use bundle::{
-    BlobId, Kek, KeyRequirements, OpenError, RecoveryPublic, RecoverySecret, SealError, KeyBundleSecrets,
-    check_key_bundle, open_key_bundle, open_manifest, open_wraps_with_kek,
+    BlobId, Kek, KeyBundleSecrets, KeyRequirements, OpenError, RecoveryPublic, RecoverySecret,
+    SealError, check_key_bundle, open_key_bundle, open_manifest, open_wraps_with_kek,
     open_wraps_with_recovery, read_wrapped_keys_info, seal_key_bundle, seal_wraps,
 };
 use proto_types::{BundleId, BundleKind, Code, DekId, Generation};
 
-use crate::cluster_fixture::{CounterRandom, STORE_SECRET, UNSEAL_KEY, ClusterFixture, header_of, identity};
+use crate::cluster_fixture::{
+    ClusterFixture, CounterRandom, STORE_SECRET, UNSEAL_KEY, header_of, identity,
+};
 
 fn needs(world: &ClusterFixture) -> KeyRequirements {
     let mut needs = world.full.key_needs();

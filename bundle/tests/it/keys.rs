@@ -130,7 +130,9 @@ fn signing_keys_sign_statements() {
     };
     let signature = key.sign_statement(&statement);
     assert!(statement.is_signed_by(&key.public(), &signature));
-    assert!(!statement.is_signed_by(&SigningKey::generate(&CounterRandom::new(6)).public(), &signature));
+    assert!(
+        !statement.is_signed_by(&SigningKey::generate(&CounterRandom::new(6)).public(), &signature)
+    );
 }
 
 fn keyring() -> (Keyring, Kek, CounterRandom) {

@@ -2,17 +2,17 @@
 //! compatibility fixtures, and an independent reader written only from `docs/formats.md`.
 
 mod authority;
+mod cluster_fixture;
 mod damage;
 mod frozen;
 mod frozen_newer;
 mod frozen_shares;
 mod identity;
+mod independent_reader;
+mod independent_share;
 mod key_bundle;
 mod keys;
 mod known_answers;
 mod manifest;
 mod seal;
 mod shares;
-mod independent_reader;
-mod independent_share;
-mod cluster_fixture;

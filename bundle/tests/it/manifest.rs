@@ -1,13 +1,14 @@
 //! Tests for manifests: round trips, validation, deltas and diffs.
 
 use bundle::{
-    FileTime, ManifestForm, Item, ItemKey, ItemKind, BlobLocation, Manifest, ManifestError, OpenError, Piece,
-    Proof, ProofState, SealError, ManifestTotals, Xattr, delta, diff, merge, open_manifest, seal_manifest,
+    BlobLocation, FileTime, Item, ItemKey, ItemKind, Manifest, ManifestError, ManifestForm,
+    ManifestTotals, OpenError, Piece, Proof, ProofState, SealError, Xattr, delta, diff, merge,
+    open_manifest, seal_manifest,
 };
 use proptest::prelude::*;
 use proto_types::{BundleId, BundleKind, Code, DekId, Sequence};
 
-use crate::cluster_fixture::{CounterRandom, ClusterFixture, header_of, identity, item};
+use crate::cluster_fixture::{ClusterFixture, CounterRandom, header_of, identity, item};
 
 /// Returns a manifest that serializes to between 3 and 4 MiB. `tint` varies its content.
 pub(crate) fn large(world: &ClusterFixture, tint: u8) -> Manifest {
@@ -79,8 +80,12 @@ fn manifest_over_one_record_round_trips() {
 #[test]
 fn manifest_without_items_round_trips() {
     let world = ClusterFixture::new(1);
-    let empty =
-        Manifest { items: vec![], totals: ManifestTotals::default(), proofs: vec![], ..world.full.clone() };
+    let empty = Manifest {
+        items: vec![],
+        totals: ManifestTotals::default(),
+        proofs: vec![],
+        ..world.full.clone()
+    };
     let file = seal(&world, 1, &empty);
     assert_eq!(open_manifest(&file, &world.keyring, &world.expect()).unwrap().manifest, empty);
 }

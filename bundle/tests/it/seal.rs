@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::io::Cursor;
 
 use bundle::{
-    BlobOpener, BlobSealer, ConfigSealer, Encoding, BundleExpectation, MAX_BLOB_BYTES, OpenError, BundleOrigin,
-    SealError, read_header, verify_bytes, verify_file,
+    BlobOpener, BlobSealer, BundleExpectation, BundleOrigin, ConfigSealer, Encoding,
+    MAX_BLOB_BYTES, OpenError, SealError, read_header, verify_bytes, verify_file,
 };
 use proptest::prelude::*;
 use proto_types::{BundleFormat, BundleId, BundleKind, Code};
 
 use crate::cluster_fixture::{
-    CLUSTER, CONFIG_MAP, CounterRandom, FLEET, TINY, TOKEN, ClusterFixture, config_of, identity, records_of,
+    CLUSTER, CONFIG_MAP, ClusterFixture, CounterRandom, FLEET, TINY, TOKEN, config_of, identity,
+    records_of,
 };
 
 #[test]
@@ -238,8 +239,9 @@ fn a_failing_writer_is_an_error_with_its_code() {
         }
     }
     let world = ClusterFixture::new(1);
-    let error =
-        ConfigSealer::new(BundleFormat::V1, DiskFullWriter, &world.keyring, identity(1)).err().unwrap();
+    let error = ConfigSealer::new(BundleFormat::V1, DiskFullWriter, &world.keyring, identity(1))
+        .err()
+        .unwrap();
     assert_eq!(error.code(), Code::NoSpace);
 }
 

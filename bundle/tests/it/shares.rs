@@ -9,8 +9,8 @@ use proptest::prelude::*;
 use proto_types::Code;
 use vsss_rs::Gf256;
 
-use crate::independent_share::DecodedShare;
 use crate::cluster_fixture::CounterRandom;
+use crate::independent_share::DecodedShare;
 
 fn secret(seed: u64) -> RecoverySecret {
     RecoverySecret::generate(&CounterRandom::new(seed))
@@ -153,7 +153,8 @@ fn shares_made_by_another_implementation_rebuild_its_keys() {
             .iter()
             .map(|(_, _, index, value)| {
                 let (index, value) = (*index, *value);
-                DecodedShare { set: [7; 5], key: key.prefix, threshold, total: 64, index, value }.text()
+                DecodedShare { set: [7; 5], key: key.prefix, threshold, total: 64, index, value }
+                    .text()
             })
             .map(|text| read(&text))
             .collect();

@@ -17,7 +17,7 @@ use crate::enrollment::{self, AgentEnrollOptions};
 use crate::error::{CliError, Result};
 use crate::file_ownership::OwnedDirectory;
 use crate::systemd::ServerUnit;
-use crate::{open_file_limit, key_files, reload, signals, datetime};
+use crate::{datetime, key_files, open_file_limit, reload, signals};
 
 /// Commands for agents.
 #[derive(Debug, Subcommand)]

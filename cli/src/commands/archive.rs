@@ -9,8 +9,8 @@ use proto_types::{ByteCount, LogTime, count};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::datetime;
+use crate::error::{CliError, Result};
 
 /// Returns a function that converts a flaw in the file at `path` into an error.
 pub(super) fn flaw_to_error(path: &Path) -> impl Fn(ArchiveError) -> CliError {

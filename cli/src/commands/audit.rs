@@ -15,12 +15,12 @@ use proto_types::{Code, LogTime};
 use serde::Serialize;
 
 use crate::context::Context;
+use crate::datetime::TimeArgumentUsage;
 use crate::error::{CliError, Result};
 use crate::operator;
 use crate::out_file::OutFile;
 use crate::output::count;
-use crate::views::{EntryView, AuditPositionView, entry_rows};
-use crate::datetime::TimeArgumentUsage;
+use crate::views::{AuditPositionView, EntryView, entry_rows};
 
 /// Long, because verification reads the entire log on every coordinator.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -172,7 +172,9 @@ pub(crate) async fn run(verb: AuditCommand, context: &Context) -> Result<()> {
 
 async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let since = arguments.since.as_ref();
-    let since = since.map(|text| context.parse_time("--since", text, TimeArgumentUsage::Since)).transpose()?;
+    let since = since
+        .map(|text| context.parse_time("--since", text, TimeArgumentUsage::Since))
+        .transpose()?;
     let until = arguments.until.as_ref().map(|text| {
         let sense = TimeArgumentUsage::Until(since.as_ref());
         context.parse_time("--until", text, sense)
@@ -350,7 +352,8 @@ async fn verify_fleet(
             "the coordinator's response does not include the last audit entry",
         )
     })?;
-    let nodes: Vec<NodeAuditView> = answer.nodes.iter().map(|node| evaluate_node(node, &head)).collect();
+    let nodes: Vec<NodeAuditView> =
+        answer.nodes.iter().map(|node| evaluate_node(node, &head)).collect();
     if let Some(bad) = nodes.iter().find(|node| ["damaged", "different"].contains(&node.verdict)) {
         return Err(bad_node(bad, &head));
     }
@@ -371,7 +374,14 @@ async fn verify_fleet(
             return Err(does_not_continue(before));
         }
     }
-    Ok(AuditVerificationView { verdict: "good", file: None, head, missing: 0, nodes, continues: None })
+    Ok(AuditVerificationView {
+        verdict: "good",
+        file: None,
+        head,
+        missing: 0,
+        nodes,
+        continues: None,
+    })
 }
 
 fn evaluate_node(node: &v1::NodeAudit, head: &AuditPositionView) -> NodeAuditView {

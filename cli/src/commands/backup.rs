@@ -23,8 +23,9 @@ use proto::v1::catalog_client::CatalogClient;
 use proto_types::{ByteCount, PointName};
 use serde::Serialize;
 
-use super::open_backup::{find_in_fleet, point_not_found_at, point_name};
+use super::open_backup::{find_in_fleet, point_name, point_not_found_at};
 use crate::context::Context;
+use crate::datetime::TimeArgumentUsage;
 use crate::error::{CliError, Result};
 use crate::operator;
 use crate::output::count;
@@ -33,7 +34,6 @@ use crate::selector::ClusterArgs;
 use crate::views::{
     PointView, first_names, point_rows, revoked_line, show_with_warnings, status_word,
 };
-use crate::datetime::TimeArgumentUsage;
 
 /// A coordinator rejects a selector with more terms.
 const SERVER_TERMS_MAX: usize = 64;
@@ -151,7 +151,8 @@ async fn list(arguments: ListArgs, context: &Context) -> Result<()> {
         false => arguments.clusters.names(&client, arguments.stale).await?,
     };
     let limit = if arguments.limit == 0 { u64::MAX } else { arguments.limit };
-    let PointListing { points, revoked } = fetch_listing(&client, request, names.as_ref(), limit).await?;
+    let PointListing { points, revoked } =
+        fetch_listing(&client, request, names.as_ref(), limit).await?;
     let revoked: Vec<&str> = revoked.iter().map(String::as_str).collect();
     let points: Vec<PointView> = points.iter().map(PointView::from).collect();
     let table = |points: &Vec<PointView>| match points.is_empty() {
@@ -239,7 +240,8 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
         return offline::export(directory, &arguments, context).await;
     }
     let at = arguments.choice.at.as_ref();
-    let at = at.map(|text| context.parse_time("--at", text, TimeArgumentUsage::AsOf)).transpose()?;
+    let at =
+        at.map(|text| context.parse_time("--at", text, TimeArgumentUsage::AsOf)).transpose()?;
     let newest = at.as_ref().map_or(PointSelector::Newest, |at| PointSelector::At(at.time));
     let (cluster, selector) = match (&arguments.point, &arguments.choice.cluster) {
         (Some(point), _) => (&point.cluster, PointSelector::Sequence(point.sequence)),

@@ -6,11 +6,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use agent::OpenedPoint;
-use agent::pin_store::KnownHeads;
-use agent::history::{self, ItemNameMatcher, HistoryReader, RenderedChange, UnreadBackups, HistoryItemFilter};
-use agent::kubernetes::KindCatalog;
-use agent::point_store::{PointInfo, PointSelector};
 use agent::escape::plain;
+use agent::history::{
+    self, HistoryItemFilter, HistoryReader, ItemNameMatcher, RenderedChange, UnreadBackups,
+};
+use agent::kubernetes::KindCatalog;
+use agent::pin_store::KnownHeads;
+use agent::point_store::{PointInfo, PointSelector};
 use bundle::{Item, ItemKey};
 use clap::Args;
 use proto::fleet_client::FleetClient;
@@ -18,7 +20,7 @@ use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto_types::{Code, LogTime, Sequence, check_cluster_name};
 
-use super::open_backup::{PointKey, point_name, find_for_inspection};
+use super::open_backup::{PointKey, find_for_inspection, point_name};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::listing;
@@ -122,7 +124,8 @@ impl ObjectSelection {
         context: &Context,
     ) -> Result<()> {
         let items = backup.manifest().items.iter().filter(|item| wanted(item));
-        self.read(&HistoryReader::of(backup), items.map(|item| (backup.info(), item)), context).await
+        self.read(&HistoryReader::of(backup), items.map(|item| (backup.info(), item)), context)
+            .await
     }
 
     /// Fails if a selector matched no object in `place`.
@@ -154,7 +157,8 @@ impl ItemArgs {
     /// Returns a filter for the items with this name, which may be a list of Kubernetes kinds.
     pub(crate) fn name_filter(&self, text: &str, kinds: &Arc<KindCatalog>) -> HistoryItemFilter {
         let named = |term: String| {
-            ItemNameMatcher::new(&term, self.source.as_deref(), &self.namespace).with_kinds(kinds.clone())
+            ItemNameMatcher::new(&term, self.source.as_deref(), &self.namespace)
+                .with_kinds(kinds.clone())
         };
         let terms = kinds.split_list(text).into_iter().chain([text.to_owned()]);
         let names: Vec<ItemNameMatcher> = terms.map(named).collect();
@@ -167,7 +171,8 @@ impl ItemArgs {
         items: impl Iterator<Item = &'i Item> + Clone,
     ) -> BTreeSet<String> {
         let is_matched = |namespace: &&String| {
-            let named = ItemNameMatcher::new("*", self.source.as_deref(), std::slice::from_ref(*namespace));
+            let named =
+                ItemNameMatcher::new("*", self.source.as_deref(), std::slice::from_ref(*namespace));
             items.clone().any(|item| named.matches(item))
         };
         self.namespace.iter().filter(is_matched).cloned().collect()
@@ -317,7 +322,8 @@ impl FleetBackupReader {
         keys: &[PointKey],
         context: &Context,
     ) -> Result<OpenedPoint> {
-        let found = find_for_inspection(context, self.client.clone(), self.heads()?, cluster, selector);
+        let found =
+            find_for_inspection(context, self.client.clone(), self.heads()?, cluster, selector);
         found.await?.open_with_any(keys, context).await
     }
 

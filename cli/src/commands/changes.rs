@@ -5,22 +5,25 @@ mod view;
 
 use std::collections::BTreeSet;
 
-use agent::history::{self, BackupComparison, DiffDetail, ComparedBackup, Timeline, RenderedChange, UnreadBackups, HistoryItemFilter};
+use agent::history::{
+    self, BackupComparison, ComparedBackup, DiffDetail, HistoryItemFilter, RenderedChange,
+    Timeline, UnreadBackups,
+};
 use agent::point_store::PointInfo;
 use agent::progress::NoProgress;
-use bundle::{ItemKind, BundleOrigin};
+use bundle::{BundleOrigin, ItemKind};
 use clap::Args;
 use futures::{StreamExt, stream};
 use proto::v1;
 use proto_types::{Code, LogTime, Sequence};
 
+use super::backup_history::{ClusterBackups, DiffOutputArgs, FleetBackupReader, ItemArgs};
 use super::open_backup::{PointKey, SeveralKeyArgs};
-use super::backup_history::{FleetBackupReader, ItemArgs, DiffOutputArgs, ClusterBackups};
 use crate::context::Context;
+use crate::datetime::TimeArgumentUsage;
 use crate::error::{CliError, Result};
 use crate::output::count;
 use crate::selector::{Selector, SelectorArgs, unknown_cluster};
-use crate::datetime::TimeArgumentUsage;
 use view::ChangesView;
 
 /// Number of clusters read concurrently. Each issues several requests.
@@ -98,7 +101,8 @@ struct ClusterChanges {
 pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()> {
     let since = context.parse_time("--since", &arguments.since, TimeArgumentUsage::Since)?;
     let until = arguments.until.as_ref();
-    let until = until.map(|text| context.parse_time("--until", text, TimeArgumentUsage::Until(Some(&since))));
+    let until = until
+        .map(|text| context.parse_time("--until", text, TimeArgumentUsage::Until(Some(&since))));
     let (since, until) = (since.time, until.transpose()?.map(|until| until.time));
     if until.is_some_and(|until| until < since) {
         return Err(CliError::usage("--until is before --since"));
@@ -109,11 +113,14 @@ pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()
     let clusters = select_clusters(arguments, &labels, fleet.clusters().await?)?;
     let (wanted, is_full) = (arguments.items.all(), arguments.lines.full);
     let items = &arguments.items;
-    let question = ChangesQuery { fleet: &fleet, keys: &keys, since, until, items, wanted, is_full };
+    let question =
+        ChangesQuery { fleet: &fleet, keys: &keys, since, until, items, wanted, is_full };
     let bar = context.screen.count_bar().with_message("clusters");
     bar.set_length(clusters.len() as u64);
     let answers = stream::iter(&clusters)
-        .map(|cluster| async { (cluster.name.as_str(), question.run_for_cluster(cluster, context).await) })
+        .map(|cluster| async {
+            (cluster.name.as_str(), question.run_for_cluster(cluster, context).await)
+        })
         .buffer_unordered(CLUSTERS_AT_ONCE)
         .inspect(|_| bar.inc(1));
     let mut answers: Vec<(&str, Result<Option<ClusterChanges>>)> = answers.collect().await;
@@ -157,11 +164,16 @@ fn select_clusters(
 
 impl ChangesQuery<'_> {
     /// Returns `None` if the cluster has no backup yet.
-    async fn run_for_cluster(&self, cluster: &v1::Cluster, context: &Context) -> Result<Option<ClusterChanges>> {
+    async fn run_for_cluster(
+        &self,
+        cluster: &v1::Cluster,
+        context: &Context,
+    ) -> Result<Option<ClusterChanges>> {
         if cluster.head_sequence == 0 {
             return Ok(None);
         }
-        let past = self.fleet.open_history(&cluster.name, Some(self.since), self.keys, context).await?;
+        let past =
+            self.fleet.open_history(&cluster.name, Some(self.since), self.keys, context).await?;
         let answer = self.read(&past).await;
         past.opened.store().end().await;
         let mut answer = answer?;
@@ -192,8 +204,11 @@ impl ChangesQuery<'_> {
         timeline.keep_within(self.since, self.until);
         let comparisons = timeline.steps.iter().map(|step| {
             let infos = [step.newer + 1, step.newer].map(|place| &timeline.points[place].info);
-            let side =
-                |at: usize| ComparedBackup { reader: &reader, info: infos[at], beside: &step.beside[at] };
+            let side = |at: usize| ComparedBackup {
+                reader: &reader,
+                info: infos[at],
+                beside: &step.beside[at],
+            };
             BackupComparison { sides: [side(0), side(1)], pairs: &step.pairs }
         });
         let detail = DiffDetail { is_full: self.is_full, has_homes: true };
@@ -224,7 +239,8 @@ impl ChangesQuery<'_> {
 /// Fails unless every cluster was read fully. If all clusters failed with the same code, the error
 /// uses it.
 fn require_fully_read(answers: &[(&str, Result<Option<ClusterChanges>>)]) -> Result<()> {
-    let is_whole = |answer: &Option<ClusterChanges>| answer.as_ref().is_none_or(|of| of.unread.is_empty());
+    let is_whole =
+        |answer: &Option<ClusterChanges>| answer.as_ref().is_none_or(|of| of.unread.is_empty());
     let lacking = answers.iter().filter(|(_, answer)| !answer.as_ref().is_ok_and(is_whole));
     let names: Vec<&str> = lacking.map(|(name, _)| *name).collect();
     if names.is_empty() {

@@ -9,8 +9,8 @@ mod show;
 
 use std::collections::BTreeMap;
 
-use agent::pin_store::KnownHeads;
 use agent::escape::plain;
+use agent::pin_store::KnownHeads;
 use clap::{Args, Subcommand};
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;

@@ -7,9 +7,9 @@ use proto_types::LogTime;
 use serde::Serialize;
 
 use crate::context::Context;
+use crate::datetime;
 use crate::error::Result;
 use crate::operator;
-use crate::datetime;
 
 #[derive(Debug, Serialize)]
 struct ConfirmedView {

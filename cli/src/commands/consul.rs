@@ -116,8 +116,12 @@ pub(crate) fn run(verb: ConsulCommand, context: &Context) -> Result<()> {
         ConsulCommand::List(ListArgs { file, path }) => {
             list(&file, path.as_deref().unwrap_or_default(), context)
         }
-        ConsulCommand::Get(GetArgs { file, key }) => get(&file, key.trim_start_matches('/'), context),
-        ConsulCommand::Verify(VerifyArgs { file }) => verify(&file, &archive::open(&file)?, context),
+        ConsulCommand::Get(GetArgs { file, key }) => {
+            get(&file, key.trim_start_matches('/'), context)
+        }
+        ConsulCommand::Verify(VerifyArgs { file }) => {
+            verify(&file, &archive::open(&file)?, context)
+        }
     }
 }
 
@@ -128,7 +132,9 @@ fn key_not_found(name: &str) -> CliError {
 
 fn list(file: &Path, folder: &str, context: &Context) -> Result<()> {
     let mut keys = Vec::new();
-    let mut see = |key: ConsulSnapshotKvEntry| keys.extend(is_within(&key.name, folder).then(|| KeyView::of(&key)));
+    let mut see = |key: ConsulSnapshotKvEntry| {
+        keys.extend(is_within(&key.name, folder).then(|| KeyView::of(&key)))
+    };
     archive::open(file)?.consul(&mut see).map_err(flaw_to_error(file))?;
     if keys.is_empty() && !folder.trim_matches('/').is_empty() {
         return Err(key_not_found(folder));
@@ -146,8 +152,9 @@ fn list(file: &Path, folder: &str, context: &Context) -> Result<()> {
 
 fn get(file: &Path, name: &str, context: &Context) -> Result<()> {
     let mut found = None;
-    let mut see =
-        |key: ConsulSnapshotKvEntry| found = Some(key).filter(|key| key.name == name.as_bytes()).or(found.take());
+    let mut see = |key: ConsulSnapshotKvEntry| {
+        found = Some(key).filter(|key| key.name == name.as_bytes()).or(found.take())
+    };
     archive::open(file)?.consul(&mut see).map_err(flaw_to_error(file))?;
     let key = found.ok_or_else(|| key_not_found(name))?;
     if !context.screen.is_json() {

@@ -94,7 +94,9 @@ pub(crate) async fn start(arguments: &RunArgs, context: &Context) -> Result<()> 
     let files = OwnedDirectory::new(&config.data_dir);
     files.restore_ownership();
     let running = coordinator::run(config, context.env.clone(), ending.token());
-    let ended = ending.run_server(async { running.await.map_err(|e| CliError::from_coordinator_exit(&e)) }).await;
+    let ended = ending
+        .run_server(async { running.await.map_err(|e| CliError::from_coordinator_exit(&e)) })
+        .await;
     files.restore_ownership();
     ended.map_err(|error| files.add_ownership_hint(error))
 }

@@ -140,8 +140,8 @@ impl FindingKindView {
     fn of(entry: (FindingReporter, &'static FindingKind)) -> Self {
         let (teller, kind) = entry;
         let otherwise = kind.otherwise.iter();
-        let otherwise =
-            otherwise.map(|(severity, when)| ConditionalSeverityView { severity: severity.as_str(), when });
+        let otherwise = otherwise
+            .map(|(severity, when)| ConditionalSeverityView { severity: severity.as_str(), when });
         Self {
             kind: kind.name,
             severity: kind.severity.as_str(),

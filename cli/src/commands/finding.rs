@@ -125,7 +125,10 @@ async fn clear(arguments: &ClearArgs, context: &Context) -> Result<()> {
 }
 
 /// Returns the finding that the arguments identify, or an error that lists the alternatives.
-fn select_finding<'s>(status: &'s v1::GetStatusResponse, arguments: &ClearArgs) -> Result<&'s v1::Finding> {
+fn select_finding<'s>(
+    status: &'s v1::GetStatusResponse,
+    arguments: &ClearArgs,
+) -> Result<&'s v1::Finding> {
     let (cluster_id, node_id) = scope(status, arguments)?;
     let of_kind: Vec<&v1::Finding> = status
         .findings

@@ -1,8 +1,8 @@
 //! `strongroom fleet`: initializes and manages the fleet.
 
-mod from_snapshot;
 mod authority;
 mod bundles;
+mod from_snapshot;
 mod init;
 mod renew;
 

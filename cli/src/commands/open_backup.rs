@@ -4,13 +4,13 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use agent::export::{ExportError, ExportPointStore};
-use agent::pin_store::KnownHeads;
-use agent::opened::PointError;
-use agent::point_store::{FleetPointStore, RecencyClaim, PointSelector, SharedStore, read_small};
 use agent::escape::{self, plain};
-use agent::{OpenedPoint, DecryptionKey};
-use bundle::{BundleExpectation, Freshness, BundleOrigin};
+use agent::export::{ExportError, ExportPointStore};
+use agent::opened::PointError;
+use agent::pin_store::KnownHeads;
+use agent::point_store::{FleetPointStore, PointSelector, RecencyClaim, SharedStore, read_small};
+use agent::{DecryptionKey, OpenedPoint};
+use bundle::{BundleExpectation, BundleOrigin, Freshness};
 use clap::Args;
 use proto::fleet_client::FleetClient;
 use proto::v1::ReadPurpose;
@@ -18,11 +18,11 @@ use proto_types::{BundleKind, Code, PointName, Sequence};
 use serde::Serialize;
 
 use crate::context::Context;
+use crate::datetime::TimeArgument;
 use crate::error::{CliError, Result};
 use crate::operator::{self, OperatorProfile};
 use crate::output::{Screen, count};
 use crate::recovery::{LoadedRecoveryKey, ShareArgs};
-use crate::datetime::TimeArgument;
 
 /// The key that decrypts a backup: the cluster key or the recovery key.
 #[derive(Debug, Args)]
@@ -114,8 +114,9 @@ impl SeveralKeyArgs {
         if self.kek.is_empty() {
             return Ok(self.recovery.read()?.into_iter().map(PointKey::from).collect());
         }
-        let read =
-            |path: &PathBuf| Ok(PointKey { opener: DecryptionKey::from_kek_file(path)?, remedy: None });
+        let read = |path: &PathBuf| {
+            Ok(PointKey { opener: DecryptionKey::from_kek_file(path)?, remedy: None })
+        };
         self.kek.iter().map(read).collect()
     }
 }
@@ -127,7 +128,10 @@ fn no_key() -> CliError {
 impl OptionalKeyArgs {
     pub(crate) fn read(&self) -> Result<Option<PointKey>> {
         if let Some(path) = &self.kek {
-            return Ok(Some(PointKey { opener: DecryptionKey::from_kek_file(path)?, remedy: None }));
+            return Ok(Some(PointKey {
+                opener: DecryptionKey::from_kek_file(path)?,
+                remedy: None,
+            }));
         }
         Ok(self.recovery.read()?.map(PointKey::from))
     }
@@ -161,7 +165,11 @@ pub(crate) fn point_name(text: &str) -> std::result::Result<PointName, String> {
 }
 
 /// Rewrites a not-found error to include the requested point in time as it was interpreted.
-pub(crate) fn point_not_found_at(error: CliError, cluster: &str, at: Option<&TimeArgument>) -> CliError {
+pub(crate) fn point_not_found_at(
+    error: CliError,
+    cluster: &str,
+    at: Option<&TimeArgument>,
+) -> CliError {
     match at {
         Some(at) if error.code() == Code::PointNotFound => CliError::new(
             Code::PointNotFound,
@@ -304,7 +312,11 @@ pub(crate) async fn open_export_file(
 
 impl LocatedPoint {
     /// Decrypts the backup without saving pins.
-    pub(crate) async fn open_without_pinning(mut self, key: &PointKey, context: &Context) -> Result<OpenedPoint> {
+    pub(crate) async fn open_without_pinning(
+        mut self,
+        key: &PointKey,
+        context: &Context,
+    ) -> Result<OpenedPoint> {
         self.unlock(key, context).await
     }
 
@@ -325,7 +337,8 @@ impl LocatedPoint {
             return Err(key.explain(error));
         }
         let name = self.store.point().cluster_name.clone();
-        let newest = find_in_fleet(context, &name, PointSelector::Newest, ReadPurpose::Restore).await?;
+        let newest =
+            find_in_fleet(context, &name, PointSelector::Newest, ReadPurpose::Restore).await?;
         let store = newest.store;
         let opened = OpenedPoint::open(store.clone(), opener, heads, &context.env).await;
         store.end().await;
@@ -346,7 +359,9 @@ impl LocatedPoint {
             let wraps = read_small(&*self.store, info.wraps, BundleKind::Wraps).await?;
             let expect = BundleExpectation::of(info.fleet, info.cluster);
             let fits = |key: &PointKey| match &key.opener {
-                DecryptionKey::Kek(kek) => bundle::open_wraps_with_kek(&wraps, kek, &expect).is_ok(),
+                DecryptionKey::Kek(kek) => {
+                    bundle::open_wraps_with_kek(&wraps, kek, &expect).is_ok()
+                }
                 DecryptionKey::Recovery(_) | DecryptionKey::Keyring(_) => true,
             };
             let is_newest = self.store.offered_as() == RecencyClaim::Newest;

@@ -11,14 +11,14 @@ use proto::v1;
 use proto_types::Code;
 use serde::Serialize;
 
+use crate::commands::agent::TokenText;
 use crate::context::Context;
 use crate::enroll_token::{EnrollToken, TokenKind};
 use crate::enroll_token_issuer::{self, EnrollTokenIssuer, EnrollTokenSpec};
 use crate::enrollment;
 use crate::error::{CliError, Result};
 use crate::output::TextTable;
-use crate::commands::agent::TokenText;
-use crate::{operator, views, datetime};
+use crate::{datetime, operator, views};
 
 /// Commands for users.
 #[derive(Debug, Subcommand)]
@@ -228,7 +228,8 @@ fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> 
     if known.contains(&name) {
         return Ok(());
     }
-    let alike = agent::closest_match(name, known).map(|alike| format!("did you mean {}? ", plain(alike)));
+    let alike =
+        agent::closest_match(name, known).map(|alike| format!("did you mean {}? ", plain(alike)));
     let words = format!("user {name:?} not found; nothing was revoked");
     Err(CliError::new(Code::NothingMatches, words).with_remedy(format!(
         "{}`strongroom operator list` shows the known users; to revoke a certificate that is neither listed nor \

@@ -9,13 +9,13 @@ use proto::v1::acts_client::ActsClient;
 use proto::v1::judge_points_request::Change;
 use serde::Serialize;
 
+use crate::commands::cluster::erased::{KeyCopyView, copy_rows};
+use crate::commands::policy::{RetentionDetailArgs, evaluate_retention};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::TextTable;
-use crate::commands::cluster::erased::{KeyCopyView, copy_rows};
-use crate::commands::policy::{RetentionDetailArgs, evaluate_retention};
 use crate::views::policy::VerdictsView;
-use crate::{operator, views, datetime};
+use crate::{datetime, operator, views};
 
 /// Commands for pending changes.
 #[derive(Debug, Subcommand)]
@@ -144,7 +144,10 @@ pub(crate) async fn request(
     })
 }
 
-async fn list_pending(client: &Arc<FleetClient>, stale: bool) -> Result<v1::ListWaitingActsResponse> {
+async fn list_pending(
+    client: &Arc<FleetClient>,
+    stale: bool,
+) -> Result<v1::ListWaitingActsResponse> {
     let listed = client
         .call("listing pending changes", |channel| async move {
             ActsClient::new(channel).list_waiting_acts(v1::ListWaitingActsRequest { stale }).await
@@ -245,7 +248,9 @@ fn reduces_retention(what: &str) -> bool {
 
 async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
-    let view = evaluate_retention(&client, Some(Change::Act(arguments.act)), &arguments.detail, false).await?;
+    let view =
+        evaluate_retention(&client, Some(Change::Act(arguments.act)), &arguments.detail, false)
+            .await?;
     context.screen.show(&view, |view| view.describe(context.now.time_zone()))
 }
 
@@ -263,8 +268,11 @@ async fn decide(arguments: &DecideArgs, approve: bool, context: &Context) -> Res
     let (_, client) = operator::connect(context)?;
     let acts = if approve { list_pending(&client, false).await?.acts } else { Vec::new() };
     let change = Some(Change::Act(arguments.act));
-    let diff = match acts.iter().any(|act| act.act == arguments.act && reduces_retention(&act.what)) {
-        true => Some(evaluate_retention(&client, change, &RetentionDetailArgs::default(), false).await?),
+    let diff = match acts.iter().any(|act| act.act == arguments.act && reduces_retention(&act.what))
+    {
+        true => {
+            Some(evaluate_retention(&client, change, &RetentionDetailArgs::default(), false).await?)
+        }
         false => None,
     };
     let request = v1::DecideActRequest {

@@ -19,7 +19,7 @@ use serde::Serialize;
 use crate::context::Context;
 use crate::error::Result;
 use crate::selector::SelectorArgs;
-use crate::views::policy::{RetentionChangeView, PolicySetView, VerdictsView};
+use crate::views::policy::{PolicySetView, RetentionChangeView, VerdictsView};
 use crate::{listing, operator};
 
 /// Commands for retention policies.
@@ -139,7 +139,10 @@ pub(crate) async fn evaluate_retention(
     Ok(view)
 }
 
-async fn check_on_server(client: &FleetClient, file: &v1::PolicyFile) -> Result<v1::CheckPoliciesResponse> {
+async fn check_on_server(
+    client: &FleetClient,
+    file: &v1::PolicyFile,
+) -> Result<v1::CheckPoliciesResponse> {
     let checked = client.call("checking the policy file", |channel| {
         let request = v1::CheckPoliciesRequest { file: Some(file.clone()) };
         async move { PoliciesClient::new(channel).check_policies(request).await }
@@ -195,7 +198,8 @@ async fn diff(arguments: &DiffArgs, context: &Context) -> Result<()> {
     let (file, read) = file::read(&arguments.file)?;
     file::warn(&read, context);
     let (_, client) = operator::connect(context)?;
-    let mut view = evaluate_retention(&client, Some(Change::File(file)), &arguments.detail, false).await?;
+    let mut view =
+        evaluate_retention(&client, Some(Change::File(file)), &arguments.detail, false).await?;
     if !selector.is_empty() {
         view.retain(&listing::selected(&client, &selector, false).await?);
     }
@@ -227,9 +231,16 @@ async fn apply(arguments: &ApplyArgs, context: &Context) -> Result<()> {
     let (file, read) = file::read(&arguments.file)?;
     file::warn(&read, context);
     let (_, client) = operator::connect(context)?;
-    let policies = PolicySetView::from(check_on_server(&client, &file).await?.policies.unwrap_or_default());
+    let policies =
+        PolicySetView::from(check_on_server(&client, &file).await?.policies.unwrap_or_default());
     selectors::check(&read, &client, context).await?;
-    let diff = evaluate_retention(&client, Some(Change::File(file.clone())), &RetentionDetailArgs::default(), false).await?;
+    let diff = evaluate_retention(
+        &client,
+        Some(Change::File(file.clone())),
+        &RetentionDetailArgs::default(),
+        false,
+    )
+    .await?;
     if !read.policies.list.is_empty() {
         let level = listing::brief(&client, false).await?.level;
         if let Some(gap) = protection::gap(level, listing::clusters(&client, false).await?.iter()) {

@@ -6,13 +6,13 @@ mod absent;
 mod consul;
 mod held_backups;
 mod kubernetes;
+mod last_complete;
 mod later_backups;
 mod missing;
 mod neuvector;
-mod safety_backup;
 mod operands;
 mod point;
-mod last_complete;
+mod safety_backup;
 mod server_env;
 pub(crate) mod targets;
 mod vault;
@@ -25,7 +25,8 @@ use agent::OpenedPoint;
 use agent::patterns::Patterns;
 use agent::point_store::ProofInfo;
 use agent::restore::{
-    RestoreItemSelection, DanglingLink, RestorePlan, ConflictPolicy, RestoreOptions, RestoreError, RestoreRun, RestoreTarget, PlanTotals, check_policy,
+    ConflictPolicy, DanglingLink, PlanTotals, RestoreError, RestoreItemSelection, RestoreOptions,
+    RestorePlan, RestoreRun, RestoreTarget, check_policy,
 };
 use clap::{Args, ValueEnum};
 use serde::Serialize;
@@ -33,17 +34,21 @@ use serde::Serialize;
 use self::consul::ConsulArgs;
 use self::held_backups::HeldBackup;
 use self::kubernetes::KubernetesArgs;
-use self::missing::{check_source, warn_dangling, explain_no_match, note_if_unchanged, warn_unmatched};
+use self::last_complete::{CompleteBackup, EarlierCompleteBackup};
+use self::missing::{
+    check_source, explain_no_match, note_if_unchanged, warn_dangling, warn_unmatched,
+};
 use self::neuvector::NeuVectorArgs;
 pub(crate) use self::point::incomplete_sources;
 use self::point::{asked_at, describe_point, find};
-use self::last_complete::{EarlierCompleteBackup, CompleteBackup};
 use self::vault::VaultArgs;
 use super::open_backup::{KeyArgs, PointKey, TrustView, require_intact};
 use crate::context::Context;
 use crate::error::{CliError, Result};
-use crate::views::restore::{RestoreOutputOptions, TargetsView, RestoreTargetOutput, end_lines, plan_lines};
-use crate::{progress, datetime};
+use crate::views::restore::{
+    RestoreOutputOptions, RestoreTargetOutput, TargetsView, end_lines, plan_lines,
+};
+use crate::{datetime, progress};
 
 const BACKUP: &str = "Backup selection";
 const GENERAL: &str = "Items and conflicts";
@@ -375,7 +380,11 @@ impl RestoreContext<'_> {
     }
 
     /// Executes the plan, or previews it for `--dry-run` and `--diff`.
-    async fn execute_or_preview(&self, opened: &OpenedPoint, plan: &mut RestorePlan<'_>) -> Result<Vec<RestoreTargetOutput>> {
+    async fn execute_or_preview(
+        &self,
+        opened: &OpenedPoint,
+        plan: &mut RestorePlan<'_>,
+    ) -> Result<Vec<RestoreTargetOutput>> {
         let mut all = Vec::new();
         if self.arguments.diff {
             for part in plan.parts() {
@@ -398,7 +407,9 @@ impl RestoreContext<'_> {
         if let Some(newest) = &newest {
             newest.store().end().await;
         }
-        all.extend(reports?.into_iter().map(|report| RestoreTargetOutput { differences: None, report }));
+        all.extend(
+            reports?.into_iter().map(|report| RestoreTargetOutput { differences: None, report }),
+        );
         Ok(all)
     }
 }

@@ -3,13 +3,13 @@
 
 mod catalog;
 mod damage;
-mod previous_restore;
+mod extra_bundles;
 mod fetch;
+mod preflight;
+mod previous_restore;
 mod reading;
 mod restore;
 mod status;
-mod extra_bundles;
-mod preflight;
 
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -18,7 +18,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use coordinator::snapshot_file::{
-    SnapshotRowCounts, SnapshotInspection, VerifiedSnapshot, VerifyingSnapshotWriter, SnapshotFileError, SnapshotFileSummary, reopen_from_disk,
+    SnapshotFileError, SnapshotFileSummary, SnapshotInspection, SnapshotRowCounts,
+    VerifiedSnapshot, VerifyingSnapshotWriter, reopen_from_disk,
 };
 use proto::ApiError;
 use proto::fleet_client::FleetClient as Client;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use agent::kubernetes::{KubeApi, AppBinding, KubeConnection, app_bindings};
+use agent::kubernetes::{AppBinding, KubeApi, KubeConnection, app_bindings};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -38,15 +38,23 @@ struct SourceDiscoveryView {
 
 pub(crate) async fn run(verb: SourceCommand, context: &Context) -> Result<()> {
     let SourceCommand::Discover(arguments) = verb;
-    let connection = KubeConnection { kubeconfig: arguments.kubeconfig, context: arguments.context };
+    let connection =
+        KubeConnection { kubeconfig: arguments.kubeconfig, context: arguments.context };
     let api = KubeApi::connect(&connection).await?;
     let view = SourceDiscoveryView { applications: app_bindings(&api).await? };
     context.screen.show(&view, |view| {
         if view.applications.is_empty() {
             return "the cluster has no AppBindings\n".to_owned();
         }
-        let mut table =
-            TextTable::new(&["NAMESPACE", "NAME", "TYPE", "VERSION", "ADDRESS", "SECRET", "SOURCE"]);
+        let mut table = TextTable::new(&[
+            "NAMESPACE",
+            "NAME",
+            "TYPE",
+            "VERSION",
+            "ADDRESS",
+            "SECRET",
+            "SOURCE",
+        ]);
         for app in &view.applications {
             table.push([
                 &app.namespace,

@@ -12,12 +12,12 @@ use proto::v1;
 use proto_types::{Code, LogTime};
 use serde::Serialize;
 
+use crate::commands::policy::protection;
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::selector::{Selector, SelectorArgs};
-use crate::commands::policy::protection;
 use crate::views::{HealthSummary, StatusView, show_with_warnings};
-use crate::{listing, operator, datetime};
+use crate::{datetime, listing, operator};
 use quorum_probe::QuorumVerdict;
 
 /// Timeout for listing clusters and findings from a coordinator without a quorum. It is the
@@ -85,9 +85,13 @@ pub(crate) async fn run(arguments: StatusArgs, context: &Context) -> Result<()> 
     }
     let (_, client) = operator::connect(context)?;
     match fetch(&client, &arguments, context).await {
-        Ok(status) => StatusReportView::new(status, &selector, context)?.show(arguments.all, context),
+        Ok(status) => {
+            StatusReportView::new(status, &selector, context)?.show(arguments.all, context)
+        }
         Err(StatusFailure { error, partial }) => {
-            if let Some(Ok(view)) = partial.map(|status| StatusReportView::new(*status, &selector, context)) {
+            if let Some(Ok(view)) =
+                partial.map(|status| StatusReportView::new(*status, &selector, context))
+            {
                 view.show(arguments.all, context)?;
             }
             Err(error)
@@ -225,7 +229,10 @@ async fn status_or_fail_fast(
             return Ok(Ok(alone.status));
         }
         // JSON output does not include a stale status unless it was requested.
-        let lists = tokio::time::timeout(PARTIAL_LIST_TIMEOUT, listing::complete_status(&alone.client, alone.status));
+        let lists = tokio::time::timeout(
+            PARTIAL_LIST_TIMEOUT,
+            listing::complete_status(&alone.client, alone.status),
+        );
         match context.screen.is_json() {
             false if let Ok(Ok(status)) = lists.await => partial = Some(Box::new(status)),
             _ => remedy.push_str(". To query one coordinator, run `strongroom status --stale`"),

@@ -13,7 +13,7 @@ use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto_types::LogTime;
 
 use crate::operator::OperatorProfile;
-use crate::{names, datetime};
+use crate::{datetime, names};
 
 /// Completes names from the fleet that an operator directory is configured for.
 #[derive(Clone)]
@@ -49,7 +49,8 @@ impl FleetCompleter {
             let before = if is_number { String::new() } else { format!("{}@", only.name) };
             let now = datetime::local_now(std::env::var("TZ").ok().as_deref());
             let points = names::points(client, &only.name).await?.into_iter().map(|point| {
-                let time = datetime::local(LogTime::from_millis(point.committed_ms), now.time_zone());
+                let time =
+                    datetime::local(LogTime::from_millis(point.committed_ms), now.time_zone());
                 CompletionCandidate::new(format!("{before}{}", point.sequence))
                     .help(Some(time.into()))
             });
@@ -71,13 +72,19 @@ impl FleetCompleter {
             let (env, tls) = (Env::system(), operator.tls.load().ok()?);
             let once = RetryPolicy { total_timeout: Duration::ZERO, ..RetryPolicy::default() };
             let given = operator.coordinators;
-            let all =
-                FleetClient::with_address_cache(env.clone(), given.clone(), &tls, once, operator.met);
+            let all = FleetClient::with_address_cache(
+                env.clone(),
+                given.clone(),
+                &tls,
+                once,
+                operator.met,
+            );
             let client = |address| FleetClient::new(env.clone(), vec![address], &tls, once);
             let clients = given.into_iter().chain(all.ok()?.discovered_addresses()).map(client);
             let clients: Vec<_> = clients.collect::<Result<_, _>>().ok()?;
             let first = select_ok(clients.iter().map(|client| question(client).boxed_local()));
-            let (answer, _) = tokio::time::timeout(names::LOOKUP_TIMEOUT, first).await.ok()?.ok()?;
+            let (answer, _) =
+                tokio::time::timeout(names::LOOKUP_TIMEOUT, first).await.ok()?.ok()?;
             Some(answer)
         });
         // Do not wait for pending DNS lookups.

@@ -8,7 +8,7 @@ use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use jiff::{Span, Timestamp, ToSpan, Zoned};
 use proto_types::LogTime;
 
-use super::time_parser::{self, TimeOfDaySpec, DaySpec, TimeComponents};
+use super::time_parser::{self, DaySpec, TimeComponents, TimeOfDaySpec};
 
 /// The accepted formats, for error messages.
 const EXPECTED: &str = "use a time such as 2026-12-24 14:05 (optionally with a UTC offset), \
@@ -43,7 +43,11 @@ pub struct TimeArgument {
 }
 
 /// Parses the value of a time flag.
-pub fn parse_time(text: &str, sense: TimeArgumentUsage<'_>, now: &Zoned) -> Result<TimeArgument, String> {
+pub fn parse_time(
+    text: &str,
+    sense: TimeArgumentUsage<'_>,
+    now: &Zoned,
+) -> Result<TimeArgument, String> {
     let wrong = |what: String| format!("invalid time {text:?}: {what}; {EXPECTED}");
     let trimmed = text.trim();
     let (first, last, has_clock) = match relative(trimmed, sense, now).map_err(wrong)? {
@@ -80,7 +84,11 @@ pub fn parse_time(text: &str, sense: TimeArgumentUsage<'_>, now: &Zoned) -> Resu
 }
 
 /// Parses `now`, a relative time in the past or future, or a Unix timestamp.
-fn relative(text: &str, sense: TimeArgumentUsage<'_>, now: &Zoned) -> Result<Option<Timestamp>, String> {
+fn relative(
+    text: &str,
+    sense: TimeArgumentUsage<'_>,
+    now: &Zoned,
+) -> Result<Option<Timestamp>, String> {
     let lower = lowercase_units(text);
     if lower == "now" {
         return Ok(Some(now.timestamp()));

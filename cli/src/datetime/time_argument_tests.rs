@@ -9,7 +9,11 @@ fn now() -> Zoned {
     zoned_time("2026-12-24T14:00:00.250Z", "Europe/Berlin")
 }
 
-fn parse_to_rfc3339(text: &str, sense: TimeArgumentUsage<'_>, now: &Zoned) -> Result<String, String> {
+fn parse_to_rfc3339(
+    text: &str,
+    sense: TimeArgumentUsage<'_>,
+    now: &Zoned,
+) -> Result<String, String> {
     parse_time(text, sense, now).map(|moment| crate::datetime::rfc3339(moment.time))
 }
 
@@ -223,7 +227,10 @@ fn a_skipped_or_repeated_local_time_is_rejected() {
         ("2026-10-25 02:30:00+01", "2026-10-25T01:30:00.999Z"),
     ] {
         assert!(refused.contains(written), "{refused}");
-        assert_eq!(parse_to_rfc3339(written, TimeArgumentUsage::AsOf, &winter).as_deref(), Ok(expected));
+        assert_eq!(
+            parse_to_rfc3339(written, TimeArgumentUsage::AsOf, &winter).as_deref(),
+            Ok(expected)
+        );
     }
     // The zone abbreviation from `date` selects one occurrence. A whole day includes both.
     for (text, expected) in [
@@ -231,7 +238,11 @@ fn a_skipped_or_repeated_local_time_is_rejected() {
         ("Sun Oct 25 02:30:00 CET 2026", "2026-10-25T01:30:00.999Z"),
         ("2026-10-25", "2026-10-25T22:59:59.999Z"),
     ] {
-        assert_eq!(parse_to_rfc3339(text, TimeArgumentUsage::AsOf, &winter).as_deref(), Ok(expected), "{text}");
+        assert_eq!(
+            parse_to_rfc3339(text, TimeArgumentUsage::AsOf, &winter).as_deref(),
+            Ok(expected),
+            "{text}"
+        );
     }
     let midnight = zoned_time("2026-12-24T12:00:00Z", "America/Santiago");
     let first = parse_to_rfc3339("2026-09-06", TimeArgumentUsage::Since, &midnight);

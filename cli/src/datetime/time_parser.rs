@@ -104,8 +104,9 @@ fn split(text: &str) -> Vec<String> {
         let rest = if is_basic { with_colons(&rest) } else { rest };
         // Split a suffix off a time of day. Dates use different separators between their digits.
         let end = rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c));
-        let is_time =
-            |end: &usize| *end > 0 && (rest[..*end].contains(':') || parse_am_pm(&rest[*end..]).is_some());
+        let is_time = |end: &usize| {
+            *end > 0 && (rest[..*end].contains(':') || parse_am_pm(&rest[*end..]).is_some())
+        };
         let (time, behind) = rest.split_at(end.filter(is_time).unwrap_or(rest.len()));
         let parts = [date, time, behind].into_iter().filter(|part| !part.is_empty());
         words.extend(parts.map(str::to_owned));
@@ -191,7 +192,11 @@ impl TimeParser {
             }
             8 if digits == word => {
                 let date = strptime("%Y%m%d", word).and_then(|parts| parts.to_date().ok());
-                set(&mut self.written.day, DaySpec::Date(date.ok_or_else(|| nonexistent_date_message(word))?), twice)
+                set(
+                    &mut self.written.day,
+                    DaySpec::Date(date.ok_or_else(|| nonexistent_date_message(word))?),
+                    twice,
+                )
             }
             _ => Err(unknown(word)),
         }

@@ -148,7 +148,10 @@ impl TreeEntry {
                     found.push("has different hard links".to_owned());
                 }
             }
-            (TreeEntryKind::Symlink { target }, TreeEntryKind::Symlink { target: other_target }) => {
+            (
+                TreeEntryKind::Symlink { target },
+                TreeEntryKind::Symlink { target: other_target },
+            ) => {
                 if target != other_target {
                     found.push(format!(
                         "points to {}, not to {}",

@@ -56,7 +56,10 @@ fn every_kind_of_difference_is_detected() {
     };
     assert_eq!(differences_after(|root| rewrite(root, "a", "alphA")), ["a has different content"]);
     assert_eq!(differences_after(|root| rewrite(root, "a", "alph")), ["a has 4 bytes, not 5"]);
-    assert_eq!(differences_after(|root| fs::remove_file(root.join("a")).unwrap()), ["a is missing"]);
+    assert_eq!(
+        differences_after(|root| fs::remove_file(root.join("a")).unwrap()),
+        ["a is missing"]
+    );
     assert_eq!(differences_after(|root| rewrite(root, "new", "")), ["new is unexpected"]);
     assert_eq!(
         differences_after(|root| {
@@ -116,7 +119,8 @@ fn the_root_attributes_are_compared() {
     create_sample_tree(&one);
     create_sample_tree(&two);
     set_time(&two, 1_001);
-    let differences = TreeSnapshot::read(&one).unwrap().differences(&TreeSnapshot::read(&two).unwrap());
+    let differences =
+        TreeSnapshot::read(&one).unwrap().differences(&TreeSnapshot::read(&two).unwrap());
     assert_eq!(differences.len(), 1);
     assert_eq!(differences[0].path, "the root");
 }

@@ -117,7 +117,11 @@ pub(super) fn coordinator(
             recovery_signing: hex::encode(recovery.signing),
         },
         members: members
-            .map(|(at, (name, address))| DemoMemberEntry { id: at + 1, name, address: address.clone() })
+            .map(|(at, (name, address))| DemoMemberEntry {
+                id: at + 1,
+                name,
+                address: address.clone(),
+            })
             .collect(),
     };
     write(&state.path(COORDINATORS[at]).join("coordinator.toml"), &config)
@@ -125,7 +129,8 @@ pub(super) fn coordinator(
 
 /// Writes `operator.toml` and returns its path.
 pub(super) fn operator(state: &DemoStateDir, tls: &DemoTlsPaths) -> Result<PathBuf> {
-    let config = DemoOperatorToml { coordinators: addresses(state), pins: "pins.json", tls: tls.into() };
+    let config =
+        DemoOperatorToml { coordinators: addresses(state), pins: "pins.json", tls: tls.into() };
     write(&state.path("operator").join(crate::operator::FILE), &config)
 }
 

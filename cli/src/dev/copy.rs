@@ -163,7 +163,8 @@ mod tests {
 
         copy_tree(&from, &to).unwrap();
 
-        let differences = TreeSnapshot::read(&from).unwrap().differences(&TreeSnapshot::read(&to).unwrap());
+        let differences =
+            TreeSnapshot::read(&from).unwrap().differences(&TreeSnapshot::read(&to).unwrap());
         assert_eq!(differences, []);
         let blocks = to.join("sparse").metadata().unwrap().blocks();
         assert!(blocks * 512 < 4 << 20, "{blocks} blocks");

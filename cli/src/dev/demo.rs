@@ -8,9 +8,9 @@ use serde::Serialize;
 
 use super::DemoMode;
 use super::fleet::DemoFleet;
-use super::progress::{DemoReporter, DemoStepRecord};
 use super::pki::DemoPki;
 use super::process::ServerProcess;
+use super::progress::{DemoReporter, DemoStepRecord};
 use super::runner::CliRunner;
 use super::state::DemoStateDir;
 use crate::context::Context;

@@ -5,8 +5,8 @@ use std::ffi::OsStr;
 use std::path::Path;
 
 use super::compare::TreeSnapshot;
-use super::steps::{DemoRestoreKey, DemoPoint};
 use super::demo::Demo;
+use super::steps::{DemoPoint, DemoRestoreKey};
 use crate::error::Result;
 use crate::output::count;
 
@@ -41,7 +41,11 @@ impl Demo<'_> {
     }
 
     /// Stops all coordinators and restores from an export file.
-    pub(super) async fn recover_from_file(&mut self, file: &Path, expected: &TreeSnapshot) -> Result<()> {
+    pub(super) async fn recover_from_file(
+        &mut self,
+        file: &Path,
+        expected: &TreeSnapshot,
+    ) -> Result<()> {
         self.narrator.begin("recovering from a file, without coordinators");
         self.fleet()?.stop_all().await?;
         let to = self.clean_path("restored/from-the-file")?;

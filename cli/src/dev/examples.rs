@@ -66,8 +66,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let written = directory.path().join("harbour");
         write(&written).unwrap();
-        let differences =
-            TreeSnapshot::read(&examples).unwrap().differences(&TreeSnapshot::read(&written).unwrap());
+        let differences = TreeSnapshot::read(&examples)
+            .unwrap()
+            .differences(&TreeSnapshot::read(&written).unwrap());
         let wrong: Vec<_> = differences
             .into_iter()
             .filter(|d| !d.what.contains("modified") && !d.what.contains("mode"))

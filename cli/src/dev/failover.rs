@@ -11,10 +11,10 @@ use jiff::Timestamp;
 use proto_types::{ByteCount, Code};
 
 use super::configs::COORDINATORS;
-use super::events::{ServerLogEvent, ServerLogs, POINT_COMMITTED, UPLOAD_PROGRESS, UPLOAD_STARTED};
+use super::demo::Demo;
+use super::events::{POINT_COMMITTED, ServerLogEvent, ServerLogs, UPLOAD_PROGRESS, UPLOAD_STARTED};
 use super::runner::RunningCliCommand;
 use super::steps::DemoPoint;
-use super::demo::Demo;
 use super::wait;
 use crate::error::{CliError, Result};
 
@@ -151,7 +151,12 @@ impl Demo<'_> {
         }
     }
 
-    async fn wait_for_commit(&self, logs: &ServerLogs, begun: Timestamp, point: &DemoPoint) -> Result<ServerLogEvent> {
+    async fn wait_for_commit(
+        &self,
+        logs: &ServerLogs,
+        begun: Timestamp,
+        point: &DemoPoint,
+    ) -> Result<ServerLogEvent> {
         wait::until("the commit in the coordinators' logs", COMMIT_DEADLINE, async || {
             let events = logs.since(begun);
             Ok(events.into_iter().find(|event| {
@@ -184,7 +189,11 @@ fn first_byte(events: &[ServerLogEvent]) -> Option<ServerLogEvent> {
 }
 
 /// Fails unless the kill happened between the first byte and the commit.
-fn require_order(upload: &ServerLogEvent, killed: Timestamp, committed: &ServerLogEvent) -> Result<()> {
+fn require_order(
+    upload: &ServerLogEvent,
+    killed: Timestamp,
+    committed: &ServerLogEvent,
+) -> Result<()> {
     if upload.at <= killed && killed < committed.at {
         return Ok(());
     }

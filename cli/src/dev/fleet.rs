@@ -171,7 +171,8 @@ impl DemoFleet {
 
     /// Gracefully stops all running coordinators in parallel. Fails if one had to be killed.
     pub(super) async fn stop_all(&mut self) -> Result<()> {
-        let running: Vec<ServerProcess> = self.servers.iter_mut().filter_map(Option::take).collect();
+        let running: Vec<ServerProcess> =
+            self.servers.iter_mut().filter_map(Option::take).collect();
         let mut stopping = tokio::task::JoinSet::new();
         for server in running {
             stopping.spawn(server.stop());

@@ -93,7 +93,8 @@ impl Demo<'_> {
                 carried: Vec::new(),
             };
             refusals.push(
-                self.expect_commit_rejected(&client, &session, &head, &lease.lease_id, content).await?,
+                self.expect_commit_rejected(&client, &session, &head, &lease.lease_id, content)
+                    .await?,
             );
         }
         let write_id = Some(client.next_write_id());

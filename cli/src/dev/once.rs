@@ -11,8 +11,8 @@ use proto_types::{ByteCount, Code};
 
 use super::compare::TreeSnapshot;
 use super::copy;
-use super::steps::{DemoRestoreKey, DemoPoint, require_equal};
 use super::demo::Demo;
+use super::steps::{DemoPoint, DemoRestoreKey, require_equal};
 use crate::error::{CliError, Result};
 use crate::output::count;
 
@@ -195,7 +195,12 @@ impl Demo<'_> {
     }
 
     /// Restores the first backup to `out`, selecting it by time.
-    async fn restore_first(&mut self, first: &DemoPoint, out: &Path, original: &TreeSnapshot) -> Result<()> {
+    async fn restore_first(
+        &mut self,
+        first: &DemoPoint,
+        out: &Path,
+        original: &TreeSnapshot,
+    ) -> Result<()> {
         self.narrator.begin("restoring the first point by its time");
         let cluster = self.cluster.name.clone();
         let selection = ["--cluster", &cluster, "--at", &first.committed].map(OsStr::new);

@@ -50,7 +50,8 @@ impl DemoPki {
         }
         let key = KeyPair::generate().map_err(|error| certificate_error(&error))?;
         let pki = Self { directory: directory.to_owned(), fleet, key, today };
-        let certificate = pki.authority()?.self_signed(&pki.key).map_err(|error| certificate_error(&error))?;
+        let certificate =
+            pki.authority()?.self_signed(&pki.key).map_err(|error| certificate_error(&error))?;
         private_file::create(&directory.join(CA_CERTIFICATE), certificate.pem().as_bytes())?;
         // Write the key last, because its presence marks the CA as complete.
         private_file::create(&key_path, pki.key.serialize_pem().as_bytes())?;
@@ -69,8 +70,8 @@ impl DemoPki {
             return Ok(files);
         }
         let key = KeyPair::generate().map_err(|error| certificate_error(&error))?;
-        let mut leaf =
-            CertificateParams::new(identity.dns_names()).map_err(|error| certificate_error(&error))?;
+        let mut leaf = CertificateParams::new(identity.dns_names())
+            .map_err(|error| certificate_error(&error))?;
         leaf.distinguished_name.push(DnType::CommonName, identity.party.to_string());
         leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         leaf.extended_key_usages =
@@ -78,7 +79,8 @@ impl DemoPki {
         self.set_validity(&mut leaf);
         let authority = self.authority()?;
         let issuer = Issuer::from_params(&authority, &self.key);
-        let certificate = leaf.signed_by(&key, &issuer).map_err(|error| certificate_error(&error))?;
+        let certificate =
+            leaf.signed_by(&key, &issuer).map_err(|error| certificate_error(&error))?;
         // Remove an incomplete pair left by an interrupted start.
         for half in [&files.certificate, &files.key] {
             if half.exists() {
@@ -91,8 +93,8 @@ impl DemoPki {
     }
 
     fn authority(&self) -> Result<CertificateParams> {
-        let mut ca =
-            CertificateParams::new(Vec::<String>::new()).map_err(|error| certificate_error(&error))?;
+        let mut ca = CertificateParams::new(Vec::<String>::new())
+            .map_err(|error| certificate_error(&error))?;
         ca.distinguished_name.push(DnType::CommonName, format!("strongroom fleet {}", self.fleet));
         ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

@@ -10,14 +10,14 @@ use proto_types::{ByteCount, ClusterId, Code};
 use serde_json::Value;
 
 use super::compare::TreeSnapshot;
+use super::demo::{Demo, DemoCluster};
 use super::fleet::DemoFleet;
 use super::process::ServerProcess;
 use super::state::RECOVERY_KEY;
-use super::demo::{DemoCluster, Demo};
 use super::{configs, wait};
+use crate::commands::key::RECOVERY_PUB;
 use crate::error::{CliError, Result};
 use crate::output::count;
-use crate::commands::key::RECOVERY_PUB;
 
 /// Timeout for the agent to open its session and respond on its socket.
 const AGENT_DEADLINE: Duration = Duration::from_secs(60);
@@ -142,7 +142,8 @@ impl Demo<'_> {
     pub(super) fn resume_cluster(&mut self, name: &str) -> Result<()> {
         let agent_config = self.state.path("agent").join("agent.toml");
         let socket = self.socket_path()?;
-        self.cluster = DemoCluster { name: name.to_owned(), id: String::new(), agent_config, socket };
+        self.cluster =
+            DemoCluster { name: name.to_owned(), id: String::new(), agent_config, socket };
         Ok(())
     }
 

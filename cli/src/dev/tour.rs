@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use super::compare::TreeSnapshot;
-use super::state::RECOVERY_KEY;
-use super::steps::{DemoRestoreKey, DemoPoint};
 use super::demo::Demo;
+use super::state::RECOVERY_KEY;
+use super::steps::{DemoPoint, DemoRestoreKey};
 use super::{configs, copy, examples};
 use crate::error::{CliError, Result};
 use crate::output::count;

@@ -33,7 +33,10 @@ pub(super) fn table(cells: &Cells, details: &[String], room: Option<usize>) -> S
     };
     let narrowed = || {
         let widths = narrowed(cells, &widths, room)?;
-        Some(with_details(cells.chunks(1).map(|row| render_with_widths(build_table(row, &all), &widths)), details))
+        Some(with_details(
+            cells.chunks(1).map(|row| render_with_widths(build_table(row, &all), &widths)),
+            details,
+        ))
     };
     let has_sentences = cells.iter().flatten().any(|cell| is_sentence(cell) || is_command(cell));
     let has_details = details.iter().any(|lines| !lines.is_empty());

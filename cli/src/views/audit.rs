@@ -3,7 +3,7 @@
 //! Exports are verified from these fields, so every exported field must be part of the entry's hash
 //! or derived from hashed data.
 
-use coordinator::audit::{Actor, AuditEntry, AuditHead, OperatorRole, AuditSender, AuditSubject};
+use coordinator::audit::{Actor, AuditEntry, AuditHead, AuditSender, AuditSubject, OperatorRole};
 use jiff::SignedDuration;
 use jiff::tz::TimeZone;
 use proto::v1;
@@ -11,8 +11,8 @@ use proto_types::{LogIndex, LogTime, NodeId, Sequence};
 use serde::{Deserialize, Serialize};
 
 use super::id;
-use crate::output::{TextTable, is_wide};
 use crate::datetime;
+use crate::output::{TextTable, is_wide};
 
 /// A position in the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -313,8 +313,9 @@ fn display_text(action: &str, text: &str, zone: &TimeZone, wide: bool) -> String
 
 /// Renders audit entries as a table.
 pub fn entry_rows(entries: &[EntryView], zone: &TimeZone) -> String {
-    let mut rows = TextTable::new(&["NUMBER", "TIME", "ACTOR", "VIA", "ACTION", "SUBJECT", "OUTCOME"])
-        .wide_only(&["VIA"]);
+    let mut rows =
+        TextTable::new(&["NUMBER", "TIME", "ACTOR", "VIA", "ACTION", "SUBJECT", "OUTCOME"])
+            .wide_only(&["VIA"]);
     for entry in entries {
         rows.push([
             entry.number.to_string(),
@@ -361,7 +362,10 @@ mod tests {
                 via: NodeId::new(2),
             },
             act: "get-status".to_owned(),
-            subject: AuditSubject { sequence: Some(Sequence::new(4)), ..AuditSubject::text("text") },
+            subject: AuditSubject {
+                sequence: Some(Sequence::new(4)),
+                ..AuditSubject::text("text")
+            },
             refusal: "PERMISSION_DENIED".to_owned(),
             count: 3,
         };

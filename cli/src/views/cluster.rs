@@ -8,8 +8,8 @@ use proto_types::{KeyFingerprint, LogTime};
 use serde::Serialize;
 
 use super::{id, time};
-use crate::output::TextTable;
 use crate::datetime;
+use crate::output::TextTable;
 
 pub(super) const NO_CLUSTERS: &str = "no clusters are enrolled: run `strongroom cluster enroll NAME` to create a token for an agent\n";
 

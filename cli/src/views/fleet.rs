@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use super::cluster::NO_CLUSTERS;
 use super::{ClusterView, PointView, revoked_line, size, time};
-use crate::output::{TextTable, count, is_wide};
 use crate::datetime;
+use crate::output::{TextTable, count, is_wide};
 
 /// Maximum number of cluster rows shown by default, so that the preceding output stays on screen.
 const CLUSTERS_SHOWN_MAX: usize = 20;
@@ -84,7 +84,8 @@ impl FindingView {
 /// Renders findings as a table, most severe last. Each row has the values that `finding clear`
 /// needs.
 pub fn finding_rows(findings: &[FindingView], zone: &TimeZone) -> String {
-    let mut rows = TextTable::new(&["SEVERITY", "KIND", "SCOPE", "SUBJECT", "SINCE", "MESSAGE", "HELP"]);
+    let mut rows =
+        TextTable::new(&["SEVERITY", "KIND", "SCOPE", "SUBJECT", "SINCE", "MESSAGE", "HELP"]);
     let mut findings: Vec<&FindingView> = findings.iter().collect();
     findings.sort_by_cached_key(|finding| {
         (finding.severity == "critical", finding.severity == "warning", finding.scope())

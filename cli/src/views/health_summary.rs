@@ -11,8 +11,8 @@ use serde::Serialize;
 
 use super::fleet::ClusterStatusView;
 use super::{ClusterView, FindingView, NodeView, StatusView};
-use crate::output::count;
 use crate::datetime;
+use crate::output::count;
 
 /// Age at which a complete backup is no longer considered recent.
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -221,7 +221,8 @@ impl HealthSummary {
         };
         let absent = status.nodes.iter().filter(|node| !node.reachable);
         let absent = absent.filter(|node| !(has_majority && is_found(node)));
-        let mut needs: Vec<HealthProblem> = absent.map(|node| unreachable_node_problem(node, has_majority)).collect();
+        let mut needs: Vec<HealthProblem> =
+            absent.map(|node| unreachable_node_problem(node, has_majority)).collect();
         needs.extend(behind.iter().map(|cluster| cluster_problem(cluster, now)));
         needs.extend(suspect.iter().filter(|c| has_bad_newest(c)).map(|c| cluster_problem(c, now)));
         let stopped = counted.iter().map(|c| &c.cluster).filter(|c| c.agent_has_stopped());
@@ -408,7 +409,9 @@ mod tests {
         );
         status.nodes[1].reachable = false;
         assert!(
-            health_of_status(&status).summary.starts_with("no quorum: 1 of 3 coordinators is reachable")
+            health_of_status(&status)
+                .summary
+                .starts_with("no quorum: 1 of 3 coordinators is reachable")
         );
     }
 

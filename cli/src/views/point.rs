@@ -1,7 +1,7 @@
 //! Text and JSON output for backups.
 
-use agent::point_store::{PointInfo, ProofInfo};
 use agent::escape::plain;
+use agent::point_store::{PointInfo, ProofInfo};
 use agent::stored_text;
 use jiff::tz::TimeZone;
 use proto::v1;
@@ -9,8 +9,8 @@ use proto_types::LogTime;
 use serde::Serialize;
 
 use super::{id, size, time};
-use crate::output::{TextTable, count, is_wide};
 use crate::datetime;
+use crate::output::{TextTable, count, is_wide};
 
 /// A backup.
 #[derive(Debug, Clone, Serialize)]
@@ -293,7 +293,8 @@ impl PointView {
         }
         let mut text: String =
             facts.iter().map(|(name, value)| format!("{name:<11} {}\n", plain(value))).collect();
-        if let Some(warning) = time_skew_warning(taken, committed_ms).filter(|_| !self.safety_file) {
+        if let Some(warning) = time_skew_warning(taken, committed_ms).filter(|_| !self.safety_file)
+        {
             text.push_str(&format!("{:<11} {warning}\n", "warning"));
         }
         if self.absent_bundles > 0 {

@@ -5,14 +5,14 @@ mod prune_preview;
 use std::collections::BTreeMap;
 
 use agent::escape::plain;
-use coordinator::policy_file::{RetentionRuleSet, RetentionRule};
+use coordinator::policy_file::{RetentionRule, RetentionRuleSet};
 use jiff::tz::TimeZone;
 use proto::v1;
 use proto_types::{LogTime, count};
 use serde::Serialize;
 
-use crate::output::TextTable;
 use crate::datetime;
+use crate::output::TextTable;
 pub(crate) use prune_preview::{ClusterVerdictView, VerdictsView};
 
 /// One rule of a policy.
@@ -44,7 +44,8 @@ impl RuleView {
 
 /// Formats rules as they are written in a policy file, without the braces.
 fn rules_text<'a>(rules: impl Iterator<Item = &'a RuleView>) -> String {
-    let all: Vec<_> = rules.map(|rule| format!("{}: {}", rule.rule, rule.display_value())).collect();
+    let all: Vec<_> =
+        rules.map(|rule| format!("{}: {}", rule.rule, rule.display_value())).collect();
     if all.is_empty() { "everything".to_owned() } else { all.join(", ") }
 }
 
@@ -82,11 +83,15 @@ pub(crate) struct PolicySetView {
 impl From<v1::PolicySet> for PolicySetView {
     fn from(set: v1::PolicySet) -> Self {
         let policy = |policy: v1::Policy| {
-            let term =
-                |t: v1::LabelTerm| LabelTermView { key: t.key, values: t.values, negated: t.negated };
+            let term = |t: v1::LabelTerm| LabelTermView {
+                key: t.key,
+                values: t.values,
+                negated: t.negated,
+            };
             let keep: Vec<RuleView> = policy.keep.into_iter().map(RuleView::from).collect();
             let known = keep.iter().filter_map(|rule| Some((rule.parsed_rule()?, rule.number)));
-            let sum = known.fold(RetentionRuleSet::default(), |keep, (rule, number)| keep.with(rule, number));
+            let sum = known
+                .fold(RetentionRuleSet::default(), |keep, (rule, number)| keep.with(rule, number));
             PolicyView {
                 name: policy.name,
                 selector: policy.selector.into_iter().map(term).collect(),

@@ -3,10 +3,11 @@
 use std::borrow::Cow;
 use std::path::Path;
 
-use agent::restore::{
-    RestoreAction, ItemDifference, ItemReport, SafetyCopy, ItemOutcome, TargetRestore, RestorePlan, PlannedItemView, ConflictPolicy, TargetReport, PlanTotals,
-};
 use agent::escape::{self, plain};
+use agent::restore::{
+    ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, PlanTotals, PlannedItemView,
+    RestoreAction, RestorePlan, SafetyCopy, TargetReport, TargetRestore,
+};
 use proto_types::ByteCount;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -155,7 +156,9 @@ impl<'a> TargetsView<'a> {
         };
         let mut targets: Vec<TargetView<'_>> = plan.parts().zip(told).map(view).collect();
         match (targets.pop(), targets.is_empty(), told.first()) {
-            (Some(one), true, Some(told)) if is_directory => Self::Directory(one.into_directory_view(told)),
+            (Some(one), true, Some(told)) if is_directory => {
+                Self::Directory(one.into_directory_view(told))
+            }
             (Some(one), true, _) => Self::One(one),
             (last, ..) => {
                 targets.extend(last);
@@ -167,7 +170,12 @@ impl<'a> TargetsView<'a> {
 
 impl<'a> TargetView<'a> {
     /// Builds the view. If `by_word` is set, reasons use the target's machine-readable identifiers.
-    fn of(part: &'a dyn TargetRestore, told: &'a RestoreTargetOutput, asked: RestoreOutputOptions, by_word: bool) -> Self {
+    fn of(
+        part: &'a dyn TargetRestore,
+        told: &'a RestoreTargetOutput,
+        asked: RestoreOutputOptions,
+        by_word: bool,
+    ) -> Self {
         let reason = |text: &'a str, cause: Option<&'static str>| match cause {
             Some(cause) if by_word => cause,
             _ => text,
@@ -242,7 +250,10 @@ pub(crate) fn plan_lines(part: &dyn TargetRestore, all: bool) -> String {
         RestoreAction::Unchanged => false,
         RestoreAction::Create => all,
         RestoreAction::Adjust => all || planned.path.is_empty(),
-        RestoreAction::Overwrite | RestoreAction::Skip | RestoreAction::Conflict | RestoreAction::Refused => true,
+        RestoreAction::Overwrite
+        | RestoreAction::Skip
+        | RestoreAction::Conflict
+        | RestoreAction::Refused => true,
     };
     let mut lines: Vec<PlannedItemView<'_>> = part.planned().filter(is_shown).collect();
     lines.sort_by_key(|planned| (planned.action != RestoreAction::Conflict, planned.wave));
@@ -325,7 +336,12 @@ const fn outcome_word(outcome: ItemOutcome) -> &'static str {
 }
 
 /// Renders the output that follows the plans: differences, item outcomes and summaries.
-pub(crate) fn end_lines(point: &str, plan: &RestorePlan<'_>, told: &[RestoreTargetOutput], asked: RestoreOutputOptions) -> String {
+pub(crate) fn end_lines(
+    point: &str,
+    plan: &RestorePlan<'_>,
+    told: &[RestoreTargetOutput],
+    asked: RestoreOutputOptions,
+) -> String {
     let mut text = String::new();
     for (part, told) in plan.parts().zip(told) {
         text.extend(told.differences.iter().flatten().map(difference_lines));
@@ -369,7 +385,11 @@ fn difference_lines(difference: &ItemDifference) -> String {
 }
 
 /// Renders item outcomes. A preview shows only problems that the plan has not already reported.
-fn item_lines(part: &dyn TargetRestore, report: &TargetReport, asked: RestoreOutputOptions) -> String {
+fn item_lines(
+    part: &dyn TargetRestore,
+    report: &TargetReport,
+    asked: RestoreOutputOptions,
+) -> String {
     let conflicts = part.planned().filter(|planned| planned.action == RestoreAction::Conflict);
     let conflicts: std::collections::BTreeSet<&[u8]> =
         conflicts.filter(|_| asked.looks_only).map(|planned| planned.path).collect();

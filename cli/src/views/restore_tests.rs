@@ -33,7 +33,8 @@ fn equal_is_reported_only_for_compared_items() {
         (ItemOutcome::Created, 2, "1 item compared and equal\n"),
         (ItemOutcome::NotEqual, 0, "1 item compared, 1 with problems\n"),
     ] {
-        let report = TargetReport { items: vec![item(outcome)], compared: 1, ..TargetReport::default() };
+        let report =
+            TargetReport { items: vec![item(outcome)], compared: 1, ..TargetReport::default() };
         let text = report_lines("a@1", "b", &report, skipped);
         assert!(text.ends_with(end), "{text}");
     }
@@ -56,7 +57,12 @@ fn a_plan_lists_attribute_changes() {
             "attributes differ: mode 0755 -> 0700",
         ),
         (RestoreAction::Adjust, "attributes differ", &[], "attributes differ"),
-        (RestoreAction::Skip, "its directory is something else", &[], "its directory is something else"),
+        (
+            RestoreAction::Skip,
+            "its directory is something else",
+            &[],
+            "its directory is something else",
+        ),
     ] {
         let planned = PlannedItemView {
             path: b"x",
@@ -109,7 +115,10 @@ impl TargetRestore for SingleItemTarget {
         Box::pin(async move { Ok(Vec::new()) })
     }
 
-    fn save_existing<'a>(&'a mut self, _: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
+    fn save_existing<'a>(
+        &'a mut self,
+        _: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move { Ok(None) })
     }
 
@@ -141,7 +150,8 @@ fn json_of_a_restore_keeps_its_form() {
             changes: vec!["file is made".to_owned()],
             text: None,
         };
-        let report = TargetReport { items: vec![item], compared: 1, details, ..TargetReport::default() };
+        let report =
+            TargetReport { items: vec![item], compared: 1, details, ..TargetReport::default() };
         RestoreTargetOutput { differences: Some(vec![difference]), report: Some(report) }
     };
     let asked = RestoreOutputOptions { looks_only: true, on_conflict: ConflictPolicy::Fail };

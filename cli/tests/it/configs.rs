@@ -19,7 +19,12 @@ fn run_with_config(directory: &Path, name: &str, text: &str, words: &[&str]) -> 
 fn config_errors_name_file_line_key_and_remedy() {
     let directory = tempfile::tempdir().unwrap();
     let agent = |text: &str| {
-        run_with_config(directory.path(), "agent.toml", text, &["agent", "run", "--config", "agent.toml"])
+        run_with_config(
+            directory.path(),
+            "agent.toml",
+            text,
+            &["agent", "run", "--config", "agent.toml"],
+        )
     };
     let coordinator = |text: &str| {
         let words = ["coordinator", "run", "--config", "coordinator.toml"];

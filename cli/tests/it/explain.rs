@@ -179,7 +179,9 @@ The entries refer to logs and directories. With the units and manifests in `depl
 ",
     );
     page.push_str("| Component | Log | Directory |\n| --- | --- | --- |\n");
-    for (who, teller) in [("Coordinator", FindingReporter::Coordinator), ("Agent", FindingReporter::Agent)] {
+    for (who, teller) in
+        [("Coordinator", FindingReporter::Coordinator), ("Agent", FindingReporter::Agent)]
+    {
         let logs = teller.logs().iter().map(|log| format!("`{log}`")).collect::<Vec<_>>();
         let (key, directory) = teller.directory();
         let _ = writeln!(

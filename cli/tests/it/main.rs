@@ -8,11 +8,11 @@ mod explain;
 mod input_limits;
 mod key_init;
 mod keys;
+mod offline_commands;
 mod reference;
-mod usage;
 mod shares;
 mod terminal;
-mod offline_commands;
+mod usage;
 mod wrong_files;
 
 use std::ffi::OsStr;
@@ -48,7 +48,10 @@ fn run<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> CliRunOutput 
 }
 
 /// Runs the binary in `directory`, so that messages contain short paths.
-fn run_in<S: AsRef<OsStr>>(directory: &Path, arguments: impl IntoIterator<Item = S>) -> CliRunOutput {
+fn run_in<S: AsRef<OsStr>>(
+    directory: &Path,
+    arguments: impl IntoIterator<Item = S>,
+) -> CliRunOutput {
     strongroom().current_dir(directory).args(arguments).output().expect("the binary runs").into()
 }
 

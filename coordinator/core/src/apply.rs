@@ -10,9 +10,9 @@ use crate::outcome::{ApplyResult, Event, Outcome};
 use crate::refusal::Refusal;
 use crate::state::State;
 use crate::{
-    agents, audit, authority, bucket, clusters, commit, pending_changes, enrollment, findings, fleet,
-    holders, holds, join_tokens, keys, leases, levels, members, node_address, forced_recovery, snapshot_restore, retention,
-    sessions, snapshots, time, uploads,
+    agents, audit, authority, bucket, clusters, commit, enrollment, findings, fleet,
+    forced_recovery, holders, holds, join_tokens, keys, leases, levels, members, node_address,
+    pending_changes, retention, sessions, snapshot_restore, snapshots, time, uploads,
 };
 
 /// Per-entry context that is passed to command handlers.

@@ -17,14 +17,14 @@ use imbl::{OrdMap, Vector};
 use proto_types::{ClusterId, LogIndex, LogTime, NodeId, Sequence};
 
 pub use actions::{Act, AuditCondition};
-pub use chain::{AuditHead, ChainError, AuditSegment};
+pub use chain::{AuditHead, AuditSegment, ChainError};
 
 use crate::apply::ApplyContext;
 use crate::codec;
 use crate::command::{RecordAct, Request};
 use crate::limits::{
-    AUDIT_CODE_BYTES_MAX, AUDIT_PENDING_MAX, AUDIT_REFUSAL_MS, AUDIT_SEGMENT_ENTRIES,
-    AUDIT_TEXT_BYTES_MAX, AUDIT_ACTION_BYTES_MAX,
+    AUDIT_ACTION_BYTES_MAX, AUDIT_CODE_BYTES_MAX, AUDIT_PENDING_MAX, AUDIT_REFUSAL_MS,
+    AUDIT_SEGMENT_ENTRIES, AUDIT_TEXT_BYTES_MAX,
 };
 use crate::outcome::{Event, Outcome};
 use crate::refusal::{Field, Refusal};
@@ -232,7 +232,8 @@ pub(crate) fn record(
     let Some(sender) = &request.sender else { return };
     let Some(act) = request.command.act() else { return };
     let is_machine = matches!(sender.actor, Actor::Coordinator(_));
-    let draft = |subject| AuditEntryDraft { sender: sender.clone(), act: act.word.to_owned(), subject };
+    let draft =
+        |subject| AuditEntryDraft { sender: sender.clone(), act: act.word.to_owned(), subject };
     match outcome.refusal() {
         // A coordinator retries its own commands, so their rejections are routine.
         Some(_) if is_machine => {}
@@ -302,7 +303,13 @@ struct AuditEntryDraft {
 
 /// Records a rejection, or only counts it if an identical one was written less than a minute ago.
 /// This prevents a rejected client from flooding the log.
-fn record_refusal(state: &mut State, context: &mut ApplyContext<'_>, draft: AuditEntryDraft, code: String, count: u64) {
+fn record_refusal(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    draft: AuditEntryDraft,
+    code: String,
+    count: u64,
+) {
     let alike = (draft.sender.actor.clone(), draft.act.clone(), code.clone());
     let AuditEntryDraft { sender: AuditSender { certificate, via, .. }, subject, .. } = &draft;
     let pending = PendingRefusals {
@@ -348,7 +355,11 @@ pub(crate) fn flush_due_refusals(state: &mut State, context: &mut ApplyContext<'
 }
 
 /// Writes the aggregated rejections for one key, and returns whether there were any.
-fn write_pending(state: &mut State, context: &mut ApplyContext<'_>, alike: &AuditRefusalKey) -> bool {
+fn write_pending(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    alike: &AuditRefusalKey,
+) -> bool {
     let Some(row) = state.audit.pending.get(alike).filter(|row| row.count > 0).cloned() else {
         return false;
     };
@@ -358,7 +369,13 @@ fn write_pending(state: &mut State, context: &mut ApplyContext<'_>, alike: &Audi
     true
 }
 
-fn append(state: &mut State, context: &mut ApplyContext<'_>, draft: AuditEntryDraft, refusal: String, count: u64) {
+fn append(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    draft: AuditEntryDraft,
+    refusal: String,
+    count: u64,
+) {
     // There is no audit log until the fleet is initialized.
     let Some(fleet) = state.fleet().map(|fleet| fleet.id) else { return };
     let log = &mut state.audit;

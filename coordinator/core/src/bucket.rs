@@ -19,7 +19,7 @@ use crate::leases::check_limit;
 use crate::limits::{OBJECTS_PER_UPLOAD_MAX, RECORDED_HOLDERS_MAX};
 use crate::outcome::Outcome;
 use crate::refusal::{Field, Limit, Refusal};
-use crate::rows::{BundleHome, BundleRow, BundleHomeState, ObjectRow};
+use crate::rows::{BundleHome, BundleHomeState, BundleRow, ObjectRow};
 use crate::state::State;
 use crate::voters::Voters;
 use crate::{fleet, holders};
@@ -39,7 +39,8 @@ pub(crate) fn set_home(
                 BundleHome::Bucket => index,
                 BundleHome::Disks => state.home.copies,
             };
-            state.home = BundleHomeState { to, copies, began: index, changed: index, settled: false };
+            state.home =
+                BundleHomeState { to, copies, began: index, changed: index, settled: false };
         }
         SetBundleHome::Settle { began } => {
             if began != state.home.began {
@@ -58,7 +59,8 @@ fn complete_migration(state: &mut State, context: &ApplyContext<'_>) -> Result<(
     match state.home.to {
         BundleHome::Bucket => {
             // A lost bundle cannot be migrated and must not block the others.
-            let missing = state.not_in_bucket().filter(|(_, row)| !row.has_no_copy()).count() as u64;
+            let missing =
+                state.not_in_bucket().filter(|(_, row)| !row.has_no_copy()).count() as u64;
             if missing > 0 {
                 return Err(Refusal::HomeNotReady { missing });
             }
@@ -232,7 +234,8 @@ impl State {
     /// Counts the bundles that are not on the disks of a quorum of `voters`, whether or not they
     /// are in the bucket. Lost bundles are excluded.
     pub fn not_on_disks(&self, voters: &Voters) -> u64 {
-        let is_lacking = |row: &BundleRow| !row.has_no_copy() && !voters.have_majority(&row.holders);
+        let is_lacking =
+            |row: &BundleRow| !row.has_no_copy() && !voters.have_majority(&row.holders);
         self.bundles().filter(|(_, row)| is_lacking(row)).count() as u64
     }
 

@@ -177,7 +177,8 @@ impl State {
     /// A user is known only after enrolling with a token or renewing a certificate.
     pub fn unmigrated_principals(&self, now: LogTime) -> impl Iterator<Item = PrincipalId> {
         let agents = self.clusters.keys().map(|cluster| PrincipalId::Agent(*cluster));
-        let agents = agents.filter(|party| !self.principal(party).is_some_and(|row| row.is_revoked()));
+        let agents =
+            agents.filter(|party| !self.principal(party).is_some_and(|row| row.is_revoked()));
         let operators = self.parties.iter().filter(move |(party, row)| {
             matches!(party, PrincipalId::Operator(_)) && !row.is_revoked() && row.ends > now
         });

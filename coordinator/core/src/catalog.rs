@@ -12,7 +12,7 @@ use proto_types::{BundleId, ClusterId, Level, LogIndex, Sequence, Sha256};
 
 use crate::codec::{self, DecodeError};
 use crate::enrollment::PrincipalId;
-use crate::rows::{BundleRow, PointRow, FindingScope};
+use crate::rows::{BundleRow, FindingScope, PointRow};
 use crate::state::State;
 
 pub use merge::{CatalogMerge, RecoveredCluster};

@@ -10,11 +10,15 @@ use crate::catalog::CATALOG_LEVEL;
 use crate::enrollment::{self, PrincipalId};
 use crate::outcome::Event;
 use crate::retention::RETENTION_LEVEL;
-use crate::rows::{BundleFacts, BundleHome, ObjectRow, PrunedObject, FindingScope};
+use crate::rows::{BundleFacts, BundleHome, FindingScope, ObjectRow, PrunedObject};
 use crate::state::State;
-use crate::{pending_changes, holds, leases};
+use crate::{holds, leases, pending_changes};
 
-pub(crate) fn delete_cluster(state: &mut State, context: &mut ApplyContext<'_>, cluster: &ClusterId) {
+pub(crate) fn delete_cluster(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    cluster: &ClusterId,
+) {
     leases::supersede_uploads(state, context, cluster);
     let points: Vec<(ClusterId, Sequence)> =
         state.points(cluster).map(|point| (*cluster, point.sequence)).collect();

@@ -8,6 +8,7 @@
 mod agents;
 mod audit;
 mod bucket;
+mod ca_rotation;
 mod delayed;
 mod enrollment;
 mod erasure;
@@ -17,7 +18,6 @@ mod refusal;
 mod request;
 mod retention;
 mod state;
-mod ca_rotation;
 mod wire;
 
 use std::io;
@@ -88,10 +88,7 @@ pub enum DecodeError {
         bytes: u32,
     },
     #[error("the state is damaged: found {found} rows, but expected {expected}")]
-    RowCount {
-        found: u64,
-        expected: u64,
-    },
+    RowCount { found: u64, expected: u64 },
     #[error("the state is damaged: its rows are inconsistent ({what})")]
     Contradiction {
         /// Description of the inconsistency.

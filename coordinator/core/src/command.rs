@@ -13,17 +13,17 @@ use proto_types::{
 
 use crate::agents::RecordAgent;
 use crate::audit::{AuditSender, AuditSubject};
-use crate::pending_changes::{DecideAct, PerformAct, RequestAct, SetActDelay};
 use crate::dropped_bundles::{BundlePrefix, DroppedBundles};
 use crate::enrollment::{
     CreateEnrolToken, DecideEnrolment, RecordCertificate, RedeemEnrolToken, RevokeParty,
 };
 use crate::holds::HoldPoint;
 use crate::keys::KeysCommand;
+use crate::pending_changes::{DecideAct, PerformAct, RequestAct, SetActDelay};
 use crate::retention::{PROTECTION_LEVEL, RETENTION_LEVEL, RemovePoints, SetLabels, SetPolicies};
 use crate::rows::{
-    BundleHome, FindingKey, AgentInstanceId, ClockJump, Proof, ProofState, ReadPurpose, RecoveryPublicKey,
-    SnapshotRow,
+    AgentInstanceId, BundleHome, ClockJump, FindingKey, Proof, ProofState, ReadPurpose,
+    RecoveryPublicKey, SnapshotRow,
 };
 use crate::voters::Voters;
 

@@ -3,8 +3,8 @@
 //! Coordinators accept only bundles that the cluster has signed (K3), and count only copies that a
 //! node has fsynced (B1).
 
-mod inline_bundles;
 mod headers;
+mod inline_bundles;
 mod required_bundles;
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use imbl::OrdSet;
 use proto_types::{BundleId, PointStatement, Sequence};
 
 use crate::apply::ApplyContext;
-use crate::command::{CommitPoint, CommitContent};
+use crate::command::{CommitContent, CommitPoint};
 use crate::findings::is_word;
 use crate::leases::check_limit;
 use crate::outcome::{Event, LeaseEnd, Outcome};
@@ -82,7 +82,11 @@ pub(crate) fn commit(
 }
 
 /// Returns the original outcome if `command` repeats the head's commit.
-fn repeated_commit_outcome(state: &State, cluster: &Cluster, command: &CommitPoint) -> Option<Outcome> {
+fn repeated_commit_outcome(
+    state: &State,
+    cluster: &Cluster,
+    command: &CommitPoint,
+) -> Option<Outcome> {
     if command.sequence != cluster.head.sequence {
         return None;
     }

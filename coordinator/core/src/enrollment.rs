@@ -16,7 +16,7 @@ use proto_types::{ClusterId, LogTime, NodeId, SigningPublicKey};
 use crate::audit::OperatorRole;
 use crate::state::State;
 
-pub(crate) use rules::{restore_principals, create, decide, revoke_deleted, redeem, renew, revoke};
+pub(crate) use rules::{create, decide, redeem, renew, restore_principals, revoke, revoke_deleted};
 
 /// A principal, as identified by its certificates. Users with the same name are one principal,
 /// regardless of role.
@@ -210,7 +210,12 @@ pub struct Revocations {
 impl Revocations {
     /// Returns whether a certificate is revoked according to [`State::is_certificate_revoked`], or was issued by a
     /// CA that is no longer trusted.
-    pub fn is_certificate_revoked(&self, party: &PrincipalId, generation: u32, authority: u32) -> bool {
+    pub fn is_certificate_revoked(
+        &self,
+        party: &PrincipalId,
+        generation: u32,
+        authority: u32,
+    ) -> bool {
         is_void(&self.parties, party, generation) || authority < self.least_authority
     }
 
@@ -220,7 +225,11 @@ impl Revocations {
     }
 }
 
-fn is_void(parties: &OrdMap<PrincipalId, Arc<PrincipalRow>>, party: &PrincipalId, generation: u32) -> bool {
+fn is_void(
+    parties: &OrdMap<PrincipalId, Arc<PrincipalRow>>,
+    party: &PrincipalId,
+    generation: u32,
+) -> bool {
     parties.get(party).is_some_and(|row| generation < row.least)
 }
 
@@ -263,7 +272,12 @@ impl State {
     }
 
     /// Returns the status of an earlier request with this token and key, if there was one.
-    pub fn enrollment_status(&self, token: &[u8; 32], key: &[u8; 32], now: LogTime) -> Option<EnrollmentStatus> {
+    pub fn enrollment_status(
+        &self,
+        token: &[u8; 32],
+        key: &[u8; 32],
+        now: LogTime,
+    ) -> Option<EnrollmentStatus> {
         let same = |enrolled: &EnrollmentRecord| {
             enrolled.token == *token && enrolled.key == *key && now < enrolled.until
         };

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use proto_types::{BundleId, BundleKind, ClusterId, Level, LogIndex, LogTime, NodeId};
 
 use crate::apply::ApplyContext;
-use crate::pending_changes::DelayedRow;
 use crate::limits::ERASURES_MAX;
 use crate::outcome::Outcome;
+use crate::pending_changes::DelayedRow;
 use crate::refusal::Refusal;
 use crate::rows::NodeState;
 use crate::state::State;
@@ -125,7 +125,10 @@ impl State {
     }
 
     /// Returns the erasures that a coordinator has not acknowledged.
-    pub fn unacknowledged_erasures(&self, node: NodeId) -> impl Iterator<Item = (LogIndex, &Erasure)> {
+    pub fn unacknowledged_erasures(
+        &self,
+        node: NodeId,
+    ) -> impl Iterator<Item = (LogIndex, &Erasure)> {
         self.erasures().filter(move |(_, row)| row.nodes.get(&node) == Some(&None))
     }
 
@@ -137,7 +140,10 @@ impl State {
 
     /// Returns the coordinators that have not acknowledged the erasure. Removed coordinators are
     /// excluded, because they cannot respond.
-    pub fn nodes_pending_erasure<'a>(&'a self, erasure: &'a Erasure) -> impl Iterator<Item = NodeId> + 'a {
+    pub fn nodes_pending_erasure<'a>(
+        &'a self,
+        erasure: &'a Erasure,
+    ) -> impl Iterator<Item = NodeId> + 'a {
         let silent = erasure.nodes.iter().filter(|(_, said)| said.is_none());
         silent.map(|(node, _)| *node).filter(|node| !self.was_removed(*node))
     }

@@ -58,7 +58,11 @@ impl FindingHandle {
 
     /// Builds the command that raises the finding with another severity, which its kind must allow.
     pub fn raise_as(&self, severity: Severity, message: impl Into<String>) -> RaiseFinding {
-        debug_assert!(self.kind.allows_severity(severity), "{} is never {severity:?}", self.kind.name);
+        debug_assert!(
+            self.kind.allows_severity(severity),
+            "{} is never {severity:?}",
+            self.kind.name
+        );
         RaiseFinding { severity, ..self.raise(message) }
     }
 

@@ -71,7 +71,11 @@ fn held_after(state: &State, command: &RaiseFinding) -> Vec<Sequence> {
 
 /// Raises a finding from within a command handler. The text is replicated state, so it must be
 /// identical in all releases.
-pub(crate) fn raise_internal(state: &mut State, context: &mut ApplyContext<'_>, command: RaiseFinding) {
+pub(crate) fn raise_internal(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    command: RaiseFinding,
+) {
     let finding = Finding {
         severity: command.severity,
         since: context.now,

@@ -11,12 +11,12 @@ use proto_types::{Epoch, NodeId};
 
 use crate::apply::ApplyContext;
 use crate::command::RecoverByForce;
+use crate::finding_handle::FindingHandle;
 use crate::finding_kinds::RECOVERED_BY_FORCE;
 use crate::outcome::{Event, Outcome};
 use crate::refusal::Refusal;
-use crate::rows::{Cluster, NodeRow, NodeState, ForcedRecoveryRow, FindingScope};
+use crate::rows::{Cluster, FindingScope, ForcedRecoveryRow, NodeRow, NodeState};
 use crate::state::State;
-use crate::finding_handle::FindingHandle;
 use crate::{findings, fleet, members, snapshot_restore};
 
 /// After a recovery, node IDs continue from the next multiple of this value. The lost quorum may

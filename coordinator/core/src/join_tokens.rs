@@ -12,7 +12,7 @@ use crate::command::{CreateJoinToken, RedeemJoinToken};
 use crate::limits::{JOIN_TOKEN_TTL_MS_MAX, JOIN_TOKENS_MAX};
 use crate::outcome::Outcome;
 use crate::refusal::{Field, Limit, Refusal};
-use crate::rows::{JoinToken, NodeState, JoinTokenRedemption};
+use crate::rows::{JoinToken, JoinTokenRedemption, NodeState};
 use crate::state::State;
 use crate::{fleet, leases, members};
 
@@ -45,7 +45,11 @@ pub(crate) fn create(
         .filter(|(_, token)| token.expires <= context.now)
         .map(|(hash, _)| *hash)
         .collect();
-    leases::check_limit(Limit::JoinTokens, state.join_tokens.len() - over.len() + 1, JOIN_TOKENS_MAX)?;
+    leases::check_limit(
+        Limit::JoinTokens,
+        state.join_tokens.len() - over.len() + 1,
+        JOIN_TOKENS_MAX,
+    )?;
     for hash in over {
         state.join_tokens.remove(&hash);
     }

@@ -13,6 +13,7 @@ use imbl::{OrdMap, Vector};
 use proto_types::{BundleId, ClusterId, Epoch, KeyFingerprint, LeaseId, LogTime, SigningPublicKey};
 
 use crate::apply::ApplyContext;
+use crate::ca_rotation::SucceedAuthority;
 use crate::command::AddedBundle;
 use crate::enrollment::PrincipalId;
 use crate::erasure::AcknowledgeErasure;
@@ -20,8 +21,7 @@ use crate::outcome::Outcome;
 use crate::refusal::{Field, KeysProblem, Refusal};
 use crate::rows::RecoveryPublicKey;
 use crate::state::State;
-use crate::ca_rotation::SucceedAuthority;
-use crate::{clusters, erasure, fleet, ca_rotation};
+use crate::{ca_rotation, clusters, erasure, fleet};
 
 pub(crate) use lineage::{proofs, set_unapproved_key, unapproved_proofs};
 pub(crate) use rotation::recovery_key_generation;
@@ -264,7 +264,9 @@ pub(crate) fn run(
         KeysCommand::RecordKeys(command) => record(state, *command),
         KeysCommand::AttestShare(command) => attest(state, context, *command),
         KeysCommand::AcknowledgeErasure(command) => erasure::acknowledge(state, context, *command),
-        KeysCommand::SucceedAuthority(command) => ca_rotation::begin_rotation(state, context, command),
+        KeysCommand::SucceedAuthority(command) => {
+            ca_rotation::begin_rotation(state, context, command)
+        }
         KeysCommand::ShowAuthority(party) => ca_rotation::record_migrated(state, party),
         KeysCommand::EndAuthority { force } => ca_rotation::end(state, context, *force),
     }
@@ -319,7 +321,9 @@ fn attest(
         return Err(Refusal::InvalidField { field: Field::Share });
     }
     let row = ShareAttestation { at: context.now, threshold, total };
-    if state.keys.attests.len() >= ATTESTATIONS_MAX && !state.keys.attests.contains_key(&(set, index)) {
+    if state.keys.attests.len() >= ATTESTATIONS_MAX
+        && !state.keys.attests.contains_key(&(set, index))
+    {
         return Err(refused(KeysProblem::TooMany));
     }
     let new = state.keys.attests.insert((set, index), row).is_none();

@@ -129,7 +129,11 @@ pub(crate) fn end_upload(
 }
 
 /// Ends every upload of a cluster.
-pub(crate) fn supersede_uploads(state: &mut State, context: &mut ApplyContext<'_>, cluster: &ClusterId) {
+pub(crate) fn supersede_uploads(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    cluster: &ClusterId,
+) {
     let superseded: Vec<_> = state.uploads_of(cluster).map(|(id, _)| *id).collect();
     for lease in superseded {
         end_upload(state, context, lease, LeaseEnd::Superseded);

@@ -23,7 +23,11 @@ pub(crate) fn require(state: &State, command: &Command) -> Result<(), Refusal> {
 
 /// Raises the level. This also works before the fleet is initialized, because initialization may
 /// need the level.
-pub(crate) fn raise(state: &mut State, context: &mut ApplyContext<'_>, command: RaiseLevel) -> Outcome {
+pub(crate) fn raise(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    command: RaiseLevel,
+) -> Outcome {
     if command.to > state.level {
         state.level = command.to;
         context.events.push(Event::LevelRaised { level: command.to });

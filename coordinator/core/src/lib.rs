@@ -14,19 +14,22 @@ mod apply;
 mod audit;
 mod authority;
 mod bucket;
+mod ca_rotation;
 mod catalog;
+mod cluster_deletion;
 mod clusters;
 pub mod codec;
 mod command;
 mod commit;
-mod pending_changes;
 mod downgrade;
 mod dropped_bundles;
 mod enrollment;
 mod erasure;
+mod finding_handle;
 pub mod finding_kinds;
 mod findings;
 mod fleet;
+mod forced_recovery;
 mod holders;
 mod holds;
 mod join_tokens;
@@ -37,19 +40,16 @@ pub mod limits;
 mod members;
 mod node_address;
 mod outcome;
+mod pending_changes;
 mod query;
-mod forced_recovery;
 mod refusal;
-mod cluster_deletion;
-mod snapshot_restore;
 mod retention;
 mod rows;
 mod sessions;
+mod snapshot_restore;
 mod snapshots;
 mod state;
-mod ca_rotation;
 mod time;
-mod finding_handle;
 mod updates;
 mod uploads;
 mod voters;
@@ -57,53 +57,58 @@ mod voters;
 pub use agents::{AgentVersion, RecordAgent};
 pub use apply::apply;
 pub use audit::{
-    Act, Actor, AuditEntry, AuditHead, AuditLog, ChainError, OperatorRole, AuditSegment, AuditSender,
-    AuditSubject, AuditCondition,
+    Act, Actor, AuditCondition, AuditEntry, AuditHead, AuditLog, AuditSegment, AuditSender,
+    AuditSubject, ChainError, OperatorRole,
 };
+pub use ca_rotation::{FormerAuthority, SucceedAuthority};
 pub use catalog::{
     CATALOG_LEVEL, CatalogMerge, CatalogRecord, RecordExtent, RecordName, RecoveredCluster,
 };
 pub use command::{
     AbandonRestore, AcquireEpoch, AddNode, AddedBundle, AnnounceObject, BeginChange, BeginRestore,
-    ChangedContent, ClearFinding, Command, CommitPoint, ConfirmTime, CommitContent, CreateJoinToken,
-    EndReadLease, EndUpload, ExpireLeases, ExpireSessions, FinishRestore, FreezeTime, InitFleet,
-    LogContext, MoveNode, VoterChangeRef, OpenReadLease, OpenUpload, RaiseFinding, RaiseLevel, RecordAct,
-    RecordHolders, RecordObjects, RecordSnapshot, RecoverByForce, RedeemJoinToken, RegisterCluster,
-    RemoveNode, RenewLease, Request, RestorePiece, SealSnapshot, SetAuthority, SetBundleHome,
-    UploadEnd,
-};
-pub use pending_changes::{
-    ActDelay, DecideAct, DelayedAct, DelayedRow, PerformAct, RequestAct, SetActDelay,
+    ChangedContent, ClearFinding, Command, CommitContent, CommitPoint, ConfirmTime,
+    CreateJoinToken, EndReadLease, EndUpload, ExpireLeases, ExpireSessions, FinishRestore,
+    FreezeTime, InitFleet, LogContext, MoveNode, OpenReadLease, OpenUpload, RaiseFinding,
+    RaiseLevel, RecordAct, RecordHolders, RecordObjects, RecordSnapshot, RecoverByForce,
+    RedeemJoinToken, RegisterCluster, RemoveNode, RenewLease, Request, RestorePiece, SealSnapshot,
+    SetAuthority, SetBundleHome, UploadEnd, VoterChangeRef,
 };
 pub use downgrade::FIRST_RELEASE_LEVEL;
 pub use dropped_bundles::{BundlePrefix, DroppedBundles};
 pub use enrollment::{
-    CreateEnrolToken, DecideEnrolment, EnrollGrant, EnrollToken, EnrollmentRecord, EnrollmentStatus, PrincipalId,
-    PrincipalRow, PendingEnrollment, RecordCertificate, RedeemEnrolToken, Revocations, RevokeParty,
+    CreateEnrolToken, DecideEnrolment, EnrollGrant, EnrollToken, EnrollmentRecord,
+    EnrollmentStatus, PendingEnrollment, PrincipalId, PrincipalRow, RecordCertificate,
+    RedeemEnrolToken, Revocations, RevokeParty,
 };
 pub use erasure::{AcknowledgeErasure, Erasure};
+pub use finding_handle::FindingHandle;
 pub use holds::{Hold, HoldPoint};
 pub use keys::{
-    ATTESTATION_VALIDITY_MS, ApproveLineage, ShareAttestation, AttestShare, AttestationSummary, BeginLineage, FormerRecoveryKeyRow, KeyOrders,
-    KeysCommand, Lineage, OrderKeys, RecordKeys, ReplaceWraps, RotateRecovery,
+    ATTESTATION_VALIDITY_MS, ApproveLineage, AttestShare, AttestationSummary, BeginLineage,
+    FormerRecoveryKeyRow, KeyOrders, KeysCommand, Lineage, OrderKeys, RecordKeys, ReplaceWraps,
+    RotateRecovery, ShareAttestation,
 };
 pub use outcome::{ApplyResult, Event, LeaseEnd, Outcome};
+pub use pending_changes::{
+    ActDelay, DecideAct, DelayedAct, DelayedRow, PerformAct, RequestAct, SetActDelay,
+};
 pub use query::{ClusterStatus, MissingBundle, UnderReplicatedBundle};
 pub use refusal::{
     Field, HeaderField, HeaderProblem, KeysProblem, Limit, Refusal, RestoreProblem, Role,
 };
 pub use retention::{
-    RetentionCandidate, ActivePolicies, RetentionRuleSet, Labels, PROTECTION_LEVEL, RetentionPlan, RetentionPolicies, RetentionPolicyDefinition, RETENTION_LEVEL,
-    KeepReason, RemovePoints, RetentionRule, SequenceRange, PolicySelector, SetLabels, SetPolicies, PolicySelectorTerm, RetentionVerdicts, PolicyTimeZone, evaluate_rules,
+    ActivePolicies, KeepReason, Labels, PROTECTION_LEVEL, PolicySelector, PolicySelectorTerm,
+    PolicyTimeZone, RETENTION_LEVEL, RemovePoints, RetentionCandidate, RetentionPlan,
+    RetentionPolicies, RetentionPolicyDefinition, RetentionRule, RetentionRuleSet,
+    RetentionVerdicts, SequenceRange, SetLabels, SetPolicies, evaluate_rules,
 };
 pub use rows::{
-    Authority, BundleFacts, BundleHome, BundleRow, VoterChangeRow, Cluster, Finding, FindingKey, Fleet,
-    TimeFreeze, ClusterHead, BundleHomeState, AgentInstanceId, JoinToken, ClockJump, ManualSnapshot, NodeRow, NodeState, ObjectRow,
-    PointRow, Proof, ProofState, PrunedObject, ReadLease, ReadPurpose, ForcedRecoveryRow, RecoveryPublicKey,
-    JoinTokenRedemption, SnapshotRestoreRow, FindingScope, Session, SnapshotRow, UploadLease,
+    AgentInstanceId, Authority, BundleFacts, BundleHome, BundleHomeState, BundleRow, ClockJump,
+    Cluster, ClusterHead, Finding, FindingKey, FindingScope, Fleet, ForcedRecoveryRow, JoinToken,
+    JoinTokenRedemption, ManualSnapshot, NodeRow, NodeState, ObjectRow, PointRow, Proof,
+    ProofState, PrunedObject, ReadLease, ReadPurpose, RecoveryPublicKey, Session,
+    SnapshotRestoreRow, SnapshotRow, TimeFreeze, UploadLease, VoterChangeRow,
 };
 pub use state::State;
-pub use ca_rotation::{FormerAuthority, SucceedAuthority};
-pub use finding_handle::FindingHandle;
-pub use updates::{StateUpdateKind, LogHistoryId, StateUpdate, WatchSnapshot};
+pub use updates::{LogHistoryId, StateUpdate, StateUpdateKind, WatchSnapshot};
 pub use voters::{Voters, majority};

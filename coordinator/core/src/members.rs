@@ -11,11 +11,11 @@ use std::sync::Arc;
 use proto_types::NodeId;
 
 use crate::apply::ApplyContext;
-use crate::command::{AddNode, BeginChange, VoterChangeRef, RemoveNode};
+use crate::command::{AddNode, BeginChange, RemoveNode, VoterChangeRef};
 use crate::limits::{NODE_ADDRESS_BYTES_MAX, NODES_MAX, VOTERS_MAX};
 use crate::outcome::{Event, Outcome};
 use crate::refusal::{Field, Limit, Refusal};
-use crate::rows::{BundleRow, VoterChangeRow, NodeRow, NodeState};
+use crate::rows::{BundleRow, NodeRow, NodeState, VoterChangeRow};
 use crate::state::State;
 use crate::voters::Voters;
 use crate::{bucket, fleet, leases};

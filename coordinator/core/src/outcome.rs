@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::audit::AuditSegment;
 use crate::refusal::Refusal;
-use crate::rows::{FindingKey, AgentInstanceId};
+use crate::rows::{AgentInstanceId, FindingKey};
 
 /// The result of applying a log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,13 +26,9 @@ pub enum Outcome {
     /// The command was rejected. Only log time, the session and the audit log may have changed.
     Refused(Refusal),
     /// The fleet is initialized.
-    FleetReady {
-        fleet: FleetId,
-    },
+    FleetReady { fleet: FleetId },
     /// The cluster is registered.
-    ClusterRegistered {
-        cluster: ClusterId,
-    },
+    ClusterRegistered { cluster: ClusterId },
     /// The agent instance is now the active one.
     EpochAcquired {
         cluster: ClusterId,
@@ -104,9 +100,7 @@ pub enum Outcome {
         existed: bool,
     },
     /// The node is admitted.
-    NodeAdded {
-        node: NodeId,
-    },
+    NodeAdded { node: NodeId },
     /// The voter change has started.
     ChangeBegun,
     /// The voter change can proceed to Raft.
@@ -117,9 +111,7 @@ pub enum Outcome {
         done: bool,
     },
     /// The node is removed from the fleet.
-    NodeRemoved {
-        node: NodeId,
-    },
+    NodeRemoved { node: NodeId },
     /// The leader did not change while the snapshot was read.
     SnapshotSealed {
         /// Log index of the entry that proves it.
@@ -150,9 +142,7 @@ pub enum Outcome {
         number: u64,
     },
     /// The node's address is recorded.
-    NodeMoved {
-        node: NodeId,
-    },
+    NodeMoved { node: NodeId },
     /// The bundle storage location is set, or a migration to it is in progress.
     BundleHomeSet {
         /// Log index at which the migration started.
@@ -180,9 +170,7 @@ pub enum Outcome {
     /// The fleet's CA is recorded.
     AuthoritySet,
     /// The join token can be redeemed.
-    JoinTokenCreated {
-        expires: LogTime,
-    },
+    JoinTokenCreated { expires: LogTime },
     /// The fleet has at least the requested feature level.
     LevelRaised {
         /// The active level.
@@ -258,9 +246,7 @@ pub enum Outcome {
         was_known: bool,
     },
     /// The pending enrollment was approved or rejected.
-    EnrolmentDecided {
-        approved: bool,
-    },
+    EnrolmentDecided { approved: bool },
     /// The change is pending.
     ActRequested {
         /// The change's ID, which is the log index of its request.
@@ -275,9 +261,7 @@ pub enum Outcome {
     /// The pending change was executed.
     ActPerformed,
     /// The delay for pending changes is set.
-    ActDelaySet {
-        delay_ms: u64,
-    },
+    ActDelaySet { delay_ms: u64 },
     /// The agent's version is recorded.
     AgentRecorded,
     /// The backup is held.
@@ -293,9 +277,7 @@ pub enum Outcome {
         withdrawn: Option<LogIndex>,
     },
     /// Backups were pruned.
-    PointsRemoved {
-        removed: u64,
-    },
+    PointsRemoved { removed: u64 },
 }
 
 impl Outcome {
@@ -312,13 +294,9 @@ impl Outcome {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// The fleet was created.
-    FleetCreated {
-        fleet: FleetId,
-    },
+    FleetCreated { fleet: FleetId },
     /// A cluster was registered.
-    ClusterRegistered {
-        cluster: ClusterId,
-    },
+    ClusterRegistered { cluster: ClusterId },
     /// An agent instance became active. Earlier epochs can no longer commit.
     EpochIssued {
         cluster: ClusterId,
@@ -328,23 +306,12 @@ pub enum Event {
         instance: AgentInstanceId,
     },
     /// An upload lease was opened.
-    UploadOpened {
-        lease: LeaseId,
-        cluster: ClusterId,
-    },
+    UploadOpened { lease: LeaseId, cluster: ClusterId },
     /// A read lease was opened.
-    ReadOpened {
-        lease: LeaseId,
-        cluster: ClusterId,
-        sequence: Sequence,
-    },
+    ReadOpened { lease: LeaseId, cluster: ClusterId, sequence: Sequence },
     /// A lease ended. Bundles uploaded under it may be deleted if [`crate::State::is_needed`]
     /// returns `false`.
-    LeaseEnded {
-        lease: LeaseId,
-        cluster: ClusterId,
-        end: LeaseEnd,
-    },
+    LeaseEnded { lease: LeaseId, cluster: ClusterId, end: LeaseEnd },
     /// A backup was committed.
     PointCommitted {
         cluster: ClusterId,
@@ -354,21 +321,13 @@ pub enum Event {
         added: Vec<BundleId>,
     },
     /// A node lost its copies of these bundles, so they need repair.
-    CopiesLost {
-        bundles: Vec<BundleId>,
-    },
+    CopiesLost { bundles: Vec<BundleId> },
     /// A new finding was opened.
-    FindingRaised {
-        key: FindingKey,
-    },
+    FindingRaised { key: FindingKey },
     /// A node was admitted.
-    NodeAdded {
-        node: NodeId,
-    },
+    NodeAdded { node: NodeId },
     /// A node was removed and must stop.
-    NodeRemoved {
-        node: NodeId,
-    },
+    NodeRemoved { node: NodeId },
     /// The state was restored from a snapshot.
     Restored {
         /// The fleet's new generation.
@@ -381,15 +340,11 @@ pub enum Event {
         number: u64,
     },
     /// A node's address changed.
-    NodeMoved {
-        node: NodeId,
-    },
+    NodeMoved { node: NodeId },
     /// The fleet's CA was recorded.
     AuthoritySet,
     /// The active feature level increased.
-    LevelRaised {
-        level: Level,
-    },
+    LevelRaised { level: Level },
     /// An entry was appended to the audit log.
     Audited {
         number: u64,
@@ -398,13 +353,9 @@ pub enum Event {
     },
     /// An audit log segment was removed from the state. The node must store it as a file before it
     /// responds.
-    AuditSegmentClosed {
-        segment: Arc<AuditSegment>,
-    },
+    AuditSegmentClosed { segment: Arc<AuditSegment> },
     /// An open finding was cleared.
-    FindingCleared {
-        key: FindingKey,
-    },
+    FindingCleared { key: FindingKey },
 }
 
 /// The reason why a lease ended.

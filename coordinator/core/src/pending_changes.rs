@@ -9,7 +9,8 @@ use std::sync::Arc;
 use proto_types::{ClusterId, Level, LogIndex, LogTime};
 
 use crate::apply::ApplyContext;
-use crate::audit::{Actor, OperatorRole, AuditSender};
+use crate::audit::{Actor, AuditSender, OperatorRole};
+use crate::finding_handle::FindingHandle;
 use crate::finding_kinds::ACT_WAITS;
 use crate::limits::{ACT_DELAY_FLOOR_MS, ACT_DELAY_MS, ACT_DELAY_MS_MAX, PENDING_ACTS_MAX};
 use crate::outcome::Outcome;
@@ -17,8 +18,7 @@ use crate::refusal::{Field, Limit, Refusal};
 use crate::retention::{Labels, RetentionPolicies};
 use crate::rows::FindingScope;
 use crate::state::State;
-use crate::finding_handle::FindingHandle;
-use crate::{clusters, erasure, findings, fleet, holds, leases, cluster_deletion, retention, time};
+use crate::{cluster_deletion, clusters, erasure, findings, fleet, holds, leases, retention, time};
 
 /// From this feature level, the minimum delay also applies to changes that were pending when the
 /// minimum was set.
@@ -28,13 +28,9 @@ const DELAY_FLOOR_LEVEL: Level = Level::new(4);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DelayedAct {
     /// Deletes a cluster, its backups and the bundles that only they need.
-    DeleteCluster {
-        cluster: ClusterId,
-    },
+    DeleteCluster { cluster: ClusterId },
     /// Shortens the delay for later changes.
-    ShortenDelay {
-        delay_ms: u64,
-    },
+    ShortenDelay { delay_ms: u64 },
     /// Sets retention policies under which some cluster keeps fewer backups.
     SetPolicies {
         /// Replaces all current policies.
@@ -331,8 +327,10 @@ impl State {
         if row.approved_by.is_some() {
             return Some(row.due);
         }
-        let alone =
-            row.what.affects_retention().then(|| self.sole_admin_since(&row.requested_by, now))??;
+        let alone = row
+            .what
+            .affects_retention()
+            .then(|| self.sole_admin_since(&row.requested_by, now))??;
         let waits_ms = if alone == LogTime::ZERO { 0 } else { 2 * self.act_delay.delay_ms };
         Some(row.due.max(alone.plus_millis(waits_ms)))
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use proto_types::{BundleId, ClusterId, LeaseId, LogTime, NodeId, Sequence, SessionId};
 
 use crate::limits::{EXPIRED_MAX, SESSION_IDLE_MS};
-use crate::rows::{BundleRow, Cluster, Finding, FindingKey, PointRow, FindingScope, UploadLease};
+use crate::rows::{BundleRow, Cluster, Finding, FindingKey, FindingScope, PointRow, UploadLease};
 use crate::state::State;
 
 /// A bundle that some voters lack.
@@ -184,7 +184,10 @@ impl State {
     }
 
     /// Returns the findings of one scope, ordered by kind and subject.
-    pub fn findings_of(&self, scope: FindingScope) -> impl Iterator<Item = (&FindingKey, &Finding)> {
+    pub fn findings_of(
+        &self,
+        scope: FindingScope,
+    ) -> impl Iterator<Item = (&FindingKey, &Finding)> {
         let first = FindingKey { scope, kind: String::new(), subject: String::new() };
         self.findings
             .range(first..)

@@ -27,9 +27,7 @@ pub enum Refusal {
     },
     /// A field of the command failed validation.
     #[error("invalid {field}: {}", field.rule())]
-    InvalidField {
-        field: Field,
-    },
+    InvalidField { field: Field },
     /// The command would exceed a limit.
     #[error("{limit} would be {have}, but the limit is {max}: {}", limit.remedy())]
     LimitReached {
@@ -41,9 +39,7 @@ pub enum Refusal {
     #[error(
         "cluster ID {cluster} is already registered with different properties: generate a new ID"
     )]
-    ClusterExists {
-        cluster: ClusterId,
-    },
+    ClusterExists { cluster: ClusterId },
     #[error("the name {name} already belongs to cluster {cluster}: choose another name")]
     ClusterNameTaken {
         name: String,
@@ -60,17 +56,12 @@ pub enum Refusal {
         cluster: ClusterId,
     },
     #[error("cluster {cluster} is not registered: register it, or check the ID")]
-    ClusterUnknown {
-        cluster: ClusterId,
-    },
+    ClusterUnknown { cluster: ClusterId },
     #[error(
         "cluster {cluster} has no backup {sequence}: run `strongroom backup list` to see its \
          backups"
     )]
-    PointUnknown {
-        cluster: ClusterId,
-        sequence: Sequence,
-    },
+    PointUnknown { cluster: ClusterId, sequence: Sequence },
     /// Another agent is active (E1), or this agent never acquired an epoch.
     #[error(
         "this agent can no longer commit backups of cluster {cluster}: another agent is active \
@@ -105,23 +96,17 @@ pub enum Refusal {
         head: Sequence,
     },
     #[error("the upload or download has expired or does not exist (lease {lease}): start it again")]
-    LeaseGone {
-        lease: LeaseId,
-    },
+    LeaseGone { lease: LeaseId },
     #[error(
         "cannot start the upload or download, because another one already uses its lease ID \
          ({lease}): retry with a new random ID"
     )]
-    LeaseExists {
-        lease: LeaseId,
-    },
+    LeaseExists { lease: LeaseId },
     #[error(
         "the upload (lease {lease}) was started for another cluster, agent instance or parent \
          backup: start a new upload"
     )]
-    LeaseOfAnother {
-        lease: LeaseId,
-    },
+    LeaseOfAnother { lease: LeaseId },
     #[error(
         "cannot commit a backup with new content without an upload lease: start an upload first"
     )]
@@ -138,52 +123,34 @@ pub enum Refusal {
         "the result of request {number} in session {session} is no longer cached, or the session \
          has expired: check whether the request took effect, then continue in a new session"
     )]
-    SessionExpired {
-        session: SessionId,
-        number: u64,
-    },
+    SessionExpired { session: SessionId, number: u64 },
     #[error(
         "the first backup of cluster {cluster} cannot be marked as unchanged: send a full manifest"
     )]
-    FirstPointUnchanged {
-        cluster: ClusterId,
-    },
+    FirstPointUnchanged { cluster: ClusterId },
     /// The signature of an unchanged backup is invalid (K3).
     #[error(
         "backup {sequence} of cluster {cluster} is marked as unchanged, but its signature does \
          not match the cluster's newest backup: sign it again with the cluster's signing key"
     )]
-    BadStatement {
-        cluster: ClusterId,
-        sequence: Sequence,
-    },
+    BadStatement { cluster: ClusterId, sequence: Sequence },
     /// A header cannot be parsed or is not signed by the cluster (K3).
     #[error("invalid header in bundle {bundle}: {problem}")]
-    HeaderRefused {
-        bundle: BundleId,
-        problem: HeaderProblem,
-    },
+    HeaderRefused { bundle: BundleId, problem: HeaderProblem },
     /// A signed header contradicts the commit (K3).
     #[error(
         "the {field} in the header of bundle {bundle} does not match this commit: create the \
          bundle again for this backup"
     )]
-    HeaderMismatch {
-        bundle: BundleId,
-        field: HeaderField,
-    },
+    HeaderMismatch { bundle: BundleId, field: HeaderField },
     /// A bundle is listed twice, or is already stored.
     #[error("duplicate bundle {bundle}: list each added or dropped bundle only once")]
-    BundleRepeated {
-        bundle: BundleId,
-    },
+    BundleRepeated { bundle: BundleId },
     #[error(
         "cannot drop the bundle with prefix {prefix}: the prefix must match exactly one bundle of \
          the parent backup"
     )]
-    DroppedUnknown {
-        prefix: BundlePrefix,
-    },
+    DroppedUnknown { prefix: BundlePrefix },
     /// A required bundle is neither added nor inherited from the parent.
     #[error(
         "the backup is missing its {role} (bundle {bundle}): upload the bundle, or keep it from \
@@ -195,17 +162,12 @@ pub enum Refusal {
         bundle: BundleId,
     },
     #[error("bundle {bundle} cannot be the backup's {role}: {}", role.rule())]
-    RoleWrong {
-        role: Role,
-        bundle: BundleId,
-    },
+    RoleWrong { role: Role, bundle: BundleId },
     /// The backup includes a manifest, key bundle or wrapped keys that it does not reference.
     #[error(
         "bundle {bundle} is not used by the backup: remove it from the backup's list of bundles"
     )]
-    Surplus {
-        bundle: BundleId,
-    },
+    Surplus { bundle: BundleId },
     /// The key bundle lacks data keys (B4).
     #[error(
         "key bundle {key_bundle} lacks {missing} keys that the backup's bundles are encrypted \
@@ -233,16 +195,12 @@ pub enum Refusal {
     #[error(
         "unknown coordinator {node}: add it first, or check the ID with `strongroom node list`"
     )]
-    NodeUnknown {
-        node: NodeId,
-    },
+    NodeUnknown { node: NodeId },
     #[error(
         "coordinator {node} was removed from the fleet, and its ID cannot be reused: add it as a \
          new coordinator"
     )]
-    NodeWasRemoved {
-        node: NodeId,
-    },
+    NodeWasRemoved { node: NodeId },
     #[error("the name {name} already belongs to coordinator {node}: choose another name")]
     NodeNameTaken {
         name: String,
@@ -253,9 +211,7 @@ pub enum Refusal {
         "coordinator {node} is a voting member, or is about to become one: remove it with \
          `strongroom node remove` first"
     )]
-    NodeVotes {
-        node: NodeId,
-    },
+    NodeVotes { node: NodeId },
     #[error(
         "another membership change is in progress (a coordinator is being added or removed): wait \
          until `strongroom node list` shows that it has finished"
@@ -269,9 +225,7 @@ pub enum Refusal {
     #[error("no matching membership change is in progress: start one first")]
     NoChange,
     #[error("cannot restore the snapshot: {problem}; {}", problem.remedy())]
-    RestoreRefused {
-        problem: RestoreProblem,
-    },
+    RestoreRefused { problem: RestoreProblem },
     #[error(
         "another snapshot is being restored ({restore}): wait for it to finish, or cancel it with \
          `strongroom snapshot restore --abandon`"
@@ -284,16 +238,12 @@ pub enum Refusal {
         "the agent session of cluster {cluster} expired when the fleet was restored from a \
          snapshot: open a new session"
     )]
-    SessionEnded {
-        cluster: ClusterId,
-    },
+    SessionEnded { cluster: ClusterId },
     #[error(
         "cannot force a recovery because coordinator {node} is not the only voter: remove the \
          other coordinators with `strongroom node remove`"
     )]
-    NotTheOnlyVoter {
-        node: NodeId,
-    },
+    NotTheOnlyVoter { node: NodeId },
     #[error(
         "the address {address} already belongs to coordinator {node}: choose another address, or \
          change that coordinator's address first"
@@ -325,9 +275,7 @@ pub enum Refusal {
         "the coordinators have no record that this upload put bundle {bundle} in the bucket: \
          upload it again"
     )]
-    ObjectUnknown {
-        bundle: BundleId,
-    },
+    ObjectUnknown { bundle: BundleId },
     /// The token is used, expired or unknown. The error deliberately does not say which.
     #[error("the join token is not valid: create a new one with `strongroom node token`")]
     JoinTokenRefused,
@@ -344,10 +292,7 @@ pub enum Refusal {
          the fleet is at level {active}): upgrade every coordinator; `strongroom status` shows \
          which ones are outdated"
     )]
-    LevelTooLow {
-        needed: Level,
-        active: Level,
-    },
+    LevelTooLow { needed: Level, active: Level },
     #[error(
         "time is frozen for expiry and pruning because the coordinators' clocks jumped: correct \
          the clocks, then run `strongroom fleet confirm-time`"
@@ -355,9 +300,7 @@ pub enum Refusal {
     TimeFrozen,
     /// A key management command was rejected.
     #[error("{problem}: {}", problem.remedy())]
-    KeysRefused {
-        problem: KeysProblem,
-    },
+    KeysRefused { problem: KeysProblem },
     /// The token is unknown, expired, used up or withdrawn. The error deliberately does not say
     /// which.
     #[error("the token is not valid: ask an admin for a new one")]
@@ -366,35 +309,25 @@ pub enum Refusal {
         "cluster {cluster} is registered with a different signing key: enroll with the directory \
          that contains its keys, or recover them with `strongroom key recover`"
     )]
-    SigningKeyDiffers {
-        cluster: ClusterId,
-    },
+    SigningKeyDiffers { cluster: ClusterId },
     #[error("the certificate was revoked or replaced: enroll again with a new token")]
     CertificateVoid,
     #[error("you cannot revoke your own certificate: ask another admin")]
     OwnCertificate,
     #[error("{name} is already enrolled: pass --again to replace its certificate")]
-    AlreadyEnrolled {
-        name: String,
-    },
+    AlreadyEnrolled { name: String },
     #[error("{name} is not enrolled: omit --again, or correct the name")]
-    NotEnrolled {
-        name: String,
-    },
+    NotEnrolled { name: String },
     #[error(
         "no agent is waiting for approval as {cluster}: run `strongroom cluster pending` to list \
          waiting agents"
     )]
-    NobodyWaits {
-        cluster: ClusterId,
-    },
+    NobodyWaits { cluster: ClusterId },
     #[error(
         "pending change {act} does not exist: run `strongroom pending list` to list pending \
          changes"
     )]
-    ActUnknown {
-        act: LogIndex,
-    },
+    ActUnknown { act: LogIndex },
     #[error(
         "this change must be requested by one admin and approved by another: ask another admin"
     )]
@@ -403,16 +336,12 @@ pub enum Refusal {
         "pending change {act} is not due: it needs another admin's approval, and then its delay \
          must pass"
     )]
-    ActNotDue {
-        act: LogIndex,
-    },
+    ActNotDue { act: LogIndex },
     #[error(
         "pending change {act} is blocked because a backup that it would delete is being read: it \
          is retried automatically"
     )]
-    ActBlocked {
-        act: LogIndex,
-    },
+    ActBlocked { act: LogIndex },
     #[error(
         "backups of this cluster are protected from deletion by a hold: `strongroom backup holds` \
          shows when each hold expires, or which finding to clear"

@@ -4,17 +4,17 @@
 //! leader proposes pruning the rest, and the state machine evaluates the rules again when it
 //! applies that entry.
 
-mod sole_admin;
 mod calendar;
 mod changes;
+mod explanations;
 mod keep;
 mod loss;
 mod policy;
 mod pruning;
 mod rules;
+mod sole_admin;
 mod verdicts;
 mod verification;
-mod explanations;
 
 use std::sync::Arc;
 
@@ -23,16 +23,18 @@ use proto_types::{Level, LogIndex, LogTime};
 
 use crate::pending_changes::DelayedRow;
 
-pub(crate) use sole_admin::record_role_change;
 pub use calendar::PolicyTimeZone;
 pub use changes::{Labels, SetLabels, SetPolicies};
 pub(crate) use changes::{put_labels, put_policies, set_labels, set_policies, withdraw};
-pub use keep::{RetentionRuleSet, RetentionRule};
+pub use keep::{RetentionRule, RetentionRuleSet};
 pub(crate) use loss::{accept_as_baseline, is_cleared_by_users_only, named_in_message};
-pub use policy::{RetentionPlan, RetentionPolicies, RetentionPolicyDefinition, PolicySelector, PolicySelectorTerm};
+pub use policy::{
+    PolicySelector, PolicySelectorTerm, RetentionPlan, RetentionPolicies, RetentionPolicyDefinition,
+};
 pub(crate) use pruning::remove;
 pub use pruning::{RemovePoints, SequenceRange};
-pub use rules::{RetentionCandidate, KeepReason, evaluate_rules};
+pub use rules::{KeepReason, RetentionCandidate, evaluate_rules};
+pub(crate) use sole_admin::record_role_change;
 pub use verdicts::RetentionVerdicts;
 
 /// From this feature level, backup rows are encoded independently of their parents, so backups can

@@ -160,13 +160,9 @@ pub enum ProofState {
     /// The source is complete, as confirmed by decrypting it again.
     Proved,
     /// The source was stored, but could not be confirmed as complete.
-    Unproved {
-        reason: String,
-    },
+    Unproved { reason: String },
     /// The source was found to be wrong or incomplete.
-    Failed {
-        reason: String,
-    },
+    Failed { reason: String },
 }
 
 /// A committed backup. It is immutable except for its wrapped keys (B3).

@@ -15,14 +15,17 @@ use crate::apply::ApplyContext;
 use crate::catalog::CATALOG_LEVEL;
 use crate::command::{AbandonRestore, BeginRestore, FinishRestore, RestorePiece};
 use crate::enrollment::PrincipalId;
+use crate::finding_handle::FindingHandle;
 use crate::finding_kinds::{ACT_WAITS, RESTORED};
 use crate::leases::check_limit;
 use crate::outcome::{Event, LeaseEnd, Outcome};
 use crate::refusal::{Field, Limit, Refusal, RestoreProblem};
 use crate::retention::RetentionState;
-use crate::rows::{BundleHome, Cluster, BundleHomeState, NodeRow, NodeState, ObjectRow, SnapshotRestoreRow, FindingScope};
+use crate::rows::{
+    BundleHome, BundleHomeState, Cluster, FindingScope, NodeRow, NodeState, ObjectRow,
+    SnapshotRestoreRow,
+};
 use crate::state::State;
-use crate::finding_handle::FindingHandle;
 use crate::{codec, enrollment, findings, fleet, limits};
 
 /// After a restore, sequence numbers continue from the next multiple of this value, plus one. No
@@ -230,7 +233,11 @@ fn import_snapshot(
     if state.authority.is_none() {
         state.authority = snapshot.authority;
     }
-    state.clusters = snapshot.clusters.iter().map(|(id, row)| (*id, Arc::new(cluster_for_new_generation(row)))).collect();
+    state.clusters = snapshot
+        .clusters
+        .iter()
+        .map(|(id, row)| (*id, Arc::new(cluster_for_new_generation(row))))
+        .collect();
     state.points = snapshot.points;
     state.bundles = snapshot
         .bundles
@@ -281,10 +288,9 @@ fn import_snapshot(
     let nodes = nodes.filter(|party| !matches!(party, PrincipalId::Coordinator(_)));
     state.succession.moved = nodes.cloned().collect();
     state.sessions = state.sessions.clone().union(snapshot.sessions);
-    let kept = snapshot
-        .findings
-        .into_iter()
-        .filter(|(key, _)| !matches!(key.scope, FindingScope::Node(_)) && key.kind != ACT_WAITS.name);
+    let kept = snapshot.findings.into_iter().filter(|(key, _)| {
+        !matches!(key.scope, FindingScope::Node(_)) && key.kind != ACT_WAITS.name
+    });
     for (key, finding) in kept {
         if !state.findings.contains_key(&key) {
             state.findings.insert(key, finding);
@@ -374,7 +380,8 @@ impl State {
     /// Returns the time of the last snapshot restore while its finding is open. Older data reflects
     /// the time of the snapshot.
     pub fn restored_at(&self) -> Option<LogTime> {
-        let findings = self.findings_of(FindingScope::Fleet).filter(|(key, _)| key.kind == RESTORED.name);
+        let findings =
+            self.findings_of(FindingScope::Fleet).filter(|(key, _)| key.kind == RESTORED.name);
         findings.map(|(_, finding)| finding.since).max()
     }
 

@@ -11,18 +11,18 @@ use proto_types::{
 use std::sync::Arc;
 
 use crate::audit::AuditLog;
-use crate::pending_changes::{ActDelay, DelayedRow};
-use crate::enrollment::{EnrollToken, PrincipalId, PrincipalRow, PendingEnrollment};
+use crate::ca_rotation::CaRotationState;
+use crate::enrollment::{EnrollToken, PendingEnrollment, PrincipalId, PrincipalRow};
 use crate::erasure::Erasure;
 use crate::holds::Hold;
 use crate::keys::KeyManagementState;
+use crate::pending_changes::{ActDelay, DelayedRow};
 use crate::retention::RetentionState;
 use crate::rows::{
-    Authority, BundleRow, VoterChangeRow, Cluster, Finding, FindingKey, Fleet, TimeFreeze, BundleHomeState, JoinToken,
-    ManualSnapshot, NodeRow, ObjectRow, PointRow, ReadLease, ForcedRecoveryRow, SnapshotRestoreRow, Session,
-    SnapshotRow, UploadLease,
+    Authority, BundleHomeState, BundleRow, Cluster, Finding, FindingKey, Fleet, ForcedRecoveryRow,
+    JoinToken, ManualSnapshot, NodeRow, ObjectRow, PointRow, ReadLease, Session,
+    SnapshotRestoreRow, SnapshotRow, TimeFreeze, UploadLease, VoterChangeRow,
 };
-use crate::ca_rotation::CaRotationState;
 
 /// The state of the whole fleet. Clones share structure and are cheap.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

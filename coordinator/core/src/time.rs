@@ -10,13 +10,13 @@ use proto_types::Level;
 
 use crate::apply::ApplyContext;
 use crate::command::{FreezeTime, RaiseFinding};
+use crate::finding_handle::FindingHandle;
 use crate::finding_kinds::CLOCK_JUMPED;
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
-use crate::rows::{TimeFreeze, ClockJump, ReadLease, Session, UploadLease};
+use crate::rows::{ClockJump, ReadLease, Session, TimeFreeze, UploadLease};
 use crate::state::State;
-use crate::finding_handle::FindingHandle;
-use crate::{pending_changes, findings, fleet};
+use crate::{findings, fleet, pending_changes};
 
 /// Rejects the command while time is frozen. Every command that expires something must call this.
 pub(crate) fn require_unfrozen(state: &State) -> Result<(), Refusal> {

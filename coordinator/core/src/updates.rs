@@ -11,7 +11,7 @@ use proto_types::{ClusterId, LeaseId, Sequence};
 
 use crate::enrollment::{PrincipalId, PrincipalRow};
 use crate::holds::Hold;
-use crate::rows::{Cluster, Finding, FindingKey, PointRow, FindingScope};
+use crate::rows::{Cluster, Finding, FindingKey, FindingScope, PointRow};
 use crate::state::State;
 
 /// One change to the watched rows.
@@ -119,7 +119,8 @@ impl WatchSnapshot {
             None => Some(StateUpdate { cluster: None, what }),
         };
         let rest = self.point_updates(now).into_iter().chain(self.hold_updates(now));
-        let rest = rest.map(|(cluster, what)| (Some(cluster), what)).chain(self.finding_updates(now));
+        let rest =
+            rest.map(|(cluster, what)| (Some(cluster), what)).chain(self.finding_updates(now));
         updates.extend(rest.filter_map(of));
         Some(updates)
     }
@@ -172,7 +173,10 @@ impl WatchSnapshot {
         found
     }
 
-    fn hold_updates<'a>(&'a self, now: &'a State) -> impl Iterator<Item = (ClusterId, StateUpdateKind)> + 'a {
+    fn hold_updates<'a>(
+        &'a self,
+        now: &'a State,
+    ) -> impl Iterator<Item = (ClusterId, StateUpdateKind)> + 'a {
         self.holds.diff(&now.holds).filter_map(|item| match item {
             DiffItem::Add(key, hold) | DiffItem::Update { new: (key, hold), .. } => {
                 Some((key.0, StateUpdateKind::Hold(key.1, hold.clone())))
@@ -197,7 +201,9 @@ impl WatchSnapshot {
                 DiffItem::Add(key, row) | DiffItem::Update { new: (key, row), .. } => {
                     StateUpdateKind::Finding(key.clone(), row.clone())
                 }
-                DiffItem::Remove(key, row) => StateUpdateKind::FindingCleared(key.clone(), row.clone()),
+                DiffItem::Remove(key, row) => {
+                    StateUpdateKind::FindingCleared(key.clone(), row.clone())
+                }
             };
             Some((cluster, what))
         })

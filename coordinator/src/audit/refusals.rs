@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use coordinator_core::limits::AUDIT_REFUSAL_MS;
-use coordinator_core::{Actor, Command, RecordAct, Request, AuditSender, AuditSubject};
+use coordinator_core::{Actor, AuditSender, AuditSubject, Command, RecordAct, Request};
 use proto::env::Env;
 use proto_types::{Code, Level, LogTime};
 use tokio::sync::Notify;

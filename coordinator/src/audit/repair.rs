@@ -8,12 +8,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coordinator_core::finding_kinds::{AUDIT_INCOMPLETE, AUDIT_SEGMENT_DAMAGED};
-use coordinator_core::{AuditHead, Command, RaiseFinding, FindingScope, State, FindingHandle};
+use coordinator_core::{AuditHead, Command, FindingHandle, FindingScope, RaiseFinding, State};
 use proto::env::Env;
 use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 
-use super::store::{AuditStore, QuarantinedSegment, AuditSegmentFault, AuditSegmentError, first_entry_number, last_entry_number};
+use super::store::{
+    AuditSegmentError, AuditSegmentFault, AuditStore, QuarantinedSegment, first_entry_number,
+    last_entry_number,
+};
 use crate::peers::Peers;
 use crate::raft::RaftNode;
 use crate::service::core_request;
@@ -29,7 +32,12 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const FAILED_ROUNDS_BEFORE_FINDING: u32 = 3;
 
 /// Verifies and repairs the log until the future is dropped.
-pub(crate) async fn verify_and_repair(env: &Env, raft: &RaftNode, peers: &Peers, book: &AuditStore) {
+pub(crate) async fn verify_and_repair(
+    env: &Env,
+    raft: &RaftNode,
+    peers: &Peers,
+    book: &AuditStore,
+) {
     let mut keeper =
         AuditRepairer { env, raft, peers, book, whole: BTreeSet::new(), since_ms: 0, in_vain: 0 };
     loop {
@@ -98,7 +106,8 @@ impl AuditRepairer<'_> {
         }
         for (node, mut peer) in self.peers.all_for_bundles() {
             let request = v1::FetchAuditSegmentRequest { segment };
-            let asked = tokio::time::timeout(FETCH_TIMEOUT, peer.fetch_audit_segment(request)).await;
+            let asked =
+                tokio::time::timeout(FETCH_TIMEOUT, peer.fetch_audit_segment(request)).await;
             let Ok(Ok(answer)) = asked else { continue };
             let bytes = answer.into_inner().segment;
             if bytes.is_empty() {
@@ -121,7 +130,11 @@ impl AuditRepairer<'_> {
         Ok(false)
     }
 
-    async fn report(&mut self, state: &State, lacks: Option<AuditSegmentError>) -> Result<(), ApiError> {
+    async fn report(
+        &mut self,
+        state: &State,
+        lacks: Option<AuditSegmentError>,
+    ) -> Result<(), ApiError> {
         let this = self.raft.this();
         for damage in self.book.unreported_quarantines() {
             self.propose(damaged_segment_finding(this, &damage).into()).await?;

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use coordinator_core::limits::AUDIT_SEGMENT_ENTRIES;
-use coordinator_core::{AuditEntry, AuditHead, AuditLog, ChainError, AuditSegment};
+use coordinator_core::{AuditEntry, AuditHead, AuditLog, AuditSegment, ChainError};
 use proto_types::{FleetId, Sha256};
 use storage::audit::AuditFiles;
 use storage::data_dir::DataDir;
@@ -165,14 +165,23 @@ impl AuditStore {
     }
 
     /// Stores a segment from another source after verifying that it ends at `end`.
-    pub(crate) fn import_segment(&self, bytes: &[u8], end: AuditHead) -> Result<(), AuditSegmentFault> {
-        let segment = AuditSegment::decode(bytes, self.inner.fleet, end).map_err(AuditSegmentFault::Damaged)?;
+    pub(crate) fn import_segment(
+        &self,
+        bytes: &[u8],
+        end: AuditHead,
+    ) -> Result<(), AuditSegmentFault> {
+        let segment = AuditSegment::decode(bytes, self.inner.fleet, end)
+            .map_err(AuditSegmentFault::Damaged)?;
         self.inner.files.put(segment.number(), bytes).map_err(AuditSegmentFault::Io)
     }
 
     fn segment(&self, segment: u64, end: AuditHead) -> Result<AuditSegment, AuditSegmentError> {
         let problem = |lack| AuditSegmentError { segment, end, lack };
-        let bytes = self.inner.files.read(segment).map_err(|error| problem(AuditSegmentFault::Io(error)))?;
+        let bytes = self
+            .inner
+            .files
+            .read(segment)
+            .map_err(|error| problem(AuditSegmentFault::Io(error)))?;
         let bytes = bytes.ok_or_else(|| problem(AuditSegmentFault::Missing))?;
         let found = AuditSegment::decode(&bytes, self.inner.fleet, end)
             .map_err(|error| problem(AuditSegmentFault::Damaged(error)))?;
@@ -222,7 +231,9 @@ impl AuditStore {
     pub(crate) fn check(&self, log: &AuditLog, compare: u64) -> AuditVerification {
         let (read, problem) = self.check_files(log.base(), |_| false);
         let compared = match &problem {
-            Some(problem) if compare <= last_entry_number(problem.segment) && compare < log.base().number => {
+            Some(problem)
+                if compare <= last_entry_number(problem.segment) && compare < log.base().number =>
+            {
                 None
             }
             _ => self.head_at(log, compare),
@@ -292,7 +303,11 @@ impl AuditStore {
     }
 
     /// Returns the verified entries of a closed segment, oldest first.
-    pub(crate) fn entries_of(&self, base: AuditHead, segment: u64) -> Result<Vec<HashedAuditEntry>, AuditSegmentError> {
+    pub(crate) fn entries_of(
+        &self,
+        base: AuditHead,
+        segment: u64,
+    ) -> Result<Vec<HashedAuditEntry>, AuditSegmentError> {
         let end = self.end_of(base, segment)?;
         let found = self.segment(segment, end)?;
         Ok(with_chain_hashes(found.previous, &found.entries))

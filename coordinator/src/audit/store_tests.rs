@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use coordinator_core::{
-    Actor, Command, ConfirmTime, Event, InitFleet, LogContext, OperatorRole, RaiseLevel,
-    RecoveryPublicKey, Request, AuditSender, State, Voters, apply,
+    Actor, AuditSender, Command, ConfirmTime, Event, InitFleet, LogContext, OperatorRole,
+    RaiseLevel, RecoveryPublicKey, Request, State, Voters, apply,
 };
 use proto_types::{Level, LogIndex, LogTime, NodeId};
-use storage::disk::sim::SimDisk;
 use storage::data_dir::DataDirIdentity;
+use storage::disk::sim::SimDisk;
 
 use super::*;
 
@@ -125,7 +125,10 @@ fn audit_tampering_is_detected_and_repair_is_verified() {
         let good = other.raw(segment).unwrap().unwrap();
         let mut bad = good.clone();
         bad[200] ^= 1;
-        assert!(matches!(book.import_segment(&bad, problem.end), Err(AuditSegmentFault::Damaged(_))));
+        assert!(matches!(
+            book.import_segment(&bad, problem.end),
+            Err(AuditSegmentFault::Damaged(_))
+        ));
         let wrong = other.raw((segment + 1) % 3).unwrap().unwrap();
         assert!(book.import_segment(&wrong, problem.end).is_err());
         let missing = book.check(log, 0).problem.expect("it is not there");

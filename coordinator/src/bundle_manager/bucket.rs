@@ -15,7 +15,10 @@ use storage::bundles::{BucketBundleStore, BundleError, BundleStore};
 use tokio::sync::mpsc;
 
 use super::receive::next_piece;
-use super::{BundleManagerInner, BundleManager, BundleChunkStream, BundleWriteGuard, IncomingBundle, lock, marker, store_error};
+use super::{
+    BundleChunkStream, BundleManager, BundleManagerInner, BundleWriteGuard, IncomingBundle, lock,
+    marker, store_error,
+};
 use crate::service::core_request;
 use crate::telemetry;
 
@@ -206,7 +209,10 @@ impl BundleManager {
     ///
     /// If the upload ended in the meantime, its cleanup may have run before the object existed.
     /// Deleting is safe because the name is never reused.
-    pub(super) async fn retain_or_delete_object(&self, upload: IncomingBundle) -> Result<bool, ApiError> {
+    pub(super) async fn retain_or_delete_object(
+        &self,
+        upload: IncomingBundle,
+    ) -> Result<bool, ApiError> {
         // A state from before the write might not show that the upload has ended.
         let state = self.inner.raft.read().await?.state;
         let is_wanted = is_referenced(&state, &upload.bundle, upload.lease_index);
@@ -286,7 +292,9 @@ impl BundleManager {
                     self.inner.remember_object(bundle, generation);
                     return Ok(true);
                 }
-                BucketObjectStatus::Nothing if look < LOOKUP_ATTEMPTS => tokio::time::sleep(LOOKUP_RETRY_DELAY).await,
+                BucketObjectStatus::Nothing if look < LOOKUP_ATTEMPTS => {
+                    tokio::time::sleep(LOOKUP_RETRY_DELAY).await
+                }
                 BucketObjectStatus::Damaged | BucketObjectStatus::Nothing => {
                     // A stale copy of the bucket would lack newer objects.
                     self.confirm_bucket().await?;
@@ -409,7 +417,7 @@ mod tests {
     use std::sync::Mutex;
 
     use proto_types::FleetId;
-    use storage::bucket::sim::{SimRequestOutcome, SimObjects};
+    use storage::bucket::sim::{SimObjects, SimRequestOutcome};
 
     use super::*;
 
@@ -425,7 +433,10 @@ mod tests {
         (of(objects.bucket()), of(objects.without_faults()))
     }
 
-    fn check_with_marker(store: &BucketBundleStore, id: &BundleId) -> Result<BucketObjectStatus, ApiError> {
+    fn check_with_marker(
+        store: &BucketBundleStore,
+        id: &BundleId,
+    ) -> Result<BucketObjectStatus, ApiError> {
         check_object(store, || marker::find(store.bucket(), FLEET), id)
     }
 
@@ -454,8 +465,14 @@ mod tests {
             (vec![garbled, garbled, good, garbled], BucketObjectStatus::Whole),
             // Corrupted on every read, and the quarantine copy cannot be written or read back, so
             // the object stays in place.
-            (vec![garbled, garbled, good, garbled, SimRequestOutcome::Refused], BucketObjectStatus::Damaged),
-            (vec![garbled, garbled, good, garbled, good, garbled, garbled], BucketObjectStatus::Damaged),
+            (
+                vec![garbled, garbled, good, garbled, SimRequestOutcome::Refused],
+                BucketObjectStatus::Damaged,
+            ),
+            (
+                vec![garbled, garbled, good, garbled, good, garbled, garbled],
+                BucketObjectStatus::Damaged,
+            ),
         ] {
             let next = Arc::new(Mutex::new(vec![]));
             let (store, faultless) = store(&next);
@@ -465,7 +482,11 @@ mod tests {
             *lock(&next) = fates.iter().copied().rev().collect();
             assert_eq!(check_with_marker(&store, &id).unwrap(), expected, "{fates:?}");
             // The next check finds it intact.
-            assert_eq!(check_with_marker(&store, &id).unwrap(), BucketObjectStatus::Whole, "{fates:?}");
+            assert_eq!(
+                check_with_marker(&store, &id).unwrap(),
+                BucketObjectStatus::Whole,
+                "{fates:?}"
+            );
             assert_eq!(faultless.read(&id).unwrap(), b"sealed");
         }
     }

@@ -15,7 +15,7 @@ use proto::{ApiError, v1};
 use proto_types::{Code, LogIndex, NodeId};
 use storage::bucket::{Bucket, BucketError};
 
-use super::{BundleManagerInner, BundleManager, error_chain};
+use super::{BundleManager, BundleManagerInner, error_chain};
 
 /// Prefix under which each node has a directory for its probes.
 const PROBE_PREFIX: &str = "signs";
@@ -102,7 +102,10 @@ fn write_probe(
 }
 
 impl BundleManagerInner {
-    fn write_random_probe(&self, before: Option<u128>) -> Result<(u128, Option<ApiError>), ApiError> {
+    fn write_random_probe(
+        &self,
+        before: Option<u128>,
+    ) -> Result<(u128, Option<ApiError>), ApiError> {
         let mut drawn = [0; 16];
         self.env.random.fill(&mut drawn);
         let store = self.objects(LogIndex::new(0))?;
@@ -155,7 +158,10 @@ impl BundleManager {
 
     /// Checks the fleet's marker, then returns the nodes that use a different bucket. The list is
     /// empty if a quorum shares this node's bucket.
-    pub(super) async fn check_marker_and_probe(&self, is_told: bool) -> Result<Vec<NodeId>, ApiError> {
+    pub(super) async fn check_marker_and_probe(
+        &self,
+        is_told: bool,
+    ) -> Result<Vec<NodeId>, ApiError> {
         self.blocking("look-at-bucket", |inner| inner.check_bucket_marker()).await?;
         self.nodes_with_other_bucket(is_told).await
     }
@@ -183,7 +189,11 @@ impl BundleManager {
         if let Some(error) = unwritten {
             // A copy of the bucket could also contain the old probe, so the result serves only
             // read-only callers and is not cached.
-            return if is_told { Err(error) } else { Ok(self.nodes_missing_probe(left, &voters).await) };
+            return if is_told {
+                Err(error)
+            } else {
+                Ok(self.nodes_missing_probe(left, &voters).await)
+            };
         }
         let strangers = self.nodes_missing_probe(left, &voters).await;
         sign.last = Some((began_ms, strangers.clone()));
@@ -222,7 +232,8 @@ impl BundleManager {
                 }
             })
             .collect();
-        let mut answers = ProbeResponses { yes: [self.inner.this].into(), ..ProbeResponses::default() };
+        let mut answers =
+            ProbeResponses { yes: [self.inner.this].into(), ..ProbeResponses::default() };
         while !voters.have_majority(&answers.yes)
             && let Some((node, seen)) = asked.next().await
         {
@@ -252,7 +263,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use storage::bucket::BucketSettings;
-    use storage::bucket::sim::{SimRequestOutcome, SimObjects};
+    use storage::bucket::sim::{SimObjects, SimRequestOutcome};
 
     use super::*;
 
@@ -275,11 +286,13 @@ mod tests {
     fn a_probe_replaces_previous_unless_write_fails() {
         let fates = Arc::new(Mutex::new(vec![]));
         let next = fates.clone();
-        let store =
-            SimObjects::new(Arc::new(move || next.lock().unwrap().pop().unwrap_or(SimRequestOutcome::Answered)));
+        let store = SimObjects::new(Arc::new(move || {
+            next.lock().unwrap().pop().unwrap_or(SimRequestOutcome::Answered)
+        }));
         let bucket = store.bucket();
         let this = NodeId::new(1);
-        let left = || bucket.list(PROBE_PREFIX).unwrap().into_iter().map(|o| o.name).collect::<Vec<_>>();
+        let left =
+            || bucket.list(PROBE_PREFIX).unwrap().into_iter().map(|o| o.name).collect::<Vec<_>>();
         assert_eq!(write_probe(&bucket, this, None, 1).unwrap(), (1, None));
         assert_eq!(write_probe(&bucket, NodeId::new(2), None, 7).unwrap(), (7, None));
         assert_eq!(write_probe(&bucket, this, None, 2).unwrap(), (2, None));

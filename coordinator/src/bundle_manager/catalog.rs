@@ -7,8 +7,8 @@ use std::io::Write;
 use std::time::Duration;
 
 use coordinator_core::{
-    BundleHome, CATALOG_LEVEL, CatalogRecord, Cluster, PrincipalId, RecordExtent, RecordName, FindingScope,
-    State, limits,
+    BundleHome, CATALOG_LEVEL, CatalogRecord, Cluster, FindingScope, PrincipalId, RecordExtent,
+    RecordName, State, limits,
 };
 use futures::StreamExt;
 use proto::ApiError;
@@ -16,7 +16,7 @@ use proto_types::{BundleId, ClusterId, Code, LogIndex, Sha256, SignedHeader};
 use storage::bucket::{Bucket, PART_BYTES};
 use storage::bundles::{BundleError, BundleStore};
 
-use super::{BundleManagerInner, BundleManager, error_chain, store_error};
+use super::{BundleManager, BundleManagerInner, error_chain, store_error};
 use crate::raft::AppliedStateView;
 
 const DIRECTORY: &str = "catalog";
@@ -42,7 +42,8 @@ struct Fingerprint {
 impl Fingerprint {
     fn of(state: &State, cluster: &Cluster) -> Self {
         let (mut urgent, mut routine) = (DefaultHasher::new(), DefaultHasher::new());
-        let agent = state.principal(&PrincipalId::Agent(cluster.id)).map(|row| (row.least, row.issued));
+        let agent =
+            state.principal(&PrincipalId::Agent(cluster.id)).map(|row| (row.least, row.issued));
         (state.home().changed.get(), cluster.lineage, agent).hash(&mut urgent);
         let mut wraps = BundleId::ZERO;
         for point in state.points(&cluster.id) {
@@ -107,7 +108,11 @@ pub(super) async fn maintain(keeper: &BundleManager, is_trial: bool) {
 }
 
 impl CatalogSync {
-    async fn round(&mut self, keeper: &BundleManager, view: &AppliedStateView) -> Result<(), ApiError> {
+    async fn round(
+        &mut self,
+        keeper: &BundleManager,
+        view: &AppliedStateView,
+    ) -> Result<(), ApiError> {
         let state = view.state.clone();
         let in_bucket = state.home().to == BundleHome::Bucket;
         let current = keeper.blocking("fingerprint-clusters", move |_| {

@@ -4,7 +4,7 @@
 //! likely to do so again.
 
 use coordinator_core::finding_kinds::SNAPSHOT_DAMAGED;
-use coordinator_core::{Command, FindingScope, FindingHandle};
+use coordinator_core::{Command, FindingHandle, FindingScope};
 use proto::ApiError;
 use proto_types::NodeId;
 use storage::snapshots::DamagedSnapshot;
@@ -54,8 +54,8 @@ mod tests {
         InitFleet, LogContext, Outcome, RecoveryPublicKey, Request, State, Voters, apply,
     };
     use proto_types::{FleetId, LogIndex, LogTime, Severity};
-    use storage::disk::sim::SimDisk;
     use storage::data_dir::{DataDir, DataDirIdentity};
+    use storage::disk::sim::SimDisk;
     use storage::raft_log::LogBounds;
     use storage::raft_types::{SnapshotMeta, log_id};
     use storage::snapshots::{SnapshotError, SnapshotStore};

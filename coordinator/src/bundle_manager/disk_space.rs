@@ -8,14 +8,14 @@ mod forecast;
 use std::sync::atomic::Ordering;
 
 use coordinator_core::finding_kinds::{DISK_FILLING, DISK_FULL};
-use coordinator_core::{Cluster, Finding, RetentionPlan, RaiseFinding, State, FindingHandle};
+use coordinator_core::{Cluster, Finding, FindingHandle, RaiseFinding, RetentionPlan, State};
 use proto::{ApiError, v1};
 use proto_types::{BundleId, ByteCount, Code, LogTime, count};
 use storage::bundles::{BundleError, BundleStoreSpace};
 use storage::disk::{Disk, ReservedDisk};
 use storage::space::{SpaceSample, read_samples, write_samples};
 
-use super::{BundleManagerInner, BundleManager, lock, store_error};
+use super::{BundleManager, BundleManagerInner, lock, store_error};
 use crate::telemetry;
 
 /// The disk-full finding clears once free space exceeds the reserve by the reserve divided by this
@@ -90,7 +90,11 @@ impl BundleManager {
     }
 
     /// Rejects an inline bundle that would use the disk reserve, as uploads are rejected.
-    pub(crate) async fn require_disk_space(&self, id: BundleId, bytes: u64) -> Result<(), ApiError> {
+    pub(crate) async fn require_disk_space(
+        &self,
+        id: BundleId,
+        bytes: u64,
+    ) -> Result<(), ApiError> {
         let space = self.space().await?;
         if space.has_space_for(bytes) {
             return Ok(());
@@ -131,7 +135,10 @@ impl BundleManager {
 
     /// Allocates the space reserved for the log and the state if possible, updates the forecast,
     /// and raises a finding before the disk fills up.
-    pub(super) async fn update_disk_forecast(&self, space: BundleStoreSpace) -> Result<(), ApiError> {
+    pub(super) async fn update_disk_forecast(
+        &self,
+        space: BundleStoreSpace,
+    ) -> Result<(), ApiError> {
         let now_ms = self.inner.env.clock.elapsed_millis();
         let looked = self.inner.looked_ahead.load(Ordering::Relaxed);
         if looked > 0 && now_ms < looked + CHECK_INTERVAL_MS {
@@ -143,9 +150,11 @@ impl BundleManager {
         let local = self.inner.raft.local();
         let told = topic.open_finding(&local.state);
         let horizon_ms = if told.is_some() { CLEAR_HORIZON_MS } else { WARN_HORIZON_MS };
-        let outlook = self.blocking("look-ahead", move |inner| Ok(inner.sample_and_forecast(space))).await?;
+        let outlook =
+            self.blocking("look-ahead", move |inner| Ok(inner.sample_and_forecast(space))).await?;
         *lock(&self.inner.outlook) = outlook;
-        let command = match (outlook.and_then(|outlook| outlook.first_exhausted(horizon_ms)), told) {
+        let command = match (outlook.and_then(|outlook| outlook.first_exhausted(horizon_ms)), told)
+        {
             (Some((what, in_ms)), told) => {
                 let finding = disk_filling_finding(&topic, this.get(), what, in_ms, &local.state);
                 let is_told = |told: &Finding| {
@@ -233,19 +242,30 @@ fn outlook(samples: &[SpaceSample], reserve_bytes: u64, free_files: Option<u64>)
     let files = samples.iter().filter_map(|s| Some((at(s), s.free_files?)));
     let files: Vec<_> = files.collect();
     let most = files.iter().map(|(_, files)| *files).max().unwrap_or(0);
-    let files: Vec<_> =
-        files.into_iter().map(|(at, left)| (at, left.saturating_sub(most / INODE_RESERVE_DIVISOR))).collect();
+    let files: Vec<_> = files
+        .into_iter()
+        .map(|(at, left)| (at, left.saturating_sub(most / INODE_RESERVE_DIVISOR)))
+        .collect();
     let end = |left: &[forecast::RemainingSample]| {
         let newest = left.last().map_or(0, |(at, _)| *at);
         let recent = &left[left.partition_point(|(at, _)| at + RECENT_MS < newest)..];
-        [left, recent].into_iter().filter_map(|left| forecast::time_to_exhaustion(left, u64::MAX)).min()
+        [left, recent]
+            .into_iter()
+            .filter_map(|left| forecast::time_to_exhaustion(left, u64::MAX))
+            .min()
     };
     DiskForecast { free_files, bytes_end_in_ms: end(&bytes), files_end_in_ms: end(&files) }
 }
 
 /// Builds the finding. The time is rounded to a few steps, because every change of the text is a
 /// log entry.
-fn disk_filling_finding(topic: &FindingHandle, node: u64, what: DiskResource, in_ms: u64, state: &State) -> RaiseFinding {
+fn disk_filling_finding(
+    topic: &FindingHandle,
+    node: u64,
+    what: DiskResource,
+    in_ms: u64,
+    state: &State,
+) -> RaiseFinding {
     let days = in_ms / DAY_MS;
     let time = match [10, 7, 5, 3, 2].into_iter().find(|known| days >= *known) {
         _ if days >= 14 => format!("in about {} weeks", days / 7),
@@ -261,7 +281,8 @@ fn disk_filling_finding(topic: &FindingHandle, node: u64, what: DiskResource, in
         "at the recent growth rate, the disk of node {node} {lacks} {time}; the node will then \
          reject new backups"
     );
-    let keeps_all = |c: &&Cluster| RetentionPlan::of(state.policies(), &c.labels) == RetentionPlan::Everything;
+    let keeps_all =
+        |c: &&Cluster| RetentionPlan::of(state.policies(), &c.labels) == RetentionPlan::Everything;
     let less = match state.clusters().filter(keeps_all).count() as u64 {
         0 => "review retention with `strongroom policy show`".to_owned(),
         clusters if state.policies().is_some_and(|policies| !policies.list.is_empty()) => format!(
@@ -308,7 +329,9 @@ mod tests {
     #[test]
     fn a_forecast_uses_first_exhausted_resource() {
         let days = |samples: &[SpaceSample], reserve| {
-            outlook(samples, reserve, None).first_exhausted(WARN_HORIZON_MS).map(|(what, ms)| (what, ms / DAY_MS))
+            outlook(samples, reserve, None)
+                .first_exhausted(WARN_HORIZON_MS)
+                .map(|(what, ms)| (what, ms / DAY_MS))
         };
         // Uses 24 bytes and 240 inodes per day.
         let both: Vec<_> = (0..=168).map(|h| sample(h, 300 - h, Some(100_000 - 10 * h))).collect();
@@ -343,8 +366,14 @@ mod tests {
     #[test]
     fn people_see_rounded_forecast_times() {
         let told = |what, hours: u64| {
-            disk_filling_finding(&FindingHandle::of_fleet(&DISK_FILLING), 2, what, hours * HOUR_MS, &State::new())
-                .message
+            disk_filling_finding(
+                &FindingHandle::of_fleet(&DISK_FILLING),
+                2,
+                what,
+                hours * HOUR_MS,
+                &State::new(),
+            )
+            .message
         };
         assert!(told(DiskResource::Bytes, 24 * 6).contains("will be full in about 5 days"));
         assert_eq!(told(DiskResource::Bytes, 24 * 6), told(DiskResource::Bytes, 24 * 5));

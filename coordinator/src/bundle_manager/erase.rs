@@ -13,7 +13,7 @@ use proto::ApiError;
 use proto_types::{BundleId, ClusterId, Code, LogIndex};
 use storage::bundles::{BundleError, BundleStore};
 
-use super::{BundleManagerInner, BundleManager, lock, store_error};
+use super::{BundleManager, BundleManagerInner, lock, store_error};
 use crate::raft::LogPurgeTarget;
 use crate::service::core_request;
 
@@ -92,7 +92,10 @@ impl BundleManager {
 
 /// Deletes the clusters' files. The caller must hold the gate. This scans the disk instead of
 /// trusting the ledger, because the erasure must be complete.
-fn erase_files(inner: &Arc<BundleManagerInner>, clusters: &BTreeSet<ClusterId>) -> Result<(), ApiError> {
+fn erase_files(
+    inner: &Arc<BundleManagerInner>,
+    clusters: &BTreeSet<ClusterId>,
+) -> Result<(), ApiError> {
     let claims = inner.check_ledger(inner.ledger.all_claims())?;
     let held = inner.store.list().map_err(store_error)?;
     let partials = inner.store.partials().map_err(store_error)?;

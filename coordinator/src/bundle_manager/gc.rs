@@ -9,7 +9,7 @@ use std::sync::Arc;
 use proto::ApiError;
 use proto_types::BundleId;
 
-use super::{BundleManagerInner, BundleManager, lock};
+use super::{BundleManager, BundleManagerInner, lock};
 use crate::telemetry;
 
 /// Number of files deleted per acquisition of the gate.

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::BUNDLE_DAMAGED;
 use coordinator_core::{
-    BundleRow, ClearFinding, Command, FindingKey, RecordHolders, FindingScope, State, limits,
+    BundleRow, ClearFinding, Command, FindingKey, FindingScope, RecordHolders, State, limits,
 };
 use proto::ApiError;
 use proto_types::{BundleId, Code, LogIndex};
 use storage::bundles::BundleStore;
 use storage::ledger::UploadClaim;
 
-use super::{BundleManagerInner, BundleManager, lock, store_error};
+use super::{BundleManager, BundleManagerInner, lock, store_error};
 use crate::service::core_request;
 use crate::telemetry;
 
@@ -34,8 +34,7 @@ const INLINE_REPORT_INTERVAL_MS: u64 = 10_000;
 
 /// Returns the findings of removed nodes, which those nodes can no longer clear.
 pub(crate) fn findings_of_removed_nodes(state: &State) -> Vec<FindingKey> {
-    let is_left =
-        |key: &&FindingKey| matches!(key.scope, FindingScope::Node(node) if state.was_removed(node));
+    let is_left = |key: &&FindingKey| matches!(key.scope, FindingScope::Node(node) if state.was_removed(node));
     state.findings().map(|(key, _)| key).filter(is_left).cloned().collect()
 }
 
@@ -163,7 +162,8 @@ impl BundleManager {
     /// node was stored before the listing.
     async fn read_holdings(&self) -> Result<LocalHoldings, ApiError> {
         let state = self.inner.raft.local().state;
-        let held = self.blocking("list-held", |inner| inner.check_ledger(inner.ledger.bundles())).await?;
+        let held =
+            self.blocking("list-held", |inner| inner.check_ledger(inner.ledger.bundles())).await?;
         let held = held.into_iter().map(|(id, row)| (id, row.bytes)).collect();
         Ok(LocalHoldings { state, held })
     }
@@ -192,8 +192,10 @@ impl BundleManager {
             }
         }
         let ids: Vec<BundleId> = news.iter().map(|(id, _)| *id).collect();
-        self.blocking("sync-carried", move |inner| inner.check_inline_sync(inner.carried.sync_for(&ids)))
-            .await?;
+        self.blocking("sync-carried", move |inner| {
+            inner.check_inline_sync(inner.carried.sync_for(&ids))
+        })
+        .await?;
         for part in news.chunks(limits::RECORDED_HOLDERS_MAX) {
             let ids = |is_here: bool| {
                 part.iter().filter(|(_, here)| *here == is_here).map(|(id, _)| *id).collect()
@@ -311,7 +313,7 @@ fn remove_abandoned(
 #[cfg(test)]
 mod tests {
     use coordinator_core::finding_kinds::{CLOCK_SKEWED, COORDINATOR_SILENT};
-    use coordinator_core::{AddNode, RemoveNode, FindingHandle};
+    use coordinator_core::{AddNode, FindingHandle, RemoveNode};
 
     use super::*;
     use crate::authority::tests::{initialized_state, run_at};
@@ -322,7 +324,8 @@ mod tests {
         let (name, address) = ("two".to_owned(), "two.example:7401".to_owned());
         run_at(&mut state, now, Command::AddNode(AddNode { name, address }));
         let node = state.nodes().next().expect("it was added").id;
-        let found = [&CLOCK_SKEWED, &COORDINATOR_SILENT].map(|kind| FindingHandle::of_node(kind, node));
+        let found =
+            [&CLOCK_SKEWED, &COORDINATOR_SILENT].map(|kind| FindingHandle::of_node(kind, node));
         for finding in &found {
             run_at(&mut state, now, finding.raise("m").into());
         }

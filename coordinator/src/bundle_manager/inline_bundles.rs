@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use proto::env::Env;
 use proto_types::BundleId;
 use storage::bundles::{BundleError, BundleStore};
-use storage::ledger::{LedgerBundleRow, Ledger, LedgerError};
+use storage::ledger::{Ledger, LedgerBundleRow, LedgerError};
 
 /// Stores the inline bundles of applied entries. Cheap to clone. Its methods block.
 #[derive(Clone)]
@@ -90,7 +90,10 @@ impl InlineBundleWriter {
     }
 
     /// Writes the bundles. They are protected from cleanup until the returned guard is dropped.
-    pub(crate) fn put(&self, bundles: &[(BundleId, Vec<u8>)]) -> Result<InlineBundleGuard, InlineBundleError> {
+    pub(crate) fn put(
+        &self,
+        bundles: &[(BundleId, Vec<u8>)],
+    ) -> Result<InlineBundleGuard, InlineBundleError> {
         let inner = &*self.inner;
         let ids: Vec<BundleId> = bundles.iter().map(|(id, _)| *id).collect();
         for id in &ids {
@@ -127,7 +130,10 @@ impl InlineBundleWriter {
         self.sync_if(|unsynced| ids.iter().any(|id| unsynced.contains(id)))
     }
 
-    fn sync_if(&self, is_due: impl Fn(&BTreeSet<BundleId>) -> bool) -> Result<(), InlineBundleError> {
+    fn sync_if(
+        &self,
+        is_due: impl Fn(&BTreeSet<BundleId>) -> bool,
+    ) -> Result<(), InlineBundleError> {
         // Wait for a concurrent sync, because the bundles that it took off the list are not durable
         // until it finishes.
         let _one = lock(&self.inner.syncing);

@@ -60,7 +60,10 @@ pub(crate) struct BucketListingResult {
 impl BucketListingResult {
     /// Returns when the bucket was confirmed to have all of these bundles that the log records in
     /// it.
-    pub(crate) fn confirmed_at<'a>(&self, bundles: impl Iterator<Item = &'a BundleId>) -> Option<LogTime> {
+    pub(crate) fn confirmed_at<'a>(
+        &self,
+        bundles: impl Iterator<Item = &'a BundleId>,
+    ) -> Option<LogTime> {
         let mut bundles = bundles;
         self.at.filter(|_| self.doubted.is_empty() || !bundles.any(|id| self.doubted.contains(id)))
     }
@@ -150,14 +153,22 @@ pub(super) async fn run_listings(keeper: &BundleManager) {
                 let previous = previous_duration.take();
                 previous_duration = is_used(&state).then_some(took);
                 let took = took.min(previous.unwrap_or(took));
-                let look = BucketListingResult { began_ms, at: Some(at), doubted: Arc::new(doubted), took };
+                let look = BucketListingResult {
+                    began_ms,
+                    at: Some(at),
+                    doubted: Arc::new(doubted),
+                    took,
+                };
                 (look, took * IDLE_TO_WORK_RATIO)
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot list the bucket's contents");
                 // The duration of a failed listing does not predict the next one.
                 let took = looks.last.borrow().took;
-                (BucketListingResult { began_ms, at: None, doubted: Arc::default(), took }, RETRY_DELAY)
+                (
+                    BucketListingResult { began_ms, at: None, doubted: Arc::default(), took },
+                    RETRY_DELAY,
+                )
             }
         };
         looks.last.send_replace(look);
@@ -366,7 +377,8 @@ mod tests {
     #[test]
     fn a_listing_detects_missing_truncated_and_rewritten_objects() {
         let id = |byte| BundleId::from_bytes([byte; 32]);
-        let object = |byte, bytes, mark| ((id(byte), LogIndex::new(7)), ObjectVersion { bytes, mark });
+        let object =
+            |byte, bytes, mark| ((id(byte), LogIndex::new(7)), ObjectVersion { bytes, mark });
         let rows = (1..=5).map(|byte| (id(byte), LogIndex::new(7), 100));
         // 1 is unchanged, 2 missing, 3 truncated, 4 rewritten with the same size, 5 new and 6
         // unreferenced.
@@ -390,7 +402,11 @@ mod tests {
     fn nobody_confirms_unverified_objects() {
         let [good, bad] = [1, 2].map(|byte| BundleId::from_bytes([byte; 32]));
         let at = Some(LogTime::from_millis(5));
-        let look = BucketListingResult { at, doubted: Arc::new([bad].into()), ..BucketListingResult::default() };
+        let look = BucketListingResult {
+            at,
+            doubted: Arc::new([bad].into()),
+            ..BucketListingResult::default()
+        };
         assert_eq!(look.confirmed_at([good].iter()), at);
         assert_eq!(look.confirmed_at([good, bad].iter()), None);
         assert_eq!(BucketListingResult::default().confirmed_at([good].iter()), None);

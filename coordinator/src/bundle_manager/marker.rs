@@ -105,14 +105,17 @@ fn check(bucket: &Bucket, found: &[u8], fleet: FleetId) -> Result<(), ApiError> 
 }
 
 fn failed(error: &dyn std::error::Error) -> ApiError {
-    ApiError::new(Code::Unavailable, format!("{}; check the [bucket] section", super::error_chain(error)))
+    ApiError::new(
+        Code::Unavailable,
+        format!("{}; check the [bucket] section", super::error_chain(error)),
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use storage::bucket::sim::{SimRequestOutcome, SimObjects};
+    use storage::bucket::sim::{SimObjects, SimRequestOutcome};
 
     use super::*;
 

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use coordinator_core::finding_kinds::{BUCKET_DIFFERS, BUCKET_UNREACHABLE};
 use coordinator_core::{
-    BundleHome, Command, Outcome, RecordObjects, SetBundleHome, State, FindingHandle, Voters,
+    BundleHome, Command, FindingHandle, Outcome, RecordObjects, SetBundleHome, State, Voters,
 };
 use futures::StreamExt;
 use proto::ApiError;
 use proto_types::{BundleId, Code, FleetId, LogIndex, Severity};
 use storage::bundles::{BundleError, BundleStore};
 
-use super::{BundleManagerInner, BundleManager, catalog, inventory, marker, store_error};
+use super::{BundleManager, BundleManagerInner, catalog, inventory, marker, store_error};
 use crate::service::core_request;
 use crate::telemetry;
 
@@ -63,7 +63,8 @@ async fn monitor_reachability(keeper: &BundleManager) {
         if view.state.fleet().is_some() {
             keeper.update_bucket_findings(&view.state, need).await;
         }
-        tokio::time::sleep(if need.is_some() { BUCKET_CHECK_INTERVAL } else { IDLE_INTERVAL }).await;
+        tokio::time::sleep(if need.is_some() { BUCKET_CHECK_INTERVAL } else { IDLE_INTERVAL })
+            .await;
     }
 }
 
@@ -307,7 +308,12 @@ impl BundleManager {
 }
 
 /// Copies one bundle from disk to the bucket and reads it back.
-fn copy(inner: &BundleManagerInner, bundle: BundleId, bytes: u64, generation: LogIndex) -> Result<(), ApiError> {
+fn copy(
+    inner: &BundleManagerInner,
+    bundle: BundleId,
+    bytes: u64,
+    generation: LogIndex,
+) -> Result<(), ApiError> {
     const PIECE_BYTES: usize = 1 << 20;
     let objects = inner.objects(generation)?;
     inner.check_bucket_marker()?;
@@ -374,7 +380,8 @@ mod tests {
         // No disk has any of the bundles at first. They are then fetched one by one.
         let mut voters = Voters::of([NodeId::new(1)].into());
         while let Some(fetched) = kept.pop() {
-            let spare: Vec<BundleId> = deletable_objects(&state, &voters).map(|(_, id)| id).collect();
+            let spare: Vec<BundleId> =
+                deletable_objects(&state, &voters).map(|(_, id)| id).collect();
             assert_eq!(spare, given_up[kept.len() + 1..]);
             voters = record_held_on_node_1(&mut state, vec![fetched]);
         }

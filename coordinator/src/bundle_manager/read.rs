@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::storage_errors::is_damage;
-use super::{BundleManagerInner, BundleManager, error_chain, lock, store_error};
+use super::{BundleManager, BundleManagerInner, error_chain, lock, store_error};
 use crate::service::ReceiverStreamOf;
 use crate::telemetry;
 
@@ -84,7 +84,10 @@ impl BundleManager {
 
     /// Ensures that an intact copy is on this node or in the bucket. Returns its size and the
     /// generation of its object, if any.
-    async fn ensure_intact_copy(&self, bundle: BundleId) -> Result<(u64, Option<LogIndex>), ApiError> {
+    async fn ensure_intact_copy(
+        &self,
+        bundle: BundleId,
+    ) -> Result<(u64, Option<LogIndex>), ApiError> {
         let now = self.inner.env.clock.elapsed_millis();
         let fresh = lock(&self.inner.verified)
             .get(&bundle)

@@ -33,7 +33,8 @@ impl BundleManager {
         for (_, mut peer) in self.inner.peers.all_for_bundles() {
             let bundle_id = Bytes::copy_from_slice(bundle.as_bytes());
             let answer = peer.fetch_bundle(v1::FetchBundleRequest { bundle_id });
-            if let Ok(Ok(_)) = tokio::time::timeout(Self::copy_timeout(row.facts.bytes), answer).await
+            if let Ok(Ok(_)) =
+                tokio::time::timeout(Self::copy_timeout(row.facts.bytes), answer).await
             {
                 return Ok(true);
             }

@@ -13,7 +13,9 @@ use storage::ledger::UploadClaim;
 use tokio::sync::mpsc;
 
 use super::storage_errors::is_fatal;
-use super::{BundleManagerInner, BundleManager, BundleChunkStream, BundleWriteGuard, IncomingBundle};
+use super::{
+    BundleChunkStream, BundleManager, BundleManagerInner, BundleWriteGuard, IncomingBundle,
+};
 use crate::service::lease_gone;
 use crate::telemetry;
 
@@ -104,7 +106,11 @@ impl BundleManager {
 
     /// Starts writing a bundle to the bucket under its announced name. The object is read back at
     /// the end, and is deleted if unreferenced even if the caller has gone.
-    pub(super) fn begin_object(&self, receiving: &Arc<BundleWriteGuard>, upload: IncomingBundle) -> BundleWriteHandle {
+    pub(super) fn begin_object(
+        &self,
+        receiving: &Arc<BundleWriteGuard>,
+        upload: IncomingBundle,
+    ) -> BundleWriteHandle {
         let generation = upload.lease_index;
         let copy = self.begin_copy(receiving, move |receiving, pieces| {
             let (inner, bundle) = (&receiving.inner, receiving.bundle);
@@ -139,7 +145,9 @@ impl BundleManager {
     fn begin_copy(
         &self,
         receiving: &Arc<BundleWriteGuard>,
-        write: impl FnOnce(&BundleWriteGuard, mpsc::Receiver<Bytes>) -> Result<(), ApiError> + Send + 'static,
+        write: impl FnOnce(&BundleWriteGuard, mpsc::Receiver<Bytes>) -> Result<(), ApiError>
+        + Send
+        + 'static,
     ) -> BundleWriteHandle {
         let (pieces, receiver) = mpsc::channel(PIECES_IN_FLIGHT);
         let (report, done) = tokio::sync::oneshot::channel();
@@ -157,7 +165,11 @@ impl BundleManager {
     }
 
     /// Stores and acknowledges a copy that another coordinator sends under an upload lease.
-    pub(crate) async fn store_copy(&self, upload: IncomingBundle, pieces: BundleChunkStream) -> Result<(), ApiError> {
+    pub(crate) async fn store_copy(
+        &self,
+        upload: IncomingBundle,
+        pieces: BundleChunkStream,
+    ) -> Result<(), ApiError> {
         let mut pieces = split_chunks(pieces);
         self.inner.raft.applied(upload.lease_index).await?;
         let receiving = self.begin_write(upload.bundle)?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordinator_core::finding_kinds::BUNDLE_DAMAGED;
-use coordinator_core::{Command, Outcome, FindingScope, FindingHandle};
+use coordinator_core::{Command, FindingHandle, FindingScope, Outcome};
 use futures::StreamExt;
 use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, LeaseId, LogIndex, NodeId};
@@ -113,9 +113,11 @@ impl BundleManager {
         let others = peers.split_off(known);
         let object = row.and_then(|row| Some((row.object?, row.facts.bytes)));
         let mut last = None;
-        let sources = peers.into_iter().map(|(node, peer)| RepairSource::Peer(node, Box::new(peer)));
+        let sources =
+            peers.into_iter().map(|(node, peer)| RepairSource::Peer(node, Box::new(peer)));
         let sources = sources.chain(object.map(|(of, bytes)| RepairSource::Object(of, bytes)));
-        let others = others.into_iter().map(|(node, peer)| RepairSource::Peer(node, Box::new(peer)));
+        let others =
+            others.into_iter().map(|(node, peer)| RepairSource::Peer(node, Box::new(peer)));
         for source in sources.chain(others) {
             let (node, peer) = match source {
                 RepairSource::Peer(node, peer) => (node, *peer),
@@ -136,8 +138,11 @@ impl BundleManager {
                                 Code::BundleNotFound | Code::Damaged | Code::DigestMismatch
                             ) =>
                         {
-                            last =
-                                self.require_intact_object(bundle, generation).await.err().or(Some(error));
+                            last = self
+                                .require_intact_object(bundle, generation)
+                                .await
+                                .err()
+                                .or(Some(error));
                         }
                         Err(error) => last = Some(error),
                     }
@@ -180,7 +185,8 @@ impl BundleManager {
         // The peer verifies its whole copy before it responds.
         let limit = Self::copy_timeout(expected.unwrap_or(0));
         let call = peer.fetch_bundle(v1::FetchBundleRequest { bundle_id });
-        let answer = tokio::time::timeout(limit, call).await.map_err(|_| idle_timeout_error(limit))?;
+        let answer =
+            tokio::time::timeout(limit, call).await.map_err(|_| idle_timeout_error(limit))?;
         let mut stream = answer?.into_inner();
         let Some(first) = next_message(&mut stream).await else {
             return Err(ApiError::new(Code::Damaged, "the peer sent an empty bundle"));
@@ -221,7 +227,14 @@ impl BundleManager {
         if self.holds(bundle).await? {
             return Ok(());
         }
-        self.record_claim(IncomingBundle { lease, lease_index: index, bundle, bytes: 0, offset: 0 }).await?;
+        self.record_claim(IncomingBundle {
+            lease,
+            lease_index: index,
+            bundle,
+            bytes: 0,
+            offset: 0,
+        })
+        .await?;
         match self.repair_or_wait(bundle).await {
             // Another task has been writing it for too long.
             Err(error) if error.code() == Code::Busy => Err(error),

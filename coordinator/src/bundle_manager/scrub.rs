@@ -113,8 +113,10 @@ impl BundleManager {
     /// each.
     async fn scrub_targets(&self) -> Result<Vec<(BundleId, ScrubLocations)>, ApiError> {
         let state = self.inner.raft.read().await?.state;
-        let places =
-            |row: &BundleRow| ScrubLocations { disk: self.is_holder(&state, row), object: row.object };
+        let places = |row: &BundleRow| ScrubLocations {
+            disk: self.is_holder(&state, row),
+            object: row.object,
+        };
         Ok(state.bundles().map(|(id, row)| (*id, places(row))).collect())
     }
 
@@ -140,7 +142,11 @@ impl BundleManager {
     /// Repairs the bundle and returns the error code on failure. If another repair or an upload is
     /// still writing it, that task reports the result.
     async fn try_repair(&self, bundle: BundleId) -> Option<Code> {
-        self.repair_or_wait(bundle).await.err().map(|error| error.code()).filter(|code| *code != Code::Busy)
+        self.repair_or_wait(bundle)
+            .await
+            .err()
+            .map(|error| error.code())
+            .filter(|code| *code != Code::Busy)
     }
 
     async fn scrub_one(&self, bundle: BundleId) -> Result<BundleScrubResult, ApiError> {

@@ -13,7 +13,7 @@ use storage::disk::{is_no_space, is_too_many_files};
 use storage::ledger::LedgerError;
 
 use super::InlineBundleError;
-use super::{BundleManagerInner, BundleManager, error_chain, store_error};
+use super::{BundleManager, BundleManagerInner, error_chain, store_error};
 
 /// `EIO`, `EBADMSG` and `EUCLEAN`: the errors from reading a bad sector.
 const BAD_MEDIUM: [i32; 3] = [5, 74, 117];
@@ -46,11 +46,9 @@ impl BundleManagerInner {
     /// Converts the result of a bundle write for the caller, and stops the node if the error is
     /// fatal.
     pub(super) fn check_write<T>(&self, result: Result<T, BundleError>) -> Result<T, ApiError> {
-        result.map_err(
-            |error| {
-                if is_fatal(&error) { self.fail(error_chain(&error)) } else { non_fatal_error(error) }
-            },
-        )
+        result.map_err(|error| {
+            if is_fatal(&error) { self.fail(error_chain(&error)) } else { non_fatal_error(error) }
+        })
     }
 
     /// Converts the result of a ledger operation. Any error stops the node, because a restart
@@ -65,7 +63,10 @@ impl BundleManagerInner {
     }
 
     /// Converts the result of syncing inline bundles. Any error stops the node.
-    pub(super) fn check_inline_sync<T>(&self, result: Result<T, InlineBundleError>) -> Result<T, ApiError> {
+    pub(super) fn check_inline_sync<T>(
+        &self,
+        result: Result<T, InlineBundleError>,
+    ) -> Result<T, ApiError> {
         result.map_err(|error| self.fail(error_chain(&error)))
     }
 
@@ -89,7 +90,10 @@ impl BundleManagerInner {
 impl BundleManager {
     /// Converts the result of storing a snapshot from the leader. A local disk error stops the
     /// node, because the leader would otherwise resend the snapshot forever.
-    pub(crate) fn check_snapshot_write<T>(&self, result: Result<T, ApiError>) -> Result<T, ApiError> {
+    pub(crate) fn check_snapshot_write<T>(
+        &self,
+        result: Result<T, ApiError>,
+    ) -> Result<T, ApiError> {
         result.map_err(|error| match error.code() {
             Code::LocalIo | Code::NoSpace => self.inner.fail(error.message().to_owned()),
             _ => error,
@@ -159,7 +163,8 @@ mod tests {
 
     #[test]
     fn writers_in_conflict_get_retryable_error() {
-        let error = non_fatal_error(BundleError::WrongOffset { id: BundleId::ZERO, have: 1, offset: 2 });
+        let error =
+            non_fatal_error(BundleError::WrongOffset { id: BundleId::ZERO, have: 1, offset: 2 });
         assert!(error.is_retryable());
     }
 }

@@ -19,8 +19,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::fan_out::{FanOut, PeerChunkReceiver, lag_max};
-use super::receive::{split_chunks, next_piece};
-use super::{BundleManager, BundleChunkStream, BundleWriteGuard, IncomingBundle};
+use super::receive::{next_piece, split_chunks};
+use super::{BundleChunkStream, BundleManager, BundleWriteGuard, IncomingBundle};
 use crate::peers::Peer;
 use crate::telemetry;
 
@@ -67,7 +67,11 @@ impl BundleManager {
         }
     }
 
-    async fn store_and_replicate(&self, upload: IncomingBundle, pieces: BundleChunkStream) -> Result<Vec<NodeId>, ApiError> {
+    async fn store_and_replicate(
+        &self,
+        upload: IncomingBundle,
+        pieces: BundleChunkStream,
+    ) -> Result<Vec<NodeId>, ApiError> {
         if self.stores_in_bucket() {
             self.upload_object(upload, pieces).await?;
             return Ok(Vec::new());

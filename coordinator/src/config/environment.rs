@@ -24,7 +24,9 @@ pub(super) struct EnvConfigOverride {
 }
 
 /// Extracts the coordinator's overrides from a list of environment variables.
-pub(super) fn overrides(variables: impl IntoIterator<Item = (String, String)>) -> Vec<EnvConfigOverride> {
+pub(super) fn overrides(
+    variables: impl IntoIterator<Item = (String, String)>,
+) -> Vec<EnvConfigOverride> {
     let mut found: Vec<EnvConfigOverride> = variables
         .into_iter()
         .filter(|(name, value)| !value.is_empty() && !is_service_link(name, value))
@@ -64,7 +66,10 @@ fn value_of(text: &str) -> Value {
 }
 
 /// Merges the overrides into the config table.
-pub(super) fn apply(table: &mut Table, overrides: Vec<EnvConfigOverride>) -> Result<(), Vec<String>> {
+pub(super) fn apply(
+    table: &mut Table,
+    overrides: Vec<EnvConfigOverride>,
+) -> Result<(), Vec<String>> {
     let mut problems = Vec::new();
     for EnvConfigOverride { name, path, value } in overrides {
         if put(table, &path, value).is_none() {

@@ -177,7 +177,10 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} in {text}");
         }
-        assert_eq!(SharedFleetSettings::received(&text, settings.files().to_vec()).unwrap(), settings);
+        assert_eq!(
+            SharedFleetSettings::received(&text, settings.files().to_vec()).unwrap(),
+            settings
+        );
         // The sender chooses which files the new coordinator writes, so paths are validated.
         let stranger = SettingsFile { path: "../../etc/passwd".to_owned(), content: vec![] };
         assert!(SharedFleetSettings::received(&text, vec![stranger]).is_err());

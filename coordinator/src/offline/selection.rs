@@ -61,8 +61,11 @@ pub(super) fn choose<'a>(
         }
     };
     if candidates.is_empty() {
-        let when =
-            if matches!(which, OfflinePointSelector::Newest(Some(_))) { " at or before that time" } else { "" };
+        let when = if matches!(which, OfflinePointSelector::Newest(Some(_))) {
+            " at or before that time"
+        } else {
+            ""
+        };
         return Err(not_found(format!("backup{when}")));
     }
     let (mut complete, mut incomplete) = (Vec::new(), Vec::new());
@@ -90,7 +93,12 @@ fn lacks(
         let bytes = needed.facts.bytes;
         if let Some(what) = problem(bundle, bytes)? {
             let what = if needed.object.is_some() { "is in the bucket, not here" } else { what };
-            lacks.push(UnavailableBundle { bundle: *bundle, kind: needed.facts.kind.as_str(), bytes, what });
+            lacks.push(UnavailableBundle {
+                bundle: *bundle,
+                kind: needed.facts.kind.as_str(),
+                bytes,
+                what,
+            });
         }
     }
     Ok(lacks)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use coordinator_core::{RaiseFinding, FindingHandle};
+use coordinator_core::{FindingHandle, RaiseFinding};
 use proto_types::{NodeId, count};
 
 use super::slow_disk::VoterDiskStats;
@@ -25,7 +25,12 @@ pub(super) fn skewed(topic: &FindingHandle, node: NodeId, offset_ms: i64) -> Rai
     ))
 }
 
-pub(super) fn silent(topic: &FindingHandle, node: NodeId, member: &Member, away_ms: u64) -> RaiseFinding {
+pub(super) fn silent(
+    topic: &FindingHandle,
+    node: NodeId,
+    member: &Member,
+    away_ms: u64,
+) -> RaiseFinding {
     let message = format!(
         "coordinator {} (node {node}, {}) has not responded to the leader for at least {}",
         member.name,
@@ -39,7 +44,12 @@ pub(super) fn silent(topic: &FindingHandle, node: NodeId, member: &Member, away_
     ))
 }
 
-pub(super) fn rolled_back(topic: &FindingHandle, node: NodeId, began: u64, had: u64) -> RaiseFinding {
+pub(super) fn rolled_back(
+    topic: &FindingHandle,
+    node: NodeId,
+    began: u64,
+    had: u64,
+) -> RaiseFinding {
     topic.raise(format!(
         "the data directory of node {node} was rolled back: at startup its log ended at entry \
          {began}, but it had already acknowledged entry {had}. The leader is bringing it up to \
@@ -47,7 +57,11 @@ pub(super) fn rolled_back(topic: &FindingHandle, node: NodeId, began: u64, had: 
     ))
 }
 
-pub(super) fn slow(topic: &FindingHandle, node: NodeId, voters: &BTreeMap<NodeId, VoterDiskStats>) -> RaiseFinding {
+pub(super) fn slow(
+    topic: &FindingHandle,
+    node: NodeId,
+    voters: &BTreeMap<NodeId, VoterDiskStats>,
+) -> RaiseFinding {
     let syncs = voters.get(&node).map(|voter| voter.syncs).unwrap_or_default();
     topic.raise(format!(
         "the disk of node {node} takes {} ms to sync the log (recent median), many times longer \

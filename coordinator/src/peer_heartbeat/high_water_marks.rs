@@ -9,8 +9,8 @@ use std::time::Duration;
 use proto::env::Env;
 use proto::v1;
 use proto_types::NodeId;
-use storage::log_marks::{self, AcknowledgedMark, read_marks, write_marks};
 use storage::data_dir::DataDir;
+use storage::log_marks::{self, AcknowledgedMark, read_marks, write_marks};
 
 /// Interval at which changed marks are written to the file.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
@@ -116,7 +116,11 @@ mod tests {
         for (id, log_index, expected) in
             [(8, 99, true), (8, 100, false), (7, 20, false), (0, 0, false)]
         {
-            assert_eq!(CoordinatorStart { id, log_index }.is_behind(mark), expected, "{id} {log_index}");
+            assert_eq!(
+                CoordinatorStart { id, log_index }.is_behind(mark),
+                expected,
+                "{id} {log_index}"
+            );
         }
     }
 }

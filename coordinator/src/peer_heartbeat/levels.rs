@@ -110,7 +110,8 @@ pub(crate) fn supported(
 ) -> Result<Level, LevelBlocker> {
     let mut lowest = None;
     for node in members {
-        let answer = answers.get(node).filter(|a| a.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms);
+        let answer =
+            answers.get(node).filter(|a| a.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms);
         let Some(answer) = answer else { return Err(LevelBlocker::NotHeard(*node)) };
         let max = answer.levels.max;
         if max < wanted {

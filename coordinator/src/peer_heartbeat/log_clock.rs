@@ -145,7 +145,11 @@ impl LogClock {
         if is_jump {
             self.set(as_of(near), now_ms);
             let nodes = disagreeing(round.heard, now_ms, near, limit);
-            return ClockRoundResult::Jumped(ClockJump { by_ms, elapsed_known: elapsed.is_some(), nodes });
+            return ClockRoundResult::Jumped(ClockJump {
+                by_ms,
+                elapsed_known: elapsed.is_some(),
+                nodes,
+            });
         }
         self.set(as_of(median), now_ms);
         ClockRoundResult::Median { behind_ms: last.millis_since(median) }
@@ -165,7 +169,9 @@ pub(super) fn median(
     let voting = voters.all();
     let clocks: BTreeMap<NodeId, LogTime> = heard
         .iter()
-        .filter(|h| voting.contains(&h.node) && h.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms)
+        .filter(|h| {
+            voting.contains(&h.node) && h.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms
+        })
         .map(|h| (h.node, h.at(now_ms)))
         .collect();
     let nodes: BTreeSet<NodeId> = clocks.keys().copied().collect();
@@ -186,7 +192,12 @@ fn middle(mut times: Vec<LogTime>, near: LogTime) -> Option<LogTime> {
     Some(if is_lower { lower } else { upper })
 }
 
-fn disagreeing(heard: &[ClockReading], now_ms: u64, with: LogTime, limit_ms: u64) -> BTreeSet<NodeId> {
+fn disagreeing(
+    heard: &[ClockReading],
+    now_ms: u64,
+    with: LogTime,
+    limit_ms: u64,
+) -> BTreeSet<NodeId> {
     let far = heard.iter().filter(|h| difference(h.at(now_ms), with).unsigned_abs() > limit_ms);
     far.map(|h| h.node).collect()
 }

@@ -22,13 +22,23 @@ fn known(offset_ms: i64) -> LogTimeEstimate {
 fn clocks(offsets: &[Option<i64>]) -> Vec<ClockReading> {
     let nodes = (1..).map(NodeId::new).zip(offsets);
     nodes
-        .filter_map(|(node, offset)| Some(ClockReading { node, clock: noon((*offset)?), at_ms: AT }))
+        .filter_map(|(node, offset)| {
+            Some(ClockReading { node, clock: noon((*offset)?), at_ms: AT })
+        })
         .collect()
 }
 
 fn round<'a>(voters: &'a Voters, heard: &'a [ClockReading], now_ms: u64) -> ClockRoundInput<'a> {
     let (last, time_set_at) = (known(-1000), LogIndex::new(0));
-    ClockRoundInput { now_ms, last, time_set_at, voters, heard, known_elsewhere: &[], is_frozen: false }
+    ClockRoundInput {
+        now_ms,
+        last,
+        time_set_at,
+        voters,
+        heard,
+        known_elsewhere: &[],
+        is_frozen: false,
+    }
 }
 
 /// Returns a log clock whose estimate is noon.
@@ -196,6 +206,8 @@ fn invariant_t1_confirmation_discards_older_estimates() {
         // An estimate based on that entry is valid.
         let others = [LogTimeEstimate { as_of: last.as_of, ..known(offset + HOUR) }];
         let told = ClockRoundInput { known_elsewhere: &others, ..set };
-        assert!(matches!(clock_at_noon().round(&told), ClockRoundResult::Jumped(jump) if jump.by_ms == -HOUR));
+        assert!(
+            matches!(clock_at_noon().round(&told), ClockRoundResult::Jumped(jump) if jump.by_ms == -HOUR)
+        );
     }
 }

@@ -10,17 +10,17 @@ use std::time::Duration;
 use coordinator_core::finding_kinds::{
     CLOCK_BEHIND, CLOCK_SKEWED, COORDINATOR_SILENT, DISK_SET_BACK, DISK_SLOW,
 };
-use coordinator_core::{Command, TimeFreeze, FreezeTime, RaiseFinding, RaiseLevel, FindingHandle};
+use coordinator_core::{Command, FindingHandle, FreezeTime, RaiseFinding, RaiseLevel, TimeFreeze};
 use proto::env::Env;
 use proto::{ApiError, v1};
 use proto_types::{Code, Level, NodeId};
 use storage::log_marks::AcknowledgedMark;
 
-use super::unreachable::{UnreachablePeers, ReachabilityEvent};
-use super::findings::{behind, rolled_back, silent, skewed, slow};
-use super::slow_disk::{self, VoterDiskStats};
 use super::debounce::NodeConditionDebouncer;
-use super::log_clock::{self, LogTimeEstimate, ClockRoundResult};
+use super::findings::{behind, rolled_back, silent, skewed, slow};
+use super::log_clock::{self, ClockRoundResult, LogTimeEstimate};
+use super::slow_disk::{self, VoterDiskStats};
+use super::unreachable::{ReachabilityEvent, UnreachablePeers};
 use super::{PeerHeartbeatResponse, RESPONSE_MAX_AGE_MS};
 use crate::config::{FindingsConfig, Member};
 use crate::peers::Peers;
@@ -42,7 +42,12 @@ const SKEW_MS: u64 = 10_000;
 const SKEW_DEBOUNCE_MS: u64 = 10_000;
 
 /// Sends peer heartbeats whenever this node is the leader, until the future is dropped.
-pub(crate) async fn run_heartbeats(env: &Env, raft: &RaftNode, peers: &Peers, findings: FindingsConfig) {
+pub(crate) async fn run_heartbeats(
+    env: &Env,
+    raft: &RaftNode,
+    peers: &Peers,
+    findings: FindingsConfig,
+) {
     let mut caller = PeerHeartbeatLoop {
         env,
         raft,
@@ -59,7 +64,8 @@ pub(crate) async fn run_heartbeats(env: &Env, raft: &RaftNode, peers: &Peers, fi
         let now_ms = env.clock.elapsed_millis();
         let status = raft.status();
         if status.is_leader {
-            let is_due = last_ms.is_none_or(|last| now_ms >= HEARTBEAT_INTERVAL_MS.saturating_add(last));
+            let is_due =
+                last_ms.is_none_or(|last| now_ms >= HEARTBEAT_INTERVAL_MS.saturating_add(last));
             // A state without the latest entries may not show that log time was frozen or reset.
             if !was_leader && caller.catch_up().await.is_err() {
                 tokio::time::sleep(LEADER_POLL_INTERVAL).await;
@@ -195,7 +201,9 @@ impl PeerHeartbeatLoop<'_> {
             let reason = silent.get(node);
             let said = reason.map_or("", String::as_str);
             match self.away.record(*node, reason.is_none(), now_ms) {
-                Some(ReachabilityEvent::Gone) => telemetry::coordinator_unreachable(*node, member, said),
+                Some(ReachabilityEvent::Gone) => {
+                    telemetry::coordinator_unreachable(*node, member, said)
+                }
                 Some(ReachabilityEvent::StillGone { away_ms }) => {
                     telemetry::coordinator_still_unreachable(*node, member, said, away_ms / 1000);
                 }
@@ -219,7 +227,9 @@ impl PeerHeartbeatLoop<'_> {
         for &(node, mark, log_index) in
             before.iter().filter(|(node, ..)| !silent.contains_key(node))
         {
-            let Some(start) = roll.responses().get(&node).map(|answer| answer.start) else { continue };
+            let Some(start) = roll.responses().get(&node).map(|answer| answer.start) else {
+                continue;
+            };
             if start.is_behind(mark) && view.state.fleet().is_some() {
                 let topic = FindingHandle::of_node(&DISK_SET_BACK, node);
                 let finding = rolled_back(&topic, node, start.log_index, mark.log_index);
@@ -276,7 +286,11 @@ impl PeerHeartbeatLoop<'_> {
         }
     }
 
-    async fn raise_level(&self, view: &AppliedStateView, members: &BTreeSet<NodeId>) -> Result<(), ApiError> {
+    async fn raise_level(
+        &self,
+        view: &AppliedStateView,
+        members: &BTreeSet<NodeId>,
+    ) -> Result<(), ApiError> {
         let active = view.state.level();
         let wanted = Level::new(active.get().saturating_add(1));
         if wanted > self.raft.peer_heartbeat().levels().max {
@@ -295,7 +309,11 @@ impl PeerHeartbeatLoop<'_> {
         }
     }
 
-    async fn check_log_time(&self, view: &AppliedStateView, verdict: ClockRoundResult) -> Result<(), ApiError> {
+    async fn check_log_time(
+        &self,
+        view: &AppliedStateView,
+        verdict: ClockRoundResult,
+    ) -> Result<(), ApiError> {
         let state = &view.state;
         if let Some(freeze) = state.freeze() {
             return self.settle(view, &TimeFreeze::topic(), Some(freeze.raise())).await;
@@ -335,7 +353,9 @@ impl PeerHeartbeatLoop<'_> {
     fn clock_offsets(&self) -> BTreeMap<NodeId, i64> {
         let roll = self.raft.peer_heartbeat();
         let now_ms = self.env.clock.elapsed_millis();
-        let Some(LogTimeEstimate { time, .. }) = roll.estimated_log_time() else { return BTreeMap::new() };
+        let Some(LogTimeEstimate { time, .. }) = roll.estimated_log_time() else {
+            return BTreeMap::new();
+        };
         let heard = roll.clocks();
         let recent = heard.iter().filter(|h| h.at_ms.saturating_add(RESPONSE_MAX_AGE_MS) >= now_ms);
         recent.map(|h| (h.node, log_clock::difference(h.at(now_ms), time))).collect()
@@ -382,7 +402,8 @@ impl PeerHeartbeatLoop<'_> {
                 self.slow.forget(*node);
                 continue;
             };
-            let Some(is_slow) = self.slow.observe(*node, is_slow, now_ms, slow_disk::DEBOUNCE_MS) else {
+            let Some(is_slow) = self.slow.observe(*node, is_slow, now_ms, slow_disk::DEBOUNCE_MS)
+            else {
                 continue;
             };
             leader_is_slow |= is_slow && *node == this;
@@ -390,8 +411,9 @@ impl PeerHeartbeatLoop<'_> {
             let finding = is_slow.then(|| slow(&topic, *node, &voters));
             self.settle(view, &topic, finding).await?;
         }
-        let may_move =
-            self.moved_ms.is_none_or(|at| now_ms >= at.saturating_add(slow_disk::TRANSFER_INTERVAL_MIN_MS));
+        let may_move = self
+            .moved_ms
+            .is_none_or(|at| now_ms >= at.saturating_add(slow_disk::TRANSFER_INTERVAL_MIN_MS));
         if leader_is_slow
             && may_move
             && view.state.change().is_none()

@@ -46,7 +46,10 @@ pub(super) fn is_slow(node: NodeId, voters: &BTreeMap<NodeId, VoterDiskStats>) -
 ///
 /// Returns `None` unless the ready, fast voters form a quorum. Otherwise every write waits for a
 /// slow disk under any leader.
-pub(super) fn faster_leader(leader: NodeId, voters: &BTreeMap<NodeId, VoterDiskStats>) -> Option<NodeId> {
+pub(super) fn faster_leader(
+    leader: NodeId,
+    voters: &BTreeMap<NodeId, VoterDiskStats>,
+) -> Option<NodeId> {
     let fit = voters.iter().filter(|(node, voter)| {
         **node != leader && voter.is_ready && is_slow(**node, voters) == Some(false)
     });
@@ -70,7 +73,10 @@ mod tests {
     }
 
     fn hangs() -> VoterDiskStats {
-        VoterDiskStats { syncs: SyncLatencyStats { recent: 1, ..voter(1000).syncs }, is_ready: true }
+        VoterDiskStats {
+            syncs: SyncLatencyStats { recent: 1, ..voter(1000).syncs },
+            is_ready: true,
+        }
     }
 
     fn away(median_millis: u64) -> VoterDiskStats {

@@ -32,7 +32,12 @@ pub(super) struct UnreachablePeers {
 
 impl UnreachablePeers {
     /// Records whether a node responded in this round, and returns the event to log, if any.
-    pub(super) fn record(&mut self, node: NodeId, answers: bool, now_ms: u64) -> Option<ReachabilityEvent> {
+    pub(super) fn record(
+        &mut self,
+        node: NodeId,
+        answers: bool,
+        now_ms: u64,
+    ) -> Option<ReachabilityEvent> {
         if answers {
             let silence = self.silent.remove(&node)?;
             let away_ms = now_ms.saturating_sub(silence.since_ms);
@@ -43,7 +48,9 @@ impl UnreachablePeers {
         let away_ms = now_ms.saturating_sub(silence.since_ms);
         let word = match silence.said_ms {
             None if away_ms >= UNREACHABLE_AFTER_MS => ReachabilityEvent::Gone,
-            Some(said) if now_ms >= said.saturating_add(LOG_INTERVAL_MS) => ReachabilityEvent::StillGone { away_ms },
+            Some(said) if now_ms >= said.saturating_add(LOG_INTERVAL_MS) => {
+                ReachabilityEvent::StillGone { away_ms }
+            }
             _ => return None,
         };
         silence.said_ms = Some(now_ms);
@@ -78,7 +85,10 @@ mod tests {
         }
         let still = |seconds: u64| ReachabilityEvent::StillGone { away_ms: seconds * 1000 };
         let back = ReachabilityEvent::Back { away_ms: 1_500_000 };
-        assert_eq!(said, [(25, ReachabilityEvent::Gone), (625, still(605)), (1225, still(1205)), (1520, back)]);
+        assert_eq!(
+            said,
+            [(25, ReachabilityEvent::Gone), (625, still(605)), (1225, still(1205)), (1520, back)]
+        );
     }
 
     #[test]

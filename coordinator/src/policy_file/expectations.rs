@@ -1,6 +1,8 @@
 //! The tests in a policy file, which assert the retention that applies to the fleet's clusters.
 
-use coordinator_core::{Cluster, RetentionPlan, RetentionPolicies, RetentionRule, PolicySelector, State};
+use coordinator_core::{
+    Cluster, PolicySelector, RetentionPlan, RetentionPolicies, RetentionRule, State,
+};
 use proto_types::count;
 
 use super::PolicyFileProblem;
@@ -24,7 +26,11 @@ pub(super) enum ExpectationTarget {
 
 impl PolicyExpectation {
     /// Returns the reason if the test fails.
-    pub(super) fn failure(&self, policies: &RetentionPolicies, state: &State) -> Option<PolicyFileProblem> {
+    pub(super) fn failure(
+        &self,
+        policies: &RetentionPolicies,
+        state: &State,
+    ) -> Option<PolicyFileProblem> {
         let what = match &self.of {
             ExpectationTarget::Cluster(name) => match state.cluster_named(name) {
                 Some(cluster) => self.difference(policies, cluster),

@@ -4,12 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::limits::{POLICIES_MAX, SELECTOR_BYTES_MAX};
-use coordinator_core::{RetentionRuleSet, RetentionPolicies, RetentionPolicyDefinition, RetentionRule, PolicySelector, PolicySelectorTerm, PolicyTimeZone};
+use coordinator_core::{
+    PolicySelector, PolicySelectorTerm, PolicyTimeZone, RetentionPolicies,
+    RetentionPolicyDefinition, RetentionRule, RetentionRuleSet,
+};
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Span, SpanRelativeTo};
 use proto_types::check_cluster_name;
 
-use super::expectations::{PolicyExpectation, ExpectationTarget};
+use super::expectations::{ExpectationTarget, PolicyExpectation};
 use super::yaml::{YamlNode, YamlValue};
 use super::{PolicyFile, PolicyFileProblem};
 
@@ -97,7 +100,12 @@ impl PolicyFileReader {
         Some(YamlMapFields { line: node.line, of, values })
     }
 
-    fn required<'a>(&mut self, fields: &YamlMapFields<'a>, key: &str, example: &str) -> Option<&'a YamlNode> {
+    fn required<'a>(
+        &mut self,
+        fields: &YamlMapFields<'a>,
+        key: &str,
+        example: &str,
+    ) -> Option<&'a YamlNode> {
         let what =
             || format!("{} is missing {key}; add it, for example `{key}: {example}`", fields.of);
         fields.get(key).or_else(|| self.refuse(fields.line, what()))
@@ -283,7 +291,9 @@ impl PolicyFileReader {
             None => None,
         };
         let of = match (fields.get("cluster"), fields.get("clusters"), at_least) {
-            (Some(name), None, None) if !keep.is_empty() => ExpectationTarget::Cluster(self.name(name)?),
+            (Some(name), None, None) if !keep.is_empty() => {
+                ExpectationTarget::Cluster(self.name(name)?)
+            }
             (None, Some(selector), _) if !keep.is_empty() || at_least.is_some() => {
                 ExpectationTarget::Clusters(self.selector(selector)?, at_least.unwrap_or(1))
             }

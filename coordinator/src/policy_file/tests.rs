@@ -1,4 +1,4 @@
-use coordinator_core::{Command, Labels, RetentionPlan, RegisterCluster};
+use coordinator_core::{Command, Labels, RegisterCluster, RetentionPlan};
 use proptest::prelude::*;
 use proto_types::{ClusterId, SigningPublicKey};
 

@@ -28,8 +28,8 @@ pub(super) fn parse(text: &str) -> Result<YamlNode, PolicyFileProblem> {
     let text = text.trim_start_matches('\u{feff}');
     // `!not prod` must not be read as `prod`.
     let options = serde_saphyr::options! { reject_unsupported_tags: true };
-    let parsed: Spanned<RawYamlValue> =
-        serde_saphyr::from_str_with_options(text, options).map_err(|error| {
+    let parsed: Spanned<RawYamlValue> = serde_saphyr::from_str_with_options(text, options)
+        .map_err(|error| {
             let said = error.without_snippet().to_string();
             let said = said.split(" at line ").next().unwrap_or_default();
             // Drop the parts of the message that are advice for programmers.
@@ -58,9 +58,13 @@ fn node(parsed: Spanned<RawYamlValue>, text: &str) -> YamlNode {
     };
     let value = match parsed.value {
         RawYamlValue::Nothing => YamlValue::Nothing,
-        RawYamlValue::Typed => written().map_or(YamlValue::Nothing, |text| YamlValue::Text(text.to_owned())),
+        RawYamlValue::Typed => {
+            written().map_or(YamlValue::Nothing, |text| YamlValue::Text(text.to_owned()))
+        }
         RawYamlValue::Text(text) => YamlValue::Text(text),
-        RawYamlValue::List(list) => YamlValue::List(list.into_iter().map(|one| node(one, text)).collect()),
+        RawYamlValue::List(list) => {
+            YamlValue::List(list.into_iter().map(|one| node(one, text)).collect())
+        }
         RawYamlValue::Map(map) => YamlValue::Map(
             map.into_iter().map(|(key, value)| (node(key, text), node(value, text))).collect(),
         ),

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use coordinator_core::{Actor, Command, Request, AuditSender, codec};
+use coordinator_core::{Actor, AuditSender, Command, Request, codec};
 use proto::ApiError;
 use proto_types::{Code, Level, LogTime, NodeId};
 use storage::raft_log::LogContents;

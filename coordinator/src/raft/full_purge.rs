@@ -29,7 +29,10 @@ impl RaftNode {
     /// `begun` across retries.
     ///
     /// Fails if the entries are not committed yet or on timeout. Both cases can be retried.
-    pub(crate) async fn purge_entire_log(&self, begun: &mut Option<LogPurgeTarget>) -> Result<(), ApiError> {
+    pub(crate) async fn purge_entire_log(
+        &self,
+        begun: &mut Option<LogPurgeTarget>,
+    ) -> Result<(), ApiError> {
         let LogPurgeTarget { last, file } = match *begun {
             Some(begun) => begun,
             None => {

@@ -98,7 +98,10 @@ impl RaftNode {
 
     /// Returns a permit if the command deletes bundles, which must be held until the entry is
     /// answered. Fails with `BUSY` while deletions are blocked.
-    pub(super) fn deletion_permit(&self, command: &Command) -> Result<Option<BundleDeletionPermit>, ApiError> {
+    pub(super) fn deletion_permit(
+        &self,
+        command: &Command,
+    ) -> Result<Option<BundleDeletionPermit>, ApiError> {
         if !deletes_bundles(command) {
             return Ok(None);
         }
@@ -122,7 +125,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn invariant_b2_gc_pause_and_deletion_are_exclusive() {
         let staying = GcLock::default();
-        let (one, other) = (staying.try_begin_deletion().unwrap(), staying.try_begin_deletion().unwrap());
+        let (one, other) =
+            (staying.try_begin_deletion().unwrap(), staying.try_begin_deletion().unwrap());
         let mut reading = std::pin::pin!(staying.pause());
         let waits = async |reading: &mut std::pin::Pin<&mut _>| {
             tokio::time::timeout(Duration::from_secs(1), reading).await

@@ -23,7 +23,9 @@ pub(crate) struct ConfirmedLeadership {
 
 impl RaftNode {
     /// Confirms that this node is the leader, and returns a state at or after the confirmed index.
-    pub(crate) async fn confirm_leadership(&self) -> Result<(ConfirmedLeadership, AppliedStateView), ApiError> {
+    pub(crate) async fn confirm_leadership(
+        &self,
+    ) -> Result<(ConfirmedLeadership, AppliedStateView), ApiError> {
         // Read the term before the confirmation, so that only this term can be confirmed.
         let leader = self.raft.as_leader().map_err(|_| not_leader(self.this))?;
         let id = leader.to_committed_leader_id();

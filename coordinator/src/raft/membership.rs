@@ -99,7 +99,11 @@ impl RaftNode {
     }
 
     /// Updates a node's address without changing the voters. Leader only.
-    pub(crate) async fn update_address(&self, node: NodeId, member: Member) -> Result<(), ApiError> {
+    pub(crate) async fn update_address(
+        &self,
+        node: NodeId,
+        member: Member,
+    ) -> Result<(), ApiError> {
         let member = RaftMember { name: member.name, address: member.address };
         let change = ChangeMembers::SetNodes(BTreeMap::from([(node.get(), member)]));
         self.map_membership_result(self.raft.change_membership(change, true).await)

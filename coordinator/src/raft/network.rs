@@ -23,9 +23,9 @@ use storage::raft_types::{Member, TypeConfig as C};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::stats::ElectionCounter;
 use super::history_guard::HistoryGuard;
 use super::snapshot_data::SnapshotData;
+use super::stats::ElectionCounter;
 use super::wire;
 use crate::config;
 use crate::peers::{Peer, Peers};

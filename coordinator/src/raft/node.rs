@@ -9,7 +9,8 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBuilder};
 use bytes::Bytes;
 use coordinator_core::{
-    Actor, Command, Outcome, Request, Revocations, AuditSender, State, Voters, AuditCondition, codec,
+    Actor, AuditCondition, AuditSender, Command, Outcome, Request, Revocations, State, Voters,
+    codec,
 };
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -25,19 +26,19 @@ use storage::raft_types::{
 };
 use tokio::sync::{RwLock, watch};
 
-use super::stats::ElectionCounter;
+use super::gc_lock::GcLock;
 use super::history_guard::{Admission, HistoryGuard};
 use super::network::PeerNetworkFactory;
 use super::skipped_entries::SkippedEntrySaver;
 use super::snapshot_data::SnapshotData;
 use super::state_machine::StateMachine;
-use super::gc_lock::GcLock;
+use super::stats::ElectionCounter;
 use super::wire;
 use super::write_batcher::WriteBatcher;
 use crate::config::{Config, Member, RaftConfig};
-use crate::peers::Peers;
 use crate::peer_heartbeat::PeerHeartbeat;
 use crate::peer_heartbeat::levels::LevelBlocker;
+use crate::peers::Peers;
 use crate::telemetry;
 
 /// An immutable, consistent view of the replicated state. Cheap to clone.
@@ -416,8 +417,11 @@ impl RaftNode {
         // Versions below this level cannot decode a sender. A request without one comes from the
         // coordinator itself.
         let is_audited = state.level().max(request.command.level()) >= AUDIT_LOG_LEVEL;
-        let this =
-            || AuditSender { actor: Actor::Coordinator(self.this), certificate: None, via: self.this };
+        let this = || AuditSender {
+            actor: Actor::Coordinator(self.this),
+            certificate: None,
+            via: self.this,
+        };
         request.sender = is_audited.then(|| request.sender.take().unwrap_or_else(this));
         request.time = match request.command {
             Command::ConfirmTime(_) if state.time_is_frozen() => {
@@ -773,7 +777,7 @@ pub(super) fn internal(reason: &str) -> ApiError {
 
 #[cfg(test)]
 mod tests {
-    use coordinator_core::{Command, FindingKey, RaiseFinding, FindingScope};
+    use coordinator_core::{Command, FindingKey, FindingScope, RaiseFinding};
     use proto_types::{LogTime, Severity};
 
     use super::*;

@@ -52,7 +52,11 @@ impl SkippedEntrySaver {
 
     /// Saves the bundles of the entries from `next` through `last`. Drop the returned guards only
     /// after the state that references them is published.
-    pub(super) async fn save_bundles(&self, mut next: u64, last: LogId) -> io::Result<Vec<InlineBundleGuard>> {
+    pub(super) async fn save_bundles(
+        &self,
+        mut next: u64,
+        last: LogId,
+    ) -> io::Result<Vec<InlineBundleGuard>> {
         let mut kept = Vec::new();
         loop {
             let entries = self.log.unpurged_entries(next, last.index() + 1)?;

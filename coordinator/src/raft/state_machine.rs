@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use coordinator_core::{
-    Command, Event, LogContext, Outcome, Revocations, AuditSegment, State, Voters, apply, codec,
+    AuditSegment, Command, Event, LogContext, Outcome, Revocations, State, Voters, apply, codec,
 };
 use futures::{Stream, StreamExt};
 use openraft::alias::SnapshotOf;
@@ -30,11 +30,11 @@ use super::node::AppliedStateView;
 use super::skipped_entries::SkippedEntrySaver;
 use super::snapshot_data::SnapshotData;
 use crate::audit::AuditStore;
-use crate::config::Member;
-use crate::update_feed::{FeedEntry, UpdateFeed};
 use crate::bundle_manager::InlineBundleWriter;
+use crate::config::Member;
 use crate::open_storage::AppliedStateObserver;
 use crate::telemetry;
+use crate::update_feed::{FeedEntry, UpdateFeed};
 
 /// Side effects to perform after applying a batch of entries.
 #[derive(Default)]

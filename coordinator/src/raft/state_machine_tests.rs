@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use coordinator_core::{AddedBundle, ChangedContent, CommitPoint, CommitContent, Request};
+use coordinator_core::{AddedBundle, ChangedContent, CommitContent, CommitPoint, Request};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -13,10 +13,10 @@ use openraft::storage::{RaftLogReader, RaftLogStorageExt};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use proto_types::{ClusterId, Epoch, FleetId, LogTime, Sequence};
 use storage::bundles::{
-    BundleOptions, BundleStore, BundleFault, FaultyBundleStore, FileBundleStore, BundleOperation,
+    BundleFault, BundleOperation, BundleOptions, BundleStore, FaultyBundleStore, FileBundleStore,
 };
-use storage::disk::sim::{CrashLoss, SimDisk};
 use storage::data_dir::DataDirIdentity;
+use storage::disk::sim::{CrashLoss, SimDisk};
 use storage::ledger::MemoryLedger;
 use storage::log::LogOptions;
 use storage::raft_types::{Command as EntryBytes, Entry, Member, Vote, log_id};
@@ -174,7 +174,9 @@ fn conflicting_snapshot() -> (Vote, SnapshotMeta, SnapshotData) {
 }
 
 /// Returns a node that has a bundle only in its log, in entry 1 of 2.
-async fn with_log(disk: &SimDisk) -> (openraft::Raft<C, StateMachine>, SkippedEntrySaver, BundleId) {
+async fn with_log(
+    disk: &SimDisk,
+) -> (openraft::Raft<C, StateMachine>, SkippedEntrySaver, BundleId) {
     let ours = machine(disk);
     let (id, bytes) = bundle();
     let entry = |index, payload| Entry { log_id: log_id(1, 1, index), payload };
@@ -187,7 +189,8 @@ async fn with_log(disk: &SimDisk) -> (openraft::Raft<C, StateMachine>, SkippedEn
     let mut log = passed_over.log.clone();
     log.blocking_append(entries).await.unwrap();
     let settings = Arc::new(openraft::Config { enable_elect: false, ..Default::default() });
-    let raft = openraft::Raft::new(1, settings, UnreachableNetwork, log.clone(), ours).await.unwrap();
+    let raft =
+        openraft::Raft::new(1, settings, UnreachableNetwork, log.clone(), ours).await.unwrap();
     (raft, passed_over, id)
 }
 
@@ -209,7 +212,8 @@ async fn invariant_r3_failure_saving_skipped_bundles_stops_node() {
     let (raft, mut passed_over, _) = with_log(&SimDisk::new()).await;
     let files = FileBundleStore::open(&home(&SimDisk::new()), NO_RESERVE).unwrap();
     let store = Arc::new(FaultyBundleStore::new(Arc::new(files)));
-    passed_over.carried = InlineBundleWriter::new(Env::system(), store.clone(), Arc::new(MemoryLedger::new()));
+    passed_over.carried =
+        InlineBundleWriter::new(Env::system(), store.clone(), Arc::new(MemoryLedger::new()));
     store.inject(BundleFault::Error(BundleOperation::Finish));
     let (vote, meta, data) = conflicting_snapshot();
     assert!(passed_over.install(&raft, 0, vote, meta, data).await.is_err());
@@ -223,7 +227,8 @@ fn invariant_r3_failed_sync_leaves_bundles_unsynced() {
         let disk = SimDisk::new();
         let files = FileBundleStore::open(&home(&disk), NO_RESERVE).unwrap();
         let store = Arc::new(FaultyBundleStore::new(Arc::new(files)));
-        let carried = InlineBundleWriter::new(Env::system(), store.clone(), Arc::new(MemoryLedger::new()));
+        let carried =
+            InlineBundleWriter::new(Env::system(), store.clone(), Arc::new(MemoryLedger::new()));
         let (id, bytes) = bundle();
         let arriving = carried.put(&[(id, bytes.clone())]).unwrap();
         // A bundle written both by `apply` and for a snapshot stays protected until both guards are

@@ -7,8 +7,8 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use proto::env::Env;
 use proto_types::{FleetId, Level, NodeId};
 use storage::bundles::{BundleOptions, FileBundleStore};
-use storage::disk::RealDisk;
 use storage::data_dir::{DataDir, DataDirIdentity};
+use storage::disk::RealDisk;
 use storage::ledger::MemoryLedger;
 use storage::log::LogOptions;
 use storage::raft_log::RaftLogStore;
@@ -27,7 +27,8 @@ impl StoreBuilder<C, RaftLogStore, StateMachine, TempDir> for SuiteStoreBuilder 
         &self,
     ) -> Result<(TempDir, RaftLogStore, StateMachine), openraft::StorageError<C>> {
         let directory = TempDir::new().expect("a temporary directory");
-        let identity = DataDirIdentity { fleet: FleetId::from_bytes([1; 16]), node: NodeId::new(1) };
+        let identity =
+            DataDirIdentity { fleet: FleetId::from_bytes([1; 16]), node: NodeId::new(1) };
         let home =
             DataDir::open_or_create(Arc::new(RealDisk), &directory.path().join("data"), identity)
                 .expect("a new data directory");

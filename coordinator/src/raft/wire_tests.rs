@@ -76,10 +76,23 @@ fn wire_v1_vote_and_transfer_bytes_are_frozen() {
         last_log_id: Some(id(3, 2, 900)),
         leadership_transfer: true,
     };
-    assert_wire_bytes(&ask, vote_request, read_vote_request, "010a050108041001120801080310021884071801");
-    let reply =
-        VoteResponse { vote: uncommitted_vote(4, 1), vote_granted: true, last_log_id: Some(id(3, 2, 900)) };
-    assert_wire_bytes(&reply, vote_reply, read_vote_reply, "010a05010804100110011a080108031002188407");
+    assert_wire_bytes(
+        &ask,
+        vote_request,
+        read_vote_request,
+        "010a050108041001120801080310021884071801",
+    );
+    let reply = VoteResponse {
+        vote: uncommitted_vote(4, 1),
+        vote_granted: true,
+        last_log_id: Some(id(3, 2, 900)),
+    };
+    assert_wire_bytes(
+        &reply,
+        vote_reply,
+        read_vote_reply,
+        "010a05010804100110011a080108031002188407",
+    );
     let move_to = TransferLeaderRequest::new(vote_of(3, 2), 1, Some(id(3, 2, 900)));
     assert_wire_bytes(
         &move_to,

@@ -17,9 +17,9 @@ use proto_types::NodeId;
 use storage::raft_types::{Command, TypeConfig as C};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::gc_lock::BundleDeletionPermit;
 use super::node::{internal, not_leader, stopped};
 use super::state_machine::StateMachine;
-use super::gc_lock::BundleDeletionPermit;
 
 /// Maximum number of batches in flight, so that one is written locally while another is being
 /// replicated.
@@ -65,7 +65,11 @@ impl WriteBatcher {
 
     /// Waits until the command is committed and applied. Fails if this node is not the leader.
     /// `taking` is the permit for an entry that deletes bundles.
-    pub(super) async fn write(&self, command: Command, taking: Option<BundleDeletionPermit>) -> BatchedWriteResult {
+    pub(super) async fn write(
+        &self,
+        command: Command,
+        taking: Option<BundleDeletionPermit>,
+    ) -> BatchedWriteResult {
         let (answer, answered) = oneshot::channel();
         let ended = |_| stopped("it no longer accepts writes");
         let caller = WriteCaller { answer, _taking: taking };
@@ -87,7 +91,11 @@ impl InFlightBatches {
 
     /// Collects writes until the batch may be submitted: immediately if none is in flight, and
     /// otherwise once it is large enough or has waited long enough.
-    async fn gather(&self, waiting: &mut mpsc::Receiver<QueuedWrite>, batch: &mut Vec<QueuedWrite>) {
+    async fn gather(
+        &self,
+        waiting: &mut mpsc::Receiver<QueuedWrite>,
+        batch: &mut Vec<QueuedWrite>,
+    ) {
         let mut counts = self.0.subscribe();
         let company = tokio::time::sleep(LINGER_MAX);
         tokio::pin!(company);
@@ -145,14 +153,20 @@ impl WriteSubmitter {
         }
     }
 
-    async fn submit(&self, commands: Vec<Command>, callers: Vec<WriteCaller>, batch: InFlightBatchGuard) {
+    async fn submit(
+        &self,
+        commands: Vec<Command>,
+        callers: Vec<WriteCaller>,
+        batch: InFlightBatchGuard,
+    ) {
         let this = self.this;
         match self.raft.client_write_many(commands).await {
             Ok(written) => self.env.spawn.task(
                 "answer-writes",
                 Box::pin(async move {
-                    let mut answers =
-                        written.map(|one| map_write_result(this, one)).zip(futures::stream::iter(callers));
+                    let mut answers = written
+                        .map(|one| map_write_result(this, one))
+                        .zip(futures::stream::iter(callers));
                     while let Some((answer, caller)) = answers.next().await {
                         // The caller may have been canceled.
                         let _ = caller.answer.send(answer);

@@ -107,7 +107,12 @@ pub(super) struct SnapshotRetention {
 
 /// Returns the snapshots that may be deleted. This never includes `good`, the last verified
 /// snapshot, or a file with a foreign name.
-pub(super) fn surplus(names: &[String], keep: SnapshotRetention, now: LogTime, good: &str) -> Vec<String> {
+pub(super) fn surplus(
+    names: &[String],
+    keep: SnapshotRetention,
+    now: LogTime,
+    good: &str,
+) -> Vec<String> {
     let ours = names.iter().filter_map(|name| Some((read_name(name)?, name)));
     let mut ours: Vec<((LogTime, u64), &String)> = ours.collect();
     ours.sort_by(|a, b| b.cmp(a));

@@ -14,9 +14,12 @@ use storage::disk::reopen_from_disk;
 use tokio::sync::mpsc;
 
 use super::plan;
-use crate::config::SnapshotsConfig;
 use crate::bundle_manager::error_chain;
-use crate::snapshot_file::{Sha256Reader, META, SnapshotFileMeta, VerifyingSnapshotWriter, SnapshotFileError, WrittenSnapshot};
+use crate::config::SnapshotsConfig;
+use crate::snapshot_file::{
+    META, Sha256Reader, SnapshotFileError, SnapshotFileMeta, VerifyingSnapshotWriter,
+    WrittenSnapshot,
+};
 
 const PARTIAL: &str = ".partial";
 /// Maximum size of `meta.json`.
@@ -180,16 +183,22 @@ fn read_meta(parts: &mut mpsc::Receiver<Part>) -> Result<(SnapshotFileMeta, Vec<
     while (text.len() as u64) < bytes {
         match parts.blocking_recv() {
             Some(Part::Data(data)) => text.extend_from_slice(&data),
-            Some(_) => return Err(malformed_error("has another entry before the end of its meta.json")),
+            Some(_) => {
+                return Err(malformed_error("has another entry before the end of its meta.json"));
+            }
             None => return Err(truncated_error()),
         }
     }
-    let meta = serde_json::from_slice(&text).map_err(|error| malformed_error(&error.to_string()))?;
+    let meta =
+        serde_json::from_slice(&text).map_err(|error| malformed_error(&error.to_string()))?;
     Ok((meta, text))
 }
 
 /// Writes all parts and validates them as `snapshot inspect` does. Nothing is synced.
-fn write<W: Write>(out: W, mut begun: SnapshotPartStream) -> Result<(W, WrittenSnapshot), ApiError> {
+fn write<W: Write>(
+    out: W,
+    mut begun: SnapshotPartStream,
+) -> Result<(W, WrittenSnapshot), ApiError> {
     let mut writer = VerifyingSnapshotWriter::new(out).map_err(file_error)?;
     writer.entry(META, begun.meta_bytes.len() as u64).map_err(file_error)?;
     writer.data(&begun.meta_bytes).map_err(file_error)?;

@@ -16,7 +16,7 @@ use proto::v1;
 use proto_types::{FleetId, LogIndex, Sha256};
 
 use super::*;
-use crate::snapshot_file::{STATE, ChecksumList};
+use crate::snapshot_file::{ChecksumList, STATE};
 
 const FLEET: FleetId = FleetId::from_bytes([0xf1; 16]);
 const NAME: &str = "fleet-41-7-20261121T023000Z.snapshot";
@@ -142,7 +142,10 @@ fn a_snapshot_is_saved_to_directory_and_bucket() {
     let directory = tempfile::tempdir().unwrap();
     let runtime = runtime();
     let bucket = Bucket::from_store(Arc::new(InMemory::new()), "s", runtime.handle().clone());
-    for target in [ScheduledSnapshotTarget::Directory(directory.path().to_owned()), ScheduledSnapshotTarget::Bucket(bucket)] {
+    for target in [
+        ScheduledSnapshotTarget::Directory(directory.path().to_owned()),
+        ScheduledSnapshotTarget::Bucket(bucket),
+    ] {
         let saved = target.save(due(), 0, parts(true)).unwrap();
         assert_eq!((&*saved.name, saved.index, saved.term), (NAME, 41, 7));
         assert_eq!(target.names().unwrap(), [NAME]);
@@ -161,7 +164,11 @@ fn a_snapshot_is_saved_to_directory_and_bucket() {
 #[test]
 fn a_corrupted_bucket_snapshot_is_detected_and_removed() {
     let runtime = runtime();
-    let bucket = Bucket::from_store(Arc::new(CorruptingObjectStore::default()), "s", runtime.handle().clone());
+    let bucket = Bucket::from_store(
+        Arc::new(CorruptingObjectStore::default()),
+        "s",
+        runtime.handle().clone(),
+    );
     let target = ScheduledSnapshotTarget::Bucket(bucket);
     let error = target.save(due(), 0, parts(true)).unwrap_err();
     assert_eq!(error.code(), Code::Damaged, "{error}");

@@ -11,8 +11,8 @@ use proto::{ApiError, v1};
 use proto_types::{ClusterId, Code, LogIndex, LogTime, Sequence};
 use tonic::{Request, Response, Status};
 
-use super::selection::{self, ClusterFilter};
 use super::pagination::{Page, PageSortKey, Paginator};
+use super::selection::{self, ClusterFilter};
 use super::{ServiceContext, convert};
 
 /// Maximum duration of a hold set by an agent. An agent holds the backup of data that it overwrites
@@ -111,7 +111,12 @@ impl ServiceContext {
     }
 }
 
-fn waiting_act_message(state: &State, act: LogIndex, row: &DelayedRow, now: LogTime) -> v1::WaitingAct {
+fn waiting_act_message(
+    state: &State,
+    act: LogIndex,
+    row: &DelayedRow,
+    now: LogTime,
+) -> v1::WaitingAct {
     let (what, cluster, delay_ms) = match &row.what {
         DelayedAct::DeleteCluster { cluster } => ("delete-cluster", Some(cluster), 0),
         DelayedAct::ShortenDelay { delay_ms } => ("shorten-delay", None, *delay_ms),
@@ -140,8 +145,9 @@ fn holds_page(
     let wanted = Paginator::or_all(request)?;
     let choice = ClusterFilter::of(state, &request.cluster, &request.selector)?;
     let rows = choice.clusters(state).flat_map(|cluster| {
-        let place =
-            |sequence: Sequence| PageSortKey::default().id(cluster.id.as_bytes()).number(sequence.get());
+        let place = |sequence: Sequence| {
+            PageSortKey::default().id(cluster.id.as_bytes()).number(sequence.get())
+        };
         let timed = state.holds_of(&cluster.id).filter(|(_, hold)| hold.until > now);
         let timed = timed
             .map(move |(sequence, hold)| (place(sequence), convert::hold(cluster, sequence, hold)));
@@ -228,7 +234,8 @@ impl Acts for ActsService {
             let stale = request.get_ref().stale;
             let view = self.0.view(stale).await?;
             let state = &view.state;
-            let erasures = state.erasures().map(|(act, row)| erased_keys_message(state, act, row)).collect();
+            let erasures =
+                state.erasures().map(|(act, row)| erased_keys_message(state, act, row)).collect();
             Ok(v1::ListErasuresResponse { read: Some(self.0.read_info(&view, stale)), erasures })
         };
         self.0.handle_rpc("ListErasures", work).await
@@ -279,7 +286,10 @@ impl Acts for ActsService {
             let (delay, now) = (state.act_delay(), self.0.raft.log_time_now().await);
             Ok(v1::ListWaitingActsResponse {
                 read: Some(self.0.read_info(&view, stale)),
-                acts: state.acts().map(|(act, row)| waiting_act_message(state, act, row, now)).collect(),
+                acts: state
+                    .acts()
+                    .map(|(act, row)| waiting_act_message(state, act, row, now))
+                    .collect(),
                 delay_ms: delay.delay_ms,
                 floor: delay.has_floor,
                 frozen: state.time_is_frozen(),

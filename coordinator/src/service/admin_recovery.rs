@@ -4,11 +4,11 @@
 //! verified against the replicated state. A finding notifies all admins.
 
 use coordinator_core::finding_kinds::ADMIN_RECOVERED;
-use coordinator_core::{Actor, Outcome, FindingScope, AuditSubject, FindingHandle};
+use coordinator_core::{Actor, AuditSubject, FindingHandle, FindingScope, Outcome};
 use proto::{ApiError, v1};
 use proto_types::{AdminAdmission, Code, SigningPublicKey};
 
-use super::{ServiceContext, convert, core_request, unexpected, missing_after_write_error};
+use super::{ServiceContext, convert, core_request, missing_after_write_error, unexpected};
 use crate::audit::AuditContext;
 use crate::auth::Caller;
 

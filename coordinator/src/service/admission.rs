@@ -184,7 +184,11 @@ mod tests {
         UploadAdmission::new(limits)
     }
 
-    fn admit(admission: &UploadAdmission, cluster: ClusterId, bytes: u64) -> Result<UploadPermit, String> {
+    fn admit(
+        admission: &UploadAdmission,
+        cluster: ClusterId,
+        bytes: u64,
+    ) -> Result<UploadPermit, String> {
         let bundle = BundleId::of(b"new");
         admission.admit(&State::new(), cluster, bundle, bytes).map_err(|error| {
             assert!(matches!(error.code(), Code::ResourceExhausted | Code::LimitReached));

@@ -7,7 +7,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use coordinator_core::finding_kinds::{AGENT_COPIED, CLUSTER_UNKNOWN};
-use coordinator_core::{AgentVersion, Command, PROTECTION_LEVEL, RecordAgent, FindingScope, State, FindingHandle};
+use coordinator_core::{
+    AgentVersion, Command, FindingHandle, FindingScope, PROTECTION_LEVEL, RecordAgent, State,
+};
 use futures::future::join_all;
 use proto::ApiError;
 use proto::v1::{

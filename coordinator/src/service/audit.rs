@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use coordinator_core::{Actor, AuditEntry, AuditHead, State, AuditSubject};
+use coordinator_core::{Actor, AuditEntry, AuditHead, AuditSubject, State};
 use futures::future::join_all;
 use proto::identity::Role;
 use proto::v1::audit_server::Audit;
@@ -16,7 +16,9 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
 use super::{ReceiverStreamOf, ServiceContext, convert, members};
-use crate::audit::{HashedAuditEntry, ENTRIES_PER_SEGMENT, AuditSegmentError, with_chain_hashes, last_entry_number};
+use crate::audit::{
+    AuditSegmentError, ENTRIES_PER_SEGMENT, HashedAuditEntry, last_entry_number, with_chain_hashes,
+};
 
 /// Maximum number of entries per page.
 const PAGE_MAX: usize = 1000;

@@ -1,8 +1,8 @@
 //! Handlers for retrieving and rotating the fleet's certificate authority (CA).
 
 use coordinator_core::{Command, KeysCommand, Outcome, PrincipalId, SucceedAuthority};
-use proto::identity::Role;
 use proto::ca_rotation::{CaHistory, FormerRoot, resolve_trusted_roots};
+use proto::identity::Role;
 use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 
@@ -107,7 +107,10 @@ impl ServiceContext {
             let before = recorded.root_certificate.clone();
             let link = message.link.to_vec();
             let former = vec![FormerRoot { certificate: before.clone(), link, ended: false }];
-            resolve_trusted_roots(&[before], &CaHistory { number, root: root_certificate.clone(), former })?;
+            resolve_trusted_roots(
+                &[before],
+                &CaHistory { number, root: root_certificate.clone(), former },
+            )?;
         }
         let pair = ca_rotation::encode_authority(&next);
         authority.store_next(&self.env, next).await?;

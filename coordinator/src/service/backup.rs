@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use coordinator_core::{
-    AcquireEpoch, AddedBundle, ChangedContent, ClearFinding, Command, CommitPoint, CommitContent,
-    EndUpload, FindingKey, AgentInstanceId, OpenUpload, Outcome, PROTECTION_LEVEL, RaiseFinding,
-    RenewLease, FindingScope, UploadEnd, limits,
+    AcquireEpoch, AddedBundle, AgentInstanceId, ChangedContent, ClearFinding, Command,
+    CommitContent, CommitPoint, EndUpload, FindingKey, FindingScope, OpenUpload, Outcome,
+    PROTECTION_LEVEL, RaiseFinding, RenewLease, UploadEnd, limits,
 };
 use futures::future::try_join_all;
 use proto::v1::backup_server::Backup;
@@ -153,8 +153,10 @@ impl BackupService {
         self.0.record_agent(cluster, message.agent).await;
         let view = self.0.raft.local();
         let state = &view.state;
-        let row = state.cluster(&cluster).ok_or_else(|| super::missing_after_write_error("cluster"))?;
-        let recovery = state.fleet().ok_or_else(|| super::missing_after_write_error("fleet"))?.recovery;
+        let row =
+            state.cluster(&cluster).ok_or_else(|| super::missing_after_write_error("cluster"))?;
+        let recovery =
+            state.fleet().ok_or_else(|| super::missing_after_write_error("fleet"))?.recovery;
         Ok(v1::OpenAgentSessionResponse {
             fleet_id: convert::bytes_of(self.0.config.fleet.id.as_bytes()),
             cluster: Some(convert::cluster(state, row)),
@@ -257,7 +259,9 @@ impl BackupService {
         let pieces = futures::stream::unfold(stream, |mut stream| async move {
             let piece = match stream.message().await {
                 Ok(Some(message)) => match message.part {
-                    Some(v1::upload_bundle_request::Part::Data(data)) => convert::check_chunk_size(data),
+                    Some(v1::upload_bundle_request::Part::Data(data)) => {
+                        convert::check_chunk_size(data)
+                    }
                     Some(v1::upload_bundle_request::Part::Begin(_)) | None => {
                         Err(convert::invalid(
                             "an upload must have one `begin` message, followed only by `data` messages",
@@ -287,7 +291,10 @@ impl BackupService {
     }
 
     /// Validates the bundles that are inlined in the commit and builds their metadata.
-    async fn inline_bundles(&self, changed: &v1::ChangedPoint) -> Result<Vec<AddedBundle>, ApiError> {
+    async fn inline_bundles(
+        &self,
+        changed: &v1::ChangedPoint,
+    ) -> Result<Vec<AddedBundle>, ApiError> {
         let bytes: u64 = changed.carried.iter().map(|file| file.len() as u64).sum();
         if bytes > CARRIED_BYTES_MAX {
             return Err(ApiError::new(
@@ -364,7 +371,9 @@ impl BackupService {
                     Ok(row) => row,
                     // A retry of a successful commit finds its lease ended. `apply` recognizes the
                     // retry.
-                    Err(error) if error.code() == Code::LeaseGone => return self.retried_commit_content(changed),
+                    Err(error) if error.code() == Code::LeaseGone => {
+                        return self.retried_commit_content(changed);
+                    }
                     Err(error) => return Err(error),
                 };
                 if changed.added.len() > coordinator_core::limits::ADDED_MAX {
@@ -386,7 +395,9 @@ impl BackupService {
                     Ok(added) => added,
                     // The lease ended in the meantime, perhaps because of a newer agent. `apply`
                     // reports the reason.
-                    Err(_) if self.lease_has_ended(cluster, lease).await => return self.retried_commit_content(changed),
+                    Err(_) if self.lease_has_ended(cluster, lease).await => {
+                        return self.retried_commit_content(changed);
+                    }
                     Err(error) => return Err(error),
                 };
                 let lengths = added.iter().map(|bundle| (bundle.id, bundle.bytes));
@@ -407,7 +418,10 @@ impl BackupService {
         Self::changed(changed, Vec::new())
     }
 
-    fn changed(changed: v1::ChangedPoint, added: Vec<AddedBundle>) -> Result<CommitContent, ApiError> {
+    fn changed(
+        changed: v1::ChangedPoint,
+        added: Vec<AddedBundle>,
+    ) -> Result<CommitContent, ApiError> {
         // A missing ID becomes zero, so that `apply` rejects it and names the missing bundle.
         let optional = |bytes: &[u8], field: &str| {
             if bytes.is_empty() { Ok(BundleId::ZERO) } else { convert::bundle_id(bytes, field) }
@@ -459,7 +473,8 @@ impl BackupService {
         };
         let view = self.0.raft.local();
         let state = &view.state;
-        let row = state.cluster(&cluster).ok_or_else(|| super::missing_after_write_error("cluster"))?;
+        let row =
+            state.cluster(&cluster).ok_or_else(|| super::missing_after_write_error("cluster"))?;
         // A retried commit can arrive after newer backups have replaced this one.
         let point = state.point(&cluster, sequence).ok_or_else(|| {
             let message = format!("backup {sequence} was committed, but has since been pruned");
@@ -538,7 +553,8 @@ impl BackupService {
                 ),
             ));
         }
-        let standing = view.state.findings_of(FindingScope::Cluster(cluster)).filter(|_| message.ask);
+        let standing =
+            view.state.findings_of(FindingScope::Cluster(cluster)).filter(|_| message.ask);
         let standing = standing.map(|(key, finding)| v1::Finding {
             since_ms: finding.since.as_millis(),
             kind: key.kind.clone(),

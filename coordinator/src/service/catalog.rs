@@ -107,7 +107,8 @@ impl CatalogService {
             if convert::is_revoked(state, cluster) {
                 revoked_clusters.push(cluster.name.clone());
             }
-            let wanted = state.points(&cluster.id).filter(|row| matches_filter(state, row, &message));
+            let wanted =
+                state.points(&cluster.id).filter(|row| matches_filter(state, row, &message));
             rows.extend(wanted.map(|row| (row, cluster)));
         }
         let total_size = Some(rows.len() as u64);
@@ -120,10 +121,14 @@ impl CatalogService {
         let size = page_size(message.page_size);
         let more = rows.len() > size;
         if more {
-            rows.select_nth_unstable_by(size, |one, other| order(one.0.commit_position(), other.0.commit_position()));
+            rows.select_nth_unstable_by(size, |one, other| {
+                order(one.0.commit_position(), other.0.commit_position())
+            });
             rows.truncate(size);
         }
-        rows.sort_unstable_by(|one, other| order(one.0.commit_position(), other.0.commit_position()));
+        rows.sort_unstable_by(|one, other| {
+            order(one.0.commit_position(), other.0.commit_position())
+        });
         let next_page_token = match rows.last() {
             Some((last, _)) if more => format!("{}.{}", last.generation, last.index),
             Some(_) | None => String::new(),
@@ -133,7 +138,12 @@ impl CatalogService {
             points: rows
                 .into_iter()
                 .map(|(row, cluster)| {
-                    convert::with_bucket_seen_time(state, row, &look, convert::point(state, row, cluster))
+                    convert::with_bucket_seen_time(
+                        state,
+                        row,
+                        &look,
+                        convert::point(state, row, cluster),
+                    )
                 })
                 .collect(),
             next_page_token,

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use coordinator_core::{
-    Cluster, Finding, FindingKey, Hold, PrincipalId, PrincipalRow, PointRow, Proof, ProofState,
-    ReadPurpose, FindingScope, State,
+    Cluster, Finding, FindingKey, FindingScope, Hold, PointRow, PrincipalId, PrincipalRow, Proof,
+    ProofState, ReadPurpose, State,
 };
 use proto::{ApiError, v1};
 use proto_types::{
@@ -133,7 +133,8 @@ pub(crate) fn with_bucket_seen_time(
     mut message: v1::Point,
 ) -> v1::Point {
     if message.bucket_bundles > 0 {
-        message.bucket_seen_ms = look.confirmed_at(in_bucket(state, row)).map_or(0, LogTime::as_millis);
+        message.bucket_seen_ms =
+            look.confirmed_at(in_bucket(state, row)).map_or(0, LogTime::as_millis);
     }
     message
 }

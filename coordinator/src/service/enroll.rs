@@ -5,8 +5,8 @@
 //! get the same error.
 
 use coordinator_core::{
-    Actor, Command, EnrollGrant, EnrollmentStatus, OperatorRole, Outcome, PrincipalId, RedeemEnrolToken,
-    Refusal, AuditSender, State,
+    Actor, AuditSender, Command, EnrollGrant, EnrollmentStatus, OperatorRole, Outcome, PrincipalId,
+    RedeemEnrolToken, Refusal, State,
 };
 use proto::authority::{CertificateTerms, requested_key};
 use proto::identity::{Identity, Principal, Role};
@@ -35,7 +35,9 @@ fn is_token_usable(state: &State, hash: &[u8; 32], key: &[u8; 32], now: LogTime)
             open = token.left > 0 && token.expires > now;
         }
     }
-    open || state.enrollment_status(hash, key, now).is_some_and(|found| found != EnrollmentStatus::Refused)
+    open || state
+        .enrollment_status(hash, key, now)
+        .is_some_and(|found| found != EnrollmentStatus::Refused)
 }
 
 /// Returns the audit log identity of a token's holder. All unknown tokens share one identity, so
@@ -179,7 +181,9 @@ impl JoinService {
             Outcome::Enrolled { cluster, generation } => {
                 let party = match (cluster, grant) {
                     (Some(cluster), _) => PrincipalId::Agent(cluster),
-                    (None, EnrollGrant::Operator { name, .. }) => PrincipalId::Operator(name.clone()),
+                    (None, EnrollGrant::Operator { name, .. }) => {
+                        PrincipalId::Operator(name.clone())
+                    }
                     (None, _) => return Err(super::missing_after_write_error("token")),
                 };
                 Ok(EnrollmentStatus::Done { party, generation })
@@ -212,7 +216,8 @@ impl JoinService {
         let view = shared.raft.local();
         // Use the current recovery key. The config has only the key from when the fleet was
         // initialized.
-        let recovery = view.state.fleet().ok_or_else(|| super::missing_after_write_error("fleet"))?.recovery;
+        let recovery =
+            view.state.fleet().ok_or_else(|| super::missing_after_write_error("fleet"))?.recovery;
         let all = members::all_coordinators(&view).into_iter().map(|(id, member)| v1::JoinMember {
             node_id: id.get(),
             name: member.name,
@@ -240,14 +245,26 @@ pub(super) const fn role_of(role: OperatorRole) -> Role {
     }
 }
 
-fn enrolled_principal(state: &State, party: &PrincipalId, generation: u32) -> Result<EnrolledPrincipal, ApiError> {
+fn enrolled_principal(
+    state: &State,
+    party: &PrincipalId,
+    generation: u32,
+) -> Result<EnrolledPrincipal, ApiError> {
     match party {
         PrincipalId::Agent(cluster) => {
-            let row = state.cluster(cluster).ok_or_else(|| super::missing_after_write_error("cluster"))?;
-            Ok(EnrolledPrincipal { party: Principal::Agent(*cluster), name: row.name.clone(), generation })
+            let row = state
+                .cluster(cluster)
+                .ok_or_else(|| super::missing_after_write_error("cluster"))?;
+            Ok(EnrolledPrincipal {
+                party: Principal::Agent(*cluster),
+                name: row.name.clone(),
+                generation,
+            })
         }
         PrincipalId::Operator(name) => {
-            let row = state.principal(party).ok_or_else(|| super::missing_after_write_error("operator"))?;
+            let row = state
+                .principal(party)
+                .ok_or_else(|| super::missing_after_write_error("operator"))?;
             let role = role_of(row.role.ok_or_else(|| super::missing_after_write_error("role"))?);
             let party = Principal::Operator { name: name.clone(), role };
             Ok(EnrolledPrincipal { party, name: name.clone(), generation })

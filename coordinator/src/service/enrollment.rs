@@ -12,7 +12,7 @@ use proto::{ApiError, v1};
 use proto_types::{ClusterId, Code};
 use tonic::{Request, Response, Status};
 
-use super::{ServiceContext, selection, convert};
+use super::{ServiceContext, convert, selection};
 use crate::auth::Caller;
 use crate::authority::Authority;
 
@@ -81,7 +81,8 @@ impl ServiceContext {
             Outcome::EnrolTokenCreated { cluster, expires } => (cluster, expires),
             outcome => return Err(super::unexpected(&outcome)),
         };
-        let root = state.authority().ok_or_else(|| super::missing_after_write_error("authority"))?;
+        let root =
+            state.authority().ok_or_else(|| super::missing_after_write_error("authority"))?;
         Ok(v1::CreateEnrolTokenResponse {
             expires_ms: expires.as_millis(),
             cluster_id: cluster.map(|id| convert::bytes_of(id.as_bytes())).unwrap_or_default(),

@@ -6,8 +6,8 @@ use prost::Message;
 use proto::{ApiError, v1};
 use proto_types::LogTime;
 
-use super::selection::ClusterFilter;
 use super::pagination::{PageSortKey, Paginator};
+use super::selection::ClusterFilter;
 use super::{ServiceContext, convert, members};
 
 enum EnrollmentRow {
@@ -92,8 +92,11 @@ impl ServiceContext {
             rows.extend(open_tokens(state, now).into_iter().map(EnrollmentRow::Token));
             rows.extend(waiting_agents(state).into_iter().map(EnrollmentRow::Waiting));
         }
-        let page =
-            wanted.paginate_by(rows.into_iter().map(|row| (row.place(), row)), |row| row, EnrollmentRow::bytes);
+        let page = wanted.paginate_by(
+            rows.into_iter().map(|row| (row.place(), row)),
+            |row| row,
+            EnrollmentRow::bytes,
+        );
         let mut answer = v1::ListEnrolmentsResponse {
             read: Some(self.read_info(&view, request.stale)),
             next_page_token: page.next_token,

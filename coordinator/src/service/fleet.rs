@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use coordinator_core::{
-    ClearFinding, Command, ConfirmTime, FindingKey, Outcome, RegisterCluster,
-    Request as CoreRequest, AuditSubject,
+    AuditSubject, ClearFinding, Command, ConfirmTime, FindingKey, Outcome, RegisterCluster,
+    Request as CoreRequest,
 };
 use proto::identity::Role;
 use proto::v1::fleet_server::Fleet;
@@ -14,7 +14,7 @@ use proto_types::{ClusterId, LogTime, NodeId, SigningPublicKey};
 use tonic::{Request, Response, Status};
 
 use super::{ReceiverStreamOf, ServiceContext};
-use super::{bundle_location, selection, convert, lists, members};
+use super::{bundle_location, convert, lists, members, selection};
 
 /// Maximum age of the bucket listing used for a status response. Some clients poll the status every
 /// second.
@@ -89,7 +89,10 @@ impl FleetService {
             return Err(super::unexpected(&outcome));
         };
         let view = self.0.raft.local();
-        let row = view.state.cluster(&cluster).ok_or_else(|| super::missing_after_write_error("cluster"))?;
+        let row = view
+            .state
+            .cluster(&cluster)
+            .ok_or_else(|| super::missing_after_write_error("cluster"))?;
         Ok(v1::RegisterClusterResponse { cluster: Some(convert::cluster(&view.state, row)) })
     }
 }
@@ -229,7 +232,10 @@ impl Fleet for FleetService {
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
         let work = async {
             self.0.caller(&request)?.operator("transfer leadership", Role::Admin)?;
-            let node = self.0.resolve_node(request.get_ref().node_id, &request.get_ref().node_name).await?;
+            let node = self
+                .0
+                .resolve_node(request.get_ref().node_id, &request.get_ref().node_name)
+                .await?;
             self.0.record_act("transfer-leader", AuditSubject::node(node)).await?;
             self.0.raft.transfer(node).await?;
             Ok(v1::TransferLeaderResponse {})

@@ -4,7 +4,8 @@
 //! requests are handled concurrently.
 
 use coordinator_core::{
-    Actor, Command, CreateJoinToken, JoinToken, Outcome, RedeemJoinToken, Refusal, AuditSender, State,
+    Actor, AuditSender, Command, CreateJoinToken, JoinToken, Outcome, RedeemJoinToken, Refusal,
+    State,
 };
 use proto::authority::{CertificateTerms, certificate_digest, requested_key};
 use proto::identity::{Identity, Principal};
@@ -44,7 +45,9 @@ fn find_join_token(state: &State, hash: &[u8; 32], now: LogTime) -> Result<JoinT
         }
     }
     // `apply` checks the expiry again, using log time.
-    found.filter(|token| token.expires > now).ok_or_else(|| refusal_error(&Refusal::JoinTokenRefused))
+    found
+        .filter(|token| token.expires > now)
+        .ok_or_else(|| refusal_error(&Refusal::JoinTokenRefused))
 }
 
 impl JoinService {
@@ -140,7 +143,10 @@ impl JoinService {
         let identity = Identity { fleet: config.fleet.id, party: Principal::Coordinator(node) };
         let env = &self.shared.env;
         let intermediate = authority.intermediate();
-        let term = CertificateTerms { generation: 0, life_ms: config.certificates.life_ms(&identity.party) };
+        let term = CertificateTerms {
+            generation: 0,
+            life_ms: config.certificates.life_ms(&identity.party),
+        };
         let certified =
             intermediate.certify_request(&identity, request, &term, begins, &*env.random)?;
         let others = members::all_coordinators(&self.shared.raft.local());

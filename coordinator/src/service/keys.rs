@@ -3,9 +3,9 @@
 //! It never receives a secret key in plaintext, only public keys, signatures and wrapped keys.
 
 use coordinator_core::{
-    AcquireEpoch, ApproveLineage, AttestShare, BeginLineage, Cluster, Command, FormerRecoveryKeyRow, AgentInstanceId,
-    KeyOrders, KeysCommand, OpenUpload, OrderKeys, Outcome, RecordKeys, RecoveryPublicKey,
-    ReplaceWraps, RotateRecovery, State,
+    AcquireEpoch, AgentInstanceId, ApproveLineage, AttestShare, BeginLineage, Cluster, Command,
+    FormerRecoveryKeyRow, KeyOrders, KeysCommand, OpenUpload, OrderKeys, Outcome, RecordKeys,
+    RecoveryPublicKey, ReplaceWraps, RotateRecovery, State,
 };
 use prost::Message;
 use proto::identity::Role;
@@ -14,9 +14,9 @@ use proto::{ApiError, v1};
 use proto_types::{BundleId, ClusterId, Code, Epoch, KeyFingerprint, LeaseId, SigningPublicKey};
 use tonic::{Request, Response, Status};
 
-use super::selection::{self, ClusterFilter};
 use super::fleet::core_request;
 use super::pagination::{PageSortKey, Paginator};
+use super::selection::{self, ClusterFilter};
 use super::{ServiceContext, convert};
 use crate::auth::Caller;
 use crate::bundle_manager::IncomingBundle;
@@ -94,7 +94,8 @@ impl KeysService {
                 return Err(convert::invalid("cluster: an agent may only query its own cluster"));
             }
         };
-        let rows = choice.clusters(state).map(|row| (PageSortKey::default().id(row.id.as_bytes()), row));
+        let rows =
+            choice.clusters(state).map(|row| (PageSortKey::default().id(row.id.as_bytes()), row));
         let page = Paginator::or_all(request)?.paginate_by(
             rows,
             |row| (cluster_keys(state, row), key_bundles_to_rewrap(state, row)),
@@ -248,8 +249,10 @@ impl KeysService {
         let _admitted = self.0.uploads.admit(&state, cluster, upload.bundle, upload.bytes)?;
         let piece = futures::stream::iter([Ok(message.wraps.clone())]);
         self.0.keeper.upload(upload, Box::pin(piece)).await?;
-        let added = super::backup::describe_added_bundles(&self.0, lease, index, &[upload.bundle]).await?;
-        let [wraps] = <[_; 1]>::try_from(added).map_err(|_| super::missing_after_write_error("wraps"))?;
+        let added =
+            super::backup::describe_added_bundles(&self.0, lease, index, &[upload.bundle]).await?;
+        let [wraps] =
+            <[_; 1]>::try_from(added).map_err(|_| super::missing_after_write_error("wraps"))?;
         let command =
             KeysCommand::ReplaceWraps(Box::new(ReplaceWraps { cluster, key_bundle, lease, wraps }));
         match self.write_keys_command(message.write_id.as_ref(), command).await? {

@@ -6,9 +6,9 @@ use coordinator_core::{Cluster, Finding, FindingKey, FindingScope, State};
 use proto::{ApiError, v1};
 use proto_types::ClusterId;
 
-use super::selection::ClusterFilter;
 use super::convert;
 use super::pagination::{Page, PageSortKey, Paginator};
+use super::selection::ClusterFilter;
 use crate::bundle_manager::BucketListingResult;
 
 /// Parses an enum field. An unknown value from a newer schema is an error and must not be treated
@@ -56,8 +56,13 @@ pub(super) fn clusters(
     let wanted = Paginator::or_all(request)?;
     let choice = ClusterFilter::of(state, &request.cluster, &request.selector)?;
     let order = parse_enum(request.order, "order")?;
-    let stored = if order == v1::ClusterOrder::Largest { stored_bytes_by_cluster(state) } else { BTreeMap::new() };
-    let rows = choice.clusters(state).map(|row| (cluster_sort_key(state, row, order, &stored), row));
+    let stored = if order == v1::ClusterOrder::Largest {
+        stored_bytes_by_cluster(state)
+    } else {
+        BTreeMap::new()
+    };
+    let rows =
+        choice.clusters(state).map(|row| (cluster_sort_key(state, row, order, &stored), row));
     Ok(wanted.paginate(rows, |row| convert::cluster(state, row)))
 }
 
@@ -71,7 +76,9 @@ pub(super) fn statuses(
     let order = parse_enum(request.order, "order")?;
     let stored = stored_bytes_by_cluster(state);
     let since = request.not_proved_since_ms;
-    let rows = choice.clusters(state).filter(|row| since == 0 || last_complete_backup_ms(state, row) < since);
+    let rows = choice
+        .clusters(state)
+        .filter(|row| since == 0 || last_complete_backup_ms(state, row) < since);
     let rows = rows.map(|row| (cluster_sort_key(state, row, order, &stored), row));
     Ok(wanted.paginate(rows, |row| status(state, row, &stored, look)))
 }
@@ -82,7 +89,8 @@ pub(super) fn status(
     stored: &BTreeMap<ClusterId, u64>,
     look: &BucketListingResult,
 ) -> v1::ClusterStatus {
-    let point = |row| convert::with_bucket_seen_time(state, row, look, convert::point(state, row, cluster));
+    let point =
+        |row| convert::with_bucket_seen_time(state, row, look, convert::point(state, row, cluster));
     v1::ClusterStatus {
         cluster: Some(convert::cluster(state, cluster)),
         newest: state.newest_point(&cluster.id).map(point),

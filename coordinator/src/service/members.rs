@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::{
-    AddNode, BeginChange, VoterChangeRow, Command, MoveNode, NodeState, VoterChangeRef, Outcome, RemoveNode,
+    AddNode, BeginChange, Command, MoveNode, NodeState, Outcome, RemoveNode, VoterChangeRef,
+    VoterChangeRow,
 };
 use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
@@ -71,7 +72,8 @@ impl ServiceContext {
     ) -> Result<v1::PromoteNodeResponse, ApiError> {
         let node = self.resolve_node(message.node_id, &message.node_name).await?;
         let view = self.view(false).await?;
-        if is_in_progress(&view, |change| change.remove.is_none() && change.voters.contains(&node)) {
+        if is_in_progress(&view, |change| change.remove.is_none() && change.voters.contains(&node))
+        {
             return Ok(v1::PromoteNodeResponse {});
         }
         let mut voters = require_settled_voters(&view)?.clone();

@@ -193,8 +193,9 @@ mod tests {
             assert_eq!(page(&many, size, "").rows.len(), ROWS_MAX);
         }
         let rows = (0..10_000).map(|n| (PageSortKey::default().number(n), "x".repeat(200)));
-        let all =
-            Paginator::or_all(&proto::v1::ListHoldsRequest::default()).unwrap().paginate(rows, |row| row);
+        let all = Paginator::or_all(&proto::v1::ListHoldsRequest::default())
+            .unwrap()
+            .paginate(rows, |row| row);
         assert_eq!((all.rows.len(), &*all.next_token), (10_000, ""));
     }
 }

@@ -11,9 +11,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{ReceiverStreamOf, ServiceContext, convert};
 use crate::audit::AuditContext;
 use crate::bundle_manager::IncomingBundle;
+use crate::ca_rotation;
 use crate::peers::{check_peer_identity, levels_of};
 use crate::raft::SnapshotData;
-use crate::ca_rotation;
 
 /// Audit event name for a denied call to this service.
 const CALL_PEER: &str = "call-peer";
@@ -32,7 +32,12 @@ impl PeerService {
         })?;
         // Errors between coordinators are not recorded in the audit log.
         AuditContext::mark_recorded();
-        check_peer_identity(request.metadata(), self.0.config.fleet.id, self.0.config.node_id, node)?;
+        check_peer_identity(
+            request.metadata(),
+            self.0.config.fleet.id,
+            self.0.config.node_id,
+            node,
+        )?;
         Ok(node)
     }
 
@@ -93,7 +98,9 @@ impl PeerService {
         let pieces = futures::stream::unfold(stream, |mut stream| async move {
             let piece = match stream.message().await {
                 Ok(Some(message)) => match message.part {
-                    Some(v1::store_bundle_request::Part::Data(data)) => convert::check_chunk_size(data),
+                    Some(v1::store_bundle_request::Part::Data(data)) => {
+                        convert::check_chunk_size(data)
+                    }
                     Some(v1::store_bundle_request::Part::Begin(_)) | None => Err(convert::invalid(
                         "a copy must have one `begin` message, followed only by `data` messages",
                     )),

@@ -27,7 +27,10 @@ const MESSAGES_IN_FLIGHT: usize = 64;
 pub(crate) struct PoliciesService(pub(crate) ServiceContext);
 
 /// Parses a policy file and runs its tests against the current state.
-fn parse_and_test(file: Option<&v1::PolicyFile>, view: &AppliedStateView) -> Result<PolicyFile, ApiError> {
+fn parse_and_test(
+    file: Option<&v1::PolicyFile>,
+    view: &AppliedStateView,
+) -> Result<PolicyFile, ApiError> {
     let file = file.ok_or_else(|| convert::invalid("file: a policy file is required"))?;
     let file = PolicyFile::parse(&file.name, &file.text)?;
     file.test(&view.state)?;
@@ -96,8 +99,12 @@ impl ServiceContext {
         let view = self.view(message.stale).await?;
         let change = match &message.change {
             None => ProposedRetentionChange::None,
-            Some(Asked::File(file)) => ProposedRetentionChange::Policies(parse_and_test(Some(file), &view)?.policies.into()),
-            Some(Asked::Act(act)) => ProposedRetentionChange::of_act(&view.state, LogIndex::new(*act))?,
+            Some(Asked::File(file)) => ProposedRetentionChange::Policies(
+                parse_and_test(Some(file), &view)?.policies.into(),
+            ),
+            Some(Asked::Act(act)) => {
+                ProposedRetentionChange::of_act(&view.state, LogIndex::new(*act))?
+            }
         };
         let mut clusters: Vec<_> = match message.cluster_name.as_str() {
             "" => view.state.clusters().collect(),

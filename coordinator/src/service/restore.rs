@@ -7,8 +7,8 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use coordinator_core::{
-    AbandonRestore, BeginRestore, BundleRow, Command, FinishRestore, Outcome,
-    SnapshotRestoreRow as RestoreRow, RestorePiece, limits,
+    AbandonRestore, BeginRestore, BundleRow, Command, FinishRestore, Outcome, RestorePiece,
+    SnapshotRestoreRow as RestoreRow, limits,
 };
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -20,8 +20,8 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{ReceiverStreamOf, ServiceContext, convert, core_request, lease_gone};
-use crate::generation;
 use crate::bundle_manager::{BundleManager, IncomingBundle};
+use crate::generation;
 
 /// Maximum number of state chunks proposed concurrently. Raft preserves their submission order.
 const CHUNKS_IN_FLIGHT: usize = 16;

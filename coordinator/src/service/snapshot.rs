@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordinator_core::finding_kinds::STATE_LARGE;
 use coordinator_core::{
-    BundleHome, CATALOG_LEVEL, Command, FIRST_RELEASE_LEVEL, Outcome, SealSnapshot, State, FindingHandle,
-    codec, limits,
+    BundleHome, CATALOG_LEVEL, Command, FIRST_RELEASE_LEVEL, FindingHandle, Outcome, SealSnapshot,
+    State, codec, limits,
 };
 use futures::StreamExt;
 use proto::{ApiError, v1};
@@ -22,7 +22,8 @@ use super::fleet::core_request;
 use super::{ReceiverStreamOf, ServiceContext};
 use crate::audit::ENTRIES_PER_SEGMENT;
 use crate::snapshot_file::{
-    BUNDLES, META, SnapshotFileMeta, STATE, SnapshotFileSeal, ChecksumList, audit_entry_name, require_restorable,
+    BUNDLES, ChecksumList, META, STATE, SnapshotFileMeta, SnapshotFileSeal, audit_entry_name,
+    require_restorable,
 };
 
 /// Maximum number of data bytes per message.
@@ -193,7 +194,8 @@ impl ServiceContext {
         let mut nonce = [0; 16];
         self.env.random.fill(&mut nonce);
         let command = Command::SealSnapshot(SealSnapshot { nonce });
-        let (outcome, index) = self.raft.commit_as_leader(&leadership, core_request(None, command)).await?;
+        let (outcome, index) =
+            self.raft.commit_as_leader(&leadership, core_request(None, command)).await?;
         let Outcome::SnapshotSealed { .. } = outcome else {
             return Err(super::unexpected(&outcome));
         };
@@ -277,7 +279,9 @@ impl ServiceContext {
             let read = sending.with_keepalive(reading).await?;
             match read.map_err(|error| ApiError::new(Code::Internal, error.to_string()))? {
                 Ok((bytes, sha256)) => {
-                    sending.send_hashed_entry(&audit_entry_name(segment), bytes.into(), &sha256).await?;
+                    sending
+                        .send_hashed_entry(&audit_entry_name(segment), bytes.into(), &sha256)
+                        .await?;
                 }
                 Err(problem) => {
                     self.book.request_recheck();
@@ -288,7 +292,11 @@ impl ServiceContext {
         Ok(())
     }
 
-    async fn send_bundles(&self, state: &State, sending: &mut SnapshotStreamWriter<'_>) -> Result<(), ApiError> {
+    async fn send_bundles(
+        &self,
+        state: &State,
+        sending: &mut SnapshotStreamWriter<'_>,
+    ) -> Result<(), ApiError> {
         // Skip bundles that are lost everywhere, so that the rest is still saved. The reader
         // reports how many are missing.
         for (id, row) in state.bundles().filter(|(_, row)| !row.has_no_copy()) {

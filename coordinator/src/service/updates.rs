@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use coordinator_core::{StateUpdateKind, State, StateUpdate};
+use coordinator_core::{State, StateUpdate, StateUpdateKind};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use prost::Message;
@@ -18,8 +18,8 @@ use tonic::{Request, Response, Status};
 use super::selection::{self, ClusterFilter};
 use super::{ServiceContext, convert};
 use crate::auth::Caller;
-use crate::update_feed::{FeedEntry, UpdatesExpired};
 use crate::raft::AppliedStateView;
+use crate::update_feed::{FeedEntry, UpdatesExpired};
 
 /// Interval between quorum reads that confirm that this node is up to date. The API promises a
 /// response every five seconds.
@@ -51,7 +51,10 @@ fn updates_gone_error(why: &str, oldest: LogIndex) -> ApiError {
 
 impl From<UpdatesExpired> for ApiError {
     fn from(UpdatesExpired(oldest): UpdatesExpired) -> Self {
-        updates_gone_error(&format!("this coordinator only has the updates after log index {oldest}"), oldest)
+        updates_gone_error(
+            &format!("this coordinator only has the updates after log index {oldest}"),
+            oldest,
+        )
     }
 }
 
@@ -73,12 +76,16 @@ fn message(state: &State, entry: &FeedEntry, update: &StateUpdate) -> v1::Update
         StateUpdateKind::ClusterDeleted => {
             cluster.map(|row| What::ClusterDeleted(convert::cluster_as(row, true)))
         }
-        StateUpdateKind::Point(point) => cluster.map(|row| What::Point(convert::point(state, point, row))),
+        StateUpdateKind::Point(point) => {
+            cluster.map(|row| What::Point(convert::point(state, point, row)))
+        }
         StateUpdateKind::PointsRemoved(sequences) => {
             let sequences = sequences.iter().map(|sequence| sequence.get()).collect();
             Some(What::PointsRemoved(v1::RemovedPoints { sequences }))
         }
-        StateUpdateKind::Finding(key, row) => Some(What::Finding(convert::finding(key, row, cluster))),
+        StateUpdateKind::Finding(key, row) => {
+            Some(What::Finding(convert::finding(key, row, cluster)))
+        }
         StateUpdateKind::FindingCleared(key, row) => {
             Some(What::FindingCleared(convert::finding(key, row, cluster)))
         }
@@ -143,7 +150,8 @@ impl UpdateWatch {
         let entries = self.shared.feed.between(self.after, view.applied, ENTRIES_MAX)?;
         let (mut updates, mut bytes) = (Vec::new(), 0);
         for entry in &entries {
-            for update in entry.updates.iter().filter(|update| matches_filter(&self.choice, update)) {
+            for update in entry.updates.iter().filter(|update| matches_filter(&self.choice, update))
+            {
                 let update = message(&view.state, entry, update);
                 bytes += update.encoded_len();
                 updates.push(update);
@@ -192,7 +200,10 @@ impl UpdateWatch {
 
 /// Finds a cluster with this name or ID that one of the entries deleted. A watch on it must still
 /// report the deletion.
-fn find_deleted_cluster<'a>(entries: impl Iterator<Item = &'a FeedEntry>, named: &str) -> Option<ClusterId> {
+fn find_deleted_cluster<'a>(
+    entries: impl Iterator<Item = &'a FeedEntry>,
+    named: &str,
+) -> Option<ClusterId> {
     let updates = entries.flat_map(|entry| &entry.updates);
     let gone = updates.filter(|update| update.what == StateUpdateKind::ClusterDeleted);
     let mut rows = gone.filter_map(|update| update.cluster.as_deref());

@@ -6,7 +6,7 @@
 
 use std::io::Read;
 
-use coordinator_core::{AuditEntry, AuditHead, ChainError, AuditSegment, State};
+use coordinator_core::{AuditEntry, AuditHead, AuditSegment, ChainError, State};
 use proto_types::FleetId;
 
 use super::reader::{damaged, unreadable};
@@ -69,7 +69,10 @@ impl SnapshotAuditVerifier {
     }
 
     /// Checks that the chain ends at the position recorded in the state.
-    pub(super) fn finish(mut self, state: &State) -> Result<SnapshotAuditSummary, SnapshotFileError> {
+    pub(super) fn finish(
+        mut self,
+        state: &State,
+    ) -> Result<SnapshotAuditSummary, SnapshotFileError> {
         let log = state.audit();
         // The state has no hash while the audit log is empty.
         let is_empty = log.head().number == 0;
@@ -114,7 +117,8 @@ pub fn audit_entries(
     }
     let mut at = state.audit().base();
     for encoded in state.audit().tail() {
-        let entry = at.read_entry(encoded).map_err(|error| damaged("state.bin", error.to_string()))?;
+        let entry =
+            at.read_entry(encoded).map_err(|error| damaged("state.bin", error.to_string()))?;
         each(&entry, at.hash);
     }
     Ok(())

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use coordinator_core::{
-    Actor, Command, ConfirmTime, Event, LogContext, RaiseLevel, Request, AuditSender, Voters, apply,
+    Actor, AuditSender, Command, ConfirmTime, Event, LogContext, RaiseLevel, Request, Voters, apply,
 };
 use proto_types::{ClusterId, Level, LogIndex, LogTime};
 
@@ -11,7 +11,9 @@ use super::tests::{SnapshotFileFixture, state};
 use super::*;
 
 /// Returns a state with this many audit entries, and its closed segments.
-fn state_with_audit_entries(entries: u64) -> (coordinator_core::State, Vec<Arc<coordinator_core::AuditSegment>>) {
+fn state_with_audit_entries(
+    entries: u64,
+) -> (coordinator_core::State, Vec<Arc<coordinator_core::AuditSegment>>) {
     let mut state = state();
     let mut segments = Vec::new();
     let actor = Actor::Agent(ClusterId::from_bytes([4; 16]));
@@ -33,7 +35,10 @@ fn state_with_audit_entries(entries: u64) -> (coordinator_core::State, Vec<Arc<c
     (state, segments)
 }
 
-fn build_snapshot(state: &coordinator_core::State, entries: &[(String, Vec<u8>)]) -> SnapshotFileFixture {
+fn build_snapshot(
+    state: &coordinator_core::State,
+    entries: &[(String, Vec<u8>)],
+) -> SnapshotFileFixture {
     let mut encoded = Vec::new();
     coordinator_core::codec::write_state(state, &mut encoded).unwrap();
     let meta = SnapshotFileMeta::new(state, (3, 7), (40, 41), false, [1, 2, 3].into()).unwrap();
@@ -49,7 +54,10 @@ fn audit_hash_chain_in_snapshot_is_fully_verified() {
     let entry = |n: usize| (audit_entry_name(n as u64), segments[n].encode());
     let whole = build_snapshot(&state, &[entry(0), entry(1)]).file();
     let found = inspect(&whole[..]).unwrap();
-    assert_eq!(found.summary.audit, SnapshotAuditSummary { head: state.audit().head(), missing: 0 });
+    assert_eq!(
+        found.summary.audit,
+        SnapshotAuditSummary { head: state.audit().head(), missing: 0 }
+    );
     assert_eq!(found.summary.meta.version, 3);
     let mut numbers = Vec::new();
     audit_entries(&whole[..], &found.state, |entry, _| numbers.push(entry.number)).unwrap();

@@ -8,7 +8,7 @@ use coordinator_core::{
 use proto::ApiError;
 use proto_types::{BundleId, Code, LogIndex, SignedHeader};
 
-use super::{SnapshotRowCounts, RestorableSnapshot};
+use super::{RestorableSnapshot, SnapshotRowCounts};
 
 /// The catalog records that are newer than a snapshot.
 #[derive(Debug)]
@@ -22,7 +22,10 @@ impl SnapshotCatalog {
     ///
     /// # Errors
     /// `UNSUPPORTED_VERSION` if a newer release wrote one of them.
-    pub fn decode(found: &RestorableSnapshot, objects: Vec<(String, Vec<u8>)>) -> Result<Self, ApiError> {
+    pub fn decode(
+        found: &RestorableSnapshot,
+        objects: Vec<(String, Vec<u8>)>,
+    ) -> Result<Self, ApiError> {
         let (mut records, mut damaged) = (Vec::new(), Vec::new());
         for (name, bytes) in objects {
             let Ok(name) = name.parse() else { continue };

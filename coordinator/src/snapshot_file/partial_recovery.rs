@@ -10,11 +10,12 @@ use proto_types::{BundleId, Sha256};
 use super::damage_scan;
 use super::parity::ParityCorrectingReader;
 use super::reader::{
-    SnapshotRowCounts, SnapshotFileEntry, Sha256Reader, SnapshotInspection, TEXT_BYTES_MAX, damaged, inspect, read_meta,
+    Sha256Reader, SnapshotFileEntry, SnapshotInspection, SnapshotRowCounts, TEXT_BYTES_MAX,
+    damaged, inspect, read_meta,
 };
 use super::{
-    BUNDLES, FORMAT, META, SnapshotFileMeta, SEAL, STATE, SUMS, SnapshotFileSeal, SnapshotFileError, ChecksumList,
-    VERSION_WITHOUT_AUDIT,
+    BUNDLES, ChecksumList, FORMAT, META, SEAL, STATE, SUMS, SnapshotFileError, SnapshotFileMeta,
+    SnapshotFileSeal, VERSION_WITHOUT_AUDIT,
 };
 
 /// Maximum size of `SHA256SUMS`, enough for millions of bundles.
@@ -157,10 +158,14 @@ pub fn intact_entries<E>(
     whole: &BTreeSet<BundleId>,
     mut each: impl FnMut(SnapshotFileEntry, u64, &mut dyn Read) -> Result<(), E>,
 ) -> Result<(), E> {
-    damage_scan::entries(ParityCorrectingReader::new(file), |name, bytes, content| match (name, bundle_of(name)) {
-        (STATE, _) => each(SnapshotFileEntry::State, bytes, content),
-        (_, Some(id)) if whole.contains(&id) => each(SnapshotFileEntry::Bundle(id), bytes, content),
-        _ => Ok(()),
+    damage_scan::entries(ParityCorrectingReader::new(file), |name, bytes, content| {
+        match (name, bundle_of(name)) {
+            (STATE, _) => each(SnapshotFileEntry::State, bytes, content),
+            (_, Some(id)) if whole.contains(&id) => {
+                each(SnapshotFileEntry::Bundle(id), bytes, content)
+            }
+            _ => Ok(()),
+        }
     })
 }
 
@@ -227,7 +232,11 @@ fn has_bundles(sums: Option<&str>) -> bool {
 }
 
 /// Reconstructs the metadata from the state when `meta.json` is damaged.
-fn rebuild_meta(state: &State, seal: Option<&SnapshotFileSeal>, includes_bundles: bool) -> Option<SnapshotFileMeta> {
+fn rebuild_meta(
+    state: &State,
+    seal: Option<&SnapshotFileSeal>,
+    includes_bundles: bool,
+) -> Option<SnapshotFileMeta> {
     let fleet = state.fleet()?;
     let holders = state.bundles().flat_map(|(_, row)| &row.holders).map(|node| node.get());
     let nodes: BTreeSet<u64> = state.nodes().map(|node| node.id.get()).chain(holders).collect();

@@ -9,12 +9,12 @@ use coordinator_core::{AuditHead, State, codec};
 use proto_types::{BundleId, Level, Sha256};
 use serde::{Deserialize, Serialize};
 
-use super::audit::{SnapshotAuditSummary, SnapshotAuditVerifier, SEGMENT_BYTES_MAX};
+use super::audit::{SEGMENT_BYTES_MAX, SnapshotAuditSummary, SnapshotAuditVerifier};
 use super::pipe::{CHUNK_BYTES, pipe};
 use super::unpack::ZstdFrameReader;
 use super::{
-    AUDIT, BUNDLES, FORMAT, META, SnapshotFileMeta, SEAL, STATE, SUMS, SnapshotFileSeal, SnapshotFileError, ChecksumList, VERSION,
-    VERSION_WITH_ALL_BUNDLES, VERSION_WITHOUT_AUDIT,
+    AUDIT, BUNDLES, ChecksumList, FORMAT, META, SEAL, STATE, SUMS, SnapshotFileError,
+    SnapshotFileMeta, SnapshotFileSeal, VERSION, VERSION_WITH_ALL_BUNDLES, VERSION_WITHOUT_AUDIT,
 };
 
 /// Maximum size of `meta.json` and `seal.json`.
@@ -416,7 +416,8 @@ struct MetaVersionHeader {
 pub(super) fn read_meta(text: &[u8]) -> Result<SnapshotFileMeta, SnapshotFileError> {
     let stranger =
         |what: &str| SnapshotFileError::NotASnapshot { what: format!("its {META} {what}") };
-    let head: MetaVersionHeader = serde_json::from_slice(text).map_err(|_| stranger("cannot be read"))?;
+    let head: MetaVersionHeader =
+        serde_json::from_slice(text).map_err(|_| stranger("cannot be read"))?;
     if head.format != FORMAT {
         return Err(stranger("describes a different format"));
     }

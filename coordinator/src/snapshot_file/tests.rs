@@ -154,7 +154,8 @@ fn fuzz_snapshot_contents_with_valid_checksums() {
                 _ => {}
             }
         }
-        let made = SnapshotFileFixture { seal: SnapshotFileFixture::of(entries.clone()).seal, entries };
+        let made =
+            SnapshotFileFixture { seal: SnapshotFileFixture::of(entries.clone()).seal, entries };
         if let Ok(found) = inspect(&made.file()[..]) {
             assert_eq!(found.summary.bundles, 0);
         }
@@ -249,7 +250,11 @@ fn snapshot_file_with_unexpected_contents_is_rejected() {
     other.fleet = FleetId::from_bytes([2; 16]);
     let mut made = SnapshotFileFixture::good();
     made.entries[0].1 = serde_json::to_vec(&other).unwrap();
-    assert!(inspect_error(&SnapshotFileFixture::of(made.entries)).to_string().contains("a different fleet"));
+    assert!(
+        inspect_error(&SnapshotFileFixture::of(made.entries))
+            .to_string()
+            .contains("a different fleet")
+    );
     for (version, said) in [(1, "no strongroom release writes"), (6, "use a newer")] {
         let mut other = serde_json::to_value(meta()).unwrap();
         other["version"] = version.into();
@@ -269,7 +274,10 @@ fn snapshot_of_a_future_level_is_a_version_error() {
     let mut made = SnapshotFileFixture::good();
     made.entries[0].1 = serde_json::to_vec(&meta().with_level(future)).unwrap();
     made.entries[1].1 = b"a state that today's decoder would call damaged".to_vec();
-    assert_eq!(inspect_error(&SnapshotFileFixture::of(made.entries)).code(), Code::UnsupportedVersion);
+    assert_eq!(
+        inspect_error(&SnapshotFileFixture::of(made.entries)).code(),
+        Code::UnsupportedVersion
+    );
 }
 
 /// Fixtures built independently from `docs/formats-snapshot.md`, so that they also check that page.

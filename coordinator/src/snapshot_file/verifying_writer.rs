@@ -12,8 +12,8 @@ use std::sync::mpsc::{Receiver, SyncSender, channel, sync_channel};
 use crc32c::crc32c_append;
 
 use super::pipe::{CHUNK_BYTES, pipe};
-use super::reader::{SnapshotInspection, SnapshotFileSummary, inspect_with_checksums};
-use super::{SnapshotFileSeal, SnapshotFileError, ChecksumList, SnapshotArchiveWriter};
+use super::reader::{SnapshotFileSummary, SnapshotInspection, inspect_with_checksums};
+use super::{ChecksumList, SnapshotArchiveWriter, SnapshotFileError, SnapshotFileSeal};
 
 type VerificationReceiver = Receiver<Result<SnapshotFileSummary, SnapshotFileError>>;
 
@@ -92,14 +92,19 @@ impl<W: Write> VerifyingSnapshotWriter<W> {
     /// # Errors
     /// Fails if an entry is incomplete, verification fails, the leader confirmed different
     /// checksums, or the file cannot be written.
-    pub fn finish(mut self, seal: &SnapshotFileSeal) -> Result<(W, WrittenSnapshot), SnapshotFileError> {
+    pub fn finish(
+        mut self,
+        seal: &SnapshotFileSeal,
+    ) -> Result<(W, WrittenSnapshot), SnapshotFileError> {
         self.writer.flush()?;
         let mut sums = ChecksumList::default();
         for _ in 0..self.entries {
             match self.read.recv() {
                 Ok(line) => sums.push(&line),
                 Err(_) => {
-                    return Err(recv_verification(&self.checked).err().unwrap_or(SnapshotFileError::CutShort));
+                    return Err(recv_verification(&self.checked)
+                        .err()
+                        .unwrap_or(SnapshotFileError::CutShort));
                 }
             }
         }
@@ -126,7 +131,9 @@ impl WrittenSnapshot {
 }
 
 /// Waits for the verification thread's result.
-fn recv_verification(checked: &VerificationReceiver) -> Result<SnapshotFileSummary, SnapshotFileError> {
+fn recv_verification(
+    checked: &VerificationReceiver,
+) -> Result<SnapshotFileSummary, SnapshotFileError> {
     let panicked = |_| SnapshotFileError::Io {
         what: "check",
         source: io::Error::other("the verification thread panicked"),

@@ -4,7 +4,7 @@
 use std::io::{self, Write};
 
 use super::frames::ZstdFrameWriter;
-use super::{SEAL, STATE, SUMS, SnapshotFileSeal, SnapshotFileError, ChecksumList};
+use super::{ChecksumList, SEAL, STATE, SUMS, SnapshotFileError, SnapshotFileSeal};
 
 const BLOCK: u64 = 512;
 
@@ -63,7 +63,11 @@ impl<W: Write> SnapshotArchiveWriter<W> {
     /// # Errors
     /// Fails if an entry is incomplete, the leader confirmed different checksums, or the file
     /// cannot be written.
-    pub(super) fn finish(mut self, sums: &ChecksumList, seal: &SnapshotFileSeal) -> Result<W, SnapshotFileError> {
+    pub(super) fn finish(
+        mut self,
+        sums: &ChecksumList,
+        seal: &SnapshotFileSeal,
+    ) -> Result<W, SnapshotFileError> {
         self.close()?;
         self.out.write_parity().map_err(io("write"))?;
         if seal.sums_sha256 != sums.sha256() {

@@ -10,8 +10,8 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::X509Name;
 
 use super::{
-    IntermediateCa, RootCa, authority_params, certificate_pem, certificates_of, signing_error, not_after,
-    parse, set_validity,
+    IntermediateCa, RootCa, authority_params, certificate_pem, certificates_of, not_after, parse,
+    set_validity, signing_error,
 };
 use crate::error::ApiError;
 use crate::identity::SUFFIX;

@@ -11,11 +11,11 @@ mod file_text;
 mod finding;
 mod header;
 mod ids;
-mod token_hash;
+mod key_rotation;
 mod point;
 mod sha256;
 mod statement;
-mod key_rotation;
+mod token_hash;
 mod units;
 
 /// Maximum total size of the bundles that are inlined in a backup's commit and stored in the Raft
@@ -36,9 +36,9 @@ pub use ids::{
     BundleId, ClusterId, DekId, Epoch, FleetId, Generation, KeyFingerprint, LeaseId, LogIndex,
     NodeId, ParseIdError, Sequence, SessionId, SigningPublicKey,
 };
-pub use token_hash::{enroll_token_hash, join_token_hash};
+pub use key_rotation::{LineageStatement, RecoverySuccession};
 pub use point::{PointName, PointNameError, check_cluster_name};
 pub use sha256::Sha256;
 pub use statement::PointStatement;
-pub use key_rotation::{LineageStatement, RecoverySuccession};
+pub use token_hash::{enroll_token_hash, join_token_hash};
 pub use units::{ByteCount, Level, LogTime, count};

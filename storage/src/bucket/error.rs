@@ -89,7 +89,12 @@ pub struct BucketError {
 }
 
 impl BucketError {
-    pub(super) fn new(action: BucketOperation, what: String, scheme: Scheme, cause: BucketErrorCause) -> Self {
+    pub(super) fn new(
+        action: BucketOperation,
+        what: String,
+        scheme: Scheme,
+        cause: BucketErrorCause,
+    ) -> Self {
         let advice = match &cause {
             BucketErrorCause::Store(error) => advice(error, action, scheme),
             BucketErrorCause::Own(..) => None,

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use super::directory::LazyDirectoryStore;
 use super::error::reason;
 use super::timeouts::IdleTimeoutConnector;
-use super::{Bucket, BucketLimits, BlockingMode, StoreClient};
+use super::{BlockingMode, Bucket, BucketLimits, StoreClient};
 
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum number of retries after an error. Their total time is limited too, because callers have
@@ -108,7 +108,8 @@ impl BucketSettings {
     pub fn check(&self) -> Result<(), BucketSettingsError> {
         let (scheme, _, prefix) = split_url(&self.url)?;
         if scheme != Scheme::File {
-            Path::parse(prefix).map_err(|error| settings_error(format!("url: invalid prefix: {error}")))?;
+            Path::parse(prefix)
+                .map_err(|error| settings_error(format!("url: invalid prefix: {error}")))?;
         }
         if let Some(endpoint) = &self.endpoint {
             let is_http = endpoint.starts_with("http://");
@@ -189,7 +190,8 @@ impl Bucket {
                 let mut builder = builder.with_http_connector(patience);
                 // A bucket with Object Lock rejects writes without a checksum.
                 if settings.wants_checksums()? {
-                    without_checksums = Some(Arc::new(builder.clone().build().map_err(build_error)?));
+                    without_checksums =
+                        Some(Arc::new(builder.clone().build().map_err(build_error)?));
                     builder = builder.with_checksum_algorithm(Checksum::SHA256);
                 }
                 (Arc::new(builder.build().map_err(build_error)?), prefix)
@@ -204,7 +206,10 @@ impl Bucket {
                 }
                 let builder = builder.with_bucket_name(name);
                 let builder = builder.with_client_options(settings.client()?).with_retry(retry());
-                (Arc::new(builder.with_http_connector(patience).build().map_err(build_error)?), prefix)
+                (
+                    Arc::new(builder.with_http_connector(patience).build().map_err(build_error)?),
+                    prefix,
+                )
             }
             Scheme::Azure => {
                 let mut builder = MicrosoftAzureBuilder::new();
@@ -217,12 +222,16 @@ impl Bucket {
                 let builder =
                     builder.with_container_name(name).with_allow_http(settings.allow_http);
                 let builder = builder.with_client_options(settings.client()?).with_retry(retry());
-                (Arc::new(builder.with_http_connector(patience).build().map_err(build_error)?), prefix)
+                (
+                    Arc::new(builder.with_http_connector(patience).build().map_err(build_error)?),
+                    prefix,
+                )
             }
             Scheme::File => (Arc::new(LazyDirectoryStore::new(prefix.into())), ""),
         };
         let (prefix, waits) = (Path::from(prefix), BlockingMode::On(runtime));
-        let bucket = Self::new(StoreClient { store, without_checksums }, prefix, waits, &settings.url);
+        let bucket =
+            Self::new(StoreClient { store, without_checksums }, prefix, waits, &settings.url);
         Ok(Self { scheme, limits: settings.limits, ..bucket })
     }
 }

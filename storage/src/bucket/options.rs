@@ -11,7 +11,7 @@ use object_store::aws::AmazonS3ConfigKey;
 use object_store::azure::AzureConfigKey;
 use object_store::gcp::GoogleConfigKey;
 
-use super::open::{BucketSettings, Scheme, BucketSettingsError, split_url, settings_error};
+use super::open::{BucketSettings, BucketSettingsError, Scheme, settings_error, split_url};
 
 /// As in the AWS tools, `when_required` disables checksums. `object_store` does not recognize this
 /// variable.
@@ -43,7 +43,10 @@ impl BucketSettings {
                 Some((name, read_value(value.trim())?))
             });
             let (name, value) = parts.ok_or_else(|| {
-                settings_error(format!("credentials: line {} is not in the form NAME=VALUE", at + 1))
+                settings_error(format!(
+                    "credentials: line {} is not in the form NAME=VALUE",
+                    at + 1
+                ))
             })?;
             options.insert(name.to_owned(), value.to_owned());
         }
@@ -82,7 +85,9 @@ impl BucketSettings {
         };
         let (options, others): (BTreeMap<_, _>, BTreeMap<_, _>) = variables
             .filter(|(name, value)| name.starts_with(prefix) && !value.is_empty())
-            .partition(|(name, _)| is_effective(scheme, name) || PROFILE_VARIABLES.contains(&name.as_str()));
+            .partition(|(name, _)| {
+                is_effective(scheme, name) || PROFILE_VARIABLES.contains(&name.as_str())
+            });
         if !others.is_empty() {
             warn_ignored(url, &display_names(others.keys()));
         }
@@ -97,8 +102,10 @@ impl BucketSettings {
     /// Returns `true` if S3 writes should get the default checksum, because no option selects an
     /// algorithm or disables it.
     pub(super) fn wants_checksums(&self) -> Result<bool, BucketSettingsError> {
-        let is_named = self.recognized_options().any(|(key, _)| matches!(key, AmazonS3ConfigKey::Checksum));
-        let said = self.options.iter().find(|(name, _)| name.eq_ignore_ascii_case(CHECKSUM_VARIABLE));
+        let is_named =
+            self.recognized_options().any(|(key, _)| matches!(key, AmazonS3ConfigKey::Checksum));
+        let said =
+            self.options.iter().find(|(name, _)| name.eq_ignore_ascii_case(CHECKSUM_VARIABLE));
         match said.map(|(_, value)| value.to_ascii_lowercase()).as_deref() {
             None | Some("when_supported") => Ok(!is_named),
             Some("when_required") => Ok(false),
@@ -196,7 +203,9 @@ fn key<K: FromStr>(name: &str) -> Option<K> {
 fn is_effective(scheme: Scheme, name: &str) -> bool {
     match scheme {
         Scheme::S3 => {
-            [CHECKSUM_VARIABLE, EXPIRATION_VARIABLE].iter().any(|own| name.eq_ignore_ascii_case(own))
+            [CHECKSUM_VARIABLE, EXPIRATION_VARIABLE]
+                .iter()
+                .any(|own| name.eq_ignore_ascii_case(own))
                 || !matches!(key(name), None | Some(AmazonS3ConfigKey::Client(_)))
         }
         Scheme::Gcs => !matches!(key(name), None | Some(GoogleConfigKey::Client(_))),

@@ -14,7 +14,7 @@ use object_store::{
     ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
-use super::{Bucket, BlockingMode, StoreClient};
+use super::{BlockingMode, Bucket, StoreClient};
 
 /// The simulated outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -164,7 +164,11 @@ mod tests {
 
     #[test]
     fn a_request_can_succeed_fail_or_lose_its_response() {
-        let fates = std::sync::Mutex::new(vec![SimRequestOutcome::Answered, SimRequestOutcome::Unanswered, SimRequestOutcome::Refused]);
+        let fates = std::sync::Mutex::new(vec![
+            SimRequestOutcome::Answered,
+            SimRequestOutcome::Unanswered,
+            SimRequestOutcome::Refused,
+        ]);
         let next = move || fates.lock().unwrap().pop().unwrap_or(SimRequestOutcome::Answered);
         let store = SimObjects::new(Arc::new(next));
         let (bucket, faultless) = (store.bucket(), store.without_faults());

@@ -87,7 +87,9 @@ impl HttpService for IdleTimeoutClient {
         };
         for times in ATTEMPT_FACTORS {
             let patience = (usual * times).min(longest);
-            match timeout(patience * TOTAL_TIME_FACTOR, self.send_once(request.clone(), patience)).await {
+            match timeout(patience * TOTAL_TIME_FACTOR, self.send_once(request.clone(), patience))
+                .await
+            {
                 Ok(Ok(Some(answer))) => return Ok(answer),
                 Ok(Err(error)) => return Err(make_retryable(error)),
                 Ok(Ok(None)) | Err(_) => {

@@ -9,7 +9,7 @@ use object_store::{
 };
 use proto_types::{ByteCount, Code, Sha256};
 
-use super::{BucketOperation, Bucket, BucketError, BucketErrorCause, BucketLimits, PART_BYTES};
+use super::{Bucket, BucketError, BucketErrorCause, BucketLimits, BucketOperation, PART_BYTES};
 
 /// Maximum number of parts uploaded concurrently. It is halved for parts larger than the default
 /// size.
@@ -38,7 +38,11 @@ impl Bucket {
             ByteCount::new(bytes),
             ByteCount::new(self.limits.object_bytes_max)
         );
-        self.failed(BucketOperation::Write, name, BucketErrorCause::Own(Code::ResourceExhausted, text))
+        self.failed(
+            BucketOperation::Write,
+            name,
+            BucketErrorCause::Own(Code::ResourceExhausted, text),
+        )
     }
 
     /// Starts a multipart upload of up to `bytes_max` bytes, which determines the part size. The
@@ -97,7 +101,11 @@ impl Bucket {
         }
         if self.digest(to)?.0 != *expected {
             let text = "the data read back differs from the data written".to_owned();
-            return Err(self.failed(BucketOperation::Write, to, BucketErrorCause::Own(Code::Unavailable, text)));
+            return Err(self.failed(
+                BucketOperation::Write,
+                to,
+                BucketErrorCause::Own(Code::Unavailable, text),
+            ));
         }
         Ok(*expected)
     }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use proto_types::{BundleId, LogIndex, Sha256};
 
-use super::{BundleError, BundleStore, StoredBundle, BundleStoreSpace};
+use super::{BundleError, BundleStore, BundleStoreSpace, StoredBundle};
 use crate::bucket::{Bucket, BucketError, ObjectWriter, PART_BYTES, PutOutcome};
 
 const QUARANTINE: &str = "quarantine";
@@ -160,7 +160,11 @@ impl BucketBundleStore {
     ///
     /// If the digest differs from `seen`, the object stays in place: data is being corrupted in
     /// transit, and a corrupt copy must not replace an object that may be intact.
-    pub fn quarantine_if_unchanged(&self, id: &BundleId, seen: &BundleId) -> Result<BundleId, BundleError> {
+    pub fn quarantine_if_unchanged(
+        &self,
+        id: &BundleId,
+        seen: &BundleId,
+    ) -> Result<BundleId, BundleError> {
         let name = self.name(id);
         let mut found = self.copy(id, &name, &self.quarantine_name(id), seen)?;
         if found == *seen {
@@ -242,14 +246,21 @@ impl BucketBundleStore {
         match sink {
             UploadSink::Whole(bytes) => {
                 let bytes = std::mem::take(bytes);
-                match self.bucket.put_new(&self.name(id), bytes.clone()).map_err(bundle_error(id))? {
+                match self
+                    .bucket
+                    .put_new(&self.name(id), bytes.clone())
+                    .map_err(bundle_error(id))?
+                {
                     PutOutcome::Created => Ok(()),
                     // The existing object is either from an earlier request whose response was
                     // lost, or damaged, in which case it is replaced.
                     PutOutcome::Existed => match self.verify(id) {
                         Err(BundleError::Damaged { .. }) => {
                             self.quarantine(id)?;
-                            self.bucket.put_new(&self.name(id), bytes).map_err(bundle_error(id)).map(drop)
+                            self.bucket
+                                .put_new(&self.name(id), bytes)
+                                .map_err(bundle_error(id))
+                                .map(drop)
                         }
                         verified => verified,
                     },

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use proto_types::BundleId;
 
-use super::{BundleError, BundleStore, StoredBundle, BundleStoreSpace};
+use super::{BundleError, BundleStore, BundleStoreSpace, StoredBundle};
 
 /// The store operation that a fault applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +74,9 @@ impl FaultyBundleStore {
         match fault {
             BundleFault::FlipBit { id, offset } => drop(faults.flipped.insert((id, offset))),
             BundleFault::LoseBundle(id) => drop(faults.lost.insert(id)),
-            BundleFault::Error(_) | BundleFault::NoSpace(_) | BundleFault::LoseWrite => faults.once.push(fault),
+            BundleFault::Error(_) | BundleFault::NoSpace(_) | BundleFault::LoseWrite => {
+                faults.once.push(fault)
+            }
         }
     }
 

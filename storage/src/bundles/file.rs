@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use proto_types::{BundleId, Sha256};
 
-use super::pending_journal::{PendingKind, PendingJournal};
-use super::{BundleError, BundleStore, StoredBundle, BundleStoreSpace};
-use crate::disk::{self, Disk, DiskFile, EntryKind};
+use super::pending_journal::{PendingJournal, PendingKind};
+use super::{BundleError, BundleStore, BundleStoreSpace, StoredBundle};
 use crate::data_dir::DataDir;
+use crate::disk::{self, Disk, DiskFile, EntryKind};
 
 pub(super) const PARTIAL: &str = "partial";
 const PARTIAL_SUFFIX: &str = ".part";
@@ -198,7 +198,11 @@ impl FileBundleStore {
         lock(&self.uploads).get(id).map(Arc::clone)
     }
 
-    fn find_or_create(&self, id: &BundleId, expected_bytes: u64) -> Result<UploadLookup, BundleError> {
+    fn find_or_create(
+        &self,
+        id: &BundleId,
+        expected_bytes: u64,
+    ) -> Result<UploadLookup, BundleError> {
         let mut uploads = lock(&self.uploads);
         if let Some(upload) = uploads.get(id) {
             return Ok(UploadLookup::Upload(Arc::clone(upload)));
@@ -349,7 +353,8 @@ impl BundleStore for FileBundleStore {
         let end = offset + bytes.len() as u64;
         let written = self.check_space(id, bytes.len() as u64).and_then(|()| {
             let file = &upload.file;
-            file.write_at(offset, bytes).map_err(|e| self.write_error(id, "write", &upload.path, e))?;
+            file.write_at(offset, bytes)
+                .map_err(|e| self.write_error(id, "write", &upload.path, e))?;
             if offset / SYNC_BYTES != end / SYNC_BYTES {
                 file.sync_data().map_err(|e| self.write_error(id, "sync", &upload.path, e))?;
             }
@@ -591,7 +596,8 @@ impl BundleStore for FileBundleStore {
     }
 
     fn space(&self) -> Result<BundleStoreSpace, BundleError> {
-        let free_bytes = self.disk.free_bytes(&self.root).map_err(io_error("measure", &self.root))?;
+        let free_bytes =
+            self.disk.free_bytes(&self.root).map_err(io_error("measure", &self.root))?;
         Ok(BundleStoreSpace { free_bytes, reserve_bytes: self.options.reserve_bytes })
     }
 }

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use proto_types::{FleetId, NodeId};
 
 use super::*;
-use crate::bundles::{BundleFault, FaultyBundleStore, BundleOperation as Call, conformance};
+use crate::bundles::{BundleFault, BundleOperation as Call, FaultyBundleStore, conformance};
+use crate::data_dir::DataDirIdentity;
 use crate::disk::RealDisk;
 use crate::disk::sim::{CrashLoss, DiskOperation, SimDisk};
-use crate::data_dir::DataDirIdentity;
 
 const NO_RESERVE: BundleOptions = BundleOptions { reserve_bytes: 0 };
 
@@ -242,7 +242,13 @@ fn bundles_upload_restarts_after_failed_sync() {
 
 /// Uploads a bundle whose sync `fault` fails, and makes the cleanup fail too, so that its file
 /// remains.
-fn fail_to_finish(disk: &SimDisk, store: &FileBundleStore, seed: u8, fault: DiskOperation, at: &str) {
+fn fail_to_finish(
+    disk: &SimDisk,
+    store: &FileBundleStore,
+    seed: u8,
+    fault: DiskOperation,
+    at: &str,
+) {
     let (id, content) = content(seed, 100);
     store.begin(&id, 100).unwrap();
     store.write(&id, 0, &content).unwrap();

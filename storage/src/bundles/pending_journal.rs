@@ -188,7 +188,11 @@ fn parse(content: &[u8]) -> BTreeSet<(PendingKind, PathBuf)> {
 /// Recreates the pending entries, including directories with all their contents. The directories
 /// are not synced until every file has its name again. Files that a crash leaves in `partial/` are
 /// moved back by the next process.
-fn recreate_entries(disk: &dyn Disk, root: &Path, left: &BTreeSet<(PendingKind, PathBuf)>) -> io::Result<()> {
+fn recreate_entries(
+    disk: &dyn Disk,
+    root: &Path,
+    left: &BTreeSet<(PendingKind, PathBuf)>,
+) -> io::Result<()> {
     let partial = root.join(PARTIAL);
     let aside = |id: &BundleId| partial.join(format!("{id}{ASIDE_SUFFIX}"));
     let mut dirs = BTreeSet::new();

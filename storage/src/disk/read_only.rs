@@ -10,7 +10,7 @@ use std::path::Path;
 use rustix::fs::FlockOperation;
 
 use super::real::{RealFile, RealLock};
-use super::{Disk, DiskFile, DiskLock, DiskEntry, RealDisk};
+use super::{Disk, DiskEntry, DiskFile, DiskLock, RealDisk};
 
 /// A read-only variant of [`RealDisk`].
 #[derive(Debug, Clone, Copy, Default)]

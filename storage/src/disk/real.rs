@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use rustix::fs::FlockOperation;
 
-use super::{Disk, DiskFile, DiskLock, DiskEntry, EntryKind};
+use super::{Disk, DiskEntry, DiskFile, DiskLock, EntryKind};
 
 /// Name of the histogram of sync durations in seconds, by `kind` (`data`, `file`, `directory`,
 /// `filesystem`).

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Disk, DiskFile, DiskLock, DiskEntry, is_no_space, remove_if_exists};
+use super::{Disk, DiskEntry, DiskFile, DiskLock, is_no_space, remove_if_exists};
 
 /// Number of placeholder files. Each also reserves an inode.
 const PLACEHOLDER_COUNT: u64 = 16;
@@ -103,7 +103,9 @@ impl DiskReserve {
     }
 
     fn release_one(&self) -> bool {
-        (0..PLACEHOLDER_COUNT).rev().any(|number| self.disk.remove(&self.placeholder_path(number)).is_ok())
+        (0..PLACEHOLDER_COUNT)
+            .rev()
+            .any(|number| self.disk.remove(&self.placeholder_path(number)).is_ok())
     }
 
     /// Runs an operation, releasing placeholders and retrying while the disk is full.
@@ -288,8 +290,12 @@ mod tests {
         file.write_at(written, b"seven b").unwrap();
         assert!(!disk.is_out_of_space());
         disk.replenish(free(&sim) - 25).unwrap();
-        let pieces =
-            || sim.files().iter().filter(|path| path.to_string_lossy().contains(PLACEHOLDER_PREFIX)).count();
+        let pieces = || {
+            sim.files()
+                .iter()
+                .filter(|path| path.to_string_lossy().contains(PLACEHOLDER_PREFIX))
+                .count()
+        };
         assert_eq!(pieces(), 2);
         disk.replenish(100).unwrap();
         assert_eq!(pieces(), 16);

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::steps::FileAction;
-use super::{Disk, DiskFile, DiskLock, DiskEntry};
+use super::{Disk, DiskEntry, DiskFile, DiskLock};
 use file::{SimFile, SimLock};
 use state::SimDiskState;
 
@@ -105,7 +105,13 @@ impl SimDisk {
 
     /// Makes the next `times` operations of this kind fail on paths that contain `fragment`. A sync
     /// that fails this way drops its pending changes.
-    pub fn fail_path(&self, operation: DiskOperation, fragment: &str, kind: io::ErrorKind, times: u64) {
+    pub fn fail_path(
+        &self,
+        operation: DiskOperation,
+        fragment: &str,
+        kind: io::ErrorKind,
+        times: u64,
+    ) {
         self.lock().add_fault(operation, fragment, kind, times);
     }
 

@@ -2,7 +2,7 @@
 
 use proto_types::{BundleId, LeaseId, LogTime};
 
-use super::{LedgerBundleRow, Ledger, RebuildReport, RepairReason, RepairRow, UploadClaim};
+use super::{Ledger, LedgerBundleRow, RebuildReport, RepairReason, RepairRow, UploadClaim};
 use crate::bundles::StoredBundle;
 
 /// Runs the whole suite, with a new ledger for each case.

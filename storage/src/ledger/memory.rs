@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use proto_types::{BundleId, LeaseId, LogTime};
 
-use super::{LedgerBundleRow, Ledger, LedgerError, RepairRow, UploadClaim};
+use super::{Ledger, LedgerBundleRow, LedgerError, RepairRow, UploadClaim};
 
 /// An in-memory ledger.
 #[derive(Debug, Default)]

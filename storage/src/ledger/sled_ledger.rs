@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use proto_types::{BundleId, LeaseId, LogTime};
 
-use super::{LedgerBundleRow, Ledger, LedgerError, RepairRow, UploadClaim, rows};
+use super::{Ledger, LedgerBundleRow, LedgerError, RepairRow, UploadClaim, rows};
 use crate::data_dir::DataDir;
 
 /// Size of sled's cache, which defaults to 1 GiB. A ledger of 100,000 bundles takes about 10 MiB
@@ -66,7 +66,8 @@ impl SledLedger {
         let is_there = path.try_exists().map_err(io("check for"))?;
         match Self::try_open(home, &path) {
             Ok(ledger) => {
-                let opened = if is_there { LedgerOpenOutcome::Found } else { LedgerOpenOutcome::Created };
+                let opened =
+                    if is_there { LedgerOpenOutcome::Found } else { LedgerOpenOutcome::Created };
                 Ok((ledger, opened))
             }
             Err(error) if is_there => {

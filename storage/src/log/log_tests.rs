@@ -3,7 +3,7 @@
 use proto_types::{FleetId, NodeId};
 
 use super::frame::{self, WalFrameKind};
-use super::marker::{self, WalMarkerSlot, WalMarker};
+use super::marker::{self, WalMarker, WalMarkerSlot};
 use super::*;
 use crate::disk::sim::SimDisk;
 
@@ -64,7 +64,10 @@ fn log_marker_bytes_of_version_1_are_frozen() {
         hex::encode(&content[4096..4160]),
         "535257414c4d524b01000000000000000100000000000000010000000000000001000000000000004000000000000000000000000000000000000000a54c04f1"
     );
-    assert_eq!(WalMarker::open(&disk, dir).unwrap().mark(), WalMarkerSlot { first_segment: 2, durable });
+    assert_eq!(
+        WalMarker::open(&disk, dir).unwrap().mark(),
+        WalMarkerSlot { first_segment: 2, durable }
+    );
 }
 
 #[test]

@@ -42,7 +42,10 @@ pub(super) fn path(dir: &Path) -> PathBuf {
 /// Creates the marker for a new log. Its directory entry is durable only after `dir` is synced.
 pub(super) fn create(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
     let path = path(dir);
-    let mark = WalMarkerSlot { first_segment: 1, durable: WalPosition { segment: 1, offset: HEADER_BYTES } };
+    let mark = WalMarkerSlot {
+        first_segment: 1,
+        durable: WalPosition { segment: 1, offset: HEADER_BYTES },
+    };
     let file = disk.create(&path).map_err(LogError::io("create", &path))?;
     let mut content = vec![0; SLOT_DISTANCE as usize * 2];
     for counter in [0, 1] {

@@ -17,12 +17,13 @@ use super::recover::{self, RecoveredLog};
 use super::segment::{self, RecordLocation};
 use super::writer::{SegmentFiles, Writer};
 use super::{LogError, LogOptions, RECORD_BYTES_MAX, SyncTimes};
-use crate::disk::DiskFile;
 use crate::data_dir::DataDir;
+use crate::disk::DiskFile;
 use crate::spawn::Driver;
 
 /// Callback that is invoked when a submission's records are durable or have failed.
-pub(crate) type SubmissionCallback = Box<dyn FnOnce(Result<Vec<RecordLocation>, Arc<LogError>>) + Send>;
+pub(crate) type SubmissionCallback =
+    Box<dyn FnOnce(Result<Vec<RecordLocation>, Arc<LogError>>) + Send>;
 
 /// Records that become durable together.
 pub(crate) struct WalSubmission {

@@ -15,12 +15,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::frame::{self, WalFrameKind, WalRecordKind, WalRecordRef};
-use super::marker::{WalMarkerSlot, WalMarker};
+use super::marker::{WalMarker, WalMarkerSlot};
 use super::segment::{self, HEADER_BYTES, RecordLocation};
 use super::writer::{ActiveSegment, Checkpoint, SealedSegment, Writer};
 use super::{LogError, LogOptions, WalPosition};
-use crate::disk::{self, Disk, DiskFile, EntryKind};
 use crate::data_dir::DataDirIdentity;
+use crate::disk::{self, Disk, DiskFile, EntryKind};
 
 /// The state that results from replaying a log's records.
 #[derive(Debug, Default)]
@@ -96,7 +96,11 @@ pub(super) fn open(
     };
     let sealed = segments
         .into_iter()
-        .map(|found| SealedSegment { number: found.number, max_index: found.max_index, file: found.file })
+        .map(|found| SealedSegment {
+            number: found.number,
+            max_index: found.max_index,
+            file: found.file,
+        })
         .collect();
     let active = ActiveSegment {
         number: active.number,
@@ -159,7 +163,11 @@ struct LogDirListing {
 
 /// Lists the segments and the leftover files. The segments must be consecutive from the marker's
 /// first segment through at least the one with its durable position.
-fn list_log_dir(disk: &dyn Disk, dir: &Path, mark: WalMarkerSlot) -> Result<LogDirListing, LogError> {
+fn list_log_dir(
+    disk: &dyn Disk,
+    dir: &Path,
+    mark: WalMarkerSlot,
+) -> Result<LogDirListing, LogError> {
     let mut found = LogDirListing { segments: Vec::new(), leftovers: Vec::new() };
     for entry in disk.list(dir).map_err(LogError::io("list", dir))? {
         let number = segment::number(&entry.name);
@@ -241,7 +249,11 @@ impl ScannedSegment {
 }
 
 impl SegmentScanner<'_> {
-    fn run(&self, mark: WalMarkerSlot, recovered: &mut RecoveredLog) -> Result<ScannedSegment, LogError> {
+    fn run(
+        &self,
+        mark: WalMarkerSlot,
+        recovered: &mut RecoveredLog,
+    ) -> Result<ScannedSegment, LogError> {
         let path = segment::path(self.dir, self.number);
         let file: Arc<dyn DiskFile> =
             Arc::from(self.disk.open(&path).map_err(LogError::io("open", &path))?);

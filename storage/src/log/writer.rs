@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::frame::{self, FRAME_HEADER_BYTES, WalFrameKind, WalRecord, WalRecordKind};
-use super::marker::{WalMarkerSlot, WalMarker};
+use super::marker::{WalMarker, WalMarkerSlot};
 use super::segment::{self, HEADER_BYTES, RecordLocation};
-use super::{LogError, LogOptions, WalPosition, SyncTimes};
-use crate::disk::{Disk, DiskFile};
+use super::{LogError, LogOptions, SyncTimes, WalPosition};
 use crate::data_dir::DataDirIdentity;
+use crate::disk::{Disk, DiskFile};
 use crate::spawn::Driver;
 
 /// The segment that is currently being written.
@@ -242,7 +242,8 @@ impl Writer {
         drop(preparation);
         self.disk.sync_dir(&self.dir).map_err(LogError::io("sync", &self.dir))?;
         lock(&self.files).insert(number, Arc::clone(&file));
-        let next = ActiveSegment { number, file, offset: HEADER_BYTES, max_index: None, is_sealed: false };
+        let next =
+            ActiveSegment { number, file, offset: HEADER_BYTES, max_index: None, is_sealed: false };
         let old = std::mem::replace(&mut self.active, next);
         self.sealed.push_back(SealedSegment {
             number: old.number,

@@ -124,7 +124,11 @@ impl LogCache {
     }
 
     /// Returns the available entries in `[start, end)` with their encoded sizes.
-    pub(super) fn range(&self, start: u64, end: u64) -> impl Iterator<Item = (EntryLookup<'_>, usize)> {
+    pub(super) fn range(
+        &self,
+        start: u64,
+        end: u64,
+    ) -> impl Iterator<Item = (EntryLookup<'_>, usize)> {
         let first = self.first_index();
         let from = usize::try_from(start.saturating_sub(first)).unwrap_or(usize::MAX);
         let to = usize::try_from(end.saturating_sub(first)).unwrap_or(usize::MAX);

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{DamagedSnapshot, SnapshotError, SnapshotWriter, StoredSnapshot};
-use crate::disk::{Disk, EntryKind, TEMPORARY_SUFFIX};
 use crate::data_dir::DataDir;
+use crate::disk::{Disk, EntryKind, TEMPORARY_SUFFIX};
 use crate::raft_log::LogBounds;
 use crate::raft_types::SnapshotMeta;
 

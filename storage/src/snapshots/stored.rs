@@ -45,7 +45,8 @@ impl StoredSnapshot {
         is_published: bool,
     ) -> Result<Self, SnapshotError> {
         let file = disk.open(path).map_err(SnapshotError::io("open", path))?;
-        let ParsedSnapshot { meta, content_at, content_bytes, digest } = file_format::verify(&*file, path, fleet)?;
+        let ParsedSnapshot { meta, content_at, content_bytes, digest } =
+            file_format::verify(&*file, path, fleet)?;
         let place = Mutex::new(SnapshotLocation { path: path.to_owned(), is_published });
         let disk = Arc::clone(disk);
         let inner = Inner { disk, file, place, meta, content_at, content_bytes, digest };

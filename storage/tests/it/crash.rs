@@ -77,7 +77,9 @@ pub(crate) fn assert_every_sync_is_required<S: Scenario>(
         let is_noticed = (sync.number + 1..=operations + 1)
             .any(|cut_at| cut(scenario, cut_at, CrashLoss::Unsynced, Some(number)).is_err());
         match site {
-            SyncRequirement::Always if !is_noticed => problems.push_str(&format!("\n#{number} {sync:?}")),
+            SyncRequirement::Always if !is_noticed => {
+                problems.push_str(&format!("\n#{number} {sync:?}"))
+            }
             SyncRequirement::Once(name) => *once.entry(name).or_default() |= is_noticed,
             SyncRequirement::Always | SyncRequirement::Excused(_) => {}
         }

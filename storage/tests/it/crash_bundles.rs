@@ -7,7 +7,9 @@ use proto_types::BundleId;
 use storage::bundles::{BundleOptions, BundleStore, FileBundleStore};
 use storage::disk::sim::{CrashLoss, DiskOperation, SimDisk};
 
-use crate::crash::{Scenario, SyncRequirement, crash_at_every_operation, assert_every_sync_is_required};
+use crate::crash::{
+    Scenario, SyncRequirement, assert_every_sync_is_required, crash_at_every_operation,
+};
 use crate::fixtures::home;
 
 pub(crate) struct BundleScenario;

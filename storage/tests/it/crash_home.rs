@@ -1,10 +1,12 @@
 //! Crash tests for creating and opening the data directory, with power cuts and dropped syncs.
 
 use proto_types::{Code, Level};
-use storage::disk::sim::{CrashLoss, SimDisk};
 use storage::data_dir::DataDir;
+use storage::disk::sim::{CrashLoss, SimDisk};
 
-use crate::crash::{Scenario, SyncRequirement, crash_at_every_operation, assert_every_sync_is_required};
+use crate::crash::{
+    Scenario, SyncRequirement, assert_every_sync_is_required, crash_at_every_operation,
+};
 use crate::fixtures::{HOME, LogStep, as_dyn_disk, home, home_path, identity, open_log, reopen};
 
 /// One process creates the directory. The next opens it and immediately acknowledges a vote.

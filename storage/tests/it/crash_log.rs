@@ -3,15 +3,17 @@
 
 use std::path::Path;
 
+use storage::data_dir::DataDir;
 use storage::disk::Disk;
 use storage::disk::sim::{CrashLoss, DiskOperation, SimDisk};
-use storage::data_dir::DataDir;
 use storage::raft_log::RaftLogStore;
 
-use crate::crash::{Scenario, SyncRequirement, crash_at_every_operation, assert_every_sync_is_required};
+use crate::crash::{
+    Scenario, SyncRequirement, assert_every_sync_is_required, crash_at_every_operation,
+};
 use crate::crash_home::home_sync_requirement;
 use crate::fixtures::{
-    LogModel, SyncFailure, LogStep, content_of, home, home_path, open_log, reopen, segments,
+    LogModel, LogStep, SyncFailure, content_of, home, home_path, open_log, reopen, segments,
 };
 
 /// Votes, appends, truncations and purges across several segments, with restarts. Processes are
@@ -138,9 +140,10 @@ impl Scenario for LogScenario {
                 acknowledged.content = step.after(&before);
             }
             acknowledged.maybe = None;
-            acknowledged.is_settled =
-                matches!(step, LogStep::Settle | LogStep::Reopen | LogStep::Vote(_) | LogStep::Whole(..))
-                    || is_killed;
+            acknowledged.is_settled = matches!(
+                step,
+                LogStep::Settle | LogStep::Reopen | LogStep::Vote(_) | LogStep::Whole(..)
+            ) || is_killed;
             if matches!(step, LogStep::Reopen) {
                 drop(log);
                 drop(dir);
@@ -219,7 +222,11 @@ fn is_power_cut(disk: &SimDisk) -> bool {
     disk.exists(Path::new("/")).is_err_and(|error| error.to_string().contains("power cut"))
 }
 
-fn refuses_or_keeps(disk: &SimDisk, acknowledged: &AcknowledgedLog, how: &str) -> Result<(), String> {
+fn refuses_or_keeps(
+    disk: &SimDisk,
+    acknowledged: &AcknowledgedLog,
+    how: &str,
+) -> Result<(), String> {
     match reopen(disk) {
         Err(_) => Ok(()),
         Ok(found) if found == acknowledged.content => Ok(()),
@@ -245,7 +252,8 @@ fn invariant_r2_data_is_rewritten_after_failed_sync() {
     // Every fault must fire, or the scenario tests nothing.
     let mut acknowledged = AcknowledgedLog::default();
     LogScenario(FAILING_SYNC_STEPS.to_vec()).run(&SimDisk::new(), &mut acknowledged).unwrap();
-    let failing = FAILING_SYNC_STEPS.iter().filter(|step| matches!(step, LogStep::FailSync(_))).count();
+    let failing =
+        FAILING_SYNC_STEPS.iter().filter(|step| matches!(step, LogStep::FailSync(_))).count();
     assert_eq!(acknowledged.failed_syncs, failing);
     crash_at_every_operation(&LogScenario(FAILING_SYNC_STEPS.to_vec()));
 }
@@ -291,9 +299,9 @@ fn invariant_r2_every_log_sync_is_required() {
             ("killed", _) => SyncRequirement::Excused("made up for by the open that follows"),
             // For the atomic batch at a segment boundary, the marker is synced again after the
             // frame, before the vote is acknowledged.
-            ("work", "MARKER") if number == 105 => {
-                SyncRequirement::Excused("nothing is acknowledged between this sync and the vote's own")
-            }
+            ("work", "MARKER") if number == 105 => SyncRequirement::Excused(
+                "nothing is acknowledged between this sync and the vote's own",
+            ),
             _ => SyncRequirement::Always,
         }
     });

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use openraft::storage::RaftLogStorage;
 use proto_types::LogTime;
-use storage::log_marks::{AcknowledgedMark, read_marks, write_marks};
+use storage::data_dir::DataDir;
 use storage::disk::ReservedDisk;
 use storage::disk::sim::SimDisk;
-use storage::data_dir::DataDir;
+use storage::log_marks::{AcknowledgedMark, read_marks, write_marks};
 use storage::raft_log::RaftLogStore;
 use storage::raft_types::log_id;
 use storage::snapshots::{SnapshotStore, StoredSnapshot};
@@ -32,7 +32,8 @@ fn error_text(error: &dyn std::error::Error) -> String {
 fn open(disk: &SimDisk) -> Result<(DataDir, RaftLogStore, SnapshotStore), String> {
     let dir = home(disk).map_err(|e| error_text(&e))?;
     let log = open_log(&dir).map_err(|e| error_text(&e))?;
-    let (snapshots, damaged) = SnapshotStore::open(&dir, log.bounds()).map_err(|e| error_text(&e))?;
+    let (snapshots, damaged) =
+        SnapshotStore::open(&dir, log.bounds()).map_err(|e| error_text(&e))?;
     if damaged.is_empty() {
         Ok((dir, log, snapshots))
     } else {
@@ -40,7 +41,12 @@ fn open(disk: &SimDisk) -> Result<(DataDir, RaftLogStore, SnapshotStore), String
     }
 }
 
-fn append_range(log: &mut RaftLogStore, from: u64, to: u64, told: &mut AcknowledgedIndex) -> Result<(), String> {
+fn append_range(
+    log: &mut RaftLogStore,
+    from: u64,
+    to: u64,
+    told: &mut AcknowledgedIndex,
+) -> Result<(), String> {
     for index in from..=to {
         let entry = (log_id(1, 1, index), vec![index as u8; 60]);
         wait(append(log, &[entry])).map_err(|e| error_text(&e))?;
@@ -49,7 +55,11 @@ fn append_range(log: &mut RaftLogStore, from: u64, to: u64, told: &mut Acknowled
     Ok(())
 }
 
-fn snapshot_and_purge(log: &mut RaftLogStore, snapshots: &SnapshotStore, index: u64) -> Result<(), String> {
+fn snapshot_and_purge(
+    log: &mut RaftLogStore,
+    snapshots: &SnapshotStore,
+    index: u64,
+) -> Result<(), String> {
     let built = build(snapshots, index).map_err(|e| error_text(&e))?;
     snapshots.publish(&built).map_err(|e| error_text(&e))?;
     wait(log.purge(log_id(1, 1, index))).map_err(|e| error_text(&e))
@@ -66,7 +76,11 @@ fn write_auxiliary_files(disk: &SimDisk, dir: &DataDir) -> std::io::Result<()> {
     let at = LogTime::from_millis(1);
     let sample = SpaceSample { at, free_bytes: 9, free_files: None };
     write_samples(&room, dir.path(), &[sample])?;
-    write_marks(&room, dir.path(), &[(proto_types::NodeId::new(2), AcknowledgedMark::default())].into())?;
+    write_marks(
+        &room,
+        dir.path(),
+        &[(proto_types::NodeId::new(2), AcknowledgedMark::default())].into(),
+    )?;
     read_marks(&room, dir.path())?;
     read_samples(&room, dir.path()).map(drop)
 }

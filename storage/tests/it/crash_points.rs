@@ -8,10 +8,10 @@ use storage::disk::steps;
 
 use crate::crash::{LOSSES, Scenario, cut};
 use crate::crash_bundles::BundleScenario;
-use crate::crash_repair::RepairScenario;
 use crate::crash_home::{HomeScenario, RaiseLevelScenario};
 use crate::crash_log::log_scenario;
 use crate::crash_node::NodeScenario;
+use crate::crash_repair::RepairScenario;
 use crate::crash_snapshots::snapshot_scenario;
 use crate::history::HistoryScenario;
 

@@ -8,9 +8,9 @@ use std::path::Path;
 use proto_types::BundleId;
 use storage::audit::AuditFiles;
 use storage::bundles::{BundleOptions, BundleStore, FileBundleStore};
+use storage::data_dir::DataDir;
 use storage::disk::Disk;
 use storage::disk::sim::SimDisk;
-use storage::data_dir::DataDir;
 use storage::raft_log::LogBounds;
 use storage::raft_types::log_id;
 use storage::snapshots::SnapshotStore;
@@ -145,7 +145,8 @@ impl Scenario for RepairScenario {
                 return Err(format!("segment {number} of the audit log is half written"));
             }
         }
-        let (snapshots, _) = SnapshotStore::open(&dir, unpurged_log()).map_err(|e| error_text(&e))?;
+        let (snapshots, _) =
+            SnapshotStore::open(&dir, unpurged_log()).map_err(|e| error_text(&e))?;
         let newest = snapshots.newest();
         let index = newest.as_ref().and_then(storage::snapshots::StoredSnapshot::last_index);
         if index < told.snapshot {

@@ -8,7 +8,9 @@ use storage::raft_log::LogBounds;
 use storage::raft_types::{SnapshotMeta, log_id};
 use storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 
-use crate::crash::{Scenario, SyncRequirement, crash_at_every_operation, assert_every_sync_is_required};
+use crate::crash::{
+    Scenario, SyncRequirement, assert_every_sync_is_required, crash_at_every_operation,
+};
 use crate::fixtures::home;
 
 /// Publishes several snapshots, and kills the process during one of them.
@@ -71,9 +73,16 @@ impl Scenario for SnapshotScenario {
             if is_killed {
                 disk.label("killed");
                 match self.0 {
-                    KillPoint::BeforeSync => disk.kill_at(DiskOperation::SyncDir, "/home/snapshots"),
+                    KillPoint::BeforeSync => {
+                        disk.kill_at(DiskOperation::SyncDir, "/home/snapshots")
+                    }
                     KillPoint::AfterFailedSync => {
-                        disk.fail_path(DiskOperation::SyncDir, "/home/snapshots", ErrorKind::Other, 1);
+                        disk.fail_path(
+                            DiskOperation::SyncDir,
+                            "/home/snapshots",
+                            ErrorKind::Other,
+                            1,
+                        );
                         disk.kill_at(DiskOperation::Remove, "/home/snapshots");
                     }
                 }
@@ -152,11 +161,13 @@ fn snapshots_are_renamed_again_after_failed_sync() {
 
 #[test]
 fn snapshots_every_sync_is_required() {
-    assert_every_sync_is_required(&SnapshotScenario(KillPoint::BeforeSync), |sync, _| match sync.during {
-        _ if !sync.path.starts_with("/home/snapshots") => {
-            SyncRequirement::Excused("the home's and the log's, which have suites of their own")
+    assert_every_sync_is_required(&SnapshotScenario(KillPoint::BeforeSync), |sync, _| {
+        match sync.during {
+            _ if !sync.path.starts_with("/home/snapshots") => {
+                SyncRequirement::Excused("the home's and the log's, which have suites of their own")
+            }
+            "open" => SyncRequirement::Once("the directory at open"),
+            _ => SyncRequirement::Always,
         }
-        "open" => SyncRequirement::Once("the directory at open"),
-        _ => SyncRequirement::Always,
     });
 }

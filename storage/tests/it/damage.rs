@@ -4,14 +4,14 @@
 use std::path::{Path, PathBuf};
 
 use proto_types::{Code, FleetId, NodeId};
+use storage::data_dir::{DataDir, DataDirError, DataDirIdentity};
 use storage::disk::Disk;
 use storage::disk::sim::SimDisk;
-use storage::data_dir::{DataDir, DataDirError, DataDirIdentity};
 use storage::log::LogError;
 use storage::raft_log::RaftLogStore;
 
 use crate::fixtures::{
-    LogModel, HOME, LogStep, content_of, as_dyn_disk, home, home_path, identity, open_log, reopen,
+    HOME, LogModel, LogStep, as_dyn_disk, content_of, home, home_path, identity, open_log, reopen,
     segments,
 };
 

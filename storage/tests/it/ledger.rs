@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use proto_types::{BundleId, LogTime};
 use storage::bundles::StoredBundle;
-use storage::disk::RealDisk;
 use storage::data_dir::DataDir;
+use storage::disk::RealDisk;
 use storage::ledger::{
-    LedgerBundleRow, Ledger, LedgerOpenOutcome, MemoryLedger, RebuildReport, SledLedger, conformance,
+    Ledger, LedgerBundleRow, LedgerOpenOutcome, MemoryLedger, RebuildReport, SledLedger,
+    conformance,
 };
 
 use crate::fixtures::identity;

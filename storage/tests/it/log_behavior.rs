@@ -10,16 +10,17 @@ use std::time::{Duration, Instant};
 use openraft::RaftLogReader;
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt};
 use proto_types::Code;
+use storage::data_dir::DataDir;
 use storage::disk::sim::{CrashLoss, DiskOperation, SimDisk};
 use storage::disk::{Disk, RealDisk};
-use storage::data_dir::DataDir;
 use storage::log::{LogError, LogOptions};
 use storage::raft_log::RaftLogStore;
 use storage::raft_types::{Command, Entry, EntryPayload, TypeConfig, Vote, log_id};
 use storage::spawn::{Driver, Spawn, Task, ThreadSpawn};
 
 use crate::fixtures::{
-    LogModel, SMALL_LOG_OPTIONS, LogStep, append, content_of, home, identity, open_log, reopen, segments, wait,
+    LogModel, LogStep, SMALL_LOG_OPTIONS, append, content_of, home, identity, open_log, reopen,
+    segments, wait,
 };
 
 fn entry(index: u64, bytes: usize) -> Entry {

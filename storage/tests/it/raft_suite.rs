@@ -9,8 +9,8 @@ use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, RaftSnapshotBuilder, StorageError};
 use proto_types::{FleetId, NodeId};
-use storage::disk::{Disk, RealDisk, sim::SimDisk};
 use storage::data_dir::{DataDir, DataDirIdentity};
+use storage::disk::{Disk, RealDisk, sim::SimDisk};
 use storage::log::LogOptions;
 use storage::raft_log::RaftLogStore;
 use storage::raft_types::{
@@ -99,20 +99,27 @@ struct SuiteConfig {
     options: LogOptions,
 }
 
-impl StoreBuilder<TypeConfig, RaftLogStore, MinimalStateMachine, Option<tempfile::TempDir>> for SuiteConfig {
+impl StoreBuilder<TypeConfig, RaftLogStore, MinimalStateMachine, Option<tempfile::TempDir>>
+    for SuiteConfig
+{
     async fn build(
         &self,
-    ) -> Result<(Option<tempfile::TempDir>, RaftLogStore, MinimalStateMachine), StorageError<TypeConfig>> {
+    ) -> Result<
+        (Option<tempfile::TempDir>, RaftLogStore, MinimalStateMachine),
+        StorageError<TypeConfig>,
+    > {
         let directory = self.is_real.then(|| tempfile::tempdir().unwrap());
         let disk: Arc<dyn Disk> =
             if self.is_real { Arc::new(RealDisk) } else { Arc::new(SimDisk::new()) };
         let path = directory.as_ref().map_or("/home".into(), |d| d.path().join("home"));
-        let identity = DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(1) };
+        let identity =
+            DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(1) };
         let home = DataDir::create(disk, &path, identity).unwrap();
         let log = RaftLogStore::open(&home, self.options, self.driver.clone()).unwrap();
         let (snapshots, damaged) = SnapshotStore::open(&home, log.bounds()).unwrap();
         assert!(damaged.is_empty());
-        let machine = MinimalStateMachine { last: None, membership: StoredMembership::default(), snapshots };
+        let machine =
+            MinimalStateMachine { last: None, membership: StoredMembership::default(), snapshots };
         Ok((directory, log, machine))
     }
 }

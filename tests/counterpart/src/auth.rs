@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::kv::{Kv, fill, items, now, text};
 use crate::crypto::{hash, matches, random};
+use crate::kv::{Kv, fill, items, now, text};
 use crate::store::ControllerState;
 use crate::wire::{HandlerResult, Reply, Request, error, ok, refuse, reply, require};
 

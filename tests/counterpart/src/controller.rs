@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use crate::auth::{self, Caller};
 use crate::listen::{Handler, ListenerSet};
-use crate::options::{Fault, Identity, Keys, ControllerOptions};
+use crate::options::{ControllerOptions, Fault, Identity, Keys};
 use crate::store::ControllerState;
 use crate::wire::reply;
-use crate::{export_format, import, routes, crypto};
+use crate::{crypto, export_format, import, routes};
 
 /// A fake NeuVector controller. Dropping it closes its ports.
 pub struct Controller {
@@ -29,7 +29,9 @@ impl Controller {
     pub async fn start(start: ControllerOptions) -> Self {
         assert!(start.ip.is_loopback(), "a counterpart listens on the loopback only");
         let identity = start.identity.clone();
-        let store = tokio::task::spawn_blocking(|| ControllerState::new(start)).await.expect("a valid start");
+        let store = tokio::task::spawn_blocking(|| ControllerState::new(start))
+            .await
+            .expect("a valid start");
         let controller = Self { store: Arc::new(store.into()), identity, ports: Mutex::default() };
         controller.listen().await;
         controller
@@ -153,7 +155,8 @@ impl Controller {
                 ports.open((ip, port), Some(&Identity::new()), nothing.clone()).await;
             }
         }
-        let rest: Handler = Arc::new(move |request| routes::handle_request(&mut lock(&store), request));
+        let rest: Handler =
+            Arc::new(move |request| routes::handle_request(&mut lock(&store), request));
         ports.open((ip, 10443), Some(&self.identity), rest).await;
         let health: Handler = Arc::new(|request| match request.head.uri.path() {
             "/ready" | "/healthz" => reply(200, &json!({})),

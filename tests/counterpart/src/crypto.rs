@@ -65,15 +65,16 @@ impl FieldCipher {
     /// unchanged.
     pub(crate) fn reencrypt(&self, line: &str, all: bool) -> (String, Vec<String>) {
         let (mut renewed, mut failed) = (line.to_owned(), Vec::new());
-        for_each_encrypted_field(&mut serde_json::from_str(line).unwrap_or_default(), &mut |name, field| {
-            match self.open(field) {
+        for_each_encrypted_field(
+            &mut serde_json::from_str(line).unwrap_or_default(),
+            &mut |name, field| match self.open(field) {
                 Some(text) if all || !(self.legacy || field.contains('-')) => {
                     renewed = renewed.replace(field.as_str(), &self.seal(&text));
                 }
                 None if !failed.iter().any(|known| known == name) => failed.push(name.to_owned()),
                 _ => {}
-            }
-        });
+            },
+        );
         (renewed, failed)
     }
 
@@ -105,12 +106,16 @@ pub(crate) fn masked(mut object: Value) -> Value {
 
 fn for_each_encrypted_field(value: &mut Value, visit: &mut dyn FnMut(&str, &mut String)) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| for_each_encrypted_field(item, visit)),
+        Value::Array(items) => {
+            items.iter_mut().for_each(|item| for_each_encrypted_field(item, visit))
+        }
         Value::Object(fields) => {
             for (name, field) in fields {
                 match field {
                     Value::String(text) if text.is_empty() => {}
-                    Value::String(text) if ENCRYPTED_FIELDS.split(' ').any(|sealed| sealed == name) => {
+                    Value::String(text)
+                        if ENCRYPTED_FIELDS.split(' ').any(|sealed| sealed == name) =>
+                    {
                         visit(name, text);
                     }
                     other => for_each_encrypted_field(other, visit),

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::kv::{DENY, EXCEPTION, Kv, NETWORK, NEVER, RESPONSE, fill, now, text};
 use crate::crypto::hash;
+use crate::kv::{DENY, EXCEPTION, Kv, NETWORK, NEVER, RESPONSE, fill, now, text};
 use crate::store::ControllerState;
 use crate::wire::Reply;
 use crate::{export_format, rules, writes};
@@ -21,8 +21,11 @@ pub const EXAMPLE_REGISTRY_PASSWORD: &str = "quay-pull-mooring-line";
 /// is missing.
 pub(crate) fn install(store: &mut ControllerState, bootstrap_password: &str) {
     let kv = &mut store.kv;
-    let present: BTreeSet<_> = kv.0.keys().map(|key| export_format::endpoint(key).to_owned()).collect();
-    kv.0.extend(defaults().0.into_iter().filter(|(key, _)| !present.contains(export_format::endpoint(key))));
+    let present: BTreeSet<_> =
+        kv.0.keys().map(|key| export_format::endpoint(key).to_owned()).collect();
+    kv.0.extend(
+        defaults().0.into_iter().filter(|(key, _)| !present.contains(export_format::endpoint(key))),
+    );
     if kv.get("user/admin").is_null() {
         let admin = json!({"fullname": "admin", "username": "admin", "role": "admin",
             "password_hash": hash(bootstrap_password), "pwd_reset_time": now(),

@@ -9,7 +9,7 @@ use crate::auth::{self, Caller};
 use crate::kv::{Kv, NEVER, ROOT, fill, items, now};
 use crate::store::ControllerState;
 use crate::wire::{HandlerResult, Reply, Request, error, refuse, reply};
-use crate::{export_format, crypto};
+use crate::{crypto, export_format};
 
 /// Delay of the response to a poll of a running import.
 const POLL_DELAY: Duration = Duration::from_millis(50);
@@ -107,13 +107,23 @@ pub(crate) fn start(
     data["status"] = json!("importing");
     data["percentage"] = json!(if matches!(work, ImportWork::Refused(_)) { 3 } else { 4 });
     let (mishaps, caller) = (std::mem::take(&mut store.next_import), caller.clone());
-    store.task =
-        Some(ImportTask { work: Some(work), mishaps, caller, token, touched: Instant::now(), data });
+    store.task = Some(ImportTask {
+        work: Some(work),
+        mishaps,
+        caller,
+        token,
+        touched: Instant::now(),
+        data,
+    });
     Ok(reply(206, &first))
 }
 
 /// Handles a request with `X-Transaction-ID`.
-pub(crate) fn poll(store: &mut ControllerState, request: &Request, caller: &Caller) -> HandlerResult {
+pub(crate) fn poll(
+    store: &mut ControllerState,
+    request: &Request,
+    caller: &Caller,
+) -> HandlerResult {
     let idle = "Import is not running now";
     let task = store.task.as_mut().ok_or_else(|| refuse(410, 6, idle))?;
     if task.data["tid"] != request.header("x-transaction-id") {
@@ -137,7 +147,9 @@ pub(crate) fn poll(store: &mut ControllerState, request: &Request, caller: &Call
 
 /// Completes an import that has not been polled for long enough.
 pub(crate) fn finish_if_unpolled(store: &mut ControllerState) {
-    let due = |task: &ImportTask| task.mishaps.silent_polls == 0 && task.touched.elapsed() > UNPOLLED_TIMEOUT;
+    let due = |task: &ImportTask| {
+        task.mishaps.silent_polls == 0 && task.touched.elapsed() > UNPOLLED_TIMEOUT
+    };
     if store.task.as_ref().is_some_and(due) {
         finish(store);
     }
@@ -181,7 +193,8 @@ fn apply(
 ) -> Result<(), &'static str> {
     purge(&mut store.kv, items(&header["sections"]));
     let promoted = store.kv.fed_role().is_empty() && header["exported_from_role"] == "master";
-    let known: Vec<_> = export_format::endpoints(store.sealer.legacy).map(|(_, name)| name).collect();
+    let known: Vec<_> =
+        export_format::endpoints(store.sealer.legacy).map(|(_, name)| name).collect();
     for (key, line) in pairs.iter().take(task.mishaps.fails_after.unwrap_or(usize::MAX)) {
         let endpoint = export_format::endpoint(key);
         match key.trim_start_matches(ROOT) {

@@ -8,15 +8,15 @@
 
 mod auth;
 mod controller;
+mod crypto;
 mod example;
 mod export_format;
 mod import;
 mod kv;
 mod listen;
+mod options;
 mod routes;
 mod rules;
-mod crypto;
-mod options;
 mod status;
 mod store;
 mod views;
@@ -26,4 +26,4 @@ mod yaml;
 
 pub use controller::Controller;
 pub use example::{EXAMPLE_BIND_PASSWORD, EXAMPLE_PASSWORD, EXAMPLE_REGISTRY_PASSWORD};
-pub use options::{Fault, Identity, Keys, ControllerOptions, InitialState, free_ip};
+pub use options::{ControllerOptions, Fault, Identity, InitialState, Keys, free_ip};

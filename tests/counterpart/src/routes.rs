@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::auth::{self, Caller};
 use crate::kv::{DENY, EXCEPTION, NETWORK, RESPONSE, text};
 use crate::store::ControllerState;
-use crate::wire::{HandlerResult, Reply, Request, require_object, ok, refuse};
+use crate::wire::{HandlerResult, Reply, Request, ok, refuse, require_object};
 use crate::{export_format, import, rules, status, views, writes, yaml};
 
 /// Handles a request to the REST port.
@@ -17,7 +17,12 @@ pub(crate) fn handle_request(store: &mut ControllerState, request: &Request) -> 
     route(store, request, method, &path).unwrap_or_else(|refusal| refusal)
 }
 
-fn route(store: &mut ControllerState, request: &Request, method: &str, path: &[&str]) -> HandlerResult {
+fn route(
+    store: &mut ControllerState,
+    request: &Request,
+    method: &str,
+    path: &[&str],
+) -> HandlerResult {
     match (method, path) {
         ("GET", ["v1", "eula"]) => return status::eula(store),
         ("POST", ["v1", "auth"]) => return auth::login(store, &request.json()["password"]),
@@ -49,9 +54,8 @@ fn route(store: &mut ControllerState, request: &Request, method: &str, path: &[&
             auth::end_session(store, request.header("x-auth-token"));
             ok(Value::Null)
         }
-        ("GET", ["v1", "file", "config"]) => {
-            export_format::export(store, request).inspect(|_| store.event("Configuration.Export", &caller))
-        }
+        ("GET", ["v1", "file", "config"]) => export_format::export(store, request)
+            .inspect(|_| store.event("Configuration.Export", &caller)),
         ("POST", ["v1", "file", .., "config"]) if polls => import::poll(store, request, &caller),
         ("POST", ["v1", "file", "config"]) => import::start(store, request, &caller, import::read),
         ("POST", ["v1", "file", "group"]) => yaml::export_groups(&store.kv, &request.json()),
@@ -68,7 +72,12 @@ fn route(store: &mut ControllerState, request: &Request, method: &str, path: &[&
     }
 }
 
-fn read(store: &ControllerState, request: &Request, caller: &Caller, path: &[&str]) -> Result<Value, Reply> {
+fn read(
+    store: &ControllerState,
+    request: &Request,
+    caller: &Caller,
+    path: &[&str],
+) -> Result<Value, Reply> {
     let kv = &store.kv;
     let one = |endpoint: &str, name: &str| require_object(kv.get(&format!("{endpoint}/{name}")));
     let all = |prefix, view: fn(&Value) -> Value| -> Vec<Value> {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::kv::{DENY, EXCEPTION, Kv, NEVER, RuleKeys, fill, items, now, text};
 use crate::views::{CONTAINERS, applications};
-use crate::wire::{Reply, require_object, refuse, require};
+use crate::wire::{Reply, refuse, require, require_object};
 
 /// Builds a stored rule from its previous value, which may be null, and the request.
 pub(crate) type RuleBuilder = fn(&Kv, &Value, &Value) -> Result<Value, Reply>;
@@ -63,7 +63,12 @@ fn place(heads: &[Value], after: &Value) -> Result<usize, Reply> {
 }
 
 /// Moves one rule or inserts new ones. A new rule keeps its ID unless that is 0.
-pub(crate) fn arrange(kv: &mut Kv, rules: RuleKeys, build: RuleBuilder, body: &Value) -> Result<(), Reply> {
+pub(crate) fn arrange(
+    kv: &mut Kv,
+    rules: RuleKeys,
+    build: RuleBuilder,
+    body: &Value,
+) -> Result<(), Reply> {
     let (mut heads, moved, insert) = (kv.heads(rules), &body["move"], &body["insert"]);
     if moved.is_object() {
         let index = heads.iter().position(|head| head["id"] == moved["id"]);
@@ -89,7 +94,12 @@ pub(crate) fn arrange(kv: &mut Kv, rules: RuleKeys, build: RuleBuilder, body: &V
 }
 
 /// Updates the fields of a rule that are present in the request.
-pub(crate) fn change(kv: &mut Kv, key: &str, build: RuleBuilder, given: &Value) -> Result<(), Reply> {
+pub(crate) fn change(
+    kv: &mut Kv,
+    key: &str,
+    build: RuleBuilder,
+    given: &Value,
+) -> Result<(), Reply> {
     let old = require_object(kv.get(key))?;
     require(given["id"] == old["id"], "the ids of path and body differ")?;
     kv.set(key, &build(kv, &old, given)?);

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::kv::{Kv, NETWORK, fill, items};
 use crate::crypto::masked;
+use crate::kv::{Kv, NETWORK, fill, items};
 use crate::store::ControllerState;
 use crate::views::view;
 use crate::wire::{HandlerResult, ok, refuse};

@@ -9,10 +9,10 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::auth::Caller;
+use crate::crypto::{FieldCipher, random, usable};
 use crate::import::{ImportFaults, ImportTask};
 use crate::kv::{Kv, NEVER, ROOT, now};
-use crate::crypto::{FieldCipher, random, usable};
-use crate::options::{Keys, ControllerOptions, InitialState};
+use crate::options::{ControllerOptions, InitialState, Keys};
 use crate::{example, export_format};
 
 /// The state shared by all listeners.

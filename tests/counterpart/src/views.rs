@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::auth::permissions;
-use crate::kv::{Kv, NETWORK, RESPONSE, fill, items, seconds};
 use crate::crypto::masked;
+use crate::kv::{Kv, NETWORK, RESPONSE, fill, items, seconds};
 
 /// The container kinds that an admission rule can apply to, indexed by bit position.
 pub(crate) const CONTAINERS: [&str; 3] = ["containers", "init_containers", "ephemeral_containers"];
@@ -143,7 +143,8 @@ pub(crate) fn groups(kv: &Kv) -> Vec<Value> {
 
 /// Returns one group with its full rules.
 pub(crate) fn group_in_full(kv: &Kv, stored: &Value) -> Value {
-    let own = |rules| kv.rules(rules).into_iter().filter(|rule| refers_to_group(rule, &stored["name"]));
+    let own =
+        |rules| kv.rules(rules).into_iter().filter(|rule| refers_to_group(rule, &stored["name"]));
     let mut shown = group(stored);
     shown["policy_rules"] = own(NETWORK).map(|rule| network_rule(&rule)).collect();
     shown["response_rules"] = own(RESPONSE).map(|rule| response_rule(&rule)).collect();

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::kv::{Kv, fill, items, now, text};
 use crate::crypto::{FieldCipher, random};
+use crate::kv::{Kv, fill, items, now, text};
 use crate::views::REGISTRY;
-use crate::wire::{Reply, require_object, refuse, require};
+use crate::wire::{Reply, refuse, require, require_object};
 
 /// Returns the key and stored value of the object that a request writes. If `path` has a name, the
 /// object must exist. Otherwise it must not exist, and the value is null.
@@ -92,7 +92,8 @@ pub(crate) fn processes(kv: &mut Kv, group: &str, given: &Value) -> Result<(), R
 /// the allowed applications in `file_rule`.
 pub(crate) fn files(kv: &mut Kv, group: &str, given: &Value) -> Result<(), Reply> {
     let keys = ["file_monitor", "file_rule"].map(|endpoint| format!("{endpoint}/{group}"));
-    let (mut monitor, mut rules) = (require_object(kv.get(&keys[0]))?, require_object(kv.get(&keys[1]))?);
+    let (mut monitor, mut rules) =
+        (require_object(kv.get(&keys[0]))?, require_object(kv.get(&keys[1]))?);
     let mut filters = items(&monitor["filters"]).to_vec();
     let mut access = rules["filters"].as_object().cloned().unwrap_or_default();
     for action in ["delete_filters", "add_filters", "update_filters"] {
@@ -141,7 +142,10 @@ pub(crate) fn server(
     let ldap = fill(ldap, &given["ldap"], &[["directory", "type"]]);
     require(ldap["hostname"] != "", "only LDAP servers with a host name can be written")?;
     let enable = given["ldap"]["enable"].as_bool().unwrap_or(old["enable"] == true);
-    kv.set(&key, &json!({"name": given["name"], "enable": enable, "ldap": sealer.encrypt_fields(ldap)}));
+    kv.set(
+        &key,
+        &json!({"name": given["name"], "enable": enable, "ldap": sealer.encrypt_fields(ldap)}),
+    );
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::import::ImportWork;
 use crate::kv::{DENY, EXCEPTION, Kv, NETWORK, RESPONSE, fill, items, text};
-use crate::wire::{HandlerResult, Reply, Request, require_object, refuse};
+use crate::wire::{HandlerResult, Reply, Request, refuse, require_object};
 use crate::{export_format, rules, views, writes};
 
 fn attachment(name: &str, document: &Value) -> HandlerResult {

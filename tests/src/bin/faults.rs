@@ -69,7 +69,8 @@ async fn main() -> ExitCode {
             let backups = crash_points::backup(&fleet, &mut agent, every).await;
             drop((agent, fleet));
             let recoveries = crash_points::recover(every).await;
-            let coordinators = crash_points::coordinator(&crash_points::COORDINATOR_CRASH_POINTS).await;
+            let coordinators =
+                crash_points::coordinator(&crash_points::COORDINATOR_CRASH_POINTS).await;
             let tallies = [coordinators, recoveries, backups, restores];
             println!("{}", crash_points::table(&tallies));
             for tally in &tallies {

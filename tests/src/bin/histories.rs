@@ -35,7 +35,8 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     }
     let keep = arguments.keep.unwrap_or_else(|| workspace().join("target/histories"));
-    let reads = if arguments.local_reads { ReadConsistency::Local } else { ReadConsistency::Linearizable };
+    let reads =
+        if arguments.local_reads { ReadConsistency::Local } else { ReadConsistency::Linearizable };
     let first = arguments.seed.unwrap_or_else(|| fastrand::u64(..1 << 40));
     let (mut good, mut void, mut bad, mut answered) = (0, 0, 0, 0);
     let mut seed = first;

@@ -99,7 +99,9 @@ fn main() -> ExitCode {
 
 fn run_here(seed: u64, arguments: &Arguments) -> Summary {
     let report = sim::run(seed, arguments.faults * 1000, arguments.trace);
-    let describe = |failure| format!("seed {seed} failed: {failure}\n  replay: {}", report.reproduce_command());
+    let describe = |failure| {
+        format!("seed {seed} failed: {failure}\n  replay: {}", report.reproduce_command())
+    };
     Summary {
         seeds: 1,
         failures: report.failure.iter().map(describe).collect(),

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use tests::load::{self, COMMIT_MAX, MEMORY_MAX, LoadTestOptions};
+use tests::load::{self, COMMIT_MAX, LoadTestOptions, MEMORY_MAX};
 
 /// Runs a fleet under normal and hostile load, and reports each node's memory and open files.
 #[derive(Debug, Parser)]

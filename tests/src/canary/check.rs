@@ -103,7 +103,8 @@ mod tests {
             canary(3, 4, Some((5, 30))),
             canary(4, 7, fourth.map(|index| (8, index))),
         ];
-        let file = SnapshotCanaries { index, heads: BTreeMap::from([(HARBOUR, head)]), wrong: Vec::new() };
+        let file =
+            SnapshotCanaries { index, heads: BTreeMap::from([(HARBOUR, head)]), wrong: Vec::new() };
         check(&file, &SaveInterval { began: at(3), ended: at(6) }, &canaries)
     }
 

@@ -89,7 +89,10 @@ mod tests {
         assert_eq!(CanaryRoundPlan::generate(7, 3), CanaryRoundPlan::generate(7, 3));
         assert_ne!(
             CanaryRoundPlan::generate(7, 3),
-            CanaryRoundPlan { happening: CanaryFault::LeaderMovedAndBack, ..CanaryRoundPlan::generate(7, 13) }
+            CanaryRoundPlan {
+                happening: CanaryFault::LeaderMovedAndBack,
+                ..CanaryRoundPlan::generate(7, 13)
+            }
         );
         assert_ne!(CanaryRoundPlan::generate(7, 3), CanaryRoundPlan::generate(8, 3));
         assert_eq!(CanaryRoundPlan::generate(7, 12).happening, CanaryFault::LeaderKilled);

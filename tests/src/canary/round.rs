@@ -13,9 +13,9 @@ use proto::v1;
 use proto_types::{ClusterId, Sequence};
 use tokio::process::Child;
 
-use super::check::{Canary, SnapshotCanaries, SaveInterval, check};
-use super::truncate_violations;
+use super::check::{Canary, SaveInterval, SnapshotCanaries, check};
 use super::plan::{CanaryFault, CanaryRoundPlan};
+use super::truncate_violations;
 use super::writers::CanaryWriters;
 use crate::cli::Cli;
 use crate::client::GrpcResultExt;
@@ -62,14 +62,20 @@ impl fmt::Display for CanaryRoundOutcome {
 
 /// Saves a snapshot while injecting the planned fault. All coordinators are running again on
 /// return.
-pub(super) async fn run(fleet: &mut Fleet, writers: &CanaryWriters, plan: CanaryRoundPlan, range: &CanaryRoundSetup) -> CanaryRoundOutcome {
+pub(super) async fn run(
+    fleet: &mut Fleet,
+    writers: &CanaryWriters,
+    plan: CanaryRoundPlan,
+    range: &CanaryRoundSetup,
+) -> CanaryRoundOutcome {
     let leader = fleet.leader().await;
     let others = Fleet::others(leader);
     if plan.happening == CanaryFault::OldLeaderAsked {
         fleet.node_mut(leader).pause();
         wait_for_new_leader(fleet, leader).await;
         let before = writers.acknowledged();
-        until_true("the new leader has acknowledged", async || writers.acknowledged() > before).await;
+        until_true("the new leader has acknowledged", async || writers.acknowledged() > before)
+            .await;
     }
     let asked = match plan.happening {
         CanaryFault::OldLeaderAsked => leader,
@@ -191,7 +197,13 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Inspects a file that the save left behind and records any violations.
-async fn inspect_saved_file(path: &Path, out: &Path, save: SaveInterval, canaries: &[Canary], result: &mut CanaryRoundOutcome) {
+async fn inspect_saved_file(
+    path: &Path,
+    out: &Path,
+    save: SaveInterval,
+    canaries: &[Canary],
+    result: &mut CanaryRoundOutcome,
+) {
     let name = path.display();
     let opened = File::open(path).expect("the file can be read");
     let ids: Vec<ClusterId> = canaries.iter().map(|canary| canary.cluster).collect();
@@ -217,8 +229,12 @@ async fn inspect_saved_file(path: &Path, out: &Path, save: SaveInterval, canarie
 }
 
 /// Extracts the writers' backups from a valid snapshot file.
-fn extract_canaries(file: &snapshot_file::SnapshotInspection, clusters: &[ClusterId]) -> SnapshotCanaries {
-    let mut found = SnapshotCanaries { index: file.summary.meta.index, ..SnapshotCanaries::default() };
+fn extract_canaries(
+    file: &snapshot_file::SnapshotInspection,
+    clusters: &[ClusterId],
+) -> SnapshotCanaries {
+    let mut found =
+        SnapshotCanaries { index: file.summary.meta.index, ..SnapshotCanaries::default() };
     for id in clusters {
         if found.heads.contains_key(id) {
             continue;

@@ -12,8 +12,8 @@ use proto_types::Code;
 use tokio::task::JoinHandle;
 
 use super::ReadConsistency;
-use super::history::{HistoryCallOutcome, HistoryCall, CallHistory, HistoryCallKind};
-use super::register::{CALL_TIMEOUT, POLICY, ClusterRegister};
+use super::history::{CallHistory, HistoryCall, HistoryCallKind, HistoryCallOutcome};
+use super::register::{CALL_TIMEOUT, ClusterRegister, POLICY};
 use crate::client::GrpcResultExt as _;
 use crate::fleet::Fleet;
 use crate::wait::until;
@@ -48,7 +48,8 @@ impl HistoryClients {
             history: history.clone(),
         };
         for cluster in 0..CLUSTERS {
-            let register = ClusterRegister::create(fleet, &format!("cluster-{cluster}"), POLICY).await;
+            let register =
+                ClusterRegister::create(fleet, &format!("cluster-{cluster}"), POLICY).await;
             clients.registers.push(Arc::new(register));
         }
         for (at, register) in clients.registers.iter().enumerate() {
@@ -56,7 +57,12 @@ impl HistoryClients {
             let number = at * CLIENTS;
             let first = HistoryClient::new(register, history, number, seed, head.clone());
             let begun = history.now();
-            history.record(first.completed_call(HistoryCallKind::Start, begun, register.raw.epoch, &head));
+            history.record(first.completed_call(
+                HistoryCallKind::Start,
+                begun,
+                register.raw.epoch,
+                &head,
+            ));
             for number in number..number + CLIENTS {
                 let mut client = HistoryClient::new(register, history, number, seed, head.clone());
                 client.reads = reads;
@@ -146,7 +152,13 @@ impl HistoryClient {
         }
     }
 
-    fn completed_call(&self, kind: HistoryCallKind, begun: u64, epoch: u64, point: &v1::Point) -> HistoryCall {
+    fn completed_call(
+        &self,
+        kind: HistoryCallKind,
+        begun: u64,
+        epoch: u64,
+        point: &v1::Point,
+    ) -> HistoryCall {
         HistoryCall {
             cluster: self.register.raw.name.clone(),
             client: self.number,
@@ -245,8 +257,12 @@ impl HistoryClient {
                 (call.answer, call.ended) = (HistoryCallOutcome::Done, ended);
             }
             Err(error) => match error.code() {
-                Code::StaleHead => (call.answer, call.ended) = (HistoryCallOutcome::StaleHead, ended),
-                Code::StaleEpoch => (call.answer, call.ended) = (HistoryCallOutcome::StaleEpoch, ended),
+                Code::StaleHead => {
+                    (call.answer, call.ended) = (HistoryCallOutcome::StaleHead, ended)
+                }
+                Code::StaleEpoch => {
+                    (call.answer, call.ended) = (HistoryCallOutcome::StaleEpoch, ended)
+                }
                 _ => drop(self.accept::<()>("a commit", Err(error))),
             },
         }

@@ -173,8 +173,9 @@ mod tests {
     fn histories_plans_are_reproducible_and_vary_by_seed() {
         assert_eq!(HistoryFaultPlan::generate(7), HistoryFaultPlan::generate(7));
         assert_ne!(HistoryFaultPlan::generate(7), HistoryFaultPlan::generate(8));
-        let faults: Vec<NodeFault> =
-            (0..60).flat_map(|seed| HistoryFaultPlan::generate(seed).steps.map(|step| step.fault)).collect();
+        let faults: Vec<NodeFault> = (0..60)
+            .flat_map(|seed| HistoryFaultPlan::generate(seed).steps.map(|step| step.fault))
+            .collect();
         assert!(NodeFault::ALL.iter().all(|fault| faults.contains(fault)));
     }
 }

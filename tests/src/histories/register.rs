@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 
 use crate::fleet::Fleet;
 use crate::raw::RawCluster;
-use crate::test_bundles::{TestFileContent, ParentBundles, PointFiles};
+use crate::test_bundles::{ParentBundles, PointFiles, TestFileContent};
 
 /// Longer than a healthy fleet takes to respond, but shorter than an election.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(400);

@@ -45,7 +45,9 @@ impl S3ObjectAccess {
     pub(super) fn remove(&self, name: &str) {
         match self {
             Self::Files(root) => std::fs::remove_file(root.join(name)).expect("removed"),
-            Self::Asked(settings) => with_bucket(settings, |bucket| bucket.delete(name).expect("deleted")),
+            Self::Asked(settings) => {
+                with_bucket(settings, |bucket| bucket.delete(name).expect("deleted"))
+            }
         }
     }
 

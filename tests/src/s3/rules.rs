@@ -145,15 +145,22 @@ impl EmulatedS3Service {
         found.is_file().then_some(found.len())
     }
 
-    fn refusal(&self, rules: &S3EmulationRules, ask: S3Operation, request: &Request<Incoming>) -> Option<S3ErrorResponse> {
+    fn refusal(
+        &self,
+        rules: &S3EmulationRules,
+        ask: S3Operation,
+        request: &Request<Incoming>,
+    ) -> Option<S3ErrorResponse> {
         let path = request.uri().path();
         let signed = header(request, "authorization").unwrap_or_default();
         let policy = rules.policies.iter().find(|(key, _)| signed.contains(&format!("={key}/")));
         if let Some((_, policy)) = policy {
             // S3 reveals that a key does not exist only to callers with unconditional list
             // permission.
-            let lists_all = statement(policy, S3Operation::List).is_some_and(|s| s["Condition"].is_null());
-            let is_free = matches!(ask, S3Operation::Look | S3Operation::Read) && self.length(path).is_none();
+            let lists_all =
+                statement(policy, S3Operation::List).is_some_and(|s| s["Condition"].is_null());
+            let is_free =
+                matches!(ask, S3Operation::Look | S3Operation::Read) && self.length(path).is_none();
             if statement(policy, ask).is_none() || (is_free && !lists_all) {
                 return Some(DENIED);
             }
@@ -167,7 +174,10 @@ impl EmulatedS3Service {
         let exceeds =
             |have: Option<u64>, max: Option<u64>| have.zip(max).is_some_and(|(a, b)| a > b);
         let bad = |code, text| Some((StatusCode::BAD_REQUEST, code, text));
-        if rules.wants_checksums && matches!(ask, S3Operation::Put | S3Operation::Part) && !is_proved {
+        if rules.wants_checksums
+            && matches!(ask, S3Operation::Put | S3Operation::Part)
+            && !is_proved
+        {
             bad("InvalidRequest", "Content-MD5 OR x-amz-checksum- HTTP header is required")
         } else if rules.knows_no_checksums && is_write && has_checksum {
             bad("InvalidArgument", "Unsupported header 'x-amz-checksum-sha256' received")

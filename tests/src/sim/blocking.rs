@@ -18,7 +18,8 @@ use tracing::dispatcher;
 use super::trace;
 
 /// Names of the blocking jobs that wait for async tasks.
-const WAITING_JOBS: [&str; 4] = ["write-bundle", "send-snapshot", "receive-snapshot", "fetch-object"];
+const WAITING_JOBS: [&str; 4] =
+    ["write-bundle", "send-snapshot", "receive-snapshot", "fetch-object"];
 
 thread_local! {
     static IS_WORKING: Cell<bool> = const { Cell::new(false) };
@@ -150,7 +151,8 @@ struct BlockingWorkFuture {
 
 impl BlockingWorkFuture {
     fn begin(name: &'static str, work: Box<dyn FnOnce() + Send>) -> Self {
-        let turns = Arc::new(ThreadHandoff { turn: Mutex::new(Turn::Tasks), changed: Condvar::new() });
+        let turns =
+            Arc::new(ThreadHandoff { turn: Mutex::new(Turn::Tasks), changed: Condvar::new() });
         let (here, runtime) = (turns.clone(), tokio::runtime::Handle::current());
         let (host, listener) = (trace::current_host(), dispatcher::get_default(Clone::clone));
         let thread = std::thread::Builder::new().name(name.to_owned());

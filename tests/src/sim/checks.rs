@@ -172,12 +172,18 @@ fn invariant_r1_same_log_same_state(
     })
 }
 
-fn invariant_t1_log_time_never_goes_back(before: &SimAppliedState, now: &SimAppliedState) -> Option<String> {
+fn invariant_t1_log_time_never_goes_back(
+    before: &SimAppliedState,
+    now: &SimAppliedState,
+) -> Option<String> {
     let (was, is) = (before.state.log_time(), now.state.log_time());
     (is < was).then(|| format!("invariant_t1: log time went from {was:?} to {is:?}"))
 }
 
-fn invariant_e1_epochs_only_grow(before: &SimAppliedState, now: &SimAppliedState) -> Option<String> {
+fn invariant_e1_epochs_only_grow(
+    before: &SimAppliedState,
+    now: &SimAppliedState,
+) -> Option<String> {
     before.state.clusters().find_map(|was| {
         let is = now.state.cluster(&was.id)?;
         let point = now.state.newest_point(&was.id);

@@ -77,7 +77,12 @@ fn corrupt(world: &mut SimWorld, bundle: BundleId) {
 }
 
 /// Returns the sequence number of the cluster's newest backup that the corruption does not affect.
-fn restorable(world: &SimWorld, state: &State, cluster: ClusterId, bundle: BundleId) -> Option<u64> {
+fn restorable(
+    world: &SimWorld,
+    state: &State,
+    cluster: ClusterId,
+    bundle: BundleId,
+) -> Option<u64> {
     // A copy that was still arriving, or a new upload, may have repaired it.
     let copies = world.members.values().filter_map(|it| it.disk.content(&bundle_path(bundle)).ok());
     let hashes: BTreeSet<BundleId> = copies.map(|content| BundleId::of(&content)).collect();

@@ -163,8 +163,9 @@ impl SimFaultInjector {
                 "weather"
             }
             20..=21 => {
-                let operation = [DiskOperation::Write, DiskOperation::SyncFile, DiskOperation::SyncDir]
-                    [world.random.usize(..3)];
+                let operation =
+                    [DiskOperation::Write, DiskOperation::SyncFile, DiskOperation::SyncDir]
+                        [world.random.usize(..3)];
                 let place = ["/log", "/bundles", "/snapshots", "/data"][world.random.usize(..4)];
                 world.trace.note(format!("the next {operation:?} below {place} fails"));
                 world.members[&id].disk.fail_path(operation, place, ErrorKind::Other, 1);
@@ -233,7 +234,10 @@ impl SimFaultInjector {
                 }
                 let number = world.random.usize(..world.agents.len());
                 let cluster = world.agents[number].site.cluster.clone();
-                world.desk.submit(SimAdminRequest::Hold { cluster, millis: world.random.u64(5_000..30_000) });
+                world.desk.submit(SimAdminRequest::Hold {
+                    cluster,
+                    millis: world.random.u64(5_000..30_000),
+                });
                 "hold"
             }
             _ => {
@@ -264,7 +268,10 @@ impl SimFaultInjector {
                 {
                     if is_it {
                         self.schedule(begins, ScheduledFaultAction::Cut { from, to, is_cut: true });
-                        self.schedule(begins + lasts, ScheduledFaultAction::Cut { from, to, is_cut: false });
+                        self.schedule(
+                            begins + lasts,
+                            ScheduledFaultAction::Cut { from, to, is_cut: false },
+                        );
                     }
                 }
             }
@@ -347,7 +354,10 @@ impl SimFaultInjector {
         }
         let starts_at = now + world.random.u64(0..1000);
         world.add_agent(clone, Some(starts_at));
-        self.schedule(now + world.random.u64(1000..9000), ScheduledFaultAction::ResumeAgent(number));
+        self.schedule(
+            now + world.random.u64(1000..9000),
+            ScheduledFaultAction::ResumeAgent(number),
+        );
         true
     }
 
@@ -361,10 +371,17 @@ impl SimFaultInjector {
             // An earlier node was added but the response was lost. Remove this one, because node
             // IDs must match host numbers.
             SimAdminOutcome::Added { node, .. } => {
-                world.desk.submit(SimAdminRequest::Remove(HostId::try_from(*node).unwrap_or(HostId::MAX)));
+                world.desk.submit(SimAdminRequest::Remove(
+                    HostId::try_from(*node).unwrap_or(HostId::MAX),
+                ));
             }
-            SimAdminOutcome::Failed(SimAdminRequest::Add(_) | SimAdminRequest::Promote(_) | SimAdminRequest::Remove(_), _)
-            | SimAdminOutcome::Other(SimAdminRequest::Promote(_) | SimAdminRequest::Remove(_)) => self.is_changing = false,
+            SimAdminOutcome::Failed(
+                SimAdminRequest::Add(_) | SimAdminRequest::Promote(_) | SimAdminRequest::Remove(_),
+                _,
+            )
+            | SimAdminOutcome::Other(SimAdminRequest::Promote(_) | SimAdminRequest::Remove(_)) => {
+                self.is_changing = false
+            }
             _ => {}
         }
     }

@@ -14,9 +14,9 @@ use tokio::runtime::{Builder, RngSeed, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::blocking::SimSpawn;
 use super::net::{HostId, SimNetwork};
 use super::trace;
-use super::blocking::SimSpawn;
 
 /// Wall-clock time at which every simulation begins, in milliseconds: a day in 2026, 15 seconds
 /// before a full hour, so that `hourly` retention sees two hours.

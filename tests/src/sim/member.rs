@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bundle::RecoveryPublic;
 use coordinator::config::Config;
-use coordinator::{StorageBackends, RunError, AppliedStateObserver};
+use coordinator::{AppliedStateObserver, RunError, StorageBackends};
 use proto::env::Env;
 use proto::identity::Principal;
 use proto_types::{FleetId, NodeId};

@@ -223,10 +223,12 @@ impl SimNetworkState {
         gone: &mut Vec<io::Result<Connection>>,
     ) {
         let (from, to) = match &event {
-            SimNetworkEvent::Bytes { pipe, .. } | SimNetworkEvent::End { pipe, .. } => match self.pipes.get(pipe) {
-                Some(pipe) => (pipe.from, pipe.to),
-                None => return,
-            },
+            SimNetworkEvent::Bytes { pipe, .. } | SimNetworkEvent::End { pipe, .. } => {
+                match self.pipes.get(pipe) {
+                    Some(pipe) => (pipe.from, pipe.to),
+                    None => return,
+                }
+            }
             SimNetworkEvent::Knock { from, to, .. } => (*from, *to),
             SimNetworkEvent::Answer { .. } => (0, 0),
         };
@@ -251,7 +253,10 @@ impl SimNetworkState {
                 found.on_the_way -= bytes.len();
                 wake.extend(found.writer.take());
                 if found.is_unread {
-                    self.send(pipe ^ 1, SimNetworkEvent::End { pipe: pipe ^ 1, end: PipeEnding::Broken });
+                    self.send(
+                        pipe ^ 1,
+                        SimNetworkEvent::End { pipe: pipe ^ 1, end: PipeEnding::Broken },
+                    );
                 } else if found.end.is_none() {
                     found.arrived.push_back(bytes);
                     wake.extend(found.reader.take());
@@ -313,7 +318,12 @@ impl SimNetworkState {
         }
     }
 
-    fn connect(&mut self, network: &SimNetwork, from: HostId, to: HostId) -> (Connection, Connection) {
+    fn connect(
+        &mut self,
+        network: &SimNetwork,
+        from: HostId,
+        to: HostId,
+    ) -> (Connection, Connection) {
         let there = self.next_pipe;
         self.next_pipe += 2;
         for (pipe, from, to) in [(there, from, to), (there + 1, to, from)] {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use coordinator_core::{BundleRow, State};
 use proto_types::BundleId;
 use storage::bucket::Bucket;
-use storage::bucket::sim::{SimRequestOutcome, SimObjects};
+use storage::bucket::sim::{SimObjects, SimRequestOutcome};
 use storage::bundles::{BucketBundleStore, BundleStore};
 
 /// The store and its failure rate. Clones share their state.

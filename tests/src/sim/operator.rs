@@ -11,7 +11,7 @@ use agent::point_store::{FleetPointStore, PointSelector, SharedStore};
 use agent::progress::NoProgress;
 use agent::restore::{RestoreOptions, RestoreRun};
 use agent::sources::directory::restore::DirectoryTarget;
-use agent::{OpenedPoint, DecryptionKey};
+use agent::{DecryptionKey, OpenedPoint};
 use bundle::{RecoverySecret, SigningKey};
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
@@ -392,7 +392,8 @@ impl SimAdmin {
                 let known = self.oracle.points(&cluster);
                 for sequence in sequences {
                     let Some(expected) = known.get(&sequence) else { continue };
-                    let opened = self.restore_and_compare(&cluster, sequence, expected, client, env).await;
+                    let opened =
+                        self.restore_and_compare(&cluster, sequence, expected, client, env).await;
                     // The retention oracle checks whether pruning it was allowed.
                     let is_pruned = self.checks.was_pruned(&cluster, sequence);
                     if let Some(problem) = opened.err().filter(|_| !is_pruned) {

@@ -89,8 +89,12 @@ impl Oracle {
         let at = self.trace.now();
         let mut inner = self.lock();
         let book = inner.books.entry(cluster.to_owned()).or_default();
-        let new =
-            AcknowledgedPoint { manifest: point.manifest_id.to_vec(), epoch: point.epoch, files, at };
+        let new = AcknowledgedPoint {
+            manifest: point.manifest_id.to_vec(),
+            epoch: point.epoch,
+            files,
+            at,
+        };
         let twice = book.acknowledged.insert(point.sequence, new);
         drop(inner);
         if twice.is_some() {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator_core::{PointRow, ProofState, FindingScope, State};
+use coordinator_core::{FindingScope, PointRow, ProofState, State};
 
 /// The kind of finding with which a simulated agent holds a backup. Its subject is the backup's number.
 pub const HOLDING_FINDING: &str = "simulated-loss";

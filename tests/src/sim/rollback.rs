@@ -179,7 +179,8 @@ fn write_some(world: &mut SimWorld) {
 
 /// Registers a marker cluster, and waits until `nodes` have stored that it is committed.
 fn mark(world: &mut SimWorld, marker: &'static str, nodes: &[HostId]) {
-    let applied = |world: &SimWorld, id: &HostId| world.checks.applied_by(NodeId::new((*id).into()));
+    let applied =
+        |world: &SimWorld, id: &HostId| world.checks.applied_by(NodeId::new((*id).into()));
     world.desk.submit(SimAdminRequest::Mark(marker));
     wait_until(world, "a marker was not applied in time", |world| {
         let has_it =

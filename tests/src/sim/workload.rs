@@ -16,7 +16,7 @@ use proto::v1;
 use proto::v1::backup_client::BackupClient;
 use proto_types::Code;
 
-use super::oracle::{SimSourceFiles, Oracle};
+use super::oracle::{Oracle, SimSourceFiles};
 use super::retention::HOLDING_FINDING;
 use super::trace::Trace;
 
@@ -103,7 +103,13 @@ impl SimAgentSite {
         written
     }
 
-    fn write(&self, files: &mut SimSourceFiles, name: String, length: usize, random: &mut fastrand::Rng) {
+    fn write(
+        &self,
+        files: &mut SimSourceFiles,
+        name: String,
+        length: usize,
+        random: &mut fastrand::Rng,
+    ) {
         let noise: Vec<u8> = (0..length).map(|_| random.u8(..)).collect();
         let content = [PLAINTEXT_MARKER.as_bytes(), &noise].concat();
         std::fs::write(self.source().join(&name), &content).expect("a file can be written");

@@ -15,10 +15,10 @@ use super::checks::{
     invariant_k1_no_coordinator_has_plaintext, invariant_k1_no_object_has_plaintext,
 };
 use super::host::{SimHost, SimRandom};
-use super::member::{SimCoordinatorSettings, SimCoordinator};
-use super::net::{HostId, SimNetwork, STEP, address};
+use super::member::{SimCoordinator, SimCoordinatorSettings};
+use super::net::{HostId, STEP, SimNetwork, address};
 use super::objects::{self, FaultyObjectStore};
-use super::operator::{SimAdmin, SimAdminQueue, SimAdminOutcome, SimAdminRequest, operate};
+use super::operator::{SimAdmin, SimAdminOutcome, SimAdminQueue, SimAdminRequest, operate};
 use super::oracle::Oracle;
 use super::retention::{RetentionPolicy, has_backup};
 use super::trace::{self, Trace};

@@ -3,13 +3,13 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::pin_store::KnownHeads;
 use agent::home::AgentHome;
+use agent::pin_store::KnownHeads;
 use bundle::{RecoveryPublicFile, RecoverySecret, RecoveryShare};
 use proto_types::ClusterId;
 use proto_types::env::SystemRandom;
 
-use super::{SweepFileChange, SweepRow, SweepTarget, CorruptionOutcome};
+use super::{CorruptionOutcome, SweepFileChange, SweepRow, SweepTarget};
 
 /// The small files that the agent reads at startup.
 const FILES: [&str; 4] = ["kek.key", "signing.key", "instance", "head.json"];
@@ -69,13 +69,17 @@ pub fn sweep_directory(
             if name == "head.json" {
                 return match KnownHeads::load(&to.join(name)) {
                     Err(_) => CorruptionOutcome::Refused,
-                    Ok(heads) if heads.cluster(cluster).cloned() == known => CorruptionOutcome::Harmless,
+                    Ok(heads) if heads.cluster(cluster).cloned() == known => {
+                        CorruptionOutcome::Harmless
+                    }
                     // A missing file is detected at the next backup that the coordinators return,
                     // because that backup has a predecessor.
                     Ok(_) if changes.iter().any(|(_, content)| content.is_none()) => {
                         CorruptionOutcome::Harmless
                     }
-                    Ok(heads) => CorruptionOutcome::Unnoticed(format!("{:?}", heads.cluster(cluster))),
+                    Ok(heads) => {
+                        CorruptionOutcome::Unnoticed(format!("{:?}", heads.cluster(cluster)))
+                    }
                 };
             }
             match AgentHome::open(&to, &SystemRandom) {

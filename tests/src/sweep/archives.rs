@@ -5,14 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use agent::export::ExportPointStore;
-use agent::pin_store::KnownHeads;
 use agent::inspect::verify_sealed;
+use agent::pin_store::KnownHeads;
 use agent::point_store::{PointStore, SharedStore};
 use agent::progress::NoProgress;
 use coordinator::snapshot_file::inspect;
 use proto::env::Env;
 
-use super::{SweepFileChange, SweepRow, SweepTarget, CorruptionOutcome};
+use super::{CorruptionOutcome, SweepFileChange, SweepRow, SweepTarget};
 
 fn content<'a>(path: &Path, whole: &'a [u8], changes: &'a [SweepFileChange]) -> Option<&'a [u8]> {
     let change = changes.iter().find(|(changed, _)| changed == path);

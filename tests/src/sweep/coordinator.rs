@@ -8,16 +8,16 @@ use std::sync::Arc;
 use coordinator_core::{AuditHead, AuditSegment};
 use proto_types::BundleId;
 use storage::bundles::{BundleStore, FileBundleStore};
+use storage::data_dir::{DataDir, DataDirIdentity};
 use storage::disk::sim::{DiskOperation, SimDisk};
 use storage::disk::{Disk, ReadOnlyDisk, steps};
-use storage::data_dir::{DataDir, DataDirIdentity};
 use storage::ledger::{Ledger, SledLedger};
 use storage::log::LogOptions;
 use storage::raft_log::{LogContents, RaftLogStore};
 use storage::snapshots::{SnapshotStore, StoredSnapshot};
 use storage::spawn::Driver;
 
-use super::{SweepFileChange, SweepRow, SweepTarget, CorruptionOutcome, files_below};
+use super::{CorruptionOutcome, SweepFileChange, SweepRow, SweepTarget, files_below};
 
 /// The Raft state that a coordinator loads from its directory at startup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,13 +62,18 @@ fn error_text(error: &dyn std::error::Error) -> String {
     error.to_string()
 }
 
-fn read(disk: &SimDisk, root: &Path, identity: DataDirIdentity) -> Result<(LoadedRaftState, usize), String> {
+fn read(
+    disk: &SimDisk,
+    root: &Path,
+    identity: DataDirIdentity,
+) -> Result<(LoadedRaftState, usize), String> {
     let handed: Arc<dyn Disk> = Arc::new(disk.clone());
     // As at startup, a directory that is marked as unfinished is recreated.
     let home = DataDir::open_or_create(handed, root, identity).map_err(|e| error_text(&e))?;
-    let log =
-        RaftLogStore::open(&home, LogOptions::default(), Driver::Inline).map_err(|e| error_text(&e))?;
-    let (snapshots, damaged) = SnapshotStore::open(&home, log.bounds()).map_err(|e| error_text(&e))?;
+    let log = RaftLogStore::open(&home, LogOptions::default(), Driver::Inline)
+        .map_err(|e| error_text(&e))?;
+    let (snapshots, damaged) =
+        SnapshotStore::open(&home, log.bounds()).map_err(|e| error_text(&e))?;
     drop(log);
     let contents = LogContents::read(&home).map_err(|e| error_text(&e))?;
     let entries = contents.entries.iter().map(|e| (e.log_id.index, format!("{e:?}"))).collect();
@@ -77,7 +82,10 @@ fn read(disk: &SimDisk, root: &Path, identity: DataDirIdentity) -> Result<(Loade
         .as_ref()
         .and_then(|s: &StoredSnapshot| Some((s.last_index()?, s.digest().to_string())));
     let last = contents.bounds.last.map(|id| id.index);
-    Ok((LoadedRaftState { vote: format!("{:?}", contents.vote), entries, snapshot, last }, damaged.len()))
+    Ok((
+        LoadedRaftState { vote: format!("{:?}", contents.vote), entries, snapshot, last },
+        damaged.len(),
+    ))
 }
 
 /// An in-memory copy of a stopped coordinator's data directory.
@@ -329,7 +337,9 @@ pub fn sweep_ledger(data: &Path, scratch: &Path, step: usize) -> SweepRow {
             let expected: Vec<_> = held.iter().map(|bundle| (bundle.id, bundle.bytes)).collect();
             match rows {
                 Err(_) => CorruptionOutcome::Refused,
-                Ok(rows) if rows != expected => CorruptionOutcome::Unnoticed("other bundles".to_owned()),
+                Ok(rows) if rows != expected => {
+                    CorruptionOutcome::Unnoticed("other bundles".to_owned())
+                }
                 // The ledger may lack its latest writes even after a clean shutdown.
                 Ok(_) if changes.is_empty() => CorruptionOutcome::Harmless,
                 Ok(_) if report.added + report.removed > 0 => CorruptionOutcome::Repaired,

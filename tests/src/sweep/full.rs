@@ -53,8 +53,11 @@ pub struct SweepReport {
 /// Creates every kind of file and injects every fault. Only every `step`-th single-byte fault is
 /// included.
 pub async fn run(step: usize) -> SweepReport {
-    let settings =
-        TestFleetSettings { snapshot_every_entries: 15, snapshot_keep_entries: 3, ..TestFleetSettings::default() };
+    let settings = TestFleetSettings {
+        snapshot_every_entries: 15,
+        snapshot_keep_entries: 3,
+        ..TestFleetSettings::default()
+    };
     let mut fleet = Fleet::start_with(settings).await;
     let source = fleet.scratch("source");
     std::fs::create_dir_all(source.join("keys")).expect("made");

@@ -11,11 +11,11 @@ use proto::identity::Role;
 use proto::v1;
 use storage::disk::steps;
 
-use super::{SweepRow, SweepTarget, CorruptionOutcome, files_below};
+use super::{CorruptionOutcome, SweepRow, SweepTarget, files_below};
 use crate::crash_points::{bundle_files, copy_tree};
 use crate::raw::scrub;
-use crate::wait::{until, until_with_timeout, until_true};
-use crate::{GrpcResultExt, Fleet};
+use crate::wait::{until, until_true, until_with_timeout};
+use crate::{Fleet, GrpcResultExt};
 
 /// Returns one fault of each class for a file: a flipped bit in the middle, truncation, and
 /// deletion.
@@ -64,7 +64,8 @@ pub async fn sweep_stopped(fleet: &mut Fleet, id: u64) -> Vec<SweepRow> {
             files.retain(|(path, _)| kind_of(path) == kind);
             let found = if kind == "ledger" { files.into_iter().next() } else { files.pop() };
             let (path, bytes) = found.unwrap_or_else(|| panic!("there is no {kind} any more"));
-            let (fault, content) = representative_faults(&SweepTarget::new(&path, bytes)).swap_remove(number);
+            let (fault, content) =
+                representative_faults(&SweepTarget::new(&path, bytes)).swap_remove(number);
             match content {
                 Some(bytes) => std::fs::write(&path, bytes).expect("written"),
                 None => std::fs::remove_file(&path).expect("removed"),

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::ports::Port;
-use crate::web::{self, StreamedHttpResponse, ResponseBodySender};
+use crate::web::{self, ResponseBodySender, StreamedHttpResponse};
 
 /// An intercepted response with status 200, whose body has not been forwarded to the client yet.
 pub struct InterceptedResponse {
@@ -76,8 +76,10 @@ impl VaultInterceptor {
 
     pub(super) async fn serve(&self, port: &Port, node: &Port) -> AbortOnDropHandle<()> {
         let (tap, client, node) = (self.clone(), web::client(None), node.address());
-        web::serve(port, move |request| tap.clone().proxy_request(client.clone(), node.clone(), request))
-            .await
+        web::serve(port, move |request| {
+            tap.clone().proxy_request(client.clone(), node.clone(), request)
+        })
+        .await
     }
 
     async fn proxy_request(
@@ -93,7 +95,10 @@ impl VaultInterceptor {
             let mut seen = self.state();
             seen.calls.push(format!("{} {path}", head.method));
             if seen.refuses_restores && head.method != "GET" {
-                return Some(web::complete_response(500, r#"{"errors":["read tcp: i/o timeout"]}"#));
+                return Some(web::complete_response(
+                    500,
+                    r#"{"errors":["read tcp: i/o timeout"]}"#,
+                ));
             }
         }
         let mut request =

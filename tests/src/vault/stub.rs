@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::ports::Port;
-use crate::web::{self, StreamedHttpResponse, ResponseBodySender};
+use crate::web::{self, ResponseBodySender, StreamedHttpResponse};
 
 /// Writes a snapshot.
 pub type StubSnapshotWriter = Arc<dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync>;
@@ -69,7 +69,10 @@ fn answer(conduct: &mut VaultStubBehavior, path: &str) -> StreamedHttpResponse {
             return answer;
         }
         _ if conduct.is_deposed => {
-            return web::complete_response(500, r#"{"errors":["failed to write: node is not the leader"]}"#);
+            return web::complete_response(
+                500,
+                r#"{"errors":["failed to write: node is not the leader"]}"#,
+            );
         }
         _ if path.starts_with("/v1/cubbyhole/") && conduct.takes_canaries => json!({}),
         _ => return web::complete_response(403, r#"{"errors":["permission denied"]}"#),

@@ -7,16 +7,17 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::value::RawValue;
 
-use super::barrier::{Barrier, VaultPlaintext, SealWrappedValue};
+use super::barrier::{Barrier, SealWrappedValue, VaultPlaintext};
 use super::keys::{UnsealKeySet, UnsealKeyShare};
 use super::kv;
 use super::mounts::{self, VaultMount, has_separate_seal, split_namespace};
 use super::outline::{CLUSTER, KEYRING, VaultOutline};
-use super::secret::{KvSecret, KvVersionState, KvSecretVersion};
-use super::unseal::{VaultDecryptError, UnsealOutcome};
+use super::secret::{KvSecret, KvSecretVersion, KvVersionState};
+use super::unseal::{UnsealOutcome, VaultDecryptError};
 use crate::{ArchiveError, ContentFingerprint, fingerprint_parts};
 
-const UNDECRYPTABLE_ENTRY: ArchiveError = ArchiveError::Damaged("an entry cannot be decrypted with the snapshot's keyring");
+const UNDECRYPTABLE_ENTRY: ArchiveError =
+    ArchiveError::Damaged("an entry cannot be decrypted with the snapshot's keyring");
 
 /// The contents of a Vault, without secret values.
 #[derive(Default)]
@@ -49,7 +50,10 @@ pub struct DecryptedVault {
 impl VaultOutline {
     /// Returns the keys that belong to this Vault, or an error if they are not enough to unseal it.
     /// Does not reread the snapshot.
-    pub fn matching_shares(&self, keys: &UnsealKeySet) -> Result<Vec<UnsealKeyShare>, VaultDecryptError> {
+    pub fn matching_shares(
+        &self,
+        keys: &UnsealKeySet,
+    ) -> Result<Vec<UnsealKeyShare>, VaultDecryptError> {
         Ok(self.unseal(keys)?.shares)
     }
 
@@ -60,17 +64,20 @@ impl VaultOutline {
         let UnsealOutcome { barrier, key, shares } = self.unseal(keys)?;
         let archive = &self.snapshot.archive;
         if let Some(sealed) = &archive.sealed_sums
-            && SealWrappedValue::open(sealed, &key).is_none_or(|sums| lines(&sums) != lines(&archive.sums))
+            && SealWrappedValue::open(sealed, &key)
+                .is_none_or(|sums| lines(&sums) != lines(&archive.sums))
         {
             let what = "SHA256SUMS.sealed does not match the archive members, or was encrypted with a \
                  different key than the state";
             return Err(ArchiveError::Damaged(what).into());
         }
-        let mut reading = VaultCatalogBuilder::new(mounts::read(&self.core, &barrier)?, archive.taken);
+        let mut reading =
+            VaultCatalogBuilder::new(mounts::read(&self.core, &barrier)?, archive.taken);
         self.for_each_entry(&mut |key, value| {
             if has_separate_seal(&self.core, key) {
                 reading.catalog.unopened += 1;
-            } else if key != KEYRING && (barrier.has_key_for(key, value) || is_behind_barrier(key)) {
+            } else if key != KEYRING && (barrier.has_key_for(key, value) || is_behind_barrier(key))
+            {
                 reading.add(key, &barrier.open(key, value).ok_or(UNDECRYPTABLE_ENTRY)?)?;
             }
             Ok(())
@@ -171,8 +178,13 @@ impl VaultCatalogBuilder {
             let mut values = Vec::with_capacity(secret.versions.len());
             for version in &mut secret.versions {
                 let name = kv::version_name(salt, &path[secret.mount.len()..], version.number);
-                match self.values.get(&fingerprint_parts(&[secret.mount.as_bytes(), name.as_bytes()])) {
-                    Some(value) if version.state != KvVersionState::Destroyed => values.push(*value),
+                match self
+                    .values
+                    .get(&fingerprint_parts(&[secret.mount.as_bytes(), name.as_bytes()]))
+                {
+                    Some(value) if version.state != KvVersionState::Destroyed => {
+                        values.push(*value)
+                    }
                     // Permanently deleting a secret deletes its versions first.
                     Some(_) | None => version.state = KvVersionState::Destroyed,
                 }
@@ -207,7 +219,9 @@ impl DecryptedVault {
         for (path, secret) in &mut secrets {
             let Some(mount) = mounts.get(secret.mount.as_str()) else { continue };
             let path = &path[mount.path.len()..];
-            for version in secret.versions.iter_mut().filter(|v| v.state != KvVersionState::Destroyed) {
+            for version in
+                secret.versions.iter_mut().filter(|v| v.state != KvVersionState::Destroyed)
+            {
                 let salt = self.salts.get(&mount.path);
                 let name = match salt {
                     Some(salt) => {
@@ -224,7 +238,8 @@ impl DecryptedVault {
                 let plain = self.barrier.open(key, value).ok_or(UNDECRYPTABLE_ENTRY)?;
                 let text = if is_versioned { kv::data(&plain)? } else { plain };
                 let data = serde_json::from_slice::<Box<RawValue>>(&text);
-                version.data = Some(data.map_err(|_| ArchiveError::Unknown("a secret is not valid JSON"))?);
+                version.data =
+                    Some(data.map_err(|_| ArchiveError::Unknown("a secret is not valid JSON"))?);
                 Ok(())
             })?;
         }

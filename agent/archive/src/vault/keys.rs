@@ -47,10 +47,7 @@ pub enum UnsealKeyParseError {
     #[error("no unseal keys found in {0}")]
     None(String),
     #[error("{place} is not a valid unseal key: {why}")]
-    NoKey {
-        place: String,
-        why: &'static str,
-    },
+    NoKey { place: String, why: &'static str },
 }
 
 impl UnsealKeyParseError {
@@ -91,7 +88,12 @@ impl UnsealKeySet {
     /// root token.
     ///
     /// Fails if the name indicates an unseal key but the value is not one.
-    pub fn add_named(&mut self, place: &str, name: &str, value: &[u8]) -> Result<(), UnsealKeyParseError> {
+    pub fn add_named(
+        &mut self,
+        place: &str,
+        name: &str,
+        value: &[u8],
+    ) -> Result<(), UnsealKeyParseError> {
         let text = Zeroizing::new(file_text(value).unwrap_or_default());
         let word = text.trim().trim_matches('"');
         let place = format!("{name} of {place}");

@@ -10,10 +10,11 @@ use prost_types::{Duration, Timestamp};
 use sha2::{Digest, Sha256};
 
 use super::barrier::VaultPlaintext;
-use super::secret::{KvSettings, KvSecret, KvVersionState, KvSecretVersion};
+use super::secret::{KvSecret, KvSecretVersion, KvSettings, KvVersionState};
 use crate::ArchiveError;
 
-const UNKNOWN: ArchiveError = ArchiveError::Unknown("a KV secrets engine entry has an unsupported format");
+const UNKNOWN: ArchiveError =
+    ArchiveError::Unknown("a KV secrets engine entry has an unsupported format");
 
 #[derive(Message)]
 struct KvKeyMetadata {
@@ -79,7 +80,11 @@ fn millis(time: Timestamp) -> Option<u64> {
 
 /// Decodes a metadata entry into the secret and its path within the engine. Scheduled deletions are
 /// evaluated as of `taken`, in Unix seconds.
-pub(super) fn metadata(plain: &[u8], mount: &str, taken: u64) -> Result<(String, KvSecret), ArchiveError> {
+pub(super) fn metadata(
+    plain: &[u8],
+    mount: &str,
+    taken: u64,
+) -> Result<(String, KvSecret), ArchiveError> {
     let found = KvKeyMetadata::decode(plain).map_err(|_| UNKNOWN)?;
     let is_past = |time: Timestamp| taken == 0 || millis(time).is_none_or(|at| at / 1000 <= taken);
     let version = |(number, version): (u64, VersionMetadata)| KvSecretVersion {
@@ -108,7 +113,9 @@ pub(super) fn metadata(plain: &[u8], mount: &str, taken: u64) -> Result<(String,
 
 /// Extracts the JSON from a version entry.
 pub(super) fn data(plain: &[u8]) -> Result<VaultPlaintext, ArchiveError> {
-    KvVersionEntry::decode(plain).map(|stored| VaultPlaintext::new(stored.data)).map_err(|_| UNKNOWN)
+    KvVersionEntry::decode(plain)
+        .map(|stored| VaultPlaintext::new(stored.data))
+        .map_err(|_| UNKNOWN)
 }
 
 /// Returns the entry name of a version, relative to its engine.

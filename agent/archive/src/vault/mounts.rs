@@ -119,7 +119,9 @@ pub(super) fn read(
     for (key, value) in core.iter().filter(|(key, _)| !has_separate_seal(core, key)) {
         let (_, name) = split_namespace(key);
         let is_in = |folder: &str| name.strip_prefix(folder).is_some_and(|n| n.starts_with('/'));
-        let open = || barrier.open(key, value).ok_or(ArchiveError::Damaged("an entry cannot be decrypted"));
+        let open = || {
+            barrier.open(key, value).ok_or(ArchiveError::Damaged("an entry cannot be decrypted"))
+        };
         if let Some(table) = TABLES.into_iter().find(|table| name == *table || is_in(table)) {
             let found = match name == table {
                 true => json::<MountTable>(&open()?)?.entries.unwrap_or_default(),

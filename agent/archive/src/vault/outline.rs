@@ -133,7 +133,8 @@ impl Snapshot {
         if seal.kind.is_empty() {
             "shamir".clone_into(&mut seal.kind);
         }
-        let wrapped = core.get(ROOT_KEY).and_then(|bytes| SealWrappedValue::decode(&bytes[..]).ok());
+        let wrapped =
+            core.get(ROOT_KEY).and_then(|bytes| SealWrappedValue::decode(&bytes[..]).ok());
         seal.key_id = wrapped.and_then(SealWrappedValue::key_id);
         // Before Vault 1.3, the unseal keys combined directly into the root key.
         let generation = hex::encode(Sha256::digest(core.get(ROOT_KEY).unwrap_or(keyring)));
@@ -144,7 +145,8 @@ impl Snapshot {
 }
 
 /// A callback that receives the key and value of a storage entry.
-pub(super) type StorageEntryVisitor<'v> = &'v mut dyn FnMut(&str, &[u8]) -> Result<(), ArchiveError>;
+pub(super) type StorageEntryVisitor<'v> =
+    &'v mut dyn FnMut(&str, &[u8]) -> Result<(), ArchiveError>;
 
 impl VaultOutline {
     /// Returns the underlying snapshot.

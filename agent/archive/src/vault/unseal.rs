@@ -7,9 +7,9 @@ use proto_types::{Code, count};
 use vsss_rs::Gf256;
 use zeroize::Zeroizing;
 
-use super::barrier::{Barrier, VaultPlaintext, SealWrappedValue, from_base64};
+use super::barrier::{Barrier, SealWrappedValue, VaultPlaintext, from_base64};
 use super::keys::{UnsealKeySet, UnsealKeyShare};
-use super::outline::{KEYRING, VaultOutline, ROOT_KEY, VaultSealConfig};
+use super::outline::{KEYRING, ROOT_KEY, VaultOutline, VaultSealConfig};
 use crate::ArchiveError;
 
 /// Maximum number of key combinations to try. Enough for three generations of seven keys with a
@@ -86,8 +86,9 @@ fn combine(shares: &[&UnsealKeyShare]) -> Option<VaultPlaintext> {
         [only] => Some(only.bytes.clone()).filter(|key| key.len() == 32),
         _ => {
             // Vault puts the x coordinate last, but the library expects it first.
-            let raw =
-                |share: &&UnsealKeyShare| Some([&[*share.bytes.get(32)?], &share.bytes[..32]].concat());
+            let raw = |share: &&UnsealKeyShare| {
+                Some([&[*share.bytes.get(32)?], &share.bytes[..32]].concat())
+            };
             let raw = Zeroizing::new(shares.iter().map(raw).collect::<Option<Vec<_>>>()?);
             let is_twice = |(at, one): (usize, &Vec<u8>)| raw[..at].iter().any(|o| o[0] == one[0]);
             if raw.iter().enumerate().any(is_twice) {
@@ -186,7 +187,11 @@ mod tests {
         let all: Vec<Vec<usize>> = key_combinations(4, 2).collect();
         assert_eq!(all, [[0, 1], [0, 2], [1, 2], [0, 3], [1, 3], [2, 3]]);
         assert_eq!(
-            (key_combinations(5, 3).count(), key_combinations(3, 3).count(), key_combinations(4, 1).count()),
+            (
+                key_combinations(5, 3).count(),
+                key_combinations(3, 3).count(),
+                key_combinations(4, 1).count()
+            ),
             (10, 1, 4)
         );
     }

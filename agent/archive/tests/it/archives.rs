@@ -136,8 +136,10 @@ fn states_with_modified_bytes_never_decrypt() {
         });
         let Ok(snapshot) = check(&changed) else { continue };
         let _ = snapshot.consul(&mut drop);
-        let opened =
-            snapshot.vault(None).map_err(VaultDecryptError::from).and_then(|outline| outline.open(&keys));
+        let opened = snapshot
+            .vault(None)
+            .map_err(VaultDecryptError::from)
+            .and_then(|outline| outline.open(&keys));
         assert!(opened.is_err());
     }
 }

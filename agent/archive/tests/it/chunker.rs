@@ -78,7 +78,9 @@ fn invariant_k1_spool_round_trips_without_storing_plaintext() {
         let (mut sealed, key) = sealer.finish().unwrap();
         assert!(!sealed.windows(8).any(|window| window == b"password"));
         let mut read = Vec::new();
-        key.decrypting_reader(Box::new(Cursor::new(sealed.clone()))).read_to_end(&mut read).unwrap();
+        key.decrypting_reader(Box::new(Cursor::new(sealed.clone())))
+            .read_to_end(&mut read)
+            .unwrap();
         assert_eq!(read, plain);
         if length > 512 << 10 {
             // Frames with identical plaintext use different nonces.
@@ -86,7 +88,9 @@ fn invariant_k1_spool_round_trips_without_storing_plaintext() {
             assert_ne!(first[..64], rest[..64]);
             first.swap_with_slice(&mut rest[..(256 << 10) + 16]);
             assert!(
-                key.decrypting_reader(Box::new(Cursor::new(sealed.clone()))).read_to_end(&mut read).is_err()
+                key.decrypting_reader(Box::new(Cursor::new(sealed.clone())))
+                    .read_to_end(&mut read)
+                    .is_err()
             );
         }
     }

@@ -119,7 +119,9 @@ fn keys_errors_give_cause_without_leaking_keys() {
     }
     // A sufficient set of keys is found among unrelated ones.
     assert_eq!(
-        count_matching_keys(lines(&[&slip, &newer[0], &own[4], &newer[1], &own[0], &own[3]]).as_bytes()),
+        count_matching_keys(
+            lines(&[&slip, &newer[0], &own[4], &newer[1], &own[0], &own[3]]).as_bytes()
+        ),
         Ok((3, false))
     );
 }

@@ -2,8 +2,8 @@
 //! are tested through the CLI, in `tests/it/vault_files.rs`.
 
 mod archives;
-mod keys;
 mod chunker;
+mod keys;
 
 use std::io::{Read, Write};
 use std::sync::Arc;

@@ -4,8 +4,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    OTHER_CREATOR_DOMAINS, RestObject, Refusal, USER_CREATED, RestCallPlan, flag, has_other_creator_domains, list, number, text,
-    with_texts,
+    OTHER_CREATOR_DOMAINS, Refusal, RestCallPlan, RestObject, USER_CREATED, flag,
+    has_other_creator_domains, list, number, text, with_texts,
 };
 
 /// The registry type whose address and credentials the controller fetches from AWS.

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    LEARNED, OTHER_CREATOR_DOMAINS, RestObject, Refusal, USER_CREATED, RestCallPlan, flag, has_other_creator_domains, list, number,
-    origin, text, with_texts,
+    LEARNED, OTHER_CREATOR_DOMAINS, Refusal, RestCallPlan, RestObject, USER_CREATED, flag,
+    has_other_creator_domains, list, number, origin, text, with_texts,
 };
 
 /// The built-in group of all nodes.

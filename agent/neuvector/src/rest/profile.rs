@@ -6,11 +6,12 @@ use serde_json::{Value, json};
 
 use super::group::{NODES, service};
 use super::{
-    CUSTOM_RESOURCE, FEDERATED, LEARNED, RestObject, Refusal, USER_MADE, RestCallPlan, flag, list, origin, text,
-    with_texts,
+    CUSTOM_RESOURCE, FEDERATED, LEARNED, Refusal, RestCallPlan, RestObject, USER_MADE, flag, list,
+    origin, text, with_texts,
 };
 
-const EXTERNALLY_MANAGED: Refusal = "some entries are managed by a custom resource or by the federation";
+const EXTERNALLY_MANAGED: Refusal =
+    "some entries are managed by a custom resource or by the federation";
 const MODE: &str = "the mode follows the group's current mode";
 
 /// Returns whether the API can add or remove an entry of a process profile.

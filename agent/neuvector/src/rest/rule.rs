@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    RestObject, Refusal, USER_CREATED, USER_MADE, RestCallPlan, flag, list, number, origin, text, with_texts,
+    Refusal, RestCallPlan, RestObject, USER_CREATED, USER_MADE, flag, list, number, origin, text,
+    with_texts,
 };
 
 /// Maps an application number in an export to its API name.
@@ -88,7 +89,11 @@ pub(super) fn containers(rule: &Value) -> Vec<&'static str> {
     kinds.into_iter().filter(|(bit, _)| bits & bit != 0).map(|(_, name)| name).collect()
 }
 
-pub(super) fn admission(object: &RestObject<'_>, list_name: &str, id: u32) -> Result<RestCallPlan, Refusal> {
+pub(super) fn admission(
+    object: &RestObject<'_>,
+    list_name: &str,
+    id: u32,
+) -> Result<RestCallPlan, Refusal> {
     let wanted = object.wanted;
     let mut config = json!({
         "id": id,
@@ -147,7 +152,11 @@ pub(super) fn response(object: &RestObject<'_>, id: u32) -> Result<RestCallPlan,
         way.differs.push("the rule keeps its current position");
         way.send("PATCH", format!("{path}/{id}"), json!({"config": rule}));
     } else {
-        way.send("PATCH", path, json!({"insert": {"after": predecessor_id(object), "rules": [rule]}}));
+        way.send(
+            "PATCH",
+            path,
+            json!({"insert": {"after": predecessor_id(object), "rules": [rule]}}),
+        );
     }
     Ok(way)
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{RestObject, RestCallPlan, verify_restored, restore_priority, plan_calls};
+use super::{RestCallPlan, RestObject, plan_calls, restore_priority, verify_restored};
 
 fn object<'a>(key: &'a str, wanted: &'a Value, live: Option<&'a Value>) -> RestObject<'a> {
     RestObject { key, wanted, live, after: None, file_rule: None }
@@ -121,7 +121,8 @@ fn a_network_rule_keeps_id_and_position() {
     assert_eq!([&insert["after"], &insert["rules"][0]["id"]], [0, 12]);
     assert_eq!(insert["rules"][0]["applications"], json!(["Redis", "SSH"]));
     assert_eq!(insert["rules"][0]["disable"], true);
-    let way = plan_calls(&RestObject { after: Some(30), ..object(key, &wanted, Some(&wanted)) }).unwrap();
+    let way =
+        plan_calls(&RestObject { after: Some(30), ..object(key, &wanted, Some(&wanted)) }).unwrap();
     assert_eq!(way.calls[1].body, json!({"move": {"id": 12, "after": 30}}));
     assert!(refusal(key, &json!({"applications": [7]}), None).contains("application"));
     let found = json!({"applications": [1003, 2002], "Disable": true, "comment": ""});
@@ -156,8 +157,14 @@ fn a_server_keeps_type_and_diff_omits_values() {
     assert_eq!(config(&way)["ldap"]["enable"], true);
     assert!(refusal("server/door", &wanted, Some(&json!({"saml": {}}))).contains("different type"));
     let found = json!({"enable": true, "ldap": {"type": "MicrosoftAD", "bind_password": "oat"}});
-    assert_eq!(verify_restored("server/door", &wanted, &found).unwrap_err(), ["ldap.bind_password"]);
-    assert_eq!(verify_restored("server/door", &wanted, &json!(3)).unwrap_err(), ["the entire value"]);
+    assert_eq!(
+        verify_restored("server/door", &wanted, &found).unwrap_err(),
+        ["ldap.bind_password"]
+    );
+    assert_eq!(
+        verify_restored("server/door", &wanted, &json!(3)).unwrap_err(),
+        ["the entire value"]
+    );
 }
 
 #[test]

@@ -19,7 +19,9 @@ use super::{RestObjectKind, list, origin, text};
 pub fn verify_restored(key: &str, wanted: &Value, found: &Value) -> Result<(), Vec<String>> {
     let kind = RestObjectKind::of(key);
     let [a, b] = [wanted, found].map(|value| match (kind, value) {
-        (Some(kind), Value::Object(fields)) => without_empty_fields(&comparable_fields(kind, value, fields.clone(), wanted)),
+        (Some(kind), Value::Object(fields)) => {
+            without_empty_fields(&comparable_fields(kind, value, fields.clone(), wanted))
+        }
         _ => without_empty_fields(value),
     });
     let mut fields = Vec::new();
@@ -28,7 +30,12 @@ pub fn verify_restored(key: &str, wanted: &Value, found: &Value) -> Result<(), V
 }
 
 /// Reduces `value`, whose fields are `fields`, to the parts that are compared.
-fn comparable_fields(kind: RestObjectKind<'_>, value: &Value, fields: Map<String, Value>, wanted: &Value) -> Value {
+fn comparable_fields(
+    kind: RestObjectKind<'_>,
+    value: &Value,
+    fields: Map<String, Value>,
+    wanted: &Value,
+) -> Value {
     let mut kept = Value::Object(fields);
     kept["cfg_type"] = origin(value).into();
     let lost: &[&str] = match kind {
@@ -132,7 +139,9 @@ fn without_empty_fields(value: &Value) -> Value {
                 .collect();
             if fields.is_empty() { Value::Null } else { fields.into() }
         }
-        Value::Array(items) if !items.is_empty() => items.iter().map(without_empty_fields).collect(),
+        Value::Array(items) if !items.is_empty() => {
+            items.iter().map(without_empty_fields).collect()
+        }
         Value::String(text) if !text.is_empty() => value.clone(),
         Value::Number(number) if number.as_u64() != Some(0) => value.clone(),
         Value::Bool(true) => value.clone(),

@@ -1,6 +1,6 @@
 //! Tests for comparing NeuVector configurations.
 
-use agent_neuvector::{Export, KeyComparison, FieldDecryptor, ExportPair};
+use agent_neuvector::{Export, ExportPair, FieldDecryptor, KeyComparison};
 use serde_json::{Value, json};
 
 use crate::{change, example};
@@ -58,8 +58,8 @@ fn a_comparison_ignores_controller_managed_values() {
     for (place, (key, how, expected)) in rows.into_iter().enumerate() {
         let (wanted, mut found) = (example(), example());
         change(&mut found, key, how);
-        let likeness =
-            ExportPair { wanted: &wanted, found: &found }.compare_key(key, &mut FieldDecryptor::default());
+        let likeness = ExportPair { wanted: &wanted, found: &found }
+            .compare_key(key, &mut FieldDecryptor::default());
         assert_eq!(
             Some(likeness).filter(|of| !matches!(of, KeyComparison::Own(_))),
             expected,
@@ -76,8 +76,8 @@ fn the_service_group_address_is_controller_managed() {
         change(&mut export, "group/nv.ip.dns", |new| *new = group);
         export
     });
-    let likeness =
-        ExportPair { wanted: &wanted, found: &found }.compare_key("group/nv.ip.dns", &mut FieldDecryptor::default());
+    let likeness = ExportPair { wanted: &wanted, found: &found }
+        .compare_key("group/nv.ip.dns", &mut FieldDecryptor::default());
     assert!(matches!(likeness, KeyComparison::Own(_)), "{likeness:?}");
 }
 
@@ -93,8 +93,9 @@ fn a_full_import_keeps_learned_groups_and_other_sections() {
     ] {
         change(&mut found, key, |new| *new = value);
     }
-    let surplus =
-        |wanted: &Export| ExportPair { wanted, found: &found }.surplus().cloned().collect::<Vec<_>>();
+    let surplus = |wanted: &Export| {
+        ExportPair { wanted, found: &found }.surplus().cloned().collect::<Vec<_>>()
+    };
     assert_eq!(surplus(&wanted), ["group/mine", "user/mine"]);
     let learned: Vec<_> =
         ExportPair { wanted: &wanted, found: &found }.learned_since().cloned().collect();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use agent_neuvector::endpoint::{key_of, path_of};
-use agent_neuvector::{ApiKey, Export, ApiKeyStatus, NeuVectorVersion};
+use agent_neuvector::{ApiKey, ApiKeyStatus, Export, NeuVectorVersion};
 use sha2::{Digest, Sha512};
 
 use crate::{change, example};

@@ -1,6 +1,6 @@
 //! Tests for partial restores: rule order, ID conflicts and dependencies.
 
-use agent_neuvector::{Export, KeyComparison, FieldDecryptor, PartialRestore, InclusionReason};
+use agent_neuvector::{Export, FieldDecryptor, InclusionReason, KeyComparison, PartialRestore};
 use serde_json::{Value, json};
 
 use crate::{change, example};
@@ -134,7 +134,11 @@ fn a_rule_restore_includes_missing_groups_and_sensors() {
         json!({"newer": {"id": 7}, "cards.visa": {"id": 8}})
     );
     assert_eq!(after.value("policy/default/rule/3"), Value::Null);
-    assert!(part.compare_entries(&after, &mut FieldDecryptor::default()).iter().all(|of| *of == KeyComparison::Equal));
+    assert!(
+        part.compare_entries(&after, &mut FieldDecryptor::default())
+            .iter()
+            .all(|of| *of == KeyComparison::Equal)
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bundle::{Item, ItemKind, BlobLocation, Manifest, Piece, ProofState};
+use bundle::{BlobLocation, Item, ItemKind, Manifest, Piece, ProofState};
 use serde::{Deserialize, Serialize};
 
 use crate::escape;
@@ -129,7 +129,8 @@ impl SourceCensus {
             let parts = kind.and_then(|kind| Some((kind.parts?)(items)));
             let parts = parts.filter(|all| all.len() <= PARTS_MAX).unwrap_or_default();
             let tops = directories(items).into_iter().chain(parts);
-            let tops = tops.map(|(top, size)| ((source.clone(), SourcePart::Top(top.to_vec())), size));
+            let tops =
+                tops.map(|(top, size)| ((source.clone(), SourcePart::Top(top.to_vec())), size));
             census.counts.extend(tops);
         }
         census
@@ -153,7 +154,8 @@ impl SourceCensus {
             let key = (source.to_owned(), part);
             [self, now].map(|census| census.counts.get(&key).copied().unwrap_or(0))
         };
-        let ([items, items_now], [bytes, bytes_now]) = (held(SourcePart::Whole), held(SourcePart::Bytes));
+        let ([items, items_now], [bytes, bytes_now]) =
+            (held(SourcePart::Whole), held(SourcePart::Bytes));
         let had = self.largest.get(source).map_or(&[][..], Vec::as_slice);
         if had.len() as u64 != items
             || items_now >= items && bytes_now >= bytes.div_ceil(2)
@@ -168,7 +170,8 @@ impl SourceCensus {
     pub(super) fn truncated_files(&self, source: &str, manifest: &Manifest) -> Vec<Vec<u8>> {
         let is_gutted = |(size, path): &&(u64, Vec<u8>)| {
             let now = find(manifest, source, path).filter(|item| item.kind == ItemKind::File);
-            *size >= EMPTIED_SHRINK_FACTOR && now.is_some_and(|now| now.size <= size / EMPTIED_SHRINK_FACTOR)
+            *size >= EMPTIED_SHRINK_FACTOR
+                && now.is_some_and(|now| now.size <= size / EMPTIED_SHRINK_FACTOR)
         };
         let had = self.largest.get(source).into_iter().flatten();
         had.filter(is_gutted).map(|(_, path)| path.clone()).collect()

@@ -91,7 +91,8 @@ mod tests {
             let mut seen = Vec::new();
             let mut found = Vec::new();
             for (number, (minutes, items)) in (1..).zip(points) {
-                let now = ItemCountSample { point: number, at_millis: minutes * MINUTE, items: *items };
+                let now =
+                    ItemCountSample { point: number, at_millis: minutes * MINUTE, items: *items };
                 let full = track_count(&mut seen, now, |most| is_loss(most, *items, false));
                 found.extend(full.map(|full| (number, full.point)));
             }

@@ -427,8 +427,11 @@ impl SourceLedger {
         let (Some(&first), Some(&last)) = (backups.first(), backups.last()) else { return };
         let intact = members.get(&(GroupScope::Source, 0)).into_iter().flat_map(|it| &it.0);
         let intact = intact.filter(|since| **since <= last).count() as u64;
-        let mut incident =
-            LossIncident { backups: [first, last].into(), at_ms: step.at_ms, ..LossIncident::default() };
+        let mut incident = LossIncident {
+            backups: [first, last].into(),
+            at_ms: step.at_ms,
+            ..LossIncident::default()
+        };
         for lost in self.lost.iter_mut().filter(|lost| !lost.is_settled) {
             if lost.is_in(first) || lost.is_in(last) {
                 lost.is_settled = true;

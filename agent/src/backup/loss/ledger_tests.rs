@@ -1,4 +1,6 @@
-use bundle::{BlobId, FileTime, ManifestForm, ItemKey, ItemKind, BlobLocation, Proof, ManifestTotals};
+use bundle::{
+    BlobId, BlobLocation, FileTime, ItemKey, ItemKind, ManifestForm, ManifestTotals, Proof,
+};
 use proto_types::{BundleId, Sequence};
 
 use super::*;
@@ -143,7 +145,10 @@ fn slow_loss_holds_only_the_complete_backup() {
 fn sudden_loss_is_not_hidden_by_new_items() {
     let all = files(0..20);
     let locked = numbered("file-%.txt.locked", 0..20);
-    assert_eq!(LedgerHarness::files().delete(&all).write(&locked, "new").backup(), [(true, vec![1])]);
+    assert_eq!(
+        LedgerHarness::files().delete(&all).write(&locked, "new").backup(),
+        [(true, vec![1])]
+    );
     assert_eq!(
         LedgerHarness::files().delete(&all).write(&files(20..40), "new").backup(),
         [(false, vec![1])]

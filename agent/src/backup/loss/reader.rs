@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use bundle::{
-    BlobOpener, BundleExpectation, Item, KeyBundle, Keyring, BlobLocation, Manifest, OpenError, Piece, KeyBundleSecrets,
+    BlobLocation, BlobOpener, BundleExpectation, Item, KeyBundle, KeyBundleSecrets, Keyring,
+    Manifest, OpenError, Piece,
 };
 use bytes::Bytes;
 use proto::ApiError;

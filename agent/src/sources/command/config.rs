@@ -10,7 +10,10 @@ use toml::de::Error;
 
 use super::{CommandSource, ProcessCleanup};
 use crate::sources::loss::{FILE_RULES, LossRules};
-use crate::sources::{SourceKind, SourceOpenContext, SettingsFingerprint, SourceSettings, Source, SourceError, SourceTable};
+use crate::sources::{
+    SettingsFingerprint, Source, SourceError, SourceKind, SourceOpenContext, SourceSettings,
+    SourceTable,
+};
 
 /// The registry entry for command sources.
 pub(crate) const KIND: SourceKind = SourceKind {
@@ -86,7 +89,8 @@ const fn timeout_seconds() -> u64 {
 }
 
 fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
-    let RawCommandConfig { command, file, min_bytes, timeout_seconds, key } = table.deserialize()?;
+    let RawCommandConfig { command, file, min_bytes, timeout_seconds, key } =
+        table.deserialize()?;
     let (command, is_line) = match command {
         RawCommand::List(list) => {
             let is_line = matches!(&list[..], [one] if one.contains(' ') && !one.contains('/'));
@@ -130,7 +134,11 @@ impl SourceSettings for CommandConfig {
         true
     }
 
-    fn open(&self, name: &str, opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError> {
+    fn open(
+        &self,
+        name: &str,
+        opening: &SourceOpenContext<'_>,
+    ) -> Result<Arc<dyn Source>, SourceError> {
         Ok(Arc::new(CommandSource {
             name: name.to_owned(),
             config: self.clone(),

@@ -9,7 +9,10 @@ use toml::de::Error;
 
 use super::{finding_kinds, source};
 use crate::archives::{Addresses, ITEMS, SnapshotRetryPolicy, TlsFiles};
-use crate::sources::{SourceKind, SourceOpenContext, SettingsFingerprint, SourceSettings, Source, SourceError, SourceTable};
+use crate::sources::{
+    SettingsFingerprint, Source, SourceError, SourceKind, SourceOpenContext, SourceSettings,
+    SourceTable,
+};
 
 /// The registry entry for Consul sources. One source covers one datacenter.
 pub(crate) const KIND: SourceKind = SourceKind {
@@ -84,7 +87,11 @@ impl SourceSettings for ConsulConfig {
         true
     }
 
-    fn open(&self, name: &str, opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError> {
+    fn open(
+        &self,
+        name: &str,
+        opening: &SourceOpenContext<'_>,
+    ) -> Result<Arc<dyn Source>, SourceError> {
         opening.run(name, source::take(name, self, opening).map_err(|miss| miss.of_source(name)))
     }
 }

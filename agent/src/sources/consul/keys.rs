@@ -28,7 +28,12 @@ pub(super) fn path_of(key: &ConsulSnapshotKvEntry) -> Vec<u8> {
 pub(super) fn record_of(key: &ConsulSnapshotKvEntry) -> SnapshotEntryRecord {
     let flags = if key.flags == 0 { String::new() } else { format!(", flags {}", key.flags) };
     let about = format!("key of {}{flags}", count(key.value.len() as u64, "byte"));
-    SnapshotEntryRecord { of: Some(Product::Consul), about, mark: key.fingerprint(), modified_ms: None }
+    SnapshotEntryRecord {
+        of: Some(Product::Consul),
+        about,
+        mark: key.fingerprint(),
+        modified_ms: None,
+    }
 }
 
 /// The contents of `keys.json` for a Consul source.

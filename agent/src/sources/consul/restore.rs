@@ -10,9 +10,15 @@ use zeroize::Zeroizing;
 
 use super::keys::ConsulKeyFile;
 use super::{KIND, snapshot};
-use crate::archives::{self, ServerEndpoint, KEYS, SnapshotOrigin, ServerClient, BackedUpSource, TlsFiles, Token, refusal};
+use crate::archives::{
+    self, BackedUpSource, KEYS, ServerClient, ServerEndpoint, SnapshotOrigin, TlsFiles, Token,
+    refusal,
+};
 use crate::opened::OpenedPoint;
-use crate::restore::{TargetFit, TargetRestore, ConflictPolicy, RestoreOptions, RestoreError, RestoreStep, RestoreTarget};
+use crate::restore::{
+    ConflictPolicy, RestoreError, RestoreOptions, RestoreStep, RestoreTarget, TargetFit,
+    TargetRestore,
+};
 
 /// A Consul restore target. Unset options default to the values recorded in the backup.
 #[derive(Default)]
@@ -101,7 +107,8 @@ impl RestoreTarget for ConsulTarget {
             let share = BackedUpSource::of(point, request, is_consul_origin)?;
             let (kept, reached) = (share.file(keys::KV_FILE).await?, self.connect(&share).await?);
             Ok(match share.is_whole() && kept.is_none() {
-                true => Box::new(snapshot_restore::plan(share, reached).await?) as Box<dyn TargetRestore>,
+                true => Box::new(snapshot_restore::plan(share, reached).await?)
+                    as Box<dyn TargetRestore>,
                 false => Box::new(keys::plan(share, reached, kept).await?),
             })
         })

@@ -9,7 +9,9 @@ use std::time::Duration;
 use agent_archive::{Product, Snapshot};
 use http::{HeaderMap, Method};
 
-use crate::archives::{ServerEndpoint, SnapshotAttemptError, ServerClient, ServerError, Token, blocking};
+use crate::archives::{
+    ServerClient, ServerEndpoint, ServerError, SnapshotAttemptError, Token, blocking,
+};
 
 async fn leader(server: &ServerClient) -> Result<String, SnapshotAttemptError> {
     let leader: String = server.probe("status/leader").await?.json()?;
@@ -21,8 +23,11 @@ async fn leader(server: &ServerClient) -> Result<String, SnapshotAttemptError> {
 
 /// Connects to the first endpoint that knows a leader. Any endpoint forwards requests to the
 /// leader.
-pub(crate) async fn connect(endpoints: &[ServerEndpoint]) -> Result<ServerClient, SnapshotAttemptError> {
-    let mut miss = SnapshotAttemptError::Server(ServerError::Config("no address is configured".to_owned()));
+pub(crate) async fn connect(
+    endpoints: &[ServerEndpoint],
+) -> Result<ServerClient, SnapshotAttemptError> {
+    let mut miss =
+        SnapshotAttemptError::Server(ServerError::Config("no address is configured".to_owned()));
     for endpoint in endpoints {
         let ask = async {
             let server = ServerClient::new(endpoint, Product::Consul).await?;
@@ -46,7 +51,9 @@ pub(crate) async fn take_consistent(
     let download = server.request(Method::GET, "snapshot", token).download(directory, stall).await;
     let (headers, bytes) = download.map_err(SnapshotAttemptError::of_download)?;
     if leader(server).await.ok() != Some(before) {
-        return Err(SnapshotAttemptError::Spoilt("the leader changed during the snapshot".to_owned()));
+        return Err(SnapshotAttemptError::Spoilt(
+            "the leader changed during the snapshot".to_owned(),
+        ));
     }
     let snapshot = blocking(|| Snapshot::check(bytes)).await?;
     snapshot.require_exact(Product::Consul)?;

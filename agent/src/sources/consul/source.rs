@@ -9,9 +9,10 @@ use super::finding_kinds::GOSSIP_KEY;
 use super::keys::{ConsulKeyFile, path_of, record_of};
 use super::{ConsulConfig, snapshot};
 use crate::archives::{
-    ServerEndpoint, KEYS, SnapshotAttemptError, SnapshotOrigin, ServerClient, ServerError, TOKEN, SnapshotSource, Token, blocking, read_token,
+    KEYS, ServerClient, ServerEndpoint, ServerError, SnapshotAttemptError, SnapshotOrigin,
+    SnapshotSource, TOKEN, Token, blocking, read_token,
 };
-use crate::sources::{IssueDetails, SourceOpenContext, SourceIssue};
+use crate::sources::{IssueDetails, SourceIssue, SourceOpenContext};
 
 pub(super) const NO_GOSSIP_KEY: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
     &GOSSIP_KEY,
@@ -26,7 +27,8 @@ pub(super) async fn take(
 ) -> Result<SnapshotSource, SnapshotAttemptError> {
     let token = config.token_file.as_deref().map(read_token).transpose()?;
     let endpoint = config.tls.apply_to(ServerEndpoint::default())?;
-    let endpoints: Vec<ServerEndpoint> = config.addresses.iter().map(|at| endpoint.at(at)).collect();
+    let endpoints: Vec<ServerEndpoint> =
+        config.addresses.iter().map(|at| endpoint.at(at)).collect();
     let attempt = async |_| {
         let server = snapshot::connect(&endpoints).await?;
         let (directory, stall) = (opening.state_dir, config.patience.stall);
@@ -55,8 +57,10 @@ pub(super) async fn items(
     let mut taken = SnapshotSource::new(name, &origin, "Consul".to_owned());
     blocking(move || {
         let token = snapshot.consul(&mut |key| taken.add_record(path_of(&key), record_of(&key)))?;
-        let file =
-            ConsulKeyFile { acl_bootstrap_token: token.map(|token| token.to_string()), gossip_keys };
+        let file = ConsulKeyFile {
+            acl_bootstrap_token: token.map(|token| token.to_string()),
+            gossip_keys,
+        };
         taken.add_key(KEYS, file.bytes());
         taken.add_snapshot(snapshot);
         Ok(taken)
@@ -73,7 +77,10 @@ struct GossipKeyring {
 }
 
 /// Fetches the gossip encryption keys. Returns an empty list if gossip is not encrypted.
-async fn gossip_keys(server: &ServerClient, token: Option<&Token>) -> Result<Vec<String>, ServerError> {
+async fn gossip_keys(
+    server: &ServerClient,
+    token: Option<&Token>,
+) -> Result<Vec<String>, ServerError> {
     let request = server.request(http::Method::GET, "operator/keyring", token);
     let answer = request.query("local-only", true).send().await?;
     if answer.status.is_server_error()

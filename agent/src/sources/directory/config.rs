@@ -7,10 +7,13 @@ use std::sync::Arc;
 use serde::Deserialize;
 use toml::de::Error;
 
-use super::{DirectorySource, finding_kinds, links, issues};
+use super::{DirectorySource, finding_kinds, issues, links};
 use crate::patterns::Patterns;
 use crate::sources::loss::FILE_RULES;
-use crate::sources::{SourceKind, SourceOpenContext, SettingsFingerprint, SourceSettings, Source, SourceConfig, SourceError, SourceTable};
+use crate::sources::{
+    SettingsFingerprint, Source, SourceConfig, SourceError, SourceKind, SourceOpenContext,
+    SourceSettings, SourceTable,
+};
 
 /// The registry entry for directory sources.
 pub(crate) const KIND: SourceKind = SourceKind {
@@ -93,7 +96,11 @@ impl SourceSettings for DirectoryConfig {
         said.add_patterns("exclude", exclude);
     }
 
-    fn open(&self, name: &str, opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError> {
+    fn open(
+        &self,
+        name: &str,
+        opening: &SourceOpenContext<'_>,
+    ) -> Result<Arc<dyn Source>, SourceError> {
         let source = DirectorySource::open(name, self)?.excluding_state_dir(opening.state_dir)?;
         let places = links::source_roots(opening.sources);
         Ok(Arc::new(source.with_source_roots(places).listed_at(opening.started)))

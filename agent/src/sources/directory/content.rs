@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 
 use super::issues::ATTRIBUTES_UNREADABLE;
 use super::{FileStat, attributes_of, is_settled, stat};
-use crate::sources::{EntryMetadata, PIECE_BYTES, PieceData, ReadError, EntryReader};
+use crate::sources::{EntryMetadata, EntryReader, PIECE_BYTES, PieceData, ReadError};
 
 /// A reader for one regular file.
 pub(super) struct FileReader {

@@ -39,7 +39,11 @@ pub(super) fn source_roots(sources: &[SourceConfig]) -> Vec<PathBuf> {
 
 /// Returns an issue for each link under `root` whose target is outside all of `places`. The check
 /// is skipped if `places` is empty.
-pub(super) fn outside_link_issues(root: &Path, entries: &[Entry], places: &[PathBuf]) -> SourceIssues {
+pub(super) fn outside_link_issues(
+    root: &Path,
+    entries: &[Entry],
+    places: &[PathBuf],
+) -> SourceIssues {
     if places.is_empty() {
         return Vec::new();
     }
@@ -110,7 +114,8 @@ mod tests {
             let source = |name: &&str| config(name).named(name);
             let sources: Vec<SourceConfig> = sources.iter().map(source).collect();
             let live = DirectorySource::open("live", &config("live")).unwrap();
-            let found = live.with_source_roots(source_roots(&sources)).list(&mut drop).unwrap().troubles;
+            let found =
+                live.with_source_roots(source_roots(&sources)).list(&mut drop).unwrap().troubles;
             assert!(found.iter().all(|(trouble, _)| *trouble == LINK_OUTSIDE));
             found.into_iter().map(|(_, path)| String::from_utf8(path).unwrap()).collect()
         };

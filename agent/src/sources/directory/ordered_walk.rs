@@ -3,7 +3,7 @@
 use bundle::ItemKind;
 
 use super::{DirectorySource, WalkResult, entry};
-use crate::sources::{Entry, StorageClass, SourceError};
+use crate::sources::{Entry, SourceError, StorageClass};
 
 /// A pending step of the walk.
 enum WalkStep {
@@ -31,7 +31,10 @@ impl DirectorySource {
     }
 
     /// Passes every entry to `found` in path order, and returns the rest of the walk's results.
-    pub(super) fn walk_in_order(&self, found: &mut dyn FnMut(Entry)) -> Result<WalkResult, SourceError> {
+    pub(super) fn walk_in_order(
+        &self,
+        found: &mut dyn FnMut(Entry),
+    ) -> Result<WalkResult, SourceError> {
         let root = rustix::fs::fstat(self.root.fd()).map_err(|error| self.error(error))?;
         let mut walk = WalkResult::default();
         let below = self.list_directory(b"", &mut walk).map_err(|error| self.error(error))?;

@@ -93,7 +93,7 @@ fn file(entry: &Entry) -> Option<(&[u8], u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sources::{EntryAttributes, StorageClass, EntryVersion};
+    use crate::sources::{EntryAttributes, EntryVersion, StorageClass};
 
     fn entry(path: &str, inode: u64) -> Entry {
         let mut version = [0; EntryVersion::BYTES];

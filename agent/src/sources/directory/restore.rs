@@ -4,7 +4,6 @@
 //! links, and compares the result with the backup.
 
 mod apply;
-mod xattrs;
 mod diff;
 mod error;
 mod links;
@@ -13,6 +12,7 @@ mod plan;
 mod report;
 mod safety;
 mod tree;
+mod xattrs;
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -23,17 +23,18 @@ use bundle::{Item, ItemKind, Manifest};
 
 pub use error::DirectoryError;
 pub(crate) use links::resolve_item;
-use observe::{ObservedState, TargetObserver, ProcessPrivileges};
-use plan::{TreePlanItem, ActionReason, TreePlan};
-use tree::{UnappliedByPath, VerifiedFiles, TargetTree, full_path};
+use observe::{ObservedState, ProcessPrivileges, TargetObserver};
+use plan::{ActionReason, TreePlan, TreePlanItem};
+use tree::{TargetTree, UnappliedByPath, VerifiedFiles, full_path};
 
+use crate::escape;
 use crate::opened::OpenedPoint;
 use crate::progress::{Phase, ProgressEvent};
 use crate::restore::{
-    RestoreAction, RestoreItemSelection, DanglingLink, ItemDifference, TargetFit, SafetyCopy, TargetRestore, PlannedItemView, ConflictPolicy, TargetReport, RestoreOptions,
-    RestoreError, RestoreRun, RestoreStep, RestoreTarget,
+    ConflictPolicy, DanglingLink, ItemDifference, PlannedItemView, RestoreAction, RestoreError,
+    RestoreItemSelection, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, SafetyCopy,
+    TargetFit, TargetReport, TargetRestore,
 };
-use crate::escape;
 
 /// A directory to restore into. It is created if it does not exist. If the backup has several
 /// sources, each gets its own subdirectory, unless only one of them is restored here.
@@ -88,10 +89,13 @@ impl DirectoryTarget {
             if let Some(source) = only_source(&choice, &manifest) {
                 plan::strip_source_prefix(&mut chosen, source);
             }
-            let failed =
-                |path: &[u8], source| DirectoryError::Observe { path: full_path(&to, path), source };
-            let mut observer = TargetObserver::new(&to, &keyring, ProcessPrivileges::of_this_process())
-                .map_err(|error| failed(b"", error.source))?;
+            let failed = |path: &[u8], source| DirectoryError::Observe {
+                path: full_path(&to, path),
+                source,
+            };
+            let mut observer =
+                TargetObserver::new(&to, &keyring, ProcessPrivileges::of_this_process())
+                    .map_err(|error| failed(b"", error.source))?;
             let mut items = Vec::with_capacity(chosen.len());
             for chosen in chosen {
                 let item = &manifest.items[chosen.index];
@@ -168,7 +172,10 @@ impl DirectoryRestore<'_> {
         Ok(self.point.env().blocking("open the target", open).await??)
     }
 
-    async fn save_overwritten(&mut self, run: &RestoreRun<'_>) -> Result<Option<SafetyCopy>, RestoreError> {
+    async fn save_overwritten(
+        &mut self,
+        run: &RestoreRun<'_>,
+    ) -> Result<Option<SafetyCopy>, RestoreError> {
         let totals = self.plan.totals;
         // A missing target is created only after all targets have saved their existing data.
         if totals.changes_nothing() || !self.to.exists() {
@@ -228,8 +235,10 @@ impl DirectoryRestore<'_> {
         let rights = ProcessPrivileges::of_this_process();
         let mut report = report::initial_report(&excuses, rights.owners);
         let compared = self.point.env().blocking("compare", move || {
-            let failed =
-                |path: &[u8], source| DirectoryError::Observe { path: full_path(&to, path), source };
+            let failed = |path: &[u8], source| DirectoryError::Observe {
+                path: full_path(&to, path),
+                source,
+            };
             let mut observer =
                 TargetObserver::new(&to, &keyring, rights).map_err(|e| failed(b"", e.source))?;
             observer = observer.ignoring_unapplied(excuses).trusting_read_back(read_back);
@@ -261,13 +270,19 @@ const fn difference(observed: ObservedState, parent_only: bool) -> Option<&'stat
     match observed {
         ObservedState::Same => None,
         // The directory is only an ancestor of selected items, so its attributes are not restored.
-        ObservedState::Attributes | ObservedState::Times | ObservedState::EmptyTarget if parent_only => None,
+        ObservedState::Attributes | ObservedState::Times | ObservedState::EmptyTarget
+            if parent_only =>
+        {
+            None
+        }
         ObservedState::Absent => Some("missing"),
         ObservedState::Content => Some("content differs"),
         ObservedState::Attributes | ObservedState::EmptyTarget => Some("attributes differ"),
         ObservedState::Times | ObservedState::RoundedTime => Some("timestamps differ"),
         ObservedState::Unreadable => Some("cannot be compared: no read permission"),
-        ObservedState::Other | ObservedState::FullDirectory | ObservedState::Special => Some("file type differs"),
+        ObservedState::Other | ObservedState::FullDirectory | ObservedState::Special => {
+            Some("file type differs")
+        }
     }
 }
 
@@ -305,7 +320,10 @@ impl TargetRestore for DirectoryRestore<'_> {
         left.collect()
     }
 
-    fn save_existing<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(self.save_overwritten(run))
     }
 

@@ -57,7 +57,8 @@ fn directory_lists_every_kind_sorted_without_following_links() {
     use ItemKind::{Directory, File, Symlink};
     assert_eq!(kinds, [Directory, Directory, Directory, File, Symlink, Symlink, File]);
     assert!(listing.troubles.contains(&(SPECIAL, b"fifo".to_vec())));
-    let secrets: Vec<bool> = entries.iter().map(|entry| entry.place == StorageClass::KeyBundle).collect();
+    let secrets: Vec<bool> =
+        entries.iter().map(|entry| entry.place == StorageClass::KeyBundle).collect();
     assert_eq!(secrets, [false, false, false, true, false, false, false]);
     assert_eq!(read_metadata(&source, &entries[5]).link_target, b"nowhere");
 }
@@ -120,7 +121,8 @@ fn directory_excludes_state_dir_by_any_path() {
     symlink(&root, temp.path().join("link")).unwrap();
     for own in ["tree/agent/state", "link/agent/../agent/state", "link/agent//state/"] {
         let own = temp.path().join(own);
-        let of = |path: &str| source(&temp.path().join(path), &[], &[], &[]).excluding_state_dir(&own);
+        let of =
+            |path: &str| source(&temp.path().join(path), &[], &[], &[]).excluding_state_dir(&own);
         for path in ["tree", "link", "link/agent/.."] {
             assert_eq!(
                 paths(&list(&of(path).unwrap())),

@@ -7,7 +7,7 @@ use ::kube::api::{GetParams, Request};
 use proto_types::check_cluster_name;
 use serde_json::Value;
 
-use super::api::{KubeApi, ApiFailure, RequestDescription};
+use super::api::{ApiFailure, KubeApi, RequestDescription};
 use super::catalog::KindCatalog;
 use super::name::KindName;
 use super::select::KubeSelectionPolicy;
@@ -66,7 +66,8 @@ impl KubeSelectionPolicy {
         let mut literal_words = BTreeSet::new();
         let looked_up_namespaces = self.ambiguous_words(kinds);
         for word in &looked_up_namespaces {
-            let asked = RequestDescription { verb: "get", resource: format!("namespaces ({word})") };
+            let asked =
+                RequestDescription { verb: "get", resource: format!("namespaces ({word})") };
             let get = || Request::new("/api/v1/namespaces").get(word, &GetParams::default());
             match api.request::<Value>(&asked, get).await {
                 Err(ApiFailure::NotFound) => {}

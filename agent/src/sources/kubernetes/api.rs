@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::kubeconfig::{self, KubeconfigLocation};
-use super::{proxy, transport, error_messages};
+use super::{error_messages, proxy, transport};
 
 /// Timeout for one request. Listing thousands of objects takes seconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -132,7 +132,8 @@ impl ApiFailure {
 const TIMEOUT_MESSAGE: &str = "timed out after 60 s";
 /// Server-side apply errors for objects that the server otherwise accepts: a list has a duplicate
 /// key, or a field is not in the schema and would normally be dropped.
-const APPLY_ERROR_MESSAGES: [&str; 2] = ["duplicate entries for key", "field not declared in schema"];
+const APPLY_ERROR_MESSAGES: [&str; 2] =
+    ["duplicate entries for key", "field not declared in schema"];
 
 fn is_apply_error(words: &str) -> bool {
     APPLY_ERROR_MESSAGES.iter().any(|of_apply| words.contains(of_apply))
@@ -199,7 +200,9 @@ impl KubeApi {
                 let options =
                     KubeConfigOptions { context: connection.context.clone(), ..Default::default() };
                 let read = ::kube::Config::from_custom_kubeconfig(file, &options).await;
-                let read = read.map_err(|error| config(&what, error_messages::describe_kubeconfig_error(&error)))?;
+                let read = read.map_err(|error| {
+                    config(&what, error_messages::describe_kubeconfig_error(&error))
+                })?;
                 let proxy = proxy::select(&read.cluster_url, named.as_deref(), variable);
                 (read, name, proxy.map_err(|problem| config(&what, problem))?, what)
             }
@@ -211,8 +214,10 @@ impl KubeApi {
             }
         };
         let server = config.cluster_url.clone();
-        let client = transport::client(config, proxy.as_ref(), CONNECT_TIMEOUT)
-            .map_err(|error| ApiFailure::Config { what, problem: error_messages::describe_client_error(&error) })?;
+        let client =
+            transport::client(config, proxy.as_ref(), CONNECT_TIMEOUT).map_err(|error| {
+                ApiFailure::Config { what, problem: error_messages::describe_client_error(&error) }
+            })?;
         Ok(Self { client, name, context: context_name, server, tries_max: TRIES_MAX })
     }
 
@@ -264,9 +269,10 @@ impl KubeApi {
                 let answer = transport::request_bytes(&self.client, request, room);
                 match tokio::time::timeout(READ_TIMEOUT, answer).await {
                     Ok(answer) => answer.map_err(|error| failure(error, asked)),
-                    Err(_) => {
-                        Err(AttemptFailure { failure: ApiFailure::Failed(TIMEOUT_MESSAGE.to_owned()), after: None })
-                    }
+                    Err(_) => Err(AttemptFailure {
+                        failure: ApiFailure::Failed(TIMEOUT_MESSAGE.to_owned()),
+                        after: None,
+                    }),
                 }
             }
         };
@@ -280,7 +286,9 @@ impl KubeApi {
             .when(|error| {
                 // Give up after the second timeout, because further attempts are unlikely to
                 // succeed.
-                slow += usize::from(matches!(&error.failure, ApiFailure::Failed(w) if w == TIMEOUT_MESSAGE));
+                slow += usize::from(
+                    matches!(&error.failure, ApiFailure::Failed(w) if w == TIMEOUT_MESSAGE),
+                );
                 error.failure.is_transient() && slow < 2
             })
             .adjust(|error, delay| match (delay, error.after) {
@@ -304,7 +312,8 @@ impl KubeApi {
     /// Returns whether the API server itself is down, as opposed to an aggregated API server behind
     /// it.
     pub(crate) async fn is_down(&self, failure: &ApiFailure) -> bool {
-        failure.is_connection_failure() || failure.is_failed() && self.check_reachable().await.is_err()
+        failure.is_connection_failure()
+            || failure.is_failed() && self.check_reachable().await.is_err()
     }
 
     /// Runs a request with a short timeout and few retries.
@@ -326,7 +335,8 @@ impl KubeApi {
         plural: &str,
         [namespace, name]: [&str; 2],
     ) -> Result<Option<T>, ApiFailure> {
-        let asked = RequestDescription { verb: "get", resource: format!("{plural} ({namespace}/{name})") };
+        let asked =
+            RequestDescription { verb: "get", resource: format!("{plural} ({namespace}/{name})") };
         let root = if version.contains('/') { "apis" } else { "api" };
         let url = format!("/{root}/{version}/namespaces/{namespace}/{plural}");
         let get = || Request::new(url.clone()).get(name, &GetParams::default());
@@ -338,7 +348,8 @@ impl KubeApi {
 
     /// Returns the cluster's identity, which is the UID of its `kube-system` namespace.
     pub async fn cluster_uid(&self) -> Result<String, ApiFailure> {
-        let asked = RequestDescription { verb: "get", resource: "namespaces (kube-system)".to_owned() };
+        let asked =
+            RequestDescription { verb: "get", resource: "namespaces (kube-system)".to_owned() };
         let get = || Request::new("/api/v1/namespaces").get("kube-system", &GetParams::default());
         let found: Value = self.request(&asked, get).await?;
         let uid = found["metadata"]["uid"].as_str().filter(|uid| !uid.is_empty());
@@ -377,7 +388,10 @@ fn failure(error: ::kube::Error, asked: &RequestDescription) -> AttemptFailure {
             let words = error_messages::describe_client_error(&error);
             AttemptFailure { failure: ApiFailure::Unauthenticated(words), after: None }
         }
-        other => AttemptFailure { failure: ApiFailure::OutOfReach(error_messages::describe_client_error(&other)), after: None },
+        other => AttemptFailure {
+            failure: ApiFailure::OutOfReach(error_messages::describe_client_error(&other)),
+            after: None,
+        },
     }
 }
 
@@ -475,7 +489,11 @@ mod tests {
             (504, "timed out", true, Code::Unavailable),
         ] {
             let failure = refused(code, message, 0).failure;
-            assert_eq!((failure.is_transient(), failure.code()), (again, expected), "{code} {message}");
+            assert_eq!(
+                (failure.is_transient(), failure.code()),
+                (again, expected),
+                "{code} {message}"
+            );
         }
         let forbidden = refused(403, missing, 0).failure.to_string();
         assert!(forbidden.contains("no permission to list secrets"), "{forbidden}");

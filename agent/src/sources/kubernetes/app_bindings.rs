@@ -4,9 +4,9 @@
 use serde::Serialize;
 use serde_json::Value;
 
-use super::api::{KubeApi, ApiFailure};
+use super::api::{ApiFailure, KubeApi};
 use super::kinds::ServedKinds;
-use super::list::{ListEvent, Lister, ListSelector};
+use super::list::{ListEvent, ListSelector, Lister};
 use super::name::KindName;
 use crate::sources::vault;
 

@@ -8,7 +8,7 @@ use bundle::{Item, ItemKind};
 
 use super::catalog::KindCatalog;
 use super::name::ObjectName;
-use crate::history::{self, HistoryReader, BackupView, HistoryItemFilter};
+use crate::history::{self, BackupView, HistoryItemFilter, HistoryReader};
 use crate::opened::{OpenedPoint, PointError};
 use crate::point_store::PointInfo;
 use crate::progress::NoProgress;

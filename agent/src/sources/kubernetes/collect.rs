@@ -7,21 +7,22 @@ use futures::{StreamExt, stream};
 use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::api::{KubeApi, ApiFailure};
+use super::api::{ApiFailure, KubeApi};
 use super::catalog::KindCatalog;
-use super::crds::{CrdTracker, NOT_SERVED, is_missing, discovery_backoff};
-use super::stored_versions::EarlierVersionObjects;
+use super::crds::{CrdTracker, NOT_SERVED, discovery_backoff, is_missing};
 use super::inventory::{ClusterInventory, entry};
+use super::issues::{self, API_UNAVAILABLE, KIND_VANISHED};
 use super::kinds::{ServedKind, ServedKinds};
 use super::list::{ListEvent, Lister};
 use super::name::KindName;
 use super::select::ANY_KIND;
 use super::source::{
-    ANOTHER_VERSION, ObjectFingerprint, ListingCache, NOT_FOUND, GROUP_UNAVAILABLE, KIND_DELETED, backup_bytes, name_of,
+    ANOTHER_VERSION, GROUP_UNAVAILABLE, KIND_DELETED, ListingCache, NOT_FOUND, ObjectFingerprint,
+    backup_bytes, name_of,
 };
-use super::issues::{self, API_UNAVAILABLE, KIND_VANISHED};
+use super::stored_versions::EarlierVersionObjects;
 use super::{CLUSTER_ITEM, KubeSelectionPolicy, normalize, versions};
-use crate::sources::{Entry, StorageClass, SourceIssue};
+use crate::sources::{Entry, SourceIssue, StorageClass};
 
 /// Number of kinds listed concurrently. Most kinds have few objects, so latency dominates.
 const MAX_CONCURRENT_KINDS: usize = 4;
@@ -44,7 +45,8 @@ impl ClusterCollector<'_> {
     /// cached for the read that follows.
     pub(super) async fn collect(&mut self) -> Result<ClusterInventory, ApiFailure> {
         let mut found = ClusterInventory::default();
-        let (uid, mut kinds) = tokio::try_join!(self.api.cluster_uid(), ServedKinds::discover(self.api))?;
+        let (uid, mut kinds) =
+            tokio::try_join!(self.api.cluster_uid(), ServedKinds::discover(self.api))?;
         let mut catalog = kinds.catalog().clone();
         catalog.fill(self.previous_catalog, |kind| self.known.contains(kind));
         self.policy = Arc::new(self.policy.resolve(self.api, &catalog).await?);
@@ -115,7 +117,8 @@ impl ClusterCollector<'_> {
         if !vanished.is_empty() {
             let kinds = ServedKinds::discover(self.api).await?;
             for kind in &vanished {
-                let is_there = kinds.get(&kind.name).is_some() || kinds.is_unavailable(&kind.name.group);
+                let is_there =
+                    kinds.get(&kind.name).is_some() || kinds.is_unavailable(&kind.name.group);
                 let (trouble, why) = match kinds.still_serves(kind) {
                     true => (SourceIssue::UNREADABLE, NOT_FOUND),
                     false if is_there => (SourceIssue::UNREADABLE, ANOTHER_VERSION),
@@ -167,7 +170,12 @@ impl ClusterCollector<'_> {
                 let promised = self.with_cache(|held| held.definitions.clone());
                 // Kinds without a CRD were deleted.
                 for kind in missing.iter().filter(|kind| promised.defines(kind)) {
-                    self.record_issue(found, SourceIssue::UNREADABLE, &kind.to_string(), NOT_SERVED);
+                    self.record_issue(
+                        found,
+                        SourceIssue::UNREADABLE,
+                        &kind.to_string(),
+                        NOT_SERVED,
+                    );
                 }
                 return Ok(());
             };
@@ -175,7 +183,13 @@ impl ClusterCollector<'_> {
         }
     }
 
-    fn record_issue(&self, found: &mut ClusterInventory, trouble: SourceIssue, kind: &str, why: &str) {
+    fn record_issue(
+        &self,
+        found: &mut ClusterInventory,
+        trouble: SourceIssue,
+        kind: &str,
+        why: &str,
+    ) {
         tracing::warn!(source = self.source, kind, why, "cannot list kind");
         found.record_unlisted_kind(trouble, kind, why);
     }
@@ -217,7 +231,8 @@ async fn collect_kind(
     let held = || held.lock().unwrap_or_else(PoisonError::into_inner);
     let mut entries: Vec<Entry> = Vec::new();
     let defines = CrdTracker::is_crd_kind(&kind.name);
-    let (which, earlier) = (policy.list_selector(&kind.name), held().kinds.earlier_versions(&kind.name));
+    let (which, earlier) =
+        (policy.list_selector(&kind.name), held().kinds.earlier_versions(&kind.name));
     let fuller = EarlierVersionObjects::list(api, &earlier, &which).await?;
     Lister::of_contents(api, kind, which)
         .all(|listed| match listed {
@@ -241,7 +256,11 @@ async fn collect_kind(
                 }
                 let bytes = backup_bytes(policy, &kind, &name, object);
                 let path = name.path();
-                entries.push(entry(path.clone(), ObjectFingerprint::of(&bytes), policy.storage_class(&name)));
+                entries.push(entry(
+                    path.clone(),
+                    ObjectFingerprint::of(&bytes),
+                    policy.storage_class(&name),
+                ));
                 held().insert(&path, bytes);
             }
         })

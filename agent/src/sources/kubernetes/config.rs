@@ -10,17 +10,18 @@ use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 use toml::de::Error;
 
-use super::name_matching::has_name;
 use super::controllers::{self, MonitoredController, config::RawController};
 use super::inventory::namespaces;
+use super::name_matching::has_name;
 use super::{
-    CLUSTER_ITEM, KubeConnection, KindCatalog, KubernetesSource, ClusterMirror, KubeSelectionPolicy, finding_kinds, watch_cluster,
-    kinds_of, issues,
+    CLUSTER_ITEM, ClusterMirror, KindCatalog, KubeConnection, KubeSelectionPolicy,
+    KubernetesSource, finding_kinds, issues, kinds_of, watch_cluster,
 };
 use crate::patterns::Selection;
 use crate::sources::{
-    ChangeWatcher, SourceGuard, SourceItemType, SourceKind, SourceOpenContext, SettingsFingerprint, SourceSettings, Source, SourceConfig, SourceError,
-    SourceTable, GuardContext, configs_of,
+    ChangeWatcher, GuardContext, SettingsFingerprint, Source, SourceConfig, SourceError,
+    SourceGuard, SourceItemType, SourceKind, SourceOpenContext, SourceSettings, SourceTable,
+    configs_of,
 };
 
 /// The registry entry for Kubernetes sources.
@@ -144,7 +145,11 @@ impl SourceSettings for KubernetesConfig {
         said.add("everything", if *everything { "true" } else { "" });
     }
 
-    fn open(&self, name: &str, opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError> {
+    fn open(
+        &self,
+        name: &str,
+        opening: &SourceOpenContext<'_>,
+    ) -> Result<Arc<dyn Source>, SourceError> {
         let objects = opening.items.iter().filter(|item| item.key.source == name);
         let known = kinds_of(objects.map(|item| item.key.path.as_slice()));
         let mirror = opening.follower.as_deref().and_then(mirror_of);
@@ -175,7 +180,10 @@ impl SourceSettings for KubernetesConfig {
 
 /// Returns the cluster connection for a source of another kind: the one it names, else that of the
 /// agent's only Kubernetes source, else the cluster in which the agent runs.
-pub(crate) fn connection_of(named: Option<&KubeConnection>, sources: &[SourceConfig]) -> KubeConnection {
+pub(crate) fn connection_of(
+    named: Option<&KubeConnection>,
+    sources: &[SourceConfig],
+) -> KubeConnection {
     let mut clusters = configs_of::<KubernetesConfig>(sources);
     let only = clusters.next().filter(|_| clusters.next().is_none());
     named.or(only.map(|(_, cluster)| &cluster.connection)).cloned().unwrap_or_default()

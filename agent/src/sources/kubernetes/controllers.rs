@@ -5,20 +5,20 @@
 //! objects, and how resilient it is. Separate submodules talk to the API server and the
 //! coordinators.
 
-pub(crate) mod config;
-mod workload_watch;
-pub(crate) mod guard;
-mod backup_coverage;
-pub(crate) mod lease;
-pub(crate) mod internal_state;
-pub(crate) mod posture;
-mod history_search;
 mod auto_restore;
-pub(crate) mod health;
+mod backup_coverage;
+pub(crate) mod config;
 pub(crate) mod findings;
+pub(crate) mod guard;
+pub(crate) mod health;
+mod history_search;
+pub(crate) mod internal_state;
+pub(crate) mod lease;
+pub(crate) mod posture;
 mod unfinished;
 pub(crate) mod vendor;
 mod workload;
+mod workload_watch;
 
 use super::name::ObjectName;
 use crate::patterns::Patterns;

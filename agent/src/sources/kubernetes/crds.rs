@@ -60,7 +60,10 @@ impl CrdTracker {
     }
 
     /// Returns the defined kinds that are missing from discovery.
-    pub(crate) fn unserved<'a>(&'a self, kinds: &'a ServedKinds) -> impl Iterator<Item = &'a KindName> {
+    pub(crate) fn unserved<'a>(
+        &'a self,
+        kinds: &'a ServedKinds,
+    ) -> impl Iterator<Item = &'a KindName> {
         self.promised.values().filter(|kind| is_missing(kinds, kind))
     }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::name_matching::matches_object;
 use super::catalog::KindCatalog;
 use super::name::{KindName, ObjectName};
-use crate::restore::{RestoreAction, ConflictPolicy};
+use super::name_matching::matches_object;
+use crate::restore::{ConflictPolicy, RestoreAction};
 
 /// The state of the live object compared with the backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,10 @@ pub(crate) enum LiveObjectState {
 }
 
 /// Returns the action for an object, with a human-readable reason.
-pub(crate) const fn decide(found: LiveObjectState, policy: ConflictPolicy) -> (RestoreAction, &'static str) {
+pub(crate) const fn decide(
+    found: LiveObjectState,
+    policy: ConflictPolicy,
+) -> (RestoreAction, &'static str) {
     match (found, policy) {
         (LiveObjectState::Absent, _) => (RestoreAction::Create, "does not exist"),
         (LiveObjectState::Same, _) => (RestoreAction::Unchanged, "matches the backup"),
@@ -28,11 +31,15 @@ pub(crate) const fn decide(found: LiveObjectState, policy: ConflictPolicy) -> (R
             RestoreAction::Refused,
             "is being deleted: wait for the deletion to finish, then restore again",
         ),
-        (LiveObjectState::Different, ConflictPolicy::Skip) => (RestoreAction::Skip, "differs from the backup"),
+        (LiveObjectState::Different, ConflictPolicy::Skip) => {
+            (RestoreAction::Skip, "differs from the backup")
+        }
         (LiveObjectState::Different, ConflictPolicy::Overwrite | ConflictPolicy::Recreate) => {
             (RestoreAction::Overwrite, "differs from the backup")
         }
-        (LiveObjectState::Different, ConflictPolicy::Fail) => (RestoreAction::Conflict, "differs from the backup"),
+        (LiveObjectState::Different, ConflictPolicy::Fail) => {
+            (RestoreAction::Conflict, "differs from the backup")
+        }
     }
 }
 
@@ -50,7 +57,8 @@ pub(crate) fn may_recreate(kind: &KindName, there: &Value) -> bool {
     let mut finalizers = there["metadata"]["finalizers"].as_array().into_iter().flatten();
     // A third-party finalizer may delete external resources, such as a database, or may never
     // complete.
-    let is_for_others = |finalizer: &Value| !BUILTIN_FINALIZERS.iter().any(|answered| finalizer == answered);
+    let is_for_others =
+        |finalizer: &Value| !BUILTIN_FINALIZERS.iter().any(|answered| finalizer == answered);
     !finalizers.any(is_for_others)
         && !kind.is("", "Namespace")
         && !kind.is("apiextensions.k8s.io", "CustomResourceDefinition")
@@ -219,8 +227,8 @@ mod tests {
 
     #[test]
     fn kubernetes_restore_action_follows_live_state_and_policy() {
-        use RestoreAction as A;
         use ConflictPolicy as P;
+        use RestoreAction as A;
         for (found, policy, action) in [
             (LiveObjectState::Absent, P::Fail, A::Create),
             (LiveObjectState::Absent, P::Skip, A::Create),

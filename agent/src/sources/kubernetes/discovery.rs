@@ -9,7 +9,7 @@ use ::kube::core::discovery::v2::{
 };
 use serde_json::Value;
 
-use super::api::{KubeApi, ApiFailure, RequestDescription};
+use super::api::{ApiFailure, KubeApi, RequestDescription};
 
 /// The freshness value of a group version whose aggregated API server is unavailable.
 pub(super) const STALE: &str = "Stale";
@@ -42,7 +42,11 @@ async fn get_discovery(api: &KubeApi, path: &str) -> Result<Value, ApiFailure> {
 }
 
 /// Performs legacy discovery, which requests each group version separately.
-async fn legacy_discovery(api: &KubeApi, root: &str, list: &Value) -> Result<Vec<APIGroupDiscovery>, ApiFailure> {
+async fn legacy_discovery(
+    api: &KubeApi,
+    root: &str,
+    list: &Value,
+) -> Result<Vec<APIGroupDiscovery>, ApiFailure> {
     let mut groups = Vec::new();
     for (name, numbers) in group_versions(list) {
         let mut versions = Vec::new();

@@ -140,7 +140,8 @@ mod tests {
                 "invalid TLS certificates or key",
             ),
         ] {
-            let words = describe_client_error(&client(&user).await.err().expect("nobody can log in"));
+            let words =
+                describe_client_error(&client(&user).await.err().expect("nobody can log in"));
             assert!(words.contains(expected) && !words.contains("hunter2"), "{user}: {words}");
         }
         // A token with a trailing newline is valid.
@@ -149,7 +150,10 @@ mod tests {
         // Errors during token refresh are redacted too.
         let error = AuthError::AuthExec("hunter2".to_owned());
         let error = ::kube::Error::Service(BoxError::from(error));
-        assert_eq!(describe_client_error(&error), "cannot authenticate with the kubeconfig's credentials");
+        assert_eq!(
+            describe_client_error(&error),
+            "cannot authenticate with the kubeconfig's credentials"
+        );
     }
 
     #[test]

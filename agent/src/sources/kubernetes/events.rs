@@ -6,7 +6,7 @@ use ::kube::api::{Request, WatchEvent, WatchParams};
 use futures::TryStreamExt;
 use serde_json::Value;
 
-use super::api::{KubeApi, ApiFailure, failure_of, refusal};
+use super::api::{ApiFailure, KubeApi, failure_of, refusal};
 use super::kinds::ServedKind;
 use super::list::ListSelector;
 

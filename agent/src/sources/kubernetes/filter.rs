@@ -67,7 +67,8 @@ impl RestoreFilter for ObjectFilter {
     fn unknown_kinds(&self) -> Vec<String> {
         let is_unknown = |text: &&String| {
             let without_name = text.rsplit_once('/').map(|(kind, _)| kind);
-            !self.catalog.matches_any_kind(text) && !without_name.is_some_and(|kind| self.catalog.matches_any_kind(kind))
+            !self.catalog.matches_any_kind(text)
+                && !without_name.is_some_and(|kind| self.catalog.matches_any_kind(kind))
         };
         self.kinds.iter().filter(is_unknown).cloned().collect()
     }
@@ -96,8 +97,10 @@ mod tests {
                 exclude: Patterns::for_exclusion(exclude).unwrap(),
                 filter: (!filter.is_empty()).then(|| Arc::new(filter) as Arc<dyn RestoreFilter>),
             };
-            choice
-                .unmatched_flags_among(point.items.iter().filter(|item| choice.matches_name(item)).collect(), &point)
+            choice.unmatched_flags_among(
+                point.items.iter().filter(|item| choice.matches_name(item)).collect(),
+                &point,
+            )
         };
         let unmet = |kinds: &[&str], namespaces: &[&str], include: &[&str]| {
             told(kinds, namespaces, include, &[])

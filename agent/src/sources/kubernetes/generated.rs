@@ -6,7 +6,8 @@ use serde_json::{Map, Value};
 use super::name::{KindName, ObjectName};
 
 /// Kinds that their controlling owner recreates.
-const RECREATED_BY_OWNER: [(&str, &str); 3] = [("", "Pod"), ("apps", "ReplicaSet"), ("batch", "Job")];
+const RECREATED_BY_OWNER: [(&str, &str); 3] =
+    [("", "Pod"), ("apps", "ReplicaSet"), ("batch", "Job")];
 /// Owners whose ControllerRevisions the cluster regenerates. Other owners may store irreplaceable
 /// data in them.
 const REVISION_OWNERS: [&str; 2] = ["DaemonSet", "StatefulSet"];
@@ -95,7 +96,8 @@ pub(super) fn is_generated(name: &ObjectName, object: &Value) -> bool {
     let is_it = |group: &str, of: &str, at: &str, called: &str| {
         kind.is(group, of) && name.name == called && (at == "*" || at == namespace)
     };
-    if is_finished(kind, object) || COMPONENT_STATUS_OBJECTS.iter().any(|(group, of, at, name)| is_it(group, of, at, name))
+    if is_finished(kind, object)
+        || COMPONENT_STATUS_OBJECTS.iter().any(|(group, of, at, name)| is_it(group, of, at, name))
     {
         return true;
     }
@@ -152,7 +154,9 @@ fn is_auto_updated(kind: &KindName, object: &Value) -> bool {
     let is_right = kind.group == "rbac.authorization.k8s.io";
     AUTO_UPDATE_MARKERS.iter().any(is_marked)
         && match writers(object) {
-            Some(mut writers) => writers.all(is_control_plane) && !(is_right && may_have_user_grants(kind, object)),
+            Some(mut writers) => {
+                writers.all(is_control_plane) && !(is_right && may_have_user_grants(kind, object))
+            }
             None => !is_right || looks_like_default_rbac(object),
         }
 }
@@ -164,8 +168,7 @@ fn may_have_user_grants(kind: &KindName, object: &Value) -> bool {
         // Default bindings are the same in all versions, so a later update implies that a user
         // changed the binding.
         let has_subjects = object["subjects"].as_array().is_some_and(|all| !all.is_empty());
-        return was_updated(object)
-            || !has_subjects && object["metadata"]["name"] != "system:node";
+        return was_updated(object) || !has_subjects && object["metadata"]["name"] != "system:node";
     }
     // Default roles gain rules with each Kubernetes version.
     was_updated(object) && grants_third_party_access(object)
@@ -318,14 +321,24 @@ mod tests {
                 rbac_object(json!([manager_entry("k3s", "08:16:33")]), json!({})),
                 true,
             ),
-            ("a group was added", binding, rbac_object(json!([server(), people()]), json!({})), false),
+            (
+                "a group was added",
+                binding,
+                rbac_object(json!([server(), people()]), json!({})),
+                false,
+            ),
             ("written by others", binding, rbac_object(json!([people()]), json!({})), false),
             ("nobody knows", binding, rbac_object(json!([]), json!({})), true),
             ("nobody knows", binding, rbac_object(json!([]), admins), false),
             ("nobody knows", role, rbac_object(json!([]), of("scheduling.x-k8s.io")), false),
             // The server restored removed entries and took ownership of the user's additions.
             ("the server added", binding, rbac_object(json!([later()]), json!({})), false),
-            ("nobody has it", binding, rbac_object(json!([server()]), json!({"subjects": null})), false),
+            (
+                "nobody has it",
+                binding,
+                rbac_object(json!([server()]), json!({"subjects": null})),
+                false,
+            ),
             ("untouched", role, rbac_object(json!([server()]), of("apps")), true),
             ("a newer version", role, rbac_object(json!([later()]), of("resource.k8s.io")), true),
             ("and people's", role, rbac_object(json!([later()]), of("scheduling.x-k8s.io")), false),
@@ -383,7 +396,8 @@ mod tests {
     #[test]
     fn kubernetes_endpoints_from_users_and_cluster_are_distinguished() {
         let slice = |keeper: &str| json!({"metadata": {"labels": {SLICE_MANAGED_BY: keeper}}});
-        let endpoints = |keeper: &str| json!({"metadata": {"labels": {ENDPOINTS_MANAGED_BY: keeper}}});
+        let endpoints =
+            |keeper: &str| json!({"metadata": {"labels": {ENDPOINTS_MANAGED_BY: keeper}}});
         let lock = json!({"metadata": {"annotations": {"control-plane.alpha.kubernetes.io/leader": "{}"}}});
         let plain = json!({"metadata": {}});
         for (path, object, expected) in [

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bundle::{Item, ItemKind};
 
-use super::source::ObjectFingerprint;
 use super::issues::KIND_VANISHED;
-use super::{CLUSTER_ITEM, ServedKinds, KubeSelectionPolicy};
-use crate::sources::{EntryAttributes, Entry, SourceListing, StorageClass, SourceIssue};
+use super::source::ObjectFingerprint;
+use super::{CLUSTER_ITEM, KubeSelectionPolicy, ServedKinds};
+use crate::sources::{Entry, EntryAttributes, SourceIssue, SourceListing, StorageClass};
 
 /// The listed objects and the kinds that could not be listed.
 #[derive(Debug, Default)]

@@ -8,13 +8,13 @@ use ::kube::api::{GetParams, Request};
 use ::kube::core::discovery::v2::APIGroupDiscovery;
 use serde_json::Value;
 
-use super::api::{KubeApi, ApiFailure, RequestDescription};
+use super::api::{ApiFailure, KubeApi, RequestDescription};
 use super::catalog::{ApiResource, KindCatalog};
 use super::decide;
 use super::discovery;
-use super::stored_versions::EarlierStoredVersion;
 use super::name::{KindName, ObjectName};
 use super::select::ANY_KIND;
+use super::stored_versions::EarlierStoredVersion;
 
 /// A kind in one API version that the server serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +66,11 @@ impl ServedKind {
     }
 
     /// Describes a request for use in permission errors.
-    pub(crate) fn describe_request(&self, verb: &'static str, namespace: Option<&str>) -> RequestDescription {
+    pub(crate) fn describe_request(
+        &self,
+        verb: &'static str,
+        namespace: Option<&str>,
+    ) -> RequestDescription {
         let resource = match namespace {
             Some(namespace) => format!("{} in namespace {namespace}", self.resource()),
             None => self.resource(),
@@ -197,7 +201,11 @@ impl ServedKinds {
         self.kinds.insert(kind.name.clone(), kind);
     }
 
-    pub(super) fn set_earlier_versions(&mut self, name: &KindName, earlier: Arc<Vec<EarlierStoredVersion>>) {
+    pub(super) fn set_earlier_versions(
+        &mut self,
+        name: &KindName,
+        earlier: Arc<Vec<EarlierStoredVersion>>,
+    ) {
         self.earlier.insert(name.clone(), earlier);
     }
 
@@ -317,7 +325,8 @@ mod tests {
             let groups = json!([{"metadata": {"name": "example.com"}, "versions": versions}]);
             let kinds = ServedKinds::of(serde_json::from_value(groups).unwrap());
             let name = KindName::new("example.com", "Boat");
-            let says: Vec<bool> = kinds.versions(&name).map(ServedKind::may_have_status_as_content).collect();
+            let says: Vec<bool> =
+                kinds.versions(&name).map(ServedKind::may_have_status_as_content).collect();
             assert_eq!(says, expected, "{doors:?}");
             assert_eq!(kinds.get(&name), kinds.versions(&name).next());
         }

@@ -177,7 +177,11 @@ fn failure(what: String, error: &KubeconfigError) -> ApiFailure {
 mod tests {
     use super::*;
 
-    fn found(given: Option<&str>, by_hand: bool, set: &[(&str, &str)]) -> Result<KubeconfigLocation, String> {
+    fn found(
+        given: Option<&str>,
+        by_hand: bool,
+        set: &[(&str, &str)],
+    ) -> Result<KubeconfigLocation, String> {
         let connection = KubeConnection { kubeconfig: given.map(PathBuf::from), context: None };
         let variable = |name: &str| {
             let mut set = set.iter();
@@ -210,7 +214,10 @@ mod tests {
 
         // Paths from a configuration file or flag, which no shell has expanded.
         for path in ["~/people", "/etc/strongroom/~/people"] {
-            assert_eq!(found(Some(path), true, &home), Ok(KubeconfigLocation::Files(vec![at("people")])));
+            assert_eq!(
+                found(Some(path), true, &home),
+                Ok(KubeconfigLocation::Files(vec![at("people")]))
+            );
         }
         let colon = text("a:b");
         std::fs::write(&colon, "").unwrap();
@@ -231,7 +238,10 @@ mod tests {
         for none in [None, Some("")] {
             assert_eq!(found(none, true, &pod), Ok(KubeconfigLocation::Pod));
         }
-        assert_eq!(found(None, true, &[home[0], (IN_POD_VARIABLE, "")]), Ok(KubeconfigLocation::Files(vec![at(DEFAULT_PATH)])));
+        assert_eq!(
+            found(None, true, &[home[0], (IN_POD_VARIABLE, "")]),
+            Ok(KubeconfigLocation::Files(vec![at(DEFAULT_PATH)]))
+        );
     }
 
     #[test]

@@ -11,10 +11,10 @@ use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess,
 use serde_json::{Map, Value};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::api::{KubeApi, ApiFailure};
-use super::protobuf::{self, ProtobufSchema, ProtobufDecodeError};
+use super::api::{ApiFailure, KubeApi};
 use super::kinds::ServedKind;
 use super::name::ObjectName;
+use super::protobuf::{self, ProtobufDecodeError, ProtobufSchema};
 use super::{generated, managed_fields};
 
 const PAGE_FIRST: u32 = 100;
@@ -161,13 +161,19 @@ impl Lister {
     }
 
     /// Reads all pages and returns the resource version.
-    pub(crate) async fn all(mut self, mut each: impl FnMut(ListEvent)) -> Result<String, ApiFailure> {
+    pub(crate) async fn all(
+        mut self,
+        mut each: impl FnMut(ListEvent),
+    ) -> Result<String, ApiFailure> {
         while self.page(&mut each).await? {}
         Ok(self.version)
     }
 
     /// Passes the objects of the next page to `each`. Returns `false` if there are no more pages.
-    pub(crate) async fn page(&mut self, each: &mut impl FnMut(ListEvent)) -> Result<bool, ApiFailure> {
+    pub(crate) async fn page(
+        &mut self,
+        each: &mut impl FnMut(ListEvent),
+    ) -> Result<bool, ApiFailure> {
         loop {
             if self.begun && self.question.token.is_none() {
                 return Ok(false);
@@ -248,7 +254,10 @@ impl Lister {
         each: &mut impl FnMut(ListEvent),
     ) -> Result<(), ProtobufDecodeError> {
         let page = protobuf::page(answer)?;
-        self.record_metadata(&PageMetadata { next: Some(page.next), resource_version: Some(page.version) });
+        self.record_metadata(&PageMetadata {
+            next: Some(page.next),
+            resource_version: Some(page.version),
+        });
         self.prefetch();
         for object in page.objects {
             each(ListEvent::Object(Box::new(protobuf::object(schema, object)?)));
@@ -277,7 +286,8 @@ impl Lister {
 /// the page's size in memory.
 fn read_page(text: &str, mut each: impl FnMut(Value)) -> serde_json::Result<PageMetadata> {
     let mut reader = serde_json::Deserializer::from_str(text);
-    let are_asked_for = generated::needs_managed_fields(text) || managed_fields::page_has_relevant_managers(text);
+    let are_asked_for =
+        generated::needs_managed_fields(text) || managed_fields::page_has_relevant_managers(text);
     let passed_over: &[&str] = if are_asked_for { &[] } else { &MANAGED_FIELDS_PATH };
     let metadata = PageVisitor(&mut each, passed_over).deserialize(&mut reader)?;
     reader.end()?;

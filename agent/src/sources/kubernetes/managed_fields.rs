@@ -225,7 +225,11 @@ mod tests {
         assert!(!is_owned_by_restore(&object(&left)), "it is nobody's already");
         assert_eq!(restored_managers(&object(&left), None), None);
         assert_eq!(restored_managers(&object(&[flux]), Some(&wanted)), None);
-        assert_eq!(restored_managers(&object(&[]), Some(&wanted)), None, "a server that keeps no account");
+        assert_eq!(
+            restored_managers(&object(&[]), Some(&wanted)),
+            None,
+            "a server that keeps no account"
+        );
     }
 
     #[test]

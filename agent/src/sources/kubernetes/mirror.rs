@@ -15,14 +15,14 @@ use super::CLUSTER_ITEM;
 use super::controllers::MonitoredController;
 use super::controllers::health::ObjectPresence;
 use super::debounce::DebouncedChanges;
-use super::stored_versions::EarlierStoredVersion;
 use super::inventory::ClusterInventory;
+use super::issues::FORBIDDEN;
 use super::kinds::{ServedKind, ServedKinds};
 use super::name::{KindName, ObjectName};
 use super::select::{ANY_KIND, KubeSelectionPolicy, may_match};
-use super::source::{ObjectFingerprint, CACHE_BYTES_MAX};
-use super::issues::FORBIDDEN;
-use crate::sources::{StorageClass, SourceIssue};
+use super::source::{CACHE_BYTES_MAX, ObjectFingerprint};
+use super::stored_versions::EarlierStoredVersion;
+use crate::sources::{SourceIssue, StorageClass};
 
 /// Time without contact after which the cache is stale and a full list is required.
 const STALE_MILLIS: u64 = 60_000;
@@ -173,7 +173,8 @@ impl ClusterMirror {
             state.kinds = kinds;
             let before = state.standing.len();
             state.standing.retain(|kind, standing| {
-                let is_told = matches!(standing, KindWatchState::Troubled(..) | KindWatchState::Unwatched(_));
+                let is_told =
+                    matches!(standing, KindWatchState::Troubled(..) | KindWatchState::Unwatched(_));
                 followed.contains(kind) || !is_told
             });
             // Clearing a kind's issue also counts as a change, so that it is reported.
@@ -217,7 +218,8 @@ impl ClusterMirror {
                 objects.into_iter().partition(|(path, _)| there.contains(path));
             state.objects.insert(kind.name.clone(), kept);
             gone.keys().for_each(|path| state.forget(path));
-            let standing = state.standing.entry(kind.name.clone()).or_insert(KindWatchState::Filling);
+            let standing =
+                state.standing.entry(kind.name.clone()).or_insert(KindWatchState::Filling);
             let was_troubled = matches!(standing, KindWatchState::Troubled(..));
             if !matches!(standing, KindWatchState::Unwatched(_)) {
                 *standing = KindWatchState::Following;
@@ -247,8 +249,8 @@ impl ClusterMirror {
 
     /// Records that a kind's watch is working.
     pub(crate) fn mark_watched(&self, kind: &KindName) {
-        let is_new =
-            self.with(|state| matches!(state.standing.get(kind), Some(KindWatchState::Unwatched(_))));
+        let is_new = self
+            .with(|state| matches!(state.standing.get(kind), Some(KindWatchState::Unwatched(_))));
         if is_new {
             self.set_watch_state(kind, KindWatchState::Following);
         }
@@ -381,8 +383,8 @@ impl ClusterMirror {
             let globs = controller.objects.globs();
             let concerns = |kind: &KindName| globs.iter().any(|glob| may_match(glob, kind));
             let mut standing = state.standing.iter();
-            let unread =
-                standing.any(|(kind, standing)| *standing != KindWatchState::Following && concerns(kind));
+            let unread = standing
+                .any(|(kind, standing)| *standing != KindWatchState::Following && concerns(kind));
             // Objects of kinds that the policy excludes may still exist.
             let is_left_out = |kind: &ServedKind| {
                 concerns(&kind.name)
@@ -390,7 +392,11 @@ impl ClusterMirror {
                     && KubeSelectionPolicy::default().lists_served(kind)
             };
             let unread = unread || state.kinds.listable().any(is_left_out);
-            if unread || !state.is_synced() { ObjectPresence::Unknown } else { ObjectPresence::Empty }
+            if unread || !state.is_synced() {
+                ObjectPresence::Unknown
+            } else {
+                ObjectPresence::Empty
+            }
         })
     }
 
@@ -483,7 +489,8 @@ impl MirrorState {
 
     /// Stores an object and returns whether it changed.
     fn upsert(&mut self, seen: MirroredObject, now: u64) -> bool {
-        let (path, now_there) = (seen.name.path(), (ObjectFingerprint::of(&seen.bytes), seen.place));
+        let (path, now_there) =
+            (seen.name.path(), (ObjectFingerprint::of(&seen.bytes), seen.place));
         let objects = self.objects.entry(seen.name.kind).or_default();
         if objects.insert(path.clone(), now_there) == Some(now_there) {
             return false;

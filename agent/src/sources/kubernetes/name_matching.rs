@@ -15,7 +15,10 @@ pub(crate) fn matches_object(object: &ObjectName, text: &str, kinds: &KindCatalo
 }
 
 /// Returns whether the name, in any supported spelling, refers to the object at `path`.
-pub(super) fn has_name(path: &[u8], ItemNameQuery { text, pattern, namespaces, kinds }: ItemNameQuery<'_>) -> bool {
+pub(super) fn has_name(
+    path: &[u8],
+    ItemNameQuery { text, pattern, namespaces, kinds }: ItemNameQuery<'_>,
+) -> bool {
     let Some(name) = ObjectName::parse(path) else { return false };
     let namespace = match &name.namespace {
         Some(namespace) => Some(namespace),
@@ -28,7 +31,8 @@ pub(super) fn has_name(path: &[u8], ItemNameQuery { text, pattern, namespaces, k
     let is_kind = |text: &str| kinds.matches_kind(&name.kind, text);
     let is_of_group = |group: &str, kind: &str| is_kind(&format!("{group}/{kind}"));
     let is_name = |text: &str| matches_component(text, &name.name);
-    let is_there = |text: &str| namespace.is_some_and(|namespace| matches_component(text, namespace));
+    let is_there =
+        |text: &str| namespace.is_some_and(|namespace| matches_component(text, namespace));
     let parts: Vec<&str> = text.split('/').collect();
     let is_called_so = match parts[..] {
         [one] => is_kind(one) || is_name(one),

@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use self::text::{
-    LEGACY_NAME_LABEL, occurrences, has_certificate_for, is_label_comparison, is_namespace_key, is_definite_reference, is_list, is_name_label,
-    is_other_name, is_value, is_possible_reference,
+    LEGACY_NAME_LABEL, has_certificate_for, is_definite_reference, is_label_comparison, is_list,
+    is_name_label, is_namespace_key, is_other_name, is_possible_reference, is_value, occurrences,
 };
 use super::decide;
 use super::name::KindName;
@@ -37,7 +37,11 @@ pub(crate) struct NamespaceMappingNotes {
 }
 
 /// Rewrites the namespace references in an object.
-pub(crate) fn rewrite_namespaces(kind: &KindName, object: &mut Value, names: &NamespaceMap) -> NamespaceMappingNotes {
+pub(crate) fn rewrite_namespaces(
+    kind: &KindName,
+    object: &mut Value,
+    names: &NamespaceMap,
+) -> NamespaceMappingNotes {
     let mut told = NamespaceMappingNotes::default();
     if names.is_empty() {
         return told;
@@ -166,12 +170,16 @@ impl NamespaceRewriter<'_> {
         let (mut moved, mut end, mut may_be) = (String::new(), 0, false);
         for (place, from, to) in occurrences(text, self.names) {
             let (before, after) = (&text[..place], &text[place + from.len()..]);
-            if is_name || is_definite_reference(before, after) || is_label_comparison(before, selects_namespaces(path)) {
+            if is_name
+                || is_definite_reference(before, after)
+                || is_label_comparison(before, selects_namespaces(path))
+            {
                 moved.push_str(&text[end..place]);
                 moved.push_str(to);
                 end = place + from.len();
             } else {
-                may_be |= is_possible_reference(before, after) || may_be_name && is_value(before, after);
+                may_be |=
+                    is_possible_reference(before, after) || may_be_name && is_value(before, after);
             }
         }
         let is_variable = path.ends_with(".value");

@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use super::managed_fields;
 use super::name::ObjectName;
-use crate::history::fields::{JsonValuePair, fields_of, diff_redacted, diff_values, child_path};
-use crate::history::lines::{DifferingItem, HIDDEN, DiffRenderer};
-use crate::history::{ItemGrouping, ContentComparison, RenderedChange};
+use crate::history::fields::{JsonValuePair, child_path, diff_redacted, diff_values, fields_of};
+use crate::history::lines::{DiffRenderer, DifferingItem, HIDDEN};
+use crate::history::{ContentComparison, ItemGrouping, RenderedChange};
 
 pub(super) static DIFF_RENDERER: DiffRenderer = DiffRenderer {
     knows: |item, _| item.kind == ItemKind::Object,
@@ -20,7 +20,8 @@ pub(super) static DIFF_RENDERER: DiffRenderer = DiffRenderer {
 
 /// Fields that reveal nothing about a Secret's content. Annotations are hidden separately, because
 /// various tools store copies of whole objects in them, some compressed.
-pub(super) const NON_SECRET_FIELDS: [&str; 5] = ["apiVersion", "kind", "metadata", "type", "immutable"];
+pub(super) const NON_SECRET_FIELDS: [&str; 5] =
+    ["apiVersion", "kind", "metadata", "type", "immutable"];
 /// This annotation duplicates the object, so its content is not shown.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Annotations and labels that name an object's application, broadest first.
@@ -40,8 +41,11 @@ fn render_diff(DifferingItem { item, contents, is_key }: &DifferingItem) -> Rend
         return RenderedChange::with_note(ContentComparison::Differs, HIDDEN);
     };
     // In a custom kind stored in the key bundle, any field may be secret.
-    let open =
-        if name.kind.is("", "Secret") { Some(&NON_SECRET_FIELDS[..]) } else { is_key.then(|| &NON_SECRET_FIELDS[..3]) };
+    let open = if name.kind.is("", "Secret") {
+        Some(&NON_SECRET_FIELDS[..])
+    } else {
+        is_key.then(|| &NON_SECRET_FIELDS[..3])
+    };
     let has_other_managers = managed_fields::take(&mut old) != managed_fields::take(&mut new);
     let mut lines = Vec::new();
     for (field, values) in fields_of([Some(&old), Some(&new)]).unwrap_or_default() {
@@ -54,8 +58,13 @@ fn render_diff(DifferingItem { item, contents, is_key }: &DifferingItem) -> Rend
     }
     match lines.is_empty() {
         false => RenderedChange::of(lines),
-        true if has_other_managers => RenderedChange::with_note(ContentComparison::Restless, "only managedFields differ"),
-        true => RenderedChange::with_note(ContentComparison::Differs, "same fields, different serialization"),
+        true if has_other_managers => {
+            RenderedChange::with_note(ContentComparison::Restless, "only managedFields differ")
+        }
+        true => RenderedChange::with_note(
+            ContentComparison::Differs,
+            "same fields, different serialization",
+        ),
     }
 }
 
@@ -76,7 +85,9 @@ fn diff_metadata(values: JsonValuePair<'_>, is_secret: bool, lines: &mut Vec<Str
 /// Lists the keys that differ, without their values.
 fn hide(path: &str, values: JsonValuePair<'_>, lines: &mut Vec<String>) {
     match fields_of(values) {
-        Some(all) => all.into_iter().for_each(|(name, of)| diff_redacted(&child_path(path, name), of, lines)),
+        Some(all) => {
+            all.into_iter().for_each(|(name, of)| diff_redacted(&child_path(path, name), of, lines))
+        }
         None => diff_redacted(path, values, lines),
     }
 }
@@ -105,7 +116,11 @@ mod tests {
 
     fn diff_objects(path: &str, objects: [Value; 2], is_key: bool) -> RenderedChange {
         let contents = objects.map(|object| object.to_string().into_bytes().into());
-        render_diff(&DifferingItem { item: item("prod", path, ItemKind::Object, 1), contents, is_key })
+        render_diff(&DifferingItem {
+            item: item("prod", path, ItemKind::Object, 1),
+            contents,
+            is_key,
+        })
     }
 
     #[test]
@@ -159,7 +174,8 @@ mod tests {
             ("storage.k8s.io/StorageClass/fast", json!({}), None, None),
         ] {
             let content = json!({"metadata": metadata}).to_string();
-            let found = application_of(&item("prod", path, ItemKind::Object, 1), content.as_bytes());
+            let found =
+                application_of(&item("prod", path, ItemKind::Object, 1), content.as_bytes());
             assert_eq!((found.within.as_deref(), found.app.as_deref()), (within, app), "{path}");
         }
     }

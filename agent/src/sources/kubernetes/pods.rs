@@ -3,7 +3,7 @@
 use ::kube::api::{DeleteParams, ListParams, Request};
 use serde_json::Value;
 
-use super::api::{KubeApi, ApiFailure, RequestDescription};
+use super::api::{ApiFailure, KubeApi, RequestDescription};
 use super::kinds::ServedKinds;
 
 impl KubeApi {
@@ -15,7 +15,8 @@ impl KubeApi {
     ) -> Result<Vec<Value>, ApiFailure> {
         let asked = RequestDescription { verb: "list", resource: format!("pods ({namespace})") };
         let list = || pods_in(namespace).list(&ListParams::default().labels(labels));
-        let mut found: Value = self.with_short_timeout(async |api| api.request(&asked, list).await).await?;
+        let mut found: Value =
+            self.with_short_timeout(async |api| api.request(&asked, list).await).await?;
         Ok(serde_json::from_value(found["items"].take()).unwrap_or_default())
     }
 
@@ -26,7 +27,10 @@ impl KubeApi {
         namespace: &str,
         labels: &str,
     ) -> Result<(), ApiFailure> {
-        let asked = RequestDescription { verb: "deletecollection", resource: format!("pods ({namespace})") };
+        let asked = RequestDescription {
+            verb: "deletecollection",
+            resource: format!("pods ({namespace})"),
+        };
         let (how, which) =
             (DeleteParams::default().grace_period(0), ListParams::default().labels(labels));
         self.request::<Value>(&asked, || pods_in(namespace).delete_collection(&how, &which))
@@ -38,7 +42,8 @@ impl KubeApi {
     pub(crate) async fn has_objects_of(&self, group: &str) -> Result<bool, ApiFailure> {
         let kinds = ServedKinds::discover(self).await?;
         for kind in kinds.listable().filter(|kind| kind.name.group == group) {
-            let asked = RequestDescription { verb: "list", resource: format!("{}.{group}", kind.plural) };
+            let asked =
+                RequestDescription { verb: "list", resource: format!("{}.{group}", kind.plural) };
             let url = format!("/apis/{}/{}", kind.api_version(), kind.plural);
             let list = || Request::new(url.clone()).list(&ListParams::default().limit(1));
             if self.request::<Value>(&asked, list).await?["items"][0].is_object() {

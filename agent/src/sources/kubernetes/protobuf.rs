@@ -260,7 +260,8 @@ fn manager(message: &[u8]) -> Result<Value> {
             (4, _) => {}
             (6, field) => put(&mut manager, "fieldsType", field)?,
             (7, field) => {
-                let Some(Ok((1, WireField::Bytes(json)))) = WireFields(field.bytes()?).next() else {
+                let Some(Ok((1, WireField::Bytes(json)))) = WireFields(field.bytes()?).next()
+                else {
                     continue;
                 };
                 let fields = serde_json::from_slice(json).map_err(|_| ProtobufDecodeError)?;
@@ -430,7 +431,11 @@ mod tests {
             ("an entry without a value", field(2, &field(1, b"a"))),
         ] {
             let message = [known.clone(), strange].concat();
-            assert_eq!(object(ProtobufSchema::Secret, &message), Err(ProtobufDecodeError), "{what}");
+            assert_eq!(
+                object(ProtobufSchema::Secret, &message),
+                Err(ProtobufDecodeError),
+                "{what}"
+            );
         }
     }
 

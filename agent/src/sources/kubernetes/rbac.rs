@@ -78,7 +78,8 @@ pub fn rbac<'a>(
     let makes_pods = account.restores && takes("pods") || restores_core("pods");
     // Restored objects also need their namespaces and volumes.
     let is_within = restored.iter().any(|(group, resources)| {
-        let is_it = |kind: &&&ServedKind| kind.name.group == *group && resources.contains(&*kind.plural);
+        let is_it =
+            |kind: &&&ServedKind| kind.name.group == *group && resources.contains(&*kind.plural);
         kinds.iter().filter(is_it).any(|kind| kind.namespaced)
     });
     let needed =
@@ -106,7 +107,8 @@ pub fn rbac<'a>(
     }));
     // Recreating an object also deletes the objects that it generated.
     let listed = kinds.iter().filter(|kind| account.restores && policy.lists(&kind.name));
-    let makes = |kind: &&ServedKind| decide::generated_kind(&kind.name).filter(|made| !policy.lists(made));
+    let makes =
+        |kind: &&ServedKind| decide::generated_kind(&kind.name).filter(|made| !policy.lists(made));
     let made: BTreeSet<_> = listed.filter_map(makes).collect();
     for kind in kinds.iter().filter(|kind| made.contains(&kind.name)) {
         rules.push(json!({ "apiGroups": [kind.name.group], "resources": [kind.plural],

@@ -1,34 +1,34 @@
 //! The Kubernetes restore target. It plans each object, saves those it will overwrite, writes them
 //! in waves and compares each with the backup.
 
-mod server_defaults;
-mod recreate;
+mod admission;
 mod apply;
 mod bound_volumes;
 mod compare;
 mod copies;
+mod crd_validation;
+mod create;
+mod dependencies;
 mod diff;
 mod field_ownership;
-mod admission;
-mod create;
+mod finished_runs;
 mod namespaces;
-mod dependencies;
-mod recreate_journal;
+mod neuvector_secret;
 mod own_permissions;
 mod owners;
 mod plan;
+mod recreate;
+mod recreate_journal;
 mod reference;
 mod rejections;
-mod crd_validation;
-mod finished_runs;
 mod safety;
-mod writer;
+mod server_defaults;
 mod status;
-mod neuvector_secret;
-mod tokens;
 mod terminating_objects;
+mod tokens;
 mod volume_snapshots;
 mod volumes;
+mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -42,8 +42,9 @@ use super::api::{ApiFailure, KubeConnection};
 use crate::opened::{OpenedPoint, PointError};
 use crate::progress::{Phase, ProgressEvent};
 use crate::restore::{
-    RestoreItemSelection, ItemDifference, TargetFit, SafetyCopy, TargetRestore, PlannedItemView, ConflictPolicy, TargetReport, RestoreOptions, RestoreError, RestoreRun, RestoreStep,
-    RestoreTarget, contents, hold,
+    ConflictPolicy, ItemDifference, PlannedItemView, RestoreError, RestoreItemSelection,
+    RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, SafetyCopy, TargetFit, TargetReport,
+    TargetRestore, contents, hold,
 };
 
 use apply::AppliedPlan;
@@ -184,7 +185,10 @@ impl TargetRestore for KubernetesRestore<'_> {
         })
     }
 
-    fn save_existing<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
             if self.plan.overwritten().next().is_none() {
                 return Ok(None);
@@ -193,10 +197,14 @@ impl TargetRestore for KubernetesRestore<'_> {
                 && hold(newest).await
             {
                 let info = newest.info();
-                return Ok(Some(SafetyCopy::Point(format!("{}@{}", info.cluster_name, info.sequence))));
+                return Ok(Some(SafetyCopy::Point(format!(
+                    "{}@{}",
+                    info.cluster_name, info.sequence
+                ))));
             }
             let directory = self.safety_directory.as_deref().unwrap_or(Path::new("."));
-            let file = safety::create_safety_file(self.point, &self.plan, directory, &run.progress).await?;
+            let file = safety::create_safety_file(self.point, &self.plan, directory, &run.progress)
+                .await?;
             Ok(Some(SafetyCopy::File(file)))
         })
     }
@@ -233,9 +241,7 @@ pub(crate) enum KubeRestoreError {
     #[error(
         "--map-namespace maps the namespace {namespace}, but no selected object is in it; nothing was changed"
     )]
-    NothingMoved {
-        namespace: String,
-    },
+    NothingMoved { namespace: String },
     #[error("item {index} of the backup is not a valid Kubernetes object")]
     NotAnObject {
         /// The item's index in the manifest.
@@ -245,9 +251,7 @@ pub(crate) enum KubeRestoreError {
         "two objects would both be restored as {path}: map their namespaces to different names, or select \
          one --source"
     )]
-    Collision {
-        path: String,
-    },
+    Collision { path: String },
     #[error(
         "the kubeconfig points to cluster {name:?}, which is not the cluster that was backed up (its \
          kube-system UID is {found}, not {expected}); nothing was changed. Select another --context, or \

@@ -66,14 +66,17 @@ pub(crate) fn is_finished(kind: &KindName, object: &Value) -> bool {
     let is_for_ever = RECURRING_KIND_PREFIXES.iter().any(|word| kind.kind.starts_with(word))
         || ["cron", "schedule", "schedules"].iter().any(|field| !spec[*field].is_null());
     let is_called_so = RUN_KIND_SUFFIXES.iter().any(|word| kind.kind.ends_with(word));
-    let is_timed = COMPLETION_TIME_FIELDS.iter().any(|field| status[*field].as_str().is_some_and(|t| !t.is_empty()));
+    let is_timed = COMPLETION_TIME_FIELDS
+        .iter()
+        .any(|field| status[*field].as_str().is_some_and(|t| !t.is_empty()));
     let signs = [is_called_so, is_timed, has_terminal_state(status, is_timed)];
     !is_for_ever && signs.iter().filter(|sign| **sign).count() >= 2
 }
 
 fn has_terminal_state(status: &Value, is_timed: bool) -> bool {
     let is_end = |word: &Value| {
-        word.as_str().is_some_and(|word| TERMINAL_PHASES.contains(&word.to_ascii_lowercase().as_str()))
+        word.as_str()
+            .is_some_and(|word| TERMINAL_PHASES.contains(&word.to_ascii_lowercase().as_str()))
     };
     let mut words = PHASE_FIELDS.iter().map(|field| &status[*field]);
     let ends = |condition: &Value| {

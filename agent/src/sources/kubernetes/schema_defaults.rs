@@ -67,7 +67,8 @@ pub(crate) fn is_superset(there: &Value, wanted: &Value) -> bool {
     };
     let mut fields =
         wanted.as_object().into_iter().flatten().filter(|(name, _)| *name != "metadata");
-    metadata(there) == metadata(wanted) && fields.all(|(name, wanted)| contains_fields(&there[name], wanted))
+    metadata(there) == metadata(wanted)
+        && fields.all(|(name, wanted)| contains_fields(&there[name], wanted))
 }
 
 fn contains_fields(there: &Value, wanted: &Value) -> bool {

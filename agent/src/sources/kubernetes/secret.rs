@@ -9,7 +9,7 @@ use ::kube::api::{GetParams, ObjectMeta, PostParams, Request};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 
-use super::api::{KubeApi, ApiFailure, RequestDescription, KubeConnection};
+use super::api::{ApiFailure, KubeApi, KubeConnection, RequestDescription};
 
 /// Maximum age of a client before its credentials are reloaded from the kubeconfig.
 const CLIENT_AGE_MAX: Duration = Duration::from_secs(600);

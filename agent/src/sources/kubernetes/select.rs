@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use super::generated;
 use super::kinds::ServedKind;
 use super::list::ListSelector;
-use super::generated;
 use super::name::{KindName, ObjectName};
 use crate::patterns::{Patterns, Selection};
 use crate::sources::StorageClass;
@@ -76,7 +76,8 @@ impl KubeSelectionPolicy {
 
     /// Returns whether a served kind must be listed. Read-only views are listed only on request.
     pub fn lists_served(&self, kind: &ServedKind) -> bool {
-        let is_named = || self.selection.include.expanded().any(|glob| names_kind(glob, &kind.name));
+        let is_named =
+            || self.selection.include.expanded().any(|glob| names_kind(glob, &kind.name));
         self.lists(&kind.name) && (!kind.is_view() || self.everything || is_named())
     }
 
@@ -108,14 +109,18 @@ impl KubeSelectionPolicy {
         object: &Value,
     ) -> Option<(Vec<u8>, bool)> {
         let (endpoints, is_made) = generated::endpoints_of(name, object)?;
-        Some((endpoints.path(), is_made && !self.everything && !self.selects_explicitly(&endpoints)))
+        Some((
+            endpoints.path(),
+            is_made && !self.everything && !self.selects_explicitly(&endpoints),
+        ))
     }
 
     /// Returns whether an include pattern that explicitly names the object's kind matches it.
     fn selects_explicitly(&self, name: &ObjectName) -> bool {
         let mut globs = self.selection.include.expanded();
         globs.any(|glob| {
-            names_kind(glob, &name.kind) && Patterns::new(&[glob]).is_ok_and(|p| p.matches(&name.path()))
+            names_kind(glob, &name.kind)
+                && Patterns::new(&[glob]).is_ok_and(|p| p.matches(&name.path()))
         })
     }
 
@@ -253,7 +258,8 @@ mod tests {
             ("scheduling.k8s.io/PriorityClass/gold", &plain, true),
         ] {
             assert_eq!(policy.selects(&name(path), object), expected, "{path}");
-            let everything = KubeSelectionPolicy { everything: true, ..KubeSelectionPolicy::default() };
+            let everything =
+                KubeSelectionPolicy { everything: true, ..KubeSelectionPolicy::default() };
             assert!(everything.selects(&name(path), object), "{path}");
         }
         for (group, kind, expected) in [
@@ -303,7 +309,11 @@ mod tests {
         let labelled = |exclude: &[&str]| {
             let selection =
                 Selection { exclude: Patterns::new(exclude).unwrap(), ..Selection::default() };
-            KubeSelectionPolicy { selection, labels: "backup!=never".to_owned(), ..KubeSelectionPolicy::default() }
+            KubeSelectionPolicy {
+                selection,
+                labels: "backup!=never".to_owned(),
+                ..KubeSelectionPolicy::default()
+            }
         };
         assert_eq!(labelled(&[]).list_selector(&endpoints).labels, "backup!=never");
         assert_eq!(
@@ -311,10 +321,20 @@ mod tests {
             "backup!=never,endpoints.kubernetes.io/managed-by notin (endpoint-controller)"
         );
         let slices = KindName::new("discovery.k8s.io", "EndpointSlice");
-        assert!(KubeSelectionPolicy::default().list_selector(&slices).labels.contains("managed-by notin"));
+        assert!(
+            KubeSelectionPolicy::default()
+                .list_selector(&slices)
+                .labels
+                .contains("managed-by notin")
+        );
         assert_eq!(policy.list_selector(&endpoints).labels, "");
-        assert!(!KubeSelectionPolicy::default().lists(&KindName::new("crd.projectcalico.org", "IPAMBlock")));
-        assert!(KubeSelectionPolicy::default().lists(&KindName::new("crd.projectcalico.org", "IPPool")));
+        assert!(
+            !KubeSelectionPolicy::default()
+                .lists(&KindName::new("crd.projectcalico.org", "IPAMBlock"))
+        );
+        assert!(
+            KubeSelectionPolicy::default().lists(&KindName::new("crd.projectcalico.org", "IPPool"))
+        );
     }
 
     #[test]

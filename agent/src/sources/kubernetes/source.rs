@@ -9,22 +9,23 @@ use serde_json::Value;
 use tokio::runtime::Handle;
 use zeroize::{Zeroize, Zeroizing};
 
-use super::api::{KubeApi, ApiFailure};
+use super::api::{ApiFailure, KubeApi};
 use super::catalog::KindCatalog;
 use super::collect::ClusterCollector;
 use super::crds::CrdTracker;
-use super::stored_versions::{self, EarlierStoredVersion};
 use super::inventory::ClusterInventory;
+use super::issues::{API_UNAVAILABLE, KIND_EXCLUDED, KIND_VANISHED};
 use super::kinds::{ServedKind, ServedKinds};
 use super::list::{ListEvent, Lister};
 use super::name::{KindName, ObjectName};
-use super::issues::{API_UNAVAILABLE, KIND_EXCLUDED, KIND_VANISHED};
+use super::stored_versions::{self, EarlierStoredVersion};
 use super::{
-    CLUSTER_ITEM, KubernetesConfig, ClusterMirror, KubeSelectionPolicy, terminating, managed_fields, normalize, run_detection, volume_snapshot,
+    CLUSTER_ITEM, ClusterMirror, KubeSelectionPolicy, KubernetesConfig, managed_fields, normalize,
+    run_detection, terminating, volume_snapshot,
 };
 use crate::sources::{
-    EntryMetadata, Entry, InMemoryContent as HeldBytes, SourceListing, StorageClass, ReadError, EntryReader, Source, SourceError,
-    SourceIssue, SourceIssues, EntryVersion, unmatched,
+    Entry, EntryMetadata, EntryReader, EntryVersion, InMemoryContent as HeldBytes, ReadError,
+    Source, SourceError, SourceIssue, SourceIssues, SourceListing, StorageClass, unmatched,
 };
 
 /// Maximum size of the objects cached between listing and encryption.
@@ -207,11 +208,18 @@ impl KubernetesSource {
 
     /// Reports each pattern and label selector of the config that matches nothing.
     fn unmatched_filters(&self, found: &ClusterInventory) -> SourceIssues {
-        let KubeSelectionPolicy { selection, keys, status, labels, controller_patterns, .. } = self.policy();
+        let KubeSelectionPolicy { selection, keys, status, labels, controller_patterns, .. } =
+            self.policy();
         let mut used = found.used_excludes.clone();
         used.extend(self.config.configured_excludes..selection.exclude.globs().len());
         // An excluded kind is never listed.
-        for kind in found.kinds.catalog().iter().map(|(kind, _)| kind).chain(found.kinds.unavailable_groups()) {
+        for kind in found
+            .kinds
+            .catalog()
+            .iter()
+            .map(|(kind, _)| kind)
+            .chain(found.kinds.unavailable_groups())
+        {
             used.extend(selection.exclude.find(kind.to_string().as_bytes()).0);
         }
         let mut troubles = unmatched(&found.entries, selection, keys, &used);
@@ -223,7 +231,8 @@ impl KubernetesSource {
             }
         }
         if !labels.is_empty() && found.entries.iter().all(|entry| entry.path == CLUSTER_ITEM) {
-            troubles.push((SourceIssue::PATTERN_UNMATCHED, format!("labels: {labels}").into_bytes()));
+            troubles
+                .push((SourceIssue::PATTERN_UNMATCHED, format!("labels: {labels}").into_bytes()));
         }
         troubles
     }
@@ -280,7 +289,8 @@ impl KubernetesSource {
         }
         let served = ServedKinds::discover(&self.api).await;
         let served = served.map(|kinds| {
-            let is_there = kinds.get(&kind.name).is_some() || kinds.is_unavailable(&kind.name.group);
+            let is_there =
+                kinds.get(&kind.name).is_some() || kinds.is_unavailable(&kind.name.group);
             (is_there, kinds.still_serves(kind))
         });
         if matches!(served, Ok((true, false))) {
@@ -301,7 +311,9 @@ impl KubernetesSource {
     async fn read_one(&self, path: &[u8]) -> Result<Zeroizing<Vec<u8>>, ReadError> {
         let name = ObjectName::parse(path).ok_or(ReadError::Vanished)?;
         let kind = self.kind_of(&name).ok_or(ReadError::Vanished)?;
-        match stored_versions::read(&self.api, &kind, &self.earlier_versions(&name.kind), &name).await {
+        match stored_versions::read(&self.api, &kind, &self.earlier_versions(&name.kind), &name)
+            .await
+        {
             Ok((kind, object)) => Ok(backup_bytes(self.policy(), &kind, &name, object)),
             Err(ApiFailure::NotFound) => Err(self.vanished(&kind).await),
             Err(failure) if self.api.is_down(&failure).await => {
@@ -412,7 +424,10 @@ pub(crate) fn backup_bytes(
     object["kind"] = kind.name.kind.clone().into();
     let keeps_status = policy.keeps_status(name) || kind.may_have_status_as_content();
     let keeps_status = keeps_status || run_detection::is_finished(&kind.name, &object);
-    let (managers, since) = (managed_fields::to_back_up(&object, keeps_status), terminating::deletion_timestamp(&object));
+    let (managers, since) = (
+        managed_fields::to_back_up(&object, keeps_status),
+        terminating::deletion_timestamp(&object),
+    );
     let of_storage = volume_snapshot::status_to_back_up(&kind.name, &object);
     normalize::normalize(&kind.name, &mut object, keeps_status);
     managed_fields::put(&mut object, managers);

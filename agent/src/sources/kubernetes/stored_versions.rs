@@ -10,9 +10,9 @@ use std::collections::HashMap;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::api::{KubeApi, ApiFailure};
+use super::api::{ApiFailure, KubeApi};
 use super::kinds::ServedKind;
-use super::list::{ListEvent, Lister, ListSelector};
+use super::list::{ListEvent, ListSelector, Lister};
 use super::name::ObjectName;
 use super::source::name_of;
 use super::{normalize, pruning};
@@ -99,7 +99,11 @@ impl EarlierVersionObjects {
 
     /// Returns the most complete form of an object, with its version. An object that was written
     /// since the earlier read is returned as is.
-    pub(super) fn most_complete<'k>(&self, kind: &'k ServedKind, object: Value) -> (Cow<'k, ServedKind>, Value) {
+    pub(super) fn most_complete<'k>(
+        &self,
+        kind: &'k ServedKind,
+        object: Value,
+    ) -> (Cow<'k, ServedKind>, Value) {
         let name = if self.0.is_empty() { None } else { name_of(kind, &object) };
         let fuller = name.and_then(|name| self.0.get(&name.path())).and_then(|(kind, bytes)| {
             let fuller: Value = serde_json::from_slice(bytes).ok()?;
@@ -177,7 +181,8 @@ mod tests {
         };
         let old = object("7", "old");
         let path = name_of(&kind("v1"), &old).unwrap().path();
-        let fuller = EarlierVersionObjects(HashMap::from([(path, (kind("v1"), normalize::encode(&old)))]));
+        let fuller =
+            EarlierVersionObjects(HashMap::from([(path, (kind("v1"), normalize::encode(&old)))]));
         for (now, expected) in [("7", ("v1", old)), ("8", ("v2", object("8", "new")))] {
             let read_in = kind("v2");
             let (kind, object) = fuller.most_complete(&read_in, object(now, "new"));

@@ -10,9 +10,9 @@ use futures::{StreamExt, stream};
 use serde_json::Value;
 
 use super::api::KubeApi;
-use super::stored_versions::EarlierStoredVersion;
 use super::kinds::{ServedKind, ServedKinds};
 use super::name::{KindName, ObjectName};
+use super::stored_versions::EarlierStoredVersion;
 
 const MAX_CONCURRENT_LOOKUPS: usize = 8;
 
@@ -73,7 +73,11 @@ impl StorageVersionCache {
 }
 
 /// Returns the other versions in which a kind can be listed, storage version first.
-pub(crate) async fn alternative_versions(api: &KubeApi, kinds: &ServedKinds, kind: &ServedKind) -> Vec<ServedKind> {
+pub(crate) async fn alternative_versions(
+    api: &KubeApi,
+    kinds: &ServedKinds,
+    kind: &ServedKind,
+) -> Vec<ServedKind> {
     let mut others: Vec<ServedKind> = kinds
         .versions(&kind.name)
         .filter(|other| other.version != kind.version && other.supports("list"))
@@ -95,7 +99,11 @@ pub(crate) fn definition_of(kind: &ServedKind) -> ObjectName {
 }
 
 /// Fetches a kind's CRD, if it exists and is readable.
-pub(crate) async fn definition(api: &KubeApi, kinds: &ServedKinds, kind: &ServedKind) -> Option<Value> {
+pub(crate) async fn definition(
+    api: &KubeApi,
+    kinds: &ServedKinds,
+    kind: &ServedKind,
+) -> Option<Value> {
     let name = definition_of(kind);
     kinds.get(&name.kind)?.read(api, &name).await.ok()
 }

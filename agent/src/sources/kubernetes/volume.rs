@@ -40,7 +40,9 @@ pub(crate) fn preserve_live_settings(
     let mut kept = there.clone();
     let mut keeping = wanted.clone();
     // Detect the case where the live object retains its data and the replacement would not.
-    if !assigned_fields::retain_data(kind, &mut kept) && assigned_fields::retain_data(kind, &mut keeping) {
+    if !assigned_fields::retain_data(kind, &mut kept)
+        && assigned_fields::retain_data(kind, &mut keeping)
+    {
         if is_named {
             notes.push(
                 "its reclaim policy changes from Retain to the policy in the backup".to_owned(),
@@ -160,7 +162,11 @@ mod tests {
             ),
         ] {
             let (kind, mut kept) = (KindName::new(group, kind), wanted.clone());
-            assert_eq!(preserve_live_settings(&kind, &there, &mut kept, false).len(), notes, "{there} {wanted}");
+            assert_eq!(
+                preserve_live_settings(&kind, &there, &mut kept, false).len(),
+                notes,
+                "{there} {wanted}"
+            );
             assert_eq!(kept, expected, "{there} {wanted}");
         }
         // An explicitly selected object gets the policy from the backup, with a note.

@@ -106,11 +106,19 @@ pub(crate) fn restore_actions(
     content: Option<(bool, Option<SnapshotProvisioning>)>,
 ) -> (SnapshotRestoreAction, SnapshotRestoreAction) {
     match (snapshot, content) {
-        (Some(SnapshotProvisioning::Taken), Some((_, None))) => (SnapshotRestoreAction::AsItWas, SnapshotRestoreAction::Left(ORPHAN)),
-        (Some(SnapshotProvisioning::Taken), _) => (SnapshotRestoreAction::AsItWas, SnapshotRestoreAction::AsItWas),
-        (_, Some((_, Some(SnapshotProvisioning::Taken)))) => (SnapshotRestoreAction::Left(BOUND), SnapshotRestoreAction::AsItWas),
+        (Some(SnapshotProvisioning::Taken), Some((_, None))) => {
+            (SnapshotRestoreAction::AsItWas, SnapshotRestoreAction::Left(ORPHAN))
+        }
+        (Some(SnapshotProvisioning::Taken), _) => {
+            (SnapshotRestoreAction::AsItWas, SnapshotRestoreAction::AsItWas)
+        }
+        (_, Some((_, Some(SnapshotProvisioning::Taken)))) => {
+            (SnapshotRestoreAction::Left(BOUND), SnapshotRestoreAction::AsItWas)
+        }
         (_, Some((true, _))) => (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought),
-        (_, Some((false, _)) | None) => (SnapshotRestoreAction::Left(UNKNOWN), SnapshotRestoreAction::Left(UNKNOWN)),
+        (_, Some((false, _)) | None) => {
+            (SnapshotRestoreAction::Left(UNKNOWN), SnapshotRestoreAction::Left(UNKNOWN))
+        }
     }
 }
 
@@ -156,14 +164,30 @@ mod tests {
         let left = |why| SnapshotRestoreAction::Left(why);
         for (snapshot, content, expected) in [
             // Both objects are missing: a different cluster, or a deleted namespace.
-            (None, Some((true, None)), (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought)),
+            (
+                None,
+                Some((true, None)),
+                (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought),
+            ),
             (None, Some((false, None)), (left(UNKNOWN), left(UNKNOWN))),
             (None, None, (left(UNKNOWN), left(UNKNOWN))),
             // State left by an earlier restore.
-            (Some(Brought), Some((true, Some(Brought))), (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought)),
-            (None, Some((true, Some(Brought))), (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought)),
+            (
+                Some(Brought),
+                Some((true, Some(Brought))),
+                (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought),
+            ),
+            (
+                None,
+                Some((true, Some(Brought))),
+                (SnapshotRestoreAction::Brought, SnapshotRestoreAction::Brought),
+            ),
             // Unchanged objects, or a content retained by its deletion policy.
-            (Some(Taken), Some((true, Some(Taken))), (SnapshotRestoreAction::AsItWas, SnapshotRestoreAction::AsItWas)),
+            (
+                Some(Taken),
+                Some((true, Some(Taken))),
+                (SnapshotRestoreAction::AsItWas, SnapshotRestoreAction::AsItWas),
+            ),
             (Some(Taken), None, (SnapshotRestoreAction::AsItWas, SnapshotRestoreAction::AsItWas)),
             (Some(Taken), Some((true, None)), (SnapshotRestoreAction::AsItWas, left(ORPHAN))),
             (None, Some((true, Some(Taken))), (left(BOUND), SnapshotRestoreAction::AsItWas)),

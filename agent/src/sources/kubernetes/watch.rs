@@ -11,22 +11,22 @@ use proto::env::Env;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::api::{KubeApi, ApiFailure};
+use super::api::{ApiFailure, KubeApi};
 use super::catalog::KindCatalog;
-use super::crds::{CrdTracker, NOT_SERVED, is_missing, discovery_backoff};
-use super::stored_versions::EarlierVersionObjects;
-use super::events::{WatchUpdate, WATCH_SECONDS, watch};
+use super::crds::{CrdTracker, NOT_SERVED, discovery_backoff, is_missing};
+use super::events::{WATCH_SECONDS, WatchUpdate, watch};
+use super::issues::{self, API_UNAVAILABLE};
 use super::kinds::{ServedKind, ServedKinds};
 use super::list::{ListEvent, Lister};
 use super::mirror::{ClusterMirror, MirroredObject};
 use super::name::KindName;
 use super::select::KubeSelectionPolicy;
-use super::source::{NOT_FOUND, GROUP_UNAVAILABLE, backup_bytes, name_of};
-use super::issues::{self, API_UNAVAILABLE};
+use super::source::{GROUP_UNAVAILABLE, NOT_FOUND, backup_bytes, name_of};
+use super::stored_versions::EarlierVersionObjects;
 use super::{normalize, versions};
 use crate::kubernetes::KubernetesConfig;
-use crate::sources::SourceIssue;
 use crate::retry_log::{RetryLog, retry_delays};
+use crate::sources::SourceIssue;
 
 /// A watch that lasted at least this long is considered to have ended normally.
 const FULL_MILLIS: u64 = (WATCH_SECONDS as u64 - 10) * 1000;
@@ -138,7 +138,8 @@ impl ClusterWatcher {
             delays = retry_delays(PAUSE, PAUSE_UNRESPONSIVE);
             silent_since = None;
             self.mirror.record_response(None);
-            let line = line.get_or_insert_with(|| SharedApi(Arc::new(Mutex::new(api.clone())))).clone();
+            let line =
+                line.get_or_insert_with(|| SharedApi(Arc::new(Mutex::new(api.clone())))).clone();
             line.set(api);
             // If the patterns resolve differently now, the objects must be listed again.
             let is_same_policy = policy.has_same_aliases(&self.mirror.policy());
@@ -150,8 +151,9 @@ impl ClusterWatcher {
                 .collect();
             let promised = self.unserved(&kinds);
             // A newly started API server may not have discovered all aggregated APIs yet.
-            let is_gone =
-                |name: &&KindName| is_missing(&kinds, name) && !self.definitions().was_deleted(name);
+            let is_gone = |name: &&KindName| {
+                is_missing(&kinds, name) && !self.definitions().was_deleted(name)
+            };
             let mut missing: Vec<KindName> = followed.keys().filter(is_gone).cloned().collect();
             missing.extend(promised.iter().cloned());
             missing.sort_unstable();
@@ -184,7 +186,11 @@ impl ClusterWatcher {
             self.mirror.set_kinds(kinds, &names);
             if look_again.is_none() {
                 for kind in &unserved {
-                    self.mirror.mark_unreadable(kind, SourceIssue::UNREADABLE, NOT_SERVED.to_owned());
+                    self.mirror.mark_unreadable(
+                        kind,
+                        SourceIssue::UNREADABLE,
+                        NOT_SERVED.to_owned(),
+                    );
                     self.mirror.record_response(Some(kind));
                 }
             }
@@ -272,7 +278,8 @@ impl ClusterWatcher {
                     if failure.is_conversion() {
                         if others.is_none() {
                             let kinds = ServedKinds::discover(&api).await.unwrap_or_default();
-                            let found = versions::alternative_versions(&api, &kinds, preferred).await;
+                            let found =
+                                versions::alternative_versions(&api, &kinds, preferred).await;
                             others = Some(found.into_iter());
                         }
                         if let Some(other) = others.as_mut().and_then(Iterator::next) {
@@ -359,7 +366,9 @@ impl ClusterWatcher {
                     tracing::debug!(source = self.source, kind = %kind.name, %failure, "watch");
                     let is_deaf = ear.is_unresponsive();
                     was_deaf |= is_deaf;
-                    if is_deaf && (!failure.is_connection_failure() || api.check_reachable().await.is_ok()) {
+                    if is_deaf
+                        && (!failure.is_connection_failure() || api.check_reachable().await.is_ok())
+                    {
                         // A list request will show whether this kind is readable. Other kinds do
                         // not wait for it.
                         self.mirror.mark_unreadable(
@@ -379,10 +388,16 @@ impl ClusterWatcher {
     /// Returns whether the server's resource version is older than `seen`, which means that its
     /// store was rolled back during an outage. A watch would still start, but would not report the
     /// reverted objects.
-    async fn is_behind(&self, api: &KubeApi, kind: &ServedKind, seen: &str) -> Result<bool, ApiFailure> {
+    async fn is_behind(
+        &self,
+        api: &KubeApi,
+        kind: &ServedKind,
+        seen: &str,
+    ) -> Result<bool, ApiFailure> {
         let one = || Request::new(kind.url(None)).list_metadata(&ListParams::default().limit(1));
         let asked = kind.describe_request("list", None);
-        let found = api.with_short_timeout(async |api| api.request::<Value>(&asked, one).await).await?;
+        let found =
+            api.with_short_timeout(async |api| api.request::<Value>(&asked, one).await).await?;
         let number = |version: &str| version.parse::<u64>().ok();
         let now = found["metadata"]["resourceVersion"].as_str().and_then(number);
         Ok(now.zip(number(seen)).is_some_and(|(now, seen)| now < seen))
@@ -393,13 +408,18 @@ impl ClusterWatcher {
     async fn handle_not_found(&self, api: &KubeApi, kind: &ServedKind) -> Option<Duration> {
         match ServedKinds::discover(api).await {
             Ok(kinds) if kinds.still_serves(kind) => {
-                self.mirror.mark_unreadable(&kind.name, SourceIssue::UNREADABLE, NOT_FOUND.to_owned());
+                self.mirror.mark_unreadable(
+                    &kind.name,
+                    SourceIssue::UNREADABLE,
+                    NOT_FOUND.to_owned(),
+                );
                 None
             }
             // The kind is served in another version, or may return shortly. The discovery loop
             // resolves this.
             Ok(kinds)
-                if !is_missing(&kinds, &kind.name) || !self.definitions().was_deleted(&kind.name) =>
+                if !is_missing(&kinds, &kind.name)
+                    || !self.definitions().was_deleted(&kind.name) =>
             {
                 self.mirror.mark_relisting(&kind.name);
                 self.mirror.kinds_changed.notify_one();
@@ -450,7 +470,9 @@ impl ClusterWatcher {
         let which = self.mirror.policy().list_selector(&kind.name);
         // Objects that the watch reports later were written after this list, and are stored as
         // reported.
-        let fuller = EarlierVersionObjects::list(api, &self.mirror.earlier_versions(&kind.name), &which).await?;
+        let fuller =
+            EarlierVersionObjects::list(api, &self.mirror.earlier_versions(&kind.name), &which)
+                .await?;
         let version = Lister::of_contents(api, kind, which)
             .all(|listed| match listed {
                 ListEvent::Begin => (there, definitions) = Default::default(),

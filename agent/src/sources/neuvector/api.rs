@@ -7,7 +7,10 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use crate::archives::{ServerResponse, ServerEndpoint, SnapshotAttemptError, ServerRequest, ServerClient, ServerError, blocking};
+use crate::archives::{
+    ServerClient, ServerEndpoint, ServerError, ServerRequest, ServerResponse, SnapshotAttemptError,
+    blocking,
+};
 
 pub(super) const CONFIG: &str = "/v1/file/config";
 const AUTH: &str = "/v1/auth";
@@ -125,7 +128,8 @@ impl Controller {
         by: &Credential,
         is_policy_only: bool,
     ) -> Result<Export, SnapshotAttemptError> {
-        let mut request = self.call(Method::GET, CONFIG, by).query("raw", true).with_timeout(EXPORT_TIMEOUT);
+        let mut request =
+            self.call(Method::GET, CONFIG, by).query("raw", true).with_timeout(EXPORT_TIMEOUT);
         if is_policy_only {
             request = request.query("section", "policy");
         }
@@ -135,16 +139,18 @@ impl Controller {
         if answer.status == StatusCode::CONFLICT
             || answer.status.is_success() && self.is_importing(by).await
         {
-            return Err(SnapshotAttemptError::NotReady("a NeuVector import is in progress".to_owned()));
+            return Err(SnapshotAttemptError::NotReady(
+                "a NeuVector import is in progress".to_owned(),
+            ));
         }
         let answer = answer.ok()?;
         let export = blocking(move || Export::read(&answer.body)).await;
         let export = export.map_err(|flaw| SnapshotAttemptError::Spoilt(flaw.to_string()))?;
         match export.header.has_all() || is_policy_only && export.header.has("policy") {
             true => Ok(export),
-            false => {
-                Err(SnapshotAttemptError::Spoilt("the export does not have the requested sections".to_owned()))
-            }
+            false => Err(SnapshotAttemptError::Spoilt(
+                "the export does not have the requested sections".to_owned(),
+            )),
         }
     }
 
@@ -164,7 +170,8 @@ pub(super) async fn has_webhooks(address: &str) -> bool {
     let answers = async |port| {
         let mut url = ServerEndpoint::default().at(address).url().ok()?;
         url.set_port(Some(port)).ok()?;
-        let endpoint = ServerEndpoint { is_unverified: true, ..ServerEndpoint::default() }.at(url.as_str());
+        let endpoint =
+            ServerEndpoint { is_unverified: true, ..ServerEndpoint::default() }.at(url.as_str());
         let server = ServerClient::new(&endpoint, None).await.ok()?;
         server.request_at(Method::GET, "/").short_timeout().send().await.ok()
     };

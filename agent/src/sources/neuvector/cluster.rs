@@ -1,7 +1,7 @@
 //! Access to NeuVector's controller pods and Secrets through the Kubernetes API. Object names
 //! follow the vendor's Helm chart.
 
-use agent_neuvector::{SECRET_NAME, StoreSecret, NeuVectorVersion};
+use agent_neuvector::{NeuVectorVersion, SECRET_NAME, StoreSecret};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -10,9 +10,11 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use super::api::Controller;
-use crate::archives::{ServerEndpoint, SnapshotAttemptError, ServerError};
+use crate::archives::{ServerEndpoint, ServerError, SnapshotAttemptError};
 use crate::kubernetes::controllers::vendor::{NEUVECTOR_LABELS, NEUVECTOR_WORKLOAD};
-use crate::kubernetes::{KubeApi, ApiFailure, KubeConnection, AgentSecret, SecretData, SecretLocation};
+use crate::kubernetes::{
+    AgentSecret, ApiFailure, KubeApi, KubeConnection, SecretData, SecretLocation,
+};
 
 pub(super) const CERTIFICATE_SECRET: &str = "neuvector-controller-secret";
 pub(super) const BOOTSTRAP_SECRET: &str = "neuvector-bootstrap-secret";
@@ -91,7 +93,10 @@ pub(super) struct NeuVectorCluster {
 }
 
 impl NeuVectorCluster {
-    pub(super) async fn of_agent(connection: KubeConnection, route: ControllerAccess) -> Result<Self, ApiFailure> {
+    pub(super) async fn of_agent(
+        connection: KubeConnection,
+        route: ControllerAccess,
+    ) -> Result<Self, ApiFailure> {
         Ok(Self { api: KubeApi::connect_agent(&connection).await?, connection, route })
     }
 
@@ -113,7 +118,10 @@ impl NeuVectorCluster {
 
     /// Returns clients for the ready controllers. Configured addresses replace the pod addresses,
     /// but at least one pod must be ready.
-    pub(super) async fn controllers(&self, pods: &[ControllerPod]) -> Result<Vec<Controller>, SnapshotAttemptError> {
+    pub(super) async fn controllers(
+        &self,
+        pods: &[ControllerPod],
+    ) -> Result<Vec<Controller>, SnapshotAttemptError> {
         let ready: Vec<String> = pods.iter().filter_map(|pod| pod.address.clone()).collect();
         if ready.is_empty() {
             return Ok(Vec::new());

@@ -11,11 +11,12 @@ use serde::Deserialize;
 use toml::de::Error;
 
 use super::cluster::ControllerAccess;
-use super::{finding_kinds, source, export, issues, watch};
-use crate::archives::{Addresses, ServerEndpoint, SnapshotRetryPolicy, ServerError, TlsFiles};
+use super::{export, finding_kinds, issues, source, watch};
+use crate::archives::{Addresses, ServerEndpoint, ServerError, SnapshotRetryPolicy, TlsFiles};
 use crate::kubernetes::{AutoRestore, KubeConnection, SecretLocation, connection_of};
 use crate::sources::{
-    SourceGuard, SourceKind, SourceOpenContext, SettingsFingerprint, SourceSettings, Source, SourceConfig, SourceError, SourceTable, GuardContext,
+    GuardContext, SettingsFingerprint, Source, SourceConfig, SourceError, SourceGuard, SourceKind,
+    SourceOpenContext, SourceSettings, SourceTable,
 };
 
 /// Registration of the `neuvector` source kind.
@@ -136,7 +137,11 @@ fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
         admin_key_file,
         is_policy_only,
         auto_restore: keys.auto_restore,
-        patience: SnapshotRetryPolicy::checked(keys.wait_seconds.or(Some(WAIT_SECONDS)), None, table),
+        patience: SnapshotRetryPolicy::checked(
+            keys.wait_seconds.or(Some(WAIT_SECONDS)),
+            None,
+            table,
+        ),
         slow: keys.slow_seconds.map_or(export::LOCK_WAIT, Duration::from_secs),
         opener: Arc::default(),
     }))
@@ -175,8 +180,15 @@ impl SourceSettings for NeuVectorConfig {
         true
     }
 
-    fn open(&self, name: &str, opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError> {
-        opening.run(name, source::take_backup(name, self, opening).map_err(|miss| miss.of_source(name)))
+    fn open(
+        &self,
+        name: &str,
+        opening: &SourceOpenContext<'_>,
+    ) -> Result<Arc<dyn Source>, SourceError> {
+        opening.run(
+            name,
+            source::take_backup(name, self, opening).map_err(|miss| miss.of_source(name)),
+        )
     }
 
     fn key_secret(&self, opening: &SourceOpenContext<'_>) -> Option<SecretLocation> {

@@ -1,13 +1,15 @@
 //! Field-level diff of two values of a NeuVector key. Values are shown only for policy keys,
 //! because others contain password hashes and tokens. Performs no I/O.
 
-use agent_neuvector::{NeuVectorFieldChange, EncryptedField, FieldDecryptor, StoreSecret, changes, endpoint};
+use agent_neuvector::{
+    EncryptedField, FieldDecryptor, NeuVectorFieldChange, StoreSecret, changes, endpoint,
+};
 use serde_json::Value;
 
 use super::items::{NeuVectorInstallation, SECRET, is_key, key_of};
 use crate::history::fields::{diff_redacted, diff_values};
-use crate::history::lines::{DiffContext, DifferingItem, HIDDEN, DiffRenderer};
-use crate::history::{ItemGrouping, ContentComparison, RenderedChange};
+use crate::history::lines::{DiffContext, DiffRenderer, DifferingItem, HIDDEN};
+use crate::history::{ContentComparison, ItemGrouping, RenderedChange};
 
 pub(super) static DIFF_RENDERER: DiffRenderer = DiffRenderer {
     knows: |item, root| is_key(item) && root.and_then(NeuVectorInstallation::of).is_some(),
@@ -27,7 +29,10 @@ fn render_diffs(all: &[DifferingItem], beside: &[DiffContext; 2]) -> Vec<Rendere
     all.iter().map(|one| diff_key(one, &mut opener)).collect()
 }
 
-fn diff_key(DifferingItem { item, contents, is_key }: &DifferingItem, opener: &mut FieldDecryptor) -> RenderedChange {
+fn diff_key(
+    DifferingItem { item, contents, is_key }: &DifferingItem,
+    opener: &mut FieldDecryptor,
+) -> RenderedChange {
     let key = key_of(item).unwrap_or_default();
     let texts = contents.each_ref().map(|bytes| std::str::from_utf8(bytes).ok().map(str::trim));
     let is_json = |text: &&str| text.is_empty() || serde_json::from_str::<Value>(text).is_ok();
@@ -50,7 +55,10 @@ fn diff_key(DifferingItem { item, contents, is_key }: &DifferingItem, opener: &m
         }
     }
     match lines.is_empty() {
-        true => RenderedChange::with_note(ContentComparison::Restless, "only counters, login times or ciphertexts differ"),
+        true => RenderedChange::with_note(
+            ContentComparison::Restless,
+            "only counters, login times or ciphertexts differ",
+        ),
         false => RenderedChange::of(lines),
     }
 }

@@ -70,7 +70,11 @@ impl NeuVectorExporter<'_> {
             let began = Instant::now();
             let export = self.controller.export(self.by, self.is_policy_only).await?;
             let took = Some(began.elapsed()).filter(|took| *took >= self.slow);
-            let doubt = ExportGaps { lacking: export.missing_endpoints(), lost: self.endpoints_missing_keys(&export).await?, took };
+            let doubt = ExportGaps {
+                lacking: export.missing_endpoints(),
+                lost: self.endpoints_missing_keys(&export).await?,
+                took,
+            };
             let Some(why) = doubt.describe().filter(|_| again < RETRIES_MAX) else {
                 return Ok((export, doubt));
             };
@@ -80,7 +84,10 @@ impl NeuVectorExporter<'_> {
         }
     }
 
-    async fn endpoints_missing_keys(&self, export: &Export) -> Result<Vec<&'static str>, SnapshotAttemptError> {
+    async fn endpoints_missing_keys(
+        &self,
+        export: &Export,
+    ) -> Result<Vec<&'static str>, SnapshotAttemptError> {
         let mut lost = Vec::new();
         let own = match self.by {
             Credential::Key(key) => Some(key.key()),

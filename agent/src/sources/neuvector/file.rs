@@ -8,7 +8,7 @@ use proto::input_file::{self, InputLimit};
 use proto_types::Code;
 use zeroize::Zeroizing;
 
-use super::items::{NeuVectorBackup, HEADER};
+use super::items::{HEADER, NeuVectorBackup};
 use crate::escape;
 
 /// Backup directory, relative to the mount point of the controllers' volume.
@@ -142,9 +142,9 @@ pub fn read_secret(path: &Path) -> Result<StoreSecret, FileError> {
     let files = read_all(InputLimit::SECRETS, path, |name| name.parse::<u32>().is_ok())?;
     let secret = StoreSecret::of(files.iter().map(|(name, bytes)| (name.as_str(), &bytes[..])));
     match secret.is_empty() {
-        true => {
-            Err(flawed(path)(NeuVectorFileError::NoSecret("the directory has no numbered key files".to_owned())))
-        }
+        true => Err(flawed(path)(NeuVectorFileError::NoSecret(
+            "the directory has no numbered key files".to_owned(),
+        ))),
         false => Ok(secret),
     }
 }

@@ -9,7 +9,7 @@ use http::{Method, StatusCode};
 use serde_json::Value;
 
 use super::api::{CONFIG, Controller, Credential, is_unauthenticated};
-use crate::archives::{ServerResponse, ServerError};
+use crate::archives::{ServerError, ServerResponse};
 
 /// Delay between polls. The controller also holds each poll of a running import for two seconds.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -73,11 +73,12 @@ pub(super) const ADMIN_KEY_ENDS: SourceIssue = SourceIssue::of_source(&IssueDeta
     "the admin API key expires within 30 days",
     None,
 ));
-pub(super) const RESOURCES_NOT_KEPT: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
-    &finding::RESOURCES_NOT_KEPT,
-    "no source backs up NeuVector's custom resources and CRDs",
-    None,
-));
+pub(super) const RESOURCES_NOT_KEPT: SourceIssue =
+    SourceIssue::of_source(&IssueDetails::of_source(
+        &finding::RESOURCES_NOT_KEPT,
+        "no source backs up NeuVector's custom resources and CRDs",
+        None,
+    ));
 pub(super) const SECRET_ALERT: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
     &finding::SECRET_ALERT,
     "NeuVector generated its store Secret and shows an alert to back it up; the backups already \

@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use agent_neuvector::{ApiKey, Export, EncryptedField, Header, FieldEncryption, StoreSecret, endpoint};
+use agent_neuvector::{
+    ApiKey, EncryptedField, Export, FieldEncryption, Header, StoreSecret, endpoint,
+};
 use bundle::{Item, ItemKind, Xattr};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -12,8 +14,8 @@ use super::cluster::ControllerAccess;
 use crate::archives::{ABOUT, attribute};
 use crate::sources::loss::{Comparison, GroupScope, LossRules, top_folder};
 use crate::sources::{
-    EntryMetadata, Entry, FixedKeyDetector, InMemoryContent, SourceListing, StorageClass, ReadError, EntryReader, Source, SourceError, SourceIssue,
-    SourceIssues, EntryVersion,
+    Entry, EntryMetadata, EntryReader, EntryVersion, FixedKeyDetector, InMemoryContent, ReadError,
+    Source, SourceError, SourceIssue, SourceIssues, SourceListing, StorageClass,
 };
 
 pub(super) const HEADER: &str = "header.json";
@@ -59,7 +61,11 @@ impl NeuVectorInstallation {
     }
 
     pub(super) fn marks_of(secret: &StoreSecret) -> BTreeMap<String, String> {
-        secret.key_fingerprints().into_iter().map(|(number, mark)| (number.to_string(), mark)).collect()
+        secret
+            .key_fingerprints()
+            .into_iter()
+            .map(|(number, mark)| (number.to_string(), mark))
+            .collect()
     }
 }
 
@@ -118,7 +124,11 @@ pub(super) struct ExportSource {
 }
 
 impl ExportSource {
-    pub(super) fn new(name: &str, installation: &NeuVectorInstallation, backup: NeuVectorBackup) -> Self {
+    pub(super) fn new(
+        name: &str,
+        installation: &NeuVectorInstallation,
+        backup: NeuVectorBackup,
+    ) -> Self {
         let NeuVectorBackup { export, secret, api_key, admin_key } = backup;
         let about = format!("NeuVector {}", export.header.version).into_bytes();
         let root =
@@ -135,12 +145,16 @@ impl ExportSource {
             (ADMIN_KEY, admin_key.map(|key| line(key.text()))),
         ];
         files.extend(
-            keys.into_iter().filter_map(|(name, of)| Some((name.into(), (StorageClass::KeyBundle, of?)))),
+            keys.into_iter()
+                .filter_map(|(name, of)| Some((name.into(), (StorageClass::KeyBundle, of?)))),
         );
         let mut fixed = BTreeSet::new();
         for (key, value) in export.pairs {
             let path = endpoint::path_of(&key).into_bytes();
-            if EncryptedField::within(&key, &value).iter().any(|field| field.seal == FieldEncryption::Fixed) {
+            if EncryptedField::within(&key, &value)
+                .iter()
+                .any(|field| field.seal == FieldEncryption::Fixed)
+            {
                 fixed.insert(path.clone());
             }
             // Non-policy keys are secret: users contain password hashes, and webhook URLs contain
@@ -173,7 +187,8 @@ impl ExportSource {
         };
         if path.is_empty() {
             let values: Vec<&[u8]> = self.root.iter().map(|xattr| &xattr.value[..]).collect();
-            let end = EntryMetadata { xattrs: self.root.clone(), ..EntryMetadata::of(version(&values)) };
+            let end =
+                EntryMetadata { xattrs: self.root.clone(), ..EntryMetadata::of(version(&values)) };
             return Some((Zeroizing::default(), end));
         }
         let (place, bytes) = self.files.get(path)?;
@@ -194,7 +209,10 @@ impl Source for ExportSource {
         for (path, kind, place) in
             [(Vec::new(), ItemKind::Record, StorageClass::Config)].into_iter().chain(files)
         {
-            let Some((bytes, EntryMetadata { attributes, version, .. })) = self.content_at(&path) else { continue };
+            let Some((bytes, EntryMetadata { attributes, version, .. })) = self.content_at(&path)
+            else {
+                continue;
+            };
             found(Entry {
                 path,
                 kind,
@@ -205,7 +223,8 @@ impl Source for ExportSource {
                 bond: None,
             });
         }
-        let mut listing = SourceListing { troubles: self.troubles.clone(), ..SourceListing::default() };
+        let mut listing =
+            SourceListing { troubles: self.troubles.clone(), ..SourceListing::default() };
         self.staying.iter().for_each(|path| listing.unknown.add(path.clone().into_bytes()));
         Ok(listing)
     }

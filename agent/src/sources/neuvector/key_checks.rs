@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use agent_neuvector::{FieldDecryptError, ApiKeyStatus, StoreSecret, ExportValidation};
+use agent_neuvector::{ApiKeyStatus, ExportValidation, FieldDecryptError, StoreSecret};
 
-use super::items::NeuVectorInstallation;
 use super::issues as trouble;
+use super::items::NeuVectorInstallation;
 use crate::sources::SourceIssue;
 
 /// Minimum remaining lifetime of the admin key. Backups stay useful for longer than this, so the
@@ -38,7 +38,8 @@ pub(super) fn check_store_secret(
     verdict: &ExportValidation,
     is_needed: bool,
 ) -> StoreSecretCheck {
-    let has = |wanted: FieldDecryptError| verdict.undecryptable_fields().any(|(_, shut)| shut == wanted);
+    let has =
+        |wanted: FieldDecryptError| verdict.undecryptable_fields().any(|(_, shut)| shut == wanted);
     let mut all = vec![
         (verdict.is_damaged(), trouble::DAMAGED),
         (has(FieldDecryptError::OtherBuild), trouble::OTHER_BUILD),
@@ -77,11 +78,18 @@ pub(super) fn check_store_secret(
 
 /// Returns the issue with the best available admin key and its cause, if any. `now` is in seconds
 /// since the Unix epoch.
-pub(super) fn check_admin_key(standing: Option<ApiKeyStatus>, now: u64) -> Option<(SourceIssue, &'static str)> {
+pub(super) fn check_admin_key(
+    standing: Option<ApiKeyStatus>,
+    now: u64,
+) -> Option<(SourceIssue, &'static str)> {
     Some(match standing {
-        Some(ApiKeyStatus::Admin(end)) if end.saturating_sub(now) > MIN_KEY_LIFETIME_SECONDS => return None,
+        Some(ApiKeyStatus::Admin(end)) if end.saturating_sub(now) > MIN_KEY_LIFETIME_SECONDS => {
+            return None;
+        }
         Some(ApiKeyStatus::Admin(_)) => (trouble::ADMIN_KEY_ENDS, "the key expires within 30 days"),
-        Some(ApiKeyStatus::Ended) => (trouble::NO_ADMIN_KEY, "the key in admin_key_file has expired"),
+        Some(ApiKeyStatus::Ended) => {
+            (trouble::NO_ADMIN_KEY, "the key in admin_key_file has expired")
+        }
         Some(ApiKeyStatus::Lesser) => (
             trouble::NO_ADMIN_KEY,
             "the key in admin_key_file does not have the admin role (fedAdmin on a primary \

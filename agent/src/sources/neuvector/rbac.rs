@@ -7,7 +7,7 @@ use super::NeuVectorConfig;
 use super::cluster::{BOOTSTRAP_SECRET, CERTIFICATE_SECRET, CUSTOM_RULES, GROUP, INIT};
 use crate::kubernetes::controllers::lease;
 use crate::kubernetes::controllers::vendor::NEUVECTOR_WORKLOAD;
-use crate::kubernetes::{RbacAccount, AutoRestore};
+use crate::kubernetes::{AutoRestore, RbacAccount};
 
 fn rule(group: &str, resource: &str, names: &[&str], verbs: &[&str]) -> Value {
     let mut rule = json!({ "apiGroups": [group], "resources": [resource], "verbs": verbs });

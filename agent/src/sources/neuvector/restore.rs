@@ -1,14 +1,14 @@
 //! NeuVector restore target. A partial restore writes the selected keys with a reduced import or
 //! through the REST API. Without a selection, a full restore replaces the entire configuration.
 
-mod rest_api;
-mod lines;
-mod partial;
 mod backup_contents;
 mod connection;
-mod resources;
-mod startup;
 mod full;
+mod lines;
+mod partial;
+mod resources;
+mod rest_api;
+mod startup;
 
 use std::time::Duration;
 
@@ -23,7 +23,9 @@ use crate::archives::{TlsFiles, refusal};
 use crate::kubernetes::KubeConnection;
 use crate::kubernetes::controllers::internal_state::RestoreAttempt;
 use crate::opened::OpenedPoint;
-use crate::restore::{TargetFit, TargetRestore, ConflictPolicy, RestoreOptions, RestoreStep, RestoreTarget};
+use crate::restore::{
+    ConflictPolicy, RestoreOptions, RestoreStep, RestoreTarget, TargetFit, TargetRestore,
+};
 use backup_contents::NeuVectorRestoreInput;
 use connection::NeuVectorConnection;
 

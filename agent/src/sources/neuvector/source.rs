@@ -4,18 +4,18 @@
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
-use agent_neuvector::{ApiKey, Export, ApiKeyStatus, ExportValidation, endpoint};
+use agent_neuvector::{ApiKey, ApiKeyStatus, Export, ExportValidation, endpoint};
 use proto_types::Code;
 
 use super::api::{Controller, Credential};
-use super::cluster::{NeuVectorCluster, GROUP};
-use super::items::{NeuVectorBackup, NeuVectorInstallation, SECRET, ExportSource, key_of};
-use super::key_checks::{self, StoreSecretState};
+use super::cluster::{GROUP, NeuVectorCluster};
 use super::export::{ExportGaps, NeuVectorExporter};
-use super::{NeuVectorConfig, read_api_key, issues};
+use super::items::{ExportSource, NeuVectorBackup, NeuVectorInstallation, SECRET, key_of};
+use super::key_checks::{self, StoreSecretState};
+use super::{NeuVectorConfig, issues, read_api_key};
 use crate::archives::{SnapshotAttemptError, blocking};
 use crate::kubernetes::{ApiFailure, KindName, KubernetesConfig};
-use crate::sources::{SourceOpenContext, SourceIssue, configs_of};
+use crate::sources::{SourceIssue, SourceOpenContext, configs_of};
 
 type NeuVectorIssues = Vec<(SourceIssue, String)>;
 
@@ -25,8 +25,10 @@ pub(super) async fn take_backup(
     opening: &SourceOpenContext<'_>,
 ) -> Result<ExportSource, SnapshotAttemptError> {
     let api_key = read_api_key(&config.api_key_file);
-    let api_key = api_key.map_err(|error| SnapshotAttemptError::Other(Code::InvalidConfig, error.to_string()))?;
-    let cluster = NeuVectorCluster::of_agent(config.connection(opening.sources), config.route()?).await?;
+    let api_key = api_key
+        .map_err(|error| SnapshotAttemptError::Other(Code::InvalidConfig, error.to_string()))?;
+    let cluster =
+        NeuVectorCluster::of_agent(config.connection(opening.sources), config.route()?).await?;
     let last = || opening.items.iter().filter(|item| item.key.source == name);
     let known: BTreeSet<String> = last().filter_map(key_of).collect();
     let last_marks = last().find_map(NeuVectorInstallation::of).unwrap_or_default().marks;
@@ -39,12 +41,20 @@ pub(super) async fn take_backup(
         StoreSecretState::Forbidden | StoreSecretState::Absent => None,
     };
     let now = opening.started.as_millis() / 1000;
-    let (own, backup) =
-        (config.clone(), NeuVectorBackup { export, secret, api_key: Some(api_key), admin_key: None });
+    let (own, backup) = (
+        config.clone(),
+        NeuVectorBackup { export, secret, api_key: Some(api_key), admin_key: None },
+    );
     let (mut backup, verdict, mut found) = blocking(move || verify_backup(backup, &own, now)).await;
-    let judged = key_checks::check_store_secret(&sight, &last_marks, &verdict, backup.export.header.has_own_key());
-    found
-        .extend(judged.troubles.into_iter().map(|trouble| (trouble, affected_fields(trouble, &verdict))));
+    let judged = key_checks::check_store_secret(
+        &sight,
+        &last_marks,
+        &verdict,
+        backup.export.header.has_own_key(),
+    );
+    found.extend(
+        judged.troubles.into_iter().map(|trouble| (trouble, affected_fields(trouble, &verdict))),
+    );
     found.extend(export_issues(&doubt));
     found.extend(resource_issues(&backup.export, &cluster, opening));
     // An endpoint that the controller omitted was not deleted. A controller omits whole endpoints
@@ -76,12 +86,18 @@ async fn attempt(
     let controllers = cluster.controllers(&cluster.pods().await?).await?;
     // Do not wait for the controllers: an outage must be reported within seconds.
     let controller = Controller::first(controllers).await?;
-    let controller =
-        controller.ok_or_else(|| SnapshotAttemptError::Other(Code::Unavailable, cluster.no_ready_pod_message()))?;
+    let controller = controller.ok_or_else(|| {
+        SnapshotAttemptError::Other(Code::Unavailable, cluster.no_ready_pod_message())
+    })?;
     let before = read_store_secret(cluster).await?;
     let (by, is_policy_only) = (Credential::Key(key.clone()), config.is_policy_only);
-    let taking =
-        NeuVectorExporter { controller: &controller, by: &by, is_policy_only, known, slow: config.slow };
+    let taking = NeuVectorExporter {
+        controller: &controller,
+        by: &by,
+        is_policy_only,
+        known,
+        slow: config.slow,
+    };
     let (export, doubt) = taking.export().await?;
     let after = read_store_secret(cluster).await?;
     // Key rotation only adds a key, so it does not invalidate the export.
@@ -94,7 +110,9 @@ async fn attempt(
     };
     match is_steady || is_last {
         true => Ok((export, doubt, after)),
-        false => Err(SnapshotAttemptError::Spoilt("the store Secret changed during the export".to_owned())),
+        false => Err(SnapshotAttemptError::Spoilt(
+            "the store Secret changed during the export".to_owned(),
+        )),
     }
 }
 
@@ -108,7 +126,11 @@ async fn read_store_secret(cluster: &NeuVectorCluster) -> Result<StoreSecretStat
 }
 
 /// Decrypts every field, and keeps the admin API key if the export contains it. Blocks the thread.
-fn verify_backup(mut backup: NeuVectorBackup, config: &NeuVectorConfig, now: u64) -> (NeuVectorBackup, ExportValidation, NeuVectorIssues) {
+fn verify_backup(
+    mut backup: NeuVectorBackup,
+    config: &NeuVectorConfig,
+    now: u64,
+) -> (NeuVectorBackup, ExportValidation, NeuVectorIssues) {
     let mut opener = config.opener.lock().unwrap_or_else(PoisonError::into_inner);
     opener.use_only(&backup.secret);
     let verdict = ExportValidation::of(&backup.export, &mut opener);
@@ -124,7 +146,8 @@ fn verify_backup(mut backup: NeuVectorBackup, config: &NeuVectorConfig, now: u64
     let standing = best.map(|key| key.status_in(&backup.export, now));
     let is_admin = matches!(standing, Some(ApiKeyStatus::Admin(_)));
     backup.admin_key = best.filter(|_| is_admin).cloned();
-    let trouble = key_checks::check_admin_key(standing.filter(|_| is_admin || named.is_some()), now);
+    let trouble =
+        key_checks::check_admin_key(standing.filter(|_| is_admin || named.is_some()), now);
     (backup, verdict, trouble.map(|(trouble, why)| (trouble, why.to_owned())).into_iter().collect())
 }
 
@@ -147,14 +170,19 @@ fn export_issues(ExportGaps { lacking, lost, took }: &ExportGaps) -> NeuVectorIs
 
 /// Checks that the custom resources are backed up. They are Kubernetes objects, so a Kubernetes
 /// source must add them to the same backup.
-fn resource_issues(export: &Export, cluster: &NeuVectorCluster, opening: &SourceOpenContext<'_>) -> NeuVectorIssues {
+fn resource_issues(
+    export: &Export,
+    cluster: &NeuVectorCluster,
+    opening: &SourceOpenContext<'_>,
+) -> NeuVectorIssues {
     let kinds = [(GROUP, "NvSecurityRule"), ("apiextensions.k8s.io", "CustomResourceDefinition")];
     let takes_them = |(_, source): (&str, &KubernetesConfig)| {
         source.connection == cluster.connection
             && kinds.iter().all(|(group, kind)| source.policy.lists(&KindName::new(group, kind)))
     };
-    let is_by_hand =
-        export.user_created_keys(true).any(|key| endpoint::of_key(key).is_some_and(|of| of.has_no_secrets()));
+    let is_by_hand = export
+        .user_created_keys(true)
+        .any(|key| endpoint::of_key(key).is_some_and(|of| of.has_no_secrets()));
     let all = [
         (!configs_of(opening.sources).any(takes_them), issues::RESOURCES_NOT_KEPT),
         (is_by_hand && !export.has_resources(), issues::NO_RESOURCES),

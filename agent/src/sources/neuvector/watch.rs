@@ -7,18 +7,20 @@ use agent_neuvector::ApiKey;
 use bundle::Manifest;
 use proto::env::BoxFuture;
 
-use super::cluster::{NeuVectorCluster, GROUP, INIT};
+use super::cluster::{GROUP, INIT, NeuVectorCluster};
 use super::items::NeuVectorInstallation;
 use super::restore::{NeuVectorTarget, RestoreInitiator};
 use super::{NeuVectorConfig, read_api_key};
 use crate::archives::SnapshotAttemptError;
-use crate::kubernetes::controllers::internal_state::{BackedUpState, InternalState, RestoreAttempt};
 use crate::kubernetes::controllers::health::ObjectPresence;
+use crate::kubernetes::controllers::internal_state::{
+    BackedUpState, InternalState, RestoreAttempt,
+};
 use crate::kubernetes::controllers::{guard, vendor};
-use crate::kubernetes::{KubeConnection, MonitoredController, KindName, ObjectName};
+use crate::kubernetes::{KindName, KubeConnection, MonitoredController, ObjectName};
 use crate::patterns::Patterns;
 use crate::restore::RestoreTarget;
-use crate::sources::{SourceGuard, GuardContext};
+use crate::sources::{GuardContext, SourceGuard};
 
 struct NeuVectorStateProbe {
     source: String,
@@ -55,7 +57,8 @@ impl NeuVectorStateProbe {
     async fn probe(&self) -> Result<ObjectPresence, SnapshotAttemptError> {
         let files = [&self.config.api_key_file].into_iter().chain(&self.config.admin_key_file);
         let keys: Vec<ApiKey> = files.filter_map(|file| read_api_key(file).ok()).collect();
-        let cluster = NeuVectorCluster::of_agent(self.connection.clone(), self.config.route()?).await?;
+        let cluster =
+            NeuVectorCluster::of_agent(self.connection.clone(), self.config.route()?).await?;
         let controllers = cluster.controllers(&cluster.pods().await?).await?;
         let mut is_empty = !keys.is_empty() && !controllers.is_empty();
         for controller in &controllers {

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::cluster::VaultKubernetesAccess;
-use crate::archives::{ServerEndpoint, SnapshotAttemptError, ServerClient, ServerError, Token};
+use crate::archives::{ServerClient, ServerEndpoint, ServerError, SnapshotAttemptError, Token};
 
 pub(super) const SNAPSHOT: &str = "sys/storage/raft/snapshot";
 pub(super) const FORCE: &str = "sys/storage/raft/snapshot-force";
@@ -101,7 +101,9 @@ impl VaultNode {
             VaultSealStatus { initialized: false, .. } => {
                 Err(SnapshotAttemptError::NotReady(format!("{address} is not initialized")))
             }
-            VaultSealStatus { sealed: true, .. } => Err(SnapshotAttemptError::NotReady(format!("{address} is sealed"))),
+            VaultSealStatus { sealed: true, .. } => {
+                Err(SnapshotAttemptError::NotReady(format!("{address} is sealed")))
+            }
             _ => Ok(self),
         }
     }
@@ -125,7 +127,10 @@ impl VaultEndpoints {
 
     /// Connects to a node. If that fails over TLS, retries with the Service name or the first
     /// endpoint's host as the server name.
-    pub(super) async fn connect(&self, endpoint: &ServerEndpoint) -> Result<VaultNode, ServerError> {
+    pub(super) async fn connect(
+        &self,
+        endpoint: &ServerEndpoint,
+    ) -> Result<VaultNode, ServerError> {
         let ask = async |endpoint: &ServerEndpoint| {
             let server = ServerClient::new(endpoint, Product::Vault).await?;
             let standing = server.probe("sys/seal-status").await?.json()?;
@@ -139,7 +144,9 @@ impl VaultEndpoints {
             Err(error)
                 if url.scheme() == "https" && endpoint.server_name.is_none() && alias.is_some() =>
             {
-                ask(&ServerEndpoint { server_name: alias, ..endpoint.clone() }).await.map_err(|_| error)
+                ask(&ServerEndpoint { server_name: alias, ..endpoint.clone() })
+                    .await
+                    .map_err(|_| error)
             }
             asked => asked,
         }
@@ -150,7 +157,10 @@ impl VaultEndpoints {
         self.first(async |endpoint| self.connect(endpoint).await?.require_unsealed()).await
     }
 
-    async fn first<T>(&self, ask: impl AsyncFn(&ServerEndpoint) -> Result<T, SnapshotAttemptError>) -> Result<T, SnapshotAttemptError> {
+    async fn first<T>(
+        &self,
+        ask: impl AsyncFn(&ServerEndpoint) -> Result<T, SnapshotAttemptError>,
+    ) -> Result<T, SnapshotAttemptError> {
         let (mut miss, count) = (None, self.endpoints.len());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % count.max(1);
         for endpoint in self.endpoints.iter().cycle().skip(turn).take(count) {
@@ -174,10 +184,14 @@ impl VaultEndpoints {
                 return Ok(ActiveVaultNode { server, said });
             }
             if said.leader_address.is_empty() {
-                return Err(SnapshotAttemptError::NotReady(format!("{} has no leader", endpoint.address)));
+                return Err(SnapshotAttemptError::NotReady(format!(
+                    "{} has no leader",
+                    endpoint.address
+                )));
             }
             let named = self.addresses_of(&said, endpoint).into_iter().map(|at| endpoint.at(&at));
-            for other in named.chain(std::iter::repeat_n(endpoint.clone(), CONNECTION_ATTEMPTS_MAX)) {
+            for other in named.chain(std::iter::repeat_n(endpoint.clone(), CONNECTION_ATTEMPTS_MAX))
+            {
                 if let Some(active) =
                     self.ask_leader(&other).await.ok().filter(|of| of.said.is_self)
                 {
@@ -192,7 +206,10 @@ impl VaultEndpoints {
         .await
     }
 
-    async fn ask_leader(&self, endpoint: &ServerEndpoint) -> Result<ActiveVaultNode, SnapshotAttemptError> {
+    async fn ask_leader(
+        &self,
+        endpoint: &ServerEndpoint,
+    ) -> Result<ActiveVaultNode, SnapshotAttemptError> {
         let VaultNode { server, standing } = self.connect(endpoint).await?.require_unsealed()?;
         if !["raft", ""].contains(&&*standing.storage_type) {
             let storage = crate::escape::plain(&standing.storage_type);
@@ -295,7 +312,11 @@ impl<'a> Canary<'a> {
     /// Waits for `time`, and returns whether the canary still exists.
     pub(super) async fn exists_after(&self, time: Duration) -> bool {
         tokio::time::sleep(time).await;
-        self.request(Method::GET).short_timeout().send().await.is_ok_and(|answer| answer.status.is_success())
+        self.request(Method::GET)
+            .short_timeout()
+            .send()
+            .await
+            .is_ok_and(|answer| answer.status.is_success())
     }
 
     /// Deletes the canary. Returns whether Vault processed the write or denied it with a client

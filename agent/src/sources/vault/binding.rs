@@ -294,7 +294,11 @@ mod tests {
     fn vault_entries_are_filtered_by_prefix() {
         for (prefix, name, expected) in [
             ("k8s.demo.vault", "k8s.demo.vault-unseal-key-0", Some(UnsealerEntry::UnsealKey)),
-            ("k8s.demo.vault", "k8s.demo.vault-root-token-unseal-key-12", Some(UnsealerEntry::UnsealKey)),
+            (
+                "k8s.demo.vault",
+                "k8s.demo.vault-root-token-unseal-key-12",
+                Some(UnsealerEntry::UnsealKey),
+            ),
             ("k8s.demo.vault", "k8s.demo.vault-root-token", Some(UnsealerEntry::RootToken)),
             ("k8s.demo.vault", "k8s.demo.vault-b-unseal-key-0", None),
             ("k8s.demo.vault", "vault-unsealer-dummy-file", None),

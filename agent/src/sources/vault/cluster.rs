@@ -8,15 +8,22 @@ use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::binding::{VaultAppBinding, BindingName, UnsealerEntry, Unsealer, VaultServer, entry, entry_name};
+use super::binding::{
+    BindingName, Unsealer, UnsealerEntry, VaultAppBinding, VaultServer, entry, entry_name,
+};
 use super::key_file::KeyFile;
 use crate::archives::{ServerEndpoint, Token, token_of};
-use crate::kubernetes::{KubeApi, ApiFailure, KubeConnection, AgentSecret, SecretData, SecretLocation};
+use crate::kubernetes::{
+    AgentSecret, ApiFailure, KubeApi, KubeConnection, SecretData, SecretLocation,
+};
 
 pub(super) const BINDINGS: [&str; 2] = ["appcatalog.appscode.com", "appbindings"];
 pub(super) const SERVERS: [&str; 2] = ["kubevault.com", "vaultservers"];
 
-pub(super) async fn binding(api: &KubeApi, name: &BindingName) -> Result<VaultAppBinding, ApiFailure> {
+pub(super) async fn binding(
+    api: &KubeApi,
+    name: &BindingName,
+) -> Result<VaultAppBinding, ApiFailure> {
     let version = format!("{}/v1alpha1", BINDINGS[0]);
     let found: Option<Value> =
         api.object(&version, BINDINGS[1], [&name.namespace, &name.name]).await?;

@@ -8,10 +8,13 @@ use tokio::runtime::Handle;
 use toml::de::Error;
 
 use super::binding::{BindingName, Unsealer};
-use super::{cluster, finding_kinds, source, issues};
+use super::{cluster, finding_kinds, issues, source};
 use crate::archives::{Addresses, ITEMS, SnapshotRetryPolicy, TlsFiles};
 use crate::kubernetes::{KubeApi, KubeConnection, SecretLocation, connection_of};
-use crate::sources::{SourceKind, SourceOpenContext, SettingsFingerprint, SourceSettings, Source, SourceConfig, SourceError, SourceTable};
+use crate::sources::{
+    SettingsFingerprint, Source, SourceConfig, SourceError, SourceKind, SourceOpenContext,
+    SourceSettings, SourceTable,
+};
 
 /// Registration of the `vault` source kind, which also supports OpenBao.
 pub(crate) const KIND: SourceKind = SourceKind {
@@ -128,7 +131,11 @@ impl SourceSettings for VaultConfig {
         true
     }
 
-    fn open(&self, name: &str, opening: &SourceOpenContext<'_>) -> Result<Arc<dyn Source>, SourceError> {
+    fn open(
+        &self,
+        name: &str,
+        opening: &SourceOpenContext<'_>,
+    ) -> Result<Arc<dyn Source>, SourceError> {
         opening.run(name, source::take_backup(name, self, opening))
     }
 

@@ -12,7 +12,7 @@ use super::key_file::KeyFile;
 use super::records::is_secret;
 use crate::archives::{KEYS, SnapshotOrigin, file_of};
 use crate::history::fields::child_path;
-use crate::history::lines::{DiffContext, DifferingItem, DiffRenderer, in_folder};
+use crate::history::lines::{DiffContext, DiffRenderer, DifferingItem, in_folder};
 use crate::history::{ContentComparison, RenderedChange};
 
 const SNAPSHOTS: [&str; 2] = [file_of(Product::Vault), file_of(Product::Consul)];
@@ -37,9 +37,10 @@ fn render_diffs(all: &[DifferingItem], beside: &[DiffContext; 2]) -> Vec<Rendere
                 "cannot compare fields: the secret is missing from one snapshot",
             ),
         },
-        (Err(why), _) | (_, Err(why)) => {
-            RenderedChange::with_note(ContentComparison::Differs, format!("cannot compare fields: {why}"))
-        }
+        (Err(why), _) | (_, Err(why)) => RenderedChange::with_note(
+            ContentComparison::Differs,
+            format!("cannot compare fields: {why}"),
+        ),
     };
     paths.iter().map(|path| one(path)).collect()
 }
@@ -81,7 +82,10 @@ fn diff_secret(old: &KvSecret, new: &KvSecret) -> RenderedChange {
     let lines: Vec<String> = fields.chain(others).collect();
     // The record itself shows changes to the versions.
     match lines.is_empty() && old.versions_text() == new.versions_text() {
-        true => RenderedChange::with_note(ContentComparison::Differs, "only timestamps or older versions differ"),
+        true => RenderedChange::with_note(
+            ContentComparison::Differs,
+            "only timestamps or older versions differ",
+        ),
         false => RenderedChange::of(lines),
     }
 }

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use agent_archive::vault::{UnsealKeySet, UnsealKeyParseError, VaultSealConfig, UnsealKeyShare};
+use agent_archive::vault::{UnsealKeyParseError, UnsealKeySet, UnsealKeyShare, VaultSealConfig};
 use proto::input_file::{self, InputLimit};
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,12 @@ pub(super) struct KeyFile {
 
 impl KeyFile {
     /// Creates a key file from `shares` and the root token in `keys`.
-    pub(super) fn new(seal: &VaultSealConfig, shares: &[UnsealKeyShare], keys: &UnsealKeySet, prefix: Option<String>) -> Self {
+    pub(super) fn new(
+        seal: &VaultSealConfig,
+        shares: &[UnsealKeyShare],
+        keys: &UnsealKeySet,
+        prefix: Option<String>,
+    ) -> Self {
         Self {
             unseal_keys_hex: shares.iter().map(|share| share.hex().to_string()).collect(),
             unseal_shares: seal.shares,

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::VaultConfig;
 use super::binding::Unsealer;
-use super::cluster::{BINDINGS, VaultKubernetesAccess, SERVERS};
-use crate::kubernetes::{RbacAccount, KubeApi, ApiFailure, KubeConnection};
+use super::cluster::{BINDINGS, SERVERS, VaultKubernetesAccess};
+use crate::kubernetes::{ApiFailure, KubeApi, KubeConnection, RbacAccount};
 
 /// Returns a Role and RoleBinding for the named source, or nothing if it has no AppBinding. Fails
 /// if the AppBinding or its VaultServer cannot be read.

@@ -2,7 +2,7 @@
 //! timestamps, but never values. Performs no I/O.
 
 use agent_archive::Product;
-use agent_archive::vault::{VaultCatalog, VaultMount, VaultOutline, KvSecret, KvVersionState};
+use agent_archive::vault::{KvSecret, KvVersionState, VaultCatalog, VaultMount, VaultOutline};
 use bundle::Item;
 use proto_types::count;
 
@@ -34,7 +34,12 @@ pub(super) fn secret_record(secret: &KvSecret) -> SnapshotEntryRecord {
         versions if versions.is_empty() => format!("{SECRET} without versions"),
         versions => format!("{VERSIONS}{versions}"),
     };
-    SnapshotEntryRecord { of: Some(Product::Vault), about, mark: secret.mark, modified_ms: secret.updated_ms }
+    SnapshotEntryRecord {
+        of: Some(Product::Vault),
+        about,
+        mark: secret.mark,
+        modified_ms: secret.updated_ms,
+    }
 }
 
 /// Returns whether an item is the record of a secret.
@@ -87,7 +92,8 @@ fn mount_record(mount: &VaultMount) -> SnapshotEntryRecord {
 /// Returns the records of all mounts and secrets, with their Vault paths.
 pub(super) fn all(catalog: &VaultCatalog) -> impl Iterator<Item = (&str, SnapshotEntryRecord)> {
     let mounts = catalog.mounts.iter().map(|mount| (mount.path.as_str(), mount_record(mount)));
-    mounts.chain(catalog.secrets.iter().map(|(path, secret)| (path.as_str(), secret_record(secret))))
+    mounts
+        .chain(catalog.secrets.iter().map(|(path, secret)| (path.as_str(), secret_record(secret))))
 }
 
 #[cfg(test)]

@@ -1,15 +1,15 @@
 //! Vault restore target. Selected secrets are restored through the Vault API. Without a selection,
 //! the snapshot replaces the entire state, or is loaded into uninitialized nodes.
 
+mod comparison;
+mod connection;
 mod decide;
 mod kv;
 mod nodes;
 mod preflight;
 mod private_file;
-mod connection;
 mod secrets;
 mod state;
-mod comparison;
 
 use std::path::PathBuf;
 
@@ -19,10 +19,12 @@ use proto_types::Code;
 use zeroize::Zeroizing;
 
 use super::{BindingName, KIND};
-use crate::archives::{self, SnapshotOrigin, BackedUpSource, TlsFiles, refusal};
+use crate::archives::{self, BackedUpSource, SnapshotOrigin, TlsFiles, refusal};
 use crate::kubernetes::KubeConnection;
 use crate::opened::OpenedPoint;
-use crate::restore::{TargetFit, TargetRestore, ConflictPolicy, RestoreOptions, RestoreStep, RestoreTarget};
+use crate::restore::{
+    ConflictPolicy, RestoreOptions, RestoreStep, RestoreTarget, TargetFit, TargetRestore,
+};
 
 /// Options for restoring into Vault. Unset options default to the values in the backup.
 #[derive(Default)]

@@ -35,7 +35,9 @@ pub(super) async fn take_verified(
         None => true,
     };
     let (_, bytes) = download.map_err(SnapshotAttemptError::of_download)?;
-    if !has_majority || !active.is_still_leader().await.map_err(SnapshotAttemptError::of_download)? {
+    if !has_majority
+        || !active.is_still_leader().await.map_err(SnapshotAttemptError::of_download)?
+    {
         return Err(SnapshotAttemptError::Spoilt(format!(
             "{} lost leadership during the snapshot",
             server.address()

@@ -3,19 +3,20 @@
 
 use std::time::Instant;
 
-use agent_archive::vault::{UnsealKeySet, VaultDecryptError, DecryptedVault, VaultOutline};
+use agent_archive::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline};
 use serde_json::json;
 
-use super::api::{FORCE, VaultEndpoints, SNAPSHOT, has_capabilities};
+use super::api::{FORCE, SNAPSHOT, VaultEndpoints, has_capabilities};
 use super::binding::{ConsulBackend, Unsealer, VaultServer};
 use super::cluster::VaultKubernetesAccess;
 use super::key_file::{KeyFile, read_keys};
-use super::{VaultConfig, records, snapshot, issues};
+use super::{VaultConfig, issues, records, snapshot};
 use crate::archives::{
-    ServerEndpoint, KEYS, SnapshotAttemptError, SnapshotOrigin, SnapshotRetryPolicy, TOKEN, SnapshotSource, Token, blocking, read_token,
+    KEYS, ServerEndpoint, SnapshotAttemptError, SnapshotOrigin, SnapshotRetryPolicy,
+    SnapshotSource, TOKEN, Token, blocking, read_token,
 };
-use crate::kubernetes::{KubeApi, ApiFailure};
-use crate::sources::{SourceOpenContext, SourceError, SourceIssue, consul};
+use crate::kubernetes::{ApiFailure, KubeApi};
+use crate::sources::{SourceError, SourceIssue, SourceOpenContext, consul};
 
 /// The storage backend that provides the snapshot.
 enum VaultStorageBackend {
@@ -90,8 +91,9 @@ impl<'a> VaultBackupRun<'a> {
             Some(binding) => {
                 let connection = config.connection(opening.sources);
                 let api = KubeApi::connect_agent(&connection).await.map_err(failed)?;
-                let found =
-                    cluster.insert(VaultKubernetesAccess::read(api, connection, binding).await.map_err(failed)?);
+                let found = cluster.insert(
+                    VaultKubernetesAccess::read(api, connection, binding).await.map_err(failed)?,
+                );
                 if let Some((trouble, words)) = found.binding.obstacle() {
                     return Err(missed(SnapshotAttemptError::Never(trouble, words)));
                 }
@@ -114,7 +116,9 @@ impl<'a> VaultBackupRun<'a> {
                         consul_storage(found, consul, token).await.map_err(failed)?
                     }
                     ("raft" | "", _, Some(token)) => VaultStorageBackend::Raft(token),
-                    ("raft" | "", _, None) => VaultStorageBackend::Raft(found.token().await.map_err(failed)?),
+                    ("raft" | "", _, None) => {
+                        VaultStorageBackend::Raft(found.token().await.map_err(failed)?)
+                    }
                     _ => {
                         let words =
                             "Vault's storage backend is consul, but no VaultServer specifies \
@@ -132,7 +136,10 @@ impl<'a> VaultBackupRun<'a> {
 
     /// Waits until the VaultServer is ready. Returns the reason if it is still not ready, and the
     /// remaining wait time. A degraded Vault is backed up anyway, because it needs a backup most.
-    async fn wait_for_operator(&mut self, patience: SnapshotRetryPolicy) -> (Option<String>, SnapshotRetryPolicy) {
+    async fn wait_for_operator(
+        &mut self,
+        patience: SnapshotRetryPolicy,
+    ) -> (Option<String>, SnapshotRetryPolicy) {
         let (began, Self { name, opening, cluster, server, .. }) = (Instant::now(), self);
         let mut is_first = true;
         let ready = patience.retry(name, opening.progress, async |_| {
@@ -147,7 +154,10 @@ impl<'a> VaultBackupRun<'a> {
                 .map_or(Ok(()), |why| Err(SnapshotAttemptError::NotReady(why)))
         });
         let unready = ready.await.err().map(|miss| miss.to_string());
-        (unready, SnapshotRetryPolicy { wait: patience.wait.saturating_sub(began.elapsed()), ..patience })
+        (
+            unready,
+            SnapshotRetryPolicy { wait: patience.wait.saturating_sub(began.elapsed()), ..patience },
+        )
     }
 
     async fn attempt(&self, is_last: bool) -> Result<SnapshotAttempt, SnapshotAttemptError> {
@@ -161,16 +171,26 @@ impl<'a> VaultBackupRun<'a> {
                     let _ =
                         active.server.post("auth/token/renew-self", Some(token), &json!({})).await;
                 }
-                let snapshot = snapshot::take_verified(&active, token, directory, stall, true).await?;
-                let rights =
-                    has_capabilities(&active.server, token, [("update", SNAPSHOT), ("update", FORCE)]).await;
+                let snapshot =
+                    snapshot::take_verified(&active, token, directory, stall, true).await?;
+                let rights = has_capabilities(
+                    &active.server,
+                    token,
+                    [("update", SNAPSHOT), ("update", FORCE)],
+                )
+                .await;
                 (snapshot.vault(None)?, rights.is_some_and(|rights| rights.contains(&false)))
             }
             VaultStorageBackend::Consul { endpoint, token, folder } => {
                 let server = consul::snapshot::connect(std::slice::from_ref(endpoint)).await?;
                 let snapshot =
-                    consul::snapshot::take_consistent(&server, token.as_ref(), directory, stall).await?;
-                let lacks = |_| SnapshotAttemptError::NotReady(format!("Consul has no Vault data under {folder}"));
+                    consul::snapshot::take_consistent(&server, token.as_ref(), directory, stall)
+                        .await?;
+                let lacks = |_| {
+                    SnapshotAttemptError::NotReady(format!(
+                        "Consul has no Vault data under {folder}"
+                    ))
+                };
                 (snapshot.vault(Some(folder)).map_err(lacks)?, false)
             }
         };
@@ -213,7 +233,9 @@ impl<'a> VaultBackupRun<'a> {
                 let file = KeyFile::new(&outline.seal, &opened.shares, &keys, prefix);
                 UnsealKeyCheck::Opened(Box::new(opened), file)
             }
-            Err(VaultDecryptError::Flaw(flaw)) => UnsealKeyCheck::Not(issues::DAMAGED, flaw.to_string()),
+            Err(VaultDecryptError::Flaw(flaw)) => {
+                UnsealKeyCheck::Not(issues::DAMAGED, flaw.to_string())
+            }
             Err(error @ VaultDecryptError::Wrong { .. }) => {
                 UnsealKeyCheck::Not(issues::KEYS_WRONG, error.to_string())
             }
@@ -250,10 +272,16 @@ impl<'a> VaultBackupRun<'a> {
             && last().any(|item| item.key.path == KEYS.as_bytes())
     }
 
-    fn items(&self, SnapshotAttempt { outline, proof, is_too_weak }: SnapshotAttempt) -> SnapshotSource {
-        let mut taken = SnapshotSource::new(self.name, &self.origin(&outline), records::about(&outline));
+    fn items(
+        &self,
+        SnapshotAttempt { outline, proof, is_too_weak }: SnapshotAttempt,
+    ) -> SnapshotSource {
+        let mut taken =
+            SnapshotSource::new(self.name, &self.origin(&outline), records::about(&outline));
         taken.add_snapshot(outline.snapshot().clone());
-        if let VaultStorageBackend::Raft(token) | VaultStorageBackend::Consul { token: Some(token), .. } = &self.storage {
+        if let VaultStorageBackend::Raft(token)
+        | VaultStorageBackend::Consul { token: Some(token), .. } = &self.storage
+        {
             taken.add_key(TOKEN, token.as_bytes().to_vec().into());
         }
         let has_keys = match proof {

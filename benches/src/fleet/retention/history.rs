@@ -8,10 +8,10 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use coordinator::policy_file::PolicyFile;
 use coordinator_core::{
-    AcquireEpoch, Actor, AddedBundle, ChangedContent, Command, CommitPoint, CommitContent, DecideAct,
-    DelayedAct, Fleet, InitFleet, AgentInstanceId, LogContext, OpenUpload, OperatorRole, Outcome,
-    PerformAct, RetentionPlan, Proof, ProofState, RaiseLevel, RegisterCluster, Request, RequestAct, AuditSender,
-    SetPolicies, State, Voters, apply,
+    AcquireEpoch, Actor, AddedBundle, AgentInstanceId, AuditSender, ChangedContent, Command,
+    CommitContent, CommitPoint, DecideAct, DelayedAct, Fleet, InitFleet, LogContext, OpenUpload,
+    OperatorRole, Outcome, PerformAct, Proof, ProofState, RaiseLevel, RegisterCluster, Request,
+    RequestAct, RetentionPlan, SetPolicies, State, Voters, apply,
 };
 use ed25519_dalek::{Signer, SigningKey};
 use proto_types::env::{Clock, SystemClock};
@@ -59,7 +59,8 @@ struct HistoryGenerator<'a> {
 pub(super) fn make(fleet: &Fleet) -> Result<GeneratedHistory> {
     let now = LogTime::from_millis(SystemClock.now().as_millis() - POINTS * DAY_MS);
     let (key, files) = (SigningKey::from_bytes(&[7; 32]), Vec::new());
-    let mut maker = HistoryGenerator { fleet, state: State::new(), index: FIRST_INDEX, now, files, key };
+    let mut maker =
+        HistoryGenerator { fleet, state: State::new(), index: FIRST_INDEX, now, files, key };
     maker.run(Command::RaiseLevel(RaiseLevel { to: Level::NEWEST }))?;
     let name = fleet.name.clone();
     maker.run(Command::InitFleet(InitFleet { fleet: fleet.id, name, recovery: fleet.recovery }))?;
@@ -83,7 +84,8 @@ pub(super) fn make(fleet: &Fleet) -> Result<GeneratedHistory> {
     let HistoryGenerator { state, index, now, files, .. } = maker;
     let mut going: BTreeSet<BundleId> = files.iter().map(|(id, _)| *id).collect();
     for cluster in state.clusters() {
-        let verdicts = state.verdicts_by(cluster, RetentionPlan::of(Some(&policies), &cluster.labels), now);
+        let verdicts =
+            state.verdicts_by(cluster, RetentionPlan::of(Some(&policies), &cluster.labels), now);
         let staying = verdicts.all().filter(|(_, reasons)| !reasons.is_empty());
         staying.flat_map(|(point, _)| &point.needs).for_each(|id| _ = going.remove(id));
     }
@@ -167,7 +169,9 @@ impl HistoryGenerator<'_> {
                 manifest,
                 key_bundle,
             };
-            CommitContent::Unchanged { signature: self.key.sign(&statement.signing_input()).to_bytes() }
+            CommitContent::Unchanged {
+                signature: self.key.sign(&statement.signing_input()).to_bytes(),
+            }
         };
         let proofs = vec![Proof { source: "directory".to_owned(), state: ProofState::Proved }];
         let (items, logical_bytes) = (1, BODY_BYTES as u64);

@@ -8,15 +8,15 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use coordinator::policy_file::{DEFAULT, PolicyFile};
-use coordinator_core::{RetentionCandidate, PointRow, evaluate_rules};
+use coordinator_core::{PointRow, RetentionCandidate, evaluate_rules};
 use proto_types::LogTime;
 use tokio::runtime::Runtime;
 
 use super::super::agents::{self, BackupWriter};
-use super::super::synthetic_state;
 use super::super::rates::DurableWriter;
+use super::super::synthetic_state;
 use super::bundle_path;
-use crate::figure::{BetterDirection, Figure, BenchmarkReport, RunSamples};
+use crate::figure::{BenchmarkReport, BetterDirection, Figure, RunSamples};
 use crate::progress::print_progress;
 use crate::strongroom::BenchFleet;
 use crate::{data, interrupt};
@@ -56,12 +56,16 @@ pub(in crate::fleet) fn measure(
     let points: Vec<&PointRow> = state.points(&cluster.id).collect();
     let first = state.log_time().as_millis() - u64::from(POINTS) * HOUR_MS;
     let times = (0..).map(|hour| LogTime::from_millis(first + hour * HOUR_MS));
-    let year =
-        points.iter().zip(times).map(|(p, committed)| RetentionCandidate { committed, proofs: &p.proofs });
+    let year = points
+        .iter()
+        .zip(times)
+        .map(|(p, committed)| RetentionCandidate { committed, proofs: &p.proofs });
     let policies = PolicyFile::parse("default", DEFAULT)?.policies;
     let mut kept = BTreeSet::new();
     let keep = policies.list.first().context("the default has a policy")?.keep;
-    evaluate_rules(&year.collect::<Vec<_>>(), keep, &policies.zone, &mut |at, _| _ = kept.insert(at));
+    evaluate_rules(&year.collect::<Vec<_>>(), keep, &policies.zone, &mut |at, _| {
+        _ = kept.insert(at)
+    });
     let taken = |places: &mut dyn Iterator<Item = usize>| {
         let needed: BTreeSet<_> = places.flat_map(|at| &points[at].needs).collect();
         let blocks = |id| Ok(bundle_path(&fleet.data_dir(0), id).metadata()?.blocks());

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use agent::kubernetes::{RbacAccount, KubeApi, KubeConnection, ServedKinds, KubernetesConfig};
+use agent::kubernetes::{KubeApi, KubeConnection, KubernetesConfig, RbacAccount, ServedKinds};
 use agent::sources::configs_of;
 use agent::sources::neuvector::{self, NeuVectorConfig};
 use agent::sources::vault::{self, VaultConfig};

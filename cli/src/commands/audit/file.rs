@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::ListArgs;
 use crate::context::Context;
 use crate::error::{CliError, Result};
-use crate::views::{EntryView, AuditPositionView};
+use crate::views::{AuditPositionView, EntryView};
 
 const FORMAT: &str = "strongroom audit export";
 const VERSION: u32 = 1;

@@ -2,21 +2,22 @@
 //! different clusters.
 
 use agent::OpenedPoint;
-use agent::history::RenderedChange;
-use agent::inspect::{self, ChangedItem, PointDiff, ItemListing};
 use agent::escape::plain;
+use agent::history::RenderedChange;
+use agent::inspect::{self, ChangedItem, ItemListing, PointDiff};
 use agent::stored_text;
 use clap::Args;
 use serde::Serialize;
 
 use super::inspect::{description_suffix, shown_path};
+use crate::commands::backup_history::{
+    BackupRef, DiffOutputArgs, FleetBackupReader, ItemArgs, ObjectSelection, ObjectSelectorArgs,
+    backup_id, indented_diff,
+};
+use crate::commands::open_backup::{SeveralKeyArgs, TrustView};
+use crate::commands::restore::incomplete_sources;
 use crate::context::Context;
 use crate::error::Result;
-use crate::commands::open_backup::{SeveralKeyArgs, TrustView};
-use crate::commands::backup_history::{
-    BackupRef, FleetBackupReader, ItemArgs, DiffOutputArgs, ObjectSelection, ObjectSelectorArgs, backup_id, indented_diff,
-};
-use crate::commands::restore::incomplete_sources;
 use crate::views::status_word;
 
 /// Arguments of `backup diff`.
@@ -124,7 +125,11 @@ impl DiffView {
         items.extend(removed.iter().map(|item| (item, '-', description_suffix(item) + "\n")));
         items.extend(changed.iter().map(|change| {
             let sign = if change.compared { '~' } else { '?' };
-            (&change.new, sign, format!(" ({})\n{}", describe_change(change), indented_diff(&change.told, 4)))
+            (
+                &change.new,
+                sign,
+                format!(" ({})\n{}", describe_change(change), indented_diff(&change.told, 4)),
+            )
         }));
         items.sort_by_key(|(item, ..)| (&item.source, &item.path));
         let has_several = items.iter().any(|(item, ..)| item.source != items[0].0.source);

@@ -6,14 +6,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use agent::OpenedPoint;
+use agent::escape::{self, plain};
 use agent::history::{
-    self, ItemChangeKind, BackupComparison, DiffDetail, ContentComparison, HistoryReader, BackupView, ComparedBackup, ItemVersionRun, Timeline, RenderedChange,
-    RestoreCandidate, RestoreCandidateIndex,
+    self, BackupComparison, BackupView, ComparedBackup, ContentComparison, DiffDetail,
+    HistoryReader, ItemChangeKind, ItemVersionRun, RenderedChange, RestoreCandidate,
+    RestoreCandidateIndex, Timeline,
 };
 use agent::kubernetes::KindCatalog;
 use agent::point_store::PointInfo;
 use agent::progress::{Progress, ProgressEvent};
-use agent::escape::{self, plain};
 use agent::sources::vault::{RestorableVersion, version_to_restore};
 use agent::stored_text;
 use bundle::{Item, ItemKey, ItemKind};
@@ -23,16 +24,16 @@ use jiff::tz::TimeZone;
 use proto_types::{ByteCount, Code};
 use serde::Serialize;
 
+use crate::commands::backup_history::{
+    DiffOutputArgs, FleetBackupReader, ItemArgs, LIST_ITEMS, ObjectSelection, ObjectSelectorArgs,
+    gaps_note, indented_diff, path_of,
+};
+use crate::commands::open_backup::{KeyArgs, PointKey, open_export_file};
+use crate::commands::restore::targets;
 use crate::context::Context;
+use crate::datetime;
 use crate::error::{CliError, Result};
 use crate::output::{TextTable, count, is_wide, quoted};
-use crate::commands::open_backup::{KeyArgs, PointKey, open_export_file};
-use crate::commands::backup_history::{
-    FleetBackupReader, ItemArgs, LIST_ITEMS, DiffOutputArgs, ObjectSelection, ObjectSelectorArgs, indented_diff, gaps_note,
-    path_of,
-};
-use crate::commands::restore::targets;
-use crate::datetime;
 
 /// Arguments of `backup history`.
 #[derive(Debug, Args)]
@@ -277,7 +278,8 @@ async fn search_files(
     let mut all: Vec<(PathBuf, OpenedPoint)> = Vec::new();
     let (mut unread, mut refused, mut alike) = (Vec::new(), None, None);
     for file in &arguments.from {
-        let opened = async { open_export_file(context, file, false).await?.open(key, context).await };
+        let opened =
+            async { open_export_file(context, file, false).await?.open(key, context).await };
         match opened.await {
             Ok(opened) => {
                 let items = &opened.manifest().items;
@@ -313,10 +315,20 @@ async fn search_files(
         labels.read_backup(point, &wanted, context).await?;
     }
     let mut timeline = Timeline::new(wanted);
-    points.iter().for_each(|point| timeline.add_older(BackupView::of(point, &history::everything())));
+    points
+        .iter()
+        .for_each(|point| timeline.add_older(BackupView::of(point, &history::everything())));
     let readers: Vec<HistoryReader<'_>> = points.iter().map(HistoryReader::of).collect();
     let told = compute_diffs(&timeline, |place| &readers[place], &arguments.lines).await?;
-    Ok(HistorySearchResult { cluster: first.cluster_name, files, timeline, told, unread, alike, kinds })
+    Ok(HistorySearchResult {
+        cluster: first.cluster_name,
+        files,
+        timeline,
+        told,
+        unread,
+        alike,
+        kinds,
+    })
 }
 
 /// Returns a pattern that matches only this item.
@@ -365,11 +377,15 @@ impl VersionViewBuilder<'_> {
             (change, _) => change,
         };
         let (after, at) = timeline.time_of(stretch.first);
-        let (or_earlier, local) = (timeline.follows_gap(stretch.first), datetime::local(at, self.zone));
+        let (or_earlier, local) =
+            (timeline.follows_gap(stretch.first), datetime::local(at, self.zone));
         let is_there = change != ItemChangeKind::Deleted;
         let is_other = stretch != newest && newest.change != ItemChangeKind::Deleted;
-        let (command, caveat) =
-            if is_there { self.restore_command_with_caveat(stretch, is_other) } else { (None, None) };
+        let (command, caveat) = if is_there {
+            self.restore_command_with_caveat(stretch, is_other)
+        } else {
+            (None, None)
+        };
         ItemVersionView {
             change,
             first_point: point(stretch.first),
@@ -390,7 +406,11 @@ impl VersionViewBuilder<'_> {
     }
 
     /// Returns the command that restores a version, and a caveat about it.
-    fn restore_command_with_caveat(&self, stretch: &ItemVersionRun<'_>, is_other: bool) -> (Option<String>, Option<String>) {
+    fn restore_command_with_caveat(
+        &self,
+        stretch: &ItemVersionRun<'_>,
+        is_other: bool,
+    ) -> (Option<String>, Option<String>) {
         let (place, caveat) = match self.ways.of(stretch) {
             RestoreCandidate::Proved(place) => (place, None),
             RestoreCandidate::Unproved(place, why) => {
@@ -428,7 +448,8 @@ impl VersionViewBuilder<'_> {
             key.source == folder.source && key.path.starts_with(&folder.path)
         });
         let mut stretches = beneath.flat_map(|(_, stretches)| stretches);
-        stretches.any(|of| of.change != ItemChangeKind::Deleted && (of.last..=of.first).contains(&place))
+        stretches
+            .any(|of| of.change != ItemChangeKind::Deleted && (of.last..=of.first).contains(&place))
     }
 
     /// Returns the command that restores an item from a backup. `is_other` means that the latest
@@ -472,8 +493,9 @@ impl HistoryView {
                 text.push_str(&format!(" ({})", plain(&item.source)));
             }
             text.push('\n');
-            let mut rows = TextTable::new(&["SINCE", "CHANGE", "BACKUPS", "SIZE", "RESTORE COMMAND"])
-                .wide_only(&["RESTORE COMMAND"]);
+            let mut rows =
+                TextTable::new(&["SINCE", "CHANGE", "BACKUPS", "SIZE", "RESTORE COMMAND"])
+                    .wide_only(&["RESTORE COMMAND"]);
             for state in &item.states {
                 let what = match state.change {
                     ItemChangeKind::Added if state.or_earlier && state.after.is_none() => "present",

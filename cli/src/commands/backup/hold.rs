@@ -11,13 +11,13 @@ use proto::v1::acts_client::ActsClient;
 use proto_types::PointName;
 use serde::Serialize;
 
+use crate::commands::open_backup::point_name;
 use crate::context::Context;
+use crate::datetime::TimeArgumentUsage;
 use crate::error::Result;
 use crate::listing;
 use crate::output::TextTable;
 use crate::selector::ClusterArgs;
-use crate::commands::open_backup::point_name;
-use crate::datetime::TimeArgumentUsage;
 use crate::{operator, views};
 
 /// Arguments of `backup hold`.

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use agent::inspect::{self, ItemListing};
 use agent::escape::plain;
+use agent::inspect::{self, ItemListing};
 use agent::stored_text;
 use clap::Args;
 use proto::v1;
@@ -13,12 +13,14 @@ use proto::v1::get_point_request::Which;
 use proto_types::ByteCount;
 use serde::Serialize;
 
-use super::super::open_backup::{LocatedPoint, OptionalKeyArgs, TrustView, open_export_file, find_in_fleet, require_intact};
+use super::super::open_backup::{
+    LocatedPoint, OptionalKeyArgs, TrustView, find_in_fleet, open_export_file, require_intact,
+};
+use crate::commands::backup_history::{BackupRef, ItemArgs, ObjectSelectorArgs};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::operator;
 use crate::output::TextTable;
-use crate::commands::backup_history::{BackupRef, ItemArgs, ObjectSelectorArgs};
 use crate::views::PointView;
 
 // One backup: on the coordinators, or in an export file.

@@ -2,18 +2,20 @@
 //! backups contain.
 
 use agent::OpenedPoint;
-use agent::history::{self, History, ItemNameMatcher, HistoryReader, BackupView, SearchDepth, HistoryItemFilter};
 use agent::escape::plain;
+use agent::history::{
+    self, BackupView, History, HistoryItemFilter, HistoryReader, ItemNameMatcher, SearchDepth,
+};
 use bundle::Item;
 
 use super::history::{manifest_progress, pattern};
+use crate::commands::backup_history::{FleetBackupReader, path_of};
+use crate::commands::open_backup::PointKey;
+use crate::commands::restore::RestoreArgs;
 use crate::context::Context;
+use crate::datetime;
 use crate::error::{CliError, Result};
 use crate::output::quoted;
-use crate::commands::open_backup::PointKey;
-use crate::commands::backup_history::{FleetBackupReader, path_of};
-use crate::commands::restore::RestoreArgs;
-use crate::datetime;
 
 /// Searches the cluster's backups with a sequence number above `after`.
 async fn search(
@@ -41,7 +43,8 @@ pub(crate) async fn search_newer(
     wanted: &HistoryItemFilter,
     context: &Context,
 ) -> Result<History> {
-    search(opened, key, opened.info().sequence.get(), (wanted, SearchDepth::Beginning), context).await
+    search(opened, key, opened.info().sequence.get(), (wanted, SearchDepth::Beginning), context)
+        .await
 }
 
 /// The selection of a restore that matched nothing.
@@ -69,7 +72,8 @@ impl UnmatchedRestore<'_> {
         let items = &self.opened.manifest().items;
         // An item with the exact name was excluded for another reason, so suggesting it would not
         // help.
-        let is_called = |name: &str, item: &Item| ItemNameMatcher::new(name, None, &[]).matches(item);
+        let is_called =
+            |name: &str, item: &Item| ItemNameMatcher::new(name, None, &[]).matches(item);
         let alike =
             |name: &String| history::nearest(name, items).filter(|item| !is_called(name, item));
         let alike = || self.names.iter().find_map(alike);

@@ -4,22 +4,25 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use agent::escape;
 use agent::export::write_export;
 use agent::point_store::PointInfo;
-use agent::escape;
 use clap::Args;
-use coordinator::offline::{OfflineDataDirSummary, OfflinePointSelection, OfflineDataDir, OfflinePoint, OfflinePointSelector};
+use coordinator::offline::{
+    OfflineDataDir, OfflineDataDirSummary, OfflinePoint, OfflinePointSelection,
+    OfflinePointSelector,
+};
 use proto_types::{ByteCount, Code, LogTime, PointName};
 use serde::Serialize;
 
 use super::ExportArgs;
+use crate::commands::open_backup::point_not_found_at;
 use crate::context::Context;
+use crate::datetime::TimeArgumentUsage;
 use crate::error::{CliError, Result};
 use crate::offline_store::OfflinePointStore;
 use crate::output::count;
-use crate::commands::open_backup::point_not_found_at;
-use crate::datetime::TimeArgumentUsage;
-use crate::{progress, datetime};
+use crate::{datetime, progress};
 
 /// Selects backups when no backup ID is given.
 #[derive(Debug, Args)]
@@ -98,9 +101,13 @@ pub(super) async fn export(
     context: &Context,
 ) -> Result<()> {
     let at = &arguments.choice.at;
-    let at = at.as_ref().map(|text| context.parse_time("--at", text, TimeArgumentUsage::AsOf)).transpose()?;
+    let at = at
+        .as_ref()
+        .map(|text| context.parse_time("--at", text, TimeArgumentUsage::AsOf))
+        .transpose()?;
     let opened = directory.to_owned();
-    let offline = context.env.blocking("open a data directory", move || OfflineDataDir::open(&opened));
+    let offline =
+        context.env.blocking("open a data directory", move || OfflineDataDir::open(&opened));
     let offline = Arc::new(offline.await.map_err(agent::export::ExportError::from)??);
     let wanted = select_backups(&offline, arguments, at.as_ref().map(|at| at.time));
     let about = offline.summary().clone();
@@ -155,11 +162,19 @@ impl ExportArgs {
     }
 }
 
-fn select_backups(offline: &OfflineDataDir, arguments: &ExportArgs, at: Option<LogTime>) -> OfflineExportSelection {
+fn select_backups(
+    offline: &OfflineDataDir,
+    arguments: &ExportArgs,
+    at: Option<LogTime>,
+) -> OfflineExportSelection {
     if let Some(PointName { cluster, sequence }) = &arguments.point {
         return vec![(cluster.clone(), OfflinePointSelector::Sequence(*sequence))];
     }
-    let which = if arguments.choice.all { OfflinePointSelector::All } else { OfflinePointSelector::Newest(at) };
+    let which = if arguments.choice.all {
+        OfflinePointSelector::All
+    } else {
+        OfflinePointSelector::Newest(at)
+    };
     match &arguments.choice.cluster {
         Some(cluster) => vec![(cluster.clone(), which)],
         None => offline.clusters().into_iter().map(|name| (name, which)).collect(),
@@ -176,7 +191,8 @@ impl ExportDestination {
     /// Uses `--out` as the file name for a single backup, unless it is a directory.
     fn of(arguments: &ExportArgs, wanted: &OfflineExportSelection) -> Result<Self> {
         let out = arguments.out.clone();
-        let is_one = arguments.is_single_cluster() && wanted.iter().all(|(_, which)| *which != OfflinePointSelector::All);
+        let is_one = arguments.is_single_cluster()
+            && wanted.iter().all(|(_, which)| *which != OfflinePointSelector::All);
         if is_one && !out.is_dir() {
             return Ok(Self::File(out));
         }
@@ -318,7 +334,10 @@ impl OfflineView {
                 ));
             }
             if point.lacks.len() > MAX_MISSING_BUNDLES_SHOWN {
-                text.push_str(&format!("  and {} more\n", point.lacks.len() - MAX_MISSING_BUNDLES_SHOWN));
+                text.push_str(&format!(
+                    "  and {} more\n",
+                    point.lacks.len() - MAX_MISSING_BUNDLES_SHOWN
+                ));
             }
         }
         if self.incomplete.len() > INCOMPLETE_SHOWN {

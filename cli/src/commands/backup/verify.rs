@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use agent::escape::plain;
 use agent::inspect::{self, VerifyReport};
 use agent::point_store::PointSelector;
 use agent::progress::{NoProgress, Progress};
-use agent::escape::plain;
 use clap::{ArgGroup, Args};
 use futures::{StreamExt, stream};
 use proto::v1;
@@ -14,13 +14,15 @@ use proto_types::{ByteCount, Code};
 use serde::Serialize;
 
 use super::inspect::BackupSelectionArgs;
+use crate::commands::backup_history::{FleetBackupReader, backup_id};
+use crate::commands::open_backup::{
+    LocatedPoint, PointKey, SeveralKeyArgs, find_for_inspection, open_export_file, require_intact,
+};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::{TextTable, count};
 use crate::progress;
 use crate::selector::SelectorArgs;
-use crate::commands::open_backup::{LocatedPoint, PointKey, SeveralKeyArgs, open_export_file, require_intact, find_for_inspection};
-use crate::commands::backup_history::{FleetBackupReader, backup_id};
 use crate::views::{PointView, first_names};
 
 const CLUSTERS_AT_ONCE: usize = 4;
@@ -235,7 +237,8 @@ async fn verify_cluster(
             return Err(CliError::new(Code::PointNotFound, "no backups yet"));
         }
         let (client, heads) = (fleet.client.clone(), fleet.heads()?);
-        let found = find_for_inspection(context, client, heads, name, PointSelector::Newest).await?;
+        let found =
+            find_for_inspection(context, client, heads, name, PointSelector::Newest).await?;
         point = Some(backup_id(found.store.point()));
         verify(found, keys, Arc::new(NoProgress), context).await
     }

@@ -3,20 +3,22 @@
 
 use std::collections::BTreeSet;
 
-use agent::history::{self, ChangeBurst, ItemChangeKind, ChangeEvent, ItemGrouping, ContentComparison, RenderedChange};
-use agent::inspect::item_kind_name;
 use agent::escape::plain;
+use agent::history::{
+    self, ChangeBurst, ChangeEvent, ContentComparison, ItemChangeKind, ItemGrouping, RenderedChange,
+};
+use agent::inspect::item_kind_name;
 use agent::stored_text;
 use bundle::ProofState;
 use jiff::tz::TimeZone;
 use proto_types::LogTime;
 use serde::Serialize;
 
-use super::{ClusterChanges, ChangesArgs};
+use super::{ChangesArgs, ClusterChanges};
+use crate::commands::backup_history::{DiffOutputArgs, gaps_note, indented_diff, path_of};
+use crate::datetime;
 use crate::error::Result;
 use crate::output::count;
-use crate::commands::backup_history::{DiffOutputArgs, indented_diff, gaps_note, path_of};
-use crate::datetime;
 
 /// Maximum number of changes or clusters listed per group, and of names per sentence, without
 /// `--full`.
@@ -127,7 +129,8 @@ impl ChangesView {
         let found = all.len();
         all.retain(|event| arguments.all || event.told.is_significant());
         let left_out = found - all.len();
-        let group = |bursts: Vec<ChangeBurst<'_>>| GroupView::of(&bursts, arguments.lines.brief, zone);
+        let group =
+            |bursts: Vec<ChangeBurst<'_>>| GroupView::of(&bursts, arguments.lines.brief, zone);
         let cluster =
             |(name, answer): &(&str, _)| ClusterView::of(name, answer, (since, until), zone);
         Self {
@@ -193,7 +196,10 @@ impl ChangesView {
     }
 }
 
-fn events<'e>(cluster: &'e str, answer: &'e ClusterChanges) -> impl Iterator<Item = ChangeEvent<'e>> {
+fn events<'e>(
+    cluster: &'e str,
+    answer: &'e ClusterChanges,
+) -> impl Iterator<Item = ChangeEvent<'e>> {
     let timeline = &answer.timeline;
     timeline.steps.iter().zip(&answer.told).flat_map(move |(step, told)| {
         let points = [step.newer + 1, step.newer].map(|place| timeline.points[place].info.sequence);
@@ -204,7 +210,10 @@ fn events<'e>(cluster: &'e str, answer: &'e ClusterChanges) -> impl Iterator<Ite
             let change = match (pair.change, told.likeness) {
                 (ItemChangeKind::Sealed, ContentComparison::Same) if is_as_before => return None,
                 (ItemChangeKind::Sealed, ContentComparison::Same) => ItemChangeKind::Attributes,
-                (ItemChangeKind::Sealed, ContentComparison::Differs | ContentComparison::Restless) => ItemChangeKind::Changed,
+                (
+                    ItemChangeKind::Sealed,
+                    ContentComparison::Differs | ContentComparison::Restless,
+                ) => ItemChangeKind::Changed,
                 (change, _) => change,
             };
             Some(ChangeEvent { cluster, points, at, after, change, pair, told })

@@ -13,10 +13,10 @@ use serde::Serialize;
 
 use super::{enroll_file, label};
 use crate::context::Context;
-use crate::enroll_token_issuer::{self, EnrollTokenIssuer, TokenView, EnrollTokenSpec};
+use crate::enroll_token_issuer::{self, EnrollTokenIssuer, EnrollTokenSpec, TokenView};
 use crate::error::{CliError, Result};
 use crate::output::{TextTable, count};
-use crate::{operator, views, datetime};
+use crate::{datetime, operator, views};
 
 /// Arguments of `cluster enroll`.
 #[derive(Debug, Args)]
@@ -157,8 +157,12 @@ pub(super) async fn token(verb: ClusterTokenCommand, context: &Context) -> Resul
     let ClusterTokenCommand::Create(arguments) = verb;
     let labels = label::from_flags(&arguments.labels, &context.screen)?;
     let maker = EnrollTokenIssuer::connect(context, arguments.recovery_key.as_ref()).await?;
-    let wanted =
-        EnrollTokenSpec { labels, count: arguments.count, ttl_ms: arguments.expires, ..EnrollTokenSpec::default() };
+    let wanted = EnrollTokenSpec {
+        labels,
+        count: arguments.count,
+        ttl_ms: arguments.expires,
+        ..EnrollTokenSpec::default()
+    };
     let view = maker.issue(&wanted, context).await?;
     context.screen.show(&view, |view: &TokenView| {
         format!(

@@ -8,13 +8,13 @@ use proto::v1;
 use proto::v1::acts_client::ActsClient;
 use serde::Serialize;
 
+use crate::commands::audit::pages;
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::listing;
 use crate::output::{TextTable, count};
-use crate::commands::audit::pages;
 use crate::views::{self, EntryView};
-use crate::{operator, commands};
+use crate::{commands, operator};
 
 /// Arguments of `cluster erased`.
 #[derive(Debug, Args)]

@@ -1,8 +1,8 @@
 //! `strongroom cluster rotate-kek`, `rotate-dek`, `approve-lineage` and `pin`. The agent performs
 //! rotations with its next backup, so no secret key passes through the CLI.
 
-use agent::pin_store::KnownHeads;
 use agent::escape::plain;
+use agent::pin_store::KnownHeads;
 use clap::Args;
 use proto::fleet_client::FleetClient;
 use proto::v1;
@@ -143,7 +143,8 @@ struct PinnedView {
 pub(super) async fn pin(arguments: &PinArgs, context: &Context) -> Result<()> {
     let (operator, client) = operator::connect(context)?;
     let mut heads = KnownHeads::load(&operator.pins)?;
-    let (cluster, id, key) = verify_fingerprint(&client, &arguments.name, &arguments.fingerprint).await?;
+    let (cluster, id, key) =
+        verify_fingerprint(&client, &arguments.name, &arguments.fingerprint).await?;
     heads.check_name(client.fleet(), &cluster.name, id)?;
     heads.pin_successor(client.fleet(), id, &cluster.name, key);
     heads.save()?;
@@ -160,7 +161,8 @@ pub(super) async fn pin(arguments: &PinArgs, context: &Context) -> Result<()> {
 pub(super) async fn approve(arguments: &ApproveArgs, context: &Context) -> Result<()> {
     let (operator, client) = operator::connect(context)?;
     let mut heads = KnownHeads::load(&operator.pins)?;
-    let (cluster, id, key) = verify_fingerprint(&client, &arguments.name, &arguments.fingerprint).await?;
+    let (cluster, id, key) =
+        verify_fingerprint(&client, &arguments.name, &arguments.fingerprint).await?;
     let request = v1::ApproveLineageRequest {
         write_id: Some(client.next_write_id()),
         cluster_name: cluster.name.clone(),

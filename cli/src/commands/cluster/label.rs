@@ -10,11 +10,11 @@ use proto::v1::judge_points_request::Change;
 use proto::v1::policies_client::PoliciesClient;
 use serde::Serialize;
 
+use crate::commands::policy::{RetentionDetailArgs, evaluate_retention};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::operator;
 use crate::output::Screen;
-use crate::commands::policy::{RetentionDetailArgs, evaluate_retention};
 use crate::views::policy::{RetentionChangeView, VerdictsView, labels_text};
 
 /// Arguments of `cluster label`.
@@ -116,16 +116,28 @@ pub(super) async fn run(arguments: LabelArgs, context: &Context) -> Result<()> {
     }
     let change = RetentionChangeView::from(answer.change.unwrap_or_default());
     let diff = match change.act {
-        Some(act) => Some(evaluate_retention(&client, Some(Change::Act(act)), &RetentionDetailArgs::default(), false).await?),
+        Some(act) => Some(
+            evaluate_retention(
+                &client,
+                Some(Change::Act(act)),
+                &RetentionDetailArgs::default(),
+                false,
+            )
+            .await?,
+        ),
         None => None,
     };
     let labels = answer.labels.into_iter().collect();
-    context.screen.show(&ClusterLabelView { cluster: arguments.name, labels, change, diff }, |view| {
-        let zone = context.now.time_zone();
-        let diff = view.diff.as_ref().map(|diff| diff.describe(zone) + "\n").unwrap_or_default();
-        let what = format!("{} with {}", plain(&view.cluster), labels_text(&view.labels));
-        diff + &view.change.describe(&what, zone)
-    })
+    context.screen.show(
+        &ClusterLabelView { cluster: arguments.name, labels, change, diff },
+        |view| {
+            let zone = context.now.time_zone();
+            let diff =
+                view.diff.as_ref().map(|diff| diff.describe(zone) + "\n").unwrap_or_default();
+            let what = format!("{} with {}", plain(&view.cluster), labels_text(&view.labels));
+            diff + &view.change.describe(&what, zone)
+        },
+    )
 }
 
 #[cfg(test)]

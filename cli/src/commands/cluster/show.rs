@@ -9,18 +9,18 @@ use proto::fleet_client::FleetClient;
 use proto_types::{ByteCount, Code, LogTime};
 use serde::Serialize;
 
-use crate::context::Context;
-use crate::error::Result;
-use crate::output::{TextTable, count, is_wide};
-use crate::selector::unknown_cluster;
 use crate::commands::backup::hold::{HoldView, hold_rows, holds};
 use crate::commands::policy::show::policies;
 use crate::commands::policy::{RetentionDetailArgs, evaluate_retention};
 use crate::commands::{backup, status};
+use crate::context::Context;
+use crate::error::Result;
+use crate::output::{TextTable, count, is_wide};
+use crate::selector::unknown_cluster;
 use crate::views::policy::{ClusterVerdictView, labels_text};
 use crate::views::{
-    self, ClusterStatusView, FindingView, PointView, ProofView, HealthSummary, StatusView, point_rows,
-    revoked_line, show_with_warnings, status_word,
+    self, ClusterStatusView, FindingView, HealthSummary, PointView, ProofView, StatusView,
+    point_rows, revoked_line, show_with_warnings, status_word,
 };
 use crate::{listing, operator};
 
@@ -96,8 +96,9 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
     };
     let revoked = revoked_line(&[name.as_str()]).filter(|_| view.status.cluster.revoked);
     let warnings: Vec<String> = skew.into_iter().chain(revoked).collect();
-    let text =
-        |view: &ClusterDetailView| view.describe(zone, now) + "\nProblems:\n" + &standing.describe_problems(true);
+    let text = |view: &ClusterDetailView| {
+        view.describe(zone, now) + "\nProblems:\n" + &standing.describe_problems(true)
+    };
     show_with_warnings(&context.screen, &view, text, &warnings)
 }
 

@@ -8,16 +8,18 @@ use agent::escape::plain;
 use clap::Args;
 use coordinator::config::Config;
 use coordinator::divergence::RUNBOOK;
-use coordinator::recover::{ResponsivePeer, ForcedRecoveryPlan, responsive_peers, examine, force, is_unneeded};
+use coordinator::recover::{
+    ForcedRecoveryPlan, ResponsivePeer, examine, force, is_unneeded, responsive_peers,
+};
 use coordinator::relocate::announce;
 use proto_types::Code;
 use serde::Serialize;
 
 use crate::context::Context;
 use crate::coordinator_files::parse_reachable_address;
+use crate::datetime;
 use crate::error::{CliError, Result};
 use crate::output::count;
-use crate::datetime;
 
 /// Arguments of `coordinator recover`.
 #[derive(Debug, Args)]
@@ -130,7 +132,11 @@ async fn prompt_for_name(plan: &ForcedRecoveryPlan, context: &Context) -> Result
 }
 
 /// Returns the warnings to show before asking for confirmation.
-fn confirmation_warnings(plan: &ForcedRecoveryPlan, there: &[ResponsivePeer], context: &Context) -> Vec<String> {
+fn confirmation_warnings(
+    plan: &ForcedRecoveryPlan,
+    there: &[ResponsivePeer],
+    context: &Context,
+) -> Vec<String> {
     let others: Vec<String> = plan
         .others
         .iter()

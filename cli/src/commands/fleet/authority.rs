@@ -6,17 +6,17 @@ use std::sync::Arc;
 use agent::escape::plain;
 use bundle::{open_authority, seal_authority};
 use clap::{Args, Subcommand};
-use proto::authority::{IntermediateCa, EXPIRY_WARNING_MS, RootCa};
+use proto::authority::{EXPIRY_WARNING_MS, IntermediateCa, RootCa};
 use proto::fleet_client::FleetClient;
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{Code, LogTime};
 use serde::Serialize;
 
+use crate::commands::open_backup::RecoveryArgs;
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::listing;
-use crate::commands::open_backup::RecoveryArgs;
 use crate::{operator, views};
 
 /// Commands for the fleet's CA.
@@ -223,7 +223,8 @@ async fn rotate(arguments: &RotateArgs, context: &Context) -> Result<()> {
             async move { EnrolmentClient::new(channel).succeed_authority(request).await }
         })
         .await?;
-    let view = AuthorityRotatedView { number, root: digest(next.root()), root_stays: arguments.keep_root };
+    let view =
+        AuthorityRotatedView { number, root: digest(next.root()), root_stays: arguments.keep_root };
     context.screen.show(&view, |view| {
         format!(
             "CA           rotated to number {}\n\

@@ -9,10 +9,10 @@ use proto_types::{ByteCount, LogTime};
 use serde::Serialize;
 
 use crate::context::Context;
+use crate::datetime;
 use crate::error::{CliError, Result};
 use crate::operator;
 use crate::output::count;
-use crate::datetime;
 
 /// Arguments of `fleet bundles`.
 #[derive(Debug, Args)]

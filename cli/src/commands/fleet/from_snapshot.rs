@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use agent::escape;
 use coordinator::snapshot_file::RestorableSnapshot;
-use proto::fleet_client::{FleetClient as Client, RetryPolicy};
 use proto::ca_rotation::FormerRoot;
+use proto::fleet_client::{FleetClient as Client, RetryPolicy};
 use proto_types::Code;
 
 use crate::context::Context;
@@ -24,7 +24,11 @@ const NAME_BYTES_MAX: usize = 50;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Rebuilds the fleet's identity from the snapshot.
-pub(super) fn seed(found: &RestorableSnapshot, snapshot: &Path, recovery: &LoadedRecoveryKey) -> Result<FleetSeed> {
+pub(super) fn seed(
+    found: &RestorableSnapshot,
+    snapshot: &Path,
+    recovery: &LoadedRecoveryKey,
+) -> Result<FleetSeed> {
     let authority = found.state.authority().ok_or_else(|| {
         CliError::new(
             Code::InvalidConfig,
@@ -68,8 +72,11 @@ pub(super) async fn require_lost(
     if addresses.is_empty() {
         return Ok(());
     }
-    let policy =
-        RetryPolicy { call_timeout: PROBE_TIMEOUT, total_timeout: PROBE_TIMEOUT, ..RetryPolicy::default() };
+    let policy = RetryPolicy {
+        call_timeout: PROBE_TIMEOUT,
+        total_timeout: PROBE_TIMEOUT,
+        ..RetryPolicy::default()
+    };
     let tls = seed.temporary_viewer_tls(&context.env)?;
     let client = Client::of_fleet(context.env.clone(), addresses, &tls, seed.id, policy)?;
     let Ok(status) = listing::brief(&client, false).await else { return Ok(()) };

@@ -10,6 +10,8 @@ use proto_types::Code;
 use serde::Serialize;
 
 use super::from_snapshot::{self, DEFAULT_ADMIN_NAME};
+use crate::commands::coordinator::{self, RunArgs};
+use crate::commands::{policy, snapshot};
 use crate::context::Context;
 use crate::coordinator_files::{CONFIG, advertised_address};
 use crate::error::{CliError, Result};
@@ -18,8 +20,6 @@ use crate::key_files;
 use crate::recovery::{LoadedRecoveryKey, ShareArgs};
 use crate::staging::StagingDir;
 use crate::systemd::ServerUnit;
-use crate::commands::coordinator::{self, RunArgs};
-use crate::commands::{policy, snapshot};
 
 /// Arguments of `fleet init`.
 #[derive(Debug, Args)]
@@ -188,7 +188,10 @@ async fn initialize_fleet(arguments: InitArgs, context: &Context) -> Result<Flee
         return Err(CliError::usage("--trial requires --from-snapshot FILE"));
     }
     let policy = arguments.policy.as_deref().map(policy::file::read).transpose()?;
-    let keeps = describe_retention(policy.as_ref().map(|(_, file)| file), arguments.from_snapshot.is_some());
+    let keeps = describe_retention(
+        policy.as_ref().map(|(_, file)| file),
+        arguments.from_snapshot.is_some(),
+    );
     let address = advertised_address(&arguments.listen, arguments.advertise.as_deref())?;
     let data_dir = arguments
         .data_dir

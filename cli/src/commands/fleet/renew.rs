@@ -9,7 +9,8 @@ use clap::Args;
 use coordinator::config::{AuthorityFiles, Config};
 use coordinator::offline::OfflineDataDir;
 use proto::authority::{
-    CertificateMetadata, IntermediateCa, EXPIRY_WARNING_MS, RootCa, CertificateTerms, certificate_digest, certificates_of,
+    CertificateMetadata, CertificateTerms, EXPIRY_WARNING_MS, IntermediateCa, RootCa,
+    certificate_digest, certificates_of,
 };
 use proto::env::Env;
 use proto::identity::{Identity, Principal};
@@ -23,7 +24,7 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::operator::OperatorProfile;
 use crate::recovery::{LoadedRecoveryKey, ShareArgs};
-use crate::{environment, datetime};
+use crate::{datetime, environment};
 
 /// Arguments of `fleet renew`.
 #[derive(Debug, Args)]
@@ -145,7 +146,12 @@ fn renew_authority(
     Ok(intermediate)
 }
 
-fn reopen(fleet: FleetId, root: &[u8], sealed: &[u8], recovery: &LoadedRecoveryKey) -> Result<RootCa> {
+fn reopen(
+    fleet: FleetId,
+    root: &[u8],
+    sealed: &[u8],
+    recovery: &LoadedRecoveryKey,
+) -> Result<RootCa> {
     let key = open_authority(sealed, fleet, root, recovery.secret())
         .map_err(|error| CliError::new(error.code(), error.to_string()))?;
     Ok(RootCa::reopen(root, &key)?)

@@ -83,7 +83,11 @@ pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()>
 }
 
 /// Records which share was attested, without sending the share itself.
-async fn record_attestation(share: &RecoveryShare, file: &RecoveryPublicFile, context: &Context) -> Result<()> {
+async fn record_attestation(
+    share: &RecoveryShare,
+    file: &RecoveryPublicFile,
+    context: &Context,
+) -> Result<()> {
     let (_, client) = operator::connect(context)?;
     let set = share.set();
     let request = v1::AttestShareRequest {

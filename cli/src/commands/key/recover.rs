@@ -77,7 +77,10 @@ pub(super) async fn run(arguments: &RecoverArgs, context: &Context) -> Result<()
             continue;
         }
         missing.remove(name.as_str());
-        let opened = found.open_without_pinning(&key, context).await.map_err(|e| e.during(&escape::path(file)))?;
+        let opened = found
+            .open_without_pinning(&key, context)
+            .await
+            .map_err(|e| e.during(&escape::path(file)))?;
         let keys = keys_of(&opened, &arguments.out)?;
         opened.store().end().await;
         keys.view.trust.warn(&context.screen);

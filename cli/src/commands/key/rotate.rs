@@ -9,9 +9,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use agent::point_store::{PointSelector, read_small};
 use agent::escape;
-use bundle::{BundleExpectation, PreviousRecoveryKey, BundleIdentity, RecoveryPublic, RecoverySecret, RecoveryShare};
+use agent::point_store::{PointSelector, read_small};
+use bundle::{
+    BundleExpectation, BundleIdentity, PreviousRecoveryKey, RecoveryPublic, RecoverySecret,
+    RecoveryShare,
+};
 use bytes::Bytes;
 use clap::Args;
 use proto::fleet_client::FleetClient;
@@ -149,7 +152,8 @@ async fn begin(
         )));
     }
     made.keep();
-    let owed = get_key_status(client, false).await?.owed.iter().map(|owed| owed.key_bundles.len()).sum();
+    let owed =
+        get_key_status(client, false).await?.owed.iter().map(|owed| owed.key_bundles.len()).sum();
     let set = shares[0].set();
     let view = KeyRotatedView {
         fingerprint: public.fingerprint().to_string(),

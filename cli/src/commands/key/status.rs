@@ -112,7 +112,9 @@ pub(super) async fn run(arguments: &StatusArgs, context: &Context) -> Result<()>
     let Some(path) = &arguments.recovery_pub else {
         let (_, client) = operator::connect(context)?;
         let answer = get_key_status(&client, arguments.stale).await?;
-        return context.screen.show(&FleetKeyStatusView::of(&answer)?, FleetKeyStatusView::describe);
+        return context
+            .screen
+            .show(&FleetKeyStatusView::of(&answer)?, FleetKeyStatusView::describe);
     };
     let file = key_files::recovery_public_file(path)?;
     context.screen.show(&RecoveryPubView::from(&file), |view| {
@@ -152,8 +154,9 @@ pub(super) fn recovery_of(answer: &v1::GetKeyStatusResponse) -> Result<RecoveryP
 
 /// Parses a previous recovery key and its signature of the successor.
 pub(super) fn former_of(row: &v1::FormerRecoveryKey) -> Result<PreviousRecoveryKey> {
-    let signature =
-        row.signature[..].try_into().map_err(|_| invalid_response("a signature must be 64 bytes long"))?;
+    let signature = row.signature[..]
+        .try_into()
+        .map_err(|_| invalid_response("a signature must be 64 bytes long"))?;
     Ok(PreviousRecoveryKey { key: public(&row.hpke, &row.signing)?, signature })
 }
 

@@ -90,7 +90,11 @@ impl KeyVerifyView {
     }
 }
 
-async fn open_export(file: &Path, recovery: LoadedRecoveryKey, context: &Context) -> Result<KeyVerifyView> {
+async fn open_export(
+    file: &Path,
+    recovery: LoadedRecoveryKey,
+    context: &Context,
+) -> Result<KeyVerifyView> {
     let fingerprint = recovery.secret().public().fingerprint().to_string();
     let set = recovery.set().map(bundle::ShareSet::id);
     let found = open_export_file(context, file, false).await?;
@@ -134,7 +138,8 @@ fn open_bundle(arguments: &VerifyArgs, recovery: &LoadedRecoveryKey) -> Result<K
     let signed = SignedHeader::of_file(&key_file).map_err(|error| opening(file)(error.into()))?;
     let header = signed.header();
     let expect = BundleExpectation::of(header.fleet, header.cluster).signed_by(header.signer);
-    let names = bundle::read_wrapped_keys_info(&wraps_file, &expect).map_err(opening(wraps_path))?;
+    let names =
+        bundle::read_wrapped_keys_info(&wraps_file, &expect).map_err(opening(wraps_path))?;
     recovery.check(names.recovery_key, &agent::escape::path(wraps_path))?;
     let wraps = bundle::open_wraps_with_recovery(&wraps_file, recovery.secret(), &expect)
         .map_err(opening(wraps_path))?;
@@ -168,7 +173,9 @@ fn is_bundle(path: &Path) -> Result<bool> {
 fn read(path: &Path) -> Result<Vec<u8>> {
     let mut bytes =
         KEY_BUNDLE_LIMIT.read(path).map_err(|error| match input_file::is_too_large(&error) {
-            true => CliError::new(Code::TooLarge, format!("{}: {error}", agent::escape::path(path))),
+            true => {
+                CliError::new(Code::TooLarge, format!("{}: {error}", agent::escape::path(path)))
+            }
             false => CliError::io("read", path, &error),
         })?;
     Ok(std::mem::take(&mut *bytes))

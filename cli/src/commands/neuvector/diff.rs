@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_neuvector::{NeuVectorFieldChange, Export, summarize_key, changes, endpoint, ordered_keys};
+use agent_neuvector::{
+    Export, NeuVectorFieldChange, changes, endpoint, ordered_keys, summarize_key,
+};
 use clap::Args;
 use serde::Serialize;
 use serde_json::Value;
@@ -74,10 +76,11 @@ pub(super) fn run(arguments: &DiffArgs, context: &Context) -> Result<()> {
     for (export, key, place) in
         all.filter(|(_, key, _)| is_chosen(key) && is_compared(key) && seen.insert(*key))
     {
-        let field = |NeuVectorFieldChange { field, old, new, is_unopened }: NeuVectorFieldChange| {
-            let [old, new] = [old, new].map(|value| arguments.show_values.then_some(value));
-            FieldView { field, unopened: is_unopened, old, new }
-        };
+        let field =
+            |NeuVectorFieldChange { field, old, new, is_unopened }: NeuVectorFieldChange| {
+                let [old, new] = [old, new].map(|value| arguments.show_values.then_some(value));
+                FieldView { field, unopened: is_unopened, old, new }
+            };
         let (change, fields): (_, Vec<FieldView>) =
             match [&old, &new].map(|of| of.pairs.get(key).filter(|value| !value.is_empty())) {
                 [Some(was), Some(is)] => {

@@ -3,7 +3,10 @@
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_neuvector::{Export, EncryptedField, FieldDecryptor, FieldDecryptError, summarize_key, endpoint, ordered_keys};
+use agent_neuvector::{
+    EncryptedField, Export, FieldDecryptError, FieldDecryptor, endpoint, ordered_keys,
+    summarize_key,
+};
 use clap::Args;
 use proto_types::Code;
 use serde::Serialize;
@@ -68,7 +71,8 @@ pub(super) fn list(arguments: &ReadArgs, context: &Context) -> Result<()> {
             sealed_fields: fields.into_iter().map(|field| field.pointer).collect(),
         }
     };
-    let keys = ordered_keys(&export).into_iter().filter(|(key, _)| is_chosen(key)).map(view).collect();
+    let keys =
+        ordered_keys(&export).into_iter().filter(|(key, _)| is_chosen(key)).map(view).collect();
     context.screen.show(&ListView { keys }, |view| {
         let mut rows = TextTable::new(&["KEY", "POSITION", "SUMMARY", "ENCRYPTED"]);
         for KeyView { key, place, about, sealed_fields, unopened_fields } in &view.keys {

@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use agent::escape::{self, plain};
-use agent_neuvector::{ADVISORY, Export, FieldDecryptError, ExportStatus, ExportValidation, endpoint};
+use agent_neuvector::{
+    ADVISORY, Export, ExportStatus, ExportValidation, FieldDecryptError, endpoint,
+};
 use clap::Args;
 use proto_types::{Code, count};
 use serde::Serialize;
 
 use super::KeyArgs;
+use crate::commands::archive::labeled_rows;
 use crate::context::Context;
 use crate::error::{CliError, Result};
-use crate::commands::archive::labeled_rows;
 
 /// Maximum number of undecryptable fields listed individually.
 const FIELDS_LISTED_MAX: usize = 20;
@@ -73,8 +75,9 @@ pub(super) fn run(arguments: &VerifyArgs, context: &Context) -> Result<()> {
     let (verdict, has_secret) = (ExportValidation::of(&export, &mut opener), !opener.is_empty());
     let mut endpoints = BTreeMap::new();
     export.pairs.keys().for_each(|key| *endpoints.entry(endpoint::split(key).0).or_default() += 1);
-    let shut =
-        verdict.undecryptable_fields().filter(|(_, shut)| has_secret || !matches!(shut, FieldDecryptError::KeyMissing(_)));
+    let shut = verdict
+        .undecryptable_fields()
+        .filter(|(_, shut)| has_secret || !matches!(shut, FieldDecryptError::KeyMissing(_)));
     let by_key = verdict.by_key().into_iter();
     let view = NeuVectorVerifyView {
         file: escape::path(&arguments.file),
@@ -112,7 +115,10 @@ pub(super) fn run(arguments: &VerifyArgs, context: &Context) -> Result<()> {
 /// Fails unless the export is intact.
 pub(super) fn require_intact(file: &Path, verdict: &ExportValidation) -> Result<()> {
     let example = |is_it: fn(&FieldDecryptError) -> bool| {
-        let first = verdict.undecryptable_fields().find(|(_, shut)| is_it(shut)).or(verdict.undecryptable_fields().next());
+        let first = verdict
+            .undecryptable_fields()
+            .find(|(_, shut)| is_it(shut))
+            .or(verdict.undecryptable_fields().next());
         first.map(|(field, why)| (format!("{} {}: {why}", field.key, field.pointer), why))
     };
     let (code, words, remedy) = match verdict.state() {
@@ -127,7 +133,9 @@ pub(super) fn require_intact(file: &Path, verdict: &ExportValidation) -> Result<
             Code::Damaged,
             format!(
                 "is damaged: {}",
-                example(|shut| *shut == FieldDecryptError::Wrapped).map(|(words, _)| words).unwrap_or_default()
+                example(|shut| *shut == FieldDecryptError::Wrapped)
+                    .map(|(words, _)| words)
+                    .unwrap_or_default()
             ),
             "use an export from before the store Secret was replaced, or re-enter the affected \
              secrets",
@@ -147,7 +155,8 @@ pub(super) fn require_intact(file: &Path, verdict: &ExportValidation) -> Result<
             )
         }
     };
-    Err(CliError::new(code, format!("{} {}", escape::path(file), plain(&words))).with_remedy(remedy))
+    Err(CliError::new(code, format!("{} {}", escape::path(file), plain(&words)))
+        .with_remedy(remedy))
 }
 
 fn describe(view: &NeuVectorVerifyView<'_>, export: &Export) -> String {
@@ -227,7 +236,9 @@ fn describe(view: &NeuVectorVerifyView<'_>, export: &Export) -> String {
             ExportStatus::Whole => "intact",
             ExportStatus::Incomplete => "incomplete",
             ExportStatus::Damaged => "damaged",
-            ExportStatus::Unopened => "nothing is missing, but these keys do not decrypt the export",
+            ExportStatus::Unopened => {
+                "nothing is missing, but these keys do not decrypt the export"
+            }
         }
         .to_owned(),
     ));

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use agent::escape;
-use agent_neuvector::{ADVISORY, Export, SECRET_NAME, VERSION_FILE, ExportValidation};
+use agent_neuvector::{ADVISORY, Export, ExportValidation, SECRET_NAME, VERSION_FILE};
 use clap::Args;
 use proto_types::{Code, count};
 use serde::Serialize;

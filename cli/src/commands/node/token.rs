@@ -9,11 +9,11 @@ use serde::Serialize;
 use super::members;
 use crate::context::Context;
 use crate::coordinator_files::parse_reachable_address;
+use crate::datetime;
 use crate::error::{CliError, Result};
 use crate::join_token::JoinToken;
 use crate::operator;
 use crate::systemd::ServerUnit;
-use crate::datetime;
 
 /// Arguments of `node token`.
 #[derive(Debug, Args)]

@@ -12,12 +12,12 @@ use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{AdminAdmission, Code};
 
+use crate::commands::open_backup::RecoveryArgs;
 use crate::context::Context;
 use crate::enroll_token::{EnrollToken, TokenKind};
 use crate::enrollment::{self, EnrolledOperator};
 use crate::environment;
 use crate::error::{CliError, Result};
-use crate::commands::open_backup::RecoveryArgs;
 
 /// Short, because the token is used immediately.
 const TTL_MS: u64 = 10 * 60 * 1000;
@@ -65,8 +65,14 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<Enr
     let client = FleetClient::new(env.clone(), coordinators.clone(), &tls, RetryPolicy::default())?;
     let pinned = recovery.secret().public().fingerprint();
     // The root is filled in after the coordinators have reported it.
-    let mut token =
-        EnrollToken::generate(TokenKind::Operator, fleet, [0; 32], pinned, &coordinators, &*env.random)?;
+    let mut token = EnrollToken::generate(
+        TokenKind::Operator,
+        fleet,
+        [0; 32],
+        pinned,
+        &coordinators,
+        &*env.random,
+    )?;
     let admission = AdminAdmission { fleet, token: token.hash(), name: arguments.name.clone() };
     let request = v1::CreateEnrolTokenRequest {
         write_id: Some(client.next_write_id()),

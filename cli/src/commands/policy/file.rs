@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use agent::escape;
-use coordinator::policy_file::{DEFAULT, RetentionRuleSet, LIMIT, PolicyFile, RetentionRule};
+use coordinator::policy_file::{DEFAULT, LIMIT, PolicyFile, RetentionRule, RetentionRuleSet};
 use proto::input_file;
 use proto::v1;
 use proto_types::{Code, file_text};
@@ -31,7 +31,9 @@ pub(crate) fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
 
 /// Warns about valid policies without a period rule, which may prune more than intended.
 pub(crate) fn warn(file: &PolicyFile, context: &Context) {
-    let counts_periods = |keep: &RetentionRuleSet| RetentionRule::CALENDAR.into_iter().any(|rule| keep.get(rule) > 0);
+    let counts_periods = |keep: &RetentionRuleSet| {
+        RetentionRule::CALENDAR.into_iter().any(|rule| keep.get(rule) > 0)
+    };
     let all = &file.policies.list;
     if all.iter().any(|policy| policy.clusters.0.is_empty() && counts_periods(&policy.keep)) {
         return;

@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::selector::ClusterArgs;
 use crate::views::policy::{ClusterVerdictView, PolicySetView};
-use crate::{listing, operator, views, datetime};
+use crate::{datetime, listing, operator, views};
 
 /// Arguments of `policy show`.
 #[derive(Debug, Args)]
@@ -68,8 +68,10 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
     for policy in policies.filter(|policy| policy.clusters == 0 && !policy.selector.is_empty()) {
         context.screen.warn(&selectors::unused_policy(&policy.name));
     }
-    let detail =
-        RetentionDetailArgs { cluster: arguments.clusters.name().map(str::to_owned), points: arguments.points };
+    let detail = RetentionDetailArgs {
+        cluster: arguments.clusters.name().map(str::to_owned),
+        points: arguments.points,
+    };
     let cluster = match detail.cluster {
         Some(_) => evaluate_retention(&client, None, &detail, stale).await?.clusters.pop(),
         None => None,

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use agent::point_store::PointInfo;
 use agent::escape::plain;
+use agent::point_store::PointInfo;
 use proto::v1::{self, ProofState};
 use proto_types::{Code, LogTime};
 
 use super::RestoreArgs;
+use crate::commands::backup::points;
 use crate::context::Context;
+use crate::datetime;
 use crate::error::{CliError, Result};
 use crate::output::count;
-use crate::commands::backup::points;
-use crate::datetime;
 
 /// Maximum time spent looking up a suggestion.
 const TIMEOUT: Duration = Duration::from_secs(10);

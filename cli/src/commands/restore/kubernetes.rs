@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use agent::OpenedPoint;
 use agent::kubernetes::restore::KubernetesTarget;
-use agent::kubernetes::{KubeConnection, KindCatalog, ObjectFilter, is_category};
-use agent::restore::{RestoreItemSelection, RestoreFilter, RestoreTarget};
+use agent::kubernetes::{KindCatalog, KubeConnection, ObjectFilter, is_category};
+use agent::restore::{RestoreFilter, RestoreItemSelection, RestoreTarget};
 use bundle::{Item, ItemKind};
 use clap::Args;
 use proto_types::check_cluster_name;
@@ -66,7 +66,8 @@ impl KubernetesArgs {
             return Ok(None);
         }
         let connection = self.connection();
-        let (namespaces, into_cluster) = (parse_namespace_map(&self.map_namespace)?, self.into_cluster.clone());
+        let (namespaces, into_cluster) =
+            (parse_namespace_map(&self.map_namespace)?, self.into_cluster.clone());
         Ok(Some(Box::new(KubernetesTarget { connection, namespaces, into_cluster })))
     }
 

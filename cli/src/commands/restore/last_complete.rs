@@ -14,8 +14,8 @@ use serde::Serialize;
 use super::RestoreArgs;
 use super::point::incomplete_sources;
 use crate::context::Context;
-use crate::error::Result;
 use crate::datetime;
+use crate::error::Result;
 
 /// Maximum time spent looking up a suggestion.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,9 +10,9 @@ use agent::restore::RestorePlan;
 use proto::v1::ReadPurpose;
 
 use super::RestoreContext;
-use crate::error::Result;
 use crate::commands::backup::missing_items::search_newer;
 use crate::commands::open_backup::find_in_fleet;
+use crate::error::Result;
 
 /// Provides each part of a plan with the later backup that it requests. The caller must release the
 /// read leases of the backups in `given`.

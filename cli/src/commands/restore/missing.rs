@@ -6,20 +6,20 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
 use agent::OpenedPoint;
+use agent::escape::{self, plain};
 use agent::history::ItemNameMatcher;
 use agent::patterns::Patterns;
 use agent::point_store::RecencyClaim;
-use agent::restore::{RestoreItemSelection, DanglingLink, RestorePlan};
-use agent::escape::{self, plain};
+use agent::restore::{DanglingLink, RestoreItemSelection, RestorePlan};
 use bundle::Item;
 use proto_types::{Code, LogTime};
 
 use super::{RestoreContext, targets};
+use crate::commands::backup::missing_items::UnmatchedRestore;
 use crate::context::Context;
+use crate::datetime;
 use crate::error::{CliError, Result};
 use crate::output::Screen;
-use crate::commands::backup::missing_items::UnmatchedRestore;
-use crate::datetime;
 
 /// Maximum number of dangling symlinks reported individually.
 const LINKS_LISTED_MAX: usize = 5;
@@ -79,7 +79,11 @@ pub(super) fn check_source(opened: &OpenedPoint, source: Option<&str>) -> Result
 }
 
 /// Extends a `NOTHING_MATCHES` error with where the requested items can be found.
-pub(super) async fn explain_no_match(error: CliError, way: &RestoreContext<'_>, opened: &OpenedPoint) -> CliError {
+pub(super) async fn explain_no_match(
+    error: CliError,
+    way: &RestoreContext<'_>,
+    opened: &OpenedPoint,
+) -> CliError {
     if error.code() != Code::NothingMatches {
         return error;
     }
@@ -107,8 +111,9 @@ pub(super) async fn explain_no_match(error: CliError, way: &RestoreContext<'_>, 
             .with_remedy("remove that flag, or use a narrower pattern");
     }
     let items = opened.manifest().items.iter().filter(|item| !item.key.path.is_empty());
-    if let Some(words) =
-        items.filter(|item| is_asked_for(item)).find_map(|item| targets::wrong_target_hint(arguments, item))
+    if let Some(words) = items
+        .filter(|item| is_asked_for(item))
+        .find_map(|item| targets::wrong_target_hint(arguments, item))
     {
         return error.with_remedy(plain(&words));
     }

@@ -11,8 +11,8 @@ use agent_neuvector::endpoint;
 use clap::Args;
 
 use super::kubernetes::KubernetesArgs;
-use crate::error::{CliError, Result};
 use crate::datetime;
+use crate::error::{CliError, Result};
 
 /// Arguments of a restore into NeuVector.
 #[derive(Debug, Args)]
@@ -50,7 +50,10 @@ pub(super) struct NeuVectorArgs {
 
 impl NeuVectorArgs {
     /// Returns the NeuVector target, if `--to-neuvector` was passed.
-    pub(super) fn target(&self, cluster: &KubernetesArgs) -> Result<Option<Box<dyn RestoreTarget>>> {
+    pub(super) fn target(
+        &self,
+        cluster: &KubernetesArgs,
+    ) -> Result<Option<Box<dyn RestoreTarget>>> {
         if !self.to_neuvector {
             return Ok(None);
         }

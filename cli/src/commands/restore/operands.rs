@@ -4,21 +4,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use agent::OpenedPoint;
+use agent::escape::plain;
 use agent::kubernetes::restore::{ObjectReference, default_namespace};
 use agent::kubernetes::{KindCatalog, ObjectFilter, ObjectName};
 use agent::patterns::Patterns;
 use agent::restore::RestoreItemSelection;
-use agent::escape::plain;
 use bundle::{Item, ItemKind};
 use proto_types::{Code, PointName, check_cluster_name};
 
 use super::RestoreArgs;
 use super::missing::check_source;
-use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::commands::backup::history::pattern;
 use crate::commands::backup::missing_items::UnmatchedRestore;
 use crate::commands::open_backup::PointKey;
+use crate::context::Context;
+use crate::error::{CliError, Result};
 
 /// Whether a positional argument names an object. Cluster names and backup IDs have no slash.
 pub(super) fn is_object(operand: &str) -> bool {

@@ -1,8 +1,8 @@
 //! Selects the backup to restore and describes it to the user.
 
 use agent::OpenedPoint;
-use agent::point_store::{RecencyClaim, PointInfo, PointSelector, ProofInfo};
 use agent::escape::plain;
+use agent::point_store::{PointInfo, PointSelector, ProofInfo, RecencyClaim};
 use agent::stored_text;
 use bundle::{Proof, ProofState};
 use jiff::tz::TimeZone;
@@ -10,12 +10,14 @@ use proto::v1::ReadPurpose;
 use proto_types::{Code, LogTime, PointName, Sequence};
 
 use super::RestoreArgs;
+use crate::commands::open_backup::{
+    LocatedPoint, find_in_fleet, open_export_file, point_not_found_at,
+};
 use crate::context::Context;
+use crate::datetime::{self, TimeArgument, TimeArgumentUsage};
 use crate::error::{CliError, Result};
 use crate::output::count;
-use crate::commands::open_backup::{LocatedPoint, open_export_file, find_in_fleet, point_not_found_at};
 use crate::views::time_skew_warning;
-use crate::datetime::{self, TimeArgument, TimeArgumentUsage};
 
 pub(super) async fn find(arguments: &RestoreArgs, context: &Context) -> Result<LocatedPoint> {
     if let Some(file) = &arguments.from {
@@ -39,7 +41,11 @@ pub(super) async fn find(arguments: &RestoreArgs, context: &Context) -> Result<L
 }
 
 /// Returns a remedy that names the cluster's oldest backup, for when the requested time is earlier.
-async fn oldest_backup_hint(cluster: &str, arguments: &RestoreArgs, context: &Context) -> Option<String> {
+async fn oldest_backup_hint(
+    cluster: &str,
+    arguments: &RestoreArgs,
+    context: &Context,
+) -> Option<String> {
     let (_, client) = crate::operator::connect(context).ok()?;
     let first =
         crate::commands::backup::points(&client, cluster, false, u64::MAX).await.ok()?.pop()?;
@@ -64,7 +70,8 @@ fn selection(arguments: &RestoreArgs, context: &Context) -> Result<RestoreSelect
     };
     let Some(point) = &arguments.point else {
         let cluster = arguments.cluster.clone().ok_or_else(missing)?;
-        let at = arguments.at.as_ref().map(|at| context.parse_time("--at", at, TimeArgumentUsage::AsOf));
+        let at =
+            arguments.at.as_ref().map(|at| context.parse_time("--at", at, TimeArgumentUsage::AsOf));
         let at = at.transpose()?;
         let selector = at.as_ref().map_or(PointSelector::Newest, |at| PointSelector::At(at.time));
         return Ok(RestoreSelection { cluster, selector, at });
@@ -128,7 +135,9 @@ fn point_head(info: &PointInfo, safety_file: bool, zone: &TimeZone, now: LogTime
         count(info.items, "item")
     );
     // A safety file has the commit time of the backup that was restored.
-    if let Some(warning) = time_skew_warning(info.taken_ms, info.committed_ms).filter(|_| !safety_file) {
+    if let Some(warning) =
+        time_skew_warning(info.taken_ms, info.committed_ms).filter(|_| !safety_file)
+    {
         text.push_str(&format!("  warning: {warning}\n"));
     }
     text

@@ -44,7 +44,8 @@ pub(super) async fn find_or_take(
 
 async fn newest(way: &RestoreContext<'_>, opened: &OpenedPoint) -> Option<OpenedPoint> {
     let cluster = &opened.info().cluster_name;
-    let found = find_in_fleet(way.context, cluster, PointSelector::Newest, ReadPurpose::Restore).await;
+    let found =
+        find_in_fleet(way.context, cluster, PointSelector::Newest, ReadPurpose::Restore).await;
     let found = found.ok()?;
     let store = found.store.clone();
     match found.open(way.key, way.context).await {

@@ -9,8 +9,8 @@ use agent::sources::vault::restore::VaultTarget;
 use clap::Args;
 
 use super::server_env::{ServerEnvVars, variable};
-use crate::error::Result;
 use crate::commands::vault::read_all;
+use crate::error::Result;
 
 const VARIABLES: ServerEnvVars = ServerEnvVars {
     token: "VAULT_TOKEN",
@@ -56,7 +56,10 @@ pub(super) struct VaultArgs {
 
 impl VaultArgs {
     /// Returns the Vault target, if `--to-vault` was passed.
-    pub(super) fn target(&self, connection: KubeConnection) -> Result<Option<Box<dyn RestoreTarget>>> {
+    pub(super) fn target(
+        &self,
+        connection: KubeConnection,
+    ) -> Result<Option<Box<dyn RestoreTarget>>> {
         if !self.to_vault {
             return Ok(None);
         }

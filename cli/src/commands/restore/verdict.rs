@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use agent::OpenedPoint;
-use agent::restore::{OmissionReason, ItemOutcome, TargetRestore, RestorePlan, PlannedItemView, TargetReport};
 use agent::escape::plain;
+use agent::restore::{
+    ItemOutcome, OmissionReason, PlannedItemView, RestorePlan, TargetReport, TargetRestore,
+};
 use proto_types::Code;
 
 use super::RestoreArgs;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use agent::escape::plain;
 use bytes::Bytes;
-use coordinator::snapshot_file::{RecoveredCluster, SnapshotCatalog, RestorableSnapshot};
+use coordinator::snapshot_file::{RecoveredCluster, RestorableSnapshot, SnapshotCatalog};
 use proto::ApiError;
 use proto::fleet_client::FleetClient as Client;
 use proto::v1;

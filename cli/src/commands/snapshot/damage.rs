@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
-use coordinator::snapshot_file::{self, SnapshotInspection, SnapshotFileError, RestorableSnapshot};
+use coordinator::snapshot_file::{self, RestorableSnapshot, SnapshotFileError, SnapshotInspection};
 use proto::input_file;
 use proto_types::{BundleId, Code};
 use serde::Serialize;
@@ -32,7 +32,10 @@ pub(super) struct DamageView {
 impl DamageView {
     /// Returns `None` for an intact snapshot. `is_lost` selects the lost bundles that have no other
     /// copy.
-    pub(super) fn new(found: &RestorableSnapshot, is_lost: impl Fn(&BundleId) -> bool) -> Option<Self> {
+    pub(super) fn new(
+        found: &RestorableSnapshot,
+        is_lost: impl Fn(&BundleId) -> bool,
+    ) -> Option<Self> {
         let damage = found.damage.as_ref()?;
         let lost: BTreeSet<BundleId> =
             damage.lost.iter().copied().filter(|id| is_lost(id)).collect();

@@ -12,7 +12,7 @@ use coordinator::SnapshotRepository;
 use proto::ApiError;
 use proto_types::Code;
 
-use super::{SnapshotView, inspect, temp_path_for, publish, require_absent};
+use super::{SnapshotView, inspect, publish, require_absent, temp_path_for};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 

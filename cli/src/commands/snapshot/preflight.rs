@@ -20,7 +20,10 @@ const LEVEL_PAUSE: Duration = Duration::from_millis(250);
 
 /// Rejects an admin whose certificate would be invalid after the restore, when the snapshot's
 /// records for that name take effect.
-pub(super) fn require_admin_stays_valid(admin: &TlsMaterial, found: &RestorableSnapshot) -> Result<()> {
+pub(super) fn require_admin_stays_valid(
+    admin: &TlsMaterial,
+    found: &RestorableSnapshot,
+) -> Result<()> {
     let Principal::Operator { name, .. } = &admin.identity().party else { return Ok(()) };
     if found.accepts_user_certificate(name, admin.certificate_metadata().generation) {
         return Ok(());

@@ -80,7 +80,8 @@ pub(super) fn read_snapshot(
                 Some(state) => state,
                 None => content,
             };
-            let io = |source| SnapshotReadError::File(SnapshotFileError::Io { what: "read", source });
+            let io =
+                |source| SnapshotReadError::File(SnapshotFileError::Io { what: "read", source });
             if entry == SnapshotFileEntry::State {
                 std::io::copy(&mut content.take(received), &mut std::io::sink()).map_err(io)?;
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use coordinator::snapshot_file::{SnapshotFileEntry, RestorableSnapshot};
+use coordinator::snapshot_file::{RestorableSnapshot, SnapshotFileEntry};
 use futures::{Stream, StreamExt, stream};
 use indicatif::ProgressBar;
 use proto::ApiError;
@@ -23,9 +23,9 @@ use tokio::sync::mpsc;
 use super::super::open_backup::RecoveryArgs;
 use super::catalog::{self, CatalogView};
 use super::damage::{self, DamageView};
-use super::reading::{SnapshotUploadProgress, SnapshotUploadItem, PIECES_MAX, pump, read_snapshot};
 use super::extra_bundles::find_extra_bundles;
-use super::{TRIES_MAX, RETRY_DELAY, previous_restore, preflight};
+use super::reading::{PIECES_MAX, SnapshotUploadItem, SnapshotUploadProgress, pump, read_snapshot};
+use super::{RETRY_DELAY, TRIES_MAX, preflight, previous_restore};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::fleet_bootstrap::FleetSeed;
@@ -440,7 +440,8 @@ impl SnapshotRestorer<'_> {
             let mut file = File::open(&source)?;
             pump(&mut file, &pieces)
         });
-        let item = SnapshotUploadItem { entry: SnapshotFileEntry::Bundle(id), bytes, pieces: receiver };
+        let item =
+            SnapshotUploadItem { entry: SnapshotFileEntry::Bundle(id), bytes, pieces: receiver };
         let (sent, read) = futures::join!(self.send(item), reading);
         let read = read.map_err(|error| CliError::new(Code::Internal, error.to_string()))?;
         read.map_err(|error| {
@@ -507,7 +508,11 @@ impl SnapshotRestorer<'_> {
         Err(ApiError::new(Code::Unavailable, "the upload of the state was incomplete"))
     }
 
-    async fn send_bundle(&self, id: BundleId, item: SnapshotUploadItem) -> std::result::Result<(), ApiError> {
+    async fn send_bundle(
+        &self,
+        id: BundleId,
+        item: SnapshotUploadItem,
+    ) -> std::result::Result<(), ApiError> {
         use v1::upload_bundle_request::Part;
         let begin = v1::UploadBundleBegin {
             lease_id: self.begun.restore_id.clone(),

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::listing;
 use crate::output::{count, is_wide};
-use crate::{operator, datetime};
+use crate::{datetime, operator};
 
 /// The finding kinds that concern snapshots.
 const SNAPSHOT_FINDING_KINDS: [&str; 5] =
@@ -81,7 +81,10 @@ impl SnapshotsView {
         let index = status.read.unwrap_or_default().log_index;
         let good = status.last_good_snapshot.as_ref();
         let last = status.last_snapshot.as_ref().filter(|last| good != Some(*last));
-        let findings = status.findings.iter().filter(|finding| SNAPSHOT_FINDING_KINDS.contains(&&*finding.kind));
+        let findings = status
+            .findings
+            .iter()
+            .filter(|finding| SNAPSHOT_FINDING_KINDS.contains(&&*finding.kind));
         Self {
             generation: status.generation,
             restoring: status.restoring,

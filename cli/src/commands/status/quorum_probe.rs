@@ -91,7 +91,9 @@ async fn probe(address: &str, client: &FleetClient) -> CoordinatorProbeResult {
             }
             if !matches!(heard, CoordinatorProbeResult::Away(_)) {
                 let answer = listing::brief(client, true).await;
-                heard = answer.map_or_else(CoordinatorProbeResult::Refused, |status| CoordinatorProbeResult::Answered(status.into()));
+                heard = answer.map_or_else(CoordinatorProbeResult::Refused, |status| {
+                    CoordinatorProbeResult::Answered(status.into())
+                });
             }
         }
     };
@@ -120,8 +122,10 @@ pub(super) async fn probe_all(client: &FleetClient) -> QuorumVerdict {
     });
     let best = answers.min_by_key(|(_, status)| std::cmp::Reverse(reachable_voters(status).0));
     let Some((at, status)) = best else {
-        let each: Vec<String> =
-            all.iter().map(|(address, _, heard)| format!("{address}: {}", heard.reason())).collect();
+        let each: Vec<String> = all
+            .iter()
+            .map(|(address, _, heard)| format!("{address}: {}", heard.reason()))
+            .collect();
         let who = format!("no coordinator is reachable ({})", each.join("; "));
         return match all.iter().any(|(_, _, heard)| matches!(heard, CoordinatorProbeResult::Slow)) {
             true => QuorumVerdict::Slow { who },
@@ -143,5 +147,8 @@ pub(super) async fn probe_all(client: &FleetClient) -> QuorumVerdict {
     );
     let status = (**status).clone();
     let (address, client, _) = all.swap_remove(at);
-    QuorumVerdict::NoMajority { who, alone: Some(Box::new(SingleNodeStatus { address, client, status })) }
+    QuorumVerdict::NoMajority {
+        who,
+        alone: Some(Box::new(SingleNodeStatus { address, client, status })),
+    }
 }

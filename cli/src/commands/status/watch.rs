@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use agent::escape::plain;
 use serde_json::{Value, json};
 
-use super::{StatusFailure, StatusArgs, StatusReportView, fetch};
+use super::{StatusArgs, StatusFailure, StatusReportView, fetch};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::selector::Selector;
-use crate::{operator, signals, datetime};
+use crate::{datetime, operator, signals};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Interval for renewing the user's certificate if it is due and reloading it, since a watch can
@@ -41,9 +41,10 @@ async fn poll(arguments: &StatusArgs, selector: &Selector, context: &Context) ->
         let (view, error) = match fetch(&client, arguments, context).await {
             Ok(status) => (Some(StatusReportView::new(status, selector, context)?), None),
             Err(StatusFailure { error, .. }) if !error.code().is_retryable() => return Err(error),
-            Err(StatusFailure { error, partial }) => {
-                (partial.and_then(|status| StatusReportView::new(*status, selector, context).ok()), Some(error))
-            }
+            Err(StatusFailure { error, partial }) => (
+                partial.and_then(|status| StatusReportView::new(*status, selector, context).ok()),
+                Some(error),
+            ),
         };
         let facts = match (&view, &error) {
             (Some(view), None) => json!([view.standing.summary, view.status.watched_facts()]),

@@ -4,16 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_archive::vault::{VaultCatalog, FieldChange, VaultMount, KvSecret, changes, field_changes};
+use agent_archive::vault::{
+    FieldChange, KvSecret, VaultCatalog, VaultMount, changes, field_changes,
+};
 use clap::Args;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::get::format_value;
 use super::keys::KeyArgs;
+use crate::commands::archive::{flaw_to_error, is_within};
 use crate::context::Context;
 use crate::error::Result;
-use crate::commands::archive::{flaw_to_error, is_within};
 
 /// Arguments of `vault diff`.
 #[derive(Debug, Args)]
@@ -95,7 +97,12 @@ fn newest(secret: Option<&KvSecret>) -> Option<&RawValue> {
     secret?.version(None)?.data.as_deref()
 }
 
-fn diff_secret(path: &str, was: Option<&KvSecret>, is: Option<&KvSecret>, with_values: bool) -> VaultPathChange {
+fn diff_secret(
+    path: &str,
+    was: Option<&KvSecret>,
+    is: Option<&KvSecret>,
+    with_values: bool,
+) -> VaultPathChange {
     let mut fields = field_changes(newest(was), newest(is), with_values);
     let what = match (was, is) {
         (Some(was), Some(is)) => {
@@ -105,12 +112,18 @@ fn diff_secret(path: &str, was: Option<&KvSecret>, is: Option<&KvSecret>, with_v
             // All fields of an added or removed secret differ, so list them only when values are
             // shown.
             fields.retain(|_| with_values);
-            let versions = one.or(other).map(KvSecret::versions_text).filter(|text| !text.is_empty());
+            let versions =
+                one.or(other).map(KvSecret::versions_text).filter(|text| !text.is_empty());
             Some(versions.map(|versions| format!("versions {versions}")).into_iter().collect())
         }
     };
     let what = what.unwrap_or_else(|| vec!["timestamps or older versions".to_owned()]);
-    VaultPathChange { path: path.to_owned(), change: change_label(was.is_some(), is.is_some()), what, fields }
+    VaultPathChange {
+        path: path.to_owned(),
+        change: change_label(was.is_some(), is.is_some()),
+        what,
+        fields,
+    }
 }
 
 /// Compares mounts. For engines other than KV, only the fact that their data changed is visible.
@@ -123,8 +136,9 @@ fn diff_mounts(catalogs: [&VaultCatalog; 2]) -> impl Iterator<Item = VaultPathCh
             .for_each(|mount| both.entry(&mount.path).or_default()[side] = Some(mount));
     }
     both.into_iter().filter_map(|(path, [was, is])| {
-        let engine =
-            |of: &VaultMount| of.kv_version.map_or(of.engine.clone(), |version| format!("kv {version}"));
+        let engine = |of: &VaultMount| {
+            of.kv_version.map_or(of.engine.clone(), |version| format!("kv {version}"))
+        };
         let what = match (was, is) {
             (Some(was), Some(is)) if engine(was) != engine(is) => {
                 format!("{} -> {}", engine(was), engine(is))
@@ -137,7 +151,12 @@ fn diff_mounts(catalogs: [&VaultCatalog; 2]) -> impl Iterator<Item = VaultPathCh
             (one, other) => engine(one.or(other)?),
         };
         let change = change_label(was.is_some(), is.is_some());
-        Some(VaultPathChange { path: path.to_owned(), change, what: vec![what], fields: Vec::new() })
+        Some(VaultPathChange {
+            path: path.to_owned(),
+            change,
+            what: vec![what],
+            fields: Vec::new(),
+        })
     })
 }
 
@@ -152,7 +171,8 @@ fn describe(view: &VaultDiffView) -> String {
         let what = if what.is_empty() { String::new() } else { format!(" ({})", what.join("; ")) };
         lines.push(format!("{} {path}{what}", sign(change)));
         for FieldChange { field, change, old, new } in fields {
-            let values: Vec<String> = old.iter().chain(new).map(|value| format_value(value)).collect();
+            let values: Vec<String> =
+                old.iter().chain(new).map(|value| format_value(value)).collect();
             let values = if values.is_empty() {
                 String::new()
             } else {

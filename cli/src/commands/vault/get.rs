@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_archive::vault::{KvSecret, KvVersionState, KvSecretVersion};
+use agent_archive::vault::{KvSecret, KvSecretVersion, KvVersionState};
 use clap::Args;
 use proto_types::{Code, LogTime};
 use serde_json::value::RawValue;
 
 use super::keys::KeyArgs;
-use super::list::{resolve_path, not_found_error};
+use super::list::{not_found_error, resolve_path};
+use crate::commands::archive::{flaw_to_error, is_within, labeled_rows};
 use crate::context::Context;
+use crate::datetime;
 use crate::error::{CliError, Result};
 use crate::output::TextTable;
-use crate::commands::archive::{flaw_to_error, is_within, labeled_rows};
-use crate::datetime;
 
 /// Arguments of `vault get`.
 #[derive(Debug, Args)]

@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 
 use agent::escape;
 use agent::sources::vault::read_keys;
-use agent_archive::vault::{UnsealKeySet, VaultDecryptError, DecryptedVault, VaultOutline};
+use agent_archive::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline};
 use agent_archive::{ArchiveError, Product};
 use clap::Args;
 use proto_types::Code;
 use zeroize::Zeroizing;
 
+use crate::commands::archive::{self, flaw_to_error};
 use crate::error::{CliError, Result};
 use crate::share_entry::{MAX_INVALID_ENTRIES, NoEchoGuard};
-use crate::commands::archive::{self, flaw_to_error};
 
 const KEY_FORMATS_HINT: &str = "--keys accepts the output of `vault operator init` (text or JSON), the unsealer's Secret \
  (YAML, JSON or a mounted directory), or a file with one hex or base64 key per line";
@@ -78,7 +78,10 @@ impl KeyArgs {
         let mut opened = Vec::new();
         for path in paths {
             let outline = self.outline(path)?;
-            if self.keys.is_empty() && outline.seal.is_shamir() && outline.matching_shares(&keys).is_err() {
+            if self.keys.is_empty()
+                && outline.seal.is_shamir()
+                && outline.matching_shares(&keys).is_err()
+            {
                 keys.extend(prompt_for_keys(path, &outline)?);
             }
             opened.push(outline.open(&keys).map_err(decrypt_error(path))?);

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_archive::vault::{VaultCatalog, VaultMount, KvSecret, KvVersionState};
+use agent_archive::vault::{KvSecret, KvVersionState, VaultCatalog, VaultMount};
 use clap::Args;
 use proto_types::{Code, LogTime, count};
 use serde::Serialize;
 
 use super::keys::KeyArgs;
+use crate::commands::archive::is_within;
 use crate::context::Context;
+use crate::datetime;
 use crate::error::{CliError, Result};
 use crate::output::TextTable;
-use crate::commands::archive::is_within;
-use crate::datetime;
 
 /// Arguments of `vault list`.
 #[derive(Debug, Args)]

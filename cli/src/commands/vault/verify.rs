@@ -4,15 +4,15 @@
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_archive::vault::{UnsealKeySet, DecryptedVault, VaultSealConfig};
+use agent_archive::vault::{DecryptedVault, UnsealKeySet, VaultSealConfig};
 use clap::Args;
 use proto_types::count;
 use serde::Serialize;
 
-use super::keys::{KeyArgs, read_all, decrypt_error};
+use super::keys::{KeyArgs, decrypt_error, read_all};
+use crate::commands::archive::{ArchiveView, flaw_to_error, labeled_rows};
 use crate::context::Context;
 use crate::error::Result;
-use crate::commands::archive::{ArchiveView, flaw_to_error, labeled_rows};
 
 /// Arguments of `vault verify`.
 #[derive(Debug, Args)]
@@ -52,7 +52,10 @@ struct DecryptedVaultView<'a> {
 }
 
 impl<'a> DecryptedVaultView<'a> {
-    fn of(DecryptedVault { catalog, shares, .. }: &'a DecryptedVault, given: &'a UnsealKeySet) -> Self {
+    fn of(
+        DecryptedVault { catalog, shares, .. }: &'a DecryptedVault,
+        given: &'a UnsealKeySet,
+    ) -> Self {
         let others =
             given.shares.iter().filter(|share| shares.iter().all(|own| own.hex() != share.hex()));
         Self {
@@ -70,8 +73,10 @@ pub(super) fn run(VerifyArgs { file, keys }: &VerifyArgs, context: &Context) -> 
     let (given, outline) = (read_all(&keys.keys)?, keys.outline(file)?);
     let snapshot = outline.snapshot();
     snapshot.require_exact(snapshot.product).map_err(flaw_to_error(file))?;
-    let opened =
-        (!keys.keys.is_empty()).then(|| outline.open(&given)).transpose().map_err(decrypt_error(file))?;
+    let opened = (!keys.keys.is_empty())
+        .then(|| outline.open(&given))
+        .transpose()
+        .map_err(decrypt_error(file))?;
     let reason = match &opened {
         Some(opened) => (opened.catalog.unopened > 0).then_some("a namespace has its own seal"),
         None if outline.seal.is_shamir() => {

@@ -8,9 +8,9 @@ use proto_types::{LogTime, count};
 use serde::Serialize;
 
 use super::{RuleView, labels_text, rules_text};
+use crate::datetime;
 use crate::output::TextTable;
 use crate::views::{size, time};
-use crate::datetime;
 
 /// Maximum number of sequence number ranges in a table cell.
 const RANGES_SHOWN_MAX: usize = 12;
@@ -106,7 +106,9 @@ impl ClusterVerdictView {
             rule.map_or("0".to_owned(), RuleView::display_value)
         };
         let mut names: Vec<&str> = then.effective_rules().map(|(rule, _)| &*rule.rule).collect();
-        names.extend(now.effective_rules().map(|(rule, _)| &*rule.rule).filter(|n| shown(then, n) == "0"));
+        names.extend(
+            now.effective_rules().map(|(rule, _)| &*rule.rule).filter(|n| shown(then, n) == "0"),
+        );
         let rules = names.into_iter().map(|name| (name, shown(now, name), shown(then, name)));
         let zones = now.time_zone.clone().zip(then.time_zone.clone());
         let all = rules.chain(zones.map(|(now, then)| ("time_zone", now, then)));
@@ -142,8 +144,9 @@ impl ClusterVerdictView {
         };
         let mut rows = TextTable::new(&["KEEP", "POLICY", "DEFINED IN", "OVERRIDES"]);
         for (rule, others) in self.now.effective_rules() {
-            let lost =
-                |it: &RuleView| format!("{} in {} (line {})", it.display_value(), it.policy, it.line);
+            let lost = |it: &RuleView| {
+                format!("{} in {} (line {})", it.display_value(), it.policy, it.line)
+            };
             let others: Vec<String> = others.iter().map(lost).collect();
             rows.push([
                 format!("{}: {}", rule.rule, rule.display_value()),
@@ -221,7 +224,8 @@ impl VerdictsView {
 
     /// Renders the affected clusters and the totals.
     pub(crate) fn describe(&self, zone: &TimeZone) -> String {
-        let mut rows = TextTable::new(&["CLUSTER", "KEEP", "BACKUPS", "TO PRUNE", "NUMBERS", "FREES"]);
+        let mut rows =
+            TextTable::new(&["CLUSTER", "KEEP", "BACKUPS", "TO PRUNE", "NUMBERS", "FREES"]);
         let mut points = String::new();
         let mut clusters: Vec<&ClusterVerdictView> = self.clusters.iter().collect();
         clusters.sort_by_key(|cluster| &cluster.cluster);

@@ -6,11 +6,11 @@ use proto_types::ClusterId;
 
 use super::AuditSubject;
 use crate::command::{Command, SetBundleHome};
-use crate::pending_changes::DelayedAct;
 use crate::enrollment::{EnrollGrant, PrincipalId};
 use crate::keys::KeysCommand;
 use crate::outcome::Outcome;
-use crate::rows::{BundleHome, FindingKey, ReadPurpose, FindingScope};
+use crate::pending_changes::DelayedAct;
+use crate::rows::{BundleHome, FindingKey, FindingScope, ReadPurpose};
 use crate::state::State;
 
 /// Describes how a command is recorded in the audit log.
@@ -149,9 +149,10 @@ pub(super) fn subject(state: &State, command: &Command, outcome: &Outcome) -> Au
         Command::OpenUpload(command) => AuditSubject::cluster(command.cluster),
         Command::RenewLease(command) => cluster_subject(state.lease_cluster(&command.lease)),
         Command::EndUpload(command) => cluster_subject(state.lease_cluster(&command.lease)),
-        Command::CommitPoint(command) => {
-            AuditSubject { sequence: Some(command.sequence), ..AuditSubject::cluster(command.cluster) }
-        }
+        Command::CommitPoint(command) => AuditSubject {
+            sequence: Some(command.sequence),
+            ..AuditSubject::cluster(command.cluster)
+        },
         Command::OpenReadLease(command) => {
             let purpose = match command.purpose {
                 ReadPurpose::Restore => "restore",
@@ -188,7 +189,9 @@ pub(super) fn subject(state: &State, command: &Command, outcome: &Outcome) -> Au
             AuditSubject::text(&format!("state {}", hex::encode(command.state_sha256)))
         }
         Command::FinishRestore(_) => match outcome {
-            Outcome::Restored { generation } => AuditSubject::text(&format!("generation {generation}")),
+            Outcome::Restored { generation } => {
+                AuditSubject::text(&format!("generation {generation}"))
+            }
             _ => AuditSubject::default(),
         },
         Command::RecoverByForce(command) => AuditSubject::node(command.node),
@@ -201,7 +204,9 @@ pub(super) fn subject(state: &State, command: &Command, outcome: &Outcome) -> Au
         Command::CreateJoinToken(command) => {
             AuditSubject::text(&format!("{} for {}", token(&command.token), command.name))
         }
-        Command::RedeemJoinToken(command) => added_node_subject(outcome).with_text(&token(&command.token)),
+        Command::RedeemJoinToken(command) => {
+            added_node_subject(outcome).with_text(&token(&command.token))
+        }
         Command::RaiseLevel(command) => AuditSubject::text(&format!("level {}", command.to)),
         Command::FreezeTime(command) => {
             AuditSubject::text(&format!("clocks off by {} ms", command.jump.by_ms))
@@ -233,15 +238,20 @@ pub(super) fn subject(state: &State, command: &Command, outcome: &Outcome) -> Au
             DelayedAct::ShortenDelay { delay_ms } => {
                 AuditSubject::text(&format!("wait {delay_ms} ms and no longer"))
             }
-            DelayedAct::SetPolicies { .. } | DelayedAct::SetLabels { .. } => AuditSubject::default(),
+            DelayedAct::SetPolicies { .. } | DelayedAct::SetLabels { .. } => {
+                AuditSubject::default()
+            }
         },
         Command::DecideAct(command) => AuditSubject::text(&format!("act {}", command.act)),
         Command::PerformAct(command) => AuditSubject::text(&format!("act {}", command.act)),
-        Command::SetActDelay(command) => AuditSubject::text(&format!("wait {} ms", command.delay_ms)),
-        Command::HoldPoint(command) => {
-            AuditSubject { sequence: Some(command.sequence), ..AuditSubject::cluster(command.cluster) }
-                .with_text(&format!("until {} ms", command.until.as_millis()))
+        Command::SetActDelay(command) => {
+            AuditSubject::text(&format!("wait {} ms", command.delay_ms))
         }
+        Command::HoldPoint(command) => AuditSubject {
+            sequence: Some(command.sequence),
+            ..AuditSubject::cluster(command.cluster)
+        }
+        .with_text(&format!("until {} ms", command.until.as_millis())),
         Command::SetPolicies(command) => {
             let policies = command.policies.list.iter();
             let policies = policies.map(|policy| format!("{} ({})", policy.name, policy.keep));
@@ -298,9 +308,11 @@ fn keys(state: &State, command: &KeysCommand) -> AuditSubject {
         }
         KeysCommand::RecordKeys(command) => AuditSubject::cluster(command.cluster)
             .with_text(&format!("kek order {}, dek order {}", command.kek, command.dek)),
-        KeysCommand::AttestShare(command) => {
-            AuditSubject::text(&format!("share {} of set {}", command.index, hex::encode(command.set)))
-        }
+        KeysCommand::AttestShare(command) => AuditSubject::text(&format!(
+            "share {} of set {}",
+            command.index,
+            hex::encode(command.set)
+        )),
         KeysCommand::AcknowledgeErasure(command) => {
             let erasure = state.erasures.get(&command.act);
             let subject = cluster_subject(erasure.map(|row| row.cluster));

@@ -37,9 +37,7 @@ pub enum ChainError {
     #[error("it is not a complete audit log segment")]
     Form,
     #[error("it belongs to fleet {found}")]
-    OtherFleet {
-        found: FleetId,
-    },
+    OtherFleet { found: FleetId },
     #[error("entry {number} cannot be read")]
     Entry {
         /// The expected entry number.

@@ -17,7 +17,7 @@ use super::{CatalogRecord, RecordExtent, RecordName};
 use crate::enrollment::PrincipalId;
 use crate::keys;
 use crate::limits::HELD_PER_FINDING_MAX;
-use crate::rows::{BundleFacts, BundleRow, Cluster, ClusterHead, PointRow, FindingScope};
+use crate::rows::{BundleFacts, BundleRow, Cluster, ClusterHead, FindingScope, PointRow};
 use crate::state::State;
 
 /// The changes that the catalog made to one cluster.
@@ -229,8 +229,9 @@ impl<'a> ClusterCatalog<'a> {
     fn merge_backups(&self, state: &mut State, has_bundles: bool) -> RecoveredCluster {
         let id = self.cluster.id;
         let known = self.snapshot.cluster(&id);
-        let mut cluster =
-            known.cloned().unwrap_or(Cluster { head: ClusterHead::default(), ..self.cluster.clone() });
+        let mut cluster = known
+            .cloned()
+            .unwrap_or(Cluster { head: ClusterHead::default(), ..self.cluster.clone() });
         let mut report = RecoveredCluster {
             name: cluster.name.clone(),
             is_new: known.is_none(),

@@ -19,7 +19,10 @@ pub(super) fn put_agent(agent: &AgentVersion) -> WireAgent {
 }
 
 pub(super) fn get_agent(wire: WireAgent) -> Result<AgentVersion, DecodeError> {
-    Ok(AgentVersion { version: wire.version, level: level(FieldLocation("agent", "level"), wire.level)? })
+    Ok(AgentVersion {
+        version: wire.version,
+        level: level(FieldLocation("agent", "level"), wire.level)?,
+    })
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -12,7 +12,8 @@ use super::wire::{
     FieldLocation, WireId, WireWord, array, array_or_none, id, id_or_none, present, put_or_none,
 };
 use crate::audit::{
-    Actor, AuditRefusalKey, AuditEntry, AuditHead, AuditLog, OperatorRole, PendingRefusals, AuditSender, AuditSubject,
+    Actor, AuditEntry, AuditHead, AuditLog, AuditRefusalKey, AuditSender, AuditSubject,
+    OperatorRole, PendingRefusals,
 };
 use crate::command::RecordAct;
 use crate::limits::{AUDIT_ENTRY_BYTES_MAX, AUDIT_SEGMENT_ENTRIES};
@@ -176,7 +177,8 @@ struct WireAuditEntryNumber {
 
 pub(super) fn entry_number(bytes: &[u8]) -> Result<u64, DecodeError> {
     let wire = WireAuditEntryNumber::decode(bytes);
-    wire.map(|wire| wire.number).map_err(|source| DecodeError::Malformed { what: DATA_NAME, source })
+    wire.map(|wire| wire.number)
+        .map_err(|source| DecodeError::Malformed { what: DATA_NAME, source })
 }
 
 pub(super) fn get_entry(wire: WireEntry) -> Result<AuditEntry, DecodeError> {
@@ -294,7 +296,10 @@ pub(super) struct WirePendingRefusals {
     subject: Option<WireSubject>,
 }
 
-pub(super) fn put_pending((actor, act, code): &AuditRefusalKey, row: &PendingRefusals) -> WirePendingRefusals {
+pub(super) fn put_pending(
+    (actor, act, code): &AuditRefusalKey,
+    row: &PendingRefusals,
+) -> WirePendingRefusals {
     let sender = AuditSender { actor: actor.clone(), certificate: row.certificate, via: row.via };
     WirePendingRefusals {
         sender: Some(WireSender::put(&sender)),
@@ -306,7 +311,9 @@ pub(super) fn put_pending((actor, act, code): &AuditRefusalKey, row: &PendingRef
     }
 }
 
-pub(super) fn get_pending(wire: WirePendingRefusals) -> Result<(AuditRefusalKey, PendingRefusals), DecodeError> {
+pub(super) fn get_pending(
+    wire: WirePendingRefusals,
+) -> Result<(AuditRefusalKey, PendingRefusals), DecodeError> {
     let sender = WireSender::get(present(FieldLocation(DATA_NAME, "sender"), wire.sender)?)?;
     let row = PendingRefusals {
         since: LogTime::from_millis(wire.since_ms),

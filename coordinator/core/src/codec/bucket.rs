@@ -6,7 +6,8 @@ use proto_types::{BundleId, LogIndex, LogTime};
 
 use super::DecodeError;
 use super::wire::{
-    FieldLocation, WireId, WireWord, array_or_none, id, id_or_none, ids, kind, put_ids, put_or_none, decode_enum,
+    FieldLocation, WireId, WireWord, array_or_none, decode_enum, id, id_or_none, ids, kind,
+    put_ids, put_or_none,
 };
 use crate::command::{AnnounceObject, RecordObjects, SetBundleHome};
 use crate::rows::{BundleHomeState, ManualSnapshot, ObjectRow, PrunedObject, SnapshotRow};
@@ -197,7 +198,11 @@ pub(super) fn get_home_row(wire: &WireHome) -> Result<BundleHomeState, DecodeErr
         changed: LogIndex::new(wire.changed),
     };
     // The default value is never written.
-    if home == BundleHomeState::default() { Err(FieldLocation(STATE, "home").invalid()) } else { Ok(home) }
+    if home == BundleHomeState::default() {
+        Err(FieldLocation(STATE, "home").invalid())
+    } else {
+        Ok(home)
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]

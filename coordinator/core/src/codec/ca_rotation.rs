@@ -5,8 +5,8 @@ use proto_types::LogTime;
 
 use super::DecodeError;
 use super::enrollment::WirePrincipal;
-use crate::enrollment::PrincipalId;
 use crate::ca_rotation::{FormerAuthority, SucceedAuthority};
+use crate::enrollment::PrincipalId;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireRotateAuthority {

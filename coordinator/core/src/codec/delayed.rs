@@ -8,7 +8,9 @@ use proto_types::{LogIndex, LogTime};
 use super::DecodeError;
 use super::retention::{WirePolicies, get_policies, put_policies};
 use super::wire::{FieldLocation, WireId, id, present};
-use crate::pending_changes::{ActDelay, DecideAct, DelayedAct, DelayedRow, RequestAct, SetActDelay};
+use crate::pending_changes::{
+    ActDelay, DecideAct, DelayedAct, DelayedRow, RequestAct, SetActDelay,
+};
 
 const DATA_NAME: &str = "pending change";
 

@@ -6,10 +6,10 @@ use prost::Message;
 use proto_types::{ClusterId, LogTime, NodeId, SigningPublicKey};
 
 use super::DecodeError;
-use super::wire::{FieldLocation, WireId, WireWord, array, id, present, decode_enum};
+use super::wire::{FieldLocation, WireId, WireWord, array, decode_enum, id, present};
 use crate::enrollment::{
-    CreateEnrolToken, DecideEnrolment, EnrollGrant, EnrollToken, EnrollmentRecord, PrincipalId, PrincipalRow,
-    PendingEnrollment, RecordCertificate, RedeemEnrolToken,
+    CreateEnrolToken, DecideEnrolment, EnrollGrant, EnrollToken, EnrollmentRecord,
+    PendingEnrollment, PrincipalId, PrincipalRow, RecordCertificate, RedeemEnrolToken,
 };
 
 const ENTRY: &str = "log entry";
@@ -288,7 +288,9 @@ pub(super) fn put_principal(party: &PrincipalId, row: &PrincipalRow) -> WirePrin
     }
 }
 
-pub(super) fn get_principal(wire: WirePrincipalRow) -> Result<(PrincipalId, PrincipalRow), DecodeError> {
+pub(super) fn get_principal(
+    wire: WirePrincipalRow,
+) -> Result<(PrincipalId, PrincipalRow), DecodeError> {
     let role = match wire.role {
         0 => None,
         number => Some(decode_enum(FieldLocation(STATE, "role"), number)?),
@@ -354,7 +356,10 @@ pub(super) struct WirePendingEnrollment {
     rejected: bool,
 }
 
-pub(super) fn put_pending_enrollment(cluster: &ClusterId, row: &PendingEnrollment) -> WirePendingEnrollment {
+pub(super) fn put_pending_enrollment(
+    cluster: &ClusterId,
+    row: &PendingEnrollment,
+) -> WirePendingEnrollment {
     WirePendingEnrollment {
         cluster: cluster.put(),
         name: row.name.clone(),
@@ -367,7 +372,9 @@ pub(super) fn put_pending_enrollment(cluster: &ClusterId, row: &PendingEnrollmen
     }
 }
 
-pub(super) fn get_pending_enrollment(wire: WirePendingEnrollment) -> Result<(ClusterId, PendingEnrollment), DecodeError> {
+pub(super) fn get_pending_enrollment(
+    wire: WirePendingEnrollment,
+) -> Result<(ClusterId, PendingEnrollment), DecodeError> {
     let at = |field| FieldLocation(STATE, field);
     let row = PendingEnrollment {
         name: wire.name,

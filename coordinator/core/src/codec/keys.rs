@@ -5,10 +5,10 @@ use proto_types::{ClusterId, Epoch, KeyFingerprint, LogTime, SigningPublicKey};
 
 use super::request::{WireAddedBundle, get_added, put_added};
 use super::wire::{FieldLocation, WireId, WireRecoveryKey, array, id, ids, present, put_ids};
-use super::{DecodeError, erasure, ca_rotation};
+use super::{DecodeError, ca_rotation, erasure};
 use crate::keys::{
-    ApproveLineage, ShareAttestation, AttestShare, BeginLineage, FormerRecoveryKeyRow, KeyOrders, KeysCommand, Lineage,
-    OrderKeys, RecordKeys, ReplaceWraps, RotateRecovery,
+    ApproveLineage, AttestShare, BeginLineage, FormerRecoveryKeyRow, KeyOrders, KeysCommand,
+    Lineage, OrderKeys, RecordKeys, ReplaceWraps, RotateRecovery, ShareAttestation,
 };
 
 const ENTRY: &str = "log entry";
@@ -243,7 +243,9 @@ pub(super) fn get(wire: WireKeys) -> Result<KeysCommand, DecodeError> {
         WireKeysCommand::SucceedAuthority(c) => {
             KeysCommand::SucceedAuthority(Box::new(ca_rotation::get_rotation(c)))
         }
-        WireKeysCommand::ShowAuthority(c) => KeysCommand::ShowAuthority(ca_rotation::get_migrated(c)?),
+        WireKeysCommand::ShowAuthority(c) => {
+            KeysCommand::ShowAuthority(ca_rotation::get_migrated(c)?)
+        }
         WireKeysCommand::EndAuthority(c) => KeysCommand::EndAuthority { force: c.force },
     })
 }
@@ -293,7 +295,10 @@ pub(super) struct WireShareAttestation {
     total: u32,
 }
 
-pub(super) fn put_attest((set, index): ([u8; 5], u8), row: ShareAttestation) -> WireShareAttestation {
+pub(super) fn put_attest(
+    (set, index): ([u8; 5], u8),
+    row: ShareAttestation,
+) -> WireShareAttestation {
     WireShareAttestation {
         set: set.to_vec(),
         index: u32::from(index),
@@ -303,7 +308,9 @@ pub(super) fn put_attest((set, index): ([u8; 5], u8), row: ShareAttestation) -> 
     }
 }
 
-pub(super) fn get_attest(wire: &WireShareAttestation) -> Result<(([u8; 5], u8), ShareAttestation), DecodeError> {
+pub(super) fn get_attest(
+    wire: &WireShareAttestation,
+) -> Result<(([u8; 5], u8), ShareAttestation), DecodeError> {
     let at = |field| FieldLocation("attest row", field);
     let key = (array(at("set"), &wire.set)?, byte(at("index"), wire.index)?);
     let row = ShareAttestation {

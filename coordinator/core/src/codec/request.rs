@@ -7,21 +7,22 @@ use prost::{Message, Oneof};
 use proto_types::{Epoch, LogIndex, LogTime, NodeId, Sequence};
 
 use super::wire::{
-    FieldLocation, WireAuthority, WireFindingKey, WireId, WireClockJump, WireProof, WireRecoveryKey, WireWord, array,
-    id, id_or_none, ids, level, nodes, present, put_ids, put_nodes, put_or_none, decode_enum,
+    FieldLocation, WireAuthority, WireClockJump, WireFindingKey, WireId, WireProof,
+    WireRecoveryKey, WireWord, array, decode_enum, id, id_or_none, ids, level, nodes, present,
+    put_ids, put_nodes, put_or_none,
 };
 use super::{DecodeError, agents, audit, bucket, delayed, enrollment, erasure, keys, retention};
 use crate::command::{
     AbandonRestore, AcquireEpoch, AddNode, AddedBundle, BeginChange, BeginRestore, ChangedContent,
-    ClearFinding, Command, CommitPoint, ConfirmTime, CommitContent, CreateJoinToken, EndReadLease,
+    ClearFinding, Command, CommitContent, CommitPoint, ConfirmTime, CreateJoinToken, EndReadLease,
     EndUpload, ExpireLeases, ExpireSessions, FinishRestore, FreezeTime, InitFleet, MoveNode,
-    VoterChangeRef, OpenReadLease, OpenUpload, RaiseFinding, RaiseLevel, RecordHolders, RecordSnapshot,
+    OpenReadLease, OpenUpload, RaiseFinding, RaiseLevel, RecordHolders, RecordSnapshot,
     RecoverByForce, RedeemJoinToken, RegisterCluster, RemoveNode, RenewLease, Request,
-    RestorePiece, SealSnapshot, SetAuthority,
+    RestorePiece, SealSnapshot, SetAuthority, VoterChangeRef,
 };
-use crate::pending_changes::PerformAct;
 use crate::dropped_bundles::DroppedBundles;
 use crate::enrollment::RevokeParty;
+use crate::pending_changes::PerformAct;
 use crate::retention::SetPolicies;
 
 const DATA_NAME: &str = "log entry";
@@ -507,8 +508,12 @@ fn put_command(command: &Command) -> WireCommand {
             voters: put_nodes(&c.voters),
             remove: c.remove.map_or(0, NodeId::get),
         }),
-        Command::SealChange(c) => WireCommand::SealChange(WireVoterChangeRef { begun: c.begun.get() }),
-        Command::EndChange(c) => WireCommand::EndChange(WireVoterChangeRef { begun: c.begun.get() }),
+        Command::SealChange(c) => {
+            WireCommand::SealChange(WireVoterChangeRef { begun: c.begun.get() })
+        }
+        Command::EndChange(c) => {
+            WireCommand::EndChange(WireVoterChangeRef { begun: c.begun.get() })
+        }
         Command::RemoveNode(c) => WireCommand::RemoveNode(c.node.get()),
         Command::SealSnapshot(c) => WireCommand::SealSnapshot(c.nonce.to_vec()),
         Command::BeginRestore(c) => WireCommand::BeginRestore(WireBeginRestore {
@@ -568,7 +573,9 @@ fn put_command(command: &Command) -> WireCommand {
         Command::CreateEnrolToken(c) => WireCommand::CreateEnrolToken(enrollment::put_create(c)),
         Command::RedeemEnrolToken(c) => WireCommand::RedeemEnrolToken(enrollment::put_redeem(c)),
         Command::RecordCertificate(c) => WireCommand::RecordCertificate(enrollment::put_record(c)),
-        Command::RevokeParty(c) => WireCommand::RevokeParty(enrollment::WirePrincipal::put(&c.party)),
+        Command::RevokeParty(c) => {
+            WireCommand::RevokeParty(enrollment::WirePrincipal::put(&c.party))
+        }
         Command::DecideEnrolment(c) => WireCommand::DecideEnrolment(enrollment::put_decide(c)),
         Command::RequestAct(c) => WireCommand::RequestAct(delayed::put_request(c)),
         Command::DecideAct(c) => WireCommand::DecideAct(delayed::put_decide(*c)),
@@ -708,7 +715,9 @@ fn get_command(wire: WireCommand) -> Result<Command, DecodeError> {
         WireCommand::SealChange(c) => {
             Command::SealChange(VoterChangeRef { begun: LogIndex::new(c.begun) })
         }
-        WireCommand::EndChange(c) => Command::EndChange(VoterChangeRef { begun: LogIndex::new(c.begun) }),
+        WireCommand::EndChange(c) => {
+            Command::EndChange(VoterChangeRef { begun: LogIndex::new(c.begun) })
+        }
         WireCommand::RemoveNode(node) => {
             Command::RemoveNode(RemoveNode { node: NodeId::new(node) })
         }

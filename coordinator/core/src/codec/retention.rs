@@ -9,8 +9,9 @@ use proto_types::{LogTime, Sequence};
 use super::wire::{FieldLocation, WireId, id};
 use super::{DecodeError, delayed};
 use crate::retention::{
-    ActivePolicies, RetentionRuleSet, RetentionPolicies, RetentionPolicyDefinition, RemovePoints, RetentionState, RetentionRule, SequenceRange, PolicySelector, SetLabels, PolicySelectorTerm,
-    PolicyTimeZone,
+    ActivePolicies, PolicySelector, PolicySelectorTerm, PolicyTimeZone, RemovePoints,
+    RetentionPolicies, RetentionPolicyDefinition, RetentionRule, RetentionRuleSet, RetentionState,
+    SequenceRange, SetLabels,
 };
 
 const DATA_NAME: &str = "policy";
@@ -89,7 +90,8 @@ pub(super) fn get_policies(wire: &WirePolicies) -> Result<Arc<RetentionPolicies>
         Some(RetentionPolicyDefinition {
             name: wire.name.clone(),
             clusters: PolicySelector(wire.terms.iter().map(term).collect()),
-            keep: numbers.fold(RetentionRuleSet::default(), |keep, (rule, number)| keep.with(rule, *number)),
+            keep: numbers
+                .fold(RetentionRuleSet::default(), |keep, (rule, number)| keep.with(rule, *number)),
             lines: wire.lines.as_slice().try_into().ok()?,
         })
     };
@@ -140,15 +142,18 @@ pub(super) struct WireRemovePoints {
 }
 
 pub(super) fn put_remove(command: &RemovePoints) -> WireRemovePoints {
-    let put =
-        |runs: &[SequenceRange]| runs.iter().flat_map(|run| [run.first.get(), run.last.get()]).collect();
+    let put = |runs: &[SequenceRange]| {
+        runs.iter().flat_map(|run| [run.first.get(), run.last.get()]).collect()
+    };
     let (runs, verified) = (put(&command.runs), put(&command.verified));
     WireRemovePoints { cluster: command.cluster.put(), runs, verified }
 }
 
 pub(super) fn get_remove(wire: &WireRemovePoints) -> Result<RemovePoints, DecodeError> {
-    let run =
-        |[first, last]: &[u64; 2]| SequenceRange { first: Sequence::new(*first), last: Sequence::new(*last) };
+    let run = |[first, last]: &[u64; 2]| SequenceRange {
+        first: Sequence::new(*first),
+        last: Sequence::new(*last),
+    };
     let get = |numbers: &[u64], field| match numbers.as_chunks() {
         (runs, []) => Ok(runs.iter().map(run).collect()),
         _ => Err(FieldLocation("log entry", field).invalid()),

@@ -23,8 +23,8 @@ use prost::Message;
 use proto_types::LogTime;
 
 use super::{
-    DecodeError, STATE_MAGIC, STATE_VERSION, audit, bucket, delayed, enrollment, erasure, decode_exact,
-    keys, retention, ca_rotation,
+    DecodeError, STATE_MAGIC, STATE_VERSION, audit, bucket, ca_rotation, decode_exact, delayed,
+    enrollment, erasure, keys, retention,
 };
 use crate::audit::AuditLog;
 use crate::pending_changes::ActDelay;
@@ -35,8 +35,8 @@ use required_bundles::{RequiredBundlesDecoder, RequiredBundlesEncoder};
 use rows::{StateRow, WireEnd, WireRow};
 
 mod joining;
-mod required_bundles;
 mod point;
+mod required_bundles;
 mod rows;
 
 /// Maximum row length. The longest rows are sessions, with 64 results of a few hundred bytes each.
@@ -206,7 +206,8 @@ impl<'a> RowWriter<'a> {
 
     fn points(&mut self, state: &State, which: Range<usize>) -> std::io::Result<()> {
         // Below this feature level, keep the format that older releases can read.
-        let mut needs = (state.level >= RETENTION_LEVEL).then(|| RequiredBundlesEncoder::new(state));
+        let mut needs =
+            (state.level >= RETENTION_LEVEL).then(|| RequiredBundlesEncoder::new(state));
         for row in state.points.values().take(which.end).skip(which.start) {
             let needs = needs.as_mut().map_or(&[][..], |needs| needs.bytes(&row.needs));
             self.framed(|body, piece| point::encode(row, needs, body, piece))?;
@@ -242,7 +243,11 @@ pub(super) fn read(input: &mut dyn Read) -> Result<State, DecodeError> {
     input.read_exact(&mut version).map_err(DecodeError::Read)?;
     let found = u16::from_le_bytes(version);
     if found != STATE_VERSION {
-        return Err(DecodeError::UnsupportedVersion { what: DATA_NAME, found, newest: STATE_VERSION });
+        return Err(DecodeError::UnsupportedVersion {
+            what: DATA_NAME,
+            found,
+            newest: STATE_VERSION,
+        });
     }
     let mut state = State::new();
     let mut found = 0;

@@ -14,8 +14,8 @@ use crate::audit::OperatorRole;
 use crate::command::UploadEnd;
 use crate::dropped_bundles::BundlePrefix;
 use crate::rows::{
-    BundleHome, FindingKey, AgentInstanceId, ClockJump, NodeState, Proof, ProofState, ReadPurpose,
-    RecoveryPublicKey, FindingScope,
+    AgentInstanceId, BundleHome, ClockJump, FindingKey, FindingScope, NodeState, Proof, ProofState,
+    ReadPurpose, RecoveryPublicKey,
 };
 
 /// The data type and field name to report in a decoding error.
@@ -60,7 +60,10 @@ pub(super) fn id<I: WireId>(at: FieldLocation, bytes: &[u8]) -> Result<I, Decode
 }
 
 /// Decodes an optional ID. Empty bytes mean `None`.
-pub(super) fn id_or_none<I: WireId>(at: FieldLocation, bytes: &[u8]) -> Result<Option<I>, DecodeError> {
+pub(super) fn id_or_none<I: WireId>(
+    at: FieldLocation,
+    bytes: &[u8],
+) -> Result<Option<I>, DecodeError> {
     if bytes.is_empty() { Ok(None) } else { id(at, bytes).map(Some) }
 }
 
@@ -86,7 +89,10 @@ pub(super) fn array_or_none<const N: usize>(
     if bytes.is_empty() { Ok(None) } else { array(at, bytes).map(Some) }
 }
 
-pub(super) fn array<const N: usize>(at: FieldLocation, bytes: &[u8]) -> Result<[u8; N], DecodeError> {
+pub(super) fn array<const N: usize>(
+    at: FieldLocation,
+    bytes: &[u8],
+) -> Result<[u8; N], DecodeError> {
     bytes.try_into().map_err(|_| at.invalid())
 }
 
@@ -158,7 +164,10 @@ impl WireRecoveryKey {
     pub(super) fn put(key: &RecoveryPublicKey) -> Self {
         Self { hpke: key.hpke.to_vec(), signing: key.signing.to_vec() }
     }
-    pub(super) fn get(at: FieldLocation, wire: Option<Self>) -> Result<RecoveryPublicKey, DecodeError> {
+    pub(super) fn get(
+        at: FieldLocation,
+        wire: Option<Self>,
+    ) -> Result<RecoveryPublicKey, DecodeError> {
         let wire = present(at, wire)?;
         Ok(RecoveryPublicKey { hpke: array(at, &wire.hpke)?, signing: array(at, &wire.signing)? })
     }

@@ -32,7 +32,9 @@ pub(super) fn check(
         check_limit(Limit::Holders, bundle.holders.len(), HOLDERS_MAX)?;
         inline_bundles::check(bundle)?;
         let row = BundleRow {
-            facts: Arc::new(verified_facts(state, fleet, cluster, parent, command, content, bundle)?),
+            facts: Arc::new(verified_facts(
+                state, fleet, cluster, parent, command, content, bundle,
+            )?),
             holders: bundle.holders.iter().copied().collect(),
             points: 0,
             object: None,

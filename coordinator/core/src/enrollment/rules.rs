@@ -7,11 +7,12 @@ use imbl::OrdMap;
 use proto_types::{ClusterId, LogTime, SigningPublicKey};
 
 use super::{
-    CreateEnrolToken, DecideEnrolment, EnrollGrant, EnrollToken, EnrollmentRecord, EnrollmentStatus, PrincipalId,
-    PrincipalRow, PendingEnrollment, RecordCertificate, RedeemEnrolToken, RevokeParty,
+    CreateEnrolToken, DecideEnrolment, EnrollGrant, EnrollToken, EnrollmentRecord,
+    EnrollmentStatus, PendingEnrollment, PrincipalId, PrincipalRow, RecordCertificate,
+    RedeemEnrolToken, RevokeParty,
 };
 use crate::apply::ApplyContext;
-use crate::audit::{Actor, OperatorRole, AuditSender};
+use crate::audit::{Actor, AuditSender, OperatorRole};
 use crate::command::RegisterCluster;
 use crate::limits::{
     ENROLL_APPROVED_MS, ENROLL_COUNT_MAX, ENROLL_TOKEN_TTL_MS_MAX, ENROLL_TOKENS_MAX,
@@ -50,7 +51,8 @@ pub(crate) fn create(
         return if same { Ok(created(there)) } else { Err(Refusal::EnrolTokenRefused) };
     }
     let grant = validate_grant(state, &command.grant)?;
-    let replaced = |token: &EnrollToken| token.left > 0 && is_for_same_principal(&token.grant, &grant);
+    let replaced =
+        |token: &EnrollToken| token.left > 0 && is_for_same_principal(&token.grant, &grant);
     let gone: Vec<_> = state
         .enrol_tokens
         .iter()
@@ -123,8 +125,9 @@ fn validate_grant(state: &State, grant: &EnrollGrant) -> Result<EnrollGrant, Ref
         }
         EnrollGrant::Operator { name, again, .. } => {
             check_operator(name)?;
-            let is_there =
-                state.principal(&PrincipalId::Operator(name.clone())).is_some_and(|row| !row.is_revoked());
+            let is_there = state
+                .principal(&PrincipalId::Operator(name.clone()))
+                .is_some_and(|row| !row.is_revoked());
             match (is_there, again) {
                 (true, false) => Err(Refusal::AlreadyEnrolled { name: name.clone() }),
                 // Allow `again` for an unknown name. The first user is created with the fleet's
@@ -163,7 +166,9 @@ pub(crate) fn redeem(
         Some(EnrollmentStatus::Done { party, generation }) => {
             return Ok(Outcome::Enrolled { cluster: cluster_of(&party), generation });
         }
-        Some(EnrollmentStatus::Waits { cluster }) => return Ok(Outcome::EnrolmentPending { cluster }),
+        Some(EnrollmentStatus::Waits { cluster }) => {
+            return Ok(Outcome::EnrolmentPending { cluster });
+        }
         Some(EnrollmentStatus::Refused) => return Err(Refusal::EnrolTokenRefused),
         None => {}
     }
@@ -171,7 +176,8 @@ pub(crate) fn redeem(
     let token = token
         .filter(|token| token.left > 0 && token.expires > context.now)
         .ok_or(Refusal::EnrolTokenRefused)?;
-    let enrolled = EnrollmentRecord { token: command.token, key: command.key, until: token.expires };
+    let enrolled =
+        EnrollmentRecord { token: command.token, key: command.key, until: token.expires };
     let outcome = match &token.grant {
         EnrollGrant::Cluster { cluster, name, labels, .. } => {
             let newcomer = EnrollingAgent {
@@ -183,16 +189,20 @@ pub(crate) fn redeem(
             };
             newcomer.register_or_verify(state, context)?;
             let party = PrincipalId::Agent(*cluster);
-            let generation = start_generation(state, context.now, party, None, enrolled, command.ends);
+            let generation =
+                start_generation(state, context.now, party, None, enrolled, command.ends);
             Outcome::Enrolled { cluster: Some(*cluster), generation }
         }
         EnrollGrant::Operator { name, role, .. } => {
             let party = PrincipalId::Operator(name.clone());
             let role = Some(*role);
-            let generation = start_generation(state, context.now, party, role, enrolled, command.ends);
+            let generation =
+                start_generation(state, context.now, party, role, enrolled, command.ends);
             Outcome::Enrolled { cluster: None, generation }
         }
-        EnrollGrant::Clusters { labels } => queue_for_approval(state, context, command, labels, enrolled)?,
+        EnrollGrant::Clusters { labels } => {
+            queue_for_approval(state, context, command, labels, enrolled)?
+        }
     };
     let token = EnrollToken { left: token.left - 1, ..token.as_ref().clone() };
     state.enrol_tokens.insert(command.token, Arc::new(token));
@@ -217,7 +227,11 @@ struct EnrollingAgent<'a> {
 
 impl EnrollingAgent<'_> {
     /// Registers the cluster, or verifies the signing key if it already exists.
-    fn register_or_verify(&self, state: &mut State, context: &mut ApplyContext<'_>) -> Result<(), Refusal> {
+    fn register_or_verify(
+        &self,
+        state: &mut State,
+        context: &mut ApplyContext<'_>,
+    ) -> Result<(), Refusal> {
         if let Some(there) = state.cluster(&self.cluster) {
             return if there.signing_key == self.signing_key {
                 Ok(())
@@ -336,7 +350,14 @@ pub(crate) fn decide(
     // Give the agent time to collect its certificate with its next request.
     let until = row.enrolled.until.max(context.now.plus_millis(ENROLL_APPROVED_MS));
     let enrolled = EnrollmentRecord { until, ..row.enrolled };
-    start_generation(state, context.now, PrincipalId::Agent(cluster), None, enrolled, LogTime::ZERO);
+    start_generation(
+        state,
+        context.now,
+        PrincipalId::Agent(cluster),
+        None,
+        enrolled,
+        LogTime::ZERO,
+    );
     decided
 }
 
@@ -427,7 +448,10 @@ fn is_for(grant: &EnrollGrant, party: &PrincipalId) -> bool {
 
 /// Imports the certificate state of agents and users from a snapshot. Coordinators are skipped
 /// because the restored fleet has new ones, and tokens are not restored.
-pub(crate) fn restore_principals(state: &mut State, theirs: &OrdMap<PrincipalId, Arc<PrincipalRow>>) {
+pub(crate) fn restore_principals(
+    state: &mut State,
+    theirs: &OrdMap<PrincipalId, Arc<PrincipalRow>>,
+) {
     for (party, row) in theirs {
         if matches!(party, PrincipalId::Coordinator(_)) {
             continue;

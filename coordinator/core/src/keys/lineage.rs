@@ -11,12 +11,12 @@ use proto_types::{ClusterId, Level, LineageStatement, LogIndex, SigningPublicKey
 use super::{ApproveLineage, BeginLineage, Lineage, refused};
 use crate::apply::ApplyContext;
 use crate::command::LogContext;
+use crate::finding_handle::FindingHandle;
 use crate::finding_kinds::KEY_LINEAGE_UNAPPROVED;
 use crate::outcome::Outcome;
 use crate::refusal::{Field, KeysProblem, Refusal};
 use crate::rows::{Proof, ProofState};
 use crate::state::State;
-use crate::finding_handle::FindingHandle;
 use crate::voters::Voters;
 use crate::{clusters, findings, fleet, leases};
 
@@ -130,7 +130,12 @@ pub(crate) fn set_unapproved_key(state: &mut State, id: ClusterId, key: SigningP
     raise(state, &mut context, id, &key);
 }
 
-fn raise(state: &mut State, context: &mut ApplyContext<'_>, id: ClusterId, signer: &SigningPublicKey) {
+fn raise(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    id: ClusterId,
+    signer: &SigningPublicKey,
+) {
     let message = format!(
         "the cluster's agent signs with a new key, fingerprint {}: it says that the one before \
          is lost; no point is proved until an operator approves the key",

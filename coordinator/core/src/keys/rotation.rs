@@ -151,7 +151,12 @@ pub(super) fn replace(
 /// Replaces the `old` bundle IDs with `new` in all backups of the cluster.
 ///
 /// Updating all of them keeps each backup's required bundles derivable from its parent's.
-fn replace_in_points(state: &mut State, cluster: ClusterId, old: &BTreeSet<BundleId>, new: BundleId) {
+fn replace_in_points(
+    state: &mut State,
+    cluster: ClusterId,
+    old: &BTreeSet<BundleId>,
+    new: BundleId,
+) {
     let keys: Vec<_> = state
         .points
         .range((cluster, proto_types::Sequence::new(0))..)
@@ -258,7 +263,10 @@ impl State {
 
     /// Returns the cluster's key bundles whose wrapped keys are encrypted with a former recovery
     /// key. Each appears once, with the oldest backup that needs it, in backup order.
-    pub fn key_bundles_to_rewrap(&self, cluster: &ClusterId) -> Vec<(BundleId, proto_types::Sequence)> {
+    pub fn key_bundles_to_rewrap(
+        &self,
+        cluster: &ClusterId,
+    ) -> Vec<(BundleId, proto_types::Sequence)> {
         let newest = generation(self);
         let mut found: Vec<(BundleId, proto_types::Sequence)> = Vec::new();
         for point in self.points(cluster) {

@@ -77,7 +77,9 @@ impl PolicyTimeZone {
         let day = hour.div_euclid(24);
         match rule {
             // The hour that repeats when DST ends counts as two hours.
-            RetentionRule::Last | RetentionRule::Within | RetentionRule::Hourly => CalendarPeriod(hour, offset),
+            RetentionRule::Last | RetentionRule::Within | RetentionRule::Hourly => {
+                CalendarPeriod(hour, offset)
+            }
             RetentionRule::Daily => CalendarPeriod(day, 0),
             // Day 0 was a Thursday, and weeks start on Monday.
             RetentionRule::Weekly => CalendarPeriod((day + 3).div_euclid(7), 0),

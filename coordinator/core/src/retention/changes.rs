@@ -13,9 +13,9 @@ use super::ActivePolicies;
 use super::policy::{RetentionPlan, RetentionPolicies};
 use crate::apply::ApplyContext;
 use crate::audit::{Actor, AuditSender};
-use crate::pending_changes::{self, DelayedAct, DelayedRow};
 use crate::limits::WITHDRAWN_MAX;
 use crate::outcome::Outcome;
+use crate::pending_changes::{self, DelayedAct, DelayedRow};
 use crate::refusal::{Field, Refusal};
 use crate::rows::Cluster;
 use crate::state::State;
@@ -132,7 +132,12 @@ pub(crate) fn withdraw(state: &mut State, context: &mut ApplyContext<'_>, act: L
 }
 
 /// Activates the policies.
-pub(crate) fn put_policies(state: &mut State, now: LogTime, policies: &Arc<RetentionPolicies>, by: &str) {
+pub(crate) fn put_policies(
+    state: &mut State,
+    now: LogTime,
+    policies: &Arc<RetentionPolicies>,
+    by: &str,
+) {
     let in_force = ActivePolicies { policies: policies.clone(), by: by.to_owned(), since: now };
     state.retention.in_force = Some(in_force);
 }
@@ -182,7 +187,8 @@ impl State {
     /// pending labels.
     pub fn policies_keep_less(&self, policies: &RetentionPolicies, cluster: &Cluster) -> bool {
         self.all_labels(cluster).any(|labels| {
-            RetentionPlan::of(Some(policies), labels).keeps_less_than(&RetentionPlan::of(self.policies(), labels))
+            RetentionPlan::of(Some(policies), labels)
+                .keeps_less_than(&RetentionPlan::of(self.policies(), labels))
         })
     }
 
@@ -190,7 +196,8 @@ impl State {
     /// pending policies.
     pub fn labels_keep_less(&self, labels: &Labels, cluster: &Cluster) -> bool {
         self.all_policies().any(|policies| {
-            RetentionPlan::of(policies, labels).keeps_less_than(&RetentionPlan::of(policies, &cluster.labels))
+            RetentionPlan::of(policies, labels)
+                .keeps_less_than(&RetentionPlan::of(policies, &cluster.labels))
         })
     }
 
@@ -213,7 +220,9 @@ impl State {
     /// does not concern its retention.
     fn plan_by<'a>(&'a self, act: &'a DelayedAct, of: &Cluster) -> Option<RetentionPlan<'a>> {
         match act {
-            DelayedAct::SetPolicies { policies } => Some(RetentionPlan::of(Some(policies), &of.labels)),
+            DelayedAct::SetPolicies { policies } => {
+                Some(RetentionPlan::of(Some(policies), &of.labels))
+            }
             DelayedAct::SetLabels { cluster, labels } if *cluster == of.id => {
                 Some(RetentionPlan::of(self.policies(), labels))
             }

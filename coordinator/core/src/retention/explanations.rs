@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use proto_types::LogTime;
 
 use super::calendar::{CalendarPeriod, PolicyTimeZone};
-use super::keep::{RetentionRuleSet, RetentionRule};
+use super::keep::{RetentionRule, RetentionRuleSet};
 use super::policy::RetentionPlan;
 use super::rules::{BackupGrade, KeepReason};
 use super::verdicts::RetentionVerdicts;
@@ -22,14 +22,19 @@ impl<'a> RetentionVerdicts<'a> {
         };
         let mut chosen = BTreeMap::new();
         for (point, reasons) in self.all() {
-            for rule in RetentionRule::CALENDAR.into_iter().filter(|r| reasons.contains(&KeepReason::Rule(*r))) {
+            for rule in RetentionRule::CALENDAR
+                .into_iter()
+                .filter(|r| reasons.contains(&KeepReason::Rule(*r)))
+            {
                 chosen.insert((rule, zone.period(rule, point.committed)), point);
             }
         }
         let speaker = VerdictExplainer { keep, zone, chosen };
         let told = self.all().map(|(point, reasons)| match reasons {
             [] => (point, false, vec![speaker.explain_pruned(point)]),
-            _ => (point, true, reasons.iter().map(|why| speaker.explain_kept(point, *why)).collect()),
+            _ => {
+                (point, true, reasons.iter().map(|why| speaker.explain_kept(point, *why)).collect())
+            }
         });
         told.collect()
     }
@@ -48,9 +53,14 @@ impl VerdictExplainer<'_> {
             KeepReason::Newest => "newest backup".to_owned(),
             KeepReason::LastProved(source) => format!("last complete backup of {source}"),
             KeepReason::LastWhole => "last backup with every source complete".to_owned(),
-            KeepReason::Rule(RetentionRule::Last) => format!("one of the last {}", self.keep.get(RetentionRule::Last)),
+            KeepReason::Rule(RetentionRule::Last) => {
+                format!("one of the last {}", self.keep.get(RetentionRule::Last))
+            }
             KeepReason::Rule(RetentionRule::Within) => {
-                format!("within {} of the newest", RetentionRule::Within.format_value(self.keep.get(RetentionRule::Within)))
+                format!(
+                    "within {} of the newest",
+                    RetentionRule::Within.format_value(self.keep.get(RetentionRule::Within))
+                )
             }
             KeepReason::Rule(rule) => {
                 let period = self.period(rule, point.committed);
@@ -68,10 +78,14 @@ impl VerdictExplainer<'_> {
                 format!("held until {}", self.time(until, "%Y-%m-%d %H:%M"))
             }
             KeepReason::Finding(kind) => format!("held while the finding {kind} is open"),
-            KeepReason::BeforeShrinking => "the largest backup before the cluster shrank".to_owned(),
+            KeepReason::BeforeShrinking => {
+                "the largest backup before the cluster shrank".to_owned()
+            }
             KeepReason::Read(purpose) => format!("being read: {}", purpose.as_str()),
             KeepReason::StandsIn => "replaces a backup that has missing bundles".to_owned(),
-            KeepReason::Awaited => "a pending or recently withdrawn change would keep it".to_owned(),
+            KeepReason::Awaited => {
+                "a pending or recently withdrawn change would keep it".to_owned()
+            }
             KeepReason::NoPolicy => "no policy matches the cluster".to_owned(),
             KeepReason::Unrenewed => "held by its agent, which has not reported since".to_owned(),
             KeepReason::NoneWhole => "every backup of the cluster has missing bundles".to_owned(),
@@ -88,7 +102,9 @@ impl VerdictExplainer<'_> {
             return format!("too old for every rule ({})", self.keep);
         };
         let (form, period) = match rule {
-            RetentionRule::Last | RetentionRule::Within | RetentionRule::Hourly => ("%H:%M", "in the same hour"),
+            RetentionRule::Last | RetentionRule::Within | RetentionRule::Hourly => {
+                ("%H:%M", "in the same hour")
+            }
             RetentionRule::Daily => ("%H:%M", "on the same day"),
             RetentionRule::Weekly => ("%-d %B %H:%M", "in the same week"),
             RetentionRule::Monthly => ("%-d %B %H:%M", "in the same month"),
@@ -110,7 +126,9 @@ impl VerdictExplainer<'_> {
         self.time(
             time,
             match rule {
-                RetentionRule::Last | RetentionRule::Within | RetentionRule::Hourly => "the hour from %H:00 on %-d %B",
+                RetentionRule::Last | RetentionRule::Within | RetentionRule::Hourly => {
+                    "the hour from %H:00 on %-d %B"
+                }
                 RetentionRule::Daily => "%A %-d %B",
                 RetentionRule::Weekly => "week %-V of %G",
                 RetentionRule::Monthly => "%B %Y",

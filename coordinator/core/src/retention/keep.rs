@@ -112,7 +112,9 @@ impl RetentionRuleSet {
     /// Returns the maximum number of backups that these rules keep for a constantly changing
     /// cluster, excluding protected backups.
     pub fn max_points(&self) -> u64 {
-        let newest = self.get(RetentionRule::Last).max(self.get(RetentionRule::Within) / MIN_BACKUP_INTERVAL_SECS + 1);
+        let newest = self
+            .get(RetentionRule::Last)
+            .max(self.get(RetentionRule::Within) / MIN_BACKUP_INTERVAL_SECS + 1);
         newest + RetentionRule::CALENDAR.into_iter().map(|rule| self.get(rule)).sum::<u64>()
     }
 }
@@ -120,7 +122,8 @@ impl RetentionRuleSet {
 /// Formats the rules as they are written in a policy file, without the braces.
 impl fmt::Display for RetentionRuleSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rules = self.rules().map(|(rule, n)| format!("{}: {}", rule.as_str(), rule.format_value(n)));
+        let rules =
+            self.rules().map(|(rule, n)| format!("{}: {}", rule.as_str(), rule.format_value(n)));
         f.write_str(&rules.collect::<Vec<_>>().join(", "))
     }
 }

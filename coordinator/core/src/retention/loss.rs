@@ -9,10 +9,10 @@ use proto_types::{ClusterId, Sequence, count};
 
 use super::PROTECTION_LEVEL;
 use crate::command::RaiseFinding;
-use crate::finding_kinds::CLUSTER_MASS_DELETION;
-use crate::rows::{Cluster, Finding, FindingKey, PointRow, FindingScope};
-use crate::state::State;
 use crate::finding_handle::FindingHandle;
+use crate::finding_kinds::CLUSTER_MASS_DELETION;
+use crate::rows::{Cluster, Finding, FindingKey, FindingScope, PointRow};
+use crate::state::State;
 
 /// How long the largest backup is kept after a cluster shrinks. Changing this, or the thresholds in
 /// [`has_shrunk`], changes the results of `apply` and needs a new feature level.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::calendar::PolicyTimeZone;
 use super::changes::Labels;
-use super::keep::{RetentionRuleSet, RetentionRule};
+use super::keep::{RetentionRule, RetentionRuleSet};
 use crate::findings::is_word;
 use crate::limits::{POLICIES_MAX, POLICY_TEXT_BYTES_MAX, SELECTOR_BYTES_MAX};
 
@@ -67,14 +67,19 @@ impl PolicySelector {
 
     /// Returns an upper bound on the selector's encoded size.
     pub fn bytes(&self) -> usize {
-        let values = |term: &PolicySelectorTerm| term.values.iter().map(|value| value.len() + 3).sum::<usize>();
+        let values = |term: &PolicySelectorTerm| {
+            term.values.iter().map(|value| value.len() + 3).sum::<usize>()
+        };
         self.0.iter().map(|(key, term)| key.len() + 8 + values(term)).sum()
     }
 }
 
 impl RetentionPolicies {
     /// Returns the policies that select a cluster with these labels.
-    pub fn matching<'a>(&'a self, labels: &'a Labels) -> impl Iterator<Item = &'a RetentionPolicyDefinition> {
+    pub fn matching<'a>(
+        &'a self,
+        labels: &'a Labels,
+    ) -> impl Iterator<Item = &'a RetentionPolicyDefinition> {
         self.list.iter().filter(|policy| policy.clusters.matches(labels))
     }
 
@@ -111,7 +116,10 @@ impl<'a> RetentionPlan<'a> {
     /// Computes the effective retention of a cluster with these labels.
     pub fn of(policies: Option<&'a RetentionPolicies>, labels: &Labels) -> Self {
         let sum = |policies: &'a RetentionPolicies| {
-            let keep = policies.matching(labels).map(|policy| policy.keep).reduce(RetentionRuleSet::merged_with)?;
+            let keep = policies
+                .matching(labels)
+                .map(|policy| policy.keep)
+                .reduce(RetentionRuleSet::merged_with)?;
             Some(Self::Rules(keep, &policies.zone))
         };
         policies.and_then(sum).unwrap_or(Self::Everything)
@@ -123,7 +131,8 @@ impl<'a> RetentionPlan<'a> {
             (Self::Everything, _) => false,
             (Self::Rules(..), Self::Everything) => true,
             (Self::Rules(keep, zone), Self::Rules(before, zone_before)) => {
-                let counts_periods = RetentionRule::CALENDAR.into_iter().any(|rule| before.get(rule) > 0);
+                let counts_periods =
+                    RetentionRule::CALENDAR.into_iter().any(|rule| before.get(rule) > 0);
                 keep.merged_with(*before) != *keep
                     || (counts_periods && zone.offsets() != zone_before.offsets())
             }

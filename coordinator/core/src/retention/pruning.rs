@@ -17,7 +17,7 @@ use crate::outcome::Outcome;
 use crate::refusal::{Limit, Refusal};
 use crate::rows::{Cluster, PointRow};
 use crate::state::State;
-use crate::{clusters, cluster_deletion, time};
+use crate::{cluster_deletion, clusters, time};
 
 /// Batches pruning, because each prune entry evaluates all backups of its cluster. While new
 /// backups keep arriving, the leader waits until it can prune one backup per this many evaluated.
@@ -103,7 +103,8 @@ pub(crate) fn remove(
         }
     }
     let removed = going.len() as u64;
-    let runs: Vec<String> = SequenceRange::join(going.into_iter()).iter().map(SequenceRange::to_string).collect();
+    let runs: Vec<String> =
+        SequenceRange::join(going.into_iter()).iter().map(SequenceRange::to_string).collect();
     context.audit_note = format!("{}: {}", count(removed, "point"), runs.join(" "));
     Ok(Outcome::PointsRemoved { removed })
 }
@@ -133,7 +134,8 @@ impl State {
             !self.holds.get(&(cluster.id, *number)).is_some_and(|h| h.outlasts(settled.committed))
         };
         let verdicts = self.verdicts(cluster, now);
-        let going = verdicts.prunable_points().map(|point| point.sequence).take_while(|n| *n < below);
+        let going =
+            verdicts.prunable_points().map(|point| point.sequence).take_while(|n| *n < below);
         let going: Vec<Sequence> = going.filter(is_let_go).take(REMOVED_POINTS_MAX).collect();
         let worth = (verdicts.points.len() / EVALUATED_PER_PRUNED).min(REMOVED_POINTS_MAX);
         if below != cluster.head.sequence && going.len() < worth {

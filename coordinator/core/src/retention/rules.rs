@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use proto_types::LogTime;
 
 use super::calendar::PolicyTimeZone;
-use super::keep::{RetentionRuleSet, RetentionRule};
+use super::keep::{RetentionRule, RetentionRuleSet};
 use crate::rows::{PointRow, Proof, ProofState, ReadPurpose};
 
 /// The properties of a backup that the rules evaluate.
@@ -103,7 +103,8 @@ pub fn evaluate_rules<'a>(
         }
     }
     // Newer backups may each have a different complete source, while only this one has them all.
-    let whole = newest_first().find(|(_, point)| BackupGrade::of(point.proofs) == BackupGrade::Proved);
+    let whole =
+        newest_first().find(|(_, point)| BackupGrade::of(point.proofs) == BackupGrade::Proved);
     let is_passed = |(at, point): &(usize, &RetentionCandidate<'_>)| {
         let is_proved = |proof: &Proof| proof.state == ProofState::Proved;
         let later =

@@ -9,7 +9,7 @@ use super::calendar::PolicyTimeZone;
 use super::keep::RetentionRuleSet;
 use super::policy::RetentionPlan;
 use super::pruning::SequenceRange;
-use super::rules::{RetentionCandidate, KeepReason, evaluate_rules};
+use super::rules::{KeepReason, RetentionCandidate, evaluate_rules};
 use crate::rows::{Cluster, PointRow};
 use crate::state::State;
 
@@ -63,9 +63,9 @@ impl State {
         let holds =
             self.holds_of(&cluster.id).filter_map(|(sequence, hold)| match hold.until > now {
                 true => Some((sequence, KeepReason::Held(hold.until))),
-                false => {
-                    hold.outlasts(self.last_heard(cluster)).then_some((sequence, KeepReason::Unrenewed))
-                }
+                false => hold
+                    .outlasts(self.last_heard(cluster))
+                    .then_some((sequence, KeepReason::Unrenewed)),
             });
         let reads = self.reads.values().filter(|lease| lease.cluster == cluster.id);
         let reads = reads.map(|lease| (lease.sequence, KeepReason::Read(lease.purpose)));
@@ -103,7 +103,8 @@ impl<'a> RetentionVerdicts<'a> {
     }
 
     fn apply_rules(&mut self, keep: RetentionRuleSet, zone: &PolicyTimeZone) {
-        let all: Vec<_> = self.points.iter().map(|point| RetentionCandidate::from(*point)).collect();
+        let all: Vec<_> =
+            self.points.iter().map(|point| RetentionCandidate::from(*point)).collect();
         evaluate_rules(&all, keep, zone, &mut |at, reason| self.reasons[at].push(reason));
         // A damaged backup must not displace a restorable one. It is also kept, because its bundles
         // may be recovered.
@@ -120,7 +121,10 @@ impl<'a> RetentionVerdicts<'a> {
     }
 
     /// Returns, for each backup, whether it requires a bundle that has no known copy.
-    pub(super) fn missing_bundle_flags(&self, points: impl Iterator<Item = &'a PointRow>) -> Vec<bool> {
+    pub(super) fn missing_bundle_flags(
+        &self,
+        points: impl Iterator<Item = &'a PointRow>,
+    ) -> Vec<bool> {
         // Consecutive backups share most bundles, and a comparison is much cheaper than a lookup.
         let (mut before, mut now): (Vec<(&BundleId, bool)>, _) = (Vec::new(), Vec::new());
         let lacks = |point: &'a PointRow| {

@@ -37,10 +37,13 @@ impl RetentionVerdicts<'_> {
         let RetentionPlan::Rules(keep, zone) = self.plan else { return false };
         let is_pruned = |point: &PointRow| pruned.binary_search(&point.sequence).is_ok();
         let mut points = self.points.clone();
-        points.retain(|point| is_pruned(point) || SequenceRange::any_contains(verified, point.sequence));
+        points.retain(|point| {
+            is_pruned(point) || SequenceRange::any_contains(verified, point.sequence)
+        });
         let mut lacking = self.missing_bundle_flags(points.iter().copied()).into_iter();
         points.retain(|_| lacking.next() == Some(false));
-        let candidates: Vec<_> = points.iter().map(|point| RetentionCandidate::from(*point)).collect();
+        let candidates: Vec<_> =
+            points.iter().map(|point| RetentionCandidate::from(*point)).collect();
         let mut is_needed = false;
         evaluate_rules(&candidates, keep, zone, &mut |at, _| is_needed |= is_pruned(points[at]));
         !points.is_empty() && !is_needed

@@ -7,17 +7,17 @@ use coordinator_core::limits::{
     AUDIT_ENTRY_BYTES_MAX, AUDIT_PENDING_MAX, AUDIT_REFUSAL_MS, AUDIT_SEGMENT_ENTRIES,
 };
 use coordinator_core::{
-    AcquireEpoch, Actor, ApplyResult, AuditEntry, AuditHead, ChainError, ClearFinding, Command,
-    ConfirmTime, Event, Field, FindingKey, OperatorRole, Outcome, RaiseFinding, RaiseLevel,
-    RecordAct, RecoverByForce, Refusal, Request, FindingScope, AuditSegment, AuditSender, State, AuditSubject, AuditCondition,
-    codec,
+    AcquireEpoch, Actor, ApplyResult, AuditCondition, AuditEntry, AuditHead, AuditSegment,
+    AuditSender, AuditSubject, ChainError, ClearFinding, Command, ConfirmTime, Event, Field,
+    FindingKey, FindingScope, OperatorRole, Outcome, RaiseFinding, RaiseLevel, RecordAct,
+    RecoverByForce, Refusal, Request, State, codec,
 };
 use proto_types::{Code, FleetId, Level, LogIndex, LogTime, NodeId, Severity};
 
 use crate::fixtures::state_bytes;
 use crate::scenario::{
-    CommitDraft, FLEET, CoreTestWorld, cluster, init_fleet, instance, nodes, open_read, open_upload, register,
-    seq, session,
+    CommitDraft, CoreTestWorld, FLEET, cluster, init_fleet, instance, nodes, open_read,
+    open_upload, register, seq, session,
 };
 
 fn via(actor: Actor) -> AuditSender {
@@ -238,8 +238,11 @@ fn audit_records_subjects_and_omits_bookkeeping() {
 fn audit_records_forced_recovery_without_a_certificate() {
     let mut world = CoreTestWorld::with_first_point();
     world.voters = nodes(&[1]);
-    let console =
-        AuditSender { actor: Actor::Console(NodeId::new(1)), certificate: None, via: NodeId::new(1) };
+    let console = AuditSender {
+        actor: Actor::Console(NodeId::new(1)),
+        certificate: None,
+        via: NodeId::new(1),
+    };
     let command = Command::RecoverByForce(Box::new(RecoverByForce {
         node: NodeId::new(1),
         name: "one".to_owned(),
@@ -385,7 +388,11 @@ fn audit_skips_duplicates_and_records_session_errors() {
         assert_eq!(world.state.audit().head().number, 1);
     }
     world.now_ms += AUDIT_REFUSAL_MS;
-    send(&mut world, &coordinator_sender(), crate::scenario::open_read(1, crate::scenario::lease(8), 9));
+    send(
+        &mut world,
+        &coordinator_sender(),
+        crate::scenario::open_read(1, crate::scenario::lease(8), 9),
+    );
     assert_eq!(world.state.audit().head().number, 1, "nothing was counted");
 }
 

@@ -2,8 +2,8 @@
 //! migrated.
 
 use coordinator_core::{
-    AnnounceObject, BundleHome, Command, EndUpload, Field, BundleHomeState, Limit, Outcome, RecordHolders,
-    RecordObjects, RecordSnapshot, Refusal, SetBundleHome, SnapshotRow, UploadEnd,
+    AnnounceObject, BundleHome, BundleHomeState, Command, EndUpload, Field, Limit, Outcome,
+    RecordHolders, RecordObjects, RecordSnapshot, Refusal, SetBundleHome, SnapshotRow, UploadEnd,
 };
 use proto_types::{BundleId, LeaseId, LogIndex, LogTime, NodeId};
 
@@ -21,7 +21,12 @@ fn announce(lease: LeaseId, label: &str, bytes: u64) -> Command {
     Command::AnnounceObject(AnnounceObject { lease, bundle: bundle(label), bytes })
 }
 
-fn report(world: &CoreTestWorld, present: &[&str], absent: &[&str], gone: &[(u64, &str)]) -> Command {
+fn report(
+    world: &CoreTestWorld,
+    present: &[&str],
+    absent: &[&str],
+    gone: &[(u64, &str)],
+) -> Command {
     let of = |labels: &[&str]| labels.iter().map(|label| bundle(label)).collect();
     Command::RecordObjects(RecordObjects {
         began: world.state.home().began,
@@ -221,7 +226,11 @@ fn bundles_leave_the_bucket_only_after_reaching_quorum() {
             .iter()
             .map(|label| {
                 (
-                    if own(&label) || !FIRST_POINT_BUNDLES.contains(label) { generation } else { copies },
+                    if own(&label) || !FIRST_POINT_BUNDLES.contains(label) {
+                        generation
+                    } else {
+                        copies
+                    },
                     bundle(label),
                 )
             })
@@ -284,7 +293,8 @@ fn copies_never_recorded_are_deleted_when_migration_reverses() {
     // migration.
     world.ok(begin(BundleHome::Disks));
     world.ok(settle(&world));
-    let mut expect: Vec<_> = FIRST_POINT_BUNDLES.iter().map(|label| (copies, bundle(label))).collect();
+    let mut expect: Vec<_> =
+        FIRST_POINT_BUNDLES.iter().map(|label| (copies, bundle(label))).collect();
     expect.sort();
     assert_eq!(objects_to_delete(&world), expect);
 }

@@ -1,8 +1,8 @@
 //! Tests for CA rotation.
 
 use coordinator_core::{
-    Command, KeysCommand, KeysProblem, Outcome, PrincipalId, Refusal, RevokeParty, SetAuthority, State,
-    SucceedAuthority,
+    Command, KeysCommand, KeysProblem, Outcome, PrincipalId, Refusal, RevokeParty, SetAuthority,
+    State, SucceedAuthority,
 };
 use proto_types::{Code, NodeId};
 
@@ -97,7 +97,11 @@ fn authorities_overlap_until_old_ca_is_unused() {
     assert_eq!(world.ok(end(false)), Outcome::KeysNoted { new: true });
     assert_eq!((world.state.authority_number(), world.state.least_authority()), (1, 1));
     assert_eq!(world.ok(end(false)), Outcome::KeysNoted { new: false });
-    assert_eq!(world.ok(confirm_new_ca(node(1))), Outcome::KeysNoted { new: false }, "nobody asks any more");
+    assert_eq!(
+        world.ok(confirm_new_ca(node(1))),
+        Outcome::KeysNoted { new: false },
+        "nobody asks any more"
+    );
     let former: Vec<_> = world.state.former_authorities().collect();
     assert_eq!((former[0].root_certificate.as_slice(), former[0].ended), (&b"first"[..], true));
 }

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use coordinator_core::{
-    BundleHome, CATALOG_LEVEL, CatalogMerge, CatalogRecord, Command, CommitContent, DelayedAct, Outcome,
-    RaiseLevel, RecordExtent, RecordName, RecoveredCluster, RequestAct, RetentionRule, FindingScope, SetBundleHome,
-    SnapshotRow, State, codec,
+    BundleHome, CATALOG_LEVEL, CatalogMerge, CatalogRecord, Command, CommitContent, DelayedAct,
+    FindingScope, Outcome, RaiseLevel, RecordExtent, RecordName, RecoveredCluster, RequestAct,
+    RetentionRule, SetBundleHome, SnapshotRow, State, codec,
 };
 use proto_types::{BundleId, LogIndex, SignedHeader};
 
 use crate::bucket::{begin, record_snapshot, snapshot, to_bucket};
 use crate::fixtures::state_bytes;
-use crate::retention::{admin, everywhere, activate_policies, prune, approve_and_perform};
+use crate::retention::{activate_policies, admin, approve_and_perform, everywhere, prune};
 use crate::scenario::{CommitDraft, CoreTestWorld, bundle, cluster, public_key, seq, signing_key};
 
 /// A fleet whose bundles are in a bucket.
@@ -35,7 +35,10 @@ impl BucketFleet {
         fleet
     }
 
-    fn upload(&mut self, make: impl FnOnce(&CoreTestWorld, u8, proto_types::LeaseId) -> CommitDraft) -> CommitDraft {
+    fn upload(
+        &mut self,
+        make: impl FnOnce(&CoreTestWorld, u8, proto_types::LeaseId) -> CommitDraft,
+    ) -> CommitDraft {
         let lease = self.world.open(1);
         let mut draft = make(&self.world, 1, lease);
         to_bucket(&mut self.world, lease, &mut draft);

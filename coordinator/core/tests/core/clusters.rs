@@ -8,8 +8,8 @@ use coordinator_core::{
 use proto_types::{ClusterId, Code, Epoch, FleetId, SigningPublicKey};
 
 use crate::scenario::{
-    CommitDraft, FLEET, RECOVERY, CoreTestWorld, check, cluster, init_fleet, instance, lease, open_upload,
-    register, register_cluster,
+    CommitDraft, CoreTestWorld, FLEET, RECOVERY, check, cluster, init_fleet, instance, lease,
+    open_upload, register, register_cluster,
 };
 
 fn acquire(n: u8, who: u8) -> Command {

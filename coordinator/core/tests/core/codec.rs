@@ -3,13 +3,15 @@
 
 use coordinator_core::codec::{self, DecodeError};
 use coordinator_core::{
-    Actor, Command, ExpireLeases, FindingKey, RaiseFinding, RecordHolders, Request, FindingScope, AuditSender,
-    State,
+    Actor, AuditSender, Command, ExpireLeases, FindingKey, FindingScope, RaiseFinding,
+    RecordHolders, Request, State,
 };
 use proto_types::{BundleKind, Code, LogTime, NodeId, Severity};
 
 use crate::fixtures::{outcomes, requests, state, state_bytes};
-use crate::scenario::{CommitDraft, CoreTestWorld, bundle, cluster, dek, lease, register_cluster, session};
+use crate::scenario::{
+    CommitDraft, CoreTestWorld, bundle, cluster, dek, lease, register_cluster, session,
+};
 
 #[test]
 fn codec_rejects_other_versions_and_empty_input() {

@@ -7,8 +7,8 @@ use coordinator_core::{
 use proto_types::{BundleId, BundleKind, Code, Epoch, LogIndex, LogTime, NodeId};
 
 use crate::scenario::{
-    CommitDraft, CoreTestWorld, bundle, check, cluster, dek, instance, lease, nodes, open_upload, proved, seq,
-    signing_key, unproved,
+    CommitDraft, CoreTestWorld, bundle, check, cluster, dek, instance, lease, nodes, open_upload,
+    proved, seq, signing_key, unproved,
 };
 
 /// Returns a world with an open upload for the first backup, and the draft of that backup.

@@ -6,7 +6,9 @@ use proto_types::{
     KeyFingerprint, Level, LogTime,
 };
 
-use crate::scenario::{CommitDraft, CoreTestWorld, bundle, check, cluster, public_key, seq, signing_key};
+use crate::scenario::{
+    CommitDraft, CoreTestWorld, bundle, check, cluster, public_key, seq, signing_key,
+};
 
 /// Returns a world with one backup and an open upload, and a draft that adds a bundle of every
 /// kind.

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use coordinator_core::{
-    Actor, Command, CreateEnrolToken, DecideEnrolment, EnrollGrant, EnrollmentStatus, OperatorRole,
-    Outcome, PrincipalId, RecordCertificate, RedeemEnrolToken, Refusal, RegisterCluster, Request,
-    RevokeParty, AuditSender, SetAuthority, State, limits,
+    Actor, AuditSender, Command, CreateEnrolToken, DecideEnrolment, EnrollGrant, EnrollmentStatus,
+    OperatorRole, Outcome, PrincipalId, RecordCertificate, RedeemEnrolToken, Refusal,
+    RegisterCluster, Request, RevokeParty, SetAuthority, State, limits,
 };
 use proto_types::{ClusterId, Code, LogTime, NodeId, SigningPublicKey};
 
-use crate::scenario::{HOUR_MS, CoreTestWorld, cluster, public_key, register_cluster, signing_key};
+use crate::scenario::{CoreTestWorld, HOUR_MS, cluster, public_key, register_cluster, signing_key};
 
 const KEY: [u8; 32] = [8; 32];
 const OTHER_KEY: [u8; 32] = [9; 32];
@@ -118,7 +118,10 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
         ("redeem_enrol_token", redeem_as_agent(1, KEY, 2)),
         ("redeem_enrol_token-operator", redeem_as_operator(2, KEY)),
         ("redeem_enrol_token-many", Command::RedeemEnrolToken(Box::new(of_kubernetes))),
-        ("record_certificate", renew(PrincipalId::Coordinator(NodeId::new(2)), 0, CERTIFICATE_EXPIRY)),
+        (
+            "record_certificate",
+            renew(PrincipalId::Coordinator(NodeId::new(2)), 0, CERTIFICATE_EXPIRY),
+        ),
         ("record_certificate-agent", renew(agent(1), 3, CERTIFICATE_EXPIRY)),
         ("revoke_party", revoke(agent(1))),
         ("revoke_party-operator", revoke(ann())),
@@ -163,7 +166,11 @@ fn enroll_registers_cluster_once_for_one_key() {
     let party = world.state.principal(&agent(2)).unwrap();
     assert_eq!((party.least, party.issued, party.ends), (1, 1, CERTIFICATE_EXPIRY));
     world.now_ms += HOUR_MS;
-    assert_eq!(world.refused(redeem_as_agent(1, KEY, 2)), refused, "also the repeat, when it is over");
+    assert_eq!(
+        world.refused(redeem_as_agent(1, KEY, 2)),
+        refused,
+        "also the repeat, when it is over"
+    );
 }
 
 #[test]
@@ -242,7 +249,10 @@ fn enroll_user_again_replaces_role() {
     world.ok(create(2, ann_grant(OperatorRole::Viewer, true)));
     assert_eq!(world.ok(redeem_as_operator(2, OTHER_KEY)), done(2));
     assert_eq!(world.state.principal(&ann()).unwrap().role, Some(OperatorRole::Viewer));
-    assert!(world.state.is_certificate_revoked(&ann(), 1), "the admin's certificate does not outlive it");
+    assert!(
+        world.state.is_certificate_revoked(&ann(), 1),
+        "the admin's certificate does not outlive it"
+    );
     let now = LogTime::from_millis(world.now_ms);
     let found = world.state.enrollment_status(&[1; 32], &KEY, now);
     assert_eq!(found, None, "what the first token gave is gone");
@@ -251,14 +261,20 @@ fn enroll_user_again_replaces_role() {
     assert_eq!(world.refused(redeem_as_operator(2, OTHER_KEY)), Refusal::EnrolTokenRefused);
     world.ok(create(3, ann_grant(OperatorRole::Operator, false)));
     assert_eq!(world.ok(redeem_as_operator(3, KEY)), done(3), "a revoked name is free");
-    assert!(world.state.is_certificate_revoked(&ann(), 2) && !world.state.is_certificate_revoked(&ann(), 3));
+    assert!(
+        world.state.is_certificate_revoked(&ann(), 2)
+            && !world.state.is_certificate_revoked(&ann(), 3)
+    );
 }
 
 #[test]
 fn revoke_invalidates_certificates_and_unredeemed_tokens() {
     let mut world = world();
     assert_eq!(world.ok(revoke(ann())), Outcome::PartyRevoked { was_known: false });
-    assert!(world.state.is_certificate_revoked(&ann(), 0), "one that came with the fleet's first files");
+    assert!(
+        world.state.is_certificate_revoked(&ann(), 0),
+        "one that came with the fleet's first files"
+    );
     world.ok(renew(agent(1), 0, CERTIFICATE_EXPIRY));
     world.ok(create(1, cluster_grant(1, true)));
     assert_eq!(world.ok(revoke(agent(1))), Outcome::PartyRevoked { was_known: true });
@@ -304,7 +320,10 @@ fn renewals_are_recorded_for_valid_principals() {
         [(agent(1), 0), (ann(), 4), (PrincipalId::Coordinator(NodeId::new(2)), 0)]
     {
         let later = LogTime::from_millis(CERTIFICATE_EXPIRY.as_millis() + 7);
-        assert_eq!(world.ok(renew(party.clone(), generation, CERTIFICATE_EXPIRY)), done(generation));
+        assert_eq!(
+            world.ok(renew(party.clone(), generation, CERTIFICATE_EXPIRY)),
+            done(generation)
+        );
         assert_eq!(world.ok(renew(party.clone(), generation, later)), done(generation));
         let row = world.state.principal(&party).unwrap();
         assert_eq!((row.least, row.issued, row.ends), (0, generation, later));
@@ -330,7 +349,11 @@ fn agents_sharing_token_need_approval_and_respect_count() {
         assert_eq!(refused.code(), Code::AlreadyExists, "{refused}");
     }
     assert_eq!(world.ok(redeem_shared_token(3, OTHER_KEY, 4)), pending(4));
-    assert_eq!(world.refused(redeem_shared_token(3, [7; 32], 5)), Refusal::EnrolTokenRefused, "the third of two");
+    assert_eq!(
+        world.refused(redeem_shared_token(3, [7; 32], 5)),
+        Refusal::EnrolTokenRefused,
+        "the third of two"
+    );
     assert!(world.state.cluster(&cluster(3)).is_none());
     assert_eq!(world.ok(decide(3, true)), Outcome::EnrolmentDecided { approved: true });
     assert_eq!(world.ok(decide(3, true)), Outcome::EnrolmentDecided { approved: true });
@@ -378,7 +401,10 @@ fn a_restored_fleet_skips_generations_and_keeps_revocations() {
     assert!(!restored.is_certificate_revoked(&agent(2), 1), "agents go on with what they have");
     let revoked = restored.principal(&ann()).unwrap();
     assert!(revoked.is_revoked(), "{revoked:?}");
-    assert!(restored.is_certificate_revoked(&ann(), 1) && restored.is_certificate_revoked(&ann(), 1_000_001));
+    assert!(
+        restored.is_certificate_revoked(&ann(), 1)
+            && restored.is_certificate_revoked(&ann(), 1_000_001)
+    );
     assert_eq!(restored.enroll_tokens().count(), 0, "tokens end with the fleet that gave them");
     assert_eq!(restored.pending_enrollments().count(), 0);
 }

@@ -1,13 +1,13 @@
 //! Tests for backup holds and for tracking the key erasure of deleted clusters.
 
 use coordinator_core::{
-    AcknowledgeErasure, Actor, AddNode, BundleHome, Command, DecideAct, DelayedAct, FreezeTime,
-    HoldPoint, ClockJump, KeysCommand, OperatorRole, Outcome, PerformAct, RaiseLevel, Refusal,
-    RemoveNode, Request, RequestAct, AuditSender, State, limits,
+    AcknowledgeErasure, Actor, AddNode, AuditSender, BundleHome, ClockJump, Command, DecideAct,
+    DelayedAct, FreezeTime, HoldPoint, KeysCommand, OperatorRole, Outcome, PerformAct, RaiseLevel,
+    Refusal, RemoveNode, Request, RequestAct, State, limits,
 };
 use proto_types::{Code, Level, LogIndex, LogTime, NodeId};
 
-use crate::scenario::{HOUR_MS, CoreTestWorld, bundle, cluster, nodes, register, seq};
+use crate::scenario::{CoreTestWorld, HOUR_MS, bundle, cluster, nodes, register, seq};
 
 const DAY_MS: u64 = 24 * HOUR_MS;
 
@@ -42,7 +42,9 @@ fn world() -> CoreTestWorld {
 
 /// Requests and approves the deletion of the first cluster, and advances time until it is due.
 fn make_deletion_due(world: &mut CoreTestWorld) -> LogIndex {
-    let Outcome::ActRequested { act } = run_as_admin(world, "ann", request_deletion()) else { panic!("not requested") };
+    let Outcome::ActRequested { act } = run_as_admin(world, "ann", request_deletion()) else {
+        panic!("not requested")
+    };
     run_as_admin(world, "bob", Command::DecideAct(DecideAct { act, approve: true }));
     world.now_ms += 3 * DAY_MS;
     act
@@ -83,7 +85,11 @@ fn hold_only_extends_and_expires_by_log_time() {
     let until = LogTime::from_millis(world.now_ms + DAY_MS);
     assert_eq!(run_as_admin(&mut world, "ann", day.clone()), Outcome::PointHeld { until });
     let shorter = hold(&world, 1, HOUR_MS);
-    assert_eq!(run_as_admin(&mut world, "bob", shorter), Outcome::PointHeld { until }, "nobody shortens it");
+    assert_eq!(
+        run_as_admin(&mut world, "bob", shorter),
+        Outcome::PointHeld { until },
+        "nobody shortens it"
+    );
     let (_, held) = world.state.holds_of(&cluster(1)).next().unwrap();
     assert_eq!((held.by.as_str(), held.until), ("ann", until));
     let longer = hold(&world, 1, 2 * DAY_MS);
@@ -108,7 +114,10 @@ fn hold_blocks_new_and_pending_cluster_deletion() {
     let mut world = world();
     let command = hold(&world, 1, 30 * DAY_MS);
     world.ok(command);
-    assert_eq!(run_as_admin(&mut world, "ann", request_deletion()), Outcome::Refused(Refusal::HoldStands));
+    assert_eq!(
+        run_as_admin(&mut world, "ann", request_deletion()),
+        Outcome::Refused(Refusal::HoldStands)
+    );
     world.now_ms += 30 * DAY_MS;
     let act = make_deletion_due(&mut world);
     // A hold placed during the delay blocks the deletion, which is not reported as due.

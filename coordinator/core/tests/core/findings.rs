@@ -1,7 +1,8 @@
 //! Tests for raising, clearing and listing findings.
 
 use coordinator_core::{
-    ClearFinding, Command, Event, Field, FindingKey, Limit, Outcome, RaiseFinding, Refusal, FindingScope,
+    ClearFinding, Command, Event, Field, FindingKey, FindingScope, Limit, Outcome, RaiseFinding,
+    Refusal,
 };
 use proto_types::{LogTime, NodeId, Severity};
 
@@ -56,7 +57,9 @@ fn finding_keeps_start_time_when_raised_again() {
 fn findings_are_listed_by_scope() {
     let mut world = CoreTestWorld::new();
     world.add_cluster(2);
-    for scope in [FindingScope::Fleet, FindingScope::Node(NodeId::new(3)), FindingScope::Cluster(cluster(1))] {
+    for scope in
+        [FindingScope::Fleet, FindingScope::Node(NodeId::new(3)), FindingScope::Cluster(cluster(1))]
+    {
         world.ok(raise(scope, "a", Severity::Info));
         world.ok(raise(scope, "", Severity::Info));
         let subjects: Vec<_> =

@@ -7,18 +7,18 @@ use std::path::Path;
 
 use coordinator_core::{
     AbandonRestore, AcquireEpoch, AddNode, AnnounceObject, BeginChange, BundleHome, BundlePrefix,
-    ClearFinding, Command, ConfirmTime, CreateJoinToken, EndReadLease, EndUpload, ExpireLeases,
-    ExpireSessions, Field, FindingKey, FinishRestore, FreezeTime, HeaderField, HeaderProblem, ClockJump,
-    KeysProblem, Limit, MoveNode, VoterChangeRef, Outcome, Proof, ProofState, RaiseFinding, RaiseLevel,
-    RecordHolders, RecordObjects, RecoverByForce, RedeemJoinToken, Refusal, RemoveNode, RenewLease,
-    Request, RestorePiece, RestoreProblem, Role, FindingScope, SealSnapshot, SetAuthority, SetBundleHome,
-    State, UploadEnd, codec,
+    ClearFinding, ClockJump, Command, ConfirmTime, CreateJoinToken, EndReadLease, EndUpload,
+    ExpireLeases, ExpireSessions, Field, FindingKey, FindingScope, FinishRestore, FreezeTime,
+    HeaderField, HeaderProblem, KeysProblem, Limit, MoveNode, Outcome, Proof, ProofState,
+    RaiseFinding, RaiseLevel, RecordHolders, RecordObjects, RecoverByForce, RedeemJoinToken,
+    Refusal, RemoveNode, RenewLease, Request, RestorePiece, RestoreProblem, Role, SealSnapshot,
+    SetAuthority, SetBundleHome, State, UploadEnd, VoterChangeRef, codec,
 };
 use proto_types::{Epoch, Level, LogIndex, LogTime, NodeId, Severity};
 
 use crate::scenario::{
-    CommitDraft, FLEET, CoreTestWorld, bundle, cluster, dek, init_fleet, instance, lease, nodes, open_read,
-    open_upload, proved, register, seq, session,
+    CommitDraft, CoreTestWorld, FLEET, bundle, cluster, dek, init_fleet, instance, lease, nodes,
+    open_read, open_upload, proved, register, seq, session,
 };
 
 /// Parses the `name: hex` lines of a fixture file.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use coordinator_core::{
-    AddedBundle, BeginChange, BundleHome, Command, CommitPoint, CommitContent, Field, Limit, VoterChangeRef,
-    Outcome, RecordHolders, Refusal, SetBundleHome, State,
+    AddedBundle, BeginChange, BundleHome, Command, CommitContent, CommitPoint, Field, Limit,
+    Outcome, RecordHolders, Refusal, SetBundleHome, State, VoterChangeRef,
 };
 use ed25519_dalek::Signer;
 use proto_types::{

@@ -2,9 +2,10 @@
 //! keys, lineages, rotation orders and share attestations.
 
 use coordinator_core::{
-    ATTESTATION_VALIDITY_MS, AddedBundle, ApproveLineage, AttestShare, BeginLineage, Command, CommitContent,
-    HeaderField, KeyOrders, KeysCommand, KeysProblem, OrderKeys, Outcome, ProofState, RaiseLevel,
-    RecordKeys, RecoveryPublicKey, Refusal, ReplaceWraps, RotateRecovery, FindingScope, codec,
+    ATTESTATION_VALIDITY_MS, AddedBundle, ApproveLineage, AttestShare, BeginLineage, Command,
+    CommitContent, FindingScope, HeaderField, KeyOrders, KeysCommand, KeysProblem, OrderKeys,
+    Outcome, ProofState, RaiseLevel, RecordKeys, RecoveryPublicKey, Refusal, ReplaceWraps,
+    RotateRecovery, codec,
 };
 use ed25519_dalek::{Signer, SigningKey};
 use proto_types::{
@@ -13,7 +14,8 @@ use proto_types::{
 };
 
 use crate::scenario::{
-    CommitDraft, FLEET, CoreTestWorld, bundle, check, cluster, lease, nodes, public_key, seq, signing_key,
+    CommitDraft, CoreTestWorld, FLEET, bundle, check, cluster, lease, nodes, public_key, seq,
+    signing_key,
 };
 
 /// Returns a recovery public key and its matching signing key.
@@ -64,7 +66,13 @@ fn rotate(from: u8, to: u8) -> Command {
 
 /// Returns new wrapped keys for `key_bundle`, encrypted to recovery key `to`, as the bundle
 /// `label`.
-fn wraps(world: &CoreTestWorld, id: LeaseId, key_bundle: BundleId, to: u8, label: &str) -> AddedBundle {
+fn wraps(
+    world: &CoreTestWorld,
+    id: LeaseId,
+    key_bundle: BundleId,
+    to: u8,
+    label: &str,
+) -> AddedBundle {
     let mut draft = CommitDraft::unchanged(world, 1);
     draft.statement_signer = None;
     draft.commit.lease = Some(id);
@@ -247,7 +255,12 @@ pub(crate) fn begin(world: &CoreTestWorld, n: u8, lineage: u32, key: &SigningKey
 
 /// Returns a draft for the next backup of cluster 1 in `lineage`, with all bundles new and signed
 /// by `key`.
-fn lineage_draft(world: &CoreTestWorld, id: LeaseId, lineage: u32, key: &SigningKey) -> CommitDraft {
+fn lineage_draft(
+    world: &CoreTestWorld,
+    id: LeaseId,
+    lineage: u32,
+    key: &SigningKey,
+) -> CommitDraft {
     let mut draft = CommitDraft::repack(world, 1, id);
     for letter in ['c', 'm', 'k', 'w'] {
         draft.edit(letter, |header| {
@@ -398,8 +411,9 @@ fn holders_must_attest_shares_every_180_days() {
     let show = |share| keys(KeysCommand::AttestShare(share));
     let day = ATTESTATION_VALIDITY_MS / 180;
     let made = world.state.fleet().unwrap().created;
-    let overdue =
-        |world: &CoreTestWorld, days: u64| world.state.attestation_summary(made.plus_millis(days * day)).is_overdue;
+    let overdue = |world: &CoreTestWorld, days: u64| {
+        world.state.attestation_summary(made.plus_millis(days * day)).is_overdue
+    };
     assert!(!overdue(&world, 179), "a new fleet has time");
     assert!(overdue(&world, 180));
     for bad in [

@@ -6,7 +6,9 @@ use coordinator_core::{
 };
 use proto_types::{BundleId, Code, Epoch, LeaseId, LogIndex, LogTime};
 
-use crate::scenario::{HOUR_MS, CoreTestWorld, bundle, check, cluster, lease, open_read, open_upload, seq};
+use crate::scenario::{
+    CoreTestWorld, HOUR_MS, bundle, check, cluster, lease, open_read, open_upload, seq,
+};
 
 fn expire(leases: &[LeaseId]) -> Command {
     Command::ExpireLeases(ExpireLeases { leases: leases.to_vec() })

@@ -1,17 +1,22 @@
 //! Tests for pending changes, which need a second admin's approval and a delay.
 
 use coordinator_core::{
-    Actor, ApplyResult, BundleHome, Command, DecideAct, DelayedAct, EndReadLease, Event, FreezeTime,
-    ClockJump, OperatorRole, Outcome, PerformAct, RaiseLevel, Refusal, Request, RequestAct, AuditSender,
-    SetActDelay, State, limits,
+    Actor, ApplyResult, AuditSender, BundleHome, ClockJump, Command, DecideAct, DelayedAct,
+    EndReadLease, Event, FreezeTime, OperatorRole, Outcome, PerformAct, RaiseLevel, Refusal,
+    Request, RequestAct, SetActDelay, State, limits,
 };
 use proto_types::{Code, Level, LogIndex, LogTime, NodeId, Severity};
 
-use crate::scenario::{HOUR_MS, CoreTestWorld, bundle, cluster, lease, nodes, register};
+use crate::scenario::{CoreTestWorld, HOUR_MS, bundle, cluster, lease, nodes, register};
 
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-fn run_as(world: &mut CoreTestWorld, name: &str, role: OperatorRole, command: Command) -> ApplyResult {
+fn run_as(
+    world: &mut CoreTestWorld,
+    name: &str,
+    role: OperatorRole,
+    command: Command,
+) -> ApplyResult {
     let actor = Actor::Operator { name: name.to_owned(), role };
     let sender = Some(AuditSender { actor, certificate: None, via: NodeId::new(1) });
     let request = Request { sender, ..world.request(command) };
@@ -185,7 +190,9 @@ fn deletion_of_cluster_removes_only_its_data() {
     assert_eq!(world.state.points(&cluster(2)).cloned().collect::<Vec<_>>(), other);
     assert_eq!(world.state.uploads().count(), 0);
     // The agent's certificate is revoked, and the cluster name can be reused.
-    assert!(world.state.is_certificate_revoked(&coordinator_core::PrincipalId::Agent(cluster(1)), 0));
+    assert!(
+        world.state.is_certificate_revoked(&coordinator_core::PrincipalId::Agent(cluster(1)), 0)
+    );
     world.ok(register(1));
     // The remaining state survives an encoding round trip.
     let bytes = crate::fixtures::state_bytes(&world.state);
@@ -216,7 +223,10 @@ fn sabotage_delay_increases_immediately_but_decreases_after_delay() {
     for bad in [0, 3 * DAY_MS - 1, limits::ACT_DELAY_MS_MAX + 1] {
         assert_eq!(world.refused(set_delay(bad, false)).code(), Code::InvalidArgument, "{bad}");
     }
-    assert_eq!(world.ok(set_delay(4 * DAY_MS, true)), Outcome::ActDelaySet { delay_ms: 4 * DAY_MS });
+    assert_eq!(
+        world.ok(set_delay(4 * DAY_MS, true)),
+        Outcome::ActDelaySet { delay_ms: 4 * DAY_MS }
+    );
     for bad in [DAY_MS - 1, 4 * DAY_MS] {
         let refused = admin(&mut world, "ann", shorten(bad));
         assert_eq!(refused.refusal().map(Refusal::code), Some(Code::InvalidArgument), "{bad}");

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::{
-    AcquireEpoch, Actor, AnnounceObject, ApplyResult, BundleHome, ClearFinding, Command, EndReadLease,
-    EndUpload, Event, ExpireLeases, ExpireSessions, FindingKey, LogContext, Outcome,
-    RETENTION_LEVEL, RaiseFinding, RaiseLevel, RecordHolders, RecordObjects, RemovePoints,
-    RenewLease, Request, RetentionRule, SequenceRange, FindingScope, AuditSender, SetBundleHome, State, UploadEnd, apply, codec,
-    majority,
+    AcquireEpoch, Actor, AnnounceObject, ApplyResult, AuditSender, BundleHome, ClearFinding,
+    Command, EndReadLease, EndUpload, Event, ExpireLeases, ExpireSessions, FindingKey,
+    FindingScope, LogContext, Outcome, RETENTION_LEVEL, RaiseFinding, RaiseLevel, RecordHolders,
+    RecordObjects, RemovePoints, RenewLease, Request, RetentionRule, SequenceRange, SetBundleHome,
+    State, UploadEnd, apply, codec, majority,
 };
 use proptest::prelude::{
     Just, ProptestConfig, Strategy, any, prop, prop_assert, prop_oneof, proptest,
@@ -19,7 +19,8 @@ use proto_types::{BundleId, BundleKind, DekId, LeaseId, LogIndex, LogTime, NodeI
 
 use crate::retention::{everywhere, set};
 use crate::scenario::{
-    CommitDraft, HOUR_MS, CoreTestWorld, cluster, dek, instance, lease, open_read, open_upload, seq, session,
+    CommitDraft, CoreTestWorld, HOUR_MS, cluster, dek, instance, lease, open_read, open_upload,
+    seq, session,
 };
 
 /// One random step. Indexes are taken modulo the number of available choices.
@@ -123,8 +124,12 @@ fn command(world: &mut CoreTestWorld, action: &RandomAction) -> Option<Command> 
             Command::EndUpload(EndUpload { lease: lease(id), reason: UploadEnd::Abandoned })
         }
         RandomAction::Renew { lease: id } => Command::RenewLease(RenewLease { lease: lease(id) }),
-        RandomAction::OpenRead { n, lease: id, sequence } => open_read(n, lease(id), sequence.into()),
-        RandomAction::EndRead { lease: id } => Command::EndReadLease(EndReadLease { lease: lease(id) }),
+        RandomAction::OpenRead { n, lease: id, sequence } => {
+            open_read(n, lease(id), sequence.into())
+        }
+        RandomAction::EndRead { lease: id } => {
+            Command::EndReadLease(EndReadLease { lease: lease(id) })
+        }
         RandomAction::ExpireLeases => {
             Command::ExpireLeases(ExpireLeases { leases: (0..6).map(lease).collect() })
         }
@@ -176,7 +181,9 @@ fn command(world: &mut CoreTestWorld, action: &RandomAction) -> Option<Command> 
             let mut draft = draft(world, n, lease, false);
             draft.statement_signer = None;
             let commit = draft.build();
-            let coordinator_core::CommitContent::Changed(content) = commit.content else { return None };
+            let coordinator_core::CommitContent::Changed(content) = commit.content else {
+                return None;
+            };
             let added = content.added.get(usize::from(which) % content.added.len())?;
             Command::AnnounceObject(AnnounceObject { lease, bundle: added.id, bytes: added.bytes })
         }
@@ -194,7 +201,8 @@ fn command(world: &mut CoreTestWorld, action: &RandomAction) -> Option<Command> 
             })
         }
         RandomAction::Remove { n, first, more } => {
-            let runs = vec![SequenceRange { first: seq(first.into()), last: seq((first + more).into()) }];
+            let runs =
+                vec![SequenceRange { first: seq(first.into()), last: seq((first + more).into()) }];
             Command::RemovePoints(RemovePoints { cluster: cluster(n), runs, verified: Vec::new() })
         }
         RandomAction::ClockBack { ms } => {

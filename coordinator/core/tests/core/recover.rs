@@ -1,8 +1,8 @@
 //! Tests for forced recovery after quorum loss, and for coordinator address changes.
 
 use coordinator_core::{
-    AcquireEpoch, AddNode, BeginChange, Command, MoveNode, NodeState, Outcome, RecordHolders,
-    RecoverByForce, Refusal, RemoveNode, FindingScope,
+    AcquireEpoch, AddNode, BeginChange, Command, FindingScope, MoveNode, NodeState, Outcome,
+    RecordHolders, RecoverByForce, Refusal, RemoveNode,
 };
 use proto_types::{Code, Epoch, LogIndex, NodeId, Severity};
 
@@ -169,5 +169,8 @@ fn move_updates_node_address() {
     assert_eq!(row(&world, 4), Some(("four".to_owned(), "c:1".to_owned())));
     assert_eq!(world.run(move_node(4, "c:1")).events, [], "the same again changes nothing");
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(4) }));
-    assert_eq!(world.refused(move_node(4, "d:1")), Refusal::NodeWasRemoved { node: NodeId::new(4) });
+    assert_eq!(
+        world.refused(move_node(4, "d:1")),
+        Refusal::NodeWasRemoved { node: NodeId::new(4) }
+    );
 }

@@ -69,8 +69,16 @@ fn repairs_list_under_replicated_bundles() {
     draft.bundle('k').holders = vec![1, 2, 9];
     world.ok(draft.command());
     let mut expect = vec![
-        UnderReplicatedBundle { bundle: bundle("c1"), missing: nodes(&[2]), holders: nodes(&[1, 3]) },
-        UnderReplicatedBundle { bundle: bundle("k1"), missing: nodes(&[3]), holders: nodes(&[1, 2, 9]) },
+        UnderReplicatedBundle {
+            bundle: bundle("c1"),
+            missing: nodes(&[2]),
+            holders: nodes(&[1, 3]),
+        },
+        UnderReplicatedBundle {
+            bundle: bundle("k1"),
+            missing: nodes(&[3]),
+            holders: nodes(&[1, 2, 9]),
+        },
     ];
     expect.sort_by_key(|row| row.bundle);
     assert_eq!(world.state.under_replicated(&world.voters), expect);

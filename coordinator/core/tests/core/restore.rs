@@ -1,14 +1,15 @@
 //! Tests for restoring a coordinator snapshot into an empty fleet as a new generation.
 
 use coordinator_core::{
-    AcquireEpoch, BeginRestore, Command, FinishRestore, NodeState, Outcome, RecordHolders, Refusal,
-    RestorePiece, RestoreProblem, FindingScope, SetAuthority, State, codec,
+    AcquireEpoch, BeginRestore, Command, FindingScope, FinishRestore, NodeState, Outcome,
+    RecordHolders, Refusal, RestorePiece, RestoreProblem, SetAuthority, State, codec,
 };
 use proto_types::{Code, Epoch, FleetId, LeaseId, LogIndex, NodeId, Severity, Sha256};
 
 use crate::fixtures::state_bytes;
 use crate::scenario::{
-    CommitDraft, FLEET, CoreTestWorld, cluster, init_fleet, instance, lease, nodes, open_upload, register, seq,
+    CommitDraft, CoreTestWorld, FLEET, cluster, init_fleet, instance, lease, nodes, open_upload,
+    register, seq,
 };
 
 const RESTORE: u8 = 7;

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use coordinator_core::{
-    Actor, BundleHome, Command, DecideAct, EndReadLease, HoldPoint, RetentionRuleSet, OperatorRole, Outcome,
-    PerformAct, RetentionPolicies, RetentionPolicyDefinition, RETENTION_LEVEL, RaiseLevel, RecordHolders, Refusal,
-    RemovePoints, Request, RetentionRule, SequenceRange, PolicySelector, AuditSender, SetBundleHome, SetPolicies, State, PolicyTimeZone,
-    codec, limits,
+    Actor, AuditSender, BundleHome, Command, DecideAct, EndReadLease, HoldPoint, OperatorRole,
+    Outcome, PerformAct, PolicySelector, PolicyTimeZone, RETENTION_LEVEL, RaiseLevel,
+    RecordHolders, Refusal, RemovePoints, Request, RetentionPolicies, RetentionPolicyDefinition,
+    RetentionRule, RetentionRuleSet, SequenceRange, SetBundleHome, SetPolicies, State, codec,
+    limits,
 };
 use jiff::tz::TimeZoneDatabase;
 use proto_types::{BundleId, Level, LogIndex, LogTime, NodeId};
 
-use crate::scenario::{CommitDraft, HOUR_MS, CoreTestWorld, bundle, cluster, lease, seq};
+use crate::scenario::{CommitDraft, CoreTestWorld, HOUR_MS, bundle, cluster, lease, seq};
 
 pub(crate) fn zone(name: &str) -> PolicyTimeZone {
     PolicyTimeZone::of(&TimeZoneDatabase::bundled().get(name).unwrap())

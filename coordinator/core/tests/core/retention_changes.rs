@@ -2,17 +2,19 @@
 //! takes effect immediately; one that keeps fewer becomes a pending change.
 
 use coordinator_core::{
-    Actor, Command, ConfirmTime, CreateEnrolToken, DecideAct, DelayedAct, EnrollGrant, FreezeTime,
-    ClockJump, OperatorRole, Outcome, PrincipalId, PerformAct, RetentionPolicies, RetentionPolicyDefinition, RedeemEnrolToken, Refusal,
-    RemovePoints, RequestAct, RevokeParty, RetentionRule, SequenceRange, PolicySelector, SetAuthority, SetLabels, State,
-    PolicySelectorTerm, PolicyTimeZone, codec, limits,
+    Actor, ClockJump, Command, ConfirmTime, CreateEnrolToken, DecideAct, DelayedAct, EnrollGrant,
+    FreezeTime, OperatorRole, Outcome, PerformAct, PolicySelector, PolicySelectorTerm,
+    PolicyTimeZone, PrincipalId, RedeemEnrolToken, Refusal, RemovePoints, RequestAct,
+    RetentionPolicies, RetentionPolicyDefinition, RetentionRule, RevokeParty, SequenceRange,
+    SetAuthority, SetLabels, State, codec, limits,
 };
 use proto_types::{ClusterId, LogIndex, LogTime, NodeId, SigningPublicKey};
 
 use crate::retention::{
-    admin, run_as, everywhere, keep, activate_policies, numbers, prune, approve_and_perform, set, zone,
+    activate_policies, admin, approve_and_perform, everywhere, keep, numbers, prune, run_as, set,
+    zone,
 };
-use crate::scenario::{HOUR_MS, CoreTestWorld, cluster, nodes, seq};
+use crate::scenario::{CoreTestWorld, HOUR_MS, cluster, nodes, seq};
 use OperatorRole::{Admin, Viewer};
 use RetentionRule::{Daily, Hourly, Last};
 
@@ -27,10 +29,19 @@ fn expect_pending(outcome: &Outcome) -> LogIndex {
 }
 
 /// Returns `policies` with an additional policy for clusters that have the given label.
-fn with_label_policy(mut policies: RetentionPolicies, (key, value): (&str, &str), rules: &[(RetentionRule, u64)]) -> RetentionPolicies {
+fn with_label_policy(
+    mut policies: RetentionPolicies,
+    (key, value): (&str, &str),
+    rules: &[(RetentionRule, u64)],
+) -> RetentionPolicies {
     let term = PolicySelectorTerm { values: [value.to_owned()].into(), is_negated: false };
     let clusters = PolicySelector([(key.to_owned(), term)].into());
-    policies.list.push(RetentionPolicyDefinition { name: key.to_owned(), clusters, keep: keep(rules), lines: [9; 7] });
+    policies.list.push(RetentionPolicyDefinition {
+        name: key.to_owned(),
+        clusters,
+        keep: keep(rules),
+        lines: [9; 7],
+    });
     policies
 }
 
@@ -136,8 +147,15 @@ fn retention_approval_does_not_cover_later_change() {
 #[test]
 fn retention_reducing_label_change_is_delayed() {
     let mut world = world();
-    assert_eq!(admin(&mut world, "ann", label("team=a")), APPLIED_IMMEDIATELY, "there is no policy");
-    activate_policies(&mut world, with_label_policy(everywhere(&[(Daily, 1)]), ("env", "prod"), &[(Hourly, 9)]));
+    assert_eq!(
+        admin(&mut world, "ann", label("team=a")),
+        APPLIED_IMMEDIATELY,
+        "there is no policy"
+    );
+    activate_policies(
+        &mut world,
+        with_label_policy(everywhere(&[(Daily, 1)]), ("env", "prod"), &[(Hourly, 9)]),
+    );
     assert_eq!(admin(&mut world, "ann", label("team")), APPLIED_IMMEDIATELY);
     for change in ["env", "env=dev"] {
         let mut world = world.clone();
@@ -171,7 +189,8 @@ fn retention_combined_changes_cannot_bypass_delay() {
     expect_pending(&admin(&mut world, "ann", label("tier")));
     // The same applies in the reverse order.
     let mut world = before;
-    let gold = |daily| with_label_policy(everywhere(&[(Daily, daily)]), ("tier", "gold"), &[(Daily, 31)]);
+    let gold =
+        |daily| with_label_policy(everywhere(&[(Daily, daily)]), ("tier", "gold"), &[(Daily, 31)]);
     assert_eq!(admin(&mut world, "ann", set(gold(30))), APPLIED_IMMEDIATELY);
     assert_eq!(admin(&mut world.clone(), "ann", set(gold(1))), APPLIED_IMMEDIATELY);
     expect_pending(&admin(&mut world, "ann", label("tier")));
@@ -248,8 +267,9 @@ fn retention_removing_other_admin_doubles_delay() {
     enroll(&mut two, "ann", Admin, 1, 1);
     enroll(&mut two, "bo", Admin, 2, 12);
     assert_eq!(delays_until_performed(&two, "ann"), None);
-    let revoke =
-        |name: &str| Command::RevokeParty(RevokeParty { party: PrincipalId::Operator(name.into()) });
+    let revoke = |name: &str| {
+        Command::RevokeParty(RevokeParty { party: PrincipalId::Operator(name.into()) })
+    };
     let mut world = two.clone();
     admin(&mut world, "ann", revoke("bo"));
     assert_eq!(delays_until_performed(&world, "ann"), Some(2));
@@ -281,9 +301,9 @@ fn invariant_t1_clock_jump_cannot_skip_sole_admin_delay() {
 #[test]
 fn retention_the_largest_policies_fit_a_log_entry() {
     let zones = jiff::tz::TimeZoneDatabase::bundled();
-    let all = zones
-        .available()
-        .map(|name| set(RetentionPolicies { zone: zone(name.as_str()), ..everywhere(&[(Daily, 1)]) }));
+    let all = zones.available().map(|name| {
+        set(RetentionPolicies { zone: zone(name.as_str()), ..everywhere(&[(Daily, 1)]) })
+    });
     let world = CoreTestWorld::new();
     let encoded = |command| codec::encode_request(&world.request(command));
     let longest = all.map(encoded).max_by_key(Vec::len).unwrap();
@@ -293,7 +313,11 @@ fn retention_the_largest_policies_fit_a_log_entry() {
     let mut policies = RetentionPolicies { list: vec![], ..(*command.policies).clone() };
     let value = "v".repeat(limits::SELECTOR_BYTES_MAX / limits::POLICIES_MAX - 13);
     for n in 0..limits::POLICIES_MAX {
-        policies = with_label_policy(policies, (&format!("{n:02}"), &value), &RetentionRule::ALL.map(|r| (r, r.max_value())));
+        policies = with_label_policy(
+            policies,
+            (&format!("{n:02}"), &value),
+            &RetentionRule::ALL.map(|r| (r, r.max_value())),
+        );
         let policy = policies.list.last_mut().unwrap();
         (policy.name, policy.lines) = (format!("{n:063}"), [200_000; 7]);
     }
@@ -315,14 +339,16 @@ fn retention_the_largest_policies_fit_a_log_entry() {
 /// the fixture bytes.
 fn sample() -> RetentionPolicies {
     let zone = PolicyTimeZone::of(&jiff::tz::TimeZone::posix("<+01>-1").unwrap());
-    let mut policies = with_label_policy(everywhere(&[(Last, 1), (Daily, 1)]), ("env", "dev"), &[(Hourly, 48)]);
+    let mut policies =
+        with_label_policy(everywhere(&[(Last, 1), (Daily, 1)]), ("env", "dev"), &[(Hourly, 48)]);
     policies.list[1].clusters.0.values_mut().for_each(|term| term.is_negated = true);
     RetentionPolicies { zone, ..policies }
 }
 
 /// Returns a sample of every command for the format fixtures.
 pub(crate) fn commands() -> Vec<(&'static str, Command)> {
-    let runs = [(1, 5), (9, 9)].map(|(first, last)| SequenceRange { first: seq(first), last: seq(last) });
+    let runs =
+        [(1, 5), (9, 9)].map(|(first, last)| SequenceRange { first: seq(first), last: seq(last) });
     let removal = RemovePoints { cluster: cluster(1), runs: runs.to_vec(), verified: Vec::new() };
     vec![
         ("set_policies", set(sample())),

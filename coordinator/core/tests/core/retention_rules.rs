@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 
 use coordinator_core::{
-    RetentionCandidate, Command, FreezeTime, HoldPoint, ClockJump, RetentionRuleSet, Proof, ProofState, RetentionRule, PolicyTimeZone, evaluate_rules,
+    ClockJump, Command, FreezeTime, HoldPoint, PolicyTimeZone, Proof, ProofState,
+    RetentionCandidate, RetentionRule, RetentionRuleSet, evaluate_rules,
 };
 use jiff::Timestamp;
 use proptest::prelude::*;
 use proto_types::LogTime;
 
-use crate::retention::{everywhere, keep, activate_policies, numbers, prune, zone};
-use crate::scenario::{CommitDraft, HOUR_MS, CoreTestWorld, cluster, nodes, proved, seq, unproved};
+use crate::retention::{activate_policies, everywhere, keep, numbers, prune, zone};
+use crate::scenario::{CommitDraft, CoreTestWorld, HOUR_MS, cluster, nodes, proved, seq, unproved};
 use RetentionRule::{Daily, Hourly, Last, Monthly, Weekly, Within};
 
 fn failed(source: &str) -> Proof {
@@ -45,7 +46,11 @@ fn history(times: &[&str]) -> CoreTestWorld {
 
 /// Returns the kept backups and then the pruned backups, each newest first with its sequence number
 /// and reasons.
-fn kept_by_rules(world: &CoreTestWorld, rules: &[(RetentionRule, u64)], name: &str) -> [Vec<(u64, String)>; 2] {
+fn kept_by_rules(
+    world: &CoreTestWorld,
+    rules: &[(RetentionRule, u64)],
+    name: &str,
+) -> [Vec<(u64, String)>; 2] {
     let zone = zone(name);
     let plan = coordinator_core::RetentionPlan::Rules(keep(rules), &zone);
     let cluster = world.state.cluster(&cluster(1)).unwrap();
@@ -102,7 +107,10 @@ fn retention_case_04_complete_backup_represents_its_day() {
     let times = ["2026-03-01T09:00", "2026-03-01T12:00", "2026-03-01T21:00?", "2026-03-02T09:00"];
     let world = history(&times);
     assert_eq!(kept_sequences(&world, &[(Daily, 2)], "UTC"), [4, 2]);
-    assert_eq!(reason_for(&world, &[(Daily, 2)], 3), "12:00 (backup 2) is complete on the same day");
+    assert_eq!(
+        reason_for(&world, &[(Daily, 2)], 3),
+        "12:00 (backup 2) is complete on the same day"
+    );
     // If a day has no complete backup, an incomplete one is preferred to a failed one.
     let times = ["2026-03-01T09:00?", "2026-03-01T12:00?", "2026-03-01T21:00!", "2026-03-02T09:00"];
     assert_eq!(kept_sequences(&history(&times), &[(Daily, 2)], "UTC"), [4, 2]);
@@ -133,7 +141,10 @@ fn retention_case_07_week_spans_new_year() {
     let (world, rules) = (history(&times), [(Weekly, 3)]);
     assert_eq!(kept_sequences(&world, &rules, "UTC"), [4, 3, 1]);
     assert_eq!(reason_for(&world, &rules, 3), "newest complete backup of week 53 of 2026");
-    assert_eq!(reason_for(&world, &rules, 2), "1 January 12:00 (backup 3) is newer in the same week");
+    assert_eq!(
+        reason_for(&world, &rules, 2),
+        "1 January 12:00 (backup 3) is newer in the same week"
+    );
     // Weeks end on Sunday night.
     let world = history(&["2027-01-02T12:00", "2027-01-03T23:59", "2027-01-04T00:00"]);
     assert_eq!(kept_sequences(&world, &[(Weekly, 2)], "UTC"), [3, 2]);
@@ -220,8 +231,13 @@ fn retention_case_15_flood_displaces_only_todays_backups() {
 /// A backup's number, time and source statuses.
 type SimulatedPoint = (usize, LogTime, Vec<Proof>);
 
-fn retained_points(points: &[SimulatedPoint], keep: RetentionRuleSet, zone: &PolicyTimeZone) -> Vec<SimulatedPoint> {
-    let all: Vec<_> = points.iter().map(|p| RetentionCandidate { committed: p.1, proofs: &p.2 }).collect();
+fn retained_points(
+    points: &[SimulatedPoint],
+    keep: RetentionRuleSet,
+    zone: &PolicyTimeZone,
+) -> Vec<SimulatedPoint> {
+    let all: Vec<_> =
+        points.iter().map(|p| RetentionCandidate { committed: p.1, proofs: &p.2 }).collect();
     let mut places = BTreeSet::new();
     evaluate_rules(&all, keep, zone, &mut |at, _| _ = places.insert(at));
     places.into_iter().map(|at| points[at].clone()).collect()

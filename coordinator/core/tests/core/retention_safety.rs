@@ -2,15 +2,15 @@
 //! hold backups, and shrinking backups.
 
 use coordinator_core::{
-    Actor, AgentVersion, ClearFinding, Command, DelayedAct, FindingKey, Outcome, PROTECTION_LEVEL,
-    RaiseFinding, RaiseLevel, RecordAgent, RecordHolders, Refusal, RemovePoints, RequestAct, RetentionRule,
-    SequenceRange, FindingScope, State,
+    Actor, AgentVersion, ClearFinding, Command, DelayedAct, FindingKey, FindingScope, Outcome,
+    PROTECTION_LEVEL, RaiseFinding, RaiseLevel, RecordAgent, RecordHolders, Refusal, RemovePoints,
+    RequestAct, RetentionRule, SequenceRange, State,
 };
 use proptest::prelude::*;
 use proto_types::{LogTime, NodeId, Severity};
 
-use crate::retention::{admin, run_as, everywhere, activate_policies, numbers, prune};
-use crate::scenario::{CommitDraft, HOUR_MS, CoreTestWorld, bundle, cluster, seq};
+use crate::retention::{activate_policies, admin, everywhere, numbers, prune, run_as};
+use crate::scenario::{CommitDraft, CoreTestWorld, HOUR_MS, bundle, cluster, seq};
 
 fn upgrade(world: &mut CoreTestWorld) {
     world.ok(Command::RaiseLevel(RaiseLevel { to: PROTECTION_LEVEL }));
@@ -43,7 +43,11 @@ fn damage(world: &mut CoreTestWorld, number: u64) {
 }
 
 fn key(kind: &str) -> FindingKey {
-    FindingKey { scope: FindingScope::Cluster(cluster(1)), kind: kind.to_owned(), subject: "conf".into() }
+    FindingKey {
+        scope: FindingScope::Cluster(cluster(1)),
+        kind: kind.to_owned(),
+        subject: "conf".into(),
+    }
 }
 
 fn raise(kind: &str, message: &str, held: &[u64]) -> Command {
@@ -62,7 +66,9 @@ fn clear(key: FindingKey) -> Command {
 
 fn removal(runs: &[(u64, u64)], verified: &[(u64, u64)]) -> Command {
     let of = |runs: &[(u64, u64)]| {
-        runs.iter().map(|(first, last)| SequenceRange { first: seq(*first), last: seq(*last) }).collect()
+        runs.iter()
+            .map(|(first, last)| SequenceRange { first: seq(*first), last: seq(*last) })
+            .collect()
     };
     Command::RemovePoints(RemovePoints {
         cluster: cluster(1),

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::{
-    AcquireEpoch, AddedBundle, ApplyResult, ChangedContent, Cluster, Command, CommitPoint, CommitContent,
-    EndReadLease, InitFleet, AgentInstanceId, LogContext, VoterChangeRef, OpenReadLease, OpenUpload, Outcome,
-    PointRow, Proof, ProofState, RaiseLevel, ReadPurpose, RecoveryPublicKey, Refusal,
-    RegisterCluster, Request, State, apply,
+    AcquireEpoch, AddedBundle, AgentInstanceId, ApplyResult, ChangedContent, Cluster, Command,
+    CommitContent, CommitPoint, EndReadLease, InitFleet, LogContext, OpenReadLease, OpenUpload,
+    Outcome, PointRow, Proof, ProofState, RaiseLevel, ReadPurpose, RecoveryPublicKey, Refusal,
+    RegisterCluster, Request, State, VoterChangeRef, apply,
 };
 use ed25519_dalek::{Signer, SigningKey};
 use proto_types::{

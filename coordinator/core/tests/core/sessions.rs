@@ -7,7 +7,8 @@ use coordinator_core::{
 use proto_types::{Code, Epoch, LogTime, SessionId};
 
 use crate::scenario::{
-    CommitDraft, HOUR_MS, CoreTestWorld, cluster, init_fleet, instance, lease, nodes, open_upload, seq, session,
+    CommitDraft, CoreTestWorld, HOUR_MS, cluster, init_fleet, instance, lease, nodes, open_upload,
+    seq, session,
 };
 
 /// Returns a command whose every execution is observable, because each new instance gets a new
@@ -109,7 +110,10 @@ fn session_numbers_begin_at_one() {
     let refused = Outcome::Refused(Refusal::InvalidField { field: Field::RequestNumber });
     assert_eq!(send(&mut world, session(1), 0, acquire_epoch(11)).outcome, refused);
     // A first request with a number beyond the window must belong to an expired session.
-    assert_eq!(send(&mut world, session(1), 65, acquire_epoch(11)).outcome, expired(session(1), 65));
+    assert_eq!(
+        send(&mut world, session(1), 65, acquire_epoch(11)).outcome,
+        expired(session(1), 65)
+    );
     assert!(world.state.session(&session(1)).is_none());
     assert_eq!(send(&mut world, session(1), 64, acquire_epoch(11)).outcome, acquired(2));
 }

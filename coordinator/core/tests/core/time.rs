@@ -2,12 +2,12 @@
 //! confirmation.
 
 use coordinator_core::{
-    Command, ConfirmTime, Event, ExpireLeases, ExpireSessions, TimeFreeze, FreezeTime, ClockJump, Outcome,
-    Refusal, Request, FindingScope,
+    ClockJump, Command, ConfirmTime, Event, ExpireLeases, ExpireSessions, FindingScope, FreezeTime,
+    Outcome, Refusal, Request, TimeFreeze,
 };
 use proto_types::{Code, Epoch, LogTime, Severity};
 
-use crate::scenario::{HOUR_MS, CoreTestWorld, lease, nodes, open_upload, register, seq, session};
+use crate::scenario::{CoreTestWorld, HOUR_MS, lease, nodes, open_upload, register, seq, session};
 
 fn freeze(by_ms: i64) -> Command {
     let jump = ClockJump { by_ms, elapsed_known: true, nodes: nodes(&[2, 3]) };

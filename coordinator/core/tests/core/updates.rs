@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use coordinator_core::{Event, StateUpdateKind, FindingScope, State};
+use coordinator_core::{Event, FindingScope, State, StateUpdateKind};
 use proto_types::ClusterId;
 
 use crate::scenario::CoreTestWorld;
@@ -63,7 +63,9 @@ pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
             StateUpdateKind::Cluster { is_revoked, .. } => {
                 put(String::new(), cluster_text(row.unwrap(), *is_revoked))
             }
-            StateUpdateKind::Point(point) => put(point.sequence.to_string(), point.index.to_string()),
+            StateUpdateKind::Point(point) => {
+                put(point.sequence.to_string(), point.index.to_string())
+            }
             StateUpdateKind::Finding(key, row) => put(format!("{key:?}"), finding_text(row)),
             StateUpdateKind::FindingCleared(key, _) => {
                 assert!(mirror.remove(&(id, format!("{key:?}"))).is_some())
@@ -94,6 +96,8 @@ fn updates_cover_only_the_applied_entry() {
         world.commit_unchanged(n);
         let updates = before.updates(&world.state).unwrap();
         let [update] = &updates[..] else { panic!("{updates:?}") };
-        assert!(matches!(&update.what, StateUpdateKind::Point(point) if Some(&**point) == world.head(n)));
+        assert!(
+            matches!(&update.what, StateUpdateKind::Point(point) if Some(&**point) == world.head(n))
+        );
     }
 }

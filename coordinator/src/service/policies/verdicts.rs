@@ -3,7 +3,10 @@
 
 use std::sync::Arc;
 
-use coordinator_core::{Cluster, DelayedAct, Labels, RetentionPlan, RetentionPolicies, RetentionPolicyDefinition, Refusal, State};
+use coordinator_core::{
+    Cluster, DelayedAct, Labels, Refusal, RetentionPlan, RetentionPolicies,
+    RetentionPolicyDefinition, State,
+};
 use proto::{ApiError, v1};
 use proto_types::{ClusterId, LogIndex, LogTime};
 
@@ -62,7 +65,9 @@ impl ProposedRetentionChange {
             }
         };
         let verdicts = match then {
-            Some((policies, labels)) => state.verdicts_by(cluster, RetentionPlan::of(policies, labels), now),
+            Some((policies, labels)) => {
+                state.verdicts_by(cluster, RetentionPlan::of(policies, labels), now)
+            }
             None => state.verdicts(cluster, now),
         };
         let (bundles_freed, bytes_freed) = verdicts.freed();
@@ -132,7 +137,8 @@ pub(super) fn policy_set(state: &State, policies: &RetentionPolicies) -> v1::Pol
             name: policy.name.clone(),
             selector: terms.collect(),
             keep: rules(policy).map(|(_, rule)| rule).collect(),
-            clusters: state.clusters().filter(|c| policy.clusters.matches(&c.labels)).count() as u64,
+            clusters: state.clusters().filter(|c| policy.clusters.matches(&c.labels)).count()
+                as u64,
         }
     };
     let unnamed = state.clusters().filter(|c| policies.matching(&c.labels).next().is_none());

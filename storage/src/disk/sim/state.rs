@@ -179,7 +179,8 @@ impl SimDiskState {
         self.kill_at = None;
         self.is_killed = false;
         // A scheduled power failure that has not triggered yet survives a killed process.
-        if loss != CrashLoss::Nothing || self.fail_from.is_some_and(|from| self.operations >= from) {
+        if loss != CrashLoss::Nothing || self.fail_from.is_some_and(|from| self.operations >= from)
+        {
             self.fail_from = None;
         }
         if loss == CrashLoss::Nothing {
@@ -299,7 +300,9 @@ impl SimDiskState {
                         kind: EntryKind::File,
                         bytes: self.inodes.get(inode).map_or(0, |i| i.current.len() as u64),
                     },
-                    SimEntryTarget::Directory => DiskEntry { name, kind: EntryKind::Directory, bytes: 0 },
+                    SimEntryTarget::Directory => {
+                        DiskEntry { name, kind: EntryKind::Directory, bytes: 0 }
+                    }
                 }
             })
             .collect();
@@ -364,7 +367,8 @@ impl SimDiskState {
     }
 
     pub(super) fn truncate(&mut self, inode: u64, bytes: u64) -> io::Result<()> {
-        let change = SimFileChange::Truncate { bytes: usize::try_from(bytes).map_err(io::Error::other)? };
+        let change =
+            SimFileChange::Truncate { bytes: usize::try_from(bytes).map_err(io::Error::other)? };
         let inode = self.inode_mut(inode)?;
         change.apply(&mut inode.current, usize::MAX);
         inode.pending.push(change);
@@ -418,7 +422,8 @@ impl SimDiskState {
     }
 
     pub(super) fn files(&self) -> Vec<PathBuf> {
-        let files = self.current.iter().filter(|(_, target)| matches!(target, SimEntryTarget::File(_)));
+        let files =
+            self.current.iter().filter(|(_, target)| matches!(target, SimEntryTarget::File(_)));
         files.map(|(path, _)| path.clone()).collect()
     }
 

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::IpAddr;
 
-use counterpart::{Controller, Identity, Keys, ControllerOptions, InitialState, free_ip};
+use counterpart::{Controller, ControllerOptions, Identity, InitialState, Keys, free_ip};
 use reqwest::RequestBuilder;
 use serde_json::Value;
 

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use base64::Engine;
-use counterpart::{Keys, ControllerOptions, InitialState};
+use counterpart::{ControllerOptions, InitialState, Keys};
 use serde_json::Value;
 
 use crate::client::{Client, gunzip, send, start};
@@ -54,8 +54,13 @@ async fn each_recorded_set_exports_unchanged() {
     for set in ["fresh", "small", "rotated", "wrapped", "short", "legacy", "large", "primary"] {
         let file = data.bytes(&format!("{set}/full.conf.gz"));
         let version = if set == "legacy" { "v5.4.6" } else { "v5.6.0" }.to_owned();
-        let client = Client::new(ControllerOptions { version, ..start(InitialState::Export(file.clone())) }).await;
-        assert!(without_timestamp(&client.export().await) == without_timestamp(&gunzip(&file)), "{set}");
+        let client =
+            Client::new(ControllerOptions { version, ..start(InitialState::Export(file.clone())) })
+                .await;
+        assert!(
+            without_timestamp(&client.export().await) == without_timestamp(&gunzip(&file)),
+            "{set}"
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use counterpart::{EXAMPLE_PASSWORD, Fault, ControllerOptions, InitialState};
+use counterpart::{ControllerOptions, EXAMPLE_PASSWORD, Fault, InitialState};
 use serde_json::json;
 use tokio::net::TcpStream;
 
@@ -105,7 +105,9 @@ async fn a_volume_restores_state_unless_empty() {
         (answer["need_to_reset_password"].clone(), client.controller.pairs().remove(LDAP))
     };
     assert_eq!(login(BOOTSTRAP).await, (json!(true), None));
-    let old = Client::new(ControllerOptions { version: "v5.4.6".into(), ..start(InitialState::Example) }).await;
+    let old =
+        Client::new(ControllerOptions { version: "v5.4.6".into(), ..start(InitialState::Example) })
+            .await;
     assert!(!old.controller.pairs()[LDAP].contains("\"a-1-"));
     old.controller.write_volume(dir.path());
     let (reset, server) = login(EXAMPLE_PASSWORD).await;

@@ -99,7 +99,11 @@ async fn all_recorded_requests_get_matching_responses() {
     assert_eq!(steps.len(), 69);
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let bootstrap_password = text(&steps[2]["request_json"]["password"]["password"]);
-    let first = ControllerOptions { bootstrap_password, keys: data.keys("small"), ..start(InitialState::Empty) };
+    let first = ControllerOptions {
+        bootstrap_password,
+        keys: data.keys("small"),
+        ..start(InitialState::Empty)
+    };
     let client = Client::new(first).await;
     let controller = &client.controller;
     let [mut token, mut temporary, mut api_key, mut tid] = [const { String::new() }; 4];

@@ -9,7 +9,7 @@ use proto::env::{BoxFuture, Connection, Listener, Net};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{PipeEnding, SimNetworkEvent, HostId, SimNetwork, Pipe, WINDOW, host_of, socket};
+use super::{HostId, Pipe, PipeEnding, SimNetwork, SimNetworkEvent, WINDOW, host_of, socket};
 
 pub(super) struct SimSockets {
     pub(super) network: SimNetwork,
@@ -110,7 +110,8 @@ impl AsyncWrite for SimTcpStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut inner = self.network.lock();
-        let is_broken = inner.pipes.get(&self.reads).is_some_and(|p| p.end == Some(PipeEnding::Broken));
+        let is_broken =
+            inner.pipes.get(&self.reads).is_some_and(|p| p.end == Some(PipeEnding::Broken));
         let Some(pipe) =
             inner.pipes.get_mut(&self.writes).filter(|p| p.end.is_none() && !is_broken)
         else {
@@ -148,7 +149,10 @@ impl Drop for SimTcpStream {
         }
         let is_silent = |pipe: &Pipe| inner.silent.contains(&pipe.from);
         if !inner.pipes.get(&self.writes).is_none_or(is_silent) {
-            inner.send(self.writes, SimNetworkEvent::End { pipe: self.writes, end: PipeEnding::Finished });
+            inner.send(
+                self.writes,
+                SimNetworkEvent::End { pipe: self.writes, end: PipeEnding::Finished },
+            );
         }
     }
 }

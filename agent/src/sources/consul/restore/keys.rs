@@ -9,12 +9,15 @@ use proto_types::Code;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::super::keys::{FOLDER, ConsulKeyFile, path_of, record_of};
-use super::{KIND, ConsulConnection};
-use crate::archives::{self, KEYS, ServerPlanEntry, SnapshotOrigin, ServerError, BackedUpSource, SnapshotSource, blocking, refusal};
+use super::super::keys::{ConsulKeyFile, FOLDER, path_of, record_of};
+use super::{ConsulConnection, KIND};
+use crate::archives::{
+    self, BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotOrigin, SnapshotSource,
+    blocking, refusal,
+};
 use crate::restore::{
-    RestoreAction, ItemDifference, ItemReport, SafetyCopy, ItemOutcome, TargetRestore, PlannedItemView, TargetReport, RestoreError, RestoreRun,
-    SafetyFile, RestoreStep,
+    ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction, RestoreError,
+    RestoreRun, RestoreStep, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
 };
 
 /// The file that a safety file contains instead of a snapshot: KV entries in the format of Consul's
@@ -74,7 +77,10 @@ fn is_url_safe(key: &ConsulSnapshotKvEntry) -> bool {
     name.strip_suffix('/').unwrap_or(name).split('/').all(|part| !["", ".", ".."].contains(&part))
 }
 
-async fn read(consul: &ConsulConnection, path: &str) -> Result<Option<ConsulSnapshotKvEntry>, ServerError> {
+async fn read(
+    consul: &ConsulConnection,
+    path: &str,
+) -> Result<Option<ConsulSnapshotKvEntry>, ServerError> {
     let request = consul.server.request(Method::GET, path, consul.token.as_ref());
     let answer = request.query("consistent", "").send().await?;
     if answer.is_not_found() {
@@ -158,7 +164,10 @@ pub(super) async fn plan<'p>(
 }
 
 impl ConsulKeysRestore<'_> {
-    async fn write(&self, PlannedConsulKey { key, live, line, .. }: &PlannedConsulKey) -> Result<(), String> {
+    async fn write(
+        &self,
+        PlannedConsulKey { key, live, line, .. }: &PlannedConsulKey,
+    ) -> Result<(), String> {
         let request =
             self.consul.server.request(Method::PUT, &line.path, self.consul.token.as_ref());
         let seen = live.as_ref().map_or(0, |live| live.modify_index);
@@ -176,7 +185,10 @@ impl ConsulKeysRestore<'_> {
     }
 
     /// Compares one key with the backup. Also returns whether the comparison took place.
-    async fn compare_key(&self, PlannedConsulKey { key, line, failure, .. }: &PlannedConsulKey) -> (ItemReport, bool) {
+    async fn compare_key(
+        &self,
+        PlannedConsulKey { key, line, failure, .. }: &PlannedConsulKey,
+    ) -> (ItemReport, bool) {
         if let Some(failure) = failure {
             return (line.report_with(ItemOutcome::Failed, failure), false);
         }
@@ -185,7 +197,10 @@ impl ConsulKeysRestore<'_> {
         }
         match read(&self.consul, &line.path).await {
             Ok(Some(now)) if now.fingerprint() == key.fingerprint() => (line.as_planned(), true),
-            Ok(_) => (line.report_with(ItemOutcome::NotEqual, "the live key differs from the backup"), true),
+            Ok(_) => (
+                line.report_with(ItemOutcome::NotEqual, "the live key differs from the backup"),
+                true,
+            ),
             Err(error) => (line.report_with(ItemOutcome::NotCompared, error), false),
         }
     }
@@ -210,15 +225,22 @@ impl TargetRestore for ConsulKeysRestore<'_> {
         )
     }
 
-    fn save_existing<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
-            let overwritten = self.keys.iter().filter(|one| one.line.action == RestoreAction::Overwrite);
-            let lost: Vec<&ConsulSnapshotKvEntry> = overwritten.filter_map(|one| one.live.as_ref()).collect();
+            let overwritten =
+                self.keys.iter().filter(|one| one.line.action == RestoreAction::Overwrite);
+            let lost: Vec<&ConsulSnapshotKvEntry> =
+                overwritten.filter_map(|one| one.live.as_ref()).collect();
             if lost.is_empty() {
                 return Ok(None);
             }
-            let origin =
-                SnapshotOrigin { consul: vec![self.consul.server.endpoint.clone()], ..SnapshotOrigin::default() };
+            let origin = SnapshotOrigin {
+                consul: vec![self.consul.server.endpoint.clone()],
+                ..SnapshotOrigin::default()
+            };
             let mut taken = SnapshotSource::new(
                 SafetyFile::SOURCE,
                 &origin,
@@ -228,9 +250,19 @@ impl TargetRestore for ConsulKeysRestore<'_> {
             let entries: Vec<ConsulKvEntry> = lost.into_iter().map(ConsulKvEntry::of).collect();
             taken.add_key(KV_FILE, serde_json::to_vec(&entries).unwrap_or_default().into());
             let acl_bootstrap_token = self.consul.past.first().map(|token| token.to_string());
-            taken.add_key(KEYS, ConsulKeyFile { acl_bootstrap_token, gossip_keys: Vec::new() }.bytes());
+            taken.add_key(
+                KEYS,
+                ConsulKeyFile { acl_bootstrap_token, gossip_keys: Vec::new() }.bytes(),
+            );
             let directory = self.share.safety_directory();
-            archives::write_safety_file(self.share.point, &directory, KIND.name, taken, &run.progress).await
+            archives::write_safety_file(
+                self.share.point,
+                &directory,
+                KIND.name,
+                taken,
+                &run.progress,
+            )
+            .await
         })
     }
 
@@ -240,8 +272,11 @@ impl TargetRestore for ConsulKeysRestore<'_> {
                 true => self.write(one).await.err(),
                 false => None,
             };
-            let failures: Vec<_> =
-                stream::iter(&self.keys).map(write).buffered(MAX_CONCURRENT_REQUESTS).collect().await;
+            let failures: Vec<_> = stream::iter(&self.keys)
+                .map(write)
+                .buffered(MAX_CONCURRENT_REQUESTS)
+                .collect()
+                .await;
             self.keys.iter_mut().zip(failures).for_each(|(one, failure)| one.failure = failure);
             Ok(())
         })

@@ -10,11 +10,15 @@ use http::Method;
 use proto_types::Code;
 
 use super::super::keys::path_of;
-use super::super::{source, snapshot};
-use super::{KIND, ConsulConnection, forbidden};
-use crate::archives::{self, ServerPlanEntry, SnapshotAttemptError, SnapshotRetryPolicy, BackedUpSource, Token, blocking};
+use super::super::{snapshot, source};
+use super::{ConsulConnection, KIND, forbidden};
+use crate::archives::{
+    self, BackedUpSource, ServerPlanEntry, SnapshotAttemptError, SnapshotRetryPolicy, Token,
+    blocking,
+};
 use crate::restore::{
-    RestoreAction, ItemDifference, SafetyCopy, ItemOutcome, TargetRestore, PlannedItemView, TargetReport, RestoreError, RestoreRun, SafetyFile, RestoreStep,
+    ItemDifference, ItemOutcome, PlannedItemView, RestoreAction, RestoreError, RestoreRun,
+    RestoreStep, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
 };
 
 /// A snapshot with the fingerprints of its keys.
@@ -29,7 +33,8 @@ impl IndexedConsulSnapshot {
     async fn of(snapshot: Snapshot) -> Result<Self, ArchiveError> {
         blocking(move || {
             let mut marks = BTreeMap::new();
-            let token = snapshot.consul(&mut |key| _ = marks.insert(path_of(&key), key.fingerprint()))?;
+            let token =
+                snapshot.consul(&mut |key| _ = marks.insert(path_of(&key), key.fingerprint()))?;
             Ok(Self { snapshot, marks, token })
         })
         .await
@@ -55,13 +60,20 @@ pub(super) struct ConsulSnapshotRestore<'p> {
     line: ServerPlanEntry,
 }
 
-async fn take_live_snapshot(consul: &ConsulConnection, token: Option<&Token>) -> Result<IndexedConsulSnapshot, SnapshotAttemptError> {
+async fn take_live_snapshot(
+    consul: &ConsulConnection,
+    token: Option<&Token>,
+) -> Result<IndexedConsulSnapshot, SnapshotAttemptError> {
     let directory = std::env::temp_dir();
-    let take = async |stall| snapshot::take_consistent(&consul.server, token, &directory, stall).await;
+    let take =
+        async |stall| snapshot::take_consistent(&consul.server, token, &directory, stall).await;
     Ok(IndexedConsulSnapshot::of(SnapshotRetryPolicy::retry_briefly(take).await?).await?)
 }
 
-pub(super) async fn plan(share: BackedUpSource<'_>, consul: ConsulConnection) -> Result<ConsulSnapshotRestore<'_>, RestoreError> {
+pub(super) async fn plan(
+    share: BackedUpSource<'_>,
+    consul: ConsulConnection,
+) -> Result<ConsulSnapshotRestore<'_>, RestoreError> {
     let snapshot = share.snapshot().await?;
     snapshot.require_exact(Product::Consul)?;
     let past = IndexedConsulSnapshot::of(snapshot).await?;
@@ -73,7 +85,8 @@ pub(super) async fn plan(share: BackedUpSource<'_>, consul: ConsulConnection) ->
         before => before?,
     };
     let action = ServerPlanEntry::by_policy(share.request.on_conflict);
-    let mut line = ServerPlanEntry::new("consul.snap", "snapshot", action, "Consul has existing data");
+    let mut line =
+        ServerPlanEntry::new("consul.snap", "snapshot", action, "Consul has existing data");
     line.bytes = past.snapshot.archive.meta.size;
     line.changes.push(format!("{} of the keys", past.differing(&before).len()));
     if before.token != past.token {
@@ -110,7 +123,10 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
         })
     }
 
-    fn save_existing<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
             if !self.line.action.writes() {
                 return Ok(None);
@@ -119,7 +135,14 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
                 (vec![self.consul.server.endpoint.clone()], self.before.snapshot.clone());
             let taken = source::items(SafetyFile::SOURCE, endpoints, snapshot, Vec::new()).await?;
             let directory = self.share.safety_directory();
-            archives::write_safety_file(self.share.point, &directory, KIND.name, taken, &run.progress).await
+            archives::write_safety_file(
+                self.share.point,
+                &directory,
+                KIND.name,
+                taken,
+                &run.progress,
+            )
+            .await
         })
     }
 
@@ -136,7 +159,8 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
 
     fn compare<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
         Box::pin(async move {
-            let mut report = TargetReport { items: vec![self.line.as_planned()], ..TargetReport::default() };
+            let mut report =
+                TargetReport { items: vec![self.line.as_planned()], ..TargetReport::default() };
             if !self.line.action.writes() {
                 return Ok(report);
             }
@@ -158,7 +182,9 @@ impl TargetRestore for ConsulSnapshotRestore<'_> {
                         );
                     }
                 }
-                Err(miss) => report.items = vec![self.line.report_with(ItemOutcome::NotCompared, miss)],
+                Err(miss) => {
+                    report.items = vec![self.line.report_with(ItemOutcome::NotCompared, miss)]
+                }
             }
             let note = "only KV data was compared. The catalog and ACL tokens were also restored, and \
              Consul agents will update the catalog";

@@ -12,11 +12,11 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bundle::{BlobRef, Item, ItemKind, Keyring, BlobLocation, Manifest, Piece, KeyBundleSecrets};
+use bundle::{BlobLocation, BlobRef, Item, ItemKind, KeyBundleSecrets, Keyring, Manifest, Piece};
 use proto_types::BundleId;
 
 use super::DirectoryError;
-use super::plan::{TreePlanItem, ActionReason, TreePlan, writes_content};
+use super::plan::{ActionReason, TreePlan, TreePlanItem, writes_content};
 use super::tree::TargetTree;
 use crate::opened::{OpenedPoint, PointError};
 use crate::point_store::coalesce;
@@ -153,9 +153,16 @@ impl TreeRestoreJob {
                 RestoreAction::Adjust if planned.path.is_empty() => {
                     target.make_directory(&planned.path, Some(item), false)?;
                 }
-                RestoreAction::Overwrite | RestoreAction::Adjust => target.make_accessible(&planned.path)?,
-                RestoreAction::Unchanged if !planned.parent_only => target.make_accessible(&planned.path)?,
-                RestoreAction::Unchanged | RestoreAction::Skip | RestoreAction::Conflict | RestoreAction::Refused => {}
+                RestoreAction::Overwrite | RestoreAction::Adjust => {
+                    target.make_accessible(&planned.path)?
+                }
+                RestoreAction::Unchanged if !planned.parent_only => {
+                    target.make_accessible(&planned.path)?
+                }
+                RestoreAction::Unchanged
+                | RestoreAction::Skip
+                | RestoreAction::Conflict
+                | RestoreAction::Refused => {}
             }
         }
         Ok(())
@@ -216,7 +223,12 @@ impl TreeRestoreJob {
         wanted
     }
 
-    fn write_part(&self, target: &TargetTree, part: &PieceDestination, bytes: &[u8]) -> Result<(), DirectoryError> {
+    fn write_part(
+        &self,
+        target: &TargetTree,
+        part: &PieceDestination,
+        bytes: &[u8],
+    ) -> Result<(), DirectoryError> {
         let (planned, item) = self.planned(part.file.at);
         let path = &planned.path;
         let file = {

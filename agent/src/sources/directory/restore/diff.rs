@@ -7,18 +7,18 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bundle::{Item, ItemKind, BlobLocation, Piece};
+use bundle::{BlobLocation, Item, ItemKind, Piece};
 use similar::TextDiff;
 use zeroize::Zeroizing;
 
 use super::DirectoryError;
 use super::observe::{ProcessPrivileges, attribute_changes};
-use super::plan::{TreePlanItem, ActionReason, TreePlan};
+use super::plan::{ActionReason, TreePlan, TreePlanItem};
 use super::tree::full_path;
 use crate::beneath::ConfinedRoot;
 use crate::opened::OpenedPoint;
 use crate::point_store::coalesce;
-use crate::restore::{RestoreAction, ItemDifference, RestoreError};
+use crate::restore::{ItemDifference, RestoreAction, RestoreError};
 
 /// Maximum size of a file that is shown as a line diff.
 const TEXT_BYTES_MAX: u64 = 256 << 10;
@@ -35,8 +35,12 @@ pub(super) async fn diff(
     to: &Path,
 ) -> Result<Vec<ItemDifference>, RestoreError> {
     let manifest = point.manifest().clone();
-    let differing: Vec<TreePlanItem> =
-        plan.items.iter().filter(|planned| planned.action != RestoreAction::Unchanged).cloned().collect();
+    let differing: Vec<TreePlanItem> = plan
+        .items
+        .iter()
+        .filter(|planned| planned.action != RestoreAction::Unchanged)
+        .cloned()
+        .collect();
     let shown = show_as_text(&differing, &manifest.items);
     let mut wanted = Vec::new();
     for index in &shown {
@@ -98,7 +102,9 @@ fn show_as_text(differing: &[TreePlanItem], items: &[Item]) -> Vec<usize> {
     let of_snapshots: Vec<&String> = roots.map(|root| &root.key.source).collect();
     differing
         .iter()
-        .filter(|planned| matches!(planned.reason, ActionReason::Absent | ActionReason::ContentDiffers))
+        .filter(|planned| {
+            matches!(planned.reason, ActionReason::Absent | ActionReason::ContentDiffers)
+        })
         .map(|planned| planned.index)
         .filter(|index| {
             let item = &items[*index];
@@ -114,7 +120,9 @@ fn show_as_text(differing: &[TreePlanItem], items: &[Item]) -> Vec<usize> {
 }
 
 fn is_secret(item: &Item) -> bool {
-    item.content.iter().any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. }))
+    item.content
+        .iter()
+        .any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. }))
 }
 
 fn describe(

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use proto_types::Code;
 
+use crate::escape;
 use crate::home::io_code;
 use crate::restore::RestoreError;
-use crate::escape;
 
 /// An error while restoring into a directory.
 #[derive(Debug, thiserror::Error)]
@@ -26,10 +26,7 @@ pub enum DirectoryError {
         index: usize,
     },
     #[error("cannot read {}: {source}", escape::path(path))]
-    Observe {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Observe { path: PathBuf, source: std::io::Error },
     #[error(
         "cannot {what} {}: {source}; fix the problem and run the restore again",
         escape::path(path)
@@ -45,9 +42,7 @@ pub enum DirectoryError {
         "{} changed after the restore was planned and was not overwritten: run the restore again",
         escape::path(path)
     )]
-    TargetChanged {
-        path: PathBuf,
-    },
+    TargetChanged { path: PathBuf },
     /// Another process modified the target after planning, and the displaced entry could not be
     /// moved back.
     #[error(
@@ -64,9 +59,7 @@ pub enum DirectoryError {
         source: std::io::Error,
     },
     #[error("another restore into {} is in progress", escape::path(path))]
-    Busy {
-        path: PathBuf,
-    },
+    Busy { path: PathBuf },
 }
 
 impl From<DirectoryError> for RestoreError {

@@ -9,9 +9,9 @@ use bundle::{Item, ItemKind, Keyring, Piece};
 use rustix::fs::{AtFlags, Dir, FileType, statat};
 use rustix::io::Errno;
 
-use super::xattrs;
 pub(crate) use super::plan::ObservedState;
 use super::tree::{UnappliedAttributes, UnappliedByPath, VerifiedFiles};
+use super::xattrs;
 use crate::beneath::{ConfinedRoot, file_in, split};
 use crate::sources::directory::{FileStat, StatTimestamp};
 use crate::sources::directory::{attributes_of, stat};
@@ -97,7 +97,11 @@ impl<'k> TargetObserver<'k> {
     }
 
     /// Compares the entry at `path` with `item`.
-    pub(crate) fn observe(&mut self, path: &[u8], item: &Item) -> Result<ObservedState, ObserveError> {
+    pub(crate) fn observe(
+        &mut self,
+        path: &[u8],
+        item: &Item,
+    ) -> Result<ObservedState, ObserveError> {
         let Some(root) = &self.root else { return Ok(ObservedState::Absent) };
         if path.is_empty() {
             let raw = rustix::fs::fstat(root.fd())?;
@@ -200,7 +204,11 @@ impl<'k> TargetObserver<'k> {
             Some(file) => self.attributes_equal(item, mode, found, file, excuse)?,
             None => mode && self.owner_equals(item, found, excuse),
         };
-        Ok(if linked && attributes { compare_times(item, found, excuse) } else { ObservedState::Attributes })
+        Ok(if linked && attributes {
+            compare_times(item, found, excuse)
+        } else {
+            ObservedState::Attributes
+        })
     }
 
     /// Returns whether all names of a hard-linked file refer to the same inode.
@@ -437,9 +445,14 @@ mod tests {
             let mut excuses = UnappliedByPath::new();
             if let Some(seconds) = excuse {
                 let modified = Some(StatTimestamp { seconds, nanoseconds: 0 });
-                excuses.insert(b"file".to_vec(), UnappliedAttributes { modified, ..UnappliedAttributes::default() });
+                excuses.insert(
+                    b"file".to_vec(),
+                    UnappliedAttributes { modified, ..UnappliedAttributes::default() },
+                );
             }
-            let observer = TargetObserver::new(temp.path(), &keyring, ProcessPrivileges { owners: false }).unwrap();
+            let observer =
+                TargetObserver::new(temp.path(), &keyring, ProcessPrivileges { owners: false })
+                    .unwrap();
             observer.ignoring_unapplied(excuses).observe(b"file", &item).unwrap()
         };
         at(1_000_000_000);

@@ -8,7 +8,9 @@ use bundle::{ItemKind, Manifest};
 use super::DirectoryError;
 use crate::beneath::split;
 use crate::patterns::{Patterns, Selection};
-use crate::restore::{RestoreAction, PlannedItemView, ConflictPolicy, RestoreError, PlanTotals, qualified_path};
+use crate::restore::{
+    ConflictPolicy, PlanTotals, PlannedItemView, RestoreAction, RestoreError, qualified_path,
+};
 
 /// The reason for an item's planned action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,9 +148,11 @@ pub(crate) fn writes_content(item: &TreePlanItem) -> bool {
     match item.action {
         RestoreAction::Create => true,
         RestoreAction::Overwrite => item.reason != ActionReason::AttributesDiffer,
-        RestoreAction::Adjust | RestoreAction::Unchanged | RestoreAction::Skip | RestoreAction::Conflict | RestoreAction::Refused => {
-            false
-        }
+        RestoreAction::Adjust
+        | RestoreAction::Unchanged
+        | RestoreAction::Skip
+        | RestoreAction::Conflict
+        | RestoreAction::Refused => false,
     }
 }
 
@@ -273,7 +277,11 @@ fn is_safe(path: &[u8]) -> bool {
 }
 
 /// Decides the action for one item.
-pub(crate) fn decide(observed: ObservedState, policy: ConflictPolicy, parent_only: bool) -> (RestoreAction, ActionReason) {
+pub(crate) fn decide(
+    observed: ObservedState,
+    policy: ConflictPolicy,
+    parent_only: bool,
+) -> (RestoreAction, ActionReason) {
     let differs = |reason| {
         let action = match policy {
             ConflictPolicy::Skip => RestoreAction::Skip,
@@ -286,7 +294,9 @@ pub(crate) fn decide(observed: ObservedState, policy: ConflictPolicy, parent_onl
         ObservedState::Absent => (RestoreAction::Create, ActionReason::Absent),
         ObservedState::Same => (RestoreAction::Unchanged, ActionReason::Equal),
         // A directory that is only an ancestor is left unchanged.
-        ObservedState::Times | ObservedState::Attributes | ObservedState::EmptyTarget if parent_only => {
+        ObservedState::Times | ObservedState::Attributes | ObservedState::EmptyTarget
+            if parent_only =>
+        {
             (RestoreAction::Unchanged, ActionReason::Equal)
         }
         ObservedState::Times | ObservedState::RoundedTime | ObservedState::EmptyTarget
@@ -299,7 +309,9 @@ pub(crate) fn decide(observed: ObservedState, policy: ConflictPolicy, parent_onl
         ObservedState::Unreadable => forbid_overwrite(differs(ActionReason::Unreadable)),
         // An empty target holds no user data. If it kept the mode from `mkdir`, it could expose
         // files that were private in the backup.
-        ObservedState::Times | ObservedState::EmptyTarget => (RestoreAction::Adjust, ActionReason::AttributesDiffer),
+        ObservedState::Times | ObservedState::EmptyTarget => {
+            (RestoreAction::Adjust, ActionReason::AttributesDiffer)
+        }
         // This includes a non-empty target root. Its permissions change only on request, after they
         // are saved in the safety file.
         ObservedState::Attributes => differs(ActionReason::AttributesDiffer),
@@ -316,7 +328,9 @@ pub(crate) fn is_fixed(observed: ObservedState) -> bool {
 }
 
 /// Turns an overwrite into a conflict, for entries that must never be overwritten.
-const fn forbid_overwrite((action, reason): (RestoreAction, ActionReason)) -> (RestoreAction, ActionReason) {
+const fn forbid_overwrite(
+    (action, reason): (RestoreAction, ActionReason),
+) -> (RestoreAction, ActionReason) {
     match action {
         RestoreAction::Overwrite => (RestoreAction::Conflict, reason),
         other => (other, reason),

@@ -1,4 +1,4 @@
-use bundle::{FileTime, ManifestForm, Item, ItemKey, Proof, ProofState};
+use bundle::{FileTime, Item, ItemKey, ManifestForm, Proof, ProofState};
 use proto_types::{BundleId, Code, Sequence};
 
 use super::*;

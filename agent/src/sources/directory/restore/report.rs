@@ -5,8 +5,8 @@ use proto_types::count;
 use serde_json::json;
 
 use super::tree::UnappliedByPath;
-use crate::restore::{ItemReport, ItemOutcome, TargetReport};
 use crate::escape::plain;
+use crate::restore::{ItemOutcome, ItemReport, TargetReport};
 
 /// Returns the report for an item that does not match the backup.
 pub(super) fn unequal(path: &[u8], what: &str) -> ItemReport {
@@ -73,7 +73,10 @@ mod tests {
         let evil = "a\u{1b}]0;title\u{7}\nrestored b@1 to /";
         let modified = Some(StatTimestamp { seconds: 2, nanoseconds: 0 });
         let excuses = UnappliedByPath::from([
-            (evil.as_bytes().to_vec(), UnappliedAttributes { owner: true, modified, ..UnappliedAttributes::default() }),
+            (
+                evil.as_bytes().to_vec(),
+                UnappliedAttributes { owner: true, modified, ..UnappliedAttributes::default() },
+            ),
             (b"b".to_vec(), UnappliedAttributes { modified, ..UnappliedAttributes::default() }),
         ]);
         let report = initial_report(&excuses, true);

@@ -4,17 +4,17 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bundle::{ItemKind, BlobLocation, Piece};
+use bundle::{BlobLocation, ItemKind, Piece};
 
 use super::DirectoryError;
-use super::plan::{TreePlanItem, TreePlan};
+use super::plan::{TreePlan, TreePlanItem};
 use super::tree::{FileFingerprint, full_path};
 use crate::opened::OpenedPoint;
 use crate::patterns::Patterns;
 use crate::progress::Progress;
 use crate::restore::{RestoreAction, RestoreError, SafetyFile};
 use crate::sources::directory::DirectoryConfig;
-use crate::sources::{DirectorySource, Entry, StorageClass, SourceIssue};
+use crate::sources::{DirectorySource, Entry, SourceIssue, StorageClass};
 
 /// A completed safety file.
 pub(super) struct DirectorySafetyFile {
@@ -41,7 +41,10 @@ pub(super) async fn create(
     let name = whole.file_name().unwrap_or_default();
     let file = SafetyFile::begin(point, directory, name, progress).await?;
     let (to, overwritten) = (to.to_owned(), overwritten(point, plan));
-    point.env().blocking("create a safety file", move || save_files(file, &to, &overwritten)).await?
+    point
+        .env()
+        .blocking("create a safety file", move || save_files(file, &to, &overwritten))
+        .await?
 }
 
 /// Returns the items to overwrite, each with a storage class that reflects whether the backup
@@ -77,14 +80,16 @@ fn save_files(
     let source = DirectorySource::open(SafetyFile::SOURCE, &config)
         .map_err(|error| RestoreError::SafetySeal(error.into()))?;
     let source = Arc::new(source.with_stat_recording());
-    let entry = |(planned, place): &(TreePlanItem, StorageClass)| match source.entry(&planned.path) {
+    let entry = |(planned, place): &(TreePlanItem, StorageClass)| match source.entry(&planned.path)
+    {
         Ok(entry) => Ok(Entry { place: *place, ..entry }),
         Err(error) => Err(unreadable(to, &planned.path, error)),
     };
     let entries = overwritten.iter().map(entry).collect::<Result<Vec<_>, _>>()?;
     let output = file.seal(source.clone(), entries)?;
     // A file that cannot be saved must not be overwritten.
-    let lost = output.troubles.iter().flatten().find(|(t, _)| *t != SourceIssue::CHANGED_WHILE_READ);
+    let lost =
+        output.troubles.iter().flatten().find(|(t, _)| *t != SourceIssue::CHANGED_WHILE_READ);
     if let Some((_, path)) = lost {
         let why = std::io::Error::other("cannot create a safety copy of an unreadable file");
         return Err(unreadable(to, path, why).into());

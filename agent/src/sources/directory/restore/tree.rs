@@ -96,7 +96,8 @@ impl FileFingerprint {
     }
 
     pub(crate) fn matches(&self, stat: &FileStat) -> bool {
-        self.matches_after_rename(stat) && self.changed.is_none_or(|changed| changed == stat.changed)
+        self.matches_after_rename(stat)
+            && self.changed.is_none_or(|changed| changed == stat.changed)
     }
 
     /// Compares the metadata except `ctime`, which a rename updates.
@@ -165,7 +166,12 @@ impl TargetTree {
 
     /// Fails if the entry no longer matches the safety file. A missing entry passes, because
     /// nothing can be lost.
-    fn check_saved(&self, parent: &OwnedFd, name: &[u8], path: &[u8]) -> Result<(), DirectoryError> {
+    fn check_saved(
+        &self,
+        parent: &OwnedFd,
+        name: &[u8],
+        path: &[u8],
+    ) -> Result<(), DirectoryError> {
         match rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(raw) if self.is_saved(path, &raw, FileFingerprint::matches) => Ok(()),
             Ok(_) => Err(self.changed(path)),
@@ -319,7 +325,8 @@ impl TargetTree {
         self.set_owner_and_attributes(file, path, item)?;
         let mut equal = false;
         if item.mode & Mode::RUSR.bits() == 0 {
-            let failed = |source| DirectoryError::Observe { path: full_path(&self.to, path), source };
+            let failed =
+                |source| DirectoryError::Observe { path: full_path(&self.to, path), source };
             let excuse = self.unapplied_for(path).unwrap_or_default();
             equal = content_equals(file, item, keyring).map_err(|e| failed(e.source))?
                 && xattrs::are_equal(item, file, &excuse, self.rights)
@@ -511,7 +518,9 @@ impl TargetTree {
             match rustix::fs::fchown(&fd, Some(uid), Some(gid)) {
                 Ok(()) => {}
                 // This is root in a user namespace, or the file system does not support ownership.
-                Err(Errno::PERM | Errno::INVAL) => self.record_unapplied(path, |excuse| excuse.owner = true),
+                Err(Errno::PERM | Errno::INVAL) => {
+                    self.record_unapplied(path, |excuse| excuse.owner = true)
+                }
                 Err(error) => return Err(failed(error)),
             }
         }
@@ -548,7 +557,9 @@ impl TargetTree {
             let (uid, gid) = (Uid::from_raw(item.uid), Gid::from_raw(item.gid));
             match rustix::fs::chownat(parent, name, Some(uid), Some(gid), flags) {
                 Ok(()) => {}
-                Err(Errno::PERM | Errno::INVAL) => self.record_unapplied(path, |excuse| excuse.owner = true),
+                Err(Errno::PERM | Errno::INVAL) => {
+                    self.record_unapplied(path, |excuse| excuse.owner = true)
+                }
                 Err(error) => return Err(failed(error)),
             }
         }

@@ -5,7 +5,9 @@ use super::*;
 #[test]
 fn invariant_p1_file_changed_after_safety_copy_is_preserved() {
     let temp = tempfile::tempdir().unwrap();
-    let open = || TargetTree::open(temp.path(), ProcessPrivileges { owners: false }, &SystemRandom).unwrap();
+    let open = || {
+        TargetTree::open(temp.path(), ProcessPrivileges { owners: false }, &SystemRandom).unwrap()
+    };
     let name = b"file";
     let stat = || {
         let found = std::fs::File::open(temp.path().join("file")).unwrap();
@@ -44,7 +46,9 @@ impl ReplacementFixture {
     fn new() -> Self {
         let temp = tempfile::tempdir().unwrap();
         std::fs::write(temp.path().join("file"), "kept").unwrap();
-        let mut target = TargetTree::open(temp.path(), ProcessPrivileges { owners: false }, &SystemRandom).unwrap();
+        let mut target =
+            TargetTree::open(temp.path(), ProcessPrivileges { owners: false }, &SystemRandom)
+                .unwrap();
         let raw = rustix::fs::statat(target.root.fd(), "file", AtFlags::SYMLINK_NOFOLLOW);
         let kept = FileFingerprint::of(&crate::sources::directory::stat(&raw.unwrap()));
         target.set_saved_files(HashMap::from([(b"file".to_vec(), kept)]));
@@ -190,7 +194,8 @@ fn a_time_is_tolerated_only_if_read_back_rounded() {
     ] {
         let scene = ReplacementFixture::new();
         scene.target.record_rounded_time(b"file", &item, read_back);
-        let excuse = UnappliedAttributes { modified: Some(read_back), ..UnappliedAttributes::default() };
+        let excuse =
+            UnappliedAttributes { modified: Some(read_back), ..UnappliedAttributes::default() };
         let expected = excused.then_some(excuse);
         let found = scene.target.unapplied().remove(&b"file"[..]);
         assert_eq!(found, expected, "{read_back:?}");

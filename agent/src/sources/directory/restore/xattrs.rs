@@ -37,9 +37,7 @@ pub(super) fn are_equal(
     let has = |name: &[u8]| there.iter().any(|found| found.name == name);
     // Not every file system supports ACLs.
     let is_possible = |name: &[u8]| {
-        !is_acl(name)
-            || has(name)
-            || rustix::fs::fgetxattr_query(&fd, name) != Err(Errno::NOTSUP)
+        !is_acl(name) || has(name) || rustix::fs::fgetxattr_query(&fd, name) != Err(Errno::NOTSUP)
     };
     let wanted = item.xattrs.iter().map(|x| (&x.name[..], &x.value[..]));
     let wanted = wanted.filter(|(name, _)| is_possible(name));
@@ -78,7 +76,11 @@ fn extra_attributes<'t>(
 
 /// Removes attributes that the item does not have. They may have been inherited from a parent
 /// directory.
-pub(super) fn remove_extra(fd: impl AsFd, item: &Item, rights: ProcessPrivileges) -> rustix::io::Result<()> {
+pub(super) fn remove_extra(
+    fd: impl AsFd,
+    item: &Item,
+    rights: ProcessPrivileges,
+) -> rustix::io::Result<()> {
     let Ok(there) = attributes_of(&fd) else { return Ok(()) };
     for attribute in extra_attributes(&there, item, rights) {
         rustix::fs::fremovexattr(&fd, &attribute.name[..])?;

@@ -19,14 +19,17 @@ use super::internal_state::InternalState;
 use super::unfinished::{RestoreJournal, UnfinishedRestore};
 use crate::backup::{AgentBackupAccess, BackupError, send_findings};
 use crate::home::HomeError;
-use crate::kubernetes::controllers::lease::{RestoreLease, LeaseError};
+use crate::kubernetes::controllers::lease::{LeaseError, RestoreLease};
 use crate::kubernetes::restore::{KubernetesTarget, PlannedObject, PointObjects};
-use crate::kubernetes::{KubeApi, ApiFailure, KubeConnection, MonitoredController};
+use crate::kubernetes::{ApiFailure, KubeApi, KubeConnection, MonitoredController};
 use crate::local::LocalAgentService;
-use crate::opened::{OpenedPoint, DecryptionKey, PointError};
+use crate::opened::{DecryptionKey, OpenedPoint, PointError};
 use crate::point_store::{FleetPointStore, PointSelector, SharedStore, StoreError};
 use crate::progress::NoProgress;
-use crate::restore::{RestoreAction, RestoreItemSelection, Fence, ItemOutcome, RestorePlan, ConflictPolicy, RestoreOptions, RestoreError, RestoreRun};
+use crate::restore::{
+    ConflictPolicy, Fence, ItemOutcome, RestoreAction, RestoreError, RestoreItemSelection,
+    RestoreOptions, RestorePlan, RestoreRun,
+};
 
 /// The result of a completed automatic restore.
 #[derive(Debug)]
@@ -110,7 +113,8 @@ pub(super) struct AutoRestoreJob {
 }
 
 /// The result of an attempt, and the work that remains.
-pub(super) type AttemptResult = (Result<AutoRestoreSummary, AutoRestoreError>, Option<UnfinishedRestore>);
+pub(super) type AttemptResult =
+    (Result<AutoRestoreSummary, AutoRestoreError>, Option<UnfinishedRestore>);
 
 impl AutoRestoreJob {
     /// Runs the restore on a separate thread, because it compares thousands of objects while
@@ -219,7 +223,8 @@ impl AutoRestoreJob {
         // Also check the live objects, because the watches may miss objects that the policy
         // excludes.
         let is_kept = |object: &&PlannedObject| {
-            let is_there = matches!(object.action, RestoreAction::Unchanged | RestoreAction::Overwrite);
+            let is_there =
+                matches!(object.action, RestoreAction::Unchanged | RestoreAction::Overwrite);
             // Ignore PersistentVolumes, which are included with their PVCs and wait for them.
             let is_its_own = self.controller.objects.matches(object.path.as_bytes());
             is_there && is_its_own && !self.controller.defaults.matches(object.path.as_bytes())
@@ -245,23 +250,28 @@ impl AutoRestoreJob {
             let is_again = unfinished.tries > 1;
             for object in &mut plan.objects {
                 let is_default = self.controller.defaults.matches(object.path.as_bytes());
-                let gives_way =
-                    is_default && !object.replaces_store_secret() && !(is_again && before.has_other(object));
+                let gives_way = is_default
+                    && !object.replaces_store_secret()
+                    && !(is_again && before.has_other(object));
                 let action = match object.was_terminating() {
                     // An object that was being deleted is restored only on a user's request.
                     true => RestoreAction::Skip,
                     false => unfinished.narrow(&object.path, object.action, gives_way),
                 };
-                left_alone +=
-                    usize::from(object.action == RestoreAction::Overwrite && action != object.action);
+                left_alone += usize::from(
+                    object.action == RestoreAction::Overwrite && action != object.action,
+                );
                 object.action = action;
             }
         }
         let begun = RestoreJournal::at(&self.state_dir);
         begun.record(&self.label, Some(&unfinished))?;
         let unfinished = self.unfinished.insert(unfinished);
-        let run =
-            RestoreRun { progress: Arc::new(NoProgress), newest: Some(newest), fence: Some(guarded) };
+        let run = RestoreRun {
+            progress: Arc::new(NoProgress),
+            newest: Some(newest),
+            fence: Some(guarded),
+        };
         let reports = RestorePlan::of(vec![Box::new(objects)]).execute(&run).await?;
         let report = reports.into_iter().next().unwrap_or_default();
         let count = |outcomes: &[ItemOutcome]| {
@@ -320,7 +330,8 @@ impl Fence for LeaseFence {
             let renewed = self.lease.lock().await.renew().await;
             renewed.map_err(|error| error.to_string())?;
             // Send an empty report, which the coordinators accept only from the active agent.
-            let asked = send_findings(&self.access.client, self.access.epoch, Vec::new(), Vec::new()).await;
+            let asked =
+                send_findings(&self.access.client, self.access.epoch, Vec::new(), Vec::new()).await;
             asked.map_err(|error: ApiError| error.to_string())
         })
     }

@@ -8,7 +8,7 @@ use proto_types::Sequence;
 
 use super::MonitoredController;
 use super::internal_state::{BackedUpState, InternalState};
-use crate::sources::{PointListener, ObservedPoint};
+use crate::sources::{ObservedPoint, PointListener};
 
 /// The backup coverage of one controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -26,7 +26,11 @@ pub(crate) struct BackupCoverage {
 }
 
 impl BackupCoverage {
-    fn update(&mut self, point: Sequence, BackedUpState { things, key_secret, init_config }: BackedUpState) {
+    fn update(
+        &mut self,
+        point: Sequence,
+        BackedUpState { things, key_secret, init_config }: BackedUpState,
+    ) {
         // A backup without the Secret does not invalidate earlier backups that have it.
         self.key_secret = self.key_secret.filter(|is| *is).or(key_secret);
         self.init_config = init_config;
@@ -55,7 +59,8 @@ impl CoverageTracker {
         has_key_secret: bool,
     ) -> Self {
         let has = has_key_secret && (controller.key_secret.is_some() || own.is_some());
-        let holding = BackupCoverage { key_secret: has.then_some(true), ..BackupCoverage::default() };
+        let holding =
+            BackupCoverage { key_secret: has.then_some(true), ..BackupCoverage::default() };
         let (source, controller) = (source.to_owned(), controller.clone());
         Self { source, controller, own, holding: Mutex::new(holding) }
     }
@@ -116,7 +121,7 @@ impl PointListener for CoverageTracker {
 
 #[cfg(test)]
 mod tests {
-    use bundle::{FileTime, ManifestForm, ItemKey, ItemKind, Proof, ManifestTotals};
+    use bundle::{FileTime, ItemKey, ItemKind, ManifestForm, ManifestTotals, Proof};
     use proto_types::{BundleId, LogTime};
 
     use super::*;

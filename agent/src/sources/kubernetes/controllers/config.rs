@@ -95,12 +95,13 @@ fn check_one(raw: RawController, problems: &mut Vec<String>) -> Option<Monitored
             format!("unknown vendor {name:?}: use one of {known}, or set `objects` instead"),
         );
     }
-    let VendorPreset { objects, defaults, init_config, key_secret } = known.unwrap_or(VendorPreset {
-        objects: Vec::new(),
-        defaults: Vec::new(),
-        init_config: String::new(),
-        key_secret: String::new(),
-    });
+    let VendorPreset { objects, defaults, init_config, key_secret } =
+        known.unwrap_or(VendorPreset {
+            objects: Vec::new(),
+            defaults: Vec::new(),
+            init_config: String::new(),
+            key_secret: String::new(),
+        });
     let mut patterns = |key: &str, globs: Vec<String>| {
         Patterns::new(&globs).unwrap_or_else(|error| {
             problem(key, error.to_string());

@@ -4,8 +4,8 @@
 use proto::v1;
 use proto_types::{FindingKind, Sequence, Severity};
 
-use super::posture::Weakness;
 use super::health::ControllerIssue;
+use super::posture::Weakness;
 use crate::findings::{raise, raise_as};
 use crate::kubernetes::finding_kinds as kinds;
 
@@ -59,7 +59,8 @@ pub(crate) fn for_issue(
                     )
                 }
             };
-            let mut finding = with_restore_flag(option, raise(&kinds::CONTROLLER_EMPTY, subject, message));
+            let mut finding =
+                with_restore_flag(option, raise(&kinds::CONTROLLER_EMPTY, subject, message));
             if restores {
                 finding.remedy =
                     "the agent restores them automatically; no action is needed unless this \
@@ -198,7 +199,11 @@ mod tests {
     #[test]
     fn kubernetes_findings_for_controllers_are_valid_and_registered() {
         let mut found = Vec::new();
-        for trouble in [ControllerIssue::Missing, ControllerIssue::Stopped, ControllerIssue::Empty(Sequence::new(7))] {
+        for trouble in [
+            ControllerIssue::Missing,
+            ControllerIssue::Stopped,
+            ControllerIssue::Empty(Sequence::new(7)),
+        ] {
             found.push(for_issue(trouble, "nv", false, None));
         }
         found.push(not_restored("nv", Sequence::new(7), "PARTIAL", None));

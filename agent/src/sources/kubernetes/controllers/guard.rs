@@ -11,21 +11,21 @@ use proto::v1;
 use proto_types::{Code, FindingKind, Sequence};
 use serde_json::Value;
 
-use super::workload_watch::{self, SharedObservation, WorkloadObservation};
+use super::auto_restore::{self, AutoRestoreError, AutoRestoreSummary};
 use super::backup_coverage::CoverageTracker;
-use super::internal_state::{StateProbe, InternalState};
+use super::health::{self, ControllerHealth, ControllerIssue, ObjectPresence, PersistedHealth};
+use super::history_search::{self, ControllerHistorySearch, HistoryVerdict, PreviousFindings};
+use super::internal_state::{InternalState, StateProbe};
 use super::posture::{self, ControllerEnvironment};
-use super::history_search::{self, HistoryVerdict, ControllerHistorySearch, PreviousFindings};
-use super::auto_restore::{self, AutoRestoreSummary, AutoRestoreError};
-use super::health::{self, PersistedHealth, ControllerHealth, ObjectPresence, ControllerIssue};
 use super::unfinished::{RestoreJournal, UnfinishedRestore};
+use super::workload_watch::{self, SharedObservation, WorkloadObservation};
 use super::{AutoRestore, MonitoredController, findings};
 use crate::backup::BackupError;
 use crate::kubernetes::config::mirror_of;
 use crate::kubernetes::finding_kinds::CONTROLLER_EMPTY;
-use crate::kubernetes::{KubeConnection, KubernetesConfig, ClusterMirror};
+use crate::kubernetes::{ClusterMirror, KubeConnection, KubernetesConfig};
 use crate::local::LocalAgentService;
-use crate::sources::{SourceGuard, PointListener, GuardContext};
+use crate::sources::{GuardContext, PointListener, SourceGuard};
 
 /// Initial retry delay after a failed restore. It doubles on each failure.
 const RETRY_MILLIS: u64 = 30_000;
@@ -85,7 +85,10 @@ impl StateLocation {
 }
 
 /// Creates a guard for each controller in the source's configuration. Blocking.
-pub(crate) fn guards(kubernetes: &KubernetesConfig, watch: &GuardContext<'_>) -> Vec<Box<dyn SourceGuard>> {
+pub(crate) fn guards(
+    kubernetes: &KubernetesConfig,
+    watch: &GuardContext<'_>,
+) -> Vec<Box<dyn SourceGuard>> {
     let Some(mirror) = watch.follower.and_then(mirror_of) else { return Vec::new() };
     let mut begun = unfinished_restores(&kubernetes.controllers, watch);
     let guard = |controller: &MonitoredController| {
@@ -104,7 +107,8 @@ pub(crate) fn for_internal_state(
     state: Arc<dyn InternalState>,
     watch: &GuardContext<'_>,
 ) -> Box<dyn SourceGuard> {
-    let (answer, mut begun) = (StateProbe::default(), unfinished_restores(std::slice::from_ref(controller), watch));
+    let (answer, mut begun) =
+        (StateProbe::default(), unfinished_restores(std::slice::from_ref(controller), watch));
     let place = StateLocation::Own(state.clone(), answer.clone());
     let guard = ControllerGuard::new(controller, connection, place, &mut begun, watch);
     let asking =
@@ -114,7 +118,10 @@ pub(crate) fn for_internal_state(
 }
 
 /// Loads the restores that were in progress when the agent stopped, so that they can resume.
-fn unfinished_restores(controllers: &[MonitoredController], watch: &GuardContext<'_>) -> BTreeMap<String, UnfinishedRestore> {
+fn unfinished_restores(
+    controllers: &[MonitoredController],
+    watch: &GuardContext<'_>,
+) -> BTreeMap<String, UnfinishedRestore> {
     let restored = controllers.iter().filter(|of| of.auto_restore == AutoRestore::OnEmpty);
     let labels: BTreeSet<String> =
         restored.map(|of| format!("{}/{}", watch.source, of.name)).collect();
@@ -143,7 +150,8 @@ impl SourceGuard for ControllerGuard {
         };
         let objects = self.objects();
         let replicas = workload.as_ref().map(|workload| (workload.desired, workload.ready));
-        self.trouble = self.memory.observe(now, health::ControllerObservation { replicas, objects });
+        self.trouble =
+            self.memory.observe(now, health::ControllerObservation { replicas, objects });
         let label = self.label();
         let restores = self.controller.auto_restore == AutoRestore::OnEmpty;
         let option = self.place.own().map(|own| own.restore_flag());
@@ -158,7 +166,9 @@ impl SourceGuard for ControllerGuard {
             let around = ControllerEnvironment {
                 nodes,
                 init_config: match &self.place {
-                    StateLocation::Objects(mirror, _) => init_config.and_then(|name| mirror.has(name)),
+                    StateLocation::Objects(mirror, _) => {
+                        init_config.and_then(|name| mirror.has(name))
+                    }
                     StateLocation::Own(..) => holding.init_config,
                 },
                 is_restored: restores && option.is_some(),
@@ -201,7 +211,10 @@ impl SourceGuard for ControllerGuard {
         serde_json::to_value(kept).unwrap_or_default()
     }
 
-    fn act<'a>(&'a mut self, service: &'a LocalAgentService) -> BoxFuture<'a, Result<(), BackupError>> {
+    fn act<'a>(
+        &'a mut self,
+        service: &'a LocalAgentService,
+    ) -> BoxFuture<'a, Result<(), BackupError>> {
         Box::pin(async move {
             self.read_history_if_due(service).await;
             self.restore_if_due(service).await
@@ -217,10 +230,12 @@ impl ControllerGuard {
         begun: &mut BTreeMap<String, UnfinishedRestore>,
         watch: &GuardContext<'_>,
     ) -> Self {
-        let (seen, label) = (SharedObservation::default(), format!("{}/{}", watch.source, controller.name));
+        let (seen, label) =
+            (SharedObservation::default(), format!("{}/{}", watch.source, controller.name));
         let (clock, stop) = (watch.env.clock.clone(), watch.stop.clone());
         let workload = controller.workload.clone();
-        let task = workload_watch::watch_workload(connection.clone(), workload, seen.clone(), clock, stop);
+        let task =
+            workload_watch::watch_workload(connection.clone(), workload, seen.clone(), clock, stop);
         watch.env.spawn.task("watch a controller", Box::pin(task));
         let kept = watch.notes.get(&label).cloned();
         let kept = kept.and_then(|notes| serde_json::from_value::<PersistedHealth>(notes).ok());
@@ -234,7 +249,12 @@ impl ControllerGuard {
             env: watch.env.clone(),
             seen,
             memory: ControllerHealth::new(kept),
-            record: Arc::new(CoverageTracker::new(watch.source, controller, place.own(), kept.key_secret)),
+            record: Arc::new(CoverageTracker::new(
+                watch.source,
+                controller,
+                place.own(),
+                kept.key_secret,
+            )),
             place,
             trouble: None,
             unfinished: begun.remove(&label),
@@ -247,7 +267,11 @@ impl ControllerGuard {
     /// change.
     fn objects(&mut self) -> ObjectPresence {
         match &mut self.place {
-            StateLocation::Objects(mirror, Some((known, objects))) if *known == mirror.change_marker() => *objects,
+            StateLocation::Objects(mirror, Some((known, objects)))
+                if *known == mirror.change_marker() =>
+            {
+                *objects
+            }
             StateLocation::Objects(mirror, found) => {
                 found.insert((mirror.change_marker(), mirror.objects(&self.controller))).1
             }
@@ -280,12 +304,19 @@ impl ControllerGuard {
     }
 
     /// Searches the backup history and returns whether the search is complete.
-    async fn read_history(&mut self, service: &LocalAgentService, newest: Sequence) -> Result<bool, AutoRestoreError> {
+    async fn read_history(
+        &mut self,
+        service: &LocalAgentService,
+        newest: Sequence,
+    ) -> Result<bool, AutoRestoreError> {
         let (label, own) = (self.label(), self.place.own());
         if newest.get() == 1 || (own.is_none() && self.controller.objects.is_empty()) {
             return Ok(true);
         }
-        let before = PreviousFindings::of(&service.list_open_findings().await.map_err(BackupError::from)?, &label);
+        let before = PreviousFindings::of(
+            &service.list_open_findings().await.map_err(BackupError::from)?,
+            &label,
+        );
         let is_held = self.record.get().point.is_some_and(|(point, _)| point >= newest);
         if is_held && before == PreviousFindings::default() {
             return Ok(true);
@@ -293,7 +324,8 @@ impl ControllerGuard {
         let Some(access) = service.access().await else { return Ok(false) };
         let search = ControllerHistorySearch::new(before, self.env.clock.now().as_millis());
         let recalled =
-            history_search::search_history(access, &self.env, self.record.clone(), newest, search).await?;
+            history_search::search_history(access, &self.env, self.record.clone(), newest, search)
+                .await?;
         tracing::info!(event = "controller_recalled", controller = label, ?recalled);
         let option = own.map(|own| own.restore_flag());
         let doubt = match recalled {

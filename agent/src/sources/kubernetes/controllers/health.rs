@@ -118,7 +118,9 @@ impl ControllerHealth {
         let point = self.kept.point.filter(|point| Some(*point) < newest)?;
         match (self.is_running(), self.objects) {
             // Either a few objects were deleted on purpose, or a gradual loss is starting.
-            (true, Some((ObjectPresence::Held, _))) => self.fewer.map(|_| (point, DOUBT_HOLD_MILLIS)),
+            (true, Some((ObjectPresence::Held, _))) => {
+                self.fewer.map(|_| (point, DOUBT_HOLD_MILLIS))
+            }
             _ => Some((point, HOLD_MILLIS)),
         }
     }
@@ -200,7 +202,11 @@ impl ControllerHealth {
     }
 
     /// Processes an observation and returns the current problem, if any. `now` is a monotonic time.
-    pub(crate) fn observe(&mut self, now: u64, seen: ControllerObservation) -> Option<ControllerIssue> {
+    pub(crate) fn observe(
+        &mut self,
+        now: u64,
+        seen: ControllerObservation,
+    ) -> Option<ControllerIssue> {
         let workload = match seen.replicas {
             None => WorkloadState::Missing,
             Some((0, _)) => WorkloadState::Resting,
@@ -297,7 +303,8 @@ mod tests {
         for (place, (seconds, replicas, objects, expected)) in story.iter().enumerate() {
             let mut said = None;
             for _ in 0..=*seconds {
-                said = memory.observe(now, ControllerObservation { replicas: *replicas, objects: *objects });
+                said = memory
+                    .observe(now, ControllerObservation { replicas: *replicas, objects: *objects });
                 now += 1000;
             }
             assert_eq!(said, *expected, "chapter {place} of {story:?}");
@@ -310,16 +317,27 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_controller_is_stopped_after_15s_unless_scaled_down()
-     {
+    fn kubernetes_controller_is_stopped_after_15s_unless_scaled_down() {
         run_scenario(state_with_point(7), &[(5, UP, Held, None), (14, DOWN, Held, None)]);
-        run_scenario(state_with_point(7), &[(5, UP, Held, None), (15, DOWN, Held, Some(ControllerIssue::Stopped))]);
+        run_scenario(
+            state_with_point(7),
+            &[(5, UP, Held, None), (15, DOWN, Held, Some(ControllerIssue::Stopped))],
+        );
         // The timer resets each time the controller becomes ready.
-        run_scenario(state_with_point(7), &[(10, DOWN, Held, None), (1, UP, Held, None), (10, DOWN, Held, None)]);
+        run_scenario(
+            state_with_point(7),
+            &[(10, DOWN, Held, None), (1, UP, Held, None), (10, DOWN, Held, None)],
+        );
         run_scenario(state_with_point(7), &[(600, OFF, Held, None)]);
-        run_scenario(state_with_point(7), &[(14, GONE, Held, None), (1, GONE, Held, Some(ControllerIssue::Missing))]);
+        run_scenario(
+            state_with_point(7),
+            &[(14, GONE, Held, None), (1, GONE, Held, Some(ControllerIssue::Missing))],
+        );
         // Deletion and reinstallation count as one continuous downtime.
-        run_scenario(state_with_point(7), &[(9, GONE, Held, None), (5, DOWN, Held, Some(ControllerIssue::Stopped))]);
+        run_scenario(
+            state_with_point(7),
+            &[(9, GONE, Held, None), (5, DOWN, Held, Some(ControllerIssue::Stopped))],
+        );
     }
 
     #[test]
@@ -342,12 +360,19 @@ mod tests {
             run_scenario(state_with_point(7), &story);
         }
         // Unreadable objects are never considered empty.
-        let unread = [(20, DOWN, Unknown, Some(ControllerIssue::Stopped)), (600, UP, Unknown, None)];
+        let unread =
+            [(20, DOWN, Unknown, Some(ControllerIssue::Stopped)), (600, UP, Unknown, None)];
         run_scenario(state_with_point(7), &unread);
         // Another tool recreates the objects.
-        run_scenario(state_with_point(7), &[(1, OFF, Empty, None), (3, UP, Empty, None), (60, UP, Held, None)]);
+        run_scenario(
+            state_with_point(7),
+            &[(1, OFF, Empty, None), (3, UP, Empty, None), (60, UP, Held, None)],
+        );
         // The controller never had any objects.
-        run_scenario(PersistedHealth::default(), &[(20, DOWN, Empty, Some(ControllerIssue::Stopped)), (60, UP, Empty, None)]);
+        run_scenario(
+            PersistedHealth::default(),
+            &[(20, DOWN, Empty, Some(ControllerIssue::Stopped)), (60, UP, Empty, None)],
+        );
         // After an agent restart, the newest known backup decides.
         run_scenario(state_with_point(7), &[(6, UP, Empty, back)]);
     }
@@ -358,8 +383,13 @@ mod tests {
         let memory = run_scenario(state_with_point(7), &story);
         // The backup is not forgotten immediately, because the controller may be about to fail.
         assert_eq!(memory.persisted(), PersistedHealth { taken_away: true, ..state_with_point(7) });
-        let mut memory = run_scenario(state_with_point(7), &[(5, UP, Held, None), (61, UP, Empty, None)]);
-        let unwanted = PersistedHealth { unwanted: Some(point(7)), taken_away: true, ..PersistedHealth::default() };
+        let mut memory =
+            run_scenario(state_with_point(7), &[(5, UP, Held, None), (61, UP, Empty, None)]);
+        let unwanted = PersistedHealth {
+            unwanted: Some(point(7)),
+            taken_away: true,
+            ..PersistedHealth::default()
+        };
         assert_eq!(memory.persisted(), unwanted);
         // That backup still exists, but only newer ones are considered.
         memory.record_point(0, point(7), 1);
@@ -367,7 +397,10 @@ mod tests {
         memory.record_point(0, point(8), 1);
         assert_eq!(memory.persisted().point, Some(point(8)));
         // The deletion is still respected after an agent restart.
-        run_scenario(PersistedHealth { taken_away: true, ..state_with_point(7) }, &[(70, UP, Empty, None)]);
+        run_scenario(
+            PersistedHealth { taken_away: true, ..state_with_point(7) },
+            &[(70, UP, Empty, None)],
+        );
         // It is also respected after a controller restart.
         let story = [(5, UP, Held, None), (10, UP, Empty, None), (5, OFF, Empty, None)];
         run_scenario(state_with_point(7), &[&story[..], &[(20, UP, Empty, None)]].concat());
@@ -391,7 +424,8 @@ mod tests {
             assert!(!memory.is_running());
             let mut said = None;
             for now in 30..=36 {
-                said = memory.observe(now * 1000, ControllerObservation { replicas: UP, objects: Empty });
+                said = memory
+                    .observe(now * 1000, ControllerObservation { replicas: UP, objects: Empty });
             }
             assert_eq!(said, expected, "{seconds}");
         }

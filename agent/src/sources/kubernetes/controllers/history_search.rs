@@ -7,18 +7,18 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use bundle::{ManifestForm, Item, Manifest, ManifestTotals};
+use bundle::{Item, Manifest, ManifestForm, ManifestTotals};
 use proto::env::Env;
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto_types::{FindingKind, Sequence};
 use tokio::runtime::Handle;
 
-use super::backup_coverage::CoverageTracker;
 use super::auto_restore::{AutoRestoreError, open};
+use super::backup_coverage::CoverageTracker;
 use super::health::{HOLD_MILLIS, STOPPED_MILLIS, UNWANTED_MILLIS};
 use crate::backup::{AgentBackupAccess, BackupError};
-use crate::history::{self, HistoryReader, BackupView, HistoryItemFilter};
+use crate::history::{self, BackupView, HistoryItemFilter, HistoryReader};
 use crate::kubernetes::finding_kinds::{
     CONTROLLER_EMPTY, CONTROLLER_MISSING, CONTROLLER_RESTORE_FAILED, CONTROLLER_STOPPED,
 };
@@ -236,7 +236,11 @@ mod tests {
             (empty, &long_gone, (HistoryVerdict::Wanted(point(1), 5), 4)),
             (empty, &one_by_one, (HistoryVerdict::Wanted(point(1), 500), 4)),
             // Some objects were deleted long before the failure, and some after it.
-            (empty, &[(9000, 500), (5000, 300), (3000, 0)], (HistoryVerdict::Wanted(point(2), 300), 2)),
+            (
+                empty,
+                &[(9000, 500), (5000, 300), (3000, 0)],
+                (HistoryVerdict::Wanted(point(2), 300), 2),
+            ),
             (fell(5010), &[(9000, 500), (5000, 300)], (HistoryVerdict::Wanted(point(1), 500), 2)),
             (empty, &[(20, 0)], (HistoryVerdict::Nothing, 1)),
         ] {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use bundle::{Item, Manifest};
 use proto::env::BoxFuture;
 
-use super::workload_watch::SharedObservation;
 use super::health::ObjectPresence;
+use super::workload_watch::SharedObservation;
 use crate::restore::RestoreTarget;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

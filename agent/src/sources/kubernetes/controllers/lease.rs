@@ -11,7 +11,7 @@ use proto::env::Env;
 use proto_types::Epoch;
 use serde_json::{Value, json};
 
-use crate::kubernetes::api::{KubeApi, ApiFailure, RequestDescription};
+use crate::kubernetes::api::{ApiFailure, KubeApi, RequestDescription};
 
 /// Name of the Lease, which is in the agent's own namespace.
 pub(crate) const NAME: &str = "strongroom-restore";
@@ -52,8 +52,9 @@ enum LeaseState {
 }
 
 fn lease_state(lease: &Value, holder: &str, epoch: Epoch) -> LeaseState {
-    let theirs =
-        lease["metadata"]["annotations"][EPOCH_ANNOTATION].as_str().and_then(|text| text.parse().ok());
+    let theirs = lease["metadata"]["annotations"][EPOCH_ANNOTATION]
+        .as_str()
+        .and_then(|text| text.parse().ok());
     let theirs: u64 = theirs.unwrap_or(0);
     let held_by = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();
     if theirs > epoch.get() {

@@ -36,7 +36,10 @@ pub(crate) enum Weakness {
 }
 
 /// Returns a controller's weaknesses. The replica count is not checked if it is scaled to zero.
-pub(crate) fn weaknesses(workload: &WorkloadSummary, around: ControllerEnvironment) -> Vec<Weakness> {
+pub(crate) fn weaknesses(
+    workload: &WorkloadSummary,
+    around: ControllerEnvironment,
+) -> Vec<Weakness> {
     let runs = workload.desired > 0;
     let one_node = around.nodes.is_some_and(|(nodes, pods)| nodes == 1 && pods > 1);
     [
@@ -90,11 +93,19 @@ mod tests {
                 ControllerEnvironment { is_restored: true, ..all_good },
                 vec![],
             ),
-            (good.clone(), ControllerEnvironment { nodes: Some((1, 3)), ..all_good }, vec![W::OneNode]),
+            (
+                good.clone(),
+                ControllerEnvironment { nodes: Some((1, 3)), ..all_good },
+                vec![W::OneNode],
+            ),
             (good.clone(), ControllerEnvironment { nodes: Some((1, 1)), ..all_good }, vec![]),
             (
                 good.clone(),
-                ControllerEnvironment { init_config: Some(false), key_secret: Some(false), ..all_good },
+                ControllerEnvironment {
+                    init_config: Some(false),
+                    key_secret: Some(false),
+                    ..all_good
+                },
                 vec![W::NoInitConfig, W::KeySecretNotKept],
             ),
         ] {

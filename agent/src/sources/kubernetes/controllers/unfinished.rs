@@ -47,7 +47,12 @@ impl UnfinishedRestore {
     /// Restricts the action for an object. An existing object is overwritten only if `gives_way` is
     /// set. An object that an earlier attempt restored is not recreated, because it was since
     /// deleted on purpose.
-    pub(super) fn narrow(&self, path: &str, action: RestoreAction, gives_way: bool) -> RestoreAction {
+    pub(super) fn narrow(
+        &self,
+        path: &str,
+        action: RestoreAction,
+        gives_way: bool,
+    ) -> RestoreAction {
         let is_left = self.left.as_ref().is_none_or(|left| left.contains(path));
         match action {
             RestoreAction::Create if !is_left => RestoreAction::Skip,
@@ -108,7 +113,11 @@ impl RestoreJournal {
     }
 
     /// Saves the progress of a controller's restore, or removes the record if `None`.
-    pub(super) fn record(&self, label: &str, is: Option<&UnfinishedRestore>) -> Result<(), HomeError> {
+    pub(super) fn record(
+        &self,
+        label: &str,
+        is: Option<&UnfinishedRestore>,
+    ) -> Result<(), HomeError> {
         let mut restores = self.all();
         match is {
             Some(unfinished) => restores.insert(label.to_owned(), unfinished.clone()),
@@ -181,9 +190,14 @@ mod tests {
             text,
             r#"{"version":1,"restores":{"kubernetes/a":{"point":7,"safety":9,"left":["x"],"written":0,"tries":1,"begun_ms":1000}}}"#
         );
-        assert_eq!(begun.for_source("kubernetes", &BTreeSet::from(["kubernetes/a".to_owned()])), expected);
+        assert_eq!(
+            begun.for_source("kubernetes", &BTreeSet::from(["kubernetes/a".to_owned()])),
+            expected
+        );
         assert!(begun.for_source("other", &BTreeSet::new()).is_empty() && !begun.all().is_empty());
-        assert!(begun.for_source("kubernetes", &BTreeSet::new()).is_empty() && begun.all().is_empty());
+        assert!(
+            begun.for_source("kubernetes", &BTreeSet::new()).is_empty() && begun.all().is_empty()
+        );
         std::fs::write(directory.path().join(FILE), "{").unwrap();
         assert!(begun.all().is_empty());
     }

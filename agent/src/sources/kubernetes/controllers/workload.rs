@@ -76,14 +76,18 @@ mod tests {
         let spread = json!({"topologySpreadConstraints": [{"maxSkew": 1}]});
         let empty = json!({"affinity": {"podAntiAffinity": {}}, "topologySpreadConstraints": []});
         for (pod, spreads) in [(preferred, true), (spread, true), (empty, false)] {
-            let found = WorkloadSummary::read(&json!({"spec": {"replicas": 3, "template": {"spec": pod}},
+            let found =
+                WorkloadSummary::read(&json!({"spec": {"replicas": 3, "template": {"spec": pod}},
                 "status": {"readyReplicas": 2}}));
             assert_eq!((found.desired, found.ready, found.spreads), (3, 2, spreads));
         }
         let claim = json!({"spec": {"template": {"spec":
             {"volumes": [{"persistentVolumeClaim": {"claimName": "d"}}]}}}});
         let templates = json!({"spec": {"volumeClaimTemplates": [{}]}});
-        assert!(WorkloadSummary::read(&claim).has_volume && WorkloadSummary::read(&templates).has_volume);
+        assert!(
+            WorkloadSummary::read(&claim).has_volume
+                && WorkloadSummary::read(&templates).has_volume
+        );
     }
 
     #[test]

@@ -11,10 +11,10 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::workload::{self, WorkloadSummary};
-use crate::kubernetes::api::{KubeApi, ApiFailure, KubeConnection};
+use crate::kubernetes::api::{ApiFailure, KubeApi, KubeConnection};
 use crate::kubernetes::events::{WatchUpdate, watch};
 use crate::kubernetes::kinds::{ServedKind, ServedKinds};
-use crate::kubernetes::list::{ListEvent, Lister, ListSelector};
+use crate::kubernetes::list::{ListEvent, ListSelector, Lister};
 use crate::kubernetes::name::{KindName, ObjectName};
 use crate::retry_log::{RetryLog, retry_delays};
 
@@ -53,7 +53,8 @@ impl SharedObservation {
         self.1.fetch_add(1, Ordering::Relaxed);
         self.with(|seen| {
             let nodes = seen.take().and_then(|sight| sight.nodes);
-            *seen = Some(WorkloadObservation { workload: object.map(WorkloadSummary::read), nodes });
+            *seen =
+                Some(WorkloadObservation { workload: object.map(WorkloadSummary::read), nodes });
         });
     }
 }
@@ -160,7 +161,8 @@ async fn nodes(
     name: &ObjectName,
     labels: String,
 ) -> Option<(usize, usize)> {
-    let which = ListSelector { namespace: name.namespace.clone(), labels, ..ListSelector::default() };
+    let which =
+        ListSelector { namespace: name.namespace.clone(), labels, ..ListSelector::default() };
     let mut found = Vec::new();
     let listed = Lister::new(api, pods, which)
         .all(|listed| match listed {

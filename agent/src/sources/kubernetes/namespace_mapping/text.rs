@@ -40,7 +40,10 @@ pub(super) fn is_other_name(name: &str) -> bool {
 }
 
 /// Returns the whole-word occurrences of mapped names as `(offset, old, new)`, in text order.
-pub(super) fn occurrences<'a>(text: &str, names: &'a NamespaceMap) -> Vec<(usize, &'a str, &'a str)> {
+pub(super) fn occurrences<'a>(
+    text: &str,
+    names: &'a NamespaceMap,
+) -> Vec<(usize, &'a str, &'a str)> {
     let is_of_name = |c: char| c.is_ascii_alphanumeric() || c == '-';
     let mut found = Vec::new();
     for (from, to) in names {

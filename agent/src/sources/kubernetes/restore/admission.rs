@@ -13,16 +13,16 @@ use serde_json::Value;
 
 use super::apply::{ObjectResult, PlanExecutor};
 use super::compare::LiveObject;
-use super::plan::{KubePlan, PlannedObject, served};
 use super::crd_validation;
+use super::plan::{KubePlan, PlannedObject, served};
 use crate::kubernetes::api::KubeApi;
 use crate::kubernetes::kinds::ServedKinds;
-use crate::kubernetes::list::{ListEvent, Lister, ListSelector};
+use crate::kubernetes::list::{ListEvent, ListSelector, Lister};
 use crate::kubernetes::name::{KindName, ObjectName};
 use crate::kubernetes::normalize;
 use crate::kubernetes::order::{self, KubeRestorePhase};
 use crate::kubernetes::source::name_of;
-use crate::restore::{RestoreAction, ItemOutcome};
+use crate::restore::{ItemOutcome, RestoreAction};
 
 /// Namespace labels and annotations that restrict or mutate Pods.
 const NAMESPACE_ADMISSION_KEYS: [&str; 2] =
@@ -58,7 +58,8 @@ pub(super) fn defer_admission_settings(kind: &KindName, object: &mut Value) -> O
 /// Returns whether the planned object has admission settings that the live object lacks.
 pub(super) fn adds_admission_settings(object: &PlannedObject) -> bool {
     let kind = &object.name.kind;
-    let wanted = admission_keys(kind).and_then(|_| serde_json::from_slice::<Value>(&object.bytes).ok());
+    let wanted =
+        admission_keys(kind).and_then(|_| serde_json::from_slice::<Value>(&object.bytes).ok());
     wanted.is_some_and(|wanted| {
         let there = object.live.as_ref().map(LiveObject::value).unwrap_or_default();
         let there = admission_settings(kind, &there);
@@ -103,7 +104,9 @@ fn remove_admission_settings(kind: &KindName, object: &mut Value) -> bool {
 pub(super) fn is_partial_form_of(kind: &KindName, there: &Value, wanted: &Value) -> bool {
     let (mut there, mut wanted) = (there.clone(), wanted.clone());
     if kind.is("apiextensions.k8s.io", "CustomResourceDefinition") {
-        return crd_validation::remove_validation(&mut wanted) && !crd_validation::remove_validation(&mut there) && there == wanted;
+        return crd_validation::remove_validation(&mut wanted)
+            && !crd_validation::remove_validation(&mut there)
+            && there == wanted;
     }
     remove_admission_settings(kind, &mut there);
     remove_admission_settings(kind, &mut wanted) && there == wanted
@@ -191,16 +194,20 @@ impl AdmissionScope {
             ("scheduling.k8s.io", _) => Self::Of(KindName::new("", "Pod")),
             ("admissionregistration.k8s.io", kind) => {
                 if let Some(webhooks) = guard["webhooks"].as_array() {
-                    return Self::Ruled(webhooks.iter().map(|w| AdmissionRules::of(w, "rules")).collect());
+                    return Self::Ruled(
+                        webhooks.iter().map(|w| AdmissionRules::of(w, "rules")).collect(),
+                    );
                 }
                 if !kind.ends_with("Binding") {
-                    let rules = AdmissionRules::of(&guard["spec"]["matchConstraints"], "resourceRules");
+                    let rules =
+                        AdmissionRules::of(&guard["spec"]["matchConstraints"], "resourceRules");
                     return Self::Ruled(vec![rules]);
                 }
                 let Some(policy) = guard["spec"]["policyName"].as_str().and_then(policy) else {
                     return Self::All;
                 };
-                let mut rules = AdmissionRules::of(&policy["spec"]["matchConstraints"], "resourceRules");
+                let mut rules =
+                    AdmissionRules::of(&policy["spec"]["matchConstraints"], "resourceRules");
                 let own = AdmissionRules::of(&guard["spec"]["matchResources"], "resourceRules");
                 if own.namespaces.is_some() {
                     rules.namespaces = own.namespaces;
@@ -232,7 +239,11 @@ fn is_in(name: &ObjectName, namespaces: &HashSet<&str>) -> bool {
 
 /// Lists the objects of a kind that exist and are not terminating. Returns `None` if the list
 /// fails.
-async fn list_existing(api: &KubeApi, kinds: &ServedKinds, kind: &KindName) -> Option<HashSet<ObjectName>> {
+async fn list_existing(
+    api: &KubeApi,
+    kinds: &ServedKinds,
+    kind: &KindName,
+) -> Option<HashSet<ObjectName>> {
     let kind = kinds.get(kind)?;
     let mut there = HashSet::new();
     let listed = Lister::new(api, kind, ListSelector::default()).all(|listed| match listed {
@@ -258,7 +269,10 @@ pub(super) struct MissingObjects<'a> {
 }
 
 impl<'a> MissingObjects<'a> {
-    pub(super) async fn after(work: &PlanExecutor<'a>, done: &BTreeMap<usize, ObjectResult>) -> Self {
+    pub(super) async fn after(
+        work: &PlanExecutor<'a>,
+        done: &BTreeMap<usize, ObjectResult>,
+    ) -> Self {
         let mut missing = Self::of(work.plan, work.kinds.read().await.clone(), done);
         missing.check_unselected(work.api).await;
         missing
@@ -288,7 +302,8 @@ impl<'a> MissingObjects<'a> {
             return;
         }
         let guards = plan.objects.iter().filter(|object| object.action.writes());
-        let guards = guards.filter(|object| is_admission_control(&object.name) || adds_admission_settings(object));
+        let guards = guards
+            .filter(|object| is_admission_control(&object.name) || adds_admission_settings(object));
         let guards: Vec<AdmissionScope> = guards.filter_map(|guard| self.scope_of(guard)).collect();
         let mut asked: BTreeMap<&KindName, Vec<&ObjectName>> = BTreeMap::new();
         for name in plan.left_out.iter().filter(|name| !is_admission_control(name)) {
@@ -404,7 +419,11 @@ impl ObjectResult {
 impl PlanExecutor<'_> {
     /// Adds the admission settings to objects that were created without them, unless they must
     /// still be postponed.
-    pub(super) async fn finish(&self, missing: &MissingObjects<'_>, done: &mut BTreeMap<usize, ObjectResult>) {
+    pub(super) async fn finish(
+        &self,
+        missing: &MissingObjects<'_>,
+        done: &mut BTreeMap<usize, ObjectResult>,
+    ) {
         let unfinished = done.iter().filter(|(_, result)| result.is_unfinished);
         let places: Vec<usize> = unfinished.map(|(place, _)| *place).collect();
         for place in places {
@@ -478,7 +497,8 @@ mod tests {
                 [("core/ConfigMap/shop/m", "configmaps", map), ("core/Pod/shop/p", "pods", pod)]
             {
                 let name = parse(path);
-                let asked = AdmissionSubject { name: &name, plural: Some(plural), labels: Some(&labels) };
+                let asked =
+                    AdmissionSubject { name: &name, plural: Some(plural), labels: Some(&labels) };
                 assert_eq!(guarded.includes(asked), expected, "{guard} {value} {path}");
             }
         }
@@ -496,7 +516,13 @@ mod tests {
         assert!(is_partial_form_of(&namespace, &first, &whole));
         assert!(!is_partial_form_of(&namespace, &labels(json!({"team": "b"})), &whole));
         assert_eq!(defer_admission_settings(&namespace, &mut first), None);
-        assert_eq!((admission_settings(&namespace, &whole).len(), admission_settings(&namespace, &first).len()), (2, 0));
+        assert_eq!(
+            (
+                admission_settings(&namespace, &whole).len(),
+                admission_settings(&namespace, &first).len()
+            ),
+            (2, 0)
+        );
         let class = KindName::new("scheduling.k8s.io", "PriorityClass");
         let mut usual = json!({"value": 7, "globalDefault": true});
         assert_eq!(admission_settings(&class, &usual), [("globalDefault", &json!(true))]);

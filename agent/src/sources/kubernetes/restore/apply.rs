@@ -10,14 +10,14 @@ use serde_json::Value;
 use tokio::sync::{Mutex, RwLock, Semaphore};
 use zeroize::Zeroizing;
 
-use super::server_defaults;
-use super::recreate::Dependent;
-use super::compare::{self, ObjectObservation, owner_uids};
 use super::admission::{self, MissingObjects};
+use super::compare::{self, ObjectObservation, owner_uids};
 use super::plan::{KubePlan, PlannedObject, served};
+use super::recreate::Dependent;
 use super::rejections::is_immutable;
+use super::server_defaults;
 use super::writer::KubeObjectWriter;
-use crate::kubernetes::api::{KubeApi, ApiFailure};
+use crate::kubernetes::api::{ApiFailure, KubeApi};
 use crate::kubernetes::decide::LiveObjectState;
 use crate::kubernetes::kinds::{ServedKind, ServedKinds};
 use crate::kubernetes::managed_fields::RESTORE_MANAGER;
@@ -25,7 +25,9 @@ use crate::kubernetes::name::ObjectName;
 use crate::kubernetes::normalize;
 use crate::kubernetes::order::KubeRestorePhase;
 use crate::progress::{Phase as Shown, ProgressEvent};
-use crate::restore::{RestoreAction, ItemReport, ItemOutcome, ConflictPolicy, TargetReport, RestoreError, RestoreRun};
+use crate::restore::{
+    ConflictPolicy, ItemOutcome, ItemReport, RestoreAction, RestoreError, RestoreRun, TargetReport,
+};
 
 /// Maximum number of concurrent writes in a wave. Higher concurrency lets etcd batch more writes
 /// per sync.
@@ -219,7 +221,10 @@ pub(super) struct PlanExecutor<'a> {
 impl PlanExecutor<'_> {
     /// Performs the deferred steps once all possible objects exist. Returns the objects that are
     /// still missing.
-    async fn run_deferred_steps(&self, done: &mut BTreeMap<usize, ObjectResult>) -> MissingObjects<'_> {
+    async fn run_deferred_steps(
+        &self,
+        done: &mut BTreeMap<usize, ObjectResult>,
+    ) -> MissingObjects<'_> {
         if self.dry_run {
             return MissingObjects::after(self, done).await;
         }
@@ -237,11 +242,15 @@ impl PlanExecutor<'_> {
                 return ObjectResult { is_unfinished: !self.dry_run, ..made };
             }
             // Defer the update until the objects that its admission settings affect are restored.
-            RestoreAction::Overwrite if !self.dry_run && admission::adds_admission_settings(object) => {
+            RestoreAction::Overwrite
+                if !self.dry_run && admission::adds_admission_settings(object) =>
+            {
                 let later = ObjectResult::new(ItemOutcome::Overwritten, "");
                 return ObjectResult { is_unfinished: true, ..later };
             }
-            RestoreAction::Create | RestoreAction::Overwrite | RestoreAction::Adjust => return self.write(object).await,
+            RestoreAction::Create | RestoreAction::Overwrite | RestoreAction::Adjust => {
+                return self.write(object).await;
+            }
             RestoreAction::Unchanged if !self.dry_run && self.is_stale(object).await => {
                 return self.refresh_references(object).await;
             }
@@ -274,7 +283,9 @@ impl PlanExecutor<'_> {
                     let note = "not validated: its CRD would be created first";
                     return ObjectResult::new(ItemOutcome::Created, note);
                 }
-                None => return ObjectResult::failed("the API server did not start serving its CRD"),
+                None => {
+                    return ObjectResult::failed("the API server did not start serving its CRD");
+                }
             },
         };
         let mut value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
@@ -364,7 +375,9 @@ impl PlanExecutor<'_> {
                 ))
             }
             Err(ApiFailure::Conflict(_)) if object.action == RestoreAction::Overwrite => {
-                ObjectResult::failed("it changed after the restore was planned, and was not overwritten")
+                ObjectResult::failed(
+                    "it changed after the restore was planned, and was not overwritten",
+                )
             }
             Err(failure) => ObjectResult::failed(failure.to_string()),
         }
@@ -456,7 +469,14 @@ pub(super) async fn compare(plan: &KubePlan, applied: &mut AppliedPlan) -> u64 {
         expected.push(object);
     }
     let mut looks = compare::observe(&plan.api, &expected).await;
-    server_defaults::ignore_new_defaults(&plan.api, kinds, &mut expected, &mut looks, ConflictPolicy::Skip).await;
+    server_defaults::ignore_new_defaults(
+        &plan.api,
+        kinds,
+        &mut expected,
+        &mut looks,
+        ConflictPolicy::Skip,
+    )
+    .await;
     let mut compared = 0;
     for ((place, object), look) in places.iter().zip(&expected).zip(looks) {
         let Some(result) = done.get_mut(place) else { continue };

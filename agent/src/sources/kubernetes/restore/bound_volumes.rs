@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::compare::ObjectObservation;
 use super::plan::PlannedObject;
-use super::{KubeRestoreError, KubeOptions};
+use super::{KubeOptions, KubeRestoreError};
 use crate::kubernetes::decide::{self, LiveObjectState};
 use crate::kubernetes::name::{KindName, ObjectName};
 use crate::kubernetes::{assigned_fields, normalize, order, volume};
@@ -18,15 +18,27 @@ use crate::opened::OpenedPoint;
 use crate::patterns::Patterns;
 use crate::restore::{RestoreAction, contents};
 
-const PVC_SKIPPED_REASON: &str = "its PVC is skipped, and the next PVC with that name would bind to it";
+const PVC_SKIPPED_REASON: &str =
+    "its PVC is skipped, and the next PVC with that name would bind to it";
 
 /// Copies the live object's lasting volume settings into the planned object, and returns the
 /// updated observation.
-pub(super) fn keep_live_settings(object: &mut PlannedObject, mut seen: ObjectObservation, include: &Patterns) -> ObjectObservation {
+pub(super) fn keep_live_settings(
+    object: &mut PlannedObject,
+    mut seen: ObjectObservation,
+    include: &Patterns,
+) -> ObjectObservation {
     let kind = &object.name.kind;
-    let Some(live) = seen.live.as_ref().filter(|_| volume::has_preserved_settings(kind)) else { return seen };
+    let Some(live) = seen.live.as_ref().filter(|_| volume::has_preserved_settings(kind)) else {
+        return seen;
+    };
     let mut wanted = serde_json::from_slice(&object.bytes).unwrap_or_default();
-    let notes = volume::preserve_live_settings(kind, &live.value(), &mut wanted, object.is_explicitly_selected(include));
+    let notes = volume::preserve_live_settings(
+        kind,
+        &live.value(),
+        &mut wanted,
+        object.is_explicitly_selected(include),
+    );
     if !notes.is_empty() {
         object.bytes = Arc::new(normalize::encode(&wanted));
         if assigned_fields::is_same(kind, &live.bytes, &object.bytes) {

@@ -12,10 +12,10 @@ use zeroize::Zeroizing;
 
 use super::plan::PlannedObject;
 use super::{status, tokens};
-use crate::kubernetes::api::{KubeApi, ApiFailure};
+use crate::kubernetes::api::{ApiFailure, KubeApi};
 use crate::kubernetes::decide::{LiveObjectState, differing_fields};
 use crate::kubernetes::kinds::ServedKind;
-use crate::kubernetes::list::{ListEvent, Lister, ListSelector};
+use crate::kubernetes::list::{ListEvent, ListSelector, Lister};
 use crate::kubernetes::source::name_of;
 use crate::kubernetes::{assigned_fields, managed_fields, normalize, run_detection};
 
@@ -235,7 +235,9 @@ async fn observe_kind(
         return all(failure);
     }
     let looks = if places.len() > SINGLE_MAX {
-        observe_by_listing(api, kind, objects, &places).await.unwrap_or_else(|failure| all(&failure))
+        observe_by_listing(api, kind, objects, &places)
+            .await
+            .unwrap_or_else(|failure| all(&failure))
     } else {
         let single = |place: usize| async move {
             let object = &objects[place];
@@ -246,7 +248,11 @@ async fn observe_kind(
             };
             (place, look)
         };
-        stream::iter(places.clone()).map(single).buffer_unordered(MAX_CONCURRENT_GETS).collect().await
+        stream::iter(places.clone())
+            .map(single)
+            .buffer_unordered(MAX_CONCURRENT_GETS)
+            .collect()
+            .await
     };
     let failures = || looks.iter().filter_map(|(_, look)| look.as_ref().err());
     let of_server = failures().find(|failure| failure.is_connection_failure());

@@ -8,10 +8,10 @@ use ::kube::api::{GetParams, Request};
 use serde_json::Value;
 
 use super::plan::PlannedObject;
-use super::{KubeRestoreError, KubeOptions};
-use crate::kubernetes::api::{KubeApi, ApiFailure, RequestDescription};
-use crate::kubernetes::namespace_mapping::NamespaceMappingNotes;
+use super::{KubeOptions, KubeRestoreError};
+use crate::kubernetes::api::{ApiFailure, KubeApi, RequestDescription};
 use crate::kubernetes::name::{KindName, ObjectName};
+use crate::kubernetes::namespace_mapping::NamespaceMappingNotes;
 use crate::kubernetes::{decide, namespace_mapping};
 use crate::opened::OpenedPoint;
 use crate::restore::contents;
@@ -53,7 +53,12 @@ impl<'a> NamespaceMapper<'a> {
     pub(super) fn apply(&self, name: &ObjectName, object: &mut Value) -> (ObjectName, Vec<String>) {
         let to = decide::mapped(name, self.names);
         if to != *name {
-            return (to, mapping_notes(&namespace_mapping::rewrite_namespaces(&name.kind, object, self.names)));
+            return (
+                to,
+                mapping_notes(&namespace_mapping::rewrite_namespaces(
+                    &name.kind, object, self.names,
+                )),
+            );
         }
         let mut left = Vec::new();
         for (first, copy) in &self.stay {
@@ -68,7 +73,9 @@ impl<'a> NamespaceMapper<'a> {
         }
         let mut gone = self.names.clone();
         gone.retain(|first, _| !self.stay.contains_key(first));
-        left.extend(mapping_notes(&namespace_mapping::rewrite_namespaces(&name.kind, object, &gone)));
+        left.extend(mapping_notes(&namespace_mapping::rewrite_namespaces(
+            &name.kind, object, &gone,
+        )));
         (to, left)
     }
 

@@ -19,7 +19,7 @@ use crate::kubernetes::kinds::ServedKind;
 use crate::kubernetes::managed_fields::UNFINISHED_MANAGER;
 use crate::kubernetes::name::{KindName, ObjectName};
 use crate::kubernetes::normalize;
-use crate::restore::{RestoreAction, ItemOutcome};
+use crate::restore::{ItemOutcome, RestoreAction};
 
 /// Timeout for a schema change to take effect, which normally takes a second or two.
 const SCHEMA_DEADLINE: Duration = Duration::from_secs(20);
@@ -102,7 +102,9 @@ impl PlanExecutor<'_> {
             let result = loop {
                 let result = self.write(object).await;
                 let is_refused = result.outcome == ItemOutcome::Failed;
-                if !(is_refused && is_schema_rejection(&result.note)) || begun.elapsed() > SCHEMA_DEADLINE {
+                if !(is_refused && is_schema_rejection(&result.note))
+                    || begun.elapsed() > SCHEMA_DEADLINE
+                {
                     break result;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -155,7 +157,8 @@ impl PlanExecutor<'_> {
         definition: &Value,
     ) -> Result<(), ApiFailure> {
         let (url, asked) = (definitions.url(None), definitions.describe_request("update", None));
-        let parameters = PostParams { dry_run: false, field_manager: Some(UNFINISHED_MANAGER.to_owned()) };
+        let parameters =
+            PostParams { dry_run: false, field_manager: Some(UNFINISHED_MANAGER.to_owned()) };
         let body = normalize::encode(definition);
         let request =
             || Request::new(url.clone()).replace(&name.in_url(), &parameters, body.to_vec());
@@ -183,7 +186,9 @@ mod tests {
             {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
         assert_eq!(definition["spec"]["versions"], json!([version(anything)]));
         assert!(!remove_validation(&mut definition));
-        assert!(is_schema_rejection("Boat.example.com \"one\" is invalid: captain: Required value"));
+        assert!(is_schema_rejection(
+            "Boat.example.com \"one\" is invalid: captain: Required value"
+        ));
         for words in ["admission webhook \"w\" denied the request: it is invalid: x", "not found"] {
             assert!(!is_schema_rejection(words), "{words}");
         }

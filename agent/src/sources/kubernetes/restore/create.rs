@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::plan::PlannedObject;
 use super::rejections::is_quota_held_by_predecessor;
-use super::writer::{METADATA_ONLY, KubeObjectWriter};
+use super::writer::{KubeObjectWriter, METADATA_ONLY};
 use crate::kubernetes::api::ApiFailure;
 use crate::kubernetes::kinds::ServedKind;
 use crate::kubernetes::managed_fields::{self, UNFINISHED_MANAGER};
@@ -31,12 +31,13 @@ impl KubeObjectWriter<'_> {
         kind: &ServedKind,
         value: &Value,
     ) -> Result<Value, ApiFailure> {
-        let (made, is_whole) = match self.create_accepted_part(object, kind, value, self.dry_run).await {
-            Err(ApiFailure::Conflict(_)) => {
-                return self.apply(&object.name, kind, value, None).await;
-            }
-            begun => begun?,
-        };
+        let (made, is_whole) =
+            match self.create_accepted_part(object, kind, value, self.dry_run).await {
+                Err(ApiFailure::Conflict(_)) => {
+                    return self.apply(&object.name, kind, value, None).await;
+                }
+                begun => begun?,
+            };
         if self.dry_run || is_whole && !needs_full_response(&kind.name) {
             return Ok(made);
         }
@@ -89,7 +90,8 @@ impl KubeObjectWriter<'_> {
             );
             let (parameters, body) = (self.parameters(), normalize::encode(&there));
             let request = || {
-                let (request, door) = (Request::new(url.clone()), EPHEMERAL_CONTAINERS.to_lowercase());
+                let (request, door) =
+                    (Request::new(url.clone()), EPHEMERAL_CONTAINERS.to_lowercase());
                 let name = object.name.in_url();
                 request.replace_subresource(&door, &name, &parameters, body.to_vec())
             };
@@ -199,7 +201,10 @@ mod tests {
         let mut first = whole.clone();
         assert!(remove_create_rejected_fields(&ingress, &mut first, refused));
         assert_eq!(first, with(json!({"mine": "1"})));
-        assert!(!remove_create_rejected_fields(&ingress, &mut first, refused), "nothing is left to leave out");
+        assert!(
+            !remove_create_rejected_fields(&ingress, &mut first, refused),
+            "nothing is left to leave out"
+        );
         // Admission denials are never bypassed.
         let denied = format!("admission webhook \"w\" denied the request: {refused}");
         let mut first = whole.clone();

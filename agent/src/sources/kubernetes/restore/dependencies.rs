@@ -7,7 +7,7 @@ use bundle::{Item, ItemKind};
 use serde_json::Value;
 
 use super::KubeOptions;
-use super::plan::{SelectedObject, PlannedObject};
+use super::plan::{PlannedObject, SelectedObject};
 use crate::kubernetes::name::{KindName, ObjectName};
 use crate::opened::OpenedPoint;
 
@@ -43,16 +43,15 @@ pub(super) fn cluster_dependencies(
     }
     let known: HashSet<&ObjectName> = objects.iter().map(|object| &object.name).collect();
     let items = point.manifest().items.iter().enumerate();
-    let needed = |(place, item): (usize, &Item)| {
-        let of_source = options.choice.matches_source(item);
-        let name = ObjectName::parse(&item.key.path).filter(|_| item.kind == ItemKind::Object)?;
-        let is_needed = of_source && named.contains(&name) && !known.contains(&name);
-        (is_needed && !options.choice.exclude.matches(&item.key.path)).then_some(SelectedObject {
-            place,
-            name,
-            for_others: true,
-        })
-    };
+    let needed =
+        |(place, item): (usize, &Item)| {
+            let of_source = options.choice.matches_source(item);
+            let name =
+                ObjectName::parse(&item.key.path).filter(|_| item.kind == ItemKind::Object)?;
+            let is_needed = of_source && named.contains(&name) && !known.contains(&name);
+            (is_needed && !options.choice.exclude.matches(&item.key.path))
+                .then_some(SelectedObject { place, name, for_others: true })
+        };
     if named.is_empty() { Vec::new() } else { items.filter_map(needed).collect() }
 }
 
@@ -70,7 +69,8 @@ fn collect_references(value: &Value, found: &mut HashSet<ObjectName>) {
     match value {
         Value::Object(fields) => {
             for (key, value) in fields {
-                if let Some((_, group, kind)) = CLASS_FIELDS.iter().find(|(field, ..)| field == key) {
+                if let Some((_, group, kind)) = CLASS_FIELDS.iter().find(|(field, ..)| field == key)
+                {
                     add(group, kind, value);
                 } else if key == ROLE && value["kind"] == "ClusterRole" {
                     add("rbac.authorization.k8s.io", "ClusterRole", &value["name"]);

@@ -7,7 +7,7 @@ use similar::TextDiff;
 
 use super::super::object_diff::NON_SECRET_FIELDS;
 use super::plan::{KubePlan, PlannedObject};
-use crate::restore::{RestoreAction, ItemDifference};
+use crate::restore::{ItemDifference, RestoreAction};
 
 /// Describes every planned object that differs from the backup.
 pub(super) fn diff(plan: &KubePlan) -> Vec<ItemDifference> {
@@ -52,7 +52,9 @@ fn hide_values(object: &mut Value, shown: &[&str]) {
 
 fn hide(value: &mut Value) {
     match value {
-        Value::Object(values) => values.values_mut().for_each(|value| *value = redacted(value).into()),
+        Value::Object(values) => {
+            values.values_mut().for_each(|value| *value = redacted(value).into())
+        }
         value => *value = redacted(value).into(),
     }
 }

@@ -7,7 +7,7 @@ use ::kube::api::{Patch, PatchParams, Request};
 use http::header::ACCEPT;
 use serde_json::{Value, json};
 
-use super::writer::{CONFLICTS_MAX, METADATA_ONLY, KubeObjectWriter};
+use super::writer::{CONFLICTS_MAX, KubeObjectWriter, METADATA_ONLY};
 use crate::kubernetes::api::ApiFailure;
 use crate::kubernetes::kinds::ServedKind;
 use crate::kubernetes::managed_fields::{self, RESTORE_MANAGER};
@@ -27,15 +27,19 @@ impl KubeObjectWriter<'_> {
     ) -> Result<(), ApiFailure> {
         let namespace = name.namespace.as_deref();
         let (url, asked) = (kind.url(namespace), kind.describe_request("patch", namespace));
-        let parameters =
-            PatchParams { field_manager: Some(RESTORE_MANAGER.to_owned()), ..PatchParams::default() };
+        let parameters = PatchParams {
+            field_manager: Some(RESTORE_MANAGER.to_owned()),
+            ..PatchParams::default()
+        };
         let mut tries = 0;
         loop {
             let now = match there.take() {
                 Some(there) => there,
                 None => kind.read(self.api, name).await?,
             };
-            let Some(managers) = managed_fields::restored_managers(&now, wanted) else { return Ok(()) };
+            let Some(managers) = managed_fields::restored_managers(&now, wanted) else {
+                return Ok(());
+            };
             let version = &now["metadata"]["resourceVersion"];
             let patch =
                 json!({"metadata": {"resourceVersion": version, "managedFields": managers}});

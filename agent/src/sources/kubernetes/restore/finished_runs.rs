@@ -69,7 +69,9 @@ pub(super) fn skip_finished(
             // A live object without a status may be a new run, so do not write the old status.
             (RestoreAction::Unchanged, false) => object.status = None,
             (_, false) => object.skip(SKIPPED_REASON),
-            (RestoreAction::Create, true) if object.remark.is_empty() => object.remark = RERUN_WARNING,
+            (RestoreAction::Create, true) if object.remark.is_empty() => {
+                object.remark = RERUN_WARNING
+            }
             (_, true) => {}
         }
     }

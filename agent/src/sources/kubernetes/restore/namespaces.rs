@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::copies::namespace_exists;
 use super::plan::PlannedObject;
-use super::{KubeRestoreError, KubeOptions};
+use super::{KubeOptions, KubeRestoreError};
 use crate::kubernetes::api::KubeApi;
 use crate::kubernetes::name::{KindName, ObjectName};
 use crate::kubernetes::normalize;

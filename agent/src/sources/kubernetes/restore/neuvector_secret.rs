@@ -22,7 +22,11 @@ impl PlannedObject {
 }
 
 /// Skips the store Secret if controller Pods may be running, unless it is selected by name.
-pub(super) async fn skip_if_in_use(api: &KubeApi, objects: &mut [PlannedObject], include: &Patterns) {
+pub(super) async fn skip_if_in_use(
+    api: &KubeApi,
+    objects: &mut [PlannedObject],
+    include: &Patterns,
+) {
     if include.expanded().any(|glob| glob.ends_with(NEUVECTOR_STORE_SECRET)) {
         return;
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::plan::PlannedObject;
 use crate::kubernetes::api::{KubeApi, RequestDescription};
 use crate::kubernetes::kinds::ServedKinds;
-use crate::kubernetes::list::{ListEvent, Lister, ListSelector};
+use crate::kubernetes::list::{ListEvent, ListSelector, Lister};
 use crate::kubernetes::name::{KindName, ObjectName};
 use crate::restore::RestoreAction;
 
@@ -19,9 +19,14 @@ const BINDINGS: [&str; 2] = ["ClusterRoleBinding", "RoleBinding"];
 const UNIVERSAL_GROUPS: [&str; 2] = ["system:authenticated", "system:serviceaccounts"];
 
 /// Skips objects whose restore would remove permissions from the restoring account.
-pub(super) async fn skip_self_revoking(api: &KubeApi, kinds: &ServedKinds, objects: &mut [PlannedObject]) {
+pub(super) async fn skip_self_revoking(
+    api: &KubeApi,
+    kinds: &ServedKinds,
+    objects: &mut [PlannedObject],
+) {
     let may_take = |object: &PlannedObject| {
-        let is_changed = matches!(object.action, RestoreAction::Overwrite | RestoreAction::Conflict);
+        let is_changed =
+            matches!(object.action, RestoreAction::Overwrite | RestoreAction::Conflict);
         is_changed && object.name.kind.group == GROUP
     };
     if !objects.iter().any(may_take) {
@@ -49,8 +54,10 @@ struct CallerIdentity {
 
 impl CallerIdentity {
     async fn fetch(api: &KubeApi) -> Option<Self> {
-        let asked =
-            RequestDescription { verb: "create", resource: "selfsubjectreviews.authentication.k8s.io".into() };
+        let asked = RequestDescription {
+            verb: "create",
+            resource: "selfsubjectreviews.authentication.k8s.io".into(),
+        };
         let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
         let ask = || {
             let url = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
@@ -134,7 +141,8 @@ mod tests {
 
     #[test]
     fn kubernetes_a_restore_detects_loss_of_own_permissions() {
-        let account = CallerIdentity::of(&json!({"username": "system:serviceaccount:strongroom:agent",
+        let account =
+            CallerIdentity::of(&json!({"username": "system:serviceaccount:strongroom:agent",
             "groups": ["system:serviceaccounts:strongroom", "system:authenticated"]}));
         let subject =
             |kind: &str, name: &str| json!({"kind": kind, "name": name, "namespace": "strongroom"});

@@ -13,7 +13,7 @@ use crate::kubernetes::api::ApiFailure;
 use crate::kubernetes::decide::{self, LiveObjectState};
 use crate::kubernetes::name::ObjectName;
 use crate::kubernetes::order::owners;
-use crate::restore::{RestoreAction, ItemOutcome};
+use crate::restore::{ItemOutcome, RestoreAction};
 
 impl PlanExecutor<'_> {
     /// Returns whether an otherwise unchanged object refers to a deleted object: a recreated owner,
@@ -33,11 +33,14 @@ impl PlanExecutor<'_> {
             Some(kind) => Some(kind.clone()),
             None => served(&*self.kinds.read().await, object),
         };
-        let Some(kind) = &kind else { return ObjectResult::failed("the cluster does not serve its kind") };
+        let Some(kind) = &kind else {
+            return ObjectResult::failed("the cluster does not serve its kind");
+        };
         let mut again = object.clone();
         match kind.read(self.api, &object.name).await {
             Ok(there) => {
-                let ObjectObservation { found, live, .. } = ObjectObservation::of(kind, there.clone(), object);
+                let ObjectObservation { found, live, .. } =
+                    ObjectObservation::of(kind, there.clone(), object);
                 let is_alike = live.is_some_and(|live| live.equals_ignoring_owners(&object.bytes));
                 if found != LiveObjectState::Same && !is_alike {
                     return ObjectResult::failed(
@@ -64,7 +67,8 @@ impl PlanExecutor<'_> {
     /// Updates the owner references of objects that were created before their owners, or whose
     /// owners were recreated.
     pub(super) async fn update_owner_references(&self, done: &mut BTreeMap<usize, ObjectResult>) {
-        let owned = |(place, _): &(&usize, &ObjectResult)| !self.plan.objects[**place].owners.is_empty();
+        let owned =
+            |(place, _): &(&usize, &ObjectResult)| !self.plan.objects[**place].owners.is_empty();
         let renewed = stream::iter(done.iter().filter(owned))
             .map(|(place, result)| async move {
                 let object = &self.plan.objects[*place];
@@ -76,9 +80,17 @@ impl PlanExecutor<'_> {
     }
 
     /// Updates an object's owner references if necessary, and returns its new result.
-    async fn update_owners_of(&self, object: &PlannedObject, result: &ObjectResult) -> Option<ObjectResult> {
+    async fn update_owners_of(
+        &self,
+        object: &PlannedObject,
+        result: &ObjectResult,
+    ) -> Option<ObjectResult> {
         if result.outcome == ItemOutcome::Unchanged && result.expected.is_none() {
-            return if self.is_stale(object).await { Some(self.refresh_references(object).await) } else { None };
+            return if self.is_stale(object).await {
+                Some(self.refresh_references(object).await)
+            } else {
+                None
+            };
         }
         result.expected.as_ref()?;
         let mut value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
@@ -89,7 +101,8 @@ impl PlanExecutor<'_> {
         let named = if result.owners.is_empty() {
             // A server-side apply adds the references without disturbing concurrent changes.
             let uid = self.uid(&object.name).await.ok().flatten();
-            let again = PlannedObject { action: RestoreAction::Create, live: None, uid, ..object.clone() };
+            let again =
+                PlannedObject { action: RestoreAction::Create, live: None, uid, ..object.clone() };
             self.write(&again).await
         } else {
             self.refresh_references(object).await

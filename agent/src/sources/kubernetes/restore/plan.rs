@@ -3,25 +3,29 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use bundle::{Item, ItemKind, BlobLocation, Piece};
+use bundle::{BlobLocation, Item, ItemKind, Piece};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
 use super::compare::{self, LiveObject, ObjectObservation};
 use super::copies::{self, NamespaceMapper};
 use super::{
-    KubeRestoreError, KubeOptions, server_defaults, bound_volumes, admission, namespaces, dependencies, own_permissions, finished_runs, status,
-    neuvector_secret, tokens, terminating_objects, volume_snapshots, volumes,
+    KubeOptions, KubeRestoreError, admission, bound_volumes, dependencies, finished_runs,
+    namespaces, neuvector_secret, own_permissions, server_defaults, status, terminating_objects,
+    tokens, volume_snapshots, volumes,
 };
 use crate::kubernetes::api::KubeApi;
 use crate::kubernetes::decide::{self, LiveObjectState, decide};
 use crate::kubernetes::kinds::{ServedKind, ServedKinds};
 use crate::kubernetes::name::{KindName, ObjectName};
-use crate::kubernetes::order::{self, OrderingInput, KubeRestorePhase};
+use crate::kubernetes::order::{self, KubeRestorePhase, OrderingInput};
 use crate::kubernetes::select::is_ipam_kind;
-use crate::kubernetes::{CLUSTER_ITEM, terminating, assigned_fields, generated, managed_fields, normalize, volume_snapshot};
+use crate::kubernetes::{
+    CLUSTER_ITEM, assigned_fields, generated, managed_fields, normalize, terminating,
+    volume_snapshot,
+};
 use crate::opened::OpenedPoint;
-use crate::restore::{RestoreAction, OmissionReason, PlannedItemView, contents};
+use crate::restore::{OmissionReason, PlannedItemView, RestoreAction, contents};
 
 /// An object from the backup with its planned action.
 #[derive(Debug, Clone)]
@@ -186,13 +190,21 @@ pub(super) async fn plan(
     let pods: HashSet<ObjectName> =
         pods.map(|name| decide::mapped(&name, &options.namespaces)).collect();
     let mut looks = compare::observe(&api, &objects).await;
-    server_defaults::ignore_new_defaults(&api, &kinds, &mut objects, &mut looks, options.on_conflict).await;
+    server_defaults::ignore_new_defaults(
+        &api,
+        &kinds,
+        &mut objects,
+        &mut looks,
+        options.on_conflict,
+    )
+    .await;
     let mut failures = looks.iter().filter_map(|look| look.as_ref().err());
     if let Some(failure) = failures.find(|failure| failure.is_connection_failure()) {
         return Err(failure.clone().into());
     }
     for (object, look) in objects.iter_mut().zip(looks) {
-        let look = look.map(|seen| bound_volumes::keep_live_settings(object, seen, &options.choice.include));
+        let look = look
+            .map(|seen| bound_volumes::keep_live_settings(object, seen, &options.choice.include));
         let Some(kind) = &object.kind else { continue };
         let seen = match look {
             Ok(seen) => seen,
@@ -202,7 +214,8 @@ pub(super) async fn plan(
                 continue;
             }
         };
-        let ObjectObservation { found, live, uid, owner_uids, is_released, lacks_status, .. } = seen;
+        let ObjectObservation { found, live, uid, owner_uids, is_released, lacks_status, .. } =
+            seen;
         (object.uid, object.owner_uids, object.is_released) = (uid, owner_uids, is_released);
         (object.lacks_status, object.is_owed) = (lacks_status, seen.is_owed);
         let (action, reason) = decide(found, options.on_conflict);
@@ -213,7 +226,9 @@ pub(super) async fn plan(
         if found != LiveObjectState::Same && kind.is_view() {
             object.action = RestoreAction::Skip;
             object.reason = "objects of this kind are read-only views".to_owned();
-        } else if found != LiveObjectState::Same && !(kind.supports("create") && kind.supports("patch")) {
+        } else if found != LiveObjectState::Same
+            && !(kind.supports("create") && kind.supports("patch"))
+        {
             object.action = RestoreAction::Refused;
             object.reason =
                 "the API server does not allow creating or patching this kind".to_owned();
@@ -241,7 +256,8 @@ pub(super) async fn plan(
         {
             // The volume is only a dependency, so keep its live content and only free it for its
             // PVC.
-            (object.action, object.bytes) = (RestoreAction::Unchanged, Arc::new(live.bytes.clone()));
+            (object.action, object.bytes) =
+                (RestoreAction::Unchanged, Arc::new(live.bytes.clone()));
         }
         object.live = live;
         let is_wanted = matches!(object.action, RestoreAction::Create | RestoreAction::Overwrite)
@@ -273,7 +289,9 @@ pub(super) async fn plan(
         own_permissions::skip_self_revoking(&api, &kinds, &mut objects).await;
     }
     let is_as_kept = |object: &&PlannedObject| {
-        object.for_others && object.action == RestoreAction::Unchanged && is_definition(&object.name.kind)
+        object.for_others
+            && object.action == RestoreAction::Unchanged
+            && is_definition(&object.name.kind)
     };
     let left_out = unselected_objects(point, options, &objects);
     let definitions = objects.iter().filter(is_as_kept).map(|object| object.name.clone()).collect();
@@ -294,7 +312,8 @@ pub(super) async fn plan(
 impl PlannedObject {
     /// Returns the target-independent view of this object.
     fn planned(&self, wave: usize) -> PlannedItemView<'_> {
-        let left_out = if self.was_ending { OmissionReason::Ending } else { OmissionReason::Unnamed };
+        let left_out =
+            if self.was_ending { OmissionReason::Ending } else { OmissionReason::Unnamed };
         PlannedItemView {
             path: self.path.as_bytes(),
             kind: "object",
@@ -356,7 +375,11 @@ impl PlannedObject {
     }
 }
 
-fn ordered(objects: &[PlannedObject], kinds: &ServedKinds, defined: &HashSet<KindName>) -> Vec<OrderingInput> {
+fn ordered(
+    objects: &[PlannedObject],
+    kinds: &ServedKinds,
+    defined: &HashSet<KindName>,
+) -> Vec<OrderingInput> {
     let ordered = |object: &PlannedObject| {
         let kind = &object.name.kind;
         let custom =
@@ -421,7 +444,10 @@ pub(super) struct SelectedObject {
 }
 
 /// Returns the selected items, their namespaces and the CRDs of their API groups.
-fn select_objects(point: &OpenedPoint, options: &KubeOptions) -> Result<Vec<SelectedObject>, KubeRestoreError> {
+fn select_objects(
+    point: &OpenedPoint,
+    options: &KubeOptions,
+) -> Result<Vec<SelectedObject>, KubeRestoreError> {
     let selection = options.choice.selection();
     let (mut chosen, mut namespaces, mut definitions) = (Vec::new(), Vec::new(), Vec::new());
     for (index, item) in point.manifest().items.iter().enumerate() {
@@ -429,7 +455,8 @@ fn select_objects(point: &OpenedPoint, options: &KubeOptions) -> Result<Vec<Sele
         if item.kind != ItemKind::Object || !of_source {
             continue;
         }
-        let name = ObjectName::parse(&item.key.path).ok_or(KubeRestoreError::NotAnObject { index })?;
+        let name =
+            ObjectName::parse(&item.key.path).ok_or(KubeRestoreError::NotAnObject { index })?;
         // These kinds are restored only if `--include` selects them.
         let is_book = is_ipam_kind(&name.kind) && options.choice.include.is_empty();
         if !is_book && selection.chooses(&item.key.path) && options.choice.matches_name(item) {
@@ -514,7 +541,8 @@ async fn read(
         // overdue and an address would appear taken.
         let snapshot_handle = volume_snapshot::take_snapshot_handle(&name.kind, &mut value);
         let is_with_status = value.get("status").is_some();
-        let says_it = decide::is_extension_kind(&name.kind) || finished_runs::is_finished(&name.kind, &value);
+        let says_it =
+            decide::is_extension_kind(&name.kind) || finished_runs::is_finished(&name.kind, &value);
         let status = value.get("status").filter(|_| says_it);
         let status = status.map(|status| Arc::new(normalize::encode(status)));
         let managers = managed_fields::take(&mut value).map(Arc::new);

@@ -16,11 +16,11 @@ use super::writer::CONFLICTS_MAX;
 use crate::kubernetes::api::ApiFailure;
 use crate::kubernetes::decide;
 use crate::kubernetes::kinds::ServedKind;
-use crate::kubernetes::list::{ListEvent, Lister, ListSelector};
+use crate::kubernetes::list::{ListEvent, ListSelector, Lister};
 use crate::kubernetes::managed_fields::RESTORE_MANAGER;
 use crate::kubernetes::name::ObjectName;
 use crate::kubernetes::source::name_of;
-use crate::restore::{RestoreAction, ItemOutcome, ConflictPolicy};
+use crate::restore::{ConflictPolicy, ItemOutcome, RestoreAction};
 
 /// Number of kinds listed concurrently.
 const MAX_CONCURRENT_KINDS: usize = 8;
@@ -58,7 +58,9 @@ impl PlanExecutor<'_> {
             )));
         }
         if let Err(refusal) = self.sender.check_recreate(object, kind, value).await {
-            return Err(ObjectResult::failed(format!("{refusal}; the existing object was not changed")));
+            return Err(ObjectResult::failed(format!(
+                "{refusal}; the existing object was not changed"
+            )));
         }
         if self.dry_run {
             notes.push("it would be deleted and recreated".to_owned());
@@ -108,20 +110,25 @@ impl PlanExecutor<'_> {
         let mut before: Value = serde_json::from_slice(&live.bytes).unwrap_or_default();
         // References to owners that no longer exist are dropped.
         let _ = self.resolve_owners(&object.name, &mut before).await;
-        ObjectResult::failed(match self.send_with_retries(object, kind, &mut before, &mut Vec::new(), true).await {
-            Ok(made) => {
-                let uid = made["metadata"]["uid"].as_str().map(str::to_owned);
-                self.uids.write().await.insert(object.name.clone(), uid);
-                let managers = live.managers.as_ref();
-                let _ = self.sender.return_ownership(&object.name, kind, Some(made), managers).await;
-                let _ = self.reattach_dependents(&object.name, owned).await;
-                format!("{refusal}; the previous object was put back")
-            }
-            Err(_) => format!(
-                "{refusal}; THE PREVIOUS OBJECT WAS DELETED and could not be put back. Restore it from \
+        ObjectResult::failed(
+            match self.send_with_retries(object, kind, &mut before, &mut Vec::new(), true).await {
+                Ok(made) => {
+                    let uid = made["metadata"]["uid"].as_str().map(str::to_owned);
+                    self.uids.write().await.insert(object.name.clone(), uid);
+                    let managers = live.managers.as_ref();
+                    let _ = self
+                        .sender
+                        .return_ownership(&object.name, kind, Some(made), managers)
+                        .await;
+                    let _ = self.reattach_dependents(&object.name, owned).await;
+                    format!("{refusal}; the previous object was put back")
+                }
+                Err(_) => format!(
+                    "{refusal}; THE PREVIOUS OBJECT WAS DELETED and could not be put back. Restore it from \
                  the backup or safety file that holds the overwritten data"
-            ),
-        })
+                ),
+            },
+        )
     }
 
     /// Returns an object's dependents, except those that it regenerates and those whose owners this
@@ -175,7 +182,11 @@ impl PlanExecutor<'_> {
 
     /// Points the dependents' owner references to the new owner. Returns a message if any update
     /// fails.
-    pub(super) async fn reattach_dependents(&self, owner: &ObjectName, owned: &[Dependent]) -> Option<String> {
+    pub(super) async fn reattach_dependents(
+        &self,
+        owner: &ObjectName,
+        owned: &[Dependent],
+    ) -> Option<String> {
         let uid = self.uid(owner).await.ok().flatten()?;
         let mut left = None;
         for Dependent { kind, name, owner } in owned {
@@ -198,8 +209,10 @@ impl PlanExecutor<'_> {
     ) -> Result<(), ApiFailure> {
         let namespace = name.namespace.as_deref();
         let (url, asked) = (kind.url(namespace), kind.describe_request("patch", namespace));
-        let parameters =
-            PatchParams { field_manager: Some(RESTORE_MANAGER.to_owned()), ..PatchParams::default() };
+        let parameters = PatchParams {
+            field_manager: Some(RESTORE_MANAGER.to_owned()),
+            ..PatchParams::default()
+        };
         let mut tries = 0;
         loop {
             let there = match kind.read(self.api, name).await {

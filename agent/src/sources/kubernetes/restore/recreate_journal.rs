@@ -7,9 +7,9 @@ use ::kube::api::{DeleteParams, ListParams, PostParams, Request};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::recreate::Dependent;
 use super::apply::{ObjectResult, PlanExecutor};
 use super::plan::{PlannedObject, served};
+use super::recreate::Dependent;
 use super::writer::{GeneratedObject, KubeObjectWriter};
 use crate::kubernetes::api::{ApiFailure, RequestDescription};
 use crate::kubernetes::decide;
@@ -46,7 +46,12 @@ pub(super) struct DependentsLease {
     note: DependentsRecord,
 }
 
-fn build_records(owner: &ObjectName, uid: &str, made: &[GeneratedObject], owned: &[Dependent]) -> Vec<DependentsLease> {
+fn build_records(
+    owner: &ObjectName,
+    uid: &str,
+    made: &[GeneratedObject],
+    owned: &[Dependent],
+) -> Vec<DependentsLease> {
     let made: Vec<(String, String)> =
         made.iter().map(|(_, name, uid)| (name.to_string(), uid.clone())).collect();
     let owned: Vec<(String, Value)> =
@@ -74,7 +79,8 @@ impl DependentsLease {
     fn read(lease: &Value) -> Option<Self> {
         let metadata = &lease["metadata"];
         let text = |field: &str| metadata[field].as_str().map(str::to_owned);
-        let note: DependentsRecord = serde_json::from_str(metadata["annotations"][RECORD_KEY].as_str()?).ok()?;
+        let note: DependentsRecord =
+            serde_json::from_str(metadata["annotations"][RECORD_KEY].as_str()?).ok()?;
         let owner = ObjectName::parse(note.owner.as_bytes())?;
         let noted = Self { namespace: text("namespace")?, name: text("name")?, owner, note };
         let Self { owner, note, .. } = &noted;
@@ -140,7 +146,9 @@ impl KubeObjectWriter<'_> {
             self.delete_records(std::slice::from_ref(noted)).await;
             let (url, body) = (noted.url(), noted.lease().to_string().into_bytes());
             let create = || Request::new(url.clone()).create(&PostParams::default(), body.clone());
-            if let Err(failure) = self.api.request::<Value>(&describe_request("create"), create).await {
+            if let Err(failure) =
+                self.api.request::<Value>(&describe_request("create"), create).await
+            {
                 tracing::warn!(%owner, %failure, "cannot record the object's dependents before recreating it");
             }
         }
@@ -164,7 +172,8 @@ impl KubeObjectWriter<'_> {
     async fn list_records(&self) -> Vec<DependentsLease> {
         let all = format!("{LEASE_API}/leases");
         let list = || Request::new(all.clone()).list(&ListParams::default().labels(RECORD_KEY));
-        let found: Value = self.api.request(&describe_request("list"), list).await.unwrap_or_default();
+        let found: Value =
+            self.api.request(&describe_request("list"), list).await.unwrap_or_default();
         found["items"].as_array().into_iter().flatten().filter_map(DependentsLease::read).collect()
     }
 }
@@ -188,7 +197,11 @@ impl PlanExecutor<'_> {
     }
 
     /// Attaches the old objects' dependents to the new objects. A record is kept if that fails.
-    pub(super) async fn finish_recreations(&self, all: Vec<DependentsLease>, done: &mut BTreeMap<usize, ObjectResult>) {
+    pub(super) async fn finish_recreations(
+        &self,
+        all: Vec<DependentsLease>,
+        done: &mut BTreeMap<usize, ObjectResult>,
+    ) {
         let kinds = self.kinds.read().await.clone();
         for noted in all {
             let Ok(Some(uid)) = self.uid(&noted.owner).await else { continue };
@@ -278,7 +291,8 @@ mod tests {
             .collect();
         let owner =
             json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": "u"});
-        let owned = Dependent { kind: kind("", "Secret"), name: name("core/Secret/shop/key"), owner };
+        let owned =
+            Dependent { kind: kind("", "Secret"), name: name("core/Secret/shop/key"), owner };
         let all = build_records(&web, "u", &made, &[owned]);
         assert_eq!(all.iter().map(|n| n.note.made.len()).collect::<Vec<_>>(), [OBJECTS_MAX, 1, 0]);
         assert_eq!(all[2].note.owned.len(), 1);

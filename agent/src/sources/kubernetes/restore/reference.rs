@@ -34,7 +34,9 @@ impl ObjectReference {
         let is_named = |kind: &KindName| catalog.matches_kind(kind, &self.kind);
         let is_hidden = || {
             decide::is_extension_kind(&object.kind)
-                && catalog.iter().any(|(kind, _)| !decide::is_extension_kind(kind) && is_named(kind))
+                && catalog
+                    .iter()
+                    .any(|(kind, _)| !decide::is_extension_kind(kind) && is_named(kind))
         };
         object.name == self.name && is_named(&object.kind) && !is_hidden()
     }
@@ -50,7 +52,9 @@ impl fmt::Display for ObjectReference {
 pub fn default_namespace(connection: &KubeConnection) -> Result<String, ApiFailure> {
     // A missing context or ServiceAccount is reported when the restore connects.
     let namespace = match kubeconfig::find(connection, true, |name| std::env::var(name).ok())? {
-        KubeconfigLocation::Pod => ::kube::Config::incluster().ok().map(|config| config.default_namespace),
+        KubeconfigLocation::Pod => {
+            ::kube::Config::incluster().ok().map(|config| config.default_namespace)
+        }
         KubeconfigLocation::Files(files) => {
             let (file, _) = kubeconfig::read(&files)?;
             let name = connection.context.clone().or(file.current_context);

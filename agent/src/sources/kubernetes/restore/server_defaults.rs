@@ -10,16 +10,16 @@ use std::sync::Arc;
 use futures::{StreamExt, stream};
 use serde_json::Value;
 
-use super::compare::{LiveObject, ObservationResult, ObjectObservation};
+use super::compare::{LiveObject, ObjectObservation, ObservationResult};
 use super::create::needs_full_response;
 use super::plan::PlannedObject;
-use super::writer::KubeObjectWriter;
 use super::status;
+use super::writer::KubeObjectWriter;
 use crate::kubernetes::api::KubeApi;
 use crate::kubernetes::decide::{self, LiveObjectState};
 use crate::kubernetes::kinds::{ServedKind, ServedKinds};
 use crate::kubernetes::name::ObjectName;
-use crate::kubernetes::{schema_defaults, assigned_fields, normalize, versions};
+use crate::kubernetes::{assigned_fields, normalize, schema_defaults, versions};
 use crate::restore::ConflictPolicy;
 
 /// Maximum number of concurrent dry runs per kind.
@@ -36,7 +36,9 @@ pub(super) async fn ignore_new_defaults(
     looks: &mut [ObservationResult],
     policy: ConflictPolicy,
 ) {
-    let is_different = |look: &ObservationResult| matches!(look, Ok(ObjectObservation { found: LiveObjectState::Different, .. }));
+    let is_different = |look: &ObservationResult| {
+        matches!(look, Ok(ObjectObservation { found: LiveObjectState::Different, .. }))
+    };
     let mut groups: BTreeMap<String, (ServedKind, Vec<usize>)> = BTreeMap::new();
     for (place, object) in objects.iter().enumerate() {
         let Some(kind) = object.kind.as_ref().filter(|_| is_different(&looks[place])) else {
@@ -50,10 +52,13 @@ pub(super) async fn ignore_new_defaults(
             Some(place) if overwrites && is_different(&looks[place]) => {
                 serde_json::from_slice(&objects[place].bytes).ok()
             }
-            _ if decide::is_extension_kind(&kind.name) => versions::definition(api, kinds, &kind).await,
+            _ if decide::is_extension_kind(&kind.name) => {
+                versions::definition(api, kinds, &kind).await
+            }
             _ => None,
         };
-        let schema = definition.map(|definition| schema_defaults::schema(&definition, &kind.version));
+        let schema =
+            definition.map(|definition| schema_defaults::schema(&definition, &kind.version));
         let (planned, seen) = (&*objects, &*looks);
         let asking = places.into_iter().filter_map(|place| {
             let live = seen[place].as_ref().ok()?.live.as_ref()?;
@@ -91,7 +96,8 @@ async fn with_defaults(
     live: &LiveObject,
     schema: Option<&Option<Value>>,
 ) -> Option<Value> {
-    let mut wanted: Value = serde_json::from_slice(&status::with_inline_status(kind, object)).ok()?;
+    let mut wanted: Value =
+        serde_json::from_slice(&status::with_inline_status(kind, object)).ok()?;
     let Some(schema) = schema else {
         let is_only_more = schema_defaults::is_superset(&live.value(), &wanted);
         return if is_only_more { dry_run_create(api, kind, object, &wanted).await } else { None };
@@ -106,7 +112,12 @@ async fn with_defaults(
 }
 
 /// Returns the object as the server would create it now, using a dry run.
-async fn dry_run_create(api: &KubeApi, kind: &ServedKind, object: &PlannedObject, wanted: &Value) -> Option<Value> {
+async fn dry_run_create(
+    api: &KubeApi,
+    kind: &ServedKind,
+    object: &PlannedObject,
+    wanted: &Value,
+) -> Option<Value> {
     if !needs_full_response(&kind.name) {
         return None;
     }

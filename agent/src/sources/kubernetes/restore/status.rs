@@ -25,7 +25,10 @@ pub(super) fn is_missing(object: &Value) -> bool {
 }
 
 /// Returns the planned object, including its status if that is an ordinary field.
-pub(super) fn with_inline_status(kind: &ServedKind, object: &PlannedObject) -> Arc<Zeroizing<Vec<u8>>> {
+pub(super) fn with_inline_status(
+    kind: &ServedKind,
+    object: &PlannedObject,
+) -> Arc<Zeroizing<Vec<u8>>> {
     let status = object.status.as_ref().filter(|_| kind.has_status_as_content());
     let Some(status) = status else { return object.bytes.clone() };
     let read = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
@@ -45,7 +48,10 @@ pub(super) fn kinds_with_inline_status(objects: &[PlannedObject]) -> HashSet<Kin
     }
     let definitions = objects.iter().filter(|object| CrdTracker::is_crd_kind(&object.name.kind));
     let read = |object: &PlannedObject| serde_json::from_slice(&object.bytes).ok();
-    definitions.filter_map(read).filter_map(|definition| kind_without_subresource(&definition)).collect()
+    definitions
+        .filter_map(read)
+        .filter_map(|definition| kind_without_subresource(&definition))
+        .collect()
 }
 
 /// Returns a CRD's kind if any served version lacks the status subresource.
@@ -69,7 +75,8 @@ impl KubeObjectWriter<'_> {
     ) -> Result<(), ApiFailure> {
         let namespace = name.namespace.as_deref();
         let url = kind.url(namespace);
-        let asked = RequestDescription { verb: "update", resource: format!("{}/status", kind.resource()) };
+        let asked =
+            RequestDescription { verb: "update", resource: format!("{}/status", kind.resource()) };
         let status: Value = serde_json::from_slice(status).unwrap_or_default();
         let mut tries = 0;
         loop {
@@ -107,9 +114,11 @@ mod tests {
     fn kubernetes_definitions_without_status_subresource_are_detected() {
         let door = json!({"status": {}});
         let of = |subresources: &Value, is_served: bool| {
-            kind_without_subresource(&json!({"spec": {"group": "port.example", "names": {"kind": "Crane"},
+            kind_without_subresource(
+                &json!({"spec": {"group": "port.example", "names": {"kind": "Crane"},
                 "versions": [{"name": "v1", "subresources": door},
-                    {"name": "v2", "served": is_served, "subresources": subresources}]}}))
+                    {"name": "v2", "served": is_served, "subresources": subresources}]}}),
+            )
         };
         let crane = Some(KindName::new("port.example", "Crane"));
         for (subresources, is_served, expected) in [

@@ -11,7 +11,7 @@ use futures::{StreamExt, stream};
 use serde_json::Value;
 
 use super::plan::PlannedObject;
-use crate::kubernetes::api::{KubeApi, ApiFailure};
+use crate::kubernetes::api::{ApiFailure, KubeApi};
 use crate::kubernetes::kinds::ServedKinds;
 use crate::kubernetes::name::ObjectName;
 use crate::kubernetes::normalize;
@@ -23,7 +23,11 @@ const MAX_CONCURRENT_LOOKUPS: usize = 16;
 const GENERATED_KEYS: [&str; 3] = ["token", "ca.crt", "namespace"];
 
 /// Removes invalid tokens from the token Secrets among these objects.
-pub(super) async fn remove_invalid_tokens(api: &KubeApi, kinds: &ServedKinds, objects: &mut [PlannedObject]) {
+pub(super) async fn remove_invalid_tokens(
+    api: &KubeApi,
+    kinds: &ServedKinds,
+    objects: &mut [PlannedObject],
+) {
     let mut secrets = Vec::new();
     for (place, object) in objects.iter().enumerate() {
         // Only token Secrets depend on a ServiceAccount, so this avoids parsing every Secret.
@@ -51,7 +55,12 @@ pub(super) async fn remove_invalid_tokens(api: &KubeApi, kinds: &ServedKinds, ob
 
 /// Returns whether the token's ServiceAccount was deleted or recreated. Returns `false` if that
 /// cannot be determined.
-async fn is_token_invalid(api: &KubeApi, kinds: &ServedKinds, account: &ObjectName, secret: &Value) -> bool {
+async fn is_token_invalid(
+    api: &KubeApi,
+    kinds: &ServedKinds,
+    account: &ObjectName,
+    secret: &Value,
+) -> bool {
     let Some(kind) = kinds.get(&account.kind) else { return false };
     match kind.read(api, account).await {
         Ok(found) => found["metadata"]["uid"].as_str() != uid_in(secret).as_deref(),

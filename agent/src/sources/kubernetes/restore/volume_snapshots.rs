@@ -8,13 +8,15 @@ use bundle::ItemKind;
 use futures::{StreamExt, stream};
 use serde_json::Value;
 
-use super::plan::{SelectedObject, PlannedObject};
-use super::{KubeRestoreError, KubeOptions};
+use super::plan::{PlannedObject, SelectedObject};
+use super::{KubeOptions, KubeRestoreError};
 use crate::kubernetes::api::KubeApi;
 use crate::kubernetes::kinds::ServedKinds;
 use crate::kubernetes::name::ObjectName;
 use crate::kubernetes::normalize;
-use crate::kubernetes::volume_snapshot::{self as snapshot, SnapshotProvisioning, SnapshotRestoreAction};
+use crate::kubernetes::volume_snapshot::{
+    self as snapshot, SnapshotProvisioning, SnapshotRestoreAction,
+};
 use crate::opened::OpenedPoint;
 use crate::restore::{RestoreAction, contents};
 
@@ -67,7 +69,11 @@ pub(super) async fn required_contents(
 pub(super) type SkippedSnapshots = HashMap<ObjectName, &'static str>;
 
 /// Decides how to restore each snapshot and its content, based on the live objects.
-pub(super) async fn plan_snapshots(api: &KubeApi, kinds: &ServedKinds, objects: &mut [PlannedObject]) -> SkippedSnapshots {
+pub(super) async fn plan_snapshots(
+    api: &KubeApi,
+    kinds: &ServedKinds,
+    objects: &mut [PlannedObject],
+) -> SkippedSnapshots {
     let mut values: HashMap<usize, Value> = HashMap::new();
     for (place, object) in objects.iter().enumerate() {
         if snapshot::is_snapshot(&object.name.kind) || snapshot::is_content(&object.name.kind) {
@@ -106,7 +112,10 @@ pub(super) async fn plan_snapshots(api: &KubeApi, kinds: &ServedKinds, objects: 
     for (taken, content) in pairs {
         let of_content = content
             .map(|place| (objects[place].snapshot_handle.is_some(), there.get(&place).copied()));
-        let ways = snapshot::restore_actions(taken.and_then(|place| there.get(&place).copied()), of_content);
+        let ways = snapshot::restore_actions(
+            taken.and_then(|place| there.get(&place).copied()),
+            of_content,
+        );
         let content_name = content.map(|place| objects[place].name.clone());
         for (place, way) in [(taken, ways.0), (content, ways.1)] {
             let Some(place) = place else { continue };
@@ -117,7 +126,9 @@ pub(super) async fn plan_snapshots(api: &KubeApi, kinds: &ServedKinds, objects: 
                 SnapshotRestoreAction::Brought => {
                     let Some(mut value) = values.remove(&place) else { continue };
                     match (&object.snapshot_handle, &content_name) {
-                        (Some(handle), _) => snapshot::make_content_preprovisioned(&mut value, handle),
+                        (Some(handle), _) => {
+                            snapshot::make_content_preprovisioned(&mut value, handle)
+                        }
                         (None, Some(content)) => {
                             snapshot::make_snapshot_preprovisioned(&mut value, &content.name);
                             object.owners.push(content.clone());
@@ -134,7 +145,11 @@ pub(super) async fn plan_snapshots(api: &KubeApi, kinds: &ServedKinds, objects: 
 
 /// Skips snapshots that cannot be restored faithfully. If `are_named` is set, they are restored
 /// with a note instead.
-pub(super) fn skip_unrestorable(objects: &mut [PlannedObject], left: &SkippedSnapshots, are_named: bool) {
+pub(super) fn skip_unrestorable(
+    objects: &mut [PlannedObject],
+    left: &SkippedSnapshots,
+    are_named: bool,
+) {
     for object in objects.iter_mut().filter(|object| object.action != RestoreAction::Unchanged) {
         match left.get(&object.name) {
             Some(why) if are_named => object.remark = why,

@@ -9,8 +9,8 @@ use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
 use super::KubeOptions;
-use super::plan::{SelectedObject, PlannedObject};
-use crate::kubernetes::api::{KubeApi, ApiFailure};
+use super::plan::{PlannedObject, SelectedObject};
+use crate::kubernetes::api::{ApiFailure, KubeApi};
 use crate::kubernetes::kinds::ServedKinds;
 use crate::kubernetes::name::{KindName, ObjectName};
 use crate::kubernetes::{assigned_fields, normalize};
@@ -90,8 +90,10 @@ pub(super) async fn free_claims(api: &KubeApi, kinds: &ServedKinds, objects: &mu
         };
         is_lost.then_some(place)
     });
-    let lost: Vec<Option<usize>> =
-        stream::iter(looks.collect::<Vec<_>>()).buffer_unordered(MAX_CONCURRENT_LOOKUPS).collect().await;
+    let lost: Vec<Option<usize>> = stream::iter(looks.collect::<Vec<_>>())
+        .buffer_unordered(MAX_CONCURRENT_LOOKUPS)
+        .collect()
+        .await;
     for place in lost.into_iter().flatten() {
         let claim = &mut objects[place];
         let mut value: Value = serde_json::from_slice(&claim.bytes).unwrap_or_default();

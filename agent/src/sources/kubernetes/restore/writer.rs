@@ -13,10 +13,10 @@ use zeroize::Zeroizing;
 
 use super::compare::{LiveObject, owner_uids};
 use super::plan::PlannedObject;
-use crate::kubernetes::api::{KubeApi, ApiFailure};
+use crate::kubernetes::api::{ApiFailure, KubeApi};
 use crate::kubernetes::decide;
 use crate::kubernetes::kinds::{ServedKind, ServedKinds};
-use crate::kubernetes::list::{ListEvent, Lister, ListSelector};
+use crate::kubernetes::list::{ListEvent, ListSelector, Lister};
 use crate::kubernetes::managed_fields::RESTORE_MANAGER;
 use crate::kubernetes::name::ObjectName;
 use crate::kubernetes::source::name_of;

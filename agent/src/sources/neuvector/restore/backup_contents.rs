@@ -3,16 +3,16 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use agent_neuvector::{Export, FieldDecryptor, StoreSecret, ExportValidation, endpoint};
+use agent_neuvector::{Export, ExportValidation, FieldDecryptor, StoreSecret, endpoint};
 use proto_types::Code;
 
-use super::super::items::{NeuVectorBackup, NeuVectorInstallation, ExportSource};
+use super::super::items::{ExportSource, NeuVectorBackup, NeuVectorInstallation};
 use super::KIND;
 use super::connection::NeuVectorConnection;
 use crate::archives::{self, blocking, refusal};
 use crate::opened::OpenedPoint;
 use crate::patterns::Patterns;
-use crate::restore::{SafetyCopy, RestoreOptions, RestoreError, RestoreRun, SafetyFile, contents};
+use crate::restore::{RestoreError, RestoreOptions, RestoreRun, SafetyCopy, SafetyFile, contents};
 
 pub(super) struct NeuVectorRestoreInput<'p> {
     pub(super) point: &'p OpenedPoint,
@@ -32,8 +32,9 @@ impl<'p> NeuVectorRestoreInput<'p> {
     ) -> Result<Self, RestoreError> {
         let items = &point.manifest().items;
         let named = items.iter().filter(|item| request.choice.matches_name(item));
-        let mut roots: Vec<_> =
-            named.filter_map(|item| Some((&*item.key.source, NeuVectorInstallation::of(item)?))).collect();
+        let mut roots: Vec<_> = named
+            .filter_map(|item| Some((&*item.key.source, NeuVectorInstallation::of(item)?)))
+            .collect();
         if roots.len() > 1 {
             let names: Vec<&str> = roots.iter().map(|(source, _)| *source).collect();
             let words = format!("the backup has several matching sources: {}", names.join(", "));
@@ -87,7 +88,8 @@ impl<'p> NeuVectorRestoreInput<'p> {
     pub(super) async fn verdict(&self, export: &Export) -> ExportValidation {
         let (export, mut opener) = (export.clone(), self.opener.take());
         opener.use_only(&self.backup.secret);
-        let (verdict, opener) = blocking(move || (ExportValidation::of(&export, &mut opener), opener)).await;
+        let (verdict, opener) =
+            blocking(move || (ExportValidation::of(&export, &mut opener), opener)).await;
         self.opener.replace(opener);
         verdict
     }
@@ -115,8 +117,12 @@ impl<'p> NeuVectorRestoreInput<'p> {
         // Restoring the safety file needs credentials that work both after this restore and after
         // its own.
         let NeuVectorBackup { api_key, admin_key, .. } = self.backup.clone();
-        let backup =
-            NeuVectorBackup { export, secret, api_key: reach.target.key.clone().or(api_key), admin_key };
+        let backup = NeuVectorBackup {
+            export,
+            secret,
+            api_key: reach.target.key.clone().or(api_key),
+            admin_key,
+        };
         let taken = ExportSource::new(SafetyFile::SOURCE, &installation, backup);
         let directory = self.request.safety_directory.clone().unwrap_or_else(|| ".".into());
         archives::write_safety_file(self.point, &directory, KIND.name, taken, &run.progress).await

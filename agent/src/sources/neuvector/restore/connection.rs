@@ -5,19 +5,19 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use agent_neuvector::{ADVISORY, ApiKey, Export, Header, StoreSecret, NeuVectorVersion};
+use agent_neuvector::{ADVISORY, ApiKey, Export, Header, NeuVectorVersion, StoreSecret};
 use proto_types::Code;
 use zeroize::Zeroizing;
 
 use super::super::api::{Controller, Credential};
-use super::super::cluster::{NeuVectorCluster, LiveSecret, ControllerPod, ControllerAccess};
+use super::super::cluster::{ControllerAccess, ControllerPod, LiveSecret, NeuVectorCluster};
 use super::super::export::{ExportGaps, NeuVectorExporter};
 use super::backup_contents::NeuVectorRestoreInput;
 use super::{NeuVectorTarget, RestoreInitiator};
 use crate::archives::{ServerEndpoint, SnapshotAttemptError, SnapshotRetryPolicy, refusal};
 use crate::kubernetes::controllers::internal_state::RestoreAttempt;
 use crate::kubernetes::restore::KubeRestoreError;
-use crate::kubernetes::{KubeApi, ApiFailure};
+use crate::kubernetes::{ApiFailure, KubeApi};
 use crate::restore::RestoreError;
 
 pub(super) const ADMIN: &str = "admin";
@@ -101,7 +101,10 @@ pub(super) struct NeuVectorConnection<'t> {
 }
 
 impl<'t> NeuVectorConnection<'t> {
-    pub(super) async fn new(target: &'t NeuVectorTarget, past: &NeuVectorRestoreInput<'_>) -> Result<Self, RestoreError> {
+    pub(super) async fn new(
+        target: &'t NeuVectorTarget,
+        past: &NeuVectorRestoreInput<'_>,
+    ) -> Result<Self, RestoreError> {
         let api = KubeApi::connect(&target.connection).await?;
         let (uid, name) = (api.cluster_uid().await?, api.name());
         let is_other = uid != past.installation.cluster;
@@ -188,8 +191,13 @@ impl<'t> NeuVectorConnection<'t> {
         Ok(pods)
     }
 
-    fn require_version(&self, release: Option<NeuVectorVersion>, has_own_key: bool) -> Result<(), RestoreError> {
-        let least = self.release.max(Some(NeuVectorVersion::OWN_KEY)).unwrap_or(NeuVectorVersion::OWN_KEY);
+    fn require_version(
+        &self,
+        release: Option<NeuVectorVersion>,
+        has_own_key: bool,
+    ) -> Result<(), RestoreError> {
+        let least =
+            self.release.max(Some(NeuVectorVersion::OWN_KEY)).unwrap_or(NeuVectorVersion::OWN_KEY);
         if has_own_key && release.is_none_or(|release| release >= least) {
             return Ok(());
         }
@@ -203,7 +211,10 @@ impl<'t> NeuVectorConnection<'t> {
         Err(refusal(Code::UnsupportedVersion, words, "upgrade NeuVector, then retry"))
     }
 
-    pub(super) async fn try_login(&self, need: RequiredAccess) -> Result<ControllerLoginState, RestoreError> {
+    pub(super) async fn try_login(
+        &self,
+        need: RequiredAccess,
+    ) -> Result<ControllerLoginState, RestoreError> {
         let began = Instant::now();
         let controller = loop {
             let all = self.cluster.controllers(&self.pods().await?).await.map_err(with_remedy)?;
@@ -220,7 +231,10 @@ impl<'t> NeuVectorConnection<'t> {
         for key in &self.keys {
             let Some(role) = controller.role_of(key).await.map_err(with_remedy)? else { continue };
             if need == RequiredAccess::Read || ["admin", "fedAdmin"].contains(&&*role) {
-                return Ok(ControllerLoginState::Open(ControllerSession { controller, by: Credential::Key(key.clone()) }));
+                return Ok(ControllerLoginState::Open(ControllerSession {
+                    controller,
+                    by: Credential::Key(key.clone()),
+                }));
             }
             knows_a_key = true;
         }
@@ -239,7 +253,9 @@ impl<'t> NeuVectorConnection<'t> {
             logins.extend(self.bootstrap().await?.map(|[_, changed]| (ADMIN.to_owned(), changed)));
         }
         for (user, password) in logins {
-            if let Some(by) = controller.log_in(&user, &password, None).await.map_err(with_remedy)? {
+            if let Some(by) =
+                controller.log_in(&user, &password, None).await.map_err(with_remedy)?
+            {
                 self.has_entered.set(self.did_first_login() || may_be_begun);
                 return Ok(ControllerLoginState::Open(ControllerSession { controller, by }));
             }
@@ -262,14 +278,18 @@ impl<'t> NeuVectorConnection<'t> {
     }
 
     /// Returns a session, performing the first login if the controllers are waiting for it.
-    pub(super) async fn open_session(&self, door: ControllerLoginState) -> Result<ControllerSession, RestoreError> {
+    pub(super) async fn open_session(
+        &self,
+        door: ControllerLoginState,
+    ) -> Result<ControllerSession, RestoreError> {
         match door {
             ControllerLoginState::Open(entrance) => Ok(entrance),
             ControllerLoginState::New(controller) => {
                 let by = match self.bootstrap().await? {
-                    Some([first, changed]) => {
-                        controller.log_in(ADMIN, &first, Some(&changed)).await.map_err(with_remedy)?
-                    }
+                    Some([first, changed]) => controller
+                        .log_in(ADMIN, &first, Some(&changed))
+                        .await
+                        .map_err(with_remedy)?,
                     None => None,
                 };
                 self.has_entered.set(true);
@@ -298,7 +318,8 @@ impl<'t> NeuVectorConnection<'t> {
                 "cannot run a partial restore, because the controllers have no configuration",
                 "omit --include to run a full restore",
             ),
-            ControllerLoginState::Shut(controller) | ControllerLoginState::Open(ControllerSession { controller, .. }) => refusal(
+            ControllerLoginState::Shut(controller)
+            | ControllerLoginState::Open(ControllerSession { controller, .. }) => refusal(
                 Code::PermissionDenied,
                 format!(
                     "{} accepts none of the available credentials for admin access",
@@ -320,9 +341,11 @@ impl<'t> NeuVectorConnection<'t> {
     ) -> Result<(Export, ExportGaps), RestoreError> {
         let (ControllerSession { controller, by }, slow) = (entrance, self.target.slow);
         let known: BTreeSet<String> = known.pairs.keys().cloned().collect();
-        let taking = NeuVectorExporter { controller, by, is_policy_only: false, known: &known, slow };
-        let (export, doubt) =
-            SnapshotRetryPolicy::retry_briefly(async |_| taking.export().await).await.map_err(with_remedy)?;
+        let taking =
+            NeuVectorExporter { controller, by, is_policy_only: false, known: &known, slow };
+        let (export, doubt) = SnapshotRetryPolicy::retry_briefly(async |_| taking.export().await)
+            .await
+            .map_err(with_remedy)?;
         let header: &Header = &export.header;
         self.require_version(header.release(), header.has_own_key())?;
         Ok((export, doubt))

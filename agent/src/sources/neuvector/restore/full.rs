@@ -6,19 +6,20 @@ mod plan;
 
 use std::sync::Arc;
 
-use agent_neuvector::{Export, KeyComparison, ExportPair, endpoint};
+use agent_neuvector::{Export, ExportPair, KeyComparison, endpoint};
 use proto_types::{Code, count};
 
 use super::super::import::{ImportOutcome, import};
 use super::backup_contents::NeuVectorRestoreInput;
-use super::connection::{ControllerLoginState, RequiredAccess, NeuVectorConnection, with_remedy};
+use super::connection::{ControllerLoginState, NeuVectorConnection, RequiredAccess, with_remedy};
 use super::resources::{self, NeuVectorResources, ResourcePhase};
 use super::{KIND, lines};
 use crate::archives::{ServerPlanEntry, refusal};
 use crate::history::HistoryItemFilter;
 use crate::opened::OpenedPoint;
 use crate::restore::{
-    RestoreAction, ItemDifference, ItemReport, SafetyCopy, ItemOutcome, TargetRestore, PlannedItemView, TargetReport, RestoreError, RestoreRun, RestoreStep,
+    ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction, RestoreError,
+    RestoreRun, RestoreStep, SafetyCopy, TargetReport, TargetRestore,
 };
 pub(super) use plan::plan;
 
@@ -52,8 +53,17 @@ pub(in super::super) struct FullNeuVectorRestore<'p> {
 }
 
 impl FullNeuVectorRestore<'_> {
-    fn resources<'a>(&'a self, point: &'a OpenedPoint, turn: ResourcePhase) -> NeuVectorResources<'a> {
-        NeuVectorResources { point, reach: &self.reach, installation: &self.past.installation, turn }
+    fn resources<'a>(
+        &'a self,
+        point: &'a OpenedPoint,
+        turn: ResourcePhase,
+    ) -> NeuVectorResources<'a> {
+        NeuVectorResources {
+            point,
+            reach: &self.reach,
+            installation: &self.past.installation,
+            turn,
+        }
     }
 
     /// Inspects controllers that the plan could not inspect and assumed to be empty.
@@ -78,7 +88,9 @@ impl FullNeuVectorRestore<'_> {
     async fn verify(&self, found: &Export) -> Result<TargetReport, RestoreError> {
         self.past.add_live_keys(self.reach.secret().await?.map(|live| live.secret).as_ref());
         let side = ExportPair { wanted: &self.past.backup.export, found };
-        let line = |key: &str| ServerPlanEntry::new(&endpoint::path_of(key), "key", RestoreAction::Create, "");
+        let line = |key: &str| {
+            ServerPlanEntry::new(&endpoint::path_of(key), "key", RestoreAction::Create, "")
+        };
         let (mut report, mut own) = (TargetReport::default(), 0);
         for key in side.wanted.pairs.keys() {
             let likeness = side.compare_key(key, &mut self.past.opener.borrow_mut());
@@ -107,7 +119,9 @@ impl FullNeuVectorRestore<'_> {
         let (was_empty, live) = match &self.found {
             LiveControllerState::State(live) => (false, live),
             LiveControllerState::Empty(live) => (true, live),
-            LiveControllerState::Away | LiveControllerState::Unseen => return Err(self.reach.access_error(&ControllerLoginState::Away)),
+            LiveControllerState::Away | LiveControllerState::Unseen => {
+                return Err(self.reach.access_error(&ControllerLoginState::Away));
+            }
         };
         let as_standalone = export.header.exported_from_role == "joint"
             && live.header.exported_from_role.is_empty();
@@ -132,8 +146,9 @@ impl FullNeuVectorRestore<'_> {
                 (ImportOutcome::Failed(why), false) => why,
                 (ending, is_last) => match self.reach.try_login(RequiredAccess::Read).await? {
                     door @ ControllerLoginState::Open(_) => {
-                        let mut report =
-                            self.verify(&self.reach.login_and_export(door, export).await?.0).await?;
+                        let mut report = self
+                            .verify(&self.reach.login_and_export(door, export).await?.0)
+                            .await?;
                         let unequal = report.count(ItemOutcome::NotEqual);
                         if let ImportOutcome::Failed(why) = ending {
                             report.items.push(
@@ -164,7 +179,8 @@ impl FullNeuVectorRestore<'_> {
     /// learns of them through its webhook, which restarts after an import, but it also reads all of
     /// them at the end of every import.
     async fn reload_custom_resources(&self) -> Result<(), RestoreError> {
-        let entrance = self.reach.open_session(self.reach.try_login(RequiredAccess::Write).await?).await?;
+        let entrance =
+            self.reach.open_session(self.reach.try_login(RequiredAccess::Write).await?).await?;
         let ending = async {
             let (mut nothing, _) = self.reach.export(&entrance, &self.past.backup.export).await?;
             nothing.pairs.clear();
@@ -185,13 +201,15 @@ impl FullNeuVectorRestore<'_> {
 
     async fn carry_out(&mut self, run: &RestoreRun<'_>) -> Result<(), RestoreError> {
         run.check_fence().await?;
-        let mut objects = self.resources(self.past.point, ResourcePhase::Before).restore(run).await?;
+        let mut objects =
+            self.resources(self.past.point, ResourcePhase::Before).restore(run).await?;
         let keys = self.past.backup.secret.clone();
         if matches!(self.found, LiveControllerState::Away) {
             self.reach.await_start(keys.as_ref(), run).await?;
             self.inspect_controllers().await?;
             if let LiveControllerState::Empty(live) = &self.found {
-                self.report.kept = self.past.write_safety_file(live.clone(), &self.reach, run).await?;
+                self.report.kept =
+                    self.past.write_safety_file(live.clone(), &self.reach, run).await?;
             }
         }
         let mut notes = Vec::new();
@@ -265,11 +283,13 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
 
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
         let difference = |line: &ServerPlanEntry| match &self.found {
-            LiveControllerState::Empty(live) | LiveControllerState::State(live) => lines::difference(
-                line,
-                [live, &self.past.backup.export],
-                &mut self.past.opener.borrow_mut(),
-            ),
+            LiveControllerState::Empty(live) | LiveControllerState::State(live) => {
+                lines::difference(
+                    line,
+                    [live, &self.past.backup.export],
+                    &mut self.past.opener.borrow_mut(),
+                )
+            }
             LiveControllerState::Away | LiveControllerState::Unseen => line.difference(),
         };
         let all = self.objects.iter().chain(&self.lines).filter_map(difference).collect();
@@ -304,19 +324,27 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
         })
     }
 
-    fn save_existing<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
             match &mut self.found {
                 LiveControllerState::Unseen => self.inspect_controllers().await?,
                 // Export again, because the user may have spent a long time reviewing the plan.
-                LiveControllerState::State(live) if self.lines.iter().any(|line| line.action.writes()) => {
+                LiveControllerState::State(live)
+                    if self.lines.iter().any(|line| line.action.writes()) =>
+                {
                     let door = self.reach.try_login(RequiredAccess::Write).await?;
                     *live = self.reach.login_and_export(door, &self.past.backup.export).await?.0;
                 }
                 LiveControllerState::State(_) | LiveControllerState::Away => return Ok(None),
                 LiveControllerState::Empty(_) => {}
             }
-            let (LiveControllerState::Empty(live) | LiveControllerState::State(live)) = &self.found else { return Ok(None) };
+            let (LiveControllerState::Empty(live) | LiveControllerState::State(live)) = &self.found
+            else {
+                return Ok(None);
+            };
             self.past.write_safety_file(live.clone(), &self.reach, run).await
         })
     }
@@ -333,9 +361,9 @@ impl TargetRestore for FullNeuVectorRestore<'_> {
                 report.compared += 1;
                 if !live.union(keys).is_ok_and(|both| both == live) {
                     let line = lines::secret_line(RestoreAction::Create, "");
-                    report
-                        .items
-                        .push(line.report_with(ItemOutcome::NotEqual, "missing keys from the backup"));
+                    report.items.push(
+                        line.report_with(ItemOutcome::NotEqual, "missing keys from the backup"),
+                    );
                 }
             }
             Ok(report)

@@ -1,10 +1,10 @@
 //! Converts NeuVector keys to lines of a restore plan and report. Performs no I/O.
 
-use agent_neuvector::{Export, KeyComparison, FieldDecryptor, changes, endpoint};
+use agent_neuvector::{Export, FieldDecryptor, KeyComparison, changes, endpoint};
 
 use super::super::items::SECRET;
 use crate::archives::ServerPlanEntry;
-use crate::restore::{RestoreAction, ItemDifference, ItemReport, ItemOutcome};
+use crate::restore::{ItemDifference, ItemOutcome, ItemReport, RestoreAction};
 
 const VALUE_CHARS_MAX: usize = 200;
 
@@ -12,7 +12,12 @@ pub(super) const LOGGED_OUT: &str =
     "the import logs all users out of the NeuVector console; API keys keep working";
 
 /// Returns the plan line for a key. `in_the_way` is the action to take if the live value differs.
-pub(super) fn key_line(key: &str, wanted: &Export, likeness: &KeyComparison, in_the_way: RestoreAction) -> ServerPlanEntry {
+pub(super) fn key_line(
+    key: &str,
+    wanted: &Export,
+    likeness: &KeyComparison,
+    in_the_way: RestoreAction,
+) -> ServerPlanEntry {
     let line = |action, reason| ServerPlanEntry {
         bytes: wanted.pairs.get(key).map_or(0, |value| value.len() as u64),
         ..ServerPlanEntry::new(&endpoint::path_of(key), "key", action, reason)
@@ -35,16 +40,22 @@ pub(super) fn secret_line(action: RestoreAction, reason: &str) -> ServerPlanEntr
 }
 
 /// Returns the report for a line that the verification export did not confirm, or `None` if it did.
-pub(super) fn mismatch_report(line: &ServerPlanEntry, likeness: &KeyComparison) -> Option<ItemReport> {
+pub(super) fn mismatch_report(
+    line: &ServerPlanEntry,
+    likeness: &KeyComparison,
+) -> Option<ItemReport> {
     Some(match likeness {
         KeyComparison::Equal | KeyComparison::Own(_) => return None,
-        KeyComparison::Missing => line.report_with(ItemOutcome::NotEqual, "missing from the verification export"),
+        KeyComparison::Missing => {
+            line.report_with(ItemOutcome::NotEqual, "missing from the verification export")
+        }
         KeyComparison::Differs(fields) => {
             line.report_with(ItemOutcome::NotEqual, format!("differs: {}", fields.join(", ")))
         }
-        KeyComparison::Unopened(fields) => {
-            line.report_with(ItemOutcome::NotCompared, format!("cannot decrypt: {}", fields.join(", ")))
-        }
+        KeyComparison::Unopened(fields) => line.report_with(
+            ItemOutcome::NotCompared,
+            format!("cannot decrypt: {}", fields.join(", ")),
+        ),
     })
 }
 

@@ -3,17 +3,24 @@
 
 use std::collections::BTreeMap;
 
-use agent_neuvector::{Export, EncryptedField, KeyComparison, PartialRestoreEntry, InclusionReason, FieldEncryption, FieldDecryptError, endpoint};
+use agent_neuvector::{
+    EncryptedField, Export, FieldDecryptError, FieldEncryption, InclusionReason, KeyComparison,
+    PartialRestoreEntry, endpoint,
+};
 use proto_types::Code;
 
 use super::super::import::{ImportOutcome, import};
-use super::rest_api::RestApiRestore;
 use super::backup_contents::NeuVectorRestoreInput;
-use super::connection::{ControllerLoginState, ControllerSession, RequiredAccess, NeuVectorConnection, key_conflict, with_remedy};
+use super::connection::{
+    ControllerLoginState, ControllerSession, NeuVectorConnection, RequiredAccess, key_conflict,
+    with_remedy,
+};
+use super::rest_api::RestApiRestore;
 use super::{KIND, lines};
 use crate::archives::{ServerPlanEntry, refusal};
 use crate::restore::{
-    RestoreAction, ItemDifference, ItemReport, SafetyCopy, ItemOutcome, TargetRestore, PlannedItemView, TargetReport, RestoreError, RestoreRun, RestoreStep,
+    ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction, RestoreError,
+    RestoreRun, RestoreStep, SafetyCopy, TargetReport, TargetRestore,
 };
 
 const IMPORTS_MAX: u32 = 3;
@@ -34,7 +41,10 @@ pub(super) struct PartialNeuVectorRestore<'p> {
     report: TargetReport,
 }
 
-async fn authenticate(reach: &NeuVectorConnection<'_>, need: RequiredAccess) -> Result<ControllerSession, RestoreError> {
+async fn authenticate(
+    reach: &NeuVectorConnection<'_>,
+    need: RequiredAccess,
+) -> Result<ControllerSession, RestoreError> {
     match reach.try_login(need).await? {
         ControllerLoginState::Open(entrance) => Ok(entrance),
         door => Err(reach.access_error(&door)),
@@ -59,14 +69,21 @@ pub(super) async fn reliable_export(
     }
 }
 
-async fn fetch_live_export(reach: &NeuVectorConnection<'_>, need: RequiredAccess, known: &Export) -> Result<Export, RestoreError> {
+async fn fetch_live_export(
+    reach: &NeuVectorConnection<'_>,
+    need: RequiredAccess,
+    known: &Export,
+) -> Result<Export, RestoreError> {
     let entrance = authenticate(reach, need).await?;
     let export = reliable_export(reach, &entrance, known).await;
     entrance.close().await;
     export
 }
 
-pub(super) async fn plan<'p>(past: NeuVectorRestoreInput<'p>, reach: NeuVectorConnection<'p>) -> Result<PartialNeuVectorRestore<'p>, RestoreError> {
+pub(super) async fn plan<'p>(
+    past: NeuVectorRestoreInput<'p>,
+    reach: NeuVectorConnection<'p>,
+) -> Result<PartialNeuVectorRestore<'p>, RestoreError> {
     let live = fetch_live_export(&reach, RequiredAccess::Write, &past.backup.export).await?;
     let live_secret = reach.secret().await?.map(|live| live.secret).unwrap_or_default();
     past.add_live_keys(Some(&live_secret));
@@ -83,39 +100,59 @@ pub(super) async fn plan<'p>(past: NeuVectorRestoreInput<'p>, reach: NeuVectorCo
     }
     let lines = part.pieces.iter().map(|piece| line(piece, &part.wanted, &past)).collect();
     let (others, warnings, report) = (Vec::new(), reach.warnings(), TargetReport::default());
-    let mut keys =
-        PartialNeuVectorRestore { past, reach, live, part, lines, others, warnings, adds_keys: false, report };
+    let mut keys = PartialNeuVectorRestore {
+        past,
+        reach,
+        live,
+        part,
+        lines,
+        others,
+        warnings,
+        adds_keys: false,
+        report,
+    };
     if keys.reach.target.keeps_sessions {
         let by_rest = RestApiRestore { past: &keys.past, part: &keys.part };
         keys.warnings.extend(by_rest.plan(&keys.live, &mut keys.lines));
         return Ok(keys);
     }
     let reduced = keys.part.reduced(&keys.written(), &keys.live);
-    let is_sealed = EncryptedField::all(&reduced).iter().any(|field| matches!(field.seal, FieldEncryption::Key(_)));
+    let is_sealed = EncryptedField::all(&reduced)
+        .iter()
+        .any(|field| matches!(field.seal, FieldEncryption::Key(_)));
     if let Some(secret) = keys.past.backup.secret.as_ref().filter(|_| is_sealed) {
         keys.adds_keys = live_secret.union(secret).map_err(key_conflict)? != live_secret;
         keys.others.extend(keys.adds_keys.then(|| {
-            lines::secret_line(RestoreAction::Create, "the backup's keys are added to the existing keys")
+            lines::secret_line(
+                RestoreAction::Create,
+                "the backup's keys are added to the existing keys",
+            )
         }));
     }
     let targets: std::collections::BTreeSet<&String> =
         keys.part.pieces.iter().map(|piece| &piece.target).collect();
     for key in reduced.pairs.keys().filter(|key| !targets.contains(key)) {
-        let line = ServerPlanEntry::new(&endpoint::path_of(key), "key", RestoreAction::Adjust, "merged");
+        let line =
+            ServerPlanEntry::new(&endpoint::path_of(key), "key", RestoreAction::Adjust, "merged");
         keys.others.push(ServerPlanEntry {
             changes: vec!["merged with the live value".to_owned()],
             is_companion: true,
             ..line
         });
     }
-    if keys.lines.iter().any(|line| line.action.writes() || line.action == RestoreAction::Conflict) {
+    if keys.lines.iter().any(|line| line.action.writes() || line.action == RestoreAction::Conflict)
+    {
         keys.warnings
             .push(format!("{}. Pass --keep-sessions to keep users logged in", lines::LOGGED_OUT));
     }
     Ok(keys)
 }
 
-fn line(piece: &PartialRestoreEntry, wanted: &Export, past: &NeuVectorRestoreInput<'_>) -> ServerPlanEntry {
+fn line(
+    piece: &PartialRestoreEntry,
+    wanted: &Export,
+    past: &NeuVectorRestoreInput<'_>,
+) -> ServerPlanEntry {
     let in_the_way = ServerPlanEntry::by_policy(past.request.on_conflict);
     let mut line = lines::key_line(&piece.target, wanted, &piece.likeness, in_the_way);
     line.is_companion = piece.reason == InclusionReason::Needed;
@@ -158,7 +195,11 @@ impl PartialNeuVectorRestore<'_> {
         self.lines.iter().zip(all).map(ended).collect()
     }
 
-    async fn by_import(&self, mut live: Export, run: &RestoreRun<'_>) -> Result<TargetReport, RestoreError> {
+    async fn by_import(
+        &self,
+        mut live: Export,
+        run: &RestoreRun<'_>,
+    ) -> Result<TargetReport, RestoreError> {
         if let Some(secret) = self.past.backup.secret.as_ref().filter(|_| self.adds_keys) {
             self.reach.add_keys(secret).await?;
         }
@@ -182,10 +223,16 @@ impl PartialNeuVectorRestore<'_> {
                         .iter_mut()
                         .zip(&self.lines)
                         .filter(|(_, line)| line.action.writes());
-                    written.for_each(|(item, line)| *item = line.report_with(ItemOutcome::Failed, &why));
+                    written.for_each(|(item, line)| {
+                        *item = line.report_with(ItemOutcome::Failed, &why)
+                    });
                 }
                 ImportOutcome::Failed(_) => {}
-                ImportOutcome::Done | ImportOutcome::Unknown if report.count(ItemOutcome::NotEqual) == 0 => break,
+                ImportOutcome::Done | ImportOutcome::Unknown
+                    if report.count(ItemOutcome::NotEqual) == 0 =>
+                {
+                    break;
+                }
                 ImportOutcome::Done | ImportOutcome::Unknown => {}
             }
         }
@@ -203,8 +250,9 @@ impl PartialNeuVectorRestore<'_> {
         }
         let live = fetch_live_export(&self.reach, RequiredAccess::Write, &self.live).await?;
         let values = |of: &'_ Export| -> BTreeMap<String, String> {
-            let pair =
-                |piece: &&PartialRestoreEntry| Some((piece.target.clone(), of.pairs.get(&piece.target)?.clone()));
+            let pair = |piece: &&PartialRestoreEntry| {
+                Some((piece.target.clone(), of.pairs.get(&piece.target)?.clone()))
+            };
             written.iter().filter_map(pair).collect()
         };
         let (before, now) = (values(&self.live), values(&live));
@@ -258,7 +306,10 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
         self.warnings.clone()
     }
 
-    fn save_existing<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
             match self.written().is_empty() {
                 true => Ok(None),
@@ -275,7 +326,10 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
                 all.filter(|((_, line), _)| line.action == RestoreAction::Unchanged)
             {
                 if let KeyComparison::Own(why) = piece.likeness {
-                    *item = line.report_with(ItemOutcome::Skipped, format!("differs from the backup: {why}"));
+                    *item = line.report_with(
+                        ItemOutcome::Skipped,
+                        format!("differs from the backup: {why}"),
+                    );
                 }
             }
             Ok(())
@@ -285,7 +339,10 @@ impl TargetRestore for PartialNeuVectorRestore<'_> {
     fn compare<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
         let report = std::mem::take(&mut self.report);
         let is_compared = |item: &&ItemReport| {
-            !matches!(item.outcome, ItemOutcome::Skipped | ItemOutcome::Failed | ItemOutcome::NotCompared)
+            !matches!(
+                item.outcome,
+                ItemOutcome::Skipped | ItemOutcome::Failed | ItemOutcome::NotCompared
+            )
         };
         let compared = report.items.iter().filter(is_compared).count() as u64;
         let bytes_written =

@@ -12,11 +12,12 @@ use super::super::items::NeuVectorInstallation;
 use super::connection::NeuVectorConnection;
 use crate::archives::ServerPlanEntry;
 use crate::history::HistoryItemFilter;
-use crate::kubernetes::restore::{KubernetesTarget, KubernetesRestore};
+use crate::kubernetes::restore::{KubernetesRestore, KubernetesTarget};
 use crate::opened::OpenedPoint;
 use crate::patterns::Patterns;
 use crate::restore::{
-    RestoreAction, RestoreItemSelection, ItemReport, ItemOutcome, TargetRestore, ConflictPolicy, RestoreOptions, RestoreError, RestoreRun,
+    ConflictPolicy, ItemOutcome, ItemReport, RestoreAction, RestoreError, RestoreItemSelection,
+    RestoreOptions, RestoreRun, TargetRestore,
 };
 
 /// Restore phase, relative to the import, which determines the objects to restore.
@@ -52,9 +53,11 @@ impl NeuVectorResources<'_> {
     async fn plan(&self) -> Result<Option<KubernetesRestore<'_>>, RestoreError> {
         let (was, is) = (&*self.installation.route.namespace, &self.reach.cluster.route.namespace);
         let mut globs = match self.turn {
-            ResourcePhase::After => [("Secret", INIT), ("ConfigMap", INIT), ("ConfigMap", CUSTOM_RULES)]
-                .map(|(kind, name)| format!("core/{kind}/{was}/{name}"))
-                .to_vec(),
+            ResourcePhase::After => {
+                [("Secret", INIT), ("ConfigMap", INIT), ("ConfigMap", CUSTOM_RULES)]
+                    .map(|(kind, name)| format!("core/{kind}/{was}/{name}"))
+                    .to_vec()
+            }
             ResourcePhase::Before | ResourcePhase::Later => {
                 vec![
                     format!("{GROUP}/**"),
@@ -80,8 +83,13 @@ impl NeuVectorResources<'_> {
             namespaces: moved.into_iter().collect(),
             into_cluster: self.reach.target.into_cluster.clone(),
         };
-        let sources = Some(KubernetesTarget::sources_in(self.point, &self.installation.cluster).await?);
-        let on_conflict = if self.turn == ResourcePhase::Later { ConflictPolicy::Overwrite } else { ConflictPolicy::Skip };
+        let sources =
+            Some(KubernetesTarget::sources_in(self.point, &self.installation.cluster).await?);
+        let on_conflict = if self.turn == ResourcePhase::Later {
+            ConflictPolicy::Overwrite
+        } else {
+            ConflictPolicy::Skip
+        };
         let request = RestoreOptions {
             choice: RestoreItemSelection { sources, include, ..RestoreItemSelection::default() },
             on_conflict,
@@ -93,7 +101,8 @@ impl NeuVectorResources<'_> {
         };
         for object in &mut objects.plan.objects {
             // An existing CRD belongs to the installed chart.
-            let stays = object.action == RestoreAction::Overwrite && !object.path.starts_with(GROUP);
+            let stays =
+                object.action == RestoreAction::Overwrite && !object.path.starts_with(GROUP);
             if stays || object.was_terminating() {
                 object.action = RestoreAction::Skip;
             }
@@ -111,22 +120,35 @@ impl NeuVectorResources<'_> {
                 format!("after the import, from backup {}", self.point.info().sequence)
             }
         };
-        let planned =
-            objects.planned().filter(|of| of.action.writes() || of.action == RestoreAction::Refused);
+        let planned = objects
+            .planned()
+            .filter(|of| of.action.writes() || of.action == RestoreAction::Refused);
         let line = |planned: crate::restore::PlannedItemView<'_>| {
             let (action, reason) = match planned.action {
                 RestoreAction::Refused => (RestoreAction::Refused, planned.reason),
                 _ => (RestoreAction::Create, &*when),
             };
-            let line = ServerPlanEntry::new(&String::from_utf8_lossy(planned.path), "object", action, reason);
-            ServerPlanEntry { bytes: planned.bytes, is_companion: self.turn == ResourcePhase::Before, ..line }
+            let line = ServerPlanEntry::new(
+                &String::from_utf8_lossy(planned.path),
+                "object",
+                action,
+                reason,
+            );
+            ServerPlanEntry {
+                bytes: planned.bytes,
+                is_companion: self.turn == ResourcePhase::Before,
+                ..line
+            }
         };
         Ok(planned.map(line).collect())
     }
 
     /// Restores the objects, and reports those that were written or failed. Plans again first,
     /// because another target may have restored them already.
-    pub(super) async fn restore(&self, run: &RestoreRun<'_>) -> Result<Vec<ItemReport>, RestoreError> {
+    pub(super) async fn restore(
+        &self,
+        run: &RestoreRun<'_>,
+    ) -> Result<Vec<ItemReport>, RestoreError> {
         let Some(mut objects) = self.plan().await? else { return Ok(Vec::new()) };
         objects.apply(run).await?;
         let mut items = objects.compare(run).await?.items;

@@ -4,16 +4,16 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
-use agent_neuvector::rest::{self, RestObject, RestCallPlan};
+use agent_neuvector::rest::{self, RestCallPlan, RestObject};
 use agent_neuvector::{Export, KeyComparison, PartialRestore, PartialRestoreEntry};
 use http::Method;
 use serde_json::Value;
 
-use super::partial::reliable_export;
 use super::backup_contents::NeuVectorRestoreInput;
 use super::connection::{ControllerSession, NeuVectorConnection};
-use crate::archives::{ServerResponse, ServerPlanEntry};
-use crate::restore::{RestoreAction, ItemOutcome, TargetReport, RestoreError};
+use super::partial::reliable_export;
+use crate::archives::{ServerPlanEntry, ServerResponse};
+use crate::restore::{ItemOutcome, RestoreAction, RestoreError, TargetReport};
 
 /// Retry limit for 404 responses. A controller registers a new group and creates its profiles
 /// shortly after it responds.
@@ -32,16 +32,25 @@ impl RestApiRestore<'_> {
     /// Returns a value with its fields decrypted, or `None` if it is missing or a field cannot be
     /// decrypted.
     fn decrypted(&self, export: &Export, key: &str) -> Option<Value> {
-        let (value, shut) = self.past.opener.borrow_mut().decrypt_value(key, export.pairs.get(key)?);
+        let (value, shut) =
+            self.past.opener.borrow_mut().decrypt_value(key, export.pairs.get(key)?);
         shut.is_empty().then_some(value)
     }
 
-    fn rest_requests(&self, piece: &PartialRestoreEntry, live: &Export, after: Option<u64>) -> Result<RestCallPlan, &'static str> {
+    fn rest_requests(
+        &self,
+        piece: &PartialRestoreEntry,
+        live: &Export,
+        after: Option<u64>,
+    ) -> Result<RestCallPlan, &'static str> {
         let key = &piece.target;
-        let wanted =
-            self.decrypted(&self.part.wanted, key).ok_or("one of its fields cannot be decrypted")?;
-        let now =
-            live.pairs.get(key).map(|value| self.past.opener.borrow_mut().decrypt_value(key, value).0);
+        let wanted = self
+            .decrypted(&self.part.wanted, key)
+            .ok_or("one of its fields cannot be decrypted")?;
+        let now = live
+            .pairs
+            .get(key)
+            .map(|value| self.past.opener.borrow_mut().decrypt_value(key, value).0);
         let file_rule = key
             .strip_prefix("file_monitor/")
             .map(|group| self.part.wanted.value(&format!("file_rule/{group}")));
@@ -51,7 +60,12 @@ impl RestApiRestore<'_> {
 
     /// Checks that `found` has the piece under `key`, as far as the REST API can restore it.
     /// Returns the differing fields as the error.
-    fn check_restored(&self, piece: &PartialRestoreEntry, found: &Export, key: &str) -> Result<(), Vec<String>> {
+    fn check_restored(
+        &self,
+        piece: &PartialRestoreEntry,
+        found: &Export,
+        key: &str,
+    ) -> Result<(), Vec<String>> {
         match [(&self.part.wanted, &*piece.target), (found, key)]
             .map(|(export, key)| self.decrypted(export, key))
         {
@@ -64,14 +78,17 @@ impl RestApiRestore<'_> {
     /// already restored. Returns warnings about values that will differ.
     pub(super) fn plan(&self, live: &Export, lines: &mut [ServerPlanEntry]) -> Vec<String> {
         let mut differs = BTreeSet::new();
-        let due = |line: &ServerPlanEntry| line.action.writes() || line.action == RestoreAction::Conflict;
+        let due =
+            |line: &ServerPlanEntry| line.action.writes() || line.action == RestoreAction::Conflict;
         for (piece, line) in self.part.pieces.iter().zip(&mut *lines).filter(|(_, line)| due(line))
         {
             let way = match self.rest_requests(piece, live, None) {
                 Ok(way) => way,
                 Err(why) => {
-                    (line.action, line.reason) =
-                        (RestoreAction::Refused, format!("{why} (restore it without --keep-sessions)"));
+                    (line.action, line.reason) = (
+                        RestoreAction::Refused,
+                        format!("{why} (restore it without --keep-sessions)"),
+                    );
                     continue;
                 }
             };
@@ -80,7 +97,10 @@ impl RestApiRestore<'_> {
                 keys.extend(PartialRestore::new_keys_in_same_list(piece, &self.part.wanted, live));
             }
             let is_placed = !line.changes.iter().any(|change| change == "place");
-            match keys.into_iter().find(|key| is_placed && self.check_restored(piece, live, key).is_ok()) {
+            match keys
+                .into_iter()
+                .find(|key| is_placed && self.check_restored(piece, live, key).is_ok())
+            {
                 Some(key) => {
                     (line.action, line.reason) =
                         (RestoreAction::Unchanged, format!("already restored as {key}"))
@@ -140,7 +160,10 @@ impl RestApiRestore<'_> {
         let places = self.part.rule_positions(&written, before);
         let mut live = before.clone();
         written.sort_by_key(|piece| {
-            (rest::restore_priority(&piece.target), places.get(&piece.target).map(|(place, _)| *place))
+            (
+                rest::restore_priority(&piece.target),
+                places.get(&piece.target).map(|(place, _)| *place),
+            )
         });
         let (mut failures, mut renamed) = (HashMap::new(), HashMap::<String, String>::new());
         for piece in written {
@@ -155,7 +178,8 @@ impl RestApiRestore<'_> {
                 Ok(false) => {}
                 Ok(true) => {
                     let found = reliable_export(reach, entrance, &live).await?;
-                    let mut new = PartialRestore::new_keys_in_same_list(piece, &live, &found).into_iter();
+                    let mut new =
+                        PartialRestore::new_keys_in_same_list(piece, &live, &found).into_iter();
                     let own = new.find(|key| self.check_restored(piece, &found, key).is_ok());
                     renamed.extend(own.map(|key| (piece.target.clone(), key.clone())));
                     live = found;
@@ -164,7 +188,10 @@ impl RestApiRestore<'_> {
         }
         let found = reliable_export(reach, entrance, &live).await?;
         let likeness = self.part.compare_entries(&found, &mut self.past.opener.borrow_mut());
-        let ended = |((piece, line), likeness): ((&PartialRestoreEntry, &ServerPlanEntry), KeyComparison)| {
+        let ended = |((piece, line), likeness): (
+            (&PartialRestoreEntry, &ServerPlanEntry),
+            KeyComparison,
+        )| {
             let new = renamed.get(&piece.target);
             let is_misplaced = matches!(&likeness, KeyComparison::Differs(fields) if fields.iter().any(|field| field == "place"));
             match (
@@ -173,9 +200,8 @@ impl RestApiRestore<'_> {
             ) {
                 _ if !line.action.writes() => line.as_planned(),
                 (Some(why), _) => line.report_with(ItemOutcome::Failed, why),
-                (None, Err(fields)) => {
-                    line.report_with(ItemOutcome::NotEqual, format!("differs: {}", fields.join(", ")))
-                }
+                (None, Err(fields)) => line
+                    .report_with(ItemOutcome::NotEqual, format!("differs: {}", fields.join(", "))),
                 (None, Ok(())) if is_misplaced && new.is_none() => {
                     line.report_with(ItemOutcome::NotEqual, "differs: place")
                 }
@@ -186,12 +212,19 @@ impl RestApiRestore<'_> {
             }
         };
         let notes = vec!["the restored keys match the backup, except as noted in the plan; no users were logged out".to_owned()];
-        Ok(TargetReport { items: all().zip(likeness).map(ended).collect(), notes, ..TargetReport::default() })
+        Ok(TargetReport {
+            items: all().zip(likeness).map(ended).collect(),
+            notes,
+            ..TargetReport::default()
+        })
     }
 }
 
 /// Sends the requests for one key, and returns whether it was assigned a new ID.
-async fn send(entrance: &ControllerSession, way: Result<RestCallPlan, &'static str>) -> Result<bool, String> {
+async fn send(
+    entrance: &ControllerSession,
+    way: Result<RestCallPlan, &'static str>,
+) -> Result<bool, String> {
     let way = way?;
     for call in &way.calls {
         let method =

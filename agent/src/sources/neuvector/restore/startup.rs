@@ -10,7 +10,7 @@ use agent_neuvector::StoreSecret;
 use proto_types::Code;
 
 use super::super::api::{Controller, has_webhooks};
-use super::super::cluster::{LiveSecret, ControllerPod};
+use super::super::cluster::{ControllerPod, LiveSecret};
 use super::connection::{NeuVectorConnection, key_conflict, with_remedy};
 use crate::archives::{SnapshotAttemptError, refusal};
 use crate::restore::{RestoreError, RestoreRun};
@@ -20,7 +20,11 @@ const PAUSE: Duration = Duration::from_millis(500);
 const WEBHOOKS_MAX: Duration = Duration::from_secs(20);
 
 /// Returns whether pods may have started with keys other than `keys`.
-pub(super) fn started_before_secret(pods: &[ControllerPod], live: Option<&LiveSecret>, keys: &StoreSecret) -> bool {
+pub(super) fn started_before_secret(
+    pods: &[ControllerPod],
+    live: Option<&LiveSecret>,
+    keys: &StoreSecret,
+) -> bool {
     live.is_none_or(|live| {
         live.secret.union(keys).is_err() || pods.iter().any(|pod| pod.made < live.written)
     })
@@ -72,7 +76,8 @@ impl NeuVectorConnection<'_> {
         run: &RestoreRun<'_>,
     ) -> Result<bool, RestoreError> {
         let (pods, live) = (self.pods().await?, self.secret().await?);
-        let were_faster = keys.is_some_and(|keys| started_before_secret(&pods, live.as_ref(), keys));
+        let were_faster =
+            keys.is_some_and(|keys| started_before_secret(&pods, live.as_ref(), keys));
         let is_well = !were_faster && self.await_webhooks().await?;
         run.check_fence().await?;
         if let Some(keys) = keys {
@@ -114,7 +119,11 @@ impl NeuVectorConnection<'_> {
     }
 
     /// Waits until a controller responds and none of the `old` pods remains.
-    async fn await_pods(&self, old: &[ControllerPod], run: &RestoreRun<'_>) -> Result<(), RestoreError> {
+    async fn await_pods(
+        &self,
+        old: &[ControllerPod],
+        run: &RestoreRun<'_>,
+    ) -> Result<(), RestoreError> {
         let began = Instant::now();
         run.progress.on_wait(&format!(
             "for the NeuVector controllers (timeout {} s)",
@@ -126,12 +135,16 @@ impl NeuVectorConnection<'_> {
                 pods.clear();
             }
             let first = async {
-                Ok::<_, SnapshotAttemptError>(Controller::first(self.cluster.controllers(&pods).await?).await?)
+                Ok::<_, SnapshotAttemptError>(
+                    Controller::first(self.cluster.controllers(&pods).await?).await?,
+                )
             };
             match first.await {
                 Ok(Some(_)) => return Ok(()),
                 _ if began.elapsed() < self.target.wait => tokio::time::sleep(PAUSE).await,
-                Ok(None) => return Err(self.access_error(&super::connection::ControllerLoginState::Away)),
+                Ok(None) => {
+                    return Err(self.access_error(&super::connection::ControllerLoginState::Away));
+                }
                 Err(miss) => return Err(with_remedy(miss)),
             }
         }

@@ -14,7 +14,10 @@ pub(super) struct SnapshotComparison {
 }
 
 /// Compares two snapshots. Returns `None` if either could not be decrypted.
-pub(super) fn compare(past: &InspectedSnapshot, now: &InspectedSnapshot) -> Option<SnapshotComparison> {
+pub(super) fn compare(
+    past: &InspectedSnapshot,
+    now: &InspectedSnapshot,
+) -> Option<SnapshotComparison> {
     let (past, now) = (&past.opened.as_ref()?.catalog, &now.opened.as_ref()?.catalog);
     let mut there: std::collections::BTreeMap<_, _> = records::all(now).collect();
     let mut verdict = SnapshotComparison::default();

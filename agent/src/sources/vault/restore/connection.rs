@@ -8,10 +8,12 @@ use super::super::api::{VaultEndpoints, VaultSealStatus};
 use super::super::cluster::VaultKubernetesAccess;
 use super::super::key_file::KeyFile;
 use super::VaultTarget;
-use crate::archives::{ServerEndpoint, KEYS, SnapshotOrigin, ServerClient, BackedUpSource, Token, refusal};
-use crate::kubernetes::{KubeApi, ApiFailure};
-use crate::restore::RestoreError;
+use crate::archives::{
+    BackedUpSource, KEYS, ServerClient, ServerEndpoint, SnapshotOrigin, Token, refusal,
+};
 use crate::escape::plain;
+use crate::kubernetes::{ApiFailure, KubeApi};
+use crate::restore::RestoreError;
 
 pub(super) struct VaultConnection {
     pub(super) nodes: VaultEndpoints,
@@ -51,7 +53,12 @@ impl VaultConnection {
         if let Some(name) = &name {
             let connection = vault.connection.clone();
             let read = async {
-                VaultKubernetesAccess::read(KubeApi::connect(&connection).await?, connection.clone(), name).await
+                VaultKubernetesAccess::read(
+                    KubeApi::connect(&connection).await?,
+                    connection.clone(),
+                    name,
+                )
+                .await
             };
             match read.await {
                 Ok(found) => cluster = Some(found),
@@ -94,7 +101,11 @@ impl VaultConnection {
 
     /// Fails if the target is not the Vault that was backed up, unless the user allowed that.
     /// Returns whether it is the same Vault.
-    pub(super) fn require_same(&self, node: &ServerClient, is_same: bool) -> Result<bool, RestoreError> {
+    pub(super) fn require_same(
+        &self,
+        node: &ServerClient,
+        is_same: bool,
+    ) -> Result<bool, RestoreError> {
         if is_same || self.may_be_another {
             return Ok(is_same);
         }
@@ -114,7 +125,10 @@ impl VaultConnection {
     }
 
     /// Fails if the user's token is invalid, such as a stale one in the environment.
-    pub(super) async fn require_known_token(&self, server: &ServerClient) -> Result<(), RestoreError> {
+    pub(super) async fn require_known_token(
+        &self,
+        server: &ServerClient,
+    ) -> Result<(), RestoreError> {
         let Some(token) = self.given_token() else { return Ok(()) };
         match server.get("auth/token/lookup-self", Some(token)).await?.ok() {
             Err(error) if error.is_forbidden() && error.to_string().contains("invalid token") => {
@@ -160,7 +174,11 @@ impl VaultConnection {
 
 /// Returns whether a node belongs to the Vault with this cluster ID, or with this cluster name if
 /// the ID is unknown for lack of keys.
-pub(super) fn is_same_vault(standing: &VaultSealStatus, id: Option<&str>, name: Option<&str>) -> bool {
+pub(super) fn is_same_vault(
+    standing: &VaultSealStatus,
+    id: Option<&str>,
+    name: Option<&str>,
+) -> bool {
     match id {
         Some(id) => standing.cluster_id == id,
         None => name == Some(&standing.cluster_name),

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use agent_archive::vault::{KvSettings, KvSecret, KvVersionState, field_changes, is_same};
+use agent_archive::vault::{KvSecret, KvSettings, KvVersionState, field_changes, is_same};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::archives::ServerPlanEntry;
-use crate::restore::{RestoreAction, OmissionReason, ConflictPolicy};
+use crate::restore::{ConflictPolicy, OmissionReason, RestoreAction};
 
 /// A missing secret is restored with its original version numbers if it has at most this many
 /// versions.
@@ -168,7 +168,10 @@ pub(super) fn decide(
         (None, 0) if has_metadata && secret.current <= REPLAYED_MAX => {
             writes = replay(secret);
             let oldest = secret.versions.iter().find(|of| of.data.is_some()).map(|of| of.number);
-            SecretRestoreDecision { oldest, ..only(RestoreAction::Create, "missing; restored with its versions") }
+            SecretRestoreDecision {
+                oldest,
+                ..only(RestoreAction::Create, "missing; restored with its versions")
+            }
         }
         (None, 0) => only(RestoreAction::Create, "missing"),
         (None, _) => only(RestoreAction::Create, "the latest version is deleted"),
@@ -190,8 +193,9 @@ pub(super) fn decide(
 /// written before any step that needs more than write permission.
 fn replay(secret: &KvSecret) -> Vec<KvWrite> {
     let numbers = || 1..=secret.current;
-    let state =
-        |number| secret.version(Some(number)).map_or(KvVersionState::Destroyed, |version| version.state);
+    let state = |number| {
+        secret.version(Some(number)).map_or(KvVersionState::Destroyed, |version| version.state)
+    };
     let those = |wanted| Some(numbers().filter(|n| state(*n) == wanted).collect::<Vec<_>>());
     // Raise `max_versions` to fit all versions, even if the secret or its engine keeps fewer now.
     // Set an expiry only on versions that had one.
@@ -208,8 +212,11 @@ fn replay(secret: &KvSecret) -> Vec<KvWrite> {
         writes.push(KvWrite::Data { version, after: version - 1 });
     }
     let is_touched = writes.iter().any(|write| matches!(write, KvWrite::Meanwhile(_)));
-    writes.extend(those(KvVersionState::Deleted).filter(|all| !all.is_empty()).map(KvWrite::Delete));
-    writes.extend(those(KvVersionState::Destroyed).filter(|all| !all.is_empty()).map(KvWrite::Destroy));
+    writes
+        .extend(those(KvVersionState::Deleted).filter(|all| !all.is_empty()).map(KvWrite::Delete));
+    writes.extend(
+        those(KvVersionState::Destroyed).filter(|all| !all.is_empty()).map(KvWrite::Destroy),
+    );
     match secret.keeping != KvSettings::default() || !secret.custom_metadata.is_empty() {
         true => writes.push(KvWrite::Metadata),
         false => writes.extend(is_touched.then_some(KvWrite::Meanwhile(secret.keeping))),
@@ -236,20 +243,26 @@ mod tests {
             data: data(&number.to_string()).filter(|_| *state != KvVersionState::Destroyed),
         };
         let versions: Vec<KvSecretVersion> = (2..).zip(states).map(version).collect();
-        KvSecret { kv_version: 2, current: states.len() as u64 + 1, versions, ..KvSecret::default() }
+        KvSecret {
+            kv_version: 2,
+            current: states.len() as u64 + 1,
+            versions,
+            ..KvSecret::default()
+        }
     }
 
     #[test]
     fn vault_secrets_are_written_with_check_and_set() {
-        use RestoreAction::{Conflict, Create, Overwrite, Refused, Skip, Unchanged};
         use KvVersionState::{Deleted, Destroyed, There};
+        use RestoreAction::{Conflict, Create, Overwrite, Refused, Skip, Unchanged};
         let live = |current, text: &str| LiveKvSecret {
             current,
             data: Some(text).filter(|text| !text.is_empty()).and_then(data),
             ..LiveKvSecret::default()
         };
         let write = |version, after| KvWrite::Data { version, after };
-        let room = |max_versions| KvWrite::Meanwhile(KvSettings { max_versions, ..KvSettings::default() });
+        let room =
+            |max_versions| KvWrite::Meanwhile(KvSettings { max_versions, ..KvSettings::default() });
         let replayed = vec![
             room(2),
             write(1, 0),
@@ -273,8 +286,22 @@ mod tests {
                 vec![],
             ),
             ([Deleted, There], None, live(7, "9"), ConflictPolicy::Skip, Skip, vec![]),
-            ([Deleted, There], None, live(7, "9"), ConflictPolicy::Overwrite, Overwrite, vec![write(3, 7)]),
-            ([Deleted, There], Some(2), live(0, ""), ConflictPolicy::Fail, Create, vec![write(2, 0)]),
+            (
+                [Deleted, There],
+                None,
+                live(7, "9"),
+                ConflictPolicy::Overwrite,
+                Overwrite,
+                vec![write(3, 7)],
+            ),
+            (
+                [Deleted, There],
+                Some(2),
+                live(0, ""),
+                ConflictPolicy::Fail,
+                Create,
+                vec![write(2, 0)],
+            ),
             ([There, Deleted], None, live(0, ""), ConflictPolicy::Overwrite, Skip, vec![]),
             ([Destroyed, There], Some(2), live(0, ""), ConflictPolicy::Fail, Refused, vec![]),
             ([There, There], Some(1), live(0, ""), ConflictPolicy::Fail, Refused, vec![]),

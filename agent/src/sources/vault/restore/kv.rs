@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use agent_archive::vault::{KvSettings, VaultMount, KvSecret};
+use agent_archive::vault::{KvSecret, KvSettings, VaultMount};
 use backon::{ConstantBuilder, Retryable};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::decide::{LiveKvSecret, KvWrite};
-use crate::archives::{ServerResponse, ServerClient, ServerError, Token};
+use super::decide::{KvWrite, LiveKvSecret};
+use crate::archives::{ServerClient, ServerError, ServerResponse, Token};
 use crate::sources::vault::api::parse_vault_duration;
 
 /// Retry policy for a newly mounted KV version 2 engine, which is briefly unavailable.
@@ -84,7 +84,9 @@ fn within_namespace(mount: &VaultMount) -> (&str, &str) {
     (&mount.namespace, own.trim_end_matches('/'))
 }
 
-fn settings_json(KvSettings { max_versions, cas_required, delete_version_after }: KvSettings) -> Value {
+fn settings_json(
+    KvSettings { max_versions, cas_required, delete_version_after }: KvSettings,
+) -> Value {
     let after = format!("{delete_version_after}s");
     json!({"max_versions": max_versions, "cas_required": cas_required, "delete_version_after": after})
 }
@@ -110,7 +112,8 @@ impl KvClient {
         // the same response as a denied request.
         let answer = self.get(&format!("{namespace}sys/internal/ui/mounts/{own}")).await?;
         if answer.status.is_client_error() {
-            let all = self.get(&format!("{namespace}sys/mounts")).await?.json::<KvResponse<Value>>();
+            let all =
+                self.get(&format!("{namespace}sys/mounts")).await?.json::<KvResponse<Value>>();
             return Ok(match all {
                 Ok(all) if all.data[format!("{own}/")].is_null() => LiveMountState::Nothing,
                 Ok(_) => LiveMountState::Unfit(format!("the token has no permissions on {whole}")),
@@ -123,7 +126,9 @@ impl KvClient {
         let path = data["path"].as_str().map_or(whole.clone(), |path| format!("{namespace}{path}"));
         let engine = data["type"].as_str().unwrap_or("?");
         Ok(match ["kv", "generic"].contains(&engine) && whole.starts_with(&path) {
-            true => LiveMountState::Engine { path, is_versioned: data["options"]["version"] == "2" },
+            true => {
+                LiveMountState::Engine { path, is_versioned: data["options"]["version"] == "2" }
+            }
             false => LiveMountState::Unfit(format!("{path} is now a mount of type {engine}")),
         })
     }
@@ -135,7 +140,9 @@ impl KvClient {
         self.post(&format!("{namespace}sys/mounts/{own}"), &body).await?;
         match mount.keeping == KvSettings::default() {
             true => Ok(()),
-            false => self.post(&format!("{}config", mount.path), &settings_json(mount.keeping)).await,
+            false => {
+                self.post(&format!("{}config", mount.path), &settings_json(mount.keeping)).await
+            }
         }
     }
 
@@ -147,7 +154,10 @@ impl KvClient {
             (true, false) => None,
             (false, true) => Some(answer.json()?),
             (false, false) => {
-                return Ok(LiveKvSecret { data: Some(answer.json::<KvResponse<_>>()?.data), ..LiveKvSecret::default() });
+                return Ok(LiveKvSecret {
+                    data: Some(answer.json::<KvResponse<_>>()?.data),
+                    ..LiveKvSecret::default()
+                });
             }
         };
         let mut live = LiveKvSecret { is_rounded: place.is_versioned, ..LiveKvSecret::default() };
@@ -162,7 +172,8 @@ impl KvClient {
                 let KvSecretSettings { max_versions, cas_required, .. } = data;
                 let delete_version_after =
                     parse_vault_duration(&data.delete_version_after).unwrap_or_default().as_secs();
-                live.keeping = Some(KvSettings { max_versions, cas_required, delete_version_after });
+                live.keeping =
+                    Some(KvSettings { max_versions, cas_required, delete_version_after });
                 live.custom_metadata = data.custom_metadata.unwrap_or_default();
             }
         }
@@ -170,8 +181,13 @@ impl KvClient {
     }
 
     /// Returns whether the engine still has this version of a secret, even if it is deleted.
-    pub(super) async fn has_version(&self, place: &KvSecretLocation, version: u64) -> Result<bool, ServerError> {
-        let request = self.server.request(http::Method::GET, &place.api_path("data"), Some(&self.token));
+    pub(super) async fn has_version(
+        &self,
+        place: &KvSecretLocation,
+        version: u64,
+    ) -> Result<bool, ServerError> {
+        let request =
+            self.server.request(http::Method::GET, &place.api_path("data"), Some(&self.token));
         let answer = request.query("version", version).send().await?;
         match answer.is_not_found() {
             true => Ok(answer.body::<KvResponse<KvVersionedData>>().is_ok()),

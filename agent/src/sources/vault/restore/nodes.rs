@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::super::api::{VaultNode, VaultSealStatus};
 use super::super::key_file::KeyFile;
-use crate::archives::{SnapshotAttemptError, ServerError, refusal};
+use crate::archives::{ServerError, SnapshotAttemptError, refusal};
 use crate::restore::RestoreError;
 
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
@@ -21,7 +21,10 @@ const SERVING: [u16; 3] = [200, 429, 473];
 
 /// Initializes an empty Vault with the snapshot's share count and threshold. With other values,
 /// Vault would reject the snapshot's keys until it is restarted.
-pub(super) async fn initialize(node: &VaultNode, seal: &VaultSealConfig) -> Result<KeyFile, ServerError> {
+pub(super) async fn initialize(
+    node: &VaultNode,
+    seal: &VaultSealConfig,
+) -> Result<KeyFile, ServerError> {
     #[derive(Deserialize)]
     struct VaultInitResponse {
         keys: Option<Vec<String>>,
@@ -31,7 +34,8 @@ pub(super) async fn initialize(node: &VaultNode, seal: &VaultSealConfig) -> Resu
         true => json!({"secret_shares": seal.shares, "secret_threshold": seal.threshold}),
         false => json!({"recovery_shares": 1, "recovery_threshold": 1}),
     };
-    let VaultInitResponse { keys, root_token } = node.server.post("sys/init", None, &counts).await?.json()?;
+    let VaultInitResponse { keys, root_token } =
+        node.server.post("sys/init", None, &counts).await?.json()?;
     Ok(KeyFile {
         unseal_keys_hex: keys.unwrap_or_default(),
         unseal_shares: seal.shares,
@@ -61,7 +65,9 @@ async fn advance(
     given: &mut Option<Instant>,
 ) -> Result<(), SnapshotAttemptError> {
     let VaultSealStatus { initialized, sealed, .. } = *node.refresh().await?;
-    let not = |what: &str| Err(SnapshotAttemptError::NotReady(format!("{} {what}", node.server.address())));
+    let not = |what: &str| {
+        Err(SnapshotAttemptError::NotReady(format!("{} {what}", node.server.address())))
+    };
     if !initialized {
         if let Some(leader) = leader {
             let join =

@@ -7,10 +7,12 @@ use agent_archive::vault::{DecryptedVault, VaultOutline};
 use proto_types::{ByteCount, Code};
 use serde_json::Value;
 
-use super::super::api::{FORCE, VaultNode, SNAPSHOT, parse_vault_duration, has_capabilities};
+use super::super::api::{FORCE, SNAPSHOT, VaultNode, has_capabilities, parse_vault_duration};
 use super::super::snapshot;
 use super::connection::{VaultConnection, is_same_vault};
-use crate::archives::{SnapshotAttemptError, SnapshotRetryPolicy, ServerClient, Token, blocking, refusal};
+use crate::archives::{
+    ServerClient, SnapshotAttemptError, SnapshotRetryPolicy, Token, blocking, refusal,
+};
 use crate::restore::RestoreError;
 
 /// Default `http_read_timeout` of a Vault listener, which limits the time to upload a request.
@@ -27,7 +29,10 @@ pub(super) struct InspectedSnapshot {
 impl InspectedSnapshot {
     /// Tries to decrypt a snapshot. Wrong keys are not an error, but a snapshot that fails to
     /// decrypt with its own keys is.
-    pub(super) async fn of(outline: VaultOutline, reach: &VaultConnection) -> Result<Self, agent_archive::ArchiveError> {
+    pub(super) async fn of(
+        outline: VaultOutline,
+        reach: &VaultConnection,
+    ) -> Result<Self, agent_archive::ArchiveError> {
         let keys = reach.keys.clone();
         blocking(move || match outline.open(&keys) {
             Err(agent_archive::vault::VaultDecryptError::Flaw(flaw)) => Err(flaw),
@@ -42,7 +47,10 @@ impl InspectedSnapshot {
 }
 
 /// Takes a snapshot from the leader, and returns it with the leader.
-pub(super) async fn snapshot(reach: &VaultConnection, token: &Token) -> Result<(VaultOutline, ServerClient), SnapshotAttemptError> {
+pub(super) async fn snapshot(
+    reach: &VaultConnection,
+    token: &Token,
+) -> Result<(VaultOutline, ServerClient), SnapshotAttemptError> {
     let take = async |stall| {
         let (active, directory) = (reach.nodes.active().await?, std::env::temp_dir());
         let snapshot = snapshot::take_verified(&active, token, &directory, stall, false).await?;
@@ -120,7 +128,9 @@ pub(super) async fn check_target(
     let (token, may_update) = find_restore_token(reach, &active.server, is_same).await?;
     let (outline, leader) = snapshot(reach, &token).await?;
     // The current state is saved as it is, even if it is damaged.
-    let now = InspectedSnapshot::of(outline.clone(), reach).await.unwrap_or(InspectedSnapshot { outline, opened: None });
+    let now = InspectedSnapshot::of(outline.clone(), reach)
+        .await
+        .unwrap_or(InspectedSnapshot { outline, opened: None });
 
     let (seal, is_other_generation) =
         (&past.outline.seal, now.outline.generation != past.outline.generation);
@@ -172,8 +182,12 @@ async fn find_restore_token(
     is_same: bool,
 ) -> Result<(Token, [bool; 2]), RestoreError> {
     for token in reach.tokens(is_same) {
-        match has_capabilities(server, token, [("read", SNAPSHOT), ("update", SNAPSHOT), ("update", FORCE)])
-            .await
+        match has_capabilities(
+            server,
+            token,
+            [("read", SNAPSHOT), ("update", SNAPSHOT), ("update", FORCE)],
+        )
+        .await
         {
             Some([true, gently, by_force]) if gently || by_force => {
                 return Ok((token.clone(), [gently, by_force]));

@@ -8,8 +8,8 @@ use proto_types::Code;
 use tempfile::NamedTempFile;
 
 use crate::archives::refusal;
-use crate::restore::RestoreError;
 use crate::escape;
+use crate::restore::RestoreError;
 
 /// A temporary file in the destination directory that is renamed when it is finished.
 pub(super) struct PendingKeyFile {

@@ -3,20 +3,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use agent_archive::vault::{VaultMount, KvSecret, KvVersionState, KvSecretVersion};
+use agent_archive::vault::{KvSecret, KvSecretVersion, KvVersionState, VaultMount};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::decide::{SecretRestoreDecision, LiveKvSecret, decide};
-use super::kv::{LiveMountState, KvClient, KvSecretLocation};
 use super::connection::{VaultConnection, is_same_vault};
+use super::decide::{LiveKvSecret, SecretRestoreDecision, decide};
+use super::kv::{KvClient, KvSecretLocation, LiveMountState};
 use super::{KIND, VaultTarget};
-use crate::archives::{self, KEYS, ServerPlanEntry, SnapshotEntryRecord, ServerError, BackedUpSource, SnapshotSource, blocking, refusal};
+use crate::archives::{
+    self, BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotEntryRecord, SnapshotSource,
+    blocking, refusal,
+};
 use crate::restore::{
-    RestoreAction, ItemDifference, ItemReport, SafetyCopy, OmissionReason, ItemOutcome, TargetRestore, PlannedItemView, TargetReport, RestoreError,
-    RestoreRun, SafetyFile, RestoreStep,
+    ItemDifference, ItemOutcome, ItemReport, OmissionReason, PlannedItemView, RestoreAction,
+    RestoreError, RestoreRun, RestoreStep, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
 };
 
 /// File that a safety file contains instead of a snapshot.
@@ -54,7 +57,10 @@ pub(super) struct VaultSecretsRestore<'p> {
     secrets: Vec<PlannedSecret>,
 }
 
-async fn read_selected_secrets(share: &BackedUpSource<'_>, reach: &VaultConnection) -> Result<SelectedSecrets, RestoreError> {
+async fn read_selected_secrets(
+    share: &BackedUpSource<'_>,
+    reach: &VaultConnection,
+) -> Result<SelectedSecrets, RestoreError> {
     let outline = share.snapshot().await?.vault(share.origin.folder.as_deref())?;
     let keys = reach.keys.clone();
     let opened = blocking(move || outline.open(&keys)).await.map_err(|error| {
@@ -163,7 +169,17 @@ pub(super) async fn plan<'p>(
         return Err(RestoreError::NothingMatches);
     }
     let (cluster_id, mounts) = (node.standing.cluster_id, chosen.mounts);
-    Ok(VaultSecretsRestore { share, reach, kv, version, cluster_id, is_own, mounts, lines, secrets })
+    Ok(VaultSecretsRestore {
+        share,
+        reach,
+        kv,
+        version,
+        cluster_id,
+        is_own,
+        mounts,
+        lines,
+        secrets,
+    })
 }
 
 /// Returns the user's token, or else the first available root token for this Vault.
@@ -242,7 +258,8 @@ impl VaultSecretsRestore<'_> {
         PlannedSecret { secret, place, decision, .. }: &PlannedSecret,
     ) -> Result<Option<String>, ServerError> {
         let now = self.kv.read(place).await?;
-        let other = if decision.has_metadata { now.metadata_differences(secret) } else { Vec::new() };
+        let other =
+            if decision.has_metadata { now.metadata_differences(secret) } else { Vec::new() };
         Ok(match decision.oldest {
             _ if !now.has_data(secret.version(self.version).and_then(|of| of.data.as_deref())) => {
                 Some("the value differs from the backup".to_owned())
@@ -271,13 +288,19 @@ impl TargetRestore for VaultSecretsRestore<'_> {
     }
 
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
-        Box::pin(async move { Ok(self.all_lines().filter_map(ServerPlanEntry::difference).collect()) })
+        Box::pin(
+            async move { Ok(self.all_lines().filter_map(ServerPlanEntry::difference).collect()) },
+        )
     }
 
-    fn save_existing<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
             let about = "secrets of Vault that a restore overwrote".to_owned();
-            let mut taken = SnapshotSource::new(SafetyFile::SOURCE, &self.reach.origin(None), about);
+            let mut taken =
+                SnapshotSource::new(SafetyFile::SOURCE, &self.reach.origin(None), about);
             let (cluster_id, mounts) = (Some(self.cluster_id.clone()), self.mounts.clone());
             let mut kept = SelectedSecrets { cluster_id, mounts, secrets: BTreeMap::new() };
             for PlannedSecret { secret, place, live, decision, .. } in &self.secrets {
@@ -312,7 +335,14 @@ impl TargetRestore for VaultSecretsRestore<'_> {
                 taken.add_key(KEYS, self.reach.of_point.bytes());
             }
             let directory = self.share.safety_directory();
-            archives::write_safety_file(self.share.point, &directory, KIND.name, taken, &run.progress).await
+            archives::write_safety_file(
+                self.share.point,
+                &directory,
+                KIND.name,
+                taken,
+                &run.progress,
+            )
+            .await
         })
     }
 

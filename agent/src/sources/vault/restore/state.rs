@@ -12,12 +12,15 @@ mod send;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::connection::{VaultConnection, cluster_error};
 use super::preflight::{InspectedSnapshot, ServingVault};
 use super::private_file::PendingKeyFile;
-use super::connection::{VaultConnection, cluster_error};
-use super::{KIND, VaultTarget, nodes, comparison};
-use crate::archives::{self, KEYS, ServerPlanEntry, BackedUpSource, SnapshotSource};
-use crate::restore::{RestoreAction, ItemDifference, SafetyCopy, TargetRestore, PlannedItemView, TargetReport, RestoreRun, SafetyFile, RestoreStep};
+use super::{KIND, VaultTarget, comparison, nodes};
+use crate::archives::{self, BackedUpSource, KEYS, ServerPlanEntry, SnapshotSource};
+use crate::restore::{
+    ItemDifference, PlannedItemView, RestoreAction, RestoreRun, RestoreStep, SafetyCopy,
+    SafetyFile, TargetReport, TargetRestore,
+};
 use crate::sources::vault::api::VaultNode;
 use crate::sources::vault::key_file::KeyFile;
 use crate::sources::vault::records;
@@ -86,7 +89,8 @@ impl TargetRestore for FullVaultRestore<'_> {
 
     fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
         Box::pin(async move {
-            let mut all: Vec<ItemDifference> = self.lines().filter_map(ServerPlanEntry::difference).collect();
+            let mut all: Vec<ItemDifference> =
+                self.lines().filter_map(ServerPlanEntry::difference).collect();
             if let (InitialVaultState::Serving(serving), Some(last)) = (&self.start, all.last_mut())
                 && let Some(verdict) = comparison::compare(&self.past, &serving.now)
             {
@@ -103,7 +107,10 @@ impl TargetRestore for FullVaultRestore<'_> {
         })
     }
 
-    fn save_existing<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<SafetyCopy>> {
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
         Box::pin(async move {
             if self.lines().all(|line| line.action != RestoreAction::Overwrite) {
                 return Ok(None);
@@ -111,8 +118,11 @@ impl TargetRestore for FullVaultRestore<'_> {
             if matches!(self.start, InitialVaultState::Sealed) {
                 self.unseal().await?;
             }
-            let now =
-                if let InitialVaultState::Serving(serving) = &self.start { Some(&serving.now) } else { None };
+            let now = if let InitialVaultState::Serving(serving) = &self.start {
+                Some(&serving.now)
+            } else {
+                None
+            };
             let about = now.map_or("unseal keys".to_owned(), |now| records::about(&now.outline));
             let mut taken = SnapshotSource::new(
                 SafetyFile::SOURCE,
@@ -135,7 +145,14 @@ impl TargetRestore for FullVaultRestore<'_> {
             }
             keys.iter().for_each(|keys| taken.add_key(KEYS, keys.bytes()));
             let directory = self.share.safety_directory();
-            archives::write_safety_file(self.share.point, &directory, KIND.name, taken, &run.progress).await
+            archives::write_safety_file(
+                self.share.point,
+                &directory,
+                KIND.name,
+                taken,
+                &run.progress,
+            )
+            .await
         })
     }
 

@@ -52,7 +52,9 @@ pub(super) fn get_join_token(wire: WireJoinToken) -> Result<([u8; 32], JoinToken
     let key = array_or_none(at("key"), &wire.key)?;
     let redeemed = match (wire.node, key) {
         (0, None) => None,
-        (node, Some(key)) if node != 0 => Some(JoinTokenRedemption { node: NodeId::new(node), key }),
+        (node, Some(key)) if node != 0 => {
+            Some(JoinTokenRedemption { node: NodeId::new(node), key })
+        }
         _ => return Err(at("node").invalid()),
     };
     let token = JoinToken {

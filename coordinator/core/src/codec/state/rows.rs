@@ -11,17 +11,18 @@ use proto_types::{
 
 use super::super::outcome::{self, WireOutcome};
 use super::super::wire::{
-    FieldLocation, WireAuthority, WireFindingKey, WireId, WireClockJump, WireProof, WireRecoveryKey, WireWord, array,
-    array_or_none, id, id_or_none, ids, kind, level, nodes, present, put_ids, put_nodes,
-    put_or_none, decode_enum,
+    FieldLocation, WireAuthority, WireClockJump, WireFindingKey, WireId, WireProof,
+    WireRecoveryKey, WireWord, array, array_or_none, decode_enum, id, id_or_none, ids, kind, level,
+    nodes, present, put_ids, put_nodes, put_or_none,
 };
 use super::super::{
-    DecodeError, agents, audit, bucket, delayed, enrollment, erasure, keys, retention, ca_rotation,
+    DecodeError, agents, audit, bucket, ca_rotation, delayed, enrollment, erasure, keys, retention,
 };
 use super::joining::WireJoinToken;
 use crate::rows::{
-    BundleFacts, BundleRow, VoterChangeRow, Cluster, Finding, FindingKey, Fleet, TimeFreeze, ClusterHead, NodeRow,
-    PointRow, ReadLease, ForcedRecoveryRow, SnapshotRestoreRow, Session, UploadLease,
+    BundleFacts, BundleRow, Cluster, ClusterHead, Finding, FindingKey, Fleet, ForcedRecoveryRow,
+    NodeRow, PointRow, ReadLease, Session, SnapshotRestoreRow, TimeFreeze, UploadLease,
+    VoterChangeRow,
 };
 use crate::state::State;
 
@@ -202,7 +203,8 @@ pub(super) fn get_freeze(meta: &WireMeta) -> Result<Option<TimeFreeze>, DecodeEr
 }
 
 pub(super) fn get_fleet(meta: WireMeta) -> Result<Option<Fleet>, DecodeError> {
-    let restored_from = id_or_none(FieldLocation("fleet row", "restored_from"), &meta.restored_from)?;
+    let restored_from =
+        id_or_none(FieldLocation("fleet row", "restored_from"), &meta.restored_from)?;
     if (meta.generation == 0) != restored_from.is_none() {
         return Err(FieldLocation("fleet row", "generation").invalid());
     }

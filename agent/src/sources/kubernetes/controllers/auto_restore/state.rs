@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use proto_types::Code;
 
-use super::{LeaseFence, AutoRestoreSummary, AutoRestoreError, AutoRestoreJob};
+use super::{AutoRestoreError, AutoRestoreJob, AutoRestoreSummary, LeaseFence};
 use crate::kubernetes::controllers::internal_state::{InternalState, RestoreAttempt};
 use crate::kubernetes::controllers::unfinished::{RestoreJournal, UnfinishedRestore};
 use crate::opened::OpenedPoint;
 use crate::progress::NoProgress;
-use crate::restore::{RestoreItemSelection, Fence, RestoreOptions, RestoreError, RestoreRun};
+use crate::restore::{Fence, RestoreError, RestoreItemSelection, RestoreOptions, RestoreRun};
 
 /// Lease renewal interval, one fifth of its duration. A single step can take minutes.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
@@ -61,12 +61,16 @@ impl AutoRestoreJob {
             Some(_) => RestoreAttempt::AfterWriting,
         });
         let request = RestoreOptions {
-            choice: RestoreItemSelection { sources: Some([self.source.clone()].into()), ..RestoreItemSelection::default() },
+            choice: RestoreItemSelection {
+                sources: Some([self.source.clone()].into()),
+                ..RestoreItemSelection::default()
+            },
             on_conflict: crate::restore::ConflictPolicy::Overwrite,
             safety_directory: Some(self.state_dir.clone()),
         };
         let mut part = target.plan(point, request).await?;
-        let (begun, begun_ms) = (RestoreJournal::at(&self.state_dir), self.env.clock.now().as_millis());
+        let (begun, begun_ms) =
+            (RestoreJournal::at(&self.state_dir), self.env.clock.now().as_millis());
         let first = UnfinishedRestore {
             point: self.point,
             safety: self.point,

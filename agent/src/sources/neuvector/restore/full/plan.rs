@@ -1,19 +1,24 @@
 //! Planning and precondition checks for a full NeuVector restore.
 
-use agent_neuvector::{Export, KeyComparison, FieldDecryptError, ExportPair, ApiKeyStatus, endpoint, has_password};
+use agent_neuvector::{
+    ApiKeyStatus, Export, ExportPair, FieldDecryptError, KeyComparison, endpoint, has_password,
+};
 use proto_types::Code;
 
 use super::super::super::cluster::GROUP;
 use super::super::super::export::ExportGaps;
 use super::super::backup_contents::NeuVectorRestoreInput;
-use super::super::connection::{BOOTSTRAP_PASSWORD_SUFFIX, ControllerLoginState, RequiredAccess, NeuVectorConnection, key_conflict};
+use super::super::connection::{
+    BOOTSTRAP_PASSWORD_SUFFIX, ControllerLoginState, NeuVectorConnection, RequiredAccess,
+    key_conflict,
+};
 use super::super::resources::ResourcePhase;
 use super::super::startup::started_before_secret;
 use super::super::{RestoreInitiator, lines};
-use super::{LiveControllerState, FullNeuVectorRestore};
+use super::{FullNeuVectorRestore, LiveControllerState};
 use crate::archives::{ServerPlanEntry, refusal};
 use crate::kubernetes::controllers::internal_state::RestoreAttempt;
-use crate::restore::{RestoreAction, TargetReport, RestoreError};
+use crate::restore::{RestoreAction, RestoreError, TargetReport};
 
 /// Defaults created at first start. Controllers that find an empty volume treat it as restored and
 /// never create them.
@@ -30,7 +35,9 @@ pub(in super::super) async fn plan<'p>(
     let (pods, live_secret) = (reach.pods().await?, reach.secret().await?);
     past.add_live_keys(live_secret.as_ref().map(|live| &live.secret));
     let found = match reach.try_login(RequiredAccess::Write).await? {
-        ControllerLoginState::Away if reach.target.restorer == RestoreInitiator::Person => LiveControllerState::Away,
+        ControllerLoginState::Away if reach.target.restorer == RestoreInitiator::Person => {
+            LiveControllerState::Away
+        }
         ControllerLoginState::New(_) => LiveControllerState::Unseen,
         door => {
             let (live, doubt) = reach.login_and_export(door, &past.backup.export).await?;
@@ -48,13 +55,15 @@ pub(in super::super) async fn plan<'p>(
             (Some(Ok(true)), _) => {
                 lines::secret_line(RestoreAction::Unchanged, "already has the backup's keys")
             }
-            (Some(Ok(false)), _) => {
-                lines::secret_line(RestoreAction::Create, "the backup's keys are added to the existing keys")
-            }
+            (Some(Ok(false)), _) => lines::secret_line(
+                RestoreAction::Create,
+                "the backup's keys are added to the existing keys",
+            ),
             (Some(Err(number)), LiveControllerState::State(_)) => return Err(key_conflict(number)),
-            (Some(Err(_)), _) => {
-                lines::secret_line(RestoreAction::Overwrite, "only if the controllers have no configuration")
-            }
+            (Some(Err(_)), _) => lines::secret_line(
+                RestoreAction::Overwrite,
+                "only if the controllers have no configuration",
+            ),
         });
         if matches!(found, LiveControllerState::Unseen | LiveControllerState::Empty(_))
             && started_before_secret(&pods, live_secret.as_ref(), keys)
@@ -136,7 +145,10 @@ async fn require_complete_backup(past: &NeuVectorRestoreInput<'_>) -> Result<(),
 
 /// Refuses an import that no available credential could verify, and warns about one that could not
 /// be retried.
-fn check_access_after_import(past: &NeuVectorRestoreInput<'_>, reach: &NeuVectorConnection<'_>) -> Result<Option<String>, RestoreError> {
+fn check_access_after_import(
+    past: &NeuVectorRestoreInput<'_>,
+    reach: &NeuVectorConnection<'_>,
+) -> Result<Option<String>, RestoreError> {
     let export = &past.backup.export;
     let now = past.point.env().clock.now().as_millis() / 1000;
     let has_login = reach
@@ -244,30 +256,43 @@ pub(super) fn not_empty(was_new: bool) -> RestoreError {
     )
 }
 
-fn key_lines(past: &NeuVectorRestoreInput<'_>, found: &LiveControllerState) -> Vec<ServerPlanEntry> {
+fn key_lines(
+    past: &NeuVectorRestoreInput<'_>,
+    found: &LiveControllerState,
+) -> Vec<ServerPlanEntry> {
     let wanted = &past.backup.export;
     let (live, in_the_way) = match found {
-        LiveControllerState::State(live) => (live, ServerPlanEntry::by_policy(past.request.on_conflict)),
+        LiveControllerState::State(live) => {
+            (live, ServerPlanEntry::by_policy(past.request.on_conflict))
+        }
         LiveControllerState::Empty(live) => (live, RestoreAction::Overwrite),
         LiveControllerState::Away | LiveControllerState::Unseen => {
-            let line =
-                |key: &String| lines::key_line(key, wanted, &KeyComparison::Missing, RestoreAction::Create);
+            let line = |key: &String| {
+                lines::key_line(key, wanted, &KeyComparison::Missing, RestoreAction::Create)
+            };
             return wanted.pairs.keys().map(line).collect();
         }
     };
     let (side, mut opener) = (ExportPair { wanted, found: live }, past.opener.borrow_mut());
-    let line =
-        |key: &String| lines::key_line(key, wanted, &side.compare_key(key, &mut opener), in_the_way);
+    let line = |key: &String| {
+        lines::key_line(key, wanted, &side.compare_key(key, &mut opener), in_the_way)
+    };
     let purged = |key: &String| {
-        ServerPlanEntry::new(&endpoint::path_of(key), "key", in_the_way, "not in the backup; will be removed")
+        ServerPlanEntry::new(
+            &endpoint::path_of(key),
+            "key",
+            in_the_way,
+            "not in the backup; will be removed",
+        )
     };
     let mut lines: Vec<ServerPlanEntry> =
         wanted.pairs.keys().map(line).chain(side.surplus().map(purged)).collect();
     if lines.iter().any(|line| line.action != RestoreAction::Unchanged) {
         let reason = "learned after the backup; will be removed, and its groups keep their mode";
         lines.extend(
-            side.learned_since()
-                .map(|key| ServerPlanEntry::new(&endpoint::path_of(key), "key", in_the_way, reason)),
+            side.learned_since().map(|key| {
+                ServerPlanEntry::new(&endpoint::path_of(key), "key", in_the_way, reason)
+            }),
         );
     }
     lines
@@ -276,7 +301,9 @@ fn key_lines(past: &NeuVectorRestoreInput<'_>, found: &LiveControllerState) -> V
 fn import_warnings(wanted: &Export, found: &LiveControllerState) -> Vec<String> {
     let stands_alone = match found {
         LiveControllerState::State(live) => live.header.exported_from_role.is_empty(),
-        LiveControllerState::Away | LiveControllerState::Unseen | LiveControllerState::Empty(_) => true,
+        LiveControllerState::Away | LiveControllerState::Unseen | LiveControllerState::Empty(_) => {
+            true
+        }
     };
     let by_volume = "to keep the federation, restore through the controllers' persistent volume (see \
          docs/operations/neuvector-lost.md)";

@@ -5,14 +5,14 @@ use proto::input_file::InputLimit;
 use proto_types::{Code, Sha256};
 
 use super::send::accepts_root_token;
-use super::{InitialVaultState, FullVaultRestore};
-use crate::archives::{ServerPlanEntry, BackedUpSource, refusal};
-use crate::restore::{RestoreAction, RestoreError};
+use super::{FullVaultRestore, InitialVaultState};
+use crate::archives::{BackedUpSource, ServerPlanEntry, refusal};
 use crate::escape;
+use crate::restore::{RestoreAction, RestoreError};
 use crate::sources::vault::api::VaultNode;
 use crate::sources::vault::key_file::KeyFile;
-use crate::sources::vault::restore::preflight::{self, InspectedSnapshot, ServingVault};
 use crate::sources::vault::restore::connection::VaultConnection;
+use crate::sources::vault::restore::preflight::{self, InspectedSnapshot, ServingVault};
 use crate::sources::vault::restore::{VaultTarget, comparison};
 
 pub(in super::super) async fn plan<'p>(
@@ -55,11 +55,15 @@ pub(in super::super) async fn plan<'p>(
         (Some(first), None) => InitialVaultState::Begun(first),
         // This cannot be checked without a leader. Nothing is uploaded until a leader has confirmed
         // it.
-        (Some(first), Some(_)) if accepts_root_token(&reach.nodes, &first).await.unwrap_or(true) => {
+        (Some(first), Some(_))
+            if accepts_root_token(&reach.nodes, &first).await.unwrap_or(true) =>
+        {
             InitialVaultState::Begun(first)
         }
         (None, None) => InitialVaultState::Sealed,
-        (_, Some(_)) => InitialVaultState::Serving(Box::new(preflight::check_target(&reach, &nodes, &past).await?)),
+        (_, Some(_)) => InitialVaultState::Serving(Box::new(
+            preflight::check_target(&reach, &nodes, &past).await?,
+        )),
     };
     let line = ServerPlanEntry::new("vault.snap", "snapshot", RestoreAction::Create, "");
     let mut state = FullVaultRestore {
@@ -81,7 +85,10 @@ pub(in super::super) async fn plan<'p>(
 
 /// Connects to the nodes. Every address given by the user must respond. Of the addresses from the
 /// backup or the cluster, one is enough.
-async fn reachable_nodes(vault: &VaultTarget, reach: &VaultConnection) -> Result<Vec<VaultNode>, RestoreError> {
+async fn reachable_nodes(
+    vault: &VaultTarget,
+    reach: &VaultConnection,
+) -> Result<Vec<VaultNode>, RestoreError> {
     let (mut nodes, mut silent) = (Vec::new(), None);
     for endpoint in &reach.nodes.endpoints {
         // Use the Service only if no individual node is reachable.
@@ -108,8 +115,11 @@ impl FullVaultRestore<'_> {
     /// Builds the plan lines, and refuses a restore that would leave Vault impossible to unseal.
     pub(super) fn decide(&mut self) -> Result<(), RestoreError> {
         let (outline, policy) = (&self.past.outline, self.share.request.on_conflict);
-        let serving =
-            if let InitialVaultState::Serving(serving) = &self.start { Some(&**serving) } else { None };
+        let serving = if let InitialVaultState::Serving(serving) = &self.start {
+            Some(&**serving)
+        } else {
+            None
+        };
         let changes_keys = serving.map_or(outline.seal.is_shamir(), |serving| serving.changes_keys);
         if changes_keys && let Err(error) = outline.matching_shares(&self.reach.keys) {
             let words = format!("no available keys can unseal the backup's snapshot: {error}");
@@ -126,9 +136,15 @@ impl FullVaultRestore<'_> {
                 Some(keys) if outline.matching_shares(keys).is_ok() => {
                     (RestoreAction::Unchanged, "its unseal keys match the snapshot")
                 }
-                Some(_) => (ServerPlanEntry::by_policy(policy), "its unseal keys do not match the snapshot"),
+                Some(_) => (
+                    ServerPlanEntry::by_policy(policy),
+                    "its unseal keys do not match the snapshot",
+                ),
             };
-            ServerPlanEntry { is_companion: true, ..ServerPlanEntry::new(&place, "keys", action, reason) }
+            ServerPlanEntry {
+                is_companion: true,
+                ..ServerPlanEntry::new(&place, "keys", action, reason)
+            }
         });
         let is_quiet = serving.is_some_and(|serving| serving.changes_keys && serving.is_same);
         if is_quiet && self.secret.is_none() && self.vault.keys_to.is_none() {
@@ -173,7 +189,8 @@ impl FullVaultRestore<'_> {
             }
             (_, Some(_)) => (ServerPlanEntry::by_policy(policy), "Vault has existing data"),
         };
-        let is_held_back = self.secret.as_ref().is_some_and(|secret| secret.action == RestoreAction::Skip);
+        let is_held_back =
+            self.secret.as_ref().is_some_and(|secret| secret.action == RestoreAction::Skip);
         self.line = ServerPlanEntry::new(
             "vault.snap",
             "snapshot",

@@ -4,11 +4,11 @@ use proto_types::{Code, count};
 
 use super::FullVaultRestore;
 use crate::archives::{KEYS, ServerPlanEntry};
-use crate::restore::{RestoreAction, ItemOutcome, TargetReport};
 use crate::escape;
+use crate::restore::{ItemOutcome, RestoreAction, TargetReport};
 use crate::sources::vault::api::FORCE;
-use crate::sources::vault::restore::preflight::{self, InspectedSnapshot};
 use crate::sources::vault::restore::comparison;
+use crate::sources::vault::restore::preflight::{self, InspectedSnapshot};
 
 impl FullVaultRestore<'_> {
     pub(super) async fn report(&self) -> TargetReport {
@@ -20,10 +20,13 @@ impl FullVaultRestore<'_> {
         if let (Some(cluster), Some(secret)) = (&self.reach.cluster, &self.secret) {
             report.compared += 1;
             report.items.push(match cluster.keys_now().await {
-                Ok(Some(keys)) if self.past.outline.matching_shares(&keys).is_ok() => secret.as_planned(),
-                Ok(_) => {
-                    secret.report_with(ItemOutcome::NotEqual, "its unseal keys do not match the snapshot")
+                Ok(Some(keys)) if self.past.outline.matching_shares(&keys).is_ok() => {
+                    secret.as_planned()
                 }
+                Ok(_) => secret.report_with(
+                    ItemOutcome::NotEqual,
+                    "its unseal keys do not match the snapshot",
+                ),
                 Err(failure) => secret.report_with(ItemOutcome::NotCompared, failure),
             });
         }
@@ -61,7 +64,9 @@ impl FullVaultRestore<'_> {
         for token in self.reach.tokens_after() {
             match preflight::snapshot(&self.reach, token).await {
                 Ok((outline, _)) => {
-                    return InspectedSnapshot::of(outline, &self.reach).await.map_err(|flaw| flaw.to_string());
+                    return InspectedSnapshot::of(outline, &self.reach)
+                        .await
+                        .map_err(|flaw| flaw.to_string());
                 }
                 Err(miss) if miss.code() == Code::PermissionDenied => {}
                 Err(miss) => why = miss.to_string(),
@@ -82,7 +87,8 @@ impl FullVaultRestore<'_> {
             report.items.push(self.line.as_planned());
             for (path, how) in &verdict.differing {
                 report.items.push(
-                    ServerPlanEntry::new(path, "secret", RestoreAction::Overwrite, "").report_with(ItemOutcome::NotEqual, how),
+                    ServerPlanEntry::new(path, "secret", RestoreAction::Overwrite, "")
+                        .report_with(ItemOutcome::NotEqual, how),
                 );
             }
             if !verdict.moved.is_empty() {

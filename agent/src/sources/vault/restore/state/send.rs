@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use http::Method;
 use proto_types::Code;
 
-use super::{SETTLE_TIMEOUT, InitialVaultState, FullVaultRestore};
-use crate::archives::{SnapshotAttemptError, SnapshotRetryPolicy, ServerError, Token, refusal};
+use super::{FullVaultRestore, InitialVaultState, SETTLE_TIMEOUT};
+use crate::archives::{ServerError, SnapshotAttemptError, SnapshotRetryPolicy, Token, refusal};
 use crate::restore::{RestoreAction, RestoreError};
 use crate::sources::vault::api::{Canary, FORCE, VaultEndpoints};
 use crate::sources::vault::key_file::KeyFile;
@@ -21,7 +21,10 @@ const UNSEAL_TIMEOUT: Duration = Duration::from_secs(30);
 const POST_UPLOAD_DELAY: Duration = Duration::from_secs(8);
 
 /// Returns whether the leader accepts the root token stored with these keys.
-pub(super) async fn accepts_root_token(nodes: &VaultEndpoints, keys: &KeyFile) -> Result<bool, SnapshotAttemptError> {
+pub(super) async fn accepts_root_token(
+    nodes: &VaultEndpoints,
+    keys: &KeyFile,
+) -> Result<bool, SnapshotAttemptError> {
     let token = Token::new(keys.root_token.clone().unwrap_or_default());
     match nodes.active().await?.server.get("auth/token/lookup-self", Some(&token)).await?.ok() {
         Err(error) if error.is_forbidden() => Ok(false),
@@ -42,8 +45,9 @@ impl FullVaultRestore<'_> {
              lost, empty the storage of every node and restart the nodes";
             refusal(Code::KeyMissing, format!("cannot save Vault's current data: {error}"), remedy)
         })?;
-        self.start =
-            InitialVaultState::Serving(Box::new(preflight::check_target(&self.reach, &self.nodes, &self.past).await?));
+        self.start = InitialVaultState::Serving(Box::new(
+            preflight::check_target(&self.reach, &self.nodes, &self.past).await?,
+        ));
         self.decide()
     }
 
@@ -54,7 +58,8 @@ impl FullVaultRestore<'_> {
         token: &Token,
         paths: &[&'static str],
     ) -> Result<&'static str, RestoreError> {
-        let active = SnapshotRetryPolicy::retry_briefly(async |_| self.reach.nodes.active().await).await?;
+        let active =
+            SnapshotRetryPolicy::retry_briefly(async |_| self.reach.nodes.active().await).await?;
         let canary = Canary::write(&active.server, token).await?;
         let mut sent = Err(ServerError::Config("no snapshot endpoint is available".to_owned()));
         for path in paths {
@@ -87,7 +92,11 @@ impl FullVaultRestore<'_> {
 
     /// Handles a failed upload. If Vault still has its old state, the unsealer's old keys are put
     /// back.
-    async fn handle_failed_upload(&self, error: ServerError, canary: Option<Canary<'_>>) -> RestoreError {
+    async fn handle_failed_upload(
+        &self,
+        error: ServerError,
+        canary: Option<Canary<'_>>,
+    ) -> RestoreError {
         let is_refused = matches!(error, ServerError::Refused { .. });
         let is_as_before = is_refused
             || match &canary {
@@ -116,7 +125,11 @@ impl FullVaultRestore<'_> {
         refusal(
             error.code(),
             words,
-            if is_slow { READ_TIMEOUT_REMEDY } else { "check the Vault log, then run the same command again" },
+            if is_slow {
+                READ_TIMEOUT_REMEDY
+            } else {
+                "check the Vault log, then run the same command again"
+            },
         )
     }
 
@@ -133,8 +146,13 @@ impl FullVaultRestore<'_> {
                 first
             }
         };
-        nodes::wait_until_serving(&mut self.nodes[..1], &[&first, &self.keys], SETTLE_TIMEOUT).await?;
-        if SnapshotRetryPolicy::retry_briefly(async |_| accepts_root_token(&self.reach.nodes, &first).await).await? {
+        nodes::wait_until_serving(&mut self.nodes[..1], &[&first, &self.keys], SETTLE_TIMEOUT)
+            .await?;
+        if SnapshotRetryPolicy::retry_briefly(async |_| {
+            accepts_root_token(&self.reach.nodes, &first).await
+        })
+        .await?
+        {
             let token = Token::new(first.root_token.clone().unwrap_or_default());
             self.sent_to = Some(self.send(&token, &[FORCE]).await?);
         }
