@@ -41,7 +41,7 @@ fn histories_checker_detects_violations() {
     use HistoryCallKind::{Commit, Open, Read, Start};
     use HistoryCallOutcome::{Done, StaleEpoch, StaleHead, Unknown};
     if let Err(why) = histories::checker() {
-        skip("histories_*", &why);
+        skip("histories_checker_detects_violations", &why);
         return;
     }
     let start = (Start, Done, 1, 10, 0, 1, 2);
@@ -96,7 +96,7 @@ const INCONCLUSIVE_RUNS_MAX: usize = 6;
 #[test]
 fn histories_of_two_fleets_under_faults_are_linearizable() {
     if let Err(why) = histories::available() {
-        skip("histories_of_two_fleets_*", &why);
+        skip("histories_of_two_fleets_under_faults_are_linearizable", &why);
         return;
     }
     let _turn = crate::exclusive_lock();

@@ -207,7 +207,7 @@ async fn start_mill_agent(fleet: &Fleet, metrics: &Port) -> Agent {
 #[tokio::test]
 async fn alerts_and_panels_reflect_live_fleet() {
     if let Err(why) = prometheus::available().and_then(|()| faketime().map(drop)) {
-        return skip("alerts_*", &why);
+        return skip("alerts_and_panels_reflect_live_fleet", &why);
     }
     let settings =
         TestFleetSettings { disk_reserve_bytes: 32 * MIB, ..TestFleetSettings::default() };
@@ -221,7 +221,7 @@ async fn alerts_and_panels_reflect_live_fleet() {
     let mut disks = Vec::new();
     for node in NODES {
         let Some(disk) = Tmpfs::mount(&fleet.directory().join(format!("disk-{node}")), 300) else {
-            return skip("alerts_*", "mounting is not permitted");
+            return skip("alerts_and_panels_reflect_live_fleet", "mounting is not permitted");
         };
         fleet.node_mut(node).move_data(&disk.path().join("data"));
         fleet.node(node).edit_config("[limits]\n", &section);

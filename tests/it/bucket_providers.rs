@@ -149,7 +149,7 @@ async fn bucket_of_minio_object_lock_retains_deleted_objects() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = match S3::minio(directory.path()) {
         Ok(s3) => s3,
-        Err(why) => return skip("bucket_of_minio_*", &why),
+        Err(why) => return skip("bucket_of_minio_object_lock_retains_deleted_objects", &why),
     };
     assert_documented_permissions_suffice(&s3).await;
     let runtime = tokio::runtime::Handle::current();
@@ -287,7 +287,7 @@ async fn invariant_b3_failed_quarantine_reports_and_keeps_object() {
 }
 
 #[test]
-fn bucket_request_that_hangs_is_sent_again() {
+fn bucket_request_that_hangs_is_retried() {
     const SILENCE: Duration = Duration::from_millis(500);
     let store = TestObjectStore::start();
     let bucket = store.bucket(|settings| settings.limits.silence = SILENCE);
@@ -364,7 +364,7 @@ async fn bucket_without_root_certificates_names_the_package() {
 async fn bucket_or_snapshots_in_a_read_only_directory_fail() {
     let directory = tempfile::tempdir().expect("a directory");
     let Some(share) = Tmpfs::mount(&directory.path().join("share"), 1) else {
-        return skip("bucket_or_snapshots_in_a_read_only_*", "mounting a tmpfs is not permitted");
+        return skip("bucket_or_snapshots_in_a_read_only_directory_fail", "mounting a tmpfs is not permitted");
     };
     share.make_read_only();
     let url = format!("\"file://{}\"", share.path().display());

@@ -33,7 +33,7 @@ async fn restored(agent: &Agent, cli: &Cli, which: [&str; 2], to: &Path) -> Tree
 #[tokio::test(flavor = "multi_thread")]
 async fn compatibility_a_released_fleet_upgrades_under_writes() {
     let directory = tempfile::tempdir().expect("a directory");
-    for old in released::programs("compatibility_a_released_fleet_*", directory.path()) {
+    for old in released::programs("compatibility_a_released_fleet_upgrades_under_writes", directory.path()) {
         upgrade_from(&old).await;
     }
 }
@@ -130,7 +130,7 @@ async fn upgrade_from(old: &Path) {
 async fn compatibility_released_data_stays_intact_and_usable() {
     let all = match released::all() {
         Ok(all) => all,
-        Err(why) => return skip("compatibility_released_data_*", &why),
+        Err(why) => return skip("compatibility_released_data_stays_intact_and_usable", &why),
     };
     let _place = fleet_slots::acquire().await;
     // The released configs use a fixed path and ports, which another test on this machine may be

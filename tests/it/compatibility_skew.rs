@@ -17,7 +17,7 @@ const POLICY: &str = "version: 1\npolicies:\n  - {name: all, clusters: {}, keep:
 async fn compatibility_old_cli_saves_snapshot_or_reports_version() {
     let releases = match released::all() {
         Ok(releases) => releases,
-        Err(why) => return skip("compatibility_old_cli_*", &why),
+        Err(why) => return skip("compatibility_old_cli_saves_snapshot_or_reports_version", &why),
     };
     let directory = tempfile::tempdir().expect("a directory");
     let programs: Vec<PathBuf> = releases.iter().map(|r| r.unpack(directory.path())).collect();

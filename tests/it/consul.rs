@@ -12,7 +12,7 @@ use crate::vault::{
 
 #[tokio::test]
 async fn consul_restores_partially_fully_and_with_consul_cli() {
-    let test = "consul_points_have_its_keys_*";
+    let test = "consul_restores_partially_fully_and_with_consul_cli";
     let Some(consul) = Consul::start(test, true).await else { return };
     for (key, value) in [
         ("app/binary?flags=42", &b"\0\xff"[..]),
@@ -114,7 +114,7 @@ async fn consul_restores_partially_fully_and_with_consul_cli() {
 
 #[tokio::test]
 async fn consul_without_acls_needs_only_an_address() {
-    let Some(consul) = Consul::start("consul_without_acls_*", false).await else { return };
+    let Some(consul) = Consul::start("consul_without_acls_needs_only_an_address", false).await else { return };
     let (_fleet, agent) = enroll_agent(&format!(
         "[[sources]]\nkind = \"consul\"\naddress = {:?}\n",
         consul.address()

@@ -51,7 +51,7 @@ async fn container_init_from_environment_is_idempotent() {
 }
 
 #[tokio::test]
-async fn container_runs_a_coordinator_by_environment_alone() {
+async fn container_configures_coordinator_from_environment_only() {
     let mut fleet = BootstrappedFleet::bootstrap(one_host).await;
     assert!(fleet.hosts[0].stop().await.success());
     let home = fleet.hosts[0].directory().to_owned();

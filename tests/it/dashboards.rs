@@ -153,7 +153,7 @@ fn dashboards_rules_have_runbook_test_and_absence_alert() {
 #[test]
 fn dashboards_promtool_accepts_config_and_rule_tests() {
     if let Err(why) = prometheus::available() {
-        return skip("dashboards_promtool_*", &why);
+        return skip("dashboards_promtool_accepts_config_and_rule_tests", &why);
     }
     for words in
         [["check", "config", "prometheus.yml"], ["test", "rules", "strongroom.rules.test.yml"]]

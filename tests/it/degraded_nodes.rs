@@ -15,7 +15,7 @@ use tests::{Fleet, GrpcResultExt, RawCluster, TestFleetSettings};
 use crate::in_process::{InProcessFleet, has_active_finding};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hot_slow_disk_moves_leadership_and_raises_finding() {
+async fn slow_disk_moves_leadership_and_raises_finding() {
     let mut inside = InProcessFleet::start().await;
     inside.lead(1).await;
     inside.disk(1).set_delay(Duration::from_millis(250));
@@ -54,7 +54,7 @@ async fn gauge(fleet: &Fleet, node: u64, name: &str) -> Option<f64> {
 }
 
 #[tokio::test]
-async fn hot_silent_connection_times_out() {
+async fn silent_connection_times_out() {
     let mut fleet = Fleet::prepare(TestFleetSettings::default()).await;
     let proxy = BlackholeProxy::start(&fleet.address(3)).await;
     for node in tests::fleet::NODES {
@@ -108,7 +108,7 @@ async fn hot_silent_connection_times_out() {
 }
 
 #[tokio::test]
-async fn hot_metrics_track_refusals_snapshots_elections_and_quorum() {
+async fn metrics_track_rejections_snapshots_elections_and_quorum() {
     let settings = TestFleetSettings {
         snapshot_every_entries: 20,
         snapshot_keep_entries: 5,

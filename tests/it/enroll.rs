@@ -472,7 +472,7 @@ async fn upload_and_hold(agent: &TestPrincipal, address: &str) -> Result<(), Api
 }
 
 #[tokio::test]
-async fn enroll_by_a_list_makes_each_token_once() {
+async fn enroll_from_a_list_creates_each_token_once() {
     let fleet = BootstrappedFleet::bootstrap(loopback(1)).await;
     let list = fleet.directory().join("clusters.yaml");
     let said = "clusters:\n- name: harbour\n  labels: {env: prod}\n- name: quay\n";

@@ -167,7 +167,7 @@ async fn erasure_removes_keys_from_every_node_and_confirms() {
 #[tokio::test]
 async fn erasure_waits_three_days_on_real_clocks() {
     if let Err(why) = tests::skip::faketime() {
-        return tests::skip::skip("erasure_waits_*", &why);
+        return tests::skip::skip("erasure_waits_three_days_on_real_clocks", &why);
     }
     let mut fleet = Fleet::start().await;
     let _harbour = RawCluster::register(&fleet, "harbour").await;

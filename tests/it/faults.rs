@@ -12,7 +12,7 @@ async fn corruption_of_any_file_is_detected_or_harmless() {
 }
 
 #[test]
-fn corruption_sweep_knows_every_page_of_formats() {
+fn corruption_sweep_covers_every_format_page() {
     let docs = tests::binary::workspace().join("docs");
     let mut pages: Vec<String> = std::fs::read_dir(docs)
         .expect("readable")

@@ -25,7 +25,7 @@ fn text(path: &Path) -> &str {
 async fn operations_the_start_page_works_verbatim() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let root = directory.path();
-    let test = "operations_the_start_page_*";
+    let test = "operations_the_start_page_works_verbatim";
     let Some(server) = KubeServer::start(test, &root.join("server")).await else { return };
     let _place = fleet_slots::acquire().await;
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;

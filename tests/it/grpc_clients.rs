@@ -29,7 +29,7 @@ fn lines(path: &Path) -> Vec<String> {
 #[tokio::test]
 async fn grpc_clients_watch_through_restart_and_renewal() {
     if let Err(why) = clients_available() {
-        return tests::skip::skip("grpc_clients_*", &why);
+        return tests::skip::skip("grpc_clients_watch_through_restart_and_renewal", &why);
     }
     let [python, go] = ["python", "go"].map(|language| client(language).expect("a client"));
     let mut fleet = BootstrappedFleet::bootstrap(loopback(1)).await;

@@ -15,7 +15,7 @@ const FAILOVER_DEADLINE: Duration = Duration::from_secs(25);
 #[tokio::test]
 async fn grpc_clients_leave_a_frozen_coordinator() {
     if let Err(why) = clients_available() {
-        return tests::skip::skip("grpc_clients_*", &why);
+        return tests::skip::skip("grpc_clients_leave_a_frozen_coordinator", &why);
     }
     let [python, go] = ["python", "go"].map(|language| client(language).expect("a client"));
     let mut fleet = Fleet::start().await;

@@ -77,7 +77,7 @@ impl NamespacedAgent {
 #[tokio::test]
 async fn hosts_three_survive_leader_partition() {
     let Some(net) = NamespaceNetwork::create(AGENT) else {
-        skip("hosts_three_*", "network namespaces are not permitted to this user");
+        skip("hosts_three_survive_leader_partition", "network namespaces are not permitted to this user");
         return;
     };
     let mut fleet = BootstrappedFleet::bootstrap(|root| {
@@ -129,8 +129,8 @@ async fn hosts_three_survive_leader_partition() {
 
 /// A partitioned leader can never complete a snapshot, however long it keeps streaming.
 #[tokio::test]
-async fn invariant_s1_a_leader_cut_off_from_its_peers_seals_nothing() {
-    const WHAT: &str = "invariant_s1_a_leader_cut_off_from_its_peers_seals_nothing";
+async fn invariant_s1_partitioned_leader_cannot_finish_snapshot() {
+    const WHAT: &str = "invariant_s1_partitioned_leader_cannot_finish_snapshot";
     let Some(net) = NamespaceNetwork::create(AGENT) else {
         skip(WHAT, "network namespaces are not permitted to this user");
         return;

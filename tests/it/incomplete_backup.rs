@@ -5,7 +5,7 @@ use serde_json::Value;
 use tests::{Agent, SharedFleet};
 
 #[tokio::test]
-async fn not_proved_restore_suggests_the_latest_complete_backup() {
+async fn incomplete_backup_restore_suggests_latest_complete_backup() {
     let fleet = SharedFleet::fleet().await;
     let (conf, data) = (fleet.scratch("conf"), fleet.scratch("data"));
     std::fs::write(conf.join("a"), "first").expect("a file");

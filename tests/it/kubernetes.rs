@@ -67,7 +67,7 @@ pub(crate) async fn items_of(agent: &Agent, sequence: u64) -> Vec<(String, bool)
 #[tokio::test]
 async fn kubernetes_collects_user_objects_and_ignores_noise() {
     let keys = "keys = [\"core/Secret/shop/unseal\"]\nstatus = [\"core/Namespace/shop\"]\n";
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_collects_*", keys).await else {
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_collects_user_objects_and_ignores_noise", keys).await else {
         return;
     };
     let namespace = json!({"metadata": {"name": "shop"}});
@@ -294,7 +294,7 @@ async fn kubernetes_printed_permissions_are_enough_to_restore() {
 #[tokio::test]
 async fn kubernetes_printed_permissions_suffice_and_gaps_are_named() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
-    let test = "kubernetes_printed_rights_*";
+    let test = "kubernetes_printed_permissions_suffice_and_gaps_are_named";
     let Some(server) = KubeServer::start(test, &directory).await else { return };
     let kubeconfig = account(&server, "strongroom-agent").await;
     let secret = json!({"metadata": {"name": "db"}, "data": {"password": "eA=="}});

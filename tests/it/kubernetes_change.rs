@@ -25,7 +25,7 @@ fn tables(server: &KubeServer) -> String {
 #[tokio::test]
 async fn kubernetes_a_change_triggers_backup_without_polling() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
-    let test = "kubernetes_a_change_is_in_a_point_*";
+    let test = "kubernetes_a_change_triggers_backup_without_polling";
     let Some(mut server) = KubeServer::start(test, &directory).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let fleet = SharedFleet::fleet().await;
@@ -91,7 +91,7 @@ async fn kubernetes_a_change_triggers_backup_without_polling() {
 async fn kubernetes_a_kind_missing_from_discovery_is_awaited() {
     const BOAT: &str = "example.com/Boat/shop/one";
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
-    let test = "kubernetes_a_kind_that_the_server_*";
+    let test = "kubernetes_a_kind_missing_from_discovery_is_awaited";
     let Some(server) = KubeServer::start(test, &directory).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     server.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &boat_crd()).await;
@@ -145,7 +145,7 @@ async fn kubernetes_a_kind_missing_from_discovery_is_awaited() {
 #[tokio::test]
 async fn kubernetes_a_kind_without_watch_is_listed_once() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
-    let test = "kubernetes_a_kind_that_nobody_*";
+    let test = "kubernetes_a_kind_without_watch_is_listed_once";
     let Some(server) = KubeServer::start(test, &directory).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let proxy = KubeProxy::start(&server).await;
@@ -186,7 +186,7 @@ async fn capture_times(agent: &Agent) -> Vec<u64> {
 async fn schedule_of_an_agent_catches_up_once() {
     const PERIOD_MS: u64 = 5000;
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
-    let Some(server) = KubeServer::start("schedule_of_an_agent_*", &directory).await else {
+    let Some(server) = KubeServer::start("schedule_of_an_agent_catches_up_once", &directory).await else {
         return;
     };
     let fleet = SharedFleet::fleet().await;

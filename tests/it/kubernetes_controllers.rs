@@ -46,7 +46,7 @@ fn secret(key: &str) -> Value {
 #[tokio::test]
 async fn invariant_e1_a_controller_is_restored_once() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
-    let test = "invariant_e1_a_controller_*";
+    let test = "invariant_e1_a_controller_is_restored_once";
     let Some(server) = KubeServer::start(test, &directory).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "nv"}})).await;
     server.create(SECRETS, &secret("b2xk")).await;
@@ -203,7 +203,7 @@ async fn has_finding(agent: &Agent, kind: &str, controller: &str) -> bool {
 
 #[tokio::test]
 async fn kubernetes_controllers_at_risk_are_reported_unlike_maintenance() {
-    let test = "kubernetes_controllers_that_would_not_*";
+    let test = "kubernetes_controllers_at_risk_are_reported_unlike_maintenance";
     let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
         return;
     };
@@ -298,7 +298,7 @@ async fn lose_everything(server: &KubeServer, agent: &Agent) {
 
 #[tokio::test]
 async fn kubernetes_a_failed_auto_restore_is_retried() {
-    let test = "kubernetes_a_restore_by_itself_*";
+    let test = "kubernetes_a_failed_auto_restore_is_retried";
     let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
         return;
     };
@@ -341,7 +341,7 @@ async fn kubernetes_a_failed_auto_restore_is_retried() {
 
 #[tokio::test]
 async fn invariant_e1_superseded_agent_stops_restore_between_phases() {
-    let test = "invariant_e1_an_agent_that_is_overtaken_*";
+    let test = "invariant_e1_superseded_agent_stops_restore_between_phases";
     let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
         return;
     };
@@ -377,7 +377,7 @@ async fn invariant_e1_superseded_agent_stops_restore_between_phases() {
 #[tokio::test]
 async fn kubernetes_points_too_old_finding_raises_and_clears() {
     if let Err(why) = tests::skip::faketime() {
-        return tests::skip::skip("kubernetes_points_too_old_*", &why);
+        return tests::skip::skip("kubernetes_points_too_old_finding_raises_and_clears", &why);
     }
     let fleet = SharedFleet::fleet().await;
     let files = fleet.scratch("files");
@@ -422,7 +422,7 @@ async fn lose_the_volume(agent: &mut Agent) {
 
 #[tokio::test]
 async fn kubernetes_an_agent_without_state_restores_only_outages() {
-    let test = "kubernetes_an_agent_on_an_empty_volume_*";
+    let test = "kubernetes_an_agent_without_state_restores_only_outages";
     let Some((fleet, server, proxy, directory)) = start_controller_cluster(test).await else {
         return;
     };

@@ -27,7 +27,7 @@ async fn create(server: &KubeServer, url: &str, object: &Value) {
 
 #[tokio::test]
 async fn kubernetes_new_schema_defaults_are_not_conflicts() {
-    let test = "kubernetes_what_a_server_adds_*";
+    let test = "kubernetes_new_schema_defaults_are_not_conflicts";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let text = || json!({"type": "string"});
@@ -92,7 +92,7 @@ async fn kubernetes_new_schema_defaults_are_not_conflicts() {
 
 #[tokio::test]
 async fn kubernetes_status_survives_differing_subresources() {
-    let test = "kubernetes_status_survives_*";
+    let test = "kubernetes_status_survives_differing_subresources";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let any = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});

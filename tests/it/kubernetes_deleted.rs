@@ -23,7 +23,7 @@ async fn remove_finalizers(server: &KubeServer, path: &str) {
 
 #[tokio::test]
 async fn kubernetes_terminating_objects_are_skipped_unless_included() {
-    let test = "kubernetes_what_was_being_deleted_*";
+    let test = "kubernetes_terminating_objects_are_skipped_unless_included";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     for name in ["shop", "gone"] {
         server.create("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await;
@@ -107,7 +107,7 @@ async fn kubernetes_terminating_objects_are_skipped_unless_included() {
 
 #[tokio::test]
 async fn kubernetes_a_restore_completes_an_interrupted_recreate() {
-    let test = "kubernetes_a_restore_that_was_cut_off_*";
+    let test = "kubernetes_a_restore_completes_an_interrupted_recreate";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
     server.start_controllers();
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;

@@ -66,7 +66,7 @@ pub(crate) async fn create_rich(server: &KubeServer) {
 
 #[tokio::test]
 async fn kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported() {
-    let test = "kubernetes_expired_tokens_*";
+    let test = "kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
     else {
         return;
@@ -209,7 +209,7 @@ async fn kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported() {
 
 #[tokio::test]
 async fn kubernetes_a_kind_that_vanishes_during_backup_is_reported() {
-    let test = "kubernetes_a_kind_that_vanishes_*";
+    let test = "kubernetes_a_kind_that_vanishes_during_backup_is_reported";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
     else {
         return;
@@ -275,7 +275,7 @@ async fn kubernetes_a_kind_that_vanishes_during_backup_is_reported() {
 
 #[tokio::test]
 async fn kubernetes_watches_resume_or_relist_when_expired() {
-    let test = "kubernetes_watches_go_on_*";
+    let test = "kubernetes_watches_resume_or_relist_when_expired";
     let labels = "labels = \"keep=yes\"\n";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, labels).await else { return };
     let kept = |name: &str| {
@@ -366,7 +366,7 @@ fn unavailable_api_service() -> Value {
 
 #[tokio::test]
 async fn kubernetes_a_lost_connection_is_reported_and_reestablished() {
-    let test = "kubernetes_a_cluster_that_is_not_heard_*";
+    let test = "kubernetes_a_lost_connection_is_reported_and_reestablished";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "").await else { return };
     let maps = format!("{SHOP}/configmaps");
     server.create(&maps, &config_map("first", "1")).await;
@@ -404,8 +404,8 @@ async fn kubernetes_a_lost_connection_is_reported_and_reestablished() {
 }
 
 #[tokio::test]
-async fn kubernetes_what_server_rejects_does_not_stop_restore() {
-    let test = "kubernetes_what_a_server_refuses_*";
+async fn kubernetes_rejected_objects_do_not_stop_restore() {
+    let test = "kubernetes_rejected_objects_do_not_stop_restore";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
     else {
         return;
@@ -484,7 +484,7 @@ async fn kubernetes_what_server_rejects_does_not_stop_restore() {
 
 #[tokio::test]
 async fn kubernetes_a_restore_reports_unreadable_and_differing_objects() {
-    let test = "kubernetes_a_restore_reports_*";
+    let test = "kubernetes_a_restore_reports_unreadable_and_differing_objects";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
     else {
         return;
@@ -551,7 +551,7 @@ async fn kubernetes_a_restore_reports_unreadable_and_differing_objects() {
 /// is the one that the restore planned against.
 #[tokio::test]
 async fn kubernetes_a_status_change_does_not_block_restore() {
-    let test = "kubernetes_a_status_that_moves_*";
+    let test = "kubernetes_a_status_change_does_not_block_restore";
     let Some((_fleet, server, proxy, agent)) = start_with_proxy(test, "on_change = false\n").await
     else {
         return;

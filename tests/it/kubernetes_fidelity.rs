@@ -11,7 +11,7 @@ use crate::kubernetes_restore::{note, outcome, restore, restore_by};
 
 #[tokio::test]
 async fn kubernetes_restore_reproduces_objects_and_field_ownership() {
-    let test = "kubernetes_what_a_cluster_took_*";
+    let test = "kubernetes_restore_reproduces_objects_and_field_ownership";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
     text_is_restored_exactly(&server, &agent).await;
     // From here on, the garbage collector deletes objects whose owners are missing.

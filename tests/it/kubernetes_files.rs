@@ -27,7 +27,7 @@ async fn kubernetes_objects_and_files_restore_together() {
         "[[sources]]\nkind = \"directory\"\nname = \"machine\"\npath = \"{}\"\n",
         machine.path().display()
     );
-    let test = "kubernetes_objects_and_files_*";
+    let test = "kubernetes_objects_and_files_restore_together";
     let Some((_fleet, server, agent)) = start_cluster(test, &files).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let map = json!({"metadata": {"name": "app"}, "data": {"greeting": "hello"}});

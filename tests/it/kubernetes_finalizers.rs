@@ -7,7 +7,7 @@ use crate::kubernetes_restore::{note, outcome, restore};
 
 #[tokio::test]
 async fn kubernetes_overwritten_objects_keep_current_finalizers() {
-    let test = "kubernetes_overwritten_objects_keep_the_finalizers_*";
+    let test = "kubernetes_overwritten_objects_keep_current_finalizers";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     let maps = "/api/v1/namespaces/default/configmaps";
     let [gone, since] = ["example.com/detach", "example.com/delete-the-bucket"];

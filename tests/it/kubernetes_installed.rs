@@ -29,7 +29,7 @@ fn text(path: &Path) -> &str {
 #[tokio::test]
 async fn kubernetes_agent_manifest_is_accepted_by_a_real_server() {
     let directory = tempfile::tempdir().expect("a directory can be made");
-    let test = "kubernetes_agent_manifest_*";
+    let test = "kubernetes_agent_manifest_is_accepted_by_a_real_server";
     let Some(server) = KubeServer::start(test, directory.path()).await else { return };
     // Enforce the strictest Pod Security level.
     let restricted = json!({"pod-security.kubernetes.io/enforce": "restricted"});
@@ -60,7 +60,7 @@ async fn kubernetes_agent_manifest_is_accepted_by_a_real_server() {
 #[tokio::test]
 async fn kubernetes_agent_manifest_commands_enroll_and_back_up() {
     let directory = tempfile::tempdir().expect("a directory can be made");
-    let test = "kubernetes_agent_manifest_*";
+    let test = "kubernetes_agent_manifest_commands_enroll_and_back_up";
     let Some(server) = KubeServer::start(test, &directory.path().join("server")).await else {
         return;
     };

@@ -8,7 +8,7 @@ use crate::kubernetes::start_cluster;
 
 #[tokio::test]
 async fn operations_cluster_lost_runbook_works() {
-    let test = "operations_cluster_lost_*";
+    let test = "operations_cluster_lost_runbook_works";
     let Some((fleet, mut server, agent)) = start_cluster(test, "").await else { return };
     let shop = "/api/v1/namespaces/shop";
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;

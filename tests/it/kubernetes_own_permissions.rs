@@ -11,7 +11,7 @@ use crate::kubernetes_restore::{note, outcome, restore_by};
 
 #[tokio::test]
 async fn kubernetes_a_restore_keeps_its_own_permissions() {
-    let test = "kubernetes_a_restore_keeps_the_rights_*";
+    let test = "kubernetes_a_restore_keeps_its_own_permissions";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     let maps = "/api/v1/namespaces/default/configmaps";
     server.create(maps, &json!({"metadata": {"name": "lost"}, "data": {"k": "1"}})).await;

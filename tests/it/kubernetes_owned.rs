@@ -24,7 +24,7 @@ fn owned(name: &str, owner: &str, uid: &Value) -> Value {
 
 #[tokio::test]
 async fn kubernetes_dependents_survive_owner_recreation() {
-    let test = "kubernetes_what_an_object_owns_*";
+    let test = "kubernetes_dependents_survive_owner_recreation";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let (maps, secrets) = (format!("{SHOP}/configmaps"), format!("{SHOP}/secrets"));
@@ -110,7 +110,7 @@ async fn kubernetes_dependents_survive_owner_recreation() {
 
 #[tokio::test]
 async fn kubernetes_workloads_and_services_restore_alongside_originals() {
-    let test = "kubernetes_workloads_and_services_*";
+    let test = "kubernetes_workloads_and_services_restore_alongside_originals";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     // The server accepts a duplicate environment variable, but cannot merge it.
@@ -205,7 +205,7 @@ async fn kubernetes_workloads_and_services_restore_alongside_originals() {
 
 #[tokio::test]
 async fn kubernetes_objects_restore_where_plain_apply_fails() {
-    let test = "kubernetes_objects_come_back_where_*";
+    let test = "kubernetes_objects_restore_where_plain_apply_fails";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let labels = json!({"app": "web"});

@@ -74,7 +74,7 @@ const SHOP: &str = "/api/v1/namespaces/shop";
 
 #[tokio::test]
 async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_objects_come_back_*", "").await
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_objects_restore_and_conflicts_are_saved_first", "").await
     else {
         return;
     };
@@ -226,7 +226,7 @@ async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
 
 #[tokio::test]
 async fn kubernetes_a_restored_volume_binds_to_its_pvc() {
-    let test = "kubernetes_a_restored_volume_*";
+    let test = "kubernetes_a_restored_volume_binds_to_its_pvc";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else {
         return;
     };
@@ -300,7 +300,7 @@ async fn kubernetes_a_restored_volume_binds_to_its_pvc() {
 
 #[tokio::test]
 async fn kubernetes_status_is_restored_on_created_objects() {
-    let test = "kubernetes_status_that_is_kept_*";
+    let test = "kubernetes_status_is_restored_on_created_objects";
     let policy = "status = [\"example.com/Boat\", \"example.com/Raft\"]\n";
     let Some((_fleet, server, agent)) = start_cluster(test, policy).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
@@ -364,7 +364,7 @@ async fn kubernetes_status_is_restored_on_created_objects() {
 /// ServiceAccount is missing.
 #[tokio::test]
 async fn kubernetes_owned_namespace_and_token_are_restored() {
-    let test = "kubernetes_what_belongs_to_others_*";
+    let test = "kubernetes_owned_namespace_and_token_are_restored";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
     server.start_controllers();
     let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
@@ -422,7 +422,7 @@ async fn kubernetes_owned_namespace_and_token_are_restored() {
 #[tokio::test]
 async fn kubernetes_restore_at_time_handles_conflicts_and_resumes() {
     const MAPS: usize = 400;
-    let test = "kubernetes_restore_as_of_a_moment_*";
+    let test = "kubernetes_restore_at_time_handles_conflicts_and_resumes";
     // The agent watches the cluster, so overwritten data is already in a backup.
     let Some((_fleet, server, agent)) = start_watched_cluster(test).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
@@ -570,7 +570,7 @@ async fn wait_until_served(
 
 #[tokio::test]
 async fn kubernetes_prometheus_restores_with_only_recovery_key() {
-    let test = "kubernetes_prometheus_*";
+    let test = "kubernetes_prometheus_restores_with_only_recovery_key";
     let Some(data) = tests::skip::kube_prometheus() else {
         tests::skip::skip(test, "../shared/data/kube-prometheus is missing");
         return;
@@ -676,7 +676,7 @@ pub(crate) fn note(report: &Value, path: &str) -> String {
 
 #[tokio::test]
 async fn kubernetes_bad_input_fails_only_affected_objects() {
-    let test = "kubernetes_bad_input_*";
+    let test = "kubernetes_bad_input_fails_only_affected_objects";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
     let map = |name: &str| json!({"metadata": {"name": name}, "data": {"k": "1"}});
     for namespace in ["shop", "stuck"] {

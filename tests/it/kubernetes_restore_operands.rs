@@ -63,7 +63,7 @@ fn paths(objects: &Value) -> Vec<&str> {
 #[tokio::test]
 async fn kubernetes_named_objects_restore_into_the_current_context() {
     let Some((_fleet, server, agent)) =
-        start_cluster("kubernetes_named_objects_restore_*", "").await
+        start_cluster("kubernetes_named_objects_restore_into_the_current_context", "").await
     else {
         return;
     };
@@ -136,7 +136,7 @@ async fn kubernetes_named_objects_restore_into_the_current_context() {
 
 #[tokio::test]
 async fn kubernetes_selectors_support_every_operator() {
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_selectors_support_*", "").await
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_selectors_support_every_operator", "").await
     else {
         return;
     };

@@ -41,7 +41,7 @@ async fn create_with_status(
 
 #[tokio::test]
 async fn kubernetes_finished_runs_are_not_restored() {
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_what_ran_to_its_end_*", "").await
+    let Some((_fleet, server, agent)) = start_cluster("kubernetes_finished_runs_are_not_restored", "").await
     else {
         return;
     };
@@ -95,7 +95,7 @@ async fn kubernetes_finished_runs_are_not_restored() {
 
 #[tokio::test]
 async fn kubernetes_jobs_finished_are_skipped_despite_everything_setting() {
-    let test = "kubernetes_jobs_that_ended_*";
+    let test = "kubernetes_jobs_finished_are_skipped_despite_everything_setting";
     let policy = "everything = true\ninclude = [\"Job\"]\n";
     let Some((_fleet, server, agent)) = start_cluster(test, policy).await else { return };
     let jobs = "/apis/batch/v1/namespaces/default/jobs";

@@ -49,7 +49,7 @@ async fn backed_up_spec(agent: &Agent, name: &str) -> Value {
 #[tokio::test]
 async fn kubernetes_fields_of_an_earlier_stored_version_survive() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
-    let test = "kubernetes_fields_of_an_earlier_stored_version_*";
+    let test = "kubernetes_fields_of_an_earlier_stored_version_survive";
     let Some(server) = KubeServer::start(test, &directory).await else { return };
     server.create(DEFINITIONS, &definition(&[("v1", "old")])).await;
     create_tank(&server, "v1", "first", "old").await;

@@ -62,7 +62,7 @@ async fn grant(server: &KubeServer, config: &str, kubeconfig: &Path, directory: 
 #[tokio::test]
 async fn kubernetes_store_secret_survives_volume_loss_and_is_recreated() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
-    let test = "kubernetes_store_secret_*";
+    let test = "kubernetes_store_secret_survives_volume_loss_and_is_recreated";
     let Some(server) = KubeServer::start(test, &directory).await else { return };
     let kubeconfig = account(&server, "strongroom-agent").await;
     let path = kubeconfig.display();

@@ -8,7 +8,7 @@ use crate::kubernetes_restore::{note, outcome, restore};
 
 #[tokio::test]
 async fn kubernetes_objects_restore_without_namespace_in_backup() {
-    let test = "kubernetes_objects_that_a_policy_chose_*";
+    let test = "kubernetes_objects_restore_without_namespace_in_backup";
     let more = "include = [\"core/*/shop/**\"]\n";
     let Some((_fleet, mut server, agent)) = start_cluster(test, more).await else { return };
     server.start_controllers();
@@ -31,8 +31,8 @@ async fn kubernetes_objects_restore_without_namespace_in_backup() {
 }
 
 #[tokio::test]
-async fn kubernetes_accounts_restored_without_bindings_get_warning() {
-    let test = "kubernetes_accounts_that_come_back_*";
+async fn kubernetes_service_accounts_restored_without_bindings_get_warning() {
+    let test = "kubernetes_service_accounts_restored_without_bindings_get_warning";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     let rights = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
     for name in ["ingress", "metrics"] {

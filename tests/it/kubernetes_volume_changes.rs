@@ -42,7 +42,7 @@ async fn prepare(server: &mut KubeServer) {
 
 #[tokio::test]
 async fn kubernetes_a_bound_volume_keeps_its_size_and_its_data() {
-    let test = "kubernetes_a_bound_volume_keeps_*";
+    let test = "kubernetes_a_bound_volume_keeps_its_size_and_its_data";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
     prepare(&mut server).await;
     server.create(VOLUMES, &volume("disk", "data", "Delete")).await;
@@ -81,7 +81,7 @@ async fn kubernetes_a_bound_volume_keeps_its_size_and_its_data() {
 
 #[tokio::test]
 async fn kubernetes_the_volume_of_skipped_pvc_is_skipped() {
-    let test = "kubernetes_the_volume_of_a_claim_*";
+    let test = "kubernetes_the_volume_of_skipped_pvc_is_skipped";
     let Some((_fleet, mut server, agent)) = start_cluster(test, "").await else { return };
     prepare(&mut server).await;
     // A pod owned by a workload, which is never backed up.

@@ -47,7 +47,7 @@ async fn create_snapshot(server: &KubeServer, name: &str) -> (String, String) {
 
 #[tokio::test]
 async fn kubernetes_snapshots_of_volumes_are_restored_as_preprovisioned() {
-    let test = "kubernetes_snapshots_of_volumes_*";
+    let test = "kubernetes_snapshots_of_volumes_are_restored_as_preprovisioned";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";

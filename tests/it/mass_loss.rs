@@ -190,7 +190,7 @@ async fn mass_loss_in_command_output_is_found() {
 
 #[tokio::test]
 async fn mass_loss_in_kubernetes_is_found_but_a_release_is_not() {
-    let test = "mass_loss_in_kubernetes_*";
+    let test = "mass_loss_in_kubernetes_is_found_but_a_release_is_not";
     let Some((_fleet, server, agent)) = start_cluster(test, "").await else { return };
     let shop = "/api/v1/namespaces/shop";
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
@@ -227,7 +227,7 @@ async fn mass_loss_in_kubernetes_is_found_but_a_release_is_not() {
 
 #[tokio::test]
 async fn mass_loss_in_vault_is_found() {
-    let Some(vault) = Vault::start("mass_loss_in_vault_*", VaultClusterOptions::default()).await
+    let Some(vault) = Vault::start("mass_loss_in_vault_is_found", VaultClusterOptions::default()).await
     else {
         return;
     };
@@ -251,7 +251,7 @@ async fn mass_loss_in_vault_is_found() {
 
 #[tokio::test]
 async fn mass_loss_in_consul_is_found() {
-    let Some(consul) = Consul::start("mass_loss_in_consul_*", false).await else { return };
+    let Some(consul) = Consul::start("mass_loss_in_consul_is_found", false).await else { return };
     let table = format!("[[sources]]\nkind = \"consul\"\naddress = {:?}\n", consul.address());
     let (_fleet, agent) = enroll_agent(&table).await;
     let put = async |folder: &str, value: &str| {

@@ -29,7 +29,7 @@ async fn port_of(neuvector: &NeuVector, name: &str) -> String {
 #[tokio::test]
 async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
     let Some(neuvector) =
-        NeuVector::install("operations_neuvector_lost_*", InitialState::Example).await
+        NeuVector::install("operations_neuvector_lost_is_restored_to_an_earlier_backup", InitialState::Example).await
     else {
         return;
     };
@@ -161,7 +161,7 @@ async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
 #[tokio::test]
 async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
     let Some(neuvector) =
-        NeuVector::install("invariant_e1_a_neuvector_*", InitialState::Example).await
+        NeuVector::install("invariant_e1_a_neuvector_confirmed_empty_is_auto_restored", InitialState::Example).await
     else {
         return;
     };
@@ -231,7 +231,7 @@ async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
 #[tokio::test]
 async fn invariant_e1_a_neuvector_with_data_is_not_overwritten() {
     let Some(neuvector) =
-        NeuVector::install("invariant_e1_a_neuvector_*", InitialState::Empty).await
+        NeuVector::install("invariant_e1_a_neuvector_with_data_is_not_overwritten", InitialState::Empty).await
     else {
         return;
     };
@@ -257,7 +257,7 @@ async fn invariant_e1_a_neuvector_with_data_is_not_overwritten() {
 #[tokio::test]
 async fn neuvector_whose_objects_are_auto_restored_keeps_its_secret() {
     let Some(neuvector) =
-        NeuVector::install("neuvector_whose_objects_*", InitialState::Empty).await
+        NeuVector::install("neuvector_whose_objects_are_auto_restored_keeps_its_secret", InitialState::Empty).await
     else {
         return;
     };
@@ -292,7 +292,7 @@ async fn neuvector_whose_objects_are_auto_restored_keeps_its_secret() {
 
 #[tokio::test]
 async fn neuvector_restore_into_another_cluster_requires_its_name() {
-    let test = "neuvector_goes_into_another_*";
+    let test = "neuvector_restore_into_another_cluster_requires_its_name";
     let Some(lost) = NeuVector::install(test, InitialState::Example).await else { return };
     lost.server.create(RULES, &rule("edge", 80)).await;
     let (_fleet, mut agent) = enrol_with(&lost, "").await;

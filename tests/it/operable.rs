@@ -248,7 +248,7 @@ async fn operable_stopping_node_finishes_active_upload() {
 }
 
 #[tokio::test]
-async fn operable_points_are_listed_in_pages_newest_first() {
+async fn operable_backups_are_listed_in_pages_newest_first() {
     let fleet = Fleet::start().await;
     let address = fleet.address(1);
     let mut harbour = RawCluster::register(&fleet, "harbour").await;

@@ -556,7 +556,7 @@ async fn operations_filling_disk_is_forecast_and_replaced() {
 }
 
 #[tokio::test]
-async fn operations_a_fleet_moves_as_a_whole() {
+async fn operations_all_coordinators_move_to_new_addresses() {
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let point =

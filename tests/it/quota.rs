@@ -39,7 +39,7 @@ async fn bad_input_upload_over_quota_is_rejected_before_transfer() {
 }
 
 #[tokio::test]
-async fn a_damaged_snapshot_is_a_finding() {
+async fn damaged_snapshot_raises_finding() {
     let settings = TestFleetSettings { snapshot_every_entries: 15, ..TestFleetSettings::default() };
     let mut fleet = Fleet::start_with(settings).await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;

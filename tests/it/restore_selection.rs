@@ -33,7 +33,7 @@ async fn restore_output(agent: &Agent, to: &Path, more: &[&str]) -> String {
 }
 
 #[tokio::test]
-async fn choosing_to_exclude_directories_keeps_sibling_files() {
+async fn excluding_directories_keeps_sibling_files() {
     let fleet = SharedFleet::fleet().await;
     let (agent, out) = sample_backup(&fleet).await;
     for (exclude, there, gone) in [
@@ -53,7 +53,7 @@ async fn choosing_to_exclude_directories_keeps_sibling_files() {
 }
 
 #[tokio::test]
-async fn choosing_to_skip_conflicts_reports_differences() {
+async fn skipping_conflicts_reports_differences() {
     const SAME: &str = "already matches the newest backup";
     let fleet = SharedFleet::fleet().await;
     let (agent, out) = sample_backup(&fleet).await;
@@ -70,7 +70,7 @@ async fn choosing_to_skip_conflicts_reports_differences() {
 }
 
 #[tokio::test]
-async fn choosing_an_excluded_path_names_the_exclude_flag() {
+async fn selecting_an_excluded_path_names_the_exclude_flag() {
     let fleet = SharedFleet::fleet().await;
     let (agent, out) = sample_backup(&fleet).await;
     let hidden = agent.restore(&["--include", "/d/e/f3", "--exclude", "d/*"], &out).await;
@@ -80,7 +80,7 @@ async fn choosing_an_excluded_path_names_the_exclude_flag() {
 }
 
 #[tokio::test]
-async fn choosing_through_a_symlink_suggests_the_real_path() {
+async fn selecting_through_a_symlink_suggests_the_real_path() {
     let fleet = SharedFleet::fleet().await;
     let (agent, out) = sample_backup(&fleet).await;
     for include in ["link/f1", "./link/f1", "/link/e/../f1"] {
@@ -91,7 +91,7 @@ async fn choosing_through_a_symlink_suggests_the_real_path() {
 }
 
 #[tokio::test]
-async fn choosing_to_overwrite_nonempty_directory_gets_advice() {
+async fn overwriting_nonempty_directory_gets_advice() {
     let fleet = SharedFleet::fleet().await;
     let (agent, out) = sample_backup(&fleet).await;
     let to = out.join("there");

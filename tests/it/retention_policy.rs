@@ -45,7 +45,7 @@ async fn text_output(cli: &Cli, arguments: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compatibility_a_released_fleet_keeps_backups_until_policy_applies() {
-    let test = "compatibility_a_released_fleet_keeps_*";
+    let test = "compatibility_a_released_fleet_keeps_backups_until_policy_applies";
     if let Err(why) = faketime() {
         return skip(test, &why);
     }
@@ -199,7 +199,7 @@ async fn retention_a_new_fleet_sole_admin_needs_no_approval() {
     assert_eq!(founded.json(0, &["pending", "list"]).await["acts"][0]["due"], applied["due"]);
 
     if let Err(why) = faketime() {
-        return skip("retention_a_new_fleet_*", &why);
+        return skip("retention_a_new_fleet_sole_admin_needs_no_approval", &why);
     }
     let file_in_force = async |founded: &BootstrappedFleet| {
         founded.json(0, &["policy", "show"]).await["in_force"]["file"].take()

@@ -49,9 +49,9 @@ async fn restic(directory: &Path, arguments: &[&str]) -> String {
 }
 
 #[tokio::test]
-async fn retention_keeps_what_real_restic_keeps() {
+async fn retention_keeps_the_same_backups_as_restic() {
     if let Err(why) = tests::skip::restic() {
-        return tests::skip::skip("retention_keeps_what_real_restic_keeps", &why);
+        return tests::skip::skip("retention_keeps_the_same_backups_as_restic", &why);
     }
     let directory = tempfile::tempdir().expect("a directory");
     let directory = directory.path();

@@ -127,7 +127,7 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
     let mut programs = vec![tests::binary::strongroom()];
     match released::all() {
         Ok(all) => programs.extend(all.iter().map(|release| release.unpack(fleet.directory()))),
-        Err(why) => tests::skip::skip("the part of this test with released agents", &why),
+        Err(why) => tests::skip::skip("invariant_b6_last_good_backup_survives_every_agent_release", &why),
     }
     let (fleet, cli) = (&fleet, &cli);
     let trials = programs.iter().enumerate().map(async |(index, program)| {

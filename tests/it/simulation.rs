@@ -50,7 +50,7 @@ fn simulation_leader_without_quorum_does_not_block_elections() {
 }
 
 #[test]
-fn simulation_eight_seeds_lose_nothing_and_heal() {
+fn simulation_eight_seeds_lose_nothing_and_recover() {
     let mut pruned = 0;
     // Run two at a time, because build machines have two cores.
     for seeds in (3..=10).collect::<Vec<u64>>().chunks(2) {

@@ -102,7 +102,7 @@ async fn bad_input_agent_config_and_key_errors_are_actionable() {
 
     // A different type of key in place of the cluster key is an error, and the file is not
     // replaced. A missing, truncated or damaged cluster key is recreated and reported instead; see
-    // `key_life`.
+    // `key_rotation`.
     let kek = agent.kek();
     let whole = std::fs::read_to_string(&kek).expect("read");
     let other = std::fs::read(agent.directory().join("signing.key")).expect("read");

@@ -13,10 +13,10 @@ use tests::dev_scenario::{big_file, many_files, run_and_verify};
 use tests::skip::{kube_prometheus, print_uncaptured, skip};
 
 #[tokio::test]
-async fn story_once_on_kube_prometheus() {
+async fn dev_once_restores_kube_prometheus() {
     let source = kube_prometheus().unwrap_or_else(|| {
-        skip("story_once_on_kube_prometheus", "../shared/data/kube-prometheus is missing");
-        print_uncaptured("story_once_on_kube_prometheus runs on deploy/examples instead");
+        skip("dev_once_restores_kube_prometheus", "../shared/data/kube-prometheus is missing");
+        print_uncaptured("dev_once_restores_kube_prometheus runs on deploy/examples instead");
         workspace().join("deploy/examples")
     });
     run_and_verify(&source).await;
@@ -30,7 +30,7 @@ fn file(directory: &Path, name: &[u8], content: &[u8], mode: u32) -> PathBuf {
 }
 
 #[tokio::test]
-async fn story_once_on_a_nasty_directory() {
+async fn dev_once_restores_unusual_files() {
     let directory = TempDir::new().expect("a directory can be made");
     let root = directory.path().join("nasty");
     std::fs::create_dir(&root).expect("made");
@@ -61,7 +61,7 @@ async fn story_once_on_a_nasty_directory() {
     let marked = file(&root, b"marked", b"with attributes", 0o644);
     if xattr::set(&marked, "user.colour", b"blue\0\xff").is_err() {
         print_uncaptured(
-            "story_once_on_a_nasty_directory: this file system keeps no extended attributes",
+            "dev_once_restores_unusual_files: this file system keeps no extended attributes",
         );
     }
     let old = std::time::UNIX_EPOCH + std::time::Duration::new(1, 999_999_999);
@@ -77,7 +77,7 @@ async fn story_once_on_a_nasty_directory() {
 }
 
 #[tokio::test]
-async fn story_once_refuses_an_empty_directory() {
+async fn dev_once_rejects_an_empty_directory() {
     let directory = TempDir::new().expect("a directory can be made");
     let path = |name: &str| directory.path().join(name).display().to_string();
     let (source, out, data) = (path("source"), path("out"), path("state"));

@@ -17,7 +17,7 @@ fn unit(name: &str) -> PathBuf {
 #[test]
 fn units_are_accepted_by_systemd_and_hardened() {
     if let Err(why) = systemd_analyze() {
-        skip("units_are_accepted_*", &why);
+        skip("units_are_accepted_by_systemd_and_hardened", &why);
         return;
     }
     let directory = tempfile::tempdir().expect("a directory");

@@ -98,7 +98,7 @@ async fn write(
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_one_node_at_a_time_fails_no_write() {
     let directory = tempfile::tempdir().expect("a directory");
-    for old in released::programs("upgrade_one_node_at_a_time_*", directory.path()) {
+    for old in released::programs("upgrade_one_node_at_a_time_fails_no_write", directory.path()) {
         rise_from_the_first_level(&old).await;
     }
 }
@@ -220,9 +220,9 @@ fn start_next(fleet: &Fleet, node: u64) -> InProcessCoordinator {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn upgrade_to_a_made_up_next_level_prevents_downgrade() {
+async fn upgrade_to_a_simulated_feature_level_prevents_downgrade() {
     let directory = tempfile::tempdir().expect("a directory");
-    for old in released::programs("upgrade_to_a_made_up_next_level_*", directory.path()) {
+    for old in released::programs("upgrade_to_a_simulated_feature_level_prevents_downgrade", directory.path()) {
         rise_to_the_next_level(&old).await;
     }
 }

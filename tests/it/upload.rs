@@ -251,7 +251,7 @@ async fn end_upload_lease(fleet: &Fleet, cluster: &RawCluster, lease: &tests::ra
 }
 
 #[tokio::test]
-async fn bad_input_a_repeated_write_is_done_once() {
+async fn bad_input_repeated_write_is_applied_once() {
     let fleet = Fleet::start().await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let files = cluster.seal(&[TestFileContent::file("a", b"once")]);

@@ -130,7 +130,7 @@ pub(crate) fn outcome<'r>(report: &'r Value, path: &str) -> &'r str {
 }
 
 #[tokio::test]
-async fn vault_points_of_each_version_are_complete_and_restorable() {
+async fn vault_backups_of_each_version_are_complete_and_restorable() {
     for version in VERSIONS {
         let has_tls = version == VERSIONS[1];
         let plan = VaultClusterOptions {
@@ -138,7 +138,7 @@ async fn vault_points_of_each_version_are_complete_and_restorable() {
             has_tls,
             ..VaultClusterOptions::default()
         };
-        let Some(vault) = Vault::start("vault_points_of_each_version_*", plan).await else {
+        let Some(vault) = Vault::start("vault_backups_of_each_version_are_complete_and_restorable", plan).await else {
             return;
         };
         let tls = format!("ca = {:?}\nserver_name = \"vault.test\"\n", vault.path("ca.pem"));
@@ -208,8 +208,8 @@ async fn vault_points_of_each_version_are_complete_and_restorable() {
 }
 
 #[tokio::test]
-async fn vault_troubles_raise_findings_that_clear_when_fixed() {
-    let Some(mut vault) = Vault::start("vault_troubles_*", VaultClusterOptions::default()).await
+async fn vault_errors_raise_findings_that_clear_when_fixed() {
+    let Some(mut vault) = Vault::start("vault_errors_raise_findings_that_clear_when_fixed", VaultClusterOptions::default()).await
     else {
         return;
     };
@@ -272,7 +272,7 @@ async fn vault_troubles_raise_findings_that_clear_when_fixed() {
 
 #[tokio::test]
 async fn vault_with_auto_unseal_is_incomplete_but_restorable() {
-    let test = "vault_with_auto_unseal_*";
+    let test = "vault_with_auto_unseal_is_incomplete_but_restorable";
     let Some(service) = Vault::start(test, VaultClusterOptions::default()).await else { return };
     service.call("POST", "sys/mounts/transit", json!({"type": "transit"})).await;
     service.call("POST", "transit/keys/seal", json!({})).await;

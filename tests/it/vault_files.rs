@@ -47,7 +47,7 @@ async fn run_for_text(directory: &Path, arguments: &[&str]) -> String {
 #[tokio::test]
 async fn vault_snapshot_files_match_api_for_every_version() {
     let mut versions = 0;
-    for set in data_sets("vault_snapshot_files_*", "vault") {
+    for set in data_sets("vault_snapshot_files_match_api_for_every_version", "vault") {
         for (file, expected) in each(&read(&set.join("expected.json"))) {
             let keys = expected["shares"].as_str().expect("a file");
             let listed = run(&set, &["vault", "list", file, "--keys", keys]).await.success().json();
@@ -103,7 +103,7 @@ async fn vault_snapshot_files_match_api_for_every_version() {
 
 #[tokio::test]
 async fn vault_snapshot_files_report_required_keys() {
-    for set in data_sets("vault_snapshot_files_*", "vault") {
+    for set in data_sets("vault_snapshot_files_report_required_keys", "vault") {
         let verified = async |file| run(&set, &["vault", "verify", file]).await.success().json();
         let (first, rekeyed) = (verified("one-term.snap").await, verified("rekeyed.snap").await);
         assert_eq!((&first["proof"], &first["seal"]["threshold"]), (&json!("unproved"), &json!(3)));
@@ -169,7 +169,7 @@ async fn vault_snapshot_files_report_required_keys() {
 
 #[tokio::test]
 async fn vault_snapshot_files_diff_hides_values_by_default() {
-    for set in data_sets("vault_snapshot_files_*", "vault") {
+    for set in data_sets("vault_snapshot_files_diff_hides_values_by_default", "vault") {
         let diff = [
             "vault",
             "diff",
@@ -216,7 +216,7 @@ async fn vault_snapshot_files_diff_hides_values_by_default() {
             "{listed}"
         );
     }
-    let own = &data_sets("vault_snapshot_files_*", "vault")[0];
+    let own = &data_sets("vault_snapshot_files_diff_hides_values_by_default", "vault")[0];
     let number =
         run(own, &["vault", "get", "one-term.snap", "secret/app", "--keys", "shares-1.json"]).await;
     assert!(number.success().stdout.contains(":123456789012345678901,"));
@@ -273,7 +273,7 @@ async fn vault_files_from_openbao_decrypt_with_namespaces() {
 
 #[tokio::test]
 async fn consul_snapshot_files_match_api_for_every_key() {
-    for set in data_sets("consul_snapshot_files_*", "consul") {
+    for set in data_sets("consul_snapshot_files_match_api_for_every_key", "consul") {
         for (file, expected) in each(&read(&set.join("expected.json"))) {
             let listed = run(&set, &["consul", "list", file]).await.success().json();
             let names: Vec<&str> = listed["keys"]

@@ -148,7 +148,7 @@ fn source(server: &KubeServer, more: &str) -> String {
 
 #[tokio::test]
 async fn kubevault_needs_its_app_binding_alone_and_restores_keys() {
-    let test = "kubevault_needs_its_app_binding_alone_*";
+    let test = "kubevault_needs_its_app_binding_alone_and_restores_keys";
     let Some(server) = cluster(test).await else { return };
     let Some(mut vault) = Vault::start(test, VaultClusterOptions::default()).await else { return };
     put_all(&server, &vault, &vault.address(0)).await;
@@ -242,7 +242,7 @@ async fn kubevault_needs_its_app_binding_alone_and_restores_keys() {
 
 #[tokio::test]
 async fn kubevault_objects_yield_complete_backup_or_finding() {
-    let test = "kubevault_objects_as_they_are_*";
+    let test = "kubevault_objects_yield_complete_backup_or_finding";
     let Some(server) = cluster(test).await else { return };
     let set = crate::vault_files::data_sets(test, "vault").pop().expect("one at least");
     let objects: Vec<Value> = match std::fs::read_to_string(set.join("kubevault-objects.yaml")) {
@@ -331,7 +331,7 @@ async fn kubevault_objects_yield_complete_backup_or_finding() {
 
 #[tokio::test]
 async fn kubevault_with_consul_as_backend_stores_snapshot_and_keys() {
-    let test = "kubevault_with_consul_as_backend_*";
+    let test = "kubevault_with_consul_as_backend_stores_snapshot_and_keys";
     let Some(server) = cluster(test).await else { return };
     let Some(consul) = Consul::start(test, true).await else { return };
     let storage = format!(
@@ -407,7 +407,7 @@ async fn run_unsealer(server: &KubeServer, vault: &Vault, prefix: &str) {
 
 #[tokio::test]
 async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
-    let test = "operations_vault_lost_*";
+    let test = "operations_vault_lost_with_all_its_nodes_and_its_secret";
     let Some(server) = cluster(test).await else { return };
     let Some(lost) =
         Vault::start(test, VaultClusterOptions { nodes: 2, ..VaultClusterOptions::default() })

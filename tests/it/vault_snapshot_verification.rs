@@ -42,9 +42,9 @@ async fn write_continuously(
 
 /// `STRONGROOM_VAULT_ROUNDS` sets the number of rounds.
 #[tokio::test]
-async fn vault_no_point_lacks_a_write_despite_leader_faults() {
+async fn vault_backups_contain_every_write_despite_leader_faults() {
     let plan = VaultClusterOptions { nodes: 3, ..VaultClusterOptions::default() };
-    let Some(mut vault) = Vault::start("vault_no_point_lacks_*", plan).await else { return };
+    let Some(mut vault) = Vault::start("vault_backups_contain_every_write_despite_leader_faults", plan).await else { return };
     // Store more data than the socket buffers can hold.
     for number in 0..16 {
         vault.put(&format!("legacy/large/{number}"), json!({"text": "x".repeat(700_000)})).await;
@@ -148,7 +148,7 @@ fn cut(archive: &[u8], number: usize, random: &mut fastrand::Rng) -> Vec<u8> {
 #[tokio::test]
 async fn vault_snapshots_are_retried_after_truncation_stall_or_rekey() {
     let Some(mut vault) =
-        Vault::start("vault_snapshots_that_are_cut_*", VaultClusterOptions::default()).await
+        Vault::start("vault_snapshots_are_retried_after_truncation_stall_or_rekey", VaultClusterOptions::default()).await
     else {
         return;
     };
@@ -250,7 +250,7 @@ async fn vault_leader_is_found_despite_a_stale_leader() {
 }
 
 #[tokio::test]
-async fn vault_whole_snapshots_fail_on_reelection_or_missing_canary() {
+async fn vault_intact_snapshots_fail_on_reelection_or_missing_canary() {
     let (stub, _fleet, agent) =
         start_stub_with_agent(fixed_snapshot(synthetic::archive(vec![mounts()])), &[]).await;
     stub.behavior().is_reelected = true;

@@ -20,7 +20,7 @@ fn write_requests(vault: &Vault) -> Vec<String> {
 #[tokio::test]
 async fn vault_state_restore_forces_only_for_older_keys() {
     let Some(mut vault) =
-        Vault::start("vault_state_goes_back_*", VaultClusterOptions::default()).await
+        Vault::start("vault_state_restore_forces_only_for_older_keys", VaultClusterOptions::default()).await
     else {
         return;
     };
@@ -111,7 +111,7 @@ async fn vault_state_restore_forces_only_for_older_keys() {
 
 #[tokio::test]
 async fn vault_state_restore_needs_flag_only_for_other_vault() {
-    let test = "vault_state_goes_into_another_*";
+    let test = "vault_state_restore_needs_flag_only_for_other_vault";
     let Some(lost) = Vault::start(
         test,
         VaultClusterOptions { version: Some(VERSIONS[2]), ..VaultClusterOptions::default() },

@@ -37,7 +37,7 @@ pub fn conditions() -> [Result<(), String>; 14] {
     let here = tempfile::tempdir().expect("a directory can be made");
     [
         kube_prometheus().map(drop).ok_or_else(|| {
-            "story_once_on_kube_prometheus: ../shared/data/kube-prometheus is missing; it ran on \
+            "dev_once_restores_kube_prometheus: ../shared/data/kube-prometheus is missing; it ran on \
              deploy/examples"
                 .to_owned()
         }),
@@ -56,7 +56,7 @@ pub fn conditions() -> [Result<(), String>; 14] {
                  retention_a_new_fleet_*, kubernetes_points_too_old_*: {why}"
             )
         }),
-        restic().map_err(|why| format!("retention_keeps_what_real_restic_keeps: {why}")),
+        restic().map_err(|why| format!("retention_keeps_the_same_backups_as_restic: {why}")),
         shells().map_err(|why| format!("shells_complete_*, package_*: {why}")),
         crate::s3::minio_program().map(drop).map_err(|why| format!("bucket_of_minio_*: {why}")),
         crate::peers::clients_available().map_err(|why| format!("grpc_clients_*: {why}")),
