@@ -10,7 +10,10 @@ use tests::skip::skip;
 #[test]
 fn load_from_hostile_clients_spares_commits_and_memory() {
     if NamespaceNetwork::create(1).is_none() {
-        skip("load_from_hostile_clients_spares_commits_and_memory", "network namespaces are not permitted to this user");
+        skip(
+            "load_from_hostile_clients_spares_commits_and_memory",
+            "network namespaces are not permitted to this user",
+        );
         return;
     }
     let _turn = crate::exclusive_lock();

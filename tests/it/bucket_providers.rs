@@ -364,7 +364,10 @@ async fn bucket_without_root_certificates_names_the_package() {
 async fn bucket_or_snapshots_in_a_read_only_directory_fail() {
     let directory = tempfile::tempdir().expect("a directory");
     let Some(share) = Tmpfs::mount(&directory.path().join("share"), 1) else {
-        return skip("bucket_or_snapshots_in_a_read_only_directory_fail", "mounting a tmpfs is not permitted");
+        return skip(
+            "bucket_or_snapshots_in_a_read_only_directory_fail",
+            "mounting a tmpfs is not permitted",
+        );
     };
     share.make_read_only();
     let url = format!("\"file://{}\"", share.path().display());

@@ -36,7 +36,10 @@ async fn kubernetes_changes_are_grouped_and_hide_secret_values() {
     const SHOP: &str = "/api/v1/namespaces/shop";
     let fleet = SharedFleet::fleet().await;
     let directory = fleet.scratch("server");
-    let Some(server) = KubeServer::start("kubernetes_changes_are_grouped_and_hide_secret_values", &directory).await else {
+    let Some(server) =
+        KubeServer::start("kubernetes_changes_are_grouped_and_hide_secret_values", &directory)
+            .await
+    else {
         return;
     };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
@@ -107,7 +110,11 @@ async fn kubernetes_changes_are_grouped_and_hide_secret_values() {
 
 #[tokio::test]
 async fn vault_changes_name_fields_and_suggest_working_restore() {
-    let Some(vault) = Vault::start("vault_changes_name_fields_and_suggest_working_restore", VaultClusterOptions::default()).await
+    let Some(vault) = Vault::start(
+        "vault_changes_name_fields_and_suggest_working_restore",
+        VaultClusterOptions::default(),
+    )
+    .await
     else {
         return;
     };
@@ -147,7 +154,11 @@ async fn vault_changes_name_fields_and_suggest_working_restore() {
 
 #[tokio::test]
 async fn consul_changes_name_the_key_and_never_its_value() {
-    let Some(consul) = Consul::start("consul_changes_name_the_key_and_never_its_value", false).await else { return };
+    let Some(consul) =
+        Consul::start("consul_changes_name_the_key_and_never_its_value", false).await
+    else {
+        return;
+    };
     let table = format!("[[sources]]\nkind = \"consul\"\naddress = {:?}\n", consul.address());
     let (fleet, agent) = enroll_agent(&table).await;
     consul.call("PUT", "kv/app/password", "hunter-1").await;
@@ -170,7 +181,8 @@ async fn consul_changes_name_the_key_and_never_its_value() {
 #[tokio::test]
 async fn neuvector_changes_show_only_policy_values() {
     let Some(neuvector) =
-        NeuVector::install("neuvector_changes_show_only_policy_values", InitialState::Example).await
+        NeuVector::install("neuvector_changes_show_only_policy_values", InitialState::Example)
+            .await
     else {
         return;
     };

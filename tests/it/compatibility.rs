@@ -33,7 +33,9 @@ async fn restored(agent: &Agent, cli: &Cli, which: [&str; 2], to: &Path) -> Tree
 #[tokio::test(flavor = "multi_thread")]
 async fn compatibility_a_released_fleet_upgrades_under_writes() {
     let directory = tempfile::tempdir().expect("a directory");
-    for old in released::programs("compatibility_a_released_fleet_upgrades_under_writes", directory.path()) {
+    for old in
+        released::programs("compatibility_a_released_fleet_upgrades_under_writes", directory.path())
+    {
         upgrade_from(&old).await;
     }
 }

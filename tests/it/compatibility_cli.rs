@@ -222,7 +222,9 @@ fn compare(release: &str, old: &Step, new: &Step) -> Result<(), String> {
 async fn compatibility_exit_codes_json_fields_and_metrics_are_preserved() {
     let releases = match released::all() {
         Ok(releases) => releases,
-        Err(why) => return skip("compatibility_exit_codes_json_fields_and_metrics_are_preserved", &why),
+        Err(why) => {
+            return skip("compatibility_exit_codes_json_fields_and_metrics_are_preserved", &why);
+        }
     };
     let directory = tempfile::tempdir().expect("a directory");
     let programs: Vec<PathBuf> = releases.iter().map(|r| r.unpack(directory.path())).collect();

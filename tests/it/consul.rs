@@ -114,7 +114,10 @@ async fn consul_restores_partially_fully_and_with_consul_cli() {
 
 #[tokio::test]
 async fn consul_without_acls_needs_only_an_address() {
-    let Some(consul) = Consul::start("consul_without_acls_needs_only_an_address", false).await else { return };
+    let Some(consul) = Consul::start("consul_without_acls_needs_only_an_address", false).await
+    else {
+        return;
+    };
     let (_fleet, agent) = enroll_agent(&format!(
         "[[sources]]\nkind = \"consul\"\naddress = {:?}\n",
         consul.address()

@@ -31,7 +31,10 @@ async fn bad_input_no_space_under_the_bundles_recovers_automatically() {
     // A log segment is 16 MiB and is preallocated, and there may be a second one.
     let disk = fleet.directory().join("small-disk");
     let Some(tmpfs) = Tmpfs::mount(&disk, 64) else {
-        return skip("bad_input_no_space_under_the_bundles_recovers_automatically", "mounting is not permitted");
+        return skip(
+            "bad_input_no_space_under_the_bundles_recovers_automatically",
+            "mounting is not permitted",
+        );
     };
     fleet.node_mut(3).move_data(&tmpfs.path().join("data"));
     fleet.start_all();
@@ -204,7 +207,10 @@ async fn bad_input_externally_filled_disks_stop_no_coordinator() {
     for id in tests::fleet::NODES {
         let disk = fleet.directory().join(format!("small-disk-{id}"));
         let Some(tmpfs) = Tmpfs::mount(&disk, 56) else {
-            return skip("bad_input_externally_filled_disks_stop_no_coordinator", "mounting is not permitted");
+            return skip(
+                "bad_input_externally_filled_disks_stop_no_coordinator",
+                "mounting is not permitted",
+            );
         };
         fleet.node_mut(id).move_data(&tmpfs.path().join("data"));
         disks.push(tmpfs);
@@ -280,7 +286,10 @@ async fn bad_input_no_space_for_leaders_snapshot_stops_node() {
     let before = fleet.directory().join("snapshots-before");
     std::fs::rename(&snapshots, &before).expect("moved");
     let Some(tmpfs) = Tmpfs::mount(&snapshots, 1) else {
-        return skip("bad_input_no_space_for_leaders_snapshot_stops_node", "mounting is not permitted");
+        return skip(
+            "bad_input_no_space_for_leaders_snapshot_stops_node",
+            "mounting is not permitted",
+        );
     };
     for entry in std::fs::read_dir(&before).expect("listed") {
         let entry = entry.expect("an entry");
@@ -311,7 +320,10 @@ async fn bad_input_no_space_for_leaders_snapshot_stops_node() {
 async fn bad_input_no_space_under_an_agent_raises_finding() {
     let fleet = Fleet::start().await;
     let Some(tmpfs) = Tmpfs::mount(&fleet.directory().join("agent-harbour"), 64) else {
-        return skip("bad_input_no_space_under_an_agent_raises_finding", "mounting is not permitted");
+        return skip(
+            "bad_input_no_space_under_an_agent_raises_finding",
+            "mounting is not permitted",
+        );
     };
     let source = fleet.scratch("source");
     let change = |seed| std::fs::write(source.join("file"), noise(4 << 20, seed)).expect("written");

@@ -77,7 +77,10 @@ impl NamespacedAgent {
 #[tokio::test]
 async fn hosts_three_survive_leader_partition() {
     let Some(net) = NamespaceNetwork::create(AGENT) else {
-        skip("hosts_three_survive_leader_partition", "network namespaces are not permitted to this user");
+        skip(
+            "hosts_three_survive_leader_partition",
+            "network namespaces are not permitted to this user",
+        );
         return;
     };
     let mut fleet = BootstrappedFleet::bootstrap(|root| {

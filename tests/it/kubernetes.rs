@@ -67,7 +67,9 @@ pub(crate) async fn items_of(agent: &Agent, sequence: u64) -> Vec<(String, bool)
 #[tokio::test]
 async fn kubernetes_collects_user_objects_and_ignores_noise() {
     let keys = "keys = [\"core/Secret/shop/unseal\"]\nstatus = [\"core/Namespace/shop\"]\n";
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_collects_user_objects_and_ignores_noise", keys).await else {
+    let Some((_fleet, server, agent)) =
+        start_cluster("kubernetes_collects_user_objects_and_ignores_noise", keys).await
+    else {
         return;
     };
     let namespace = json!({"metadata": {"name": "shop"}});

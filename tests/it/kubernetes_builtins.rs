@@ -49,7 +49,8 @@ fn crane() -> Value {
 
 #[tokio::test]
 async fn kubernetes_modified_builtin_objects_are_restored() {
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_modified_builtin_objects_are_restored", "").await
+    let Some((_fleet, server, agent)) =
+        start_cluster("kubernetes_modified_builtin_objects_are_restored", "").await
     else {
         return;
     };

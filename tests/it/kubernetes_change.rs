@@ -186,7 +186,8 @@ async fn capture_times(agent: &Agent) -> Vec<u64> {
 async fn schedule_of_an_agent_catches_up_once() {
     const PERIOD_MS: u64 = 5000;
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
-    let Some(server) = KubeServer::start("schedule_of_an_agent_catches_up_once", &directory).await else {
+    let Some(server) = KubeServer::start("schedule_of_an_agent_catches_up_once", &directory).await
+    else {
         return;
     };
     let fleet = SharedFleet::fleet().await;

@@ -74,7 +74,8 @@ const SHOP: &str = "/api/v1/namespaces/shop";
 
 #[tokio::test]
 async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_objects_restore_and_conflicts_are_saved_first", "").await
+    let Some((_fleet, server, agent)) =
+        start_cluster("kubernetes_objects_restore_and_conflicts_are_saved_first", "").await
     else {
         return;
     };

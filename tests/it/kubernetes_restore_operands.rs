@@ -136,7 +136,8 @@ async fn kubernetes_named_objects_restore_into_the_current_context() {
 
 #[tokio::test]
 async fn kubernetes_selectors_support_every_operator() {
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_selectors_support_every_operator", "").await
+    let Some((_fleet, server, agent)) =
+        start_cluster("kubernetes_selectors_support_every_operator", "").await
     else {
         return;
     };

@@ -41,7 +41,8 @@ async fn create_with_status(
 
 #[tokio::test]
 async fn kubernetes_finished_runs_are_not_restored() {
-    let Some((_fleet, server, agent)) = start_cluster("kubernetes_finished_runs_are_not_restored", "").await
+    let Some((_fleet, server, agent)) =
+        start_cluster("kubernetes_finished_runs_are_not_restored", "").await
     else {
         return;
     };

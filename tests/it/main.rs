@@ -110,7 +110,6 @@ mod source_errors;
 mod start;
 mod status;
 mod story;
-mod summary;
 mod systemd_units;
 mod terminal_tables;
 mod tidy;

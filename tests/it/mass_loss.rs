@@ -227,7 +227,8 @@ async fn mass_loss_in_kubernetes_is_found_but_a_release_is_not() {
 
 #[tokio::test]
 async fn mass_loss_in_vault_is_found() {
-    let Some(vault) = Vault::start("mass_loss_in_vault_is_found", VaultClusterOptions::default()).await
+    let Some(vault) =
+        Vault::start("mass_loss_in_vault_is_found", VaultClusterOptions::default()).await
     else {
         return;
     };

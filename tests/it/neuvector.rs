@@ -119,7 +119,11 @@ async fn export_count(neuvector: &NeuVector) -> usize {
 
 #[tokio::test]
 async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
-    let Some(neuvector) = NeuVector::install("neuvector_backups_complete_with_reader_key_and_export_retries", InitialState::Example).await
+    let Some(neuvector) = NeuVector::install(
+        "neuvector_backups_complete_with_reader_key_and_export_retries",
+        InitialState::Example,
+    )
+    .await
     else {
         return;
     };
@@ -219,7 +223,11 @@ async fn neuvector_backups_complete_with_reader_key_and_export_retries() {
 
 #[tokio::test]
 async fn neuvector_secret_or_admin_key_errors_raise_findings() {
-    let Some(neuvector) = NeuVector::install("neuvector_secret_or_admin_key_errors_raise_findings", InitialState::Example).await
+    let Some(neuvector) = NeuVector::install(
+        "neuvector_secret_or_admin_key_errors_raise_findings",
+        InitialState::Example,
+    )
+    .await
     else {
         return;
     };
@@ -301,8 +309,11 @@ async fn neuvector_secret_or_admin_key_errors_raise_findings() {
 
 #[tokio::test]
 async fn neuvector_under_the_fixed_key_needs_newer_restore_target() {
-    let Some(neuvector) =
-        NeuVector::install("neuvector_under_the_fixed_key_needs_newer_restore_target", InitialState::Empty).await
+    let Some(neuvector) = NeuVector::install(
+        "neuvector_under_the_fixed_key_needs_newer_restore_target",
+        InitialState::Empty,
+    )
+    .await
     else {
         return;
     };

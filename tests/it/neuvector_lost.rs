@@ -28,8 +28,11 @@ async fn port_of(neuvector: &NeuVector, name: &str) -> String {
 
 #[tokio::test]
 async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
-    let Some(neuvector) =
-        NeuVector::install("operations_neuvector_lost_is_restored_to_an_earlier_backup", InitialState::Example).await
+    let Some(neuvector) = NeuVector::install(
+        "operations_neuvector_lost_is_restored_to_an_earlier_backup",
+        InitialState::Example,
+    )
+    .await
     else {
         return;
     };
@@ -160,8 +163,11 @@ async fn operations_neuvector_lost_is_restored_to_an_earlier_backup() {
 
 #[tokio::test]
 async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
-    let Some(neuvector) =
-        NeuVector::install("invariant_e1_a_neuvector_confirmed_empty_is_auto_restored", InitialState::Example).await
+    let Some(neuvector) = NeuVector::install(
+        "invariant_e1_a_neuvector_confirmed_empty_is_auto_restored",
+        InitialState::Example,
+    )
+    .await
     else {
         return;
     };
@@ -230,8 +236,11 @@ async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
 
 #[tokio::test]
 async fn invariant_e1_a_neuvector_with_data_is_not_overwritten() {
-    let Some(neuvector) =
-        NeuVector::install("invariant_e1_a_neuvector_with_data_is_not_overwritten", InitialState::Empty).await
+    let Some(neuvector) = NeuVector::install(
+        "invariant_e1_a_neuvector_with_data_is_not_overwritten",
+        InitialState::Empty,
+    )
+    .await
     else {
         return;
     };
@@ -256,8 +265,11 @@ async fn invariant_e1_a_neuvector_with_data_is_not_overwritten() {
 
 #[tokio::test]
 async fn neuvector_whose_objects_are_auto_restored_keeps_its_secret() {
-    let Some(neuvector) =
-        NeuVector::install("neuvector_whose_objects_are_auto_restored_keeps_its_secret", InitialState::Empty).await
+    let Some(neuvector) = NeuVector::install(
+        "neuvector_whose_objects_are_auto_restored_keeps_its_secret",
+        InitialState::Empty,
+    )
+    .await
     else {
         return;
     };

@@ -56,7 +56,11 @@ async fn lose_group(neuvector: &NeuVector) -> Vec<String> {
 
 #[tokio::test]
 async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
-    let Some(neuvector) = NeuVector::install("neuvector_parts_restore_exactly_and_keep_newer_rules", InitialState::Example).await
+    let Some(neuvector) = NeuVector::install(
+        "neuvector_parts_restore_exactly_and_keep_newer_rules",
+        InitialState::Example,
+    )
+    .await
     else {
         return;
     };
@@ -175,8 +179,11 @@ async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
 
 #[tokio::test]
 async fn neuvector_parts_by_rest_keep_sessions_and_report_differences() {
-    let Some(neuvector) =
-        NeuVector::install("neuvector_parts_by_rest_keep_sessions_and_report_differences", InitialState::Example).await
+    let Some(neuvector) = NeuVector::install(
+        "neuvector_parts_by_rest_keep_sessions_and_report_differences",
+        InitialState::Example,
+    )
+    .await
     else {
         return;
     };
@@ -222,7 +229,11 @@ async fn neuvector_parts_by_rest_keep_sessions_and_report_differences() {
 
 #[tokio::test]
 async fn neuvector_full_restore_retries_import_until_export_matches() {
-    let Some(neuvector) = NeuVector::install("neuvector_full_restore_retries_import_until_export_matches", InitialState::Example).await
+    let Some(neuvector) = NeuVector::install(
+        "neuvector_full_restore_retries_import_until_export_matches",
+        InitialState::Example,
+    )
+    .await
     else {
         return;
     };

@@ -73,11 +73,11 @@ fn package_and_tarball_contain_binary_units_and_user() {
     assert_installed(&from_tarball, "strongroom", &files);
     match shells() {
         Ok(()) => assert_man_pages_render(&from_tarball.join("share/man/man1")),
-        Err(why) => skip("package_*: of the manual pages", &why),
+        Err(why) => skip("package_*: man pages", &why),
     }
 
     let Some(package) = names.next() else {
-        skip("package_*: of the .deb", said.trim());
+        skip("package_*: Debian package", said.trim());
         return;
     };
     run(Command::new("dpkg-deb").arg("--raw-extract").args([&package, &from_package]));

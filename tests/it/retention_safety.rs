@@ -122,12 +122,20 @@ fn delete(source: &Path, numbers: std::ops::Range<u32>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invariant_b6_last_good_backup_survives_every_agent_release() {
+    if let Err(why) = tests::skip::faketime() {
+        return tests::skip::skip(
+            "invariant_b6_last_good_backup_survives_every_agent_release",
+            &why,
+        );
+    }
     let fleet = start_fleet_keeping_last_two("").await;
     let cli = fleet.admin_cli();
     let mut programs = vec![tests::binary::strongroom()];
     match released::all() {
         Ok(all) => programs.extend(all.iter().map(|release| release.unpack(fleet.directory()))),
-        Err(why) => tests::skip::skip("invariant_b6_last_good_backup_survives_every_agent_release", &why),
+        Err(why) => {
+            tests::skip::skip("invariant_b6_last_good_backup_survives_every_agent_release", &why)
+        }
     }
     let (fleet, cli) = (&fleet, &cli);
     let trials = programs.iter().enumerate().map(async |(index, program)| {
@@ -219,6 +227,9 @@ async fn findings_holding_first_backup(cli: &Cli, cluster: &str) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_shows_empty_backups_stopped_agents_and_clock_skew() {
+    if let Err(why) = tests::skip::faketime() {
+        return tests::skip::skip("status_shows_empty_backups_stopped_agents_and_clock_skew", &why);
+    }
     let fleet = Fleet::start().await;
     let (cli, source) = (fleet.admin_cli(), fleet.scratch("source"));
     std::fs::create_dir(source.join("mount-point")).expect("made");

@@ -22,7 +22,10 @@ fn sandboxed(inner: &Command) -> Command {
 #[tokio::test]
 async fn sandboxed_agent_restart_is_not_mistaken_for_a_copy() {
     if !sandboxed(&Command::new("true")).output().is_ok_and(|done| done.status.success()) {
-        return skip("sandboxed_agent_restart_is_not_mistaken_for_a_copy", "mounting /proc is not permitted to this user");
+        return skip(
+            "sandboxed_agent_restart_is_not_mistaken_for_a_copy",
+            "mounting /proc is not permitted to this user",
+        );
     }
     let fleet = SharedFleet::fleet().await;
     let files = fleet.scratch("files");

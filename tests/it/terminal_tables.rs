@@ -64,7 +64,7 @@ fn tables_in_source() -> Vec<(String, Vec<String>)> {
         let path = entry.expect("an entry").into_path();
         let source = std::fs::read_to_string(&path).unwrap_or_default();
         let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-        for (at, call) in source.match_indices("Rows::new(&") {
+        for (at, call) in source.match_indices("TextTable::new(&") {
             let argument = &source[at + call.len()..];
             // An array literal, or a variable that is defined as one.
             let (variable, list) = argument.split_once('[').expect("an array");

@@ -222,7 +222,10 @@ fn start_next(fleet: &Fleet, node: u64) -> InProcessCoordinator {
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_to_a_simulated_feature_level_prevents_downgrade() {
     let directory = tempfile::tempdir().expect("a directory");
-    for old in released::programs("upgrade_to_a_simulated_feature_level_prevents_downgrade", directory.path()) {
+    for old in released::programs(
+        "upgrade_to_a_simulated_feature_level_prevents_downgrade",
+        directory.path(),
+    ) {
         rise_to_the_next_level(&old).await;
     }
 }

@@ -138,7 +138,9 @@ async fn vault_backups_of_each_version_are_complete_and_restorable() {
             has_tls,
             ..VaultClusterOptions::default()
         };
-        let Some(vault) = Vault::start("vault_backups_of_each_version_are_complete_and_restorable", plan).await else {
+        let Some(vault) =
+            Vault::start("vault_backups_of_each_version_are_complete_and_restorable", plan).await
+        else {
             return;
         };
         let tls = format!("ca = {:?}\nserver_name = \"vault.test\"\n", vault.path("ca.pem"));
@@ -209,7 +211,11 @@ async fn vault_backups_of_each_version_are_complete_and_restorable() {
 
 #[tokio::test]
 async fn vault_errors_raise_findings_that_clear_when_fixed() {
-    let Some(mut vault) = Vault::start("vault_errors_raise_findings_that_clear_when_fixed", VaultClusterOptions::default()).await
+    let Some(mut vault) = Vault::start(
+        "vault_errors_raise_findings_that_clear_when_fixed",
+        VaultClusterOptions::default(),
+    )
+    .await
     else {
         return;
     };

@@ -8,8 +8,11 @@ use crate::vault::{back_up_complete, enroll_agent, outcome, restore, run_with_ke
 
 #[tokio::test]
 async fn vault_secrets_restore_individually_without_touching_others() {
-    let Some(vault) =
-        Vault::start("vault_secrets_restore_individually_without_touching_others", VaultClusterOptions::default()).await
+    let Some(vault) = Vault::start(
+        "vault_secrets_restore_individually_without_touching_others",
+        VaultClusterOptions::default(),
+    )
+    .await
     else {
         return;
     };
@@ -176,8 +179,11 @@ async fn vault_secrets_restore_individually_without_touching_others() {
 
 #[tokio::test]
 async fn vault_secrets_written_after_planning_are_not_overwritten() {
-    let Some(vault) =
-        Vault::start("vault_secrets_written_after_planning_are_not_overwritten", VaultClusterOptions::default()).await
+    let Some(vault) = Vault::start(
+        "vault_secrets_written_after_planning_are_not_overwritten",
+        VaultClusterOptions::default(),
+    )
+    .await
     else {
         return;
     };
@@ -202,7 +208,11 @@ async fn vault_secrets_written_after_planning_are_not_overwritten() {
 
 #[tokio::test]
 async fn vault_secrets_keep_versions_and_settings_or_report_loss() {
-    let Some(vault) = Vault::start("vault_secrets_keep_versions_and_settings_or_report_loss", VaultClusterOptions::default()).await
+    let Some(vault) = Vault::start(
+        "vault_secrets_keep_versions_and_settings_or_report_loss",
+        VaultClusterOptions::default(),
+    )
+    .await
     else {
         return;
     };

@@ -44,7 +44,11 @@ async fn write_continuously(
 #[tokio::test]
 async fn vault_backups_contain_every_write_despite_leader_faults() {
     let plan = VaultClusterOptions { nodes: 3, ..VaultClusterOptions::default() };
-    let Some(mut vault) = Vault::start("vault_backups_contain_every_write_despite_leader_faults", plan).await else { return };
+    let Some(mut vault) =
+        Vault::start("vault_backups_contain_every_write_despite_leader_faults", plan).await
+    else {
+        return;
+    };
     // Store more data than the socket buffers can hold.
     for number in 0..16 {
         vault.put(&format!("legacy/large/{number}"), json!({"text": "x".repeat(700_000)})).await;
@@ -147,8 +151,11 @@ fn cut(archive: &[u8], number: usize, random: &mut fastrand::Rng) -> Vec<u8> {
 
 #[tokio::test]
 async fn vault_snapshots_are_retried_after_truncation_stall_or_rekey() {
-    let Some(mut vault) =
-        Vault::start("vault_snapshots_are_retried_after_truncation_stall_or_rekey", VaultClusterOptions::default()).await
+    let Some(mut vault) = Vault::start(
+        "vault_snapshots_are_retried_after_truncation_stall_or_rekey",
+        VaultClusterOptions::default(),
+    )
+    .await
     else {
         return;
     };

@@ -19,8 +19,11 @@ fn write_requests(vault: &Vault) -> Vec<String> {
 
 #[tokio::test]
 async fn vault_state_restore_forces_only_for_older_keys() {
-    let Some(mut vault) =
-        Vault::start("vault_state_restore_forces_only_for_older_keys", VaultClusterOptions::default()).await
+    let Some(mut vault) = Vault::start(
+        "vault_state_restore_forces_only_for_older_keys",
+        VaultClusterOptions::default(),
+    )
+    .await
     else {
         return;
     };

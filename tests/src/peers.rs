@@ -28,12 +28,6 @@ fn script(path: &str, arguments: &[&str]) -> Result<String, String> {
     Err(String::from_utf8_lossy(&found.stderr).trim().to_owned())
 }
 
-/// Checks that all Kubernetes components exist or that a Go toolchain can build them. Does not
-/// build anything.
-pub fn available() -> Result<(), String> {
-    find(&[&["--try"][..], &ALL].concat()).map(drop)
-}
-
 /// Finds all Kubernetes components and builds any missing ones, which takes a few minutes once per
 /// machine.
 pub fn prepare() -> Result<(), String> {

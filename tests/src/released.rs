@@ -7,8 +7,8 @@ use std::fs::File;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::binary::{strongroom, workspace};
-use crate::skip::{print_uncaptured, skip};
+use crate::binary::workspace;
+use crate::skip::skip;
 
 /// A released version.
 #[derive(Debug, Clone)]
@@ -30,7 +30,7 @@ pub fn check() -> PathBuf {
 }
 
 /// Unpacks the binaries of all releases into `directory`. If there are none, reports `test` as
-/// skipped and returns the current build instead.
+/// skipped and returns an empty list.
 ///
 /// Panics if unpacking fails or the environment forbids skipping.
 pub fn programs(test: &str, directory: &Path) -> Vec<PathBuf> {
@@ -38,8 +38,7 @@ pub fn programs(test: &str, directory: &Path) -> Vec<PathBuf> {
         Ok(all) => all.iter().map(|released| released.unpack(directory)).collect(),
         Err(why) => {
             skip(test, &why);
-            print_uncaptured(&format!("{test} takes this build for a released one instead"));
-            vec![strongroom()]
+            Vec::new()
         }
     }
 }

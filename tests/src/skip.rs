@@ -1,15 +1,13 @@
 //! Optional test prerequisites and the reporting of skipped tests.
 //!
-//! A test whose prerequisite is missing reports that it was skipped, or fails if
-//! `STRONGROOM_E2E=required` is set. All conditions are defined here, so that the last test can
-//! list what was not covered.
+//! A test whose prerequisite is missing calls [`skip`], and `tests/summary.rs` lists those tests at
+//! the end of the run. `STRONGROOM_E2E` turns skips into failures: `required` allows none, and
+//! `programs` allows only those for inputs in `../shared`.
 
 use std::io::Write;
 use std::path::PathBuf;
 
 use crate::binary::workspace;
-use crate::netns::NamespaceNetwork;
-use crate::tmpfs::Tmpfs;
 
 /// Returns the directory of real kube-prometheus manifests, which is kept next to the repository.
 pub fn kube_prometheus() -> Option<PathBuf> {
@@ -21,61 +19,8 @@ pub fn kube_prometheus() -> Option<PathBuf> {
 /// expected results. It is kept next to the repository.
 pub fn data(product: &str) -> Result<PathBuf, String> {
     let path = workspace().join("../shared/data").join(product);
-    let why = format!("../shared/data/{product} is missing; it ran on our own fixtures");
+    let why = format!("../shared/data/{product} is missing");
     path.is_dir().then_some(path).ok_or(why)
-}
-
-fn servers() -> Result<(), String> {
-    let vaults = crate::vault::VERSIONS.map(|version| ("vault", version));
-    let mut all = vaults.into_iter().chain([("consul", crate::consul::VERSION)]);
-    all.try_for_each(|(name, version)| crate::peers::server(name, version).map(drop))
-}
-
-/// Checks each prerequisite beyond a plain Linux machine. An error names the affected tests and the
-/// reason.
-pub fn conditions() -> [Result<(), String>; 14] {
-    let here = tempfile::tempdir().expect("a directory can be made");
-    [
-        kube_prometheus().map(drop).ok_or_else(|| {
-            "dev_once_restores_kube_prometheus: ../shared/data/kube-prometheus is missing; it ran on \
-             deploy/examples"
-                .to_owned()
-        }),
-        crate::released::all()
-            .map(drop)
-            .map_err(|why| format!("compatibility_*, upgrade_*: {why}")),
-        Tmpfs::mount(&here.path().join("probe"), 1).map(drop).ok_or_else(|| {
-            "bad_input_no_space_*, bucket_or_snapshots_in_*: mounting a tmpfs is not permitted to this user".to_owned()
-        }),
-        NamespaceNetwork::create(1).map(drop).ok_or_else(|| {
-            "hosts_three_*: network namespaces are not permitted to this user".to_owned()
-        }),
-        faketime().map(drop).map_err(|why| {
-            format!(
-                "erasure_waits_*, compatibility_a_released_fleet_keeps_*, \
-                 retention_a_new_fleet_*, kubernetes_points_too_old_*: {why}"
-            )
-        }),
-        restic().map_err(|why| format!("retention_keeps_the_same_backups_as_restic: {why}")),
-        shells().map_err(|why| format!("shells_complete_*, package_*: {why}")),
-        crate::s3::minio_program().map(drop).map_err(|why| format!("bucket_of_minio_*: {why}")),
-        crate::peers::clients_available().map_err(|why| format!("grpc_clients_*: {why}")),
-        systemd_analyze().map_err(|why| format!("units_are_accepted_*: {why}")),
-        crate::prometheus::available()
-            .map_err(|why| format!("alerts_*, dashboards_promtool_*: {why}")),
-        data("vault")
-            .and(data("consul"))
-            .and(data("neuvector"))
-            .map(drop)
-            .map_err(|why| format!("*_snapshot_files_*, neuvector_files_*: {why}")),
-        servers().map_err(|why| format!("vault_*, consul_*, operations_vault_lost_*: {why}")),
-        crate::peers::available().map_err(|why| {
-            format!(
-                "kubernetes_*, neuvector_*, operations_cluster_lost_*, schedule_of_an_agent_*, \
-                 invariant_e1_a_controller_*, invariant_e1_an_agent_that_*: {why}"
-            )
-        }),
-    ]
 }
 
 /// Checks that restic is installed. It is the reference for the retention rules.
@@ -131,13 +76,25 @@ pub fn systemd_analyze() -> Result<(), String> {
     }
 }
 
-/// Reports that `test` was skipped, and why. Panics if `STRONGROOM_E2E=required` is set.
+/// Returns the file that lists the skips of this `cargo test` run, one `REASON<tab>TEST` per line.
+///
+/// All test binaries of a run have the same parent process. The `counterpart` package's tests write
+/// to this file too.
+pub fn skip_log() -> PathBuf {
+    std::env::temp_dir().join(format!("strongroom-skips-{}", std::os::unix::process::parent_id()))
+}
+
+/// Reports that `test` was skipped in whole or in part, and why. Panics if `STRONGROOM_E2E` forbids
+/// the skip. If an input in `../shared` is missing, `why` must start with its path.
 pub fn skip(test: &str, why: &str) {
-    assert!(
-        std::env::var_os("STRONGROOM_E2E").is_none_or(|value| value != "required"),
-        "{test} cannot run: {why}, and STRONGROOM_E2E=required"
-    );
+    let mode = std::env::var("STRONGROOM_E2E").unwrap_or_default();
+    let is_required = mode == "required" || (mode == "programs" && !why.starts_with("../shared"));
+    assert!(!is_required, "{test} cannot run: {why}, and STRONGROOM_E2E={mode}");
     print_uncaptured(&format!("skipped: {test}: {why}"));
+    // A single write keeps the lines of concurrent tests apart.
+    let line = format!("{}\t{test}\n", why.replace(['\n', '\t'], " "));
+    let log = std::fs::File::options().create(true).append(true).open(skip_log());
+    log.and_then(|mut log| log.write_all(line.as_bytes())).expect("the skip log is writable");
 }
 
 /// Prints a line to standard error, bypassing the test runner's output capture.

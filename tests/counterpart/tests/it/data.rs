@@ -1,6 +1,7 @@
 //! Tests that serve exports recorded from a real controller. The recordings are stored outside the
 //! repository.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use base64::Engine;
@@ -20,7 +21,12 @@ impl Recordings {
         }
         let required = std::env::var("STRONGROOM_E2E").is_ok_and(|value| value == "required");
         assert!(!required, "{} is missing", dir.display());
-        println!("skipped: {} is missing", dir.display());
+        // Add a line to `tests::skip::skip_log`. This package cannot depend on `tests`.
+        let name = format!("strongroom-skips-{}", std::os::unix::process::parent_id());
+        let path = std::env::temp_dir().join(name);
+        let mut log = std::fs::File::options().create(true).append(true).open(path).unwrap();
+        log.write_all(b"../shared/data/neuvector is missing\tcounterpart: tests on recordings\n")
+            .unwrap();
         None
     }
 
