@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use clap::builder::Resettable;
 use clap::error::ErrorKind;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use client::Error;
 
 use crate::arg_kinds::{self, ClassifiedArg};
 use crate::commands::{
     about, agent, audit, backup, cluster, consul, coordinator, explain, finding, fleet, key,
     neuvector, node, operator, pending, restore, snapshot, source, status, vault,
 };
-use crate::error::CliError;
 use crate::{dev, exit_codes, help, output};
 
 /// Make encrypted backups of Kubernetes cluster configuration and secrets
@@ -202,7 +202,7 @@ pub enum ParseOutcome {
     /// Help or version text to print.
     Print(String),
     /// A usage error and the format to print it in.
-    Refused(CliError, Format),
+    Refused(Error, Format),
 }
 
 /// Builds the clap command. Help is wrapped to the terminal width, and is not wrapped when piped.
@@ -275,14 +275,14 @@ fn try_parse_cli(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error
 fn usage_error(error: &clap::Error, arguments: &[OsString]) -> ParseOutcome {
     let text = help::render(error);
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-        let refusal = CliError::usage("a command is required").with_remedy(format!("\n{text}"));
+        let refusal = Error::usage("a command is required").with_remedy(format!("\n{text}"));
         return ParseOutcome::Refused(refusal, requested_format(arguments));
     }
     // clap prints "error: SENTENCE", followed by tips and usage, separated by blank lines.
     let text = text.strip_prefix("error: ").unwrap_or(&text);
     let (sentence, rest) = text.split_once("\n\n").unwrap_or((text, ""));
     let sentence = sentence.split_whitespace().collect::<Vec<_>>().join(" ");
-    let mut refusal = CliError::usage(sentence);
+    let mut refusal = Error::usage(sentence);
     if !rest.is_empty() {
         refusal = refusal.with_remedy(format!("\n{rest}"));
     }

@@ -15,12 +15,10 @@
 use std::path::{Path, PathBuf};
 
 use bundle::RecoveryPublic;
+use client::{Error, Result, private_file};
 use coordinator::config::SharedFleetSettings;
 use proto_types::{AddressError, Code, FleetId, check_advertised, split_address};
 use serde::Serialize;
-
-use crate::error::{CliError, Result};
-use crate::private_file;
 
 pub const CONFIG: &str = "coordinator.toml";
 /// Certificate directory, next to the config file.
@@ -124,7 +122,7 @@ impl CoordinatorFiles<'_> {
         let text = self.config()?;
         // Validate first, so that no files are written for a node that could not start.
         coordinator::config::Config::parse(&text, directory).map_err(|problems| {
-            CliError::new(
+            Error::new(
                 Code::InvalidConfig,
                 format!("invalid coordinator config: {}", problems.join("; ")),
             )
@@ -185,7 +183,7 @@ impl CoordinatorFiles<'_> {
                 .collect(),
         };
         let own = toml::to_string(&config).map_err(|error| {
-            CliError::new(Code::Internal, format!("cannot serialize the config as TOML: {error}"))
+            Error::new(Code::Internal, format!("cannot serialize the config as TOML: {error}"))
         })?;
         let settings = self.settings.text();
         Ok(if settings.is_empty() { own } else { format!("{own}\n{settings}") })
@@ -195,13 +193,13 @@ impl CoordinatorFiles<'_> {
 /// Returns the `host:port` to advertise, given the `--listen` and `--advertise` values. Fails if
 /// either is malformed or other hosts could not connect to the result, such as a wildcard address.
 pub fn advertised_address(listen: &str, advertise: Option<&str>) -> Result<String> {
-    let of = |flag: &str, error: AddressError| CliError::usage(format!("{flag} {error}"));
+    let of = |flag: &str, error: AddressError| Error::usage(format!("{flag} {error}"));
     split_address(listen).map_err(|error| of("--listen", error))?;
     let address = advertise.unwrap_or(listen);
     let flag = if advertise.is_some() { "--advertise" } else { "--listen" };
     split_address(address).map_err(|error| of(flag, error))?;
     if check_advertised(address).is_err() {
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "{flag} {address} is not an address that other hosts can connect to"
         ))
         .with_remedy(

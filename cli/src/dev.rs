@@ -28,9 +28,9 @@ mod wait;
 use std::path::PathBuf;
 
 use clap::Args;
+use client::{Error, Result};
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::signals;
 use demo::Demo;
 
@@ -77,7 +77,7 @@ pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
         // Poll the demo first, so that an interrupt after it has finished counts as success.
         biased;
         told = run_demo(&job, &mut story, &interrupted) => told,
-        () = interrupted.cancelled() => Err(CliError::new(
+        () = interrupted.cancelled() => Err(Error::new(
             proto_types::Code::Unavailable,
             "interrupted",
         )

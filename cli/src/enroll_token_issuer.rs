@@ -3,22 +3,17 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use proto::fleet_client::FleetClient;
+use client::enroll_token::{EnrollToken, TokenKind};
+use client::{Client, Config, Error, Result, datetime, key_files};
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{Code, FleetId, KeyFingerprint, LogTime};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::enroll_token::{EnrollToken, TokenKind};
-use crate::error::{CliError, Result};
-use crate::listing;
-use crate::operator::OperatorProfile;
 use crate::operator_files::RECOVERY;
 use crate::systemd::ServerUnit;
-use crate::{datetime, key_files};
 
 /// Parameters of a new enrollment token.
 #[derive(Debug, Clone, Default)]
@@ -64,7 +59,7 @@ pub struct TokenView {
 
 /// Issues enrollment tokens for one fleet.
 pub struct EnrollTokenIssuer {
-    client: Arc<FleetClient>,
+    client: Client,
     root: [u8; 32],
     fleet: FleetId,
     recovery: KeyFingerprint,
@@ -78,28 +73,27 @@ impl EnrollTokenIssuer {
     /// # Errors
     /// Returns `WRONG_KEY` if the fleet's recovery key differs from the one that the user trusts.
     pub async fn connect(context: &Context, recovery_key: Option<&PathBuf>) -> Result<Self> {
-        let directory = context.operator_dir()?;
-        let operator = OperatorProfile::load(&directory)?;
+        let directory = context.session.operator_dir()?;
+        let operator = Config::load(&directory)?;
         let own = directory.join(RECOVERY);
         let pinned = recovery_key.or_else(|| own.exists().then_some(&own));
         // A bad file is reported without waiting for the coordinators.
         let pinned = pinned.map(|path| key_files::recovery_public(path).map(|key| (path, key)));
         let pinned = pinned.transpose()?;
-        let client = operator.connect(context)?;
-        let status = listing::brief(&client, false).await?;
-        let fleet = FleetId::from_slice(&status.fleet_id).map_err(|_| {
-            CliError::new(Code::Internal, "the coordinator's status has no fleet ID")
-        })?;
+        let client = context.session.connect_with(operator, None)?;
+        let status = client.brief_status(false).await?;
+        let fleet = FleetId::from_slice(&status.fleet_id)
+            .map_err(|_| Error::new(Code::Internal, "the coordinator's status has no fleet ID"))?;
         let said = KeyFingerprint::from_slice(&status.recovery_key_fingerprint).map_err(|_| {
             // A coordinator serves requests shortly before the fleet is initialized.
-            CliError::new(Code::Unavailable, "the coordinators are still initializing the fleet")
+            Error::new(Code::Unavailable, "the coordinators are still initializing the fleet")
                 .with_remedy("retry in a few seconds")
         })?;
         match pinned {
             Some((path, key)) => {
                 let trusted = key.fingerprint();
                 if trusted != said {
-                    return Err(CliError::new(
+                    return Err(Error::new(
                         Code::WrongKey,
                         format!(
                             "the coordinators report recovery key {said}, but {} contains \
@@ -122,7 +116,7 @@ impl EnrollTokenIssuer {
         let (voters, learners): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.voter);
         let coordinators =
             voters.into_iter().chain(learners).map(|node| node.address.clone()).collect();
-        let root = operator.root_pin(context).await?;
+        let root = client.root_pin().await?;
         Ok(Self { client, root, fleet, recovery: said, coordinators })
     }
 
@@ -162,7 +156,7 @@ impl EnrollTokenIssuer {
             })
             .await?;
         if answer.root_sha256[..] != self.root {
-            return Err(CliError::new(
+            return Err(Error::new(
                 Code::WrongFleet,
                 "the fleet's root CA certificate differs from the one that you trust",
             )
@@ -187,7 +181,7 @@ impl EnrollTokenIssuer {
         })
     }
 
-    pub const fn client(&self) -> &Arc<FleetClient> {
+    pub const fn client(&self) -> &Client {
         &self.client
     }
 }
@@ -206,7 +200,7 @@ impl TokenView {
 }
 
 /// Revokes the certificates of a cluster's agents or of a user.
-pub async fn revoke(client: &FleetClient, cluster: &str, named: &str) -> Result<bool> {
+pub async fn revoke(client: &Client, cluster: &str, named: &str) -> Result<bool> {
     let request = v1::RevokeRequest {
         write_id: Some(client.next_write_id()),
         cluster: cluster.to_owned(),
@@ -222,6 +216,6 @@ pub async fn revoke(client: &FleetClient, cluster: &str, named: &str) -> Result<
 }
 
 /// Lists enrolled principals, unused tokens and enrollments that await approval.
-pub async fn list(client: &FleetClient, stale: bool) -> Result<v1::ListEnrolmentsResponse> {
-    listing::enrollments(client, stale).await
+pub async fn list(client: &Client, stale: bool) -> Result<v1::ListEnrolmentsResponse> {
+    client.enrollments(stale).await
 }

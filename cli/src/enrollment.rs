@@ -11,6 +11,9 @@ use std::time::Duration;
 
 use ::agent::escape;
 use bundle::RecoveryPublic;
+use client::enroll_token::EnrollToken;
+use client::staging::StagingDir;
+use client::{Error, Result, key_files, private_file};
 use proto::authority::{PrivateKey, certificate_digest, certificate_pem, certificates_of};
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
@@ -21,11 +24,8 @@ use proto::v1;
 use proto_types::{ClusterId, Code, SigningPublicKey};
 use serde::{Deserialize, Serialize};
 
-use crate::enroll_token::EnrollToken;
-use crate::error::{CliError, Result};
+use crate::joining;
 use crate::operator_files::OperatorFiles;
-use crate::staging::StagingDir;
-use crate::{joining, key_files, operator, private_file};
 
 /// File name of the agent's config.
 pub const CONFIG: &str = "agent.toml";
@@ -157,11 +157,10 @@ struct PartialAgentConfig {
 }
 
 async fn reenroll_agent(token: &EnrollToken, config: &Path, env: &Env) -> Result<EnrolledAgent> {
-    let text = InputLimit::CONFIG
-        .read_text(config)
-        .map_err(|error| CliError::io("read", config, &error))?;
+    let text =
+        InputLimit::CONFIG.read_text(config).map_err(|error| Error::io("read", config, &error))?;
     let file: PartialAgentConfig = toml::from_str(&text).map_err(|error| {
-        CliError::new(Code::InvalidConfig, format!("{}: {error}", escape::path(config)))
+        Error::new(Code::InvalidConfig, format!("{}: {error}", escape::path(config)))
     })?;
     let directory = config.parent().unwrap_or(Path::new(""));
     let signing = signing_key(&directory.join(&file.state_dir))?;
@@ -173,7 +172,7 @@ async fn reenroll_agent(token: &EnrollToken, config: &Path, env: &Env) -> Result
     let asking = EnrollmentAttempt { token, key: &key, signing: Some(signing), new: &new, env };
     let answer = asking.send_request().await?;
     if answer.pending {
-        return Err(CliError::usage(
+        return Err(Error::usage(
             "the token is for a new cluster, but this directory already belongs to a cluster",
         )
         .with_remedy("ask an admin for a token from `strongroom cluster enroll NAME --again`"));
@@ -184,7 +183,7 @@ async fn reenroll_agent(token: &EnrollToken, config: &Path, env: &Env) -> Result
     };
     let cluster = *cluster;
     if answer.name != file.cluster {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::WrongCluster,
             format!(
                 "the token is for cluster {}, but {} is for cluster {}",
@@ -205,11 +204,11 @@ pub async fn operator(
     directory: &Path,
     env: &Env,
 ) -> Result<EnrolledOperator> {
-    StagingDir::recover(directory, operator::FILE)?;
+    StagingDir::recover(directory, client::config::FILE)?;
     let new = AgentEnrollOptions::default();
-    let again = directory.join(operator::FILE).exists();
+    let again = directory.join(client::config::FILE).exists();
     let (answer, certified) = if again {
-        let files = operator::OperatorProfile::load(directory)?.tls;
+        let files = client::Config::load(directory)?.tls;
         require_fleet(token, &files)?;
         let key = files.next_key()?;
         let answer = EnrollmentAttempt { token, key: &key, signing: None, new: &new, env }
@@ -219,7 +218,7 @@ pub async fn operator(
         replace(&files, &certified, &answer.certificate_pem, &key)?;
         (answer, certified)
     } else {
-        let staging = StagingDir::resume(directory, operator::FILE)?;
+        let staging = StagingDir::resume(directory, client::config::FILE)?;
         let key = joining::load_or_generate_key(&staging, KEY)?;
         let answer = EnrollmentAttempt { token, key: &key, signing: None, new: &new, env }
             .send_request()
@@ -234,7 +233,7 @@ pub async fn operator(
             recovery: certified.recovery,
         }
         .write(staging.path())?;
-        operator::OperatorProfile::load(staging.path())?.tls.load()?;
+        client::Config::load(staging.path())?.tls.load()?;
         staging.finish()?;
         (answer, certified)
     };
@@ -254,12 +253,12 @@ pub async fn operator(
 /// have been rotated and the token's pin takes precedence.
 fn require_fleet(token: &EnrollToken, files: &TlsFiles) -> Result<()> {
     let path = &files.certificate;
-    let chain = InputLimit::PEM.read(path).map_err(|error| CliError::io("read", path, &error))?;
+    let chain = InputLimit::PEM.read(path).map_err(|error| Error::io("read", path, &error))?;
     let leaf = certificates_of(&chain)?.remove(0);
     if Identity::from_certificate(&leaf)?.fleet == token.fleet {
         return Ok(());
     }
-    Err(CliError::new(
+    Err(Error::new(
         Code::WrongFleet,
         format!("{} belongs to a different fleet than the token", escape::path(path)),
     )
@@ -293,7 +292,7 @@ fn cluster_keys(state: &Path, new: &AgentEnrollOptions, env: &Env) -> Result<Sig
     }
     // A KEK without a signing key has never been used, so it can be discarded.
     if state.exists() {
-        std::fs::remove_dir_all(state).map_err(|error| CliError::io("clear", state, &error))?;
+        std::fs::remove_dir_all(state).map_err(|error| Error::io("clear", state, &error))?;
     }
     let Some(keys) = &new.keys else {
         return Ok(::agent::init(state, &*env.random)?.signing_public);
@@ -303,7 +302,7 @@ fn cluster_keys(state: &Path, new: &AgentEnrollOptions, env: &Env) -> Result<Sig
     for name in [KEK_FILE, SIGNING_FILE] {
         let from = keys.join(name);
         let text = InputLimit::CREDENTIAL.read(&from);
-        let text = text.map_err(|error| CliError::io("read", &from, &error))?;
+        let text = text.map_err(|error| Error::io("read", &from, &error))?;
         private_file::create(&state.join(name), &text)?;
     }
     Ok(public)
@@ -330,7 +329,7 @@ impl EnrollmentAttempt<'_> {
             let id = hex::encode(&answer.cluster_id);
             let waited = self.env.clock.elapsed_millis().saturating_sub(began);
             if Duration::from_millis(waited) >= self.new.wait {
-                return Err(CliError::new(
+                return Err(Error::new(
                     Code::Unavailable,
                     format!("the cluster (ID {id}) has not been approved yet"),
                 )
@@ -372,7 +371,7 @@ impl EnrollmentAttempt<'_> {
             })
             .await;
         asked.map_err(|error| {
-            let said = CliError::from(error);
+            let said = Error::from(error);
             match said.code() {
                 Code::Unavailable => said.with_remedy(format!(
                     "check that this host can reach {}",
@@ -384,8 +383,8 @@ impl EnrollmentAttempt<'_> {
     }
 }
 
-fn untrusted_response(what: &str) -> CliError {
-    CliError::new(Code::Unauthenticated, format!("the coordinator's response contains {what}"))
+fn untrusted_response(what: &str) -> Error {
+    Error::new(Code::Unauthenticated, format!("the coordinator's response contains {what}"))
         .with_remedy("do not trust these coordinators until an admin has investigated")
 }
 
@@ -463,7 +462,7 @@ fn agent_config(answer: &v1::EnrolResponse, metrics: Option<SocketAddr>) -> Resu
         },
     };
     let text = toml::to_string(&config)
-        .map_err(|error| CliError::new(Code::Internal, format!("{CONFIG}: {error}")))?;
+        .map_err(|error| Error::new(Code::Internal, format!("{CONFIG}: {error}")))?;
     Ok(format!(
         "{text}\n\
          # Backup schedule. The first backup runs as soon as the agent starts.\n\

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use clap::CommandFactory;
+use client::{Error, Result};
 use coordinator::config::environment::{PREFIX, is_service_link};
 use proto_types::Code;
 
 use crate::args::Cli;
-use crate::error::{CliError, Result};
 
 const ENV_PREFIX: &str = "STRONGROOM_";
 
@@ -33,7 +33,7 @@ fn select_settings(
             continue;
         }
         if !name.starts_with(PREFIX) {
-            return Err(CliError::new(
+            return Err(Error::new(
                 Code::InvalidConfig,
                 format!("unknown environment variable {name}"),
             )

@@ -6,28 +6,27 @@
 use std::path::Path;
 
 use agent::escape;
+use client::{Error, lookup};
 use proto_types::Code;
 
 use crate::arg_kinds::{ArgValueKind, ClassifiedArg};
 use crate::context::Context;
-use crate::error::CliError;
 use crate::file_kind::{self, FileKind};
-use crate::names;
 
 /// Returns `error` with a more specific message or remedy, if the arguments suggest one.
 pub(crate) async fn refine_error(
-    error: CliError,
+    error: Error,
     given: &[ClassifiedArg],
     context: &Context,
-) -> CliError {
+) -> Error {
     if let Some(wrong) = wrong_file(&error, given) {
         return wrong;
     }
-    let client = context.client();
+    let client = context.session.last_connection();
     if error.code() == Code::ClusterNotFound
         && let Some(client) = &client
         && let Ok(Ok(clusters)) =
-            tokio::time::timeout(names::LOOKUP_TIMEOUT, names::clusters(client)).await
+            tokio::time::timeout(lookup::LOOKUP_TIMEOUT, lookup::clusters(client)).await
     {
         let known: Vec<&str> = clusters.iter().map(|cluster| cluster.name.as_str()).collect();
         return match suggest_cluster(given, &known) {
@@ -58,12 +57,12 @@ fn files(
     })
 }
 
-fn mentions_path(error: &CliError, path: &Path) -> bool {
+fn mentions_path(error: &Error, path: &Path) -> bool {
     error.message().contains(&escape::path(path))
 }
 
 /// Returns a replacement error if `error` concerns a file that is clearly of the wrong kind.
-fn wrong_file(error: &CliError, all: &[ClassifiedArg]) -> Option<CliError> {
+fn wrong_file(error: &Error, all: &[ClassifiedArg]) -> Option<Error> {
     files(all).filter(|(_, _, path)| mentions_path(error, path)).find_map(|(given, kinds, path)| {
         let (wanted, found) = (kinds[0], file_kind::detect(path));
         let is = *found.first().filter(|_| found.iter().all(|is| !kinds.contains(is)))?;
@@ -90,7 +89,7 @@ fn wrong_file(error: &CliError, all: &[ClassifiedArg]) -> Option<CliError> {
         let other =
             other.map(|other| format!("; this file belongs with {other}")).unwrap_or_default();
         let words = format!("{option}{} is {}, not {what}", escape::path(path), is.description().0);
-        Some(CliError::new(code, words).with_remedy(format!("pass {source}{other}")))
+        Some(Error::new(code, words).with_remedy(format!("pass {source}{other}")))
     })
 }
 

@@ -8,9 +8,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use agent::escape;
+use client::Error;
 use rustix::fs::{CWD, Dir, FileType, Gid, Mode, OFlags, Uid, fchown, fstat, openat};
-
-use crate::error::CliError;
 
 /// The files under a server's directory.
 #[derive(Debug)]
@@ -52,7 +51,7 @@ impl OwnedDirectory {
     }
 
     /// Adds a remedy to a permission error if a file in the directory belongs to another user.
-    pub fn add_ownership_hint(&self, error: CliError) -> CliError {
+    pub fn add_ownership_hint(&self, error: Error) -> Error {
         if !error.message().contains("(os error 13)") {
             return error;
         }
@@ -112,6 +111,7 @@ fn chown_entry(file: &OwnedFd, (uid, gid): (u32, u32)) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::ErrorExt;
 
     #[test]
     fn what_root_created_is_chowned_without_following_links() {
@@ -137,7 +137,7 @@ mod tests {
         // A permission error names the file with the wrong owner.
         let files = OwnedDirectory { directory: data.clone(), owner: None };
         let denied = io::Error::from_raw_os_error(13);
-        let error = files.add_ownership_hint(CliError::io("open", &data, &denied));
+        let error = files.add_ownership_hint(Error::io("open", &data, &denied));
         let text = error.render(crate::args::Format::Table).unwrap();
         assert!(text.contains("belongs to user 65534") && text.contains("chown -R 0 "), "{text}");
     }

@@ -5,6 +5,8 @@
 use std::path::{Path, PathBuf};
 
 use bundle::{RecoveryPublic, RecoverySecret, open_authority, seal_authority};
+use client::staging::StagingDir;
+use client::{Error, Result};
 use coordinator::config::SharedFleetSettings;
 use proto::authority::{CertificateTerms, IntermediateCa, PrivateKey, RootCa, certificate_pem};
 use proto::ca_rotation::FormerRoot;
@@ -14,9 +16,7 @@ use proto::tls::ClientTls;
 use proto_types::{FleetId, NodeId};
 
 use crate::coordinator_files::{CONFIG, CoordinatorFiles};
-use crate::error::{CliError, Result};
 use crate::operator_files::OperatorFiles;
-use crate::staging::StagingDir;
 
 /// Directory for the first admin's files, next to the coordinator's config.
 pub const OPERATOR: &str = "operator";
@@ -44,7 +44,7 @@ impl FleetSeed {
         let root = RootCa::create(id, 0, env.clock.now(), &*env.random)?;
         let key = root.key().as_der();
         let sealed = seal_authority(key, id, root.certificate(), &recovery, &*env.random)
-            .map_err(|error| CliError::new(error.code(), error.to_string()))?;
+            .map_err(|error| Error::new(error.code(), error.to_string()))?;
         Ok(Self { id, name: name.to_owned(), recovery, root, sealed, former: Vec::new() })
     }
 
@@ -62,7 +62,7 @@ impl FleetSeed {
         recovery: &RecoverySecret,
     ) -> Result<Self> {
         let key = open_authority(sealed_root_key, id, root_certificate, recovery)
-            .map_err(|error| CliError::new(error.code(), error.to_string()))?;
+            .map_err(|error| Error::new(error.code(), error.to_string()))?;
         let root = RootCa::reopen(root_certificate, &key)?;
         let recovery = recovery.public();
         let sealed = sealed_root_key.to_vec();

@@ -6,6 +6,9 @@
 use std::path::{Path, PathBuf};
 
 use bundle::RecoveryPublic;
+use client::join_token::JoinToken;
+use client::staging::StagingDir;
+use client::{Error, Result, private_file};
 use coordinator::config::{SettingsFile, SharedFleetSettings};
 use proto::authority::{
     IntermediateCa, PrivateKey, certificate_digest, certificate_pem, certificates_of,
@@ -18,10 +21,6 @@ use proto::v1;
 use proto_types::{Code, NodeId};
 
 use crate::coordinator_files::{CONFIG, CoordinatorFiles, NODE_KEY, TLS};
-use crate::error::{CliError, Result};
-use crate::join_token::JoinToken;
-use crate::private_file;
-use crate::staging::StagingDir;
 
 /// Join options that are not part of the token.
 #[derive(Debug)]
@@ -127,7 +126,7 @@ pub(crate) fn load_or_generate_key(staging: &StagingDir, name: &str) -> Result<P
             private_file::create(&path, key.to_pem().as_bytes())?;
             Ok(key)
         }
-        Err(error) => Err(CliError::io("read", &path, &error)),
+        Err(error) => Err(Error::io("read", &path, &error)),
     }
 }
 
@@ -158,7 +157,7 @@ async fn redeem(
         })
         .await;
     joined.map_err(|error| {
-        let said = CliError::from(error);
+        let said = Error::from(error);
         match said.code() {
             Code::WrongFleet => said.with_remedy(
                 "the server at the token's addresses belongs to a different fleet: check what is \
@@ -181,7 +180,7 @@ struct VerifiedJoin {
 /// Validates the response against the token before any of it is trusted.
 fn verify_response(token: &JoinToken, answer: &v1::JoinFleetResponse) -> Result<VerifiedJoin> {
     let wrong = |what: &str| {
-        CliError::new(Code::Unauthenticated, format!("the coordinator's response contains {what}"))
+        Error::new(Code::Unauthenticated, format!("the coordinator's response contains {what}"))
             .with_remedy("do not trust these coordinators until an admin has investigated")
     };
     let chain = certificates_of(answer.certificate_pem.as_bytes())?;

@@ -6,12 +6,9 @@ mod arg_kinds;
 pub mod args;
 pub mod commands;
 pub mod completion;
-pub mod config_file;
 pub mod context;
 pub mod coordinator_files;
-pub mod datetime;
 pub mod dev;
-pub mod enroll_token;
 pub mod enroll_token_issuer;
 pub mod enrollment;
 pub mod environment;
@@ -23,19 +20,13 @@ pub mod file_ownership;
 pub mod finding_kinds;
 pub mod fleet_bootstrap;
 mod help;
-pub mod join_token;
 pub mod joining;
-pub mod key_files;
-mod listing;
 pub mod log_file;
-mod names;
 mod offline_store;
 pub mod open_file_limit;
-pub mod operator;
 pub mod operator_files;
 pub mod out_file;
 pub mod output;
-pub mod private_file;
 pub mod progress;
 mod read_leases;
 pub mod recovery;
@@ -44,14 +35,13 @@ mod selector;
 mod share_entry;
 pub mod signals;
 pub mod size;
-pub mod staging;
 pub mod systemd;
 pub mod telemetry;
 pub mod views;
 
 use args::{Cli, Command};
+use client::Result;
 use context::Context;
-use error::Result;
 use futures::future::LocalBoxFuture;
 
 /// Runs one command to completion.
@@ -65,7 +55,7 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
         };
         // Renew the user's certificate after use, unless the fleet is unavailable.
         if !done.as_ref().is_err_and(|error| error.code() == proto_types::Code::Unavailable) {
-            context.renew_if_due(done.is_ok()).await;
+            context.session.renew_if_due(done.is_ok()).await;
         }
         done
     })

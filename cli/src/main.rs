@@ -9,10 +9,11 @@ use std::process::ExitCode;
 
 use cli::args::{self, Cli, Format, ParseOutcome};
 use cli::context::Context;
-use cli::error::{CliError, Result};
+use cli::error::ErrorExt;
 use cli::log_file::LogWriter;
 use cli::output::{Screen, final_report};
 use cli::telemetry;
+use client::{Error, Result};
 use proto_types::Code;
 
 #[global_allocator]
@@ -51,7 +52,7 @@ fn start(cli: Cli) -> Result<()> {
         tokio::runtime::Builder::new_multi_thread()
     };
     let runtime = runtime.enable_all().build().map_err(|error| {
-        CliError::new(Code::Internal, format!("cannot start the async runtime: {error}"))
+        Error::new(Code::Internal, format!("cannot start the async runtime: {error}"))
     })?;
     let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
     let home = home.map(std::path::PathBuf::from);
@@ -72,6 +73,6 @@ fn report_and_exit_code(result: Result<()>, format: Format) -> ExitCode {
     error.map_or(ExitCode::SUCCESS, |error| error.exit_code())
 }
 
-fn panic_error() -> CliError {
-    CliError::new(Code::Internal, "strongroom crashed because of a bug; see the log above")
+fn panic_error() -> Error {
+    Error::new(Code::Internal, "strongroom crashed because of a bug; see the log above")
 }

@@ -5,11 +5,9 @@
 use std::path::Path;
 
 use bundle::RecoveryPublic;
+use client::{Error, Result, private_file};
 use proto_types::Code;
 use serde::Serialize;
-
-use crate::error::{CliError, Result};
-use crate::{operator, private_file};
 
 /// File name of the fleet's public recovery key.
 pub const RECOVERY: &str = "recovery.pub";
@@ -54,7 +52,7 @@ impl OperatorFiles<'_> {
             },
         };
         let text = toml::to_string(&config)
-            .map_err(|error| CliError::new(Code::Internal, format!("operator.toml: {error}")))?;
+            .map_err(|error| Error::new(Code::Internal, format!("operator.toml: {error}")))?;
         let text = format!(
             "# The CLI uses any coordinator that responds, and caches the others' addresses in \
              coordinators.met.\n\
@@ -67,6 +65,6 @@ impl OperatorFiles<'_> {
         create("operator.pem", self.certificate)?;
         create("operator.key", self.key)?;
         create(RECOVERY, &self.recovery.to_text())?;
-        create(operator::FILE, &text)
+        create(client::config::FILE, &text)
     }
 }

@@ -14,14 +14,15 @@ use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use agent::escape::{plain, plain_json, plain_lines};
+use client::{Error, Result};
 use comfy_table::Table;
 use indicatif::{ProgressBar, ProgressStyle};
+use proto_types::Code;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
 use crate::args::Format;
-use crate::error::{CliError, Result};
-use proto_types::Code;
+use crate::error::{ErrorExt, stdout_closed};
 
 /// Buffer capacity for secret output. It exceeds the largest output (64 shares), so that no
 /// reallocation leaves a copy in memory.
@@ -48,7 +49,7 @@ fn yaml_separator() -> &'static str {
 }
 
 /// Returns the final text for standard error: the error, if any, and the warnings that are still queued.
-pub fn final_report(error: Option<&CliError>, format: Format) -> Option<String> {
+pub fn final_report(error: Option<&Error>, format: Format) -> Option<String> {
     let report = warnings::final_report(error.and_then(|error| error.render(format)))?;
     Some(match format {
         // JSON is valid YAML too.
@@ -74,6 +75,16 @@ fn for_terminal(text: String, stream: &(impl AsFd + IsTerminal)) -> String {
 pub struct Screen {
     format: Format,
     progress: bool,
+}
+
+impl client::Observer for Screen {
+    fn warn(&self, message: &str) {
+        Self::warn(self, message);
+    }
+
+    fn note(&self, message: &str) {
+        Self::note(self, message);
+    }
 }
 
 impl Screen {
@@ -120,9 +131,9 @@ impl Screen {
         let mut out = std::io::stdout().lock();
         out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| {
             if error.kind() == ErrorKind::BrokenPipe {
-                CliError::stdout_closed()
+                stdout_closed()
             } else {
-                CliError::new(Code::LocalIo, format!("cannot write to standard output: {error}"))
+                Error::new(Code::LocalIo, format!("cannot write to standard output: {error}"))
             }
         })
     }
@@ -173,7 +184,7 @@ impl Screen {
         people: impl FnOnce(&T) -> Zeroizing<String>,
     ) -> Result<()> {
         let failed = |error: std::io::Error| {
-            CliError::new(Code::LocalIo, format!("cannot write to standard output: {error}"))
+            Error::new(Code::LocalIo, format!("cannot write to standard output: {error}"))
         };
         let mut json = Zeroizing::new(Vec::with_capacity(SECRET_BYTES_MAX));
         let mut text;
@@ -240,8 +251,8 @@ fn to_json(value: &impl Serialize) -> Result<String> {
     serde_json::to_string(value).map_err(encoding_error)
 }
 
-fn encoding_error(error: serde_json::Error) -> CliError {
-    CliError::new(Code::Internal, format!("cannot encode the result: {error}"))
+fn encoding_error(error: serde_json::Error) -> Error {
+    Error::new(Code::Internal, format!("cannot encode the result: {error}"))
 }
 
 /// A borderless table with a header, in the style of `kubectl`.

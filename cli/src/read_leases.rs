@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use agent::point_store::{PointStore, SharedStore};
+use client::Result;
 use futures::future::join_all;
 
-use crate::error::Result;
 use crate::output::Screen;
 use crate::signals;
 

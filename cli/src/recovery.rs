@@ -9,10 +9,9 @@ use std::path::{Path, PathBuf};
 use agent::escape;
 use bundle::{CombineError, RecoverySecret, RecoveryShare, ShareSet};
 use clap::Args;
+use client::{Error, Result, key_files};
 use proto_types::{Code, KeyFingerprint};
 
-use crate::error::{CliError, Result};
-use crate::key_files;
 use crate::output::count;
 use crate::share_entry;
 
@@ -90,7 +89,7 @@ impl LoadedRecoveryKey {
                 )
             }
         };
-        Err(CliError::new(
+        Err(Error::new(
             Code::WrongKey,
             format!("{error}: the fingerprint is {found}, expected {expected}"),
         )
@@ -149,7 +148,7 @@ pub(crate) fn reject_inline_share(path: &Path) -> Result<()> {
     if !begins || path.exists() {
         return Ok(());
     }
-    Err(CliError::usage(
+    Err(Error::usage(
         "do not pass a share on the command line: other users on this machine can read it there",
     )
     .with_remedy("put the share in a private file, or enter it at the prompt"))
@@ -169,7 +168,7 @@ fn reconstruct(given: &[ProvidedShare]) -> Result<LoadedRecoveryKey> {
 }
 
 /// Converts a combine error into one that names the wrong share, its origin and a remedy.
-pub(crate) fn combine_error(error: &CombineError, places: &[&str]) -> CliError {
+pub(crate) fn combine_error(error: &CombineError, places: &[&str]) -> Error {
     let place = |at: usize| places.get(at).copied().unwrap_or("the last share");
     let (sentence, remedy) = match error {
         CombineError::None => {
@@ -202,7 +201,7 @@ pub(crate) fn combine_error(error: &CombineError, places: &[&str]) -> CliError {
         }
         CombineError::OtherKey { .. } => (error.to_string(), FIND_WRONG_SHARE.to_owned()),
     };
-    CliError::new(error.code(), sentence).with_remedy(remedy)
+    Error::new(error.code(), sentence).with_remedy(remedy)
 }
 
 const FIND_WRONG_SHARE: &str = "check each share with `strongroom key attest SHARE --recovery-pub FILE`, and replace the one \

@@ -4,9 +4,9 @@
 
 use std::path::PathBuf;
 
+use client::Result;
 use proto::input_file::InputLimit;
 
-use crate::error::Result;
 use crate::log_file::{self, ReopenOutcome};
 
 /// Returns the reload handler. `config` is the server's config file, and `check` validates it as

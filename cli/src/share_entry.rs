@@ -7,13 +7,13 @@ use std::os::fd::AsFd;
 
 use agent::escape::plain;
 use bundle::{MAX_SHARES, RecoveryShare, check_next};
+use client::key_files::damaged_share;
+use client::{Error, Result};
 use proto::input_file::{self, InputLimit};
 use proto_types::{Code, file_text};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
 
-use crate::error::{CliError, Result};
-use crate::key_files::damaged_share;
 use crate::recovery::{ProvidedShare, combine_error};
 
 /// Number of consecutive invalid entries after which the prompt gives up.
@@ -34,9 +34,9 @@ pub(crate) fn read_one_share() -> Result<ProvidedShare> {
     let mut given = given.into_iter();
     match (given.next(), given.next()) {
         (Some(share), None) => Ok(share),
-        (None, _) => Err(CliError::new(Code::KeyMissing, "no share was given")
+        (None, _) => Err(Error::new(Code::KeyMissing, "no share was given")
             .with_remedy("pass a share file, or one share on standard input")),
-        (Some(_), Some(_)) => Err(CliError::usage("more than one share was given; pass only one")),
+        (Some(_), Some(_)) => Err(Error::usage("more than one share was given; pass only one")),
     }
 }
 
@@ -123,7 +123,7 @@ fn parse_next_share(text: &str, place: String, given: &[ProvidedShare]) -> Resul
 fn read_lines() -> Result<Vec<ProvidedShare>> {
     let text = read_input()?;
     let text = file_text(&text).map(Zeroizing::new).ok_or_else(|| {
-        CliError::new(Code::Damaged, "standard input is not text; pass one share per line")
+        Error::new(Code::Damaged, "standard input is not text; pass one share per line")
     })?;
     let mut given: Vec<ProvidedShare> = Vec::new();
     for (number, line) in text.lines().enumerate() {
@@ -132,7 +132,7 @@ fn read_lines() -> Result<Vec<ProvidedShare>> {
         }
         let place = format!("line {} of standard input", number + 1);
         if given.len() == usize::from(MAX_SHARES) {
-            return Err(CliError::usage(format!("{place}: too many shares")));
+            return Err(Error::usage(format!("{place}: too many shares")));
         }
         given.push(parse_next_share(line, place, &given)?);
     }
@@ -144,12 +144,12 @@ fn read_input() -> Result<Zeroizing<Vec<u8>>> {
     let failed = |error: &std::io::Error| unreadable("standard input", error);
     let input = std::io::stdin().as_fd().try_clone_to_owned().map_err(|error| failed(&error))?;
     INPUT_LIMIT.read_file(input.into()).map_err(|error| match input_file::is_too_large(&error) {
-        true => CliError::usage(format!("cannot read standard input: {error}")),
+        true => Error::usage(format!("cannot read standard input: {error}")),
         false => failed(&error),
     })
 }
 
-fn unreadable(what: &str, error: &std::io::Error) -> CliError {
-    CliError::new(Code::LocalIo, format!("cannot read shares from {what}: {error}"))
+fn unreadable(what: &str, error: &std::io::Error) -> Error {
+    Error::new(Code::LocalIo, format!("cannot read shares from {what}: {error}"))
         .with_remedy("pass the shares as files with --share")
 }

@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use client::{Error, Result};
 use proto_types::Code;
 use rustix::process::Signal;
 use signal_hook::low_level::emulate_default_handler;
@@ -13,8 +14,6 @@ use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-
-use crate::error::{CliError, Result};
 
 /// Signals within this window count as one. Some programs send a signal twice: `timeout` signals
 /// both its child and the process group.
@@ -67,7 +66,7 @@ impl ShutdownSignal {
         server: impl Future<Output = std::result::Result<(), E>>,
     ) -> Result<()>
     where
-        CliError: From<E>,
+        Error: From<E>,
     {
         tokio::select! {
             biased;
@@ -194,7 +193,7 @@ fn subscribe(
     let (sender, receiver) = mpsc::channel(signals.len());
     for (number, name, meaning) in signals.iter().copied() {
         let mut listening = signal(SignalKind::from_raw(number.as_raw())).map_err(|error| {
-            CliError::new(Code::Internal, format!("cannot listen for {name}: {error}"))
+            Error::new(Code::Internal, format!("cannot listen for {name}: {error}"))
         })?;
         let sender = sender.clone();
         tokio::spawn(async move {

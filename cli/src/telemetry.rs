@@ -1,10 +1,10 @@
 //! Sets up text or JSON logging to standard error. Metrics are implemented in the servers.
 
+use client::{Error, Result};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{LevelFilter, ParseError};
 
 use crate::args::LogFormat;
-use crate::error::{CliError, Result};
 use crate::log_file::{self, LogWriter};
 
 /// Silences openraft, which warns about an unreachable peer several times per second.
@@ -36,7 +36,7 @@ const KNOWN_TARGETS: [&str; 18] = [
 /// filter is invalid.
 pub fn start(format: LogFormat, filter: Option<&str>, usual: &str) -> Result<()> {
     let filter = parse_filter(filter.unwrap_or(usual)).map_err(|error| {
-        CliError::usage(format!("invalid --log-level {:?}: {error}", filter.unwrap_or(usual)))
+        Error::usage(format!("invalid --log-level {:?}: {error}", filter.unwrap_or(usual)))
             .with_remedy(
                 "use error, warn, info, debug or trace, or a filter such as `info,openraft=warn`",
             )

@@ -19,11 +19,10 @@ pub use fleet::{
 pub use health_summary::{HealthProblem, HealthSummary, first_names};
 pub use point::{BundleView, PointView, ProofView, point_rows, status_word, time_skew_warning};
 
+use client::{Result, datetime};
 use proto_types::{ByteCount, LogTime};
 use serde::Serialize;
 
-use crate::datetime;
-use crate::error::Result;
 use crate::output::Screen;
 
 /// Like [`Screen::show`], but also prints warnings. In text output they come last, so that a long

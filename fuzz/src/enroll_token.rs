@@ -1,1 +1,1 @@
-../../cli/src/enroll_token.rs
+../../client/src/enroll_token.rs

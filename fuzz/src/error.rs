@@ -1,4 +1,4 @@
-//! Minimal stand-in for `cli::error`, used by the symlinked CLI sources.
+//! Minimal stand-in for `client::error`, used by the symlinked token sources.
 
 use std::fmt;
 
@@ -6,12 +6,12 @@ use proto_types::Code;
 
 /// An error code and message.
 #[derive(Debug)]
-pub struct CliError(Code, String);
+pub struct Error(Code, String);
 
-/// The result of a CLI command.
-pub type Result<T> = std::result::Result<T, CliError>;
+/// The result of a client operation.
+pub type Result<T> = std::result::Result<T, Error>;
 
-impl CliError {
+impl Error {
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self(code, message.into())
     }
@@ -24,7 +24,7 @@ impl CliError {
     }
 }
 
-impl fmt::Display for CliError {
+impl fmt::Display for Error {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.1)
     }

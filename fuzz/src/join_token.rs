@@ -1,1 +1,1 @@
-../../cli/src/join_token.rs
+../../client/src/join_token.rs

@@ -1,7 +1,7 @@
 //! The functions behind the fuzz targets, one per target.
 //!
 //! No parser may panic or use unbounded memory, and accepted input must match the writer's output.
-//! The token code from the CLI and the certificate code from the test harness are symlinked here
+//! The token code from the client and the certificate code from the test harness are symlinked here
 //! unchanged.
 //!
 //! The workspace also compiles this file as tests (`tests/Cargo.toml`). That checks that the

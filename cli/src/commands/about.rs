@@ -7,13 +7,13 @@ use clap::builder::Resettable;
 use clap::{Args, Command, CommandFactory};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
+use client::{Error, Result};
 use proto_types::Level;
 use serde::Serialize;
 
 use crate::args::Cli;
 use crate::completion::{self, Shell};
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::output::count;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -82,7 +82,7 @@ struct ManualView {
 
 pub(crate) fn manual(arguments: &ManualArgs, context: &Context) -> Result<()> {
     let out = &arguments.out;
-    std::fs::create_dir_all(out).map_err(|error| CliError::io("create", out, &error))?;
+    std::fs::create_dir_all(out).map_err(|error| Error::io("create", out, &error))?;
     let mut command = Cli::command().disable_help_subcommand(true);
     command.build();
     let mut pages = Vec::new();
@@ -117,7 +117,7 @@ fn write_pages(verb: &Command, out: &Path, pages: &mut Vec<PathBuf>) -> Result<(
     page.render(&mut text)
         .and_then(|()| end.to_writer(&mut text))
         .and_then(|()| std::fs::write(&path, text))
-        .map_err(|error| CliError::io("write", &path, &error))?;
+        .map_err(|error| Error::io("write", &path, &error))?;
     pages.push(path);
     let mut below = verb.get_subcommands().filter(|verb| !verb.is_hide_set());
     below.try_for_each(|verb| write_pages(verb, out, pages))

@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use agent::escape;
 use clap::{Args, Subcommand};
+use client::enroll_token::{EnrollToken, TokenKind};
+use client::{Error, Result, datetime, key_files};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
 use crate::context::Context;
-use crate::enroll_token::{EnrollToken, TokenKind};
 use crate::enrollment::{self, AgentEnrollOptions};
-use crate::error::{CliError, Result};
 use crate::file_ownership::OwnedDirectory;
 use crate::systemd::ServerUnit;
-use crate::{datetime, key_files, open_file_limit, reload, signals};
+use crate::{open_file_limit, reload, signals};
 
 /// Commands for agents.
 #[derive(Debug, Subcommand)]
@@ -95,7 +95,7 @@ impl TokenText {
         match (&self.token, &self.token_file) {
             (Some(text), _) => Ok(Zeroizing::new(text.clone())),
             (None, Some(path)) => key_files::token(path),
-            (None, None) => Err(CliError::usage("missing enrollment token").with_remedy(
+            (None, None) => Err(Error::usage("missing enrollment token").with_remedy(
                 "pass the token from your admin as an argument, or with --token-file FILE",
             )),
         }
@@ -204,12 +204,12 @@ fn keys(arguments: &InitArgs, context: &Context) -> Result<()> {
 async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
     let token = EnrollToken::from_text(&arguments.token.read()?)?;
     if token.kind == TokenKind::Operator {
-        return Err(CliError::usage("this token is for a user, not an agent")
+        return Err(Error::usage("this token is for a user, not an agent")
             .with_remedy("use it with `strongroom operator enroll`"));
     }
     let again = arguments.dir.join(enrollment::CONFIG).exists();
     if token.kind == TokenKind::Agents && arguments.name.is_none() && !again {
-        return Err(CliError::usage("this token is for several clusters")
+        return Err(Error::usage("this token is for several clusters")
             .with_remedy("pass this cluster's name with --name NAME"));
     }
     let new = AgentEnrollOptions {

@@ -5,17 +5,16 @@ use std::path::Path;
 
 use agent::escape::{self, plain};
 use agent_archive::{ArchiveError, Product, Server, Snapshot};
+use client::{Error, Result, datetime};
 use proto_types::{ByteCount, LogTime, count};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::datetime;
-use crate::error::{CliError, Result};
 
 /// Returns a function that converts a flaw in the file at `path` into an error.
-pub(super) fn flaw_to_error(path: &Path) -> impl Fn(ArchiveError) -> CliError {
+pub(super) fn flaw_to_error(path: &Path) -> impl Fn(ArchiveError) -> Error {
     move |flaw| {
-        CliError::new(flaw.code(), format!("{}: {flaw}", escape::path(path)))
+        Error::new(flaw.code(), format!("{}: {flaw}", escape::path(path)))
             .with_remedy(flaw.remedy())
     }
 }

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use client::datetime::TimeArgumentUsage;
+use client::{Client, Error, Result};
 use proto::ApiError;
-use proto::fleet_client::FleetClient as Client;
 use proto::v1;
 use proto::v1::audit_client::AuditClient;
 use proto::v1::export_audit_part::Part;
@@ -15,9 +16,6 @@ use proto_types::{Code, LogTime};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::datetime::TimeArgumentUsage;
-use crate::error::{CliError, Result};
-use crate::operator;
 use crate::out_file::OutFile;
 use crate::output::count;
 use crate::views::{AuditPositionView, EntryView, entry_rows};
@@ -182,7 +180,7 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let until = until.transpose()?.map(|until| until.time);
     let since = since.map(|since| since.time);
     if since.zip(until).is_some_and(|(since, until)| since > until) {
-        return Err(CliError::usage("--since is later than --until"));
+        return Err(Error::usage("--since is later than --until"));
     }
     let limit = if arguments.limit == 0 { u64::MAX } else { arguments.limit };
     let entries = find(arguments, since, until, limit, context).await?;
@@ -208,7 +206,7 @@ async fn find(
             file::list(path, filter, limit, context).await
         }
         None => {
-            let (_, client) = operator::connect(context)?;
+            let client = context.connect()?;
             let text = |text: &Option<String>| text.clone().unwrap_or_default();
             let request = v1::ListActsRequest {
                 stale: arguments.stale,
@@ -287,8 +285,8 @@ async fn verify(arguments: &VerifyArgs, context: &Context) -> Result<()> {
     context.screen.show(&view, describe)
 }
 
-fn does_not_continue(before: &AuditPositionView) -> CliError {
-    CliError::new(
+fn does_not_continue(before: &AuditPositionView) -> Error {
+    Error::new(
         Code::Rollback,
         format!(
             "the audit log does not continue from entry {} of the --continues file: it was \
@@ -335,8 +333,8 @@ async fn verify_fleet(
     before: Option<&AuditPositionView>,
     context: &Context,
 ) -> Result<AuditVerificationView> {
-    let (operator, client) = operator::connect(context)?;
-    let slow = operator.connect_with_timeout(context, VERIFY_TIMEOUT)?;
+    let client = context.connect()?;
+    let slow = context.session.connect_with(client.config().clone(), Some(VERIFY_TIMEOUT))?;
     let request =
         v1::VerifyAuditRequest { node_id: arguments.node.unwrap_or(0), ..Default::default() };
     let answer = slow
@@ -347,7 +345,7 @@ async fn verify_fleet(
         .await?;
     let head = answer.head.as_ref().map(AuditPositionView::from);
     let head = head.ok_or_else(|| {
-        CliError::new(
+        Error::new(
             Code::Internal,
             "the coordinator's response does not include the last audit entry",
         )
@@ -358,7 +356,7 @@ async fn verify_fleet(
         return Err(bad_node(bad, &head));
     }
     if nodes.iter().all(|node| node.verdict == "unreachable") {
-        return Err(CliError::new(Code::Unavailable, "none of the queried coordinators responded"));
+        return Err(Error::new(Code::Unavailable, "none of the queried coordinators responded"));
     }
     if let Some(before) = before.filter(|before| before.number > 0) {
         let request = v1::ListActsRequest {
@@ -410,7 +408,7 @@ fn evaluate_node(node: &v1::NodeAudit, head: &AuditPositionView) -> NodeAuditVie
     }
 }
 
-fn bad_node(node: &NodeAuditView, head: &AuditPositionView) -> CliError {
+fn bad_node(node: &NodeAuditView, head: &AuditPositionView) -> Error {
     let text = match node.problems.first() {
         Some(problem) => {
             format!("the audit log of node {} is damaged: {}", node.node_id, problem.what)
@@ -421,7 +419,7 @@ fn bad_node(node: &NodeAuditView, head: &AuditPositionView) -> CliError {
             node.node_id, head.number
         ),
     };
-    CliError::new(Code::Damaged, text).with_remedy(
+    Error::new(Code::Damaged, text).with_remedy(
         "a damaged file is quarantined and fetched from another coordinator, so verify again in a \
          minute and check `strongroom finding list`; to compare with an earlier export, run \
          `strongroom audit verify --continues FILE`",
@@ -457,14 +455,14 @@ async fn export(arguments: &ExportArgs, context: &Context) -> Result<()> {
     let out = &arguments.to.path();
     // Check first, because the export request is recorded as an audit event.
     file::refuse_existing(out)?;
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let mut stream = client
         .call("exporting the audit log", |channel| async move {
             AuditClient::new(channel).export_audit(v1::ExportAuditRequest {}).await
         })
         .await?;
     let mut writer = None;
-    let broken = |what: &str| CliError::new(Code::Damaged, format!("the export {what}"));
+    let broken = |what: &str| Error::new(Code::Damaged, format!("the export {what}"));
     loop {
         let message = tokio::time::timeout(IDLE_TIMEOUT, stream.message()).await;
         let silent = |_| ApiError::new(Code::Unavailable, "timed out waiting for the coordinator");

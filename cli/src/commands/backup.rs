@@ -16,7 +16,8 @@ use agent::export::write_export;
 use agent::point_store::{PointSelector, ProofInfo};
 use agent::{escape, stored_text};
 use clap::{Args, Subcommand};
-use proto::fleet_client::FleetClient;
+use client::datetime::TimeArgumentUsage;
+use client::{Client, Error, Result};
 use proto::v1;
 use proto::v1::ReadPurpose;
 use proto::v1::catalog_client::CatalogClient;
@@ -25,9 +26,6 @@ use serde::Serialize;
 
 use super::open_backup::{find_in_fleet, point_name, point_not_found_at};
 use crate::context::Context;
-use crate::datetime::TimeArgumentUsage;
-use crate::error::{CliError, Result};
-use crate::operator;
 use crate::output::count;
 use crate::progress;
 use crate::selector::ClusterArgs;
@@ -139,7 +137,7 @@ pub(crate) async fn run(verb: BackupCommand, context: &Context) -> Result<()> {
 
 async fn list(arguments: ListArgs, context: &Context) -> Result<()> {
     let selector = arguments.clusters.selector.parse()?;
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let request = v1::ListPointsRequest {
         cluster_name: arguments.clusters.name().unwrap_or_default().to_owned(),
         stale: arguments.stale,
@@ -182,7 +180,7 @@ struct PointListing {
 
 /// Returns the backups of `cluster`, newest first. An empty name selects all clusters.
 pub(crate) async fn points(
-    client: &FleetClient,
+    client: &Client,
     cluster: &str,
     stale: bool,
     limit: u64,
@@ -195,7 +193,7 @@ pub(crate) async fn points(
 /// Lists backups and revoked clusters. `names` are the clusters that the selector matches, and are
 /// needed because older coordinators ignore the selector in the request.
 async fn fetch_listing(
-    client: &FleetClient,
+    client: &Client,
     mut request: v1::ListPointsRequest,
     names: Option<&BTreeSet<String>>,
     limit: u64,
@@ -229,12 +227,12 @@ async fn fetch_listing(
 async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
     if let Some(point) = arguments.choice.cluster.take_if(|name| name.contains('@')) {
         if arguments.choice.at.is_some() || arguments.choice.all {
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "--at and --all cannot be used with the backup ID {point}"
             ))
             .with_remedy("pass only the cluster name, or remove the flag"));
         }
-        arguments.point = Some(point_name(&point).map_err(CliError::usage)?);
+        arguments.point = Some(point_name(&point).map_err(Error::usage)?);
     }
     if let Some(directory) = &arguments.offline {
         return offline::export(directory, &arguments, context).await;
@@ -246,7 +244,7 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
     let (cluster, selector) = match (&arguments.point, &arguments.choice.cluster) {
         (Some(point), _) => (&point.cluster, PointSelector::Sequence(point.sequence)),
         (None, Some(cluster)) => (cluster, newest),
-        (None, None) => return Err(CliError::usage("pass a backup ID or a cluster name")),
+        (None, None) => return Err(Error::usage("pass a backup ID or a cluster name")),
     };
     let found = find_in_fleet(context, cluster, selector, ReadPurpose::Export).await;
     let found = found.map_err(|error| point_not_found_at(error, cluster, at.as_ref()))?;

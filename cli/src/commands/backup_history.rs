@@ -15,18 +15,15 @@ use agent::pin_store::KnownHeads;
 use agent::point_store::{PointInfo, PointSelector};
 use bundle::{Item, ItemKey};
 use clap::Args;
-use proto::fleet_client::FleetClient;
+use client::selector::Selector;
+use client::{Client, Error, Result};
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto_types::{Code, LogTime, Sequence, check_cluster_name};
 
 use super::open_backup::{PointKey, find_for_inspection, point_name};
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::listing;
-use crate::operator::{self, OperatorProfile};
 use crate::output::count;
-use crate::selector::Selector;
 
 /// Page size when only recent backups are needed.
 const PAGE: u64 = 200;
@@ -135,7 +132,7 @@ impl ObjectSelection {
         }
         let message =
             format!("no Kubernetes object in {place} matches the selector {}", self.selector);
-        Err(CliError::new(Code::NothingMatches, message).with_remedy(
+        Err(Error::new(Code::NothingMatches, message).with_remedy(
             "check the labels; in this command, -l selects objects by their Kubernetes labels, not clusters",
         ))
     }
@@ -224,12 +221,12 @@ impl ItemArgs {
     }
 
     /// Returns the error for flags that match nothing in `place`, or `None` if no flag was given.
-    pub(crate) fn no_match_error(&self, place: &str) -> Option<CliError> {
+    pub(crate) fn no_match_error(&self, place: &str) -> Option<Error> {
         let source = self.source.iter().map(|source| format!("--source {source}"));
         let options: Vec<_> =
             self.namespace.iter().map(|of| format!("-n {of}")).chain(source).collect();
         let words = format!("nothing in {place} matches {}", options.join(" "));
-        let error = CliError::new(Code::NothingMatches, words);
+        let error = Error::new(Code::NothingMatches, words);
         (!options.is_empty()).then(|| error.with_remedy(LIST_ITEMS))
     }
 }
@@ -265,18 +262,17 @@ pub(crate) fn indented_diff(told: &RenderedChange, indent: usize) -> String {
 
 /// A user's connection to the fleet, for reading the backups of any number of clusters.
 pub(crate) struct FleetBackupReader {
-    operator: OperatorProfile,
-    pub(crate) client: Arc<FleetClient>,
+    pub(crate) client: Client,
 }
 
 impl FleetBackupReader {
     pub(crate) fn connect(context: &Context) -> Result<Self> {
-        let (operator, client) = operator::connect(context)?;
-        Ok(Self { operator, client })
+        let client = context.connect()?;
+        Ok(Self { client })
     }
 
     pub(crate) async fn clusters(&self) -> Result<Vec<v1::Cluster>> {
-        listing::clusters(&self.client, false).await
+        self.client.clusters(false).await
     }
 
     /// Returns a cluster's backups, newest first. With `since`, stops after the first older one.
@@ -311,7 +307,7 @@ impl FleetBackupReader {
 
     /// Loads this machine's pins.
     pub(crate) fn heads(&self) -> Result<KnownHeads> {
-        Ok(KnownHeads::load(&self.operator.pins)?)
+        Ok(KnownHeads::load(&self.client.config().pins)?)
     }
 
     /// Decrypts a backup with whichever key belongs to its cluster. The caller must release the
@@ -359,7 +355,7 @@ impl FleetBackupReader {
             }
         }
         Err(refused.unwrap_or_else(|| {
-            CliError::new(Code::PointNotFound, format!("cluster {cluster} has no backups"))
+            Error::new(Code::PointNotFound, format!("cluster {cluster} has no backups"))
         }))
     }
 

@@ -13,6 +13,9 @@ use agent::point_store::PointInfo;
 use agent::progress::NoProgress;
 use bundle::{BundleOrigin, ItemKind};
 use clap::Args;
+use client::datetime::TimeArgumentUsage;
+use client::selector::{Selector, unknown_cluster};
+use client::{Error, Result};
 use futures::{StreamExt, stream};
 use proto::v1;
 use proto_types::{Code, LogTime, Sequence};
@@ -20,10 +23,8 @@ use proto_types::{Code, LogTime, Sequence};
 use super::backup_history::{ClusterBackups, DiffOutputArgs, FleetBackupReader, ItemArgs};
 use super::open_backup::{PointKey, SeveralKeyArgs};
 use crate::context::Context;
-use crate::datetime::TimeArgumentUsage;
-use crate::error::{CliError, Result};
 use crate::output::count;
-use crate::selector::{Selector, SelectorArgs, unknown_cluster};
+use crate::selector::SelectorArgs;
 use view::ChangesView;
 
 /// Number of clusters read concurrently. Each issues several requests.
@@ -105,7 +106,7 @@ pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()
         .map(|text| context.parse_time("--until", text, TimeArgumentUsage::Until(Some(&since))));
     let (since, until) = (since.time, until.transpose()?.map(|until| until.time));
     if until.is_some_and(|until| until < since) {
-        return Err(CliError::usage("--until is before --since"));
+        return Err(Error::usage("--until is before --since"));
     }
     let labels = arguments.selector.parse()?;
     let keys = arguments.keys.read()?;
@@ -155,7 +156,7 @@ fn select_clusters(
         return Err(unknown_cluster(name));
     }
     if all.is_empty() {
-        return Err(CliError::new(Code::NothingMatches, "no clusters are enrolled")
+        return Err(Error::new(Code::NothingMatches, "no clusters are enrolled")
             .with_remedy("enroll one with `strongroom cluster enroll NAME`"));
     }
     all.retain(|cluster| names.is_empty() || names.contains(&cluster.name));
@@ -246,7 +247,7 @@ fn require_fully_read(answers: &[(&str, Result<Option<ClusterChanges>>)]) -> Res
     if names.is_empty() {
         return Ok(());
     }
-    let code_of = |answer: &Result<_>| answer.as_ref().err().map(CliError::code);
+    let code_of = |answer: &Result<_>| answer.as_ref().err().map(Error::code);
     let code = code_of(&answers[0].1)
         .filter(|code| answers.iter().all(|of| code_of(&of.1) == Some(*code)));
     let more = if names.len() > NAMED_MAX { ", ..." } else { "" };
@@ -260,5 +261,5 @@ fn require_fully_read(answers: &[(&str, Result<Option<ClusterChanges>>)]) -> Res
         true => "pass --kek once for each cluster, or the recovery key, which decrypts all of them",
         false => "the output shows the cause for each cluster",
     };
-    Err(CliError::new(code.unwrap_or(Code::Partial), words).with_remedy(remedy))
+    Err(Error::new(code.unwrap_or(Code::Partial), words).with_remedy(remedy))
 }

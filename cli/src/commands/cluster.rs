@@ -12,16 +12,14 @@ use std::collections::BTreeMap;
 use agent::escape::plain;
 use agent::pin_store::KnownHeads;
 use clap::{Args, Subcommand};
+use client::{Error, Result, key_files};
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 use proto_types::{ClusterId, Code, SigningPublicKey, check_cluster_name};
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::listing;
 use crate::selector::SelectorArgs;
 use crate::views::{ClusterView, cluster_rows, first_names};
-use crate::{key_files, operator};
 
 /// Commands for clusters.
 #[derive(Debug, Subcommand)]
@@ -143,7 +141,7 @@ fn labels(given: Vec<(String, String)>) -> Result<BTreeMap<String, String>> {
     for (key, value) in given {
         if let Some(before) = labels.insert(key.clone(), value) {
             let also = &labels[&key];
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "the label {key} is set twice, to {before:?} and {also:?}: set it once"
             )));
         }
@@ -173,11 +171,11 @@ pub(crate) async fn run(verb: ClusterCommand, context: &Context) -> Result<()> {
 }
 
 async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
-    check_cluster_name(&arguments.name).map_err(|error| CliError::usage(error.to_string()))?;
+    check_cluster_name(&arguments.name).map_err(|error| Error::usage(error.to_string()))?;
     let labels = label::from_flags(&arguments.labels, &context.screen)?;
     let signing_key: SigningPublicKey = key_files::signing_public(&arguments.signing_key)?;
-    let (operator, client) = operator::connect(context)?;
-    let mut heads = KnownHeads::load(&operator.pins)?;
+    let client = context.connect()?;
+    let mut heads = KnownHeads::load(&client.config().pins)?;
     let request = v1::RegisterClusterRequest {
         write_id: Some(client.next_write_id()),
         name: arguments.name,
@@ -193,7 +191,7 @@ async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
         .await?;
     let cluster = answer.cluster.unwrap_or_default();
     let id = ClusterId::from_slice(&cluster.cluster_id).map_err(|error| {
-        CliError::new(
+        Error::new(
             Code::Internal,
             format!("the coordinator returned an invalid cluster ID: {error}"),
         )
@@ -214,8 +212,8 @@ async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
 
 async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let selector = arguments.selector.parse()?;
-    let (_, client) = operator::connect(context)?;
-    let clusters = listing::selected(&client, &selector, arguments.stale).await?;
+    let client = context.connect()?;
+    let clusters = client.select_clusters(&selector, arguments.stale).await?;
     let views: Vec<ClusterView> = clusters.iter().map(ClusterView::from).collect();
     context.screen.show(&views, |views| cluster_rows(views))?;
     let stopped = views.iter().filter(|view| view.state() == "stopped");
@@ -238,7 +236,7 @@ mod tests {
     fn labels_are_trimmed_and_validated() {
         let read = |texts: &[&str]| {
             let given = texts.iter().map(|text| label(text)).collect::<std::result::Result<_, _>>();
-            labels(given.map_err(CliError::usage)?)
+            labels(given.map_err(Error::usage)?)
         };
         let zone = BTreeMap::from([("zone".to_owned(), "x".to_owned())]);
         for text in ["zone=x", "zone = x", " zone=x "] {

@@ -1,15 +1,13 @@
 //! `strongroom fleet confirm-time`: lets an admin confirm that the coordinators' clocks are
 //! correct, which resumes log time after a clock jump froze it.
 
+use client::{Result, datetime};
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 use proto_types::LogTime;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::datetime;
-use crate::error::Result;
-use crate::operator;
 
 #[derive(Debug, Serialize)]
 struct ConfirmedView {
@@ -22,7 +20,7 @@ struct ConfirmedView {
 }
 
 pub(super) async fn run(context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let request = v1::ConfirmTimeRequest { write_id: Some(client.next_write_id()) };
     let answer = client
         .call("confirming the time", |channel| {

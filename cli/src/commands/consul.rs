@@ -11,12 +11,12 @@ use agent_archive::{Product, Snapshot};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
+use client::{Error, Result};
 use proto_types::{ByteCount, Code};
 use serde::Serialize;
 
 use super::archive::{self, ArchiveView, flaw_to_error, is_within, labeled_rows};
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::output::TextTable;
 
 /// Commands for Consul snapshot files.
@@ -125,8 +125,8 @@ pub(crate) fn run(verb: ConsulCommand, context: &Context) -> Result<()> {
     }
 }
 
-fn key_not_found(name: &str) -> CliError {
-    CliError::new(Code::NothingMatches, format!("key {name} not found in the snapshot"))
+fn key_not_found(name: &str) -> Error {
+    Error::new(Code::NothingMatches, format!("key {name} not found in the snapshot"))
         .with_remedy("run `strongroom consul list FILE` to list the keys")
 }
 

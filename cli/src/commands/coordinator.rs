@@ -7,10 +7,10 @@ mod recover;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use client::{Error, Result};
 
 use crate::context::Context;
 use crate::environment;
-use crate::error::{CliError, Result};
 use crate::file_ownership::OwnedDirectory;
 use crate::{open_file_limit, reload, signals};
 
@@ -77,7 +77,7 @@ pub(crate) async fn run(verb: CoordinatorCommand, context: &Context) -> Result<(
 pub(crate) async fn start(arguments: &RunArgs, context: &Context) -> Result<()> {
     let variables = environment::settings()?;
     if arguments.config.is_none() && variables.is_empty() {
-        return Err(CliError::usage("no coordinator configuration found").with_remedy(
+        return Err(Error::usage("no coordinator configuration found").with_remedy(
             "pass --config FILE, or set every key in a STRONGROOM_COORDINATOR_* environment \
              variable",
         ));
@@ -94,9 +94,13 @@ pub(crate) async fn start(arguments: &RunArgs, context: &Context) -> Result<()> 
     let files = OwnedDirectory::new(&config.data_dir);
     files.restore_ownership();
     let running = coordinator::run(config, context.env.clone(), ending.token());
-    let ended = ending
-        .run_server(async { running.await.map_err(|e| CliError::from_coordinator_exit(&e)) })
-        .await;
+    let ended = ending.run_server(async { running.await.map_err(|e| exit_error(&e)) }).await;
     files.restore_ownership();
     ended.map_err(|error| files.add_ownership_hint(error))
+}
+
+/// Converts the error with which a coordinator exits. `node scrub` cannot repair a stopped
+/// coordinator, and the message already has the next step.
+fn exit_error(error: &proto::ApiError) -> Error {
+    Error::new(error.code(), error.message())
 }

@@ -4,11 +4,11 @@
 use std::cmp::Reverse;
 
 use clap::Args;
+use client::{Error, Result};
 use proto_types::{Code, FindingEnd, FindingKind};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::exit_codes;
 use crate::finding_kinds::{self, FindingReporter, first_sentence, severities};
 use crate::output::{TextTable, labeled_rows};
@@ -115,7 +115,7 @@ impl ExplainView {
             None => "run `strongroom explain` to list all findings and error codes".to_owned(),
         };
         let message = format!("unknown finding or error code {word:?}");
-        Err(CliError::new(Code::NothingMatches, message).with_remedy(remedy))
+        Err(Error::new(Code::NothingMatches, message).with_remedy(remedy))
     }
 
     fn list(&self) -> String {
@@ -200,6 +200,7 @@ fn normalize_name(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::ErrorExt;
 
     #[test]
     fn explained_name_is_found_in_any_spelling() {

@@ -2,15 +2,13 @@
 
 use agent::escape::plain;
 use clap::{Args, Subcommand};
+use client::{Error, Result};
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 use proto_types::Code;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::listing;
-use crate::operator;
 use crate::selector::ClusterArgs;
 use crate::views::{FindingView, finding_rows};
 
@@ -75,9 +73,9 @@ pub(crate) async fn run(verb: FindingCommand, context: &Context) -> Result<()> {
 }
 
 async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let names = arguments.clusters.names(&client, arguments.stale).await?;
-    let mut status = listing::status(&client, arguments.stale).await?;
+    let mut status = client.full_status(arguments.stale).await?;
     if let Some(names) = names {
         status.findings.retain(|finding| names.contains(&finding.cluster_name));
     }
@@ -95,10 +93,10 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
 }
 
 async fn clear(arguments: &ClearArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     // The clear request succeeds even if there is no such finding. Do a linearizable read first to
     // catch a mistyped kind.
-    let status = listing::status(&client, false).await?;
+    let status = client.full_status(false).await?;
     let found = select_finding(&status, arguments)?;
     let request = v1::ClearFindingRequest {
         write_id: Some(client.next_write_id()),
@@ -155,7 +153,7 @@ fn select_finding<'s>(
     };
     let subjects: Vec<String> =
         of_kind.iter().map(|finding| format!("{:?}", finding.subject)).collect();
-    Err(CliError::new(Code::NothingMatches, message).with_remedy(match subjects.is_empty() {
+    Err(Error::new(Code::NothingMatches, message).with_remedy(match subjects.is_empty() {
         true => "run `strongroom finding list` to see the active findings".to_owned(),
         false => format!("pass --subject {}", subjects.join(" or ")),
     }))
@@ -167,7 +165,7 @@ fn scope(status: &v1::GetStatusResponse, arguments: &ClearArgs) -> Result<(bytes
         let clusters = status.clusters.iter().filter_map(|status| status.cluster.as_ref());
         let mut named = clusters.filter(|cluster| cluster.name == *wanted);
         return named.next().map(|cluster| (cluster.cluster_id.clone(), 0)).ok_or_else(|| {
-            CliError::new(Code::ClusterNotFound, format!("cluster {wanted:?} not found"))
+            Error::new(Code::ClusterNotFound, format!("cluster {wanted:?} not found"))
         });
     }
     let Some(wanted) = &arguments.node else { return Ok((bytes::Bytes::new(), 0)) };
@@ -180,7 +178,7 @@ fn scope(status: &v1::GetStatusResponse, arguments: &ClearArgs) -> Result<(bytes
         Ok(node_id) if node_id != 0 => Ok((bytes::Bytes::new(), node_id)),
         _ => {
             let names: Vec<&str> = status.nodes.iter().map(|node| node.name.as_str()).collect();
-            Err(CliError::usage(format!("coordinator {wanted:?} not found"))
+            Err(Error::usage(format!("coordinator {wanted:?} not found"))
                 .with_remedy(format!("the coordinators are {}", names.join(", "))))
         }
     }
@@ -189,6 +187,7 @@ fn scope(status: &v1::GetStatusResponse, arguments: &ClearArgs) -> Result<(bytes
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::ErrorExt;
 
     fn status() -> v1::GetStatusResponse {
         let finding = |kind: &str, cluster: &[u8], node_id, subject: &str| v1::Finding {

@@ -7,10 +7,10 @@ mod init;
 mod renew;
 
 use clap::Subcommand;
+use client::Result;
 
 use super::confirm_time;
 use crate::context::Context;
-use crate::error::Result;
 
 /// Commands for the fleet.
 #[derive(Debug, Subcommand)]

@@ -12,9 +12,9 @@ mod status;
 mod verify;
 
 use clap::Subcommand;
+use client::Result;
 
 use crate::context::Context;
-use crate::error::Result;
 
 pub use attest::AttestArgs;
 pub use init::InitArgs;

@@ -8,14 +8,14 @@ mod write;
 
 use std::path::{Path, PathBuf};
 
-use agent::sources::neuvector::{FileError, SavedExport, read_secret};
+use agent::sources::neuvector::{SavedExport, read_secret};
 use agent_neuvector::{Export, FieldDecryptor, endpoint};
 use clap::{Args, Subcommand};
+use client::{Error, Result};
 use proto_types::Code;
 
 use super::archive::is_within;
 use crate::context::Context;
-use crate::error::{CliError, Result};
 
 /// Commands for NeuVector export files.
 #[derive(Debug, Subcommand)]
@@ -79,16 +79,6 @@ pub(crate) fn run(verb: NeuVectorCommand, context: &Context) -> Result<()> {
     }
 }
 
-impl From<FileError> for CliError {
-    fn from(error: FileError) -> Self {
-        let told = Self::new(error.code(), error.to_string());
-        match error {
-            FileError::Flawed { flaw, .. } => told.with_remedy(flaw.remedy()),
-            FileError::Unreadable { .. } | FileError::NoCredential { .. } => told,
-        }
-    }
-}
-
 /// Keys that decrypt the encrypted fields of an export.
 #[derive(Debug, Args)]
 struct KeyArgs {
@@ -112,7 +102,7 @@ impl KeyArgs {
             saved.iter().filter(|_| named.is_empty()).filter_map(|saved| saved.secret.as_ref());
         let opener = FieldDecryptor::of(named.iter().chain(beside));
         let exports: Vec<Export> = saved.into_iter().map(|saved| saved.export).collect();
-        let lost = |_| CliError::new(Code::Internal, "an input file was not read");
+        let lost = |_| Error::new(Code::Internal, "an input file was not read");
         Ok((exports.try_into().map_err(lost)?, opener))
     }
 }
@@ -130,7 +120,7 @@ fn key_filter(name: Option<&str>, exports: &[&Export]) -> Result<impl Fn(&str) -
     let mut keys = exports.iter().flat_map(|export| export.pairs.keys());
     match name.filter(|_| !keys.any(|key| is_chosen(key))) {
         Some(name) => {
-            Err(CliError::new(Code::NothingMatches, format!("{name} not found in the export"))
+            Err(Error::new(Code::NothingMatches, format!("{name} not found in the export"))
                 .with_remedy("run `strongroom neuvector list FILE` to list the keys"))
         }
         None => Ok(is_chosen),

@@ -4,14 +4,13 @@ mod members;
 mod token;
 
 use clap::{Args, Subcommand};
+use client::{Error, Result};
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 use proto_types::Code;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::operator;
 use crate::output::count;
 
 /// Commands for managing coordinators.
@@ -112,7 +111,7 @@ pub(crate) async fn run(verb: NodeCommand, context: &Context) -> Result<()> {
 }
 
 async fn scrub(arguments: &ScrubArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let nodes = select_nodes(&client, arguments.node.as_deref()).await?;
     let mut views = Vec::new();
     for node in nodes {
@@ -121,7 +120,7 @@ async fn scrub(arguments: &ScrubArgs, context: &Context) -> Result<()> {
     context.screen.show(&views, |views| views.iter().map(ScrubView::describe).collect())?;
     let bad: usize = views.iter().map(|view| view.unrepaired.len()).sum();
     if bad > 0 {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::Damaged,
             format!(
                 "cannot repair {}: no coordinator has an intact copy, or the node is out of disk \
@@ -137,10 +136,7 @@ async fn scrub(arguments: &ScrubArgs, context: &Context) -> Result<()> {
     Ok(())
 }
 
-async fn select_nodes(
-    client: &proto::fleet_client::FleetClient,
-    wanted: Option<&str>,
-) -> Result<Vec<u64>> {
+async fn select_nodes(client: &client::Client, wanted: Option<&str>) -> Result<Vec<u64>> {
     let status = members::status(client).await?;
     match wanted {
         Some(wanted) => resolve_node(&status, wanted).map(|node| vec![node]),
@@ -157,7 +153,7 @@ fn resolve_node(status: &v1::GetStatusResponse, wanted: &str) -> Result<u64> {
         .map(|node| node.node_id);
     let found = matching.next();
     if matching.next().is_some() {
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "{wanted:?} is ambiguous: it is the ID of one node and the name of another"
         ))
         .with_remedy("pass the ID of the node with that name"));
@@ -165,16 +161,12 @@ fn resolve_node(status: &v1::GetStatusResponse, wanted: &str) -> Result<u64> {
     drop(matching);
     found.ok_or_else(|| {
         let names: Vec<&str> = status.nodes.iter().map(|node| node.name.as_str()).collect();
-        CliError::usage(format!("coordinator {wanted:?} not found"))
+        Error::usage(format!("coordinator {wanted:?} not found"))
             .with_remedy(format!("the coordinators are {}", names.join(", ")))
     })
 }
 
-async fn scrub_one(
-    client: &proto::fleet_client::FleetClient,
-    node_id: u64,
-    context: &Context,
-) -> Result<ScrubView> {
+async fn scrub_one(client: &client::Client, node_id: u64, context: &Context) -> Result<ScrubView> {
     let mut stream = client
         .call("starting the scrub", |channel| async move {
             FleetClient::new(channel)
@@ -200,7 +192,7 @@ async fn scrub_one(
             repaired: last.repaired,
             unrepaired: last.unrepaired_ids.iter().map(hex::encode).collect(),
         }),
-        _ => Err(CliError::new(
+        _ => Err(Error::new(
             Code::Unavailable,
             format!("node {node_id} stopped reporting progress before the scrub finished"),
         )

@@ -12,15 +12,13 @@ use agent::point_store::{FleetPointStore, PointSelector, RecencyClaim, SharedSto
 use agent::{DecryptionKey, OpenedPoint};
 use bundle::{BundleExpectation, BundleOrigin, Freshness};
 use clap::Args;
-use proto::fleet_client::FleetClient;
+use client::datetime::TimeArgument;
+use client::{Client, Config, Error, Result};
 use proto::v1::ReadPurpose;
 use proto_types::{BundleKind, Code, PointName, Sequence};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::datetime::TimeArgument;
-use crate::error::{CliError, Result};
-use crate::operator::{self, OperatorProfile};
 use crate::output::{Screen, count};
 use crate::recovery::{LoadedRecoveryKey, ShareArgs};
 
@@ -80,7 +78,7 @@ impl RecoveryArgs {
     /// Like [`RecoveryArgs::read`], but fails if no key was given.
     pub(crate) fn require(&self) -> Result<LoadedRecoveryKey> {
         self.read()?.ok_or_else(|| {
-            CliError::usage("the recovery key is missing")
+            Error::usage("the recovery key is missing")
                 .with_remedy("pass its shares with --share or --shares")
         })
     }
@@ -121,8 +119,8 @@ impl SeveralKeyArgs {
     }
 }
 
-fn no_key() -> CliError {
-    CliError::usage("the key is missing: pass --kek, --share, --shares or --recovery-key")
+fn no_key() -> Error {
+    Error::usage("the key is missing: pass --kek, --share, --shares or --recovery-key")
 }
 
 impl OptionalKeyArgs {
@@ -150,8 +148,8 @@ impl PointKey {
     }
 
     /// Converts a decryption error, adding a remedy that fits how the key was provided.
-    pub(crate) fn explain(&self, error: PointError) -> CliError {
-        let error = CliError::from(error);
+    pub(crate) fn explain(&self, error: PointError) -> Error {
+        let error = Error::from(error);
         match self.remedy {
             Some(remedy) if error.code() == Code::WrongKey => error.with_remedy(remedy),
             _ => error,
@@ -165,13 +163,9 @@ pub(crate) fn point_name(text: &str) -> std::result::Result<PointName, String> {
 }
 
 /// Rewrites a not-found error to include the requested point in time as it was interpreted.
-pub(crate) fn point_not_found_at(
-    error: CliError,
-    cluster: &str,
-    at: Option<&TimeArgument>,
-) -> CliError {
+pub(crate) fn point_not_found_at(error: Error, cluster: &str, at: Option<&TimeArgument>) -> Error {
     match at {
-        Some(at) if error.code() == Code::PointNotFound => CliError::new(
+        Some(at) if error.code() == Code::PointNotFound => Error::new(
             Code::PointNotFound,
             format!("cluster {cluster} has no backup at or before {}", at.said),
         ),
@@ -207,7 +201,7 @@ pub(crate) fn require_intact(opened: &OpenedPoint) -> Result<()> {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    Err(CliError::new(
+    Err(Error::new(
         Code::Partial,
         format!(
             "the file is damaged, and {} cannot be read: {}{more}",
@@ -225,8 +219,8 @@ pub(crate) async fn find_in_fleet(
     selector: PointSelector,
     purpose: ReadPurpose,
 ) -> Result<LocatedPoint> {
-    let (operator, client) = operator::connect(context)?;
-    let heads = KnownHeads::load(&operator.pins)?;
+    let client = context.connect()?;
+    let heads = KnownHeads::load(&client.config().pins)?;
     let store = lease_point(context, client, cluster, selector, purpose).await?;
     Ok(LocatedPoint { store, heads, from_file: false })
 }
@@ -234,7 +228,7 @@ pub(crate) async fn find_in_fleet(
 /// Locates a backup for inspection only, using an existing client.
 pub(crate) async fn find_for_inspection(
     context: &Context,
-    client: Arc<FleetClient>,
+    client: Client,
     heads: KnownHeads,
     cluster: &str,
     selector: PointSelector,
@@ -247,12 +241,13 @@ pub(crate) async fn find_for_inspection(
 /// is interrupted.
 pub(crate) async fn lease_point(
     context: &Context,
-    client: Arc<FleetClient>,
+    client: Client,
     cluster: &str,
     selector: PointSelector,
     purpose: ReadPurpose,
 ) -> Result<SharedStore> {
-    let store = FleetPointStore::open(client, cluster, selector, purpose).await?;
+    let store =
+        FleetPointStore::open(client.connection().clone(), cluster, selector, purpose).await?;
     let store: SharedStore = Arc::new(store);
     context.readers.add(&store)?;
     Ok(store)
@@ -277,18 +272,19 @@ pub(crate) async fn open_export_file(
             ),
         };
         let words = format!("{} is {what}, not an export", escape::path(file));
-        return Err(CliError::usage(words).with_remedy(how));
+        return Err(Error::usage(words).with_remedy(how));
     }
     // An export must be restorable without an operator directory.
-    let operator = context.operator_dir().ok().filter(|dir| dir.join(operator::FILE).exists());
+    let operator =
+        context.session.operator_dir().ok().filter(|dir| dir.join(client::config::FILE).exists());
     let heads = match operator {
-        Some(directory) => KnownHeads::load(&OperatorProfile::load(&directory)?.pins)?,
+        Some(directory) => KnownHeads::load(&Config::load(&directory)?.pins)?,
         None => KnownHeads::in_memory(),
     };
     let store = match ExportPointStore::open(file, &context.env).await {
         Ok(store) => store,
         Err(error) => {
-            let refused = CliError::from(error);
+            let refused = Error::from(error);
             match ExportPointStore::open_partial(file, &context.env).await {
                 Ok(store) if partial => store,
                 Ok(_) => {
@@ -298,10 +294,10 @@ pub(crate) async fn open_export_file(
                     ));
                 }
                 Err(stranger @ ExportError::NotAnExport { .. }) => {
-                    return Err(CliError::from(stranger).with_remedy(NOT_AN_EXPORT_REMEDY));
+                    return Err(Error::from(stranger).with_remedy(NOT_AN_EXPORT_REMEDY));
                 }
                 Err(hopeless) if refused.code() == Code::Damaged => {
-                    return Err(CliError::from(hopeless).with_remedy(UNUSABLE_EXPORT_REMEDY));
+                    return Err(Error::from(hopeless).with_remedy(UNUSABLE_EXPORT_REMEDY));
                 }
                 Err(_) => return Err(refused),
             }

@@ -6,19 +6,18 @@ use std::path::PathBuf;
 
 use agent::escape::{self, plain};
 use clap::{Args, Subcommand, ValueEnum};
-use proto::fleet_client::FleetClient;
+use client::enroll_token::{EnrollToken, TokenKind};
+use client::{Client, Error, Result, datetime};
 use proto::v1;
 use proto_types::Code;
 use serde::Serialize;
 
 use crate::commands::agent::TokenText;
 use crate::context::Context;
-use crate::enroll_token::{EnrollToken, TokenKind};
 use crate::enroll_token_issuer::{self, EnrollTokenIssuer, EnrollTokenSpec};
 use crate::enrollment;
-use crate::error::{CliError, Result};
 use crate::output::TextTable;
-use crate::{datetime, operator, views};
+use crate::views;
 
 /// Commands for users.
 #[derive(Debug, Subcommand)]
@@ -163,12 +162,12 @@ async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
 async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
     let token = EnrollToken::from_text(&arguments.token.read()?)?;
     if token.kind != TokenKind::Operator {
-        return Err(CliError::usage("this token is for an agent, not a user")
+        return Err(Error::usage("this token is for an agent, not a user")
             .with_remedy("use it with `strongroom agent enroll`"));
     }
     let directory = match arguments.dir {
         Some(directory) => directory,
-        None => context.operator_dir()?,
+        None => context.session.operator_dir()?,
     };
     let enrolled = enrollment::operator(&token, &directory, &context.env).await?;
     context.screen.show(&enrolled, describe_enrolled)
@@ -192,7 +191,7 @@ struct RevokedView {
 }
 
 async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     if !arguments.unlisted
         && let Err(unknown) =
             require_known(&enroll_token_issuer::list(&client, false).await?, &arguments.name)
@@ -213,7 +212,7 @@ async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
 
 /// Returns whether a user of this name appears in the audit log. This identifies users whose certificate
 /// was never recorded, such as the first admin of a fleet that release 47aa29c initialized.
-async fn is_in_audit_log(client: &FleetClient, name: &str) -> Result<bool> {
+async fn is_in_audit_log(client: &Client, name: &str) -> Result<bool> {
     let request = v1::ListActsRequest { actor: format!("operator {name}"), ..Default::default() };
     Ok(!super::audit::pages(client, request, 1).await?.is_empty())
 }
@@ -231,7 +230,7 @@ fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> 
     let alike =
         agent::closest_match(name, known).map(|alike| format!("did you mean {}? ", plain(alike)));
     let words = format!("user {name:?} not found; nothing was revoked");
-    Err(CliError::new(Code::NothingMatches, words).with_remedy(format!(
+    Err(Error::new(Code::NothingMatches, words).with_remedy(format!(
         "{}`strongroom operator list` shows the known users; to revoke a certificate that is neither listed nor \
          in the audit log, pass --unlisted",
         alike.unwrap_or_default()
@@ -271,7 +270,7 @@ impl OperatorView {
 }
 
 async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let listed = enroll_token_issuer::list(&client, arguments.stale).await?;
     let parties = listed.parties.iter().filter(|party| party.kind == "operator");
     let invited = listed.tokens.iter().filter(|token| !token.operator.is_empty());

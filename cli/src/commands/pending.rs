@@ -1,9 +1,7 @@
 //! `strongroom pending`: manages changes that need a second admin's approval and a delay.
 
-use std::sync::Arc;
-
 use clap::{Args, Subcommand};
-use proto::fleet_client::FleetClient;
+use client::{Client, Error, Result, datetime};
 use proto::v1;
 use proto::v1::acts_client::ActsClient;
 use proto::v1::judge_points_request::Change;
@@ -12,10 +10,9 @@ use serde::Serialize;
 use crate::commands::cluster::erased::{KeyCopyView, copy_rows};
 use crate::commands::policy::{RetentionDetailArgs, evaluate_retention};
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::output::TextTable;
+use crate::views;
 use crate::views::policy::VerdictsView;
-use crate::{datetime, operator, views};
 
 /// Commands for pending changes.
 #[derive(Debug, Subcommand)]
@@ -116,7 +113,7 @@ pub(crate) async fn request(
     copies: Option<Vec<KeyCopyView>>,
     context: &Context,
 ) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let request = v1::RequestActRequest {
         write_id: Some(client.next_write_id()),
         delete_cluster: delete_cluster.to_owned(),
@@ -144,10 +141,7 @@ pub(crate) async fn request(
     })
 }
 
-async fn list_pending(
-    client: &Arc<FleetClient>,
-    stale: bool,
-) -> Result<v1::ListWaitingActsResponse> {
+async fn list_pending(client: &Client, stale: bool) -> Result<v1::ListWaitingActsResponse> {
     let listed = client
         .call("listing pending changes", |channel| async move {
             ActsClient::new(channel).list_waiting_acts(v1::ListWaitingActsRequest { stale }).await
@@ -195,7 +189,7 @@ impl From<&v1::WaitingAct> for ActView {
 }
 
 async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let listed = list_pending(&client, arguments.stale).await?;
     let view = ListView {
         delay_ms: listed.delay_ms,
@@ -247,7 +241,7 @@ fn reduces_retention(what: &str) -> bool {
 }
 
 async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let view =
         evaluate_retention(&client, Some(Change::Act(arguments.act)), &arguments.detail, false)
             .await?;
@@ -265,7 +259,7 @@ struct ChangeDecisionView {
 }
 
 async fn decide(arguments: &DecideArgs, approve: bool, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let acts = if approve { list_pending(&client, false).await?.acts } else { Vec::new() };
     let change = Some(Change::Act(arguments.act));
     let diff = match acts.iter().any(|act| act.act == arguments.act && reduces_retention(&act.what))
@@ -303,16 +297,14 @@ async fn decide(arguments: &DecideArgs, approve: bool, context: &Context) -> Res
 }
 
 async fn delay(arguments: &DelayArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let now = list_pending(&client, false).await?;
     if arguments.time < now.delay_ms {
         if arguments.floor && !now.floor {
-            return Err(CliError::usage(
-                "cannot set --floor and shorten the delay at the same time",
-            )
-            .with_remedy(
-                "set --floor with the current delay first, then request the shorter delay",
-            ));
+            return Err(Error::usage("cannot set --floor and shorten the delay at the same time")
+                .with_remedy(
+                    "set --floor with the current delay first, then request the shorter delay",
+                ));
         }
         return request("", arguments.time, None, context).await;
     }

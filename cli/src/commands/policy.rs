@@ -8,8 +8,8 @@ pub(crate) mod show;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use client::{Client, Result};
 use coordinator::policy_file::{DEFAULT, SCHEMA};
-use proto::fleet_client::FleetClient;
 use proto::v1::judge_points_request::Change;
 use proto::v1::policies_client::PoliciesClient;
 use proto::{ApiError, v1};
@@ -17,10 +17,8 @@ use proto_types::count;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::Result;
 use crate::selector::SelectorArgs;
 use crate::views::policy::{PolicySetView, RetentionChangeView, VerdictsView};
-use crate::{listing, operator};
 
 /// Commands for retention policies.
 #[derive(Debug, Subcommand)]
@@ -119,7 +117,7 @@ pub(crate) async fn run(verb: PolicyCommand, context: &Context) -> Result<()> {
 
 /// Evaluates which backups are kept and pruned, under the current policies or after `change`.
 pub(crate) async fn evaluate_retention(
-    client: &FleetClient,
+    client: &Client,
     change: Option<Change>,
     detail: &RetentionDetailArgs,
     stale: bool,
@@ -140,7 +138,7 @@ pub(crate) async fn evaluate_retention(
 }
 
 async fn check_on_server(
-    client: &FleetClient,
+    client: &Client,
     file: &v1::PolicyFile,
 ) -> Result<v1::CheckPoliciesResponse> {
     let checked = client.call("checking the policy file", |channel| {
@@ -166,7 +164,7 @@ async fn check(arguments: &CheckArgs, context: &Context) -> Result<()> {
     if file.tests() > 0 && !arguments.offline {
         let offline =
             "pass --offline to validate the file without its tests, which need the coordinators";
-        let (_, client) = operator::connect(context).map_err(|error| error.and_remedy(offline))?;
+        let client = context.connect().map_err(|error| error.and_remedy(offline))?;
         check_on_server(&client, &message).await?;
         selectors::check(&file, &client, context).await?;
     } else if !arguments.offline {
@@ -197,11 +195,11 @@ async fn diff(arguments: &DiffArgs, context: &Context) -> Result<()> {
     let selector = arguments.selector.parse()?;
     let (file, read) = file::read(&arguments.file)?;
     file::warn(&read, context);
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let mut view =
         evaluate_retention(&client, Some(Change::File(file)), &arguments.detail, false).await?;
     if !selector.is_empty() {
-        view.retain(&listing::selected(&client, &selector, false).await?);
+        view.retain(&client.select_clusters(&selector, false).await?);
     }
     let is_of_all = selector.is_empty() && arguments.detail.cluster.is_none();
     selectors::check(&read, &client, context).await?;
@@ -230,7 +228,7 @@ struct PolicyApplyView {
 async fn apply(arguments: &ApplyArgs, context: &Context) -> Result<()> {
     let (file, read) = file::read(&arguments.file)?;
     file::warn(&read, context);
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let policies =
         PolicySetView::from(check_on_server(&client, &file).await?.policies.unwrap_or_default());
     selectors::check(&read, &client, context).await?;
@@ -242,8 +240,8 @@ async fn apply(arguments: &ApplyArgs, context: &Context) -> Result<()> {
     )
     .await?;
     if !read.policies.list.is_empty() {
-        let level = listing::brief(&client, false).await?.level;
-        if let Some(gap) = protection::gap(level, listing::clusters(&client, false).await?.iter()) {
+        let level = client.brief_status(false).await?.level;
+        if let Some(gap) = protection::gap(level, client.clusters(false).await?.iter()) {
             context.screen.warn(&gap);
         }
     }

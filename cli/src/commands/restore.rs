@@ -29,6 +29,7 @@ use agent::restore::{
     RestorePlan, RestoreRun, RestoreTarget, check_policy,
 };
 use clap::{Args, ValueEnum};
+use client::{Error, Result, datetime};
 use serde::Serialize;
 
 use self::consul::ConsulArgs;
@@ -44,11 +45,10 @@ use self::point::{asked_at, describe_point, find};
 use self::vault::VaultArgs;
 use super::open_backup::{KeyArgs, PointKey, TrustView, require_intact};
 use crate::context::Context;
-use crate::error::{CliError, Result};
+use crate::progress;
 use crate::views::restore::{
     RestoreOutputOptions, RestoreTargetOutput, TargetsView, end_lines, plan_lines,
 };
-use crate::{datetime, progress};
 
 const BACKUP: &str = "Backup selection";
 const GENERAL: &str = "Items and conflicts";
@@ -170,7 +170,7 @@ fn patterns(
     flag: &str,
     read: std::result::Result<Patterns, agent::patterns::PatternError>,
 ) -> Result<Patterns> {
-    read.map_err(|error| CliError::usage(format!("{flag}: {error}")))
+    read.map_err(|error| Error::usage(format!("{flag}: {error}")))
 }
 
 /// How to handle a target that already exists with different content.
@@ -233,7 +233,7 @@ enum RestoreOutcome {
     /// The requested items were restored or previewed.
     Done,
     /// Nothing was restored, for this reason.
-    Nothing(CliError),
+    Nothing(Error),
 }
 
 pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result<()> {
@@ -249,7 +249,7 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
     let opening = async {
         let opened = found.open(&key, context).await?;
         arguments.kubernetes.resolve_kinds(&mut request.choice, &opened).await?;
-        Ok::<_, CliError>(opened)
+        Ok::<_, Error>(opened)
     };
     let opened = opening.await;
     let done = match opened {

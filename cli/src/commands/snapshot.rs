@@ -17,12 +17,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use client::{Client, Error, Result};
 use coordinator::snapshot_file::{
     SnapshotFileError, SnapshotFileSummary, SnapshotInspection, SnapshotRowCounts,
     VerifiedSnapshot, VerifyingSnapshotWriter, reopen_from_disk,
 };
 use proto::ApiError;
-use proto::fleet_client::FleetClient as Client;
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 use proto::v1::snapshot_part::Part;
@@ -31,8 +31,6 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::operator;
 use crate::out_file::OutFile;
 use crate::output::{count, is_wide};
 use crate::views::AuditPositionView;
@@ -161,7 +159,7 @@ impl SnapshotView {
             sealed_index: found.seal.sealed_index,
             term: found.meta.term,
             leader_id: found.meta.leader,
-            log_time: crate::datetime::rfc3339(LogTime::from_millis(found.meta.log_time_ms)),
+            log_time: client::datetime::rfc3339(LogTime::from_millis(found.meta.log_time_ms)),
             log_time_ms: found.meta.log_time_ms,
             state_bytes: found.state_bytes,
             state: found.counts,
@@ -253,25 +251,25 @@ pub(crate) async fn run(verb: SnapshotCommand, context: &Context) -> Result<()> 
     }
 }
 
-fn file_error(error: &SnapshotFileError, path: &Path) -> CliError {
-    CliError::new(error.code(), format!("{}: {error}", path.display()))
+fn file_error(error: &SnapshotFileError, path: &Path) -> Error {
+    Error::new(error.code(), format!("{}: {error}", path.display()))
 }
 
 async fn inspect(path: &Path, context: &Context) -> Result<(SnapshotInspection, u64)> {
     let path = path.to_owned();
     let inspected = context.env.blocking("inspect a snapshot", move || {
         let about = std::fs::metadata(&path);
-        let bytes = about.map_err(|error| CliError::io("open", &path, &error))?.len();
+        let bytes = about.map_err(|error| Error::io("open", &path, &error))?.len();
         Ok((damage::inspect(&path)?, bytes))
     });
-    inspected.await.map_err(|error| CliError::new(Code::Internal, error.to_string()))?
+    inspected.await.map_err(|error| Error::new(Code::Internal, error.to_string()))?
 }
 
 fn require_absent(out: &Path) -> Result<()> {
     if std::fs::symlink_metadata(out).is_err() {
         return Ok(());
     }
-    Err(CliError::new(Code::AlreadyExists, format!("{} already exists", out.display()))
+    Err(Error::new(Code::AlreadyExists, format!("{} already exists", out.display()))
         .with_remedy("choose a different name, or move the existing file"))
 }
 
@@ -288,7 +286,7 @@ fn temp_path_for(out: &Path, context: &Context) -> PathBuf {
 async fn save(arguments: &SaveArgs, context: &Context) -> Result<()> {
     let out = &arguments.to.path();
     require_absent(out)?;
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let partial = temp_path_for(out, context);
     let mut retries = 0;
     let saved = loop {
@@ -324,7 +322,7 @@ async fn save(arguments: &SaveArgs, context: &Context) -> Result<()> {
     };
     if let Err(error) = publish(&partial, out) {
         let _ = std::fs::remove_file(&partial);
-        return Err(CliError::io("create", out, &error));
+        return Err(Error::io("create", out, &error));
     }
     let view = SnapshotView::of(out, proof.bytes, proof.summary, retries);
     context
@@ -426,14 +424,14 @@ async fn receive(
     };
     let (read, written): (std::result::Result<(), ApiError>, _) = futures::join!(reading, writing);
     bar.finish_and_clear();
-    let written = written.map_err(|error| CliError::new(Code::Internal, error.to_string()))?;
+    let written = written.map_err(|error| Error::new(Code::Internal, error.to_string()))?;
     // Report a stream error first, because it is the cause of a truncated file.
     read?;
     written
 }
 
 fn write(path: &Path, mut parts: mpsc::Receiver<Part>) -> Result<VerifiedSnapshot> {
-    let io = |doing: &'static str| move |error| CliError::io(doing, path, &error);
+    let io = |doing: &'static str| move |error| Error::io(doing, path, &error);
     let file = std::fs::OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -457,5 +455,5 @@ fn write(path: &Path, mut parts: mpsc::Receiver<Part>) -> Result<VerifiedSnapsho
             }
         }
     }
-    Err(CliError::new(Code::Unavailable, "the snapshot stream ended early"))
+    Err(Error::new(Code::Unavailable, "the snapshot stream ended early"))
 }

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use agent::kubernetes::{AppBinding, KubeApi, KubeConnection, app_bindings};
 use clap::{Args, Subcommand};
+use client::Result;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::Result;
 use crate::output::TextTable;
 
 /// Commands for sources.

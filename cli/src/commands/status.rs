@@ -7,17 +7,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use proto::fleet_client::FleetClient;
+use client::selector::Selector;
+use client::{Client, Error, Result, datetime};
 use proto::v1;
 use proto_types::{Code, LogTime};
 use serde::Serialize;
 
 use crate::commands::policy::protection;
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::selector::{Selector, SelectorArgs};
+use crate::selector::SelectorArgs;
 use crate::views::{HealthSummary, StatusView, show_with_warnings};
-use crate::{datetime, listing, operator};
 use quorum_probe::QuorumVerdict;
 
 /// Timeout for listing clusters and findings from a coordinator without a quorum. It is the
@@ -67,13 +66,13 @@ struct StatusReportView {
 
 /// A failed status request.
 struct StatusFailure {
-    error: CliError,
+    error: Error,
     /// The status as one coordinator knows it, if there is no quorum.
     partial: Option<Box<v1::GetStatusResponse>>,
 }
 
-impl From<CliError> for StatusFailure {
-    fn from(error: CliError) -> Self {
+impl From<Error> for StatusFailure {
+    fn from(error: Error) -> Self {
         Self { error, partial: None }
     }
 }
@@ -83,7 +82,7 @@ pub(crate) async fn run(arguments: StatusArgs, context: &Context) -> Result<()> 
     if arguments.watch {
         return watch::run(&arguments, &selector, context).await;
     }
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     match fetch(&client, &arguments, context).await {
         Ok(status) => {
             StatusReportView::new(status, &selector, context)?.show(arguments.all, context)
@@ -100,12 +99,12 @@ pub(crate) async fn run(arguments: StatusArgs, context: &Context) -> Result<()> 
 }
 
 async fn fetch(
-    client: &FleetClient,
+    client: &Client,
     arguments: &StatusArgs,
     context: &Context,
 ) -> std::result::Result<v1::GetStatusResponse, StatusFailure> {
     let brief = match arguments.wait {
-        true => listing::brief(client, arguments.stale).await,
+        true => client.brief_status(arguments.stale).await,
         false => status_or_fail_fast(client, arguments, context).await?,
     };
     let brief = brief.map_err(|error| match error.code() {
@@ -115,8 +114,8 @@ async fn fetch(
         ),
         _ => error,
     })?;
-    operator::remember_coordinators(client, &brief).await;
-    Ok(listing::complete_status(client, brief).await?)
+    client.remember_coordinators(&brief).await;
+    Ok(client.complete_status(brief).await?)
 }
 
 /// Removes all other clusters and their findings. Keeps findings about the coordinators, which
@@ -189,11 +188,11 @@ pub(super) fn reference_time(
 /// Requests the status while probing the coordinators. Returns the outer error early if there is no
 /// quorum, because waiting would be useless.
 async fn status_or_fail_fast(
-    client: &FleetClient,
+    client: &Client,
     arguments: &StatusArgs,
     context: &Context,
 ) -> std::result::Result<Result<v1::GetStatusResponse>, StatusFailure> {
-    let mut asked = std::pin::pin!(listing::brief(client, arguments.stale));
+    let mut asked = std::pin::pin!(client.brief_status(arguments.stale));
     let verdict = tokio::select! {
         biased;
         answer = &mut asked => return Ok(answer),
@@ -205,7 +204,7 @@ async fn status_or_fail_fast(
             client.prefer(&address);
             return Ok(tokio::select! {
                 answer = asked => answer,
-                answer = listing::brief(client, arguments.stale) => answer,
+                answer = client.brief_status(arguments.stale) => answer,
             });
         }
         QuorumVerdict::Slow { who } => {
@@ -229,14 +228,12 @@ async fn status_or_fail_fast(
             return Ok(Ok(alone.status));
         }
         // JSON output does not include a stale status unless it was requested.
-        let lists = tokio::time::timeout(
-            PARTIAL_LIST_TIMEOUT,
-            listing::complete_status(&alone.client, alone.status),
-        );
+        let lists =
+            tokio::time::timeout(PARTIAL_LIST_TIMEOUT, alone.client.complete_status(alone.status));
         match context.screen.is_json() {
             false if let Ok(Ok(status)) = lists.await => partial = Some(Box::new(status)),
             _ => remedy.push_str(". To query one coordinator, run `strongroom status --stale`"),
         }
     }
-    Err(StatusFailure { error: CliError::new(Code::Unavailable, who).with_remedy(remedy), partial })
+    Err(StatusFailure { error: Error::new(Code::Unavailable, who).with_remedy(remedy), partial })
 }

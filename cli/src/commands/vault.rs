@@ -8,9 +8,9 @@ mod list;
 mod verify;
 
 use clap::Subcommand;
+use client::Result;
 
 use crate::context::Context;
-use crate::error::Result;
 pub(crate) use keys::read_all;
 
 /// Commands for Vault snapshot files.

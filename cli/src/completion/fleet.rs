@@ -5,15 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap_complete::engine::CompletionCandidate;
+use client::{Config, datetime, lookup};
 use futures::FutureExt;
 use futures::future::select_ok;
 use proto::ApiError;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto_types::LogTime;
-
-use crate::operator::OperatorProfile;
-use crate::{datetime, names};
 
 /// Completes names from the fleet that an operator directory is configured for.
 #[derive(Clone)]
@@ -25,7 +23,7 @@ impl FleetCompleter {
     /// Returns the cluster names that start with `typed`.
     pub(super) fn clusters(&self, typed: &str) -> Vec<CompletionCandidate> {
         self.query_candidates(typed, async |client| {
-            let clusters = names::clusters(client).await?.into_iter();
+            let clusters = lookup::clusters(client).await?.into_iter();
             Ok(clusters.map(|cluster| CompletionCandidate::new(cluster.name)).collect())
         })
     }
@@ -37,7 +35,7 @@ impl FleetCompleter {
         let is_number = cluster.is_some() && typed.parse::<u64>().is_ok();
         let whole = typed.split_once('@').map(|(name, _)| name).or(cluster);
         self.query_candidates(typed, async |client| {
-            let mut clusters = names::clusters(client).await?;
+            let mut clusters = lookup::clusters(client).await?;
             clusters.retain(|of| {
                 of.head_sequence > 0
                     && whole.map_or(of.name.starts_with(typed), |whole| of.name == whole)
@@ -48,7 +46,7 @@ impl FleetCompleter {
             };
             let before = if is_number { String::new() } else { format!("{}@", only.name) };
             let now = datetime::local_now(std::env::var("TZ").ok().as_deref());
-            let points = names::points(client, &only.name).await?.into_iter().map(|point| {
+            let points = lookup::points(client, &only.name).await?.into_iter().map(|point| {
                 let time =
                     datetime::local(LogTime::from_millis(point.committed_ms), now.time_zone());
                 CompletionCandidate::new(format!("{before}{}", point.sequence))
@@ -68,7 +66,7 @@ impl FleetCompleter {
         let (Ok(runtime), false) = (runtime, typed.starts_with('-')) else { return Vec::new() };
         proto::tls::install_crypto_provider();
         let answer = runtime.block_on(async {
-            let operator = OperatorProfile::load(&self.directory).ok()?;
+            let operator = Config::load(&self.directory).ok()?;
             let (env, tls) = (Env::system(), operator.tls.load().ok()?);
             let once = RetryPolicy { total_timeout: Duration::ZERO, ..RetryPolicy::default() };
             let given = operator.coordinators;
@@ -84,7 +82,7 @@ impl FleetCompleter {
             let clients: Vec<_> = clients.collect::<Result<_, _>>().ok()?;
             let first = select_ok(clients.iter().map(|client| question(client).boxed_local()));
             let (answer, _) =
-                tokio::time::timeout(names::LOOKUP_TIMEOUT, first).await.ok()?.ok()?;
+                tokio::time::timeout(lookup::LOOKUP_TIMEOUT, first).await.ok()?.ok()?;
             Some(answer)
         });
         // Do not wait for pending DNS lookups.

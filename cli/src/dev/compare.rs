@@ -11,9 +11,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use client::{Error, Result};
 use proto_types::Sha256;
-
-use crate::error::{CliError, Result};
 
 /// A snapshot of a directory tree, keyed by relative path. The root is the empty path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -212,12 +211,11 @@ impl TreeScanner<'_> {
         while let Some(directory) = directories.pop() {
             let path = self.root.join(&directory);
             let entries =
-                std::fs::read_dir(&path).map_err(|error| CliError::io("list", &path, &error))?;
+                std::fs::read_dir(&path).map_err(|error| Error::io("list", &path, &error))?;
             for entry in entries {
-                let entry = entry.map_err(|error| CliError::io("list", &path, &error))?;
+                let entry = entry.map_err(|error| Error::io("list", &path, &error))?;
                 let relative = directory.join(entry.file_name());
-                let kind =
-                    entry.file_type().map_err(|error| CliError::io("stat", &path, &error))?;
+                let kind = entry.file_type().map_err(|error| Error::io("stat", &path, &error))?;
                 if kind.is_dir() {
                     directories.push(relative.clone());
                 }
@@ -253,7 +251,7 @@ impl TreeScanner<'_> {
         } else {
             self.root.join(std::ffi::OsStr::from_bytes(&relative))
         };
-        let look = |error| CliError::io("stat", &path, &error);
+        let look = |error| Error::io("stat", &path, &error);
         let metadata = if relative.is_empty() {
             // Follow the root if it is a symlink.
             std::fs::metadata(&path).map_err(look)?
@@ -264,13 +262,13 @@ impl TreeScanner<'_> {
             TreeEntryKind::Directory
         } else if metadata.is_symlink() {
             let target = std::fs::read_link(&path)
-                .map_err(|error| CliError::io("read the link", &path, &error))?;
+                .map_err(|error| Error::io("read the link", &path, &error))?;
             TreeEntryKind::Symlink { target: target.into_os_string().into_vec() }
         } else if metadata.is_file() {
             self.tree.bytes += metadata.len();
             TreeEntryKind::File {
                 size: metadata.len(),
-                digest: digest(&path).map_err(|error| CliError::io("read", &path, &error))?,
+                digest: digest(&path).map_err(|error| Error::io("read", &path, &error))?,
                 link_of: self.link(&metadata, &relative),
             }
         } else {

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use bundle::RecoveryPublic;
+use client::{Error, Result};
 use serde::Serialize;
 
 use super::pki::DemoTlsPaths;
 use super::state::DemoStateDir;
-use crate::error::{CliError, Result};
 use proto_types::Code;
 
 /// Coordinator names in node ID order, starting at 1.
@@ -131,7 +131,7 @@ pub(super) fn coordinator(
 pub(super) fn operator(state: &DemoStateDir, tls: &DemoTlsPaths) -> Result<PathBuf> {
     let config =
         DemoOperatorToml { coordinators: addresses(state), pins: "pins.json", tls: tls.into() };
-    write(&state.path("operator").join(crate::operator::FILE), &config)
+    write(&state.path("operator").join(client::config::FILE), &config)
 }
 
 /// Writes `agent.toml` and returns its path. The agent uploads to the coordinator at index `first`
@@ -164,14 +164,14 @@ pub(super) fn agent(
 
 fn write(path: &Path, config: &impl Serialize) -> Result<PathBuf> {
     let text = toml::to_string(config).map_err(|error| {
-        CliError::new(
+        Error::new(
             Code::Internal,
             format!("cannot encode {} as TOML: {error}", agent::escape::path(path)),
         )
     })?;
     if let Some(parent) = path.parent() {
-        crate::private_file::make_directory(parent)?;
+        client::private_file::make_directory(parent)?;
     }
-    std::fs::write(path, text).map_err(|error| CliError::io("write", path, &error))?;
+    std::fs::write(path, text).map_err(|error| Error::io("write", path, &error))?;
     Ok(path.to_owned())
 }

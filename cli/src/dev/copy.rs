@@ -9,9 +9,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use client::{Error, Result};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
-
-use crate::error::{CliError, Result};
 
 /// Copies `from` to `to`, which must not exist.
 pub(super) fn copy_tree(from: &Path, to: &Path) -> Result<()> {
@@ -23,20 +22,20 @@ pub(super) fn copy_tree(from: &Path, to: &Path) -> Result<()> {
         DirBuilder::new()
             .mode(0o700)
             .create(&target)
-            .map_err(|error| CliError::io("create", &target, &error))?;
-        let list = |error| CliError::io("list", &source, &error);
+            .map_err(|error| Error::io("create", &target, &error))?;
+        let list = |error| Error::io("list", &source, &error);
         for entry in std::fs::read_dir(&source).map_err(list)? {
             let name = entry.map_err(list)?.file_name();
             let (source, target) = (source.join(&name), target.join(&name));
             let metadata =
-                source.symlink_metadata().map_err(|error| CliError::io("stat", &source, &error))?;
+                source.symlink_metadata().map_err(|error| Error::io("stat", &source, &error))?;
             if metadata.is_dir() {
                 waiting.push((source, target));
             } else if metadata.is_symlink() {
                 let points_to = std::fs::read_link(&source)
-                    .map_err(|error| CliError::io("read the link", &source, &error))?;
+                    .map_err(|error| Error::io("read the link", &source, &error))?;
                 std::os::unix::fs::symlink(points_to, &target)
-                    .map_err(|error| CliError::io("create", &target, &error))?;
+                    .map_err(|error| Error::io("create", &target, &error))?;
                 copy_attributes(&source, &target, &metadata)?;
             } else if metadata.is_file() {
                 copy_file(&source, &target, &metadata, &mut links)?;
@@ -46,7 +45,7 @@ pub(super) fn copy_tree(from: &Path, to: &Path) -> Result<()> {
     }
     for (source, target) in made.iter().rev() {
         let metadata =
-            std::fs::metadata(source).map_err(|error| CliError::io("stat", source, &error))?;
+            std::fs::metadata(source).map_err(|error| Error::io("stat", source, &error))?;
         copy_attributes(source, target, &metadata)?;
     }
     Ok(())
@@ -62,19 +61,19 @@ fn copy_file(
         let key = (metadata.dev(), metadata.ino());
         if let Some(first) = links.get(&key) {
             return std::fs::hard_link(first, target)
-                .map_err(|error| CliError::io("create", target, &error));
+                .map_err(|error| Error::io("create", target, &error));
         }
         links.insert(key, target.to_owned());
     }
-    let mut input = File::open(source).map_err(|error| CliError::io("read", source, &error))?;
+    let mut input = File::open(source).map_err(|error| Error::io("read", source, &error))?;
     let mut output = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(target)
-        .map_err(|error| CliError::io("create", target, &error))?;
+        .map_err(|error| Error::io("create", target, &error))?;
     copy_content(&mut input, &mut output, metadata.len())
-        .map_err(|error| CliError::io("copy to", target, &error))?;
+        .map_err(|error| Error::io("copy to", target, &error))?;
     drop(output);
     copy_attributes(source, target, metadata)
 }
@@ -110,7 +109,7 @@ fn next_data(file: &File, at: u64, size: u64) -> std::io::Result<Option<(u64, u6
 }
 
 fn copy_attributes(source: &Path, target: &Path, metadata: &Metadata) -> Result<()> {
-    let set = |error: &std::io::Error| CliError::io("set the attributes of", target, error);
+    let set = |error: &std::io::Error| Error::io("set the attributes of", target, error);
     match std::os::unix::fs::lchown(target, Some(metadata.uid()), Some(metadata.gid())) {
         // Only root can change a file's owner.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {}

@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use client::{Error, Result};
 use proto_types::Code;
 use serde::Serialize;
 
@@ -14,7 +15,6 @@ use super::progress::{DemoReporter, DemoStepRecord};
 use super::runner::CliRunner;
 use super::state::DemoStateDir;
 use crate::context::Context;
-use crate::error::{CliError, Result};
 
 /// A demo run in progress.
 pub(super) struct Demo<'a> {
@@ -52,7 +52,7 @@ impl<'a> Demo<'a> {
     /// Opens or creates the state directory. The tour uses the default ports if they are free.
     pub(super) fn open(data: &Path, is_tour: bool, context: &'a Context) -> Result<Self> {
         let exe = std::env::current_exe().map_err(|error| {
-            CliError::new(Code::Internal, format!("cannot locate the strongroom binary: {error}"))
+            Error::new(Code::Internal, format!("cannot locate the strongroom binary: {error}"))
         })?;
         let state = DemoStateDir::open(data, context, is_tour)?;
         let pki = DemoPki::open(&state.path("pki"), state.saved.fleet, context.now.date())?;
@@ -73,7 +73,7 @@ impl<'a> Demo<'a> {
     pub(super) fn fleet(&mut self) -> Result<&mut DemoFleet> {
         self.fleet
             .as_mut()
-            .ok_or_else(|| CliError::new(Code::Internal, "the coordinators have not been started"))
+            .ok_or_else(|| Error::new(Code::Internal, "the coordinators have not been started"))
     }
 
     /// Adds the current step and the log location to an error.

@@ -4,10 +4,11 @@
 use std::ffi::OsStr;
 use std::path::Path;
 
+use client::Result;
+
 use super::compare::TreeSnapshot;
 use super::demo::Demo;
 use super::steps::{DemoPoint, DemoRestoreKey};
-use crate::error::Result;
 use crate::output::count;
 
 impl Demo<'_> {

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::error::{CliError, Result};
+use client::{Error, Result};
 
 macro_rules! files {
     ($($path:literal)*) => {
@@ -49,8 +49,8 @@ pub(super) fn write(directory: &Path) -> Result<()> {
     for (name, content) in FILES {
         let path = directory.join(name);
         let parent = path.parent().unwrap_or(directory);
-        std::fs::create_dir_all(parent).map_err(|error| CliError::io("create", parent, &error))?;
-        std::fs::write(&path, content).map_err(|error| CliError::io("write", &path, &error))?;
+        std::fs::create_dir_all(parent).map_err(|error| Error::io("create", parent, &error))?;
+        std::fs::write(&path, content).map_err(|error| Error::io("write", &path, &error))?;
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use client::{Error, Result};
 use jiff::Timestamp;
 use proto_types::{ByteCount, Code};
 
@@ -16,7 +17,6 @@ use super::events::{POINT_COMMITTED, ServerLogEvent, ServerLogs, UPLOAD_PROGRESS
 use super::runner::RunningCliCommand;
 use super::steps::DemoPoint;
 use super::wait;
-use crate::error::{CliError, Result};
 
 /// Size of the incompressible file that is added before the third backup.
 const BYTES: u64 = 72 << 20;
@@ -96,11 +96,11 @@ impl Demo<'_> {
             .write(true)
             .create_new(true)
             .open(&path)
-            .map_err(|error| CliError::io("create", &path, &error))?;
+            .map_err(|error| Error::io("create", &path, &error))?;
         let mut piece = vec![0; 1 << 20];
         for _ in 0..BYTES / (1 << 20) {
             self.context.env.random.fill(&mut piece);
-            file.write_all(&piece).map_err(|error| CliError::io("write", &path, &error))?;
+            file.write_all(&piece).map_err(|error| Error::io("write", &path, &error))?;
         }
         Ok(())
     }
@@ -121,7 +121,7 @@ impl Demo<'_> {
             let events = logs.since(begun);
             let found = first_byte(&events);
             if found.is_none() && running.has_exited()? {
-                return Err(CliError::new(
+                return Err(Error::new(
                     Code::Internal,
                     "the backup finished before the logs showed the upload of the large file",
                 ));
@@ -197,7 +197,7 @@ fn require_order(
     if upload.at <= killed && killed < committed.at {
         return Ok(());
     }
-    Err(CliError::new(
+    Err(Error::new(
         Code::Internal,
         format!(
             "the leader was killed at {killed}, which is not between the first byte at {} and the commit at {}",

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bundle::RecoveryPublic;
+use client::{Error, Result};
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::identity::{Identity, Principal, Role};
 use proto::tls::TlsFiles;
@@ -17,8 +18,6 @@ use super::process::ServerProcess;
 use super::state::DemoStateDir;
 use super::wait;
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::listing;
 
 /// Timeout for a leader election, which can take a few seconds on a busy machine.
 const READY_DEADLINE: Duration = Duration::from_secs(60);
@@ -121,7 +120,7 @@ impl DemoFleet {
             self.wait_for("a leader", READY_DEADLINE, |status| status.leader_id != 0).await?;
         let at = usize::try_from(status.leader_id).unwrap_or(0).wrapping_sub(1);
         if at >= COORDINATORS.len() {
-            return Err(CliError::new(
+            return Err(Error::new(
                 Code::Internal,
                 format!("the leader, node {}, is not part of the demo fleet", status.leader_id),
             ));
@@ -132,7 +131,7 @@ impl DemoFleet {
     /// Sends SIGKILL to a coordinator and waits for it to exit. Fails if it was not running.
     pub(super) async fn kill(&mut self, at: usize) -> Result<()> {
         let server = self.servers[at].take().ok_or_else(|| {
-            CliError::new(Code::Internal, format!("{} is not running", COORDINATORS[at]))
+            Error::new(Code::Internal, format!("{} is not running", COORDINATORS[at]))
         })?;
         server.kill().await
     }
@@ -188,5 +187,5 @@ impl DemoFleet {
 }
 
 async fn status(client: &FleetClient) -> Result<v1::GetStatusResponse> {
-    listing::status(client, false).await
+    client::listing::full_status(client, false).await
 }

@@ -3,6 +3,7 @@
 
 use bundle::{ConfigSealer, Encoding, Keyring, SealedBundle, SigningKey};
 use bytes::Bytes;
+use client::{Error, Result};
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::tls::TlsFiles;
 use proto::v1;
@@ -11,7 +12,6 @@ use proto_types::env::Random;
 use proto_types::{BundleFormat, BundleId, ClusterId, Code, Epoch, FleetId, Sequence, SessionId};
 
 use super::demo::Demo;
-use crate::error::{CliError, Result};
 
 /// Chunk size for bundle uploads.
 const PIECE_BYTES: usize = 256 << 10;
@@ -35,7 +35,7 @@ impl Demo<'_> {
     }
 
     async fn probe(&self) -> Result<[Code; 2]> {
-        let signing = crate::key_files::signing(&self.state.path("agent").join("signing.key"))?;
+        let signing = client::key_files::signing(&self.state.path("agent").join("signing.key"))?;
         let pki = self.state.path("pki");
         let name = format!("agent-{}", self.cluster.name);
         let tls = TlsFiles {
@@ -59,7 +59,7 @@ impl Demo<'_> {
             })
             .await?;
         let head = session.head.clone().ok_or_else(|| {
-            CliError::new(Code::Internal, "this check needs a cluster that has a backup")
+            Error::new(Code::Internal, "this check needs a cluster that has a backup")
         })?;
         let write_id = Some(client.next_write_id());
         let lease = client
@@ -121,7 +121,7 @@ impl Demo<'_> {
         let random: &dyn Random = &*self.context.env.random;
         let now = self.context.env.clock.now();
         let unfit = |what: &str| {
-            CliError::new(Code::Internal, format!("the coordinator's response has no valid {what}"))
+            Error::new(Code::Internal, format!("the coordinator's response has no valid {what}"))
         };
         let cluster = session.cluster.clone().unwrap_or_default();
         let identity = bundle::BundleIdentity {
@@ -135,7 +135,7 @@ impl Demo<'_> {
         let kek = bundle::Kek::generate(random);
         let keyring = Keyring::create(head.lineage, &kek, signing, now, random);
         let failed = |error: bundle::SealError| {
-            CliError::new(error.code(), format!("cannot encrypt the test bundle: {error}"))
+            Error::new(error.code(), format!("cannot encrypt the test bundle: {error}"))
         };
         let mut config =
             ConfigSealer::new(BundleFormat::V1, Vec::new(), &keyring, identity).map_err(failed)?;
@@ -187,9 +187,11 @@ impl Demo<'_> {
             .await;
         match answer {
             Err(error) if error.code() == Code::KeyBundleIncomplete => Ok(error.code()),
-            Err(error) => Err(CliError::from(error)
-                .during("expected KEY_BUNDLE_INCOMPLETE, but got another error")),
-            Ok(_) => Err(CliError::new(
+            Err(error) => {
+                Err(Error::from(error)
+                    .during("expected KEY_BUNDLE_INCOMPLETE, but got another error"))
+            }
+            Ok(_) => Err(Error::new(
                 Code::Internal,
                 "the coordinators accepted a backup that cannot be decrypted",
             )),

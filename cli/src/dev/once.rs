@@ -7,13 +7,13 @@ use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use client::{Error, Result};
 use proto_types::{ByteCount, Code};
 
 use super::compare::TreeSnapshot;
 use super::copy;
 use super::demo::Demo;
 use super::steps::{DemoPoint, DemoRestoreKey, require_equal};
-use crate::error::{CliError, Result};
 use crate::output::count;
 
 /// Patterns for files that are treated as keys, broad enough to match some real manifests.
@@ -34,19 +34,18 @@ impl OnceJob {
     /// directory is not empty.
     pub(super) fn check(source: &Path, out: &Path, data: &Path) -> Result<Self> {
         if !source.is_dir() {
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "{} is not a directory",
                 agent::escape::path(source)
             ))
             .with_remedy("pass the directory to back up to --source"));
         }
-        let source =
-            source.canonicalize().map_err(|error| CliError::io("resolve", source, &error))?;
+        let source = source.canonicalize().map_err(|error| Error::io("resolve", source, &error))?;
         let out = resolve(out)?;
         let data = resolve(data)?;
         for (name, path) in [("--restore-to", &out), ("--data", &data)] {
             if path.starts_with(&source) {
-                return Err(CliError::usage(format!(
+                return Err(Error::usage(format!(
                     "{name} {} is inside --source, which must stay unchanged",
                     agent::escape::path(path)
                 ))
@@ -55,7 +54,7 @@ impl OnceJob {
         }
         for (name, path) in [("--source", &source), ("--restore-to", &out)] {
             if *path == data || (name == "--source" && path.starts_with(&data)) {
-                return Err(CliError::usage(format!(
+                return Err(Error::usage(format!(
                     "{name} {} is inside --data, which the demo manages",
                     agent::escape::path(path)
                 ))
@@ -67,12 +66,12 @@ impl OnceJob {
                 "{} is empty, so there is nothing to back up and restore",
                 agent::escape::path(&source)
             );
-            return Err(CliError::new(Code::NothingMatches, message)
+            return Err(Error::new(Code::NothingMatches, message)
                 .with_remedy("pass a directory that contains files to --source"));
         }
         let is_empty = std::fs::read_dir(&out).map_or(true, |mut entries| entries.next().is_none());
         if !is_empty || (out.exists() && !out.is_dir()) {
-            return Err(CliError::new(
+            return Err(Error::new(
                 Code::Conflict,
                 format!("{} is not an empty directory", agent::escape::path(&out)),
             )
@@ -84,8 +83,7 @@ impl OnceJob {
 
 /// Canonicalizes a path that may not exist yet.
 fn resolve(path: &Path) -> Result<PathBuf> {
-    let absolute =
-        std::path::absolute(path).map_err(|error| CliError::io("resolve", path, &error))?;
+    let absolute = std::path::absolute(path).map_err(|error| Error::io("resolve", path, &error))?;
     let mut existing = absolute.as_path();
     let mut rest = Vec::new();
     loop {
@@ -164,7 +162,7 @@ impl Demo<'_> {
         let source = self.state.path("source");
         let name = original.smallest_file().unwrap_or_else(|| PathBuf::from("made-by-the-story"));
         let path = source.join(&name);
-        let change = |error| CliError::io("change", &path, &error);
+        let change = |error| Error::io("change", &path, &error);
         if let Ok(metadata) = path.metadata() {
             // The file may be read-only.
             let mode = metadata.permissions().mode() | 0o200;
@@ -181,7 +179,7 @@ impl Demo<'_> {
         self.narrator.begin("the second backup");
         let point = self.backup().await?;
         if original.len() >= DELTA_ITEMS && point.form != "incremental" {
-            return Err(CliError::new(
+            return Err(Error::new(
                 Code::Internal,
                 format!("expected {} to be incremental, but it is {}", point.name, point.form),
             ));

@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use client::{Error, Result, private_file};
 use jiff::civil::Date;
 use proto::identity::Identity;
 use proto_types::{Code, FleetId};
@@ -10,9 +11,6 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
 };
-
-use crate::error::{CliError, Result};
-use crate::private_file;
 
 const CA_CERTIFICATE: &str = "ca.pem";
 const CA_KEY: &str = "ca.key";
@@ -44,7 +42,7 @@ impl DemoPki {
         let key_path = directory.join(CA_KEY);
         if key_path.exists() {
             let text = std::fs::read_to_string(&key_path)
-                .map_err(|error| CliError::io("read", &key_path, &error))?;
+                .map_err(|error| Error::io("read", &key_path, &error))?;
             let key = KeyPair::from_pem(&text).map_err(|error| certificate_error(&error))?;
             return Ok(Self { directory: directory.to_owned(), fleet, key, today });
         }
@@ -84,7 +82,7 @@ impl DemoPki {
         // Remove an incomplete pair left by an interrupted start.
         for half in [&files.certificate, &files.key] {
             if half.exists() {
-                std::fs::remove_file(half).map_err(|error| CliError::io("remove", half, &error))?;
+                std::fs::remove_file(half).map_err(|error| Error::io("remove", half, &error))?;
             }
         }
         private_file::create(&files.certificate, certificate.pem().as_bytes())?;
@@ -124,8 +122,8 @@ impl DemoPki {
     }
 }
 
-fn certificate_error(error: &rcgen::Error) -> CliError {
-    CliError::new(Code::Internal, format!("cannot create a certificate: {error}"))
+fn certificate_error(error: &rcgen::Error) -> Error {
+    Error::new(Code::Internal, format!("cannot create a certificate: {error}"))
 }
 
 #[cfg(test)]

@@ -3,10 +3,9 @@
 
 use std::net::{Ipv4Addr, TcpListener};
 
+use client::{Error, Result};
 use proto_types::Code;
 use proto_types::env::Random;
-
-use crate::error::{CliError, Result};
 
 /// The default ports, used if all are free.
 const DEFAULT_PORTS: [u16; 6] = [7401, 7402, 7403, 7411, 7412, 7413];
@@ -36,7 +35,7 @@ pub(super) fn choose(random: &dyn Random, usual: bool) -> Result<[u16; 6]> {
             return Ok(ports);
         }
     }
-    Err(CliError::new(Code::AddressInUse, "cannot find six free ports on 127.0.0.1")
+    Err(Error::new(Code::AddressInUse, "cannot find six free ports on 127.0.0.1")
         .with_remedy(format!("free some ports between {LOWEST} and {HIGHEST}")))
 }
 
@@ -44,7 +43,7 @@ pub(super) fn choose(random: &dyn Random, usual: bool) -> Result<[u16; 6]> {
 pub(super) fn require_free(ports: &[u16]) -> Result<()> {
     match ports.iter().find(|port| !is_free(**port)) {
         None => Ok(()),
-        Some(port) => Err(CliError::new(
+        Some(port) => Err(Error::new(
             Code::AddressInUse,
             format!("127.0.0.1:{port}, which this fleet uses, is in use by another program"),
         )

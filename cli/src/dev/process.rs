@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use client::{Error, Result};
 use proto_types::Code;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
-
-use crate::error::{CliError, Result};
 
 /// Time that a server has to exit after SIGTERM. When all stop together, each first tries to hand
 /// over to another node and drains its requests.
@@ -38,7 +37,7 @@ impl ServerProcess {
             .create(true)
             .append(true)
             .open(log)
-            .map_err(|error| CliError::io("open the log", log, &error))?;
+            .map_err(|error| Error::io("open the log", log, &error))?;
         let mut command = Command::new(exe);
         command
             .args(arguments)
@@ -50,7 +49,7 @@ impl ServerProcess {
             .process_group(0)
             .kill_on_drop(true);
         clear_strongroom_env(&mut command);
-        let mut child = command.spawn().map_err(|error| CliError::io("start", exe, &error))?;
+        let mut child = command.spawn().map_err(|error| Error::io("start", exe, &error))?;
         let stdin = child.stdin.take();
         Ok(Self { name: name.to_owned(), child, log: log.to_owned(), _stdin: stdin })
     }
@@ -64,19 +63,19 @@ impl ServerProcess {
     pub(super) fn require_alive(&mut self) -> Result<()> {
         match self.child.try_wait() {
             Ok(None) => Ok(()),
-            Ok(Some(status)) => Err(CliError::new(
+            Ok(Some(status)) => Err(Error::new(
                 Code::Unavailable,
                 format!("{} exited unexpectedly ({status}): {}", self.name, last_line(&self.log)),
             )
             .with_remedy(format!("see its log, {}", agent::escape::path(&self.log)))),
-            Err(error) => Err(CliError::io("watch", &self.log, &error)),
+            Err(error) => Err(Error::io("watch", &self.log, &error)),
         }
     }
 
     /// Sends SIGKILL, so that the process can neither flush data nor notify its peers.
     pub(super) async fn kill(mut self) -> Result<()> {
         self.child.kill().await.map_err(|error| {
-            CliError::new(Code::Internal, format!("cannot kill {}: {error}", self.name))
+            Error::new(Code::Internal, format!("cannot kill {}: {error}", self.name))
         })
     }
 
@@ -92,7 +91,7 @@ impl ServerProcess {
             Err(_) => {
                 let name = self.name.clone();
                 self.kill().await?;
-                Err(CliError::new(
+                Err(Error::new(
                     Code::DeadlineExceeded,
                     format!(
                         "{name} did not stop within {} s of SIGTERM and was killed",

@@ -1,10 +1,10 @@
 //! Reports the demo's progress, as text lines with the elapsed time or as a list of steps for JSON
 //! output.
 
+use client::Result;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::Result;
 use crate::output::labeled;
 
 /// A completed demo step.

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
+use client::{Error, Result};
 use proto_types::Code;
 use serde_json::Value;
 use tokio::process::Command;
 
 use super::process::clear_strongroom_env;
-use crate::error::{CliError, Result};
 
 /// Timeout per command, long enough for a debug build on a slow disk.
 const DEADLINE: Duration = Duration::from_secs(900);
@@ -64,7 +64,7 @@ impl CliRunner {
             .process_group(0)
             .kill_on_drop(true);
         clear_strongroom_env(&mut command);
-        let child = command.spawn().map_err(|error| CliError::io("start", &self.exe, &error))?;
+        let child = command.spawn().map_err(|error| Error::io("start", &self.exe, &error))?;
         Ok(RunningCliCommand { what, child })
     }
 }
@@ -73,7 +73,7 @@ impl RunningCliCommand {
     /// Returns whether the command has exited, successfully or not.
     pub(super) fn has_exited(&mut self) -> Result<bool> {
         self.child.try_wait().map(|status| status.is_some()).map_err(|error| {
-            CliError::new(Code::Internal, format!("`strongroom {}`: {error}", self.what))
+            Error::new(Code::Internal, format!("`strongroom {}`: {error}", self.what))
         })
     }
 
@@ -83,29 +83,24 @@ impl RunningCliCommand {
         let output = tokio::time::timeout(DEADLINE, self.child.wait_with_output())
             .await
             .map_err(|_| {
-                CliError::new(
+                Error::new(
                     Code::DeadlineExceeded,
                     format!("`strongroom {what}` did not finish within {} s", DEADLINE.as_secs()),
                 )
             })?
-            .map_err(|error| {
-                CliError::new(Code::Internal, format!("`strongroom {what}`: {error}"))
-            })?;
+            .map_err(|error| Error::new(Code::Internal, format!("`strongroom {what}`: {error}")))?;
         if !output.status.success() {
             return Err(read_error(&what, &output.stderr));
         }
         let answer = output.stdout.split(|byte| *byte == b'\n').rfind(|line| !line.is_empty());
         serde_json::from_slice(answer.unwrap_or_default()).map_err(|error| {
-            CliError::new(
-                Code::Internal,
-                format!("`strongroom {what}` printed invalid JSON: {error}"),
-            )
+            Error::new(Code::Internal, format!("`strongroom {what}` printed invalid JSON: {error}"))
         })
     }
 }
 
 /// Parses the JSON error on the last line of a command's standard error.
-fn read_error(what: &str, stderr: &[u8]) -> CliError {
+fn read_error(what: &str, stderr: &[u8]) -> Error {
     let text = String::from_utf8_lossy(stderr);
     let line = text.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no message");
     let parsed: Option<Value> = serde_json::from_str(line).ok();
@@ -115,7 +110,7 @@ fn read_error(what: &str, stderr: &[u8]) -> CliError {
     };
     let code = field("code").and_then(|code| code.parse().ok()).unwrap_or(Code::Internal);
     let message = field("message").unwrap_or_else(|| line.to_owned());
-    let error = CliError::new(code, format!("`strongroom {what}`: {message}"));
+    let error = Error::new(code, format!("`strongroom {what}`: {message}"));
     match field("remedy") {
         Some(remedy) => error.with_remedy(remedy),
         None => error,

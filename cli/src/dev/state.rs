@@ -13,13 +13,12 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use client::{Error, Result, private_file};
 use proto_types::{Code, FleetId};
 use serde::{Deserialize, Serialize};
 
 use super::ports;
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::private_file;
 
 /// The entries that the demo creates. It removes nothing else.
 const MANAGED_ENTRIES: [&str; 11] = [
@@ -72,8 +71,7 @@ impl DemoStateDir {
     /// Opens the directory, or initializes it for a new fleet. Fails if it contains unrelated files
     /// or is in use.
     pub(super) fn open(root: &Path, context: &Context, usual_ports: bool) -> Result<Self> {
-        let root =
-            std::path::absolute(root).map_err(|error| CliError::io("resolve", root, &error))?;
+        let root = std::path::absolute(root).map_err(|error| Error::io("resolve", root, &error))?;
         let saved_path = root.join(STATE_FILE);
         if !saved_path.exists() {
             reject_unrelated_files(&root)?;
@@ -120,13 +118,13 @@ impl DemoStateDir {
     /// Atomically writes the persisted state.
     pub(super) fn save(&self) -> Result<()> {
         let text = serde_json::to_string_pretty(&self.saved).map_err(|error| {
-            CliError::new(Code::Internal, format!("cannot encode the demo state as JSON: {error}"))
+            Error::new(Code::Internal, format!("cannot encode the demo state as JSON: {error}"))
         })?;
         let (path, partial) = (self.path(STATE_FILE), self.path("dev.json.partial"));
         std::fs::write(&partial, text)
             .and_then(|()| File::open(&partial)?.sync_all())
             .and_then(|()| std::fs::rename(&partial, &path))
-            .map_err(|error| CliError::io("write", &path, &error))
+            .map_err(|error| Error::io("write", &path, &error))
     }
 
     /// Recursively removes the entry `name`, if it exists.
@@ -151,9 +149,9 @@ fn read(path: &Path) -> Result<Option<PersistedDemoState>> {
     if !path.exists() {
         return Ok(None);
     }
-    let text = std::fs::read(path).map_err(|error| CliError::io("read", path, &error))?;
+    let text = std::fs::read(path).map_err(|error| Error::io("read", path, &error))?;
     let unusable = |why: String| {
-        CliError::new(
+        Error::new(
             Code::InvalidConfig,
             format!("{} cannot be used: {why}", agent::escape::path(path)),
         )
@@ -178,7 +176,7 @@ fn reject_unrelated_files(root: &Path) -> Result<()> {
     });
     match foreign {
         None => Ok(()),
-        Some(name) => Err(CliError::new(
+        Some(name) => Err(Error::new(
             Code::AlreadyExists,
             format!(
                 "{} contains {} and is not a demo directory; nothing was changed",
@@ -197,15 +195,15 @@ fn lock(root: &Path) -> Result<File> {
         .truncate(false)
         .write(true)
         .open(&path)
-        .map_err(|error| CliError::io("open", &path, &error))?;
+        .map_err(|error| Error::io("open", &path, &error))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(std::fs::TryLockError::WouldBlock) => Err(CliError::new(
+        Err(std::fs::TryLockError::WouldBlock) => Err(Error::new(
             Code::Busy,
             format!("another `strongroom dev` is running in {}", agent::escape::path(root)),
         )
         .with_remedy("stop it, or use another --data directory")),
-        Err(std::fs::TryLockError::Error(error)) => Err(CliError::io("lock", &path, &error)),
+        Err(std::fs::TryLockError::Error(error)) => Err(Error::io("lock", &path, &error)),
     }
 }
 
@@ -215,7 +213,7 @@ fn remove(path: &Path) -> Result<()> {
         Ok(found) if found.is_dir() => std::fs::remove_dir_all(path),
         Ok(_) => std::fs::remove_file(path),
     };
-    removed.map_err(|error| CliError::io("remove", path, &error))
+    removed.map_err(|error| Error::io("remove", path, &error))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bundle::RecoveryPublic;
+use client::{Error, Result};
 use proto::identity::{Identity, Principal};
 use proto_types::{ByteCount, ClusterId, Code};
 use serde_json::Value;
@@ -16,7 +17,6 @@ use super::process::ServerProcess;
 use super::state::RECOVERY_KEY;
 use super::{configs, wait};
 use crate::commands::key::RECOVERY_PUB;
-use crate::error::{CliError, Result};
 use crate::output::count;
 
 /// Timeout for the agent to open its session and respond on its socket.
@@ -84,9 +84,9 @@ impl Demo<'_> {
     fn recovery_public(&self) -> Result<RecoveryPublic> {
         let path = self.state.path("operator").join(RECOVERY_PUB);
         let text =
-            std::fs::read_to_string(&path).map_err(|error| CliError::io("read", &path, &error))?;
+            std::fs::read_to_string(&path).map_err(|error| Error::io("read", &path, &error))?;
         RecoveryPublic::from_text(&text).map_err(|error| {
-            CliError::new(error.code(), format!("{}: {error}", agent::escape::path(&path)))
+            Error::new(error.code(), format!("{}: {error}", agent::escape::path(&path)))
         })
     }
 
@@ -120,7 +120,7 @@ impl Demo<'_> {
         let registered = self.runner.run(arguments).await?;
         let id = string_field(&registered, "cluster_id")?;
         let party = Principal::Agent(id.parse::<ClusterId>().map_err(|error| {
-            CliError::new(
+            Error::new(
                 Code::Internal,
                 format!("the coordinators returned an invalid cluster ID: {error}"),
             )
@@ -155,7 +155,7 @@ impl Demo<'_> {
             return Ok(usual);
         }
         let directory = std::env::temp_dir().join(format!("strongroom-{}", self.state.saved.fleet));
-        crate::private_file::make_directory(&directory)?;
+        client::private_file::make_directory(&directory)?;
         Ok(directory.join("agent.sock"))
     }
 
@@ -276,7 +276,7 @@ impl DemoPoint {
 /// Returns a string field of a command's JSON output.
 fn string_field(answer: &Value, name: &str) -> Result<String> {
     answer.get(name).and_then(Value::as_str).map(str::to_owned).ok_or_else(|| {
-        CliError::new(Code::Internal, format!("the command's output has no field {name:?}"))
+        Error::new(Code::Internal, format!("the command's output has no field {name:?}"))
     })
 }
 
@@ -291,7 +291,7 @@ pub(super) fn require_equal(expected: &TreeSnapshot, found: &Path) -> Result<()>
         .take(5)
         .map(|difference| format!("{} {}", difference.path, difference.what))
         .collect();
-    Err(CliError::new(
+    Err(Error::new(
         Code::NotEqual,
         format!(
             "{} differs from the backup in {}: {}",

@@ -5,6 +5,7 @@ use std::ffi::OsStr;
 use std::path::Path;
 use std::time::Duration;
 
+use client::{Error, Result};
 use tokio_util::sync::CancellationToken;
 
 use super::compare::TreeSnapshot;
@@ -12,7 +13,6 @@ use super::demo::Demo;
 use super::state::RECOVERY_KEY;
 use super::steps::{DemoPoint, DemoRestoreKey};
 use super::{configs, copy, examples};
-use crate::error::{CliError, Result};
 use crate::output::count;
 use crate::output::quoted;
 use proto_types::Code;
@@ -102,9 +102,9 @@ impl Demo<'_> {
         self.narrator.begin("changing a Secret");
         let path = source.join(examples::SECRET);
         let text =
-            std::fs::read_to_string(&path).map_err(|error| CliError::io("read", &path, &error))?;
+            std::fs::read_to_string(&path).map_err(|error| Error::io("read", &path, &error))?;
         let changed = text.replace(examples::PASSWORD.0, examples::PASSWORD.1);
-        std::fs::write(&path, changed).map_err(|error| CliError::io("change", &path, &error))?;
+        std::fs::write(&path, changed).map_err(|error| Error::io("change", &path, &error))?;
         let point = self.backup().await?;
         self.narrator.report(&format!(
             "Changed the password in {} by mistake. Backup {} stores only that change.",
@@ -142,7 +142,7 @@ impl Demo<'_> {
         let after = TreeSnapshot::read(source)?;
         let secret = Path::new(examples::SECRET);
         if let Some(difference) = before.differences_at(&after, secret).first() {
-            return Err(CliError::new(
+            return Err(Error::new(
                 Code::NotEqual,
                 format!("{} {} after its restore", difference.path, difference.what),
             ));
@@ -153,7 +153,7 @@ impl Demo<'_> {
         let touched =
             others.iter().find(|other| other.path != examples::SECRET && other.path != parent);
         if let Some(other) = touched {
-            return Err(CliError::new(
+            return Err(Error::new(
                 Code::NotEqual,
                 format!("{} {} although only the Secret was restored", other.path, other.what),
             ));

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use client::{Error, Result};
 use proto_types::Code;
 use tokio::time::MissedTickBehavior;
-
-use crate::error::{CliError, Result};
 
 /// Short, because each poll is a local call or reads a few lines.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -28,7 +27,7 @@ where
     };
     match tokio::time::timeout(deadline, looking).await {
         Ok(found) => found,
-        Err(_) => Err(CliError::new(
+        Err(_) => Err(Error::new(
             Code::DeadlineExceeded,
             format!("timed out after {} s waiting for {fact}", deadline.as_secs()),
         )),

@@ -3,6 +3,7 @@
 //! Exports are verified from these fields, so every exported field must be part of the entry's hash
 //! or derived from hashed data.
 
+use client::datetime;
 use coordinator::audit::{Actor, AuditEntry, AuditHead, AuditSender, AuditSubject, OperatorRole};
 use jiff::SignedDuration;
 use jiff::tz::TimeZone;
@@ -11,7 +12,6 @@ use proto_types::{LogIndex, LogTime, NodeId, Sequence};
 use serde::{Deserialize, Serialize};
 
 use super::id;
-use crate::datetime;
 use crate::output::{TextTable, is_wide};
 
 /// A position in the audit log.

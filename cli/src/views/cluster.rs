@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use agent::escape::plain;
+use client::datetime;
 use proto::v1;
 use proto_types::{KeyFingerprint, LogTime};
 use serde::Serialize;
 
 use super::{id, time};
-use crate::datetime;
 use crate::output::TextTable;
 
 pub(super) const NO_CLUSTERS: &str = "no clusters are enrolled: run `strongroom cluster enroll NAME` to create a token for an agent\n";

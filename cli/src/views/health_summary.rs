@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use agent::escape::plain;
+use client::datetime;
 use coordinator::finding_kinds::COORDINATOR_SILENT;
 use jiff::tz::TimeZone;
 use proto_types::LogTime;
@@ -11,7 +12,6 @@ use serde::Serialize;
 
 use super::fleet::ClusterStatusView;
 use super::{ClusterView, FindingView, NodeView, StatusView};
-use crate::datetime;
 use crate::output::count;
 
 /// Age at which a complete backup is no longer considered recent.

@@ -3,13 +3,13 @@
 use agent::escape::plain;
 use agent::point_store::{PointInfo, ProofInfo};
 use agent::stored_text;
+use client::datetime;
 use jiff::tz::TimeZone;
 use proto::v1;
 use proto_types::LogTime;
 use serde::Serialize;
 
 use super::{id, size, time};
-use crate::datetime;
 use crate::output::{TextTable, count, is_wide};
 
 /// A backup.

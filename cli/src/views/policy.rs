@@ -5,13 +5,13 @@ mod prune_preview;
 use std::collections::BTreeMap;
 
 use agent::escape::plain;
+use client::datetime;
 use coordinator::policy_file::{RetentionRule, RetentionRuleSet};
 use jiff::tz::TimeZone;
 use proto::v1;
 use proto_types::{LogTime, count};
 use serde::Serialize;
 
-use crate::datetime;
 use crate::output::TextTable;
 pub(crate) use prune_preview::{ClusterVerdictView, VerdictsView};
 

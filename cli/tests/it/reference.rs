@@ -6,6 +6,7 @@ use std::fmt::Write;
 use clap::builder::StyledStr;
 use clap::{Arg, Command, CommandFactory};
 use cli::args::{self, Cli, Format, ParseOutcome};
+use cli::error::ErrorExt;
 use proto_types::Code;
 
 use crate::explain::check_generated_page;

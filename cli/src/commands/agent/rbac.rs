@@ -7,10 +7,10 @@ use agent::sources::configs_of;
 use agent::sources::neuvector::{self, NeuVectorConfig};
 use agent::sources::vault::{self, VaultConfig};
 use clap::Args;
+use client::{Error, Result};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
 
 /// Arguments of `agent rbac`.
 #[derive(Debug, Args)]
@@ -61,7 +61,7 @@ pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
         .or_else(of_vault)
         .or_else(of_neuvector)
         .ok_or_else(|| {
-            CliError::usage(
+            Error::usage(
                 "the config has no matching source of kind \"kubernetes\" or \"neuvector\", or \
                  with an app_binding",
             )
@@ -99,7 +99,7 @@ pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
     let mut text = String::new();
     for object in &objects {
         let yaml = serde_saphyr::to_string(object).map_err(|error| {
-            CliError::new(
+            Error::new(
                 proto_types::Code::Internal,
                 format!("cannot serialize the manifest as YAML: {error}"),
             )

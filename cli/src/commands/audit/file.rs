@@ -14,6 +14,7 @@ use std::io::{BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use client::{Error, Result};
 use coordinator::audit::{AuditHead, encode_audit_entry};
 use coordinator::snapshot_file::{self, SnapshotFileError};
 use proto::input_file;
@@ -23,7 +24,6 @@ use serde::{Deserialize, Serialize};
 
 use super::ListArgs;
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::views::{AuditPositionView, EntryView};
 
 const FORMAT: &str = "strongroom audit export";
@@ -60,13 +60,13 @@ pub(super) struct AuditFileSummary {
     names: BTreeMap<String, String>,
 }
 
-fn damaged(path: &Path, what: impl std::fmt::Display) -> CliError {
-    CliError::new(Code::Damaged, format!("{}: {what}", path.display()))
+fn damaged(path: &Path, what: impl std::fmt::Display) -> Error {
+    Error::new(Code::Damaged, format!("{}: {what}", path.display()))
         .with_remedy("use another copy, or export the log again")
 }
 
-fn read_error<'p>(path: &'p Path) -> impl Fn(std::io::Error) -> CliError + use<'p> {
-    move |error| CliError::io("read", path, &error)
+fn read_error<'p>(path: &'p Path) -> impl Fn(std::io::Error) -> Error + use<'p> {
+    move |error| Error::io("read", path, &error)
 }
 
 /// Reads and verifies an entire file, calling `each` for every entry, oldest first.
@@ -77,12 +77,12 @@ pub(super) async fn read(
 ) -> Result<AuditFileSummary> {
     let path = path.to_owned();
     let reading = context.env.blocking("read an audit log", move || read_blocking(&path, each));
-    reading.await.map_err(|error| CliError::new(Code::Internal, error.to_string()))?
+    reading.await.map_err(|error| Error::new(Code::Internal, error.to_string()))?
 }
 
 fn read_blocking(path: &Path, mut each: impl FnMut(&EntryView)) -> Result<AuditFileSummary> {
     let mut file =
-        input_file::open_regular(path).map_err(|error| CliError::io("open", path, &error))?;
+        input_file::open_regular(path).map_err(|error| Error::io("open", path, &error))?;
     let mut first = Vec::new();
     Read::by_ref(&mut file).take(4).read_to_end(&mut first).map_err(read_error(path))?;
     file.rewind().map_err(read_error(path))?;
@@ -95,11 +95,10 @@ fn snapshot(
     reader: BufReader<File>,
     each: &mut dyn FnMut(&EntryView),
 ) -> Result<AuditFileSummary> {
-    let bad = |error: SnapshotFileError| {
-        CliError::new(error.code(), format!("{}: {error}", path.display()))
-    };
+    let bad =
+        |error: SnapshotFileError| Error::new(error.code(), format!("{}: {error}", path.display()));
     let found = snapshot_file::inspect(reader).map_err(bad)?;
-    let file = File::open(path).map_err(|error| CliError::io("open", path, &error))?;
+    let file = File::open(path).map_err(|error| Error::io("open", path, &error))?;
     let names = found.state.clusters().map(|c| (c.id.to_string(), c.name.clone())).collect();
     snapshot_file::audit_entries(BufReader::new(file), &found.state, |entry, hash| {
         each(&EntryView::of_entry(entry, hash));
@@ -131,7 +130,7 @@ fn export(
         .filter(|opening: &AuditExportHeader| opening.format == FORMAT)
         .ok_or_else(|| damaged(path, "not an audit log export or a snapshot"))?;
     if opening.version != VERSION {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::UnsupportedVersion,
             format!(
                 "{}: unsupported export version {}; use a newer strongroom",
@@ -173,7 +172,7 @@ pub(super) fn refuse_existing(out: &Path) -> Result<()> {
         return Ok(());
     }
     let exists = format!("{} already exists", out.display());
-    Err(CliError::new(Code::AlreadyExists, exists)
+    Err(Error::new(Code::AlreadyExists, exists)
         .with_remedy("choose a different name, or move the existing file"))
 }
 
@@ -190,7 +189,7 @@ pub(super) struct AuditExportWriter {
 
 impl AuditExportWriter {
     pub(super) fn new(out: &Path, opening: &v1::ExportAuditOpening) -> Result<Self> {
-        let bad = || CliError::new(Code::Damaged, "the export's header is invalid");
+        let bad = || Error::new(Code::Damaged, "the export's header is invalid");
         let fleet_id = FleetId::from_slice(&opening.fleet_id).map_err(|_| bad())?;
         let head = opening.head.as_ref().map(AuditPositionView::from).ok_or_else(bad)?;
         let mut partial = out.to_owned().into_os_string();
@@ -203,7 +202,7 @@ impl AuditExportWriter {
             .create_new(true)
             .mode(0o600)
             .open(&partial)
-            .map_err(|error| CliError::io("write", &partial, &error))?;
+            .map_err(|error| Error::io("write", &partial, &error))?;
         let opening = AuditExportHeader {
             format: FORMAT.to_owned(),
             version: VERSION,
@@ -225,8 +224,8 @@ impl AuditExportWriter {
     }
 
     fn line(&mut self, line: serde_json::Result<String>) -> Result<()> {
-        let line = line.map_err(|error| CliError::new(Code::Internal, error.to_string()))?;
-        writeln!(self.file, "{line}").map_err(|error| CliError::io("write", &self.partial, &error))
+        let line = line.map_err(|error| Error::new(Code::Internal, error.to_string()))?;
+        writeln!(self.file, "{line}").map_err(|error| Error::io("write", &self.partial, &error))
     }
 
     pub(super) fn entry(&mut self, view: EntryView) -> Result<()> {
@@ -236,7 +235,7 @@ impl AuditExportWriter {
         self.at = linked.ok_or_else(|| {
             let what =
                 format!("entry {} from the coordinator does not match the hash chain", view.number);
-            CliError::new(Code::Damaged, what)
+            Error::new(Code::Damaged, what)
                 .with_remedy("export from another coordinator, and run `strongroom audit verify`")
         })?;
         self.line(serde_json::to_string(&view))
@@ -246,16 +245,16 @@ impl AuditExportWriter {
         let end = AuditPositionView::from(self.at);
         if end.number != 0 && end != self.opening.head {
             let what = format!("the export ended early, at entry {}", end.number);
-            return Err(CliError::new(Code::Unavailable, what).with_remedy("run the export again"));
+            return Err(Error::new(Code::Unavailable, what).with_remedy("run the export again"));
         }
         let line = serde_json::to_string(&AuditExportTrailer { end: self.opening.head.clone() });
         self.line(line)?;
-        let failed = |error: &std::io::Error| CliError::io("write", &self.partial, error);
+        let failed = |error: &std::io::Error| Error::io("write", &self.partial, error);
         self.file.flush().map_err(|error| failed(&error))?;
         self.file.get_ref().sync_all().map_err(|error| failed(&error))?;
         // Unlike a rename, a hard link does not overwrite a file that was created in the meantime.
         std::fs::hard_link(&self.partial, &self.out)
-            .map_err(|error| CliError::io("create", &self.out, &error))?;
+            .map_err(|error| Error::io("create", &self.out, &error))?;
         self.is_finished = true;
         Ok(self.opening.head.clone())
     }

@@ -7,6 +7,7 @@ use agent::history::RenderedChange;
 use agent::inspect::{self, ChangedItem, ItemListing, PointDiff};
 use agent::stored_text;
 use clap::Args;
+use client::Result;
 use serde::Serialize;
 
 use super::inspect::{description_suffix, shown_path};
@@ -17,7 +18,6 @@ use crate::commands::backup_history::{
 use crate::commands::open_backup::{SeveralKeyArgs, TrustView};
 use crate::commands::restore::incomplete_sources;
 use crate::context::Context;
-use crate::error::Result;
 use crate::views::status_word;
 
 /// Arguments of `backup diff`.

@@ -19,6 +19,7 @@ use agent::sources::vault::{RestorableVersion, version_to_restore};
 use agent::stored_text;
 use bundle::{Item, ItemKey, ItemKind};
 use clap::Args;
+use client::{Error, Result, datetime};
 use indicatif::ProgressBar;
 use jiff::tz::TimeZone;
 use proto_types::{ByteCount, Code};
@@ -31,8 +32,6 @@ use crate::commands::backup_history::{
 use crate::commands::open_backup::{KeyArgs, PointKey, open_export_file};
 use crate::commands::restore::targets;
 use crate::context::Context;
-use crate::datetime;
-use crate::error::{CliError, Result};
 use crate::output::{TextTable, count, is_wide, quoted};
 
 /// Arguments of `backup history`.
@@ -138,7 +137,7 @@ pub(super) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()
         let alike = searched.alike.as_ref().map(|path| format!("; did you mean {}?", plain(path)));
         let alike = alike.unwrap_or_default();
         let words = format!("{text} not found in {read} of {cluster}{unread}{alike}");
-        return Err(CliError::new(Code::NothingMatches, words).with_remedy(LIST_ITEMS));
+        return Err(Error::new(Code::NothingMatches, words).with_remedy(LIST_ITEMS));
     }
     labels.require_match(&format!("the history of {text}"))?;
     found.retain(|key, _| labels.contains(key));
@@ -245,7 +244,7 @@ async fn search_fleet(
         let versions = versions.map(|version| (&timeline.points[version.first].info, version.item));
         labels.read(&reader, versions, context).await?;
         let told = compute_diffs(&timeline, |_| &reader, &arguments.lines).await?;
-        Ok::<_, CliError>((timeline, told, unread, kinds))
+        Ok::<_, Error>((timeline, told, unread, kinds))
     };
     let read = read.await;
     bar.finish_and_clear();
@@ -264,7 +263,7 @@ async fn search_fleet(
 async fn only_cluster(fleet: &FleetBackupReader) -> Result<String> {
     match &fleet.clusters().await?[..] {
         [only] => Ok(only.name.clone()),
-        _ => Err(CliError::usage("no cluster specified").with_remedy("pass --cluster NAME")),
+        _ => Err(Error::usage("no cluster specified").with_remedy("pass --cluster NAME")),
     }
 }
 
@@ -300,7 +299,7 @@ async fn search_files(
     if let Some((_, other)) = all.iter().find(|(_, other)| other.info().cluster != first.cluster) {
         let (one, other) = (&first.cluster_name, &other.info().cluster_name);
         let words = format!("the files belong to different clusters, {one} and {other}");
-        return Err(CliError::usage(words).with_remedy("pass files from one cluster only"));
+        return Err(Error::usage(words).with_remedy("pass files from one cluster only"));
     }
     all.sort_by_key(|(_, opened)| std::cmp::Reverse(opened.info().sequence));
     all.dedup_by_key(|(_, opened)| opened.info().sequence);

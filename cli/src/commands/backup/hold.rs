@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use client::datetime::TimeArgumentUsage;
+use client::{Client, Result};
 use jiff::tz::TimeZone;
-use proto::fleet_client::FleetClient;
 use proto::v1;
 use proto::v1::acts_client::ActsClient;
 use proto_types::PointName;
@@ -13,12 +14,9 @@ use serde::Serialize;
 
 use crate::commands::open_backup::point_name;
 use crate::context::Context;
-use crate::datetime::TimeArgumentUsage;
-use crate::error::Result;
-use crate::listing;
 use crate::output::TextTable;
 use crate::selector::ClusterArgs;
-use crate::{operator, views};
+use crate::views;
 
 /// Arguments of `backup hold`.
 #[derive(Debug, Args)]
@@ -64,7 +62,7 @@ pub(crate) struct HoldView {
 
 pub(super) async fn hold(arguments: &HoldArgs, context: &Context) -> Result<()> {
     let until = context.parse_time("--until", &arguments.until, TimeArgumentUsage::Deadline)?;
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let PointName { cluster, sequence } = &arguments.point;
     let request = v1::HoldPointRequest {
         write_id: Some(client.next_write_id()),
@@ -91,7 +89,7 @@ pub(super) async fn hold(arguments: &HoldArgs, context: &Context) -> Result<()> 
 }
 
 pub(super) async fn list(arguments: &HoldsArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let names = arguments.clusters.names(&client, arguments.stale).await?;
     let views = holds(&client, names.as_ref(), arguments.stale).await?;
     context.screen.show(&views, |views| hold_rows(views, context.now.time_zone()))
@@ -99,11 +97,11 @@ pub(super) async fn list(arguments: &HoldsArgs, context: &Context) -> Result<()>
 
 /// Returns the holds of the named clusters, or of all clusters, sorted by cluster.
 pub(crate) async fn holds(
-    client: &FleetClient,
+    client: &Client,
     names: Option<&BTreeSet<String>>,
     stale: bool,
 ) -> Result<Vec<HoldView>> {
-    let mut holds = listing::holds(client, stale).await?;
+    let mut holds = client.holds(stale).await?;
     holds.retain(|hold| names.is_none_or(|names| names.contains(&hold.cluster)));
     holds.sort_by(|one, other| one.cluster.cmp(&other.cluster));
     let view = |hold: v1::HeldPoint| HoldView {

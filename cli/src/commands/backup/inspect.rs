@@ -6,6 +6,7 @@ use agent::escape::plain;
 use agent::inspect::{self, ItemListing};
 use agent::stored_text;
 use clap::Args;
+use client::{Error, Result};
 use proto::v1;
 use proto::v1::ReadPurpose;
 use proto::v1::catalog_client::CatalogClient;
@@ -18,8 +19,6 @@ use super::super::open_backup::{
 };
 use crate::commands::backup_history::{BackupRef, ItemArgs, ObjectSelectorArgs};
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::operator;
 use crate::output::TextTable;
 use crate::views::PointView;
 
@@ -81,8 +80,8 @@ impl BackupSelectionArgs {
     }
 }
 
-fn none_selected() -> CliError {
-    CliError::usage("no backup is selected").with_remedy(
+fn none_selected() -> Error {
+    Error::usage("no backup is selected").with_remedy(
         "pass a cluster name, a backup ID such as harbour@12, or --from FILE for an export",
     )
 }
@@ -102,7 +101,7 @@ pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> 
     let labels = arguments.labels.parse()?;
     let key = arguments.key.read()?;
     if key.is_none() && !(arguments.items.is_empty() && labels.selects_all()) {
-        return Err(CliError::usage(
+        return Err(Error::usage(
             "-n, -l and --source filter a backup's items, and listing them needs a key",
         )
         .with_remedy("pass --kek, --share, --shares or --recovery-key"));
@@ -146,7 +145,7 @@ pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> 
 
 /// Fetches the backup's catalog entry, including the coordinators that store each bundle.
 async fn get(name: &BackupRef, context: &Context) -> Result<PointView> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let request = v1::GetPointRequest {
         cluster_name: name.cluster.clone(),
         which: Some(

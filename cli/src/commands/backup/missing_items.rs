@@ -7,14 +7,13 @@ use agent::history::{
     self, BackupView, History, HistoryItemFilter, HistoryReader, ItemNameMatcher, SearchDepth,
 };
 use bundle::Item;
+use client::{Error, Result, datetime};
 
 use super::history::{manifest_progress, pattern};
 use crate::commands::backup_history::{FleetBackupReader, path_of};
 use crate::commands::open_backup::PointKey;
 use crate::commands::restore::RestoreArgs;
 use crate::context::Context;
-use crate::datetime;
-use crate::error::{CliError, Result};
 use crate::output::quoted;
 
 /// Searches the cluster's backups with a sequence number above `after`.
@@ -64,7 +63,7 @@ pub(crate) struct UnmatchedRestore<'a> {
 
 impl UnmatchedRestore<'_> {
     /// Extends the restore's error with where the item can be found.
-    pub(crate) async fn explain(&self, error: CliError, context: &Context) -> CliError {
+    pub(crate) async fn explain(&self, error: Error, context: &Context) -> Error {
         let info = self.opened.info();
         let cluster = &info.cluster_name;
         let here = BackupView::of(self.opened, &self.wanted);
@@ -84,11 +83,11 @@ impl UnmatchedRestore<'_> {
                     "{}; the backup contains {path}, but its labels do not match",
                     error.message()
                 );
-                return CliError::new(error.code(), words);
+                return Error::new(error.code(), words);
             }
             let words = format!("{}; the backup contains {path}", error.message());
             let remedy = format!("to restore it, pass --include {}", quoted(&pattern(item, info)));
-            return CliError::new(error.code(), words).with_remedy(remedy);
+            return Error::new(error.code(), words).with_remedy(remedy);
         }
         if self.arguments.from.is_some() {
             return error.with_remedy(
@@ -118,12 +117,12 @@ impl UnmatchedRestore<'_> {
                     "{}; the backup contains {path} in source {source}, but another flag excludes it",
                     error.message()
                 );
-                return CliError::new(error.code(), words);
+                return Error::new(error.code(), words);
             }
             if let Some(kind) = self.unknown_kinds.first() {
                 let message =
                     format!("--kind {}: this backup has no kind with that name", plain(kind));
-                return CliError::new(error.code(), message).with_remedy(format!(
+                return Error::new(error.code(), message).with_remedy(format!(
                     "check the spelling with `kubectl api-resources`; if its CRD was deleted, `strongroom backup \
                      history {} --cluster {cluster}` searches older backups",
                     quoted(&plain(kind))
@@ -134,7 +133,7 @@ impl UnmatchedRestore<'_> {
                 (_, seen) => format!("it is in none of the {seen} backups that were read"),
             };
             let words = format!("{}; {others}{unread}", error.message());
-            return CliError::new(error.code(), words);
+            return Error::new(error.code(), words);
         };
         let path = path_of(item);
         let more = match seen.items.len() {
@@ -155,6 +154,6 @@ impl UnmatchedRestore<'_> {
              `strongroom backup history {} --cluster {cluster} -o wide` with the same key",
             quoted(&path)
         );
-        CliError::new(error.code(), words).with_remedy(remedy)
+        Error::new(error.code(), words).with_remedy(remedy)
     }
 }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use client::{Error, Result};
 use indicatif::ProgressBar;
 use proto::ApiError;
 use proto::v1;
@@ -10,7 +11,6 @@ use proto::v1::local_agent_client::LocalAgentClient;
 use proto_types::{ByteCount, Code};
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::output::count;
 use crate::size;
 use crate::views::PointView;
@@ -57,7 +57,7 @@ pub(super) async fn run(arguments: NowArgs, context: &Context) -> Result<()> {
     let socket = match (arguments.agent.socket, &arguments.agent.config) {
         (Some(socket), _) => socket,
         (None, Some(config)) => agent::config::Config::load(config)?.socket,
-        (None, None) => return Err(CliError::usage("pass --socket or --config")),
+        (None, None) => return Err(Error::usage("pass --socket or --config")),
     };
     let request = v1::BackupNowRequest {
         limit_bytes_per_second: arguments.limit_rate.unwrap_or(0),
@@ -91,7 +91,7 @@ pub(super) async fn run(arguments: NowArgs, context: &Context) -> Result<()> {
         return Ok(());
     }
     let words = format!("{} was committed, but is not complete: {incomplete}", view.point);
-    Err(CliError::new(Code::Partial, words).with_remedy(
+    Err(Error::new(Code::Partial, words).with_remedy(
         "skipped.txt in the agent's directory lists the missing items and the reasons; everything else was backed up",
     ))
 }
@@ -106,7 +106,7 @@ pub(crate) async fn request_backup(
 ) -> Result<(v1::Point, String, bool)> {
     // The local agent is unreachable, so the default remedy about coordinators does not apply.
     let channel = proto::channel::unix_channel(socket).await.map_err(|error| {
-        CliError::from(error).with_remedy(
+        Error::from(error).with_remedy(
             "check that the agent is running and that --config is its agent.toml. The agent listens on the \
              path in `socket`, by default `agent.sock` in its `state_dir`",
         )
@@ -137,19 +137,19 @@ pub(crate) async fn request_backup(
     Ok((point.ok_or_else(agent_exited)?, incomplete, unconfirmed))
 }
 
-fn agent_exited() -> CliError {
-    CliError::new(Code::Unavailable, "the agent exited before the backup was committed")
+fn agent_exited() -> Error {
+    Error::new(Code::Unavailable, "the agent exited before the backup was committed")
         .with_remedy("check the agent's log, restart it, and run the backup again")
 }
 
 /// Converts an agent error. An agent exit or an unavailable source gets a remedy that does not
 /// mention coordinators.
-fn agent_error(status: tonic::Status) -> CliError {
+fn agent_error(status: tonic::Status) -> Error {
     // Only a transport error has a local cause. An error that the agent returned has none.
     if std::error::Error::source(&status).is_some() {
         return agent_exited();
     }
-    let error = CliError::from(ApiError::from(status));
+    let error = Error::from(ApiError::from(status));
     let is_of_server =
         matches!(error.code(), Code::Unavailable | Code::PermissionDenied | Code::InvalidConfig);
     match is_of_server && error.message().starts_with("cannot read the source") {

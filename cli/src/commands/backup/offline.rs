@@ -8,6 +8,8 @@ use agent::escape;
 use agent::export::write_export;
 use agent::point_store::PointInfo;
 use clap::Args;
+use client::datetime::TimeArgumentUsage;
+use client::{Error, Result, datetime};
 use coordinator::offline::{
     OfflineDataDir, OfflineDataDirSummary, OfflinePoint, OfflinePointSelection,
     OfflinePointSelector,
@@ -18,11 +20,9 @@ use serde::Serialize;
 use super::ExportArgs;
 use crate::commands::open_backup::point_not_found_at;
 use crate::context::Context;
-use crate::datetime::TimeArgumentUsage;
-use crate::error::{CliError, Result};
 use crate::offline_store::OfflinePointStore;
 use crate::output::count;
-use crate::{datetime, progress};
+use crate::progress;
 
 /// Selects backups when no backup ID is given.
 #[derive(Debug, Args)]
@@ -139,12 +139,12 @@ pub(super) async fn export(
     context.screen.show(&view, OfflineView::describe)?;
     if let Some(at) = at.filter(|_| view.exported.is_empty() && view.incomplete.is_empty()) {
         let words = format!("no cluster has a backup at or before {}", at.said);
-        return Err(CliError::new(Code::PointNotFound, words));
+        return Err(Error::new(Code::PointNotFound, words));
     }
     if unanswered.is_empty() {
         return Ok(());
     }
-    Err(CliError::new(
+    Err(Error::new(
         Code::BundleNotFound,
         format!(
             "cannot export {}: bundles are missing from this data directory",
@@ -196,8 +196,7 @@ impl ExportDestination {
         if is_one && !out.is_dir() {
             return Ok(Self::File(out));
         }
-        std::fs::create_dir_all(&out)
-            .map_err(|e| CliError::io("create the directory", &out, &e))?;
+        std::fs::create_dir_all(&out).map_err(|e| Error::io("create the directory", &out, &e))?;
         Ok(Self::Directory(out))
     }
 

@@ -8,6 +8,7 @@ use agent::inspect::{self, VerifyReport};
 use agent::point_store::PointSelector;
 use agent::progress::{NoProgress, Progress};
 use clap::{ArgGroup, Args};
+use client::{Error, Result};
 use futures::{StreamExt, stream};
 use proto::v1;
 use proto_types::{ByteCount, Code};
@@ -19,7 +20,6 @@ use crate::commands::open_backup::{
     LocatedPoint, PointKey, SeveralKeyArgs, find_for_inspection, open_export_file, require_intact,
 };
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::output::{TextTable, count};
 use crate::progress;
 use crate::selector::SelectorArgs;
@@ -139,7 +139,7 @@ async fn verify(
             let opened = found.open_with_any(keys, context).await?;
             inspect::verify_opened(&opened, &mut report, progress).await?;
         }
-        Ok::<_, CliError>(report)
+        Ok::<_, Error>(report)
     }
     .await;
     store.end().await;
@@ -149,11 +149,11 @@ async fn verify(
 
 /// Adds the lost items to the error for a damaged file. Their names need a key.
 async fn add_lost_items(
-    refused: CliError,
+    refused: Error,
     file: &Path,
     keys: &[PointKey],
     context: &Context,
-) -> CliError {
+) -> Error {
     for key in keys {
         if let Ok(found) = open_export_file(context, file, true).await
             && let Ok(opened) = found.open_without_pinning(key, context).await
@@ -172,7 +172,7 @@ async fn verify_clusters(
     context: &Context,
 ) -> Result<()> {
     if clusters.is_empty() {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::NothingMatches,
             "nothing to verify: no clusters are enrolled",
         )
@@ -211,13 +211,13 @@ async fn verify_clusters(
     context.screen.show(&view, SummaryView::describe)?;
     if !damaged.is_empty() {
         let message = format!("the newest backup of {} is damaged", first_names(&damaged));
-        return Err(CliError::new(Code::Damaged, message).with_remedy(
+        return Err(Error::new(Code::Damaged, message).with_remedy(
             "run `strongroom backup now --full` on the agent's host, and check `strongroom status`",
         ));
     }
     if !unchecked.is_empty() {
         let message = format!("could not verify a backup of {}", first_names(&unchecked));
-        return Err(CliError::new(Code::Partial, message)
+        return Err(Error::new(Code::Partial, message)
             .with_remedy("fix the cause that is shown for each cluster, then verify it again"));
     }
     Ok(())
@@ -234,7 +234,7 @@ async fn verify_cluster(
         (cluster.head_sequence > 0).then(|| format!("{name}@{}", cluster.head_sequence));
     let checked = async {
         if point.is_none() {
-            return Err(CliError::new(Code::PointNotFound, "no backups yet"));
+            return Err(Error::new(Code::PointNotFound, "no backups yet"));
         }
         let (client, heads) = (fleet.client.clone(), fleet.heads()?);
         let found =
@@ -243,7 +243,7 @@ async fn verify_cluster(
         verify(found, keys, Arc::new(NoProgress), context).await
     }
     .await;
-    let result = match checked.as_ref().map_err(CliError::code) {
+    let result = match checked.as_ref().map_err(Error::code) {
         Ok(_) => VerifyOutcome::Intact,
         // A bundle is reported as missing only after every coordinator was asked for it.
         Err(Code::Damaged | Code::DigestMismatch | Code::BadSignature | Code::BundleNotFound) => {

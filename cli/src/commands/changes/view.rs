@@ -10,14 +10,13 @@ use agent::history::{
 use agent::inspect::item_kind_name;
 use agent::stored_text;
 use bundle::ProofState;
+use client::{Result, datetime};
 use jiff::tz::TimeZone;
 use proto_types::LogTime;
 use serde::Serialize;
 
 use super::{ChangesArgs, ClusterChanges};
 use crate::commands::backup_history::{DiffOutputArgs, gaps_note, indented_diff, path_of};
-use crate::datetime;
-use crate::error::Result;
 use crate::output::count;
 
 /// Maximum number of changes or clusters listed per group, and of names per sentence, without

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use agent::escape::plain;
 use clap::{Args, Subcommand};
+use client::{Error, Result, datetime};
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{ClusterId, Code, KeyFingerprint, LogTime};
@@ -14,9 +15,8 @@ use serde::Serialize;
 use super::{enroll_file, label};
 use crate::context::Context;
 use crate::enroll_token_issuer::{self, EnrollTokenIssuer, EnrollTokenSpec, TokenView};
-use crate::error::{CliError, Result};
 use crate::output::{TextTable, count};
-use crate::{datetime, operator, views};
+use crate::views;
 
 /// Arguments of `cluster enroll`.
 #[derive(Debug, Args)]
@@ -184,7 +184,7 @@ struct RevokedView {
 }
 
 pub(super) async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     enroll_token_issuer::revoke(&client, &arguments.name, "").await?;
     let view = RevokedView { cluster: arguments.name, revoked: true };
     context.screen.show(&view, |view| {
@@ -226,7 +226,7 @@ impl From<&v1::WaitingAgent> for PendingAgentView {
 }
 
 pub(super) async fn pending(arguments: &PendingArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let listed = enroll_token_issuer::list(&client, false).await?;
     let shown = listed.waiting.iter().filter(|waiting| arguments.all || !waiting.rejected);
     let views: Vec<PendingAgentView> = shown.map(PendingAgentView::from).collect();
@@ -263,14 +263,14 @@ struct EnrollmentDecisionView {
 }
 
 pub(super) async fn decide(arguments: DecideArgs, approve: bool, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let cluster = match arguments.cluster.parse::<ClusterId>() {
         Ok(id) => id.as_bytes().to_vec(),
         Err(_) => {
             let listed = enroll_token_issuer::list(&client, false).await?;
             let named = listed.waiting.iter().find(|w| !w.rejected && w.name == arguments.cluster);
             let named = named.ok_or_else(|| {
-                CliError::new(
+                Error::new(
                     Code::NothingMatches,
                     format!("no agent named {:?} is waiting for approval", arguments.cluster),
                 )

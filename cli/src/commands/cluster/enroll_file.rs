@@ -5,18 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use agent::escape;
+use client::enroll_token::EnrollToken;
+use client::{Error, Result, private_file};
 use proto::input_file::InputLimit;
 use proto::v1;
 use proto_types::{Code, check_cluster_name};
 use serde::{Deserialize, Serialize};
 
 use crate::context::Context;
-use crate::enroll_token::EnrollToken;
 use crate::enroll_token_issuer::{self, EnrollTokenIssuer, EnrollTokenSpec};
-use crate::error::{CliError, Result};
-use crate::listing;
 use crate::output::TextTable;
-use crate::{private_file, views};
+use crate::views;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -48,9 +47,9 @@ struct BulkEnrollView {
 fn read(path: &Path) -> Result<Vec<ClusterListEntry>> {
     let text = InputLimit::CLUSTER_LIST
         .read_text(path)
-        .map_err(|error| CliError::io("read", path, &error))?;
+        .map_err(|error| Error::io("read", path, &error))?;
     let wrong = |why: String| {
-        CliError::new(Code::InvalidConfig, format!("{}: {why}", escape::path(path))).with_remedy(
+        Error::new(Code::InvalidConfig, format!("{}: {why}", escape::path(path))).with_remedy(
             "the file must contain a `clusters:` list; each entry has a `name:` and optional \
              `labels:` with string values",
         )
@@ -85,7 +84,7 @@ pub(super) async fn enroll(
 ) -> Result<()> {
     let entries = read(file)?;
     let maker = EnrollTokenIssuer::connect(context, recovery_key).await?;
-    let clusters = listing::clusters(maker.client(), false).await?;
+    let clusters = maker.client().clusters(false).await?;
     let known: BTreeSet<&str> = clusters.iter().map(|c| c.name.as_str()).collect();
     let open = enroll_token_issuer::list(maker.client(), false).await?.tokens;
     if let Some(out) = out {
@@ -114,7 +113,7 @@ pub(super) async fn enroll(
             }
             // Remove the expired or replaced token.
             if path.exists() {
-                std::fs::remove_file(path).map_err(|error| CliError::io("remove", path, &error))?;
+                std::fs::remove_file(path).map_err(|error| Error::io("remove", path, &error))?;
             }
         }
         let wanted = EnrollTokenSpec {

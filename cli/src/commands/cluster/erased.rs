@@ -3,18 +3,16 @@
 
 use agent::escape::plain;
 use clap::Args;
-use proto::fleet_client::FleetClient;
+use client::{Client, Error, Result};
 use proto::v1;
 use proto::v1::acts_client::ActsClient;
 use serde::Serialize;
 
+use crate::commands;
 use crate::commands::audit::pages;
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::listing;
 use crate::output::{TextTable, count};
 use crate::views::{self, EntryView};
-use crate::{commands, operator};
 
 /// Arguments of `cluster erased`.
 #[derive(Debug, Args)]
@@ -81,7 +79,7 @@ impl NodeErasureView {
 /// Searches the audit log for copies of a cluster's keys, between its registration (`since_ms`) and
 /// its erasure (`until_ms`, or 0 if it still exists).
 pub(crate) async fn copies(
-    client: &FleetClient,
+    client: &Client,
     cluster: &str,
     since_ms: u64,
     until_ms: u64,
@@ -154,7 +152,7 @@ pub(crate) fn copy_rows(copies: &[KeyCopyView], zone: &jiff::tz::TimeZone) -> St
 }
 
 pub(super) async fn run(arguments: &ErasedArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let stale = arguments.stale;
     let listed = client
         .call("listing erased keys", |channel| async move {
@@ -226,10 +224,10 @@ fn describe(view: &ErasedView, zone: &jiff::tz::TimeZone) -> String {
 
 /// `cluster delete`: requests the deletion and lists the copies that it cannot erase.
 pub(super) async fn delete(name: &str, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
-    let clusters = listing::clusters(&client, false).await?;
+    let client = context.connect()?;
+    let clusters = client.clusters(false).await?;
     let cluster = clusters.iter().find(|cluster| cluster.name == name).ok_or_else(|| {
-        CliError::new(proto_types::Code::ClusterNotFound, format!("cluster {name:?} not found"))
+        Error::new(proto_types::Code::ClusterNotFound, format!("cluster {name:?} not found"))
             .with_remedy("list the clusters with `strongroom cluster list`")
     })?;
     let id = hex::encode(&cluster.cluster_id);

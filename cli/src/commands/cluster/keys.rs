@@ -4,16 +4,13 @@
 use agent::escape::plain;
 use agent::pin_store::KnownHeads;
 use clap::Args;
-use proto::fleet_client::FleetClient;
+use client::{Client, Error, Result};
 use proto::v1;
 use proto::v1::keys_client::KeysClient;
 use proto_types::{ClusterId, Code, SigningPublicKey};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::listing;
-use crate::operator;
 
 /// Arguments of `cluster rotate-kek` and `cluster rotate-dek`.
 #[derive(Debug, Args)]
@@ -61,7 +58,7 @@ struct RotationRequestView {
 }
 
 pub(super) async fn rotate(arguments: &RotateArgs, kek: bool, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let request = v1::OrderKeysRequest {
         write_id: Some(client.next_write_id()),
         cluster_name: arguments.name.clone(),
@@ -100,24 +97,24 @@ struct ApprovedView {
 /// Returns a cluster with its ID and signing key, after checking the key against the fingerprint
 /// that the user passed.
 async fn verify_fingerprint(
-    client: &FleetClient,
+    client: &Client,
     name: &str,
     given: &str,
 ) -> Result<(v1::Cluster, ClusterId, SigningPublicKey)> {
-    let answer = listing::keys(client, false).await?;
+    let answer = client.key_status(false).await?;
     let found = answer.clusters.into_iter().filter_map(|keys| keys.cluster);
     let cluster = found.into_iter().find(|cluster| cluster.name == name).ok_or_else(|| {
-        CliError::new(Code::ClusterNotFound, format!("cluster {} not found", plain(name)))
+        Error::new(Code::ClusterNotFound, format!("cluster {} not found", plain(name)))
             .with_remedy("list the clusters with `strongroom cluster list`")
     })?;
     let internal = |error: proto_types::ParseIdError| {
-        CliError::new(Code::Internal, format!("invalid response from the coordinator: {error}"))
+        Error::new(Code::Internal, format!("invalid response from the coordinator: {error}"))
     };
     let key = SigningPublicKey::from_slice(&cluster.signing_key).map_err(internal)?;
     let id = ClusterId::from_slice(&cluster.cluster_id).map_err(internal)?;
     let fingerprint = key.fingerprint().to_string();
     if !fingerprint.eq_ignore_ascii_case(given.trim()) {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::WrongKey,
             format!(
                 "the signing key of cluster {} has fingerprint {fingerprint}, which does not \
@@ -141,8 +138,8 @@ struct PinnedView {
 }
 
 pub(super) async fn pin(arguments: &PinArgs, context: &Context) -> Result<()> {
-    let (operator, client) = operator::connect(context)?;
-    let mut heads = KnownHeads::load(&operator.pins)?;
+    let client = context.connect()?;
+    let mut heads = KnownHeads::load(&client.config().pins)?;
     let (cluster, id, key) =
         verify_fingerprint(&client, &arguments.name, &arguments.fingerprint).await?;
     heads.check_name(client.fleet(), &cluster.name, id)?;
@@ -159,8 +156,8 @@ pub(super) async fn pin(arguments: &PinArgs, context: &Context) -> Result<()> {
 }
 
 pub(super) async fn approve(arguments: &ApproveArgs, context: &Context) -> Result<()> {
-    let (operator, client) = operator::connect(context)?;
-    let mut heads = KnownHeads::load(&operator.pins)?;
+    let client = context.connect()?;
+    let mut heads = KnownHeads::load(&client.config().pins)?;
     let (cluster, id, key) =
         verify_fingerprint(&client, &arguments.name, &arguments.fingerprint).await?;
     let request = v1::ApproveLineageRequest {

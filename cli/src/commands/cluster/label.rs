@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use agent::escape::plain;
 use clap::Args;
+use client::{Error, Result};
 use proto::v1;
 use proto::v1::judge_points_request::Change;
 use proto::v1::policies_client::PoliciesClient;
@@ -12,8 +13,6 @@ use serde::Serialize;
 
 use crate::commands::policy::{RetentionDetailArgs, evaluate_retention};
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::operator;
 use crate::output::Screen;
 use crate::views::policy::{RetentionChangeView, VerdictsView, labels_text};
 
@@ -68,9 +67,9 @@ fn removed_key(text: &str) -> Option<&str> {
 
 /// Parses one `KEY=VALUE`, and warns if the value is probably a mistyped selector.
 fn parse(text: &str, screen: &Screen) -> Result<(String, String)> {
-    let (key, value) = super::label(text).map_err(CliError::usage)?;
+    let (key, value) = super::label(text).map_err(Error::usage)?;
     if key.contains(',') {
-        return Err(CliError::usage(format!("{text:?} is not a label: expected KEY=VALUE")));
+        return Err(Error::usage(format!("{text:?} is not a label: expected KEY=VALUE")));
     }
     if value.starts_with('=') || key.ends_with('!') || value.replace(", ", "").contains(',') {
         screen.warn(&format!(
@@ -94,15 +93,15 @@ pub(super) async fn run(arguments: LabelArgs, context: &Context) -> Result<()> {
             remove.push(key.to_owned());
             continue;
         }
-        let (key, value) = super::label(&text).map_err(|why| CliError::usage(why + ", or KEY-"))?;
+        let (key, value) = super::label(&text).map_err(|why| Error::usage(why + ", or KEY-"))?;
         if value.starts_with('=') {
             let message = format!("{text:?} would set {} to the value {value:?}", plain(&key));
-            return Err(CliError::usage(message).with_remedy("use KEY=VALUE with one `=`"));
+            return Err(Error::usage(message).with_remedy("use KEY=VALUE with one `=`"));
         }
         set.push(parse(&text, &context.screen)?);
     }
     let set = super::labels(set)?.into_iter().collect();
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let (write_id, cluster_name) = (Some(client.next_write_id()), arguments.name.clone());
     let request = v1::LabelClusterRequest { write_id, cluster_name, set, remove };
     let answer = client

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use agent::escape::plain;
 use clap::Args;
+use client::selector::unknown_cluster;
+use client::{Client, Result};
 use jiff::tz::TimeZone;
-use proto::fleet_client::FleetClient;
 use proto_types::{ByteCount, Code, LogTime};
 use serde::Serialize;
 
@@ -14,15 +15,12 @@ use crate::commands::policy::show::policies;
 use crate::commands::policy::{RetentionDetailArgs, evaluate_retention};
 use crate::commands::{backup, status};
 use crate::context::Context;
-use crate::error::Result;
 use crate::output::{TextTable, count, is_wide};
-use crate::selector::unknown_cluster;
 use crate::views::policy::{ClusterVerdictView, labels_text};
 use crate::views::{
     self, ClusterStatusView, FindingView, HealthSummary, PointView, ProofView, StatusView,
     point_rows, revoked_line, show_with_warnings, status_word,
 };
-use crate::{listing, operator};
 
 const RECENT_BACKUPS: u64 = 5;
 
@@ -69,8 +67,8 @@ struct PolicyView {
 pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
     let (name, stale) = (&arguments.name, arguments.stale);
     let names = BTreeSet::from([name.clone()]);
-    let (_, client) = operator::connect(context)?;
-    let mut status = listing::status(&client, stale).await?;
+    let client = context.connect()?;
+    let mut status = client.full_status(stale).await?;
     status::retain_clusters(&mut status, &names);
     status.findings.retain(|finding| finding.cluster_name == *name);
     status.nodes.clear();
@@ -102,7 +100,7 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
     show_with_warnings(&context.screen, &view, text, &warnings)
 }
 
-async fn policy(client: &FleetClient, name: &str, stale: bool) -> Result<Option<PolicyView>> {
+async fn policy(client: &Client, name: &str, stale: bool) -> Result<Option<PolicyView>> {
     let file = match policies(client, stale).await {
         Err(error) if error.code() == Code::UnsupportedVersion => return Ok(None),
         found => found?.in_force.map(|set| set.file),

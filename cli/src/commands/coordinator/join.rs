@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use agent::escape;
 use clap::Args;
+use client::join_token::JoinToken;
+use client::{Error, Result, key_files};
 use coordinator::config::Config;
 use coordinator::recover::require_member;
 use proto_types::Code;
@@ -13,10 +15,7 @@ use zeroize::Zeroizing;
 use super::{RunArgs, start};
 use crate::context::Context;
 use crate::coordinator_files::{CONFIG, advertised_address};
-use crate::error::{CliError, Result};
-use crate::join_token::JoinToken;
 use crate::joining::{self, JoinOptions};
-use crate::key_files;
 use crate::systemd::ServerUnit;
 
 /// Arguments of `coordinator join`.
@@ -79,7 +78,7 @@ struct JoinedView {
 pub(super) async fn run(arguments: JoinArgs, context: &Context) -> Result<()> {
     let config = arguments.dir.join(CONFIG);
     let token = token(&arguments)?;
-    crate::staging::StagingDir::recover(&arguments.dir, CONFIG)?;
+    client::staging::StagingDir::recover(&arguments.dir, CONFIG)?;
     let view = if config.exists() {
         let known = load_joined_config(&config, token.as_ref())?;
         // With `--run`, the coordinator checks its membership itself.
@@ -96,7 +95,7 @@ pub(super) async fn run(arguments: JoinArgs, context: &Context) -> Result<()> {
         }
     } else {
         let token = token.ok_or_else(|| {
-            CliError::usage("missing join token").with_remedy(
+            Error::usage("missing join token").with_remedy(
                 "pass the token from `strongroom node token` as an argument, or with \
                      --token-file FILE",
             )
@@ -109,9 +108,10 @@ pub(super) async fn run(arguments: JoinArgs, context: &Context) -> Result<()> {
                 None
             }
         };
-        let data_dir = arguments.data_dir.as_ref().map(|path| {
-            std::path::absolute(path).map_err(|error| CliError::io("use", path, &error))
-        });
+        let data_dir = arguments
+            .data_dir
+            .as_ref()
+            .map(|path| std::path::absolute(path).map_err(|error| Error::io("use", path, &error)));
         let newcomer = JoinOptions {
             listen: arguments.listen,
             address,
@@ -152,7 +152,7 @@ fn load_joined_config(path: &std::path::Path, token: Option<&JoinToken>) -> Resu
     if let Some(token) = token
         && token.fleet != config.fleet.id
     {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::WrongFleet,
             format!(
                 "{} belongs to a coordinator of fleet {}, but the token is for fleet {}",

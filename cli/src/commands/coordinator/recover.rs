@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use agent::escape::plain;
 use clap::Args;
+use client::{Error, Result, datetime};
 use coordinator::config::Config;
 use coordinator::divergence::RUNBOOK;
 use coordinator::recover::{
@@ -17,8 +18,6 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::coordinator_files::parse_reachable_address;
-use crate::datetime;
-use crate::error::{CliError, Result};
 use crate::output::count;
 
 /// Arguments of `coordinator recover`.
@@ -72,7 +71,7 @@ pub(super) async fn recover(arguments: &RecoverArgs, context: &Context) -> Resul
     let there = responsive_peers(&config, &context.env, &plan).await?;
     let nodes: Vec<String> = there.iter().map(|other| other.node.to_string()).collect();
     if plan.has_diverged && !there.is_empty() {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::Conflict,
             format!(
                 "cannot recover this coordinator: its history has diverged, and other coordinators \
@@ -83,7 +82,7 @@ pub(super) async fn recover(arguments: &RecoverArgs, context: &Context) -> Resul
         .with_remedy(format!("stop all coordinators first; see {RUNBOOK}")));
     }
     if !plan.has_diverged && is_unneeded(&plan, &there) {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::Conflict,
             format!(
                 "recovery is not needed: a quorum is available (node {} responded). Nothing was \
@@ -104,7 +103,7 @@ pub(super) async fn recover(arguments: &RecoverArgs, context: &Context) -> Resul
         None => prompt_for_name(&plan, context).await?,
     };
     if typed.trim() != plan.member.name {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::Conflict,
             format!("{:?} is not the name of this coordinator: nothing was changed", typed.trim()),
         )
@@ -126,9 +125,9 @@ async fn prompt_for_name(plan: &ForcedRecoveryPlan, context: &Context) -> Result
         let mut line = String::new();
         std::io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut line).map(|_| line)
     });
-    reading.await.map_err(|error| CliError::new(Code::Internal, error.to_string()))?.map_err(
-        |error| CliError::new(Code::LocalIo, format!("cannot read the confirmation: {error}")),
-    )
+    reading.await.map_err(|error| Error::new(Code::Internal, error.to_string()))?.map_err(|error| {
+        Error::new(Code::LocalIo, format!("cannot read the confirmation: {error}"))
+    })
 }
 
 /// Returns the warnings to show before asking for confirmation.

@@ -1,13 +1,11 @@
 //! `strongroom fleet authority`: rotates the CA without downtime. The previous root signs its
 //! successor, and both are trusted until the previous CA is retired.
 
-use std::sync::Arc;
-
 use agent::escape::plain;
 use bundle::{open_authority, seal_authority};
 use clap::{Args, Subcommand};
+use client::{Client, Error, Result};
 use proto::authority::{EXPIRY_WARNING_MS, IntermediateCa, RootCa};
-use proto::fleet_client::FleetClient;
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{Code, LogTime};
@@ -15,9 +13,7 @@ use serde::Serialize;
 
 use crate::commands::open_backup::RecoveryArgs;
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::listing;
-use crate::{operator, views};
+use crate::views;
 
 /// Commands for the fleet's CA.
 #[derive(Debug, Subcommand)]
@@ -100,10 +96,10 @@ pub(super) async fn run(verb: AuthorityCommand, context: &Context) -> Result<()>
     }
 }
 
-async fn get_authority(client: &Arc<FleetClient>) -> Result<v1::GetAuthorityResponse> {
-    let said = listing::authority(client).await?;
+async fn get_authority(client: &Client) -> Result<v1::GetAuthorityResponse> {
+    let said = client.authority().await?;
     if said.root.is_empty() {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::InvalidConfig,
             "this fleet's certificates are issued by an external CA",
         )
@@ -117,7 +113,7 @@ fn digest(der: &[u8]) -> String {
 }
 
 async fn status(context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let said = get_authority(&client).await?;
     let last = said.former.last();
     let left = said.left.iter().map(|party| {
@@ -165,11 +161,11 @@ async fn status(context: &Context) -> Result<()> {
 
 async fn rotate(arguments: &RotateArgs, context: &Context) -> Result<()> {
     let recovery = arguments.recovery.require()?;
-    let (operator, client) = operator::connect(context)?;
-    let known = listing::keys(&client, false).await?;
+    let client = context.connect()?;
+    let known = client.key_status(false).await?;
     let said = get_authority(&client).await?;
     if said.former.last().is_some_and(|former| !former.ended) {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::Conflict,
             "cannot rotate the CA: the previous CA is still trusted",
         )
@@ -180,24 +176,24 @@ async fn rotate(arguments: &RotateArgs, context: &Context) -> Result<()> {
     }
     let (sealed, certificate) = (&known.sealed_root_key, &known.root_certificate);
     if sealed.is_empty() {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::PermissionDenied,
             "reading the encrypted root CA key requires the admin role",
         ));
     }
     // Anyone can encrypt their own root key to the recovery key, so check that this is the trusted
     // root.
-    operator.require_trusted(certificate, context).await?;
+    client.require_trusted(certificate).await?;
     let names = bundle::read_authority_key_owner(sealed)
-        .map_err(|error| CliError::new(error.code(), error.to_string()))?;
+        .map_err(|error| Error::new(error.code(), error.to_string()))?;
     recovery.check(names.recovery_key, "the fleet")?;
     let (fleet, random, now) = (client.fleet(), &*context.env.random, context.log_now());
     let key = open_authority(sealed, fleet, certificate, recovery.secret())
-        .map_err(|error| CliError::new(error.code(), error.to_string()))?;
+        .map_err(|error| Error::new(error.code(), error.to_string()))?;
     let present = RootCa::reopen(certificate, &key)?;
     let number = said.number + 1;
 
-    let before = operator.chain_above()?;
+    let before = client.config().chain_above()?;
     let (next, link, sealed) = if arguments.keep_root {
         let next = present.intermediate(fleet, number, now, random)?;
         (next, Vec::new(), sealed.to_vec())
@@ -206,7 +202,7 @@ async fn rotate(arguments: &RotateArgs, context: &Context) -> Result<()> {
         let public = recovery.secret().public();
         let sealed =
             seal_authority(root.key().as_der(), fleet, root.certificate(), &public, random)
-                .map_err(|error| CliError::new(Code::Internal, error.to_string()))?;
+                .map_err(|error| Error::new(Code::Internal, error.to_string()))?;
         (root.intermediate(fleet, number, now, random)?, present.link(&root, now, random)?, sealed)
     };
     let next: IntermediateCa = next.with_link(&link, &before)?;
@@ -241,9 +237,9 @@ async fn rotate(arguments: &RotateArgs, context: &Context) -> Result<()> {
 }
 
 async fn end(arguments: &EndArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     // Switch to the new CA first, so that this user is not locked out.
-    context.sync_authority().await?;
+    context.session.sync_authority().await?;
     let request = v1::EndAuthorityRequest {
         write_id: Some(client.next_write_id()),
         force: arguments.leave_behind,

@@ -3,15 +3,13 @@
 
 use agent::escape;
 use clap::{Args, Subcommand, ValueEnum};
+use client::{Error, Result, datetime};
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 use proto_types::{ByteCount, LogTime};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::datetime;
-use crate::error::{CliError, Result};
-use crate::operator;
 use crate::output::count;
 
 /// Arguments of `fleet bundles`.
@@ -137,7 +135,7 @@ impl BundleLocationView {
 }
 
 pub(super) async fn run(arguments: &BundlesArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let status = match (arguments.to, arguments.verb) {
         (Some(place), _) => {
             let home = match place {
@@ -166,7 +164,7 @@ pub(super) async fn run(arguments: &BundlesArgs, context: &Context) -> Result<()
             answer.status
         }
         (None, None) => {
-            return Err(CliError::usage("missing --to or the status subcommand").with_remedy(
+            return Err(Error::usage("missing --to or the status subcommand").with_remedy(
                 "run `strongroom fleet bundles status` to show where bundles are stored, or pass \
                  `--to bucket` or `--to disks` to move them",
             ));

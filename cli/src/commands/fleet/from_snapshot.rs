@@ -5,15 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use agent::escape;
+use client::{Error, Result};
 use coordinator::snapshot_file::RestorableSnapshot;
 use proto::ca_rotation::FormerRoot;
 use proto::fleet_client::{FleetClient as Client, RetryPolicy};
 use proto_types::Code;
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::fleet_bootstrap::FleetSeed;
-use crate::listing;
 use crate::recovery::LoadedRecoveryKey;
 
 /// Default name of the first admin.
@@ -30,7 +29,7 @@ pub(super) fn seed(
     recovery: &LoadedRecoveryKey,
 ) -> Result<FleetSeed> {
     let authority = found.state.authority().ok_or_else(|| {
-        CliError::new(
+        Error::new(
             Code::InvalidConfig,
             format!(
                 "{} contains no CA because its fleet was not initialized with `strongroom fleet \
@@ -44,7 +43,7 @@ pub(super) fn seed(
         )
     })?;
     let names = bundle::read_authority_key_owner(&authority.sealed_root_key)
-        .map_err(|error| CliError::new(error.code(), error.to_string()))?;
+        .map_err(|error| Error::new(error.code(), error.to_string()))?;
     recovery.check(names.recovery_key, "the snapshot's fleet")?;
     let former = found.state.former_authorities().map(|row| FormerRoot {
         certificate: row.root_certificate.clone(),
@@ -79,11 +78,11 @@ pub(super) async fn require_lost(
     };
     let tls = seed.temporary_viewer_tls(&context.env)?;
     let client = Client::of_fleet(context.env.clone(), addresses, &tls, seed.id, policy)?;
-    let Ok(status) = listing::brief(&client, false).await else { return Ok(()) };
+    let Ok(status) = client::listing::brief_status(&client, false).await else { return Ok(()) };
     let there = status.nodes.iter().filter(|node| node.reachable);
     let there: Vec<String> =
         there.map(|node| format!("{} ({})", escape::plain(&node.name), node.address)).collect();
-    Err(CliError::new(
+    Err(Error::new(
         Code::Conflict,
         format!(
             "the fleet is not lost: a quorum of its coordinators is still running: {}. Nothing \

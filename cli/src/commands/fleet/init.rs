@@ -6,6 +6,8 @@ use ::coordinator::config::{Config, SharedFleetSettings};
 use ::coordinator::policy_file::PolicyFile;
 use agent::escape;
 use clap::Args;
+use client::staging::StagingDir;
+use client::{Error, Result, key_files};
 use proto_types::Code;
 use serde::Serialize;
 
@@ -14,11 +16,8 @@ use crate::commands::coordinator::{self, RunArgs};
 use crate::commands::{policy, snapshot};
 use crate::context::Context;
 use crate::coordinator_files::{CONFIG, advertised_address};
-use crate::error::{CliError, Result};
 use crate::fleet_bootstrap::{self, FirstNode, FleetSeed, OPERATOR};
-use crate::key_files;
 use crate::recovery::{LoadedRecoveryKey, ShareArgs};
-use crate::staging::StagingDir;
 use crate::systemd::ServerUnit;
 
 /// Arguments of `fleet init`.
@@ -158,7 +157,7 @@ pub(super) async fn run(arguments: InitArgs, context: &Context) -> Result<()> {
 fn load_existing_config(path: &Path, name: Option<&str>) -> Result<Config> {
     let config = Config::load(path)?;
     match name {
-        Some(name) if name != config.fleet.name => Err(CliError::new(
+        Some(name) if name != config.fleet.name => Err(Error::new(
             Code::WrongFleet,
             format!(
                 "{} belongs to a coordinator of fleet {}, not {name}",
@@ -179,13 +178,13 @@ async fn initialize_fleet(arguments: InitArgs, context: &Context) -> Result<Flee
     ] {
         let Some(name) = name else { continue };
         proto_types::check_cluster_name(name)
-            .map_err(|error| CliError::usage(format!("{what} {name:?}: {error}")))?;
+            .map_err(|error| Error::usage(format!("{what} {name:?}: {error}")))?;
     }
     if arguments.partial && arguments.from_snapshot.is_none() {
-        return Err(CliError::usage("--partial requires --from-snapshot FILE"));
+        return Err(Error::usage("--partial requires --from-snapshot FILE"));
     }
     if arguments.trial && arguments.from_snapshot.is_none() {
-        return Err(CliError::usage("--trial requires --from-snapshot FILE"));
+        return Err(Error::usage("--trial requires --from-snapshot FILE"));
     }
     let policy = arguments.policy.as_deref().map(policy::file::read).transpose()?;
     let keeps = describe_retention(
@@ -195,13 +194,13 @@ async fn initialize_fleet(arguments: InitArgs, context: &Context) -> Result<Flee
     let address = advertised_address(&arguments.listen, arguments.advertise.as_deref())?;
     let data_dir = arguments
         .data_dir
-        .map(|path| std::path::absolute(&path).map_err(|error| CliError::io("use", &path, &error)));
+        .map(|path| std::path::absolute(&path).map_err(|error| Error::io("use", &path, &error)));
     let operator = arguments.operator.as_deref();
     let (seed, id, operator) = match (&arguments.from_snapshot, &arguments.name) {
         (Some(file), _) => {
             let key = arguments.recovery_key.as_deref();
             let recovery = LoadedRecoveryKey::read(key, &arguments.shares)?.ok_or_else(|| {
-                CliError::usage("missing recovery key: pass --share, --shares or --recovery-key")
+                Error::usage("missing recovery key: pass --share, --shares or --recovery-key")
             })?;
             let found = snapshot::open(file, arguments.partial, context).await?;
             let seed = from_snapshot::seed(&found, file, &recovery)?;
@@ -215,14 +214,14 @@ async fn initialize_fleet(arguments: InitArgs, context: &Context) -> Result<Flee
             let public =
                 arguments.recovery_key.as_deref().filter(|_| !arguments.shares.are_given());
             let public = public.ok_or_else(|| {
-                CliError::usage("a new fleet needs only the public recovery key")
+                Error::usage("a new fleet needs only the public recovery key")
                     .with_remedy("pass recovery.pub with --recovery-key, and omit the shares")
             })?;
             let recovery = key_files::recovery_public(public)?;
             let operator = operator.unwrap_or(DEFAULT_ADMIN_NAME).to_owned();
             (FleetSeed::generate(name, recovery, &context.env)?, 1, operator)
         }
-        (None, None) => return Err(CliError::usage("pass --name or --from-snapshot")),
+        (None, None) => return Err(Error::usage("pass --name or --from-snapshot")),
     };
     let settings = match &arguments.settings {
         Some(file) => SharedFleetSettings::load(file)?,

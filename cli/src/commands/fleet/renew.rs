@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use agent::escape;
 use bundle::open_authority;
 use clap::Args;
+use client::{Error, Result, datetime};
 use coordinator::config::{AuthorityFiles, Config};
 use coordinator::offline::OfflineDataDir;
 use proto::authority::{
@@ -21,10 +22,8 @@ use serde::Serialize;
 use zeroize::Zeroizing;
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::operator::OperatorProfile;
+use crate::environment;
 use crate::recovery::{LoadedRecoveryKey, ShareArgs};
-use crate::{datetime, environment};
 
 /// Arguments of `fleet renew`.
 #[derive(Debug, Args)]
@@ -55,7 +54,7 @@ struct RenewedView {
 pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
     let config = Config::load_with(Some(&arguments.config), environment::settings()?)?;
     let files = config.authority.as_ref().ok_or_else(|| {
-        CliError::new(
+        Error::new(
             Code::InvalidConfig,
             format!("{} has no [authority] section", escape::path(&arguments.config)),
         )
@@ -69,7 +68,7 @@ pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
     };
     let now = env.clock.now();
     if authority.expires_at() <= now {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::Unauthenticated,
             "cannot renew the certificate: the coordinators' intermediate CA has also expired",
         )
@@ -108,7 +107,7 @@ pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
 }
 
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>> {
-    InputLimit::PEM.read(path).map_err(|error| CliError::io("read", path, &error))
+    InputLimit::PEM.read(path).map_err(|error| Error::io("read", path, &error))
 }
 
 fn load_intermediate(files: &AuthorityFiles) -> Result<IntermediateCa> {
@@ -127,7 +126,7 @@ fn renew_authority(
     let fleet = config.fleet.id;
     let (root, sealed) = sealed_root(config, files)?;
     let names = bundle::read_authority_key_owner(&sealed)
-        .map_err(|error| CliError::new(error.code(), error.to_string()))?;
+        .map_err(|error| Error::new(error.code(), error.to_string()))?;
     recovery.check(names.recovery_key, "the fleet")?;
     let root = reopen(fleet, &root, &sealed, recovery)?;
     // Keep the CA number, so that clients do not need to switch.
@@ -153,7 +152,7 @@ fn reopen(
     recovery: &LoadedRecoveryKey,
 ) -> Result<RootCa> {
     let key = open_authority(sealed, fleet, root, recovery.secret())
-        .map_err(|error| CliError::new(error.code(), error.to_string()))?;
+        .map_err(|error| Error::new(error.code(), error.to_string()))?;
     Ok(RootCa::reopen(root, &key)?)
 }
 
@@ -172,7 +171,7 @@ fn sealed_root(config: &Config, files: &AuthorityFiles) -> Result<(Vec<u8>, Vec<
     let offline = OfflineDataDir::open(&config.data_dir)?;
     let authority = offline.authority();
     authority.map(|(root, sealed)| (root.to_vec(), sealed.to_vec())).ok_or_else(|| {
-        CliError::new(Code::InvalidConfig, "the fleet's state contains no CA")
+        Error::new(Code::InvalidConfig, "the fleet's state contains no CA")
             .with_remedy("run this command on the host where the fleet was initialized")
     })
 }
@@ -200,11 +199,11 @@ fn renew_operator(
     authority: &IntermediateCa,
     env: &Env,
 ) -> Result<String> {
-    let files = OperatorProfile::load(directory)?.tls;
+    let files = client::Config::load(directory)?.tls;
     let leaf = certificates_of(&read(&files.certificate)?)?.remove(0);
     let identity = Identity::from_certificate(&leaf)?;
     if identity.fleet != config.fleet.id || !matches!(identity.party, Principal::Operator { .. }) {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::WrongFleet,
             format!("{} is not a user certificate of this fleet", escape::path(&files.certificate)),
         ));

@@ -6,15 +6,15 @@ use std::path::PathBuf;
 use bundle::{RecoveryPublicFile, RecoveryShare};
 use bytes::Bytes;
 use clap::Args;
+use client::{Error, Result, key_files};
 use proto::v1;
 use proto::v1::keys_client::KeysClient;
 use proto_types::Code;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::recovery::{ProvidedShare, reject_inline_share};
-use crate::{key_files, operator, share_entry};
+use crate::share_entry;
 
 /// Arguments of `key attest`.
 #[derive(Debug, Args)]
@@ -54,11 +54,12 @@ pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()>
         [path] => ProvidedShare::read(path)?,
         [first, ..] => {
             reject_inline_share(first)?;
-            return Err(CliError::usage("pass only one share at a time"));
+            return Err(Error::usage("pass only one share at a time"));
         }
     };
     let mut attested = attest(&given.share, &file).map_err(|error| error.during(&given.place))?;
-    let operator = context.operator_dir().ok().filter(|dir| dir.join(operator::FILE).exists());
+    let operator =
+        context.session.operator_dir().ok().filter(|dir| dir.join(client::config::FILE).exists());
     if !arguments.offline && operator.is_some() {
         record_attestation(&given.share, &file, context).await?;
         attested.told = true;
@@ -88,7 +89,7 @@ async fn record_attestation(
     file: &RecoveryPublicFile,
     context: &Context,
 ) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let set = share.set();
     let request = v1::AttestShareRequest {
         write_id: Some(client.next_write_id()),
@@ -110,7 +111,7 @@ async fn record_attestation(
 /// Checks a share against its recorded digest.
 fn attest(share: &RecoveryShare, file: &RecoveryPublicFile) -> Result<AttestationView> {
     let shares = file.shares.as_ref().ok_or_else(|| {
-        CliError::new(Code::KeyMissing, "this recovery.pub records no shares").with_remedy(
+        Error::new(Code::KeyMissing, "this recovery.pub records no shares").with_remedy(
             "pass the recovery.pub that `strongroom key init` created together with the shares",
         )
     })?;
@@ -124,7 +125,7 @@ fn attest(share: &RecoveryShare, file: &RecoveryPublicFile) -> Result<Attestatio
                  file; if it still fails, treat it as lost"
             }
         };
-        CliError::new(error.code(), error.to_string()).with_remedy(remedy)
+        Error::new(error.code(), error.to_string()).with_remedy(remedy)
     })?;
     Ok(AttestationView {
         attested: true,

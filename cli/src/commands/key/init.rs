@@ -6,14 +6,13 @@ use std::path::{Path, PathBuf};
 use agent::escape;
 use bundle::{RecoveryPublic, RecoveryPublicFile, RecoverySecret, RecoveryShare, ShareDigests};
 use clap::Args;
+use client::{Error, Result, private_file};
 use proto_types::Code;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::RECOVERY_PUB;
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::private_file;
 
 /// Arguments of `key init`.
 #[derive(Debug, Args)]
@@ -69,7 +68,7 @@ pub(super) fn distribute_shares(
     let random = &*context.env.random;
     let shares = secret
         .split(arguments.threshold, arguments.shares, random)
-        .map_err(|error| CliError::usage(error.to_string()))?;
+        .map_err(|error| Error::usage(error.to_string()))?;
     let public = secret.public();
     let file = self_test_shares(&shares, public)?;
     let set = *shares[0].set();
@@ -107,7 +106,7 @@ pub(super) fn distribute_shares(
         // If the shares cannot be shown, discard the key. Backups encrypted to it could never be
         // recovered.
         context.screen.show_secret(&view, InitView::describe).map_err(|error| {
-            CliError::new(
+            Error::new(
                 Code::LocalIo,
                 format!("cannot print the shares, so no key was created: {}", error.message()),
             )
@@ -129,7 +128,7 @@ pub(super) fn self_test_shares(
     shares: &[RecoveryShare],
     public: RecoveryPublic,
 ) -> Result<RecoveryPublicFile> {
-    let bug = |what: &str| CliError::new(Code::Internal, format!("the new shares {what}"));
+    let bug = |what: &str| Error::new(Code::Internal, format!("the new shares {what}"));
     let read = shares
         .iter()
         .map(|share| RecoveryShare::from_text(&share.to_file_text()))

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use agent::OpenedPoint;
 use agent::escape;
 use clap::Args;
+use client::{Error, Result, private_file};
 use proto::input_file::InputLimit;
 use proto_types::{Code, PointName, check_cluster_name};
 use serde::Serialize;
@@ -15,8 +16,6 @@ use zeroize::Zeroizing;
 
 use super::super::open_backup::{PointKey, RecoveryArgs, TrustView, open_export_file};
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::private_file;
 
 /// The file names match those in an agent's directory.
 const KEK: &str = "kek.key";
@@ -89,7 +88,7 @@ pub(super) async fn run(arguments: &RecoverArgs, context: &Context) -> Result<()
         }
     }
     if let Some(name) = missing.first() {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::ClusterNotFound,
             format!("none of the --from files is a backup of cluster {name}"),
         )
@@ -104,7 +103,7 @@ fn keys_of(opened: &OpenedPoint, out: &Path) -> Result<RecoveredKeyFiles> {
     let info = opened.info();
     // The name is unsigned and becomes a directory name, so validate it.
     check_cluster_name(&info.cluster_name).map_err(|error| {
-        CliError::new(Code::Damaged, format!("the backup has an invalid cluster name: {error}"))
+        Error::new(Code::Damaged, format!("the backup has an invalid cluster name: {error}"))
     })?;
     let point = PointName { cluster: info.cluster_name.clone(), sequence: info.sequence };
     let directory = out.join(point.to_string());

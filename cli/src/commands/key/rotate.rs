@@ -7,7 +7,6 @@
 //! it.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use agent::escape;
 use agent::point_store::{PointSelector, read_small};
@@ -17,7 +16,7 @@ use bundle::{
 };
 use bytes::Bytes;
 use clap::Args;
-use proto::fleet_client::FleetClient;
+use client::{Client, Error, Result, private_file};
 use proto::v1::keys_client::KeysClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleKind, Code, Epoch, FleetId, Sequence};
@@ -29,10 +28,8 @@ use super::init::{file_name, self_test_shares};
 use super::status::get_key_status;
 use super::{RECOVERY_PUB, status};
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::output::count;
 use crate::recovery::LoadedRecoveryKey;
-use crate::{operator, private_file};
 
 /// Arguments of `key rotate`.
 #[derive(Debug, Args)]
@@ -88,7 +85,7 @@ struct RewrapResultView {
 
 pub(super) async fn run(arguments: &RotateArgs, context: &Context) -> Result<()> {
     let recovery = arguments.recovery.require()?;
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     match &arguments.out {
         Some(out) => begin(arguments, out, &recovery, &client, context).await,
         None => finish(&arguments.finish_for, &recovery, &client, context).await,
@@ -99,7 +96,7 @@ async fn begin(
     arguments: &RotateArgs,
     out: &Path,
     recovery: &LoadedRecoveryKey,
-    client: &Arc<FleetClient>,
+    client: &Client,
     context: &Context,
 ) -> Result<()> {
     let known = get_key_status(client, false).await?;
@@ -109,7 +106,7 @@ async fn begin(
     let secret = RecoverySecret::generate(random);
     let shares = secret
         .split(arguments.new_threshold, arguments.new_shares, random)
-        .map_err(|error| CliError::usage(error.to_string()))?;
+        .map_err(|error| Error::usage(error.to_string()))?;
     let public = secret.public();
     let file = self_test_shares(&shares, public)?;
     let sealed_root_key = reseal_root(&known, client.fleet(), recovery, &public, context)?;
@@ -138,7 +135,7 @@ async fn begin(
         })
         .await;
     if let Err(error) = rotated {
-        let error = CliError::from(error);
+        let error = Error::from(error);
         // After a definite rejection, the new key is useless and its files are removed. After any
         // other error, the rotation may have succeeded.
         if !error.code().is_retryable() && error.code() != Code::Internal {
@@ -183,12 +180,12 @@ fn reseal_root(
     let (sealed, certificate) = (&known.sealed_root_key, &known.root_certificate);
     let key =
         bundle::open_authority(sealed, fleet, certificate, recovery.secret()).map_err(|error| {
-            CliError::new(error.code(), format!("cannot decrypt the root CA key: {error}"))
+            Error::new(error.code(), format!("cannot decrypt the root CA key: {error}"))
         })?;
     let random = &*context.env.random;
     let sealed =
         bundle::seal_authority(&key, fleet, certificate, public, random).map_err(|error| {
-            CliError::new(Code::Internal, format!("cannot encrypt the root CA key: {error}"))
+            Error::new(Code::Internal, format!("cannot encrypt the root CA key: {error}"))
         })?;
     Ok(sealed.into())
 }
@@ -196,7 +193,7 @@ fn reseal_root(
 async fn finish(
     clusters: &[String],
     recovery: &LoadedRecoveryKey,
-    client: &Arc<FleetClient>,
+    client: &Client,
     context: &Context,
 ) -> Result<()> {
     let known = get_key_status(client, false).await?;
@@ -207,7 +204,7 @@ async fn finish(
     let steps =
         known.former.iter().map(status::former_of).collect::<Result<Vec<PreviousRecoveryKey>>>()?;
     if !held.leads_to(client.fleet(), &steps, &newest) {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::WrongKey,
             format!(
                 "the fleet's recovery key {} is not a signed successor of the key that you passed \
@@ -257,7 +254,7 @@ async fn finish(
         views.iter().map(line).collect()
     })?;
     if left > 0 {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::WrongKey,
             format!(
                 "cannot re-encrypt {} with this recovery key",
@@ -278,7 +275,7 @@ async fn rewrap(
     owed: &v1::OwedKeyBundle,
     recovery: &LoadedRecoveryKey,
     newest: &RecoveryPublic,
-    client: &Arc<FleetClient>,
+    client: &Client,
     context: &Context,
 ) -> Result<()> {
     let selector = PointSelector::Sequence(Sequence::new(owed.sequence));
@@ -289,7 +286,7 @@ async fn rewrap(
     let keys = read_small(&*store, info.key_bundle, BundleKind::Key).await;
     // Release the read lease first, because a file that is being read cannot be replaced.
     store.end().await;
-    let opening = |error: bundle::OpenError| CliError::new(error.code(), error.to_string());
+    let opening = |error: bundle::OpenError| Error::new(error.code(), error.to_string());
     let expect = BundleExpectation::of(info.fleet, info.cluster);
     let opened =
         bundle::open_wraps_with_recovery(&wraps?, recovery.secret(), &expect.with_id(info.wraps))
@@ -314,7 +311,7 @@ async fn rewrap(
         newest,
         &*context.env.random,
     )
-    .map_err(|error| CliError::new(Code::Internal, error.to_string()))?;
+    .map_err(|error| Error::new(Code::Internal, error.to_string()))?;
     let request = v1::ReplaceWrapsRequest {
         write_id: Some(client.next_write_id()),
         cluster_name: cluster.to_owned(),

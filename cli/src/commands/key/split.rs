@@ -5,11 +5,10 @@ use std::path::PathBuf;
 
 use agent::escape;
 use clap::Args;
+use client::{Result, key_files};
 
 use super::init::{InitArgs, distribute_shares};
 use crate::context::Context;
-use crate::error::Result;
-use crate::key_files;
 
 /// Arguments of `key split`.
 #[derive(Debug, Args)]

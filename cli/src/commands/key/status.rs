@@ -2,21 +2,17 @@
 //! bundles that are still encrypted to a previous key and share attestations.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use agent::escape::plain;
 use bundle::{PreviousRecoveryKey, RecoveryPublic, RecoveryPublicFile};
 use clap::Args;
-use proto::fleet_client::FleetClient;
+use client::{Client, Error, Result, key_files};
 use proto::v1;
 use proto_types::Code;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::listing;
 use crate::output::count;
-use crate::{key_files, operator};
 
 /// Arguments of `key status`.
 #[derive(Debug, Args)]
@@ -110,7 +106,7 @@ struct ClusterKeyView {
 
 pub(super) async fn run(arguments: &StatusArgs, context: &Context) -> Result<()> {
     let Some(path) = &arguments.recovery_pub else {
-        let (_, client) = operator::connect(context)?;
+        let client = context.connect()?;
         let answer = get_key_status(&client, arguments.stale).await?;
         return context
             .screen
@@ -129,14 +125,14 @@ pub(super) async fn run(arguments: &StatusArgs, context: &Context) -> Result<()>
 }
 
 pub(super) async fn get_key_status(
-    client: &Arc<FleetClient>,
+    client: &Client,
     stale: bool,
 ) -> Result<v1::GetKeyStatusResponse> {
-    listing::keys(client, stale).await
+    client.key_status(stale).await
 }
 
-fn invalid_response(what: &str) -> CliError {
-    CliError::new(Code::Internal, format!("invalid response from the coordinator: {what}"))
+fn invalid_response(what: &str) -> Error {
+    Error::new(Code::Internal, format!("invalid response from the coordinator: {what}"))
 }
 
 fn public(hpke: &[u8], signing: &[u8]) -> Result<RecoveryPublic> {

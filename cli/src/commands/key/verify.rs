@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use bundle::{BundleExpectation, Keyring};
 use clap::Args;
+use client::{Error, Result};
 use proto::input_file::{self, InputLimit};
 use proto_types::{BundleKind, Code, LEAD_BYTES, SignedHeader};
 use serde::Serialize;
 
 use super::super::open_backup::{PointKey, RecoveryArgs, open_export_file};
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::output::count;
 use crate::recovery::LoadedRecoveryKey;
 
@@ -56,7 +56,7 @@ pub(super) async fn run(arguments: &VerifyArgs, context: &Context) -> Result<()>
     let view = if is_bundle(&arguments.file)? {
         open_bundle(arguments, &recovery)?
     } else if let Some(wraps) = &arguments.wraps {
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "{} is not a key bundle, so --wraps {} does not apply",
             agent::escape::path(&arguments.file),
             agent::escape::path(wraps)
@@ -119,7 +119,7 @@ async fn open_export(
 fn open_bundle(arguments: &VerifyArgs, recovery: &LoadedRecoveryKey) -> Result<KeyVerifyView> {
     let (file, key_file) = (&arguments.file, read(&arguments.file)?);
     let wraps_path = arguments.wraps.as_ref().ok_or_else(|| {
-        CliError::usage(format!(
+        Error::usage(format!(
             "cannot decrypt bundle {} without its wrapped keys",
             agent::escape::path(file)
         ))
@@ -132,7 +132,7 @@ fn open_bundle(arguments: &VerifyArgs, recovery: &LoadedRecoveryKey) -> Result<K
     let opening = |path: &Path| {
         let path = path.to_owned();
         move |error: bundle::OpenError| {
-            CliError::new(error.code(), format!("{}: {error}", agent::escape::path(&path)))
+            Error::new(error.code(), format!("{}: {error}", agent::escape::path(&path)))
         }
     };
     let signed = SignedHeader::of_file(&key_file).map_err(|error| opening(file)(error.into()))?;
@@ -166,17 +166,15 @@ fn is_bundle(path: &Path) -> Result<bool> {
     let mut lead = Vec::with_capacity(LEAD_BYTES);
     input_file::open_regular(path)
         .and_then(|file| file.take(LEAD_BYTES as u64).read_to_end(&mut lead))
-        .map_err(|error| CliError::io("read", path, &error))?;
+        .map_err(|error| Error::io("read", path, &error))?;
     Ok(BundleKind::from_lead(&lead).err().is_none_or(|error| error.is_newer()))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>> {
     let mut bytes =
         KEY_BUNDLE_LIMIT.read(path).map_err(|error| match input_file::is_too_large(&error) {
-            true => {
-                CliError::new(Code::TooLarge, format!("{}: {error}", agent::escape::path(path)))
-            }
-            false => CliError::io("read", path, &error),
+            true => Error::new(Code::TooLarge, format!("{}: {error}", agent::escape::path(path))),
+            false => Error::io("read", path, &error),
         })?;
     Ok(std::mem::take(&mut *bytes))
 }

@@ -8,12 +8,12 @@ use agent_neuvector::{
     Export, NeuVectorFieldChange, changes, endpoint, ordered_keys, summarize_key,
 };
 use clap::Args;
+use client::Result;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::{KeyArgs, key_filter, warn_if_incomplete};
 use crate::context::Context;
-use crate::error::Result;
 
 /// Arguments of `neuvector diff`.
 #[derive(Debug, Args)]

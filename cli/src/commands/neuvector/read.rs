@@ -8,13 +8,13 @@ use agent_neuvector::{
     summarize_key,
 };
 use clap::Args;
+use client::{Error, Result};
 use proto_types::Code;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::{KeyArgs, key_filter, warn_if_incomplete};
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::output::TextTable;
 
 /// Arguments of `neuvector list` and `get`.
@@ -140,7 +140,7 @@ pub(super) fn get(arguments: &ReadArgs, context: &Context) -> Result<()> {
          {why}",
         field.key, field.pointer
     );
-    Err(CliError::new(code, plain(&words))
+    Err(Error::new(code, plain(&words))
         .with_remedy("pass the store Secret of the same installation with --keys"))
 }
 

@@ -8,13 +8,13 @@ use agent_neuvector::{
     ADVISORY, Export, ExportStatus, ExportValidation, FieldDecryptError, endpoint,
 };
 use clap::Args;
+use client::{Error, Result};
 use proto_types::{Code, count};
 use serde::Serialize;
 
 use super::KeyArgs;
 use crate::commands::archive::labeled_rows;
 use crate::context::Context;
-use crate::error::{CliError, Result};
 
 /// Maximum number of undecryptable fields listed individually.
 const FIELDS_LISTED_MAX: usize = 20;
@@ -155,8 +155,7 @@ pub(super) fn require_intact(file: &Path, verdict: &ExportValidation) -> Result<
             )
         }
     };
-    Err(CliError::new(code, format!("{} {}", escape::path(file), plain(&words)))
-        .with_remedy(remedy))
+    Err(Error::new(code, format!("{} {}", escape::path(file), plain(&words))).with_remedy(remedy))
 }
 
 fn describe(view: &NeuVectorVerifyView<'_>, export: &Export) -> String {

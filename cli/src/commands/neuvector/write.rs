@@ -6,14 +6,13 @@ use std::path::{Path, PathBuf};
 use agent::escape;
 use agent_neuvector::{ADVISORY, Export, ExportValidation, SECRET_NAME, VERSION_FILE};
 use clap::Args;
+use client::staging::StagingDir;
+use client::{Error, Result, private_file};
 use proto_types::{Code, count};
 use serde::Serialize;
 
 use super::{KeyArgs, verify};
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::private_file;
-use crate::staging::StagingDir;
 
 /// Arguments of `neuvector split`.
 #[derive(Debug, Args)]
@@ -107,7 +106,7 @@ pub(super) fn split(SplitArgs { file, to, judged }: &SplitArgs, context: &Contex
              configuration",
             escape::path(file)
         );
-        return Err(CliError::new(Code::Partial, words)
+        return Err(Error::new(Code::Partial, words)
             .with_remedy("export all sections, or pass --as-it-is to write it anyway"));
     }
     // Write the version file last. Controllers that find it treat any missing file as empty.

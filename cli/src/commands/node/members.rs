@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use proto::fleet_client::FleetClient as Client;
+use client::{Client, Error, Result};
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 use proto_types::Code;
@@ -13,9 +13,6 @@ use serde::Serialize;
 use super::resolve_node;
 use crate::context::Context;
 use crate::coordinator_files::parse_reachable_address;
-use crate::error::{CliError, Result};
-use crate::listing;
-use crate::operator;
 use crate::views::StatusView;
 
 /// Time that the leader has to propagate a new address.
@@ -47,7 +44,7 @@ pub struct ChangeArgs {
     /// ID or name of the coordinator
     pub node: String,
     /// How long to wait for the change to finish, such as 90s or 5m. With 0, the change is only started
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = crate::datetime::seconds)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = client::datetime::seconds)]
     pub wait: u64,
 }
 
@@ -91,15 +88,15 @@ struct MembershipChangeResultView {
 }
 
 pub(super) async fn status(client: &Client) -> Result<v1::GetStatusResponse> {
-    let status = listing::brief(client, false).await?;
-    operator::remember_coordinators(client, &status).await;
+    let status = client.brief_status(false).await?;
+    client.remember_coordinators(&status).await;
     Ok(status)
 }
 
 pub(super) async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
-    let status = listing::brief(&client, arguments.stale).await?;
-    operator::remember_coordinators(&client, &status).await;
+    let client = context.connect()?;
+    let status = client.brief_status(arguments.stale).await?;
+    client.remember_coordinators(&status).await;
     let view = StatusView::from(&status);
     if context.screen.is_json() {
         // Omit the clusters. Scripts need only the nodes and the ongoing change.
@@ -122,7 +119,7 @@ impl<'a> NodesView<'a> {
 }
 
 pub(super) async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let request = v1::AddNodeRequest {
         write_id: Some(client.next_write_id()),
         name: arguments.name.clone(),
@@ -148,7 +145,7 @@ pub(super) async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
 }
 
 pub(super) async fn promote(arguments: &ChangeArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let node_id = resolve_node(&status(&client).await?, &arguments.node)?;
     let request = v1::PromoteNodeRequest {
         write_id: Some(client.next_write_id()),
@@ -169,7 +166,7 @@ pub(super) async fn promote(arguments: &ChangeArgs, context: &Context) -> Result
 }
 
 pub(super) async fn remove(arguments: &ChangeArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let node_id = resolve_node(&status(&client).await?, &arguments.node)?;
     let request = v1::RemoveNodeRequest {
         write_id: Some(client.next_write_id()),
@@ -201,7 +198,7 @@ fn show(view: MembershipChangeResultView, context: &Context) -> Result<()> {
     if done {
         return Ok(());
     }
-    Err(CliError::new(
+    Err(Error::new(
         Code::DeadlineExceeded,
         format!("the membership change for node {node_id} has started but has not finished"),
     )
@@ -236,7 +233,7 @@ async fn wait_for_change(
 }
 
 pub(super) async fn abandon(context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let request = v1::AbandonChangeRequest { write_id: Some(client.next_write_id()) };
     let answer = client
         .call("canceling the membership change", |channel| {
@@ -254,7 +251,7 @@ pub(super) async fn abandon(context: &Context) -> Result<()> {
 }
 
 pub(super) async fn relocate(arguments: MoveArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let node_id = resolve_node(&status(&client).await?, &arguments.node)?;
     let request = v1::MoveNodeRequest {
         write_id: Some(client.next_write_id()),
@@ -274,7 +271,7 @@ pub(super) async fn relocate(arguments: MoveArgs, context: &Context) -> Result<(
     })
     .await?;
     if !known {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::DeadlineExceeded,
             format!(
                 "the new address of node {node_id} is recorded, but has not reached all \
@@ -291,7 +288,7 @@ pub(super) async fn relocate(arguments: MoveArgs, context: &Context) -> Result<(
 }
 
 pub(super) async fn transfer(arguments: &TransferArgs, context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let node_id = resolve_node(&status(&client).await?, &arguments.node)?;
     client
         .call("transferring leadership", |channel| async move {

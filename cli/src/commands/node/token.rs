@@ -1,6 +1,8 @@
 //! `strongroom node token`: issues a one-time token with which a coordinator joins the fleet.
 
 use clap::Args;
+use client::join_token::JoinToken;
+use client::{Error, Result, datetime};
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 use proto_types::{Code, FleetId, LogTime};
@@ -9,10 +11,6 @@ use serde::Serialize;
 use super::members;
 use crate::context::Context;
 use crate::coordinator_files::parse_reachable_address;
-use crate::datetime;
-use crate::error::{CliError, Result};
-use crate::join_token::JoinToken;
-use crate::operator;
 use crate::systemd::ServerUnit;
 
 /// Arguments of `node token`.
@@ -24,7 +22,7 @@ pub struct TokenArgs {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_reachable_address)]
     pub address: String,
     /// Lifetime of the token, such as 90m; at most 24h
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = crate::datetime::seconds)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = client::datetime::seconds)]
     pub ttl: u64,
 }
 
@@ -38,11 +36,11 @@ struct JoinTokenView {
 }
 
 pub(super) async fn create(arguments: TokenArgs, context: &Context) -> Result<()> {
-    let (operator, client) = operator::connect(context)?;
-    let root = operator.root_pin(context).await?;
+    let client = context.connect()?;
+    let root = client.root_pin().await?;
     let status = members::status(&client).await?;
     let fleet = FleetId::from_slice(&status.fleet_id)
-        .map_err(|_| CliError::new(Code::Internal, "the coordinator's status has no fleet ID"))?;
+        .map_err(|_| Error::new(Code::Internal, "the coordinator's status has no fleet ID"))?;
     // List voters first, because learners are more likely to be removed.
     let (voters, learners): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.voter);
     let addresses = voters.into_iter().chain(learners).map(|node| node.address.clone());
@@ -61,7 +59,7 @@ pub(super) async fn create(arguments: TokenArgs, context: &Context) -> Result<()
         })
         .await?;
     if answer.root_sha256[..] != root {
-        return Err(CliError::new(
+        return Err(Error::new(
             Code::WrongFleet,
             "the fleet's root CA certificate differs from the one that you trust",
         )

@@ -4,6 +4,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use client::enroll_token::{EnrollToken, TokenKind};
+use client::{Error, Result};
 use coordinator::config::Config;
 use proto::authority::{certificate_digest, certificates_of};
 use proto::fleet_client::{FleetClient, RetryPolicy};
@@ -14,10 +16,8 @@ use proto_types::{AdminAdmission, Code};
 
 use crate::commands::open_backup::RecoveryArgs;
 use crate::context::Context;
-use crate::enroll_token::{EnrollToken, TokenKind};
 use crate::enrollment::{self, EnrolledOperator};
 use crate::environment;
-use crate::error::{CliError, Result};
 
 /// Short, because the token is used immediately.
 const TTL_MS: u64 = 10 * 60 * 1000;
@@ -54,7 +54,7 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<Enr
     let config = Config::load_with(Some(&arguments.config), environment::settings()?)?;
     let directory = match arguments.dir {
         Some(directory) => directory,
-        None => context.operator_dir()?,
+        None => context.session.operator_dir()?,
     };
     let tls = config.tls.load()?;
     let fleet = config.fleet.id;
@@ -92,11 +92,11 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<Enr
         })
         .await?;
     let path = &config.tls.ca;
-    let trusted = InputLimit::PEM.read(path).map_err(|error| CliError::io("read", path, &error))?;
+    let trusted = InputLimit::PEM.read(path).map_err(|error| Error::io("read", path, &error))?;
     let roots = certificates_of(&trusted)?;
     let mut known = roots.iter().map(|root| certificate_digest(root));
     token.root = known.find(|root| root[..] == answer.root_sha256[..]).ok_or_else(|| {
-        CliError::new(
+        Error::new(
             Code::WrongFleet,
             "the fleet's root CA certificate is not in this coordinator's CA file",
         )

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use agent::escape;
+use client::{Error, Result};
 use coordinator::policy_file::{DEFAULT, LIMIT, PolicyFile, RetentionRule, RetentionRuleSet};
 use proto::input_file;
 use proto::v1;
 use proto_types::{Code, file_text};
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
 
 /// Returns the file as a request message and in parsed form.
 pub(crate) fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
@@ -18,7 +18,7 @@ pub(crate) fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
         true if path.is_file() => {
             let what =
                 "`default` is ambiguous: it is the built-in policy and a file in this directory";
-            return Err(CliError::usage(what).with_remedy(
+            return Err(Error::usage(what).with_remedy(
                 "pass ./default to use the file, or rename the file to use the built-in policy",
             ));
         }
@@ -48,10 +48,10 @@ pub(crate) fn warn(file: &PolicyFile, context: &Context) {
 }
 
 fn text(path: &Path) -> Result<String> {
-    let refused = |why| CliError::new(Code::InvalidConfig, format!("{} {why}", escape::path(path)));
+    let refused = |why| Error::new(Code::InvalidConfig, format!("{} {why}", escape::path(path)));
     let bytes = LIMIT.read(path).map_err(|error| match input_file::is_too_large(&error) {
         true => refused(format!("cannot be read: {error}")),
-        false => CliError::io("read", path, &error),
+        false => Error::io("read", path, &error),
     })?;
     file_text(&bytes).ok_or_else(|| refused("is not a text file: save it as UTF-8".to_owned()))
 }

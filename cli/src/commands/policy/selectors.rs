@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
+use client::{Client, Result};
 use coordinator::policy_file::PolicyFile;
-use proto::fleet_client::FleetClient;
 use proto::v1;
 
 use crate::context::Context;
-use crate::error::Result;
-use crate::{listing, operator};
 
 /// How long `policy check` waits for coordinators that it does not need otherwise.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,13 +16,9 @@ fn has_selectors(file: &PolicyFile) -> bool {
 }
 
 /// Compares the selectors of a file with the labels of the registered clusters.
-pub(super) async fn check(
-    file: &PolicyFile,
-    client: &FleetClient,
-    context: &Context,
-) -> Result<()> {
+pub(super) async fn check(file: &PolicyFile, client: &Client, context: &Context) -> Result<()> {
     if has_selectors(file) {
-        for warning in unmatched(file, &listing::clusters(client, false).await?) {
+        for warning in unmatched(file, &client.clusters(false).await?) {
             context.screen.warn(&warning);
         }
     }
@@ -36,7 +30,7 @@ pub(super) async fn check_if_reachable(file: &PolicyFile, context: &Context) {
     if !has_selectors(file) {
         return;
     }
-    let checking = async { check(file, &operator::connect(context)?.1, context).await };
+    let checking = async { check(file, &context.connect()?, context).await };
     let cause = match tokio::time::timeout(OPTIONAL_TIMEOUT, checking).await {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error.message().to_owned(),

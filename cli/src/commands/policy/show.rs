@@ -1,7 +1,7 @@
 //! `strongroom policy show`: shows the active policies and their effect on a cluster.
 
 use clap::Args;
-use proto::fleet_client::FleetClient;
+use client::{Client, Result, datetime};
 use proto::v1;
 use proto::v1::policies_client::PoliciesClient;
 use proto_types::LogTime;
@@ -9,10 +9,9 @@ use serde::Serialize;
 
 use super::{RetentionDetailArgs, evaluate_retention, selectors};
 use crate::context::Context;
-use crate::error::Result;
 use crate::selector::ClusterArgs;
+use crate::views;
 use crate::views::policy::{ClusterVerdictView, PolicySetView};
-use crate::{datetime, listing, operator, views};
 
 /// Arguments of `policy show`.
 #[derive(Debug, Args)]
@@ -52,7 +51,7 @@ struct PolicyShowView {
     clusters: Vec<ClusterVerdictView>,
 }
 
-pub(crate) async fn policies(client: &FleetClient, stale: bool) -> Result<v1::GetPoliciesResponse> {
+pub(crate) async fn policies(client: &Client, stale: bool) -> Result<v1::GetPoliciesResponse> {
     let found = client.call("getting the policies", |channel| async move {
         PoliciesClient::new(channel).get_policies(v1::GetPoliciesRequest { stale }).await
     });
@@ -61,7 +60,7 @@ pub(crate) async fn policies(client: &FleetClient, stale: bool) -> Result<v1::Ge
 
 pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
     let selector = arguments.clusters.selector.parse()?;
-    let (_, client) = operator::connect(context)?;
+    let client = context.connect()?;
     let stale = arguments.stale;
     let found = policies(&client, stale).await?;
     let policies = found.in_force.iter().flat_map(|set| &set.policies);
@@ -78,7 +77,7 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
     };
     let mut clusters = Vec::new();
     if !selector.is_empty() {
-        let selected = listing::selected(&client, &selector, stale).await?;
+        let selected = client.select_clusters(&selector, stale).await?;
         let mut verdicts = evaluate_retention(&client, None, &detail, stale).await?;
         verdicts.retain(&selected);
         clusters = verdicts.clusters;

@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use agent::escape::plain;
 use agent::point_store::PointInfo;
+use client::{Error, Result, datetime};
 use proto::v1::{self, ProofState};
 use proto_types::{Code, LogTime};
 
 use super::RestoreArgs;
 use crate::commands::backup::points;
 use crate::context::Context;
-use crate::datetime;
-use crate::error::{CliError, Result};
 use crate::output::count;
 
 /// Maximum time spent looking up a suggestion.
@@ -22,11 +21,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Adds the cause and an alternative to the error of a restore that could not read a bundle.
 pub(super) async fn explain(
-    error: CliError,
+    error: Error,
     failed: &PointInfo,
     arguments: &RestoreArgs,
     context: &Context,
-) -> CliError {
+) -> Error {
     if error.code() != Code::BundleNotFound {
         return error;
     }
@@ -60,7 +59,7 @@ pub(super) async fn explain(
              `strongroom explain bundles-absent`"
         ),
     };
-    CliError::new(error.code(), message).with_remedy(remedy)
+    Error::new(error.code(), message).with_remedy(remedy)
 }
 
 /// Waits until the coordinators have recorded the loss, then returns the number of missing bundles
@@ -69,7 +68,7 @@ async fn list_once_absent(
     failed: &PointInfo,
     context: &Context,
 ) -> Result<Option<(u64, Vec<v1::Point>)>> {
-    let (_, client) = crate::operator::connect(context)?;
+    let client = context.connect()?;
     for _ in 0..POLLS {
         let backups = points(&client, &failed.cluster_name, false, u64::MAX).await?;
         match backups.iter().find(|point| point.sequence == failed.sequence.get()) {

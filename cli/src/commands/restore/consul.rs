@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use agent::restore::RestoreTarget;
 use agent::sources::consul::restore::ConsulTarget;
 use clap::Args;
+use client::Result;
 
 use super::server_env::{ServerEnvVars, variable};
-use crate::error::Result;
 
 const VARIABLES: ServerEnvVars = ServerEnvVars {
     token: "CONSUL_HTTP_TOKEN",

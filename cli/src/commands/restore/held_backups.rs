@@ -6,6 +6,7 @@ use std::time::Duration;
 use agent::OpenedPoint;
 use agent::escape::plain;
 use bundle::ItemKind;
+use client::{Error, Result};
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 use proto_types::Code;
@@ -13,7 +14,6 @@ use serde::Serialize;
 
 use super::{RestoreArgs, operands};
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::output::quoted;
 
 /// Maximum time spent looking up a suggestion.
@@ -119,7 +119,7 @@ async fn look_up(
     arguments: &RestoreArgs,
     context: &Context,
 ) -> Result<Vec<HeldBackup>> {
-    let (info, (_, client)) = (opened.info(), crate::operator::connect(context)?);
+    let (info, client) = (opened.info(), context.connect()?);
     let (cluster, chosen) = (&info.cluster_name, info.sequence.get());
     let request = v1::ListFindingsRequest { cluster: cluster.clone(), ..Default::default() };
     let listing = client.all_pages("listing findings", request, |channel, request| async move {
@@ -160,7 +160,7 @@ fn is_empty(opened: &OpenedPoint, is_chosen: impl Fn(&String) -> bool) -> bool {
 }
 
 /// Returns the error for a restore of `sources` that had nothing to restore.
-pub(super) fn empty_error(opened: &OpenedPoint, sources: &BTreeSet<String>) -> Option<CliError> {
+pub(super) fn empty_error(opened: &OpenedPoint, sources: &BTreeSet<String>) -> Option<Error> {
     // A safety file or a partly damaged export reports its own result.
     if opened.is_safety_file()
         || !opened.lost().is_empty()
@@ -172,11 +172,11 @@ pub(super) fn empty_error(opened: &OpenedPoint, sources: &BTreeSet<String>) -> O
     let message = format!("no files were restored: backup {cluster}@{sequence} is empty");
     let remedy =
         format!("choose an earlier backup from `strongroom backup list --cluster {cluster}`");
-    Some(CliError::new(Code::NothingMatches, message).with_remedy(remedy))
+    Some(Error::new(Code::NothingMatches, message).with_remedy(remedy))
 }
 
 /// Adds the command that restores a held backup to an error about finding nothing.
-pub(super) fn advise(error: CliError, held: &[HeldBackup]) -> CliError {
+pub(super) fn advise(error: Error, held: &[HeldBackup]) -> Error {
     match held.first().filter(|_| error.code() == Code::NothingMatches) {
         Some(HeldBackup { point, command, .. }) => {
             error.and_remedy(&plain(&format!("{point} is from before the loss: {command}")))

@@ -10,10 +10,9 @@ use agent::kubernetes::{KindCatalog, KubeConnection, ObjectFilter, is_category};
 use agent::restore::{RestoreFilter, RestoreItemSelection, RestoreTarget};
 use bundle::{Item, ItemKind};
 use clap::Args;
+use client::selector::Selector;
+use client::{Error, Result};
 use proto_types::check_cluster_name;
-
-use crate::error::{CliError, Result};
-use crate::selector::Selector;
 
 /// Arguments of a restore into a cluster.
 #[derive(Debug, Args)]
@@ -96,7 +95,7 @@ impl KubernetesArgs {
 
     fn filter_with(&self, catalog: KindCatalog) -> Result<Option<Arc<dyn RestoreFilter>>> {
         if let Some(kind) = self.kind.iter().find(|kind| is_category(kind)) {
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "--kind {kind} is not supported: in kubectl, `all` does not include Secrets, ConfigMaps \
                  or volumes"
             ))
@@ -119,16 +118,16 @@ fn parse_namespace_map(pairs: &[String]) -> Result<BTreeMap<String, String>> {
         let (from, to) = pair
             .split_once('=')
             .filter(|(from, to)| !from.is_empty() && !to.is_empty())
-            .ok_or_else(|| CliError::usage("--map-namespace: expected FROM=TO"))?;
+            .ok_or_else(|| Error::usage("--map-namespace: expected FROM=TO"))?;
         // Namespaces follow the same naming rule as clusters.
         if check_cluster_name(to).is_err() {
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "--map-namespace: {to:?} is not a valid namespace name: use 1 to 63 lowercase letters, \
                  digits and hyphens, starting and ending with a letter or digit"
             )));
         }
         if namespaces.insert(from.to_owned(), to.to_owned()).is_some() {
-            return Err(CliError::usage(format!("--map-namespace: {from} is mapped twice")));
+            return Err(Error::usage(format!("--map-namespace: {from} is mapped twice")));
         }
     }
     Ok(namespaces)

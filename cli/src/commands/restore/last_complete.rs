@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use agent::OpenedPoint;
 use agent::escape::plain;
+use client::{Result, datetime};
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::{self, ProofState};
 use proto_types::LogTime;
@@ -14,8 +15,6 @@ use serde::Serialize;
 use super::RestoreArgs;
 use super::point::incomplete_sources;
 use crate::context::Context;
-use crate::datetime;
-use crate::error::Result;
 
 /// Maximum time spent looking up a suggestion.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,7 +74,7 @@ async fn search(
     sources: &BTreeSet<String>,
     context: &Context,
 ) -> Result<EarlierCompleteBackup> {
-    let (info, (_, client)) = (opened.info(), crate::operator::connect(context)?);
+    let (info, client) = (opened.info(), context.connect()?);
     let cluster_name = info.cluster_name.clone();
     let mut request = v1::ListPointsRequest { cluster_name, ..Default::default() };
     let is_it = |point: &&v1::Point| {

@@ -7,12 +7,12 @@ use agent::OpenedPoint;
 use agent::history::{HistoryItemFilter, last_before_loss};
 use agent::point_store::PointSelector;
 use agent::restore::RestorePlan;
+use client::Result;
 use proto::v1::ReadPurpose;
 
 use super::RestoreContext;
 use crate::commands::backup::missing_items::search_newer;
 use crate::commands::open_backup::find_in_fleet;
-use crate::error::Result;
 
 /// Provides each part of a plan with the later backup that it requests. The caller must release the
 /// read leases of the backups in `given`.

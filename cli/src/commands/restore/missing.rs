@@ -12,13 +12,12 @@ use agent::patterns::Patterns;
 use agent::point_store::RecencyClaim;
 use agent::restore::{DanglingLink, RestoreItemSelection, RestorePlan};
 use bundle::Item;
+use client::{Error, Result, datetime};
 use proto_types::{Code, LogTime};
 
 use super::{RestoreContext, targets};
 use crate::commands::backup::missing_items::UnmatchedRestore;
 use crate::context::Context;
-use crate::datetime;
-use crate::error::{CliError, Result};
 use crate::output::Screen;
 
 /// Maximum number of dangling symlinks reported individually.
@@ -72,7 +71,7 @@ pub(super) fn check_source(opened: &OpenedPoint, source: Option<&str>) -> Result
             let known = plain(&sources().collect::<Vec<_>>().join(", "));
             let words =
                 format!("the backup has no source {}; its sources are {known}", plain(source));
-            Err(CliError::new(Code::NothingMatches, words))
+            Err(Error::new(Code::NothingMatches, words))
         }
         Some(_) | None => Ok(()),
     }
@@ -80,10 +79,10 @@ pub(super) fn check_source(opened: &OpenedPoint, source: Option<&str>) -> Result
 
 /// Extends a `NOTHING_MATCHES` error with where the requested items can be found.
 pub(super) async fn explain_no_match(
-    error: CliError,
+    error: Error,
     way: &RestoreContext<'_>,
     opened: &OpenedPoint,
-) -> CliError {
+) -> Error {
     if error.code() != Code::NothingMatches {
         return error;
     }
@@ -107,7 +106,7 @@ pub(super) async fn explain_no_match(
         let by = by.map(|(_, glob)| plain(glob)).unwrap_or_default();
         let words =
             format!("{}; the backup has {path}, but --exclude {by} excludes it", error.message());
-        return CliError::new(error.code(), words)
+        return Error::new(error.code(), words)
             .with_remedy("remove that flag, or use a narrower pattern");
     }
     let items = opened.manifest().items.iter().filter(|item| !item.key.path.is_empty());

@@ -9,10 +9,9 @@ use agent::sources::neuvector::restore::NeuVectorTarget;
 use agent::sources::neuvector::{read_api_key, read_password};
 use agent_neuvector::endpoint;
 use clap::Args;
+use client::{Error, Result, datetime};
 
 use super::kubernetes::KubernetesArgs;
-use crate::datetime;
-use crate::error::{CliError, Result};
 
 /// Arguments of a restore into NeuVector.
 #[derive(Debug, Args)]
@@ -60,7 +59,7 @@ impl NeuVectorArgs {
         if let Some(address) =
             self.neuvector_address.iter().find(|address| !address.starts_with("https://"))
         {
-            return Err(CliError::usage(format!(
+            return Err(Error::usage(format!(
                 "--neuvector-address {address}: expected https://HOST:PORT"
             )));
         }

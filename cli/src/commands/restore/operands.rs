@@ -10,6 +10,7 @@ use agent::kubernetes::{KindCatalog, ObjectFilter, ObjectName};
 use agent::patterns::Patterns;
 use agent::restore::RestoreItemSelection;
 use bundle::{Item, ItemKind};
+use client::{Error, Result};
 use proto_types::{Code, PointName, check_cluster_name};
 
 use super::RestoreArgs;
@@ -18,7 +19,6 @@ use crate::commands::backup::history::pattern;
 use crate::commands::backup::missing_items::UnmatchedRestore;
 use crate::commands::open_backup::PointKey;
 use crate::context::Context;
-use crate::error::{CliError, Result};
 
 /// Whether a positional argument names an object. Cluster names and backup IDs have no slash.
 pub(super) fn is_object(operand: &str) -> bool {
@@ -34,7 +34,7 @@ pub(super) fn apply(arguments: &mut RestoreArgs) -> Result<Vec<ObjectReference>>
             Some(object) => objects.push(object),
             None if index == 0 && !is_object(operand) => select_backup(arguments, operand)?,
             None => {
-                return Err(CliError::usage(format!("{operand:?} is not in the form KIND/NAME"))
+                return Err(Error::usage(format!("{operand:?} is not in the form KIND/NAME"))
                     .with_remedy(
                         "pass the cluster or backup ID first, then objects such as secret/db. To restore every \
                          object of a kind, use --kind",
@@ -43,7 +43,7 @@ pub(super) fn apply(arguments: &mut RestoreArgs) -> Result<Vec<ObjectReference>>
         }
     }
     if arguments.cluster.is_none() && arguments.point.is_none() && arguments.from.is_none() {
-        return Err(CliError::usage("no backup is selected").with_remedy(
+        return Err(Error::usage("no backup is selected").with_remedy(
             "pass a cluster name, a backup ID such as harbour@12, or --from FILE for an export",
         ));
     }
@@ -53,14 +53,14 @@ pub(super) fn apply(arguments: &mut RestoreArgs) -> Result<Vec<ObjectReference>>
         if has_service_target || arguments.to.is_some() || arguments.kubernetes.to_kubernetes {
             return Ok(objects);
         }
-        return Err(CliError::usage("no restore target is given").with_remedy(
+        return Err(Error::usage("no restore target is given").with_remedy(
             "pass --to DIR, --to-kubernetes, --to-vault, --to-consul or --to-neuvector, or name Kubernetes \
              objects, as in `strongroom restore harbour secret/db -n shop`",
         ));
     };
     let first = plain(&first.to_string());
     if has_service_target {
-        return Err(CliError::usage(format!(
+        return Err(Error::usage(format!(
             "{first}: KIND/NAME selects Kubernetes objects, and cannot be used with --to-vault, --to-consul or \
              --to-neuvector"
         ))
@@ -74,7 +74,7 @@ pub(super) fn apply(arguments: &mut RestoreArgs) -> Result<Vec<ObjectReference>>
         ("more than one namespace", kubernetes.namespace.len() > 1),
     ];
     if let Some((filter, _)) = filters.into_iter().find(|(_, is_given)| *is_given) {
-        return Err(CliError::usage(format!("{first}: KIND/NAME cannot be used with {filter}"))
+        return Err(Error::usage(format!("{first}: KIND/NAME cannot be used with {filter}"))
             .with_remedy("either name objects in one namespace, or select them with flags"));
     }
     kubernetes.to_kubernetes |= arguments.to.is_none();
@@ -96,16 +96,16 @@ fn select_backup(arguments: &mut RestoreArgs, operand: &str) -> Result<()> {
             false => ("cluster name", "pass only one of them. Name objects as KIND/NAME"),
         };
         let message = format!("the {what} {operand:?} cannot be used with {flag}");
-        return Err(CliError::usage(message).with_remedy(remedy));
+        return Err(Error::usage(message).with_remedy(remedy));
     }
     if is_backup_id {
-        operand.parse::<PointName>().map_err(|error| CliError::usage(error.to_string()))?;
+        operand.parse::<PointName>().map_err(|error| Error::usage(error.to_string()))?;
         arguments.point = Some(operand.to_owned());
     } else if check_cluster_name(operand).is_ok() {
         arguments.cluster = Some(operand.to_owned());
     } else {
         let message = format!("{operand:?} is not a cluster name, a backup ID or KIND/NAME");
-        return Err(CliError::usage(message).with_remedy("to restore an export, use --from FILE"));
+        return Err(Error::usage(message).with_remedy("to restore an export, use --from FILE"));
     }
     Ok(())
 }
@@ -166,7 +166,7 @@ fn check_unique(reference: &ObjectReference, found: &[&Item]) -> Result<()> {
     };
     let names: Vec<String> = names.iter().map(ToString::to_string).collect();
     let message = format!("{reference} is ambiguous: it matches {}", names.join(", "));
-    Err(CliError::usage(plain(&message)).with_remedy(remedy))
+    Err(Error::usage(plain(&message)).with_remedy(remedy))
 }
 
 /// Looks for one named object in backups.
@@ -202,7 +202,7 @@ impl ObjectSearch {
         opened: &OpenedPoint,
         key: &PointKey,
         context: &Context,
-    ) -> CliError {
+    ) -> Error {
         let (info, reference) = (opened.info(), self.reference.clone());
         let place = self.namespace.as_ref().map(|name| format!(" in namespace {name}"));
         let message = format!(
@@ -235,7 +235,7 @@ impl ObjectSearch {
             is_by_label: false,
             unknown_kinds: Vec::new(),
         };
-        let error = CliError::new(Code::NothingMatches, plain(&message));
+        let error = Error::new(Code::NothingMatches, plain(&message));
         let error = lost.explain(error, context).await;
         match hint {
             Some(hint) => error.and_remedy(&plain(&hint)),

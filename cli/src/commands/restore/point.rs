@@ -5,6 +5,8 @@ use agent::escape::plain;
 use agent::point_store::{PointInfo, PointSelector, ProofInfo, RecencyClaim};
 use agent::stored_text;
 use bundle::{Proof, ProofState};
+use client::datetime::{self, TimeArgument, TimeArgumentUsage};
+use client::{Error, Result};
 use jiff::tz::TimeZone;
 use proto::v1::ReadPurpose;
 use proto_types::{Code, LogTime, PointName, Sequence};
@@ -14,8 +16,6 @@ use crate::commands::open_backup::{
     LocatedPoint, find_in_fleet, open_export_file, point_not_found_at,
 };
 use crate::context::Context;
-use crate::datetime::{self, TimeArgument, TimeArgumentUsage};
-use crate::error::{CliError, Result};
 use crate::output::count;
 use crate::views::time_skew_warning;
 
@@ -24,7 +24,7 @@ pub(super) async fn find(arguments: &RestoreArgs, context: &Context) -> Result<L
         return open_export_file(context, file, arguments.partial).await;
     }
     if arguments.partial {
-        return Err(CliError::usage("--partial requires --from FILE"));
+        return Err(Error::usage("--partial requires --from FILE"));
     }
     let RestoreSelection { cluster, selector, at } = selection(arguments, context)?;
     let found = find_in_fleet(context, &cluster, selector, ReadPurpose::Restore).await;
@@ -46,7 +46,7 @@ async fn oldest_backup_hint(
     arguments: &RestoreArgs,
     context: &Context,
 ) -> Option<String> {
-    let (_, client) = crate::operator::connect(context).ok()?;
+    let client = context.connect().ok()?;
     let first =
         crate::commands::backup::points(&client, cluster, false, u64::MAX).await.ok()?.pop()?;
     let committed = datetime::local(LogTime::from_millis(first.committed_ms), &TimeZone::system());
@@ -65,7 +65,7 @@ struct RestoreSelection {
 /// Resolves the backup selection flags. The default is the latest backup.
 fn selection(arguments: &RestoreArgs, context: &Context) -> Result<RestoreSelection> {
     let missing = || {
-        CliError::usage("the cluster name is missing")
+        Error::usage("the cluster name is missing")
             .with_remedy("pass --cluster NAME, or a full backup ID such as harbour@12")
     };
     let Some(point) = &arguments.point else {
@@ -85,11 +85,11 @@ fn selection(arguments: &RestoreArgs, context: &Context) -> Result<RestoreSelect
         let cluster = arguments.cluster.clone().ok_or_else(missing)?;
         return Ok(of(cluster, sequence));
     }
-    let name: PointName = point.parse().map_err(|error: proto_types::PointNameError| {
-        CliError::usage(format!("--point: {error}"))
-    })?;
+    let name: PointName = point
+        .parse()
+        .map_err(|error: proto_types::PointNameError| Error::usage(format!("--point: {error}")))?;
     match &arguments.cluster {
-        Some(cluster) if *cluster != name.cluster => Err(CliError::usage(format!(
+        Some(cluster) if *cluster != name.cluster => Err(Error::usage(format!(
             "backup {point} does not belong to cluster {cluster}: pass only one of them"
         ))),
         _ => Ok(of(name.cluster, name.sequence)),

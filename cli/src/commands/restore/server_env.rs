@@ -4,9 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use agent::archives::{TlsFiles, read_token};
+use client::{Error, Result};
 use zeroize::Zeroizing;
-
-use crate::error::{CliError, Result};
 
 /// Returns a variable's trimmed value. An empty variable counts as unset.
 pub(super) fn variable(name: &str) -> Option<String> {
@@ -38,7 +37,7 @@ impl ServerEnvVars {
     pub(super) fn token(&self, file: Option<&Path>) -> Result<Option<Zeroizing<String>>> {
         match file {
             Some(file) => {
-                read_token(file).map(Some).map_err(|error| CliError::usage(error.to_string()))
+                read_token(file).map(Some).map_err(|error| Error::usage(error.to_string()))
             }
             None => Ok(variable(self.token).map(Zeroizing::new)),
         }

@@ -10,9 +10,9 @@ use agent_archive::Product;
 use bundle::{Item, ItemKind};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
+use client::Result;
 
 use super::{RestoreArgs, kubernetes, neuvector};
-use crate::error::Result;
 
 /// The flags that select a target other than a directory.
 const SERVICE_TARGET_FLAGS: [&str; 4] = ["to_kubernetes", "to_vault", "to_consul", "to_neuvector"];

@@ -7,10 +7,10 @@ use agent::restore::RestoreTarget;
 use agent::sources::vault::BindingName;
 use agent::sources::vault::restore::VaultTarget;
 use clap::Args;
+use client::Result;
 
 use super::server_env::{ServerEnvVars, variable};
 use crate::commands::vault::read_all;
-use crate::error::Result;
 
 const VARIABLES: ServerEnvVars = ServerEnvVars {
     token: "VAULT_TOKEN",

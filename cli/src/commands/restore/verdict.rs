@@ -7,11 +7,11 @@ use agent::escape::plain;
 use agent::restore::{
     ItemOutcome, OmissionReason, PlannedItemView, RestorePlan, TargetReport, TargetRestore,
 };
+use client::{Error, Result};
 use proto_types::Code;
 
 use super::RestoreArgs;
 use super::point::{incomplete_sources, status_word};
-use crate::error::{CliError, Result};
 use crate::output::count;
 use crate::views::restore::RestoreTargetOutput;
 
@@ -20,13 +20,13 @@ pub(super) fn all_skipped_error(
     opened: &OpenedPoint,
     plan: &RestorePlan<'_>,
     arguments: &RestoreArgs,
-) -> Option<CliError> {
+) -> Option<Error> {
     let (example, left_out) = plan.parts().find_map(all_skipped)?;
     let (path, reason) = (plain(&String::from_utf8_lossy(example.path)), plain(example.reason));
     let words = format!(
         "nothing was restored: every selected item was skipped, for example {path} ({reason})"
     );
-    let error = CliError::new(Code::NothingMatches, words);
+    let error = Error::new(Code::NothingMatches, words);
     let sequence = opened.info().sequence.get();
     if sequence < 2 || left_out != OmissionReason::Ending {
         return Some(error.with_remedy("select the items by name with --include"));
@@ -55,7 +55,7 @@ pub(super) fn check(told: &[RestoreTargetOutput]) -> Result<()> {
     }
 }
 
-fn problem(report: &TargetReport, code: Code) -> CliError {
+fn problem(report: &TargetReport, code: Code) -> Error {
     let example = report.first_bad().map(|item| format!("{} ({})", plain(&item.path), item.note));
     let words = match (code, report.count(ItemOutcome::Failed)) {
         (Code::Partial, 0) => {
@@ -74,7 +74,7 @@ fn problem(report: &TargetReport, code: Code) -> CliError {
     let advice = report.advice.iter().map(String::as_str);
     let remedy = std::iter::once(remedy).chain(advice).collect::<Vec<_>>().join("; ");
     let example = example.unwrap_or_default();
-    CliError::new(code, format!("{words}, for example {example}")).with_remedy(remedy)
+    Error::new(code, format!("{words}, for example {example}")).with_remedy(remedy)
 }
 
 /// Fails if a fully restored source is not complete in the backup, because data may then be
@@ -93,7 +93,7 @@ pub(super) fn require_complete(
         return Ok(());
     }
     let (source, state, reason) = (plain(&proof.source), status_word(&proof), plain(&proof.reason));
-    Err(CliError::new(
+    Err(Error::new(
         Code::Partial,
         format!(
             "the restore finished, but data may be missing because source {source} is {state} in this \

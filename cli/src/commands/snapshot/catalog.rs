@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use agent::escape::plain;
 use bytes::Bytes;
+use client::{Client, Error, Result};
 use coordinator::snapshot_file::{RecoveredCluster, RestorableSnapshot, SnapshotCatalog};
 use proto::ApiError;
-use proto::fleet_client::FleetClient as Client;
 use proto::v1;
 use proto::v1::restore_client::RestoreClient;
 use proto_types::{BundleId, Code, LogIndex, Sequence, SignedHeader};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::output::{Screen, count};
 
 /// Idle timeout for the catalog stream.
@@ -84,7 +83,7 @@ impl CatalogView {
              failed signature verification and were left out: {}",
             self.rejected.join(", ")
         );
-        Err(CliError::new(Code::Partial, message).with_remedy(
+        Err(Error::new(Code::Partial, message).with_remedy(
             "check each cluster's newest backup with `strongroom backup list`, and check who can \
              write to the bucket",
         ))
@@ -107,7 +106,7 @@ pub(super) async fn merge(
         Err(error) if found.needs_catalog() && !has_other_bundles => {
             let message =
                 format!("cannot read the bucket's catalog, so nothing was restored: {error}");
-            return Err(CliError::new(error.code(), message).with_remedy(
+            return Err(Error::new(error.code(), message).with_remedy(
                 "give the coordinator the lost fleet's [bucket] section and restart it; to give up \
                  all backups made after the snapshot, pass --skip-catalog",
             ));

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
+use client::{Error, Result};
 use coordinator::snapshot_file::{self, RestorableSnapshot, SnapshotFileError, SnapshotInspection};
 use proto::input_file;
 use proto_types::{BundleId, Code};
@@ -12,7 +13,6 @@ use serde::Serialize;
 
 use super::file_error;
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::output::count;
 
 /// Maximum number of backups named in a message. The rest are counted.
@@ -71,8 +71,8 @@ impl DamageView {
     }
 
     /// Converts the damage into the `PARTIAL` error that ends the command.
-    pub(super) fn into_error(self, points: u64) -> CliError {
-        CliError::new(Code::Partial, format!("the snapshot was damaged: {}", self.describe(points)))
+    pub(super) fn into_error(self, points: u64) -> Error {
+        Error::new(Code::Partial, format!("the snapshot was damaged: {}", self.describe(points)))
             .with_remedy(
                 "back up every cluster now; another copy of the snapshot, or an older one, may \
              contain the missing data",
@@ -98,7 +98,7 @@ fn read(path: &Path) -> std::result::Result<SnapshotInspection, SnapshotFileErro
 }
 
 /// Returns the error to report, and the salvageable part of the file if there is one.
-fn diagnose(error: &SnapshotFileError, path: &Path) -> (CliError, Option<RestorableSnapshot>) {
+fn diagnose(error: &SnapshotFileError, path: &Path) -> (Error, Option<RestorableSnapshot>) {
     let refused = file_error(error, path);
     if !error.is_damage() {
         return (refused, None);
@@ -136,8 +136,7 @@ pub(in crate::commands) async fn open(
             (refused, _) => Err(refused),
         },
     });
-    let opened =
-        opened.await.map_err(|error| CliError::new(Code::Internal, error.to_string()))??;
+    let opened = opened.await.map_err(|error| Error::new(Code::Internal, error.to_string()))??;
     if let Some(damage) = DamageView::new(&opened, |_| true) {
         let whole = damage.describe(opened.counts.points);
         context.screen.warn(&format!("{shown} is damaged: {whole}"));

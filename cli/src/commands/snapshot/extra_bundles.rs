@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use client::{Error, Result};
 use coordinator::snapshot_file::RestorableSnapshot;
 use proto_types::{BundleId, Code};
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
 
 /// Returns the path and expected size of each needed bundle in `directories`, by ID. The receiving
 /// coordinator verifies the content.
@@ -25,7 +25,7 @@ pub(super) async fn find_extra_bundles(
         for directory in &directories {
             for entry in walkdir::WalkDir::new(directory) {
                 let entry = entry.map_err(|error| {
-                    CliError::new(
+                    Error::new(
                         Code::LocalIo,
                         format!("cannot read {}: {error}", agent::escape::path(directory)),
                     )
@@ -41,5 +41,5 @@ pub(super) async fn find_extra_bundles(
         }
         Ok(stock)
     });
-    walked.await.map_err(|error| CliError::new(Code::Internal, error.to_string()))?
+    walked.await.map_err(|error| Error::new(Code::Internal, error.to_string()))?
 }

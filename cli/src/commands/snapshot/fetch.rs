@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use client::{Error, Result};
 use coordinator::SnapshotRepository;
 use proto::ApiError;
 use proto_types::Code;
 
 use super::{SnapshotView, inspect, publish, require_absent, temp_path_for};
 use crate::context::Context;
-use crate::error::{CliError, Result};
 
 /// Arguments of `snapshot fetch`.
 #[derive(Debug, Args)]
@@ -39,8 +39,7 @@ pub(super) async fn run(arguments: &FetchArgs, context: &Context) -> Result<()> 
     let partial = temp_path_for(out, context);
     let (path, name) = (partial.clone(), arguments.name.clone());
     let fetched = context.env.blocking("fetch a snapshot", move || fetch(&shelf, name, &path));
-    let fetched =
-        fetched.await.map_err(|error| CliError::new(Code::Internal, error.to_string()))?;
+    let fetched = fetched.await.map_err(|error| Error::new(Code::Internal, error.to_string()))?;
     let found = match fetched {
         Ok(name) => inspect(&partial, context).await.map(|found| (name, found)),
         Err(error) => Err(error),
@@ -48,7 +47,7 @@ pub(super) async fn run(arguments: &FetchArgs, context: &Context) -> Result<()> 
     let is_damaged = found.as_ref().is_err_and(|error| error.code() == Code::Damaged);
     let published = match &found {
         Err(_) if !(is_damaged && arguments.partial) => Ok(()),
-        _ => publish(&partial, out).map_err(|error| CliError::io("create", out, &error)),
+        _ => publish(&partial, out).map_err(|error| Error::io("create", out, &error)),
     };
     // Remove the partial file, and report the original error.
     let _ = std::fs::remove_file(&partial);
@@ -83,9 +82,9 @@ fn fetch(shelf: &SnapshotRepository, name: Option<String>, to: &Path) -> Result<
         .create_new(true)
         .mode(0o600)
         .open(to)
-        .map_err(|error| CliError::io("write", to, &error))?;
+        .map_err(|error| Error::io("write", to, &error))?;
     io::copy(&mut from, &mut file)
         .and_then(|_| file.sync_all())
-        .map_err(|error| CliError::io("copy the snapshot to", to, &error))?;
+        .map_err(|error| Error::io("copy the snapshot to", to, &error))?;
     Ok(name)
 }

@@ -3,16 +3,14 @@
 
 use std::time::Duration;
 
+use client::{Client, Error, Result};
 use coordinator::snapshot_file::RestorableSnapshot;
-use proto::fleet_client::FleetClient as Client;
 use proto::identity::Principal;
 use proto::tls::TlsMaterial;
 use proto::v1;
 use proto_types::{Code, KeyFingerprint};
 
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::listing;
 
 /// A newly initialized fleet reaches its feature level within seconds.
 const LEVEL_DEADLINE: Duration = Duration::from_secs(30);
@@ -28,7 +26,7 @@ pub(super) fn require_admin_stays_valid(
     if found.accepts_user_certificate(name, admin.certificate_metadata().generation) {
         return Ok(());
     }
-    Err(CliError::new(
+    Err(Error::new(
         Code::Conflict,
         format!(
             "the snapshot lists the certificates of user {name} as revoked or replaced, so the \
@@ -52,13 +50,13 @@ pub(super) async fn require_compatible_fleet(
     let needed = u32::from(found.state.level().get());
     let started = context.env.clock.elapsed_millis();
     loop {
-        let status = listing::brief(client, false).await?;
+        let status = client.brief_status(false).await?;
         if let Some(fleet) = found.state.fleet() {
             let key =
                 KeyFingerprint::of_recovery_key(&fleet.recovery.hpke, &fleet.recovery.signing);
             let said = &status.recovery_key_fingerprint;
             if !said.is_empty() && said[..] != key.as_bytes()[..] {
-                return Err(CliError::new(
+                return Err(Error::new(
                     Code::WrongFleet,
                     "the snapshot's recovery key differs from this fleet's",
                 )
@@ -72,7 +70,7 @@ pub(super) async fn require_compatible_fleet(
         }
         let waited = context.env.clock.elapsed_millis().saturating_sub(started);
         if u128::from(waited) > LEVEL_DEADLINE.as_millis() {
-            return Err(CliError::new(
+            return Err(Error::new(
                 Code::UnsupportedVersion,
                 format!(
                     "the coordinators are too old to restore this snapshot (it requires feature \

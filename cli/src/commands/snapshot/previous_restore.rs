@@ -1,18 +1,17 @@
 //! Uses the audit log to detect whether a fleet has already been restored from a snapshot.
 
+use client::{Client, Result};
 use coordinator::snapshot_file::RestorableSnapshot;
-use proto::fleet_client::FleetClient;
 use proto::v1;
 
 use super::super::audit::pages;
-use crate::error::Result;
 use crate::views::EntryView;
 
 /// Number of audit events to search, since rejected ones may come between accepted ones.
 const ACTS_MAX: u64 = 100;
 
 /// Returns whether the last completed restore used this snapshot.
-pub(super) async fn has_restored(client: &FleetClient, found: &RestorableSnapshot) -> Result<bool> {
+pub(super) async fn has_restored(client: &Client, found: &RestorableSnapshot) -> Result<bool> {
     let Some(finished) = newest(client, "finish-restore", 0).await? else { return Ok(false) };
     // The catalog changes the restored state, but not the end of the snapshot's audit log.
     let audit = found.state.audit().head();
@@ -26,7 +25,7 @@ pub(super) async fn has_restored(client: &FleetClient, found: &RestorableSnapsho
 
 /// Returns the latest accepted `act` event before entry number `before`, or overall if `before`
 /// is 0.
-async fn newest(client: &FleetClient, act: &str, before: u64) -> Result<Option<EntryView>> {
+async fn newest(client: &Client, act: &str, before: u64) -> Result<Option<EntryView>> {
     let request =
         v1::ListActsRequest { act: act.to_owned(), before, ..v1::ListActsRequest::default() };
     let entries = pages(client, request, ACTS_MAX).await?;

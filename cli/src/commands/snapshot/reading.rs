@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use client::{Error, Result};
 use coordinator::snapshot_file::{self, SnapshotFileEntry, SnapshotFileError};
 use proto::input_file;
 use proto_types::BundleId;
 use tokio::sync::mpsc;
 
 use super::file_error;
-use crate::error::{CliError, Result};
 
 /// Size of one message, in bytes.
 const PIECE_BYTES: usize = 1 << 20;
@@ -59,7 +59,7 @@ pub(super) fn read_snapshot(
 ) -> Result<()> {
     for state in [false, true] {
         let file =
-            input_file::open_regular(path).map_err(|error| CliError::io("open", path, &error))?;
+            input_file::open_regular(path).map_err(|error| Error::io("open", path, &error))?;
         let each = |entry, bytes, content: &mut dyn Read| {
             let is_due = {
                 let done = done.lock().unwrap_or_else(PoisonError::into_inner);

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use client::{Client, Error, Result};
 use coordinator::snapshot_file::{RestorableSnapshot, SnapshotFileEntry};
 use futures::{Stream, StreamExt, stream};
 use indicatif::ProgressBar;
 use proto::ApiError;
-use proto::fleet_client::FleetClient as Client;
 use proto::v1;
 use proto::v1::restore_client::RestoreClient;
 use proto_types::{BundleId, Code, KeyFingerprint};
@@ -27,10 +27,7 @@ use super::extra_bundles::find_extra_bundles;
 use super::reading::{PIECES_MAX, SnapshotUploadItem, SnapshotUploadProgress, pump, read_snapshot};
 use super::{RETRY_DELAY, TRIES_MAX, preflight, previous_restore};
 use crate::context::Context;
-use crate::error::{CliError, Result};
 use crate::fleet_bootstrap::FleetSeed;
-use crate::listing;
-use crate::operator;
 use crate::output::count;
 use crate::recovery::LoadedRecoveryKey;
 
@@ -139,7 +136,7 @@ impl SnapshotRestoreView {
 }
 
 pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()> {
-    let (operator, client) = operator::connect(context)?;
+    let client = context.connect()?;
     if arguments.abandon {
         let request = v1::AbandonRestoreRequest { write_id: Some(client.next_write_id()) };
         client
@@ -157,12 +154,12 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
         });
     }
     let Some(file) = &arguments.file else {
-        return Err(CliError::usage("missing snapshot file"));
+        return Err(Error::usage("missing snapshot file"));
     };
     let recovery = arguments.recovery.require()?;
     let mut found = damage::open(file, arguments.partial, context).await?;
     check_key(&found, &recovery)?;
-    preflight::require_admin_stays_valid(&operator.tls.load()?, &found)?;
+    preflight::require_admin_stays_valid(&client.config().tls.load()?, &found)?;
     let mut fleet = preflight::require_compatible_fleet(&client, &found, context).await?;
     let (mut catalog, mut merged) = (CatalogView::default(), None);
     // A fleet with clusters accepts only missing bundles, and no state.
@@ -219,7 +216,7 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
 /// request is sent to the fleet.
 fn check_key(found: &RestorableSnapshot, recovery: &LoadedRecoveryKey) -> Result<()> {
     let fleet = found.state.fleet().ok_or_else(|| {
-        CliError::new(Code::Damaged, "the snapshot contains no fleet; use another snapshot")
+        Error::new(Code::Damaged, "the snapshot contains no fleet; use another snapshot")
     })?;
     let known = KeyFingerprint::of_recovery_key(&fleet.recovery.hpke, &fleet.recovery.signing);
     recovery.check(known, "the snapshot's fleet")?;
@@ -228,11 +225,8 @@ fn check_key(found: &RestorableSnapshot, recovery: &LoadedRecoveryKey) -> Result
     let opened =
         FleetSeed::reopen(fleet.id, &fleet.name, root, sealed, Vec::new(), recovery.secret());
     opened.map(drop).map_err(|error| {
-        CliError::new(
-            error.code(),
-            format!("cannot decrypt the snapshot's CA: {}", error.message()),
-        )
-        .with_remedy("use an older snapshot from before the damage")
+        Error::new(error.code(), format!("cannot decrypt the snapshot's CA: {}", error.message()))
+            .with_remedy("use an older snapshot from before the damage")
     })
 }
 
@@ -273,7 +267,7 @@ impl RestoredBundleStatus {
 
 struct SnapshotRestorer<'a> {
     context: &'a Context,
-    client: Arc<Client>,
+    client: Client,
     file: PathBuf,
     found: RestorableSnapshot,
     /// The state to send, if it differs from the one in the file.
@@ -392,7 +386,7 @@ impl SnapshotRestorer<'_> {
         let clock = &self.context.env.clock;
         let (mut last, mut since) = (None, clock.elapsed_millis());
         loop {
-            let status = listing::brief(&self.client, false).await?;
+            let status = self.client.brief_status(false).await?;
             let now = RestoredBundleStatus::of(&status);
             if last.replace(now) != Some(now) {
                 since = clock.elapsed_millis();
@@ -418,7 +412,7 @@ impl SnapshotRestorer<'_> {
             read_snapshot(&path, whole.as_ref(), renumbered.as_ref(), &done, received, &items)
         });
         let (sent, read) = futures::join!(self.send_items(receiver), reading);
-        let read = read.map_err(|error| CliError::new(Code::Internal, error.to_string()))?;
+        let read = read.map_err(|error| Error::new(Code::Internal, error.to_string()))?;
         // Report a read error first, because it is the cause of a failed upload.
         read?;
         sent?;
@@ -443,10 +437,8 @@ impl SnapshotRestorer<'_> {
         let item =
             SnapshotUploadItem { entry: SnapshotFileEntry::Bundle(id), bytes, pieces: receiver };
         let (sent, read) = futures::join!(self.send(item), reading);
-        let read = read.map_err(|error| CliError::new(Code::Internal, error.to_string()))?;
-        read.map_err(|error| {
-            CliError::new(Code::LocalIo, format!("cannot read {shown}: {error}"))
-        })?;
+        let read = read.map_err(|error| Error::new(Code::Internal, error.to_string()))?;
+        read.map_err(|error| Error::new(Code::LocalIo, format!("cannot read {shown}: {error}")))?;
         match sent {
             // Skip a damaged file instead of failing the restore.
             Err(error) if [Code::DigestMismatch, Code::Damaged].contains(&error.code()) => {

@@ -2,15 +2,13 @@
 //! the schedule.
 
 use agent::escape::plain;
+use client::{Result, datetime};
 use proto::v1;
 use proto_types::{ByteCount, LogTime};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::error::Result;
-use crate::listing;
 use crate::output::{count, is_wide};
-use crate::{datetime, operator};
 
 /// The finding kinds that concern snapshots.
 const SNAPSHOT_FINDING_KINDS: [&str; 5] =
@@ -144,8 +142,8 @@ impl SnapshotsView {
 }
 
 pub(super) async fn run(context: &Context) -> Result<()> {
-    let (_, client) = operator::connect(context)?;
-    let status = listing::status(&client, false).await?;
+    let client = context.connect()?;
+    let status = client.full_status(false).await?;
     let now = context.log_now().max(LogTime::from_millis(status.log_time_ms));
     let view = SnapshotsView::of(&status);
     context.screen.show(&view, |view| view.describe(now))

@@ -4,14 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::{Client, Error};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use proto::fleet_client::FleetClient;
 use proto::v1;
 use proto_types::count;
-
-use crate::error::CliError;
-use crate::listing;
 
 /// Delay before each probe. A healthy fleet usually responds before the first one.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -21,7 +18,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The status as a single coordinator reports it.
 pub(super) struct SingleNodeStatus {
     pub(super) address: Arc<str>,
-    pub(super) client: FleetClient,
+    pub(super) client: Client,
     pub(super) status: v1::GetStatusResponse,
 }
 
@@ -40,7 +37,7 @@ enum CoordinatorProbeResult {
     Away(String),
     /// The connection succeeded, but there was no response.
     Slow,
-    Refused(CliError),
+    Refused(Error),
     Answered(Box<v1::GetStatusResponse>),
 }
 
@@ -74,7 +71,7 @@ impl CoordinatorProbeResult {
 }
 
 /// Probes a coordinator repeatedly, in case it is just starting, and returns the last result.
-async fn probe(address: &str, client: &FleetClient) -> CoordinatorProbeResult {
+async fn probe(address: &str, client: &Client) -> CoordinatorProbeResult {
     let mut heard = CoordinatorProbeResult::Away("connection timed out".to_owned());
     let asking = async {
         while !heard.is_worth_asking() {
@@ -90,7 +87,7 @@ async fn probe(address: &str, client: &FleetClient) -> CoordinatorProbeResult {
                 };
             }
             if !matches!(heard, CoordinatorProbeResult::Away(_)) {
-                let answer = listing::brief(client, true).await;
+                let answer = client.brief_status(true).await;
                 heard = answer.map_or_else(CoordinatorProbeResult::Refused, |status| {
                     CoordinatorProbeResult::Answered(status.into())
                 });
@@ -102,7 +99,7 @@ async fn probe(address: &str, client: &FleetClient) -> CoordinatorProbeResult {
     heard
 }
 
-pub(super) async fn probe_all(client: &FleetClient) -> QuorumVerdict {
+pub(super) async fn probe_all(client: &Client) -> QuorumVerdict {
     let asked = client.per_coordinator_clients().into_iter().map(|(address, client)| async move {
         let heard = probe(&address, &client).await;
         (address, client, heard)

@@ -4,13 +4,13 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use agent::escape::plain;
+use client::selector::Selector;
+use client::{Error, Result, datetime};
 use serde_json::{Value, json};
 
 use super::{StatusArgs, StatusFailure, StatusReportView, fetch};
 use crate::context::Context;
-use crate::error::{CliError, Result};
-use crate::selector::Selector;
-use crate::{datetime, operator, signals};
+use crate::signals;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Interval for renewing the user's certificate if it is due and reloading it, since a watch can
@@ -35,7 +35,7 @@ pub(super) async fn run(
 async fn poll(arguments: &StatusArgs, selector: &Selector, context: &Context) -> Result<()> {
     let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
     let redraws = !context.screen.is_json() && std::io::stdout().is_terminal() && !is_dumb;
-    let (mut client, mut connected) = (operator::connect(context)?.1, Instant::now());
+    let (mut client, mut connected) = (context.connect()?, Instant::now());
     let mut printed = Value::Null;
     loop {
         let (view, error) = match fetch(&client, arguments, context).await {
@@ -62,8 +62,8 @@ async fn poll(arguments: &StatusArgs, selector: &Selector, context: &Context) ->
         }
         printed = facts;
         if error.is_none() && connected.elapsed() >= RECONNECT_INTERVAL {
-            context.renew_if_due(true).await;
-            (client, connected) = (operator::connect(context)?.1, Instant::now());
+            context.session.renew_if_due(true).await;
+            (client, connected) = (context.connect()?, Instant::now());
         }
         tokio::time::sleep(INTERVAL).await;
     }
@@ -71,7 +71,7 @@ async fn poll(arguments: &StatusArgs, selector: &Selector, context: &Context) ->
 
 fn print(
     view: Option<&StatusReportView>,
-    error: Option<&CliError>,
+    error: Option<&Error>,
     all: bool,
     context: &Context,
 ) -> Result<()> {

@@ -8,6 +8,7 @@ use agent_archive::vault::{
     FieldChange, KvSecret, VaultCatalog, VaultMount, changes, field_changes,
 };
 use clap::Args;
+use client::Result;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -15,7 +16,6 @@ use super::get::format_value;
 use super::keys::KeyArgs;
 use crate::commands::archive::{flaw_to_error, is_within};
 use crate::context::Context;
-use crate::error::Result;
 
 /// Arguments of `vault diff`.
 #[derive(Debug, Args)]

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use agent::escape::plain;
 use agent_archive::vault::{KvSecret, KvSecretVersion, KvVersionState};
 use clap::Args;
+use client::{Error, Result, datetime};
 use proto_types::{Code, LogTime};
 use serde_json::value::RawValue;
 
@@ -13,8 +14,6 @@ use super::keys::KeyArgs;
 use super::list::{not_found_error, resolve_path};
 use crate::commands::archive::{flaw_to_error, is_within, labeled_rows};
 use crate::context::Context;
-use crate::datetime;
-use crate::error::{CliError, Result};
 use crate::output::TextTable;
 
 /// Arguments of `vault get`.
@@ -46,8 +45,7 @@ pub(super) fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
     let secrets = opened.secrets([path.as_str()]).map_err(flaw_to_error(&arguments.file))?;
     let Some(secret) = secrets.get(&path) else {
         let is_folder = catalog.secrets.keys().any(|name| is_within(name.as_bytes(), &path));
-        let folder =
-            CliError::new(Code::NothingMatches, format!("{path} is a folder, not a secret"));
+        let folder = Error::new(Code::NothingMatches, format!("{path} is a folder, not a secret"));
         let folder =
             folder.with_remedy("run `strongroom vault list FILE PATH` to list its secrets");
         return Err(if is_folder { folder } else { not_found_error(catalog, &path) });
@@ -65,7 +63,7 @@ pub(super) fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
     };
     let Some(value) = fields.get(name) else {
         let has = fields.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-        let error = CliError::new(Code::NothingMatches, format!("{path} has no field {name}"));
+        let error = Error::new(Code::NothingMatches, format!("{path} has no field {name}"));
         return Err(error.with_remedy(format!("available fields: {}", plain(&has))));
     };
     match screen.is_json() {
@@ -80,7 +78,7 @@ fn select_version<'s>(
     number: Option<u64>,
 ) -> Result<(&'s KvSecretVersion, &'s RawValue)> {
     if secret.kv_version == 1 && number.is_some() {
-        let error = CliError::usage(format!(
+        let error = Error::usage(format!(
             "--version: {} is a KV version 1 mount, which does not keep versions",
             secret.mount
         ));
@@ -104,7 +102,7 @@ fn select_version<'s>(
     let remedy = format!(
         "versions in this snapshot: {has}. Choose one with --version, or use another snapshot"
     );
-    Err(CliError::new(Code::NothingMatches, words).with_remedy(remedy))
+    Err(Error::new(Code::NothingMatches, words).with_remedy(remedy))
 }
 
 fn describe(

@@ -8,11 +8,11 @@ use agent::sources::vault::read_keys;
 use agent_archive::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline};
 use agent_archive::{ArchiveError, Product};
 use clap::Args;
+use client::{Error, Result};
 use proto_types::Code;
 use zeroize::Zeroizing;
 
 use crate::commands::archive::{self, flaw_to_error};
-use crate::error::{CliError, Result};
 use crate::share_entry::{MAX_INVALID_ENTRIES, NoEchoGuard};
 
 const KEY_FORMATS_HINT: &str = "--keys accepts the output of `vault operator init` (text or JSON), the unsealer's Secret \
@@ -35,17 +35,17 @@ pub(crate) fn read_all(files: &[PathBuf]) -> Result<UnsealKeySet> {
     let mut keys = UnsealKeySet::default();
     for file in files {
         keys.extend(read_keys(file).map_err(|error| match error.code() {
-            Code::LocalIo => CliError::new(error.code(), error.to_string()),
-            code => CliError::new(code, error.to_string()).with_remedy(KEY_FORMATS_HINT),
+            Code::LocalIo => Error::new(error.code(), error.to_string()),
+            code => Error::new(code, error.to_string()).with_remedy(KEY_FORMATS_HINT),
         })?);
     }
     Ok(keys)
 }
 
 /// Returns a function that converts a failure to decrypt the snapshot at `path` into a CLI error.
-pub(super) fn decrypt_error(path: &Path) -> impl Fn(VaultDecryptError) -> CliError {
+pub(super) fn decrypt_error(path: &Path) -> impl Fn(VaultDecryptError) -> Error {
     move |error| {
-        CliError::new(error.code(), format!("{}: {error}", escape::path(path)))
+        Error::new(error.code(), format!("{}: {error}", escape::path(path)))
             .with_remedy(error.remedy())
     }
 }
@@ -56,7 +56,7 @@ impl KeyArgs {
         let snapshot = archive::open(path)?;
         let folders = snapshot.vault_folders();
         match (snapshot.product, &self.consul_path, snapshot.vault(self.consul_path.as_deref())) {
-            (Product::Vault, Some(_), _) => Err(CliError::usage(format!(
+            (Product::Vault, Some(_), _) => Err(Error::usage(format!(
                 "--consul-path does not apply: {} is a Vault snapshot, not a Consul snapshot",
                 escape::path(path)
             ))),
@@ -65,8 +65,7 @@ impl KeyArgs {
             {
                 let (path, folders) = (escape::path(path), folders.join(", "));
                 let words = format!("{path} is a Consul snapshot with Vault data under {folders}");
-                Err(CliError::usage(words)
-                    .with_remedy("choose one of these paths with --consul-path"))
+                Err(Error::usage(words).with_remedy("choose one of these paths with --consul-path"))
             }
             (.., outline) => outline.map_err(flaw_to_error(path)),
         }
@@ -86,9 +85,7 @@ impl KeyArgs {
             }
             opened.push(outline.open(&keys).map_err(decrypt_error(path))?);
         }
-        opened
-            .try_into()
-            .map_err(|_| CliError::new(Code::Internal, "an input file was not decrypted"))
+        opened.try_into().map_err(|_| Error::new(Code::Internal, "an input file was not decrypted"))
     }
 }
 
@@ -101,10 +98,10 @@ fn prompt_for_keys(path: &Path, outline: &VaultOutline) -> Result<UnsealKeySet> 
     );
     if !std::io::stdin().is_terminal() {
         let words = format!("{wants}, but there is no terminal to prompt for them");
-        return Err(CliError::new(Code::KeyMissing, words).with_remedy(KEY_FORMATS_HINT));
+        return Err(Error::new(Code::KeyMissing, words).with_remedy(KEY_FORMATS_HINT));
     }
     let failed = |error: std::io::Error| {
-        CliError::new(Code::LocalIo, format!("cannot prompt for unseal keys: {error}"))
+        Error::new(Code::LocalIo, format!("cannot prompt for unseal keys: {error}"))
     };
     let _unseen = NoEchoGuard::begin().map_err(failed)?;
     let (mut keys, mut before, mut slips) = (UnsealKeySet::default(), format!("{wants}\n"), 0);

@@ -6,14 +6,13 @@ use std::path::PathBuf;
 use agent::escape::plain;
 use agent_archive::vault::{KvSecret, KvVersionState, VaultCatalog, VaultMount};
 use clap::Args;
+use client::{Error, Result, datetime};
 use proto_types::{Code, LogTime, count};
 use serde::Serialize;
 
 use super::keys::KeyArgs;
 use crate::commands::archive::is_within;
 use crate::context::Context;
-use crate::datetime;
-use crate::error::{CliError, Result};
 use crate::output::TextTable;
 
 /// Arguments of `vault list`.
@@ -95,7 +94,7 @@ pub(super) fn resolve_path(catalog: &VaultCatalog, typed: &str) -> String {
 }
 
 /// Returns a not-found error for `path`, with a hint about what the snapshot contains.
-pub(super) fn not_found_error(catalog: &VaultCatalog, path: &str) -> CliError {
+pub(super) fn not_found_error(catalog: &VaultCatalog, path: &str) -> Error {
     let mount = catalog.mounts.iter().find(|mount| format!("{path}/").starts_with(&mount.path));
     let readable = catalog.mounts.iter().filter(|mount| mount.kv_version.is_some());
     let readable: Vec<&str> = readable.map(|mount| mount.path.as_str()).collect();
@@ -112,7 +111,7 @@ pub(super) fn not_found_error(catalog: &VaultCatalog, path: &str) -> CliError {
         None if readable.is_empty() => "the snapshot has no KV mounts".to_owned(),
         None => format!("start the path with a KV mount: {}", readable.join(", ")),
     };
-    CliError::new(Code::NothingMatches, format!("secret {path} not found in the snapshot"))
+    Error::new(Code::NothingMatches, format!("secret {path} not found in the snapshot"))
         .with_remedy(plain(&remedy))
 }
 

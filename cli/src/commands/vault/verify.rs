@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use agent::escape::plain;
 use agent_archive::vault::{DecryptedVault, UnsealKeySet, VaultSealConfig};
 use clap::Args;
+use client::Result;
 use proto_types::count;
 use serde::Serialize;
 
 use super::keys::{KeyArgs, decrypt_error, read_all};
 use crate::commands::archive::{ArchiveView, flaw_to_error, labeled_rows};
 use crate::context::Context;
-use crate::error::Result;
 
 /// Arguments of `vault verify`.
 #[derive(Debug, Args)]

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use client::datetime;
 use jiff::tz::TimeZone;
 use proto::v1;
 use proto_types::{LogTime, count};
 use serde::Serialize;
 
 use super::{RuleView, labels_text, rules_text};
-use crate::datetime;
 use crate::output::TextTable;
 use crate::views::{size, time};
 

@@ -16,7 +16,7 @@ use proto_types::env::Random;
 use proto_types::{Code, FleetId, KeyFingerprint, Sha256, enroll_token_hash};
 use zeroize::Zeroizing;
 
-use crate::error::{CliError, Result};
+use crate::error::{Error, Result};
 
 const PREFIX: &str = "strongroom-enroll-";
 const VERSION: u8 = 1;
@@ -75,7 +75,7 @@ impl EnrollToken {
         let coordinators: Vec<String> =
             coordinators.iter().take(COORDINATORS_MAX).cloned().collect();
         if let Some(long) = coordinators.iter().find(|address| address.len() > 255) {
-            return Err(CliError::usage(format!("address {long:?} is too long")));
+            return Err(Error::usage(format!("address {long:?} is too long")));
         }
         let mut secret = Zeroizing::new([0; 32]);
         random.fill(&mut secret[..]);
@@ -119,18 +119,18 @@ impl EnrollToken {
         // Accept a pasted command that contains the token.
         let mut words = text.split_whitespace();
         let encoded = words.find_map(|word| word.strip_prefix(PREFIX)).ok_or_else(|| {
-            CliError::usage("not an enrollment token").with_remedy(format!(
+            Error::usage("not an enrollment token").with_remedy(format!(
                 "pass the token from `strongroom cluster enroll` or `strongroom operator add`; it \
                  starts with {PREFIX}"
             ))
         })?;
         let mistyped = || {
-            CliError::usage("the enrollment token is truncated or mistyped")
+            Error::usage("the enrollment token is truncated or mistyped")
                 .with_remedy("copy the entire token, or ask an admin for a new one")
         };
         let bytes = URL_SAFE_NO_PAD.decode(encoded).map(Zeroizing::new).map_err(|_| mistyped())?;
         if let Some(newer) = bytes.first().filter(|version| **version != VERSION) {
-            return Err(CliError::new(
+            return Err(Error::new(
                 Code::UnsupportedVersion,
                 format!(
                     "the token has version {newer}, but this release supports only version \

@@ -13,7 +13,7 @@ use proto::input_file::{self, InputLimit};
 use proto_types::{Code, SigningPublicKey, file_text};
 use zeroize::Zeroizing;
 
-use crate::error::{CliError, Result};
+use crate::error::{Error, Result};
 
 const KEY_FILE_LIMIT: InputLimit = InputLimit::new(MAX_KEY_FILE_BYTES, "a key file");
 
@@ -24,7 +24,7 @@ const KEY_FILE_LIMIT: InputLimit = InputLimit::new(MAX_KEY_FILE_BYTES, "a key fi
 pub fn signing(path: &Path) -> Result<SigningKey> {
     let text = read(path)?;
     SigningKey::from_text(&text)
-        .map_err(|error| CliError::new(error.code(), format!("{}: {error}", escape::path(path))))
+        .map_err(|error| Error::new(error.code(), format!("{}: {error}", escape::path(path))))
 }
 
 /// Reads a public recovery key (`recovery.pub`). Returns the same errors as [`signing`].
@@ -36,14 +36,14 @@ pub fn recovery_public(path: &Path) -> Result<RecoveryPublic> {
 pub fn recovery_public_file(path: &Path) -> Result<RecoveryPublicFile> {
     let text = read(path)?;
     RecoveryPublicFile::from_text(&text)
-        .map_err(|error| CliError::new(error.code(), format!("{}: {error}", escape::path(path))))
+        .map_err(|error| Error::new(error.code(), format!("{}: {error}", escape::path(path))))
 }
 
 /// Reads a private recovery key (`recovery.key`). Returns the same errors as [`signing`].
 pub fn recovery_secret(path: &Path) -> Result<RecoverySecret> {
     let text = read(path)?;
     RecoverySecret::from_text(&text)
-        .map_err(|error| CliError::new(error.code(), format!("{}: {error}", escape::path(path))))
+        .map_err(|error| Error::new(error.code(), format!("{}: {error}", escape::path(path))))
 }
 
 /// Reads one recovery key share. Returns the same errors as [`signing`], including the damaged
@@ -54,8 +54,8 @@ pub fn share(path: &Path) -> Result<RecoveryShare> {
 }
 
 /// Converts a share parse error. `place` identifies where the share came from.
-pub(crate) fn damaged_share(place: &str, error: &ShareError) -> CliError {
-    let said = CliError::new(error.code(), format!("{place}: {error}"));
+pub fn damaged_share(place: &str, error: &ShareError) -> Error {
+    let said = Error::new(error.code(), format!("{place}: {error}"));
     match error {
         ShareError::Version(_) => said,
         ShareError::Missing | ShareError::NotAShare => {
@@ -80,12 +80,10 @@ pub fn signing_public(text: &str) -> Result<SigningPublicKey> {
     }
     let path = Path::new(text);
     if !path.exists() {
-        return Err(CliError::usage(format!(
-            "{text:?} is neither 64 hexadecimal digits nor a file"
-        ))
-        .with_remedy(
-            "pass the public key that `strongroom agent init` printed, or its signing.key file",
-        ));
+        return Err(Error::usage(format!("{text:?} is neither 64 hexadecimal digits nor a file"))
+            .with_remedy(
+                "pass the public key that `strongroom agent init` printed, or its signing.key file",
+            ));
     }
     let content = read(path)?;
     if let Ok(key) = content.trim().parse() {
@@ -97,26 +95,23 @@ pub fn signing_public(text: &str) -> Result<SigningPublicKey> {
 /// Reads a token from a text file.
 pub fn token(path: &Path) -> Result<Zeroizing<String>> {
     let read = InputLimit::CREDENTIAL.read(path);
-    let bytes = read.map_err(|error| CliError::io("read the token in", path, &error))?;
+    let bytes = read.map_err(|error| Error::io("read the token in", path, &error))?;
     file_text(&bytes).map(Zeroizing::new).ok_or_else(|| {
-        CliError::usage(format!(
-            "{} is not a token file: it contains binary data",
-            escape::path(path)
-        ))
+        Error::usage(format!("{} is not a token file: it contains binary data", escape::path(path)))
     })
 }
 
 fn read(path: &Path) -> Result<Zeroizing<String>> {
     let bytes = KEY_FILE_LIMIT.read(path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => {
-            CliError::new(Code::KeyMissing, format!("key file {} not found", escape::path(path)))
+            Error::new(Code::KeyMissing, format!("key file {} not found", escape::path(path)))
         }
         _ if input_file::is_too_large(&error) => {
-            CliError::new(Code::Damaged, format!("{}: {error}", escape::path(path)))
+            Error::new(Code::Damaged, format!("{}: {error}", escape::path(path)))
         }
-        _ => CliError::io("read", path, &error),
+        _ => Error::io("read", path, &error),
     })?;
     file_text(&bytes).map(Zeroizing::new).ok_or_else(|| {
-        CliError::new(Code::Damaged, format!("{} is not a key file", escape::path(path)))
+        Error::new(Code::Damaged, format!("{} is not a key file", escape::path(path)))
     })
 }

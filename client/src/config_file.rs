@@ -8,7 +8,7 @@ use proto::input_file::InputLimit;
 use proto_types::Code;
 use serde::de::DeserializeOwned;
 
-use crate::error::{CliError, Result};
+use crate::error::{Error, Result};
 
 /// Reads a config file into `T`, which must deny unknown fields.
 ///
@@ -16,7 +16,7 @@ use crate::error::{CliError, Result};
 /// Returns `INVALID_CONFIG` with the file name and, if known, the line and key.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
     let text = InputLimit::CONFIG.read_text(path).map_err(|error| {
-        CliError::new(
+        Error::new(
             Code::InvalidConfig,
             format!("cannot read the config file {}: {error}", escape::path(path)),
         )
@@ -32,7 +32,7 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
             Some(line) => format!("{} line {line}", escape::path(path)),
             None => escape::path(path),
         };
-        CliError::new(Code::InvalidConfig, format!("{place}: {message}"))
+        Error::new(Code::InvalidConfig, format!("{place}: {message}"))
             .with_remedy(remedy(&message))
             .with_key_suggestion()
     })

@@ -9,7 +9,7 @@ use agent::escape;
 use proto_types::Code;
 use zeroize::Zeroizing;
 
-use crate::error::{CliError, Result};
+use crate::error::{Error, Result};
 
 /// Creates a directory and its parents with mode 0700. An existing directory is left unchanged.
 pub fn make_directory(path: &Path) -> Result<()> {
@@ -17,7 +17,7 @@ pub fn make_directory(path: &Path) -> Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(|error| CliError::io("create the directory", path, &error))
+        .map_err(|error| Error::io("create the directory", path, &error))
 }
 
 /// Returns `ALREADY_EXISTS` if `path` exists.
@@ -30,20 +30,20 @@ pub fn create(path: &Path, content: &[u8]) -> Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(
         |error| match error.kind() {
             ErrorKind::AlreadyExists => exists(path),
-            _ => CliError::io("create", path, &error),
+            _ => Error::io("create", path, &error),
         },
     )?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
     written.map_err(|error| {
         // A partial key is useless and would block a retry.
         let _ = std::fs::remove_file(path);
-        CliError::io("write", path, &error)
+        Error::io("write", path, &error)
     })?;
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));
     std::fs::File::open(parent)
         .and_then(|directory| directory.sync_all())
-        .map_err(|error| CliError::io("write", parent, &error))
+        .map_err(|error| Error::io("write", parent, &error))
 }
 
 /// Creates several files with mode 0600. They are removed again if one cannot be written, or if the
@@ -86,8 +86,8 @@ impl Drop for CreatedFilesGuard<'_> {
     }
 }
 
-fn exists(path: &Path) -> CliError {
-    CliError::new(
+fn exists(path: &Path) -> Error {
+    Error::new(
         Code::AlreadyExists,
         format!("{} already exists and was not overwritten", escape::path(path)),
     )

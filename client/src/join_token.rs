@@ -14,7 +14,7 @@ use proto_types::env::Random;
 use proto_types::{Code, FleetId, Sha256, join_token_hash};
 use zeroize::Zeroizing;
 
-use crate::error::{CliError, Result};
+use crate::error::{Error, Result};
 
 const PREFIX: &str = "strongroom-join-";
 const VERSION: u8 = 1;
@@ -42,7 +42,7 @@ impl JoinToken {
     ) -> Result<Self> {
         let coordinators: Vec<String> = coordinators.into_iter().take(COORDINATORS_MAX).collect();
         if let Some(long) = coordinators.iter().find(|address| address.len() > 255) {
-            return Err(CliError::usage(format!("address {long:?} is too long")));
+            return Err(Error::usage(format!("address {long:?} is too long")));
         }
         let mut secret = Zeroizing::new([0; 32]);
         random.fill(&mut secret[..]);
@@ -85,12 +85,12 @@ impl JoinToken {
         // Accept a pasted command that contains the token.
         let mut words = text.split_whitespace();
         let encoded = words.find_map(|word| word.strip_prefix(PREFIX)).ok_or_else(|| {
-            CliError::usage("not a join token").with_remedy(format!(
+            Error::usage("not a join token").with_remedy(format!(
                 "pass the token from `strongroom node token`; it starts with {PREFIX}"
             ))
         })?;
         let mistyped = || {
-            CliError::usage("the join token is truncated or mistyped").with_remedy(
+            Error::usage("the join token is truncated or mistyped").with_remedy(
                 "copy the entire token, or create a new one with `strongroom node token`",
             )
         };
@@ -98,7 +98,7 @@ impl JoinToken {
         match bytes.first() {
             Some(&VERSION) => {}
             Some(newer) => {
-                return Err(CliError::new(
+                return Err(Error::new(
                     Code::UnsupportedVersion,
                     format!(
                         "the join token has version {newer}, but this release supports only \

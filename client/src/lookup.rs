@@ -9,11 +9,11 @@ use proto::{ApiError, v1};
 use proto_types::check_cluster_name;
 
 /// Timeout for a lookup. Callers continue without the result.
-pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the clusters, sorted by name. Invalid names are dropped, because the names end up on
 /// command lines.
-pub(crate) async fn clusters(client: &FleetClient) -> Result<Vec<v1::Cluster>, ApiError> {
+pub async fn clusters(client: &FleetClient) -> Result<Vec<v1::Cluster>, ApiError> {
     let request = v1::ListClustersRequest { stale: true, ..Default::default() };
     let answer = client.all_pages("listing the clusters", request, |channel, request| async move {
         v1::fleet_client::FleetClient::new(channel).list_clusters(request).await
@@ -25,7 +25,7 @@ pub(crate) async fn clusters(client: &FleetClient) -> Result<Vec<v1::Cluster>, A
 }
 
 /// Returns the first page of a cluster's backups, newest first.
-pub(crate) async fn points(client: &FleetClient, of: &str) -> Result<Vec<v1::Point>, ApiError> {
+pub async fn points(client: &FleetClient, of: &str) -> Result<Vec<v1::Point>, ApiError> {
     let answer = client.call("listing the backups", |channel| async move {
         let cluster_name = of.to_owned();
         let request = v1::ListPointsRequest { cluster_name, stale: true, ..Default::default() };

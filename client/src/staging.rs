@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use agent::escape;
 use proto_types::Code;
 
-use crate::error::{CliError, Result};
+use crate::error::{Error, Result};
 use crate::private_file;
 
 /// Created automatically in a new file system, so it does not count as content.
@@ -27,7 +27,7 @@ impl StagingDir {
     pub fn begin(target: &Path, last: &'static str) -> Result<Self> {
         let name = target.file_name().map(|name| name.to_string_lossy().into_owned());
         let name = name.ok_or_else(|| {
-            CliError::usage(format!("{} is not a valid directory name", escape::path(target)))
+            Error::usage(format!("{} is not a valid directory name", escape::path(target)))
         })?;
         // Stage next to a new target, so that one rename completes it. Stage inside an existing
         // target, which may be a mount point that cannot be replaced.
@@ -65,7 +65,7 @@ impl StagingDir {
 
     /// Removes all staged entries except `kept`.
     pub fn clear_except(&self, kept: &[&str]) -> Result<()> {
-        let failed = |error: &std::io::Error| CliError::io("clear", &self.partial, error);
+        let failed = |error: &std::io::Error| Error::io("clear", &self.partial, error);
         for name in entries(&self.partial).map_err(|error| failed(&error))? {
             let path = self.partial.join(&name);
             if kept.iter().any(|kept| name == *kept) {
@@ -90,7 +90,7 @@ impl StagingDir {
     /// Moves the staged files into place and syncs the directories. Fails if a target path has been
     /// created in the meantime.
     pub fn finish(mut self) -> Result<()> {
-        let failed = |error: &std::io::Error, path: &Path| CliError::io("write", path, error);
+        let failed = |error: &std::io::Error, path: &Path| Error::io("write", path, error);
         sync(&self.partial).map_err(|error| failed(&error, &self.partial))?;
         if self.partial.parent() == Some(self.target.as_path()) {
             let mut names = entries(&self.partial).map_err(|e| failed(&e, &self.partial))?;
@@ -118,13 +118,13 @@ impl StagingDir {
         let names = match entries(&self.target) {
             Ok(names) => names,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-            Err(error) => return Err(CliError::io("list", &self.target, &error)),
+            Err(error) => return Err(Error::io("list", &self.target, &error)),
         };
         let own = self.partial.file_name();
         let other =
             names.iter().find(|name| Some(name.as_os_str()) != own && *name != LOST_AND_FOUND);
         let Some(other) = other else { return Ok(()) };
-        Err(CliError::new(
+        Err(Error::new(
             Code::AlreadyExists,
             format!(
                 "{} is not empty: it contains {}",
@@ -139,7 +139,7 @@ impl StagingDir {
         match std::fs::remove_dir_all(&self.partial) {
             Ok(()) => Ok(()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(CliError::io("remove", &self.partial, &error)),
+            Err(error) => Err(Error::io("remove", &self.partial, &error)),
         }
     }
 }

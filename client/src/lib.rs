@@ -1,0 +1,26 @@
+//! The typed client and Rust SDK for strongroom.
+
+#[macro_use]
+mod rpc;
+
+mod client;
+pub mod config;
+pub mod config_file;
+pub mod datetime;
+pub mod enroll_token;
+mod error;
+pub mod join_token;
+pub mod key_files;
+pub mod listing;
+pub mod lookup;
+mod observer;
+pub mod private_file;
+pub mod selector;
+mod session;
+pub mod staging;
+
+pub use self::client::Client;
+pub use self::config::Config;
+pub use self::error::{Error, Result};
+pub use self::observer::Observer;
+pub use self::session::Session;
