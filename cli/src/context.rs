@@ -11,7 +11,6 @@ use proto_types::LogTime;
 
 use crate::args::GlobalArgs;
 use crate::output::Screen;
-use crate::read_leases::ReadLeaseTracker;
 
 /// The external dependencies of a command.
 pub struct Context {
@@ -23,8 +22,6 @@ pub struct Context {
     pub now: Zoned,
     /// The user's operator directory and credentials.
     pub session: Session,
-    /// The fleet's backups that the command is reading.
-    pub(crate) readers: ReadLeaseTracker,
 }
 
 impl Context {
@@ -35,12 +32,13 @@ impl Context {
             .clone()
             .or_else(|| home.map(|home| home.join(".config").join("strongroom")));
         let (screen, env) = (Screen::for_process(global.output), Env::system());
+        let now = datetime::local_now(std::env::var("TZ").ok().as_deref());
         Self {
-            session: Session::new(operator_dir, env.clone(), Arc::new(screen)),
+            session: Session::new(operator_dir, env.clone(), Arc::new(screen))
+                .with_time_zone(now.time_zone().clone()),
             screen,
             env,
-            now: datetime::local_now(std::env::var("TZ").ok().as_deref()),
-            readers: ReadLeaseTracker::default(),
+            now,
         }
     }
 
@@ -71,6 +69,6 @@ impl Context {
     /// Sets the message to print if the command is interrupted from now on. Fails if the signal
     /// handler cannot be installed.
     pub(crate) fn set_interrupt_message(&self, words: &'static str) -> Result<()> {
-        self.readers.set_interrupt_message(self.screen, words)
+        self.session.set_interrupt_message(words)
     }
 }

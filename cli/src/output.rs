@@ -77,16 +77,6 @@ pub struct Screen {
     progress: bool,
 }
 
-impl client::Observer for Screen {
-    fn warn(&self, message: &str) {
-        Self::warn(self, message);
-    }
-
-    fn note(&self, message: &str) {
-        Self::note(self, message);
-    }
-}
-
 impl Screen {
     /// Creates the handle for this process. Progress bars are shown only for table output on a
     /// terminal.
@@ -361,36 +351,9 @@ fn lines(table: &Table) -> String {
         .collect()
 }
 
-/// Quotes a word so that bash, zsh and fish all read it unchanged.
-pub fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@=,+".contains(c);
-    // zsh expands a leading `=`.
-    if !word.is_empty() && !word.starts_with('=') && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    let (mut text, mut chars) = (String::from("'"), word.chars().peekable());
-    while let Some(c) = chars.next() {
-        match (c, chars.peek()) {
-            ('\'', _) => text.push_str(r"'\''"),
-            // Inside single quotes, fish reads `\\` and `\'` as escapes.
-            ('\\', None | Some('\\' | '\'')) => text.push_str(r"'\\'"),
-            _ => text.push(c),
-        }
-    }
-    text + "'"
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn words_are_quoted_for_a_shell() {
-        assert_eq!(quoted("/a/b@1"), "/a/b@1");
-        assert_eq!(quoted("with space"), "'with space'");
-        assert_eq!(quoted("it's"), r"'it'\''s'");
-        assert_eq!(quoted(""), "''");
-    }
 
     #[test]
     fn a_long_sentence_wraps_with_hanging_indent() {

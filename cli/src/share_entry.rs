@@ -4,17 +4,19 @@
 use std::fs::File;
 use std::io::{ErrorKind, IsTerminal};
 use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
 
 use agent::escape::plain;
 use bundle::{MAX_SHARES, RecoveryShare, check_next};
+use clap::Args;
 use client::key_files::damaged_share;
+use client::recovery::{LoadedRecoveryKey, ProvidedShare, combine_error};
 use client::{Error, Result};
-use proto::input_file::{self, InputLimit};
+use proto::input_file;
+use proto::input_file::InputLimit;
 use proto_types::{Code, file_text};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
-
-use crate::recovery::{ProvidedShare, combine_error};
 
 /// Number of consecutive invalid entries after which the prompt gives up.
 pub(crate) const MAX_INVALID_ENTRIES: u32 = 5;
@@ -152,4 +154,40 @@ fn read_input() -> Result<Zeroizing<Vec<u8>>> {
 fn unreadable(what: &str, error: &std::io::Error) -> Error {
     Error::new(Code::LocalIo, format!("cannot read shares from {what}: {error}"))
         .with_remedy("pass the shares as files with --share")
+}
+
+/// Shares of the recovery key.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct ShareArgs {
+    /// File with one share of the recovery key. Repeat the flag for each share
+    #[arg(long, value_name = "FILE", conflicts_with = "shares")]
+    pub share: Vec<PathBuf>,
+    /// Prompt for the shares with hidden input, or read one per line if standard input is not a
+    /// terminal
+    #[arg(long)]
+    pub shares: bool,
+}
+
+impl ShareArgs {
+    /// Returns whether share files were passed or prompting was requested.
+    pub fn are_given(&self) -> bool {
+        self.shares || !self.share.is_empty()
+    }
+
+    /// Reads the recovery key from the seed `file`, or else reconstructs it from these shares.
+    /// Returns `None` if neither was given.
+    pub(crate) fn load_key(&self, file: Option<&Path>) -> Result<Option<LoadedRecoveryKey>> {
+        if let Some(path) = file {
+            return LoadedRecoveryKey::from_file(path).map(Some);
+        }
+        let shares = match (self.shares, &self.share[..]) {
+            (true, _) => read_shares()?,
+            (false, []) => return Ok(None),
+            (false, paths) => {
+                paths.iter().map(|path| ProvidedShare::read(path)).collect::<Result<_>>()?
+            }
+        };
+        LoadedRecoveryKey::from_shares(&shares).map(Some)
+    }
 }

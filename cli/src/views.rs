@@ -17,7 +17,7 @@ pub use fleet::{
     ClusterStatusView, FindingView, NodeView, StatusView, VoterChangeView, finding_rows,
 };
 pub use health_summary::{HealthProblem, HealthSummary, first_names};
-pub use point::{BundleView, PointView, ProofView, point_rows, status_word, time_skew_warning};
+pub use point::{describe_backup, point_rows, time_skew_warning};
 
 use client::{Result, datetime};
 use proto_types::{ByteCount, LogTime};

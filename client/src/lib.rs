@@ -3,6 +3,7 @@
 #[macro_use]
 mod rpc;
 
+pub mod backup;
 mod client;
 pub mod config;
 pub mod config_file;
@@ -15,12 +16,16 @@ pub mod listing;
 pub mod lookup;
 mod observer;
 pub mod private_file;
+mod read_leases;
+pub mod recovery;
 pub mod selector;
 mod session;
+pub mod shell;
 pub mod staging;
 
 pub use self::client::Client;
 pub use self::config::Config;
 pub use self::error::{Error, Result};
-pub use self::observer::Observer;
+pub use self::observer::{Observer, ProgressIndicator, ProgressUnit};
+pub use self::read_leases::ReadLeases;
 pub use self::session::Session;

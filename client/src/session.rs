@@ -4,12 +4,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use agent::point_store::SharedStore;
+use jiff::tz::TimeZone;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::renewal;
 use proto::tls::{TlsFiles, TlsMaterial};
 
-use crate::{Client, Config, Error, Observer, Result};
+use crate::{Client, Config, Error, Observer, ReadLeases, Result};
 
 /// Total retry timeout: long enough for a leader election, and short if the fleet is down.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -34,13 +36,44 @@ pub struct Session {
     operator_dir: Option<PathBuf>,
     env: Env,
     observer: Arc<dyn Observer>,
+    time_zone: TimeZone,
+    leases: ReadLeases,
     used: Arc<Mutex<Option<ActiveCredentials>>>,
 }
 
 impl Session {
     /// Creates a session. `operator_dir` is not read until it is needed.
     pub fn new(operator_dir: Option<PathBuf>, env: Env, observer: Arc<dyn Observer>) -> Self {
-        Self { operator_dir, env, observer, used: Arc::default() }
+        Self {
+            operator_dir,
+            env,
+            observer,
+            time_zone: TimeZone::UTC,
+            leases: ReadLeases::default(),
+            used: Arc::default(),
+        }
+    }
+
+    /// Sets the time zone for times in messages. The default is UTC.
+    #[must_use]
+    pub fn with_time_zone(self, time_zone: TimeZone) -> Self {
+        Self { time_zone, ..self }
+    }
+
+    /// Returns the time zone for times in messages.
+    pub const fn time_zone(&self) -> &TimeZone {
+        &self.time_zone
+    }
+
+    /// Registers a backup whose read lease is released on an interrupt.
+    pub(crate) fn track_lease(&self, store: &SharedStore) -> Result<()> {
+        self.leases.add(store);
+        self.observer.prepare_for_interrupt(&self.leases, None)
+    }
+
+    /// Sets the message that the observer shows if the process is interrupted from now on.
+    pub fn set_interrupt_message(&self, message: &'static str) -> Result<()> {
+        self.observer.prepare_for_interrupt(&self.leases, Some(message))
     }
 
     /// Returns the clock, randomness, network and task spawner.

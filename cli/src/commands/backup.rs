@@ -16,6 +16,8 @@ use agent::export::write_export;
 use agent::point_store::{PointSelector, ProofInfo};
 use agent::{escape, stored_text};
 use clap::{Args, Subcommand};
+use client::backup::{PointView, status_word};
+use client::backup::{find_in_fleet, point_not_found_at};
 use client::datetime::TimeArgumentUsage;
 use client::{Client, Error, Result};
 use proto::v1;
@@ -24,14 +26,12 @@ use proto::v1::catalog_client::CatalogClient;
 use proto_types::{ByteCount, PointName};
 use serde::Serialize;
 
-use super::open_backup::{find_in_fleet, point_name, point_not_found_at};
+use super::key_args::point_name;
 use crate::context::Context;
 use crate::output::count;
 use crate::progress;
 use crate::selector::ClusterArgs;
-use crate::views::{
-    PointView, first_names, point_rows, revoked_line, show_with_warnings, status_word,
-};
+use crate::views::{first_names, point_rows, revoked_line, show_with_warnings};
 
 /// A coordinator rejects a selector with more terms.
 const SERVER_TERMS_MAX: usize = 64;
@@ -246,7 +246,7 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
         (None, Some(cluster)) => (cluster, newest),
         (None, None) => return Err(Error::usage("pass a backup ID or a cluster name")),
     };
-    let found = find_in_fleet(context, cluster, selector, ReadPurpose::Export).await;
+    let found = find_in_fleet(&context.session, cluster, selector, ReadPurpose::Export).await;
     let found = found.map_err(|error| point_not_found_at(error, cluster, at.as_ref()))?;
     let info = found.store.point();
     let point = format!("{cluster}@{}", info.sequence);

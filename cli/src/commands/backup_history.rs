@@ -15,13 +15,14 @@ use agent::pin_store::KnownHeads;
 use agent::point_store::{PointInfo, PointSelector};
 use bundle::{Item, ItemKey};
 use clap::Args;
+use client::backup::{PointKey, find_for_inspection};
 use client::selector::Selector;
 use client::{Client, Error, Result};
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto_types::{Code, LogTime, Sequence, check_cluster_name};
 
-use super::open_backup::{PointKey, find_for_inspection, point_name};
+use super::key_args::point_name;
 use crate::context::Context;
 use crate::output::count;
 
@@ -318,9 +319,14 @@ impl FleetBackupReader {
         keys: &[PointKey],
         context: &Context,
     ) -> Result<OpenedPoint> {
-        let found =
-            find_for_inspection(context, self.client.clone(), self.heads()?, cluster, selector);
-        found.await?.open_with_any(keys, context).await
+        let found = find_for_inspection(
+            &context.session,
+            self.client.clone(),
+            self.heads()?,
+            cluster,
+            selector,
+        );
+        found.await?.open_with_any(keys, &context.session).await
     }
 
     /// Lists a cluster's backups and decrypts one, through which the others are read.

@@ -13,19 +13,20 @@ use agent::point_store::PointInfo;
 use agent::progress::NoProgress;
 use bundle::{BundleOrigin, ItemKind};
 use clap::Args;
+use client::backup::PointKey;
 use client::datetime::TimeArgumentUsage;
 use client::selector::{Selector, unknown_cluster};
 use client::{Error, Result};
 use futures::{StreamExt, stream};
 use proto::v1;
 use proto_types::{Code, LogTime, Sequence};
+use view::ChangesView;
 
 use super::backup_history::{ClusterBackups, DiffOutputArgs, FleetBackupReader, ItemArgs};
-use super::open_backup::{PointKey, SeveralKeyArgs};
+use super::key_args::SeveralKeyArgs;
 use crate::context::Context;
 use crate::output::count;
 use crate::selector::SelectorArgs;
-use view::ChangesView;
 
 /// Number of clusters read concurrently. Each issues several requests.
 const CLUSTERS_AT_ONCE: usize = 4;

@@ -29,6 +29,7 @@ use agent::restore::{
     RestorePlan, RestoreRun, RestoreTarget, check_policy,
 };
 use clap::{Args, ValueEnum};
+use client::backup::{PointKey, TrustView, require_intact};
 use client::{Error, Result, datetime};
 use serde::Serialize;
 
@@ -43,7 +44,7 @@ use self::neuvector::NeuVectorArgs;
 pub(crate) use self::point::incomplete_sources;
 use self::point::{asked_at, describe_point, find};
 use self::vault::VaultArgs;
-use super::open_backup::{KeyArgs, PointKey, TrustView, require_intact};
+use super::key_args::KeyArgs;
 use crate::context::Context;
 use crate::progress;
 use crate::views::restore::{
@@ -247,7 +248,7 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
     let found = find(&arguments, context).await?;
     let store = found.store.clone();
     let opening = async {
-        let opened = found.open(&key, context).await?;
+        let opened = found.open(&key, &context.session).await?;
         arguments.kubernetes.resolve_kinds(&mut request.choice, &opened).await?;
         Ok::<_, Error>(opened)
     };

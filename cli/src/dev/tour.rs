@@ -5,7 +5,9 @@ use std::ffi::OsStr;
 use std::path::Path;
 use std::time::Duration;
 
+use client::shell::quoted;
 use client::{Error, Result};
+use proto_types::Code;
 use tokio_util::sync::CancellationToken;
 
 use super::compare::TreeSnapshot;
@@ -14,8 +16,6 @@ use super::state::RECOVERY_KEY;
 use super::steps::{DemoPoint, DemoRestoreKey};
 use super::{configs, copy, examples};
 use crate::output::count;
-use crate::output::quoted;
-use proto_types::Code;
 
 /// Interval between checks that all processes are still running.
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(500);

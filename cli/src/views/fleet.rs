@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use agent::escape::plain;
+use client::backup::PointView;
 use client::datetime;
 use jiff::tz::TimeZone;
 use proto::v1;
@@ -10,7 +11,7 @@ use proto_types::LogTime;
 use serde::Serialize;
 
 use super::cluster::NO_CLUSTERS;
-use super::{ClusterView, PointView, revoked_line, size, time};
+use super::{ClusterView, revoked_line, size, time};
 use crate::output::{TextTable, count, is_wide};
 
 /// Maximum number of cluster rows shown by default, so that the preceding output stays on screen.

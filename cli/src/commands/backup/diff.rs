@@ -8,6 +8,8 @@ use agent::inspect::{self, ChangedItem, ItemListing, PointDiff};
 use agent::stored_text;
 use clap::Args;
 use client::Result;
+use client::backup::TrustView;
+use client::backup::status_word;
 use serde::Serialize;
 
 use super::inspect::{description_suffix, shown_path};
@@ -15,10 +17,9 @@ use crate::commands::backup_history::{
     BackupRef, DiffOutputArgs, FleetBackupReader, ItemArgs, ObjectSelection, ObjectSelectorArgs,
     backup_id, indented_diff,
 };
-use crate::commands::open_backup::{SeveralKeyArgs, TrustView};
+use crate::commands::key_args::SeveralKeyArgs;
 use crate::commands::restore::incomplete_sources;
 use crate::context::Context;
-use crate::views::status_word;
 
 /// Arguments of `backup diff`.
 #[derive(Debug, Args)]

@@ -19,6 +19,8 @@ use agent::sources::vault::{RestorableVersion, version_to_restore};
 use agent::stored_text;
 use bundle::{Item, ItemKey, ItemKind};
 use clap::Args;
+use client::backup::{PointKey, open_export_file};
+use client::shell::quoted;
 use client::{Error, Result, datetime};
 use indicatif::ProgressBar;
 use jiff::tz::TimeZone;
@@ -29,10 +31,10 @@ use crate::commands::backup_history::{
     DiffOutputArgs, FleetBackupReader, ItemArgs, LIST_ITEMS, ObjectSelection, ObjectSelectorArgs,
     gaps_note, indented_diff, path_of,
 };
-use crate::commands::open_backup::{KeyArgs, PointKey, open_export_file};
+use crate::commands::key_args::KeyArgs;
 use crate::commands::restore::targets;
 use crate::context::Context;
-use crate::output::{TextTable, count, is_wide, quoted};
+use crate::output::{TextTable, count, is_wide};
 
 /// Arguments of `backup history`.
 #[derive(Debug, Args)]
@@ -277,8 +279,9 @@ async fn search_files(
     let mut all: Vec<(PathBuf, OpenedPoint)> = Vec::new();
     let (mut unread, mut refused, mut alike) = (Vec::new(), None, None);
     for file in &arguments.from {
-        let opened =
-            async { open_export_file(context, file, false).await?.open(key, context).await };
+        let opened = async {
+            open_export_file(&context.session, file, false).await?.open(key, &context.session).await
+        };
         match opened.await {
             Ok(opened) => {
                 let items = &opened.manifest().items;

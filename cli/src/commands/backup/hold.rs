@@ -12,7 +12,7 @@ use proto::v1::acts_client::ActsClient;
 use proto_types::PointName;
 use serde::Serialize;
 
-use crate::commands::open_backup::point_name;
+use crate::commands::key_args::point_name;
 use crate::context::Context;
 use crate::output::TextTable;
 use crate::selector::ClusterArgs;

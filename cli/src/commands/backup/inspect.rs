@@ -6,6 +6,8 @@ use agent::escape::plain;
 use agent::inspect::{self, ItemListing};
 use agent::stored_text;
 use clap::Args;
+use client::backup::PointView;
+use client::backup::{LocatedPoint, TrustView, find_in_fleet, open_export_file, require_intact};
 use client::{Error, Result};
 use proto::v1;
 use proto::v1::ReadPurpose;
@@ -14,13 +16,10 @@ use proto::v1::get_point_request::Which;
 use proto_types::ByteCount;
 use serde::Serialize;
 
-use super::super::open_backup::{
-    LocatedPoint, OptionalKeyArgs, TrustView, find_in_fleet, open_export_file, require_intact,
-};
+use super::super::key_args::OptionalKeyArgs;
 use crate::commands::backup_history::{BackupRef, ItemArgs, ObjectSelectorArgs};
 use crate::context::Context;
 use crate::output::TextTable;
-use crate::views::PointView;
 
 // One backup: on the coordinators, or in an export file.
 #[derive(Debug, Args)]
@@ -71,9 +70,15 @@ impl BackupSelectionArgs {
     /// Locates the backup. With `partial`, a damaged export file yields its intact parts.
     pub(super) async fn find(&self, context: &Context, partial: bool) -> Result<LocatedPoint> {
         match (&self.from, self.backup()) {
-            (Some(file), _) => open_export_file(context, file, partial).await,
+            (Some(file), _) => open_export_file(&context.session, file, partial).await,
             (None, Some(backup)) => {
-                find_in_fleet(context, &backup.cluster, backup.selector(), ReadPurpose::Drill).await
+                find_in_fleet(
+                    &context.session,
+                    &backup.cluster,
+                    backup.selector(),
+                    ReadPurpose::Drill,
+                )
+                .await
             }
             (None, None) => Err(none_selected()),
         }
@@ -109,7 +114,7 @@ pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> 
     let mut backup = arguments.which.backup().cloned();
     let (mut trust, mut contents, mut is_whole) = (None, None, Ok(()));
     if let Some(key) = &key {
-        let opened = arguments.which.find(context, true).await?.open(key, context).await?;
+        let opened = arguments.which.find(context, true).await?.open(key, &context.session).await?;
         let wanted = arguments.items.choose(labels, &[&opened], context).await;
         opened.store().end().await;
         let wanted = wanted?;
@@ -133,7 +138,7 @@ pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> 
         trust.warn(&context.screen);
     }
     context.screen.show(&view, |view| {
-        let mut text = view.point.describe(context.now.time_zone());
+        let mut text = crate::views::describe_backup(&view.point, context.now.time_zone());
         if let Some(items) = &view.contents {
             text.push('\n');
             text.push_str(&item_rows(items));

@@ -7,14 +7,14 @@ use agent::history::{
     self, BackupView, History, HistoryItemFilter, HistoryReader, ItemNameMatcher, SearchDepth,
 };
 use bundle::Item;
+use client::backup::PointKey;
+use client::shell::quoted;
 use client::{Error, Result, datetime};
 
 use super::history::{manifest_progress, pattern};
 use crate::commands::backup_history::{FleetBackupReader, path_of};
-use crate::commands::open_backup::PointKey;
 use crate::commands::restore::RestoreArgs;
 use crate::context::Context;
-use crate::output::quoted;
 
 /// Searches the cluster's backups with a sequence number above `after`.
 async fn search(

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use client::backup::PointView;
 use client::{Error, Result};
 use indicatif::ProgressBar;
 use proto::ApiError;
@@ -13,7 +14,6 @@ use proto_types::{ByteCount, Code};
 use crate::context::Context;
 use crate::output::count;
 use crate::size;
-use crate::views::PointView;
 
 /// Selects the agent. The flags are mutually exclusive.
 #[derive(Debug, Args)]

@@ -8,6 +8,7 @@ use agent::escape;
 use agent::export::write_export;
 use agent::point_store::PointInfo;
 use clap::Args;
+use client::backup::point_not_found_at;
 use client::datetime::TimeArgumentUsage;
 use client::{Error, Result, datetime};
 use coordinator::offline::{
@@ -18,7 +19,6 @@ use proto_types::{ByteCount, Code, LogTime, PointName};
 use serde::Serialize;
 
 use super::ExportArgs;
-use crate::commands::open_backup::point_not_found_at;
 use crate::context::Context;
 use crate::offline_store::OfflinePointStore;
 use crate::output::count;

@@ -8,6 +8,10 @@ use agent::inspect::{self, VerifyReport};
 use agent::point_store::PointSelector;
 use agent::progress::{NoProgress, Progress};
 use clap::{ArgGroup, Args};
+use client::backup::PointView;
+use client::backup::{
+    LocatedPoint, PointKey, find_for_inspection, open_export_file, require_intact,
+};
 use client::{Error, Result};
 use futures::{StreamExt, stream};
 use proto::v1;
@@ -16,14 +20,12 @@ use serde::Serialize;
 
 use super::inspect::BackupSelectionArgs;
 use crate::commands::backup_history::{FleetBackupReader, backup_id};
-use crate::commands::open_backup::{
-    LocatedPoint, PointKey, SeveralKeyArgs, find_for_inspection, open_export_file, require_intact,
-};
+use crate::commands::key_args::SeveralKeyArgs;
 use crate::context::Context;
 use crate::output::{TextTable, count};
 use crate::progress;
 use crate::selector::SelectorArgs;
-use crate::views::{PointView, first_names};
+use crate::views::first_names;
 
 const CLUSTERS_AT_ONCE: usize = 4;
 
@@ -136,7 +138,7 @@ async fn verify(
         let mut report =
             inspect::verify_sealed(&store, &found.heads, &context.env, progress.clone()).await?;
         if !keys.is_empty() {
-            let opened = found.open_with_any(keys, context).await?;
+            let opened = found.open_with_any(keys, &context.session).await?;
             inspect::verify_opened(&opened, &mut report, progress).await?;
         }
         Ok::<_, Error>(report)
@@ -155,8 +157,8 @@ async fn add_lost_items(
     context: &Context,
 ) -> Error {
     for key in keys {
-        if let Ok(found) = open_export_file(context, file, true).await
-            && let Ok(opened) = found.open_without_pinning(key, context).await
+        if let Ok(found) = open_export_file(&context.session, file, true).await
+            && let Ok(opened) = found.open_without_pinning(key, &context.session).await
             && let Err(lost) = require_intact(&opened)
         {
             return refused.during(lost.message());
@@ -238,7 +240,8 @@ async fn verify_cluster(
         }
         let (client, heads) = (fleet.client.clone(), fleet.heads()?);
         let found =
-            find_for_inspection(context, client, heads, name, PointSelector::Newest).await?;
+            find_for_inspection(&context.session, client, heads, name, PointSelector::Newest)
+                .await?;
         point = Some(backup_id(found.store.point()));
         verify(found, keys, Arc::new(NoProgress), context).await
     }

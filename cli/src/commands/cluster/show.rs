@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use agent::escape::plain;
 use clap::Args;
+use client::backup::{PointView, ProofView, status_word};
 use client::selector::unknown_cluster;
 use client::{Client, Result};
 use jiff::tz::TimeZone;
@@ -18,8 +19,8 @@ use crate::context::Context;
 use crate::output::{TextTable, count, is_wide};
 use crate::views::policy::{ClusterVerdictView, labels_text};
 use crate::views::{
-    self, ClusterStatusView, FindingView, HealthSummary, PointView, ProofView, StatusView,
-    point_rows, revoked_line, show_with_warnings, status_word,
+    self, ClusterStatusView, FindingView, HealthSummary, StatusView, point_rows, revoked_line,
+    show_with_warnings,
 };
 
 const RECENT_BACKUPS: u64 = 5;

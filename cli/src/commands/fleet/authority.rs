@@ -11,7 +11,7 @@ use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{Code, LogTime};
 use serde::Serialize;
 
-use crate::commands::open_backup::RecoveryArgs;
+use crate::commands::key_args::RecoveryArgs;
 use crate::context::Context;
 use crate::views;
 

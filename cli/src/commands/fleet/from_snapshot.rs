@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use agent::escape;
+use client::recovery::LoadedRecoveryKey;
 use client::{Error, Result};
 use coordinator::snapshot_file::RestorableSnapshot;
 use proto::ca_rotation::FormerRoot;
@@ -13,7 +14,6 @@ use proto_types::Code;
 
 use crate::context::Context;
 use crate::fleet_bootstrap::FleetSeed;
-use crate::recovery::LoadedRecoveryKey;
 
 /// Default name of the first admin.
 pub(super) const DEFAULT_ADMIN_NAME: &str = "admin";

@@ -17,7 +17,7 @@ use crate::commands::{policy, snapshot};
 use crate::context::Context;
 use crate::coordinator_files::{CONFIG, advertised_address};
 use crate::fleet_bootstrap::{self, FirstNode, FleetSeed, OPERATOR};
-use crate::recovery::{LoadedRecoveryKey, ShareArgs};
+use crate::share_entry::ShareArgs;
 use crate::systemd::ServerUnit;
 
 /// Arguments of `fleet init`.
@@ -199,7 +199,7 @@ async fn initialize_fleet(arguments: InitArgs, context: &Context) -> Result<Flee
     let (seed, id, operator) = match (&arguments.from_snapshot, &arguments.name) {
         (Some(file), _) => {
             let key = arguments.recovery_key.as_deref();
-            let recovery = LoadedRecoveryKey::read(key, &arguments.shares)?.ok_or_else(|| {
+            let recovery = arguments.shares.load_key(key)?.ok_or_else(|| {
                 Error::usage("missing recovery key: pass --share, --shares or --recovery-key")
             })?;
             let found = snapshot::open(file, arguments.partial, context).await?;

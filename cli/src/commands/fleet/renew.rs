@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use agent::escape;
 use bundle::open_authority;
 use clap::Args;
+use client::recovery::LoadedRecoveryKey;
 use client::{Error, Result, datetime};
 use coordinator::config::{AuthorityFiles, Config};
 use coordinator::offline::OfflineDataDir;
@@ -23,7 +24,7 @@ use zeroize::Zeroizing;
 
 use crate::context::Context;
 use crate::environment;
-use crate::recovery::{LoadedRecoveryKey, ShareArgs};
+use crate::share_entry::ShareArgs;
 
 /// Arguments of `fleet renew`.
 #[derive(Debug, Args)]
@@ -60,7 +61,7 @@ pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
         )
         .with_remedy("this fleet uses an external CA: renew its certificates there")
     })?;
-    let recovery = LoadedRecoveryKey::read(arguments.recovery_key.as_deref(), &arguments.shares)?;
+    let recovery = arguments.shares.load_key(arguments.recovery_key.as_deref())?;
     let env = &context.env;
     let (authority, authority_renewed) = match recovery {
         Some(recovery) => (renew_authority(&config, files, &recovery, env)?, true),

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use bundle::{RecoveryPublicFile, RecoveryShare};
 use bytes::Bytes;
 use clap::Args;
+use client::recovery::{ProvidedShare, reject_inline_share};
 use client::{Error, Result, key_files};
 use proto::v1;
 use proto::v1::keys_client::KeysClient;
@@ -13,7 +14,6 @@ use proto_types::Code;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::recovery::{ProvidedShare, reject_inline_share};
 use crate::share_entry;
 
 /// Arguments of `key attest`.

@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 use agent::OpenedPoint;
 use agent::escape;
 use clap::Args;
+use client::backup::{PointKey, TrustView, open_export_file};
 use client::{Error, Result, private_file};
 use proto::input_file::InputLimit;
 use proto_types::{Code, PointName, check_cluster_name};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::super::open_backup::{PointKey, RecoveryArgs, TrustView, open_export_file};
+use super::super::key_args::RecoveryArgs;
 use crate::context::Context;
 
 /// The file names match those in an agent's directory.
@@ -70,14 +71,14 @@ pub(super) async fn run(arguments: &RecoverArgs, context: &Context) -> Result<()
     let mut recovered: Vec<RecoveredKeyFiles> = Vec::new();
     for file in &arguments.from {
         // Accept a damaged export, because the keys are verified independently of the other data.
-        let found = open_export_file(context, file, true).await?;
+        let found = open_export_file(&context.session, file, true).await?;
         let name = found.store.point().cluster_name.clone();
         if !arguments.cluster.is_empty() && !arguments.cluster.contains(&name) {
             continue;
         }
         missing.remove(name.as_str());
         let opened = found
-            .open_without_pinning(&key, context)
+            .open_without_pinning(&key, &context.session)
             .await
             .map_err(|e| e.during(&escape::path(file)))?;
         let keys = keys_of(&opened, &arguments.out)?;

@@ -16,6 +16,8 @@ use bundle::{
 };
 use bytes::Bytes;
 use clap::Args;
+use client::backup::lease_point;
+use client::recovery::LoadedRecoveryKey;
 use client::{Client, Error, Result, private_file};
 use proto::v1::keys_client::KeysClient;
 use proto::v1::{self, ReadPurpose};
@@ -23,13 +25,12 @@ use proto_types::{BundleKind, Code, Epoch, FleetId, Sequence};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::super::open_backup::{RecoveryArgs, lease_point};
+use super::super::key_args::RecoveryArgs;
 use super::init::{file_name, self_test_shares};
 use super::status::get_key_status;
 use super::{RECOVERY_PUB, status};
 use crate::context::Context;
 use crate::output::count;
-use crate::recovery::LoadedRecoveryKey;
 
 /// Arguments of `key rotate`.
 #[derive(Debug, Args)]
@@ -280,7 +281,7 @@ async fn rewrap(
 ) -> Result<()> {
     let selector = PointSelector::Sequence(Sequence::new(owed.sequence));
     let purpose = ReadPurpose::Restore;
-    let store = lease_point(context, client.clone(), cluster, selector, purpose).await?;
+    let store = lease_point(&context.session, client.clone(), cluster, selector, purpose).await?;
     let info = store.point().clone();
     let wraps = read_small(&*store, info.wraps, BundleKind::Wraps).await;
     let keys = read_small(&*store, info.key_bundle, BundleKind::Key).await;

@@ -6,15 +6,16 @@ use std::path::{Path, PathBuf};
 
 use bundle::{BundleExpectation, Keyring};
 use clap::Args;
+use client::backup::{PointKey, open_export_file};
+use client::recovery::LoadedRecoveryKey;
 use client::{Error, Result};
 use proto::input_file::{self, InputLimit};
 use proto_types::{BundleKind, Code, LEAD_BYTES, SignedHeader};
 use serde::Serialize;
 
-use super::super::open_backup::{PointKey, RecoveryArgs, open_export_file};
+use super::super::key_args::RecoveryArgs;
 use crate::context::Context;
 use crate::output::count;
-use crate::recovery::LoadedRecoveryKey;
 
 /// A key bundle holds only a keyring and the sources' secrets, so a larger file cannot be one.
 const KEY_BUNDLE_LIMIT: InputLimit = InputLimit::new(256 << 20, "a key bundle");
@@ -97,8 +98,8 @@ async fn open_export(
 ) -> Result<KeyVerifyView> {
     let fingerprint = recovery.secret().public().fingerprint().to_string();
     let set = recovery.set().map(bundle::ShareSet::id);
-    let found = open_export_file(context, file, false).await?;
-    let opened = found.open_without_pinning(&PointKey::from(recovery), context).await?;
+    let found = open_export_file(&context.session, file, false).await?;
+    let opened = found.open_without_pinning(&PointKey::from(recovery), &context.session).await?;
     let info = opened.info();
     let view = KeyVerifyView {
         opened: true,

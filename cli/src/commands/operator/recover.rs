@@ -14,7 +14,7 @@ use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{AdminAdmission, Code};
 
-use crate::commands::open_backup::RecoveryArgs;
+use crate::commands::key_args::RecoveryArgs;
 use crate::context::Context;
 use crate::enrollment::{self, EnrolledOperator};
 use crate::environment;

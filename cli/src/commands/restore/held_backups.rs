@@ -6,6 +6,7 @@ use std::time::Duration;
 use agent::OpenedPoint;
 use agent::escape::plain;
 use bundle::ItemKind;
+use client::shell::quoted;
 use client::{Error, Result};
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
@@ -14,7 +15,6 @@ use serde::Serialize;
 
 use super::{RestoreArgs, operands};
 use crate::context::Context;
-use crate::output::quoted;
 
 /// Maximum time spent looking up a suggestion.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,11 +8,11 @@ use agent::history::{HistoryItemFilter, last_before_loss};
 use agent::point_store::PointSelector;
 use agent::restore::RestorePlan;
 use client::Result;
+use client::backup::find_in_fleet;
 use proto::v1::ReadPurpose;
 
 use super::RestoreContext;
 use crate::commands::backup::missing_items::search_newer;
-use crate::commands::open_backup::find_in_fleet;
 
 /// Provides each part of a plan with the later backup that it requests. The caller must release the
 /// read leases of the backups in `given`.
@@ -44,9 +44,10 @@ async fn find(
     }
     let Some(sequence) = last_before_loss(&history.seen) else { return Ok(None) };
     let (cluster, selector) = (&opened.info().cluster_name, PointSelector::Sequence(sequence));
-    let found = find_in_fleet(way.context, cluster, selector, ReadPurpose::Restore).await?;
+    let found =
+        find_in_fleet(&way.context.session, cluster, selector, ReadPurpose::Restore).await?;
     let store = found.store.clone();
-    let later = found.open(way.key, way.context).await;
+    let later = found.open(way.key, &way.context.session).await;
     if later.is_err() {
         store.end().await;
     }

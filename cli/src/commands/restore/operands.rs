@@ -10,6 +10,7 @@ use agent::kubernetes::{KindCatalog, ObjectFilter, ObjectName};
 use agent::patterns::Patterns;
 use agent::restore::RestoreItemSelection;
 use bundle::{Item, ItemKind};
+use client::backup::PointKey;
 use client::{Error, Result};
 use proto_types::{Code, PointName, check_cluster_name};
 
@@ -17,7 +18,6 @@ use super::RestoreArgs;
 use super::missing::check_source;
 use crate::commands::backup::history::pattern;
 use crate::commands::backup::missing_items::UnmatchedRestore;
-use crate::commands::open_backup::PointKey;
 use crate::context::Context;
 
 /// Whether a positional argument names an object. Cluster names and backup IDs have no slash.

@@ -5,6 +5,7 @@ use agent::escape::plain;
 use agent::point_store::{PointInfo, PointSelector, ProofInfo, RecencyClaim};
 use agent::stored_text;
 use bundle::{Proof, ProofState};
+use client::backup::{LocatedPoint, find_in_fleet, open_export_file, point_not_found_at};
 use client::datetime::{self, TimeArgument, TimeArgumentUsage};
 use client::{Error, Result};
 use jiff::tz::TimeZone;
@@ -12,22 +13,19 @@ use proto::v1::ReadPurpose;
 use proto_types::{Code, LogTime, PointName, Sequence};
 
 use super::RestoreArgs;
-use crate::commands::open_backup::{
-    LocatedPoint, find_in_fleet, open_export_file, point_not_found_at,
-};
 use crate::context::Context;
 use crate::output::count;
 use crate::views::time_skew_warning;
 
 pub(super) async fn find(arguments: &RestoreArgs, context: &Context) -> Result<LocatedPoint> {
     if let Some(file) = &arguments.from {
-        return open_export_file(context, file, arguments.partial).await;
+        return open_export_file(&context.session, file, arguments.partial).await;
     }
     if arguments.partial {
         return Err(Error::usage("--partial requires --from FILE"));
     }
     let RestoreSelection { cluster, selector, at } = selection(arguments, context)?;
-    let found = find_in_fleet(context, &cluster, selector, ReadPurpose::Restore).await;
+    let found = find_in_fleet(&context.session, &cluster, selector, ReadPurpose::Restore).await;
     match found {
         Err(error) if at.is_some() && error.code() == Code::PointNotFound => {
             let error = point_not_found_at(error, &cluster, at.as_ref());

@@ -4,11 +4,11 @@
 use agent::OpenedPoint;
 use agent::point_store::PointSelector;
 use agent::restore::RestorePlan;
+use client::backup::find_in_fleet;
 use proto::v1::{BackupNowRequest, ReadPurpose};
 
 use super::{RestoreContext, targets};
 use crate::commands::backup::now;
-use crate::commands::open_backup::find_in_fleet;
 
 /// Returns the cluster's latest backup, or one that its agent takes now, if it contains that data.
 /// With `None`, a safety file is written instead.
@@ -45,10 +45,11 @@ pub(super) async fn find_or_take(
 async fn newest(way: &RestoreContext<'_>, opened: &OpenedPoint) -> Option<OpenedPoint> {
     let cluster = &opened.info().cluster_name;
     let found =
-        find_in_fleet(way.context, cluster, PointSelector::Newest, ReadPurpose::Restore).await;
+        find_in_fleet(&way.context.session, cluster, PointSelector::Newest, ReadPurpose::Restore)
+            .await;
     let found = found.ok()?;
     let store = found.store.clone();
-    match found.open(way.key, way.context).await {
+    match found.open(way.key, &way.context.session).await {
         Ok(newest) => Some(newest),
         Err(_) => {
             store.end().await;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use client::recovery::LoadedRecoveryKey;
 use client::{Client, Error, Result};
 use coordinator::snapshot_file::{RestorableSnapshot, SnapshotFileEntry};
 use futures::{Stream, StreamExt, stream};
@@ -20,7 +21,7 @@ use proto_types::{BundleId, Code, KeyFingerprint};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use super::super::open_backup::RecoveryArgs;
+use super::super::key_args::RecoveryArgs;
 use super::catalog::{self, CatalogView};
 use super::damage::{self, DamageView};
 use super::extra_bundles::find_extra_bundles;
@@ -29,7 +30,6 @@ use super::{RETRY_DELAY, TRIES_MAX, preflight, previous_restore};
 use crate::context::Context;
 use crate::fleet_bootstrap::FleetSeed;
 use crate::output::count;
-use crate::recovery::LoadedRecoveryKey;
 
 /// Base timeout for sending one bundle or the state. It grows with the size.
 const SEND_DEADLINE: Duration = Duration::from_secs(120);

@@ -1,4 +1,4 @@
-//! Loads the recovery key for all commands, from shares (in files or typed) or from a file with the
+//! Loads the recovery key from shares or from a file with the
 //! full seed.
 //!
 //! A reconstructed key is verified against the fingerprint in its shares before it is returned.
@@ -8,32 +8,9 @@ use std::path::{Path, PathBuf};
 
 use agent::escape;
 use bundle::{CombineError, RecoverySecret, RecoveryShare, ShareSet};
-use clap::Args;
-use client::{Error, Result, key_files};
-use proto_types::{Code, KeyFingerprint};
+use proto_types::{Code, KeyFingerprint, count};
 
-use crate::output::count;
-use crate::share_entry;
-
-/// Shares of the recovery key.
-#[derive(Debug, Args)]
-#[group(skip)]
-pub struct ShareArgs {
-    /// File with one share of the recovery key. Repeat the flag for each share
-    #[arg(long, value_name = "FILE", conflicts_with = "shares")]
-    pub share: Vec<PathBuf>,
-    /// Prompt for the shares with hidden input, or read one per line if standard input is not a
-    /// terminal
-    #[arg(long)]
-    pub shares: bool,
-}
-
-impl ShareArgs {
-    /// Returns whether share files were passed or prompting was requested.
-    pub fn are_given(&self) -> bool {
-        self.shares || !self.share.is_empty()
-    }
-}
+use crate::{Error, Result, key_files};
 
 /// A recovery key and its origin.
 pub struct LoadedRecoveryKey {
@@ -48,27 +25,22 @@ enum RecoveryKeyOrigin {
 }
 
 impl LoadedRecoveryKey {
-    /// Reads the recovery key from a seed file or reconstructs it from shares. Returns `None` if
-    /// neither was given.
-    pub fn read(file: Option<&Path>, shares: &ShareArgs) -> Result<Option<Self>> {
-        if let Some(path) = file {
-            let secret = key_files::recovery_secret(path)?;
-            return Ok(Some(Self { secret, origin: RecoveryKeyOrigin::File(path.to_owned()) }));
+    /// Reads the recovery key from a file with the full seed.
+    pub fn from_file(path: &Path) -> Result<Self> {
+        let secret = key_files::recovery_secret(path)?;
+        Ok(Self { secret, origin: RecoveryKeyOrigin::File(path.to_owned()) })
+    }
+
+    /// Reconstructs the recovery key from shares.
+    pub fn from_shares(given: &[ProvidedShare]) -> Result<Self> {
+        let places: Vec<&str> = given.iter().map(|given| given.place.as_str()).collect();
+        let shares: Vec<&RecoveryShare> = given.iter().map(|given| &given.share).collect();
+        let secret =
+            RecoverySecret::from_shares(&shares).map_err(|error| combine_error(&error, &places))?;
+        match shares.first() {
+            Some(first) => Ok(Self { secret, origin: RecoveryKeyOrigin::Shares(*first.set()) }),
+            None => Err(combine_error(&CombineError::None, &places)),
         }
-        if shares.shares {
-            return reconstruct(&share_entry::read_shares()?).map(Some);
-        }
-        if shares.share.is_empty() {
-            return Ok(None);
-        }
-        reconstruct(
-            &shares
-                .share
-                .iter()
-                .map(|path| ProvidedShare::read(path))
-                .collect::<Result<Vec<_>>>()?,
-        )
-        .map(Some)
     }
 
     /// Returns `WRONG_KEY` unless the key's fingerprint is `expected`. `whose` names the encrypted
@@ -128,13 +100,14 @@ impl LoadedRecoveryKey {
 }
 
 /// A share and a description of where the user provided it.
-pub(crate) struct ProvidedShare {
-    pub(crate) share: RecoveryShare,
-    pub(crate) place: String,
+pub struct ProvidedShare {
+    pub share: RecoveryShare,
+    pub place: String,
 }
 
 impl ProvidedShare {
-    pub(crate) fn read(path: &Path) -> Result<Self> {
+    /// Reads a share file.
+    pub fn read(path: &Path) -> Result<Self> {
         reject_inline_share(path)?;
         Ok(Self { share: key_files::share(path)?, place: escape::path(path) })
     }
@@ -142,7 +115,7 @@ impl ProvidedShare {
 
 /// Rejects a share passed directly as an argument, where it is visible in the process list. The
 /// error does not echo it.
-pub(crate) fn reject_inline_share(path: &Path) -> Result<()> {
+pub fn reject_inline_share(path: &Path) -> Result<()> {
     let text = path.to_string_lossy();
     let begins = text.get(..8).is_some_and(|start| start.eq_ignore_ascii_case("srshare1"));
     if !begins || path.exists() {
@@ -154,21 +127,8 @@ pub(crate) fn reject_inline_share(path: &Path) -> Result<()> {
     .with_remedy("put the share in a private file, or enter it at the prompt"))
 }
 
-fn reconstruct(given: &[ProvidedShare]) -> Result<LoadedRecoveryKey> {
-    let places: Vec<&str> = given.iter().map(|given| given.place.as_str()).collect();
-    let shares: Vec<&RecoveryShare> = given.iter().map(|given| &given.share).collect();
-    let secret =
-        RecoverySecret::from_shares(&shares).map_err(|error| combine_error(&error, &places))?;
-    match shares.first() {
-        Some(first) => {
-            Ok(LoadedRecoveryKey { secret, origin: RecoveryKeyOrigin::Shares(*first.set()) })
-        }
-        None => Err(combine_error(&CombineError::None, &places)),
-    }
-}
-
 /// Converts a combine error into one that names the wrong share, its origin and a remedy.
-pub(crate) fn combine_error(error: &CombineError, places: &[&str]) -> Error {
+pub fn combine_error(error: &CombineError, places: &[&str]) -> Error {
     let place = |at: usize| places.get(at).copied().unwrap_or("the last share");
     let (sentence, remedy) = match error {
         CombineError::None => {

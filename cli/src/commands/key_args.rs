@@ -1,0 +1,113 @@
+//! The key arguments that `restore`, the `backup` commands and others share.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use client::backup::PointKey;
+use client::recovery::LoadedRecoveryKey;
+use client::{Error, Result};
+use proto_types::PointName;
+
+use crate::share_entry::ShareArgs;
+
+/// The key that decrypts a backup: the cluster key or the recovery key.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct KeyArgs {
+    #[command(flatten)]
+    key: OptionalKeyArgs,
+}
+
+/// The same key, for commands where it is optional.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct OptionalKeyArgs {
+    /// Cluster key (state/kek.key in the agent's directory)
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares"])]
+    pub kek: Option<PathBuf>,
+    #[command(flatten)]
+    recovery: RecoveryArgs,
+}
+
+/// The keys that decrypt the backups of several clusters: their cluster keys or the recovery key.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct SeveralKeyArgs {
+    /// Cluster key (state/kek.key in the agent's directory); repeat for each cluster, in any order
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares"])]
+    kek: Vec<PathBuf>,
+    #[command(flatten)]
+    recovery: RecoveryArgs,
+}
+
+/// The fleet's recovery key, for when the cluster is gone.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct RecoveryArgs {
+    /// Recovery key, if you saved it as a single file
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["share", "shares"])]
+    recovery_key: Option<PathBuf>,
+    #[command(flatten)]
+    shares: ShareArgs,
+}
+
+impl RecoveryArgs {
+    /// Reads the recovery key, if one was given.
+    pub(crate) fn read(&self) -> Result<Option<LoadedRecoveryKey>> {
+        self.shares.load_key(self.recovery_key.as_deref())
+    }
+
+    /// Like [`RecoveryArgs::read`], but fails if no key was given.
+    pub(crate) fn require(&self) -> Result<LoadedRecoveryKey> {
+        self.read()?.ok_or_else(|| {
+            Error::usage("the recovery key is missing")
+                .with_remedy("pass its shares with --share or --shares")
+        })
+    }
+}
+
+impl KeyArgs {
+    /// Returns the arguments that pass the same key to another command.
+    pub(crate) fn to_args(&self) -> Vec<String> {
+        let OptionalKeyArgs { kek, recovery } = &self.key;
+        let files = kek.iter().map(|file| ("--kek", file));
+        let files = files.chain(recovery.recovery_key.iter().map(|file| ("--recovery-key", file)));
+        let files = files.chain(recovery.shares.share.iter().map(|file| ("--share", file)));
+        let words =
+            files.flat_map(|(option, file)| [option.to_owned(), file.display().to_string()]);
+        words.chain(recovery.shares.shares.then(|| "--shares".to_owned())).collect()
+    }
+
+    pub(crate) fn read(&self) -> Result<PointKey> {
+        self.key.read()?.ok_or_else(PointKey::missing)
+    }
+}
+
+impl SeveralKeyArgs {
+    /// Reads the keys. Fails if none was given.
+    pub(crate) fn read(&self) -> Result<Vec<PointKey>> {
+        Some(self.read_optional()?).filter(|keys| !keys.is_empty()).ok_or_else(PointKey::missing)
+    }
+
+    /// Reads the keys. The result is empty if none was given.
+    pub(crate) fn read_optional(&self) -> Result<Vec<PointKey>> {
+        if self.kek.is_empty() {
+            return Ok(self.recovery.read()?.into_iter().map(PointKey::from).collect());
+        }
+        self.kek.iter().map(PointKey::from_cluster_key_file).collect()
+    }
+}
+
+impl OptionalKeyArgs {
+    pub(crate) fn read(&self) -> Result<Option<PointKey>> {
+        if let Some(path) = &self.kek {
+            return PointKey::from_cluster_key_file(path).map(Some);
+        }
+        Ok(self.recovery.read()?.map(PointKey::from))
+    }
+}
+
+/// Value parser for `CLUSTER@NUMBER`.
+pub(crate) fn point_name(text: &str) -> std::result::Result<PointName, String> {
+    text.parse().map_err(|error: proto_types::PointNameError| error.to_string())
+}

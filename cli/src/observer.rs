@@ -1,0 +1,87 @@
+//! Shows the messages and progress of client workflows on the terminal, and releases their read
+//! leases when the command is interrupted.
+
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use client::{Observer, ProgressIndicator, ProgressUnit, ReadLeases, Result};
+use indicatif::ProgressBar;
+
+use crate::output::Screen;
+use crate::signals;
+
+/// Maximum time to wait for the coordinators when releasing leases after an interrupt.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Whether the signal handler is installed. Until then, signals have their default effect.
+static HAS_HANDLER: Mutex<bool> = Mutex::new(false);
+/// The message to print on an interrupt.
+static INTERRUPT_MESSAGE: OnceLock<&'static str> = OnceLock::new();
+
+impl Observer for Screen {
+    fn warn(&self, message: &str) {
+        Self::warn(self, message);
+    }
+
+    fn note(&self, message: &str) {
+        Self::note(self, message);
+    }
+
+    fn start_progress(&self, unit: ProgressUnit) -> Arc<dyn ProgressIndicator> {
+        let bar = match unit {
+            ProgressUnit::Bytes => self.byte_bar(),
+            ProgressUnit::Items => self.count_bar(),
+        };
+        Arc::new(TerminalProgress { bar, screen: *self })
+    }
+
+    fn prepare_for_interrupt(
+        &self,
+        leases: &ReadLeases,
+        message: Option<&'static str>,
+    ) -> Result<()> {
+        let mut has_handler = HAS_HANDLER.lock().unwrap_or_else(PoisonError::into_inner);
+        if !*has_handler {
+            signals::on_interrupt(clean_up(*self, leases.clone()))?;
+            *has_handler = true;
+        }
+        if let Some(message) = message {
+            INTERRUPT_MESSAGE.get_or_init(|| message);
+        }
+        Ok(())
+    }
+}
+
+async fn clean_up(screen: Screen, leases: ReadLeases) {
+    if let Some(message) = INTERRUPT_MESSAGE.get() {
+        // Start a new line after the progress bar and the terminal's `^C`.
+        screen.note("");
+        screen.note(message);
+    }
+    if tokio::time::timeout(RELEASE_TIMEOUT, leases.release_all()).await.is_err() {
+        tracing::warn!(
+            "cannot release the read leases: the coordinators did not respond; the leases expire within minutes"
+        );
+    }
+}
+
+struct TerminalProgress {
+    bar: ProgressBar,
+    screen: Screen,
+}
+
+impl ProgressIndicator for TerminalProgress {
+    fn update(&self, phase: &str, done: u64, total: u64) {
+        self.bar.set_message(phase.to_owned());
+        self.bar.set_length(total);
+        self.bar.set_position(done);
+    }
+
+    fn note(&self, message: &str) {
+        self.bar.suspend(|| self.screen.note(message));
+    }
+
+    fn finish(&self) {
+        self.bar.finish_and_clear();
+    }
+}

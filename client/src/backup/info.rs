@@ -1,0 +1,277 @@
+//! The catalog entry of a backup.
+
+use agent::point_store::{PointInfo, ProofInfo};
+use agent::stored_text;
+use proto::v1;
+use proto_types::LogTime;
+use serde::Serialize;
+
+use crate::datetime;
+
+/// A backup.
+#[derive(Debug, Clone, Serialize)]
+pub struct PointView {
+    /// The backup ID: `CLUSTER@SEQUENCE`.
+    pub point: String,
+    /// The cluster's name.
+    pub cluster: String,
+    pub cluster_id: String,
+    /// Sequence number within the cluster, starting at 1.
+    pub sequence: u64,
+    /// Time at which the coordinators committed the backup, RFC 3339.
+    pub committed: String,
+    /// `committed` in milliseconds since the Unix epoch.
+    pub committed_ms: u64,
+    /// Time at which the agent read the sources, by the agent's clock, RFC 3339.
+    pub taken: String,
+    /// `taken` in milliseconds since the Unix epoch.
+    pub taken_ms: u64,
+    /// The agent's epoch.
+    pub epoch: u64,
+    /// The key lineage, which increases each time a new chain of keys starts.
+    pub lineage: u32,
+    /// Whether every source is complete and all required bundles are available.
+    pub proved: bool,
+    /// The status of each source.
+    pub proofs: Vec<ProofView>,
+    /// Number of items.
+    pub items: u64,
+    /// Plaintext size of the items, in bytes.
+    pub logical_bytes: u64,
+    /// Encrypted bytes that this backup added.
+    pub added_bytes: u64,
+    /// Whether the backup is only a signed statement that nothing changed.
+    pub unchanged: bool,
+    /// Whether the manifest is full rather than incremental.
+    pub full: bool,
+    /// The manifest's bundle ID.
+    pub manifest: Option<String>,
+    /// The full manifest on which an incremental manifest is based.
+    pub base_manifest: Option<String>,
+    /// The key bundle that decrypts this backup.
+    pub key_bundle: Option<String>,
+    /// The wrapped keys for the key bundle.
+    pub wraps: Option<String>,
+    /// Number of required bundles that no coordinator stores. If nonzero, the backup cannot be
+    /// restored.
+    pub absent_bundles: u64,
+    /// Number of required bundles that are in the bucket, according to the Raft log.
+    pub bucket_bundles: u64,
+    /// Time at which all of those bundles were seen in the bucket, RFC 3339. `None` if no
+    /// coordinator could check.
+    pub bucket_seen: Option<String>,
+    /// The Raft log index, or `None` for a backup read from a file.
+    pub log_index: Option<u64>,
+    /// Whether this is a safety file, which is taken later than the backup whose metadata it
+    /// carries.
+    #[serde(skip)]
+    pub safety_file: bool,
+    /// All required bundles. Set only when a single backup is shown.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub bundles: Vec<BundleView>,
+}
+
+/// The backup status of one source.
+#[derive(Debug, Clone, Serialize)]
+pub struct ProofView {
+    /// Kind of the source.
+    pub source: String,
+    /// `proved`, `unproved` or `failed`.
+    pub state: &'static str,
+    /// The reason why the source is not complete, or empty if it is.
+    pub reason: String,
+}
+
+/// A bundle that a backup needs.
+#[derive(Debug, Clone, Serialize)]
+pub struct BundleView {
+    /// SHA-256 hash of the bundle.
+    pub id: String,
+    /// `config`, `key`, `manifest` or `wraps`.
+    pub kind: String,
+    pub bytes: u64,
+    /// IDs of the coordinators that are known to store the bundle.
+    pub holders: Vec<u64>,
+    /// Whether the bundle is in the bucket.
+    pub in_bucket: bool,
+    /// Whether the bundle was replicated through the Raft log. A quorum has it, but the holders are
+    /// not yet recorded.
+    pub in_log: bool,
+}
+
+impl From<&v1::Point> for PointView {
+    fn from(point: &v1::Point) -> Self {
+        let proofs: Vec<ProofView> = point.proofs.iter().map(ProofView::from).collect();
+        Self {
+            point: format!("{}@{}", point.cluster_name, point.sequence),
+            cluster: point.cluster_name.clone(),
+            cluster_id: hex::encode(&point.cluster_id),
+            sequence: point.sequence,
+            committed: time(point.committed_ms),
+            committed_ms: point.committed_ms,
+            taken: time(point.taken_ms),
+            taken_ms: point.taken_ms,
+            epoch: point.epoch,
+            lineage: point.lineage,
+            proved: proofs.iter().all(|proof| proof.state == "proved")
+                && point.absent_bundles == 0
+                && (point.bucket_bundles == 0 || point.bucket_seen_ms > 0),
+            proofs,
+            items: point.items,
+            logical_bytes: point.logical_bytes,
+            added_bytes: point.added_bytes,
+            unchanged: point.unchanged,
+            full: point.base_manifest_id.is_empty(),
+            manifest: id(&point.manifest_id),
+            base_manifest: id(&point.base_manifest_id),
+            key_bundle: id(&point.key_bundle_id),
+            wraps: id(&point.wraps_id),
+            absent_bundles: point.absent_bundles,
+            bucket_bundles: point.bucket_bundles,
+            bucket_seen: (point.bucket_seen_ms > 0).then(|| time(point.bucket_seen_ms)),
+            log_index: Some(point.log_index),
+            safety_file: false,
+            bundles: point.bundles.iter().map(BundleView::from).collect(),
+        }
+    }
+}
+
+/// Converts the backup metadata in an export, which has neither bundle holders nor a log index.
+impl From<&PointInfo> for PointView {
+    fn from(info: &PointInfo) -> Self {
+        let proofs: Vec<ProofView> = info.proofs.iter().map(ProofView::from).collect();
+        Self {
+            point: format!("{}@{}", info.cluster_name, info.sequence),
+            cluster: info.cluster_name.clone(),
+            cluster_id: info.cluster.to_string(),
+            sequence: info.sequence.get(),
+            committed: datetime::rfc3339(info.committed_ms),
+            committed_ms: info.committed_ms.as_millis(),
+            taken: datetime::rfc3339(info.taken_ms),
+            taken_ms: info.taken_ms.as_millis(),
+            epoch: info.epoch.get(),
+            lineage: info.lineage,
+            proved: proofs.iter().all(|proof| proof.state == "proved"),
+            proofs,
+            items: info.items,
+            logical_bytes: info.logical_bytes,
+            added_bytes: info.added_bytes,
+            unchanged: info.is_unchanged(),
+            full: info.base.is_none(),
+            manifest: Some(info.manifest.to_string()),
+            base_manifest: info.base.map(|base| base.to_string()),
+            key_bundle: Some(info.key_bundle.to_string()),
+            wraps: Some(info.wraps.to_string()),
+            absent_bundles: 0,
+            bucket_bundles: 0,
+            bucket_seen: None,
+            log_index: None,
+            safety_file: false,
+            bundles: info
+                .bundles
+                .iter()
+                .map(|bundle| BundleView {
+                    id: bundle.id.to_string(),
+                    kind: bundle.kind.clone(),
+                    bytes: bundle.bytes,
+                    holders: Vec::new(),
+                    in_bucket: false,
+                    in_log: false,
+                })
+                .collect(),
+        }
+    }
+}
+
+/// The displayed word for a source's `state` in JSON.
+pub fn status_word(state: &str) -> &'static str {
+    match state {
+        "proved" => "complete",
+        "failed" => "failed",
+        _ => "incomplete",
+    }
+}
+
+impl From<&ProofInfo> for ProofView {
+    fn from(proof: &ProofInfo) -> Self {
+        let state = match proof.state.as_str() {
+            "proved" => "proved",
+            "failed" => "failed",
+            _ => "unproved",
+        };
+        Self { source: proof.source.clone(), state, reason: stored_text::reason(&proof.reason) }
+    }
+}
+
+impl From<&v1::SourceProof> for ProofView {
+    fn from(proof: &v1::SourceProof) -> Self {
+        let state = match proof.state() {
+            v1::ProofState::Proved => "proved",
+            v1::ProofState::Failed => "failed",
+            // Treat an unknown state from a newer coordinator as incomplete.
+            v1::ProofState::Unproved | v1::ProofState::Unspecified => "unproved",
+        };
+        Self { source: proof.source.clone(), state, reason: stored_text::reason(&proof.reason) }
+    }
+}
+
+impl From<&v1::BundleInfo> for BundleView {
+    fn from(bundle: &v1::BundleInfo) -> Self {
+        Self {
+            id: hex::encode(&bundle.bundle_id),
+            kind: bundle.kind.clone(),
+            bytes: bundle.bytes,
+            holders: bundle.holders.clone(),
+            in_bucket: bundle.in_bucket,
+            in_log: bundle.in_log,
+        }
+    }
+}
+
+impl PointView {
+    /// Returns the backup type in one word.
+    pub const fn backup_type(&self) -> &'static str {
+        match (self.unchanged, self.full) {
+            (true, _) => "unchanged",
+            (false, true) => "full",
+            (false, false) => "incremental",
+        }
+    }
+
+    /// The backup's status in one word.
+    pub fn status(&self) -> &'static str {
+        if self.absent_bundles > 0 {
+            "damaged"
+        } else if self.proofs.iter().any(|proof| proof.state == "failed") {
+            "failed"
+        } else if self.is_bucket_unchecked() {
+            "unchecked"
+        } else if self.proved {
+            "complete"
+        } else {
+            "incomplete"
+        }
+    }
+
+    /// Like [`Self::status`], but a complete backup without any content is `empty`.
+    pub fn condition(&self) -> &'static str {
+        match self.status() {
+            "complete" if self.items == 0 || self.logical_bytes == 0 => "empty",
+            status => status,
+        }
+    }
+
+    /// Returns whether the backup has bundles in the bucket that no coordinator could check.
+    pub const fn is_bucket_unchecked(&self) -> bool {
+        self.bucket_bundles > 0 && self.bucket_seen.is_none()
+    }
+}
+
+/// Hex-encodes an ID, or returns `None` if it is empty.
+fn id(bytes: &[u8]) -> Option<String> {
+    (!bytes.is_empty()).then(|| hex::encode(bytes))
+}
+
+pub(super) fn time(millis: u64) -> String {
+    datetime::rfc3339(LogTime::from_millis(millis))
+}

@@ -1,0 +1,298 @@
+//! Locates a backup on the coordinators or in an export file, and decrypts it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use agent::escape::{self, plain};
+use agent::export::{ExportError, ExportPointStore};
+use agent::opened::PointError;
+use agent::pin_store::KnownHeads;
+use agent::point_store::{FleetPointStore, PointSelector, RecencyClaim, SharedStore, read_small};
+use agent::{DecryptionKey, OpenedPoint};
+use bundle::BundleExpectation;
+use proto::v1::ReadPurpose;
+use proto_types::{BundleKind, Code, count};
+
+use crate::Session;
+use crate::datetime::TimeArgument;
+use crate::recovery::LoadedRecoveryKey;
+use crate::{Client, Config, Error, Result};
+
+/// A key that decrypts backups, and the remedy to show if it is the wrong one.
+pub struct PointKey {
+    opener: DecryptionKey,
+    remedy: Option<&'static str>,
+}
+
+impl From<LoadedRecoveryKey> for PointKey {
+    fn from(recovery: LoadedRecoveryKey) -> Self {
+        let (secret, remedy) = recovery.into_parts();
+        Self { opener: DecryptionKey::Recovery(secret), remedy: Some(remedy) }
+    }
+}
+
+impl PointKey {
+    /// Reads a cluster key, which is `state/kek.key` in the agent's directory.
+    pub fn from_cluster_key_file(path: impl AsRef<Path>) -> Result<Self> {
+        Ok(Self { opener: DecryptionKey::from_kek_file(path.as_ref())?, remedy: None })
+    }
+
+    /// Returns the error for an operation that needs a key and has none.
+    pub fn missing() -> Error {
+        Error::usage("the key is missing: pass --kek, --share, --shares or --recovery-key")
+    }
+
+    /// Returns the key material.
+    pub const fn opener(&self) -> &DecryptionKey {
+        &self.opener
+    }
+
+    /// Converts a decryption error, adding a remedy that fits how the key was provided.
+    pub fn explain(&self, error: PointError) -> Error {
+        let error = Error::from(error);
+        match self.remedy {
+            Some(remedy) if error.code() == Code::WrongKey => error.with_remedy(remedy),
+            _ => error,
+        }
+    }
+}
+
+/// Rewrites a not-found error to include the requested point in time as it was interpreted.
+pub fn point_not_found_at(error: Error, cluster: &str, at: Option<&TimeArgument>) -> Error {
+    match at {
+        Some(at) if error.code() == Code::PointNotFound => Error::new(
+            Code::PointNotFound,
+            format!("cluster {cluster} has no backup at or before {}", at.said),
+        ),
+        _ => error,
+    }
+}
+
+/// A located backup that is not decrypted yet, and this machine's pins.
+pub struct LocatedPoint {
+    /// Access to the backup's encrypted bundles.
+    pub store: SharedStore,
+    /// The pins. Empty if there is no operator directory.
+    pub heads: KnownHeads,
+    /// Whether the backup is an export file, which needs no coordinator.
+    from_file: bool,
+}
+
+/// Remedy for an export that is entirely unusable.
+const UNUSABLE_EXPORT_REMEDY: &str = "use another copy of the file, or another backup";
+/// Remedy for a file that is not an export.
+const NOT_AN_EXPORT_REMEDY: &str = "pass a file that `strongroom backup export` wrote";
+/// Maximum number of items named in an error. The rest are counted.
+const NAMED_MAX: usize = 20;
+
+/// Fails with a list of the lost items if the backup's file is damaged.
+pub fn require_intact(opened: &OpenedPoint) -> Result<()> {
+    let lost = opened.lost();
+    if lost.is_empty() {
+        return Ok(());
+    }
+    let named: Vec<String> = lost.iter().take(NAMED_MAX).map(|path| plain(path)).collect();
+    let more = match lost.len() - named.len() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    Err(Error::new(
+        Code::Partial,
+        format!(
+            "the file is damaged, and {} cannot be read: {}{more}",
+            count(lost.len() as u64, "item"),
+            named.join(", ")
+        ),
+    )
+    .with_remedy("look for the items in another copy of the file, or in another backup"))
+}
+
+/// Locates a backup on the coordinators.
+pub async fn find_in_fleet(
+    session: &Session,
+    cluster: &str,
+    selector: PointSelector,
+    purpose: ReadPurpose,
+) -> Result<LocatedPoint> {
+    let client = session.connect()?;
+    let heads = KnownHeads::load(&client.config().pins)?;
+    let store = lease_point(session, client, cluster, selector, purpose).await?;
+    Ok(LocatedPoint { store, heads, from_file: false })
+}
+
+/// Locates a backup for inspection only, using an existing client.
+pub async fn find_for_inspection(
+    session: &Session,
+    client: Client,
+    heads: KnownHeads,
+    cluster: &str,
+    selector: PointSelector,
+) -> Result<LocatedPoint> {
+    let store = lease_point(session, client, cluster, selector, ReadPurpose::Drill).await?;
+    Ok(LocatedPoint { store, heads, from_file: false })
+}
+
+/// Takes a read lease on a backup. The caller must release it. It is also released if the process
+/// is interrupted.
+pub async fn lease_point(
+    session: &Session,
+    client: Client,
+    cluster: &str,
+    selector: PointSelector,
+    purpose: ReadPurpose,
+) -> Result<SharedStore> {
+    let store =
+        FleetPointStore::open(client.connection().clone(), cluster, selector, purpose).await?;
+    let store: SharedStore = Arc::new(store);
+    session.track_lease(&store)?;
+    Ok(store)
+}
+
+/// Opens an export file without contacting a coordinator, using the user's pins if there are any. A
+/// damaged file is accepted only with `partial`, and yields its intact parts.
+pub async fn open_export_file(
+    session: &Session,
+    file: &Path,
+    partial: bool,
+) -> Result<LocatedPoint> {
+    // A missing file is reported when it is opened.
+    if let Ok(kind) = file.metadata().map(|metadata| metadata.file_type())
+        && !kind.is_file()
+    {
+        let (what, how) = match kind.is_dir() {
+            true => ("a directory", "pass the path of the export inside it"),
+            false => (
+                "a pipe or a device",
+                "an export needs random access: save it to a regular file first",
+            ),
+        };
+        let words = format!("{} is {what}, not an export", escape::path(file));
+        return Err(Error::usage(words).with_remedy(how));
+    }
+    // An export must be restorable without an operator directory.
+    let operator = session.operator_dir().ok().filter(|dir| dir.join(crate::config::FILE).exists());
+    let heads = match operator {
+        Some(directory) => KnownHeads::load(&Config::load(&directory)?.pins)?,
+        None => KnownHeads::in_memory(),
+    };
+    let store = match ExportPointStore::open(file, session.env()).await {
+        Ok(store) => store,
+        Err(error) => {
+            let refused = Error::from(error);
+            match ExportPointStore::open_partial(file, session.env()).await {
+                Ok(store) if partial => store,
+                Ok(_) => {
+                    return Err(refused.with_remedy(
+                        "use another copy of the file. If you have none, `strongroom restore --from FILE \
+                         --partial` restores the intact items and lists the others",
+                    ));
+                }
+                Err(stranger @ ExportError::NotAnExport { .. }) => {
+                    return Err(Error::from(stranger).with_remedy(NOT_AN_EXPORT_REMEDY));
+                }
+                Err(hopeless) if refused.code() == Code::Damaged => {
+                    return Err(Error::from(hopeless).with_remedy(UNUSABLE_EXPORT_REMEDY));
+                }
+                Err(_) => return Err(refused),
+            }
+        }
+    };
+    Ok(LocatedPoint { store: Arc::new(store), heads, from_file: true })
+}
+
+impl LocatedPoint {
+    /// Decrypts the backup without saving pins.
+    pub async fn open_without_pinning(
+        mut self,
+        key: &PointKey,
+        session: &Session,
+    ) -> Result<OpenedPoint> {
+        self.unlock(key, session).await
+    }
+
+    /// Decrypts the backup. A KEK that is newer than the backup works through the latest backup,
+    /// whose key bundle contains the earlier KEKs.
+    async fn unlock(&mut self, key: &PointKey, session: &Session) -> Result<OpenedPoint> {
+        let (opener, heads) = (key.opener(), &mut self.heads);
+        let opened = OpenedPoint::open(self.store.clone(), opener, heads, session.env()).await;
+        let error = match opened {
+            Ok(opened) => return Ok(opened),
+            Err(error) => error,
+        };
+        let is_kek = matches!(opener, DecryptionKey::Kek(_));
+        if self.from_file && error.code() == Code::Damaged {
+            return Err(key.explain(error).with_remedy(UNUSABLE_EXPORT_REMEDY));
+        }
+        if self.from_file || !is_kek || error.code() != Code::WrongKey {
+            return Err(key.explain(error));
+        }
+        let name = self.store.point().cluster_name.clone();
+        let newest =
+            find_in_fleet(session, &name, PointSelector::Newest, ReadPurpose::Restore).await?;
+        let store = newest.store;
+        let opened = OpenedPoint::open(store.clone(), opener, heads, session.env()).await;
+        store.end().await;
+        // The key does not decrypt the latest backup either, so report the original error.
+        let Ok(newest) = opened else { return Err(key.explain(error)) };
+        let opener = DecryptionKey::Keyring(newest.keyring().clone());
+        OpenedPoint::open(self.store.clone(), &opener, heads, session.env())
+            .await
+            .map_err(|error| key.explain(error))
+    }
+
+    /// Decrypts the backup with the matching key. If none matches, tries each key as a possibly
+    /// newer KEK.
+    async fn unlock_any(&mut self, keys: &[PointKey], session: &Session) -> Result<OpenedPoint> {
+        let mut tried = keys;
+        if keys.len() > 1 {
+            let info = self.store.point();
+            let wraps = read_small(&*self.store, info.wraps, BundleKind::Wraps).await?;
+            let expect = BundleExpectation::of(info.fleet, info.cluster);
+            let fits = |key: &PointKey| match &key.opener {
+                DecryptionKey::Kek(kek) => {
+                    bundle::open_wraps_with_kek(&wraps, kek, &expect).is_ok()
+                }
+                DecryptionKey::Recovery(_) | DecryptionKey::Keyring(_) => true,
+            };
+            let is_newest = self.store.offered_as() == RecencyClaim::Newest;
+            if let Some(place) = keys.iter().position(fits).or(is_newest.then_some(0)) {
+                tried = &keys[place..=place];
+            }
+        }
+        let mut opened = Err(PointKey::missing());
+        for key in tried {
+            opened = self.unlock(key, session).await;
+            if !opened.as_ref().is_err_and(|error| error.code() == Code::WrongKey) {
+                break;
+            }
+        }
+        opened
+    }
+
+    /// Decrypts the backup, and records it in the pins if it was selected as the latest or by time.
+    pub async fn open(self, key: &PointKey, session: &Session) -> Result<OpenedPoint> {
+        self.open_with_any(std::slice::from_ref(key), session).await
+    }
+
+    /// Decrypts the backup and updates the pins, given keys of which some may belong to other
+    /// clusters.
+    pub async fn open_with_any(
+        mut self,
+        keys: &[PointKey],
+        session: &Session,
+    ) -> Result<OpenedPoint> {
+        let opened = self.unlock_any(keys, session).await;
+        let saved = self.heads.save();
+        let failed = opened.is_err() || (saved.is_err() && !self.from_file);
+        if failed {
+            self.store.end().await;
+        }
+        let opened = opened?;
+        match saved {
+            // A failure to save the pins must not block a restore from a file.
+            Err(error) if self.from_file => session.observer().warn(&error.to_string()),
+            saved => saved?,
+        }
+        Ok(opened)
+    }
+}

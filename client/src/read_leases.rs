@@ -1,0 +1,28 @@
+//! Tracks the read leases of a session, so that an interrupted process can release them. Key
+//! changes and deletions wait while a backup is leased.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use agent::point_store::{PointStore, SharedStore};
+use futures::future::join_all;
+
+/// The backups that a session is currently reading. Clones share their state.
+#[derive(Clone, Default)]
+pub struct ReadLeases(Arc<Mutex<Vec<Weak<dyn PointStore>>>>);
+
+impl ReadLeases {
+    pub(crate) fn add(&self, store: &SharedStore) {
+        let mut stores = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        stores.retain(|store| store.strong_count() > 0);
+        stores.push(Arc::downgrade(store));
+    }
+
+    /// Releases all leases. A lease that is not released expires within minutes.
+    pub async fn release_all(&self) {
+        let stores: Vec<SharedStore> = {
+            let stores = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            stores.iter().filter_map(Weak::upgrade).collect()
+        };
+        join_all(stores.iter().map(|store| store.end())).await;
+    }
+}
