@@ -6,7 +6,6 @@
 mod ack_journal;
 mod assemble;
 mod base;
-mod bundle_writer;
 mod changes;
 mod commit;
 mod config_digests;
@@ -16,33 +15,28 @@ mod emptied;
 mod engine;
 mod files;
 mod findings;
-mod item_collector;
+#[cfg(test)]
+mod fixed_key_tests;
 mod keys;
-mod known_blobs;
 mod loss;
 mod lost_keys;
 mod previous;
 mod report;
 mod rewrap;
 mod run;
-pub(crate) mod seal;
 mod version_cache;
 
-use proto::ApiError;
+use bundle::{ManifestError, OpenError, SealError};
+use point::encrypt::EncryptError;
+use point::files::HomeError;
+use point::pin_store::HeadsError;
+use point::point_store::StoreError;
+use point::source::{GuardError, SourceError};
 use proto::env::BlockingPanicked;
-use proto::v1;
+use proto::{ApiError, v1};
 use proto_types::{Code, KeyFingerprint, Sequence};
 
-use bundle::{ManifestError, OpenError, SealError};
-
-use crate::home::HomeError;
-use crate::pin_store::HeadsError;
-use crate::point_store::StoreError;
-use crate::sources::SourceError;
-
-pub(crate) use engine::AgentBackupAccess;
 pub use engine::{BackupRequest, Engine, EngineStatus};
-pub(crate) use report::send_findings;
 
 /// An error that prevented a backup from being acknowledged.
 #[derive(Debug, thiserror::Error)]
@@ -53,8 +47,8 @@ pub enum BackupError {
     /// No source is reachable.
     #[error("{}", join_errors(.0))]
     Sources(Vec<SourceError>),
-    #[error("cannot encrypt the backup: {}", describe_seal_error(.0))]
-    Seal(#[from] SealError),
+    #[error(transparent)]
+    Encrypt(#[from] EncryptError),
     /// An error with the local record of the newest backup.
     #[error(transparent)]
     Heads(#[from] HeadsError),
@@ -128,22 +122,9 @@ pub enum BackupError {
     /// A blocking task panicked. This is a bug.
     #[error(transparent)]
     Panicked(#[from] BlockingPanicked),
-    /// The location of an encrypted blob is unknown. This is a bug.
-    #[error("part of an item was lost between reading and encryption; this is a bug")]
-    Lost,
-}
-
-/// Describes an encryption error. A full disk is attributed to the agent's host, because
-/// coordinator disks can also fill up.
-fn describe_seal_error(error: &SealError) -> String {
-    match error.code() {
-        Code::NoSpace => {
-            "the disk that holds the agent's state_dir is full; free space on the agent's host, \
-             not on a coordinator"
-                .to_owned()
-        }
-        _ => error.to_string(),
-    }
+    /// An error that a source's guard cannot recover from.
+    #[error(transparent)]
+    Guard(GuardError),
 }
 
 impl BackupError {
@@ -152,7 +133,8 @@ impl BackupError {
         match self {
             Self::Home(error) => error.code(),
             Self::Sources(errors) => errors.first().map_or(Code::Internal, SourceError::code),
-            Self::Seal(error) => error.code(),
+            Self::Encrypt(error) => error.code(),
+            Self::Guard(error) => error.code(),
             Self::Heads(error) => error.code(),
             Self::Open { source, .. } => source.code(),
             Self::Manifest(_) => Code::Damaged,
@@ -162,7 +144,7 @@ impl BackupError {
             Self::OtherSigningKey { .. } | Self::OtherRecoveryKey { .. } => Code::WrongKey,
             Self::Interrupted | Self::Denied { .. } => Code::Unavailable,
             Self::KekChanged | Self::Held(_) => Code::Busy,
-            Self::Answer(_) | Self::Panicked(_) | Self::Lost => Code::Internal,
+            Self::Answer(_) | Self::Panicked(_) => Code::Internal,
         }
     }
 }
@@ -177,6 +159,30 @@ impl BackupError {
 impl From<SourceError> for BackupError {
     fn from(error: SourceError) -> Self {
         Self::Sources(vec![error])
+    }
+}
+
+impl From<SealError> for BackupError {
+    fn from(error: SealError) -> Self {
+        Self::Encrypt(error.into())
+    }
+}
+
+impl From<GuardError> for BackupError {
+    fn from(error: GuardError) -> Self {
+        match error {
+            GuardError::Api(error) => Self::Api(error),
+            error => Self::Guard(error),
+        }
+    }
+}
+
+impl From<BackupError> for GuardError {
+    fn from(error: BackupError) -> Self {
+        match error {
+            BackupError::Api(error) => Self::Api(error),
+            error => Self::Backup { code: error.code(), message: error.to_string() },
+        }
     }
 }
 

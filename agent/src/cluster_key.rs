@@ -20,7 +20,7 @@ use decide::{KekRefreshAction, before_backup};
 pub(crate) use file::{FileKekStorage, KEK_FILE};
 pub(crate) use secret::SecretKekStorage;
 
-use crate::home::HomeError;
+use point::files::HomeError;
 
 /// The contents of the key storage.
 pub(crate) enum StoredKek {

@@ -8,21 +8,20 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use point::closest_match;
+use point::source::SourceTable;
 use proto::input_file::InputLimit;
 use proto::tls::TlsFiles;
 use proto_types::{CARRIED_BYTES_MAX, Code, check_address, check_cluster_name};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use source_kubernetes::{KubeConnection, SecretLocation};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
-use crate::kubernetes::{KubeConnection, SecretLocation};
-use crate::sources::{SourceKind, SourceTable};
-use crate::suggestions::closest_match;
-
-pub use crate::sources::SourceConfig;
 pub use backups::BackupsConfig;
 pub use loss_detection::LossDetectionConfig;
+pub use point::source::SourceConfig;
 
 /// A validated agent configuration.
 #[derive(Debug, Clone)]
@@ -84,10 +83,10 @@ impl Default for UploadConfig {
 /// An error from loading the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("cannot read the config file {}: {source}", crate::escape::path(path))]
+    #[error("cannot read the config file {}: {source}", point::escape::path(path))]
     Read { path: PathBuf, source: std::io::Error },
     /// The file has invalid syntax or structure.
-    #[error("{}:{line}: {problem}", crate::escape::path(path))]
+    #[error("{}:{line}: {problem}", point::escape::path(path))]
     Syntax {
         path: PathBuf,
         /// Line number, starting at 1.
@@ -96,7 +95,7 @@ pub enum ConfigError {
         problem: String,
     },
     /// One or more values are invalid.
-    #[error("{}: {}", crate::escape::path(path), problems.join("; "))]
+    #[error("{}: {}", point::escape::path(path), problems.join("; "))]
     Values {
         path: PathBuf,
         /// All problems, each with its key and a fix.
@@ -291,8 +290,8 @@ fn read_source(
             format!("duplicate source name {name:?}: give each source a unique name"),
         );
     }
-    let Some(known) = SourceKind::named(&kind) else {
-        let known = SourceKind::names();
+    let Some(known) = sources::kind_named(&kind) else {
+        let known = sources::kind_names();
         table.problem("kind", format!("unknown kind {kind:?}: supported kinds are {known}"));
         return Ok(None);
     };

@@ -1,6 +1,7 @@
+use source_directory::DirectoryConfig;
+use source_kubernetes::KubernetesConfig;
+
 use super::*;
-use crate::kubernetes::KubernetesConfig;
-use crate::sources::directory::DirectoryConfig;
 
 const GOOD: &str = r#"
 cluster = "prod-eu"
@@ -207,7 +208,7 @@ fn config_of_a_schedule() {
 
 #[test]
 fn config_of_controllers() {
-    use crate::kubernetes::AutoRestore;
+    use source_kubernetes::AutoRestore;
     let begin = GOOD.find("[[sources]]").unwrap();
     let parse = |more: &str| {
         let source = "[[sources]]\nkind = \"kubernetes\"\n";

@@ -8,7 +8,6 @@ use proto::v1;
 
 use crate::backup::BackupError;
 use crate::finding_kinds::AGENT_DISK_FULL;
-use crate::findings;
 
 /// Increase in free space at which the disk no longer counts as full. If a tenth of the earlier
 /// free space is more, that applies instead.
@@ -50,7 +49,7 @@ impl AgentDiskMonitor {
         }
         free_then.map(|_| {
             let message = "the last backup failed and was discarded because the disk on the agent's host is full";
-            findings::raise(&AGENT_DISK_FULL, "", message)
+            point::findings::raise(&AGENT_DISK_FULL, "", message)
         })
     }
 }

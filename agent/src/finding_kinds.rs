@@ -1,8 +1,6 @@
 //! Finding kinds that an agent raises regardless of its sources. Each source kind defines its own
 //! findings in its module.
 
-pub mod source;
-
 proto_types::finding_kinds! {
     /// The disk on an agent's host is full. The cluster is not backed up until you free space. Existing
     /// backups are unaffected.

@@ -10,6 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bundle::ProofState;
+use point::source::{
+    ChangeWatchers, GuardContext, GuardHost, ObservedPoint, PointListener, SourceConfig,
+    SourceGuard,
+};
 use proto::env::Env;
 use proto::v1;
 use proto_types::{Code, FindingKind, LogTime};
@@ -21,9 +25,6 @@ use crate::finding_kinds::{
     AGENT_DISK_FULL, BACKUP_FAILING, BACKUPS_NOT_SCHEDULED, POINTS_TOO_OLD,
 };
 use crate::local::LocalAgentService;
-use crate::sources::{
-    ChangeWatchers, GuardContext, ObservedPoint, PointListener, SourceConfig, SourceGuard,
-};
 use crate::{findings, scheduled};
 use saved_state::{GuardStateFile, SavedGuardState};
 
@@ -131,6 +132,7 @@ async fn guard_loop(
         told.extend(AGENT_FINDING_KINDS.map(|kind| ((kind.name.to_owned(), String::new()), None)));
     }
     let since = notes.known().since_ms.map_or_else(|| env.clock.now(), LogTime::from_millis);
+    let host: Arc<dyn GuardHost> = Arc::new(service.clone());
     let mut holds = holds::GuardHolds::default();
     loop {
         let (now, proved) = (env.clock.elapsed_millis(), points.last_complete());
@@ -174,7 +176,7 @@ async fn guard_loop(
         for place in 0..guards.len() {
             let mut others: Vec<&mut Box<dyn SourceGuard>> = guards.iter_mut().collect();
             let guard = others.remove(place);
-            let acting = guard.act(service);
+            let acting = guard.act(&host);
             poll_guards_during(&mut others, env, acting).await?;
         }
         tokio::time::sleep(GUARD_POLL_INTERVAL).await;
@@ -250,7 +252,7 @@ fn changes(told: &ReportedFindings, findings: &Findings) -> (Vec<v1::Finding>, V
     };
     let raise = findings.iter().filter(is_new).map(|(_, finding)| finding.clone()).collect();
     let over = told.keys().filter(|key| !findings.contains_key(*key)).cloned();
-    let clear = over.map(|(kind, subject)| findings::clear(kind, subject));
+    let clear = over.map(|(kind, subject)| point::findings::clear(kind, subject));
     (raise, clear.collect())
 }
 

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use point::retry_log::{RetryLog, retry_delays};
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
 use proto::v1::backup_client::BackupClient;
@@ -16,7 +17,6 @@ use proto::v1::{AgentProcess, AgentVersion, AttendRequest};
 use proto_types::{Code, Level, SessionId};
 
 use crate::backup::BackupError;
-use crate::retry_log::{RetryLog, retry_delays};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum backoff while the coordinators reject the agent. Each rejected request adds an audit

@@ -4,24 +4,27 @@
 //! [`init`] creates the keys. If one is lost later, the agent replaces it and raises a finding
 //! (`store_secret`, `backup::lost_keys`).
 
-use std::fs::{DirBuilder, File, OpenOptions, Permissions};
+use std::fs::{File, OpenOptions, Permissions};
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-
-use bundle::{Kek, KeyFileError, RecoveryPublic, RecoverySecret, SigningKey};
-use proto::input_file::{self, InputLimit};
-use proto_types::env::Random;
-use proto_types::{BundleId, Code, KeyFingerprint, SessionId, Sha256, SigningPublicKey, file_text};
-use rustix::fs::{FlockOperation, flock};
 use std::sync::{Arc, PoisonError, RwLock};
-use zeroize::Zeroizing;
+
+use bundle::{Kek, RecoveryPublic, SigningKey};
+use point::files::{
+    io, load_key, make_directory, move_durably, replace, sync_directory, write_new,
+};
+use proto_types::env::Random;
+use proto_types::{BundleId, Code, KeyFingerprint, SessionId, Sha256, SigningPublicKey};
+use rustix::fs::{FlockOperation, flock};
+use source_kubernetes::SecretLocation;
 
 use crate::cluster_key::{
     ClusterKeyStore, FileKekStorage, KEK_FILE, KekChange, KekStorage, SecretKekStorage,
 };
 use crate::key_notices::KeyNotice;
-use crate::kubernetes::{ApiFailure, SecretLocation};
+
+pub use point::files::HomeError;
 
 const SIGNING_FILE: &str = "signing.key";
 /// Replacement for a lost signing key. It is moved into place once the coordinators have registered
@@ -38,84 +41,6 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const VERSION_CACHE_DIRECTORY: &str = "cache/hints";
 const BUNDLES_DIRECTORY: &str = "cache/bundles";
 const SPOOL_DIRECTORY: &str = "spool";
-
-/// An error from using the agent's directory or a key file.
-#[derive(Debug, thiserror::Error)]
-pub enum HomeError {
-    /// A key file already exists. Keys are never overwritten.
-    #[error(
-        "{} already exists and may be the only key to this cluster's backups: use another \
-         directory, or move the file first",
-        crate::escape::path(path)
-    )]
-    KeyExists { path: PathBuf },
-    #[error(
-        "the key file {} is missing: restore it from your copy; `strongroom agent init` creates \
-         keys only for a new cluster",
-        crate::escape::path(path)
-    )]
-    KeyMissing { path: PathBuf },
-    /// A key file does not contain a valid key.
-    #[error("{}: {source}", crate::escape::path(path))]
-    Key {
-        path: PathBuf,
-        #[source]
-        source: KeyFileError,
-    },
-    #[error(
-        "another agent is already running in {}: stop it, or give this agent its own state_dir",
-        crate::escape::path(path)
-    )]
-    Locked { path: PathBuf },
-    /// Other users could replace the keys.
-    #[error(
-        "the key directory {} is writable by other users: run chmod go-w on it, or use another directory",
-        crate::escape::path(path)
-    )]
-    Shared { path: PathBuf },
-    /// The Secret that holds the cluster key cannot be read or written.
-    #[error("cannot access the cluster key in Secret {name}: {source}")]
-    StoreSecret {
-        /// Namespace and name of the Secret.
-        name: String,
-        #[source]
-        source: ApiFailure,
-    },
-    /// A file system operation failed.
-    #[error("cannot {what} {}: {source}", crate::escape::path(path))]
-    Io {
-        /// The operation that failed.
-        what: &'static str,
-        path: PathBuf,
-        source: std::io::Error,
-    },
-}
-
-impl HomeError {
-    /// Returns the stable error code.
-    pub fn code(&self) -> Code {
-        match self {
-            Self::KeyExists { .. } => Code::AlreadyExists,
-            Self::KeyMissing { .. } => Code::KeyMissing,
-            Self::Key { source, .. } => source.code(),
-            Self::Locked { .. } => Code::Busy,
-            Self::Shared { .. } => Code::PermissionDenied,
-            Self::StoreSecret { source, .. } => source.code(),
-            // Same code as for any other file that is not a key.
-            Self::Io { source, .. } if input_file::is_too_large(source) => Code::Damaged,
-            Self::Io { source, .. } => io_code(source),
-        }
-    }
-}
-
-/// Returns the error code for a local I/O error.
-pub(crate) fn io_code(error: &std::io::Error) -> Code {
-    match error.kind() {
-        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => Code::NoSpace,
-        std::io::ErrorKind::AddrInUse => Code::AddressInUse,
-        _ => Code::LocalIo,
-    }
-}
 
 /// The keys that [`init`] created.
 #[derive(Debug, Clone)]
@@ -406,21 +331,6 @@ pub fn signing_public(directory: &Path) -> Result<SigningPublicKey, HomeError> {
     .map(|key| key.public())
 }
 
-/// Reads a KEK file.
-pub fn load_kek(path: &Path) -> Result<Kek, HomeError> {
-    load_key(path, Kek::from_text)
-}
-
-/// Reads `recovery.key`.
-pub fn load_recovery_secret(path: &Path) -> Result<RecoverySecret, HomeError> {
-    load_key(path, RecoverySecret::from_text)
-}
-
-/// Reads `recovery.pub`.
-pub fn load_recovery_public(path: &Path) -> Result<RecoveryPublic, HomeError> {
-    load_key(path, RecoveryPublic::from_text)
-}
-
 /// Identifies the current boot of this machine.
 fn boot_id() -> Option<Vec<u8>> {
     /// 2020-01-01. Machines without a hardware clock all boot at the same earlier time.
@@ -432,25 +342,6 @@ fn boot_id() -> Option<Vec<u8>> {
         let root = root.filter(|root| is_sysfs && root.ctime() >= PLAUSIBLE_SECONDS_MIN)?;
         Some([root.ctime().to_be_bytes(), root.ctime_nsec().to_be_bytes()].concat())
     })
-}
-
-fn load_key<K>(
-    path: &Path,
-    parse: impl FnOnce(&str) -> Result<K, KeyFileError>,
-) -> Result<K, HomeError> {
-    let bytes = match InputLimit::CREDENTIAL.read(path) {
-        Ok(bytes) => bytes,
-        // A dangling symlink is not a missing key, because its target may be mounted later.
-        Err(error)
-            if error.kind() == std::io::ErrorKind::NotFound && path.symlink_metadata().is_err() =>
-        {
-            return Err(HomeError::KeyMissing { path: path.to_owned() });
-        }
-        Err(error) => return Err(io("read the key file", path)(error)),
-    };
-    // Pass a placeholder for binary content, so that the parser reports the error.
-    let text = Zeroizing::new(file_text(&bytes).unwrap_or_else(|| "?".to_owned()));
-    parse(&text).map_err(|source| HomeError::Key { path: path.to_owned(), source })
 }
 
 fn take_lock(directory: &Path) -> Result<HomeLock, HomeError> {
@@ -492,53 +383,6 @@ fn make_own_directory(path: &Path) -> Result<(), HomeError> {
     }
 }
 
-/// Creates a directory with owner-only access. An existing one may belong to a user, so its mode is
-/// left unchanged, and it is rejected if others can write to it.
-pub(crate) fn make_directory(path: &Path) -> Result<(), HomeError> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
-        .map_err(io("create the directory", path))?;
-    let mode = std::fs::metadata(path).map_err(io("stat", path))?.permissions().mode();
-    if mode & 0o022 == 0 { Ok(()) } else { Err(HomeError::Shared { path: path.to_owned() }) }
-}
-
-/// Writes and syncs a new file with owner-only access. Fails if it exists.
-pub(crate) fn write_new(path: &Path, bytes: &[u8]) -> Result<(), HomeError> {
-    let mut file = create_private(path)?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(io("write", path))
-}
-
-/// Replaces a file atomically.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), HomeError> {
-    let partial = path.with_extension("partial");
-    // A crash may have left a partial file.
-    let _ = std::fs::remove_file(&partial);
-    write_new(&partial, bytes)?;
-    move_durably(&partial, path)
-}
-
-/// Creates a new file with owner-only access. Fails if it exists.
-pub(crate) fn create_private(path: &Path) -> Result<File, HomeError> {
-    OpenOptions::new()
-        .write(true)
-        .read(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(io("create", path))
-}
-
-/// Renames a synced file and syncs its directory.
-pub(crate) fn move_durably(from: &Path, to: &Path) -> Result<(), HomeError> {
-    std::fs::rename(from, to).map_err(io("write", to))?;
-    match to.parent() {
-        Some(parent) => sync_directory(parent),
-        None => Ok(()),
-    }
-}
-
 /// Returns the replacement for a lost signing key: one generated at an earlier start, or a new one.
 fn new_signing_key(directory: &Path, random: &dyn Random) -> Result<SigningKey, HomeError> {
     let path = directory.join(SIGNING_NEXT_FILE);
@@ -569,17 +413,6 @@ fn add_notice(directory: &Path, notice: KeyNotice) -> Result<(), HomeError> {
         })
         .map_err(io("write", &path))?;
     sync_directory(directory)
-}
-
-pub(crate) fn sync_directory(path: &Path) -> Result<(), HomeError> {
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(io("sync", path))
-}
-
-fn io<'a>(
-    what: &'static str,
-    path: &'a Path,
-) -> impl FnOnce(std::io::Error) -> HomeError + use<'a> {
-    move |source| HomeError::Io { what, path: path.to_owned(), source }
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 use std::os::unix::fs::MetadataExt;
 
+use bundle::RecoverySecret;
+use point::files::load_kek;
 use proto_types::env::SystemRandom;
 
 use super::*;

@@ -12,7 +12,6 @@ use crate::finding_kinds::{
     KEY_LINEAGE_BEGUN, SIGNING_KEY_FOUND, STORE_SECRET_CHANGED, STORE_SECRET_CREATED,
     STORE_SECRET_REPLACED,
 };
-use crate::findings;
 
 /// A key event that must be reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,7 +86,7 @@ impl KeyNotice {
                 "signing.key was missing: the agent recovered it from the latest key bundle"
             }
         };
-        findings::raise(self.kind(), "", message)
+        point::findings::raise(self.kind(), "", message)
     }
 }
 

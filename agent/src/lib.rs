@@ -1,51 +1,57 @@
-//! The backup agent of one cluster, and the restore logic: sources, cluster keys, backup, restore,
-//! export and backup verification.
+//! The agent daemon of one cluster: its state directory, cluster keys, backup pipeline, schedule
+//! and local socket.
 //!
 //! This crate depends on the protocol and the encrypted bundle format, but never on coordinator
 //! internals (invariant L1).
 
-pub mod archives;
 pub mod backup;
-mod beneath;
 mod certificate_reload;
 mod cluster_key;
 pub mod config;
 mod disk_monitor;
-pub mod escape;
-pub mod export;
 pub mod finding_kinds;
 pub mod findings;
 mod guards;
 mod heartbeat;
-pub mod history;
 pub mod home;
-pub mod inspect;
-mod json_checksum;
 mod key_notices;
 mod key_polling;
-pub mod label_selector;
 mod local;
 mod on_change;
-pub mod opened;
-pub mod patterns;
-pub mod pin_store;
-pub mod point_store;
-pub mod progress;
-pub mod restore;
-mod retry_log;
 mod run;
 mod scheduled;
-pub mod sources;
-mod state_files;
-pub mod stored_text;
-mod suggestions;
 mod telemetry;
 mod upload;
 
 pub use home::init;
 pub use local::SocketError;
-pub use opened::{DecryptionKey, OpenedPoint};
 pub use run::{AgentError, run};
-pub use sources::kubernetes;
-pub use suggestions::closest_match;
 pub use telemetry::METRICS;
+
+// BEGIN TEMPORARY: old paths for `cli` and `client`.
+pub use point::{
+    DecryptionKey, OpenedPoint, closest_match, escape, export, label_selector, opened, patterns,
+    pin_store, point_store, progress, restore, stored_text,
+};
+pub use source_http as archives;
+pub mod history {
+    pub use ::sources::history::*;
+    pub use point::history::*;
+}
+pub mod inspect {
+    pub use ::sources::history::{ChangedItem, PointDiff, diff};
+    pub use point::inspect::*;
+}
+pub mod kubernetes {
+    pub use source_kubernetes::*;
+    pub use source_vault::{AppBinding, app_bindings};
+}
+pub mod sources {
+    pub use point::source::*;
+    pub use source_directory::{self as directory, DirectorySource, command};
+    pub use source_neuvector as neuvector;
+    pub use source_vault::{self as vault, consul};
+
+    pub use crate::kubernetes;
+}
+// END TEMPORARY

@@ -9,14 +9,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures::Stream;
-use futures::stream;
-use proto::ApiError;
+use futures::{Stream, stream};
+use point::progress::{NoProgress, Phase, Progress, ProgressEvent};
+use point::retry_log::RetryLog;
+use point::source::{AgentBackupAccess, GuardError, GuardHost};
 use proto::env::{BoxFuture, Connection, Env};
 use proto::fleet_client::FleetClient;
-use proto::local_socket;
-use proto::v1;
 use proto::v1::local_agent_server::LocalAgent;
+use proto::{ApiError, local_socket, v1};
 use proto_types::{ClusterId, Code, LogTime, Sequence};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{OwnedMutexGuard, mpsc};
@@ -24,11 +24,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use crate::backup::{AgentBackupAccess, BackupError, BackupRequest, Engine, EngineStatus};
+use crate::backup::{BackupError, BackupRequest, Engine, EngineStatus};
 use crate::disk_monitor::AgentDiskMonitor;
 use crate::heartbeat::AgentHeartbeatSender;
-use crate::progress::{NoProgress, Phase, Progress, ProgressEvent};
-use crate::retry_log::RetryLog;
 
 /// Number of progress events buffered for a slow client. Excess events are dropped, because
 /// progress is only informational. The final message uses a separate channel.
@@ -179,15 +177,6 @@ impl LocalAgentService {
         state.failing.is_some_and(|(_, first, _)| now.saturating_sub(first) >= FAILING_MILLIS)
     }
 
-    /// Returns the credentials for an automatic restore, or `None` before the first backup or while
-    /// another instance is active.
-    pub(crate) async fn access(&self) -> Option<AgentBackupAccess> {
-        if self.attendance.is_standby() {
-            return None;
-        }
-        self.engine.lock().await.access()
-    }
-
     /// Raises and clears findings.
     pub(crate) async fn send_findings(
         &self,
@@ -196,14 +185,9 @@ impl LocalAgentService {
         self.engine.lock().await.send_findings(raise, clear).await
     }
 
-    /// Returns the cluster's open findings, without their messages.
-    pub(crate) async fn list_open_findings(&self) -> Result<Vec<v1::Finding>, ApiError> {
-        Ok(self.engine.lock().await.list_open_findings().await?.unwrap_or_default())
-    }
-
     /// Places a hold on one of the cluster's backups. Works while a backup is running.
     pub(crate) async fn hold(&self, point: Sequence, until: LogTime) -> Result<(), ApiError> {
-        crate::point_store::hold(&self.client, &self.cluster, point, until).await
+        point::point_store::hold(&self.client, &self.cluster, point, until).await
     }
 
     /// Shuts the engine down gracefully, after any running backup has ended.
@@ -310,6 +294,41 @@ impl LocalAgentService {
         });
         crate::telemetry::backup_ended(&result, took_ms, &self.failures);
         result
+    }
+}
+
+impl GuardHost for LocalAgentService {
+    fn back_up_all(&self) -> BoxFuture<'_, Result<v1::Point, GuardError>> {
+        // Calls the inherent method, which takes precedence.
+        Box::pin(async { Ok(Self::back_up_all(self).await?) })
+    }
+
+    fn access(&self) -> BoxFuture<'_, Option<AgentBackupAccess>> {
+        Box::pin(async {
+            if self.attendance.is_standby() {
+                return None;
+            }
+            self.engine.lock().await.access()
+        })
+    }
+
+    fn raise(&self, finding: v1::Finding) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(self.send_findings((vec![finding], Vec::new())))
+    }
+
+    fn list_open_findings(&self) -> BoxFuture<'_, Result<Vec<v1::Finding>, ApiError>> {
+        Box::pin(async {
+            Ok(self.engine.lock().await.list_open_findings().await?.unwrap_or_default())
+        })
+    }
+
+    fn record_restore(
+        &self,
+        controller: &str,
+        point: Sequence,
+        result: Result<(usize, usize, Sequence), Code>,
+    ) {
+        crate::telemetry::controller_restored(controller, point, result);
     }
 }
 
@@ -490,7 +509,7 @@ impl Progress for ProgressForwarder {
 #[error(
     "cannot listen on the local socket {}: {source}; to use another path, set `socket = \
      \"/run/...\"` in agent.toml",
-    crate::escape::path(path)
+    point::escape::path(path)
 )]
 pub struct SocketError {
     pub path: PathBuf,

@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::select_all;
+use point::source::ChangeWatchers;
 use proto::env::Env;
 use proto_types::Code;
 use tokio::time::Instant;
@@ -13,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backup::{BackupError, failed_sources, incomplete_sources};
 use crate::local::LocalAgentService;
-use crate::sources::ChangeWatchers;
 
 /// Initial backoff after a failed backup. It doubles each time, and also delays the other sources.
 const BACKOFF_INITIAL: Duration = Duration::from_secs(3);

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use proto::ApiError;
+use point::files::{HomeError, load_recovery_public};
+use point::retry_log::{RetryLog, retry_delays};
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
-use proto::reload;
-use proto::renewal;
 use proto::v1::local_agent_server::LocalAgentServer;
+use proto::{ApiError, reload, renewal};
 use proto_types::Code;
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
@@ -23,9 +23,8 @@ use tokio_util::sync::CancellationToken;
 use crate::backup::{BackupError, Engine};
 use crate::config::Config;
 use crate::heartbeat::AgentHeartbeatSender;
-use crate::home::{AgentHome, HomeError, load_recovery_public};
+use crate::home::AgentHome;
 use crate::local::{self, LocalAgentService, SocketError};
-use crate::retry_log::{RetryLog, retry_delays};
 use crate::{certificate_reload, guards, key_polling, on_change, scheduled, telemetry};
 
 const SESSION_DELAY_MIN: Duration = Duration::from_millis(500);
@@ -45,7 +44,7 @@ pub enum AgentError {
     /// The local socket is unusable.
     #[error(transparent)]
     Socket(#[from] SocketError),
-    #[error("the local socket {} stopped serving: {source}", crate::escape::path(path))]
+    #[error("the local socket {} stopped serving: {source}", point::escape::path(path))]
     Serve { path: PathBuf, source: tonic::transport::Error },
     #[error("cannot serve metrics at {address}: {source}")]
     Metrics { address: std::net::SocketAddr, source: metrics_exporter_prometheus::BuildError },
@@ -63,7 +62,7 @@ impl AgentError {
         match self {
             Self::Home(error) => error.code(),
             Self::Api(error) => error.code(),
-            Self::Socket(error) => crate::home::io_code(&error.source),
+            Self::Socket(error) => point::files::io_code(&error.source),
             Self::Serve { .. } | Self::Metrics { .. } => Code::LocalIo,
             // The supervisor is expected to restart the agent.
             Self::Registered => Code::Unavailable,
@@ -194,9 +193,8 @@ async fn open_home(
                 waits.succeeded();
                 return Ok(Some(home));
             }
-            Err(HomeError::StoreSecret { source, name }) if is_transient(source.code()) => {
-                let error = HomeError::StoreSecret { source, name };
-                waits.failed(error.code(), &error);
+            Err(error @ HomeError::StoreSecret { code, .. }) if is_transient(code) => {
+                waits.failed(code, &error);
             }
             Err(error) => return Err(error.into()),
         }

@@ -17,7 +17,6 @@ use proto_types::{ClusterId, Code, LogTime};
 
 use crate::backup::{BackupError, failed_sources, incomplete_sources};
 use crate::config::{BackupsConfig, Config};
-use crate::home;
 use crate::local::LocalAgentService;
 
 pub(crate) use missing_schedule::finding as nothing_due;
@@ -141,8 +140,9 @@ async fn read(env: &Env, file: PathBuf) -> Option<LogTime> {
 
 async fn write(env: &Env, file: PathBuf, time: LogTime) {
     let text = format!("{}\n", time.as_millis());
-    let written =
-        env.blocking("save schedule state", move || home::replace(&file, text.as_bytes())).await;
+    let written = env
+        .blocking("save schedule state", move || point::files::replace(&file, text.as_bytes()))
+        .await;
     if let Ok(Err(error)) = written {
         tracing::warn!(%error, "cannot record that the scheduled backup completed");
     }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
 use metrics_exporter_prometheus::{BuildError, PrometheusBuilder};
+use point::retry_log::RetryLog;
 use proto::env::Env;
 use proto::metric::{
     BUILD_INFO, CERTIFICATE_EXPIRY, COMMON, MetricKind, PROCESS_METRICS_INTERVAL, SECONDS, as_f64,
@@ -16,7 +17,6 @@ use proto::v1;
 use proto_types::{Code, LogTime, Sequence};
 
 use crate::backup::BackupError;
-use crate::retry_log::RetryLog;
 
 proto::metric_names! {
     /// The agent's metrics, in addition to those that it shares with coordinators.
@@ -94,11 +94,6 @@ pub(crate) fn record_complete_backup(committed: LogTime) {
     static NEWEST_MS: AtomicU64 = AtomicU64::new(0);
     let before = NEWEST_MS.fetch_max(committed.as_millis(), Ordering::Relaxed);
     gauge!(GOOD_TIME, &[cluster_label()]).set(seconds(committed.max(LogTime::from_millis(before))));
-}
-
-/// Logs the start of an automatic restore for a controller that restarted without its objects.
-pub(crate) fn controller_restore_begins(controller: &str, point: Sequence) {
-    tracing::warn!(controller, point = point.get(), "controller_restore_begins");
 }
 
 /// Records the result of an automatic restore. On success, `result` holds the number of objects,

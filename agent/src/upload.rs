@@ -13,8 +13,7 @@ use std::time::Duration;
 
 use bundle::SealedBundle;
 use bytes::Bytes;
-use futures::Stream;
-use futures::stream;
+use futures::{Stream, stream};
 use proto::ApiError;
 use proto::fleet_client::FleetClient;
 use proto::v1::backup_client::BackupClient;
@@ -25,7 +24,7 @@ use tonic::transport::Channel;
 
 pub(crate) use limiter::BandwidthLimiter;
 
-use crate::retry_log::{RetryLog, retry_delays};
+use point::retry_log::{RetryLog, retry_delays};
 
 /// Payload size of one message. The protocol allows 1 MiB, but every hop buffers several messages,
 /// and this size fits in the CPU cache. With 1 MiB messages, a measured upload took 25% longer.
@@ -267,7 +266,7 @@ fn from_channel<T: Send + 'static>(
 
 fn open(file: &UploadFile) -> Result<File, ApiError> {
     File::open(&file.path).map_err(|error| {
-        let path = crate::escape::path(&file.path);
+        let path = point::escape::path(&file.path);
         ApiError::new(Code::LocalIo, format!("cannot open the spool file {path}: {error}"))
     })
 }

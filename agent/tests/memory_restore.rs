@@ -15,12 +15,13 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
-use agent::export::{ExportPointStore, write_export};
-use agent::pin_store::KnownHeads;
-use agent::point_store::PointSelector;
-use agent::progress::NoProgress;
-use agent::{DecryptionKey, OpenedPoint};
+use point::export::{ExportPointStore, write_export};
+use point::pin_store::KnownHeads;
+use point::point_store::PointSelector;
+use point::progress::NoProgress;
+use point::{DecryptionKey, OpenedPoint};
 use proto::env::Env;
+
 use story::{AgentFixture, options, restore};
 
 /// Environment variable that passes the working directory to the child process.
@@ -67,7 +68,7 @@ async fn restores_in_its_own_process() {
     for number in 0..100 {
         std::fs::write(to.join(format!("d{number:03}/f{}", number * 100)), b"changed").unwrap();
     }
-    let overwrite = options(&to).on_conflict(agent::restore::ConflictPolicy::Overwrite);
+    let overwrite = options(&to).on_conflict(point::restore::ConflictPolicy::Overwrite);
     let report = restore(&point, &overwrite).await.unwrap();
     assert!(report.totals.overwrite > 100, "{:?}", report.totals);
     let peak = large::peak_mebibytes();

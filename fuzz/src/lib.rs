@@ -13,9 +13,9 @@
 use std::io::Write;
 use std::sync::LazyLock;
 
-use agent::export::ExportPointStore;
 use coordinator::snapshot_file;
 use coordinator_core::codec;
+use point::export::ExportPointStore;
 use proto::env::Env;
 
 mod enroll_token;
@@ -71,7 +71,7 @@ pub fn export_file(bytes: &[u8]) {
 /// Parses a Vault or Consul snapshot. An accepted snapshot's chunks must reassemble into an
 /// equivalent one.
 pub fn archive_file(bytes: &[u8]) {
-    let check = |bytes: Vec<u8>| agent_archive::Snapshot::check(std::sync::Arc::new(bytes));
+    let check = |bytes: Vec<u8>| vault_format::Snapshot::check(std::sync::Arc::new(bytes));
     let Ok(snapshot) = check(bytes.to_vec()) else { return };
     let _ = (snapshot.consul(&mut drop), snapshot.vault(None));
     let mut pieces = snapshot.chunks().expect("it was read once");
@@ -82,13 +82,13 @@ pub fn archive_file(bytes: &[u8]) {
 
 /// Parses a file of Vault unseal keys.
 pub fn unseal_keys(bytes: &[u8]) {
-    let _ = agent_archive::vault::UnsealKeySet::default().add_file("keys", bytes);
+    let _ = vault_format::vault::UnsealKeySet::default().add_file("keys", bytes);
 }
 
 /// Parses a NeuVector export in any format, or its store Secret. An accepted export must
 /// round-trip.
 pub fn neuvector_file(bytes: &[u8]) {
-    use agent_neuvector::{
+    use neuvector_format::{
         Export, ExportValidation, FieldDecryptor, PartialRestore, StoreSecret, ordered_keys,
         summarize_key,
     };
@@ -178,8 +178,14 @@ mod tests {
     fn fuzz_fixtures_and_their_mutations() {
         fuzz_with_mutations(super::snapshot_file, &files("coordinator/tests/fixtures"));
         fuzz_with_mutations(super::export_file, &files("agent/tests/fixtures"));
-        fuzz_with_mutations(super::archive_file, &files("agent/archive/tests/fixtures/consul"));
-        fuzz_with_mutations(super::neuvector_file, &files("agent/neuvector/tests/fixtures"));
+        fuzz_with_mutations(
+            super::archive_file,
+            &files("sources/vault/format/tests/fixtures/consul"),
+        );
+        fuzz_with_mutations(
+            super::neuvector_file,
+            &files("sources/neuvector/format/tests/fixtures"),
+        );
         fuzz_with_mutations(
             super::policy_file,
             &[include_bytes!("../../deploy/fleet.yaml").to_vec()],

@@ -20,7 +20,7 @@ fn real_exports_dir() -> Option<PathBuf> {
 }
 
 fn read_fixture(name: &str) -> String {
-    std::fs::read_to_string(workspace().join("agent/neuvector/tests/fixtures").join(name))
+    std::fs::read_to_string(workspace().join("sources/neuvector/format/tests/fixtures").join(name))
         .expect("a fixture")
 }
 

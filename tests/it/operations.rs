@@ -655,11 +655,18 @@ fn pages() -> Vec<(String, String)> {
     pages.into_iter().map(read).collect()
 }
 
-/// Returns the concatenated source code of the agent, coordinator, protocol and storage crates.
+/// Returns the concatenated source code of the agent, backup, source, coordinator, protocol and storage crates.
 fn sources() -> String {
     let root = tests::binary::workspace();
-    let rooms =
-        ["agent/src", "coordinator/src", "coordinator/core/src", "proto/src", "storage/src"];
+    let rooms = [
+        "agent/src",
+        "point/src",
+        "sources",
+        "coordinator/src",
+        "coordinator/core/src",
+        "proto/src",
+        "storage/src",
+    ];
     let files = rooms.iter().flat_map(|room| walkdir::WalkDir::new(root.join(room)));
     let files = files.map(|entry| entry.expect("sources can be read").into_path());
     let files = files.filter(|path| path.extension().is_some_and(|extension| extension == "rs"));

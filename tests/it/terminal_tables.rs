@@ -36,10 +36,10 @@ const COMMANDS: &[&str] = &[
     "cluster pending",
     "cluster pending -o wide",
     "cluster show harbour",
-    "consul list FIXTURES/archive/tests/fixtures/consul/consul-1.7.3.snap",
+    "consul list FIXTURES/vault/format/tests/fixtures/consul/consul-1.7.3.snap",
     "explain",
     "finding list",
-    "neuvector list FIXTURES/neuvector/tests/fixtures/example.conf",
+    "neuvector list FIXTURES/neuvector/format/tests/fixtures/example.conf",
     "node list",
     "operator list",
     "pending list",
@@ -172,8 +172,9 @@ async fn terminal_tables_show_the_same_rows_at_every_width() {
     fleet.json(0, &["backup", "hold", "harbour@2", "--until", "90d"]).await;
     for &line in COMMANDS {
         let expand = |word: &str| {
-            let word = word.replace("ACT", &act).replace("VAULT", "archive/tests/fixtures/vault");
-            let fixtures = workspace().join("agent");
+            let word =
+                word.replace("ACT", &act).replace("VAULT", "vault/format/tests/fixtures/vault");
+            let fixtures = workspace().join("sources");
             word.replace("DIR", text(fleet.directory())).replace("FIXTURES", text(&fixtures))
         };
         let words: Vec<String> = line.split(' ').map(expand).collect();

@@ -10,15 +10,15 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the workspace").to_owned()
 }
 
+fn packages() -> Vec<cargo_metadata::Package> {
+    let mut command = cargo_metadata::MetadataCommand::new();
+    command.manifest_path(root().join("Cargo.toml")).no_deps();
+    command.exec().expect("cargo metadata runs").packages
+}
+
 /// Returns the direct dependencies of each workspace package, excluding dev and build dependencies.
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
-    let metadata = cargo_metadata::MetadataCommand::new()
-        .manifest_path(root().join("Cargo.toml"))
-        .no_deps()
-        .exec()
-        .expect("cargo metadata runs");
-    metadata
-        .packages
+    packages()
         .iter()
         .map(|package| {
             let names = package
@@ -32,95 +32,105 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
         .collect()
 }
 
-const WORKSPACE_PACKAGES: [&str; 13] = [
-    "proto",
-    "proto-types",
-    "bundle",
-    "storage",
-    "coordinator",
-    "coordinator-core",
-    "agent",
-    "agent-archive",
-    "agent-neuvector",
-    "counterpart",
-    "strongroom",
-    "tests",
-    "benches",
-];
+/// Packages that only test or measure the product. The dependency rules do not apply to them.
+const TEST_PACKAGES: [&str; 2] = ["tests", "benches"];
 
 #[test]
 fn invariant_l1_edges_between_packages_point_down_only() {
-    let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
-        (
-            "strongroom",
-            &[
-                "coordinator",
-                "agent",
-                "agent-archive",
-                "agent-neuvector",
-                "bundle",
-                "proto",
-                "proto-types",
-            ][..],
-        ),
-        ("coordinator", &["coordinator-core", "storage", "proto", "proto-types"][..]),
-        ("agent", &["agent-archive", "agent-neuvector", "bundle", "proto", "proto-types"][..]),
-        ("agent-archive", &["proto-types"][..]),
-        ("agent-neuvector", &["proto-types"][..]),
+    let formats = ["vault-format", "neuvector-format"];
+    let kinds = ["source-directory", "source-kubernetes", "source-vault", "source-neuvector"];
+    let point = ["point", "bundle", "proto", "proto-types"];
+    let server_source = [&point[..], &["source-http", "source-kubernetes"]].concat();
+    let sources = [&point[..], &kinds, &["source-http"]].concat();
+    let agent = [&sources[..], &["sources"]].concat();
+    let client =
+        [&agent[..], &formats, &["agent", "coordinator", "coordinator-core", "storage"]].concat();
+    let cli = [&agent[..], &formats, &["agent", "coordinator", "strongroom-client"]].concat();
+    let allowed: BTreeMap<&str, Vec<&str>> = BTreeMap::from([
+        ("strongroom", cli),
+        ("strongroom-client", client),
+        ("coordinator", vec!["coordinator-core", "storage", "proto", "proto-types"]),
+        ("agent", agent),
+        ("sources", sources),
+        ("source-neuvector", [&server_source[..], &["neuvector-format"]].concat()),
+        ("source-vault", [&server_source[..], &["vault-format"]].concat()),
+        // The Kubernetes source recognizes NeuVector's store Secret.
+        ("source-kubernetes", [&point[..], &["neuvector-format"]].concat()),
+        ("source-directory", point.to_vec()),
+        ("source-http", [&point[..], &["vault-format"]].concat()),
+        ("point", vec!["bundle", "proto", "proto-types"]),
+        ("vault-format", vec!["proto-types"]),
+        ("neuvector-format", vec!["proto-types"]),
         // The fake NeuVector shares no code with the packages that are tested against it.
-        ("counterpart", &[][..]),
-        ("coordinator-core", &["proto-types"][..]),
-        ("bundle", &["proto-types"][..]),
-        ("storage", &["proto-types"][..]),
-        ("proto", &["proto-types"][..]),
-        ("proto-types", &[][..]),
+        ("counterpart", vec![]),
+        ("coordinator-core", vec!["proto-types"]),
+        ("bundle", vec!["proto-types"]),
+        ("storage", vec!["proto-types"]),
+        ("proto", vec!["proto-types"]),
+        ("proto-types", vec![]),
     ]);
     let dependencies = dependencies();
-    for (package, allowed) in allowed {
-        let ours: BTreeSet<&str> = dependencies[package]
-            .iter()
-            .map(String::as_str)
-            .filter(|name| WORKSPACE_PACKAGES.contains(name))
-            .collect();
-        let allowed: BTreeSet<&str> = allowed.iter().copied().collect();
-        let extra: Vec<_> = ours.difference(&allowed).collect();
+    for (package, names) in &dependencies {
+        if TEST_PACKAGES.contains(&package.as_str()) {
+            continue;
+        }
+        let allowed = allowed.get(package.as_str());
+        let allowed =
+            allowed.unwrap_or_else(|| panic!("list the allowed dependencies of {package}"));
+        let ours = names.iter().filter(|name| dependencies.contains_key(*name));
+        let extra: Vec<_> = ours.filter(|name| !allowed.contains(&name.as_str())).collect();
         assert!(extra.is_empty(), "{package} must not depend on {extra:?}");
     }
 }
 
 #[test]
 fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
-    let doors: [(&str, &[&str]); 19] = [
-        // Only `storage` accesses object stores, and it selects reqwest's TLS backend. The agent
+    let doors: [(&str, &[&str]); 22] = [
+        // Only `storage` accesses object stores, and it selects reqwest's TLS backend. `source-http`
         // uses reqwest for Vault and Consul.
         ("object_store", &["storage"]),
-        ("reqwest", &["storage", "agent"]),
+        ("reqwest", &["storage", "source-http"]),
         ("croner", &["proto"]),
-        // Only the agent uses the Kubernetes API.
-        ("kube", &["agent"]),
-        ("k8s-openapi", &["agent"]),
+        // Only `source-kubernetes` calls the Kubernetes API. The others read Secrets through it.
+        ("kube", &["source-kubernetes"]),
+        ("k8s-openapi", &["source-kubernetes", "source-vault", "source-neuvector", "agent"]),
         ("openraft", &["coordinator", "storage"]),
         ("sled", &["storage", "agent"]),
-        ("aes-gcm", &["bundle", "agent-archive", "agent-neuvector"]),
+        ("aes-gcm", &["bundle", "vault-format", "neuvector-format"]),
         ("hkdf", &["bundle"]),
         // `ring` provides SHA-256 for stored data. `sha2`, which zeroizes its state, is used for
         // secrets.
         ("ring", &["proto-types"]),
-        ("sha2", &["bundle", "agent", "agent-archive", "agent-neuvector"]),
+        (
+            "sha2",
+            &[
+                "bundle",
+                "point",
+                "source-directory",
+                "source-kubernetes",
+                "agent",
+                "vault-format",
+                "neuvector-format",
+            ],
+        ),
         ("hpke", &["bundle"]),
         // These split the recovery key, encode shares as text, and prompt for a share without echo.
-        ("vsss-rs", &["bundle", "agent-archive"]),
+        ("vsss-rs", &["bundle", "vault-format"]),
         ("bech32", &["bundle"]),
         ("rpassword", &["strongroom"]),
-        ("tonic", &["proto", "coordinator", "agent", "strongroom"]),
+        // Only the CLI parses arguments and draws on a terminal.
+        ("clap", &["strongroom"]),
+        ("comfy-table", &["strongroom"]),
+        ("indicatif", &["strongroom"]),
+        ("tonic", &["proto", "coordinator", "point", "agent", "strongroom-client", "strongroom"]),
         ("ed25519-dalek", &["proto-types", "bundle"]),
         ("imbl", &["coordinator-core"]),
-        ("rcgen", &["proto", "strongroom"]),
+        ("rcgen", &["proto", "strongroom-client", "strongroom"]),
     ];
     let dependencies = dependencies();
     for (library, doors) in doors {
         for (package, names) in &dependencies {
-            if ["tests", "counterpart", "benches"].contains(&package.as_str()) {
+            if TEST_PACKAGES.contains(&package.as_str()) || package == "counterpart" {
                 continue;
             }
             assert!(
@@ -131,7 +141,7 @@ fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
     }
     // The pure logic packages must not perform I/O.
     for library in ["tokio", "tonic", "rustix", "tempfile", "getrandom", "tracing", "metrics"] {
-        for package in ["coordinator-core", "bundle", "agent-archive", "agent-neuvector"] {
+        for package in ["coordinator-core", "bundle", "vault-format", "neuvector-format"] {
             assert!(!dependencies[package].contains(library), "{package} must not know {library}");
         }
     }
@@ -150,6 +160,16 @@ fn sources(directory: &Path) -> Vec<(PathBuf, String)> {
         .collect()
 }
 
+/// Returns the path, relative to the root, and text of every Rust file in the workspace's packages.
+fn workspace_sources() -> BTreeMap<String, String> {
+    let directories =
+        packages().into_iter().map(|package| package.manifest_path.with_file_name(""));
+    let files = directories.flat_map(|directory| sources(directory.as_std_path()));
+    let relative =
+        |path: PathBuf| path.strip_prefix(root()).expect("below the root").display().to_string();
+    files.map(|(path, text)| (relative(path), text)).collect()
+}
+
 #[test]
 fn invariant_l1_openraft_stays_in_the_raft_modules() {
     for (path, text) in sources(&root().join("coordinator/src")) {
@@ -162,44 +182,41 @@ fn invariant_l1_openraft_stays_in_the_raft_modules() {
     }
 }
 
-/// Each directory in `agent/src/sources` is one source kind.
+/// Only the packages under `sources/` may branch on the kind of a source.
 #[test]
 fn tidy_source_kinds_stay_in_their_modules() {
     let knowing = [
-        // The registries of source kinds and restore targets.
-        "agent/src/sources.rs",
+        // The registry of restore targets.
         "cli/src/commands/restore/targets.rs",
         // Kubernetes-only flags and commands.
         "cli/src/commands/restore/kubernetes.rs",
         "cli/src/commands/agent/rbac.rs",
         "cli/src/commands/restore/operands.rs",
-        "agent/src/history/labels.rs",
         // Groups the commands by name.
         "cli/src/help.rs",
         // Commands for Consul snapshot files.
         "cli/src/commands/consul.rs",
         // Item display, and the example config.
-        "agent/src/inspect.rs",
+        "point/src/inspect.rs",
         "cli/src/dev/",
     ];
-    let folders = std::fs::read_dir(root().join("agent/src/sources")).expect("listed");
-    let folders = folders.map(|found| found.expect("listed").path()).filter(|path| path.is_dir());
-    let kinds: Vec<PathBuf> = folders.collect();
+    let all = workspace_sources();
+    let registrations =
+        all.values().flat_map(|text| text.split("KIND: SourceKind = SourceKind {\n").skip(1));
+    let kinds: Vec<&str> = registrations.filter_map(|fields| fields.split('"').nth(1)).collect();
     assert!(kinds.len() >= 3, "{kinds:?}");
     let mut signs = vec!["= ItemKind::Object".to_owned()];
-    for kind in &kinds {
-        let name = kind.file_name().expect("a name").to_string_lossy();
+    for name in kinds {
         let (first, rest) = name.split_at(1);
         signs.extend([format!("\"{name}\""), format!("{}{rest}Config", first.to_uppercase())]);
         signs.extend([format!("{name}::KIND"), format!("{name}::finding_kinds")]);
     }
+    // The coordinators and the protocol cannot depend on a source package.
+    let exempt = ["sources/", "coordinator/", "storage/", "proto/", "tests/", "benches/"];
     let mut found = Vec::new();
-    for (path, text) in
-        ["agent/src", "bundle/src", "cli/src"].iter().flat_map(|d| sources(&root().join(d)))
-    {
-        let shown = path.strip_prefix(root()).expect("below the root").display().to_string();
-        let is_own = kinds.iter().any(|kind| path.with_extension("").starts_with(kind));
-        if is_own || shown.ends_with("tests.rs") || knowing.iter().any(|k| shown.starts_with(k)) {
+    for (shown, text) in &all {
+        let is_test = shown.contains("/tests/") || shown.ends_with("tests.rs");
+        if is_test || exempt.iter().chain(&knowing).any(|prefix| shown.starts_with(prefix)) {
             continue;
         }
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
@@ -221,22 +238,22 @@ fn tidy_no_banned_macros_in_product_code() {
         (concat!("#[", "ignore"), "a test that does not run shows nothing"),
         (concat!("println", "!("), "write through the output module or tracing"),
     ];
-    for package in ["proto", "bundle", "storage", "coordinator", "agent", "cli", "tests"] {
-        for (path, text) in sources(&root().join(package)) {
-            let shown = path.strip_prefix(root()).expect("below the root").display().to_string();
-            if shown.ends_with("build.rs") || shown.contains("/target/") {
+    for (shown, text) in workspace_sources() {
+        // Build scripts and benchmarks print their results.
+        if shown.ends_with("build.rs")
+            || shown.starts_with("benches/")
+            || shown.contains("/target/")
+        {
+            continue;
+        }
+        let is_test =
+            shown.contains("/tests/") || shown.contains("tests.rs") || shown.starts_with("tests/");
+        for (word, remedy) in banned {
+            // Tests may print skip reasons and measurements.
+            if is_test && word.starts_with("print") {
                 continue;
             }
-            let is_test = shown.contains("/tests/")
-                || shown.contains("tests.rs")
-                || shown.starts_with("tests/");
-            for (word, remedy) in banned {
-                // Tests may print skip reasons and measurements.
-                if is_test && word.starts_with("print") {
-                    continue;
-                }
-                assert!(!text.contains(word), "{shown} contains {word:?}: {remedy}");
-            }
+            assert!(!text.contains(word), "{shown} contains {word:?}: {remedy}");
         }
     }
 }
@@ -245,11 +262,9 @@ fn tidy_no_banned_macros_in_product_code() {
 fn tidy_tests_named_in_threat_model_exist() {
     let page = std::fs::read_to_string(root().join("docs/threat-model.md")).expect("readable");
     let mut tests = BTreeSet::new();
-    for package in ["proto", "bundle", "storage", "coordinator", "agent", "cli", "tests"] {
-        for (_, text) in sources(&root().join(package)) {
-            let names = text.split("fn ").skip(1).filter_map(|rest| rest.split('(').next());
-            tests.extend(names.map(str::to_owned));
-        }
+    for text in workspace_sources().values() {
+        let names = text.split("fn ").skip(1).filter_map(|rest| rest.split('(').next());
+        tests.extend(names.map(str::to_owned));
     }
     // Test names have at least four words. Among our other identifiers, only metrics and limits are
     // that long.

@@ -15,7 +15,7 @@ use tests::vault::synthetic;
 /// Returns the fixture directory and, if it is available, the directory of real data.
 pub(crate) fn data_sets(test: &str, product: &str) -> Vec<PathBuf> {
     let real = tests::skip::data(product).inspect_err(|why| tests::skip::skip(test, why)).ok();
-    [workspace().join("agent/archive/tests/fixtures").join(product)]
+    [workspace().join("sources/vault/format/tests/fixtures").join(product)]
         .into_iter()
         .chain(real)
         .collect()
@@ -302,7 +302,7 @@ async fn consul_snapshot_files_match_api_for_every_key() {
                     .is_none_or(|types| *types == verified["types"]),
                 "{verified}"
             );
-            let snapshot = agent::archives::open_file(&set.join(file)).expect("whole");
+            let snapshot = source_http::open_file(&set.join(file)).expect("whole");
             let token = snapshot.consul(&mut drop).expect("whole").expect("a token");
             assert_eq!(read(&set.join("keys.json"))[file]["acl_bootstrap_token"], **token);
             assert_eq!(

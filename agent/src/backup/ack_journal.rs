@@ -7,13 +7,13 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use point::pin_store::{KnownHeads, SeenHead};
 use proto::env::Env;
 use proto_types::{ClusterId, FleetId};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::BackupError;
-use crate::pin_store::{KnownHeads, SeenHead};
 
 /// Minimum interval between writes.
 const WRITE_INTERVAL: Duration = Duration::from_secs(10);

@@ -4,18 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use bundle::{BlobLocation, Item, ItemKey, ItemKind, Piece};
-use proto_types::BundleId;
-
-use super::changes::{ItemListChanges, retain_by_index};
-use super::decide::BundleUsage;
-use super::findings::was_read;
-use super::item_collector::{self, ItemCollector};
-use super::previous::PreviousBackup;
-use super::seal::SealOutput;
-use crate::sources::{
+use point::encrypt::SealOutput;
+use point::encrypt::item_collector::{self, ItemCollector, retain_by_index};
+use point::source::{
     AtomicGroup, Entry, EntryAttributes, EntryVersion, SourceIssue, SourceIssues, StorageClass,
     UnknownPaths, ancestors,
 };
+use proto_types::BundleId;
+
+use super::changes::ItemListChanges;
+use super::decide::BundleUsage;
+use super::findings::was_read;
+use super::previous::PreviousBackup;
 
 /// Maximum number of bundles retained for items that could not be listed. The same limit applies
 /// separately to items that were listed but could not be read.
@@ -91,7 +91,7 @@ pub(crate) struct SourceSurvey {
     pub(crate) is_failed: bool,
     /// Whether the source was not listed, and its items come from the previous backup.
     pub(crate) is_as_last: bool,
-    /// See [`crate::sources::SourceListing::metadata`].
+    /// See [`point::source::SourceListing::metadata`].
     pub(crate) metadata: Vec<u8>,
     /// Cursor into the previous backup's items.
     at: usize,

@@ -1,12 +1,13 @@
+use std::sync::Arc;
+
 use bundle::{FileTime, Keyring, Manifest, ManifestForm, ManifestTotals, SigningKey, Xattr};
+use point::source::EntryMetadata;
 use proto_types::env::SystemRandom;
 use proto_types::{DekId, LogTime, Sequence};
-use std::sync::Arc;
 
 use super::*;
 use crate::backup::base::BaseManifest;
 use crate::backup::previous::BackupHead;
-use crate::sources::EntryMetadata;
 
 const HINT: EntryVersion = EntryVersion::new([4; EntryVersion::BYTES]);
 const A: BundleId = BundleId::from_bytes([0xa; 32]);
@@ -290,7 +291,7 @@ fn backup_stores_atomic_group_completely_or_omits_it() {
 fn backup_does_not_duplicate_reread_identical_items() {
     let empty = |path: &str| Item { size: 0, content: vec![], ..item(path, A, 1) };
     let mut last = vec![empty("a"), empty("b"), empty("c")];
-    let private = crate::sources::EntryAttributes::PRIVATE;
+    let private = point::source::EntryAttributes::PRIVATE;
     for item in &mut last {
         (item.mode, item.uid, item.gid, item.modified) =
             (private.mode, private.uid, private.gid, private.modified);

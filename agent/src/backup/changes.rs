@@ -2,11 +2,11 @@
 //! large and usually differ little, so the new list is never built separately. Performs no I/O.
 
 use bundle::{Item, ItemKey};
+use point::encrypt::item_collector::{ItemCollector, retain_by_index};
+use point::source::EntryVersion;
 use proto_types::BundleId;
 
-use super::item_collector::ItemCollector;
 use super::version_cache::{self, ItemNameHash};
-use crate::sources::EntryVersion;
 
 /// The changes from the previous backup's items to the new backup's. Indexes refer to the previous
 /// list.
@@ -118,12 +118,6 @@ impl ItemListChanges {
 
 fn is_among(places: &[u32], place: usize) -> bool {
     u32::try_from(place).is_ok_and(|place| places.binary_search(&place).is_ok())
-}
-
-/// Retains the elements whose index satisfies `stays`.
-pub(super) fn retain_by_index<T>(list: &mut Vec<T>, stays: impl Fn(usize) -> bool) {
-    let mut places = 0..;
-    list.retain(|_| places.next().is_some_and(&stays));
 }
 
 /// Iterates over the new backup's items by merging the retained previous items with the new ones.

@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use bundle::{Keyring, Manifest};
 use bytes::Bytes;
-use proto::ApiError;
-use proto::v1;
+use point::encrypt::EncryptError;
+use point::progress::{Phase, Progress, ProgressEvent};
+use point::source::EntryVersion;
 use proto::v1::backup_client::BackupClient;
+use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, PointStatement, Sequence};
 
 use super::BackupError;
@@ -24,8 +26,6 @@ use super::previous::PreviousBackup;
 use super::run::{BackupRun, BackupRunOutcome, CacheUpdate};
 use super::version_cache::ItemNameHash;
 use crate::home::AgentHome;
-use crate::progress::{Phase, Progress, ProgressEvent};
-use crate::sources::EntryVersion;
 use crate::upload::{AgentUploadLease, BandwidthLimiter, UploadFile, Uploader};
 
 /// Lease duration, which is how long the uploads of a crashed agent stay pinned. A running agent
@@ -317,7 +317,7 @@ impl BackupRun<'_> {
         point: v1::Point,
         troubles: SourceIssueCounts,
     ) -> Result<BackupRunOutcome, BackupError> {
-        let mut previous = previous.ok_or(BackupError::Lost)?;
+        let mut previous = previous.ok_or(EncryptError::Lost)?;
         previous.head.sequence = Sequence::new(point.sequence);
         let notes = changes.cache_updates(&previous.current.items);
         for (place, hint) in changes.hints {

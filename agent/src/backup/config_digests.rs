@@ -8,12 +8,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bundle::{Proof, ProofState};
+use point::source::{SettingsFingerprint, SourceConfig};
 use proto::env::Env;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
-use crate::home;
-use crate::sources::{SettingsFingerprint, SourceConfig};
 
 const FILE: &str = "tables.json";
 const VERSION: u32 = 1;
@@ -42,7 +41,7 @@ impl SourceConfigDigests {
     /// Loads the persisted digests. If they are missing or unreadable, the newest backup is assumed
     /// to match the current settings, so that an upgrade triggers no backups.
     pub(super) fn load(directory: &Path, sources: &[SourceConfig]) -> Self {
-        let path = crate::state_files::versioned_path(directory, FILE, VERSION);
+        let path = point::state_files::versioned_path(directory, FILE, VERSION);
         let noted = std::fs::read(&path).ok();
         let noted =
             noted.and_then(|bytes| serde_json::from_slice::<SavedConfigDigests>(&bytes).ok());
@@ -90,8 +89,9 @@ impl SourceConfigDigests {
         }
         let notes = SavedConfigDigests { version: VERSION, sources: self.read.clone() };
         let (path, bytes) = (self.path.clone(), serde_json::to_vec(&notes).unwrap_or_default());
-        let written =
-            env.blocking("save source config digests", move || home::replace(&path, &bytes)).await;
+        let written = env
+            .blocking("save source config digests", move || point::files::replace(&path, &bytes))
+            .await;
         let written = written.map_err(BackupError::from);
         match written.and_then(|written| written.map_err(BackupError::from)) {
             Ok(()) => self.written = notes.sources,

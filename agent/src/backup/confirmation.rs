@@ -12,17 +12,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use proto::ApiError;
+use point::findings::raise;
 use proto::fleet_client::FleetClient;
-use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::keys_client::KeysClient;
+use proto::{ApiError, v1};
 use proto_types::{Code, Sequence};
 
 use super::BackupError;
 use super::engine::Engine;
 use crate::finding_kinds::POINT_DISPUTED;
-use crate::findings::raise;
 
 /// Delay after which the next coordinator is queried in parallel with a slow one.
 const HEDGE_DELAY: Duration = Duration::from_millis(200);

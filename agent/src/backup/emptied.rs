@@ -11,17 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use bundle::Manifest;
-use proto::ApiError;
-use proto::v1;
+use point::source::SourceConfig;
+use point::{point_store, source_finding_kinds};
 use proto::v1::backup_client::BackupClient;
+use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, FindingKind, Sequence, count};
 use serde::{Deserialize, Serialize};
 
 use super::engine::Engine;
 use super::previous::{BackupHead, PreviousBackup};
-use crate::finding_kinds::source;
-use crate::sources::SourceConfig;
-use crate::{findings, home, point_store};
 use census::{SourceCensus, SourceKinds, SourcePart};
 use losses::ItemCountSample;
 
@@ -61,13 +59,13 @@ struct ContentLoss {
 impl ContentLoss {
     const fn kind(&self) -> &'static FindingKind {
         match self.part {
-            SourcePart::Whole if self.held == 0 => &source::EMPTY,
-            SourcePart::Whole => &source::EMPTIED,
-            SourcePart::Keys => &source::KEYS_GONE,
-            SourcePart::Top(_) => &source::PART_EMPTIED,
-            SourcePart::Bytes => &source::FILES_EMPTIED,
-            SourcePart::Dropped => &source::DROPPED,
-            SourcePart::Cluster => &source::OTHER_CLUSTER,
+            SourcePart::Whole if self.held == 0 => &source_finding_kinds::EMPTY,
+            SourcePart::Whole => &source_finding_kinds::EMPTIED,
+            SourcePart::Keys => &source_finding_kinds::KEYS_GONE,
+            SourcePart::Top(_) => &source_finding_kinds::PART_EMPTIED,
+            SourcePart::Bytes => &source_finding_kinds::FILES_EMPTIED,
+            SourcePart::Dropped => &source_finding_kinds::DROPPED,
+            SourcePart::Cluster => &source_finding_kinds::OTHER_CLUSTER,
         }
     }
 
@@ -137,7 +135,7 @@ impl EmptiedSourceDetector {
     /// Loads the persisted state. If it is unreadable, only the comparison with the previous backup
     /// is lost.
     pub(super) fn load(directory: &Path, sources: &[SourceConfig]) -> Self {
-        let path = crate::state_files::versioned_path(directory, FILE, VERSION);
+        let path = point::state_files::versioned_path(directory, FILE, VERSION);
         let read = std::fs::read(&path).ok();
         let notes =
             read.and_then(|bytes| serde_json::from_slice::<EmptiedSourceState>(&bytes).ok());
@@ -490,7 +488,7 @@ fn finding(losses: &[&ContentLoss]) -> Option<v1::Finding> {
     };
     let to_hold = losses.iter().filter(|loss| loss.held > 0).map(|loss| loss.point);
     let held_points = to_hold.collect::<BTreeSet<u64>>().into_iter().take(HELD_MAX).collect();
-    Some(findings::raise_holding(first.kind(), &first.source, message, held_points))
+    Some(point::findings::raise_holding(first.kind(), &first.source, message, held_points))
 }
 
 impl Engine {
@@ -522,7 +520,7 @@ impl Engine {
         }
         let (path, notes) = (self.emptied.path.clone(), self.emptied.notes.clone());
         let bytes = serde_json::to_vec(&notes).unwrap_or_default();
-        let writing = move || home::replace(&path, &bytes);
+        let writing = move || point::files::replace(&path, &bytes);
         match self.env.blocking("save source item counts", writing).await {
             Ok(Ok(())) => self.emptied.written = notes,
             Ok(Err(error)) => tracing::warn!(%error, "cannot save source item counts"),
@@ -546,7 +544,7 @@ impl Engine {
             self.emptied.asked_millis = Some(elapsed);
         }
         let over = self.emptied.notes.over.iter();
-        let over = over.map(|(kind, subject)| findings::clear(kind, subject));
+        let over = over.map(|(kind, subject)| point::findings::clear(kind, subject));
         let (raise, clear) = (self.emptied.unreported_findings(), over.collect::<Vec<_>>());
         if !raise.is_empty() || !clear.is_empty() {
             self.send_findings(raise, clear).await?;

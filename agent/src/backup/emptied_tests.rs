@@ -50,7 +50,7 @@ fn manifest(number: u64, source: &str, paths: &[&str]) -> Manifest {
 
 /// Returns a detector whose source `conf` is a Kubernetes source.
 fn cluster_detector() -> EmptiedSourceDetector {
-    let kinds = [("conf".to_owned(), &crate::kubernetes::KIND)].into();
+    let kinds = [("conf".to_owned(), &source_kubernetes::KIND)].into();
     EmptiedSourceDetector { kinds, ..EmptiedSourceDetector::default() }
 }
 

@@ -12,22 +12,26 @@ use std::sync::{Arc, Mutex};
 
 use bundle::RecoveryPublic;
 use bytes::Bytes;
-use proto::ApiError;
+use point::encrypt::EncryptError;
+use point::opened::check_head;
+use point::pin_store::KnownHeads;
+use point::point_store::{PointInfo, RecencyClaim};
+use point::progress::{Phase, Progress, ProgressEvent};
+use point::retry_log::RetryLog;
+use point::source::{AgentBackupAccess, ChangeWatchers, ObservedPoint};
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
-use proto::v1;
 use proto::v1::backup_client::BackupClient;
 use proto::v1::catalog_client::CatalogClient;
+use proto::{ApiError, v1};
 use proto_types::{
-    BundleFormat, ClusterId, Code, Epoch, FleetId, Level, LogTime, Sequence, SessionId,
-    SigningPublicKey,
+    BundleFormat, ClusterId, Code, Epoch, FleetId, Level, LogTime, Sequence, SigningPublicKey,
 };
 use tokio::sync::oneshot;
 
 use super::ack_journal::AckJournal;
 use super::config_digests::SourceConfigDigests;
 use super::confirmation::ConfirmationTracker;
-use super::decide;
 use super::emptied::EmptiedSourceDetector;
 use super::findings::{self, DetectedRollback, SourceIssueCounts};
 use super::keys::{KeyRotationRequests, UndecryptableParent};
@@ -36,16 +40,10 @@ use super::lost_keys::listed_bundles;
 use super::previous::{BackupHead, BundleLoader, PreviousBackup};
 use super::run::{BackupRun, BackupRunOutcome, CacheUpdate};
 use super::version_cache::VersionCache;
-use super::{BackupError, opening};
+use super::{BackupError, decide, opening};
 use crate::config::Config;
 use crate::guards::BackupNotifier;
 use crate::home::AgentHome;
-use crate::opened::check_head;
-use crate::pin_store::KnownHeads;
-use crate::point_store::{PointInfo, RecencyClaim};
-use crate::progress::{Phase, Progress, ProgressEvent};
-use crate::retry_log::RetryLog;
-use crate::sources::{ChangeWatchers, ObservedPoint};
 
 /// Maximum number of immediate follow-up backups when items are renamed during a backup.
 const FOLLOW_UP_BACKUPS_MAX: usize = 3;
@@ -114,17 +112,6 @@ impl AgentSession {
     pub(super) fn format(&self) -> BundleFormat {
         BundleFormat::of_level(Level::new(self.level.load(Ordering::Relaxed)))
     }
-}
-
-/// The credentials that the agent needs to decrypt its own backups and to prove that it is the
-/// active instance.
-pub(crate) struct AgentBackupAccess {
-    pub(crate) client: Arc<FleetClient>,
-    pub(crate) cluster_name: String,
-    pub(crate) epoch: Epoch,
-    pub(crate) instance: SessionId,
-    pub(crate) keyring: Arc<bundle::Keyring>,
-    pub(crate) heads: KnownHeads,
 }
 
 /// Runs the backups of one cluster.
@@ -440,7 +427,7 @@ impl Engine {
         &self,
         point: &v1::Point,
     ) -> Result<PreviousBackup, BackupError> {
-        let session = self.session.as_ref().ok_or(BackupError::Lost)?;
+        let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         let info = PointInfo::from_wire(session.fleet, point.clone())?;
         let mut previous = self.shelf(session).open(BackupHead::from_wire(point)?).await?;
         info.check_manifest(previous.current.sequence, &self.home.signing_key().public())
@@ -675,7 +662,7 @@ impl Engine {
         self.synced = false;
         self.check_for_losses();
         let previous = self.previous.take();
-        let session = self.session.as_ref().ok_or(BackupError::Lost)?;
+        let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         self.runs += 1;
         let spool = self.home.spool(&format!("backup-{}", self.runs));
         let is_partial = request.changes_only

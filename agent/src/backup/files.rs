@@ -12,6 +12,7 @@ use bundle::{
     BundleIdentity, KeyBundleSecrets, KeyRequirements, Keyring, Manifest, ManifestForm,
     ManifestTotals, Proof, ProofState, RecoveryPublic, SourceMetadata,
 };
+use point::files::create_private;
 use proto::env::Env;
 use proto::v1;
 use proto_types::{BundleId, BundleKind};
@@ -22,7 +23,6 @@ use super::changes::ItemListChanges;
 use super::findings::{self, SourceIssueCounts};
 use super::previous::{BackupHead, BundleLoader, PreviousBackup, needs_of};
 use super::{BackupError, opening};
-use crate::home::create_private;
 use crate::upload::UploadFile;
 
 /// Returns each source's status, with the reason if it is not complete.

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bundle::ProofState;
+use point::findings::{clear, raise};
+use point::source::{IssueScope, SourceError, SourceIssue};
+use point::{source_finding_kinds, stored_text};
 use proto::v1;
 use proto_types::{FindingEnd, Sequence};
 
-use crate::finding_kinds::{AGENT_DISK_FULL, HEAD_ROLLED_BACK, source};
-use crate::findings::{clear, raise};
-use crate::sources::{IssueScope, SourceError, SourceIssue};
-use crate::stored_text;
+use crate::finding_kinds::{AGENT_DISK_FULL, HEAD_ROLLED_BACK};
 
 /// Maximum number of findings that the coordinators accept in one report.
 const REPORT_MAX: usize = 64;
@@ -75,7 +75,7 @@ pub(crate) fn incomplete_reason(troubles: &SourceIssueCounts, source: &str) -> O
             IssueScope::Source | IssueScope::Failure => what.to_owned(),
         })
     };
-    let reasons: Vec<String> = SourceIssue::all().filter_map(reason).collect();
+    let reasons: Vec<String> = sources::all_issues().filter_map(reason).collect();
     (!reasons.is_empty()).then(|| reasons.join(", "))
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn report(
     let mut raised: Vec<v1::Finding> = rolled_back.map(head_rolled_back).into_iter().collect();
     let mut cleared = Vec::new();
     for source in sources {
-        for trouble in SourceIssue::all() {
+        for trouble in sources::all_issues() {
             match troubles.get(&(source.clone(), trouble)) {
                 Some(count) => {
                     raised.push(raise(trouble.details().finding, source, message(trouble, *count)))
@@ -155,11 +155,16 @@ pub(crate) fn orphaned_findings(
     standing.into_iter().filter(|finding| {
         // Values under a hard-coded key are effectively plaintext at the source, whether or not it
         // is backed up.
-        let stays = [source::FIXED_KEY.name, source::DROPPED.name].contains(&&*finding.kind);
+        let stays = [source_finding_kinds::FIXED_KEY.name, source_finding_kinds::DROPPED.name]
+            .contains(&&*finding.kind);
         // Removing a source must not release its last good backup.
         let stays = stays
             || !finding.held_points.is_empty()
-            || [source::MASS_DELETION.name, source::MASS_OVERWRITE.name].contains(&&*finding.kind);
+            || [
+                source_finding_kinds::MASS_DELETION.name,
+                source_finding_kinds::MASS_OVERWRITE.name,
+            ]
+            .contains(&&*finding.kind);
         finding.kind == AGENT_DISK_FULL.name
             || finding.kind.starts_with("source-") && !stays && !sources.contains(&finding.subject)
     })
@@ -248,7 +253,7 @@ mod tests {
         assert!(raise[2].message.starts_with("1 pattern that selects"), "{}", raise[2].message);
         assert!(raise.iter().all(|f| !f.message.contains("secret") && !f.remedy.is_empty()));
         // Every kind for both sources, except those raised and the three that only a user clears.
-        assert_eq!(clear.len(), 2 * (SourceIssue::all().count() - 3) - raise.len());
+        assert_eq!(clear.len(), 2 * (sources::all_issues().count() - 3) - raise.len());
         assert_eq!(
             incomplete_reason(&troubles, "conf").as_deref(),
             Some("2 unreadable, 1 changed while read")

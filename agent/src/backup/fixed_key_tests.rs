@@ -1,15 +1,18 @@
 //! Tests for a source whose vendor encrypts values with a hard-coded key.
 
-use bundle::{Kek, SigningKey};
-use proto_types::{Epoch, FleetId, LogTime, Sequence};
-use sha2::{Digest, Sha256};
+use std::sync::Arc;
 
-use super::*;
-use crate::progress::NoProgress;
-use crate::sources::directory::DirectoryConfig;
-use crate::sources::{
-    DirectorySource, EntryReader, FixedKeyDetector, SourceError, SourceListing, list_all,
+use bundle::{BundleIdentity, Kek, Keyring, SigningKey};
+use point::encrypt::{SECRET_BYTES_MAX, SealInput, seal};
+use point::progress::NoProgress;
+use point::source::{
+    Entry, EntryReader, FixedKeyDetector, ReadError, Source, SourceError, SourceIssue,
+    SourceListing, list_all,
 };
+use proto::env::Env;
+use proto_types::{BundleFormat, ClusterId, Epoch, FleetId, LogTime, Sequence};
+use sha2::{Digest, Sha256};
+use source_directory::{DirectoryConfig, DirectorySource};
 
 /// The key that is hard-coded in the vendor's program.
 const FIXED: &[u8] = b"a key that everybody has";
@@ -68,7 +71,7 @@ async fn fixed_key_values_are_stored_as_secrets_and_reported() {
     // A value encrypted with another key, and text that only resembles an encrypted value.
     let other = "ldap=ENC(00112233445566778899aabbccddeeff)\n";
     // A value that spans a piece boundary.
-    let piece = usize::try_from(crate::sources::PIECE_BYTES).unwrap();
+    let piece = usize::try_from(point::source::PIECE_BYTES).unwrap();
     let long = [&"# nothing\n".repeat(piece / 10 - 2), sealed.as_str(), other].concat();
     let at = long.find(&sealed).unwrap();
     assert!(at < piece && at + sealed.len() > piece);
@@ -77,7 +80,7 @@ async fn fixed_key_values_are_stored_as_secrets_and_reported() {
     for (name, text) in files {
         std::fs::write(root.join(name), text).unwrap();
     }
-    let none = crate::patterns::Patterns::default;
+    let none = point::patterns::Patterns::default;
     let config = DirectoryConfig { path: root, keys: none(), include: none(), exclude: none() };
     let source: Arc<dyn Source> =
         Arc::new(FixedKeySource(DirectorySource::open("vendor", &config).unwrap()));

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
 use bundle::Keyring;
+use point::encrypt::EncryptError;
 use proto::v1;
 use proto::v1::keys_client::KeysClient;
 use proto_types::BundleId;
@@ -229,7 +230,7 @@ impl BackupRun<'_> {
         let mut needed = previous.current.key_needs().deks;
         needed.extend(&previous.base.deks);
         // There is no other reference to the keyring between backups.
-        let keyring = Arc::get_mut(&mut previous.keyring).ok_or(BackupError::Lost)?;
+        let keyring = Arc::get_mut(&mut previous.keyring).ok_or(EncryptError::Lost)?;
         let generation = keyring.add_kek(&sealing);
         if new_dek {
             keyring.retain_deks(&needed);

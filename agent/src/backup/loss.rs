@@ -16,16 +16,16 @@ use std::time::Duration;
 
 use bundle::Manifest;
 use futures::future::try_join_all;
-use proto::ApiError;
-use proto::v1;
+use point::encrypt::EncryptError;
+use point::source::loss::{Comparison, Damage, FILE_RULES, HEAD_BYTES, compare};
+use point::source::{SourceConfig, SourceKind};
+use proto::{ApiError, v1};
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
 use super::engine::Engine;
 use super::previous::{BackupHead, PreviousBackup};
-use crate::sources::loss::{Comparison, Damage, FILE_RULES, HEAD_BYTES, compare};
-use crate::sources::{SourceConfig, SourceKind};
 use diff::Sample;
 use ledger::{SourceLedger, SourceTransition};
 use reader::{BackupReader, list_backups};
@@ -71,7 +71,7 @@ pub(super) struct LossDetector {
 impl LossDetector {
     /// Loads the ledger. `has_run` says whether an agent has made backups from this directory.
     pub(super) fn load(directory: &Path, has_run: bool) -> Self {
-        let path = crate::state_files::versioned_path(directory, FILE, VERSION);
+        let path = point::state_files::versioned_path(directory, FILE, VERSION);
         let bytes = std::fs::read(&path).ok();
         let is_upgrade = has_run && bytes.is_none();
         let ledger = bytes.and_then(|bytes| serde_json::from_slice::<LossLedger>(&bytes).ok());
@@ -198,7 +198,7 @@ impl Engine {
         let recorded = self.loss.ledger.sequence;
         let window_start =
             newest.committed_ms.saturating_sub(self.config.loss_detection.window_millis());
-        let session = self.session.as_ref().ok_or(BackupError::Lost)?;
+        let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         let is_last = |it: &v1::Point| it.sequence <= recorded || it.committed_ms < window_start;
         let mut listed = list_backups(&self.shelf(session), is_last).await?;
         listed.retain(|it| it.lineage == newest.lineage && it.sequence <= newest.sequence);
@@ -230,8 +230,8 @@ impl Engine {
     }
 
     async fn read_manifest(&self, head: &BackupHead) -> Result<Option<Arc<Manifest>>, BackupError> {
-        let shelf = self.shelf(self.session.as_ref().ok_or(BackupError::Lost)?);
-        let keyring = self.newest_keyring().ok_or(BackupError::Lost)?;
+        let shelf = self.shelf(self.session.as_ref().ok_or(EncryptError::Lost)?);
+        let keyring = self.newest_keyring().ok_or(EncryptError::Lost)?;
         let manifest = BackupReader::new(&shelf, head.clone(), keyring).manifest().await;
         Ok(skip_unreadable(manifest)?.map(Arc::new))
     }
@@ -244,7 +244,7 @@ impl Engine {
     /// Compares the content of changed items, and then updates the ledger in one uninterruptible step.
     async fn record(&mut self, transition: Transition) -> Result<(), BackupError> {
         let Transition { before, after, at_ms, diff, manifest } = transition;
-        let keyring = self.newest_keyring().ok_or(BackupError::Lost)?;
+        let keyring = self.newest_keyring().ok_or(EncryptError::Lost)?;
         let hash_key = *keyring.blob_id(b"strongroom loss detection").as_bytes();
         let sources: Vec<(String, Option<&'static SourceKind>)> =
             self.checked_sources().map(|source| (source.name.clone(), source.kind)).collect();
@@ -253,7 +253,7 @@ impl Engine {
         for (source, kind) in &sources {
             samples.extend(diff.samples(source, rules(*kind).comparison, &manifest));
         }
-        let shelf = self.shelf(self.session.as_ref().ok_or(BackupError::Lost)?);
+        let shelf = self.shelf(self.session.as_ref().ok_or(EncryptError::Lost)?);
         let readers = [before, after].map(|head| BackupReader::new(&shelf, head, keyring));
         let mut damage = HashMap::new();
         for batch in samples.chunks(SAMPLES_AT_ONCE) {
@@ -295,7 +295,7 @@ impl Engine {
         let write = move || {
             let partial = path.with_extension("partial");
             let _ = std::fs::remove_file(&partial);
-            let mut file = crate::home::create_private(&partial).map_err(std::io::Error::other)?;
+            let mut file = point::files::create_private(&partial).map_err(std::io::Error::other)?;
             file.write_all(&bytes).and_then(|()| std::fs::rename(&partial, &path))
         };
         let written = self.env.blocking("save the loss ledger", write).await;

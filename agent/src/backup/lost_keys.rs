@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use bundle::{BundleExpectation, OpenError, PreviousRecoveryKey, RecoveryPublic};
 use bytes::Bytes;
+use point::encrypt::EncryptError;
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::keys_client::KeysClient;
@@ -42,7 +43,7 @@ impl Engine {
         &mut self,
         head: Option<&v1::Point>,
     ) -> Result<Option<PreviousBackup>, BackupError> {
-        let session = self.session.as_mut().ok_or(BackupError::Lost)?;
+        let session = self.session.as_mut().ok_or(EncryptError::Lost)?;
         session.blind = None;
         let (lineage, registered) = (session.lineage, session.signer);
         let ours = self.home.signing_key().public();
@@ -74,7 +75,7 @@ impl Engine {
             }
         }
         // The backup may be decryptable now that the signing key is recovered.
-        let session = self.session.as_ref().ok_or(BackupError::Lost)?;
+        let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         if point.lineage == session.lineage {
             return self.open_previous(point).await.map(Some);
         }
@@ -82,7 +83,7 @@ impl Engine {
             head: BackupHead::from_wire(point)?,
             needs: listed_bundles(point)?,
         };
-        let session = self.session.as_mut().ok_or(BackupError::Lost)?;
+        let session = self.session.as_mut().ok_or(EncryptError::Lost)?;
         session.blind = Some(blind);
         Ok(None)
     }
@@ -93,7 +94,7 @@ impl Engine {
         point: &v1::Point,
         registered: &SigningPublicKey,
     ) -> Result<(), BackupError> {
-        let session = self.session.as_ref().ok_or(BackupError::Lost)?;
+        let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         let shelf = self.shelf(session);
         let head = BackupHead::from_wire(point)?;
         let expect = BundleExpectation::of(session.fleet, session.cluster).signed_by(*registered);
@@ -124,7 +125,7 @@ impl Engine {
     /// Returns whether the cluster key decrypts the newest backup that has all its bundles, or
     /// `true` if there is none.
     async fn opens_newest_intact_backup(&self) -> Result<bool, BackupError> {
-        let session = self.session.as_ref().ok_or(BackupError::Lost)?;
+        let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         let cluster_name = self.config.cluster.clone();
         let mut request = v1::ListPointsRequest { cluster_name, ..Default::default() };
         let head = loop {
@@ -154,7 +155,7 @@ impl Engine {
 
     /// Registers the cluster's next lineage with the coordinators.
     async fn register_lineage(&mut self) -> Result<(), BackupError> {
-        let session = self.session.as_ref().ok_or(BackupError::Lost)?;
+        let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         let key = self.home.signing_key();
         let statement = LineageStatement {
             fleet: session.fleet,
@@ -185,7 +186,7 @@ impl Engine {
             signing_key = %key.public().fingerprint(),
             "key_lineage_begun"
         );
-        let session = self.session.as_mut().ok_or(BackupError::Lost)?;
+        let session = self.session.as_mut().ok_or(EncryptError::Lost)?;
         session.lineage = response.lineage;
         session.signer = key.public();
         Ok(())

@@ -7,6 +7,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bundle::{BundleExpectation, Keyring, Manifest, OpenedManifest};
+use point::encrypt::EncryptError;
+use point::pin_store::SeenHead;
+use point::point_store::{FleetPointStore, PointSelector, PointStore, read_small};
+use point::source::EntryVersion;
 use proto::fleet_client::FleetClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleId, BundleKind, ClusterId, FleetId, KeyFingerprint, Sequence};
@@ -15,9 +19,6 @@ use tokio::sync::oneshot;
 use super::base::BaseManifest;
 use super::{BackupError, opening};
 use crate::home::AgentHome;
-use crate::pin_store::SeenHead;
-use crate::point_store::{FleetPointStore, PointSelector, PointStore, read_small};
-use crate::sources::EntryVersion;
 
 /// Identifies the newest acknowledged backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,7 +111,7 @@ impl BundleLoader<'_> {
                 let _ = fetched.send(fetching.await);
             }),
         );
-        let bytes = bytes.await.map_err(|_| BackupError::Lost)??;
+        let bytes = bytes.await.map_err(|_| EncryptError::Lost)??;
         let path = self.home.bundle(id);
         let copy = bytes.clone();
         // Decryption verifies the bytes. A copy that could not be cached is fetched again next

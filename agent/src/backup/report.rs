@@ -1,9 +1,8 @@
 //! Reports findings about the sources to the coordinators after each backup.
 
-use proto::ApiError;
+use point::findings::send_batch;
 use proto::fleet_client::FleetClient;
-use proto::v1;
-use proto::v1::backup_client::BackupClient;
+use proto::{ApiError, v1};
 use proto_types::Epoch;
 
 use super::engine::Engine;
@@ -75,24 +74,15 @@ impl Engine {
     }
 }
 
-/// Raises and clears findings as the agent of `epoch`. With no findings, this only checks that the
-/// agent is still the active one (invariant E1).
-pub(crate) async fn send_findings(
+/// Raises and clears findings as the agent of `epoch`.
+pub(super) async fn send_findings(
     client: &FleetClient,
     epoch: Epoch,
     raise: Vec<v1::Finding>,
     clear: Vec<v1::Finding>,
 ) -> Result<(), ApiError> {
     for (raise, clear) in findings::report_batches(raise, clear) {
-        let write_id = Some(client.next_write_id());
-        let epoch = epoch.get();
-        let request = v1::ReportFindingsRequest { write_id, epoch, raise, clear, ask: false };
-        client
-            .call("reporting findings", |channel| {
-                let request = request.clone();
-                async move { BackupClient::new(channel).report_findings(request).await }
-            })
-            .await?;
+        send_batch(client, epoch, raise, clear).await?;
     }
     Ok(())
 }

@@ -3,13 +3,14 @@
 
 use bundle::{BundleExpectation, BundleIdentity, Kek, OpenError};
 use bytes::Bytes;
+use point::encrypt::EncryptError;
+use point::point_store::{FleetPointStore, PointSelector, PointStore, read_small};
 use proto::v1::keys_client::KeysClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleKind, Code, Sequence};
 
 use super::engine::Engine;
 use super::{BackupError, opening};
-use crate::point_store::{FleetPointStore, PointSelector, PointStore, read_small};
 
 impl Engine {
     /// Rewraps all key bundles that need it. Failures are retried after the next backup.
@@ -58,7 +59,7 @@ impl Engine {
     }
 
     async fn rewrap_one(&self, owed: &v1::OwedKeyBundle) -> Result<(), BackupError> {
-        let session = self.session.as_ref().ok_or(BackupError::Lost)?;
+        let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         let selector = PointSelector::Sequence(Sequence::new(owed.sequence));
         let (client, name) = (self.client.clone(), &self.config.cluster);
         let store = FleetPointStore::open(client, name, selector, ReadPurpose::Restore).await?;

@@ -6,6 +6,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bundle::BundleIdentity;
+use point::encrypt::known_blobs::KnownBlobs;
+use point::encrypt::{self, EncryptError, SealInput, SourceReadList};
+use point::progress::{Phase, Progress, ProgressEvent};
+use point::source::{
+    MemorySource, Source, SourceConfig, SourceError, SourceIssue, SourceIssues as Paths,
+    SourceOpenContext,
+};
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto_types::{BundleId, LogTime, Sequence};
@@ -18,15 +25,8 @@ use super::decide::{self, DeltaStats, FullReason};
 use super::engine::{AgentSession, BackupRequest, Engine};
 use super::files::{self, BackupFileBuilder};
 use super::findings::{self, SourceIssueCounts};
-use super::known_blobs::KnownBlobs;
 use super::loss::CommittedChange;
 use super::previous::PreviousBackup;
-use super::seal::{self, SealInput, SourceReadList};
-use crate::progress::{Phase, Progress, ProgressEvent};
-use crate::sources::{
-    MemorySource, Source, SourceConfig, SourceError, SourceIssue, SourceIssues as Paths,
-    SourceOpenContext,
-};
 use crate::upload::UploadFile;
 
 /// One backup run.
@@ -100,7 +100,7 @@ impl BackupRun<'_> {
         }
         // Change-triggered backups can run seconds apart, so they do not repeat this warning.
         for (_, pattern) in patterns.into_iter().filter(|_| !self.request.changes_only) {
-            let pattern = crate::escape::plain(&String::from_utf8_lossy(pattern));
+            let pattern = point::escape::plain(&String::from_utf8_lossy(pattern));
             tracing::warn!(source, pattern, "a pattern in the config matches nothing");
         }
         Ok(())
@@ -150,7 +150,8 @@ impl BackupRun<'_> {
             }
         }
         let _closer = SourceCloseGuard(sources.clone());
-        let previous = previous.map(|p| Arc::into_inner(p).ok_or(BackupError::Lost)).transpose()?;
+        let previous =
+            previous.map(|p| Arc::into_inner(p).ok_or(EncryptError::Lost)).transpose()?;
         if errors.len() == sources.len() {
             return Err(BackupError::Sources(errors));
         }
@@ -251,7 +252,7 @@ impl BackupRun<'_> {
         mut troubles: SourceIssueCounts,
         mut previous: Option<PreviousBackup>,
     ) -> Result<BackupRunOutcome, BackupError> {
-        crate::home::make_directory(&self.spool)?;
+        point::files::make_directory(&self.spool)?;
         let full = self.decide(&surveys, previous.as_ref());
         let repacked = self.choose_repacked(&mut surveys, previous.as_ref(), full).await?;
         let (keyring, rotated) = self.keyring(previous.as_mut())?;
@@ -278,12 +279,12 @@ impl BackupRun<'_> {
             spool: self.spool.join("config"),
             progress: self.progress.clone(),
             bytes_total,
-            secret_room: Some(seal::SECRET_BYTES_MAX.saturating_sub(kept)),
+            secret_room: Some(encrypt::SECRET_BYTES_MAX.saturating_sub(kept)),
         };
         let mut output = self
             .engine
             .env
-            .blocking("read and encrypt", move || seal::seal(&input, to_read))
+            .blocking("read and encrypt", move || encrypt::seal(&input, to_read))
             .await??;
         let lost_one = |survey: &SourceSurvey| SourceError::stopped_responding(&survey.source);
         for ((survey, found), lost) in surveys.iter_mut().zip(&output.troubles).zip(&output.lost) {

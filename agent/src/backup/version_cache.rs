@@ -10,10 +10,9 @@ use std::time::Duration;
 
 use backon::{BlockingRetryable, ConstantBuilder};
 use bundle::{Item, ItemKey};
+use point::source::EntryVersion;
 use proto_types::BundleId;
 use sha2::{Digest, Sha256};
-
-use crate::sources::EntryVersion;
 
 /// Delay between attempts to open a database that is still locked.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use bundle::Kek;
+use point::files::{HomeError, load_kek, move_durably, sync_directory, write_new};
 use proto::input_file::InputLimit;
 
 use super::{KekStorage, StoredKek};
-use crate::home::{HomeError, load_kek, move_durably, sync_directory, write_new};
 
 /// File with the current key.
 pub(crate) const KEK_FILE: &str = "kek.key";

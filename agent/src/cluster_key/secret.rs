@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 
 use bundle::Kek;
 use k8s_openapi::ByteString;
+use point::files::HomeError;
 use proto_types::file_text;
+use source_kubernetes::{AgentSecret, ApiFailure, SecretData, SecretLocation};
 use tokio::runtime::Handle;
 use zeroize::Zeroizing;
 
 use super::file::{FileKekStorage, KEK_FILE, NEXT_FILE, UNUSABLE_FILE};
 use super::{KekStorage, StoredKek};
-use crate::home::HomeError;
-use crate::kubernetes::{AgentSecret, ApiFailure, SecretData, SecretLocation};
 
 /// Key storage in a Kubernetes Secret that has been queried at least once.
 pub(crate) struct SecretKekStorage {
@@ -72,8 +72,12 @@ impl SecretKekStorage {
     /// none. `agent init` and `agent enroll` create the key in the directory.
     pub(crate) fn open(place: &SecretLocation, directory: &Path) -> Result<Self, HomeError> {
         let name = format!("{}/{}", place.namespace, place.name);
-        let secret = wait(AgentSecret::connect(place))
-            .map_err(|source| HomeError::StoreSecret { name: name.clone(), source })?;
+        let secret =
+            wait(AgentSecret::connect(place)).map_err(|source| HomeError::StoreSecret {
+                name: name.clone(),
+                code: source.code(),
+                source: source.into(),
+            })?;
         let opened = Self { secret, name };
         let files = FileKekStorage::new(directory.to_owned());
         if let StoredKek::There(kek) = files.current()? {
@@ -86,7 +90,11 @@ impl SecretKekStorage {
     }
 
     fn failed(&self, source: ApiFailure) -> HomeError {
-        HomeError::StoreSecret { name: self.name.clone(), source }
+        HomeError::StoreSecret {
+            name: self.name.clone(),
+            code: source.code(),
+            source: source.into(),
+        }
     }
 
     fn read(&self) -> Result<SecretData, HomeError> {

@@ -1,8 +1,7 @@
 //! `[loss_detection]`: the thresholds for mass deletion and mass overwrite.
 
+use point::source::SourceConfig;
 use serde::Deserialize;
-
-use crate::sources::SourceConfig;
 
 /// Thresholds for the findings `source-mass-deletion` and `source-mass-overwrite`.
 #[derive(Debug, Clone, Deserialize)]

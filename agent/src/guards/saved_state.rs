@@ -4,12 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use point::retry_log::RetryLog;
 use proto::env::Env;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::home;
-use crate::retry_log::RetryLog;
 
 const FILE: &str = "controllers.json";
 const VERSION: u32 = 1;
@@ -43,7 +41,7 @@ pub(super) struct GuardStateFile {
 
 impl GuardStateFile {
     pub(super) async fn load(env: &Env, directory: &Path) -> Self {
-        let path = crate::state_files::versioned_path(directory, FILE, VERSION);
+        let path = point::state_files::versioned_path(directory, FILE, VERSION);
         let file = path.clone();
         let read = env.blocking("read controller watch state", move || std::fs::read(file)).await;
         let known = match read
@@ -89,8 +87,9 @@ impl GuardStateFile {
             return;
         }
         let (path, bytes) = (self.path.clone(), serde_json::to_vec(&now).unwrap_or_default());
-        let written =
-            env.blocking("save controller watch state", move || home::replace(&path, &bytes)).await;
+        let written = env
+            .blocking("save controller watch state", move || point::files::replace(&path, &bytes))
+            .await;
         match written {
             Ok(Ok(())) => {
                 self.known = now;

@@ -5,7 +5,6 @@ use proto::v1;
 
 use crate::config::Config;
 use crate::finding_kinds::BACKUPS_NOT_SCHEDULED;
-use crate::findings;
 
 /// Returns whether any source is watched for changes.
 pub(super) fn watches_any_source(config: &Config) -> bool {
@@ -28,7 +27,7 @@ pub(crate) fn finding(config: &Config) -> Option<v1::Finding> {
              Kubernetes cluster"
         }
     };
-    Some(findings::raise(&BACKUPS_NOT_SCHEDULED, "", message))
+    Some(point::findings::raise(&BACKUPS_NOT_SCHEDULED, "", message))
 }
 
 #[cfg(test)]

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use agent::backup::BackupRequest;
-use agent::export::{ExportPointStore, write_export};
-use agent::opened::OpenedPoint;
-use agent::pin_store::KnownHeads;
-use agent::point_store::PointSelector;
-use agent::progress::{NoProgress, Phase, Progress, ProgressEvent};
+use point::export::{ExportPointStore, write_export};
+use point::opened::OpenedPoint;
+use point::pin_store::KnownHeads;
+use point::point_store::PointSelector;
+use point::progress::{NoProgress, Phase, Progress, ProgressEvent};
 use proto::v1;
 use proto_types::{BundleId, Code};
 
@@ -187,7 +187,7 @@ async fn invariant_b4_secrets_stay_in_the_key_bundle() {
     story.restore(1, &old).await;
     assert_eq!(std::fs::read(old.join("secrets/unseal.key")).unwrap(), b"s3cr3t-unseal-share");
     let point = story.open(2).await;
-    let shown = agent::inspect::show(&point);
+    let shown = point::inspect::show(&point);
     let secret: Vec<&str> =
         shown.iter().filter(|item| item.secret).map(|item| item.path.as_str()).collect();
     assert_eq!(secret, ["secrets/other.key", "secrets/unseal.key"]);

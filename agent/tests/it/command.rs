@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use agent::backup::BackupRequest;
-use agent::progress::NoProgress;
+use point::progress::NoProgress;
 use proto::v1::{self, ProofState};
 
 use crate::story::AgentFixture;

@@ -4,12 +4,12 @@
 use std::io::Cursor;
 use std::sync::{Arc, Mutex};
 
-use agent::sources::{
+use bundle::ItemKind;
+use point::source::{
     AtomicGroup, Entry, EntryAttributes, EntryMetadata, EntryReader, PieceData, PieceReader,
     ReadError, Source, SourceCheck, SourceConfig, SourceError, SourceIssue, SourceListing,
     StorageClass,
 };
-use bundle::ItemKind;
 use proto::v1::{self, ProofState};
 use proto_types::Code;
 

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use agent::OpenedPoint;
-use agent::export::{ExportError, ExportPointStore, write_export};
-use agent::pin_store::KnownHeads;
-use agent::point_store::PointSelector;
-use agent::progress::NoProgress;
+use point::OpenedPoint;
+use point::export::{ExportError, ExportPointStore, write_export};
+use point::pin_store::KnownHeads;
+use point::point_store::PointSelector;
+use point::progress::NoProgress;
 use proto_types::Code;
 
 use crate::story::{AgentFixture, options, restore};
@@ -136,7 +136,7 @@ async fn export_with_flipped_bit_is_rejected_or_unaffected() {
     exported(&story, &file).await;
     let whole = std::fs::read(&file).unwrap();
     let point = ExportPointStore::open(&file, &story.env).await.unwrap();
-    let said = agent::point_store::PointStore::point(&point).clone();
+    let said = point::point_store::PointStore::point(&point).clone();
     let bad = story.path("bad");
     // Every seventh byte covers all fields and keeps the test fast.
     for at in (0..whole.len()).step_by(7) {
@@ -152,7 +152,7 @@ async fn export_with_flipped_bit_is_rejected_or_unaffected() {
             }
             // Tar padding and file modes are ignored.
             Ok(store) => {
-                assert_eq!(*agent::point_store::PointStore::point(&store), said, "byte {at}");
+                assert_eq!(*point::point_store::PointStore::point(&store), said, "byte {at}");
             }
         }
     }
@@ -238,7 +238,7 @@ async fn export_of_version_1_stays_readable() {
     proto::tls::install_crypto_provider();
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     let env = proto::env::Env::system();
-    let opener = agent::DecryptionKey::from_recovery_file(&fixtures.join("recovery.key")).unwrap();
+    let opener = point::DecryptionKey::from_recovery_file(&fixtures.join("recovery.key")).unwrap();
     let store = ExportPointStore::open(&fixtures.join("export-v1.tar"), &env).await.unwrap();
     let mut heads = KnownHeads::in_memory();
     let point = OpenedPoint::open(Arc::new(store), &opener, &mut heads, &env).await.unwrap();

@@ -1,10 +1,11 @@
 //! Integration test for backups that are pruned after the history lists them and before it reads
 //! them.
 
-use agent::history::{self, BackupComparison, ComparedBackup, DiffDetail, HistoryReader};
-use agent::pin_store::KnownHeads;
-use agent::point_store::PointInfo;
-use agent::progress::NoProgress;
+use point::history::{self, HistoryReader};
+use point::pin_store::KnownHeads;
+use point::point_store::PointInfo;
+use point::progress::NoProgress;
+use sources::history::{BackupComparison, ComparedBackup, DiffDetail};
 
 use crate::story::AgentFixture;
 
@@ -25,10 +26,10 @@ async fn history_skips_backups_pruned_while_it_reads() {
     for id in of_first.into_iter().chain([points[2].manifest]) {
         story.fleet.lock().bundles.remove(&id.as_bytes()[..]).unwrap();
     }
-    let named = history::ItemNameMatcher::new("menu", None, &[]);
+    let named = sources::history::ItemNameMatcher::new("menu", None, &[]);
     let wanted: history::HistoryItemFilter = std::sync::Arc::new(move |item| named.matches(item));
     let (timeline, mut unread) =
-        history::timeline(&reader, &points, (&wanted, None), &NoProgress).await.unwrap();
+        sources::history::timeline(&reader, &points, (&wanted, None), &NoProgress).await.unwrap();
     let gaps: Vec<bool> = (0..4).map(|place| timeline.follows_gap(place)).collect();
     assert_eq!(gaps, [false, true, false, false]);
 
@@ -40,9 +41,10 @@ async fn history_skips_backups_pruned_while_it_reads() {
         };
         BackupComparison { sides: [side(step.newer + 1), side(step.newer)], pairs: &step.pairs }
     });
-    let told = history::render_changes(&comparisons.collect::<Vec<_>>(), DiffDetail::default())
-        .await
-        .unwrap();
+    let told =
+        sources::history::render_changes(&comparisons.collect::<Vec<_>>(), DiffDetail::default())
+            .await
+            .unwrap();
     assert_eq!(told[1][0].lines, ["@@ line 1", "- stew", "+ fish"]);
     assert!(
         told[2][0].note.as_ref().unwrap().starts_with("cannot read it from backup 1"),

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use agent::backup::{BackupError, BackupRequest};
-use agent::pin_store::KnownHeads;
-use agent::point_store::PointSelector;
-use agent::progress::{Phase, Progress, ProgressEvent};
-use agent::{DecryptionKey, OpenedPoint};
 use bundle::Kek;
+use point::pin_store::KnownHeads;
+use point::point_store::PointSelector;
+use point::progress::{Phase, Progress, ProgressEvent};
+use point::{DecryptionKey, OpenedPoint};
 use proto::v1;
 use proto_types::env::{Clock, SystemClock, SystemRandom};
 use proto_types::{Code, LogTime};
@@ -247,7 +247,7 @@ async fn invariant_k3_unsigned_recovery_key_is_rejected() {
     let (stranger, other) =
         (bundle::RecoverySecret::generate(random), bundle::RecoverySecret::generate(random));
     story.fleet.lock().recovery = Some(stranger.public());
-    let pinned = agent::home::load_recovery_public(&story.path("recovery.pub")).unwrap();
+    let pinned = point::files::load_recovery_public(&story.path("recovery.pub")).unwrap();
     let former = |key: bundle::RecoveryPublic, signature: [u8; 64]| v1::FormerRecoveryKey {
         hpke: key.hpke.to_vec().into(),
         signing: key.signing.to_vec().into(),
@@ -256,7 +256,7 @@ async fn invariant_k3_unsigned_recovery_key_is_rejected() {
     };
     let fleet = crate::fleet::FLEET;
     let elsewhere = proto_types::FleetId::from_bytes([9; 16]);
-    let own = agent::home::load_recovery_secret(&story.path("recovery.key")).unwrap();
+    let own = point::files::load_recovery_secret(&story.path("recovery.key")).unwrap();
     for (what, chain) in [
         ("no word of the pinned key", vec![]),
         (
@@ -308,7 +308,7 @@ fn replace_keys(
     signing: &bundle::SigningKey,
 ) {
     let random = &SystemRandom;
-    let recovery = agent::home::load_recovery_public(&story.path("recovery.pub")).unwrap();
+    let recovery = point::files::load_recovery_public(&story.path("recovery.pub")).unwrap();
     let kek = Kek::generate(random);
     let now = proto_types::LogTime::from_millis(1_790_000_000_000);
     let keyring = bundle::Keyring::create(0, &kek, signing, now, random);

@@ -1,7 +1,7 @@
 //! Reading a backup that is pruned in the meantime.
 
-use agent::point_store::PointSelector;
 use futures::TryStreamExt;
+use point::point_store::PointSelector;
 use proto_types::Code;
 
 use crate::story::AgentFixture;

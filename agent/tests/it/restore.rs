@@ -4,14 +4,14 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::sync::Arc;
 
-use agent::export::ExportPointStore;
-use agent::pin_store::KnownHeads;
-use agent::point_store::PointSelector;
-use agent::progress::NoProgress;
-use agent::restore::{ConflictPolicy, PlanTotals, RestoreAction};
-use agent::{DecryptionKey, OpenedPoint};
 use bundle::{BundleIdentity, BundleOrigin, Freshness, Kek, Keyring, SigningKey};
 use bytes::Bytes;
+use point::export::ExportPointStore;
+use point::pin_store::KnownHeads;
+use point::point_store::PointSelector;
+use point::progress::NoProgress;
+use point::restore::{ConflictPolicy, PlanTotals, RestoreAction};
+use point::{DecryptionKey, OpenedPoint};
 use proto_types::{ClusterId, Code, Epoch, LogTime, Sequence};
 
 use crate::fleet::{CLUSTER, CLUSTER_NAME, FLEET};
@@ -130,8 +130,8 @@ async fn invariant_p1_safety_file_restores_overwritten_data() {
     for secret in [&b"another secret"[..], b"changed on the target", b"unseal.key"] {
         assert!(!bytes.windows(secret.len()).any(|window| window == secret), "sealed");
     }
-    let store = agent::export::ExportPointStore::open(&safety, &story.env).await.unwrap();
-    assert_eq!(store.kind(), agent::export::ExportKind::Safety);
+    let store = point::export::ExportPointStore::open(&safety, &story.env).await.unwrap();
+    assert_eq!(store.kind(), point::export::ExportKind::Safety);
     // The machine that wrote the safety file has seen the backup whose sequence number it carries.
     let mut heads = KnownHeads::in_memory();
     let newest = story.store(PointSelector::Newest).await;
@@ -463,17 +463,17 @@ async fn inspect_verifies_shows_and_compares() {
     let mut heads = KnownHeads::in_memory();
     let nobody = || Arc::new(NoProgress);
     let mut report =
-        agent::inspect::verify_sealed(&store, &heads, &story.env, nobody()).await.unwrap();
+        point::inspect::verify_sealed(&store, &heads, &story.env, nobody()).await.unwrap();
     assert!(!report.origin_proven);
     assert_eq!(report.bundles.len(), store.point().bundles.len());
     let new = OpenedPoint::open(store, &story.kek(), &mut heads, &story.env).await.unwrap();
-    agent::inspect::verify_opened(&new, &mut report, nobody()).await.unwrap();
+    point::inspect::verify_opened(&new, &mut report, nobody()).await.unwrap();
     assert!(report.blobs_opened > 8 && report.origin_proven);
 
     let old = story.open(1).await;
     let diff =
-        agent::inspect::diff([&old, &new], &agent::history::everything(), false).await.unwrap();
-    let paths = |items: &[agent::inspect::ItemListing]| -> Vec<String> {
+        sources::history::diff([&old, &new], &point::history::everything(), false).await.unwrap();
+    let paths = |items: &[point::inspect::ItemListing]| -> Vec<String> {
         items.iter().map(|item| item.path.clone()).collect()
     };
     assert_eq!(paths(&diff.added), ["conf/new"]);
@@ -489,7 +489,7 @@ async fn inspect_verifies_shows_and_compares() {
         id
     };
     let store = story.store(PointSelector::Newest).await;
-    let error = agent::inspect::verify_sealed(&store, &heads, &story.env, nobody()).await;
+    let error = point::inspect::verify_sealed(&store, &heads, &story.env, nobody()).await;
     let error = error.unwrap_err();
     assert!(matches!(error.code(), Code::Damaged | Code::BadSignature), "{error} {id:?}");
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use agent::config::Config;
-use agent::sources::directory::DirectoryConfig;
+use source_directory::DirectoryConfig;
 use tokio_util::sync::CancellationToken;
 
 use crate::story::AgentFixture;

@@ -6,20 +6,20 @@ use std::sync::Arc;
 use agent::backup::{BackupError, BackupRequest, Engine};
 use agent::config::Config;
 use agent::home::AgentHome;
-use agent::patterns::Patterns;
-use agent::pin_store::KnownHeads;
-use agent::point_store::{FleetPointStore, PointSelector, SharedStore};
-use agent::progress::NoProgress;
-use agent::restore::{
+use bundle::RecoverySecret;
+use point::patterns::Patterns;
+use point::pin_store::KnownHeads;
+use point::point_store::{FleetPointStore, PointSelector, SharedStore};
+use point::progress::NoProgress;
+use point::restore::{
     ConflictPolicy, PlanTotals, PlannedItemView, RestoreError, RestoreOptions, RestorePlan,
     RestoreRun, RestoreTarget,
 };
-use agent::sources::directory::restore::DirectoryTarget;
-use agent::{DecryptionKey, OpenedPoint};
-use bundle::RecoverySecret;
+use point::{DecryptionKey, OpenedPoint};
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
 use proto::v1::{self, ReadPurpose};
+use source_directory::restore::DirectoryTarget;
 
 use crate::fleet::{CLUSTER_NAME, FakeFleet, quick_retries};
 
@@ -91,7 +91,7 @@ impl AgentFixture {
     pub(crate) fn start_agent_with(&mut self, config: Config) {
         self.engine = None;
         let home = AgentHome::open(&self.path("state"), &*self.env.random).unwrap();
-        let recovery = agent::home::load_recovery_public(&self.path("recovery.pub")).unwrap();
+        let recovery = point::files::load_recovery_public(&self.path("recovery.pub")).unwrap();
         let client = self.agent_client();
         let engine = Engine::new(config, self.env.clone(), home, client, recovery);
         self.engine = Some(engine.unwrap());

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use agent::export::{ExportPointStore, write_export};
-use agent::pin_store::KnownHeads;
-use agent::point_store::PointSelector;
-use agent::progress::NoProgress;
-use agent::restore::{ConflictPolicy, RestoreAction};
-use agent::{DecryptionKey, OpenedPoint};
+use point::export::{ExportPointStore, write_export};
+use point::pin_store::KnownHeads;
+use point::point_store::PointSelector;
+use point::progress::NoProgress;
+use point::restore::{ConflictPolicy, RestoreAction};
+use point::{DecryptionKey, OpenedPoint};
 use proto::env::Env;
 use proto_types::Code;
 

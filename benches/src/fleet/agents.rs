@@ -6,8 +6,8 @@ use std::sync::Arc;
 use agent::backup::{BackupRequest, Engine};
 use agent::config::Config;
 use agent::home::AgentHome;
-use agent::progress::NoProgress;
 use anyhow::{Context, Result};
+use point::progress::NoProgress;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::v1;
@@ -105,7 +105,7 @@ impl BackupWriter {
     ) -> Result<Self> {
         let BenchAgentParts { config, home, client } = open(fleet, number, first)?;
         let file = fleet.agent_directory(&name(number)).join("source/item");
-        let recovery = agent::home::load_recovery_public(&config.recovery_key)?;
+        let recovery = point::files::load_recovery_public(&config.recovery_key)?;
         let engine = Engine::new(config, Env::system(), home, client, recovery)?;
         let mut agent = Self { engine, file, changes: true };
         agent.write().await?;

@@ -4,10 +4,10 @@
 use std::path::Path;
 
 use agent::escape::{self, plain};
-use agent_archive::{ArchiveError, Product, Server, Snapshot};
 use client::{Error, Result, datetime};
 use proto_types::{ByteCount, LogTime, count};
 use serde::Serialize;
+use vault_format::{ArchiveError, Product, Server, Snapshot};
 
 use crate::context::Context;
 

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use agent::escape::plain;
-use agent_archive::consul::{ConsulSnapshotKvEntry, type_name};
-use agent_archive::{Product, Snapshot};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use client::{Error, Result};
 use proto_types::{ByteCount, Code};
 use serde::Serialize;
+use vault_format::consul::{ConsulSnapshotKvEntry, type_name};
+use vault_format::{Product, Snapshot};
 
 use super::archive::{self, ArchiveView, flaw_to_error, is_within, labeled_rows};
 use crate::context::Context;

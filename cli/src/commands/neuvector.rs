@@ -9,9 +9,9 @@ mod write;
 use std::path::{Path, PathBuf};
 
 use agent::sources::neuvector::{SavedExport, read_secret};
-use agent_neuvector::{Export, FieldDecryptor, endpoint};
 use clap::{Args, Subcommand};
 use client::{Error, Result};
+use neuvector_format::{Export, FieldDecryptor, endpoint};
 use proto_types::Code;
 
 use super::archive::is_within;

@@ -74,7 +74,7 @@ fn findings_have_unique_entries_with_a_remedy() {
 
 /// Returns the path and non-test code of each agent and coordinator source file.
 fn sources() -> Vec<(String, String)> {
-    let rooms = ["agent/src", "coordinator/src", "coordinator/core/src"];
+    let rooms = ["agent/src", "point/src", "sources", "coordinator/src", "coordinator/core/src"];
     let files = rooms.iter().flat_map(|room| walkdir::WalkDir::new(root().join(room)));
     let files = files.map(|entry| entry.expect("the tree is readable").into_path());
     let files = files.filter(|path| path.extension().is_some_and(|end| end == "rs"));
@@ -93,7 +93,7 @@ fn sources() -> Vec<(String, String)> {
 fn findings_are_raised_only_through_table_entries() {
     // These files define the rows and messages, or convert findings received from other components.
     let by_hand = [
-        "agent/src/findings.rs",
+        "point/src/findings.rs",
         "coordinator/core/src/codec/request.rs",
         "coordinator/core/src/codec/wire.rs",
         "coordinator/core/src/command.rs",

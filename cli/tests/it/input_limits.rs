@@ -139,9 +139,9 @@ impl InputFixtures {
         for (from, to) in [
             ("agent/tests/fixtures/export-v1.tar", "point.srx"),
             ("agent/tests/fixtures/recovery.key", "recovery.key"),
-            ("agent/archive/tests/fixtures/vault/one-term.snap", "vault.snap"),
-            ("agent/archive/tests/fixtures/vault/shares-1.json", "shares.json"),
-            ("agent/neuvector/tests/fixtures/example.conf", "export.conf"),
+            ("sources/vault/format/tests/fixtures/vault/one-term.snap", "vault.snap"),
+            ("sources/vault/format/tests/fixtures/vault/shares-1.json", "shares.json"),
+            ("sources/neuvector/format/tests/fixtures/example.conf", "export.conf"),
             ("bundle/tests/fixtures/v1/key.bundle", "key.bundle"),
             ("bundle/tests/fixtures/shares-v1/share-1-of-5.txt", "share.txt"),
         ] {

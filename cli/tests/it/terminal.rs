@@ -98,7 +98,8 @@ fn shares_pasted_together_are_not_echoed() {
 
 #[test]
 fn vault_unseal_prompt_hides_input_and_retries_typos() {
-    let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../agent/archive/tests/fixtures/vault");
+    let fixtures =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../sources/vault/format/tests/fixtures/vault");
     let init = std::fs::read(format!("{fixtures}/shares-1.21.4.json")).unwrap();
     let init: serde_json::Value = serde_json::from_slice(&init).unwrap();
     let keys =

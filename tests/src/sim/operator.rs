@@ -6,13 +6,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use agent::pin_store::KnownHeads;
-use agent::point_store::{FleetPointStore, PointSelector, SharedStore};
-use agent::progress::NoProgress;
-use agent::restore::{RestoreOptions, RestoreRun};
-use agent::sources::directory::restore::DirectoryTarget;
-use agent::{DecryptionKey, OpenedPoint};
 use bundle::{RecoverySecret, SigningKey};
+use point::pin_store::KnownHeads;
+use point::point_store::{FleetPointStore, PointSelector, SharedStore};
+use point::progress::NoProgress;
+use point::restore::{RestoreOptions, RestoreRun};
+use point::{DecryptionKey, OpenedPoint};
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::tls::TlsFiles;
@@ -22,6 +21,7 @@ use proto::v1::fleet_client::FleetClient as FleetService;
 use proto::v1::keys_client::KeysClient;
 use proto::{ApiError, v1};
 use proto_types::{Code, Sequence};
+use source_directory::restore::DirectoryTarget;
 
 use super::checks::InvariantChecker;
 use super::net::{HostId, address};

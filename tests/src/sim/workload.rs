@@ -7,8 +7,9 @@ use std::time::{Duration, SystemTime};
 
 use agent::backup::{BackupRequest, Engine};
 use agent::config::Config;
-use agent::home::{AgentHome, load_recovery_public};
-use agent::progress::NoProgress;
+use agent::home::AgentHome;
+use point::files::load_recovery_public;
+use point::progress::NoProgress;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::tls::TlsFiles;

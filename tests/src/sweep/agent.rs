@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use agent::home::AgentHome;
-use agent::pin_store::KnownHeads;
 use bundle::{RecoveryPublicFile, RecoverySecret, RecoveryShare};
+use point::pin_store::KnownHeads;
 use proto_types::ClusterId;
 use proto_types::env::SystemRandom;
 

@@ -4,12 +4,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use agent::export::ExportPointStore;
-use agent::inspect::verify_sealed;
-use agent::pin_store::KnownHeads;
-use agent::point_store::{PointStore, SharedStore};
-use agent::progress::NoProgress;
 use coordinator::snapshot_file::inspect;
+use point::export::ExportPointStore;
+use point::inspect::verify_sealed;
+use point::pin_store::KnownHeads;
+use point::point_store::{PointStore, SharedStore};
+use point::progress::NoProgress;
 use proto::env::Env;
 
 use super::{CorruptionOutcome, SweepFileChange, SweepRow, SweepTarget};

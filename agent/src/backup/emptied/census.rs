@@ -4,10 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bundle::{BlobLocation, Item, ItemKind, Manifest, Piece, ProofState};
+use point::escape;
+use point::source::{SourceKind, ancestors};
 use serde::{Deserialize, Serialize};
-
-use crate::escape;
-use crate::sources::{SourceKind, ancestors};
 
 /// Maximum number of directories or namespaces that are tracked individually.
 const PARTS_MAX: usize = 1000;
@@ -109,7 +108,7 @@ impl SourceCensus {
             for item in items.iter().filter(is_content).filter(|item| counts_as_content(item)) {
                 whole += 1;
                 // Only files can be hidden by other files at a mount point.
-                if SourceKind::item_type_of(item).is_none() {
+                if sources::item_type_of(item).is_none() {
                     bytes += item.size;
                     largest.insert((item.size, &item.key.path[..]));
                 }

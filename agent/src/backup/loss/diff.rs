@@ -4,9 +4,9 @@
 use std::cmp::Ordering;
 
 use bundle::{Item, ItemKey, Manifest};
+use point::source::loss::Comparison;
 
 use crate::backup::emptied::census::find;
-use crate::sources::loss::Comparison;
 
 /// Number of changed items of one source and type whose content is compared per backup.
 const SAMPLE_MAX: usize = 32;

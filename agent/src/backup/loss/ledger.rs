@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use bundle::{Item, Manifest, Piece, ProofState};
+use point::source::loss::{Comparison, Damage, GroupScope, LossRules};
 use serde::{Deserialize, Serialize};
 
 use super::diff::ItemDiff;
@@ -13,7 +14,6 @@ use super::threshold::{self, GroupId, LostItem};
 use crate::backup::emptied::HELD_MAX;
 use crate::backup::emptied::census::{find, of_source};
 use crate::config::LossDetectionConfig;
-use crate::sources::loss::{Comparison, Damage, GroupScope, LossRules};
 
 /// A value that changed this often is expected to change again.
 const ROUTINE_CHANGES: u8 = 3;

@@ -1,10 +1,10 @@
 use bundle::{
     BlobId, BlobLocation, FileTime, ItemKey, ItemKind, ManifestForm, ManifestTotals, Proof,
 };
+use point::source::SourceKind;
 use proto_types::{BundleId, Sequence};
 
 use super::*;
-use crate::sources::SourceKind;
 
 const DAY: u64 = 86_400_000;
 
@@ -57,7 +57,7 @@ fn numbered(pattern: &str, numbers: std::ops::Range<u32>) -> Vec<String> {
 
 impl LedgerHarness {
     fn new(kind: &str, paths: &[String]) -> Self {
-        let kind = SourceKind::named(kind).unwrap();
+        let kind = sources::kind_named(kind).unwrap();
         let content = paths.iter().map(|path| (path.clone(), format!("was {path}"))).collect();
         let (last, config, ledger) =
             (manifest(1, kind, &content), Default::default(), Default::default());

@@ -8,9 +8,8 @@ use bundle::{
     Manifest, OpenError, Piece,
 };
 use bytes::Bytes;
-use proto::ApiError;
-use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
+use proto::{ApiError, v1};
 use proto_types::{BundleId, Code};
 use tokio::sync::OnceCell;
 use tonic::{Response, Status};

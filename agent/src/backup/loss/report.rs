@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use point::encrypt::EncryptError;
+use point::source_finding_kinds::{MASS_DELETION, MASS_OVERWRITE};
 use proto::v1;
 use proto_types::{FindingKind, count};
 
@@ -12,8 +14,6 @@ use super::reader::list_backups;
 use crate::backup::BackupError;
 use crate::backup::emptied::{FINDINGS_POLL_MILLIS, HOLD_LEFT_MILLIS};
 use crate::backup::engine::Engine;
-use crate::finding_kinds::source::{MASS_DELETION, MASS_OVERWRITE};
-use crate::findings;
 
 impl LossIncident {
     const fn kind(&self) -> &'static FindingKind {
@@ -42,7 +42,7 @@ impl LossIncident {
         };
         let message = format!("{loss}; {label}: {}", held.join(", "));
         let held_points = self.backups.iter().copied().collect();
-        findings::raise_holding(self.kind(), source, message, held_points)
+        point::findings::raise_holding(self.kind(), source, message, held_points)
     }
 
     /// Replaces each pruned backup with its nearest neighbors among the `stored` ones.
@@ -123,7 +123,7 @@ impl Engine {
         }
         let new = self.loss.incidents().filter(|(_, incident)| !incident.is_raised);
         if let Some(oldest) = new.filter_map(|(_, it)| it.backups.first().copied()).min() {
-            let shelf = self.shelf(self.session.as_ref().ok_or(BackupError::Lost)?);
+            let shelf = self.shelf(self.session.as_ref().ok_or(EncryptError::Lost)?);
             let stored = list_backups(&shelf, |point| point.sequence <= oldest).await?;
             let stored: BTreeSet<u64> = stored.iter().map(|point| point.sequence).collect();
             let new = self.loss.incidents().filter(|(_, incident)| !incident.is_raised);

@@ -1,10 +1,10 @@
 //! Decides whether the lost items of a group are a mass loss, and which backups precede it.
 //! Performs no I/O.
 
+use point::source::loss::{Damage, GroupScope};
 use serde::{Deserialize, Serialize};
 
 use crate::config::LossDetectionConfig;
-use crate::sources::loss::{Damage, GroupScope};
 
 /// Percentage points added to the threshold for replaced values, broad groups and streams.
 const MOST_MARGIN: u64 = 20;

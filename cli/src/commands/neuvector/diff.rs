@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_neuvector::{
-    Export, NeuVectorFieldChange, changes, endpoint, ordered_keys, summarize_key,
-};
 use clap::Args;
 use client::Result;
+use neuvector_format::{
+    Export, NeuVectorFieldChange, changes, endpoint, ordered_keys, summarize_key,
+};
 use serde::Serialize;
 use serde_json::Value;
 

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_neuvector::{
+use clap::Args;
+use client::{Error, Result};
+use neuvector_format::{
     EncryptedField, Export, FieldDecryptError, FieldDecryptor, endpoint, ordered_keys,
     summarize_key,
 };
-use clap::Args;
-use client::{Error, Result};
 use proto_types::Code;
 use serde::Serialize;
 use serde_json::Value;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use agent::escape::{self, plain};
-use agent_neuvector::{
-    ADVISORY, Export, ExportStatus, ExportValidation, FieldDecryptError, endpoint,
-};
 use clap::Args;
 use client::{Error, Result};
+use neuvector_format::{
+    ADVISORY, Export, ExportStatus, ExportValidation, FieldDecryptError, endpoint,
+};
 use proto_types::{Code, count};
 use serde::Serialize;
 

@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use agent::escape;
-use agent_neuvector::{ADVISORY, Export, ExportValidation, SECRET_NAME, VERSION_FILE};
 use clap::Args;
 use client::staging::StagingDir;
 use client::{Error, Result, private_file};
+use neuvector_format::{ADVISORY, Export, ExportValidation, SECRET_NAME, VERSION_FILE};
 use proto_types::{Code, count};
 use serde::Serialize;
 

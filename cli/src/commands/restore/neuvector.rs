@@ -7,9 +7,9 @@ use agent::archives::TlsFiles;
 use agent::restore::RestoreTarget;
 use agent::sources::neuvector::restore::NeuVectorTarget;
 use agent::sources::neuvector::{read_api_key, read_password};
-use agent_neuvector::endpoint;
 use clap::Args;
 use client::{Error, Result, datetime};
+use neuvector_format::endpoint;
 
 use super::kubernetes::KubernetesArgs;
 

@@ -6,11 +6,11 @@ use agent::archives::is_record_of;
 use agent::restore::RestoreTarget;
 use agent::sources::directory::restore::DirectoryTarget;
 use agent::sources::neuvector::is_key;
-use agent_archive::Product;
 use bundle::{Item, ItemKind};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use client::Result;
+use vault_format::Product;
 
 use super::{RestoreArgs, kubernetes, neuvector};
 

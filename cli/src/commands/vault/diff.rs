@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_archive::vault::{
-    FieldChange, KvSecret, VaultCatalog, VaultMount, changes, field_changes,
-};
 use clap::Args;
 use client::Result;
 use serde::Serialize;
 use serde_json::value::RawValue;
+use vault_format::vault::{
+    FieldChange, KvSecret, VaultCatalog, VaultMount, changes, field_changes,
+};
 
 use super::get::format_value;
 use super::keys::KeyArgs;

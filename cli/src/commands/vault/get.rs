@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_archive::vault::{KvSecret, KvSecretVersion, KvVersionState};
 use clap::Args;
 use client::{Error, Result, datetime};
 use proto_types::{Code, LogTime};
 use serde_json::value::RawValue;
+use vault_format::vault::{KvSecret, KvSecretVersion, KvVersionState};
 
 use super::keys::KeyArgs;
 use super::list::{not_found_error, resolve_path};

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use agent::escape;
 use agent::sources::vault::read_keys;
-use agent_archive::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline};
-use agent_archive::{ArchiveError, Product};
 use clap::Args;
 use client::{Error, Result};
 use proto_types::Code;
+use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline};
+use vault_format::{ArchiveError, Product};
 use zeroize::Zeroizing;
 
 use crate::commands::archive::{self, flaw_to_error};

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_archive::vault::{KvSecret, KvVersionState, VaultCatalog, VaultMount};
 use clap::Args;
 use client::{Error, Result, datetime};
 use proto_types::{Code, LogTime, count};
 use serde::Serialize;
+use vault_format::vault::{KvSecret, KvVersionState, VaultCatalog, VaultMount};
 
 use super::keys::KeyArgs;
 use crate::commands::archive::is_within;

@@ -4,11 +4,11 @@
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent_archive::vault::{DecryptedVault, UnsealKeySet, VaultSealConfig};
 use clap::Args;
 use client::Result;
 use proto_types::count;
 use serde::Serialize;
+use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultSealConfig};
 
 use super::keys::{KeyArgs, decrypt_error, read_all};
 use crate::commands::archive::{ArchiveView, flaw_to_error, labeled_rows};
@@ -104,7 +104,7 @@ pub(super) fn run(VerifyArgs { file, keys }: &VerifyArgs, context: &Context) -> 
             let [mounts, secrets] = [(opened.mounts, "mount"), (opened.secrets, "secret")];
             let [mounts, secrets] =
                 [mounts, secrets].map(|(number, what)| count(number as u64, what));
-            let sums = if snapshot.product == agent_archive::Product::Vault {
+            let sums = if snapshot.product == vault_format::Product::Vault {
                 ", the sealed checksums"
             } else {
                 ""

@@ -1,0 +1,77 @@
+//! Writes a config bundle file on a dedicated thread while other threads read and encrypt. Hashing
+//! and writing take as long as either of those steps.
+
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::thread::{Scope, ScopedJoinHandle};
+
+use bundle::{BlobRef, ConfigSealer, SealedBlob, SealedBundle};
+
+use crate::encrypt::{EncryptError, SealInput};
+
+/// The buffered output file.
+type Buffer = std::io::BufWriter<std::fs::File>;
+
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// The finished bundle and its path, if anything was written, and the position of each blob in
+/// order.
+pub(super) type BundleWriteOutput = (Option<(SealedBundle, PathBuf)>, Vec<BlobPosition>);
+
+/// Position of a blob in the bundle. It is kept small because there can be very many, and all use
+/// the same key.
+#[derive(Clone, Copy)]
+pub(super) struct BlobPosition {
+    pub(super) offset: u64,
+    pub(super) sealed_len: u32,
+}
+
+/// Handle to the writer thread.
+pub(super) struct BundleWriter<'scope> {
+    batches: SyncSender<Vec<SealedBlob>>,
+    thread: ScopedJoinHandle<'scope, Result<BundleWriteOutput, EncryptError>>,
+}
+
+impl<'scope> BundleWriter<'scope> {
+    /// Starts a bundle. `blobs` is the estimated number of blobs.
+    pub(super) fn begin<'env>(
+        scope: &'scope Scope<'scope, 'env>,
+        input: &'env SealInput,
+        blobs: usize,
+    ) -> Self {
+        // Unbuffered, so that the encrypting side bounds the data in flight.
+        let (batches, receiver) = sync_channel(0);
+        let thread = scope.spawn(move || write(input, &receiver, blobs));
+        Self { batches, thread }
+    }
+
+    /// Appends blobs in order. Returns `false` if the writer has stopped, in which case
+    /// [`Self::finish`] returns the error.
+    pub(super) fn append(&self, batch: Vec<SealedBlob>) -> bool {
+        self.batches.send(batch).is_ok()
+    }
+
+    /// Waits until everything is written.
+    pub(super) fn finish(self) -> Result<BundleWriteOutput, EncryptError> {
+        drop(self.batches);
+        self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+}
+
+fn write(
+    input: &SealInput,
+    batches: &Receiver<Vec<SealedBlob>>,
+    blobs: usize,
+) -> Result<BundleWriteOutput, EncryptError> {
+    let file = crate::files::create_private(&input.spool)?;
+    let buffer = Buffer::with_capacity(BUFFER_BYTES, file);
+    let mut sealer = ConfigSealer::new(input.format, buffer, &input.keyring, input.identity)?;
+    let mut places = Vec::with_capacity(blobs);
+    for blob in batches.iter().flatten() {
+        let BlobRef { offset, sealed_len, .. } = sealer.append(&blob)?;
+        places.push(BlobPosition { offset, sealed_len });
+    }
+    // No fsync is needed: after a crash the spool is cleared, and nothing refers to it.
+    let (sealed, _file) = sealer.finish()?;
+    Ok((Some((sealed, input.spool.clone())), places))
+}

@@ -1,0 +1,48 @@
+//! Errors from reading and encrypting the items of a source.
+
+use bundle::SealError;
+use proto_types::Code;
+
+use crate::files::HomeError;
+use crate::source::SourceError;
+
+/// An error that prevented a backup or a safety file from being encrypted.
+#[derive(Debug, thiserror::Error)]
+pub enum EncryptError {
+    /// The spool file cannot be created.
+    #[error(transparent)]
+    Spool(#[from] HomeError),
+    /// The source is unreachable.
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    #[error("cannot encrypt the backup: {}", describe_seal_error(.0))]
+    Seal(#[from] SealError),
+    /// The location of an encrypted blob is unknown. This is a bug.
+    #[error("part of an item was lost between reading and encryption; this is a bug")]
+    Lost,
+}
+
+impl EncryptError {
+    /// Returns the stable error code.
+    pub fn code(&self) -> Code {
+        match self {
+            Self::Spool(error) => error.code(),
+            Self::Source(error) => error.code(),
+            Self::Seal(error) => error.code(),
+            Self::Lost => Code::Internal,
+        }
+    }
+}
+
+/// Describes an encryption error. A full disk is attributed to the agent's host, because
+/// coordinator disks can also fill up.
+fn describe_seal_error(error: &SealError) -> String {
+    match error.code() {
+        Code::NoSpace => {
+            "the disk that holds the agent's state_dir is full; free space on the agent's host, \
+             not on a coordinator"
+                .to_owned()
+        }
+        _ => error.to_string(),
+    }
+}

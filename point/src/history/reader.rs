@@ -1,0 +1,288 @@
+//! Reads the manifests and contents of any of a cluster's backups through one opened backup.
+//!
+//! It uses that backup's keys as far back as they reach, and then each backup's own key bundle.
+//! Only the opened backup has a read lease, so the others may be pruned.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bundle::{
+    BlobId, BlobOpener, BlobRef, BundleExpectation, Item, KeyBundleSecrets, Keyring, ManifestForm,
+    OpenError, Piece, Proof, SourceMetadata,
+};
+use futures::{StreamExt, stream};
+use proto_types::{BundleId, Code, HeaderError, SigningPublicKey};
+use zeroize::Zeroizing;
+
+use super::{HistoryItemFilter, LayeredItems};
+use crate::opened::{
+    DecryptionKey, OpenedPoint, PointError, SignedManifestClaims, opening, unlock,
+};
+use crate::pin_store::KnownHeads;
+use crate::point_store::{
+    COPIES_TRIED_MAX, PointInfo, RangeRead, coalesce, read_all, read_unlisted,
+};
+
+/// Number of ranges fetched concurrently. Most hold one small object.
+const RANGES_AT_ONCE: usize = 16;
+
+/// The plaintext of an item.
+pub type ItemPlaintext = Zeroizing<Vec<u8>>;
+
+/// A decrypted manifest.
+pub(super) struct ManifestView {
+    pub(super) claims: SignedManifestClaims,
+    pub(super) signer: SigningPublicKey,
+    pub(super) predecessor: BundleId,
+    pub(super) proofs: Vec<Proof>,
+    pub(super) items: LayeredItems,
+    pub(super) metadata: Arc<SourceMetadata>,
+}
+
+/// The contents of a key bundle.
+#[derive(Clone)]
+struct HistoryKeys {
+    keyring: Arc<Keyring>,
+    secrets: Arc<KeyBundleSecrets>,
+    signer: SigningPublicKey,
+}
+
+/// Reads the backups of one cluster.
+pub struct HistoryReader<'a> {
+    pub through: &'a OpenedPoint,
+    others: Option<(Vec<&'a DecryptionKey>, &'a KnownHeads)>,
+    /// The keys decrypted so far, by key bundle ID.
+    keys: Mutex<Vec<(BundleId, HistoryKeys)>>,
+}
+
+impl<'a> HistoryReader<'a> {
+    /// Creates a reader for this backup only.
+    pub fn of(through: &'a OpenedPoint) -> Self {
+        let (keyring, secrets) = (through.keyring().clone(), through.secrets().clone());
+        let keys = HistoryKeys { keyring, secrets, signer: *through.signer() };
+        Self { through, others: None, keys: Mutex::new(vec![(through.info().key_bundle, keys)]) }
+    }
+
+    /// Creates a reader for all of the cluster's backups that this backup's keys or one of
+    /// `openers` can decrypt.
+    pub fn with(
+        through: &'a OpenedPoint,
+        openers: Vec<&'a DecryptionKey>,
+        heads: &'a KnownHeads,
+    ) -> Self {
+        Self { others: Some((openers, heads)), ..Self::of(through) }
+    }
+
+    /// Returns whether any backup read so far is signed with a key that a user has replaced in the
+    /// local pin store.
+    pub fn has_seen_replaced_signer(&self) -> bool {
+        let cluster = self.through.info().cluster;
+        let known = self.others.as_ref().and_then(|(_, heads)| heads.cluster(cluster));
+        let is_replaced = |(_, keys): &(BundleId, HistoryKeys)| {
+            known.is_some_and(|it| it.has_replaced(&keys.signer))
+        };
+        self.with_loaded_keys(|all| all.iter().any(is_replaced))
+    }
+
+    fn with_loaded_keys<T>(&self, look: impl FnOnce(&mut Vec<(BundleId, HistoryKeys)>) -> T) -> T {
+        look(&mut self.keys.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Loads a backup's keys from its own key bundle.
+    async fn keys_of(&self, info: &PointInfo) -> Result<HistoryKeys, PointError> {
+        let is_its = |(id, _): &&(BundleId, HistoryKeys)| *id == info.key_bundle;
+        if let Some((_, keys)) = self.with_loaded_keys(|all| all.iter().find(is_its).cloned()) {
+            return Ok(keys);
+        }
+        let store = &**self.through.store();
+        let wraps = read_unlisted(store, info.wraps).await?;
+        let sealed = read_unlisted(store, info.key_bundle).await?;
+        let known = self.others.as_ref().and_then(|(_, heads)| heads.cluster(info.cluster));
+        // The newest keyring also has the former KEKs.
+        let former = DecryptionKey::Keyring(self.through.keyring().clone());
+        let mut unlocked = unlock(info, &former, known, &wraps, &sealed);
+        for opener in self.others.iter().flat_map(|(openers, _)| openers) {
+            if unlocked.as_ref().is_err_and(|error| error.code() == Code::WrongKey) {
+                unlocked = unlock(info, opener, known, &wraps, &sealed);
+            }
+        }
+        let bundle = unlocked?.keys;
+        let signer = bundle.keyring.signing_key().public();
+        let (keyring, secrets) = (Arc::new(bundle.keyring), Arc::new(bundle.secrets));
+        let keys = HistoryKeys { keyring, secrets, signer };
+        self.with_loaded_keys(|all| all.push((info.key_bundle, keys.clone())));
+        Ok(keys)
+    }
+
+    /// Reads a manifest that a backup needs, keeping only the items selected by `wanted`, if given.
+    pub(super) async fn manifest(
+        &self,
+        id: BundleId,
+        info: &PointInfo,
+        wanted: Option<&HistoryItemFilter>,
+    ) -> Result<ManifestView, PointError> {
+        let bytes = Arc::new(read_unlisted(&**self.through.store(), id).await?);
+        let open = async |keys: HistoryKeys| {
+            let (bytes, wanted) = (bytes.clone(), wanted.cloned());
+            let expect =
+                BundleExpectation::of(info.fleet, info.cluster).signed_by(keys.signer).with_id(id);
+            let work = move || open_manifest_view(&bytes, &keys, &expect, wanted);
+            self.through.env().blocking("inspect a manifest", work).await
+        };
+        for (_, keys) in self.with_loaded_keys(|all| all.clone()).into_iter().rev() {
+            match open(keys).await? {
+                // The manifest is older than these keys reach back, or predates a key loss.
+                Err(
+                    OpenError::UnknownDek(_) | OpenError::Header(HeaderError::WrongSigner { .. }),
+                ) => {}
+                opened => return opened.map_err(opening("cannot read the manifest")),
+            }
+        }
+        open(self.keys_of(info).await?).await?.map_err(opening("cannot read the manifest"))
+    }
+
+    /// Returns already loaded keys that satisfy `has`, or else the backup's own keys.
+    async fn keys_with(
+        &self,
+        info: &PointInfo,
+        has: impl Fn(&HistoryKeys) -> bool,
+    ) -> Result<HistoryKeys, PointError> {
+        match self.with_loaded_keys(|all| all.iter().rev().find(|(_, keys)| has(keys)).cloned()) {
+            Some((_, keys)) => Ok(keys),
+            None => self.keys_of(info).await,
+        }
+    }
+
+    /// Reads the content of each item from its backup, or returns the reason why it is unreadable.
+    /// Each blob is fetched once.
+    ///
+    /// Fails if the coordinators are unreachable.
+    pub async fn contents(
+        &self,
+        items: &[(&PointInfo, &Item)],
+    ) -> Result<Vec<Result<ItemPlaintext, String>>, PointError> {
+        let mut blobs: HashMap<BlobId, Result<ItemPlaintext, String>> = HashMap::new();
+        let mut wanted = Vec::new();
+        for (info, item) in items {
+            for piece in &item.content {
+                let Piece::Blob { id, .. } = piece else { continue };
+                if blobs.contains_key(id) {
+                    continue;
+                }
+                let found = match piece.config_blob() {
+                    Some((bundle, blob)) => {
+                        let keys = self.keys_with(info, |keys| keys.keyring.has_dek(&blob.dek));
+                        keys.await.map(|keys| {
+                            wanted.push((bundle, blob, keys.keyring));
+                            ItemPlaintext::default()
+                        })
+                    }
+                    None => self.secret(info, id).await,
+                };
+                blobs.insert(*id, split_transient_error(found)?);
+            }
+        }
+        let mut ranges = stream::iter(coalesce(wanted))
+            .map(|range| async move {
+                let range = Arc::new(range);
+                (self.open_range(&range).await, range)
+            })
+            .buffer_unordered(RANGES_AT_ONCE);
+        while let Some((plains, range)) = ranges.next().await {
+            let ids = range.blobs.iter().map(|(blob, _)| blob.id);
+            match split_transient_error(plains)? {
+                Ok(plains) => blobs.extend(ids.zip(plains.into_iter().map(Ok))),
+                Err(error) => blobs.extend(ids.map(|id| (id, Err(error.clone())))),
+            }
+        }
+        let content = |(_, item): &(&PointInfo, &Item)| {
+            let mut bytes = ItemPlaintext::new(Vec::with_capacity(item.size as usize));
+            for piece in &item.content {
+                match piece {
+                    Piece::Blob { id, .. } => bytes.extend_from_slice(blobs[id].as_ref()?),
+                    Piece::Hole { len } => bytes.extend(std::iter::repeat_n(0, *len as usize)),
+                }
+            }
+            Ok::<_, String>(bytes)
+        };
+        Ok(items.iter().map(content).collect())
+    }
+
+    async fn secret(&self, info: &PointInfo, id: &BlobId) -> Result<ItemPlaintext, PointError> {
+        let keys = self.keys_with(info, |keys| keys.secrets.get(id).is_some()).await?;
+        let secret = keys.secrets.get(id).ok_or(OpenError::MissingSecret(*id));
+        Ok(secret.map_err(opening("cannot read the key bundle"))?.to_vec().into())
+    }
+
+    async fn open_range(
+        &self,
+        range: &Arc<RangeRead<Arc<Keyring>>>,
+    ) -> Result<Vec<ItemPlaintext>, PointError> {
+        let (store, PointInfo { fleet, cluster, .. }) = (self.through.store(), self.through.info());
+        let (fleet, cluster, mut tries) = (*fleet, *cluster, 1);
+        loop {
+            let bytes = read_all(&**store, range.bundle, range.offset, range.length).await?;
+            let shared = range.clone();
+            let opened = self.through.env().blocking("decrypt blobs", move || {
+                let record = |blob: &BlobRef| {
+                    let start = (blob.record_range().start - shared.offset) as usize;
+                    bytes.get(start..start + blob.record_len() as usize).unwrap_or_default()
+                };
+                let mut plains = Vec::new();
+                for run in shared.blobs.chunk_by(|one, other| Arc::ptr_eq(&one.1, &other.1)) {
+                    let mut opener = BlobOpener::new(&run[0].1, fleet, cluster);
+                    for (blob, _) in run {
+                        plains.push(opener.open(record(blob), blob)?);
+                    }
+                }
+                Ok::<_, OpenError>(plains)
+            });
+            match opened.await? {
+                Err(error) if error.code() == Code::Damaged && tries < COPIES_TRIED_MAX => {
+                    tracing::warn!(bundle = %range.bundle, "a copy of the bundle is damaged; reading another copy");
+                    tries += 1;
+                    store.report_damaged(range.bundle).await;
+                }
+                opened => return opened.map_err(opening("cannot read a data bundle")),
+            }
+        }
+    }
+}
+
+/// Separates transient errors, which abort all reading (outer), from permanent errors of one backup
+/// (inner).
+///
+/// A missing bundle is permanent: every coordinator has been asked by then, so its backup was
+/// pruned or it is lost.
+pub(super) fn split_transient_error<T>(
+    found: Result<T, PointError>,
+) -> Result<Result<T, String>, PointError> {
+    match found {
+        Err(error) if error.code().is_retryable() && error.code() != Code::BundleNotFound => {
+            Err(error)
+        }
+        found => Ok(found.map_err(|error| error.to_string())),
+    }
+}
+
+fn open_manifest_view(
+    bytes: &[u8],
+    keys: &HistoryKeys,
+    expect: &BundleExpectation,
+    wanted: Option<HistoryItemFilter>,
+) -> Result<ManifestView, OpenError> {
+    let opened = bundle::open_manifest(bytes, &keys.keyring, expect)?;
+    let (claims, predecessor) =
+        (SignedManifestClaims::of(&opened), opened.file.header.header().predecessor);
+    let mut items = opened.manifest.items;
+    if let Some(wanted) = wanted {
+        items.retain(|item| wanted(item));
+        items.shrink_to_fit();
+    }
+    let items = match opened.manifest.form {
+        ManifestForm::Full => LayeredItems::full(items),
+        ManifestForm::Delta { removed, .. } => LayeredItems::delta(items, removed),
+    };
+    let (proofs, metadata) = (opened.manifest.proofs, Arc::new(opened.manifest.metadata));
+    Ok(ManifestView { claims, signer: keys.signer, predecessor, proofs, items, metadata })
+}

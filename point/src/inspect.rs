@@ -1,0 +1,249 @@
+//! Inspects backups without restoring them: verifies the integrity and signatures of their bundles,
+//! and lists their items.
+
+use std::io::BufReader;
+use std::sync::Arc;
+
+use bundle::{BlobLocation, BundleExpectation, BundleOrigin, Freshness, Item, ItemKind, Piece};
+use futures::future::join;
+use proto::env::Env;
+use proto_types::{BundleId, BundleKind, KeyFingerprint, SigningPublicKey};
+use serde::Serialize;
+use tokio::sync::mpsc;
+
+use crate::opened::{OpenedPoint, PointError, opening};
+use crate::pin_store::KnownHeads;
+use crate::point_store::{ChannelReader, SharedStore, coalesce, pump};
+use crate::progress::{Phase, Progress, ProgressEvent};
+
+/// Number of chunks buffered between the store and the verifier: about 4 MiB.
+const CHUNKS_MAX: usize = 4;
+
+/// A bundle that passed verification.
+#[derive(Debug, Clone, Serialize)]
+pub struct VerifiedBundle {
+    /// Bundle ID, which is the hash of the bytes read.
+    pub id: BundleId,
+    /// `config`, `key`, `manifest` or `wraps`.
+    pub kind: &'static str,
+    /// Length in bytes.
+    pub bytes: u64,
+}
+
+/// The verification result for a backup whose bundles are all intact.
+#[derive(Debug, Clone, Serialize)]
+pub struct VerifyReport {
+    /// Every bundle that the backup needs.
+    pub bundles: Vec<VerifiedBundle>,
+    /// Fingerprint of the key that signed the bundles.
+    pub signer: KeyFingerprint,
+    /// Whether that is the pinned key. If not, compare the fingerprint with the one recorded when
+    /// the cluster was registered.
+    pub origin_proven: bool,
+    /// Whether the backup is verified to be no older than the newest one seen. `None` if the
+    /// request was not for the newest backup, or no key was given.
+    pub freshness_proven: Option<bool>,
+    /// Number of blobs and secrets decrypted. 0 without a key.
+    pub blobs_opened: u64,
+}
+
+/// Reads every bundle of a backup and checks its hash, signature, fleet and cluster. Needs no key,
+/// and fails at the first missing or invalid bundle.
+pub async fn verify_sealed(
+    store: &SharedStore,
+    heads: &KnownHeads,
+    env: &Env,
+    progress: Arc<dyn Progress>,
+) -> Result<VerifyReport, PointError> {
+    let info = store.point();
+    heads.check_name(info.fleet, &info.cluster_name, info.cluster)?;
+    let known = heads.cluster(info.cluster);
+    let pinned = known.and_then(|known| known.signing_key);
+    let mut event = ProgressEvent {
+        bytes_total: info.bundles.iter().map(|entry| entry.bytes).sum(),
+        ..ProgressEvent::begin(Phase::Verifying)
+    };
+    let mut bundles = Vec::new();
+    let mut signer: Option<SigningPublicKey> = None;
+    for entry in &info.bundles {
+        let expect = BundleExpectation {
+            signer,
+            ..BundleExpectation::of(info.fleet, info.cluster).with_id(entry.id)
+        };
+        let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
+        let verifying = env.blocking("verify a bundle", move || {
+            let reader = BufReader::with_capacity(1 << 20, ChannelReader::new(receiver));
+            bundle::verify_file(reader, &expect)
+        });
+        let ids = [entry.id];
+        let (pumped, verified) = join(pump(&**store, &ids, sender), verifying).await;
+        pumped?;
+        let verified = verified?.map_err(opening(bundle_kind_label(&entry.kind)))?;
+        let header = verified.header.header();
+        if let Some(pinned) = pinned
+            && !known.is_some_and(|known| known.has_replaced(&header.signer))
+        {
+            let checked = verified.header.verify(&pinned).map_err(bundle::OpenError::from);
+            checked.map_err(opening(bundle_kind_label(&entry.kind)))?;
+        }
+        // All must be signed by one key.
+        signer = Some(header.signer);
+        bundles.push(VerifiedBundle {
+            id: verified.id,
+            kind: header.kind.as_str(),
+            bytes: verified.bytes,
+        });
+        event.items += 1;
+        event.bytes_done += verified.bytes;
+        progress.on(event);
+    }
+    check_parts(store, &bundles)?;
+    let signer = signer.ok_or(PointError::Contradiction { what: "it lists no bundles" })?;
+    Ok(VerifyReport {
+        bundles,
+        signer: signer.fingerprint(),
+        origin_proven: pinned == Some(signer),
+        freshness_proven: None,
+        blobs_opened: 0,
+    })
+}
+
+/// Decrypts every blob and secret of a backup whose bundles were verified, and adds the results to
+/// the report. Fails at the first blob that cannot be decrypted.
+pub async fn verify_opened(
+    point: &OpenedPoint,
+    report: &mut VerifyReport,
+    progress: Arc<dyn Progress>,
+) -> Result<(), PointError> {
+    let mut wanted = Vec::new();
+    let mut secrets = 0;
+    let mut seen = std::collections::HashSet::new();
+    for piece in point.manifest().items.iter().flat_map(|item| &item.content) {
+        if let Piece::Blob { id, location: BlobLocation::Key, .. } = piece {
+            point.secret(id)?;
+            secrets += 1;
+        } else if let Some((bundle, blob)) = piece.config_blob()
+            && seen.insert((bundle, blob.offset))
+        {
+            // The backup must list the bundle. Otherwise nothing retains it, and exports omit it.
+            point.info().bundle(bundle)?;
+            wanted.push((bundle, blob, u64::from(blob.plain_len)));
+        }
+    }
+    let total = wanted.iter().map(|(_, _, bytes)| bytes).sum();
+    let blobs = wanted.len() as u64;
+    let done = std::sync::atomic::AtomicU64::new(0);
+    point
+        .for_each_blob(coalesce(wanted), move |bytes: u64, _plain| {
+            let done = done.fetch_add(bytes, std::sync::atomic::Ordering::Relaxed) + bytes;
+            progress.on(ProgressEvent {
+                bytes_done: done,
+                bytes_total: total,
+                ..ProgressEvent::begin(Phase::Verifying)
+            });
+            Ok::<_, PointError>(())
+        })
+        .await?;
+    report.blobs_opened = blobs + secrets;
+    report.origin_proven = point.origin() == BundleOrigin::Proven;
+    report.freshness_proven = point.freshness().map(|freshness| freshness == Freshness::Proven);
+    Ok(())
+}
+
+/// Checks that the backup's manifests and key files are among its bundles and have the right kinds.
+fn check_parts(store: &SharedStore, bundles: &[VerifiedBundle]) -> Result<(), PointError> {
+    let info = store.point();
+    let parts = [
+        (Some(info.manifest), BundleKind::Manifest),
+        (info.base, BundleKind::Manifest),
+        (Some(info.key_bundle), BundleKind::Key),
+        (Some(info.wraps), BundleKind::Wraps),
+    ];
+    for (id, kind) in parts.into_iter().filter_map(|(id, kind)| id.map(|id| (id, kind))) {
+        let found = bundles.iter().find(|bundle| bundle.id == id);
+        if found.is_none_or(|bundle| bundle.kind != kind.as_str()) {
+            return Err(PointError::Contradiction { what: "one of its own bundles is not listed" });
+        }
+    }
+    Ok(())
+}
+
+fn bundle_kind_label(kind: &str) -> &'static str {
+    match kind {
+        "config" => "a config bundle",
+        "key" => "the key bundle",
+        "manifest" => "a manifest",
+        "wraps" => "the wrapped keys",
+        _ => "a bundle",
+    }
+}
+
+/// One item of a backup, for display and JSON output.
+#[derive(Debug, Clone, Serialize)]
+pub struct ItemListing {
+    /// Name of the source.
+    pub source: String,
+    /// Path within the source, with invalid UTF-8 replaced.
+    pub path: String,
+    /// `file`, `directory`, `symlink`, `object`, `record` or `other`.
+    pub kind: &'static str,
+    /// Content size in bytes.
+    pub size: u64,
+    /// Permission bits.
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    /// Modification time in Unix milliseconds.
+    pub modified_ms: i64,
+    /// Target of a symbolic link.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub link_target: Option<String>,
+    /// A record's summary, such as the versions of a secret.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub about: Option<String>,
+    /// Whether its content is in the key bundle.
+    pub secret: bool,
+}
+
+/// Returns the display name of an item kind.
+pub const fn item_kind_name(kind: ItemKind) -> &'static str {
+    match kind {
+        ItemKind::File => "file",
+        ItemKind::Directory => "directory",
+        ItemKind::Symlink => "symlink",
+        ItemKind::Object => "object",
+        ItemKind::Record => "record",
+        ItemKind::Other(_) => "other",
+    }
+}
+
+impl ItemListing {
+    pub fn of(item: &Item) -> Self {
+        let link = item.kind == ItemKind::Symlink;
+        Self {
+            source: item.key.source.clone(),
+            path: String::from_utf8_lossy(&item.key.path).into_owned(),
+            kind: item_kind_name(item.kind),
+            size: item.size,
+            mode: item.mode,
+            uid: item.uid,
+            gid: item.gid,
+            modified_ms: item
+                .modified
+                .seconds
+                .saturating_mul(1000)
+                .saturating_add(i64::from(item.modified.nanos / 1_000_000)),
+            link_target: link.then(|| String::from_utf8_lossy(&item.link_target).into_owned()),
+            about: crate::records::record_summary(item),
+            secret: item
+                .content
+                .iter()
+                .any(|piece| matches!(piece, Piece::Blob { location: BlobLocation::Key, .. })),
+        }
+    }
+}
+
+/// Returns all items of a backup, sorted by source and path.
+pub fn show(point: &OpenedPoint) -> Vec<ItemListing> {
+    point.manifest().items.iter().map(ItemListing::of).collect()
+}

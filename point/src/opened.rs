@@ -1,0 +1,647 @@
+//! Opens a backup and reads its blobs. Decrypts and verifies the wrapped keys, the keyring, the
+//! manifest and its base, in that order.
+//!
+//! A backup store supplies the bytes, and the restore code consumes the results.
+
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use bundle::{
+    BlobId, BlobOpener, BlobRef, BundleExpectation, BundleOrigin, Freshness, Kek, KeyBundle,
+    KeyBundleSecrets, Keyring, Manifest, ManifestError, OpenError, OpenedManifest, OpenedWraps,
+    Piece, RecoverySecret,
+};
+use futures::{StreamExt, TryStreamExt, stream};
+use proto::env::{BlockingPanicked, Env};
+use proto_types::{
+    BundleId, BundleKind, Code, KeyFingerprint, LogTime, Sequence, SignedHeader, SigningPublicKey,
+};
+use zeroize::Zeroizing;
+
+use crate::files::{HomeError, load_kek, load_recovery_secret};
+use crate::pin_store::{HeadsError, KnownCluster, KnownHeads, SeenHead};
+use crate::point_store::{
+    COPIES_TRIED_MAX, PointInfo, RangeRead, RecencyClaim, SharedStore, StoreError, read_all,
+    read_small,
+};
+use crate::restore::is_safety_manifest;
+
+/// Number of ranges fetched and decrypted concurrently.
+const RANGES_AT_ONCE: usize = 2;
+
+/// A key that decrypts a backup.
+pub enum DecryptionKey {
+    /// The cluster key.
+    Kek(Kek),
+    /// The fleet's recovery key, for when the cluster is lost.
+    Recovery(RecoverySecret),
+    /// A newer backup's keyring, which also has the former KEKs.
+    Keyring(Arc<Keyring>),
+}
+
+impl DecryptionKey {
+    /// Reads a KEK file.
+    pub fn from_kek_file(path: &Path) -> Result<Self, HomeError> {
+        load_kek(path).map(Self::Kek)
+    }
+
+    /// Reads a `recovery.key` file.
+    pub fn from_recovery_file(path: &Path) -> Result<Self, HomeError> {
+        load_recovery_secret(path).map(Self::Recovery)
+    }
+
+    fn open(&self, wraps: &[u8], expect: &BundleExpectation) -> Result<OpenedWraps, OpenError> {
+        match self {
+            Self::Kek(kek) => bundle::open_wraps_with_kek(wraps, kek, expect),
+            Self::Recovery(secret) => bundle::open_wraps_with_recovery(wraps, secret, expect),
+            Self::Keyring(keyring) => {
+                let keks: Vec<&Kek> = keyring.keks().map(|(_, kek)| kek).collect();
+                let mut last = OpenError::WrongKek(keyring.kek_generation());
+                for kek in keks.into_iter().rev() {
+                    match bundle::open_wraps_with_kek(wraps, kek, expect) {
+                        Err(error @ OpenError::WrongKek(_)) => last = error,
+                        result => return result,
+                    }
+                }
+                Err(last)
+            }
+        }
+    }
+}
+
+/// An error from opening or reading a backup.
+#[derive(Debug, thiserror::Error)]
+pub enum PointError {
+    /// The store could not supply the data.
+    #[error(transparent)]
+    Store(Box<StoreError>),
+    /// The data is invalid, or the key is wrong.
+    #[error("{what}: {source}")]
+    Open {
+        /// The affected part of the backup.
+        what: &'static str,
+        #[source]
+        source: Box<OpenError>,
+    },
+    #[error("the incremental manifest does not match its base: {0}")]
+    Merge(#[from] ManifestError),
+    #[error("the backup's metadata does not match its signed contents: {what}")]
+    Contradiction { what: &'static str },
+    /// The backup was not signed with the signing key in its keyring.
+    #[error("the backup is signed by {signer}, but its key bundle holds the signing key {keyring}")]
+    StrangeSigner {
+        /// Fingerprint of the signer.
+        signer: KeyFingerprint,
+        /// Fingerprint of the key in the keyring.
+        keyring: KeyFingerprint,
+    },
+    /// The backup contradicts the pin store.
+    #[error(transparent)]
+    Heads(#[from] HeadsError),
+    /// A blocking task panicked. This is a bug.
+    #[error(transparent)]
+    Panicked(#[from] BlockingPanicked),
+}
+
+impl PointError {
+    /// Returns the stable error code.
+    pub fn code(&self) -> Code {
+        match self {
+            Self::Store(error) => error.code(),
+            Self::Open { source, .. } => source.code(),
+            Self::Merge(_) | Self::Contradiction { .. } => Code::Damaged,
+            Self::StrangeSigner { .. } => Code::BadSignature,
+            Self::Heads(error) => error.code(),
+            Self::Panicked(_) => Code::Internal,
+        }
+    }
+}
+
+impl From<StoreError> for PointError {
+    fn from(error: StoreError) -> Self {
+        Self::Store(Box::new(error))
+    }
+}
+
+pub(crate) fn opening(what: &'static str) -> impl FnOnce(OpenError) -> PointError {
+    move |source| PointError::Open { what, source: Box::new(source) }
+}
+
+/// A backup whose keyring and manifest have been decrypted and verified.
+pub struct OpenedPoint {
+    store: SharedStore,
+    env: Env,
+    info: PointInfo,
+    keyring: Arc<Keyring>,
+    secrets: Arc<KeyBundleSecrets>,
+    manifest: Arc<Manifest>,
+    manifest_sequence: Sequence,
+    signer: SigningPublicKey,
+    origin: BundleOrigin,
+    is_signer_replaced: bool,
+    freshness: Option<Freshness>,
+    newer_seen: Option<Sequence>,
+    safety_file: bool,
+    lost: Vec<String>,
+}
+
+impl OpenedPoint {
+    /// Opens a backup. Records it in `heads` if it is newer than the known one. The caller must
+    /// save `heads`.
+    ///
+    /// Fails with `WRONG_KEY` before anything is decrypted, with `BAD_SIGNATURE`, `WRONG_CLUSTER`,
+    /// `ROLLBACK` or `DAMAGED`, or with a store error.
+    pub async fn open(
+        store: SharedStore,
+        opener: &DecryptionKey,
+        heads: &mut KnownHeads,
+        env: &Env,
+    ) -> Result<Self, PointError> {
+        let info = store.point().clone();
+        heads.check_name(info.fleet, &info.cluster_name, info.cluster)?;
+        let known = heads.cluster(info.cluster);
+        let seen = known.and_then(|known| known.head);
+        let wraps = read_small(&*store, info.wraps, BundleKind::Wraps).await?;
+        let keys = read_small(&*store, info.key_bundle, BundleKind::Key).await?;
+        let UnlockedKeyBundle { keys, signer, pinned } =
+            unlock(&info, opener, known, &wraps, &keys)?;
+        let is_signer_replaced = known.is_some_and(|known| known.has_replaced(&signer));
+        let expect =
+            BundleExpectation { signer: pinned, ..BundleExpectation::of(info.fleet, info.cluster) };
+        // All remaining bundles must be signed with the keyring's signing key.
+        let expect = expect.signed_by(signer);
+
+        let opened = read_manifest(&store, info.manifest, &keys.keyring, &expect).await?;
+        SignedManifestClaims::of(&opened).check(&info, &signer)?;
+        // The signed manifest is authoritative, and the file's unsigned description must agree with
+        // it.
+        let safety_file = is_safety_manifest(&opened.manifest);
+        if safety_file != store.is_safety_file() {
+            let what = "one describes a safety file and the other a backup";
+            return Err(PointError::Contradiction { what });
+        }
+        let manifest_sequence = opened.manifest.sequence;
+        let offered = SeenHead {
+            sequence: info.sequence,
+            manifest: info.manifest,
+            manifest_sequence,
+            committed_ms: Some(info.committed_ms),
+        };
+        // A safety file carries the sequence number of the restored backup, and was never the
+        // newest backup.
+        let freshness =
+            if safety_file { None } else { check_head(seen, offered, store.offered_as())? };
+        let base = opened.manifest.form.base();
+        let manifest = if base.is_zero() {
+            opened.manifest
+        } else {
+            let base_opened = read_manifest(&store, base, &keys.keyring, &expect).await?;
+            env.blocking("merge manifests", move || {
+                bundle::merge(base, base_opened.manifest, opened.manifest)
+            })
+            .await??
+        };
+        let origin = match (pinned, opener) {
+            // The replaced key was lost together with the KEK, and anyone who finds both can forge
+            // backups.
+            _ if is_signer_replaced => BundleOrigin::Unproven(signer.fingerprint()),
+            // Only a holder of the KEK can create wrapped keys that it decrypts.
+            (Some(_), _) | (None, DecryptionKey::Kek(_) | DecryptionKey::Keyring(_)) => {
+                BundleOrigin::Proven
+            }
+            (None, DecryptionKey::Recovery(_)) => BundleOrigin::Unproven(signer.fingerprint()),
+        };
+        // Anyone can encrypt to a public key, so an unverified backup must not become the baseline
+        // for rollback detection.
+        if origin == BundleOrigin::Proven && store.offered_as() != RecencyClaim::Exactly {
+            heads.observe(info.fleet, info.cluster, &info.cluster_name, offered);
+        }
+        let newer_seen = seen.map(|seen| seen.sequence).filter(|seen| *seen > info.sequence);
+        let mut opened = Self {
+            env: env.clone(),
+            keyring: Arc::new(keys.keyring),
+            secrets: Arc::new(keys.secrets),
+            manifest: Arc::new(manifest),
+            store,
+            info,
+            manifest_sequence,
+            signer,
+            origin,
+            is_signer_replaced,
+            freshness,
+            newer_seen,
+            safety_file,
+            lost: Vec::new(),
+        };
+        opened.drop_lost_items().await?;
+        Ok(opened)
+    }
+
+    /// Drops the items whose content cannot be decrypted because it is in a damaged or unlisted
+    /// bundle.
+    async fn drop_lost_items(&mut self) -> Result<(), PointError> {
+        let info = self.store.point();
+        let listed: HashSet<BundleId> = info.bundles.iter().map(|entry| entry.id).collect();
+        let needed = self.manifest.config_bundles().into_iter();
+        let damaged = self.store.damaged().iter().copied();
+        let doubted: HashSet<BundleId> =
+            needed.filter(|id| !listed.contains(id)).chain(damaged).collect();
+        if doubted.is_empty() {
+            return Ok(());
+        }
+        // Several items may share a blob.
+        let mut known: HashMap<(BundleId, u64), bool> = HashMap::new();
+        let (manifest, mut items) = (self.manifest.clone(), Vec::new());
+        for item in &manifest.items {
+            let mut is_whole = true;
+            for (bundle, blob) in item.content.iter().filter_map(Piece::config_blob) {
+                if !doubted.contains(&bundle) {
+                    continue;
+                }
+                let opens = match known.entry((bundle, blob.offset)) {
+                    Entry::Occupied(known) => *known.get(),
+                    Entry::Vacant(place) => {
+                        *place.insert(self.is_blob_readable(bundle, blob).await?)
+                    }
+                };
+                is_whole &= opens;
+            }
+            if is_whole {
+                items.push(item.clone());
+            } else {
+                self.lost.push(String::from_utf8_lossy(&item.key.path).into_owned());
+            }
+        }
+        self.manifest = Arc::new(Manifest { items, ..(*manifest).clone() });
+        Ok(())
+    }
+
+    async fn is_blob_readable(&self, bundle: BundleId, blob: BlobRef) -> Result<bool, PointError> {
+        let record = blob.record_range();
+        let (offset, length) = (record.start, record.end - record.start);
+        let opened = match read_all(&*self.store, bundle, offset, length).await {
+            Ok(bytes) => {
+                let range = RangeRead { bundle, offset, length, blobs: vec![(blob, ())] };
+                self.open_range(range, bytes).await.map(drop)
+            }
+            Err(error) => Err(error.into()),
+        };
+        match opened {
+            Ok(()) => Ok(true),
+            Err(error)
+                if [Code::Damaged, Code::LocalIo, Code::BundleNotFound].contains(&error.code()) =>
+            {
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the store's metadata for the backup. Only the signed fields are verified.
+    pub const fn info(&self) -> &PointInfo {
+        &self.info
+    }
+    /// Returns the manifest with all items of the backup.
+    pub fn manifest(&self) -> &Arc<Manifest> {
+        &self.manifest
+    }
+    /// Returns the sequence number of the backup for which the manifest was written.
+    pub const fn manifest_sequence(&self) -> Sequence {
+        self.manifest_sequence
+    }
+    /// Returns the backup's keys.
+    pub const fn keyring(&self) -> &Arc<Keyring> {
+        &self.keyring
+    }
+    /// Returns the key that signed the backup.
+    pub const fn signer(&self) -> &SigningPublicKey {
+        &self.signer
+    }
+    /// Returns whether the backup's origin is verified.
+    pub const fn origin(&self) -> BundleOrigin {
+        self.origin
+    }
+    /// Returns whether a user has replaced the backup's signer in the local pin store.
+    pub const fn is_signer_replaced(&self) -> bool {
+        self.is_signer_replaced
+    }
+    /// Returns whether the backup is verified to be no older than the newest one seen, or `None` if
+    /// the request was not for the newest backup.
+    pub const fn freshness(&self) -> Option<Freshness> {
+        self.freshness
+    }
+    /// Returns the newest backup that this machine has seen, if it is newer than this one.
+    pub const fn newer_seen(&self) -> Option<Sequence> {
+        self.newer_seen
+    }
+    /// Returns whether this is a safety file rather than a backup.
+    pub const fn is_safety_file(&self) -> bool {
+        self.safety_file
+    }
+    /// Returns the paths of the items that were lost to damage and are omitted from the manifest.
+    pub fn lost(&self) -> &[String] {
+        &self.lost
+    }
+    /// Returns the store from which the backup is read.
+    pub fn store(&self) -> &SharedStore {
+        &self.store
+    }
+    pub const fn env(&self) -> &Env {
+        &self.env
+    }
+    pub const fn secrets(&self) -> &Arc<KeyBundleSecrets> {
+        &self.secrets
+    }
+
+    /// Returns a secret from the key bundle.
+    pub fn secret(&self, id: &BlobId) -> Result<&[u8], PointError> {
+        self.secrets
+            .get(id)
+            .ok_or(OpenError::MissingSecret(*id))
+            .map_err(opening("cannot read the key bundle"))
+    }
+
+    /// Fetches and decrypts blobs, and calls `work` once for each, on a blocking thread and in no
+    /// particular order.
+    pub async fn for_each_blob<T, E>(
+        &self,
+        ranges: Vec<RangeRead<T>>,
+        work: impl Fn(T, Zeroizing<Vec<u8>>) -> Result<(), E> + Send + Sync + 'static,
+    ) -> Result<(), E>
+    where
+        T: Send + Sync + 'static,
+        E: From<PointError> + Send + 'static,
+    {
+        let work = Arc::new(work);
+        stream::iter(ranges)
+            .map(|range| async move {
+                let bytes = read_all(&*self.store, range.bundle, range.offset, range.length).await;
+                Ok::<_, E>((range, bytes.map_err(PointError::from)?))
+            })
+            .buffered(RANGES_AT_ONCE)
+            .try_for_each_concurrent(RANGES_AT_ONCE, |(range, bytes)| {
+                let work = work.clone();
+                async move {
+                    let opened = self.open_range(range, bytes).await?;
+                    self.env
+                        .blocking("use blobs", move || {
+                            opened.into_iter().try_for_each(|(tag, plain)| work(tag, plain))
+                        })
+                        .await
+                        .map_err(PointError::from)?
+                }
+            })
+            .await
+    }
+
+    async fn open_range<T: Send + Sync + 'static>(
+        &self,
+        range: RangeRead<T>,
+        mut bytes: Vec<u8>,
+    ) -> Result<Vec<(T, Zeroizing<Vec<u8>>)>, PointError> {
+        let range = Arc::new(range);
+        let mut tries = 1;
+        let plains = loop {
+            let (keyring, shared) = (self.keyring.clone(), range.clone());
+            let (fleet, cluster) = (self.info.fleet, self.info.cluster);
+            let opened = self
+                .env
+                .blocking("decrypt blobs", move || {
+                    let mut opener = BlobOpener::new(&keyring, fleet, cluster);
+                    let open = |(blob, _): &(BlobRef, T)| {
+                        opener.open(record_of(&bytes, shared.offset, blob), blob)
+                    };
+                    shared.blobs.iter().map(open).collect::<Result<Vec<_>, _>>()
+                })
+                .await?;
+            match opened {
+                Ok(plains) => break plains,
+                Err(error) if error.code() == Code::Damaged && tries < COPIES_TRIED_MAX => {
+                    tracing::warn!(bundle = %range.bundle, "a copy of the bundle is damaged; reading another copy");
+                    tries += 1;
+                    self.store.report_damaged(range.bundle).await;
+                    bytes =
+                        read_all(&*self.store, range.bundle, range.offset, range.length).await?;
+                }
+                Err(error) => return Err(opening("cannot read a data bundle")(error)),
+            }
+        };
+        let blobs = Arc::into_inner(range).map(|range| range.blobs).unwrap_or_default();
+        Ok(blobs.into_iter().map(|(_, tag)| tag).zip(plains).collect())
+    }
+}
+
+/// Returns a record's bytes within a range. If it is out of bounds, returns an empty slice, which
+/// then fails to decrypt.
+fn record_of<'a>(bytes: &'a [u8], offset: u64, blob: &BlobRef) -> &'a [u8] {
+    let record = blob.record_range();
+    let place = |at: u64| at.checked_sub(offset).and_then(|at| usize::try_from(at).ok());
+    place(record.start)
+        .zip(place(record.end))
+        .and_then(|(start, end)| bytes.get(start..end))
+        .unwrap_or_default()
+}
+
+async fn read_manifest(
+    store: &SharedStore,
+    id: BundleId,
+    keyring: &Keyring,
+    expect: &BundleExpectation,
+) -> Result<OpenedManifest, PointError> {
+    let bytes = read_small(&**store, id, BundleKind::Manifest).await?;
+    bundle::open_manifest(&bytes, keyring, &expect.with_id(id))
+        .map_err(opening("cannot read the manifest"))
+}
+
+/// A backup's decrypted key bundle and its signer.
+pub(crate) struct UnlockedKeyBundle {
+    pub(crate) keys: KeyBundle,
+    signer: SigningPublicKey,
+    /// The pinned key that had to sign the bundle, if one is known.
+    pinned: Option<SigningPublicKey>,
+}
+
+/// Decrypts a backup's key bundle by using its wrapped keys.
+pub(crate) fn unlock(
+    info: &PointInfo,
+    opener: &DecryptionKey,
+    known: Option<&KnownCluster>,
+    wraps: &[u8],
+    keys: &[u8],
+) -> Result<UnlockedKeyBundle, PointError> {
+    let mut pinned = known.and_then(|known| known.signing_key);
+    // Older backups may be signed with a key that has since been replaced. The key bundle names its
+    // signer, and must be signed with that key.
+    let signer = SignedHeader::from_tail(keys, keys.len() as u64).ok();
+    let signer = signer.map(|signed| signed.header().signer);
+    let former = known.map_or(&[][..], |known| &known.former_signing_keys);
+    if let Some(signer) = signer.filter(|signer| former.contains(signer)) {
+        pinned = Some(signer);
+    }
+    let expect =
+        BundleExpectation { signer: pinned, ..BundleExpectation::of(info.fleet, info.cluster) };
+    let wraps = opener
+        .open(wraps, &expect.with_id(info.wraps))
+        .map_err(opening("cannot decrypt the backup"))?;
+    if wraps.names.key_bundle != info.key_bundle {
+        return Err(PointError::Contradiction {
+            what: "the wrapped keys belong to another key bundle",
+        });
+    }
+    let keys = bundle::open_key_bundle(keys, &wraps.content_key, &expect.with_id(info.key_bundle))
+        .map_err(opening("cannot read the key bundle"))?;
+    let signer = keys.file.header.header().signer;
+    let keyring_signer = keys.keyring.signing_key().public();
+    if signer != keyring_signer {
+        let (signer, keyring) = (signer.fingerprint(), keyring_signer.fingerprint());
+        return Err(PointError::StrangeSigner { signer, keyring });
+    }
+    Ok(UnlockedKeyBundle { keys, signer, pinned })
+}
+
+/// The signed fields of a backup that a store also reports.
+pub(crate) struct SignedManifestClaims {
+    sequence: Sequence,
+    key_bundle: BundleId,
+    lineage: u32,
+    created: LogTime,
+    /// The base manifest, or zero for a full manifest.
+    pub(crate) base: BundleId,
+}
+
+impl SignedManifestClaims {
+    pub(crate) fn of(opened: &OpenedManifest) -> Self {
+        let header = opened.file.header.header();
+        Self {
+            sequence: opened.manifest.sequence,
+            key_bundle: opened.manifest.key_bundle,
+            lineage: header.lineage,
+            created: header.created,
+            base: opened.manifest.form.base(),
+        }
+    }
+
+    /// Returns the claims of a manifest that was written for this backup.
+    #[cfg(test)]
+    pub(crate) fn expected(info: &PointInfo) -> Self {
+        Self {
+            sequence: info.sequence,
+            key_bundle: info.key_bundle,
+            lineage: info.lineage,
+            created: info.taken_ms,
+            base: info.base.unwrap_or(BundleId::ZERO),
+        }
+    }
+
+    /// Checks a store's metadata against the signed fields.
+    pub(crate) fn check(
+        &self,
+        info: &PointInfo,
+        signer: &SigningPublicKey,
+    ) -> Result<(), PointError> {
+        let contradiction = |what| Err(PointError::Contradiction { what });
+        info.check_manifest(self.sequence, signer).map_err(opening("cannot read the manifest"))?;
+        if self.key_bundle != info.key_bundle {
+            return contradiction("the manifest refers to another key bundle");
+        }
+        if self.lineage != info.lineage {
+            return contradiction("the manifest belongs to another key lineage");
+        }
+        if (!self.base.is_zero()).then_some(self.base) != info.base {
+            return contradiction("the manifest refers to another base manifest");
+        }
+        if !info.is_unchanged() && self.created != info.taken_ms {
+            return contradiction("the timestamps differ");
+        }
+        Ok(())
+    }
+}
+
+/// Checks a store's claim that a backup is the newest, or the newest at a point in time (invariant
+/// K3).
+pub fn check_head(
+    seen: Option<SeenHead>,
+    offered: SeenHead,
+    offered_as: RecencyClaim,
+) -> Result<Option<Freshness>, PointError> {
+    let rollback = opening("cannot verify the newest backup");
+    let Some(seen) = seen else {
+        return Ok((offered_as != RecencyClaim::Exactly).then_some(Freshness::Unproven));
+    };
+    let older = |known, offered| Err(rollback_of(known, offered));
+    let head = (offered.sequence, offered.manifest);
+    // A different manifest with a known sequence number is a fork, regardless of the request.
+    if offered.sequence == seen.sequence || offered_as == RecencyClaim::Newest {
+        // An unchanged backup must not refer to a manifest older than one already seen.
+        if offered_as == RecencyClaim::Newest && offered.manifest_sequence < seen.manifest_sequence
+        {
+            return older(seen.manifest_sequence, offered.manifest_sequence);
+        }
+        let freshness = bundle::check_freshness(Some((seen.sequence, seen.manifest)), head)
+            .map_err(rollback)?;
+        return Ok((offered_as != RecencyClaim::Exactly).then_some(freshness));
+    }
+    match offered_as {
+        RecencyClaim::At(time) if offered.sequence < seen.sequence => {
+            match seen.committed_ms {
+                // The known backup is newer and was also committed by that time.
+                Some(committed) if committed <= time => older(seen.sequence, offered.sequence),
+                Some(_) | None => Ok(Some(Freshness::Unproven)),
+            }
+        }
+        RecencyClaim::At(_) => Ok(Some(Freshness::Proven)),
+        RecencyClaim::Newest | RecencyClaim::Exactly => Ok(None),
+    }
+}
+
+fn rollback_of(known: Sequence, offered: Sequence) -> PointError {
+    opening("cannot verify the newest backup")(OpenError::Rollback { known, offered })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn head(sequence: u64, manifest: u8, manifest_sequence: u64) -> SeenHead {
+        SeenHead {
+            sequence: Sequence::new(sequence),
+            manifest: BundleId::from_bytes([manifest; 32]),
+            manifest_sequence: Sequence::new(manifest_sequence),
+            committed_ms: Some(LogTime::from_millis(sequence * 1000)),
+        }
+    }
+
+    #[test]
+    fn invariant_k3_older_state_offered_as_newest_is_detected() {
+        let at = |millis| RecencyClaim::At(LogTime::from_millis(millis));
+        let rollback = Err(Code::Rollback);
+        let proven = Ok(Some(Freshness::Proven));
+        for (seen, offered, offered_as, expected) in [
+            (None, head(3, 3, 3), RecencyClaim::Newest, Ok(Some(Freshness::Unproven))),
+            (None, head(3, 3, 3), RecencyClaim::Exactly, Ok(None)),
+            (Some(head(3, 3, 3)), head(3, 3, 3), RecencyClaim::Newest, proven),
+            (Some(head(3, 3, 3)), head(5, 5, 5), RecencyClaim::Newest, proven),
+            (Some(head(3, 3, 3)), head(5, 3, 3), RecencyClaim::Newest, proven),
+            (Some(head(3, 3, 3)), head(2, 2, 2), RecencyClaim::Newest, rollback),
+            // An unchanged backup that refers to an older manifest.
+            (Some(head(3, 3, 3)), head(9, 2, 2), RecencyClaim::Newest, rollback),
+            // A different manifest with a known sequence number.
+            (Some(head(3, 3, 3)), head(3, 4, 3), RecencyClaim::Newest, rollback),
+            (Some(head(3, 3, 3)), head(3, 4, 3), RecencyClaim::Exactly, rollback),
+            // The newest at a point in time. The known backup was committed at 3000.
+            (None, head(2, 2, 2), at(2500), Ok(Some(Freshness::Unproven))),
+            (Some(head(3, 3, 3)), head(2, 2, 2), at(2500), Ok(Some(Freshness::Unproven))),
+            (Some(head(3, 3, 3)), head(2, 2, 2), at(3000), rollback),
+            (Some(head(3, 3, 3)), head(3, 3, 3), at(3000), proven),
+            (Some(head(3, 3, 3)), head(4, 4, 4), at(9000), proven),
+            (Some(head(3, 3, 3)), head(3, 4, 3), at(9000), rollback),
+            // Explicitly requesting an older backup is not a rollback.
+            (Some(head(3, 3, 3)), head(2, 2, 2), RecencyClaim::Exactly, Ok(None)),
+        ] {
+            let found = check_head(seen, offered, offered_as).map_err(|error| error.code());
+            assert_eq!(found, expected, "{seen:?} {offered:?}");
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! Reads a backup from any coordinator under a read lease. A broken stream resumes at the same
+//! offset on another coordinator.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use proto::ApiError;
+use proto::env::BoxFuture;
+use proto::fleet_client::FleetClient;
+use proto::v1::acts_client::ActsClient;
+use proto::v1::catalog_client::CatalogClient;
+use proto::v1::{self, ReadPurpose};
+use proto_types::{BundleId, ClusterId, Code, FleetId, LogTime, SigningPublicKey};
+use tonic::Streaming;
+
+use super::lease::ReadLease;
+use super::{PointInfo, PointSelector, PointStore, RecencyClaim, StoreError};
+
+/// Time without data after which a coordinator is abandoned.
+const READ_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Maximum consecutive retries that deliver no data before an error is returned.
+const RETRIES_WITHOUT_DATA_MAX: u32 = 20;
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// A backup stored on the coordinators.
+pub struct FleetPointStore {
+    client: Arc<FleetClient>,
+    info: PointInfo,
+    signing_key: SigningPublicKey,
+    lease: ReadLease,
+    offered_as: RecencyClaim,
+}
+
+impl FleetPointStore {
+    /// Finds a backup with a linearizable read and takes a read lease on its bundles.
+    ///
+    /// Fails with `CLUSTER_NOT_FOUND`, `POINT_NOT_FOUND` or an RPC error.
+    pub async fn open(
+        client: Arc<FleetClient>,
+        cluster: &str,
+        selector: PointSelector,
+        purpose: ReadPurpose,
+    ) -> Result<Self, StoreError> {
+        let response = get_point(&client, cluster, selector).await?;
+        let missing = |what: &str| {
+            ApiError::new(Code::Internal, format!("the coordinator's response has no {what}"))
+        };
+        let fleet = FleetId::from_slice(&response.fleet_id)?;
+        let expected = client.fleet();
+        if fleet != expected {
+            return Err(ApiError::new(
+                Code::WrongFleet,
+                format!("the coordinator belongs to fleet {fleet}, but this certificate is for fleet {expected}"),
+            )
+            .into());
+        }
+        if response.read.as_ref().is_some_and(|read| read.stale) {
+            return Err(StoreError::Stale);
+        }
+        let about = response.cluster.ok_or_else(|| missing("cluster"))?;
+        let info = PointInfo::from_wire(fleet, response.point.ok_or_else(|| missing("backup"))?)?;
+        if ClusterId::from_slice(&about.cluster_id)? != info.cluster {
+            return Err(missing("backup of the requested cluster").into());
+        }
+        if info.cluster_name != cluster || !selector.is_met_by(&info) {
+            return Err(StoreError::OtherPoint {
+                asked: match selector {
+                    PointSelector::Newest => format!("the newest backup of {cluster}"),
+                    PointSelector::At(_) => {
+                        format!("a backup of {cluster} at or before a given time")
+                    }
+                    PointSelector::Sequence(sequence) => format!("{cluster}@{sequence}"),
+                },
+                answered: format!("{}@{}", info.cluster_name, info.sequence),
+            });
+        }
+        let request = v1::OpenReadLeaseRequest {
+            cluster_name: cluster.to_owned(),
+            sequence: info.sequence.get(),
+            purpose: purpose.into(),
+            ..Default::default()
+        };
+        let signing_key = SigningPublicKey::from_slice(&about.signing_key)?;
+        let lease = ReadLease::take(client.clone(), request).await?;
+        Ok(Self { client, info, signing_key, lease, offered_as: selector.offered_as() })
+    }
+
+    /// Returns the cluster's signing key according to the coordinators. It is unverified until it
+    /// is compared with a pin.
+    pub const fn claimed_signing_key(&self) -> &SigningPublicKey {
+        &self.signing_key
+    }
+}
+
+async fn get_point(
+    client: &FleetClient,
+    cluster: &str,
+    selector: PointSelector,
+) -> Result<v1::GetPointResponse, ApiError> {
+    use v1::get_point_request::Which;
+    let request = v1::GetPointRequest {
+        cluster_name: cluster.to_owned(),
+        which: Some(match selector {
+            PointSelector::Newest => Which::Newest(true),
+            PointSelector::At(time) => Which::AtMs(time.as_millis()),
+            PointSelector::Sequence(sequence) => Which::Sequence(sequence.get()),
+        }),
+        stale: false,
+    };
+    client
+        .call("finding the backup", |channel| {
+            let request = request.clone();
+            async move { CatalogClient::new(channel).get_point(request).await }
+        })
+        .await
+}
+
+/// Places a hold on a backup until the given time.
+pub async fn hold(
+    client: &FleetClient,
+    cluster: &str,
+    point: proto_types::Sequence,
+    until: LogTime,
+) -> Result<(), ApiError> {
+    let request = v1::HoldPointRequest {
+        write_id: Some(client.next_write_id()),
+        cluster_name: cluster.to_owned(),
+        sequence: point.get(),
+        until_ms: until.as_millis(),
+    };
+    let held = client.call("placing a hold on the backup", |channel| {
+        let request = request.clone();
+        async move { ActsClient::new(channel).hold_point(request).await }
+    });
+    held.await.map(drop)
+}
+
+impl PointStore for FleetPointStore {
+    fn point(&self) -> &PointInfo {
+        &self.info
+    }
+
+    fn offered_as(&self) -> RecencyClaim {
+        self.offered_as
+    }
+
+    fn read(
+        &self,
+        bundle: BundleId,
+        offset: u64,
+        length: u64,
+    ) -> BoxStream<'_, Result<Bytes, StoreError>> {
+        let end = (length > 0).then(|| offset.saturating_add(length));
+        let address = Arc::default();
+        let state = ResumableBundleRead {
+            store: self,
+            bundle,
+            offset,
+            end,
+            stream: None,
+            address,
+            fruitless: 0,
+        };
+        stream::try_unfold(state, |mut reading| async move {
+            Ok(reading.next().await?.map(|chunk| (chunk, reading)))
+        })
+        .boxed()
+    }
+
+    fn report_damaged(&self, bundle: BundleId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.client.fail_over();
+            // Reading the whole bundle makes the coordinator verify its copy and repair it from a
+            // peer.
+            let mut stream = self.read(bundle, 0, 0);
+            while let Some(chunk) = stream.next().await {
+                if let Err(error) = chunk {
+                    tracing::warn!(%bundle, %error, "cannot finish reading a bundle that may be damaged");
+                    return;
+                }
+            }
+        })
+    }
+
+    fn hold(&self, until: LogTime) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            Ok(hold(&self.client, &self.info.cluster_name, self.info.sequence, until).await?)
+        })
+    }
+
+    fn end(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.lease.end())
+    }
+}
+
+/// A bundle read that resumes after a broken stream.
+struct ResumableBundleRead<'a> {
+    store: &'a FleetPointStore,
+    bundle: BundleId,
+    offset: u64,
+    /// End offset. For a read to the end, it is known after the first message.
+    end: Option<u64>,
+    stream: Option<Streaming<v1::ReadBundleResponse>>,
+    /// Address of the coordinator that serves the stream.
+    address: Arc<str>,
+    fruitless: u32,
+}
+
+impl ResumableBundleRead<'_> {
+    async fn next(&mut self) -> Result<Option<Bytes>, StoreError> {
+        self.store.lease.record_use();
+        while self.end.is_none_or(|end| self.offset < end) {
+            match self.try_next().await {
+                Ok(chunk) => {
+                    self.fruitless = 0;
+                    self.offset += chunk.len() as u64;
+                    return Ok(Some(chunk));
+                }
+                Err(error) if error.code() == Code::BundleNotFound && self.is_pruned().await => {
+                    let PointInfo { cluster_name, sequence, .. } = &self.store.info;
+                    return Err(StoreError::Pruned {
+                        cluster: cluster_name.clone(),
+                        sequence: *sequence,
+                    });
+                }
+                Err(error) if error.is_retryable() && self.fruitless < RETRIES_WITHOUT_DATA_MAX => {
+                    tracing::debug!(bundle = %self.bundle, %error, "retrying the read on another coordinator");
+                    self.fruitless += 1;
+                    self.stream = None;
+                    self.store.client.move_on_from(&self.address);
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the backup no longer exists.
+    async fn is_pruned(&mut self) -> bool {
+        let FleetPointStore { client, info, .. } = self.store;
+        let found = get_point(client, &info.cluster_name, PointSelector::Sequence(info.sequence));
+        found.await.is_err_and(|error| error.code() == Code::PointNotFound)
+    }
+
+    async fn try_next(&mut self) -> Result<Bytes, ApiError> {
+        let silent = |_| {
+            ApiError::new(Code::DeadlineExceeded, "timed out waiting for data from a coordinator")
+        };
+        let stream = match &mut self.stream {
+            Some(stream) => stream,
+            None => {
+                let request = v1::ReadBundleRequest {
+                    bundle_id: Bytes::copy_from_slice(self.bundle.as_bytes()),
+                    offset: self.offset,
+                    length: self.end.map_or(0, |end| end - self.offset),
+                };
+                let (channel, address) = self.store.client.channel();
+                self.address = address;
+                let mut client = CatalogClient::new(channel);
+                let response = tokio::time::timeout(READ_IDLE_TIMEOUT, client.read_bundle(request))
+                    .await
+                    .map_err(silent)??;
+                self.stream.insert(response.into_inner())
+            }
+        };
+        let message =
+            tokio::time::timeout(READ_IDLE_TIMEOUT, stream.message()).await.map_err(silent)??;
+        let message = message.ok_or_else(|| {
+            ApiError::new(
+                Code::Unavailable,
+                "a coordinator closed the stream before the end of the bundle",
+            )
+        })?;
+        let end = *self.end.get_or_insert(message.total_bytes);
+        let left = usize::try_from(end.saturating_sub(self.offset)).unwrap_or(usize::MAX);
+        if message.data.len() > left {
+            return Err(ApiError::new(
+                Code::Damaged,
+                "a coordinator sent more data than requested",
+            ));
+        }
+        if message.data.is_empty() && left > 0 {
+            // Counting an empty chunk as progress could loop forever.
+            return Err(ApiError::new(Code::Unavailable, "a coordinator sent an empty chunk"));
+        }
+        Ok(message.data)
+    }
+}

@@ -1,0 +1,149 @@
+//! Restore errors.
+
+use std::path::PathBuf;
+
+use proto::env::BlockingPanicked;
+use proto_types::Code;
+
+use super::plan::ConflictPolicy;
+use super::report::SafetyCopy;
+use crate::encrypt::EncryptError;
+use crate::escape;
+use crate::export::ExportError;
+use crate::opened::PointError;
+
+/// An error that prevented or interrupted a restore.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The backup could not be read.
+    #[error(transparent)]
+    Point(#[from] PointError),
+    #[error("the {target} target does not support --on-conflict {}; nothing was changed", policy.as_str())]
+    UnknownPolicy {
+        /// The requested conflict policy.
+        policy: ConflictPolicy,
+        /// The kind of the target.
+        target: &'static str,
+    },
+    #[error("nothing in the backup matches the selection")]
+    NothingMatches,
+    /// One of several targets has no selected items.
+    #[error(
+        "no selected item belongs to the {target} target, so nothing was changed; remove that target, or \
+         select more items"
+    )]
+    NothingFor {
+        /// The kind of the target.
+        target: &'static str,
+    },
+    /// The plan has conflicts.
+    #[error(
+        "the target differs from the backup in {}, for example {example}; nothing was changed. {}",
+        proto_types::count(*count, "item"), advice(*is_fixed)
+    )]
+    Conflicts {
+        /// Number of conflicts.
+        count: u64,
+        /// One conflicting item and the reason for the conflict.
+        example: String,
+        /// Whether no conflict policy can overwrite that item.
+        is_fixed: bool,
+    },
+    /// A target-specific error.
+    #[error("{source}")]
+    Target {
+        /// The stable error code.
+        code: Code,
+        /// A suggested fix, if the message does not include one.
+        remedy: Option<&'static str>,
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// Another instance took over the restore.
+    #[error("{0}; the items restored so far remain, and running the restore again resumes it")]
+    Fenced(String),
+    /// The restore failed after it was partly applied.
+    #[error("{source}{}", describe_progress(kept, equal))]
+    Unfinished {
+        /// Locations of the saved copies of overwritten data.
+        kept: Vec<SafetyCopy>,
+        /// Targets that already match the backup.
+        equal: Vec<String>,
+        source: Box<RestoreError>,
+    },
+    #[error("cannot create the safety file, so nothing was changed: {0}")]
+    SafetySeal(#[source] EncryptError),
+    #[error("cannot write the safety file, so nothing was changed: {0}")]
+    SafetyWrite(#[source] ExportError),
+    /// A blocking task panicked.
+    #[error(transparent)]
+    Panicked(#[from] BlockingPanicked),
+}
+
+const fn advice(is_fixed: bool) -> &'static str {
+    match is_fixed {
+        true => {
+            "A restore never replaces such an item: move it away, choose another directory, or pass \
+             --on-conflict skip"
+        }
+        false => {
+            "Review the differences with --diff, then choose another target or pass --on-conflict skip, \
+             overwrite or recreate (Kubernetes only)"
+        }
+    }
+}
+
+fn describe_progress(kept: &[SafetyCopy], equal: &[String]) -> String {
+    let kept = kept.iter().map(|kept| match kept {
+        SafetyCopy::File(file) => {
+            format!("; the data overwritten so far is saved in {}", escape::path(file))
+        }
+        SafetyCopy::Point(point) => {
+            format!("; the data overwritten so far is saved in backup {}", escape::plain(point))
+        }
+    });
+    let equal = equal.iter().map(|to| format!("; {} was restored", escape::plain(to)));
+    kept.chain(equal).collect()
+}
+
+impl RestoreError {
+    /// Returns the stable error code.
+    pub fn code(&self) -> Code {
+        match self {
+            Self::Point(error) => error.code(),
+            Self::UnknownPolicy { .. } => Code::InvalidArgument,
+            Self::NothingMatches | Self::NothingFor { .. } => Code::NothingMatches,
+            Self::Conflicts { .. } => Code::Conflict,
+            Self::Target { code, .. } => *code,
+            Self::Fenced(_) => Code::StaleEpoch,
+            Self::Unfinished { source, .. } => source.code(),
+            Self::SafetySeal(error) => error.code(),
+            Self::SafetyWrite(error) => error.code(),
+            Self::Panicked(_) => Code::Internal,
+        }
+    }
+
+    /// Returns a suggested fix, if the message does not include one.
+    pub fn remedy(&self) -> Option<&'static str> {
+        match self {
+            Self::UnknownPolicy { .. } => {
+                Some("use --on-conflict overwrite, or restore each target separately")
+            }
+            Self::NothingMatches => {
+                Some("list the backup's contents with `strongroom backup show BACKUP --kek FILE`")
+            }
+            Self::Target { remedy, .. } => *remedy,
+            Self::Unfinished { source, .. } => source.remedy(),
+            _ => None,
+        }
+    }
+
+    /// Returns the safety files that were written before the failure.
+    pub fn safety_files(&self) -> Vec<PathBuf> {
+        let Self::Unfinished { kept, .. } = self else { return Vec::new() };
+        let file = |kept: &SafetyCopy| match kept {
+            SafetyCopy::File(file) => Some(file.clone()),
+            SafetyCopy::Point(_) => None,
+        };
+        kept.iter().filter_map(file).collect()
+    }
+}

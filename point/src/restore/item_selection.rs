@@ -1,0 +1,174 @@
+//! Selects the items to restore by source, by path pattern and by source-specific filter.
+
+use std::collections::{BTreeSet, HashSet};
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use bundle::{Item, Manifest};
+
+use super::contents::contents;
+use crate::opened::{OpenedPoint, PointError};
+use crate::patterns::{Patterns, Selection};
+
+/// The criteria that select items from a backup.
+#[derive(Debug, Clone, Default)]
+pub struct RestoreItemSelection {
+    /// Sources to restore from, or `None` for all sources.
+    pub sources: Option<BTreeSet<String>>,
+    /// Patterns of items to restore. If empty, all items are included.
+    pub include: Patterns,
+    /// Patterns of items to exclude.
+    pub exclude: Patterns,
+    /// An additional filter that is specific to one kind of source.
+    pub filter: Option<Arc<dyn RestoreFilter>>,
+}
+
+/// A filter on the items of one kind of source.
+pub trait RestoreFilter: Debug + Send + Sync {
+    /// Returns whether the item passes the filter, based on its name alone.
+    fn matches_name(&self, item: &Item) -> bool;
+    /// Returns whether the filter also needs the item's content.
+    fn needs_content(&self) -> bool;
+    /// Returns whether the content passes the filter.
+    fn matches_content(&self, content: &[u8]) -> bool;
+    /// Returns the flag values, as written, that match none of the selected items.
+    fn unmatched_flags(&self, selected: &[&Item]) -> Vec<String>;
+    /// Returns the requested kinds that are unknown to the backup.
+    fn unknown_kinds(&self) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+impl RestoreItemSelection {
+    /// Returns whether whole sources are selected, with no patterns and no filter.
+    pub fn selects_everything(&self) -> bool {
+        self.include.is_empty() && self.exclude.is_empty() && self.filter.is_none()
+    }
+
+    /// Returns whether the item belongs to a selected source.
+    pub fn matches_source(&self, item: &Item) -> bool {
+        self.sources.as_ref().is_none_or(|sources| sources.contains(&item.key.source))
+    }
+
+    /// Returns whether the item passes the source and name filters. Patterns and content are
+    /// ignored.
+    pub fn matches_name(&self, item: &Item) -> bool {
+        self.matches_source(item)
+            && self.filter.as_ref().is_none_or(|filter| filter.matches_name(item))
+    }
+
+    /// Returns whether the filter needs the content of items.
+    pub fn needs_content(&self) -> bool {
+        self.filter.as_ref().is_some_and(|filter| filter.needs_content())
+    }
+
+    /// Returns whether the content passes the filter.
+    pub fn matches_content(&self, content: &[u8]) -> bool {
+        let is_taken = |filter: &Arc<dyn RestoreFilter>| {
+            !filter.needs_content() || filter.matches_content(content)
+        };
+        self.filter.as_ref().is_none_or(is_taken)
+    }
+
+    /// Returns only the include and exclude patterns.
+    pub fn selection(&self) -> Selection {
+        Selection { include: self.include.clone(), exclude: self.exclude.clone() }
+    }
+
+    /// Lets each pattern that matches no path in the backup match the globs that `expand` returns for it.
+    pub fn add_aliases(&mut self, manifest: &Manifest, expand: impl Fn(&str) -> Vec<String>) {
+        let items: Vec<&Item> = manifest.items.iter().collect();
+        for patterns in [&mut self.include, &mut self.exclude] {
+            let unmatched = unmatched(patterns, &items, manifest);
+            *patterns = patterns.with_aliases(|number, glob| match unmatched.contains(&number) {
+                true => expand(glob),
+                false => Vec::new(),
+            });
+        }
+    }
+
+    /// Returns the flag values that select nothing, given the other flags.
+    ///
+    /// Fails if the filter needs item content that cannot be read.
+    pub async fn unmatched_flags(&self, point: &OpenedPoint) -> Result<Vec<String>, PointError> {
+        if self.selects_everything() {
+            return Ok(Vec::new());
+        }
+        let places = self.selected_indexes(point).await?;
+        let items = point.manifest().items.iter().enumerate();
+        let filtered =
+            items.filter(|(place, _)| places.as_ref().is_none_or(|all| all.contains(place)));
+        Ok(self.unmatched_flags_among(filtered.map(|(_, item)| item).collect(), point.manifest()))
+    }
+
+    /// Like [`Self::unmatched_flags`], where `selected` holds the items that pass the source and the filter.
+    pub fn unmatched_flags_among(
+        &self,
+        mut selected: Vec<&Item>,
+        manifest: &Manifest,
+    ) -> Vec<String> {
+        let Self { include, exclude, .. } = self;
+        let matches = |patterns: &Patterns, item: &Item| {
+            patterns.matches_item(&item.key.path, item.kind)
+                || manifest.proofs.len() > 1
+                    && patterns.matches_item(&qualified_path(item, true), item.kind)
+        };
+        selected.retain(|item| {
+            (include.is_empty() || matches(include, item)) && !matches(exclude, item)
+        });
+        let left = unmatched(include, &selected, manifest).into_iter();
+        let included = left.map(|number| format!("--include {}", include.globs()[number]));
+        let unused = exclude.each().zip(exclude.globs());
+        let unused =
+            unused.filter(|(one, _)| !manifest.items.iter().any(|item| matches(one, item)));
+        let excluded = unused.map(|(_, glob)| format!("--exclude {glob}"));
+        let filtered = self.filter.iter().flat_map(|filter| filter.unmatched_flags(&selected));
+        included.chain(excluded).chain(filtered).collect()
+    }
+
+    /// Returns the manifest indexes of the items that pass the source and the filter, or `None` if
+    /// neither is set. Patterns are ignored. Items are decrypted only if the filter needs their
+    /// content.
+    pub async fn selected_indexes(
+        &self,
+        point: &OpenedPoint,
+    ) -> Result<Option<HashSet<usize>>, PointError> {
+        if self.sources.is_none() && self.filter.is_none() {
+            return Ok(None);
+        }
+        let items = point.manifest().items.iter().enumerate();
+        let named: Vec<usize> =
+            items.filter(|(_, item)| self.matches_name(item)).map(|(place, _)| place).collect();
+        if !self.needs_content() {
+            return Ok(Some(named.into_iter().collect()));
+        }
+        let contents = contents(point, &named).await?.into_iter();
+        let taken =
+            contents.filter(|(_, bytes)| self.matches_content(bytes)).map(|(place, _)| place);
+        Ok(Some(taken.collect()))
+    }
+}
+
+/// Returns the item's path, prefixed with its source name if `several_sources` is set.
+pub fn qualified_path(item: &Item, several_sources: bool) -> Vec<u8> {
+    if !several_sources {
+        return item.key.path.clone();
+    }
+    let source = item.key.source.as_bytes();
+    if item.key.path.is_empty() {
+        return source.to_vec();
+    }
+    [source, b"/", &item.key.path].concat()
+}
+
+/// Returns the indexes of the patterns that match none of `items`, with or without the source name
+/// prefix.
+fn unmatched(patterns: &Patterns, items: &[&Item], manifest: &Manifest) -> BTreeSet<usize> {
+    let mut left = patterns.unmatched(items.iter().map(|item| &item.key.path[..]));
+    if manifest.proofs.len() > 1 && !left.is_empty() {
+        let targets: Vec<Vec<u8>> = items.iter().map(|item| qualified_path(item, true)).collect();
+        let unmatched = patterns.unmatched(targets.iter().map(Vec::as_slice));
+        left.retain(|number| unmatched.contains(number));
+    }
+    left
+}

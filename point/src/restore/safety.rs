@@ -1,0 +1,214 @@
+//! Writes the safety file, an encrypted export of the data that a restore is about to overwrite
+//! (invariant P1).
+//!
+//! The file uses the keys of the backup being restored, so the same cluster key or recovery key
+//! decrypts it. Its manifest marks it as not being a regular backup, and names the restored backup
+//! as its predecessor.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bundle::{BundleIdentity, Item, Manifest, ManifestForm, ManifestTotals, Proof, ProofState};
+use proto_types::{BundleFormat, BundleKind, LogTime};
+
+use super::RestoreError;
+use crate::encrypt::{self, EncryptError, SealInput, SealOutput};
+use crate::export::{ExportKind, ExportWriter};
+use crate::opened::{OpenedPoint, PointError};
+use crate::point_store::{BundleEntry, PointInfo, ProofInfo, read_small};
+use crate::progress::Progress;
+use crate::source::{Entry, Source};
+
+const REASON: &str = "what a restore overwrote; not a recovery point";
+/// Duration of the hold. Users who need overwritten data notice within days.
+const HOLD_MILLIS: u64 = 7 * 24 * 60 * 60 * 1000;
+
+/// Returns whether a signed manifest was written by [`SafetyFile`]. Regular backups never have this
+/// form.
+pub(crate) fn is_safety_manifest(manifest: &Manifest) -> bool {
+    matches!(
+        &manifest.proofs[..],
+        [Proof { source, state: ProofState::Unproved(reason) }]
+            if source == SafetyFile::SOURCE && reason == REASON
+    )
+}
+
+/// Places a hold on a backup that contains the data about to be overwritten. Returns `false` on
+/// failure, in which case the caller writes a safety file.
+pub async fn hold(point: &OpenedPoint) -> bool {
+    let until = point.env().clock.now().as_millis() + HOLD_MILLIS;
+    match point.store().hold(LogTime::from_millis(until)).await {
+        Ok(()) => true,
+        Err(error) => {
+            tracing::warn!(%error, "cannot place a hold on the backup of the current state; writing a safety file instead");
+            false
+        }
+    }
+}
+
+/// A safety file under construction.
+pub struct SafetyFile {
+    input: SealInput,
+    info: PointInfo,
+    keys: Vec<u8>,
+    wraps: Vec<u8>,
+    out: PathBuf,
+}
+
+impl SafetyFile {
+    /// The source name used in safety files.
+    pub const SOURCE: &str = "safety";
+
+    /// Starts a safety file named after the target and the backup. Creates `directory` if it is
+    /// missing.
+    pub async fn begin(
+        point: &OpenedPoint,
+        directory: &Path,
+        target: &OsStr,
+        progress: &Arc<dyn Progress>,
+    ) -> Result<Self, RestoreError> {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(
+            |source| {
+                let (what, path) = ("create the directory", directory.to_owned());
+                RestoreError::SafetyWrite(crate::export::ExportError::Io { what, path, source })
+            },
+        )?;
+        let store = point.store();
+        let info = point.info().clone();
+        let now = point.env().clock.now();
+        let mut name = target.to_owned();
+        // Use milliseconds, because two restores can run within one second.
+        let millis = now.as_millis();
+        name.push(format!(".before-{}@{}-{millis}.strongroom", info.cluster_name, info.sequence));
+        let out = directory.join(name);
+        let small = |id, kind| async move {
+            read_small(&**store, id, kind).await.map_err(PointError::from)
+        };
+        let keys = small(info.key_bundle, BundleKind::Key).await?;
+        let wraps = small(info.wraps, BundleKind::Wraps).await?;
+        let identity = BundleIdentity {
+            fleet: info.fleet,
+            cluster: info.cluster,
+            lineage: point.keyring().lineage(),
+            sequence: info.sequence,
+            epoch: info.epoch,
+            created: now,
+        };
+        let mut spool = OsString::from(&out);
+        spool.push(".spool");
+        let input = SealInput {
+            // Use the oldest format, so that older versions can read the file.
+            format: BundleFormat::V1,
+            env: point.env().clone(),
+            keyring: point.keyring().clone(),
+            identity,
+            known: Arc::default(),
+            spool: spool.into(),
+            progress: progress.clone(),
+            bytes_total: 0,
+            secret_room: None,
+        };
+        Ok(Self { input, info, keys, wraps, out })
+    }
+
+    /// Reads and encrypts the entries to save. Blocking.
+    pub fn seal(
+        &self,
+        source: Arc<dyn Source>,
+        entries: Vec<Entry>,
+    ) -> Result<SealOutput, RestoreError> {
+        encrypt::seal(&self.input, vec![(source, entries)]).map_err(RestoreError::SafetySeal)
+    }
+
+    /// Writes the encrypted data and its manifest, and returns the file's path. Blocking.
+    pub fn finish(self, output: SealOutput) -> Result<PathBuf, RestoreError> {
+        let seal_failed = |error: EncryptError| RestoreError::SafetySeal(error);
+        let items: Vec<Item> =
+            output.harvests.into_iter().flat_map(|harvest| harvest.items).collect();
+        let identity = self.input.identity;
+        let manifest = Manifest {
+            sequence: identity.sequence,
+            key_bundle: self.info.key_bundle,
+            form: ManifestForm::Full,
+            totals: ManifestTotals::of(&items),
+            items,
+            proofs: vec![Proof {
+                source: Self::SOURCE.to_owned(),
+                state: ProofState::Unproved(REASON.to_owned()),
+            }],
+            metadata: Default::default(),
+        };
+        let (sealed, bytes) = bundle::seal_manifest(
+            Vec::new(),
+            &self.input.keyring,
+            &identity,
+            self.info.manifest,
+            &manifest,
+            &*self.input.env.random,
+        )
+        .map_err(|error| seal_failed(error.into()))?;
+
+        let mut info = self.describe(&manifest);
+        info.manifest = sealed.id;
+        let config = output.bundle.as_ref();
+        let entry = |id, kind: &str, bytes| BundleEntry { id, kind: kind.to_owned(), bytes };
+        info.bundles = config.map(|(c, _)| entry(c.id, "config", c.bytes)).into_iter().collect();
+        info.bundles.push(entry(info.manifest, "manifest", sealed.bytes));
+        info.bundles.push(entry(info.key_bundle, "key", self.keys.len() as u64));
+        info.bundles.push(entry(info.wraps, "wraps", self.wraps.len() as u64));
+        self.write(&info, config.map(|(_, path)| path.as_path()), &bytes)
+            .map_err(RestoreError::SafetyWrite)?;
+        Ok(self.out.clone())
+    }
+
+    fn describe(&self, manifest: &Manifest) -> PointInfo {
+        PointInfo {
+            base: None,
+            taken_ms: self.input.identity.created,
+            lineage: self.input.identity.lineage,
+            items: manifest.totals.items,
+            logical_bytes: manifest.totals.bytes,
+            added_bytes: 0,
+            statement: None,
+            proofs: vec![ProofInfo {
+                source: Self::SOURCE.to_owned(),
+                state: "unproved".to_owned(),
+                reason: REASON.to_owned(),
+            }],
+            ..self.info.clone()
+        }
+    }
+
+    fn write(
+        &self,
+        info: &PointInfo,
+        config: Option<&Path>,
+        manifest: &[u8],
+    ) -> Result<(), crate::export::ExportError> {
+        let mut writer = ExportWriter::create(&self.out, ExportKind::Safety, info)?;
+        for entry in &info.bundles {
+            match (entry.kind.as_str(), config) {
+                ("config", Some(path)) => {
+                    let mut file = std::fs::File::open(path).map_err(|source| {
+                        let path = path.to_owned();
+                        crate::export::ExportError::Io { what: "read", path, source }
+                    })?;
+                    writer.add(entry.id, entry.bytes, &mut file)?;
+                }
+                ("manifest", _) => writer.add(entry.id, entry.bytes, &mut &manifest[..])?,
+                ("key", _) => writer.add(entry.id, entry.bytes, &mut &self.keys[..])?,
+                _ => writer.add(entry.id, entry.bytes, &mut &self.wraps[..])?,
+            }
+        }
+        writer.finish().map(|_| ())
+    }
+}
+
+impl Drop for SafetyFile {
+    /// Removes the spool file, which exists if anything was encrypted and contains only ciphertext.
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.input.spool);
+    }
+}

@@ -1,0 +1,154 @@
+//! Traits that restore targets implement.
+//!
+//! A target plans its part of a restore. [`super::Plan`] then drives that part through the save,
+//! apply and compare steps.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bundle::Item;
+use futures::future::LocalBoxFuture;
+use proto::env::BoxFuture;
+
+use super::plan::{ConflictPolicy, DanglingLink, ItemDifference, PlannedItemView};
+use super::report::{SafetyCopy, TargetReport};
+use super::{RestoreError, RestoreItemSelection};
+use crate::escape;
+use crate::history::HistoryItemFilter;
+use crate::opened::OpenedPoint;
+use crate::progress::Progress;
+
+/// The future of one restore step. It is not `Send`, so it can borrow from the calling thread.
+pub type RestoreStep<'a, T> = LocalBoxFuture<'a, Result<T, RestoreError>>;
+
+/// Restore options that apply to all targets.
+#[derive(Debug, Clone, Default)]
+pub struct RestoreOptions {
+    /// The items to restore.
+    pub choice: RestoreItemSelection,
+    pub on_conflict: ConflictPolicy,
+    /// Directory for safety files. If `None`, the target chooses it.
+    pub safety_directory: Option<PathBuf>,
+}
+
+/// How well an item fits a target. A source goes to the target with the best fit for any of its
+/// items.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TargetFit {
+    /// The target cannot restore the item.
+    Never,
+    /// The target can write a copy of the item, regardless of its origin.
+    Copy,
+    /// The item is native to this kind of target.
+    Home,
+}
+
+/// A destination to which backup items can be restored.
+pub trait RestoreTarget {
+    /// Returns the name of the corresponding source kind in `agent.toml`.
+    fn kind(&self) -> &'static str;
+    /// Returns whether the target supports the conflict policy. Unsupported policies are rejected.
+    fn supports_policy(&self, policy: ConflictPolicy) -> bool;
+    /// Returns how well the item fits this target.
+    fn fit(&self, item: &Item) -> TargetFit;
+    /// Inspects the target and plans an action for every selected item. Changes nothing.
+    fn plan<'a>(
+        &'a self,
+        point: &'a OpenedPoint,
+        request: RestoreOptions,
+    ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>>;
+}
+
+/// One target's part of a restore. The steps are called in the order in which they are declared.
+pub trait TargetRestore {
+    /// Returns the kind of the target.
+    fn target(&self) -> &'static str;
+    /// Returns the path or name of the destination.
+    fn destination(&self) -> String;
+    /// Returns the kubeconfig context used for writing, if any.
+    fn context(&self) -> Option<&str> {
+        None
+    }
+    /// Formats an item's location for display.
+    fn display_location(&self, path: &[u8]) -> String {
+        escape::plain(&String::from_utf8_lossy(path))
+    }
+    /// Returns the planned items, sorted by name.
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_>;
+    /// Returns human-readable descriptions of the planned changes.
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>>;
+    /// Returns warnings to show before the restore starts, one sentence each.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Returns the items, now lost, whose history after the backup the target wants to inspect.
+    fn history_request(&self) -> Option<HistoryItemFilter> {
+        None
+    }
+    /// Adds those items to the plan from the last backup before the loss.
+    fn add_from_later_point(&mut self, _later: Arc<OpenedPoint>) -> RestoreStep<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+    /// Returns the links that would be restored without their targets.
+    fn dangling(&self) -> Vec<DanglingLink> {
+        Vec::new()
+    }
+    /// Returns whether the target is itself backed up, so that the newest backup may contain the
+    /// data about to be overwritten.
+    fn is_live(&self) -> bool {
+        false
+    }
+    /// Returns whether the backup contains the current state of everything about to be overwritten.
+    fn is_saved_in(&self, _newest: &OpenedPoint) -> bool {
+        false
+    }
+    /// Performs a dry run at the target, if the target supports one.
+    fn dry_run<'a>(
+        &'a mut self,
+        _run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<TargetReport>> {
+        Box::pin(async move { Ok(None) })
+    }
+    /// Saves the data about to be overwritten and returns its location (invariant P1). No target
+    /// has been changed at this stage.
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>>;
+    /// Applies the plan.
+    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()>;
+    /// Reads back every item that the plan did not skip and compares it with the backup.
+    fn compare<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport>;
+}
+
+/// The context in which a restore plan is executed.
+#[derive(Clone)]
+pub struct RestoreRun<'a> {
+    pub progress: Arc<dyn Progress>,
+    /// The newest backup on the coordinators. A target needs no safety file if this backup contains
+    /// the data about to be overwritten.
+    pub newest: Option<&'a OpenedPoint>,
+    /// Checked repeatedly to confirm that the restore may continue.
+    pub fence: Option<&'a dyn Fence>,
+}
+
+impl RestoreRun<'_> {
+    /// Creates the context for a user-run restore, which has no fence.
+    pub fn with_progress(progress: Arc<dyn Progress>) -> Self {
+        Self { progress, newest: None, fence: None }
+    }
+
+    /// Fails if another instance has taken over.
+    pub async fn check_fence(&self) -> Result<(), RestoreError> {
+        match self.fence {
+            Some(fence) => fence.check().await.map_err(RestoreError::Fenced),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Checks that the restoring instance is still allowed to write (invariant E1).
+pub trait Fence: Send + Sync {
+    /// Returns the reason as an error if the restore must stop.
+    fn check(&self) -> BoxFuture<'_, Result<(), String>>;
+}

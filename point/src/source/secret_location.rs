@@ -1,0 +1,22 @@
+//! The location of a Kubernetes Secret. Sources of any kind use it to name the Secret with their keys.
+
+use std::path::PathBuf;
+
+/// Settings for connecting to a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KubeConnection {
+    /// One kubeconfig, or a list in `KUBECONFIG` format. If `None`, the pod's ServiceAccount is
+    /// used.
+    pub kubeconfig: Option<PathBuf>,
+    /// The kubeconfig context. Defaults to the current context.
+    pub context: Option<String>,
+}
+
+/// The location of a Secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SecretLocation {
+    pub connection: KubeConnection,
+    /// The namespace, which must exist.
+    pub namespace: String,
+    pub name: String,
+}

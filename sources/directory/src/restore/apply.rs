@@ -1,0 +1,342 @@
+//! Applies a directory restore plan.
+//!
+//! The order is:
+//! - directories, so that every item has a parent
+//! - files
+//! - hard links and symbolic links
+//! - directory attributes, deepest first, because creating an entry changes its directory's
+//!   timestamps
+//! - one sync of the whole file system, which is much cheaper than one per file
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bundle::{BlobLocation, BlobRef, Item, ItemKind, KeyBundleSecrets, Keyring, Manifest, Piece};
+use point::opened::{OpenedPoint, PointError};
+use point::point_store::coalesce;
+use point::progress::{Phase, Progress, ProgressEvent};
+use point::restore::{RestoreAction, RestoreError};
+use proto_types::BundleId;
+
+use super::DirectoryError;
+use super::plan::{ActionReason, TreePlan, TreePlanItem, writes_content};
+use super::tree::TargetTree;
+
+/// Applies the plan and returns the number of content bytes written.
+pub(super) async fn apply(
+    point: &OpenedPoint,
+    plan: &Arc<TreePlan>,
+    target: &Arc<TargetTree>,
+    progress: &Arc<dyn Progress>,
+) -> Result<u64, RestoreError> {
+    let env = point.env();
+    let work = Arc::new(TreeRestoreJob {
+        manifest: point.manifest().clone(),
+        keyring: point.keyring().clone(),
+        secrets: point.secrets().clone(),
+        plan: plan.clone(),
+        leaders: hard_link_leaders(plan, point.manifest()),
+        progress: progress.clone(),
+        bytes_done: AtomicU64::new(0),
+        items_done: AtomicU64::new(0),
+    });
+    check_secrets(point, &work)?;
+    let (begun, shared) = (work.clone(), target.clone());
+    env.blocking("create directories", move || {
+        begun.make_directories(&shared)?;
+        begun.write_small(&shared)
+    })
+    .await??;
+    let ranges = coalesce(work.blobs_to_fetch());
+    let (writing, shared) = (work.clone(), target.clone());
+    point
+        .for_each_blob(ranges, move |part: PieceDestination, bytes| {
+            writing.write_part(&shared, &part, &bytes).map_err(RestoreError::from)
+        })
+        .await?;
+    let (rest, shared) = (work.clone(), target.clone());
+    env.blocking("finish a restore", move || {
+        rest.create_links(&shared)?;
+        rest.finish_directories(&shared)?;
+        shared.sync()
+    })
+    .await??;
+    Ok(work.bytes_done.load(Ordering::Relaxed))
+}
+
+/// Verifies that the key bundle has every required secret before anything is written.
+fn check_secrets(point: &OpenedPoint, work: &TreeRestoreJob) -> Result<(), PointError> {
+    for (_, item) in work.files_to_write() {
+        for piece in &item.content {
+            if let Piece::Blob { id, location: BlobLocation::Key, .. } = piece {
+                point.secret(id)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Chooses the plan entry to write for each group of hard links. The other entries become links to
+/// it.
+fn hard_link_leaders(plan: &TreePlan, manifest: &Manifest) -> HashMap<(String, u64), usize> {
+    let mut leaders = HashMap::new();
+    for (at, planned) in plan.items.iter().enumerate() {
+        let item = &manifest.items[planned.index];
+        if let Some(group) = item.hard_link
+            && !matches!(planned.action, RestoreAction::Skip | RestoreAction::Conflict)
+        {
+            leaders.entry((item.key.source.clone(), group)).or_insert(at);
+        }
+    }
+    leaders
+}
+
+struct TreeRestoreJob {
+    manifest: Arc<Manifest>,
+    keyring: Arc<Keyring>,
+    secrets: Arc<KeyBundleSecrets>,
+    plan: Arc<TreePlan>,
+    leaders: HashMap<(String, u64), usize>,
+    progress: Arc<dyn Progress>,
+    bytes_done: AtomicU64,
+    items_done: AtomicU64,
+}
+
+/// A file whose pieces are being written. They arrive in any order, on two threads.
+struct PartialFile {
+    at: usize,
+    pending: AtomicUsize,
+    begun: Mutex<bool>,
+}
+
+/// The destination of one piece.
+struct PieceDestination {
+    file: Arc<PartialFile>,
+    offset: u64,
+}
+
+impl TreeRestoreJob {
+    fn planned(&self, at: usize) -> (&TreePlanItem, &Item) {
+        let planned = &self.plan.items[at];
+        (planned, &self.manifest.items[planned.index])
+    }
+
+    /// Returns the plan index of the entry that is written for the item's group of hard links.
+    fn leader(&self, item: &Item) -> Option<usize> {
+        let group = item.hard_link?;
+        self.leaders.get(&(item.key.source.clone(), group)).copied()
+    }
+
+    /// Returns the files whose content must be written, with their plan indexes.
+    fn files_to_write(&self) -> impl Iterator<Item = (usize, &Item)> {
+        (0..self.plan.items.len()).filter_map(|at| {
+            let (planned, item) = self.planned(at);
+            let leads = self.leader(item).is_none_or(|leader| leader == at);
+            (item.kind.is_bytes() && writes_content(planned) && leads).then_some((at, item))
+        })
+    }
+
+    fn make_directories(&self, target: &TargetTree) -> Result<(), DirectoryError> {
+        for planned in &self.plan.items {
+            let item = &self.manifest.items[planned.index];
+            if item.kind != ItemKind::Directory {
+                continue;
+            }
+            match planned.action {
+                RestoreAction::Create => target.make_directory(&planned.path, Some(item), false)?,
+                RestoreAction::Overwrite if planned.reason != ActionReason::AttributesDiffer => {
+                    target.make_directory(&planned.path, Some(item), true)?;
+                }
+                // Set the root's attributes immediately, so that restored files are never more
+                // exposed than in the backup, and a restarted restore recognizes the directory.
+                RestoreAction::Adjust if planned.path.is_empty() => {
+                    target.make_directory(&planned.path, Some(item), false)?;
+                }
+                RestoreAction::Overwrite | RestoreAction::Adjust => {
+                    target.make_accessible(&planned.path)?
+                }
+                RestoreAction::Unchanged if !planned.parent_only => {
+                    target.make_accessible(&planned.path)?
+                }
+                RestoreAction::Unchanged
+                | RestoreAction::Skip
+                | RestoreAction::Conflict
+                | RestoreAction::Refused => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the files that have no blob in a config bundle: empty files, holes and secrets.
+    fn write_small(&self, target: &TargetTree) -> Result<(), DirectoryError> {
+        for (at, item) in self.files_to_write() {
+            if item.content.iter().any(|piece| piece.config_blob().is_some()) {
+                continue;
+            }
+            let path = &self.plan.items[at].path;
+            let file = target.begin_file(path, item.size)?;
+            self.write_secrets(target, &file, at)?;
+            self.finish_file(target, &file, at, item.size)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the pieces of a file that are in the key bundle. The file may also have other pieces.
+    fn write_secrets(
+        &self,
+        target: &TargetTree,
+        file: &std::fs::File,
+        at: usize,
+    ) -> Result<(), DirectoryError> {
+        let (planned, item) = self.planned(at);
+        let mut offset = 0;
+        for piece in &item.content {
+            if let Piece::Blob { id, location: BlobLocation::Key, .. } = piece
+                && let Some(secret) = self.secrets.get(id)
+            {
+                target.write(file, &planned.path, offset, secret)?;
+            }
+            offset += piece.plain_len();
+        }
+        Ok(())
+    }
+
+    /// Returns the blobs to fetch, each with its destination.
+    fn blobs_to_fetch(&self) -> Vec<(BundleId, BlobRef, PieceDestination)> {
+        let mut wanted = Vec::new();
+        for (at, item) in self.files_to_write() {
+            let blobs = item.content.iter().filter(|p| p.config_blob().is_some()).count();
+            let growing = Arc::new(PartialFile {
+                at,
+                pending: AtomicUsize::new(blobs),
+                begun: Mutex::new(false),
+            });
+            let mut offset = 0;
+            for piece in &item.content {
+                if let Some((bundle, blob)) = piece.config_blob() {
+                    wanted.push((bundle, blob, PieceDestination { file: growing.clone(), offset }));
+                }
+                offset += piece.plain_len();
+            }
+        }
+        wanted
+    }
+
+    fn write_part(
+        &self,
+        target: &TargetTree,
+        part: &PieceDestination,
+        bytes: &[u8],
+    ) -> Result<(), DirectoryError> {
+        let (planned, item) = self.planned(part.file.at);
+        let path = &planned.path;
+        let file = {
+            let mut begun = part.file.begun.lock().unwrap_or_else(PoisonError::into_inner);
+            let file = if *begun {
+                // Reopen the file for each piece, because one descriptor per unfinished file could
+                // exceed the limit.
+                target.reopen_file(path)?
+            } else {
+                // A file with a single piece does not need its length set first.
+                let alone = item.content.len() == 1;
+                let file = target.begin_file(path, if alone { 0 } else { item.size })?;
+                self.write_secrets(target, &file, part.file.at)?;
+                file
+            };
+            *begun = true;
+            file
+        };
+        target.write(&file, path, part.offset, bytes)?;
+        // The last piece to be written finishes the file.
+        if part.file.pending.fetch_sub(1, Ordering::AcqRel) == 1 {
+            return self.finish_file(target, &file, part.file.at, item.size);
+        }
+        Ok(())
+    }
+
+    fn finish_file(
+        &self,
+        target: &TargetTree,
+        file: &std::fs::File,
+        at: usize,
+        bytes: u64,
+    ) -> Result<(), DirectoryError> {
+        let (planned, item) = self.planned(at);
+        let replace = planned.action == RestoreAction::Overwrite;
+        target.finish_file(file, &planned.path, item, &self.keyring, replace)?;
+        self.report_progress(bytes);
+        Ok(())
+    }
+
+    fn report_progress(&self, bytes: u64) {
+        let done = self.bytes_done.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let items = self.items_done.fetch_add(1, Ordering::Relaxed) + 1;
+        self.progress.on(ProgressEvent {
+            phase: Phase::Restoring,
+            items,
+            items_changed: self.plan.totals.create + self.plan.totals.overwrite,
+            bytes_done: done,
+            bytes_total: self.plan.totals.bytes,
+        });
+    }
+
+    /// Creates hard links and symbolic links, and updates files that only need their attributes
+    /// set.
+    fn create_links(&self, target: &TargetTree) -> Result<(), DirectoryError> {
+        for (at, planned) in self.plan.items.iter().enumerate() {
+            let item = &self.manifest.items[planned.index];
+            if planned.action == RestoreAction::Adjust && item.kind != ItemKind::Directory {
+                target.set_times(&planned.path, item)?;
+            }
+            if !matches!(planned.action, RestoreAction::Create | RestoreAction::Overwrite) {
+                continue;
+            }
+            let replace = planned.action == RestoreAction::Overwrite;
+            match (item.kind, self.leader(item)) {
+                (ItemKind::File | ItemKind::Object, Some(leader)) if leader != at => {
+                    let leader = &self.plan.items[leader].path;
+                    target.hard_link(leader, &planned.path, item, &self.keyring, replace)?;
+                    self.report_progress(0);
+                }
+                (ItemKind::File | ItemKind::Object, _) if !writes_content(planned) => {
+                    target.adjust(&planned.path, item, &self.keyring)?;
+                    self.report_progress(0);
+                }
+                (ItemKind::Symlink, _) if writes_content(planned) => {
+                    target.symlink(&planned.path, item, replace)?;
+                    self.report_progress(0);
+                }
+                (ItemKind::Symlink, _) => {
+                    target.adjust(&planned.path, item, &self.keyring)?;
+                    self.report_progress(0);
+                }
+                (
+                    ItemKind::File
+                    | ItemKind::Object
+                    | ItemKind::Directory
+                    | ItemKind::Record
+                    | ItemKind::Other(_),
+                    _,
+                ) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets directory attributes, deepest first.
+    fn finish_directories(&self, target: &TargetTree) -> Result<(), DirectoryError> {
+        for planned in self.plan.items.iter().rev() {
+            let item = &self.manifest.items[planned.index];
+            let ours = match planned.action {
+                RestoreAction::Create | RestoreAction::Overwrite | RestoreAction::Adjust => true,
+                RestoreAction::Unchanged => !planned.parent_only,
+                RestoreAction::Skip | RestoreAction::Conflict | RestoreAction::Refused => false,
+            };
+            if item.kind == ItemKind::Directory && ours {
+                target.adjust(&planned.path, item, &self.keyring)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,79 @@
+//! Errors of the directory restore target.
+
+use std::path::PathBuf;
+
+use point::escape;
+use point::files::io_code;
+use point::restore::RestoreError;
+use proto_types::Code;
+
+/// An error while restoring into a directory.
+#[derive(Debug, thiserror::Error)]
+pub enum DirectoryError {
+    #[error(
+        "refusing to restore: item {index} of the backup has a path that could escape the target \
+         directory"
+    )]
+    UnsafeItem {
+        /// The item's index in the manifest.
+        index: usize,
+    },
+    /// The item was written by a newer version.
+    #[error("item {index} of the backup has an unsupported type: upgrade strongroom")]
+    UnknownKind {
+        /// The item's index in the manifest.
+        index: usize,
+    },
+    #[error("cannot read {}: {source}", escape::path(path))]
+    Observe { path: PathBuf, source: std::io::Error },
+    #[error(
+        "cannot {what} {}: {source}; fix the problem and run the restore again",
+        escape::path(path)
+    )]
+    Write {
+        /// The operation that failed.
+        what: &'static str,
+        path: PathBuf,
+        source: std::io::Error,
+    },
+    /// Another process modified the target after planning.
+    #[error(
+        "{} changed after the restore was planned and was not overwritten: run the restore again",
+        escape::path(path)
+    )]
+    TargetChanged { path: PathBuf },
+    /// Another process modified the target after planning, and the displaced entry could not be
+    /// moved back.
+    #[error(
+        "{} changed after the restore was planned and could not be moved back from {}: {source}; \
+         move it back manually, then run the restore again",
+        escape::path(path),
+        escape::path(now)
+    )]
+    Displaced {
+        /// The entry's original path.
+        path: PathBuf,
+        /// The entry's current path.
+        now: PathBuf,
+        source: std::io::Error,
+    },
+    #[error("another restore into {} is in progress", escape::path(path))]
+    Busy { path: PathBuf },
+}
+
+impl From<DirectoryError> for RestoreError {
+    fn from(error: DirectoryError) -> Self {
+        let code = match &error {
+            DirectoryError::UnsafeItem { .. } => Code::Damaged,
+            DirectoryError::UnknownKind { .. } => Code::UnsupportedVersion,
+            DirectoryError::TargetChanged { .. } | DirectoryError::Displaced { .. } => {
+                Code::Conflict
+            }
+            DirectoryError::Observe { source, .. } | DirectoryError::Write { source, .. } => {
+                io_code(source)
+            }
+            DirectoryError::Busy { .. } => Code::Busy,
+        };
+        Self::Target { code, remedy: None, source: Box::new(error) }
+    }
+}

@@ -1,0 +1,94 @@
+//! Directory-specific parts of the restore report: the attributes that the file system or user
+//! could not apply, which are also excluded from the comparison.
+
+use point::escape::plain;
+use point::restore::{ItemOutcome, ItemReport, TargetReport};
+use proto_types::count;
+use serde_json::json;
+
+use super::tree::UnappliedByPath;
+
+/// Returns the report for an item that does not match the backup.
+pub(super) fn unequal(path: &[u8], what: &str) -> ItemReport {
+    ItemReport {
+        path: String::from_utf8_lossy(path).into_owned(),
+        outcome: ItemOutcome::NotEqual,
+        note: what.to_owned(),
+        wave: 0,
+    }
+}
+
+/// Creates the report before the comparison. `owners` is whether ownership was restored, which
+/// requires root.
+pub(super) fn initial_report(excuses: &UnappliedByPath, owners: bool) -> TargetReport {
+    let (mut not_set, mut notes) = (Vec::new(), Vec::new());
+    let (mut times_rounded, mut attributes_not_set) = (0, 0);
+    if !owners {
+        notes.push("file ownership was not restored: only root can change it".to_owned());
+    }
+    for (path, excuse) in excuses {
+        times_rounded += u64::from(excuse.modified.is_some());
+        attributes_not_set += excuse.attributes.len() as u64;
+        for (what, is_so) in [
+            ("owner", excuse.owner),
+            ("hard link, now a copy", excuse.link),
+            ("extended attributes", !excuse.attributes.is_empty()),
+        ] {
+            if is_so {
+                let path = String::from_utf8_lossy(path);
+                notes.push(format!("could not restore {what}: {}", plain(&path)));
+                not_set.push(json!({ "path": path, "what": what }));
+            }
+        }
+    }
+    if times_rounded > 0 {
+        let times = match times_rounded {
+            1 => "1 modification time was".to_owned(),
+            number => format!("{number} modification times were"),
+        };
+        notes.push(format!("{times} rounded by the target file system"));
+    }
+    if attributes_not_set > 0 {
+        let attributes = count(attributes_not_set, "extended attribute");
+        notes.push(format!("{attributes} could not be set"));
+    }
+    let details = [
+        ("owners", json!(owners)),
+        ("attributes_not_set", json!(attributes_not_set)),
+        ("times_rounded", json!(times_rounded)),
+        ("not_set", json!(not_set)),
+    ];
+    let details = details.map(|(name, value)| (name.to_owned(), value)).into_iter().collect();
+    TargetReport { details, notes, ..TargetReport::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tree::UnappliedAttributes;
+    use super::*;
+    use crate::StatTimestamp;
+
+    #[test]
+    fn what_was_not_applied_is_reported_with_escaping() {
+        let evil = "a\u{1b}]0;title\u{7}\nrestored b@1 to /";
+        let modified = Some(StatTimestamp { seconds: 2, nanoseconds: 0 });
+        let excuses = UnappliedByPath::from([
+            (
+                evil.as_bytes().to_vec(),
+                UnappliedAttributes { owner: true, modified, ..UnappliedAttributes::default() },
+            ),
+            (b"b".to_vec(), UnappliedAttributes { modified, ..UnappliedAttributes::default() }),
+        ]);
+        let report = initial_report(&excuses, true);
+        assert_eq!(
+            report.notes,
+            [
+                "could not restore owner: a\\u{1b}]0;title\\u{7}\\nrestored b@1 to /",
+                "2 modification times were rounded by the target file system",
+            ]
+        );
+        assert_eq!(report.details["not_set"], json!([{ "path": evil, "what": "owner" }]));
+        assert_eq!(report.details["times_rounded"], 2);
+        assert_eq!(initial_report(&UnappliedByPath::new(), false).details["owners"], false);
+    }
+}

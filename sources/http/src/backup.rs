@@ -1,0 +1,168 @@
+//! Reads a snapshot source's items from a backup, and writes the same kind of items to a safety
+//! file.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bundle::{Item, ItemKind};
+use point::opened::OpenedPoint;
+use point::progress::Progress;
+use point::restore::{
+    RestoreError, RestoreItemSelection, RestoreOptions, SafetyCopy, SafetyFile, TargetFit,
+    contents, qualified_path, read_pieces,
+};
+use point::source::{Source, list_all};
+use proto_types::Code;
+use vault_format::{Product, Snapshot};
+use zeroize::Zeroizing;
+
+use super::snapshot_source::file_of;
+use super::{
+    ServerError, SnapshotOrigin, Spool, TOKEN, Token, blocking, refusal, token_of,
+    unusable_snapshot,
+};
+
+/// Number of chunks fetched per batch: at most 16 MiB.
+const CHUNKS_PER_BATCH: usize = 16;
+
+/// Returns `Fit::Home` if the item is a source root whose origin satisfies `is_home`.
+pub fn fit(item: &Item, is_home: fn(&SnapshotOrigin) -> bool) -> TargetFit {
+    if SnapshotOrigin::of(item).is_some_and(|origin| is_home(&origin)) {
+        TargetFit::Home
+    } else {
+        TargetFit::Never
+    }
+}
+
+/// One snapshot source within a backup.
+pub struct BackedUpSource<'p> {
+    pub point: &'p OpenedPoint,
+    pub origin: SnapshotOrigin,
+    pub request: RestoreOptions,
+    root: &'p Item,
+}
+
+impl<'p> BackedUpSource<'p> {
+    /// Finds the single source that matches the request and `is_home`.
+    pub fn of(
+        point: &'p OpenedPoint,
+        request: RestoreOptions,
+        is_home: fn(&SnapshotOrigin) -> bool,
+    ) -> Result<Self, RestoreError> {
+        let items = point.manifest().items.iter().filter(|item| request.choice.matches_name(item));
+        let roots =
+            items.filter_map(|item| Some((item, SnapshotOrigin::of(item).filter(is_home)?)));
+        match <[_; 1]>::try_from(roots.collect::<Vec<_>>()) {
+            Ok([(root, origin)]) => Ok(Self { point, origin, request, root }),
+            Err(roots) if roots.is_empty() => Err(RestoreError::NothingMatches),
+            Err(roots) => {
+                let names: Vec<&str> = roots.iter().map(|(root, _)| &*root.key.source).collect();
+                let words =
+                    format!("the backup has several matching sources: {}", names.join(", "));
+                Err(refusal(Code::InvalidArgument, words, "choose one with --source"))
+            }
+        }
+    }
+
+    /// Returns whether the whole source is selected, rather than some entries of its snapshot.
+    pub fn is_whole(&self) -> bool {
+        self.request.choice.selects_everything()
+    }
+
+    /// Returns a predicate that tests whether a path in the snapshot is selected.
+    pub fn path_filter(&self) -> impl Fn(&[u8]) -> bool + Send + use<> {
+        let RestoreItemSelection { include, exclude, .. } = self.request.choice.clone();
+        let source =
+            (self.point.manifest().proofs.len() > 1).then(|| qualified_path(self.root, true));
+        move |path| {
+            let among = source.as_ref().map(|source| [source, &b"/"[..], path].concat());
+            let [is_in, is_out] = [&include, &exclude].map(|patterns| {
+                patterns.matches(path) || among.as_ref().is_some_and(|path| patterns.matches(path))
+            });
+            (include.is_empty() || is_in) && !is_out
+        }
+    }
+
+    /// Rejects patterns that match no record, before the snapshot is fetched. A backup made without
+    /// keys has no records and always passes.
+    pub fn require_a_record(&self) -> Result<(), RestoreError> {
+        let records = self.items().filter(|(_, item)| item.kind == ItemKind::Record);
+        let mut paths =
+            records.map(|(_, item)| &item.key.path).filter(|p| !p.is_empty()).peekable();
+        let is_chosen = self.path_filter();
+        match paths.peek().is_none() || paths.any(|path| is_chosen(path)) {
+            true => Ok(()),
+            false => Err(RestoreError::NothingMatches),
+        }
+    }
+
+    fn items(&self) -> impl Iterator<Item = (usize, &'p Item)> {
+        let all = self.point.manifest().items.iter().enumerate();
+        all.filter(|(_, item)| item.key.source == self.root.key.source)
+    }
+
+    fn item(&self, name: &str) -> Option<(usize, &'p Item)> {
+        self.items().find(|(_, item)| item.key.path == name.as_bytes())
+    }
+
+    /// Reads one of the source's small files.
+    pub async fn file(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, RestoreError> {
+        let Some((place, _)) = self.item(name) else { return Ok(None) };
+        Ok(contents(self.point, &[place]).await?.remove(&place))
+    }
+
+    /// Returns the token with which the snapshot was taken.
+    pub async fn token(&self) -> Result<Option<Token>, RestoreError> {
+        Ok(self.file(TOKEN).await?.and_then(|bytes| token_of(&String::from_utf8_lossy(&bytes))))
+    }
+
+    /// Downloads the snapshot into a spool and validates it.
+    pub async fn snapshot(&self) -> Result<Snapshot, RestoreError> {
+        let found =
+            [Product::Vault, Product::Consul].into_iter().find_map(|p| self.item(file_of(p)));
+        let Some((_, item)) = found else {
+            let remedy = "select the items to restore with --include, or pass --include '**' to restore all \
+             of them";
+            return Err(refusal(Code::InvalidArgument, "the backup has no snapshot", remedy));
+        };
+        let mut spool = Spool::begin(&std::env::temp_dir()).map_err(ServerError::Spool)?;
+        for pieces in item.content.chunks(CHUNKS_PER_BATCH) {
+            let bytes = read_pieces(self.point, pieces).await?;
+            let written = blocking(move || spool.write_all(&bytes).map(|()| spool)).await;
+            spool = written.map_err(ServerError::Spool)?;
+        }
+        let bytes = spool.finish().map_err(ServerError::Spool)?;
+        Ok(blocking(|| Snapshot::check(bytes)).await.map_err(unusable_snapshot)?)
+    }
+
+    /// Returns the directory for safety files.
+    pub fn safety_directory(&self) -> PathBuf {
+        self.request.safety_directory.clone().unwrap_or_else(|| ".".into())
+    }
+}
+
+/// Writes a safety file with the target's current state (invariant P1).
+pub async fn write_safety_file(
+    point: &OpenedPoint,
+    directory: &Path,
+    target: &str,
+    taken: impl Source + 'static,
+    progress: &Arc<dyn Progress>,
+) -> Result<Option<SafetyCopy>, RestoreError> {
+    let file = SafetyFile::begin(point, directory, target.as_ref(), progress).await?;
+    let made = point.env().blocking("write a safety file", move || {
+        let (entries, _) = list_all(&taken).map_err(|e| RestoreError::SafetySeal(e.into()))?;
+        let output = file.seal(Arc::new(taken), entries)?;
+        if output.lost.contains(&true) {
+            let words = "cannot create the safety file; nothing was changed";
+            return Err(refusal(
+                Code::LocalIo,
+                words,
+                "check the disk that holds TMPDIR for errors",
+            ));
+        }
+        file.finish(output)
+    });
+    Ok(Some(SafetyCopy::File(made.await??)))
+}

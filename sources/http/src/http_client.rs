@@ -1,0 +1,448 @@
+//! HTTP client for one Vault, Consul or NeuVector server. It follows no redirects and uses no
+//! proxy, so tokens reach only the intended server. Bodies are never logged.
+
+use std::io::{Read, Write};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use point::escape::plain;
+use proto::certificate_time;
+use proto_types::Code;
+use reqwest::multipart::{Form, Part};
+use reqwest::{Body, Certificate, Client, Identity, RequestBuilder, Response, Url};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use vault_format::{Product, Snapshot, SnapshotBytes};
+use zeroize::Zeroizing;
+
+use super::{Spool, blocking};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for requests that a server can answer from local state.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Default request timeout. Vault blocks all requests while it installs a snapshot.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Timeout for the first byte of a snapshot, as a multiple of the stall timeout. A server scans its
+/// whole state before it responds.
+const FIRST_BYTE_STALLS: u32 = 12;
+/// Number of chunks buffered between the network and the disk: a few megabytes.
+const CHUNKS_MAX: usize = 16;
+const CHUNK: u64 = 256 << 10;
+const MESSAGE_CHARS_MAX: usize = 300;
+
+pub type Token = Zeroizing<String>;
+
+/// Connection settings for one server.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct ServerEndpoint {
+    /// URL, including the scheme.
+    pub address: String,
+    /// CA certificates in PEM. `None` uses the system trust store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<String>,
+    /// TLS server name, if it differs from the host in the address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server_name: Option<String>,
+    /// Pinned server certificate in PEM. Its issuer and validity period are not checked.
+    #[serde(skip)]
+    pub pin: Option<String>,
+    /// Whether the user has disabled certificate verification.
+    #[serde(skip)]
+    pub is_unverified: bool,
+    /// Client certificate and private key in PEM.
+    #[serde(skip)]
+    pub identity: Option<Zeroizing<String>>,
+}
+
+impl ServerEndpoint {
+    /// Returns the same settings with another address.
+    pub fn at(&self, address: &str) -> Self {
+        Self { address: address.to_owned(), ..self.clone() }
+    }
+
+    pub fn url(&self) -> Result<Url, ServerError> {
+        url(&self.address)
+    }
+}
+
+/// An error from a request to a server.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    /// The connection settings or the request are invalid.
+    #[error("{0}")]
+    Config(String),
+    /// The server did not respond, or the response was incomplete.
+    #[error("cannot reach {address}: {why}")]
+    Silent { address: String, why: String },
+    /// The server returned an error or an unexpected response.
+    #[error("{address} returned HTTP {}: {words}", status.as_u16())]
+    Refused {
+        address: String,
+        status: StatusCode,
+        /// The server's error message.
+        words: String,
+    },
+    #[error("cannot write the snapshot to a temporary file: {0}")]
+    Spool(#[source] std::io::Error),
+}
+
+impl ServerError {
+    /// Returns the stable error code.
+    pub fn code(&self) -> Code {
+        match self {
+            Self::Config(_) => Code::InvalidConfig,
+            _ if self.is_forbidden() => Code::PermissionDenied,
+            Self::Refused { status, .. } if status.is_client_error() => Code::InvalidArgument,
+            Self::Silent { .. } | Self::Refused { .. } => Code::Unavailable,
+            Self::Spool(error) if error.kind() == std::io::ErrorKind::StorageFull => Code::NoSpace,
+            Self::Spool(_) => Code::LocalIo,
+        }
+    }
+
+    /// Returns whether the token is invalid or lacks permission.
+    pub fn is_forbidden(&self) -> bool {
+        matches!(self, Self::Refused { status, .. } if matches!(status.as_u16(), 401 | 403))
+    }
+}
+
+pub(crate) fn url(address: &str) -> Result<Url, ServerError> {
+    let is_plain = |url: &Url| {
+        ["http", "https"].contains(&url.scheme()) && url.username().is_empty() && url.has_host()
+    };
+    Url::parse(address.trim()).ok().filter(is_plain).ok_or_else(|| {
+        ServerError::Config(format!(
+            "invalid address {address:?}: use https://HOST:PORT or http://HOST:PORT"
+        ))
+    })
+}
+
+/// A server's response.
+pub struct ServerResponse {
+    address: String,
+    pub status: StatusCode,
+    pub body: Zeroizing<Vec<u8>>,
+}
+
+impl ServerResponse {
+    pub fn is_not_found(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND
+    }
+
+    fn refusal(&self, words: &str) -> ServerError {
+        let words = words.split_whitespace().collect::<Vec<_>>().join(" ");
+        let words = plain(&words.chars().take(MESSAGE_CHARS_MAX).collect::<String>());
+        ServerError::Refused { address: self.address.clone(), status: self.status, words }
+    }
+
+    /// Converts a non-success status into an error.
+    pub fn ok(self) -> Result<Self, ServerError> {
+        #[derive(Deserialize)]
+        #[serde(untagged)]
+        enum ServerErrorBody {
+            Several { errors: Vec<String> },
+            One { message: String },
+        }
+        match serde_json::from_slice::<ServerErrorBody>(&self.body) {
+            _ if self.status.is_success() => Ok(self),
+            Ok(ServerErrorBody::Several { errors }) => Err(self.refusal(&errors.join("; "))),
+            Ok(ServerErrorBody::One { message }) => Err(self.refusal(&message)),
+            Err(_) => Err(self.refusal(&String::from_utf8_lossy(&self.body))),
+        }
+    }
+
+    /// Parses the body as JSON, regardless of the status.
+    pub fn body<T: DeserializeOwned>(&self) -> Result<T, ServerError> {
+        let other = |_| self.refusal("unexpected response format");
+        serde_json::from_slice(&self.body).map_err(other)
+    }
+
+    /// Parses the body of a successful response as JSON.
+    pub fn json<T: DeserializeOwned>(self) -> Result<T, ServerError> {
+        self.ok()?.body()
+    }
+}
+
+/// An HTTP client for one server. Consecutive calls reuse the connection, and so reach the same pod
+/// behind a Service.
+#[derive(Clone)]
+pub struct ServerClient {
+    client: Client,
+    base: Url,
+    pub endpoint: ServerEndpoint,
+    /// `None` for a product without snapshots.
+    product: Option<Product>,
+}
+
+impl ServerClient {
+    /// Creates a client without connecting.
+    pub async fn new(
+        endpoint: &ServerEndpoint,
+        product: impl Into<Option<Product>>,
+    ) -> Result<Self, ServerError> {
+        proto::tls::install_crypto_provider();
+        let mut base = endpoint.url()?;
+        let unusable = |what: &str| ServerError::Config(format!("{what} is not valid PEM"));
+        let mut client = Client::builder()
+            .no_proxy()
+            .http1_only()
+            .redirect(reqwest::redirect::Policy::none())
+            .connect_timeout(CONNECT_TIMEOUT)
+            .user_agent(concat!("strongroom/", env!("CARGO_PKG_VERSION")))
+            .tls_danger_accept_invalid_certs(endpoint.is_unverified);
+        if let Some(pem) = &endpoint.pin {
+            let pinned = super::tls_pinning::pinned_client_config(pem)
+                .ok_or_else(|| unusable("the certificate"))?;
+            client = client.tls_backend_preconfigured(pinned);
+        } else if let Some(ca) = &endpoint.ca {
+            let all =
+                Certificate::from_pem_bundle(ca.as_bytes()).ok().filter(|all| !all.is_empty());
+            client = client.tls_certs_only(all.ok_or_else(|| unusable("the CA certificate"))?);
+        } else if base.scheme() == "http" || endpoint.is_unverified {
+            // A container image may have no CA certificates at all.
+            client = client.tls_certs_only([]);
+        }
+        if let Some(pem) = &endpoint.identity {
+            let identity = Identity::from_pem(pem.as_bytes());
+            client = client
+                .identity(identity.map_err(|_| unusable("the client certificate or its key"))?);
+        }
+        if let Some(name) = endpoint.server_name.as_ref().filter(|_| base.scheme() == "https") {
+            let (host, port) = (base.host_str().unwrap_or_default(), base.port_or_known_default());
+            let found = tokio::net::lookup_host(format!("{host}:{}", port.unwrap_or(443))).await;
+            let found: Vec<SocketAddr> =
+                found.map_err(|error| unreachable_error(endpoint, &error))?.collect();
+            client = client.resolve_to_addrs(name, &found);
+            if base.set_host(Some(name)).is_err() || base.domain().is_none() {
+                return Err(ServerError::Config(format!("{name:?} is not a valid hostname")));
+            }
+        }
+        let client = client.build().map_err(|error| ServerError::Config(cause(&error)))?;
+        Ok(Self { client, base, endpoint: endpoint.clone(), product: product.into() })
+    }
+
+    pub fn address(&self) -> &str {
+        &self.endpoint.address
+    }
+
+    /// Builds a request to a path under `/v1/`. Each path segment is taken literally.
+    pub fn request(&self, method: Method, path: &str, token: Option<&Token>) -> ServerRequest<'_> {
+        let request = self.request_at(method, &format!("/v1/{path}"));
+        match (self.product, token) {
+            (Some(Product::Vault), Some(token)) => request.header("x-vault-token", token),
+            (Some(Product::Consul), Some(token)) => request.header("x-consul-token", token),
+            _ => request,
+        }
+    }
+
+    /// Builds a request to an absolute path, without a token.
+    pub fn request_at(&self, method: Method, path: &str) -> ServerRequest<'_> {
+        let mut url = self.base.clone();
+        if let Ok(mut parts) = url.path_segments_mut() {
+            parts.pop_if_empty().extend(path.split('/').skip(1));
+        }
+        let (headers, patience) = (HeaderMap::new(), RESPONSE_TIMEOUT);
+        let request =
+            ServerRequest { server: self, method, url, headers, body: None, form: None, patience };
+        match self.product {
+            // Vault Proxy requires this header.
+            Some(Product::Vault) => request.header("x-vault-request", "true"),
+            Some(Product::Consul) | None => request,
+        }
+    }
+
+    pub async fn get(
+        &self,
+        path: &str,
+        token: Option<&Token>,
+    ) -> Result<ServerResponse, ServerError> {
+        self.request(Method::GET, path, token).send().await
+    }
+
+    pub async fn post(
+        &self,
+        path: &str,
+        token: Option<&Token>,
+        body: &impl Serialize,
+    ) -> Result<ServerResponse, ServerError> {
+        self.request(Method::POST, path, token).json(body).send().await
+    }
+
+    /// Sends an unauthenticated GET with a short timeout.
+    pub async fn probe(&self, path: &str) -> Result<ServerResponse, ServerError> {
+        self.request(Method::GET, path, None).short_timeout().send().await
+    }
+
+    async fn answer(&self, response: Response) -> Result<ServerResponse, ServerError> {
+        let status = response.status();
+        let body =
+            response.bytes().await.map_err(|error| unreachable_error(&self.endpoint, &error))?;
+        Ok(ServerResponse {
+            address: self.address().to_owned(),
+            status,
+            body: Zeroizing::new(body.into()),
+        })
+    }
+
+    fn stalled(&self, what: &str, after: Duration) -> ServerError {
+        let why = format!("{what} for {} s", after.as_secs());
+        ServerError::Silent { address: self.address().to_owned(), why }
+    }
+}
+
+/// Returns the innermost cause. The outer errors include the URL, which may contain a secret's
+/// name.
+fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+    if let Some(message) = certificate_time::explain(error, "the server's certificate") {
+        return message;
+    }
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    plain(&causes.last().map(ToString::to_string).unwrap_or_default())
+}
+
+fn unreachable_error(
+    endpoint: &ServerEndpoint,
+    error: &(dyn std::error::Error + 'static),
+) -> ServerError {
+    ServerError::Silent { address: endpoint.address.clone(), why: cause(error) }
+}
+
+/// A request builder.
+pub struct ServerRequest<'s> {
+    server: &'s ServerClient,
+    method: Method,
+    url: Url,
+    headers: HeaderMap,
+    body: Option<Body>,
+    form: Option<Form>,
+    patience: Duration,
+}
+
+impl ServerRequest<'_> {
+    pub fn query(mut self, name: &str, value: impl ToString) -> Self {
+        self.url.query_pairs_mut().append_pair(name, &value.to_string());
+        self
+    }
+
+    pub fn bytes(self, body: Vec<u8>) -> Self {
+        Self { body: Some(body.into()), ..self }
+    }
+
+    pub fn json(self, body: &impl Serialize) -> Self {
+        self.bytes(serde_json::to_vec(body).unwrap_or_default())
+    }
+
+    /// Sets a short timeout.
+    pub fn short_timeout(self) -> Self {
+        Self { patience: SHORT_TIMEOUT, ..self }
+    }
+
+    /// Sets the timeout.
+    pub fn with_timeout(self, patience: Duration) -> Self {
+        Self { patience, ..self }
+    }
+
+    /// Adds a header whose value is never logged.
+    pub fn header(mut self, name: &'static str, value: &str) -> Self {
+        if let Ok(mut value) = HeaderValue::from_str(value) {
+            value.set_sensitive(true);
+            self.headers.insert(name, value);
+        }
+        self
+    }
+
+    /// Attaches a file as a multipart form field.
+    pub fn file(self, field: &'static str, name: &'static str, bytes: Vec<u8>) -> Self {
+        Self { form: Some(Form::new().part(field, Part::bytes(bytes).file_name(name))), ..self }
+    }
+
+    fn into_builder(self) -> RequestBuilder {
+        let request = self.server.client.request(self.method, self.url).headers(self.headers);
+        match self.form {
+            Some(form) => request.multipart(form),
+            None => request.body(self.body.unwrap_or_default()),
+        }
+    }
+
+    pub async fn send(self) -> Result<ServerResponse, ServerError> {
+        let (server, patience) = (self.server, self.patience);
+        let response = self.into_builder().timeout(patience).send().await;
+        server.answer(response.map_err(|error| unreachable_error(&server.endpoint, &error))?).await
+    }
+
+    /// Downloads a snapshot at full speed into a spool in `directory`.
+    ///
+    /// Closes the connection if the network or the local disk makes no progress for `stall`. A
+    /// leader cannot step down while it is sending a snapshot, and a pending step-down blocks all
+    /// later requests.
+    pub async fn download(
+        self,
+        directory: &Path,
+        stall: Duration,
+    ) -> Result<(HeaderMap, Arc<dyn SnapshotBytes>), ServerError> {
+        let server = self.server;
+        let mut spool = Spool::begin(directory).map_err(ServerError::Spool)?;
+        let first = stall * FIRST_BYTE_STALLS;
+        let response = timeout(first, self.into_builder().send()).await;
+        let response = response.map_err(|_| server.stalled("no response", first))?;
+        let mut response = response.map_err(|error| unreachable_error(&server.endpoint, &error))?;
+        if response.status() != StatusCode::OK {
+            let answer = timeout(stall, server.answer(response)).await;
+            let answer = answer.map_err(|_| server.stalled("no response", stall))??.ok()?;
+            return Err(answer.refusal("the response is not a snapshot"));
+        }
+        let headers = response.headers().clone();
+        let (sender, mut chunks) = mpsc::channel::<bytes::Bytes>(CHUNKS_MAX);
+        let writing = blocking(move || {
+            while let Some(chunk) = chunks.blocking_recv() {
+                spool.write_all(&chunk)?;
+            }
+            spool.finish()
+        });
+        let reading = async move {
+            loop {
+                let chunk = timeout(stall, response.chunk()).await;
+                let chunk = chunk.map_err(|_| server.stalled("the download stalled", stall))?;
+                let Some(chunk) =
+                    chunk.map_err(|error| unreachable_error(&server.endpoint, &error))?
+                else {
+                    return Ok(());
+                };
+                match timeout(stall, sender.send(chunk)).await {
+                    Ok(Ok(())) => {}
+                    // The writer reports why it stopped.
+                    Ok(Err(_)) => return Ok(()),
+                    Err(_) => return Err(ServerError::Spool(std::io::ErrorKind::TimedOut.into())),
+                }
+            }
+        };
+        let written = async { writing.await.map_err(ServerError::Spool) };
+        let ((), bytes) = futures::future::try_join(reading, written).await?;
+        Ok((headers, bytes))
+    }
+
+    /// Uploads a snapshot, provided that it is packaged exactly as this product writes it. Vault
+    /// exits if an archive member is missing.
+    pub async fn upload(self, snapshot: &Snapshot) -> Result<ServerResponse, ServerError> {
+        let exact = snapshot.require_exact(self.server.product.unwrap_or(snapshot.product));
+        exact.map_err(|flaw| {
+            ServerError::Config(format!("refusing to upload the snapshot: {flaw}"))
+        })?;
+        let from = snapshot.bytes().open().map_err(ServerError::Spool)?;
+        let chunks = futures::stream::try_unfold(from, |mut from| {
+            blocking(move || {
+                let mut chunk = Vec::new();
+                from.by_ref().take(CHUNK).read_to_end(&mut chunk)?;
+                Ok::<_, std::io::Error>((!chunk.is_empty()).then_some((chunk, from)))
+            })
+        });
+        Self { body: Some(Body::wrap_stream(chunks)), patience: UPLOAD_TIMEOUT, ..self }
+            .send()
+            .await
+    }
+}

@@ -1,0 +1,37 @@
+//! Records in a backup which server a snapshot came from. A restore without an explicit address
+//! targets that server.
+
+use bundle::{Item, ItemKind};
+use point::records::attribute;
+use serde::{Deserialize, Serialize};
+
+use super::ServerEndpoint;
+use super::snapshot_source::ORIGIN;
+
+/// The origin of a snapshot, stored in the source's root item.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct SnapshotOrigin {
+    /// Vault endpoints, if the source is a Vault.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub vault: Vec<ServerEndpoint>,
+    /// Consul endpoints, if the snapshot is from Consul.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub consul: Vec<ServerEndpoint>,
+    /// The AppBinding, as `NAMESPACE/NAME`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app_binding: Option<String>,
+    /// The Consul KV prefix that holds Vault's storage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder: Option<String>,
+    /// Generation of the Vault's unseal keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<String>,
+}
+
+impl SnapshotOrigin {
+    /// Reads the origin from a source's root item. Returns `None` for all other items.
+    pub fn of(item: &Item) -> Option<Self> {
+        let is_root = item.kind == ItemKind::Record && item.key.path.is_empty();
+        serde_json::from_slice(attribute(item, ORIGIN).filter(|_| is_root)?).ok()
+    }
+}

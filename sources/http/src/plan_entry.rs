@@ -1,0 +1,127 @@
+//! Plan entries, report entries and error conversions shared by all server-based restore targets.
+
+use point::restore::{
+    ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, OmissionReason, PlannedItemView,
+    RestoreAction, RestoreError,
+};
+use proto_types::Code;
+use vault_format::ArchiveError;
+
+use super::{ServerError, SnapshotAttemptError};
+
+/// The planned action for one item.
+pub struct ServerPlanEntry {
+    pub path: String,
+    pub kind: &'static str,
+    pub action: RestoreAction,
+    pub reason: String,
+    /// Names of the changed fields, never their values.
+    pub changes: Vec<String>,
+    pub bytes: u64,
+    pub is_companion: bool,
+    pub left_out: Option<OmissionReason>,
+}
+
+impl ServerPlanEntry {
+    pub fn new(path: &str, kind: &'static str, action: RestoreAction, reason: &str) -> Self {
+        let (path, reason, changes) = (path.to_owned(), reason.to_owned(), Vec::new());
+        Self { path, kind, action, reason, changes, bytes: 0, is_companion: false, left_out: None }
+    }
+
+    /// Returns the action that `policy` prescribes for a conflict.
+    pub const fn by_policy(policy: ConflictPolicy) -> RestoreAction {
+        match policy {
+            ConflictPolicy::Skip => RestoreAction::Skip,
+            ConflictPolicy::Overwrite | ConflictPolicy::Recreate => RestoreAction::Overwrite,
+            ConflictPolicy::Fail => RestoreAction::Conflict,
+        }
+    }
+
+    pub fn planned(&self) -> PlannedItemView<'_> {
+        PlannedItemView {
+            path: self.path.as_bytes(),
+            kind: self.kind,
+            action: self.action,
+            reason: &self.reason,
+            cause: None,
+            changes: &self.changes,
+            bytes: self.bytes,
+            is_written: self.action.writes(),
+            is_companion: self.is_companion,
+            is_fixed: false,
+            left_out: self.left_out,
+            wave: usize::from(!self.is_companion),
+        }
+    }
+
+    /// Returns the difference, or `None` if the item is unchanged.
+    pub fn difference(&self) -> Option<ItemDifference> {
+        (self.action != RestoreAction::Unchanged).then(|| ItemDifference {
+            path: self.path.clone(),
+            action: self.action,
+            reason: self.reason.clone(),
+            cause: None,
+            changes: self.changes.clone(),
+            text: None,
+        })
+    }
+
+    /// Returns the report for an item whose action went as planned.
+    pub fn as_planned(&self) -> ItemReport {
+        match self.action {
+            RestoreAction::Create => self.report_with(ItemOutcome::Created, ""),
+            RestoreAction::Overwrite | RestoreAction::Adjust => {
+                self.report_with(ItemOutcome::Overwritten, "")
+            }
+            RestoreAction::Unchanged => self.report_with(ItemOutcome::Unchanged, ""),
+            RestoreAction::Skip | RestoreAction::Conflict => {
+                self.report_with(ItemOutcome::Skipped, &self.reason)
+            }
+            RestoreAction::Refused => self.report_with(ItemOutcome::Failed, &self.reason),
+        }
+    }
+
+    pub fn report_with(&self, outcome: ItemOutcome, note: impl ToString) -> ItemReport {
+        let wave = usize::from(!self.is_companion);
+        ItemReport { path: self.path.clone(), outcome, note: note.to_string(), wave }
+    }
+}
+
+/// Builds an error that aborts the restore.
+pub fn refusal(code: Code, words: impl ToString, remedy: &'static str) -> RestoreError {
+    RestoreError::Target { code, remedy: Some(remedy), source: words.to_string().into() }
+}
+
+impl From<ServerError> for RestoreError {
+    fn from(error: ServerError) -> Self {
+        SnapshotAttemptError::Server(error).into()
+    }
+}
+
+impl From<SnapshotAttemptError> for RestoreError {
+    fn from(miss: SnapshotAttemptError) -> Self {
+        let remedy = match miss.code() {
+            Code::PermissionDenied => {
+                "use a token with the required permissions; see docs/vault.md or docs/consul.md \
+                 for the policies"
+            }
+            Code::Unavailable => {
+                "check that the server is running at that address and has a leader, then retry"
+            }
+            Code::NoSpace | Code::LocalIo => {
+                "set TMPDIR to a writable directory with enough space for an encrypted copy of \
+                 the snapshot"
+            }
+            _ => {
+                "fix the reported problem and retry; `strongroom restore --help` lists the flags \
+             for each target"
+            }
+        };
+        refusal(miss.code(), miss, remedy)
+    }
+}
+
+/// Returns the error for a restore from a damaged or unsupported snapshot.
+pub fn unusable_snapshot(flaw: ArchiveError) -> RestoreError {
+    refusal(flaw.code(), format!("cannot use the snapshot: {flaw}"), flaw.remedy())
+}

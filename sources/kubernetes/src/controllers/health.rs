@@ -1,0 +1,469 @@
+//! State machine that detects whether a controller is running, was down, or restarted without its
+//! objects. The caller supplies times and observations.
+//!
+//! A controller is empty only if its objects were read completely and none exist beyond a fresh
+//! installation's defaults. Objects that disappeared while the controller was running were deleted
+//! on purpose, and are not restored.
+
+use proto_types::Sequence;
+use serde::{Deserialize, Serialize};
+
+/// Time with desired but no ready replicas after which a controller is considered stopped.
+pub(crate) const STOPPED_MILLIS: u64 = 15_000;
+/// Grace period after a restart, during which another tool may recreate the objects.
+const EMPTY_MILLIS: u64 = 5_000;
+/// Time after which objects missing from a running controller are considered deleted on purpose.
+pub(crate) const UNWANTED_MILLIS: u64 = 60_000;
+/// Duration of each hold on the backup needed for a restore. An agent's holds are limited to eight
+/// days.
+pub(crate) const HOLD_MILLIS: u64 = 7 * 24 * 3_600_000;
+/// Hold duration while it is unclear whether anything is wrong.
+const DOUBT_HOLD_MILLIS: u64 = 3_600_000;
+
+/// The presence of a controller's objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ObjectPresence {
+    /// The objects could not all be read. This is not the same as empty.
+    Unknown,
+    /// Only a fresh installation's defaults exist.
+    Empty,
+    /// At least one object exists that a fresh installation does not create.
+    Held,
+}
+
+/// One observation of a controller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ControllerObservation {
+    /// Desired and ready replicas, or `None` if the workload does not exist.
+    pub(crate) replicas: Option<(u64, u64)>,
+    pub(crate) objects: ObjectPresence,
+}
+
+/// A problem with a controller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ControllerIssue {
+    /// The workload does not exist.
+    Missing,
+    /// No replica is ready.
+    Stopped,
+    /// The controller is running without its objects, which this backup contains.
+    Empty(Sequence),
+}
+
+/// The part of the state that is persisted across agent restarts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PersistedHealth {
+    /// The newest complete backup that contains the controller's objects.
+    pub(crate) point: Option<Sequence>,
+    /// Number of objects in that backup.
+    #[serde(default)]
+    pub(crate) objects: u64,
+    /// Objects in backups up to this one were deleted on purpose.
+    pub(crate) unwanted: Option<Sequence>,
+    /// Whether an agent saw the objects disappear while the controller was running.
+    pub(crate) taken_away: bool,
+    /// Whether any backup seen contains the Secret that decrypts the controller's data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) key_secret: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum WorkloadState {
+    Missing,
+    /// Scaled to zero, for maintenance.
+    Resting,
+    Unready,
+    Running,
+}
+
+/// Tracks the health of one controller.
+#[derive(Debug, Clone)]
+pub(crate) struct ControllerHealth {
+    kept: PersistedHealth,
+    /// Whether the controller has been down since its objects were last present.
+    away: bool,
+    /// The time since which the workload has been missing or not ready.
+    down: Option<u64>,
+    /// The time since which the workload could not be observed.
+    unseen: Option<u64>,
+    workload: Option<(WorkloadState, u64)>,
+    objects: Option<(ObjectPresence, u64)>,
+    /// The newest backup with fewer objects, the lowest count, and the time since which the
+    /// controller has run with that count. Such a backup may have been taken while the objects were
+    /// disappearing.
+    fewer: Option<(Sequence, u64, u64)>,
+}
+
+impl ControllerHealth {
+    /// Creates the tracker. The controller may have been down while the agent was stopped, so that
+    /// is assumed, unless its objects were already seen to be deleted on purpose.
+    pub(crate) fn new(kept: PersistedHealth) -> Self {
+        let away = !kept.taken_away;
+        Self { kept, away, down: None, unseen: None, workload: None, objects: None, fewer: None }
+    }
+
+    pub(crate) const fn persisted(&self) -> PersistedHealth {
+        self.kept
+    }
+
+    /// Returns whether the controller was running at the last observation.
+    pub(crate) fn is_running(&self) -> bool {
+        self.workload.is_some_and(|(workload, _)| workload == WorkloadState::Running)
+    }
+
+    /// Returns the backup to restore from if newer backups lack its objects, with the hold duration
+    /// in milliseconds.
+    pub(crate) fn point_to_hold(&self, newest: Option<Sequence>) -> Option<(Sequence, u64)> {
+        let point = self.kept.point.filter(|point| Some(*point) < newest)?;
+        match (self.is_running(), self.objects) {
+            // Either a few objects were deleted on purpose, or a gradual loss is starting.
+            (true, Some((ObjectPresence::Held, _))) => {
+                self.fewer.map(|_| (point, DOUBT_HOLD_MILLIS))
+            }
+            _ => Some((point, HOLD_MILLIS)),
+        }
+    }
+
+    /// Records the object count of a complete backup.
+    pub(crate) fn record_point(&mut self, now: u64, point: Sequence, objects: u64) {
+        if Some(point) == self.kept.point {
+            // State persisted by an older agent has no count.
+            self.kept.objects = self.kept.objects.max(objects);
+        }
+        if Some(point) <= self.kept.unwanted || Some(point) <= self.kept.point {
+            return;
+        }
+        if self.kept.point.is_some() && objects < self.kept.objects {
+            // Each new minimum may be another step in a failure.
+            let (least, since) = match self.fewer {
+                Some((_, least, since)) if objects >= least => (least, since),
+                _ => (objects, now),
+            };
+            self.fewer = Some((point, least, since));
+        } else {
+            (self.kept.point, self.kept.objects, self.fewer) = (Some(point), objects, None);
+        }
+    }
+
+    /// Sets the backup that the previous agent would have restored from, regardless of newer
+    /// backups.
+    pub(crate) fn set_restore_point(&mut self, point: Sequence, objects: u64) {
+        if Some(point) > self.kept.unwanted {
+            (self.kept.point, self.kept.objects, self.fewer) = (Some(point), objects, None);
+        }
+    }
+
+    /// Returns whether the controller has been down too briefly to be considered stopped.
+    pub(crate) fn is_undecided(&self, now: u64) -> bool {
+        self.down.is_some_and(|since| now.saturating_sub(since) < STOPPED_MILLIS)
+    }
+
+    /// Returns whether it is still unclear if the objects are missing.
+    pub(crate) fn is_unsure_of_objects(&self, now: u64) -> bool {
+        let up = self.workload.map_or(now, |(_, since)| since);
+        self.objects.is_none_or(|(objects, since)| match objects {
+            ObjectPresence::Unknown => true,
+            ObjectPresence::Empty => now.saturating_sub(since.max(up)) < EMPTY_MILLIS,
+            ObjectPresence::Held => false,
+        })
+    }
+
+    /// Records that the controller could not be observed. After a while, it may have failed and
+    /// restarted unnoticed.
+    pub(crate) fn record_unobserved(&mut self, now: u64) {
+        let since = *self.unseen.get_or_insert(now);
+        if now.saturating_sub(since) >= STOPPED_MILLIS {
+            self.away |= !self.kept.taken_away;
+        }
+        (self.workload, self.objects) = (None, None);
+        self.reset_fewer_timer(now);
+    }
+
+    /// Records a failure even if none was observed, because a running controller's internal state
+    /// cannot be deleted.
+    pub(crate) const fn record_failure(&mut self) {
+        (self.away, self.kept.taken_away) = (true, false);
+    }
+
+    fn reset_fewer_timer(&mut self, now: u64) {
+        if let Some((_, _, since)) = &mut self.fewer {
+            *since = now;
+        }
+    }
+
+    /// Accepts a lower object count once the controller has kept running with it.
+    fn accept_fewer(&mut self, now: u64) {
+        if let Some((point, objects, since)) = self.fewer
+            && now.saturating_sub(since) >= UNWANTED_MILLIS
+        {
+            (self.kept.point, self.kept.objects, self.fewer) = (Some(point), objects, None);
+        }
+    }
+
+    /// Processes an observation and returns the current problem, if any. `now` is a monotonic time.
+    pub(crate) fn observe(
+        &mut self,
+        now: u64,
+        seen: ControllerObservation,
+    ) -> Option<ControllerIssue> {
+        let workload = match seen.replicas {
+            None => WorkloadState::Missing,
+            Some((0, _)) => WorkloadState::Resting,
+            Some((_, 0)) => WorkloadState::Unready,
+            Some(_) => WorkloadState::Running,
+        };
+        let lasted = track_duration(&mut self.workload, workload, now);
+        let objects_lasted = track_duration(&mut self.objects, seen.objects, now);
+        self.unseen = None;
+        if workload != WorkloadState::Running {
+            self.reset_fewer_timer(now);
+        }
+        match workload {
+            WorkloadState::Missing | WorkloadState::Unready => _ = self.down.get_or_insert(now),
+            WorkloadState::Resting | WorkloadState::Running => self.down = None,
+        }
+        match workload {
+            WorkloadState::Missing | WorkloadState::Unready if self.is_undecided(now) => None,
+            WorkloadState::Missing | WorkloadState::Unready => {
+                // Attribute objects that disappeared just before the failure to the failure.
+                (self.away, self.kept.taken_away) = (true, false);
+                let is_missing = workload == WorkloadState::Missing;
+                Some(if is_missing { ControllerIssue::Missing } else { ControllerIssue::Stopped })
+            }
+            WorkloadState::Resting => {
+                // Deleting the objects and then restarting the controller is intentional.
+                self.away |= !self.kept.taken_away;
+                None
+            }
+            WorkloadState::Running => {
+                if seen.objects == ObjectPresence::Held {
+                    self.accept_fewer(now);
+                }
+                self.observe_objects(seen.objects, lasted.min(objects_lasted))
+            }
+        }
+    }
+
+    fn observe_objects(&mut self, objects: ObjectPresence, lasted: u64) -> Option<ControllerIssue> {
+        match objects {
+            ObjectPresence::Unknown => None,
+            ObjectPresence::Held => {
+                (self.away, self.kept.taken_away) = (false, false);
+                None
+            }
+            ObjectPresence::Empty if self.away => {
+                self.kept.point.filter(|_| lasted >= EMPTY_MILLIS).map(ControllerIssue::Empty)
+            }
+            ObjectPresence::Empty => {
+                self.kept.taken_away = true;
+                if lasted >= UNWANTED_MILLIS {
+                    let newest = self.fewer.take().map(|(point, _, _)| point);
+                    let unwanted = newest.max(self.kept.point.take());
+                    (self.kept.unwanted, self.kept.objects) = (unwanted.or(self.kept.unwanted), 0);
+                }
+                None
+            }
+        }
+    }
+}
+
+/// Records a state and returns how long it has lasted.
+fn track_duration<T: PartialEq>(known: &mut Option<(T, u64)>, now_is: T, now: u64) -> u64 {
+    match known {
+        Some((is, since)) if *is == now_is => now.saturating_sub(*since),
+        _ => {
+            *known = Some((now_is, now));
+            0
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ObjectPresence::{Empty, Held, Unknown};
+    use super::*;
+
+    const GONE: Option<(u64, u64)> = None;
+    const OFF: Option<(u64, u64)> = Some((0, 0));
+    const DOWN: Option<(u64, u64)> = Some((3, 0));
+    const UP: Option<(u64, u64)> = Some((3, 1));
+
+    fn point(number: u64) -> Sequence {
+        Sequence::new(number)
+    }
+
+    /// Duration in seconds, replicas (desired, ready), objects, and the problem expected at the
+    /// end.
+    type ScenarioStep = (u64, Option<(u64, u64)>, ObjectPresence, Option<ControllerIssue>);
+
+    /// Replays a scenario in simulated time, and checks the reported problem after each step.
+    fn run_scenario(kept: PersistedHealth, story: &[ScenarioStep]) -> ControllerHealth {
+        let (mut memory, mut now) = (ControllerHealth::new(kept), 0);
+        for (place, (seconds, replicas, objects, expected)) in story.iter().enumerate() {
+            let mut said = None;
+            for _ in 0..=*seconds {
+                said = memory
+                    .observe(now, ControllerObservation { replicas: *replicas, objects: *objects });
+                now += 1000;
+            }
+            assert_eq!(said, *expected, "chapter {place} of {story:?}");
+        }
+        memory
+    }
+
+    fn state_with_point(number: u64) -> PersistedHealth {
+        PersistedHealth { point: Some(point(number)), ..PersistedHealth::default() }
+    }
+
+    #[test]
+    fn kubernetes_controller_is_stopped_after_15s_unless_scaled_down() {
+        run_scenario(state_with_point(7), &[(5, UP, Held, None), (14, DOWN, Held, None)]);
+        run_scenario(
+            state_with_point(7),
+            &[(5, UP, Held, None), (15, DOWN, Held, Some(ControllerIssue::Stopped))],
+        );
+        // The timer resets each time the controller becomes ready.
+        run_scenario(
+            state_with_point(7),
+            &[(10, DOWN, Held, None), (1, UP, Held, None), (10, DOWN, Held, None)],
+        );
+        run_scenario(state_with_point(7), &[(600, OFF, Held, None)]);
+        run_scenario(
+            state_with_point(7),
+            &[(14, GONE, Held, None), (1, GONE, Held, Some(ControllerIssue::Missing))],
+        );
+        // Deletion and reinstallation count as one continuous downtime.
+        run_scenario(
+            state_with_point(7),
+            &[(9, GONE, Held, None), (5, DOWN, Held, Some(ControllerIssue::Stopped))],
+        );
+    }
+
+    #[test]
+    fn kubernetes_controller_restarted_without_objects_is_detected() {
+        let back = Some(ControllerIssue::Empty(point(7)));
+        // The controller is stopped, scaled down or deleted, and returns without its objects.
+        for away in [(20, DOWN), (1, OFF), (20, GONE)] {
+            let (seconds, replicas) = away;
+            let trouble = match replicas {
+                GONE => Some(ControllerIssue::Missing),
+                OFF => None,
+                _ => Some(ControllerIssue::Stopped),
+            };
+            let story = [
+                (5, UP, Held, None),
+                (seconds, replicas, Empty, trouble),
+                (4, UP, Empty, None),
+                (0, UP, Empty, back),
+            ];
+            run_scenario(state_with_point(7), &story);
+        }
+        // Unreadable objects are never considered empty.
+        let unread =
+            [(20, DOWN, Unknown, Some(ControllerIssue::Stopped)), (600, UP, Unknown, None)];
+        run_scenario(state_with_point(7), &unread);
+        // Another tool recreates the objects.
+        run_scenario(
+            state_with_point(7),
+            &[(1, OFF, Empty, None), (3, UP, Empty, None), (60, UP, Held, None)],
+        );
+        // The controller never had any objects.
+        run_scenario(
+            PersistedHealth::default(),
+            &[(20, DOWN, Empty, Some(ControllerIssue::Stopped)), (60, UP, Empty, None)],
+        );
+        // After an agent restart, the newest known backup decides.
+        run_scenario(state_with_point(7), &[(6, UP, Empty, back)]);
+    }
+
+    #[test]
+    fn kubernetes_objects_deleted_from_running_controller_stay_deleted() {
+        let story = [(5, UP, Held, None), (59, UP, Empty, None)];
+        let memory = run_scenario(state_with_point(7), &story);
+        // The backup is not forgotten immediately, because the controller may be about to fail.
+        assert_eq!(memory.persisted(), PersistedHealth { taken_away: true, ..state_with_point(7) });
+        let mut memory =
+            run_scenario(state_with_point(7), &[(5, UP, Held, None), (61, UP, Empty, None)]);
+        let unwanted = PersistedHealth {
+            unwanted: Some(point(7)),
+            taken_away: true,
+            ..PersistedHealth::default()
+        };
+        assert_eq!(memory.persisted(), unwanted);
+        // That backup still exists, but only newer ones are considered.
+        memory.record_point(0, point(7), 1);
+        assert_eq!(memory.persisted(), unwanted);
+        memory.record_point(0, point(8), 1);
+        assert_eq!(memory.persisted().point, Some(point(8)));
+        // The deletion is still respected after an agent restart.
+        run_scenario(
+            PersistedHealth { taken_away: true, ..state_with_point(7) },
+            &[(70, UP, Empty, None)],
+        );
+        // It is also respected after a controller restart.
+        let story = [(5, UP, Held, None), (10, UP, Empty, None), (5, OFF, Empty, None)];
+        run_scenario(state_with_point(7), &[&story[..], &[(20, UP, Empty, None)]].concat());
+        // The objects disappeared shortly before the controller failed, so the loss was unintended.
+        let story = [
+            (5, UP, Held, None),
+            (20, UP, Empty, None),
+            (20, DOWN, Empty, Some(ControllerIssue::Stopped)),
+            (6, UP, Empty, Some(ControllerIssue::Empty(point(7)))),
+        ];
+        run_scenario(state_with_point(7), &story);
+    }
+
+    #[test]
+    fn kubernetes_controller_long_unobserved_may_have_failed() {
+        for (seconds, expected) in [(14, None), (15, Some(ControllerIssue::Empty(point(7))))] {
+            let mut memory = run_scenario(state_with_point(7), &[(5, UP, Held, None)]);
+            for now in 6..=6 + seconds {
+                memory.record_unobserved(now * 1000);
+            }
+            assert!(!memory.is_running());
+            let mut said = None;
+            for now in 30..=36 {
+                said = memory
+                    .observe(now * 1000, ControllerObservation { replicas: UP, objects: Empty });
+            }
+            assert_eq!(said, expected, "{seconds}");
+        }
+    }
+
+    #[test]
+    fn kubernetes_newest_point_that_holds_the_objects_is_remembered() {
+        let mut memory = ControllerHealth::new(state_with_point(7));
+        memory.record_point(0, point(9), 1);
+        memory.record_point(0, point(8), 1);
+        assert_eq!(memory.persisted().point, Some(point(9)));
+    }
+
+    #[test]
+    fn kubernetes_points_taken_during_gradual_loss_are_ignored() {
+        let all = PersistedHealth { objects: 500, ..state_with_point(100) };
+        let mut memory = run_scenario(all, &[(5, UP, Held, None)]);
+        memory.record_point(5_000, point(101), 300);
+        // The controller fails with its objects and returns without any.
+        for (now, replicas, objects) in
+            [(6_000, UP, Held), (7_000, DOWN, Held), (80_000, DOWN, Empty), (90_000, UP, Empty)]
+        {
+            memory.observe(now, ControllerObservation { replicas, objects });
+        }
+        memory.record_point(81_000, point(102), 3);
+        let said = memory.observe(96_000, ControllerObservation { replicas: UP, objects: Empty });
+        assert_eq!(said, Some(ControllerIssue::Empty(point(100))));
+
+        // Some objects are deleted and the controller keeps running, so the deletion is
+        // intentional.
+        let mut memory = run_scenario(all, &[(5, UP, Held, None)]);
+        memory.record_point(5_000, point(101), 300);
+        memory.record_point(30_000, point(102), 299);
+        for (now, expected) in [(89_000, 100), (90_000, 102)] {
+            memory.observe(now, ControllerObservation { replicas: UP, objects: Held });
+            assert_eq!(memory.persisted().point, Some(point(expected)), "{now}");
+        }
+        memory.record_point(91_000, point(103), 299);
+        assert_eq!(memory.persisted().point, Some(point(103)));
+    }
+}

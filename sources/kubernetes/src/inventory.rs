@@ -1,0 +1,69 @@
+//! The result of listing a cluster, in the form that a backup consumes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bundle::{Item, ItemKind};
+use point::source::{Entry, EntryAttributes, SourceIssue, SourceListing, StorageClass};
+
+use super::issues::KIND_VANISHED;
+use super::source::ObjectFingerprint;
+use super::{CLUSTER_ITEM, KubeSelectionPolicy, ServedKinds};
+
+/// The listed objects and the kinds that could not be listed.
+#[derive(Debug, Default)]
+pub(crate) struct ClusterInventory {
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) listing: SourceListing,
+    /// The kinds that the cluster serves.
+    pub(super) kinds: ServedKinds,
+    /// The resolved policy that selected the objects.
+    pub(super) policy: Arc<KubeSelectionPolicy>,
+    /// The indexes of the `exclude` patterns that matched an object.
+    pub(super) used_excludes: BTreeSet<usize>,
+}
+
+impl ClusterInventory {
+    /// Adds an object, or the cluster identity item, which is recognized by its path.
+    pub(super) fn add(&mut self, path: Vec<u8>, content: ObjectFingerprint, place: StorageClass) {
+        self.entries.push(entry(path, content, place));
+    }
+
+    /// Records why objects of a kind (`group/Kind`) or a group (`group/*`) could not be listed.
+    pub(super) fn record_unlisted_kind(&mut self, trouble: SourceIssue, kind: &str, why: &str) {
+        if trouble != KIND_VANISHED {
+            self.listing.unknown.add(kind.trim_end_matches("/*").as_bytes().to_vec());
+        }
+        self.listing.troubles.push((trouble, format!("{kind} ({why})").into_bytes()));
+    }
+}
+
+/// Creates the listing entry for an object.
+pub(super) fn entry(path: Vec<u8>, content: ObjectFingerprint, place: StorageClass) -> Entry {
+    Entry {
+        kind: if path == CLUSTER_ITEM { ItemKind::File } else { ItemKind::Object },
+        path,
+        size: content.bytes,
+        attributes: EntryAttributes::PRIVATE,
+        version: Some(content.version),
+        place,
+        bond: None,
+    }
+}
+
+/// Returns the existing namespaces with their object counts.
+pub(super) fn namespaces(items: &[Item]) -> BTreeMap<&[u8], u64> {
+    let objects = items.iter().filter(|item| item.kind == ItemKind::Object);
+    let found = objects.clone().filter_map(|item| item.key.path.strip_prefix(b"core/Namespace/"));
+    let mut found: BTreeMap<&[u8], u64> =
+        found.filter(|name| !name.is_empty()).map(|name| (name, 0)).collect();
+    for item in objects {
+        // group/Kind/namespace/name
+        let mut parts = item.key.path.split(|byte| *byte == b'/');
+        let namespace = parts.nth(2).filter(|_| parts.next().is_some());
+        if let Some(size) = namespace.and_then(|name| found.get_mut(name)) {
+            *size += 1;
+        }
+    }
+    found
+}

@@ -1,0 +1,75 @@
+//! Kubernetes backup source and restore target.
+//!
+//! Naming, normalization, selection, ordering and restore decisions are in modules that perform no
+//! I/O. The other modules talk to the API server, and only they depend on the `kube` crate.
+
+mod aliases;
+mod api;
+mod assigned_fields;
+mod backup_kinds;
+mod catalog;
+mod collect;
+mod config;
+pub mod controllers;
+mod crds;
+mod debounce;
+mod decide;
+mod discovery;
+mod error_messages;
+mod events;
+mod filter;
+pub mod finding_kinds;
+mod generated;
+mod inventory;
+mod issues;
+mod kinds;
+mod kubeconfig;
+pub mod list;
+mod loss;
+mod managed_fields;
+mod mirror;
+mod name;
+mod name_matching;
+mod namespace_mapping;
+mod normalize;
+mod object_diff;
+mod order;
+mod pods;
+mod protobuf;
+mod proxy;
+mod pruning;
+mod rbac;
+pub mod restore;
+mod run_detection;
+mod schema_defaults;
+mod secret;
+mod select;
+mod source;
+mod stored_versions;
+mod terminating;
+mod transport;
+mod versions;
+mod volume;
+mod volume_snapshot;
+mod watch;
+
+pub use api::{ApiFailure, KubeApi};
+pub use catalog::KindCatalog;
+pub use config::{KIND, KubernetesConfig, connection_of};
+pub use controllers::{AutoRestore, MonitoredController};
+pub use filter::ObjectFilter;
+pub use kinds::{ServedKind, ServedKinds};
+use mirror::ClusterMirror;
+pub use name::{KindName, ObjectName};
+pub use name_matching::is_category;
+pub use order::KubeRestorePhase;
+pub use point::source::{KubeConnection, SecretLocation};
+pub use rbac::{RbacAccount, rbac};
+pub use secret::{AgentSecret, Data as SecretData};
+pub use select::KubeSelectionPolicy;
+pub use source::KubernetesSource;
+use source::kinds_of;
+use watch::watch_cluster;
+
+/// Path of the item that identifies the source's cluster. All other items are Kubernetes objects.
+pub const CLUSTER_ITEM: &[u8] = b"cluster.json";

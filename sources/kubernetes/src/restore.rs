@@ -1,0 +1,310 @@
+//! The Kubernetes restore target. It plans each object, saves those it will overwrite, writes them
+//! in waves and compares each with the backup.
+
+mod admission;
+mod apply;
+mod bound_volumes;
+mod compare;
+mod copies;
+mod crd_validation;
+mod create;
+mod dependencies;
+mod diff;
+mod field_ownership;
+mod finished_runs;
+mod namespaces;
+mod neuvector_secret;
+mod own_permissions;
+mod owners;
+mod plan;
+mod recreate;
+mod recreate_journal;
+mod reference;
+mod rejections;
+mod safety;
+mod server_defaults;
+mod status;
+mod terminating_objects;
+mod tokens;
+mod volume_snapshots;
+mod volumes;
+mod writer;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use bundle::{Item, ItemKind};
+use point::opened::{OpenedPoint, PointError};
+use point::progress::{Phase, ProgressEvent};
+use point::restore::{
+    ConflictPolicy, ItemDifference, PlannedItemView, RestoreError, RestoreItemSelection,
+    RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, SafetyCopy, TargetFit, TargetReport,
+    TargetRestore, contents, hold,
+};
+use proto_types::Code;
+use serde_json::Value;
+
+use super::CLUSTER_ITEM;
+use super::api::ApiFailure;
+use crate::KubeConnection;
+use apply::AppliedPlan;
+use plan::KubePlan;
+pub use plan::PlannedObject;
+pub use reference::{ObjectReference, default_namespace};
+pub(crate) use safety::PointObjects;
+
+/// A Kubernetes cluster to restore into.
+#[derive(Debug, Clone)]
+pub struct KubernetesTarget {
+    pub connection: KubeConnection,
+    /// A mapping from namespaces in the backup to namespaces in the target.
+    pub namespaces: BTreeMap<String, String>,
+    /// The kubeconfig name of the target cluster, which permits restoring into a cluster other than
+    /// the one backed up.
+    pub into_cluster: Option<String>,
+}
+
+/// The options of a Kubernetes restore.
+#[derive(Debug, Clone)]
+struct KubeOptions {
+    connection: KubeConnection,
+    choice: RestoreItemSelection,
+    namespaces: BTreeMap<String, String>,
+    on_conflict: ConflictPolicy,
+    into_cluster: Option<String>,
+}
+
+impl RestoreTarget for KubernetesTarget {
+    fn kind(&self) -> &'static str {
+        "kubernetes"
+    }
+
+    fn supports_policy(&self, _policy: ConflictPolicy) -> bool {
+        true
+    }
+
+    fn fit(&self, item: &Item) -> TargetFit {
+        match item.kind {
+            ItemKind::Object => TargetFit::Home,
+            _ => TargetFit::Never,
+        }
+    }
+
+    fn plan<'a>(
+        &'a self,
+        point: &'a OpenedPoint,
+        request: RestoreOptions,
+    ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
+        Box::pin(async move {
+            let objects = self.plan_objects(point, request).await?;
+            Ok(Box::new(objects) as Box<dyn TargetRestore>)
+        })
+    }
+}
+
+impl KubernetesTarget {
+    /// Returns the backup's sources that were read from the cluster with this UID.
+    pub async fn sources_in(
+        point: &OpenedPoint,
+        uid: &str,
+    ) -> Result<BTreeSet<String>, PointError> {
+        let items = &point.manifest().items;
+        let is_about = |place: &usize| items[*place].key.path == CLUSTER_ITEM;
+        let places: Vec<usize> = (0..items.len()).filter(is_about).collect();
+        let is_it = |bytes: &[u8]| {
+            serde_json::from_slice::<Value>(bytes).is_ok_and(|about| about["kubeSystemUid"] == uid)
+        };
+        let found = contents(point, &places).await?.into_iter().filter(|(_, bytes)| is_it(bytes));
+        Ok(found.map(|(place, _)| items[place].key.source.clone()).collect())
+    }
+
+    /// Inspects the cluster and plans an action for every selected object. Changes nothing.
+    pub async fn plan_objects<'p>(
+        &self,
+        point: &'p OpenedPoint,
+        request: RestoreOptions,
+    ) -> Result<KubernetesRestore<'p>, RestoreError> {
+        let RestoreOptions { mut choice, on_conflict, safety_directory } = request;
+        // Objects are not in directories, so a pattern with a trailing `/` also matches them.
+        choice.exclude = choice.exclude.without_directory_only();
+        let options = KubeOptions {
+            connection: self.connection.clone(),
+            choice,
+            namespaces: self.namespaces.clone(),
+            on_conflict,
+            into_cluster: self.into_cluster.clone(),
+        };
+        let plan = plan::plan(point, &options).await?;
+        Ok(KubernetesRestore { point, plan, on_conflict, safety_directory, applied: None })
+    }
+}
+
+/// A planned restore into a Kubernetes cluster.
+pub struct KubernetesRestore<'p> {
+    point: &'p OpenedPoint,
+    pub plan: KubePlan,
+    on_conflict: ConflictPolicy,
+    safety_directory: Option<PathBuf>,
+    applied: Option<AppliedPlan>,
+}
+
+impl TargetRestore for KubernetesRestore<'_> {
+    fn target(&self) -> &'static str {
+        "kubernetes"
+    }
+
+    fn destination(&self) -> String {
+        self.plan.cluster.clone()
+    }
+
+    fn context(&self) -> Option<&str> {
+        self.plan.api.context()
+    }
+
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
+        Box::new(self.plan.planned())
+    }
+
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
+        Box::pin(async move { Ok(diff::diff(&self.plan)) })
+    }
+
+    fn is_live(&self) -> bool {
+        true
+    }
+
+    fn is_saved_in(&self, newest: &OpenedPoint) -> bool {
+        safety::contains_overwritten(newest, &self.plan)
+    }
+
+    fn dry_run<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, Option<TargetReport>> {
+        Box::pin(async move {
+            let applied = apply::apply(&self.plan, self.on_conflict, true, run).await?;
+            let report = applied.report(&self.plan, 0);
+            Ok(Some(TargetReport { bytes_written: 0, ..report }))
+        })
+    }
+
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
+        Box::pin(async move {
+            if self.plan.overwritten().next().is_none() {
+                return Ok(None);
+            }
+            if let Some(newest) = run.newest.filter(|newest| self.is_saved_in(newest))
+                && hold(newest).await
+            {
+                let info = newest.info();
+                return Ok(Some(SafetyCopy::Point(format!(
+                    "{}@{}",
+                    info.cluster_name, info.sequence
+                ))));
+            }
+            let directory = self.safety_directory.as_deref().unwrap_or(Path::new("."));
+            let file = safety::create_safety_file(self.point, &self.plan, directory, &run.progress)
+                .await?;
+            Ok(Some(SafetyCopy::File(file)))
+        })
+    }
+
+    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
+        Box::pin(async move {
+            self.applied = Some(apply::apply(&self.plan, self.on_conflict, false, run).await?);
+            Ok(())
+        })
+    }
+
+    fn compare<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
+        Box::pin(async move {
+            run.progress.on(ProgressEvent::begin(Phase::Comparing));
+            // There is nothing to compare if the plan was not applied.
+            let Some(mut applied) = self.applied.take() else { return Ok(TargetReport::default()) };
+            let compared = apply::compare(&self.plan, &mut applied).await;
+            Ok(applied.report(&self.plan, compared))
+        })
+    }
+}
+
+/// An error that prevents a Kubernetes restore from starting.
+#[derive(Debug, thiserror::Error)]
+pub enum KubeRestoreError {
+    /// The backup could not be read.
+    #[error(transparent)]
+    Point(#[from] PointError),
+    /// A Kubernetes API request failed.
+    #[error(transparent)]
+    Api(#[from] ApiFailure),
+    #[error("no object in the backup matches the selection")]
+    NothingMatches,
+    #[error(
+        "--map-namespace maps the namespace {namespace}, but no selected object is in it; nothing was changed"
+    )]
+    NothingMoved { namespace: String },
+    #[error("item {index} of the backup is not a valid Kubernetes object")]
+    NotAnObject {
+        /// The item's index in the manifest.
+        index: usize,
+    },
+    #[error(
+        "two objects would both be restored as {path}: map their namespaces to different names, or select \
+         one --source"
+    )]
+    Collision { path: String },
+    #[error(
+        "the kubeconfig points to cluster {name:?}, which is not the cluster that was backed up (its \
+         kube-system UID is {found}, not {expected}); nothing was changed. Select another --context, or \
+         pass --into-cluster {name} to restore into this cluster"
+    )]
+    OtherCluster {
+        /// The `kube-system` UID in the backup.
+        expected: String,
+        /// The `kube-system` UID of the target.
+        found: String,
+        /// The target's name in the kubeconfig.
+        name: String,
+    },
+    #[error("--into-cluster is {expected:?}, but the kubeconfig points to cluster {found:?}")]
+    OtherName {
+        /// The value of `--into-cluster`.
+        expected: String,
+        /// The target's name in the kubeconfig.
+        found: String,
+    },
+}
+
+impl KubeRestoreError {
+    fn code(&self) -> Code {
+        match self {
+            Self::Point(error) => error.code(),
+            Self::Api(error) => error.code(),
+            Self::NothingMatches => Code::NothingMatches,
+            Self::NotAnObject { .. } => Code::Damaged,
+            Self::Collision { .. } | Self::NothingMoved { .. } => Code::InvalidArgument,
+            Self::OtherCluster { .. } | Self::OtherName { .. } => Code::WrongCluster,
+        }
+    }
+}
+
+impl From<ApiFailure> for RestoreError {
+    fn from(failure: ApiFailure) -> Self {
+        KubeRestoreError::Api(failure).into()
+    }
+}
+
+impl From<KubeRestoreError> for RestoreError {
+    fn from(error: KubeRestoreError) -> Self {
+        match error {
+            KubeRestoreError::Point(error) => Self::Point(error),
+            KubeRestoreError::NothingMatches => Self::NothingMatches,
+            error => {
+                let remedy = match &error {
+                    KubeRestoreError::Api(failure) => failure.remedy(),
+                    _ => None,
+                };
+                Self::Target { code: error.code(), remedy, source: Box::new(error) }
+            }
+        }
+    }
+}

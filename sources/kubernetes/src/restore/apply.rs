@@ -1,0 +1,510 @@
+//! Applies a Kubernetes restore plan wave by wave, and compares the cluster with the backup.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use futures::{StreamExt, stream};
+use point::progress::{Phase as Shown, ProgressEvent};
+use point::restore::{
+    ConflictPolicy, ItemOutcome, ItemReport, RestoreAction, RestoreError, RestoreRun, TargetReport,
+};
+use serde_json::Value;
+use tokio::sync::{Mutex, RwLock, Semaphore};
+use zeroize::Zeroizing;
+
+use super::admission::{self, MissingObjects};
+use super::compare::{self, ObjectObservation, owner_uids};
+use super::plan::{KubePlan, PlannedObject, served};
+use super::recreate::Dependent;
+use super::rejections::is_immutable;
+use super::server_defaults;
+use super::writer::KubeObjectWriter;
+use crate::api::{ApiFailure, KubeApi};
+use crate::decide::LiveObjectState;
+use crate::kinds::{ServedKind, ServedKinds};
+use crate::managed_fields::RESTORE_MANAGER;
+use crate::name::ObjectName;
+use crate::normalize;
+use crate::order::KubeRestorePhase;
+
+/// Maximum number of concurrent writes in a wave. Higher concurrency lets etcd batch more writes
+/// per sync.
+pub(super) const MAX_CONCURRENT_WRITES: usize = 128;
+/// Maximum total size of concurrent writes, in KiB. An object can be 1.5 MiB and is held in memory
+/// several times.
+const MAX_CONCURRENT_KIB: u32 = 16 << 10;
+/// Timeout for a new CRD to be served, which normally takes seconds.
+const SERVED_DEADLINE: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The results of applying a plan.
+pub(super) struct AppliedPlan {
+    /// Keyed by the object's index in the plan.
+    done: BTreeMap<usize, ObjectResult>,
+    /// The served kinds, including those of restored CRDs.
+    kinds: ServedKinds,
+}
+
+/// Applies a plan. With `dry_run`, the server validates each object and persists nothing.
+pub(super) async fn apply(
+    plan: &KubePlan,
+    policy: ConflictPolicy,
+    dry_run: bool,
+    run: &RestoreRun<'_>,
+) -> Result<AppliedPlan, RestoreError> {
+    let work = PlanExecutor {
+        api: &plan.api,
+        sender: KubeObjectWriter { api: &plan.api, dry_run },
+        plan,
+        policy,
+        dry_run,
+        kinds: RwLock::new(plan.kinds.clone()),
+        uids: RwLock::default(),
+        room_kib: Semaphore::new(MAX_CONCURRENT_KIB as usize),
+        ranges_since: OnceLock::new(),
+        owned: Mutex::default(),
+    };
+    let mut done: BTreeMap<usize, ObjectResult> = BTreeMap::new();
+    let total = plan.objects.iter().filter(|object| object.action.writes()).count() as u64;
+    let mut event =
+        ProgressEvent { items_changed: total, ..ProgressEvent::begin(Shown::Restoring) };
+    let mut missing = None;
+    let mut begun = None;
+    for (phase, places) in &plan.waves {
+        run.check_fence().await?;
+        if begun.is_none() && !dry_run {
+            begun = Some(work.resume_recreations().await);
+        }
+        if *phase == KubeRestorePhase::Guards && missing.is_none() {
+            // Finish deferred writes first, because an admission webhook may reject requests while
+            // its backend is not running.
+            missing = Some(work.run_deferred_steps(&mut done).await);
+        }
+        let mut wave = stream::iter(places.iter().copied())
+            .map(|place| {
+                let (work, object) = (&work, &plan.objects[place]);
+                let missing = missing.as_ref().filter(|_| object.action.writes());
+                let waits = missing.and_then(|missing| missing.postpone_reason(object));
+                async move {
+                    let done = match waits {
+                        Some(why) => ObjectResult::postponed(&why),
+                        None => work.restore_object(object).await,
+                    };
+                    (place, done)
+                }
+            })
+            .buffer_unordered(MAX_CONCURRENT_WRITES);
+        while let Some((place, result)) = wave.next().await {
+            event.items += u64::from(plan.objects[place].action.writes());
+            run.progress.on(event);
+            done.insert(place, result);
+        }
+        if *phase == KubeRestorePhase::Definitions && !dry_run {
+            work.wait_until_served(places).await;
+        }
+    }
+    if missing.is_none() && !dry_run {
+        run.check_fence().await?;
+        let _ = work.run_deferred_steps(&mut done).await;
+    }
+    if let Some(begun) = begun.filter(|begun| !begun.is_empty()) {
+        run.check_fence().await?;
+        work.finish_recreations(begun, &mut done).await;
+    }
+    let kinds = work.kinds.read().await.clone();
+    Ok(AppliedPlan { done, kinds })
+}
+
+impl AppliedPlan {
+    /// Builds the report. `compared` is the number of objects that were read back.
+    pub(super) fn report(mut self, plan: &KubePlan, compared: u64) -> TargetReport {
+        let waves = plan.wave_of_each();
+        let mut report = TargetReport { compared, ..TargetReport::default() };
+        let waiting = self.done.iter().filter(|(_, result)| result.waits);
+        let waiting: Vec<String> =
+            waiting.map(|(place, _)| plan.objects[*place].backup_path()).collect();
+        for (place, object) in plan.objects.iter().enumerate() {
+            let Some(done) = self.done.remove(&place) else { continue };
+            let ObjectResult { outcome, note, lacks, expected, .. } = done;
+            let notes = Some(note).filter(|note| !note.is_empty()).into_iter().chain(lacks);
+            let notes = notes.chain(object.left_behind.iter().cloned());
+            let note = notes.collect::<Vec<_>>().join("; ");
+            let path = object.path.clone();
+            report.bytes_written += expected.map_or(0, |(_, bytes)| bytes.len() as u64);
+            report.items.push(ItemReport { path, outcome, note, wave: waves[place] });
+        }
+        report.advice = advice(&report, &waiting);
+        if !waiting.is_empty() {
+            report.details.insert("waiting".to_owned(), waiting.into());
+        }
+        report
+    }
+}
+
+/// Returns troubleshooting advice for objects that were not restored.
+fn advice(report: &TargetReport, waiting: &[String]) -> Vec<String> {
+    let mut advice = Vec::new();
+    if !waiting.is_empty() {
+        let names: String = waiting.iter().map(|name| format!(" --include {name}")).collect();
+        advice.push(format!(
+            "to restore the postponed admission controls without waiting for other objects, run the \
+             restore with{names}"
+        ));
+    }
+    let is_denied = |item: &ItemReport| {
+        ["denied the request", "denied request"].iter().any(|denied| item.note.contains(denied))
+    };
+    if report.first_bad().is_some_and(is_denied) {
+        advice.push(
+            "if an admission policy or webhook rejects objects that are older than it, delete it and \
+             restore both: it is restored last"
+                .to_owned(),
+        );
+    }
+    advice
+}
+
+/// The result of restoring one object.
+pub(super) struct ObjectResult {
+    pub(super) outcome: ItemOutcome,
+    pub(super) note: String,
+    /// The expected content after the write.
+    pub(super) expected: Option<(ServedKind, Arc<Zeroizing<Vec<u8>>>)>,
+    /// The owner UIDs that the object was written with.
+    pub(super) owners: Vec<String>,
+    /// Human-readable notes on parts that were omitted, such as owner references.
+    pub(super) lacks: Vec<String>,
+    /// See [`PlannedObject::is_unfinished`].
+    pub(super) is_unfinished: bool,
+    /// Whether the object's admission settings, or the whole object, are postponed until the
+    /// objects that they affect exist.
+    pub(super) waits: bool,
+}
+
+impl ObjectResult {
+    pub(super) fn failed(note: impl Into<String>) -> Self {
+        Self::new(ItemOutcome::Failed, note)
+    }
+
+    pub(super) fn new(outcome: ItemOutcome, note: impl Into<String>) -> Self {
+        Self {
+            outcome,
+            note: note.into(),
+            expected: None,
+            owners: Vec::new(),
+            lacks: Vec::new(),
+            is_unfinished: false,
+            waits: false,
+        }
+    }
+}
+
+pub(super) struct PlanExecutor<'a> {
+    pub(super) api: &'a KubeApi,
+    pub(super) sender: KubeObjectWriter<'a>,
+    pub(super) plan: &'a KubePlan,
+    pub(super) policy: ConflictPolicy,
+    pub(super) dry_run: bool,
+    /// The served kinds, updated when CRDs are restored.
+    pub(super) kinds: RwLock<ServedKinds>,
+    /// UIDs of objects that were created or looked up. `None` means that the object does not exist.
+    pub(super) uids: RwLock<HashMap<ObjectName, Option<String>>>,
+    room_kib: Semaphore,
+    /// The time since which Services have waited for a ServiceCIDR that this restore created.
+    pub(super) ranges_since: OnceLock<Instant>,
+    /// Cached objects with owner references, by the namespace searched.
+    pub(super) owned: Mutex<HashMap<Option<String>, Arc<Vec<Dependent>>>>,
+}
+
+impl PlanExecutor<'_> {
+    /// Performs the deferred steps once all possible objects exist. Returns the objects that are
+    /// still missing.
+    async fn run_deferred_steps(
+        &self,
+        done: &mut BTreeMap<usize, ObjectResult>,
+    ) -> MissingObjects<'_> {
+        if self.dry_run {
+            return MissingObjects::after(self, done).await;
+        }
+        self.create_schema_violating(done).await;
+        self.update_owner_references(done).await;
+        let missing = MissingObjects::after(self, done).await;
+        self.finish(&missing, done).await;
+        missing
+    }
+
+    async fn restore_object(&self, object: &PlannedObject) -> ObjectResult {
+        let outcome = match object.action {
+            RestoreAction::Create if object.is_unfinished => {
+                let made = ObjectResult::new(ItemOutcome::Created, "");
+                return ObjectResult { is_unfinished: !self.dry_run, ..made };
+            }
+            // Defer the update until the objects that its admission settings affect are restored.
+            RestoreAction::Overwrite
+                if !self.dry_run && admission::adds_admission_settings(object) =>
+            {
+                let later = ObjectResult::new(ItemOutcome::Overwritten, "");
+                return ObjectResult { is_unfinished: true, ..later };
+            }
+            RestoreAction::Create | RestoreAction::Overwrite | RestoreAction::Adjust => {
+                return self.write(object).await;
+            }
+            RestoreAction::Unchanged if !self.dry_run && self.is_stale(object).await => {
+                return self.refresh_references(object).await;
+            }
+            RestoreAction::Unchanged => {
+                let mut done = ObjectResult::new(ItemOutcome::Unchanged, "");
+                // An earlier restore was interrupted before these steps.
+                if let (true, Some(kind)) = (object.lacks_status, &object.kind) {
+                    self.write_status(object, kind, None, &mut done).await;
+                }
+                if let (true, false, Some(kind)) = (object.is_owed, self.dry_run, &object.kind) {
+                    self.restore_field_managers(object, kind, None, &mut done).await;
+                }
+                return done;
+            }
+            RestoreAction::Skip => ItemOutcome::Skipped,
+            RestoreAction::Conflict | RestoreAction::Refused => ItemOutcome::Failed,
+        };
+        ObjectResult::new(outcome, object.reason.clone())
+    }
+
+    pub(super) async fn write(&self, object: &PlannedObject) -> ObjectResult {
+        let kib = u32::try_from(object.bytes.len() >> 10).unwrap_or(u32::MAX);
+        // The semaphore is never closed, so this cannot fail.
+        let _room = self.room_kib.acquire_many(kib.clamp(1, MAX_CONCURRENT_KIB)).await;
+        let kind = match &object.kind {
+            Some(kind) => kind.clone(),
+            None => match served(&*self.kinds.read().await, object) {
+                Some(kind) => kind,
+                None if self.dry_run => {
+                    let note = "not validated: its CRD would be created first";
+                    return ObjectResult::new(ItemOutcome::Created, note);
+                }
+                None => {
+                    return ObjectResult::failed("the API server did not start serving its CRD");
+                }
+            },
+        };
+        let mut value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
+        value["apiVersion"] = kind.api_version().into();
+        let mut notes = Vec::new();
+        if object.action == RestoreAction::Create && !object.remark.is_empty() {
+            notes.push(object.remark.to_owned());
+        }
+        let dropped = self.resolve_owners(&object.name, &mut value).await;
+        let owners = owner_uids(&value);
+        let lacks = dropped.into_iter().filter_map(|(owner, why)| match why {
+            Some(why) => Some(format!("the reference to its owner {owner} was dropped, because the owner cannot be read: {why}")),
+            None if self.dry_run && self.is_planned_owner(object, &owner) => None,
+            None => Some(format!("the reference to its owner {owner} was dropped, because the owner does not exist")),
+        });
+        let lacks: Vec<String> = lacks.collect();
+        let add_status = |value: &mut Value| {
+            // Without a status subresource, the status is an ordinary field.
+            if let (false, Some(status)) = (kind.has_status, &object.status) {
+                value["status"] = serde_json::from_slice(status).unwrap_or_default();
+            }
+        };
+        let mut object = Cow::Borrowed(object);
+        let mut whole = None;
+        if object.action == RestoreAction::Create {
+            whole = admission::defer_admission_settings(&kind.name, &mut value);
+            if whole.is_some() {
+                object.to_mut().is_unfinished = true;
+            }
+            add_status(&mut value);
+        }
+        let object = &*object;
+        let mut result = self.send_with_retries(object, &kind, &mut value, &mut notes, false).await;
+        let mut outcome = match object.action {
+            RestoreAction::Create => ItemOutcome::Created,
+            _ => ItemOutcome::Overwritten,
+        };
+        if let (Err(ApiFailure::Invalid(message)), Some(live)) = (&result, &object.live)
+            && is_immutable(message)
+        {
+            outcome = ItemOutcome::Recreated;
+            add_status(&mut value);
+            let made = self.recreate(object, &kind, live, &mut value, &mut notes, message).await;
+            result = match made {
+                Ok(made) => made,
+                Err(done) => return done,
+            };
+        }
+        match result {
+            Ok(written) => {
+                if let Some(uid) = written["metadata"]["uid"].as_str() {
+                    self.uids.write().await.insert(object.name.clone(), Some(uid.to_owned()));
+                }
+                let is_unfinished = whole.is_some();
+                let mut value = whole.unwrap_or(value);
+                normalize::normalize(&kind.name, &mut value, false);
+                let bytes = normalize::encode(&value);
+                // The bytes almost always equal the planned ones, so share that allocation.
+                let is_as_planned = bytes == *object.bytes;
+                let bytes = if is_as_planned { object.bytes.clone() } else { Arc::new(bytes) };
+                let expected = Some((kind.clone(), bytes));
+                let done = ObjectResult::new(outcome, notes.join("; "));
+                let mut done = ObjectResult { expected, owners, lacks, is_unfinished, ..done };
+                let mut there = Some(written);
+                if outcome != ItemOutcome::Overwritten || object.lacks_status {
+                    let metadata = there.as_ref().and_then(|there| there.get("metadata")).cloned();
+                    if self.write_status(object, &kind, metadata, &mut done).await {
+                        there = None;
+                    }
+                }
+                // An unfinished object keeps the field manager that identifies it.
+                if !self.dry_run && !is_unfinished {
+                    self.restore_field_managers(object, &kind, there, &mut done).await;
+                }
+                done
+            }
+            Err(ApiFailure::NotFound) if self.dry_run => {
+                ObjectResult::new(outcome, "not validated: its namespace would be created first")
+            }
+            Err(ApiFailure::Invalid(words)) if self.dry_run && self.is_for_new_policy(&words) => {
+                ObjectResult::new(outcome, "not validated: its policy would be created first")
+            }
+            Err(ApiFailure::NotFound) => {
+                let namespace = object.name.namespace.as_deref().unwrap_or_default();
+                ObjectResult::failed(format!(
+                    "its namespace {namespace} does not exist; restore or create it first"
+                ))
+            }
+            Err(ApiFailure::Conflict(_)) if object.action == RestoreAction::Overwrite => {
+                ObjectResult::failed(
+                    "it changed after the restore was planned, and was not overwritten",
+                )
+            }
+            Err(failure) => ObjectResult::failed(failure.to_string()),
+        }
+    }
+
+    /// Returns ownership of a written object's fields to their original managers.
+    async fn restore_field_managers(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        there: Option<Value>,
+        done: &mut ObjectResult,
+    ) {
+        let before = object.live.as_ref().and_then(|live| live.managers.as_ref());
+        let wanted = object.managers.as_deref().or(before);
+        let given = self.sender.return_ownership(&object.name, kind, there, wanted).await;
+        if let Err(failure) = given
+            && failure != ApiFailure::NotFound
+        {
+            done.lacks.push(format!(
+                "its fields are still managed by {RESTORE_MANAGER}, which can cause apply conflicts: {failure}; \
+                 restore it again"
+            ));
+        }
+    }
+
+    /// Writes the backed-up status through the status subresource, if the kind has one. Returns
+    /// whether a write was attempted.
+    async fn write_status(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        metadata: Option<Value>,
+        done: &mut ObjectResult,
+    ) -> bool {
+        let Some(status) = object.status.as_ref().filter(|_| kind.has_status && !self.dry_run)
+        else {
+            return false;
+        };
+        let written = self.sender.write_status(&object.name, kind, status, metadata).await;
+        if let Err(failure) = written {
+            done.outcome = ItemOutcome::NotEqual;
+            done.note = format!("its status could not be restored: {failure}");
+        }
+        true
+    }
+
+    /// Waits until the server serves the kinds of these CRDs.
+    async fn wait_until_served(&self, places: &[usize]) {
+        let waited = places.iter().map(|place| &self.plan.objects[*place]);
+        if !waited.into_iter().any(|object| object.action.writes()) {
+            return;
+        }
+        let missing = |kinds: &ServedKinds| {
+            let mut objects = self.plan.objects.iter().filter(|object| object.kind.is_none());
+            objects.any(|object| object.action.writes() && kinds.get(&object.name.kind).is_none())
+        };
+        let begun = Instant::now();
+        while begun.elapsed() < SERVED_DEADLINE {
+            if let Ok(kinds) = ServedKinds::discover(self.api).await {
+                let is_missing = missing(&kinds);
+                *self.kinds.write().await = kinds;
+                if !is_missing {
+                    return;
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Reads back all written and unchanged objects and compares them with the expected content. A read
+/// failure is recorded for its object, so the report of the writes is never lost.
+pub(super) async fn compare(plan: &KubePlan, applied: &mut AppliedPlan) -> u64 {
+    let AppliedPlan { done, kinds } = applied;
+    let mut places = Vec::new();
+    let mut expected = Vec::new();
+    for (place, result) in done.iter() {
+        let planned = &plan.objects[*place];
+        let mut object = planned.clone();
+        match &result.expected {
+            Some((kind, bytes)) => {
+                (object.kind, object.bytes) = (Some(kind.clone()), bytes.clone());
+            }
+            None if planned.action == RestoreAction::Unchanged => {}
+            None => continue,
+        }
+        places.push(*place);
+        expected.push(object);
+    }
+    let mut looks = compare::observe(&plan.api, &expected).await;
+    server_defaults::ignore_new_defaults(
+        &plan.api,
+        kinds,
+        &mut expected,
+        &mut looks,
+        ConflictPolicy::Skip,
+    )
+    .await;
+    let mut compared = 0;
+    for ((place, object), look) in places.iter().zip(&expected).zip(looks) {
+        let Some(result) = done.get_mut(place) else { continue };
+        let (outcome, difference) = match look {
+            Ok(ObjectObservation { found: LiveObjectState::Same, .. }) => {
+                compared += 1;
+                continue;
+            }
+            Ok(ObjectObservation { live: Some(live), .. }) => {
+                let fields = live.differing_fields(object).join(", ");
+                (ItemOutcome::NotEqual, format!("it differs in {fields}"))
+            }
+            Ok(ObjectObservation { found: LiveObjectState::Ending, .. }) => {
+                (ItemOutcome::NotEqual, "it is being deleted".to_owned())
+            }
+            Ok(_) => (ItemOutcome::NotEqual, "it no longer exists".to_owned()),
+            Err(failure) => {
+                let did = match result.outcome {
+                    ItemOutcome::Unchanged => "it matched the backup",
+                    _ => "it was written",
+                };
+                (ItemOutcome::NotCompared, format!("{did}, but cannot be read now: {failure}"))
+            }
+        };
+        compared += u64::from(outcome == ItemOutcome::NotEqual);
+        result.outcome = outcome;
+        let between = if result.note.is_empty() { "" } else { "; " };
+        result.note = format!("{difference}{between}{}", result.note);
+    }
+    compared
+}

@@ -1,0 +1,299 @@
+//! Compares planned objects with the live cluster.
+//!
+//! A few objects of a kind are fetched individually; many are listed. Only differing objects are
+//! kept in memory, because most objects in a large cluster match.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::OnceLock;
+
+use futures::{StreamExt, stream};
+use serde_json::Value;
+use zeroize::Zeroizing;
+
+use super::plan::PlannedObject;
+use super::{status, tokens};
+use crate::api::{ApiFailure, KubeApi};
+use crate::decide::{LiveObjectState, differing_fields};
+use crate::kinds::ServedKind;
+use crate::list::{ListEvent, ListSelector, Lister};
+use crate::source::name_of;
+use crate::{assigned_fields, managed_fields, normalize, run_detection};
+
+/// Maximum number of objects of a kind to fetch individually. Larger sets are listed.
+const SINGLE_MAX: usize = 20;
+const MAX_CONCURRENT_GETS: usize = 8;
+/// Number of kinds compared concurrently, so that the server prepares one page while another is
+/// parsed.
+const MAX_CONCURRENT_KINDS: usize = 4;
+/// Maximum number of differing fields to name.
+const FIELDS_MAX: usize = 5;
+
+/// A live object in the cluster.
+#[derive(Debug, Clone)]
+pub(super) struct LiveObject {
+    /// The normalized object, without the status if that is a subresource.
+    pub(super) bytes: Zeroizing<Vec<u8>>,
+    /// The normalized object plus the status and field managers that a backup would store.
+    pub(super) whole: Option<Zeroizing<Vec<u8>>>,
+    /// The field managers, as a backup would store them.
+    pub(super) managers: Option<Value>,
+    /// The resource version, used to detect concurrent changes.
+    pub(super) version: String,
+    pub(super) uid: String,
+}
+
+impl LiveObject {
+    pub(super) fn of(kind: &ServedKind, mut object: Value) -> Self {
+        let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
+        let (version, uid) = (text("resourceVersion"), text("uid"));
+        object["apiVersion"] = kind.api_version().into();
+        object["kind"] = kind.name.kind.clone().into();
+        let keeps_status = kind.has_status_as_content();
+        let managers = managed_fields::to_back_up(&object, keeps_status);
+        normalize::normalize(&kind.name, &mut object, keeps_status);
+        Self { bytes: normalize::encode(&object), whole: None, managers, version, uid }
+    }
+
+    /// Returns the object as a backup would store it.
+    pub(super) fn backup_form(&self) -> &Zeroizing<Vec<u8>> {
+        self.whole.as_ref().unwrap_or(&self.bytes)
+    }
+
+    /// Returns the paths of the fields that differ from the planned object.
+    pub(super) fn differing_fields(&self, object: &PlannedObject) -> Vec<String> {
+        let there = self.value();
+        let wanted = object.with_defaults.as_ref().unwrap_or(&object.bytes);
+        let mut wanted = serde_json::from_slice(wanted).unwrap_or_default();
+        assigned_fields::fill(&object.name.kind, &there, &mut wanted);
+        let fields = differing_fields(&there, &wanted, FIELDS_MAX);
+        let is_status = fields.is_empty() && there.get("status").is_some();
+        if is_status { vec!["status".to_owned()] } else { fields }
+    }
+
+    /// Returns whether this equals another normalized object, ignoring owner references. The
+    /// cluster removes those when an owner is deleted without cascading.
+    pub(super) fn equals_ignoring_owners(&self, other: &[u8]) -> bool {
+        let without_owners = |bytes: &[u8]| {
+            let mut value: Value = serde_json::from_slice(bytes).unwrap_or_default();
+            let metadata = value.get_mut("metadata").and_then(Value::as_object_mut);
+            metadata.map(|metadata| metadata.remove("ownerReferences"));
+            value
+        };
+        *self.bytes == *other || without_owners(&self.bytes) == without_owners(other)
+    }
+
+    /// Returns the normalized object as JSON.
+    pub(super) fn value(&self) -> Value {
+        serde_json::from_slice(&self.bytes).unwrap_or_default()
+    }
+}
+
+/// The observed state of one planned object.
+#[derive(Debug, Clone)]
+pub(super) struct ObjectObservation {
+    pub(super) found: LiveObjectState,
+    /// The live object, if it differs.
+    pub(super) live: Option<LiveObject>,
+    pub(super) uid: Option<String>,
+    /// The UIDs in its owner references.
+    pub(super) owner_uids: Vec<String>,
+    /// See [`assigned_fields::is_released`].
+    pub(super) is_released: bool,
+    /// Whether it has no status.
+    pub(super) lacks_status: bool,
+    /// See [`managed_fields::is_owned_by_restore`].
+    pub(super) is_owed: bool,
+    /// See [`managed_fields::is_unfinished`].
+    pub(super) is_unfinished: bool,
+    /// For a terminating object, the reasons why its deletion is blocked.
+    pub(super) waits_for: Vec<String>,
+}
+
+impl ObjectObservation {
+    const ABSENT: Self = Self {
+        found: LiveObjectState::Absent,
+        live: None,
+        uid: None,
+        owner_uids: Vec::new(),
+        is_released: false,
+        lacks_status: false,
+        is_owed: false,
+        is_unfinished: false,
+        waits_for: Vec::new(),
+    };
+
+    pub(super) fn of(kind: &ServedKind, mut there: Value, wanted: &PlannedObject) -> Self {
+        if wanted.token_anew {
+            tokens::remove_generated_keys(&mut there);
+        }
+        let is_ending = there["metadata"]["deletionTimestamp"].is_string();
+        let waits_for = if is_ending { deletion_blockers(&there) } else { Vec::new() };
+        let uid = there["metadata"]["uid"].as_str().map(str::to_owned);
+        let owner_uids = owner_uids(&there);
+        let is_released = assigned_fields::is_released(&kind.name, &there);
+        let lacks_status = status::is_missing(&there);
+        let (is_owed, is_unfinished) =
+            (managed_fields::is_owned_by_restore(&there), managed_fields::is_unfinished(&there));
+        let keeps_status = wanted.is_with_status || run_detection::is_finished(&kind.name, &there);
+        let status = there.get("status").filter(|_| keeps_status).cloned();
+        let managers = managed_fields::to_back_up(&there, keeps_status);
+        let mut live = LiveObject::of(kind, there);
+        let is_it = |wanted: &[u8]| assigned_fields::is_same(&kind.name, &live.bytes, wanted);
+        let is_same = || {
+            is_it(&status::with_inline_status(kind, wanted))
+                || wanted.with_defaults.as_ref().is_some_and(|wanted| is_it(wanted))
+        };
+        let (found, live) = match is_ending {
+            true => (LiveObjectState::Ending, None),
+            false if is_same() => (LiveObjectState::Same, None),
+            false => {
+                if status.is_some() || managers.is_some() {
+                    let mut value = live.value();
+                    if let Some(status) = status {
+                        value["status"] = status;
+                    }
+                    managed_fields::put(&mut value, managers);
+                    live.whole = Some(normalize::encode(&value));
+                }
+                (LiveObjectState::Different, Some(live))
+            }
+        };
+        Self {
+            found,
+            live,
+            uid,
+            owner_uids,
+            is_released,
+            lacks_status,
+            is_owed,
+            is_unfinished,
+            waits_for,
+        }
+    }
+}
+
+/// Returns the reasons why a deletion is blocked: the object's finalizers and, for a namespace, its
+/// conditions.
+fn deletion_blockers(object: &Value) -> Vec<String> {
+    let conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+    let conditions = conditions.filter(|condition| {
+        condition["status"] == "True"
+            && condition["type"].as_str().is_some_and(|name| name.starts_with("Namespace"))
+    });
+    let said = conditions.filter_map(|condition| condition["message"].as_str()).map(str::to_owned);
+    let finalizers = object["metadata"]["finalizers"].as_array().into_iter().flatten();
+    let finalizers = finalizers.filter_map(Value::as_str);
+    said.chain(finalizers.map(|name| format!("waiting for the finalizer {name}"))).collect()
+}
+
+/// Returns the sorted UIDs of an object's owner references.
+pub(super) fn owner_uids(object: &Value) -> Vec<String> {
+    let owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+    let mut uids: Vec<String> =
+        owners.filter_map(|owner| owner["uid"].as_str().map(str::to_owned)).collect();
+    uids.sort_unstable();
+    uids
+}
+
+/// The result of observing one object.
+pub(super) type ObservationResult = Result<ObjectObservation, ApiFailure>;
+
+/// Observes the objects and returns the results in the same order. An unreadable kind does not
+/// affect other kinds, but no more requests are sent once the server is unreachable.
+pub(super) async fn observe(api: &KubeApi, objects: &[PlannedObject]) -> Vec<ObservationResult> {
+    let mut groups: BTreeMap<String, (&ServedKind, Vec<usize>)> = BTreeMap::new();
+    for (place, object) in objects.iter().enumerate() {
+        let Some(kind) = &object.kind else { continue };
+        groups.entry(kind.url(None)).or_insert_with(|| (kind, Vec::new())).1.push(place);
+    }
+    let mut looks = vec![Ok(ObjectObservation::ABSENT); objects.len()];
+    let silent = OnceLock::new();
+    let mut looking = stream::iter(groups.into_values())
+        .map(|(kind, places)| observe_kind(api, kind, objects, places, &silent))
+        .buffer_unordered(MAX_CONCURRENT_KINDS);
+    while let Some(found) = looking.next().await {
+        for (place, look) in found {
+            looks[place] = look;
+        }
+    }
+    looks
+}
+
+/// Observes the objects of one kind. `silent` is set to the failure once the server is found to be
+/// unreachable.
+async fn observe_kind(
+    api: &KubeApi,
+    kind: &ServedKind,
+    objects: &[PlannedObject],
+    places: Vec<usize>,
+    silent: &OnceLock<ApiFailure>,
+) -> Vec<(usize, ObservationResult)> {
+    let all = |failure: &ApiFailure| {
+        places.iter().map(|place| (*place, Err(failure.clone()))).collect::<Vec<_>>()
+    };
+    if let Some(failure) = silent.get() {
+        return all(failure);
+    }
+    let looks = if places.len() > SINGLE_MAX {
+        observe_by_listing(api, kind, objects, &places)
+            .await
+            .unwrap_or_else(|failure| all(&failure))
+    } else {
+        let single = |place: usize| async move {
+            let object = &objects[place];
+            let look = match kind.read(api, &object.name).await {
+                Ok(there) => Ok(ObjectObservation::of(kind, there, object)),
+                Err(ApiFailure::NotFound) => Ok(ObjectObservation::ABSENT),
+                Err(failure) => Err(failure),
+            };
+            (place, look)
+        };
+        stream::iter(places.clone())
+            .map(single)
+            .buffer_unordered(MAX_CONCURRENT_GETS)
+            .collect()
+            .await
+    };
+    let failures = || looks.iter().filter_map(|(_, look)| look.as_ref().err());
+    let of_server = failures().find(|failure| failure.is_connection_failure());
+    if let Some(failure) = of_server.or_else(|| failures().find(|failure| failure.is_failed()))
+        && api.is_down(failure).await
+    {
+        let failure = silent.get_or_init(|| ApiFailure::OutOfReach(failure.to_string()));
+        return all(failure);
+    }
+    looks
+}
+
+async fn observe_by_listing(
+    api: &KubeApi,
+    kind: &ServedKind,
+    objects: &[PlannedObject],
+    places: &[usize],
+) -> Result<Vec<(usize, ObservationResult)>, ApiFailure> {
+    let wanted: HashMap<_, usize> =
+        places.iter().map(|place| (&objects[*place].name, *place)).collect();
+    let namespaces: HashSet<Option<&str>> =
+        wanted.keys().map(|name| name.namespace.as_deref()).collect();
+    let only = match namespaces.len() {
+        1 => namespaces.into_iter().next().flatten(),
+        _ => None,
+    };
+    let which = ListSelector { namespace: only.map(str::to_owned), ..ListSelector::default() };
+    let mut found = Vec::new();
+    let read = Lister::new(api, kind, which)
+        .all(|listed| match listed {
+            ListEvent::Begin => found.clear(),
+            ListEvent::Object(there) => {
+                let place = name_of(kind, &there).and_then(|name| wanted.get(&name));
+                let Some(place) = place else { return };
+                found.push((*place, Ok(ObjectObservation::of(kind, *there, &objects[*place]))));
+            }
+        })
+        .await;
+    match read {
+        // The namespace or the kind does not exist.
+        Ok(_) | Err(ApiFailure::NotFound) => Ok(found),
+        Err(failure) => Err(failure),
+    }
+}

@@ -1,0 +1,230 @@
+//! Creates objects that do not exist.
+//!
+//! Some validation rules and defaults apply only on creation, so an object that reached its state
+//! through updates may be rejected or altered when created in one step. Such an object is created
+//! and then updated.
+
+use std::borrow::Cow;
+
+use ::kube::api::{PostParams, Request};
+use http::header::ACCEPT;
+use serde_json::Value;
+
+use super::plan::PlannedObject;
+use super::rejections::is_quota_held_by_predecessor;
+use super::writer::{KubeObjectWriter, METADATA_ONLY};
+use crate::api::ApiFailure;
+use crate::kinds::ServedKind;
+use crate::managed_fields::{self, UNFINISHED_MANAGER};
+use crate::name::KindName;
+use crate::{assigned_fields, normalize};
+
+/// The Pod field for debug containers. It can be set only through its subresource, not on creation.
+const EPHEMERAL_CONTAINERS: &str = "ephemeralContainers";
+
+impl KubeObjectWriter<'_> {
+    /// Creates an object. If it was created concurrently, like the default ServiceAccount of a new
+    /// namespace, the restored fields are applied to it.
+    pub(super) async fn create_or_apply(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        value: &Value,
+    ) -> Result<Value, ApiFailure> {
+        let (made, is_whole) =
+            match self.create_accepted_part(object, kind, value, self.dry_run).await {
+                Err(ApiFailure::Conflict(_)) => {
+                    return self.apply(&object.name, kind, value, None).await;
+                }
+                begun => begun?,
+            };
+        if self.dry_run || is_whole && !needs_full_response(&kind.name) {
+            return Ok(made);
+        }
+        // If the update fails, the comparison reports the difference.
+        Ok(self.complete(object, kind, value, made.clone()).await.unwrap_or(made))
+    }
+
+    /// Creates as much of the object as the server accepts on creation. Also returns whether that
+    /// was all of it.
+    async fn create_accepted_part(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        value: &Value,
+        dry_run: bool,
+    ) -> Result<(Value, bool), ApiFailure> {
+        let mut first = Cow::Borrowed(value);
+        let mut refusal = None;
+        loop {
+            match self.create(object, kind, &first, dry_run).await {
+                Ok(made) => return Ok((made, refusal.is_none())),
+                Err(ApiFailure::Invalid(words)) => {
+                    let is_less = remove_create_rejected_fields(&kind.name, first.to_mut(), &words);
+                    // Report the first rejection, because later ones may be caused by the removed
+                    // fields.
+                    let refused = refusal.get_or_insert(words);
+                    if !is_less {
+                        return Err(ApiFailure::Invalid(refused.clone()));
+                    }
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+
+    /// Updates a newly created object to match the backup.
+    async fn complete(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        value: &Value,
+        mut there: Value,
+    ) -> Result<Value, ApiFailure> {
+        let debugged = &value["spec"][EPHEMERAL_CONTAINERS];
+        if kind.name.is("", "Pod") && there["spec"][EPHEMERAL_CONTAINERS] != *debugged {
+            there["spec"][EPHEMERAL_CONTAINERS] = debugged.clone();
+            let (url, asked) = (
+                kind.url(object.name.namespace.as_deref()),
+                kind.describe_request("update", object.name.namespace.as_deref()),
+            );
+            let (parameters, body) = (self.parameters(), normalize::encode(&there));
+            let request = || {
+                let (request, door) =
+                    (Request::new(url.clone()), EPHEMERAL_CONTAINERS.to_lowercase());
+                let name = object.name.in_url();
+                request.replace_subresource(&door, &name, &parameters, body.to_vec())
+            };
+            there = self.api.request(&asked, request).await?;
+        }
+        self.replace(&object.name, kind, value, there).await
+    }
+
+    /// Checks with a dry run whether an existing object could be recreated. The server validates
+    /// the object before it detects the name conflict.
+    pub(super) async fn check_recreate(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        value: &Value,
+    ) -> Result<(), ApiFailure> {
+        // Values assigned to the existing object become free once it is deleted.
+        let mut value = value.clone();
+        assigned_fields::clear_assigned(&kind.name, &mut value);
+        match self.create_accepted_part(object, kind, &value, true).await {
+            Ok(_) | Err(ApiFailure::Conflict(_)) => Ok(()),
+            Err(ApiFailure::Invalid(words)) if is_quota_held_by_predecessor(&words) => Ok(()),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    pub(super) async fn create(
+        &self,
+        object: &PlannedObject,
+        kind: &ServedKind,
+        value: &Value,
+        dry_run: bool,
+    ) -> Result<Value, ApiFailure> {
+        let namespace = object.name.namespace.as_deref();
+        let (url, asked) = (kind.url(namespace), kind.describe_request("create", namespace));
+        let manager = match object.is_unfinished {
+            true => UNFINISHED_MANAGER,
+            false => managed_fields::creating_manager(value, object.managers.as_deref()),
+        };
+        let parameters = PostParams { dry_run, field_manager: Some(manager.to_owned()) };
+        let body = normalize::encode(value);
+        let request = || {
+            let mut request = Request::new(url.clone()).create(&parameters, body.to_vec())?;
+            if !needs_full_response(&kind.name) {
+                request.headers_mut().insert(ACCEPT, METADATA_ONLY);
+            }
+            Ok(request)
+        };
+        self.api.request(&asked, request).await
+    }
+}
+
+/// Returns whether to request the full object in the create response. Secrets and ConfigMaps, which
+/// hold most of a cluster's bytes, are not affected by defaults.
+pub(super) fn needs_full_response(kind: &KindName) -> bool {
+    !kind.is("", "Secret") && !kind.is("", "ConfigMap")
+}
+
+/// Removes the fields that the error message shows to be rejected only on creation. Returns whether
+/// any were removed.
+fn remove_create_rejected_fields(kind: &KindName, object: &mut Value, words: &str) -> bool {
+    if is_denied(words) {
+        return false;
+    }
+    let is_named = |key: &String| {
+        let places = [format!("annotations.{key}: "), format!("annotations[{key}]: ")];
+        places.iter().any(|place| words.contains(place))
+    };
+    let mut is_less = false;
+    // This occurs while the old PriorityClass still exists or is still cached by the server.
+    let itself = object["metadata"]["name"].as_str().unwrap_or_default();
+    if words.contains(&format!("PriorityClass {itself} is already marked as default")) {
+        is_less |= object.as_object_mut().is_some_and(|o| o.remove("globalDefault").is_some());
+    }
+    let annotations = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
+    if let Some(annotations) = annotations {
+        let before = annotations.len();
+        annotations.retain(|key, _| !is_named(key));
+        is_less |= annotations.len() < before;
+    }
+    if kind.is("", "Pod") && words.contains("spec.ephemeralContainers: ") {
+        let spec = object.get_mut("spec").and_then(Value::as_object_mut);
+        is_less |= spec.is_some_and(|spec| spec.remove(EPHEMERAL_CONTAINERS).is_some());
+    }
+    is_less
+}
+
+/// Returns whether an admission webhook or policy, rather than built-in validation, rejected the
+/// request.
+pub(super) fn is_denied(words: &str) -> bool {
+    ["denied the request", "denied request"].iter().any(|denied| words.contains(denied))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn kubernetes_what_is_rejected_on_create_is_deferred() {
+        let ingress = KindName::new("networking.k8s.io", "Ingress");
+        let with = |annotations: Value| json!({"metadata": {"annotations": annotations}});
+        let whole = with(json!({"kubernetes.io/ingress.class": "nginx", "mine": "1"}));
+        let refused = "Ingress.networking.k8s.io \"site\" is invalid: annotations.kubernetes.io/ingress.class: \
+                       Invalid value: \"nginx\": must match `ingressClassName` when both are specified";
+        let mut first = whole.clone();
+        assert!(remove_create_rejected_fields(&ingress, &mut first, refused));
+        assert_eq!(first, with(json!({"mine": "1"})));
+        assert!(
+            !remove_create_rejected_fields(&ingress, &mut first, refused),
+            "nothing is left to leave out"
+        );
+        // Admission denials are never bypassed.
+        let denied = format!("admission webhook \"w\" denied the request: {refused}");
+        let mut first = whole.clone();
+        assert!(!remove_create_rejected_fields(&ingress, &mut first, &denied));
+        assert_eq!(first, whole);
+        let class = KindName::new("scheduling.k8s.io", "PriorityClass");
+        let mut usual = json!({"metadata": {"name": "usual"}, "value": 1, "globalDefault": true});
+        let refused = |name: &str| {
+            format!(
+                "priorityclasses \"usual\" is forbidden: PriorityClass {name} is already marked as default. \
+                 Only one default can exist"
+            )
+        };
+        assert!(!remove_create_rejected_fields(&class, &mut usual, &refused("other")));
+        assert!(remove_create_rejected_fields(&class, &mut usual, &refused("usual")));
+        assert_eq!(usual, json!({"metadata": {"name": "usual"}, "value": 1}));
+        let mut pod = json!({"spec": {"containers": [], "ephemeralContainers": [{"name": "d"}]}});
+        let refused =
+            "Pod \"p\" is invalid: spec.ephemeralContainers: Forbidden: cannot be set on create";
+        assert!(remove_create_rejected_fields(&KindName::new("", "Pod"), &mut pod, refused));
+        assert_eq!(pod, json!({"spec": {"containers": []}}));
+    }
+}

@@ -1,0 +1,200 @@
+//! Tests for partial restores: rule order, ID conflicts and dependencies.
+
+use neuvector_format::{Export, FieldDecryptor, InclusionReason, KeyComparison, PartialRestore};
+use serde_json::{Value, json};
+
+use crate::{change, example};
+
+const ORDER: &str = "policy/default/ziprules";
+
+fn part(past: &Export, live: &Export, chosen: impl Fn(&str) -> bool) -> PartialRestore {
+    PartialRestore::of(past, live, [&chosen, &|_| false], &mut FieldDecryptor::default())
+}
+
+/// Returns the configuration after an import that purges nothing.
+fn imported(part: &PartialRestore, live: &Export) -> Export {
+    let written: Vec<_> =
+        part.pieces.iter().filter(|piece| piece.likeness != KeyComparison::Equal).collect();
+    let reduced = part.reduced(&written, live);
+    assert!(reduced.header.sections.is_empty());
+    let mut after = live.clone();
+    after.pairs.extend(reduced.pairs);
+    after
+}
+
+/// Builds an export with the given network rules. IDs from 1000 belong to custom resources.
+fn with_rules(ids: &[u64]) -> Export {
+    let mut export = example();
+    export.pairs.retain(|key, _| !key.starts_with("policy/"));
+    let head = |id: &u64| json!({"id": id, "cfg_type": if *id < 1000 { 2 } else { 3 }});
+    ids.iter().for_each(|id| {
+        change(&mut export, &format!("policy/default/rule/{id}"), |rule| *rule = head(id))
+    });
+    change(&mut export, ORDER, |heads| *heads = ids.iter().map(head).collect());
+    export
+}
+
+fn order(export: &Export) -> Vec<u64> {
+    export
+        .value(ORDER)
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|head| head["id"].as_u64().unwrap())
+        .collect()
+}
+
+fn restored(past: &[u64], live: &[u64], chosen: &[u64]) -> Vec<u64> {
+    let is_chosen = |key: &str| chosen.iter().any(|id| key == format!("policy/default/rule/{id}"));
+    let (past, live) = (with_rules(past), with_rules(live));
+    let part = part(&past, &live, is_chosen);
+    let after = imported(&part, &live);
+    let likeness = part.compare_entries(&after, &mut FieldDecryptor::default());
+    assert!(
+        likeness.iter().all(|of| *of == KeyComparison::Equal),
+        "{:?} of {:?}, {:?}, {chosen:?}",
+        order(&after),
+        order(&past),
+        order(&live)
+    );
+    order(&after)
+}
+
+#[test]
+fn rules_are_restored_after_their_predecessors() {
+    for (past, live, chosen, expected) in [
+        (&[1, 2, 3][..], &[9, 1, 8, 3][..], &[2][..], &[9, 1, 2, 8, 3][..]),
+        (&[1, 2, 3], &[9, 3], &[1, 2], &[9, 1, 2, 3]),
+        (&[1, 2, 3], &[], &[3, 1], &[1, 3]),
+        // A rule that is already in order stays, even if others were inserted before it.
+        (&[1, 2, 3], &[1, 9, 2, 3], &[2], &[1, 9, 2, 3]),
+        (&[1, 2, 3], &[3, 2, 1], &[1, 2, 3], &[1, 2, 3]),
+        (&[1000, 1], &[1000, 1001], &[1], &[1000, 1001, 1]),
+        (&[1], &[1000, 9], &[1], &[1000, 1, 9]),
+    ] {
+        assert_eq!(restored(past, live, chosen), expected, "{past:?} {live:?}");
+    }
+}
+
+#[test]
+fn no_merge_drops_duplicates_or_moves_unselected_rules() {
+    let mut random = fastrand::Rng::with_seed(20_261_226);
+    for _ in 0..3000 {
+        let [past, live, mut chosen] = [(); 3].map(|()| {
+            let mut ids: Vec<u64> = (1..=8).filter(|_| random.u8(..4) > 0).collect();
+            if random.bool() {
+                random.shuffle(&mut ids);
+            }
+            ids
+        });
+        chosen.retain(|id| past.contains(id) && random.bool());
+        let mut after = restored(&past, &live, &chosen);
+        let others =
+            |ids: &[u64]| ids.iter().copied().filter(|id| !chosen.contains(id)).collect::<Vec<_>>();
+        assert_eq!(others(&after), others(&live));
+        after.retain(|id| chosen.contains(id));
+        assert_eq!(after.len(), chosen.len(), "{past:?} {live:?} {chosen:?}");
+    }
+}
+
+#[test]
+fn a_rule_restore_includes_missing_groups_and_sensors() {
+    let (mut past, mut live) = (example(), example());
+    change(&mut past, "dlp_group/quay-db", |group| group["sensors"] = json!([{"name": "cards"}]));
+    change(&mut past, "dlp_rule/cards", |sensor| {
+        *sensor = json!({"rule_list_names": {"cards.visa": ""}})
+    });
+    change(&mut past, "dlp_rule/sensor.dlpdfltnv", |all| {
+        all["rule_list"] = json!({"cards.visa": {"id": 7}, "gone": {"id": 8}})
+    });
+    change(&mut live, "dlp_rule/sensor.dlpdfltnv", |all| {
+        all["rule_list"] = json!({"newer": {"id": 7}})
+    });
+    live.pairs.retain(|key, _| {
+        !key.ends_with("/quay-db") && !key.ends_with("rule/1") && !key.ends_with("rule/3")
+    });
+    let part = part(&past, &live, |key| key == "policy/default/rule/1");
+    let needed = part.pieces.iter().filter(|piece| piece.reason == InclusionReason::Needed);
+    let needed: Vec<&str> = needed.map(|piece| piece.key.split('/').next().unwrap()).collect();
+    assert_eq!(
+        needed,
+        [
+            "dlp_group",
+            "dlp_rule",
+            "file_monitor",
+            "file_rule",
+            "group",
+            "process_profile",
+            "waf_group"
+        ]
+    );
+    let after = imported(&part, &live);
+    assert_eq!(
+        after.value("dlp_rule/sensor.dlpdfltnv")["rule_list"],
+        json!({"newer": {"id": 7}, "cards.visa": {"id": 8}})
+    );
+    assert_eq!(after.value("policy/default/rule/3"), Value::Null);
+    assert!(
+        part.compare_entries(&after, &mut FieldDecryptor::default())
+            .iter()
+            .all(|of| *of == KeyComparison::Equal)
+    );
+}
+
+#[test]
+fn a_rule_with_reused_id_is_renumbered_once() {
+    let admission = |rest: &str| format!("admission_control/default/rule/validate/{rest}");
+    let (response, network) = ("response_rule/default/rule/", "policy/default/rule/");
+    for (key, holder, newer, expected) in [
+        (
+            admission("exception/1002"),
+            admission("deny/1002"),
+            json!({}),
+            admission("exception/1003"),
+        ),
+        (
+            admission("deny/1000"),
+            admission("deny/1000"),
+            json!({"comment": "new"}),
+            admission("deny/1003"),
+        ),
+        (
+            format!("{response}2"),
+            format!("{response}2"),
+            json!({"group": "quay-db"}),
+            format!("{response}3"),
+        ),
+        (
+            format!("{network}3"),
+            format!("{network}3"),
+            json!({"from": "quay-partners", "to": "quay-db"}),
+            format!("{network}4"),
+        ),
+    ] {
+        let (past, mut live) = (example(), example());
+        live.pairs.remove(&key);
+        change(&mut live, &holder, |rule| *rule = newer.clone());
+        let after = imported(&part(&past, &live, |chosen| chosen == key), &live);
+        assert_eq!(
+            (after.value(&holder), &after.value(&expected)["comment"]),
+            (newer, &past.value(&key)["comment"]),
+            "{key}"
+        );
+        let again = part(&past, &after, |chosen| chosen == key).pieces.remove(0);
+        assert_eq!((again.target, again.likeness), (expected, KeyComparison::Equal));
+    }
+}
+
+#[test]
+fn a_user_restore_includes_namespace_roles() {
+    let mut past = example();
+    change(&mut past, "user/nina", |user| {
+        *user = json!({"role": "", "role_domains": {"tills": ["shop"]}})
+    });
+    change(&mut past, "user_role/tills", |role| *role = json!({}));
+    let pieces = part(&past, &example(), |key| key == "user/nina").pieces;
+    assert_eq!(
+        pieces.iter().map(|piece| &*piece.key).collect::<Vec<_>>(),
+        ["user/nina", "user_role/tills"]
+    );
+}

@@ -1,0 +1,124 @@
+//! Uploads a configuration to NeuVector and polls the import until it ends. An import is not
+//! transactional, and the status `done` does not guarantee success: only a second export verifies
+//! it.
+
+use std::time::{Duration, Instant};
+
+use http::{Method, StatusCode};
+use neuvector_format::{ApiKey, Export};
+use serde_json::Value;
+use source_http::{ServerError, ServerResponse};
+
+use super::api::{CONFIG, Controller, Credential, is_unauthenticated};
+
+/// Delay between polls. The controller also holds each poll of a running import for two seconds.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Retry limit for uploads. After an interrupted upload, the controller refuses new ones for 30
+/// seconds.
+const BUSY_MAX: Duration = Duration::from_secs(45);
+/// Time limit for rejected polls. No API key is valid between the purge and the import of the keys.
+const UNAUTHENTICATED_MAX: Duration = Duration::from_secs(10);
+const UNREACHABLE_MAX: Duration = Duration::from_secs(60);
+/// Time limit without progress. Each encrypted field takes the controller 0.1 seconds, during which
+/// it reports no progress.
+const STALLED_MAX: Duration = Duration::from_secs(15 * 60);
+
+/// Outcome of an import, as reported by the controller.
+pub(super) enum ImportOutcome {
+    Done,
+    /// No credential is accepted anymore, so the status cannot be queried.
+    Unknown,
+    /// The import failed, and may have been partially applied.
+    Failed(String),
+}
+
+/// Runs an import. `keys` are fallback credentials for polling, because an import ends every
+/// session and replaces the API keys.
+///
+/// An error means that the import did not start or may still be running.
+pub(super) async fn import(
+    controller: &Controller,
+    by: &Credential,
+    export: &Export,
+    keys: &[ApiKey],
+    as_standalone: bool,
+) -> Result<ImportOutcome, ServerError> {
+    let (file, began) = (export.gzip(), Instant::now());
+    let task: Value = loop {
+        // A raw body would lose its blank lines, which breaks the alternation of keys and values.
+        let request = controller.call(Method::POST, CONFIG, by);
+        let request = request.file("configuration", "NV.conf.gz", file.clone());
+        let request =
+            if as_standalone { request.header("x-as-standalone", "true") } else { request };
+        let answer = request.send().await?;
+        if answer.status != StatusCode::CONFLICT || began.elapsed() > BUSY_MAX {
+            break answer.json()?;
+        }
+        tokio::time::sleep(PAUSE * 10).await;
+    };
+    let text = |name: &str| task["data"][name].as_str().unwrap_or_default().to_owned();
+    // Try the temporary token last: once used, it expires along with all other sessions.
+    let temporary = Credential::Session(text("temp_token").into());
+    let others = keys.iter().cloned().map(Credential::Key).chain([temporary]);
+    let credentials: Vec<Credential> = [by.clone()].into_iter().chain(others).collect();
+    wait_for_import(controller, &text("tid"), &credentials).await
+}
+
+async fn wait_for_import(
+    controller: &Controller,
+    id: &str,
+    credentials: &[Credential],
+) -> Result<ImportOutcome, ServerError> {
+    let (mut heard, mut moved, mut percentage) = (Instant::now(), Instant::now(), Value::Null);
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        let answer = match poll(controller, id, credentials).await {
+            Ok(Some(answer)) => answer,
+            Ok(None) if heard.elapsed() > UNAUTHENTICATED_MAX => return Ok(ImportOutcome::Unknown),
+            Err(error) if heard.elapsed() > UNREACHABLE_MAX => return Err(error),
+            Ok(None) | Err(_) => continue,
+        };
+        heard = Instant::now();
+        let task = match answer.json::<Value>() {
+            Ok(mut task) => task["data"].take(),
+            Err(error) => return Ok(ImportOutcome::Failed(error.to_string())),
+        };
+        if task["status"] == "done" {
+            let shut = task["fail_to_decrypt_key_fields"].as_object().map_or(0, |keys| keys.len());
+            return Ok(match shut {
+                0 => ImportOutcome::Done,
+                _ => ImportOutcome::Failed(format!(
+                    "the store Secret could not decrypt the fields of {shut} keys"
+                )),
+            });
+        }
+        if task["percentage"] != percentage {
+            (moved, percentage) = (heard, task["percentage"].clone());
+        }
+        // `no_response` is not a final status: a second import would be accepted and run
+        // concurrently with this one.
+        if moved.elapsed() > STALLED_MAX {
+            let why = format!(
+                "the import has been stuck at {percentage}% for {} s",
+                STALLED_MAX.as_secs()
+            );
+            return Err(ServerError::Silent { address: controller.address().to_owned(), why });
+        }
+    }
+}
+
+/// Polls the import status. Returns `None` if no credential is accepted.
+async fn poll(
+    controller: &Controller,
+    id: &str,
+    credentials: &[Credential],
+) -> Result<Option<ServerResponse>, ServerError> {
+    for by in credentials {
+        let request = controller.call(Method::POST, CONFIG, by).header("x-transaction-id", id);
+        let answer = request.send().await?;
+        if !is_unauthenticated(&answer) && answer.status != StatusCode::FORBIDDEN {
+            return Ok(Some(answer));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,103 @@
+//! Checks the store Secret and the admin API key, and returns the issues to report. Performs no
+//! I/O.
+
+use std::collections::BTreeMap;
+
+use neuvector_format::{ApiKeyStatus, ExportValidation, FieldDecryptError, StoreSecret};
+use point::source::SourceIssue;
+
+use super::issues as trouble;
+use super::items::NeuVectorInstallation;
+
+/// Minimum remaining lifetime of the admin key. Backups stay useful for longer than this, so the
+/// key should too.
+const MIN_KEY_LIFETIME_SECONDS: u64 = 30 * 24 * 60 * 60;
+
+/// Result of reading the store Secret during a backup.
+pub(super) enum StoreSecretState {
+    Forbidden,
+    /// The Secret does not exist or has no keys.
+    Absent,
+    Read(StoreSecret),
+}
+
+/// Result of checking the store Secret.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct StoreSecretCheck {
+    pub(super) troubles: Vec<SourceIssue>,
+    /// Whether to keep the previous backup's Secret instead, because it may decrypt fields that the
+    /// live one cannot.
+    pub(super) keeps_last: bool,
+}
+
+/// Checks the store Secret. `last` holds the key fingerprints from the previous backup, and
+/// `is_needed` is whether this NeuVector version uses a store Secret.
+pub(super) fn check_store_secret(
+    sight: &StoreSecretState,
+    last: &BTreeMap<String, String>,
+    verdict: &ExportValidation,
+    is_needed: bool,
+) -> StoreSecretCheck {
+    let has =
+        |wanted: FieldDecryptError| verdict.undecryptable_fields().any(|(_, shut)| shut == wanted);
+    let mut all = vec![
+        (verdict.is_damaged(), trouble::DAMAGED),
+        (has(FieldDecryptError::OtherBuild), trouble::OTHER_BUILD),
+        (!is_needed, trouble::OLD),
+    ];
+    let is_missed = is_needed || verdict.lacks_a_key();
+    let keeps_last = match sight {
+        StoreSecretState::Forbidden => {
+            all.push((is_missed, trouble::SECRET_UNREAD));
+            true
+        }
+        StoreSecretState::Absent => {
+            let gone =
+                if last.is_empty() { trouble::SECRET_MISSING } else { trouble::SECRET_DELETED };
+            all.push((is_missed, gone));
+            true
+        }
+        StoreSecretState::Read(secret) => {
+            let now = NeuVectorInstallation::marks_of(secret);
+            let is_other =
+                last.iter().any(|(number, mark)| now.get(number).is_some_and(|is| is != mark));
+            let has_all = last.iter().all(|(number, mark)| now.get(number) == Some(mark));
+            all.extend([
+                (secret.is_too_short(), trouble::SECRET_SHORT),
+                (is_other, trouble::SECRET_REPLACED),
+                (verdict.lacks_a_key(), trouble::SECRET_WRONG),
+                (has_all && !last.is_empty() && now.len() > last.len(), trouble::SECRET_ROTATED),
+                (secret.is_made_by_vendor, trouble::SECRET_ALERT),
+            ]);
+            !has_all && verdict.lacks_a_key()
+        }
+    };
+    let troubles = all.into_iter().filter(|(is, _)| *is).map(|(_, trouble)| trouble).collect();
+    StoreSecretCheck { troubles, keeps_last: keeps_last && !last.is_empty() }
+}
+
+/// Returns the issue with the best available admin key and its cause, if any. `now` is in seconds
+/// since the Unix epoch.
+pub(super) fn check_admin_key(
+    standing: Option<ApiKeyStatus>,
+    now: u64,
+) -> Option<(SourceIssue, &'static str)> {
+    Some(match standing {
+        Some(ApiKeyStatus::Admin(end)) if end.saturating_sub(now) > MIN_KEY_LIFETIME_SECONDS => {
+            return None;
+        }
+        Some(ApiKeyStatus::Admin(_)) => (trouble::ADMIN_KEY_ENDS, "the key expires within 30 days"),
+        Some(ApiKeyStatus::Ended) => {
+            (trouble::NO_ADMIN_KEY, "the key in admin_key_file has expired")
+        }
+        Some(ApiKeyStatus::Lesser) => (
+            trouble::NO_ADMIN_KEY,
+            "the key in admin_key_file does not have the admin role (fedAdmin on a primary \
+             cluster)",
+        ),
+        Some(ApiKeyStatus::Unknown) => {
+            (trouble::NO_ADMIN_KEY, "NeuVector does not recognize the key in admin_key_file")
+        }
+        None => (trouble::NO_ADMIN_KEY, "admin_key_file is not set in agent.toml"),
+    })
+}

@@ -1,0 +1,24 @@
+//! NeuVector backup source and restore target. A backup holds each key of the configuration export,
+//! and the store Secret that decrypts its fields. The `neuvector-format` crate implements the export
+//! format.
+
+mod api;
+mod cluster;
+mod config;
+mod diff;
+mod export;
+mod file;
+pub mod finding_kinds;
+mod import;
+mod issues;
+mod items;
+mod key_checks;
+mod rbac;
+pub mod restore;
+mod source;
+mod watch;
+
+pub use config::{KIND, NeuVectorConfig};
+pub use file::{FileError, SavedExport, read_api_key, read_password, read_secret};
+pub use items::is_key;
+pub use rbac::rbac_objects;

@@ -1,0 +1,131 @@
+//! Loads and decrypts the NeuVector data in a backup, and writes safety files in the same format.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use neuvector_format::{Export, ExportValidation, FieldDecryptor, StoreSecret, endpoint};
+use point::opened::OpenedPoint;
+use point::patterns::Patterns;
+use point::restore::{RestoreError, RestoreOptions, RestoreRun, SafetyCopy, SafetyFile, contents};
+use proto_types::Code;
+use source_http::{blocking, refusal};
+
+use super::super::items::{ExportSource, NeuVectorBackup, NeuVectorInstallation};
+use super::KIND;
+use super::connection::NeuVectorConnection;
+
+pub(super) struct NeuVectorRestoreInput<'p> {
+    pub(super) point: &'p OpenedPoint,
+    pub(super) request: RestoreOptions,
+    pub(super) installation: NeuVectorInstallation,
+    pub(super) backup: NeuVectorBackup,
+    /// Field decryptor with the backup's keys, and with the live keys once they are read.
+    pub(super) opener: RefCell<FieldDecryptor>,
+    source: &'p str,
+}
+
+impl<'p> NeuVectorRestoreInput<'p> {
+    /// Loads the NeuVector source that the request selects.
+    pub(super) async fn read(
+        point: &'p OpenedPoint,
+        request: RestoreOptions,
+    ) -> Result<Self, RestoreError> {
+        let items = &point.manifest().items;
+        let named = items.iter().filter(|item| request.choice.matches_name(item));
+        let mut roots: Vec<_> = named
+            .filter_map(|item| Some((&*item.key.source, NeuVectorInstallation::of(item)?)))
+            .collect();
+        if roots.len() > 1 {
+            let names: Vec<&str> = roots.iter().map(|(source, _)| *source).collect();
+            let words = format!("the backup has several matching sources: {}", names.join(", "));
+            return Err(refusal(Code::InvalidArgument, words, "choose one with --source"));
+        }
+        let (source, installation) = roots.pop().ok_or(RestoreError::NothingMatches)?;
+        let places: Vec<usize> =
+            (0..items.len()).filter(|at| items[*at].key.source == source).collect();
+        let path = |place: usize| String::from_utf8_lossy(&items[place].key.path).into_owned();
+        let files = contents(point, &places).await?.into_iter();
+        let files: BTreeMap<_, _> = files.map(|(place, bytes)| (path(place), bytes)).collect();
+        let other = || {
+            refusal(
+                Code::UnsupportedVersion,
+                "the backup's NeuVector items have an unsupported format",
+                "upgrade strongroom",
+            )
+        };
+        let mut backup = NeuVectorBackup::of_files(&files).ok_or_else(other)?;
+        let taken = i64::try_from(point.info().taken_ms.as_millis() / 1000).ok();
+        let taken = taken.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
+        backup.export.header.created_at = taken.unwrap_or_default().to_string();
+        let opener = RefCell::new(FieldDecryptor::of(&backup.secret));
+        Ok(Self { point, request, installation, backup, opener, source })
+    }
+
+    fn matches(&self, patterns: &Patterns, key: &str) -> bool {
+        let path = endpoint::path_of(key);
+        patterns.matches(path.as_bytes())
+            || self.point.manifest().proofs.len() > 1
+                && patterns.matches(format!("{}/{path}", self.source).as_bytes())
+    }
+
+    pub(super) fn is_included(&self, key: &str) -> bool {
+        let include = &self.request.choice.include;
+        include.is_empty() || self.matches(include, key)
+    }
+
+    pub(super) fn is_excluded(&self, key: &str) -> bool {
+        self.matches(&self.request.choice.exclude, key)
+    }
+
+    /// Fails if the patterns match no key. This runs before any server is contacted.
+    pub(super) fn require_a_key(&self) -> Result<(), RestoreError> {
+        let mut keys = self.backup.export.pairs.keys();
+        let is_any = keys.any(|key| self.is_included(key) && !self.is_excluded(key));
+        is_any.then_some(()).ok_or(RestoreError::NothingMatches)
+    }
+
+    /// Checks that every field of `export` can be decrypted with the backup's own Secret.
+    pub(super) async fn verdict(&self, export: &Export) -> ExportValidation {
+        let (export, mut opener) = (export.clone(), self.opener.take());
+        opener.use_only(&self.backup.secret);
+        let (verdict, opener) =
+            blocking(move || (ExportValidation::of(&export, &mut opener), opener)).await;
+        self.opener.replace(opener);
+        verdict
+    }
+
+    /// Adds the live Secret's keys to the decryptor.
+    pub(super) fn add_live_keys(&self, live: Option<&StoreSecret>) {
+        self.opener.borrow_mut().use_only(self.backup.secret.iter().chain(live));
+    }
+
+    /// Writes a safety file with the controllers' current configuration and store Secret (invariant
+    /// P1).
+    pub(super) async fn write_safety_file(
+        &self,
+        export: Export,
+        reach: &NeuVectorConnection<'_>,
+        run: &RestoreRun<'_>,
+    ) -> Result<Option<SafetyCopy>, RestoreError> {
+        let secret = reach.secret().await?.map(|live| live.secret);
+        let installation = NeuVectorInstallation {
+            route: reach.cluster.route.clone(),
+            cluster: reach.uid.clone(),
+            marks: secret.as_ref().map(NeuVectorInstallation::marks_of).unwrap_or_default(),
+            is_proved: false,
+        };
+        // Restoring the safety file needs credentials that work both after this restore and after
+        // its own.
+        let NeuVectorBackup { api_key, admin_key, .. } = self.backup.clone();
+        let backup = NeuVectorBackup {
+            export,
+            secret,
+            api_key: reach.target.key.clone().or(api_key),
+            admin_key,
+        };
+        let taken = ExportSource::new(SafetyFile::SOURCE, &installation, backup);
+        let directory = self.request.safety_directory.clone().unwrap_or_else(|| ".".into());
+        source_http::write_safety_file(self.point, &directory, KIND.name, taken, &run.progress)
+            .await
+    }
+}

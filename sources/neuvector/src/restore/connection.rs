@@ -1,0 +1,372 @@
+//! Connects to the NeuVector installation to restore into: checks the cluster identity and version,
+//! and authenticates.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use neuvector_format::{ADVISORY, ApiKey, Export, Header, NeuVectorVersion, StoreSecret};
+use point::restore::RestoreError;
+use proto_types::Code;
+use source_http::{ServerEndpoint, SnapshotAttemptError, SnapshotRetryPolicy, refusal};
+use source_kubernetes::KubeApi;
+use source_kubernetes::controllers::internal_state::RestoreAttempt;
+use source_kubernetes::restore::KubeRestoreError;
+use zeroize::Zeroizing;
+
+use super::super::api::{Controller, Credential};
+use super::super::cluster::{ControllerAccess, ControllerPod, LiveSecret, NeuVectorCluster};
+use super::super::export::{ExportGaps, NeuVectorExporter};
+use super::backup_contents::NeuVectorRestoreInput;
+use super::{NeuVectorTarget, RestoreInitiator};
+
+pub(super) const ADMIN: &str = "admin";
+/// Suffix appended to the bootstrap password, which the first login must change. The new password
+/// is derivable, so an interrupted restore and any reader of the bootstrap Secret can still log in.
+pub(super) const BOOTSTRAP_PASSWORD_SUFFIX: &str = "-Restore-1";
+
+/// How long to wait for the API. A pod becomes ready about ten seconds before its API listens.
+const API_MAX: Duration = Duration::from_secs(20);
+
+const OTHER_CLUSTER_WARNING: &str = "in another cluster, learned groups and rules refer to workloads \
+    that do not exist, the cluster name and group addresses keep their old values, SAML and OIDC \
+    sign-on redirects to the old console, and the cluster must rejoin its federation";
+
+/// Converts a failure to a restore error with a NeuVector-specific remedy.
+pub(super) fn with_remedy(miss: impl Into<SnapshotAttemptError>) -> RestoreError {
+    let miss = miss.into();
+    let remedy = match miss.code() {
+        Code::Unavailable => {
+            "from outside the cluster, run `kubectl port-forward -n NAMESPACE \
+             deploy/neuvector-controller-pod 10443 20443 30443`, then retry with \
+             --neuvector-address https://127.0.0.1:10443"
+        }
+        Code::PermissionDenied => {
+            "pass an API key with the admin role (fedAdmin on a primary cluster) with \
+             --neuvector-key-file"
+        }
+        _ => "fix the reported problem and retry; docs/neuvector.md describes the flags",
+    };
+    refusal(miss.code(), miss, remedy)
+}
+
+/// Result of trying to authenticate with the controllers.
+pub(super) enum ControllerLoginState {
+    /// No controller is ready.
+    Away,
+    /// The controllers are waiting for their first login, and know no API key from the backup.
+    New(Controller),
+    /// The controllers accept none of the available credentials.
+    Shut(Controller),
+    Open(ControllerSession),
+}
+
+/// A controller and a credential that it accepts.
+pub(super) struct ControllerSession {
+    pub(super) controller: Controller,
+    pub(super) by: Credential,
+}
+
+impl ControllerSession {
+    pub(super) async fn close(self) {
+        self.controller.log_out(&self.by).await;
+    }
+}
+
+/// Access level that an operation requires.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RequiredAccess {
+    Read,
+    Write,
+}
+
+pub(super) struct NeuVectorConnection<'t> {
+    pub(super) target: &'t NeuVectorTarget,
+    pub(super) cluster: NeuVectorCluster,
+    /// UID of the target cluster.
+    pub(super) uid: String,
+    /// Whether the target differs from the cluster that was backed up.
+    is_other: bool,
+    /// API keys to try, in order of preference.
+    pub(super) keys: Vec<ApiKey>,
+    /// Version of the controllers that were backed up.
+    release: Option<NeuVectorVersion>,
+    has_entered: Cell<bool>,
+}
+
+impl<'t> NeuVectorConnection<'t> {
+    pub(super) async fn new(
+        target: &'t NeuVectorTarget,
+        past: &NeuVectorRestoreInput<'_>,
+    ) -> Result<Self, RestoreError> {
+        let api = KubeApi::connect(&target.connection).await?;
+        let (uid, name) = (api.cluster_uid().await?, api.name());
+        let is_other = uid != past.installation.cluster;
+        match &target.into_cluster {
+            Some(named) if named != name => {
+                return Err(KubeRestoreError::OtherName {
+                    expected: named.clone(),
+                    found: name.to_owned(),
+                }
+                .into());
+            }
+            None if is_other => {
+                let words = format!(
+                    "the backup was not taken from cluster {name:?}; nothing was changed. \
+                     NeuVector's vendor advises against this restore: \
+                     {OTHER_CLUSTER_WARNING}. To restore anyway, pass --into-cluster {name}"
+                );
+                return Err(refusal(
+                    Code::WrongCluster,
+                    words,
+                    "a rebuilt cluster also counts as a different cluster",
+                ));
+            }
+            _ => {}
+        }
+        let known = past.installation.route.clone();
+        let ServerEndpoint { ca, server_name, .. } =
+            target.tls.apply_to(ServerEndpoint::default()).map_err(with_remedy)?;
+        let is_named = !target.addresses.is_empty() || target.restorer != RestoreInitiator::Person;
+        let route = ControllerAccess {
+            // The addresses in the backup may still point to the old cluster.
+            addresses: if is_named || is_other {
+                target.addresses.clone()
+            } else {
+                known.addresses
+            },
+            namespace: target.namespace.clone().unwrap_or(known.namespace),
+            server_name: server_name.or(known.server_name),
+            ca: ca.or(known.ca),
+            certificate_secret: known.certificate_secret,
+        };
+        let mut keys = Vec::new();
+        for key in [&target.key, &past.backup.admin_key, &past.backup.api_key].into_iter().flatten()
+        {
+            keys.extend(Some(key.clone()).filter(|key| !keys.contains(key)));
+        }
+        let cluster = NeuVectorCluster { api, connection: target.connection.clone(), route };
+        Ok(Self {
+            target,
+            cluster,
+            uid,
+            is_other,
+            keys,
+            release: past.backup.export.header.release(),
+            has_entered: Cell::default(),
+        })
+    }
+
+    /// Returns the target's display name.
+    pub(super) fn name(&self) -> String {
+        format!("{}/{}", self.cluster.api.name(), self.cluster.route.namespace)
+    }
+
+    pub(super) fn warnings(&self) -> Vec<String> {
+        self.is_other.then(|| OTHER_CLUSTER_WARNING.to_owned()).into_iter().collect()
+    }
+
+    /// Returns the live store Secret, or `None` if it is missing or has no keys.
+    pub(super) async fn secret(&self) -> Result<Option<LiveSecret>, RestoreError> {
+        Ok(self.cluster.store_secret().await?.filter(|live| !live.secret.is_empty()))
+    }
+
+    /// Adds the backup's keys to the live Secret without removing any.
+    pub(super) async fn add_keys(&self, keys: &StoreSecret) -> Result<(), RestoreError> {
+        self.cluster.put_keys(keys, false).await?.map_err(key_conflict)
+    }
+
+    /// Lists the controller pods. Fails if their images are too old.
+    pub(super) async fn pods(&self) -> Result<Vec<ControllerPod>, RestoreError> {
+        let pods = self.cluster.pods().await?;
+        if let Some(oldest) = pods.iter().filter_map(|pod| pod.release).min() {
+            self.require_version(Some(oldest), oldest >= NeuVectorVersion::OWN_KEY)?;
+        }
+        Ok(pods)
+    }
+
+    fn require_version(
+        &self,
+        release: Option<NeuVectorVersion>,
+        has_own_key: bool,
+    ) -> Result<(), RestoreError> {
+        let least =
+            self.release.max(Some(NeuVectorVersion::OWN_KEY)).unwrap_or(NeuVectorVersion::OWN_KEY);
+        if has_own_key && release.is_none_or(|release| release >= least) {
+            return Ok(());
+        }
+        let is =
+            release.map_or_else(|| "older than 5.4.7".to_owned(), |release| release.to_string());
+        let words = format!(
+            "the controllers are {is}, but this backup needs {least} or later; nothing was \
+             restored. NeuVector imports exports from newer versions without warning, and \
+             versions up to 5.4.6 encrypt with a publicly known key ({ADVISORY})"
+        );
+        Err(refusal(Code::UnsupportedVersion, words, "upgrade NeuVector, then retry"))
+    }
+
+    pub(super) async fn try_login(
+        &self,
+        need: RequiredAccess,
+    ) -> Result<ControllerLoginState, RestoreError> {
+        let began = Instant::now();
+        let controller = loop {
+            let all = self.cluster.controllers(&self.pods().await?).await.map_err(with_remedy)?;
+            match Controller::first(all).await {
+                Ok(Some(controller)) => break controller,
+                Ok(None) => return Ok(ControllerLoginState::Away),
+                Err(error) if began.elapsed() > API_MAX.min(self.target.wait) => {
+                    return Err(with_remedy(error));
+                }
+                Err(_) => tokio::time::sleep(API_MAX / 40).await,
+            }
+        };
+        let mut knows_a_key = false;
+        for key in &self.keys {
+            let Some(role) = controller.role_of(key).await.map_err(with_remedy)? else { continue };
+            if need == RequiredAccess::Read || ["admin", "fedAdmin"].contains(&&*role) {
+                return Ok(ControllerLoginState::Open(ControllerSession {
+                    controller,
+                    by: Credential::Key(key.clone()),
+                }));
+            }
+            knows_a_key = true;
+        }
+        let eula = controller.eula().await.map_err(with_remedy)?;
+        if eula.awaits_first_login && !knows_a_key {
+            return Ok(ControllerLoginState::New(controller));
+        }
+        // Five failed logins lock a user for an hour, so try only passwords that are likely to be
+        // right.
+        let mut logins = Vec::from_iter(self.target.login.clone());
+        let may_be_begun = logins.is_empty()
+            && !knows_a_key
+            && !eula.is_accepted
+            && self.target.restorer != RestoreInitiator::Agent(RestoreAttempt::First);
+        if may_be_begun || self.did_first_login() {
+            logins.extend(self.bootstrap().await?.map(|[_, changed]| (ADMIN.to_owned(), changed)));
+        }
+        for (user, password) in logins {
+            if let Some(by) =
+                controller.log_in(&user, &password, None).await.map_err(with_remedy)?
+            {
+                self.has_entered.set(self.did_first_login() || may_be_begun);
+                return Ok(ControllerLoginState::Open(ControllerSession { controller, by }));
+            }
+        }
+        Ok(ControllerLoginState::Shut(controller))
+    }
+
+    /// Returns whether this restore, or an interrupted one, performed the first login.
+    pub(super) fn did_first_login(&self) -> bool {
+        self.has_entered.get()
+    }
+
+    /// Returns the bootstrap password and the password that a restore changes it to.
+    async fn bootstrap(&self) -> Result<Option<[Zeroizing<String>; 2]>, RestoreError> {
+        let both = |first: Zeroizing<String>| {
+            let changed = [&first, BOOTSTRAP_PASSWORD_SUFFIX].concat().into();
+            [first, changed]
+        };
+        Ok(self.cluster.bootstrap_password().await?.map(both))
+    }
+
+    /// Returns a session, performing the first login if the controllers are waiting for it.
+    pub(super) async fn open_session(
+        &self,
+        door: ControllerLoginState,
+    ) -> Result<ControllerSession, RestoreError> {
+        match door {
+            ControllerLoginState::Open(entrance) => Ok(entrance),
+            ControllerLoginState::New(controller) => {
+                let by = match self.bootstrap().await? {
+                    Some([first, changed]) => controller
+                        .log_in(ADMIN, &first, Some(&changed))
+                        .await
+                        .map_err(with_remedy)?,
+                    None => None,
+                };
+                self.has_entered.set(true);
+                let words = "the newly installed controllers reject the password in neuvector-bootstrap-secret";
+                let remedy = "delete all controller pods at once so that they restart with that password, \
+                 then retry";
+                Ok(ControllerSession {
+                    by: by.ok_or_else(|| refusal(Code::Unauthenticated, words, remedy))?,
+                    controller,
+                })
+            }
+            door => Err(self.access_error(&door)),
+        }
+    }
+
+    /// Returns the error for controllers that cannot be accessed.
+    pub(super) fn access_error(&self, door: &ControllerLoginState) -> RestoreError {
+        match door {
+            ControllerLoginState::Away => refusal(
+                Code::Unavailable,
+                self.cluster.no_ready_pod_message(),
+                "start the controllers, or set their namespace with --neuvector-namespace",
+            ),
+            ControllerLoginState::New(_) => refusal(
+                Code::Conflict,
+                "cannot run a partial restore, because the controllers have no configuration",
+                "omit --include to run a full restore",
+            ),
+            ControllerLoginState::Shut(controller)
+            | ControllerLoginState::Open(ControllerSession { controller, .. }) => refusal(
+                Code::PermissionDenied,
+                format!(
+                    "{} accepts none of the available credentials for admin access",
+                    controller.address()
+                ),
+                "pass an API key with the admin role with --neuvector-key-file, or the `admin` \
+                 password with --neuvector-password-file. An attempt without either may count \
+                 as a failed login, and five failed logins lock the `admin` account",
+            ),
+        }
+    }
+
+    /// Exports the live configuration. Fails if the controllers are too old. `known` has the keys
+    /// that they may have.
+    pub(super) async fn export(
+        &self,
+        entrance: &ControllerSession,
+        known: &Export,
+    ) -> Result<(Export, ExportGaps), RestoreError> {
+        let (ControllerSession { controller, by }, slow) = (entrance, self.target.slow);
+        let known: BTreeSet<String> = known.pairs.keys().cloned().collect();
+        let taking =
+            NeuVectorExporter { controller, by, is_policy_only: false, known: &known, slow };
+        let (export, doubt) = SnapshotRetryPolicy::retry_briefly(async |_| taking.export().await)
+            .await
+            .map_err(with_remedy)?;
+        let header: &Header = &export.header;
+        self.require_version(header.release(), header.has_own_key())?;
+        Ok((export, doubt))
+    }
+
+    /// Logs in, exports the live configuration, and logs out.
+    pub(super) async fn login_and_export(
+        &self,
+        door: ControllerLoginState,
+        known: &Export,
+    ) -> Result<(Export, ExportGaps), RestoreError> {
+        let entrance = self.open_session(door).await?;
+        let export = self.export(&entrance, known).await;
+        entrance.close().await;
+        export
+    }
+}
+
+/// Returns the error for a key number that has different keys in the live Secret and the backup.
+pub(super) fn key_conflict(number: u32) -> RestoreError {
+    let words = format!(
+        "key {number} of the live store Secret differs from key {number} in the backup; nothing \
+         was imported. Replacing the Secret while controllers are running breaks their \
+         admission webhooks at the next restart"
+    );
+    let remedy = "if NeuVector recreated the Secret while the controllers were running, restore the old \
+     Secret (see docs/neuvector.md). For a partial restore, pass --keep-sessions. For a full \
+     restore, stop all controllers, empty their volume, delete the Secret, then retry";
+    refusal(Code::WrongKey, words, remedy)
+}

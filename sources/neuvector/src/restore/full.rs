@@ -1,0 +1,372 @@
+//! Full NeuVector restore, which replaces the entire configuration. It restores the store Secret
+//! and custom resources, runs the import, verifies it with a second export, and then restores newer
+//! custom resources.
+
+mod plan;
+
+use std::sync::Arc;
+
+use neuvector_format::{Export, ExportPair, KeyComparison, endpoint};
+use point::history::HistoryItemFilter;
+use point::opened::OpenedPoint;
+use point::restore::{
+    ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction, RestoreError,
+    RestoreRun, RestoreStep, SafetyCopy, TargetReport, TargetRestore,
+};
+use proto_types::{Code, count};
+use source_http::{ServerPlanEntry, refusal};
+
+use super::super::import::{ImportOutcome, import};
+use super::backup_contents::NeuVectorRestoreInput;
+use super::connection::{ControllerLoginState, NeuVectorConnection, RequiredAccess, with_remedy};
+use super::resources::{self, NeuVectorResources, ResourcePhase};
+use super::{KIND, lines};
+pub(super) use plan::plan;
+
+/// Maximum number of import attempts. An import that fails to get a lock still reports `done`, and
+/// a failed import stays partially applied.
+const IMPORTS_MAX: u32 = 3;
+
+/// State of the target controllers.
+enum LiveControllerState {
+    /// No controller is ready.
+    Away,
+    /// The controllers cannot be inspected until the first login.
+    Unseen,
+    /// The controllers have no user-created configuration.
+    Empty(Export),
+    State(Export),
+}
+
+pub(in super::super) struct FullNeuVectorRestore<'p> {
+    past: NeuVectorRestoreInput<'p>,
+    reach: NeuVectorConnection<'p>,
+    found: LiveControllerState,
+    /// Plan lines for the Secret and the keys.
+    lines: Vec<ServerPlanEntry>,
+    objects: Vec<ServerPlanEntry>,
+    warnings: Vec<String>,
+    /// Whether the cluster has no NeuVector custom resources.
+    lacks_resources: bool,
+    later: Option<Arc<OpenedPoint>>,
+    report: TargetReport,
+}
+
+impl FullNeuVectorRestore<'_> {
+    fn resources<'a>(
+        &'a self,
+        point: &'a OpenedPoint,
+        turn: ResourcePhase,
+    ) -> NeuVectorResources<'a> {
+        NeuVectorResources {
+            point,
+            reach: &self.reach,
+            installation: &self.past.installation,
+            turn,
+        }
+    }
+
+    /// Inspects controllers that the plan could not inspect and assumed to be empty.
+    async fn inspect_controllers(&mut self) -> Result<(), RestoreError> {
+        let door = self.reach.try_login(RequiredAccess::Write).await?;
+        let was_new = matches!(door, ControllerLoginState::New(_));
+        let (live, doubt) = self.reach.login_and_export(door, &self.past.backup.export).await?;
+        self.found = plan::classify_controllers(&self.past, &self.reach, live, &doubt)?;
+        match &self.found {
+            LiveControllerState::State(live) if !self.mismatches(live).await?.is_empty() => {
+                Err(plan::not_empty(was_new))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the keys in which an export differs from the backup.
+    async fn mismatches(&self, found: &Export) -> Result<Vec<ItemReport>, RestoreError> {
+        Ok(self.verify(found).await?.items)
+    }
+
+    async fn verify(&self, found: &Export) -> Result<TargetReport, RestoreError> {
+        self.past.add_live_keys(self.reach.secret().await?.map(|live| live.secret).as_ref());
+        let side = ExportPair { wanted: &self.past.backup.export, found };
+        let line = |key: &str| {
+            ServerPlanEntry::new(&endpoint::path_of(key), "key", RestoreAction::Create, "")
+        };
+        let (mut report, mut own) = (TargetReport::default(), 0);
+        for key in side.wanted.pairs.keys() {
+            let likeness = side.compare_key(key, &mut self.past.opener.borrow_mut());
+            own += u64::from(matches!(likeness, KeyComparison::Own(_)));
+            report.compared +=
+                u64::from(!matches!(likeness, KeyComparison::Own(_) | KeyComparison::Unopened(_)));
+            report.items.extend(lines::mismatch_report(&line(key), &likeness));
+        }
+        let surplus = |key: &String| {
+            line(key).report_with(ItemOutcome::NotEqual, "not in the backup, but still present")
+        };
+        report.items.extend(side.surplus().map(surplus));
+        report.notes.extend((own > 0).then(|| {
+            format!(
+                "not compared: {} that NeuVector derives from custom resources, namespaces, \
+                 Services, federation or learned behavior",
+                count(own, "key")
+            )
+        }));
+        Ok(report)
+    }
+
+    /// Imports, with retries, until a verification export matches the backup.
+    async fn import(&self, run: &RestoreRun<'_>) -> Result<TargetReport, RestoreError> {
+        let (export, mut notes) = (&self.past.backup.export, Vec::new());
+        let (was_empty, live) = match &self.found {
+            LiveControllerState::State(live) => (false, live),
+            LiveControllerState::Empty(live) => (true, live),
+            LiveControllerState::Away | LiveControllerState::Unseen => {
+                return Err(self.reach.access_error(&ControllerLoginState::Away));
+            }
+        };
+        let as_standalone = export.header.exported_from_role == "joint"
+            && live.header.exported_from_role.is_empty();
+        let mut attempt = 1;
+        loop {
+            let mut door = self.reach.try_login(RequiredAccess::Write).await?;
+            if attempt > 1 && !matches!(door, ControllerLoginState::Open(_)) {
+                // The import purged the users and API keys, and failed before writing the new ones.
+                if !was_empty {
+                    return Err(locked_out_error(&notes));
+                }
+                self.reach.replace_pods(run).await?;
+                door = self.reach.try_login(RequiredAccess::Write).await?;
+            }
+            let entrance = self.reach.open_session(door).await?;
+            run.check_fence().await?;
+            let ending =
+                import(&entrance.controller, &entrance.by, export, &self.reach.keys, as_standalone)
+                    .await;
+            entrance.close().await;
+            let why = match (ending.map_err(with_remedy)?, attempt == IMPORTS_MAX) {
+                (ImportOutcome::Failed(why), false) => why,
+                (ending, is_last) => match self.reach.try_login(RequiredAccess::Read).await? {
+                    door @ ControllerLoginState::Open(_) => {
+                        let mut report = self
+                            .verify(&self.reach.login_and_export(door, export).await?.0)
+                            .await?;
+                        let unequal = report.count(ItemOutcome::NotEqual);
+                        if let ImportOutcome::Failed(why) = ending {
+                            report.items.push(
+                                ServerPlanEntry::new("", "key", RestoreAction::Create, "")
+                                    .report_with(ItemOutcome::Failed, why),
+                            );
+                        }
+                        if unequal == 0 || is_last {
+                            report.notes.extend(notes);
+                            report.details.insert("imports".to_owned(), attempt.into());
+                            return Ok(report);
+                        }
+                        format!(
+                            "the verification export differed in {}",
+                            count(unequal as u64, "key")
+                        )
+                    }
+                    _ if is_last => return Err(locked_out_error(&notes)),
+                    _ => "no API key from the backup was accepted afterward".to_owned(),
+                },
+            };
+            notes.push(format!("import {attempt} was retried: {why}"));
+            attempt += 1;
+        }
+    }
+
+    /// Makes NeuVector reload its custom resources by running an empty import. NeuVector normally
+    /// learns of them through its webhook, which restarts after an import, but it also reads all of
+    /// them at the end of every import.
+    async fn reload_custom_resources(&self) -> Result<(), RestoreError> {
+        let entrance =
+            self.reach.open_session(self.reach.try_login(RequiredAccess::Write).await?).await?;
+        let ending = async {
+            let (mut nothing, _) = self.reach.export(&entrance, &self.past.backup.export).await?;
+            nothing.pairs.clear();
+            nothing.header.sections.clear();
+            import(&entrance.controller, &entrance.by, &nothing, &self.reach.keys, false)
+                .await
+                .map_err(with_remedy)
+        };
+        let ending = ending.await;
+        entrance.close().await;
+        match ending? {
+            ImportOutcome::Failed(why) => {
+                Err(refusal(Code::Partial, why, "restart the controllers one at a time"))
+            }
+            ImportOutcome::Done | ImportOutcome::Unknown => Ok(()),
+        }
+    }
+
+    async fn carry_out(&mut self, run: &RestoreRun<'_>) -> Result<(), RestoreError> {
+        run.check_fence().await?;
+        let mut objects =
+            self.resources(self.past.point, ResourcePhase::Before).restore(run).await?;
+        let keys = self.past.backup.secret.clone();
+        if matches!(self.found, LiveControllerState::Away) {
+            self.reach.await_start(keys.as_ref(), run).await?;
+            self.inspect_controllers().await?;
+            if let LiveControllerState::Empty(live) = &self.found {
+                self.report.kept =
+                    self.past.write_safety_file(live.clone(), &self.reach, run).await?;
+            }
+        }
+        let mut notes = Vec::new();
+        match (&self.found, &keys) {
+            (LiveControllerState::State(_), Some(keys)) => self.reach.add_keys(keys).await?,
+            (LiveControllerState::State(_), None) => {}
+            _ if self.reach.prepare_empty_controllers(keys.as_ref(), run).await? => {
+                notes.push(
+                    "all controller pods were replaced before the import, and their webhooks are \
+                 reachable"
+                        .to_owned(),
+                );
+            }
+            _ => {}
+        }
+        let equal = match &self.found {
+            LiveControllerState::State(live) => {
+                Some(self.verify(live).await?).filter(|report| report.items.is_empty())
+            }
+            _ => None,
+        };
+        let mut report = match equal {
+            Some(report) => report,
+            None => {
+                let bytes_written =
+                    self.past.backup.export.pairs.values().map(|value| value.len() as u64).sum();
+                TargetReport { bytes_written, ..self.import(run).await? }
+            }
+        };
+        objects.extend(self.resources(self.past.point, ResourcePhase::After).restore(run).await?);
+        if let Some(later) = &self.later {
+            let newer = self.resources(later, ResourcePhase::Later).restore(run).await?;
+            if !newer.is_empty()
+                && let Err(error) = self.reload_custom_resources().await
+            {
+                notes.push(format!(
+                    "NeuVector may not load the newer custom resources until it restarts: {error}"
+                ));
+            }
+            objects.extend(newer);
+        }
+        report.items.extend(objects);
+        report.notes.splice(0..0, notes);
+        self.report = TargetReport { kept: self.report.kept.take(), ..report };
+        Ok(())
+    }
+}
+
+fn locked_out_error(notes: &[String]) -> RestoreError {
+    let words = format!(
+        "the import failed partway, and the controllers now reject all credentials ({})",
+        notes.join("; ")
+    );
+    let remedy = "delete all controller pods at once so that they restart empty or from their volume, then \
+     retry";
+    refusal(Code::Partial, words, remedy)
+}
+
+impl TargetRestore for FullNeuVectorRestore<'_> {
+    fn target(&self) -> &'static str {
+        KIND.name
+    }
+
+    fn destination(&self) -> String {
+        self.reach.name()
+    }
+
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
+        Box::new(self.objects.iter().chain(&self.lines).map(ServerPlanEntry::planned))
+    }
+
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
+        let difference = |line: &ServerPlanEntry| match &self.found {
+            LiveControllerState::Empty(live) | LiveControllerState::State(live) => {
+                lines::difference(
+                    line,
+                    [live, &self.past.backup.export],
+                    &mut self.past.opener.borrow_mut(),
+                )
+            }
+            LiveControllerState::Away | LiveControllerState::Unseen => line.difference(),
+        };
+        let all = self.objects.iter().chain(&self.lines).filter_map(difference).collect();
+        Box::pin(async { Ok(all) })
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.warnings.clone()
+    }
+
+    fn history_request(&self) -> Option<HistoryItemFilter> {
+        (self.lacks_resources && !self.reach.target.leaves_newer).then(resources::wanted_later)
+    }
+
+    fn add_from_later_point(&mut self, later: Arc<OpenedPoint>) -> RestoreStep<'_, ()> {
+        Box::pin(async move {
+            let mut lines = self.resources(&later, ResourcePhase::Later).lines().await?;
+            let [then, since] = [self.past.point, &later].map(|point| &point.manifest().items);
+            let is_as_then = |line: &ServerPlanEntry| {
+                let content = |items: &'_ [bundle::Item]| {
+                    items
+                        .iter()
+                        .find(|item| item.key.path == line.path.as_bytes())
+                        .map(|item| item.content.clone())
+                };
+                content(then) == content(since)
+            };
+            lines.retain(|line| !is_as_then(line));
+            self.objects.extend(lines);
+            self.later = Some(later);
+            Ok(())
+        })
+    }
+
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
+        Box::pin(async move {
+            match &mut self.found {
+                LiveControllerState::Unseen => self.inspect_controllers().await?,
+                // Export again, because the user may have spent a long time reviewing the plan.
+                LiveControllerState::State(live)
+                    if self.lines.iter().any(|line| line.action.writes()) =>
+                {
+                    let door = self.reach.try_login(RequiredAccess::Write).await?;
+                    *live = self.reach.login_and_export(door, &self.past.backup.export).await?.0;
+                }
+                LiveControllerState::State(_) | LiveControllerState::Away => return Ok(None),
+                LiveControllerState::Empty(_) => {}
+            }
+            let (LiveControllerState::Empty(live) | LiveControllerState::State(live)) = &self.found
+            else {
+                return Ok(None);
+            };
+            self.past.write_safety_file(live.clone(), &self.reach, run).await
+        })
+    }
+
+    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
+        Box::pin(self.carry_out(run))
+    }
+
+    fn compare<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
+        Box::pin(async move {
+            let mut report = std::mem::take(&mut self.report);
+            if let Some(keys) = &self.past.backup.secret {
+                let live = self.reach.secret().await?.map(|live| live.secret).unwrap_or_default();
+                report.compared += 1;
+                if !live.union(keys).is_ok_and(|both| both == live) {
+                    let line = lines::secret_line(RestoreAction::Create, "");
+                    report.items.push(
+                        line.report_with(ItemOutcome::NotEqual, "missing keys from the backup"),
+                    );
+                }
+            }
+            Ok(report)
+        })
+    }
+}

@@ -1,0 +1,332 @@
+//! Planning and precondition checks for a full NeuVector restore.
+
+use neuvector_format::{
+    ApiKeyStatus, Export, ExportPair, FieldDecryptError, KeyComparison, endpoint, has_password,
+};
+use point::restore::{RestoreAction, RestoreError, TargetReport};
+use proto_types::Code;
+use source_http::{ServerPlanEntry, refusal};
+use source_kubernetes::controllers::internal_state::RestoreAttempt;
+
+use super::super::super::cluster::GROUP;
+use super::super::super::export::ExportGaps;
+use super::super::backup_contents::NeuVectorRestoreInput;
+use super::super::connection::{
+    BOOTSTRAP_PASSWORD_SUFFIX, ControllerLoginState, NeuVectorConnection, RequiredAccess,
+    key_conflict,
+};
+use super::super::resources::ResourcePhase;
+use super::super::startup::started_before_secret;
+use super::super::{RestoreInitiator, lines};
+use super::{FullNeuVectorRestore, LiveControllerState};
+
+/// Defaults created at first start. Controllers that find an empty volume treat it as restored and
+/// never create them.
+const FIRST_START_DEFAULTS: [&str; 5] =
+    ["pwd_profile", "dlp_rule", "waf_rule", "compliance", "vulnerability"];
+
+pub(in super::super) async fn plan<'p>(
+    past: NeuVectorRestoreInput<'p>,
+    reach: NeuVectorConnection<'p>,
+) -> Result<FullNeuVectorRestore<'p>, RestoreError> {
+    require_complete_backup(&past).await?;
+    let mut warnings = reach.warnings();
+    warnings.extend(check_access_after_import(&past, &reach)?);
+    let (pods, live_secret) = (reach.pods().await?, reach.secret().await?);
+    past.add_live_keys(live_secret.as_ref().map(|live| &live.secret));
+    let found = match reach.try_login(RequiredAccess::Write).await? {
+        ControllerLoginState::Away if reach.target.restorer == RestoreInitiator::Person => {
+            LiveControllerState::Away
+        }
+        ControllerLoginState::New(_) => LiveControllerState::Unseen,
+        door => {
+            let (live, doubt) = reach.login_and_export(door, &past.backup.export).await?;
+            warnings.extend(
+                doubt.describe().map(|why| format!("the safety export may be incomplete: {why}")),
+            );
+            classify_controllers(&past, &reach, live, &doubt)?
+        }
+    };
+    let mut lines = Vec::new();
+    if let Some(keys) = &past.backup.secret {
+        let live = live_secret.as_ref().map(|live| &live.secret);
+        lines.push(match (live.map(|live| live.union(keys).map(|both| both == *live)), &found) {
+            (None, _) => lines::secret_line(RestoreAction::Create, "missing"),
+            (Some(Ok(true)), _) => {
+                lines::secret_line(RestoreAction::Unchanged, "already has the backup's keys")
+            }
+            (Some(Ok(false)), _) => lines::secret_line(
+                RestoreAction::Create,
+                "the backup's keys are added to the existing keys",
+            ),
+            (Some(Err(number)), LiveControllerState::State(_)) => return Err(key_conflict(number)),
+            (Some(Err(_)), _) => lines::secret_line(
+                RestoreAction::Overwrite,
+                "only if the controllers have no configuration",
+            ),
+        });
+        if matches!(found, LiveControllerState::Unseen | LiveControllerState::Empty(_))
+            && started_before_secret(&pods, live_secret.as_ref(), keys)
+        {
+            warnings.push(
+                "the controllers started before the backup's store Secret was in place, so all \
+             controller pods will be replaced at once"
+                    .to_owned(),
+            );
+        }
+    }
+    let keys = key_lines(&past, &found);
+    if keys.iter().any(|line| line.action == RestoreAction::Skip) {
+        let words = "a full import cannot skip existing keys: --on-conflict skip applies only to a partial \
+         restore or to empty controllers";
+        return Err(refusal(
+            Code::InvalidArgument,
+            words,
+            "pass --include '**' to restore all missing keys without removing any",
+        ));
+    }
+    if keys.iter().any(|line| line.action != RestoreAction::Unchanged) {
+        warnings.extend(import_warnings(&past.backup.export, &found));
+    }
+    lines.extend(keys);
+    if matches!(found, LiveControllerState::State(_)) && !reach.have_webhooks(&pods).await {
+        warnings.push(
+            "controller ports 20443 and 30443 are unreachable from here. If they are also \
+         unreachable inside the cluster, admission control is down, and this restore will not \
+         fix it"
+                .to_owned(),
+        );
+    }
+    let lacks_resources = reach.target.restorer == RestoreInitiator::Person
+        && !reach.cluster.api.has_objects_of(GROUP).await?;
+    let (objects, report) = (Vec::new(), TargetReport::default());
+    let mut whole = FullNeuVectorRestore {
+        past,
+        reach,
+        found,
+        lines,
+        objects,
+        warnings,
+        lacks_resources,
+        later: None,
+        report,
+    };
+    for turn in [ResourcePhase::Before, ResourcePhase::After] {
+        let lines = whole.resources(whole.past.point, turn).lines().await?;
+        whole.objects.extend(lines);
+    }
+    Ok(whole)
+}
+
+/// Refuses an incomplete or damaged backup. An import purges keys that its file lacks, and stores
+/// an undecryptable field as if it were the password.
+async fn require_complete_backup(past: &NeuVectorRestoreInput<'_>) -> Result<(), RestoreError> {
+    let verdict = past.verdict(&past.backup.export).await;
+    let remedy = "choose a complete backup from `strongroom backup list`, or restore part of this one with \
+     --include";
+    if !verdict.lacking.is_empty() {
+        let words = format!(
+            "the backup has no keys for {}, so an import would delete the live ones",
+            verdict.lacking.join(", ")
+        );
+        return Err(refusal(Code::Partial, words, remedy));
+    }
+    match verdict.undecryptable_fields().find(|(_, shut)| *shut != FieldDecryptError::OtherBuild) {
+        Some((field, shut)) => {
+            let words = format!(
+                "field {} of {} in the backup is unusable: {shut}",
+                field.pointer, field.key
+            );
+            Err(refusal(Code::Damaged, words, remedy))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Refuses an import that no available credential could verify, and warns about one that could not
+/// be retried.
+fn check_access_after_import(
+    past: &NeuVectorRestoreInput<'_>,
+    reach: &NeuVectorConnection<'_>,
+) -> Result<Option<String>, RestoreError> {
+    let export = &past.backup.export;
+    let now = past.point.env().clock.now().as_millis() / 1000;
+    let has_login = reach
+        .target
+        .login
+        .as_ref()
+        .is_some_and(|(user, password)| has_password(export, user, password));
+    let all: Vec<ApiKeyStatus> = reach.keys.iter().map(|key| key.status_in(export, now)).collect();
+    if !export.header.has("user")
+        || has_login
+        || all.iter().any(|of| matches!(of, ApiKeyStatus::Admin(_)))
+    {
+        return Ok(None);
+    }
+    match all.contains(&ApiKeyStatus::Lesser) {
+        true => Ok(Some(
+            "no admin API key from the backup is available, so an import that fails partway may \
+         lock this restore out"
+                .to_owned(),
+        )),
+        false => Err(refusal(
+            Code::KeyMissing,
+            "the import replaces all users and API keys, and no available credential is both in \
+             the backup and still valid, so the result could not be verified",
+            "pass an API key that is in the backup with --neuvector-key-file, or the `admin` \
+             password from the time of the backup with --neuvector-password-file. \
+             Alternatively, restore through the controllers' persistent volume (see \
+             docs/operations/neuvector-lost.md)",
+        )),
+    }
+}
+
+/// Determines whether the controllers are empty, and refuses an import that is not allowed.
+pub(super) fn classify_controllers(
+    past: &NeuVectorRestoreInput<'_>,
+    reach: &NeuVectorConnection<'_>,
+    live: Export,
+    doubt: &ExportGaps,
+) -> Result<LiveControllerState, RestoreError> {
+    let wanted = &past.backup.export;
+    let [is, was] = [&live, wanted].map(|export| export.header.exported_from_role.as_str());
+    if is != was && !is.is_empty() {
+        let words = format!(
+            "the target is {}, but the backup is from {}: NeuVector rejects this import",
+            role(is),
+            role(was)
+        );
+        return Err(refusal(
+            Code::Conflict,
+            words,
+            "leave the federation first, or run a partial restore with --include",
+        ));
+    }
+    // An API key created for this restore does not count as user configuration.
+    let own = reach.target.key.as_ref().map(neuvector_format::ApiKey::key);
+    let made = live.user_created_keys(reach.did_first_login());
+    let mut made = made.filter(|key| Some(*key) != own.as_ref()).peekable();
+    let is_seen = doubt.took.is_none()
+        && doubt.lost.is_empty()
+        && doubt.lacking.iter().all(|name| FIRST_START_DEFAULTS.contains(name));
+    let is_empty = is_seen && made.peek().is_none() && is.is_empty();
+    let side = ExportPair { wanted, found: &live };
+    let is_the_points = |key: &String| {
+        wanted.pairs.contains_key(key)
+            && side.compare_key(key, &mut past.opener.borrow_mut()) == KeyComparison::Equal
+    };
+    let may = match reach.target.restorer {
+        RestoreInitiator::Person => true,
+        RestoreInitiator::Agent(RestoreAttempt::AfterWriting) => made.all(is_the_points),
+        RestoreInitiator::Agent(RestoreAttempt::First | RestoreAttempt::Again) => is_empty,
+    };
+    drop(made);
+    match (may, is_empty) {
+        (false, _) => Err(not_empty(true)),
+        (true, true) => Ok(LiveControllerState::Empty(live)),
+        (true, false) => Ok(LiveControllerState::State(live)),
+    }
+}
+
+fn role(word: &str) -> &'static str {
+    match word {
+        "master" => "a primary cluster",
+        "joint" => "a managed cluster",
+        _ => "a standalone cluster",
+    }
+}
+
+/// Returns the error for controllers that were assumed to be empty but are not. `was_new` is
+/// whether a first login may have been made to inspect them.
+pub(super) fn not_empty(was_new: bool) -> RestoreError {
+    let mut words =
+        "the controllers have a configuration, or could not be confirmed to be empty; nothing was \
+     imported"
+            .to_owned();
+    if was_new {
+        words += &format!(
+            ". If `admin` had the bootstrap password, the password now ends in `{BOOTSTRAP_PASSWORD_SUFFIX}`"
+        );
+    }
+    refusal(
+        Code::Conflict,
+        words,
+        "run the command again to see the differences, or pass --on-conflict overwrite to \
+         replace the configuration",
+    )
+}
+
+fn key_lines(
+    past: &NeuVectorRestoreInput<'_>,
+    found: &LiveControllerState,
+) -> Vec<ServerPlanEntry> {
+    let wanted = &past.backup.export;
+    let (live, in_the_way) = match found {
+        LiveControllerState::State(live) => {
+            (live, ServerPlanEntry::by_policy(past.request.on_conflict))
+        }
+        LiveControllerState::Empty(live) => (live, RestoreAction::Overwrite),
+        LiveControllerState::Away | LiveControllerState::Unseen => {
+            let line = |key: &String| {
+                lines::key_line(key, wanted, &KeyComparison::Missing, RestoreAction::Create)
+            };
+            return wanted.pairs.keys().map(line).collect();
+        }
+    };
+    let (side, mut opener) = (ExportPair { wanted, found: live }, past.opener.borrow_mut());
+    let line = |key: &String| {
+        lines::key_line(key, wanted, &side.compare_key(key, &mut opener), in_the_way)
+    };
+    let purged = |key: &String| {
+        ServerPlanEntry::new(
+            &endpoint::path_of(key),
+            "key",
+            in_the_way,
+            "not in the backup; will be removed",
+        )
+    };
+    let mut lines: Vec<ServerPlanEntry> =
+        wanted.pairs.keys().map(line).chain(side.surplus().map(purged)).collect();
+    if lines.iter().any(|line| line.action != RestoreAction::Unchanged) {
+        let reason = "learned after the backup; will be removed, and its groups keep their mode";
+        lines.extend(
+            side.learned_since().map(|key| {
+                ServerPlanEntry::new(&endpoint::path_of(key), "key", in_the_way, reason)
+            }),
+        );
+    }
+    lines
+}
+
+fn import_warnings(wanted: &Export, found: &LiveControllerState) -> Vec<String> {
+    let stands_alone = match found {
+        LiveControllerState::State(live) => live.header.exported_from_role.is_empty(),
+        LiveControllerState::Away | LiveControllerState::Unseen | LiveControllerState::Empty(_) => {
+            true
+        }
+    };
+    let by_volume = "to keep the federation, restore through the controllers' persistent volume (see \
+         docs/operations/neuvector-lost.md)";
+    let federation = match &*wanted.header.exported_from_role {
+        "master" if stands_alone => {
+            Some(format!("the cluster becomes a primary without managed clusters; {by_volume}"))
+        }
+        "joint" if stands_alone => {
+            Some(format!("the cluster is restored outside its federation; {by_volume}"))
+        }
+        _ => None,
+    };
+    let users = match (wanted.header.has("user"), found) {
+        (true, _) => {
+            Some("users, passwords and API keys are replaced with those in the backup".to_owned())
+        }
+        (false, LiveControllerState::Unseen | LiveControllerState::Away) => Some(format!(
+            "the backup has no users, so the `admin` password becomes the bootstrap password \
+             followed by `{BOOTSTRAP_PASSWORD_SUFFIX}`"
+        )),
+        (false, _) => None,
+    };
+    let logged_out = matches!(found, LiveControllerState::State(_))
+        .then(|| "the import logs all users out of the NeuVector console".to_owned());
+    [logged_out, users, federation].into_iter().flatten().collect()
+}

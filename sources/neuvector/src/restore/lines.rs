@@ -1,0 +1,84 @@
+//! Converts NeuVector keys to lines of a restore plan and report. Performs no I/O.
+
+use neuvector_format::{Export, FieldDecryptor, KeyComparison, changes, endpoint};
+use point::restore::{ItemDifference, ItemOutcome, ItemReport, RestoreAction};
+use source_http::ServerPlanEntry;
+
+use super::super::items::SECRET;
+
+const VALUE_CHARS_MAX: usize = 200;
+
+pub(super) const LOGGED_OUT: &str =
+    "the import logs all users out of the NeuVector console; API keys keep working";
+
+/// Returns the plan line for a key. `in_the_way` is the action to take if the live value differs.
+pub(super) fn key_line(
+    key: &str,
+    wanted: &Export,
+    likeness: &KeyComparison,
+    in_the_way: RestoreAction,
+) -> ServerPlanEntry {
+    let line = |action, reason| ServerPlanEntry {
+        bytes: wanted.pairs.get(key).map_or(0, |value| value.len() as u64),
+        ..ServerPlanEntry::new(&endpoint::path_of(key), "key", action, reason)
+    };
+    match likeness {
+        KeyComparison::Equal => line(RestoreAction::Unchanged, "matches the backup"),
+        KeyComparison::Own(why) => line(RestoreAction::Unchanged, why),
+        KeyComparison::Missing => line(RestoreAction::Create, "missing"),
+        KeyComparison::Differs(fields) => {
+            ServerPlanEntry { changes: fields.clone(), ..line(in_the_way, "differs") }
+        }
+        KeyComparison::Unopened(fields) => {
+            ServerPlanEntry { changes: fields.clone(), ..line(in_the_way, "may differ") }
+        }
+    }
+}
+
+pub(super) fn secret_line(action: RestoreAction, reason: &str) -> ServerPlanEntry {
+    ServerPlanEntry { is_companion: true, ..ServerPlanEntry::new(SECRET, "secret", action, reason) }
+}
+
+/// Returns the report for a line that the verification export did not confirm, or `None` if it did.
+pub(super) fn mismatch_report(
+    line: &ServerPlanEntry,
+    likeness: &KeyComparison,
+) -> Option<ItemReport> {
+    Some(match likeness {
+        KeyComparison::Equal | KeyComparison::Own(_) => return None,
+        KeyComparison::Missing => {
+            line.report_with(ItemOutcome::NotEqual, "missing from the verification export")
+        }
+        KeyComparison::Differs(fields) => {
+            line.report_with(ItemOutcome::NotEqual, format!("differs: {}", fields.join(", ")))
+        }
+        KeyComparison::Unopened(fields) => line.report_with(
+            ItemOutcome::NotCompared,
+            format!("cannot decrypt: {}", fields.join(", ")),
+        ),
+    })
+}
+
+/// Returns the difference for a line. Values are shown only for policy keys, because others contain
+/// password hashes and tokens.
+pub(super) fn difference(
+    line: &ServerPlanEntry,
+    [live, wanted]: [&Export; 2],
+    opener: &mut FieldDecryptor,
+) -> Option<ItemDifference> {
+    let mut difference = line.difference()?;
+    let key = endpoint::key_of(&line.path).unwrap_or_default();
+    let is_open = endpoint::of_key(&key).is_some_and(|of| of.has_no_secrets());
+    if let (true, Some(old), Some(new)) = (is_open, live.pairs.get(&key), wanted.pairs.get(&key)) {
+        let short = |value: &serde_json::Value| {
+            value.to_string().chars().take(VALUE_CHARS_MAX).collect::<String>()
+        };
+        for change in changes(&key, old, new, opener) {
+            if let Some(field) = difference.changes.iter_mut().find(|field| **field == change.field)
+            {
+                *field = format!("{field}: {} -> {}", short(&change.old), short(&change.new));
+            }
+        }
+    }
+    Some(difference)
+}

@@ -1,0 +1,352 @@
+//! Partial restore of selected keys and their dependencies into running controllers. A reduced
+//! import writes them byte for byte and purges nothing.
+
+use std::collections::BTreeMap;
+
+use neuvector_format::{
+    EncryptedField, Export, FieldDecryptError, FieldEncryption, InclusionReason, KeyComparison,
+    PartialRestoreEntry, endpoint,
+};
+use point::restore::{
+    ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction, RestoreError,
+    RestoreRun, RestoreStep, SafetyCopy, TargetReport, TargetRestore,
+};
+use proto_types::Code;
+use source_http::{ServerPlanEntry, refusal};
+
+use super::super::import::{ImportOutcome, import};
+use super::backup_contents::NeuVectorRestoreInput;
+use super::connection::{
+    ControllerLoginState, ControllerSession, NeuVectorConnection, RequiredAccess, key_conflict,
+    with_remedy,
+};
+use super::rest_api::RestApiRestore;
+use super::{KIND, lines};
+
+const IMPORTS_MAX: u32 = 3;
+
+pub(super) struct PartialNeuVectorRestore<'p> {
+    past: NeuVectorRestoreInput<'p>,
+    reach: NeuVectorConnection<'p>,
+    /// The live export at planning time.
+    live: Export,
+    part: neuvector_format::PartialRestore,
+    /// One line per piece.
+    lines: Vec<ServerPlanEntry>,
+    /// Lines for merged lists, and for the Secret if keys are added to it.
+    others: Vec<ServerPlanEntry>,
+    warnings: Vec<String>,
+    /// Whether keys from the backup must be added to the live Secret.
+    adds_keys: bool,
+    report: TargetReport,
+}
+
+async fn authenticate(
+    reach: &NeuVectorConnection<'_>,
+    need: RequiredAccess,
+) -> Result<ControllerSession, RestoreError> {
+    match reach.try_login(need).await? {
+        ControllerLoginState::Open(entrance) => Ok(entrance),
+        door => Err(reach.access_error(&door)),
+    }
+}
+
+/// Takes an export, and fails unless it is reliable. Lists are merged with it, so a rule that is
+/// wrongly missing from it would stop being enforced.
+pub(super) async fn reliable_export(
+    reach: &NeuVectorConnection<'_>,
+    entrance: &ControllerSession,
+    known: &Export,
+) -> Result<Export, RestoreError> {
+    let (export, doubt) = reach.export(entrance, known).await?;
+    match doubt.describe() {
+        None => Ok(export),
+        Some(why) => Err(refusal(
+            Code::Unavailable,
+            format!("the controllers' export is unreliable: {why}"),
+            "retry when the controllers are less busy. After a failed import, run a full restore",
+        )),
+    }
+}
+
+async fn fetch_live_export(
+    reach: &NeuVectorConnection<'_>,
+    need: RequiredAccess,
+    known: &Export,
+) -> Result<Export, RestoreError> {
+    let entrance = authenticate(reach, need).await?;
+    let export = reliable_export(reach, &entrance, known).await;
+    entrance.close().await;
+    export
+}
+
+pub(super) async fn plan<'p>(
+    past: NeuVectorRestoreInput<'p>,
+    reach: NeuVectorConnection<'p>,
+) -> Result<PartialNeuVectorRestore<'p>, RestoreError> {
+    let live = fetch_live_export(&reach, RequiredAccess::Write, &past.backup.export).await?;
+    let live_secret = reach.secret().await?.map(|live| live.secret).unwrap_or_default();
+    past.add_live_keys(Some(&live_secret));
+    let choice: [&dyn Fn(&str) -> bool; 2] =
+        [&|key| past.is_included(key), &|key| past.is_excluded(key)];
+    let part = neuvector_format::PartialRestore::of(
+        &past.backup.export,
+        &live,
+        choice,
+        &mut past.opener.borrow_mut(),
+    );
+    if part.pieces.is_empty() {
+        return Err(RestoreError::NothingMatches);
+    }
+    let lines = part.pieces.iter().map(|piece| line(piece, &part.wanted, &past)).collect();
+    let (others, warnings, report) = (Vec::new(), reach.warnings(), TargetReport::default());
+    let mut keys = PartialNeuVectorRestore {
+        past,
+        reach,
+        live,
+        part,
+        lines,
+        others,
+        warnings,
+        adds_keys: false,
+        report,
+    };
+    if keys.reach.target.keeps_sessions {
+        let by_rest = RestApiRestore { past: &keys.past, part: &keys.part };
+        keys.warnings.extend(by_rest.plan(&keys.live, &mut keys.lines));
+        return Ok(keys);
+    }
+    let reduced = keys.part.reduced(&keys.written(), &keys.live);
+    let is_sealed = EncryptedField::all(&reduced)
+        .iter()
+        .any(|field| matches!(field.seal, FieldEncryption::Key(_)));
+    if let Some(secret) = keys.past.backup.secret.as_ref().filter(|_| is_sealed) {
+        keys.adds_keys = live_secret.union(secret).map_err(key_conflict)? != live_secret;
+        keys.others.extend(keys.adds_keys.then(|| {
+            lines::secret_line(
+                RestoreAction::Create,
+                "the backup's keys are added to the existing keys",
+            )
+        }));
+    }
+    let targets: std::collections::BTreeSet<&String> =
+        keys.part.pieces.iter().map(|piece| &piece.target).collect();
+    for key in reduced.pairs.keys().filter(|key| !targets.contains(key)) {
+        let line =
+            ServerPlanEntry::new(&endpoint::path_of(key), "key", RestoreAction::Adjust, "merged");
+        keys.others.push(ServerPlanEntry {
+            changes: vec!["merged with the live value".to_owned()],
+            is_companion: true,
+            ..line
+        });
+    }
+    if keys.lines.iter().any(|line| line.action.writes() || line.action == RestoreAction::Conflict)
+    {
+        keys.warnings
+            .push(format!("{}. Pass --keep-sessions to keep users logged in", lines::LOGGED_OUT));
+    }
+    Ok(keys)
+}
+
+fn line(
+    piece: &PartialRestoreEntry,
+    wanted: &Export,
+    past: &NeuVectorRestoreInput<'_>,
+) -> ServerPlanEntry {
+    let in_the_way = ServerPlanEntry::by_policy(past.request.on_conflict);
+    let mut line = lines::key_line(&piece.target, wanted, &piece.likeness, in_the_way);
+    line.is_companion = piece.reason == InclusionReason::Needed;
+    let value = wanted.pairs.get(&piece.target).map_or("", String::as_str);
+    let (_, shut) = past.opener.borrow_mut().decrypt_value(&piece.target, value);
+    let shut = shut.into_iter().find(|(_, shut)| *shut != FieldDecryptError::OtherBuild);
+    match (piece.obstacle, shut) {
+        _ if piece.likeness == KeyComparison::Equal => {}
+        (Some(why), _) => (line.action, line.reason) = (RestoreAction::Refused, why.to_owned()),
+        (None, Some((field, shut))) => {
+            (line.action, line.reason) =
+                (RestoreAction::Refused, format!("field {} is unusable: {shut}", field.pointer));
+        }
+        _ if piece.target != piece.key => {
+            line.reason = format!("was {}, but another rule now has that ID", piece.key);
+        }
+        _ if piece.reason == InclusionReason::Needed => {
+            line.reason = "missing, and required by a selected key".to_owned()
+        }
+        _ => {}
+    }
+    line
+}
+
+impl PartialNeuVectorRestore<'_> {
+    fn written(&self) -> Vec<&PartialRestoreEntry> {
+        let all = self.part.pieces.iter().zip(&self.lines);
+        all.filter(|(_, line)| line.action.writes()).map(|(piece, _)| piece).collect()
+    }
+
+    /// Returns the outcome of each piece, verified against a second export.
+    fn verify(&self, found: &Export) -> Vec<ItemReport> {
+        let all = self.part.compare_entries(found, &mut self.past.opener.borrow_mut());
+        let ended = |(line, likeness): (&ServerPlanEntry, KeyComparison)| {
+            let is_judged = line.action.writes() || line.action == RestoreAction::Unchanged;
+            lines::mismatch_report(line, &likeness)
+                .filter(|_| is_judged)
+                .unwrap_or_else(|| line.as_planned())
+        };
+        self.lines.iter().zip(all).map(ended).collect()
+    }
+
+    async fn by_import(
+        &self,
+        mut live: Export,
+        run: &RestoreRun<'_>,
+    ) -> Result<TargetReport, RestoreError> {
+        if let Some(secret) = self.past.backup.secret.as_ref().filter(|_| self.adds_keys) {
+            self.reach.add_keys(secret).await?;
+        }
+        let mut report = TargetReport::default();
+        for attempt in 1..=IMPORTS_MAX {
+            let reduced = self.part.reduced(&self.written(), &live);
+            let entrance = authenticate(&self.reach, RequiredAccess::Write).await?;
+            run.check_fence().await?;
+            let ending =
+                import(&entrance.controller, &entrance.by, &reduced, &self.reach.keys, false).await;
+            entrance.close().await;
+            let ending = ending.map_err(with_remedy)?;
+            live = fetch_live_export(&self.reach, RequiredAccess::Read, &live).await?;
+            report.items = self.verify(&live);
+            report.details.insert("imports".to_owned(), attempt.into());
+            match ending {
+                // The data may have been written even though the controllers cannot decrypt it.
+                ImportOutcome::Failed(why) if attempt == IMPORTS_MAX => {
+                    let written = report
+                        .items
+                        .iter_mut()
+                        .zip(&self.lines)
+                        .filter(|(_, line)| line.action.writes());
+                    written.for_each(|(item, line)| {
+                        *item = line.report_with(ItemOutcome::Failed, &why)
+                    });
+                }
+                ImportOutcome::Failed(_) => {}
+                ImportOutcome::Done | ImportOutcome::Unknown
+                    if report.count(ItemOutcome::NotEqual) == 0 =>
+                {
+                    break;
+                }
+                ImportOutcome::Done | ImportOutcome::Unknown => {}
+            }
+        }
+        report.notes.push("all users were logged out of the NeuVector console".to_owned());
+        Ok(report)
+    }
+
+    async fn carry_out(&self, run: &RestoreRun<'_>) -> Result<TargetReport, RestoreError> {
+        let written = self.written();
+        if written.is_empty() {
+            return Ok(TargetReport {
+                items: self.lines.iter().map(ServerPlanEntry::as_planned).collect(),
+                ..TargetReport::default()
+            });
+        }
+        let live = fetch_live_export(&self.reach, RequiredAccess::Write, &self.live).await?;
+        let values = |of: &'_ Export| -> BTreeMap<String, String> {
+            let pair = |piece: &&PartialRestoreEntry| {
+                Some((piece.target.clone(), of.pairs.get(&piece.target)?.clone()))
+            };
+            written.iter().filter_map(pair).collect()
+        };
+        let (before, now) = (values(&self.live), values(&live));
+        let is_changed = |(key, value): &(&String, &String)| {
+            let old = before.get(*key).map_or("", String::as_str);
+            !neuvector_format::changes(key, old, value, &mut self.past.opener.borrow_mut())
+                .is_empty()
+        };
+        if let Some((key, _)) = now.iter().find(is_changed) {
+            let words =
+                format!("{key} was modified after the restore was planned; nothing was changed");
+            return Err(refusal(Code::Conflict, words, "run the command again"));
+        }
+        if !self.reach.target.keeps_sessions {
+            return self.by_import(live, run).await;
+        }
+        let entrance = authenticate(&self.reach, RequiredAccess::Write).await?;
+        let report = RestApiRestore { past: &self.past, part: &self.part }
+            .send(&self.reach, &entrance, &live, &self.lines)
+            .await;
+        entrance.close().await;
+        report
+    }
+}
+
+impl TargetRestore for PartialNeuVectorRestore<'_> {
+    fn target(&self) -> &'static str {
+        KIND.name
+    }
+
+    fn destination(&self) -> String {
+        self.reach.name()
+    }
+
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
+        Box::new(self.lines.iter().chain(&self.others).map(ServerPlanEntry::planned))
+    }
+
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
+        let mut opener = self.past.opener.borrow_mut();
+        let all = self.lines.iter().chain(&self.others);
+        let all = all
+            .filter_map(|line| {
+                lines::difference(line, [&self.live, &self.part.wanted], &mut opener)
+            })
+            .collect();
+        Box::pin(async { Ok(all) })
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.warnings.clone()
+    }
+
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
+        Box::pin(async move {
+            match self.written().is_empty() {
+                true => Ok(None),
+                false => self.past.write_safety_file(self.live.clone(), &self.reach, run).await,
+            }
+        })
+    }
+
+    fn apply<'a>(&'a mut self, run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
+        Box::pin(async move {
+            self.report = self.carry_out(run).await?;
+            let all = self.part.pieces.iter().zip(&self.lines).zip(&mut self.report.items);
+            for ((piece, line), item) in
+                all.filter(|((_, line), _)| line.action == RestoreAction::Unchanged)
+            {
+                if let KeyComparison::Own(why) = piece.likeness {
+                    *item = line.report_with(
+                        ItemOutcome::Skipped,
+                        format!("differs from the backup: {why}"),
+                    );
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn compare<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
+        let report = std::mem::take(&mut self.report);
+        let is_compared = |item: &&ItemReport| {
+            !matches!(
+                item.outcome,
+                ItemOutcome::Skipped | ItemOutcome::Failed | ItemOutcome::NotCompared
+            )
+        };
+        let compared = report.items.iter().filter(is_compared).count() as u64;
+        let bytes_written =
+            self.lines.iter().filter(|line| line.action.writes()).map(|line| line.bytes).sum();
+        Box::pin(async move { Ok(TargetReport { compared, bytes_written, ..report }) })
+    }
+}

@@ -1,0 +1,158 @@
+//! Restores the Kubernetes objects that belong to a full NeuVector restore.
+//!
+//! At the end of an import, NeuVector removes the policy of custom resources that do not exist, so
+//! they are restored first. Existing objects are kept because they are newer.
+
+use std::sync::Arc;
+
+use bundle::{Item, ItemKind};
+use point::history::HistoryItemFilter;
+use point::opened::OpenedPoint;
+use point::patterns::Patterns;
+use point::restore::{
+    ConflictPolicy, ItemOutcome, ItemReport, RestoreAction, RestoreError, RestoreItemSelection,
+    RestoreOptions, RestoreRun, TargetRestore,
+};
+use source_http::ServerPlanEntry;
+use source_kubernetes::restore::{KubernetesRestore, KubernetesTarget};
+
+use super::super::cluster::{CUSTOM_RULES, GROUP, INIT};
+use super::super::items::NeuVectorInstallation;
+use super::connection::NeuVectorConnection;
+
+/// Restore phase, relative to the import, which determines the objects to restore.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ResourcePhase {
+    /// The namespace, and the backup's custom resources with their CRDs.
+    Before,
+    /// The initial configuration. If it were restored earlier, replaced controllers could start
+    /// with a different admin password.
+    After,
+    /// The custom resources of a later backup, which replace those from `Before`.
+    Later,
+}
+
+pub(super) fn wanted_later() -> HistoryItemFilter {
+    let group = format!("{GROUP}/");
+    Arc::new(move |item: &Item| {
+        item.kind == ItemKind::Object && item.key.path.starts_with(group.as_bytes())
+    })
+}
+
+/// The Kubernetes objects to restore from one backup.
+pub(super) struct NeuVectorResources<'a> {
+    pub(super) point: &'a OpenedPoint,
+    pub(super) reach: &'a NeuVectorConnection<'a>,
+    /// The installation that was backed up.
+    pub(super) installation: &'a NeuVectorInstallation,
+    pub(super) turn: ResourcePhase,
+}
+
+impl NeuVectorResources<'_> {
+    /// Plans the restore. Returns `None` if the backup has no matching objects.
+    async fn plan(&self) -> Result<Option<KubernetesRestore<'_>>, RestoreError> {
+        let (was, is) = (&*self.installation.route.namespace, &self.reach.cluster.route.namespace);
+        let mut globs = match self.turn {
+            ResourcePhase::After => {
+                [("Secret", INIT), ("ConfigMap", INIT), ("ConfigMap", CUSTOM_RULES)]
+                    .map(|(kind, name)| format!("core/{kind}/{was}/{name}"))
+                    .to_vec()
+            }
+            ResourcePhase::Before | ResourcePhase::Later => {
+                vec![
+                    format!("{GROUP}/**"),
+                    format!("apiextensions.k8s.io/CustomResourceDefinition/*.{GROUP}"),
+                ]
+            }
+        };
+        globs.extend((self.turn == ResourcePhase::Before).then(|| format!("core/Namespace/{was}")));
+        let include = Patterns::new(&globs).unwrap_or_default();
+        let items = self.point.manifest().items.iter();
+        let chosen: Vec<&Item> = items
+            .filter(|item| item.kind == ItemKind::Object && include.matches(&item.key.path))
+            .collect();
+        if chosen.is_empty() {
+            return Ok(None);
+        }
+        let is_within =
+            |item: &&Item| item.key.path.split(|byte| *byte == b'/').nth(2) == Some(was.as_bytes());
+        let moved =
+            (was != is && chosen.iter().any(is_within)).then(|| (was.to_owned(), is.clone()));
+        let cluster = KubernetesTarget {
+            connection: self.reach.target.connection.clone(),
+            namespaces: moved.into_iter().collect(),
+            into_cluster: self.reach.target.into_cluster.clone(),
+        };
+        let sources =
+            Some(KubernetesTarget::sources_in(self.point, &self.installation.cluster).await?);
+        let on_conflict = if self.turn == ResourcePhase::Later {
+            ConflictPolicy::Overwrite
+        } else {
+            ConflictPolicy::Skip
+        };
+        let request = RestoreOptions {
+            choice: RestoreItemSelection { sources, include, ..RestoreItemSelection::default() },
+            on_conflict,
+            safety_directory: None,
+        };
+        let mut objects = match cluster.plan_objects(self.point, request).await {
+            Err(RestoreError::NothingMatches) => return Ok(None),
+            objects => objects?,
+        };
+        for object in &mut objects.plan.objects {
+            // An existing CRD belongs to the installed chart.
+            let stays =
+                object.action == RestoreAction::Overwrite && !object.path.starts_with(GROUP);
+            if stays || object.was_terminating() {
+                object.action = RestoreAction::Skip;
+            }
+        }
+        Ok(Some(objects))
+    }
+
+    /// Returns plan lines for the objects that will be written or refused.
+    pub(super) async fn lines(&self) -> Result<Vec<ServerPlanEntry>, RestoreError> {
+        let Some(objects) = self.plan().await? else { return Ok(Vec::new()) };
+        let when = match self.turn {
+            ResourcePhase::Before => "before the import".to_owned(),
+            ResourcePhase::After => "after the import".to_owned(),
+            ResourcePhase::Later => {
+                format!("after the import, from backup {}", self.point.info().sequence)
+            }
+        };
+        let planned = objects
+            .planned()
+            .filter(|of| of.action.writes() || of.action == RestoreAction::Refused);
+        let line = |planned: point::restore::PlannedItemView<'_>| {
+            let (action, reason) = match planned.action {
+                RestoreAction::Refused => (RestoreAction::Refused, planned.reason),
+                _ => (RestoreAction::Create, &*when),
+            };
+            let line = ServerPlanEntry::new(
+                &String::from_utf8_lossy(planned.path),
+                "object",
+                action,
+                reason,
+            );
+            ServerPlanEntry {
+                bytes: planned.bytes,
+                is_companion: self.turn == ResourcePhase::Before,
+                ..line
+            }
+        };
+        Ok(planned.map(line).collect())
+    }
+
+    /// Restores the objects, and reports those that were written or failed. Plans again first,
+    /// because another target may have restored them already.
+    pub(super) async fn restore(
+        &self,
+        run: &RestoreRun<'_>,
+    ) -> Result<Vec<ItemReport>, RestoreError> {
+        let Some(mut objects) = self.plan().await? else { return Ok(Vec::new()) };
+        objects.apply(run).await?;
+        let mut items = objects.compare(run).await?.items;
+        items.retain(|item| !matches!(item.outcome, ItemOutcome::Unchanged | ItemOutcome::Skipped));
+        Ok(items)
+    }
+}

@@ -1,0 +1,193 @@
+//! Backs up NeuVector: reads the store Secret before and after the export, and checks that it
+//! decrypts every field.
+
+use std::collections::BTreeSet;
+use std::sync::PoisonError;
+
+use neuvector_format::{ApiKey, ApiKeyStatus, Export, ExportValidation, endpoint};
+use point::source::{SourceIssue, SourceOpenContext, configs_of};
+use proto_types::Code;
+use source_http::{SnapshotAttemptError, blocking};
+use source_kubernetes::{ApiFailure, KindName, KubernetesConfig};
+
+use super::api::{Controller, Credential};
+use super::cluster::{GROUP, NeuVectorCluster};
+use super::export::{ExportGaps, NeuVectorExporter};
+use super::items::{ExportSource, NeuVectorBackup, NeuVectorInstallation, SECRET, key_of};
+use super::key_checks::{self, StoreSecretState};
+use super::{NeuVectorConfig, issues, read_api_key};
+use crate::cluster::kube_error;
+
+type NeuVectorIssues = Vec<(SourceIssue, String)>;
+
+pub(super) async fn take_backup(
+    name: &str,
+    config: &NeuVectorConfig,
+    opening: &SourceOpenContext<'_>,
+) -> Result<ExportSource, SnapshotAttemptError> {
+    let api_key = read_api_key(&config.api_key_file);
+    let api_key = api_key
+        .map_err(|error| SnapshotAttemptError::Other(Code::InvalidConfig, error.to_string()))?;
+    let cluster = NeuVectorCluster::of_agent(config.connection(opening.sources), config.route()?)
+        .await
+        .map_err(kube_error)?;
+    let last = || opening.items.iter().filter(|item| item.key.source == name);
+    let known: BTreeSet<String> = last().filter_map(key_of).collect();
+    let last_marks = last().find_map(NeuVectorInstallation::of).unwrap_or_default().marks;
+    let attempt = async |is_last| attempt(&cluster, config, &api_key, &known, is_last).await;
+    let (export, doubt, sight) =
+        config.patience.adjusted_for(opening).retry(name, opening.progress, attempt).await?;
+
+    let secret = match &sight {
+        StoreSecretState::Read(secret) => Some(secret.clone()),
+        StoreSecretState::Forbidden | StoreSecretState::Absent => None,
+    };
+    let now = opening.started.as_millis() / 1000;
+    let (own, backup) = (
+        config.clone(),
+        NeuVectorBackup { export, secret, api_key: Some(api_key), admin_key: None },
+    );
+    let (mut backup, verdict, mut found) = blocking(move || verify_backup(backup, &own, now)).await;
+    let judged = key_checks::check_store_secret(
+        &sight,
+        &last_marks,
+        &verdict,
+        backup.export.header.has_own_key(),
+    );
+    found.extend(
+        judged.troubles.into_iter().map(|trouble| (trouble, affected_fields(trouble, &verdict))),
+    );
+    found.extend(export_issues(&doubt));
+    found.extend(resource_issues(&backup.export, &cluster, opening));
+    // An endpoint that the controller omitted was not deleted. A controller omits whole endpoints
+    // only, and the REST lists can lag.
+    let missed =
+        doubt.lacking.iter().chain(&doubt.lost).filter(|name| !backup.export.has_endpoint(name));
+    let mut left_out: Vec<String> = missed.map(|name| endpoint::path_of(name)).collect();
+    left_out.extend(judged.keeps_last.then(|| SECRET.to_owned()));
+    backup.secret.take_if(|_| judged.keeps_last);
+    let installation = NeuVectorInstallation {
+        route: cluster.route.clone(),
+        cluster: cluster.api.cluster_uid().await.map_err(kube_error)?,
+        marks: backup.secret.as_ref().map_or(last_marks, NeuVectorInstallation::marks_of),
+        is_proved: found.iter().all(|(trouble, _)| trouble.details().unproved.is_none()),
+    };
+    let mut taken = ExportSource::new(name, &installation, backup);
+    found.into_iter().for_each(|(trouble, why)| taken.add_issue(trouble, why));
+    left_out.into_iter().for_each(|path| taken.carry_over(path));
+    Ok(taken)
+}
+
+async fn attempt(
+    cluster: &NeuVectorCluster,
+    config: &NeuVectorConfig,
+    key: &ApiKey,
+    known: &BTreeSet<String>,
+    is_last: bool,
+) -> Result<(Export, ExportGaps, StoreSecretState), SnapshotAttemptError> {
+    let controllers = cluster.controllers(&cluster.pods().await.map_err(kube_error)?).await?;
+    // Do not wait for the controllers: an outage must be reported within seconds.
+    let controller = Controller::first(controllers).await?;
+    let controller = controller.ok_or_else(|| {
+        SnapshotAttemptError::Other(Code::Unavailable, cluster.no_ready_pod_message())
+    })?;
+    let before = read_store_secret(cluster).await.map_err(kube_error)?;
+    let (by, is_policy_only) = (Credential::Key(key.clone()), config.is_policy_only);
+    let taking = NeuVectorExporter {
+        controller: &controller,
+        by: &by,
+        is_policy_only,
+        known,
+        slow: config.slow,
+    };
+    let (export, doubt) = taking.export().await?;
+    let after = read_store_secret(cluster).await.map_err(kube_error)?;
+    // Key rotation only adds a key, so it does not invalidate the export.
+    let is_steady = match (&before, &after) {
+        (StoreSecretState::Read(before), StoreSecretState::Read(after)) => {
+            after.union(before).is_ok_and(|both| both == *after)
+        }
+        (StoreSecretState::Read(_), _) => false,
+        _ => true,
+    };
+    match is_steady || is_last {
+        true => Ok((export, doubt, after)),
+        false => Err(SnapshotAttemptError::Spoilt(
+            "the store Secret changed during the export".to_owned(),
+        )),
+    }
+}
+
+async fn read_store_secret(cluster: &NeuVectorCluster) -> Result<StoreSecretState, ApiFailure> {
+    match cluster.store_secret().await {
+        Ok(Some(live)) if !live.secret.is_empty() => Ok(StoreSecretState::Read(live.secret)),
+        Ok(_) => Ok(StoreSecretState::Absent),
+        Err(ApiFailure::Forbidden { .. }) => Ok(StoreSecretState::Forbidden),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Decrypts every field, and keeps the admin API key if the export contains it. Blocks the thread.
+fn verify_backup(
+    mut backup: NeuVectorBackup,
+    config: &NeuVectorConfig,
+    now: u64,
+) -> (NeuVectorBackup, ExportValidation, NeuVectorIssues) {
+    let mut opener = config.opener.lock().unwrap_or_else(PoisonError::into_inner);
+    opener.use_only(&backup.secret);
+    let verdict = ExportValidation::of(&backup.export, &mut opener);
+    let named = match config.admin_key_file.as_deref().map(read_api_key).transpose() {
+        Ok(named) => named,
+        Err(error) => return (backup, verdict, vec![(issues::NO_ADMIN_KEY, error.to_string())]),
+    };
+    // A policy-only export has no API keys, and importing it replaces none.
+    if config.is_policy_only {
+        return (NeuVectorBackup { admin_key: named, ..backup }, verdict, Vec::new());
+    }
+    let best = named.as_ref().or(backup.api_key.as_ref());
+    let standing = best.map(|key| key.status_in(&backup.export, now));
+    let is_admin = matches!(standing, Some(ApiKeyStatus::Admin(_)));
+    backup.admin_key = best.filter(|_| is_admin).cloned();
+    let trouble =
+        key_checks::check_admin_key(standing.filter(|_| is_admin || named.is_some()), now);
+    (backup, verdict, trouble.map(|(trouble, why)| (trouble, why.to_owned())).into_iter().collect())
+}
+
+/// Lists the fields that an issue affects.
+fn affected_fields(trouble: SourceIssue, verdict: &ExportValidation) -> String {
+    let is_of_fields = [issues::DAMAGED, issues::SECRET_WRONG].contains(&trouble);
+    let fields = verdict.undecryptable_fields().filter(|_| is_of_fields);
+    let fields = fields.map(|(field, why)| format!("{} {}: {why}", field.key, field.pointer));
+    fields.collect::<Vec<_>>().join("; ")
+}
+
+fn export_issues(ExportGaps { lacking, lost, took }: &ExportGaps) -> NeuVectorIssues {
+    let all = [
+        (issues::SHORT, lacking.join(", ")),
+        (issues::LOST, lost.join(", ")),
+        (issues::SLOW, took.map(|took| format!("{} s", took.as_secs())).unwrap_or_default()),
+    ];
+    all.into_iter().filter(|(_, why)| !why.is_empty()).collect()
+}
+
+/// Checks that the custom resources are backed up. They are Kubernetes objects, so a Kubernetes
+/// source must add them to the same backup.
+fn resource_issues(
+    export: &Export,
+    cluster: &NeuVectorCluster,
+    opening: &SourceOpenContext<'_>,
+) -> NeuVectorIssues {
+    let kinds = [(GROUP, "NvSecurityRule"), ("apiextensions.k8s.io", "CustomResourceDefinition")];
+    let takes_them = |(_, source): (&str, &KubernetesConfig)| {
+        source.connection == cluster.connection
+            && kinds.iter().all(|(group, kind)| source.policy.lists(&KindName::new(group, kind)))
+    };
+    let is_by_hand = export
+        .user_created_keys(true)
+        .any(|key| endpoint::of_key(key).is_some_and(|of| of.has_no_secrets()));
+    let all = [
+        (!configs_of(opening.sources).any(takes_them), issues::RESOURCES_NOT_KEPT),
+        (is_by_hand && !export.has_resources(), issues::NO_RESOURCES),
+    ];
+    all.into_iter().filter(|(is, _)| *is).map(|(_, trouble)| (trouble, String::new())).collect()
+}

@@ -1,0 +1,128 @@
+//! Monitors NeuVector's controllers for lost state. Their configuration is not stored in Kubernetes
+//! objects, so the monitor queries their API.
+
+use std::sync::Arc;
+
+use bundle::Manifest;
+use neuvector_format::ApiKey;
+use point::patterns::Patterns;
+use point::restore::RestoreTarget;
+use point::source::{GuardContext, SourceGuard};
+use proto::env::BoxFuture;
+use source_http::SnapshotAttemptError;
+use source_kubernetes::controllers::health::ObjectPresence;
+use source_kubernetes::controllers::internal_state::{
+    BackedUpState, InternalState, RestoreAttempt,
+};
+use source_kubernetes::controllers::{guard, vendor};
+use source_kubernetes::{KindName, KubeConnection, MonitoredController, ObjectName};
+
+use super::cluster::{GROUP, INIT, NeuVectorCluster};
+use super::items::NeuVectorInstallation;
+use super::restore::{NeuVectorTarget, RestoreInitiator};
+use super::{NeuVectorConfig, read_api_key};
+use crate::cluster::kube_error;
+
+struct NeuVectorStateProbe {
+    source: String,
+    config: NeuVectorConfig,
+    connection: KubeConnection,
+}
+
+pub(super) fn guard(config: &NeuVectorConfig, watch: &GuardContext<'_>) -> Box<dyn SourceGuard> {
+    let controller = MonitoredController {
+        name: "controller".to_owned(),
+        workload: ObjectName {
+            kind: KindName::new("apps", "Deployment"),
+            namespace: Some(config.namespace.clone()),
+            name: vendor::NEUVECTOR_WORKLOAD.to_owned(),
+        },
+        objects: Patterns::default(),
+        defaults: Patterns::default(),
+        init_config: None,
+        key_secret: None,
+        auto_restore: config.auto_restore,
+    };
+    let connection = config.connection(watch.sources);
+    let state = NeuVectorStateProbe {
+        source: watch.source.to_owned(),
+        config: config.clone(),
+        connection: connection.clone(),
+    };
+    guard::for_internal_state(&controller, &connection, Arc::new(state), watch)
+}
+
+impl NeuVectorStateProbe {
+    /// Queries the controllers. They count as empty only if all of them are waiting for the first
+    /// login and none knows an API key of the agent.
+    async fn probe(&self) -> Result<ObjectPresence, SnapshotAttemptError> {
+        let files = [&self.config.api_key_file].into_iter().chain(&self.config.admin_key_file);
+        let keys: Vec<ApiKey> = files.filter_map(|file| read_api_key(file).ok()).collect();
+        let cluster = NeuVectorCluster::of_agent(self.connection.clone(), self.config.route()?)
+            .await
+            .map_err(kube_error)?;
+        let controllers = cluster.controllers(&cluster.pods().await.map_err(kube_error)?).await?;
+        let mut is_empty = !keys.is_empty() && !controllers.is_empty();
+        for controller in &controllers {
+            for key in &keys {
+                if controller.role_of(key).await?.is_some() {
+                    return Ok(ObjectPresence::Held);
+                }
+            }
+            is_empty &= controller.eula().await?.awaits_first_login;
+        }
+        Ok(if is_empty { ObjectPresence::Empty } else { ObjectPresence::Unknown })
+    }
+}
+
+impl InternalState for NeuVectorStateProbe {
+    fn query(&self) -> BoxFuture<'_, ObjectPresence> {
+        Box::pin(async {
+            self.probe().await.unwrap_or_else(|miss| {
+                tracing::debug!(source = self.source, why = %miss, "cannot determine whether NeuVector is empty");
+                ObjectPresence::Unknown
+            })
+        })
+    }
+
+    fn coverage_in(&self, manifest: &Manifest) -> BackedUpState {
+        let own = manifest.items.iter().filter(|item| item.key.source == self.source);
+        let installation = own.take(1).find_map(NeuVectorInstallation::of);
+        let objects = || manifest.items.iter().filter(|item| item.kind == bundle::ItemKind::Object);
+        let (group, namespace) = (format!("{GROUP}/"), &self.config.namespace);
+        let resources =
+            objects().filter(|item| item.key.path.starts_with(group.as_bytes())).count();
+        let init = ["ConfigMap", "Secret"]
+            .map(|kind| format!("core/{kind}/{namespace}/{INIT}").into_bytes());
+        BackedUpState {
+            things: installation
+                .as_ref()
+                .filter(|of| of.is_proved)
+                .map_or(0, |_| 1 + resources as u64),
+            key_secret: installation.map(|of| !of.marks.is_empty()),
+            init_config: objects()
+                .next()
+                .map(|_| objects().any(|item| init.contains(&item.key.path))),
+        }
+    }
+
+    fn is_relevant(&self, item: &bundle::Item) -> bool {
+        item.key.source == self.source || item.key.path.starts_with(GROUP.as_bytes())
+    }
+
+    fn restore_flag(&self) -> &'static str {
+        "--to-neuvector"
+    }
+
+    fn target(&self, attempt: RestoreAttempt) -> Box<dyn RestoreTarget> {
+        let route = self.config.route().unwrap_or_default();
+        Box::new(NeuVectorTarget {
+            connection: self.connection.clone(),
+            addresses: route.addresses,
+            tls: self.config.tls.clone(),
+            slow: self.config.slow,
+            restorer: RestoreInitiator::Agent(attempt),
+            ..NeuVectorTarget::default()
+        })
+    }
+}

@@ -1,0 +1,96 @@
+//! Compares two backups.
+
+use std::collections::BTreeMap;
+
+use bundle::Item;
+use point::history::items::find;
+use point::history::pair::have_same_keys;
+use point::history::{
+    ContentComparison, HistoryItemFilter, HistoryReader, ItemPair, RenderedChange,
+};
+use point::inspect::ItemListing;
+use point::opened::{OpenedPoint, PointError};
+use serde::Serialize;
+
+use crate::history::{BackupComparison, ComparedBackup, DiffDetail, context_items, render_changes};
+
+/// An item that differs between two backups.
+#[derive(Debug, Clone, Serialize)]
+pub struct ChangedItem {
+    pub old: ItemListing,
+    pub new: ItemListing,
+    /// Whether the content or link target differs, or may differ.
+    pub content: bool,
+    /// Whether the mode, owner, time, links or extended attributes differ. Times are ignored
+    /// between clusters.
+    pub metadata: bool,
+    /// Whether the contents could be compared.
+    pub compared: bool,
+    /// The rendered difference.
+    #[serde(flatten)]
+    pub told: RenderedChange,
+}
+
+/// The differences between two backups.
+#[derive(Debug, Clone, Serialize)]
+pub struct PointDiff {
+    /// Items only in the newer backup.
+    pub added: Vec<ItemListing>,
+    /// Items only in the older backup.
+    pub removed: Vec<ItemListing>,
+    /// Items that are in both and differ.
+    pub changed: Vec<ChangedItem>,
+}
+
+/// Compares the selected items of two backups.
+///
+/// Between two clusters, or across a key loss, this fetches the contents of all items with equal
+/// sizes. If two clusters have one source each, the source names are ignored.
+pub async fn diff(
+    points: [&OpenedPoint; 2],
+    wanted: &HistoryItemFilter,
+    is_full: bool,
+) -> Result<PointDiff, PointError> {
+    let [old, new] = points;
+    let is_one_cluster = old.info().cluster == new.info().cluster;
+    let are_one_source = !is_one_cluster && points.iter().all(|of| of.manifest().proofs.len() == 1);
+    let mut both: BTreeMap<(&str, &[u8]), [Option<&Item>; 2]> = BTreeMap::new();
+    for (side, point) in points.into_iter().enumerate() {
+        for item in &point.manifest().items {
+            let source = if are_one_source { "" } else { &item.key.source };
+            both.entry((source, &item.key.path)).or_default()[side] = Some(item);
+        }
+    }
+    let has_same_keys = have_same_keys(old.info(), new.info());
+    let pair = |[old, new]: [Option<&Item>; 2]| ItemPair::of((old, new), has_same_keys, &**wanted);
+    let pairs: Vec<ItemPair> = both.into_values().filter_map(pair).collect();
+    let readers = points.map(HistoryReader::of);
+    let beside = points.map(|of| context_items(&pairs, |key| find(&of.manifest().items, key)));
+    let sides = [0, 1].map(|side| ComparedBackup {
+        reader: &readers[side],
+        info: points[side].info(),
+        beside: &beside[side],
+    });
+    let detail = DiffDetail { is_full, has_homes: false };
+    let told = render_changes(&[BackupComparison { sides, pairs: &pairs }], detail).await?;
+    let mut diff = PointDiff { added: Vec::new(), removed: Vec::new(), changed: Vec::new() };
+    for (pair, told) in pairs.iter().zip(told.into_iter().flatten()) {
+        match pair.sides() {
+            [Some(old), Some(new)] => {
+                let content = told.likeness != ContentComparison::Same;
+                let metadata = match is_one_cluster {
+                    true => !old.same_metadata(new),
+                    false => told.has_other_attributes,
+                };
+                if content || metadata {
+                    let compared = told.likeness != ContentComparison::Unknown;
+                    let (old, new) = (ItemListing::of(old), ItemListing::of(new));
+                    diff.changed.push(ChangedItem { old, new, content, metadata, compared, told });
+                }
+            }
+            [Some(old), None] => diff.removed.push(ItemListing::of(old)),
+            [None, _] => diff.added.push(ItemListing::of(&pair.item)),
+        }
+    }
+    Ok(diff)
+}

@@ -1,0 +1,139 @@
+use bundle::{Item, ItemKind, Proof, ProofState};
+use point::history::{BackupView, ItemChangeKind, LayeredItems, everything};
+use point::point_store::PointInfo;
+use point::testing::{info, item};
+use proto_types::{BundleId, LogTime};
+
+use crate::history::{RestoreCandidate, Timeline};
+
+/// Builds a backup with its own manifest, which follows the previous backup's. `menu` is the
+/// content of its only file.
+fn seen(number: u8, menu: Option<u8>) -> BackupView {
+    let items = menu.map(|content| item("files", "menu", ItemKind::File, content));
+    BackupView {
+        info: info(number.into(), 1, number, None),
+        items: LayeredItems::full(items.into_iter().collect()),
+        proofs: vec![Proof { source: "files".to_owned(), state: ProofState::Proved }],
+        metadata: Default::default(),
+        predecessor: Some(BundleId::from_bytes([number - 1; 32])),
+    }
+}
+
+/// Builds a timeline from backups given oldest first.
+fn timeline_of(points: impl DoubleEndedIterator<Item = BackupView>) -> Timeline {
+    let mut timeline = Timeline::new(everything());
+    points.rev().for_each(|seen| timeline.add_older(seen));
+    timeline
+}
+
+#[test]
+fn history_reports_item_creation_changes_and_deletion() {
+    // Oldest first: absent, created, unchanged, changed, mode changed, deleted, recreated,
+    // encrypted with other keys.
+    let states: [(u32, Option<(u8, u32)>); 8] = [
+        (1, None),
+        (1, Some((1, 0o644))),
+        (1, Some((1, 0o644))),
+        (1, Some((2, 0o644))),
+        (1, Some((2, 0o600))),
+        (1, None),
+        (1, Some((2, 0o600))),
+        (2, Some((9, 0o600))),
+    ];
+    let timeline = timeline_of((1..9).zip(states).map(|(number, (lineage, state))| {
+        let item = state
+            .map(|(content, mode)| Item { mode, ..item("files", "menu", ItemKind::File, content) });
+        let items = LayeredItems::full(item.into_iter().collect());
+        BackupView { info: info(number.into(), lineage, number, None), items, ..seen(number, None) }
+    }));
+    let found: Vec<_> = timeline.version_runs().into_values().collect();
+    assert_eq!((found.len(), found[0][0].item.key.path.as_slice()), (1, &b"menu"[..]));
+    let number = |place: usize| timeline.points[place].info.sequence.get();
+    let told: Vec<(ItemChangeKind, u64, u64)> =
+        found[0].iter().map(|s| (s.change, number(s.first), number(s.last))).collect();
+    assert_eq!(
+        told,
+        [
+            (ItemChangeKind::Sealed, 8, 8),
+            (ItemChangeKind::Added, 7, 7),
+            (ItemChangeKind::Deleted, 6, 6),
+            (ItemChangeKind::Attributes, 5, 5),
+            (ItemChangeKind::Changed, 4, 4),
+            (ItemChangeKind::Added, 2, 3),
+        ]
+    );
+    assert!((0..8).all(|place| !timeline.follows_gap(place)));
+}
+
+#[test]
+fn history_gives_time_range_when_backups_are_pruned() {
+    let after = |manifest: u8, seen: BackupView| BackupView {
+        predecessor: Some(BundleId::from_bytes([manifest; 32])),
+        ..seen
+    };
+    // An unchanged backup that reuses the manifest of `of`.
+    let unchanged = |number: u8, of: BackupView| {
+        let info = info(number.into(), 1, 0, None);
+        BackupView {
+            info: PointInfo { manifest: of.info.manifest, statement: Some([0; 64]), ..info },
+            ..of
+        }
+    };
+    let points = [
+        seen(3, Some(1)),
+        seen(4, Some(2)),
+        // 5 and 6 were pruned, and may have had the change.
+        seen(7, Some(3)),
+        // 8 and 9 were pruned, and were identical to 7.
+        after(7, seen(10, Some(4))),
+        // 11, which had the change first, was pruned.
+        unchanged(12, seen(11, Some(5))),
+        unchanged(20, seen(11, Some(5))),
+    ];
+    let mut timeline = timeline_of(points.into_iter());
+    let second = |time: LogTime| time.as_millis() / 1000;
+    let times = |timeline: &Timeline| {
+        let times = timeline.steps.iter().map(|step| timeline.time_of(step.newer));
+        times.map(|(after, at)| (after.map(second), second(at))).collect::<Vec<_>>()
+    };
+    assert_eq!(times(&timeline), [(Some(10), 12), (None, 10), (Some(4), 7), (None, 4)]);
+    assert!(!timeline.follows_gap(0), "nothing can have changed");
+    assert!(timeline.follows_gap(5), "the oldest is not the first");
+    assert!(!timeline_of([after(0, seen(5, None))].into_iter()).follows_gap(0));
+
+    // A change that may fall within the range is included.
+    let at = |second: u64| LogTime::from_millis(second * 1000);
+    timeline.keep_within(at(5), Some(at(11)));
+    assert_eq!(times(&timeline), [(Some(10), 12), (None, 10), (Some(4), 7)]);
+    timeline.keep_within(at(8), Some(at(10)));
+    assert_eq!(times(&timeline), [(None, 10)]);
+}
+
+#[test]
+fn history_never_suggests_backup_with_failed_source() {
+    let (failed, unproved) =
+        (ProofState::Failed("away".into()), ProofState::Unproved("slow".into()));
+    let states = [
+        (1, ProofState::Proved),
+        (1, ProofState::Proved),
+        (1, unproved.clone()),
+        (1, failed.clone()),
+        (2, unproved),
+        (2, failed.clone()),
+        (3, failed),
+    ];
+    let timeline = timeline_of((1..8).zip(states).map(|(number, (content, state))| BackupView {
+        proofs: vec![Proof { source: "files".to_owned(), state }],
+        ..seen(number, Some(content))
+    }));
+    let (stretches, ways) = (timeline.version_runs(), timeline.restore_candidates());
+    let found: Vec<_> = stretches.values().flatten().map(|stretch| ways.of(stretch)).collect();
+    assert_eq!(
+        found,
+        [
+            RestoreCandidate::Failed("away"),
+            RestoreCandidate::Unproved(2, "slow"),
+            RestoreCandidate::Proved(5)
+        ]
+    );
+}

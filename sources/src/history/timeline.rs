@@ -1,0 +1,202 @@
+//! Builds a timeline of item changes from a cluster's backups. Backups may be missing anywhere in
+//! the sequence. Performs no I/O.
+
+use std::collections::{BTreeMap, HashMap};
+
+use bundle::{Item, ItemKey, Proof, ProofState};
+use point::history::pair::have_same_keys;
+use point::history::{BackupView, HistoryItemFilter, ItemChangeKind, ItemPair, LayeredItems};
+use point::point_store::PointInfo;
+use proto_types::{BundleId, LogTime};
+
+use super::context_items;
+
+/// A backup's metadata, without its items.
+#[derive(Debug, Clone)]
+pub struct TimelinePoint {
+    /// Metadata reported by the store.
+    pub info: PointInfo,
+    /// The status of each source, according to the manifest.
+    pub proofs: Vec<Proof>,
+    predecessor: Option<BundleId>,
+}
+
+impl TimelinePoint {
+    /// Returns whether the backup has its own manifest, which names `manifest` as its predecessor.
+    fn comes_after(&self, manifest: BundleId) -> bool {
+        !self.info.is_unchanged() && self.predecessor == Some(manifest)
+    }
+
+    /// Returns the status of a source.
+    pub fn proof(&self, source: &str) -> Option<&ProofState> {
+        self.proofs.iter().find(|proof| proof.source == source).map(|proof| &proof.state)
+    }
+}
+
+/// The changes between two consecutive backups that were read.
+#[derive(Debug, Clone)]
+pub struct TimelineStep {
+    /// Index of the newer backup. The older one has the next index.
+    pub newer: usize,
+    /// The differing items, in key order.
+    pub pairs: Vec<ItemPair>,
+    /// Context items from the older and the newer backup, which rendering needs.
+    pub beside: [Vec<Item>; 2],
+}
+
+/// A run of consecutive backups in which an item was unchanged or absent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ItemVersionRun<'t> {
+    /// The change that started the run.
+    pub change: ItemChangeKind,
+    /// Index of the run's first backup among those that were read.
+    pub first: usize,
+    /// Index of the run's last backup.
+    pub last: usize,
+    /// The item in these backups, or its previous state if they lack it.
+    pub item: &'t Item,
+    /// Indexes of the step and of the pair within it. `None` if the run starts in the oldest
+    /// backup.
+    pub pair: Option<(usize, usize)>,
+}
+
+/// A cluster's change history. Memory use grows with the number of changes and backups, and only
+/// one item list is kept.
+pub struct Timeline {
+    /// Every backup that was read, newest first.
+    pub points: Vec<TimelinePoint>,
+    /// The steps in which a selected item changed, newest first.
+    pub steps: Vec<TimelineStep>,
+    oldest: LayeredItems,
+    wanted: HistoryItemFilter,
+}
+
+impl Timeline {
+    /// Creates an empty timeline.
+    pub fn new(wanted: HistoryItemFilter) -> Self {
+        Self { points: Vec::new(), steps: Vec::new(), oldest: LayeredItems::default(), wanted }
+    }
+
+    /// Adds a backup that is older than all added so far.
+    pub fn add_older(&mut self, BackupView { info, items, proofs, predecessor, .. }: BackupView) {
+        if let Some(newer) = self.points.last() {
+            let has_same_keys = have_same_keys(&info, &newer.info);
+            let candidates = items.candidates(&self.oldest);
+            let pairs: Vec<ItemPair> = candidates
+                .filter_map(|both| ItemPair::of(both, has_same_keys, &*self.wanted))
+                .collect();
+            if !pairs.is_empty() {
+                let beside =
+                    [&items, &self.oldest].map(|of| context_items(&pairs, |key| of.get(key)));
+                self.steps.push(TimelineStep { newer: self.points.len() - 1, pairs, beside });
+            }
+        }
+        self.points.push(TimelinePoint { info, proofs, predecessor });
+        self.oldest = items;
+    }
+
+    /// Returns whether a missing backup may have been the first with this backup's content. That is
+    /// the case if preceding backups are pruned or unread, unless they were all unchanged.
+    pub fn follows_gap(&self, place: usize) -> bool {
+        let point = &self.points[place];
+        let number = point.info.sequence.get();
+        match self.points.get(place + 1).map(|older| &older.info) {
+            Some(older) => {
+                number.checked_sub(1) != Some(older.sequence.get())
+                    && point.info.manifest != older.manifest
+                    && !point.comes_after(older.manifest)
+            }
+            None => number != 1 && !point.comes_after(BundleId::ZERO),
+        }
+    }
+
+    /// Returns when a backup's changes were first saved: a lower bound if there is a gap, and an
+    /// upper bound.
+    pub fn time_of(&self, place: usize) -> (Option<LogTime>, LogTime) {
+        let older = self.points.get(place + 1).filter(|_| self.follows_gap(place));
+        (older.map(|older| older.info.committed_ms), self.points[place].info.committed_ms)
+    }
+
+    /// Returns whether a backup's changes may have happened between `since` and `until`.
+    pub fn is_within(&self, place: usize, since: LogTime, until: Option<LogTime>) -> bool {
+        let (after, at) = self.time_of(place);
+        let is_early = |until| at <= until || after.is_some_and(|after| after < until);
+        at >= since && until.is_none_or(is_early)
+    }
+
+    /// Drops the steps outside the time range. Item runs are no longer meaningful afterward.
+    pub fn keep_within(&mut self, since: LogTime, until: Option<LogTime>) {
+        let mut steps = std::mem::take(&mut self.steps);
+        steps.retain(|step| self.is_within(step.newer, since, until));
+        self.steps = steps;
+    }
+
+    /// Returns the runs of every item in any backup, newest first.
+    pub fn version_runs(&self) -> BTreeMap<&ItemKey, Vec<ItemVersionRun<'_>>> {
+        let of_steps = self.steps.iter().enumerate().flat_map(|(number, step)| {
+            let pairs = step.pairs.iter().enumerate();
+            pairs.map(move |(at, pair)| (pair.change, step.newer, &pair.item, Some((number, at))))
+        });
+        let there = self.oldest.iter().filter(|item| (self.wanted)(item));
+        let there = there.map(|item| (ItemChangeKind::Added, self.points.len() - 1, item, None));
+        let mut all: BTreeMap<&ItemKey, Vec<ItemVersionRun<'_>>> = BTreeMap::new();
+        for (change, first, item, pair) in of_steps.chain(there) {
+            let stretches = all.entry(&item.key).or_default();
+            let last = stretches.last().map_or(0, |newer| newer.first + 1);
+            stretches.push(ItemVersionRun { change, first, last, item, pair });
+        }
+        all
+    }
+
+    /// Returns an index for choosing the backup from which to restore each run.
+    pub fn restore_candidates(&self) -> RestoreCandidateIndex<'_> {
+        let mut places: HashMap<&str, [Vec<usize>; 2]> = HashMap::new();
+        for (place, point) in self.points.iter().enumerate() {
+            for proof in &point.proofs {
+                let [proved, unproved] = places.entry(&proof.source).or_default();
+                match proof.state {
+                    ProofState::Proved => proved.push(place),
+                    ProofState::Unproved(_) => unproved.push(place),
+                    ProofState::Failed(_) => {}
+                }
+            }
+        }
+        RestoreCandidateIndex { points: &self.points, places }
+    }
+}
+
+/// The best backup of a run from which to restore its item.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestoreCandidate<'t> {
+    /// The newest backup in which the source is complete.
+    Proved(usize),
+    /// There is no complete one. Holds the newest incomplete backup and the reason.
+    Unproved(usize, &'t str),
+    /// The source failed in all of them. Holds the reason from the newest.
+    Failed(&'t str),
+}
+
+/// For each source, the indexes of the backups in which it is complete and of those in which it is
+/// incomplete.
+pub struct RestoreCandidateIndex<'t> {
+    points: &'t [TimelinePoint],
+    places: HashMap<&'t str, [Vec<usize>; 2]>,
+}
+
+impl<'t> RestoreCandidateIndex<'t> {
+    /// Returns the best backup for one run.
+    pub fn of(&self, stretch: &ItemVersionRun<'_>) -> RestoreCandidate<'t> {
+        let source = stretch.item.key.source.as_str();
+        let newest = |places: &Vec<usize>| {
+            let found = places.get(places.partition_point(|place| *place < stretch.last));
+            found.copied().filter(|place| *place <= stretch.first)
+        };
+        let best = self.places.get(source).and_then(|places| places.iter().find_map(newest));
+        let place = best.unwrap_or(stretch.last);
+        match self.points[place].proof(source) {
+            Some(ProofState::Proved) | None => RestoreCandidate::Proved(place),
+            Some(ProofState::Unproved(why)) => RestoreCandidate::Unproved(place, why),
+            Some(ProofState::Failed(why)) => RestoreCandidate::Failed(why),
+        }
+    }
+}

@@ -1,0 +1,329 @@
+//! Vault API calls shared by backup and restore: seal status, leader discovery and token
+//! capabilities.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use http::Method;
+use proto_types::env::{Random, SystemRandom};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use source_http::{ServerClient, ServerEndpoint, ServerError, SnapshotAttemptError, Token};
+use vault_format::Product;
+
+use super::cluster::VaultKubernetesAccess;
+
+pub(super) const SNAPSHOT: &str = "sys/storage/raft/snapshot";
+pub(super) const FORCE: &str = "sys/storage/raft/snapshot-force";
+/// Number of connections to try when several nodes may be behind one address.
+const CONNECTION_ATTEMPTS_MAX: usize = 16;
+
+/// The endpoints of a Vault cluster.
+#[derive(Clone, Default)]
+pub(super) struct VaultEndpoints {
+    /// Any of these endpoints may respond.
+    pub(super) endpoints: Vec<ServerEndpoint>,
+    /// Service host name, which every node's certificate includes.
+    service: Option<String>,
+    /// Namespace of the Vault pods.
+    namespace: Option<String>,
+    /// Rotates the endpoint that is tried first. A leader that was paused can claim leadership
+    /// indefinitely while it accepts no writes.
+    turn: Arc<AtomicUsize>,
+}
+
+/// Response of `sys/seal-status`.
+#[derive(Clone, Deserialize)]
+pub(super) struct VaultSealStatus {
+    pub(super) initialized: bool,
+    pub(super) sealed: bool,
+    #[serde(rename = "type", default)]
+    pub(super) seal: String,
+    #[serde(default)]
+    recovery_seal: bool,
+    #[serde(rename = "n", default)]
+    pub(super) shares: u8,
+    #[serde(rename = "t", default)]
+    pub(super) threshold: u8,
+    #[serde(default)]
+    pub(super) progress: u8,
+    #[serde(default)]
+    pub(super) storage_type: String,
+    #[serde(default)]
+    pub(super) cluster_id: String,
+    #[serde(default)]
+    pub(super) cluster_name: String,
+}
+
+impl VaultSealStatus {
+    /// Returns whether Vault is unsealed with Shamir keys. With auto-unseal, older versions report
+    /// the type of their recovery keys as the seal type.
+    pub(super) fn is_shamir(&self) -> bool {
+        self.seal == "shamir" && !self.recovery_seal
+    }
+}
+
+/// Response of `sys/leader`.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+struct VaultLeaderStatus {
+    is_self: bool,
+    /// Identifies one leadership term.
+    active_time: String,
+    leader_address: String,
+    leader_cluster_address: String,
+}
+
+/// A reachable Vault node.
+#[derive(Clone)]
+pub(super) struct VaultNode {
+    pub(super) server: ServerClient,
+    pub(super) standing: VaultSealStatus,
+}
+
+/// The active (leader) node.
+pub(super) struct ActiveVaultNode {
+    pub(super) server: ServerClient,
+    said: VaultLeaderStatus,
+}
+
+impl VaultNode {
+    pub(super) async fn refresh(&mut self) -> Result<&VaultSealStatus, ServerError> {
+        self.standing = self.server.probe("sys/seal-status").await?.json()?;
+        Ok(&self.standing)
+    }
+
+    /// Fails if the node is uninitialized or sealed.
+    pub(super) fn require_unsealed(self) -> Result<Self, SnapshotAttemptError> {
+        let address = self.server.address();
+        match self.standing {
+            VaultSealStatus { initialized: false, .. } => {
+                Err(SnapshotAttemptError::NotReady(format!("{address} is not initialized")))
+            }
+            VaultSealStatus { sealed: true, .. } => {
+                Err(SnapshotAttemptError::NotReady(format!("{address} is sealed")))
+            }
+            _ => Ok(self),
+        }
+    }
+}
+
+impl VaultEndpoints {
+    /// Uses the given addresses, or the address of `endpoint` if there are none.
+    pub(super) fn new(
+        endpoint: &ServerEndpoint,
+        addresses: &[String],
+        cluster: Option<&VaultKubernetesAccess>,
+    ) -> Self {
+        let endpoints = match addresses {
+            [] => vec![endpoint.clone()],
+            _ => addresses.iter().map(|address| endpoint.at(address)).collect(),
+        };
+        let service = cluster.and_then(|cluster| cluster.binding.service.clone());
+        let namespace = cluster.map(|of| of.name.namespace.clone());
+        Self { endpoints, service, namespace, turn: Arc::default() }
+    }
+
+    /// Connects to a node. If that fails over TLS, retries with the Service name or the first
+    /// endpoint's host as the server name.
+    pub(super) async fn connect(
+        &self,
+        endpoint: &ServerEndpoint,
+    ) -> Result<VaultNode, ServerError> {
+        let ask = async |endpoint: &ServerEndpoint| {
+            let server = ServerClient::new(endpoint, Product::Vault).await?;
+            let standing = server.probe("sys/seal-status").await?.json()?;
+            Ok::<_, ServerError>(VaultNode { server, standing })
+        };
+        let first =
+            self.endpoints.first().and_then(|first| Some(first.url().ok()?.domain()?.to_owned()));
+        let url = endpoint.url()?;
+        let alias = self.service.clone().or(first).filter(|name| Some(&**name) != url.domain());
+        match ask(endpoint).await {
+            Err(error)
+                if url.scheme() == "https" && endpoint.server_name.is_none() && alias.is_some() =>
+            {
+                ask(&ServerEndpoint { server_name: alias, ..endpoint.clone() })
+                    .await
+                    .map_err(|_| error)
+            }
+            asked => asked,
+        }
+    }
+
+    /// Returns the first unsealed node.
+    pub(super) async fn any_unsealed(&self) -> Result<VaultNode, SnapshotAttemptError> {
+        self.first(async |endpoint| self.connect(endpoint).await?.require_unsealed()).await
+    }
+
+    async fn first<T>(
+        &self,
+        ask: impl AsyncFn(&ServerEndpoint) -> Result<T, SnapshotAttemptError>,
+    ) -> Result<T, SnapshotAttemptError> {
+        let (mut miss, count) = (None, self.endpoints.len());
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed) % count.max(1);
+        for endpoint in self.endpoints.iter().cycle().skip(turn).take(count) {
+            match ask(endpoint).await {
+                Ok(found) => return Ok(found),
+                // Prefer the error from a node that responded.
+                Err(SnapshotAttemptError::Server(_)) if miss.is_some() => {}
+                Err(other) => miss = Some(other),
+            }
+        }
+        Err(miss
+            .unwrap_or_else(|| ServerError::Config("no address is configured".to_owned()).into()))
+    }
+
+    /// Finds the node that reports itself as the leader. Standby nodes do not forward snapshot
+    /// requests.
+    pub(super) async fn active(&self) -> Result<ActiveVaultNode, SnapshotAttemptError> {
+        self.first(async |endpoint| {
+            let ActiveVaultNode { server, said } = self.ask_leader(endpoint).await?;
+            if said.is_self {
+                return Ok(ActiveVaultNode { server, said });
+            }
+            if said.leader_address.is_empty() {
+                return Err(SnapshotAttemptError::NotReady(format!(
+                    "{} has no leader",
+                    endpoint.address
+                )));
+            }
+            let named = self.addresses_of(&said, endpoint).into_iter().map(|at| endpoint.at(&at));
+            for other in named.chain(std::iter::repeat_n(endpoint.clone(), CONNECTION_ATTEMPTS_MAX))
+            {
+                if let Some(active) =
+                    self.ask_leader(&other).await.ok().filter(|of| of.said.is_self)
+                {
+                    return Ok(active);
+                }
+            }
+            let (standby, leader) = (&endpoint.address, point::escape::plain(&said.leader_address));
+            Err(SnapshotAttemptError::NotReady(format!(
+                "{standby} is a standby node, and the active node is unreachable at {leader}"
+            )))
+        })
+        .await
+    }
+
+    async fn ask_leader(
+        &self,
+        endpoint: &ServerEndpoint,
+    ) -> Result<ActiveVaultNode, SnapshotAttemptError> {
+        let VaultNode { server, standing } = self.connect(endpoint).await?.require_unsealed()?;
+        if !["raft", ""].contains(&&*standing.storage_type) {
+            let storage = point::escape::plain(&standing.storage_type);
+            let words =
+                format!("Vault's storage backend is {storage}, but only Raft supports snapshots");
+            return Err(SnapshotAttemptError::Never(super::issues::BACKEND, words));
+        }
+        let said = server.probe("sys/leader").await?.json()?;
+        Ok(ActiveVaultNode { server, said })
+    }
+
+    /// Returns candidate addresses for the leader: its advertised address and, in Kubernetes, its
+    /// pod's DNS name. Never downgrades from HTTPS to HTTP, which would expose the token.
+    fn addresses_of(&self, said: &VaultLeaderStatus, asked: &ServerEndpoint) -> Vec<String> {
+        let Ok(asked_url) = asked.url() else { return Vec::new() };
+        let [own, pod] =
+            [&said.leader_address, &said.leader_cluster_address].map(|at| asked.at(at).url().ok());
+        let own = own.filter(|own| own.scheme() == "https" || asked_url.scheme() == "http");
+        let of_pod = self.namespace.as_ref().zip(pod).and_then(|(namespace, pod)| {
+            let mut url = asked_url.clone();
+            let host = pod.domain().filter(|host| !host.contains(".svc"))?;
+            url.set_host(Some(&format!("{host}.{namespace}.svc"))).ok().map(|()| url)
+        });
+        own.into_iter()
+            .chain(of_pod)
+            .map(|url| url.as_str().trim_end_matches('/').to_owned())
+            .collect()
+    }
+}
+
+impl ActiveVaultNode {
+    /// Returns whether the node has been the leader without interruption since it was found.
+    pub(super) async fn is_still_leader(&self) -> Result<bool, ServerError> {
+        for _ in 0..CONNECTION_ATTEMPTS_MAX {
+            let now: VaultLeaderStatus = self.server.probe("sys/leader").await?.json()?;
+            // A response from a standby behind the same address is inconclusive if it names the
+            // same leader.
+            if now.is_self || now.leader_address != self.said.leader_address {
+                return Ok(now.is_self && now.active_time == self.said.active_time);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Parses a Vault duration: a number of seconds, or a string such as `1h30m0s`.
+pub(super) fn parse_vault_duration(text: &str) -> Option<Duration> {
+    let with_units = text.parse::<jiff::SignedDuration>().ok().map(|length| length.unsigned_abs());
+    text.parse().map(Duration::from_secs).ok().or(with_units)
+}
+
+/// Returns whether a token has each `(capability, path)` pair, or `None` if it cannot query its
+/// capabilities.
+pub(super) async fn has_capabilities<const N: usize>(
+    server: &ServerClient,
+    token: &Token,
+    wanted: [(&str, &str); N],
+) -> Option<[bool; N]> {
+    let paths = json!({ "paths": wanted.map(|(_, path)| path).as_slice() });
+    let answer: Value =
+        server.post("sys/capabilities-self", Some(token), &paths).await.ok()?.json().ok()?;
+    Some(wanted.map(|(capability, path)| {
+        let mut has = answer["data"][path].as_array().into_iter().flatten();
+        has.any(|has| has == "root" || has == capability)
+    }))
+}
+
+/// An entry in the token's cubbyhole. Its name appears in plaintext in every later snapshot.
+pub(super) struct Canary<'a> {
+    server: &'a ServerClient,
+    token: &'a Token,
+    pub(super) name: String,
+}
+
+impl<'a> Canary<'a> {
+    /// Writes a canary. Returns `None` if the token cannot use a cubbyhole.
+    pub(super) async fn write(
+        server: &'a ServerClient,
+        token: &'a Token,
+    ) -> Result<Option<Self>, ServerError> {
+        let [high, low] = [(); 2].map(|()| SystemRandom.next_u64());
+        let canary = Self { server, token, name: format!("strongroom-{high:016x}{low:016x}") };
+        let answer = canary.request(Method::POST).json(&json!({ "is": "a canary" })).send().await?;
+        match answer.status.is_client_error() {
+            true => Ok(None),
+            false => answer.ok().map(|_| Some(canary)),
+        }
+    }
+
+    fn request(&self, method: Method) -> source_http::ServerRequest<'_> {
+        self.server.request(method, &format!("cubbyhole/{}", self.name), Some(self.token))
+    }
+
+    /// Returns whether the canary is missing, its token is no longer valid, or Vault is sealed.
+    pub(super) async fn is_gone(&self) -> bool {
+        let answer = self.request(Method::GET).short_timeout().send().await;
+        answer.is_ok_and(|answer| matches!(answer.status.as_u16(), 403 | 404 | 503))
+    }
+
+    /// Waits for `time`, and returns whether the canary still exists.
+    pub(super) async fn exists_after(&self, time: Duration) -> bool {
+        tokio::time::sleep(time).await;
+        self.request(Method::GET)
+            .short_timeout()
+            .send()
+            .await
+            .is_ok_and(|answer| answer.status.is_success())
+    }
+
+    /// Deletes the canary. Returns whether Vault processed the write or denied it with a client
+    /// error. A leftover canary is removed with its token.
+    pub(super) async fn remove(&self, is_waited_for: bool) -> bool {
+        let request = self.request(Method::DELETE);
+        let answer = if is_waited_for { request } else { request.short_timeout() }.send().await;
+        answer.is_ok_and(|answer| answer.status.is_success() || answer.status.is_client_error())
+    }
+}

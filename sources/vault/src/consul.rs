@@ -1,0 +1,11 @@
+//! Consul backup source and restore target. A backup contains a consistent-mode snapshot, the
+//! gossip encryption keys (which snapshots omit) and the ACL bootstrap token.
+
+mod config;
+pub mod finding_kinds;
+mod keys;
+pub mod restore;
+pub(crate) mod snapshot;
+mod source;
+
+pub use config::{ConsulConfig, KIND};

@@ -1,0 +1,300 @@
+//! Restores selected KV entries to a running Consul, with their flags, using check-and-set.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use http::Method;
+use point::restore::{
+    ItemDifference, ItemOutcome, ItemReport, PlannedItemView, RestoreAction, RestoreError,
+    RestoreRun, RestoreStep, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
+};
+use proto_types::Code;
+use serde::{Deserialize, Serialize};
+use source_http::{
+    BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotOrigin, SnapshotSource, blocking,
+    refusal, unusable_snapshot,
+};
+use vault_format::consul::ConsulSnapshotKvEntry;
+use zeroize::Zeroizing;
+
+use super::super::keys::{ConsulKeyFile, FOLDER, path_of, record_of};
+use super::{ConsulConnection, KIND};
+
+/// The file that a safety file contains instead of a snapshot: KV entries in the format of Consul's
+/// API.
+pub(super) const KV_FILE: &str = "kv.json";
+const MAX_CONCURRENT_REQUESTS: usize = 8;
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ConsulKvEntry {
+    key: String,
+    /// Base64-encoded.
+    value: Option<String>,
+    flags: u64,
+    modify_index: u64,
+}
+
+impl ConsulKvEntry {
+    fn of(key: &ConsulSnapshotKvEntry) -> Self {
+        let (name, value) =
+            (String::from_utf8_lossy(&key.name), BASE64_STANDARD.encode(&key.value));
+        Self {
+            key: name.into_owned(),
+            value: Some(value),
+            flags: key.flags,
+            modify_index: key.modify_index,
+        }
+    }
+
+    fn into_key(self) -> Option<ConsulSnapshotKvEntry> {
+        let value = Zeroizing::new(BASE64_STANDARD.decode(self.value.unwrap_or_default()).ok()?);
+        Some(ConsulSnapshotKvEntry {
+            name: self.key.into_bytes(),
+            value,
+            flags: self.flags,
+            modify_index: self.modify_index,
+        })
+    }
+}
+
+struct PlannedConsulKey {
+    key: ConsulSnapshotKvEntry,
+    live: Option<ConsulSnapshotKvEntry>,
+    line: ServerPlanEntry,
+    failure: Option<String>,
+}
+
+pub(super) struct ConsulKeysRestore<'p> {
+    share: BackedUpSource<'p>,
+    consul: ConsulConnection,
+    keys: Vec<PlannedConsulKey>,
+}
+
+/// Returns whether the key's name can be used in a URL path without being normalized.
+fn is_url_safe(key: &ConsulSnapshotKvEntry) -> bool {
+    let name = std::str::from_utf8(&key.name).unwrap_or_default();
+    name.strip_suffix('/').unwrap_or(name).split('/').all(|part| !["", ".", ".."].contains(&part))
+}
+
+async fn read(
+    consul: &ConsulConnection,
+    path: &str,
+) -> Result<Option<ConsulSnapshotKvEntry>, ServerError> {
+    let request = consul.server.request(Method::GET, path, consul.token.as_ref());
+    let answer = request.query("consistent", "").send().await?;
+    if answer.is_not_found() {
+        return Ok(None);
+    }
+    Ok(answer.json::<Vec<ConsulKvEntry>>()?.into_iter().find_map(ConsulKvEntry::into_key))
+}
+
+/// Plans the restore of the selected keys. `kept` holds the entries from a safety file, if one is
+/// being restored.
+pub(super) async fn plan<'p>(
+    share: BackedUpSource<'p>,
+    consul: ConsulConnection,
+    kept: Option<Zeroizing<Vec<u8>>>,
+) -> Result<ConsulKeysRestore<'p>, RestoreError> {
+    let chooser = share.path_filter();
+    let is_chosen = move |key: &ConsulSnapshotKvEntry| chooser(&path_of(key));
+    let chosen: Vec<ConsulSnapshotKvEntry> = match kept {
+        Some(bytes) => {
+            let entries: Vec<ConsulKvEntry> = serde_json::from_slice(&bytes).map_err(|_| {
+                refusal(
+                    Code::UnsupportedVersion,
+                    "the saved Consul keys have an unsupported format",
+                    "upgrade strongroom",
+                )
+            })?;
+            entries.into_iter().filter_map(ConsulKvEntry::into_key).filter(is_chosen).collect()
+        }
+        None => {
+            let snapshot = share.snapshot().await?;
+            blocking(move || {
+                let mut chosen = Vec::new();
+                snapshot
+                    .consul(&mut |key| chosen.extend(Some(key).filter(&is_chosen)))
+                    .map(|_| chosen)
+            })
+            .await
+            .map_err(unusable_snapshot)?
+        }
+    };
+    if chosen.is_empty() {
+        return Err(RestoreError::NothingMatches);
+    }
+    let look = async |key: ConsulSnapshotKvEntry| {
+        let path = format!("{FOLDER}{}", String::from_utf8_lossy(&key.name));
+        let line = |action, reason| ServerPlanEntry {
+            bytes: key.value.len() as u64,
+            ..ServerPlanEntry::new(&path, "key", action, reason)
+        };
+        let live = if is_url_safe(&key) { read(&consul, &path).await } else { Ok(None) };
+        let line = match &live {
+            _ if !is_url_safe(&key) => line(
+                RestoreAction::Refused,
+                "the key name cannot be used in a URL; only a full snapshot restore can restore it",
+            ),
+            Ok(None) => line(RestoreAction::Create, "missing"),
+            Ok(Some(live)) if live.fingerprint() == key.fingerprint() => {
+                line(RestoreAction::Unchanged, "matches the backup")
+            }
+            Ok(Some(live)) => {
+                let parts =
+                    [("value", live.value != key.value), ("flags", live.flags != key.flags)];
+                let changes = parts
+                    .iter()
+                    .filter(|(_, differs)| *differs)
+                    .map(|(part, _)| (*part).to_owned());
+                ServerPlanEntry {
+                    changes: changes.collect(),
+                    ..line(ServerPlanEntry::by_policy(share.request.on_conflict), "differs")
+                }
+            }
+            Err(error) if error.is_forbidden() => {
+                line(RestoreAction::Refused, "the token lacks read permission")
+            }
+            Err(_) => return live.map(|_| None),
+        };
+        Ok(Some(PlannedConsulKey { key, live: live.ok().flatten(), line, failure: None }))
+    };
+    let keys: Vec<Option<PlannedConsulKey>> =
+        stream::iter(chosen).map(look).buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
+    Ok(ConsulKeysRestore { share, consul, keys: keys.into_iter().flatten().collect() })
+}
+
+impl ConsulKeysRestore<'_> {
+    async fn write(
+        &self,
+        PlannedConsulKey { key, live, line, .. }: &PlannedConsulKey,
+    ) -> Result<(), String> {
+        let request =
+            self.consul.server.request(Method::PUT, &line.path, self.consul.token.as_ref());
+        let seen = live.as_ref().map_or(0, |live| live.modify_index);
+        let answer = request
+            .query("flags", key.flags)
+            .query("cas", seen)
+            .bytes(key.value.to_vec())
+            .send()
+            .await;
+        match answer.and_then(source_http::ServerResponse::json) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err("modified after the restore was planned; not overwritten".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Compares one key with the backup. Also returns whether the comparison took place.
+    async fn compare_key(
+        &self,
+        PlannedConsulKey { key, line, failure, .. }: &PlannedConsulKey,
+    ) -> (ItemReport, bool) {
+        if let Some(failure) = failure {
+            return (line.report_with(ItemOutcome::Failed, failure), false);
+        }
+        if !line.action.writes() && line.action != RestoreAction::Unchanged {
+            return (line.as_planned(), false);
+        }
+        match read(&self.consul, &line.path).await {
+            Ok(Some(now)) if now.fingerprint() == key.fingerprint() => (line.as_planned(), true),
+            Ok(_) => (
+                line.report_with(ItemOutcome::NotEqual, "the live key differs from the backup"),
+                true,
+            ),
+            Err(error) => (line.report_with(ItemOutcome::NotCompared, error), false),
+        }
+    }
+}
+
+impl TargetRestore for ConsulKeysRestore<'_> {
+    fn target(&self) -> &'static str {
+        KIND.name
+    }
+
+    fn destination(&self) -> String {
+        self.consul.server.address().to_owned()
+    }
+
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
+        Box::new(self.keys.iter().map(|one| one.line.planned()))
+    }
+
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
+        Box::pin(
+            async move { Ok(self.keys.iter().filter_map(|one| one.line.difference()).collect()) },
+        )
+    }
+
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
+        Box::pin(async move {
+            let overwritten =
+                self.keys.iter().filter(|one| one.line.action == RestoreAction::Overwrite);
+            let lost: Vec<&ConsulSnapshotKvEntry> =
+                overwritten.filter_map(|one| one.live.as_ref()).collect();
+            if lost.is_empty() {
+                return Ok(None);
+            }
+            let origin = SnapshotOrigin {
+                consul: vec![self.consul.server.endpoint.clone()],
+                ..SnapshotOrigin::default()
+            };
+            let mut taken = SnapshotSource::new(
+                SafetyFile::SOURCE,
+                &origin,
+                "Consul's keys that a restore overwrote".to_owned(),
+            );
+            lost.iter().for_each(|key| taken.add_record(path_of(key), record_of(key)));
+            let entries: Vec<ConsulKvEntry> = lost.into_iter().map(ConsulKvEntry::of).collect();
+            taken.add_key(KV_FILE, serde_json::to_vec(&entries).unwrap_or_default().into());
+            let acl_bootstrap_token = self.consul.past.first().map(|token| token.to_string());
+            taken.add_key(
+                KEYS,
+                ConsulKeyFile { acl_bootstrap_token, gossip_keys: Vec::new() }.bytes(),
+            );
+            let directory = self.share.safety_directory();
+            source_http::write_safety_file(
+                self.share.point,
+                &directory,
+                KIND.name,
+                taken,
+                &run.progress,
+            )
+            .await
+        })
+    }
+
+    fn apply<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
+        Box::pin(async move {
+            let write = async |one: &PlannedConsulKey| match one.line.action.writes() {
+                true => self.write(one).await.err(),
+                false => None,
+            };
+            let failures: Vec<_> = stream::iter(&self.keys)
+                .map(write)
+                .buffered(MAX_CONCURRENT_REQUESTS)
+                .collect()
+                .await;
+            self.keys.iter_mut().zip(failures).for_each(|(one, failure)| one.failure = failure);
+            Ok(())
+        })
+    }
+
+    fn compare<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
+        Box::pin(async move {
+            let compared = stream::iter(&self.keys).map(|one| self.compare_key(one));
+            let compared: Vec<_> = compared.buffered(MAX_CONCURRENT_REQUESTS).collect().await;
+            let written =
+                self.keys.iter().filter(|one| one.failure.is_none() && one.line.action.writes());
+            Ok(TargetReport {
+                compared: compared.iter().filter(|(_, is_compared)| *is_compared).count() as u64,
+                bytes_written: written.map(|one| one.line.bytes).sum(),
+                items: compared.into_iter().map(|(item, _)| item).collect(),
+                ..TargetReport::default()
+            })
+        })
+    }
+}

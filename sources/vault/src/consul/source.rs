@@ -1,0 +1,100 @@
+//! Takes one backup of a Consul source.
+
+use std::collections::BTreeMap;
+
+use point::source::{IssueDetails, SourceIssue, SourceOpenContext};
+use serde::Deserialize;
+use source_http::{
+    KEYS, ServerClient, ServerEndpoint, ServerError, SnapshotAttemptError, SnapshotOrigin,
+    SnapshotSource, TOKEN, Token, blocking, read_token,
+};
+use vault_format::{ArchiveError, Snapshot};
+
+use super::finding_kinds::GOSSIP_KEY;
+use super::keys::{ConsulKeyFile, path_of, record_of};
+use super::{ConsulConfig, snapshot};
+
+pub(super) const NO_GOSSIP_KEY: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &GOSSIP_KEY,
+    "the snapshot is intact, but the agent cannot read the gossip encryption keys",
+    Some("cannot read the gossip encryption keys"),
+));
+
+pub(super) async fn take(
+    name: &str,
+    config: &ConsulConfig,
+    opening: &SourceOpenContext<'_>,
+) -> Result<SnapshotSource, SnapshotAttemptError> {
+    let token = config.token_file.as_deref().map(read_token).transpose()?;
+    let endpoint = config.tls.apply_to(ServerEndpoint::default())?;
+    let endpoints: Vec<ServerEndpoint> =
+        config.addresses.iter().map(|at| endpoint.at(at)).collect();
+    let attempt = async |_| {
+        let server = snapshot::connect(&endpoints).await?;
+        let (directory, stall) = (opening.state_dir, config.patience.stall);
+        Ok((snapshot::take_consistent(&server, token.as_ref(), directory, stall).await?, server))
+    };
+    let (snapshot, server) =
+        config.patience.adjusted_for(opening).retry(name, opening.progress, attempt).await?;
+    let gossip = gossip_keys(&server, token.as_ref()).await;
+    let mut taken =
+        items(name, endpoints, snapshot, gossip.as_ref().cloned().unwrap_or_default()).await?;
+    token.into_iter().for_each(|token| taken.add_key(TOKEN, token.as_bytes().to_vec().into()));
+    if let Err(error) = gossip {
+        taken.add_issue(NO_GOSSIP_KEY, error);
+    }
+    Ok(taken)
+}
+
+/// Builds the backup items from a snapshot.
+pub(super) async fn items(
+    name: &str,
+    endpoints: Vec<ServerEndpoint>,
+    snapshot: Snapshot,
+    gossip_keys: Vec<String>,
+) -> Result<SnapshotSource, ArchiveError> {
+    let origin = SnapshotOrigin { consul: endpoints, ..SnapshotOrigin::default() };
+    let mut taken = SnapshotSource::new(name, &origin, "Consul".to_owned());
+    blocking(move || {
+        let token = snapshot.consul(&mut |key| taken.add_record(path_of(&key), record_of(&key)))?;
+        let file = ConsulKeyFile {
+            acl_bootstrap_token: token.map(|token| token.to_string()),
+            gossip_keys,
+        };
+        taken.add_key(KEYS, file.bytes());
+        taken.add_snapshot(snapshot);
+        Ok(taken)
+    })
+    .await
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct GossipKeyring {
+    /// Each key with the number of members that have it.
+    keys: Option<BTreeMap<String, u64>>,
+    primary_keys: Option<BTreeMap<String, u64>>,
+}
+
+/// Fetches the gossip encryption keys. Returns an empty list if gossip is not encrypted.
+async fn gossip_keys(
+    server: &ServerClient,
+    token: Option<&Token>,
+) -> Result<Vec<String>, ServerError> {
+    let request = server.request(http::Method::GET, "operator/keyring", token);
+    let answer = request.query("local-only", true).send().await?;
+    if answer.status.is_server_error()
+        && String::from_utf8_lossy(&answer.body).contains("encryption not enabled")
+    {
+        return Ok(Vec::new());
+    }
+    let rings: Vec<GossipKeyring> = answer.json()?;
+    let primary = rings.iter().flat_map(|ring| ring.primary_keys.iter().flatten());
+    let mut keys = Vec::new();
+    for (key, _) in primary.chain(rings.iter().flat_map(|ring| ring.keys.iter().flatten())) {
+        if !keys.contains(key) {
+            keys.push(key.clone());
+        }
+    }
+    Ok(keys)
+}

@@ -1,0 +1,91 @@
+//! Field-level diff of a Vault secret between the snapshots of two backups. Never shows values.
+//! Performs no I/O.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use point::history::fields::child_path;
+use point::history::lines::{DiffContext, DiffRenderer, DifferingItem, in_folder};
+use point::history::{ContentComparison, RenderedChange};
+use serde_json::value::RawValue;
+use source_http::{KEYS, SnapshotOrigin, file_of};
+use vault_format::vault::{KvSecret, field_changes};
+use vault_format::{Product, Snapshot};
+
+use super::key_file::KeyFile;
+use super::records::is_secret;
+
+const SNAPSHOTS: [&str; 2] = [file_of(Product::Vault), file_of(Product::Consul)];
+
+pub(super) static DIFF_RENDERER: DiffRenderer = DiffRenderer {
+    knows: |item, _| is_secret(item),
+    beside: &[SNAPSHOTS[0], SNAPSHOTS[1], KEYS],
+    tell: render_diffs,
+    // Group by the mount and its first folder.
+    home: |item, _| in_folder(item, 2),
+    home_reads: false,
+};
+
+fn render_diffs(all: &[DifferingItem], beside: &[DiffContext; 2]) -> Vec<RenderedChange> {
+    let paths: Vec<_> = all.iter().map(|of| String::from_utf8_lossy(&of.item.key.path)).collect();
+    let [old, new] = beside.each_ref().map(|of| secrets(of, paths.iter().map(|path| &**path)));
+    let one = |path: &str| match (&old, &new) {
+        (Ok(old), Ok(new)) => match old.get(path).zip(new.get(path)) {
+            Some((old, new)) => diff_secret(old, new),
+            None => RenderedChange::with_note(
+                ContentComparison::Differs,
+                "cannot compare fields: the secret is missing from one snapshot",
+            ),
+        },
+        (Err(why), _) | (_, Err(why)) => RenderedChange::with_note(
+            ContentComparison::Differs,
+            format!("cannot compare fields: {why}"),
+        ),
+    };
+    paths.iter().map(|path| one(path)).collect()
+}
+
+fn secrets<'p>(
+    beside: &DiffContext,
+    paths: impl Iterator<Item = &'p str>,
+) -> Result<BTreeMap<String, KvSecret>, String> {
+    let bytes =
+        SNAPSHOTS.iter().find_map(|name| beside.file(name)).ok_or("one backup has no snapshot")?;
+    let keys = beside.file(KEYS).and_then(|bytes| serde_json::from_slice::<KeyFile>(bytes).ok());
+    let keys = keys.ok_or("one backup has no unseal keys")?.keys("the backup");
+    let folder = beside.root.as_ref().and_then(SnapshotOrigin::of).and_then(|origin| origin.folder);
+    let outline =
+        Snapshot::check(Arc::new(bytes.to_vec())).and_then(|of| of.vault(folder.as_deref()));
+    let opened = outline.map_err(|flaw| flaw.to_string())?.open(&keys);
+    opened.map_err(|error| error.to_string())?.secrets(paths).map_err(|flaw| flaw.to_string())
+}
+
+fn newest(secret: &KvSecret) -> Option<&RawValue> {
+    secret.version(None)?.data.as_deref()
+}
+
+fn diff_secret(old: &KvSecret, new: &KvSecret) -> RenderedChange {
+    let fields = field_changes(newest(old), newest(new), false).into_iter().map(|of| {
+        let field = child_path("data", &of.field);
+        match of.change {
+            "added" => format!("+ {field}: (hidden)"),
+            "removed" => format!("- {field}: (hidden)"),
+            _ => format!("~ {field}: differs (hidden)"),
+        }
+    });
+    let others = [
+        ("~ custom metadata", old.custom_metadata != new.custom_metadata),
+        ("~ settings", old.keeping != new.keeping),
+    ];
+    let others =
+        others.into_iter().filter(|(_, differs)| *differs).map(|(line, _)| line.to_owned());
+    let lines: Vec<String> = fields.chain(others).collect();
+    // The record itself shows changes to the versions.
+    match lines.is_empty() && old.versions_text() == new.versions_text() {
+        true => RenderedChange::with_note(
+            ContentComparison::Differs,
+            "only timestamps or older versions differ",
+        ),
+        false => RenderedChange::of(lines),
+    }
+}

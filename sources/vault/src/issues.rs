@@ -1,0 +1,65 @@
+//! Issues that a Vault source can report.
+
+use point::source::{IssueDetails, SourceIssue};
+
+use super::finding_kinds as finding;
+
+pub(super) const KEYS_WRONG: SourceIssue = SourceIssue::failure(&IssueDetails::of_source(
+    &finding::KEYS_WRONG,
+    "the unseal keys do not decrypt the latest snapshot",
+    Some("the unseal keys do not decrypt the snapshot"),
+));
+pub(super) const DAMAGED: SourceIssue = SourceIssue::failure(&IssueDetails::of_source(
+    &finding::DAMAGED,
+    "the unseal keys are correct, but part of the latest snapshot cannot be decrypted",
+    Some("part of the snapshot cannot be decrypted"),
+));
+pub(super) const BACKEND: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &finding::BACKEND,
+    "Vault is not backed up, because its storage is neither Raft nor a Consul that the agent \
+     can locate",
+    None,
+));
+pub(super) const RELAY: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &finding::RELAY,
+    "this agent does not back up Vault, because the AppBinding points to another cluster",
+    None,
+));
+pub(super) const SEAL_UNREADABLE: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &finding::SEAL_UNREADABLE,
+    "the snapshot is intact, but is sealed by a key that the agent cannot access",
+    Some("intact, but not decrypted: Vault uses auto-unseal or a namespace has its own seal"),
+));
+pub(super) const KEYS_UNAVAILABLE: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &finding::KEYS_OUT_OF_REACH,
+    "the snapshot is intact, but the agent cannot read the unseal keys to decrypt it",
+    Some("intact, but not decrypted: the unseal keys are unavailable"),
+));
+pub(super) const KEYS_AT_RISK: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &finding::KEYS_AT_RISK,
+    "terminationPolicy is WipeOut, and the unsealer has the only copy of the unseal keys",
+    None,
+));
+pub(super) const CANNOT_RESTORE: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &finding::CANNOT_RESTORE,
+    "the token can take snapshots but cannot restore them",
+    None,
+));
+pub(super) const WIPE_OUT: SourceIssue = SourceIssue::of_source(&IssueDetails::of_source(
+    &finding::WIPE_OUT,
+    "terminationPolicy is WipeOut: deleting the VaultServer deletes its unseal keys, leaving \
+     only the copies in backups",
+    None,
+));
+
+pub(super) const ALL: [SourceIssue; 9] = [
+    KEYS_WRONG,
+    DAMAGED,
+    BACKEND,
+    RELAY,
+    SEAL_UNREADABLE,
+    KEYS_UNAVAILABLE,
+    KEYS_AT_RISK,
+    CANNOT_RESTORE,
+    WIPE_OUT,
+];

@@ -1,0 +1,31 @@
+//! Vault backup source and restore target. A backup holds a snapshot from the leader, and the
+//! unseal keys that were verified to decrypt it.
+//!
+//! The `api` module calls Vault, and `cluster` calls Kubernetes. AppBinding parsing, records,
+//! diffs, restore decisions and result evaluation perform no I/O.
+//!
+//! The [`consul`] module has the Consul source and restore target.
+
+mod api;
+mod app_bindings;
+mod binding;
+mod cluster;
+mod config;
+pub mod consul;
+mod diff;
+pub mod finding_kinds;
+mod issues;
+mod key_file;
+mod rbac;
+mod records;
+pub mod restore;
+mod snapshot;
+mod source;
+
+pub use app_bindings::{AppBinding, app_bindings};
+pub use binding::BindingName;
+pub(crate) use binding::obstacle;
+pub use config::{KIND, VaultConfig};
+pub use key_file::{KeyFileError, read_keys};
+pub use rbac::rbac_objects;
+pub use records::{RestorableVersion, version_to_restore};

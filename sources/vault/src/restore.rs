@@ -1,0 +1,94 @@
+//! Vault restore target. Selected secrets are restored through the Vault API. Without a selection,
+//! the snapshot replaces the entire state, or is loaded into uninitialized nodes.
+
+mod comparison;
+mod connection;
+mod decide;
+mod kv;
+mod nodes;
+mod preflight;
+mod private_file;
+mod secrets;
+mod state;
+
+use std::path::PathBuf;
+
+use bundle::Item;
+use point::opened::OpenedPoint;
+use point::restore::{
+    ConflictPolicy, RestoreOptions, RestoreStep, RestoreTarget, TargetFit, TargetRestore,
+};
+use proto_types::Code;
+use source_http::{BackedUpSource, SnapshotOrigin, TlsFiles, refusal};
+use source_kubernetes::KubeConnection;
+use vault_format::vault::UnsealKeySet;
+use zeroize::Zeroizing;
+
+use super::{BindingName, KIND};
+
+/// Options for restoring into Vault. Unset options default to the values in the backup.
+#[derive(Default)]
+pub struct VaultTarget {
+    /// Address of one node, or of every node.
+    pub addresses: Vec<String>,
+    /// The target's AppBinding. In a full restore, its unsealer receives the unseal keys.
+    pub app_binding: Option<BindingName>,
+    /// Connection to the cluster that has the AppBinding.
+    pub connection: KubeConnection,
+    /// TLS settings.
+    pub tls: TlsFiles,
+    /// Vault token. If `None`, the root token stored with the unseal keys is used.
+    pub token: Option<Zeroizing<String>>,
+    /// Unseal keys to use in addition to those in the backup.
+    pub keys: UnsealKeySet,
+    /// New file to which a full restore writes the unseal keys.
+    pub keys_to: Option<PathBuf>,
+    /// Version of each selected secret to restore, or `None` for the newest.
+    pub version: Option<u64>,
+    /// Whether the target may differ from the Vault that was backed up.
+    pub may_be_another: bool,
+}
+
+fn is_vault_origin(origin: &SnapshotOrigin) -> bool {
+    !origin.vault.is_empty()
+}
+
+impl RestoreTarget for VaultTarget {
+    fn kind(&self) -> &'static str {
+        KIND.name
+    }
+
+    fn supports_policy(&self, policy: ConflictPolicy) -> bool {
+        policy != ConflictPolicy::Recreate
+    }
+
+    fn fit(&self, item: &Item) -> TargetFit {
+        source_http::fit(item, is_vault_origin)
+    }
+
+    fn plan<'a>(
+        &'a self,
+        point: &'a OpenedPoint,
+        request: RestoreOptions,
+    ) -> RestoreStep<'a, Box<dyn TargetRestore + 'a>> {
+        Box::pin(async move {
+            let share = BackedUpSource::of(point, request, is_vault_origin)?;
+            let kept = share.file(secrets::FILE).await?;
+            let is_whole = share.is_whole() && kept.is_none();
+            let unfit = match is_whole {
+                true => self.version.map(|_| "--secret-version applies to individual secrets, but none are selected"),
+                false => self.keys_to.as_ref().map(|_| "--keys-to does not apply, because restoring individual secrets does not change \
+                 the unseal keys"),
+            };
+            if let Some(words) = unfit {
+                let remedy =
+                    "use --secret-version only with --include, and --keys-to only without it";
+                return Err(refusal(Code::InvalidArgument, words, remedy));
+            }
+            Ok(match is_whole {
+                true => Box::new(state::plan(self, share).await?) as Box<dyn TargetRestore>,
+                false => Box::new(secrets::plan(self, share, kept).await?),
+            })
+        })
+    }
+}

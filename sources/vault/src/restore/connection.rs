@@ -1,0 +1,218 @@
+//! Resolves the addresses, tokens and unseal keys for a Vault restore from the user's options, the
+//! Kubernetes cluster and the backup.
+
+use point::escape::plain;
+use point::restore::RestoreError;
+use proto_types::Code;
+use source_http::{
+    BackedUpSource, KEYS, ServerClient, ServerEndpoint, SnapshotOrigin, Token, refusal,
+};
+use source_kubernetes::{ApiFailure, KubeApi};
+use vault_format::vault::{UnsealKeySet, VaultOutline};
+
+use super::super::api::{VaultEndpoints, VaultSealStatus};
+use super::super::cluster::VaultKubernetesAccess;
+use super::super::key_file::KeyFile;
+use super::VaultTarget;
+
+pub(super) struct VaultConnection {
+    pub(super) nodes: VaultEndpoints,
+    /// Set only if Vault is reached through an AppBinding or one was specified, so that a drill
+    /// against another address does not change the cluster's keys.
+    pub(super) cluster: Option<VaultKubernetesAccess>,
+    /// The unsealer's current keys.
+    pub(super) of_unsealer: Option<UnsealKeySet>,
+    /// Keys from the backup, the user and the unsealer.
+    pub(super) keys: UnsealKeySet,
+    pub(super) of_point: KeyFile,
+    /// Tokens that may be valid for the target's current state.
+    live: Vec<Token>,
+    /// Tokens that are valid for the backed-up state.
+    past: Vec<Token>,
+    is_token_given: bool,
+    may_be_another: bool,
+}
+
+pub(super) fn cluster_error(failure: &ApiFailure) -> RestoreError {
+    let remedy = "pass --kubeconfig for the cluster that has the AppBinding, or connect to Vault directly \
+     with --vault-address";
+    refusal(failure.code(), failure, remedy)
+}
+
+impl VaultConnection {
+    /// Resolves the target. `needs_cluster` is whether the AppBinding recorded in the backup must
+    /// exist.
+    pub(super) async fn of(
+        vault: &VaultTarget,
+        share: &BackedUpSource<'_>,
+        needs_cluster: bool,
+    ) -> Result<Self, RestoreError> {
+        let of_origin = share.origin.app_binding.as_ref().filter(|_| vault.addresses.is_empty());
+        let name = vault.app_binding.clone().or(of_origin.and_then(|name| name.parse().ok()));
+        let mut cluster = None;
+        if let Some(name) = &name {
+            let connection = vault.connection.clone();
+            let read = async {
+                VaultKubernetesAccess::read(
+                    KubeApi::connect(&connection).await?,
+                    connection.clone(),
+                    name,
+                )
+                .await
+            };
+            match read.await {
+                Ok(found) => cluster = Some(found),
+                Err(_) if !needs_cluster && vault.app_binding.is_none() => {}
+                Err(failure) => return Err(cluster_error(&failure)),
+            }
+        }
+        let nodes = nodes(vault, &share.origin, cluster.as_ref(), needs_cluster).await?;
+        let file = share.file(KEYS).await?;
+        let of_point: KeyFile =
+            file.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        let (mut of_unsealer, mut of_binding) = (None, None);
+        if let Some(cluster) = &cluster {
+            of_unsealer = cluster.keys_now().await.map_err(|failure| cluster_error(&failure))?;
+            of_binding = cluster.token().await.ok();
+        }
+        let mut keys = of_point.keys("the backup");
+        let past = [keys.root_token.clone(), share.token().await?].into_iter().flatten().collect();
+        let root_of = |keys: Option<&UnsealKeySet>| keys?.root_token.clone();
+        let live = [
+            vault.token.clone(),
+            root_of(Some(&vault.keys)),
+            root_of(of_unsealer.as_ref()),
+            of_binding,
+        ];
+        keys.extend(vault.keys.clone());
+        keys.extend(of_unsealer.clone().unwrap_or_default());
+        Ok(Self {
+            nodes,
+            cluster,
+            of_unsealer,
+            keys,
+            of_point,
+            live: live.into_iter().flatten().collect(),
+            past,
+            is_token_given: vault.token.is_some(),
+            may_be_another: vault.may_be_another,
+        })
+    }
+
+    /// Fails if the target is not the Vault that was backed up, unless the user allowed that.
+    /// Returns whether it is the same Vault.
+    pub(super) fn require_same(
+        &self,
+        node: &ServerClient,
+        is_same: bool,
+    ) -> Result<bool, RestoreError> {
+        if is_same || self.may_be_another {
+            return Ok(is_same);
+        }
+        let words = format!(
+            "{} is not the Vault that was backed up; nothing was changed",
+            plain(node.address())
+        );
+        Err(refusal(
+            Code::WrongCluster,
+            words,
+            "to restore into this Vault anyway, pass --into-other-vault",
+        ))
+    }
+
+    pub(super) fn given_token(&self) -> Option<&Token> {
+        self.live.first().filter(|_| self.is_token_given)
+    }
+
+    /// Fails if the user's token is invalid, such as a stale one in the environment.
+    pub(super) async fn require_known_token(
+        &self,
+        server: &ServerClient,
+    ) -> Result<(), RestoreError> {
+        let Some(token) = self.given_token() else { return Ok(()) };
+        match server.get("auth/token/lookup-self", Some(token)).await?.ok() {
+            Err(error) if error.is_forbidden() && error.to_string().contains("invalid token") => {
+                let words = "Vault does not recognize the token from VAULT_TOKEN or --vault-token-file; \
+                 nothing was changed";
+                let remedy = "use a different token, or omit it to use the root token stored with the unseal \
+                 keys";
+                Err(refusal(Code::PermissionDenied, words, remedy))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn is_service(&self, endpoint: &ServerEndpoint) -> bool {
+        let binding = self.cluster.as_ref().map(|cluster| &cluster.binding);
+        binding.is_some_and(|of| of.service.is_some() && of.endpoint.address == endpoint.address)
+    }
+
+    /// Returns the tokens to try before the restore. A token from the user is the only candidate,
+    /// and tokens from the backup are never sent to a different Vault.
+    pub(super) fn tokens(&self, is_same: bool) -> Vec<&Token> {
+        match self.is_token_given {
+            true => self.live.iter().take(1).collect(),
+            false => self.live.iter().chain(self.past.iter().filter(|_| is_same)).collect(),
+        }
+    }
+
+    /// Returns the tokens to try after the state is restored.
+    pub(super) fn tokens_after(&self) -> impl Iterator<Item = &Token> {
+        self.past.iter().chain(&self.live)
+    }
+
+    /// Returns the origin to record in a safety file.
+    pub(super) fn origin(&self, outline: Option<&VaultOutline>) -> SnapshotOrigin {
+        SnapshotOrigin {
+            vault: self.nodes.endpoints.clone(),
+            app_binding: self.cluster.as_ref().map(|cluster| cluster.name.to_string()),
+            generation: outline.map(|outline| outline.generation.clone()),
+            ..SnapshotOrigin::default()
+        }
+    }
+}
+
+/// Returns whether a node belongs to the Vault with this cluster ID, or with this cluster name if
+/// the ID is unknown for lack of keys.
+pub(super) fn is_same_vault(
+    standing: &VaultSealStatus,
+    id: Option<&str>,
+    name: Option<&str>,
+) -> bool {
+    match id {
+        Some(id) => standing.cluster_id == id,
+        None => name == Some(&standing.cluster_name),
+    }
+}
+
+/// Resolves the node endpoints. `wants_each` is whether every node is needed, rather than any one.
+async fn nodes(
+    vault: &VaultTarget,
+    origin: &SnapshotOrigin,
+    cluster: Option<&VaultKubernetesAccess>,
+    wants_each: bool,
+) -> Result<VaultEndpoints, RestoreError> {
+    let is_named = |endpoint: &&ServerEndpoint| {
+        let is_it = |address: &String| endpoint.at(address).url().ok() == endpoint.url().ok();
+        vault.addresses.is_empty() || vault.addresses.iter().any(is_it)
+    };
+    let mut addresses = vault.addresses.clone();
+    if addresses.is_empty() && vault.app_binding.is_none() {
+        addresses = origin.vault.iter().map(|endpoint| endpoint.address.clone()).collect();
+    }
+    let mut endpoint = origin.vault.iter().find(is_named).cloned().unwrap_or_default();
+    if let Some(cluster) = cluster {
+        let (own, tls) = (cluster.binding.endpoint.clone(), cluster.binding.tls_secret.as_deref());
+        let own = cluster.with_tls(own, tls).await.map_err(|failure| cluster_error(&failure))?;
+        endpoint = ServerEndpoint { ca: own.ca.clone().or(endpoint.ca), ..own };
+        // A Service does not route to sealed pods.
+        if wants_each
+            && vault.addresses.is_empty()
+            && addresses.iter().all(|at| *at == endpoint.address)
+        {
+            let pods = cluster.server().await.ok().flatten().map(|server| cluster.pods(&server));
+            addresses = pods.into_iter().flatten().chain([endpoint.address.clone()]).collect();
+        }
+    }
+    Ok(VaultEndpoints::new(&vault.tls.apply_to(endpoint)?, &addresses, cluster))
+}

@@ -1,0 +1,139 @@
+//! Brings Vault nodes into service: initializes the first, joins the others to it, and unseals each
+//! node as often as it seals itself.
+
+use std::time::{Duration, Instant};
+
+use point::restore::RestoreError;
+use proto_types::Code;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use source_http::{ServerError, SnapshotAttemptError, refusal};
+use vault_format::vault::VaultSealConfig;
+
+use super::super::api::{VaultNode, VaultSealStatus};
+use super::super::key_file::KeyFile;
+
+pub(super) const PAUSE: Duration = Duration::from_millis(250);
+/// How long to wait after submitting keys. A joining node accepts them but unseals seconds later.
+const UNSEAL_DELAY: Duration = Duration::from_secs(10);
+/// Health status codes of active, standby and Enterprise performance standby nodes.
+const SERVING: [u16; 3] = [200, 429, 473];
+
+/// Initializes an empty Vault with the snapshot's share count and threshold. With other values,
+/// Vault would reject the snapshot's keys until it is restarted.
+pub(super) async fn initialize(
+    node: &VaultNode,
+    seal: &VaultSealConfig,
+) -> Result<KeyFile, ServerError> {
+    #[derive(Deserialize)]
+    struct VaultInitResponse {
+        keys: Option<Vec<String>>,
+        root_token: String,
+    }
+    let counts = match seal.is_shamir() {
+        true => json!({"secret_shares": seal.shares, "secret_threshold": seal.threshold}),
+        false => json!({"recovery_shares": 1, "recovery_threshold": 1}),
+    };
+    let VaultInitResponse { keys, root_token } =
+        node.server.post("sys/init", None, &counts).await?.json()?;
+    Ok(KeyFile {
+        unseal_keys_hex: keys.unwrap_or_default(),
+        unseal_shares: seal.shares,
+        unseal_threshold: seal.threshold,
+        root_token: Some(root_token),
+        key_prefix: None,
+    })
+}
+
+/// Submits unseal keys and returns whether the node accepted them. If an unsealer submits other
+/// keys at the same time, the node accepts neither set.
+async fn submit_unseal_keys(node: &VaultNode, keys: &KeyFile) -> Result<bool, ServerError> {
+    let mut standing: VaultSealStatus =
+        node.server.post("sys/unseal", None, &json!({"reset": true})).await?.json()?;
+    for key in keys.unseal_keys_hex.iter().take(usize::from(keys.unseal_threshold.max(1))) {
+        standing = node.server.post("sys/unseal", None, &json!({"key": key})).await?.json()?;
+    }
+    Ok(standing.progress == 0)
+}
+
+/// Checks a node and performs its next step. `leader` is the address at which other nodes reach the
+/// leader.
+async fn advance(
+    node: &mut VaultNode,
+    keys: &[&KeyFile],
+    leader: &mut Option<String>,
+    given: &mut Option<Instant>,
+) -> Result<(), SnapshotAttemptError> {
+    let VaultSealStatus { initialized, sealed, .. } = *node.refresh().await?;
+    let not = |what: &str| {
+        Err(SnapshotAttemptError::NotReady(format!("{} {what}", node.server.address())))
+    };
+    if !initialized {
+        if let Some(leader) = leader {
+            let join =
+                json!({"leader_api_addr": leader, "leader_ca_cert": node.server.endpoint.ca});
+            node.server.post("sys/storage/raft/join", None, &join).await?.ok()?;
+        }
+        return not("has not joined the Raft cluster");
+    }
+    if sealed {
+        let mut refused = None;
+        for keys in keys.iter().filter(|keys| !keys.unseal_keys_hex.is_empty()) {
+            if given.is_some_and(|at| at.elapsed() < UNSEAL_DELAY) {
+                break;
+            }
+            match submit_unseal_keys(node, keys).await {
+                Ok(is_taken) => *given = is_taken.then(Instant::now),
+                Err(error) => refused = Some(error),
+            }
+        }
+        return match refused.filter(|_| given.is_none()) {
+            Some(error) => not(&format!("is still sealed: {error}")),
+            None => not("is sealed"),
+        };
+    }
+    *given = None;
+    let health = node.server.probe("sys/health").await?.status.as_u16();
+    let said: Value = node.server.probe("sys/leader").await?.json()?;
+    if said["is_self"] == true {
+        *leader = said["leader_address"].as_str().map(str::to_owned);
+    }
+    match SERVING.contains(&health)
+        && said["leader_address"].as_str().is_some_and(|at| !at.is_empty())
+    {
+        true => Ok(()),
+        false => not("has no leader"),
+    }
+}
+
+/// Advances all nodes until they are all serving at the same time. Tries each set of keys on sealed
+/// nodes.
+pub(super) async fn wait_until_serving(
+    nodes: &mut [VaultNode],
+    keys: &[&KeyFile],
+    patience: Duration,
+) -> Result<(), RestoreError> {
+    let (began, mut given, mut leader) = (Instant::now(), vec![None; nodes.len()], None);
+    loop {
+        let mut missing = Vec::new();
+        for (node, given) in nodes.iter_mut().zip(&mut given) {
+            missing.extend(
+                advance(node, keys, &mut leader, given).await.err().map(|miss| miss.to_string()),
+            );
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        if began.elapsed() > patience {
+            let words = format!(
+                "timed out after {} s waiting for all nodes to be ready: {}",
+                patience.as_secs(),
+                missing.join("; ")
+            );
+            let remedy = "check the Vault logs, then run the same command again. See \
+             docs/operations/vault-lost.md for common causes";
+            return Err(refusal(Code::Unavailable, words, remedy));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}

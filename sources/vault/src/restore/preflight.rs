@@ -1,0 +1,255 @@
+//! Preflight checks before the state of a running Vault is replaced: its identity, the token's
+//! permissions, its current data, and whether it can be unsealed afterward.
+
+use std::time::Duration;
+
+use point::restore::RestoreError;
+use proto_types::{ByteCount, Code};
+use serde_json::Value;
+use source_http::{
+    ServerClient, SnapshotAttemptError, SnapshotRetryPolicy, Token, blocking, refusal,
+};
+use vault_format::vault::{DecryptedVault, VaultOutline};
+
+use super::super::api::{FORCE, SNAPSHOT, VaultNode, has_capabilities, parse_vault_duration};
+use super::super::snapshot;
+use super::connection::{VaultConnection, is_same_vault};
+
+/// Default `http_read_timeout` of a Vault listener, which limits the time to upload a request.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// Upload rates in bytes per second: one that a busy Vault achieves, and one that no Vault does.
+const RATES: [u64; 2] = [8 << 20, 400 << 20];
+
+/// A Vault snapshot, with its decrypted contents if the unseal keys are available.
+pub(super) struct InspectedSnapshot {
+    pub(super) outline: VaultOutline,
+    pub(super) opened: Option<DecryptedVault>,
+}
+
+impl InspectedSnapshot {
+    /// Tries to decrypt a snapshot. Wrong keys are not an error, but a snapshot that fails to
+    /// decrypt with its own keys is.
+    pub(super) async fn of(
+        outline: VaultOutline,
+        reach: &VaultConnection,
+    ) -> Result<Self, vault_format::ArchiveError> {
+        let keys = reach.keys.clone();
+        blocking(move || match outline.open(&keys) {
+            Err(vault_format::vault::VaultDecryptError::Flaw(flaw)) => Err(flaw),
+            opened => Ok(Self { opened: opened.ok(), outline }),
+        })
+        .await
+    }
+
+    pub(super) fn cluster_id(&self) -> Option<&str> {
+        self.opened.as_ref()?.catalog.cluster_id.as_deref()
+    }
+}
+
+/// Takes a snapshot from the leader, and returns it with the leader.
+pub(super) async fn snapshot(
+    reach: &VaultConnection,
+    token: &Token,
+) -> Result<(VaultOutline, ServerClient), SnapshotAttemptError> {
+    let take = async |stall| {
+        let (active, directory) = (reach.nodes.active().await?, std::env::temp_dir());
+        let snapshot = snapshot::take_verified(&active, token, &directory, stall, false).await?;
+        Ok((snapshot.vault(None)?, active.server))
+    };
+    SnapshotRetryPolicy::retry_briefly(take).await
+}
+
+/// A running Vault that passed the preflight checks.
+pub(super) struct ServingVault {
+    pub(super) now: InspectedSnapshot,
+    pub(super) token: Token,
+    pub(super) is_same: bool,
+    /// Whether Vault needs different unseal keys after the restore.
+    pub(super) changes_keys: bool,
+    /// Restore endpoints that the token may use, with the non-forced one first.
+    pub(super) paths: Vec<&'static str>,
+    pub(super) read_timeout: Option<Duration>,
+}
+
+/// Fails if a node's storage backend or seal type is incompatible with the snapshot.
+pub(super) fn require_seal(nodes: &[VaultNode], past: &VaultOutline) -> Result<(), RestoreError> {
+    for VaultNode { server, standing } in nodes {
+        let (address, storage, seal) = (server.address(), &standing.storage_type, &standing.seal);
+        if !["raft", ""].contains(&storage.as_str()) {
+            let words = format!(
+                "{address} uses {storage} storage, but a snapshot can only be restored to Raft \
+                 storage"
+            );
+            return Err(refusal(
+                Code::InvalidArgument,
+                words,
+                "restore individual secrets with --include, or restore to a Vault that uses Raft",
+            ));
+        }
+        if standing.is_shamir() != past.seal.is_shamir() {
+            let words =
+                format!("{address} has a {seal} seal, but the snapshot requires {}", past.seal);
+            return Err(refusal(
+                Code::WrongKey,
+                words,
+                "configure the servers with the `seal` stanza of the Vault that was backed up",
+            ));
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn check_target(
+    reach: &VaultConnection,
+    nodes: &[VaultNode],
+    past: &InspectedSnapshot,
+) -> Result<ServingVault, RestoreError> {
+    let open = || nodes.iter().filter(|node| node.standing.initialized && !node.standing.sealed);
+    let Some(first) = open().next() else {
+        return Err(SnapshotAttemptError::NotReady("all Vault nodes are sealed".to_owned()).into());
+    };
+    if let Some(other) = open().find(|node| node.standing.cluster_id != first.standing.cluster_id) {
+        let words = format!(
+            "{} and {} belong to different Vault clusters",
+            first.server.address(),
+            other.server.address()
+        );
+        return Err(refusal(
+            Code::InvalidArgument,
+            words,
+            "pass only the addresses of one Vault cluster",
+        ));
+    }
+    let is_known =
+        is_same_vault(&first.standing, past.cluster_id(), past.outline.cluster_name.as_deref());
+    let is_same = reach.require_same(&first.server, is_known)?;
+    let active = SnapshotRetryPolicy::retry_briefly(async |_| reach.nodes.active().await).await?;
+    reach.require_known_token(&active.server).await?;
+    let (token, may_update) = find_restore_token(reach, &active.server, is_same).await?;
+    let (outline, leader) = snapshot(reach, &token).await?;
+    // The current state is saved as it is, even if it is damaged.
+    let now = InspectedSnapshot::of(outline.clone(), reach)
+        .await
+        .unwrap_or(InspectedSnapshot { outline, opened: None });
+
+    let (seal, is_other_generation) =
+        (&past.outline.seal, now.outline.generation != past.outline.generation);
+    let shares = |seen: &InspectedSnapshot| Some(seen.opened.as_ref()?.shares.first()?.hex());
+    let changes_keys = seal.is_shamir()
+        && is_other_generation
+        && (shares(past).is_none() || shares(past) != shares(&now));
+    if changes_keys
+        && !is_same
+        && (seal.shares, seal.threshold) != (first.standing.shares, first.standing.threshold)
+    {
+        let words = format!(
+            "Vault was initialized with {} of {} unseal keys, but the snapshot requires {seal}: \
+             Vault would seal itself and reject the snapshot's keys",
+            first.standing.threshold, first.standing.shares
+        );
+        return Err(refusal(
+            Code::Conflict,
+            words,
+            "empty Vault's storage and restart it; the restore then initializes it",
+        ));
+    }
+    let paths = [(SNAPSHOT, may_update[0] && !changes_keys), (FORCE, may_update[1])];
+    let paths: Vec<&str> =
+        paths.into_iter().filter(|(_, may)| *may).map(|(path, _)| path).collect();
+    if paths.is_empty() {
+        return Err(missing_permissions_error(FORCE));
+    }
+    let read_timeout = read_timeout(&leader, &token).await;
+    Ok(ServingVault { now, token, is_same, changes_keys, paths, read_timeout })
+}
+
+fn missing_permissions_error(path: &str) -> RestoreError {
+    let words = format!(
+        "no available token has `read` on {SNAPSHOT} and `update` on {path}; nothing was changed"
+    );
+    refusal(
+        Code::PermissionDenied,
+        words,
+        "set VAULT_TOKEN or pass --vault-token-file; see docs/vault.md for the required policy",
+    )
+}
+
+/// Returns the first token that can take and restore snapshots, and whether it can restore without
+/// and with force.
+async fn find_restore_token(
+    reach: &VaultConnection,
+    server: &ServerClient,
+    is_same: bool,
+) -> Result<(Token, [bool; 2]), RestoreError> {
+    for token in reach.tokens(is_same) {
+        match has_capabilities(
+            server,
+            token,
+            [("read", SNAPSHOT), ("update", SNAPSHOT), ("update", FORCE)],
+        )
+        .await
+        {
+            Some([true, gently, by_force]) if gently || by_force => {
+                return Ok((token.clone(), [gently, by_force]));
+            }
+            // Without the default policy, a token cannot query its capabilities. Try it anyway.
+            None if reach.given_token().is_some() => return Ok((token.clone(), [true; 2])),
+            Some(_) | None => {}
+        }
+    }
+    Err(missing_permissions_error(SNAPSHOT))
+}
+
+/// Returns the longest read timeout of the listeners, if the token can read the configuration.
+async fn read_timeout(server: &ServerClient, token: &Token) -> Option<Duration> {
+    let config: Value =
+        server.get("sys/config/state/sanitized", Some(token)).await.ok()?.json().ok()?;
+    let of = |listener: &Value| match &listener["config"]["http_read_timeout"] {
+        Value::Null => Some(READ_TIMEOUT),
+        Value::Number(seconds) => seconds.as_u64().map(Duration::from_secs),
+        text => parse_vault_duration(text.as_str()?),
+    };
+    let all: Option<Vec<Duration>> =
+        config["data"]["listeners"].as_array()?.iter().map(of).collect();
+    // Zero means no timeout.
+    all?.into_iter().map(|limit| if limit.is_zero() { READ_TIMEOUT * 120 } else { limit }).max()
+}
+
+/// Fails if the snapshot cannot be uploaded in time, and returns a warning if it might not be.
+/// `limit` is the listener's read timeout, if known.
+pub(super) fn check_size(
+    bytes: u64,
+    limit: Option<Duration>,
+) -> Result<Option<String>, RestoreError> {
+    let seconds = limit.unwrap_or(READ_TIMEOUT).as_secs();
+    let words = format!(
+        "the snapshot ({}) must be uploaded within the listener's http_read_timeout of {seconds} s",
+        ByteCount::new(bytes)
+    );
+    match RATES.map(|rate| bytes > rate.saturating_mul(seconds)) {
+        [_, true] if limit.is_some() => Err(refusal(Code::TooLarge, words, READ_TIMEOUT_REMEDY)),
+        [is_doubtful, _] => Ok(is_doubtful.then_some(words)),
+    }
+}
+
+pub(super) const READ_TIMEOUT_REMEDY: &str = "increase http_read_timeout in each node's listener and restart the nodes, or restore from a \
+ machine with a faster connection to Vault";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn vault_snapshot_size_is_checked_against_read_timeout() {
+        let check = |mib: u64, seconds: Option<u64>| {
+            check_size(mib << 20, seconds.map(Duration::from_secs))
+                .map(|doubt| doubt.is_some())
+                .ok()
+        };
+        assert_eq!(
+            [check(200, None), check(300, None), check(300, Some(60))],
+            [Some(false), Some(true), Some(false)]
+        );
+        assert_eq!([check(29_000, None), check(29_000, Some(30))], [Some(true), None]);
+    }
+}

@@ -1,0 +1,47 @@
+//! Writes the local unseal key files of a restore. They are readable only by their owner, written
+//! atomically, and synced to disk before Vault depends on them.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use point::escape;
+use point::restore::RestoreError;
+use proto_types::Code;
+use source_http::refusal;
+use tempfile::NamedTempFile;
+
+/// A temporary file in the destination directory that is renamed when it is finished.
+pub(super) struct PendingKeyFile {
+    file: NamedTempFile,
+    path: PathBuf,
+}
+
+fn write_error(path: &Path) -> impl Fn(io::Error) -> RestoreError {
+    move |error| {
+        let words = format!("cannot write {}: {error}", escape::path(path));
+        refusal(Code::LocalIo, words, "pass a writable path with --safety-dir or --keys-to")
+    }
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+impl PendingKeyFile {
+    pub(super) fn begin(path: &Path) -> Result<Self, RestoreError> {
+        let made = std::fs::create_dir_all(directory_of(path));
+        let file = made.and_then(|()| NamedTempFile::new_in(directory_of(path)));
+        Ok(Self { file: file.map_err(write_error(path))?, path: path.to_owned() })
+    }
+
+    pub(super) fn finish(self, bytes: &[u8]) -> Result<(), RestoreError> {
+        let Self { mut file, path } = self;
+        let write = || {
+            file.write_all(bytes)?;
+            file.as_file().sync_all()?;
+            file.persist(&path)?;
+            std::fs::File::open(directory_of(&path))?.sync_all()
+        };
+        write().map_err(write_error(&path))
+    }
+}

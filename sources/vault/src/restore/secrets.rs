@@ -1,0 +1,392 @@
+//! Restores selected secrets into a running Vault. They are decrypted locally from the snapshot and
+//! written through the API, with check-and-set against the version seen during planning.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::stream::{self, StreamExt, TryStreamExt};
+use point::restore::{
+    ItemDifference, ItemOutcome, ItemReport, OmissionReason, PlannedItemView, RestoreAction,
+    RestoreError, RestoreRun, RestoreStep, SafetyCopy, SafetyFile, TargetReport, TargetRestore,
+};
+use proto_types::Code;
+use serde::{Deserialize, Serialize};
+use source_http::{
+    BackedUpSource, KEYS, ServerError, ServerPlanEntry, SnapshotEntryRecord, SnapshotSource,
+    blocking, refusal, unusable_snapshot,
+};
+use vault_format::vault::{KvSecret, KvSecretVersion, KvVersionState, VaultMount};
+use zeroize::Zeroizing;
+
+use super::connection::{VaultConnection, is_same_vault};
+use super::decide::{LiveKvSecret, SecretRestoreDecision, decide};
+use super::kv::{KvClient, KvSecretLocation, LiveMountState};
+use super::{KIND, VaultTarget};
+
+/// File that a safety file contains instead of a snapshot.
+pub(super) const FILE: &str = "secrets.json";
+const CALLS_AT_ONCE: usize = 8;
+
+/// Selected secrets with their values and mounts.
+#[derive(Default, Serialize, Deserialize)]
+struct SelectedSecrets {
+    cluster_id: Option<String>,
+    mounts: Vec<VaultMount>,
+    secrets: BTreeMap<String, KvSecret>,
+}
+
+struct PlannedSecret {
+    secret: KvSecret,
+    place: KvSecretLocation,
+    live: LiveKvSecret,
+    decision: SecretRestoreDecision,
+    failure: Option<String>,
+}
+
+pub(super) struct VaultSecretsRestore<'p> {
+    share: BackedUpSource<'p>,
+    reach: VaultConnection,
+    kv: KvClient,
+    version: Option<u64>,
+    cluster_id: String,
+    /// Whether the target is the Vault that was backed up.
+    is_own: bool,
+    mounts: Vec<VaultMount>,
+    /// Plan lines for mounts to create and mounts that cannot be restored individually, each with
+    /// the error if creation failed.
+    lines: Vec<(ServerPlanEntry, Option<String>)>,
+    secrets: Vec<PlannedSecret>,
+}
+
+async fn read_selected_secrets(
+    share: &BackedUpSource<'_>,
+    reach: &VaultConnection,
+) -> Result<SelectedSecrets, RestoreError> {
+    let outline =
+        share.snapshot().await?.vault(share.origin.folder.as_deref()).map_err(unusable_snapshot)?;
+    let keys = reach.keys.clone();
+    let opened = blocking(move || outline.open(&keys)).await.map_err(|error| {
+        let remedy = match error.code() {
+            Code::KeyMissing | Code::WrongKey if share.origin.generation.is_some() => {
+                "restoring individual secrets requires the snapshot's unseal keys. Pass them \
+                 with --vault-keys, or restore the full snapshot into a spare Vault"
+            }
+            _ => error.remedy(),
+        };
+        refusal(error.code(), format!("cannot decrypt the backup's snapshot: {error}"), remedy)
+    })?;
+    let is_chosen = share.path_filter();
+    let paths = opened.catalog.secrets.keys().filter(|path| is_chosen(path.as_bytes()));
+    let paths: Vec<String> = paths.cloned().collect();
+    Ok(blocking(move || {
+        let secrets = opened.secrets(paths.iter().map(String::as_str));
+        let (cluster_id, mounts) = (opened.catalog.cluster_id, opened.catalog.mounts);
+        secrets.map(|secrets| SelectedSecrets { cluster_id, mounts, secrets })
+    })
+    .await
+    .map_err(unusable_snapshot)?)
+}
+
+/// Plans the restore. `kept` holds the secrets from a safety file.
+pub(super) async fn plan<'p>(
+    vault: &VaultTarget,
+    share: BackedUpSource<'p>,
+    kept: Option<Zeroizing<Vec<u8>>>,
+) -> Result<VaultSecretsRestore<'p>, RestoreError> {
+    share.require_a_record()?;
+    let reach = VaultConnection::of(vault, &share, false).await?;
+    let node = reach.nodes.any_unsealed().await?;
+    let mut chosen = match kept {
+        Some(bytes) => serde_json::from_slice(&bytes).map_err(|_| {
+            refusal(
+                Code::UnsupportedVersion,
+                "the saved Vault secrets have an unsupported format",
+                "upgrade strongroom",
+            )
+        })?,
+        None => read_selected_secrets(&share, &reach).await?,
+    };
+    let is_chosen = share.path_filter();
+    chosen.secrets.retain(|path, _| is_chosen(path.as_bytes()));
+    let is_own = is_same_vault(&node.standing, chosen.cluster_id.as_deref(), None);
+    let is_own = reach.require_same(&node.server, is_own)?;
+    // A standby forwards requests, unless it cannot reach the leader or forwarding is disabled.
+    let server =
+        match node.server.get("auth/token/lookup-self", None).await?.status.is_redirection() {
+            true => reach.nodes.active().await?.server,
+            false => node.server,
+        };
+    reach.require_known_token(&server).await?;
+    let kv = KvClient { token: token(&reach, &server, is_own).await?, server };
+
+    let used: BTreeSet<&str> =
+        chosen.secrets.values().map(|secret| secret.mount.as_str()).collect();
+    let (mut found, mut lines) = (BTreeMap::new(), Vec::new());
+    for mount in &chosen.mounts {
+        let path = mount.path.as_str();
+        if used.contains(path) {
+            found.insert(path.to_owned(), kv.find(mount).await?);
+        } else if mount.kv_version.is_none() && is_chosen(path.as_bytes()) {
+            let reason =
+                format!("{} data can only be restored with the full snapshot", mount.engine);
+            let line = ServerPlanEntry::new(path, "mount", RestoreAction::Skip, &reason);
+            lines.push((ServerPlanEntry { left_out: Some(OmissionReason::Unnamed), ..line }, None));
+        }
+    }
+    let (version, policy) = (vault.version, share.request.on_conflict);
+    let look = async |(path, secret): (String, KvSecret)| {
+        let (mut live, mut unfit) = (LiveKvSecret::default(), None);
+        let (mount, is_versioned) = match found.get(&secret.mount) {
+            Some(LiveMountState::Engine { path, is_versioned }) => (path.clone(), *is_versioned),
+            _ => (secret.mount.clone(), secret.kv_version == 2),
+        };
+        let place = KvSecretLocation { path: path[mount.len()..].to_owned(), mount, is_versioned };
+        match found.get(&secret.mount) {
+            Some(LiveMountState::Engine { .. }) => match kv.read(&place).await {
+                Ok(now) => live = now,
+                Err(error) if error.is_forbidden() => {
+                    unfit = Some("the token lacks read permission".to_owned())
+                }
+                Err(error) => return Err(error),
+            },
+            Some(LiveMountState::Unfit(why)) => unfit = Some(why.clone()),
+            Some(LiveMountState::Nothing) | None => {}
+        }
+        let mut decision = decide((&path, &secret), version, &live, is_versioned, policy);
+        if let Some(why) = unfit.filter(|_| decision.line.left_out.is_none()) {
+            (decision.line, decision.writes) =
+                (ServerPlanEntry::new(&path, "secret", RestoreAction::Refused, &why), Vec::new());
+        }
+        Ok(PlannedSecret { secret, place, live, decision, failure: None })
+    };
+    let secrets: Vec<PlannedSecret> =
+        stream::iter(chosen.secrets).map(look).buffered(CALLS_AT_ONCE).try_collect().await?;
+    let written = secrets.iter().filter(|one| one.decision.line.action.writes());
+    for mount in written.map(|one| &one.secret.mount).collect::<BTreeSet<_>>() {
+        if matches!(found.get(mount), Some(LiveMountState::Nothing)) {
+            let line = ServerPlanEntry::new(mount, "mount", RestoreAction::Create, "not mounted");
+            lines.push((ServerPlanEntry { is_companion: true, ..line }, None));
+        }
+    }
+    if secrets.is_empty() && lines.is_empty() {
+        return Err(RestoreError::NothingMatches);
+    }
+    let (cluster_id, mounts) = (node.standing.cluster_id, chosen.mounts);
+    Ok(VaultSecretsRestore {
+        share,
+        reach,
+        kv,
+        version,
+        cluster_id,
+        is_own,
+        mounts,
+        lines,
+        secrets,
+    })
+}
+
+/// Returns the user's token, or else the first available root token for this Vault.
+async fn token(
+    reach: &VaultConnection,
+    server: &source_http::ServerClient,
+    is_own: bool,
+) -> Result<source_http::Token, RestoreError> {
+    if let Some(given) = reach.given_token() {
+        return Ok(given.clone());
+    }
+    for token in reach.tokens(is_own) {
+        if super::super::api::has_capabilities(server, token, [("update", "sys/mounts/any")]).await
+            == Some([true])
+        {
+            return Ok(token.clone());
+        }
+    }
+    let remedy = "set VAULT_TOKEN or pass --vault-token-file, using a token that can read and write \
+         these secrets";
+    Err(refusal(
+        Code::PermissionDenied,
+        "no token was provided, and no root token for this Vault is available",
+        remedy,
+    ))
+}
+
+impl VaultSecretsRestore<'_> {
+    fn all_lines(&self) -> impl Iterator<Item = &ServerPlanEntry> {
+        self.lines
+            .iter()
+            .map(|(line, _)| line)
+            .chain(self.secrets.iter().map(|one| &one.decision.line))
+    }
+
+    async fn write(&self, one: &PlannedSecret) -> Result<(), String> {
+        let PlannedSecret { secret, place, live, decision, .. } = one;
+        let said = |error: ServerError| match &error {
+            ServerError::Refused { words, .. } if words.contains("check-and-set") => {
+                "modified after the restore was planned; not overwritten".to_owned()
+            }
+            _ => error.to_string(),
+        };
+        // An unversioned engine has no check-and-set. Reading again just before the write narrows
+        // the race window.
+        if !place.is_versioned
+            && !self.kv.read(place).await.map_err(said)?.has_data(live.data.as_deref())
+        {
+            return Err("modified after the restore was planned; not overwritten".to_owned());
+        }
+        for write in &decision.writes {
+            self.kv.write(place, secret, write).await.map_err(said)?;
+        }
+        Ok(())
+    }
+
+    /// Returns a secret's report, and whether the secret was compared.
+    async fn verify_secret(&self, one: &PlannedSecret) -> (ItemReport, bool) {
+        let line = &one.decision.line;
+        if let Some(failure) = &one.failure {
+            return (line.report_with(ItemOutcome::Failed, failure), false);
+        }
+        if !line.action.writes() && line.action != RestoreAction::Unchanged {
+            return (line.as_planned(), false);
+        }
+        match self.difference(one).await {
+            Ok(None) => (line.as_planned(), true),
+            Ok(Some(what)) => (line.report_with(ItemOutcome::NotEqual, what), true),
+            Err(error) => (line.report_with(ItemOutcome::NotCompared, error), false),
+        }
+    }
+
+    /// Describes how the live secret differs from the expected result, if it does.
+    async fn difference(
+        &self,
+        PlannedSecret { secret, place, decision, .. }: &PlannedSecret,
+    ) -> Result<Option<String>, ServerError> {
+        let now = self.kv.read(place).await?;
+        let other =
+            if decision.has_metadata { now.metadata_differences(secret) } else { Vec::new() };
+        Ok(match decision.oldest {
+            _ if !now.has_data(secret.version(self.version).and_then(|of| of.data.as_deref())) => {
+                Some("the value differs from the backup".to_owned())
+            }
+            _ if !other.is_empty() => Some(format!("different {}", other.join(" and "))),
+            Some(oldest) if !self.kv.has_version(place, oldest).await? => Some(format!(
+                "the latest version was restored, but version {oldest} was not, because the \
+                 secrets engine keeps fewer versions"
+            )),
+            Some(_) | None => None,
+        })
+    }
+}
+
+impl TargetRestore for VaultSecretsRestore<'_> {
+    fn target(&self) -> &'static str {
+        KIND.name
+    }
+
+    fn destination(&self) -> String {
+        self.kv.server.address().to_owned()
+    }
+
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
+        Box::new(self.all_lines().map(ServerPlanEntry::planned))
+    }
+
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
+        Box::pin(
+            async move { Ok(self.all_lines().filter_map(ServerPlanEntry::difference).collect()) },
+        )
+    }
+
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
+        Box::pin(async move {
+            let about = "secrets of Vault that a restore overwrote".to_owned();
+            let mut taken =
+                SnapshotSource::new(SafetyFile::SOURCE, &self.reach.origin(None), about);
+            let (cluster_id, mounts) = (Some(self.cluster_id.clone()), self.mounts.clone());
+            let mut kept = SelectedSecrets { cluster_id, mounts, secrets: BTreeMap::new() };
+            for PlannedSecret { secret, place, live, decision, .. } in &self.secrets {
+                if decision.line.action != RestoreAction::Overwrite {
+                    continue;
+                }
+                let (number, data) = (live.current.max(1), live.data.clone());
+                let secret = KvSecret {
+                    mount: secret.mount.clone(),
+                    kv_version: if place.is_versioned { 2 } else { 1 },
+                    current: number,
+                    versions: vec![KvSecretVersion {
+                        number,
+                        created_ms: None,
+                        state: KvVersionState::There,
+                        is_expiring: false,
+                        data,
+                    }],
+                    custom_metadata: live.custom_metadata.clone(),
+                    keeping: live.keeping.unwrap_or(secret.keeping),
+                    ..KvSecret::default()
+                };
+                let record: SnapshotEntryRecord = super::super::records::secret_record(&secret);
+                taken.add_record(decision.line.path.as_str(), record);
+                kept.secrets.insert(decision.line.path.clone(), secret);
+            }
+            if kept.secrets.is_empty() {
+                return Ok(None);
+            }
+            taken.add_key(FILE, serde_json::to_vec(&kept).unwrap_or_default().into());
+            if self.is_own {
+                taken.add_key(KEYS, self.reach.of_point.bytes());
+            }
+            let directory = self.share.safety_directory();
+            source_http::write_safety_file(
+                self.share.point,
+                &directory,
+                KIND.name,
+                taken,
+                &run.progress,
+            )
+            .await
+        })
+    }
+
+    fn apply<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
+        Box::pin(async move {
+            for (line, failure) in self.lines.iter_mut().filter(|(line, _)| line.action.writes()) {
+                for mount in self.mounts.iter().filter(|mount| mount.path == line.path) {
+                    *failure = self.kv.mount(mount).await.err().map(|error| error.to_string());
+                }
+            }
+            let write = async |one: &PlannedSecret| match one.decision.writes.is_empty() {
+                true => None,
+                false => self.write(one).await.err(),
+            };
+            let failures: Vec<_> =
+                stream::iter(&self.secrets).map(write).buffered(CALLS_AT_ONCE).collect().await;
+            self.secrets.iter_mut().zip(failures).for_each(|(one, failure)| one.failure = failure);
+            Ok(())
+        })
+    }
+
+    fn compare<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
+        Box::pin(async move {
+            let compared = stream::iter(&self.secrets).map(|one| self.verify_secret(one));
+            let compared: Vec<_> = compared.buffered(CALLS_AT_ONCE).collect().await;
+            let of_mount = |(line, failure): &(ServerPlanEntry, Option<String>)| match failure {
+                Some(failure) => line.report_with(ItemOutcome::Failed, failure),
+                None => line.as_planned(),
+            };
+            let written = self.secrets.iter().filter(|one| one.failure.is_none());
+            let written = written.map(|one| &one.decision.line).filter(|line| line.action.writes());
+            Ok(TargetReport {
+                compared: compared.iter().filter(|(_, is_compared)| *is_compared).count() as u64,
+                bytes_written: written.map(|line| line.bytes).sum(),
+                items: self
+                    .lines
+                    .iter()
+                    .map(of_mount)
+                    .chain(compared.into_iter().map(|(item, _)| item))
+                    .collect(),
+                ..TargetReport::default()
+            })
+        })
+    }
+}

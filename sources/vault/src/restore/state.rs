@@ -1,0 +1,189 @@
+//! Full Vault restore from a Raft snapshot.
+//!
+//! The unseal keys are saved first, because the next restart needs them, and then the snapshot is
+//! uploaded. A 204 response does not mean that the restore is done: the restore waits until every
+//! node is serving, and then compares a new snapshot with the backup. Running the same command
+//! again resumes an interrupted restore at any step.
+
+mod plan;
+mod report;
+mod send;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use point::restore::{
+    ItemDifference, PlannedItemView, RestoreAction, RestoreRun, RestoreStep, SafetyCopy,
+    SafetyFile, TargetReport, TargetRestore,
+};
+use source_http::{BackedUpSource, KEYS, ServerPlanEntry, SnapshotSource};
+
+use super::connection::{VaultConnection, cluster_error};
+use super::preflight::{InspectedSnapshot, ServingVault};
+use super::private_file::PendingKeyFile;
+use super::{KIND, VaultTarget, comparison, nodes};
+use crate::api::VaultNode;
+use crate::key_file::KeyFile;
+use crate::records;
+pub(super) use plan::plan;
+
+/// How long to wait for the nodes to load the state and elect a leader.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// State of the target before the restore.
+enum InitialVaultState {
+    /// No node is initialized.
+    Fresh,
+    /// An earlier run initialized it with these keys.
+    Begun(KeyFile),
+    /// It has data, but cannot be inspected until it is unsealed.
+    Sealed,
+    Serving(Box<ServingVault>),
+}
+
+pub(super) struct FullVaultRestore<'p> {
+    vault: &'p VaultTarget,
+    share: BackedUpSource<'p>,
+    reach: VaultConnection,
+    nodes: Vec<VaultNode>,
+    past: InspectedSnapshot,
+    /// The keys that unseal the backed-up state.
+    keys: KeyFile,
+    start: InitialVaultState,
+    /// File for the temporary keys of a Vault that was initialized only to receive the snapshot.
+    first_keys: PathBuf,
+    line: ServerPlanEntry,
+    /// Plan line for the unsealer's Secret.
+    secret: Option<ServerPlanEntry>,
+    /// The endpoint that accepted the snapshot.
+    sent_to: Option<&'static str>,
+}
+
+impl FullVaultRestore<'_> {
+    fn lines(&self) -> impl Iterator<Item = &ServerPlanEntry> {
+        self.secret.iter().chain([&self.line])
+    }
+
+    /// Returns the unsealer's keys from before the restore.
+    fn keys_before(&self) -> Option<KeyFile> {
+        let seal = match &self.start {
+            InitialVaultState::Serving(serving) => &serving.now.outline.seal,
+            _ => &self.past.outline.seal,
+        };
+        let (keys, prefix) = (self.reach.of_unsealer.as_ref()?, self.keys.key_prefix.clone());
+        Some(KeyFile::new(seal, &keys.shares, keys, prefix))
+    }
+}
+
+impl TargetRestore for FullVaultRestore<'_> {
+    fn target(&self) -> &'static str {
+        KIND.name
+    }
+
+    fn destination(&self) -> String {
+        self.nodes.iter().map(|node| node.server.address()).collect::<Vec<_>>().join(", ")
+    }
+
+    fn planned(&self) -> Box<dyn Iterator<Item = PlannedItemView<'_>> + '_> {
+        Box::new(self.lines().map(ServerPlanEntry::planned))
+    }
+
+    fn differences(&self) -> RestoreStep<'_, Vec<ItemDifference>> {
+        Box::pin(async move {
+            let mut all: Vec<ItemDifference> =
+                self.lines().filter_map(ServerPlanEntry::difference).collect();
+            if let (InitialVaultState::Serving(serving), Some(last)) = (&self.start, all.last_mut())
+                && let Some(verdict) = comparison::compare(&self.past, &serving.now)
+            {
+                let moved = verdict.moved.into_iter().map(|path| (path, "differs"));
+                last.changes.extend(
+                    verdict
+                        .differing
+                        .into_iter()
+                        .chain(moved)
+                        .map(|(path, how)| format!("{path}: {how}")),
+                );
+            }
+            Ok(all)
+        })
+    }
+
+    fn save_existing<'a>(
+        &'a mut self,
+        run: &'a RestoreRun<'_>,
+    ) -> RestoreStep<'a, Option<SafetyCopy>> {
+        Box::pin(async move {
+            if self.lines().all(|line| line.action != RestoreAction::Overwrite) {
+                return Ok(None);
+            }
+            if matches!(self.start, InitialVaultState::Sealed) {
+                self.unseal().await?;
+            }
+            let now = if let InitialVaultState::Serving(serving) = &self.start {
+                Some(&serving.now)
+            } else {
+                None
+            };
+            let about = now.map_or("unseal keys".to_owned(), |now| records::about(&now.outline));
+            let mut taken = SnapshotSource::new(
+                SafetyFile::SOURCE,
+                &self.reach.origin(now.map(|now| &now.outline)),
+                about,
+            );
+            let mut keys = self.keys_before();
+            if let Some(InspectedSnapshot { outline, opened }) = now {
+                taken.add_snapshot(outline.snapshot().clone());
+                if let Some(opened) = opened {
+                    records::all(&opened.catalog)
+                        .for_each(|(path, record)| taken.add_record(path, record));
+                    keys = keys.or(Some(KeyFile::new(
+                        &outline.seal,
+                        &opened.shares,
+                        &self.reach.keys,
+                        None,
+                    )));
+                }
+            }
+            keys.iter().for_each(|keys| taken.add_key(KEYS, keys.bytes()));
+            let directory = self.share.safety_directory();
+            source_http::write_safety_file(
+                self.share.point,
+                &directory,
+                KIND.name,
+                taken,
+                &run.progress,
+            )
+            .await
+        })
+    }
+
+    fn apply<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, ()> {
+        Box::pin(async move {
+            if !self.line.action.writes() {
+                return Ok(());
+            }
+            if let Some(path) = &self.vault.keys_to {
+                PendingKeyFile::begin(path)?.finish(&self.keys.bytes())?;
+            }
+            if let (Some(cluster), Some(secret)) = (&self.reach.cluster, &self.secret)
+                && secret.action.writes()
+            {
+                cluster.put_keys(&self.keys).await.map_err(|failure| cluster_error(&failure))?;
+            }
+            match &self.start {
+                InitialVaultState::Serving(serving) => {
+                    self.sent_to = Some(self.send(&serving.token, &serving.paths).await?)
+                }
+                _ => self.initialize_and_upload().await?,
+            }
+            nodes::wait_until_serving(&mut self.nodes, &[&self.keys], SETTLE_TIMEOUT).await?;
+            // The temporary keys no longer unseal anything.
+            let _ = std::fs::remove_file(&self.first_keys);
+            Ok(())
+        })
+    }
+
+    fn compare<'a>(&'a mut self, _run: &'a RestoreRun<'_>) -> RestoreStep<'a, TargetReport> {
+        Box::pin(async move { Ok(self.report().await) })
+    }
+}

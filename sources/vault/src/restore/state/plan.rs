@@ -1,0 +1,218 @@
+//! Plans a full Vault restore: inspects the nodes, chooses the actions, and checks preconditions
+//! before anything changes.
+
+use point::escape;
+use point::restore::{RestoreAction, RestoreError};
+use proto::input_file::InputLimit;
+use proto_types::{Code, Sha256};
+use source_http::{BackedUpSource, ServerPlanEntry, refusal, unusable_snapshot};
+
+use super::send::accepts_root_token;
+use super::{FullVaultRestore, InitialVaultState};
+use crate::api::VaultNode;
+use crate::key_file::KeyFile;
+use crate::restore::connection::VaultConnection;
+use crate::restore::preflight::{self, InspectedSnapshot, ServingVault};
+use crate::restore::{VaultTarget, comparison};
+
+pub(in super::super) async fn plan<'p>(
+    vault: &'p VaultTarget,
+    share: BackedUpSource<'p>,
+) -> Result<FullVaultRestore<'p>, RestoreError> {
+    if share.origin.folder.is_some() {
+        let remedy =
+            "stop Vault and restore with --to-consul, or restore individual secrets with --include";
+        return Err(refusal(
+            Code::InvalidArgument,
+            "this Vault stores its data in Consul, so its state is part of the Consul snapshot",
+            remedy,
+        ));
+    }
+    let reach = VaultConnection::of(vault, &share, true).await?;
+    let nodes = reachable_nodes(vault, &reach).await?;
+    let snapshot = share.snapshot().await?;
+    snapshot.require_exact(vault_format::Product::Vault).map_err(unusable_snapshot)?;
+    let past = InspectedSnapshot::of(snapshot.vault(None).map_err(unusable_snapshot)?, &reach)
+        .await
+        .map_err(unusable_snapshot)?;
+    preflight::require_seal(&nodes, &past.outline)?;
+    let shares = past.opened.as_ref().map_or(&[][..], |opened| &opened.shares);
+    let mut keys = KeyFile::new(
+        &past.outline.seal,
+        shares,
+        &reach.of_point.keys(""),
+        reach.of_point.key_prefix.clone(),
+    );
+    keys.root_token =
+        keys.root_token.take().or(vault.keys.root_token.as_ref().map(|token| token.to_string()));
+
+    let of_address = hex::encode(&Sha256::digest(nodes[0].server.address())[..6]);
+    let first_keys = share.safety_directory().join(format!("vault-first-keys-{of_address}.json"));
+    let begun = std::fs::read(&first_keys)
+        .ok()
+        .and_then(|bytes| serde_json::from_slice::<KeyFile>(&bytes).ok());
+    let open = nodes.iter().find(|node| node.standing.initialized && !node.standing.sealed);
+    let start = match (begun, open) {
+        _ if nodes.iter().all(|node| !node.standing.initialized) => InitialVaultState::Fresh,
+        (Some(first), None) => InitialVaultState::Begun(first),
+        // This cannot be checked without a leader. Nothing is uploaded until a leader has confirmed
+        // it.
+        (Some(first), Some(_))
+            if accepts_root_token(&reach.nodes, &first).await.unwrap_or(true) =>
+        {
+            InitialVaultState::Begun(first)
+        }
+        (None, None) => InitialVaultState::Sealed,
+        (_, Some(_)) => InitialVaultState::Serving(Box::new(
+            preflight::check_target(&reach, &nodes, &past).await?,
+        )),
+    };
+    let line = ServerPlanEntry::new("vault.snap", "snapshot", RestoreAction::Create, "");
+    let mut state = FullVaultRestore {
+        vault,
+        share,
+        reach,
+        nodes,
+        past,
+        keys,
+        start,
+        first_keys,
+        line,
+        secret: None,
+        sent_to: None,
+    };
+    state.decide()?;
+    Ok(state)
+}
+
+/// Connects to the nodes. Every address given by the user must respond. Of the addresses from the
+/// backup or the cluster, one is enough.
+async fn reachable_nodes(
+    vault: &VaultTarget,
+    reach: &VaultConnection,
+) -> Result<Vec<VaultNode>, RestoreError> {
+    let (mut nodes, mut silent) = (Vec::new(), None);
+    for endpoint in &reach.nodes.endpoints {
+        // Use the Service only if no individual node is reachable.
+        if reach.is_service(endpoint) && !nodes.is_empty() {
+            continue;
+        }
+        match reach.nodes.connect(endpoint).await {
+            Ok(node) => nodes.push(node),
+            Err(error) if vault.addresses.is_empty() => silent = Some(error),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    match silent.filter(|_| nodes.is_empty()) {
+        Some(error) => Err(refusal(
+            error.code(),
+            error,
+            "start the Vault nodes, and pass each address with --vault-address",
+        )),
+        None => Ok(nodes),
+    }
+}
+
+impl FullVaultRestore<'_> {
+    /// Builds the plan lines, and refuses a restore that would leave Vault impossible to unseal.
+    pub(super) fn decide(&mut self) -> Result<(), RestoreError> {
+        let (outline, policy) = (&self.past.outline, self.share.request.on_conflict);
+        let serving = if let InitialVaultState::Serving(serving) = &self.start {
+            Some(&**serving)
+        } else {
+            None
+        };
+        let changes_keys = serving.map_or(outline.seal.is_shamir(), |serving| serving.changes_keys);
+        if changes_keys && let Err(error) = outline.matching_shares(&self.reach.keys) {
+            let words = format!("no available keys can unseal the backup's snapshot: {error}");
+            return Err(refusal(
+                error.code(),
+                words,
+                "pass the unseal keys with --vault-keys, or choose a complete backup",
+            ));
+        }
+        let place = self.reach.cluster.as_ref().and_then(|cluster| cluster.keys_location());
+        self.secret = place.filter(|_| self.past.opened.is_some()).map(|place| {
+            let (action, reason) = match &self.reach.of_unsealer {
+                None => (RestoreAction::Create, "has no unseal keys"),
+                Some(keys) if outline.matching_shares(keys).is_ok() => {
+                    (RestoreAction::Unchanged, "its unseal keys match the snapshot")
+                }
+                Some(_) => (
+                    ServerPlanEntry::by_policy(policy),
+                    "its unseal keys do not match the snapshot",
+                ),
+            };
+            ServerPlanEntry {
+                is_companion: true,
+                ..ServerPlanEntry::new(&place, "keys", action, reason)
+            }
+        });
+        let is_quiet = serving.is_some_and(|serving| serving.changes_keys && serving.is_same);
+        if is_quiet && self.secret.is_none() && self.vault.keys_to.is_none() {
+            let words = format!(
+                "the backup uses different unseal keys (generation {}) than this Vault. After a \
+                 restore, Vault would keep running, but would require those keys at its next \
+                 restart; nothing was changed",
+                outline.short_generation()
+            );
+            let remedy = "choose where to save the backup's unseal keys: in a new file with --keys-to, or in \
+             the unsealer's Secret with --app-binding";
+            return Err(refusal(Code::KeyMissing, words, remedy));
+        }
+        if let Some(path) = &self.vault.keys_to {
+            let is_other =
+                path.exists() && InputLimit::SECRETS.read(path).ok() != Some(self.keys.bytes());
+            if is_other || self.past.opened.is_none() {
+                let what = if is_other {
+                    "already exists"
+                } else {
+                    "would be empty, because no unseal keys are available"
+                };
+                let words = format!("--keys-to: {} {what}", escape::path(path));
+                return Err(refusal(
+                    Code::AlreadyExists,
+                    words,
+                    "pass a path that does not exist, or omit --keys-to",
+                ));
+            }
+        }
+        let (action, reason) = match (&self.start, serving) {
+            (InitialVaultState::Fresh, _) => (RestoreAction::Create, "no node is initialized"),
+            (InitialVaultState::Begun(_), _) => {
+                (RestoreAction::Create, "initialized by an earlier restore that did not finish")
+            }
+            (_, None) => (
+                ServerPlanEntry::by_policy(policy),
+                "Vault is sealed, and will be unsealed first to save its current data",
+            ),
+            (_, Some(ServingVault { is_same: false, .. })) => {
+                (ServerPlanEntry::by_policy(policy), "a different Vault with existing data")
+            }
+            (_, Some(_)) => (ServerPlanEntry::by_policy(policy), "Vault has existing data"),
+        };
+        let is_held_back =
+            self.secret.as_ref().is_some_and(|secret| secret.action == RestoreAction::Skip);
+        self.line = ServerPlanEntry::new(
+            "vault.snap",
+            "snapshot",
+            if is_held_back { RestoreAction::Skip } else { action },
+            reason,
+        );
+        if self.line.action == RestoreAction::Skip {
+            self.secret = None;
+        }
+        self.line.bytes = outline.snapshot().archive.meta.size;
+        let verdict = serving.and_then(|serving| comparison::compare(&self.past, &serving.now));
+        let differing = verdict
+            .map(|of| format!("{} of the secrets and mounts", of.differing.len() + of.moved.len()));
+        let keys = changes_keys
+            .then(|| format!("unseal keys of generation {}", outline.short_generation()));
+        let doubt = preflight::check_size(
+            self.line.bytes,
+            serving.and_then(|serving| serving.read_timeout),
+        )?;
+        self.line.changes = [differing, keys, doubt].into_iter().flatten().collect();
+        Ok(())
+    }
+}

@@ -1,0 +1,332 @@
+//! Backs up a Vault: locates it, takes a snapshot, reads the unseal keys, and verifies that they
+//! decrypt the snapshot.
+
+use std::time::Instant;
+
+use point::source::{SourceError, SourceIssue, SourceOpenContext};
+use serde_json::json;
+use source_http::{
+    KEYS, ServerEndpoint, SnapshotAttemptError, SnapshotOrigin, SnapshotRetryPolicy,
+    SnapshotSource, TOKEN, Token, blocking, read_token,
+};
+use source_kubernetes::{ApiFailure, KubeApi};
+use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline};
+
+use super::api::{FORCE, SNAPSHOT, VaultEndpoints, has_capabilities};
+use super::binding::{ConsulBackend, Unsealer, VaultServer};
+use super::cluster::VaultKubernetesAccess;
+use super::key_file::{KeyFile, read_keys};
+use super::{VaultConfig, issues, records, snapshot};
+use crate::consul;
+
+/// The storage backend that provides the snapshot.
+enum VaultStorageBackend {
+    Raft(Token),
+    Consul { endpoint: ServerEndpoint, token: Option<Token>, folder: String },
+}
+
+struct VaultBackupRun<'a> {
+    name: &'a str,
+    config: &'a VaultConfig,
+    opening: &'a SourceOpenContext<'a>,
+    cluster: Option<VaultKubernetesAccess>,
+    server: Option<VaultServer>,
+    nodes: VaultEndpoints,
+    storage: VaultStorageBackend,
+}
+
+/// Result of decrypting a snapshot with the unseal keys.
+enum UnsealKeyCheck {
+    Opened(Box<DecryptedVault>, KeyFile),
+    Not(SourceIssue, String),
+}
+
+/// Result of one snapshot attempt.
+struct SnapshotAttempt {
+    outline: VaultOutline,
+    proof: UnsealKeyCheck,
+    /// Whether the token is known to lack permission to restore.
+    is_too_weak: bool,
+}
+
+pub(super) async fn take_backup(
+    name: &str,
+    config: &VaultConfig,
+    opening: &SourceOpenContext<'_>,
+) -> Result<SnapshotSource, SourceError> {
+    let mut vault = VaultBackupRun::find(name, config, opening).await?;
+    let patience = config.patience.adjusted_for(opening);
+    let (unready, left) = vault.wait_for_operator(patience).await;
+    let attempt =
+        left.retry(name, opening.progress, async |is_last| vault.attempt(is_last).await).await;
+    let attempt = attempt.map_err(|miss| match (&unready, miss) {
+        (Some(phase), SnapshotAttemptError::Server(error)) if !error.is_forbidden() => {
+            SnapshotAttemptError::NotReady(format!("{phase}: {error}")).of_source(name)
+        }
+        (_, miss) => miss.of_source(name),
+    })?;
+    let mut taken = vault.items(attempt);
+    unready.into_iter().for_each(|why| taken.add_issue(SourceIssue::NOT_READY, why));
+    Ok(taken)
+}
+
+impl<'a> VaultBackupRun<'a> {
+    async fn find(
+        name: &'a str,
+        config: &'a VaultConfig,
+        opening: &'a SourceOpenContext<'a>,
+    ) -> Result<Self, SourceError> {
+        let failed = |failure: ApiFailure| {
+            SourceError::new(
+                name,
+                failure.code(),
+                format!("cannot read the source {name}: {failure}"),
+            )
+        };
+        let missed = |miss: SnapshotAttemptError| miss.of_source(name);
+        let own_token = config.token_file.as_deref().map(read_token).transpose();
+        let own_token = own_token.map_err(|error| missed(error.into()))?;
+        let (mut cluster, mut server, mut endpoint) = (None, None, ServerEndpoint::default());
+        let storage = match &config.app_binding {
+            None => VaultStorageBackend::Raft(own_token.unwrap_or_default()),
+            Some(binding) => {
+                let connection = config.connection(opening.sources);
+                let api = KubeApi::connect_agent(&connection).await.map_err(failed)?;
+                let found = cluster.insert(
+                    VaultKubernetesAccess::read(api, connection, binding).await.map_err(failed)?,
+                );
+                if let Some((trouble, words)) = found.binding.obstacle() {
+                    return Err(missed(SnapshotAttemptError::Never(trouble, words)));
+                }
+                server = match found.server().await {
+                    // The VaultServer provides only status here, and Vault can be queried directly.
+                    Err(failure @ ApiFailure::Forbidden { .. })
+                        if found.binding.backend != "consul" =>
+                    {
+                        tracing::warn!(source = name, %failure, "cannot read the VaultServer; skipping its status check");
+                        None
+                    }
+                    read => read.map_err(failed)?,
+                };
+                let (own, tls) =
+                    (found.binding.endpoint.clone(), found.binding.tls_secret.as_deref());
+                endpoint = found.with_tls(own, tls).await.map_err(failed)?;
+                let consul = server.as_ref().and_then(|server| server.consul.as_ref());
+                match (found.binding.backend.as_str(), consul, own_token) {
+                    ("consul" | "", Some(consul), token) => {
+                        consul_storage(found, consul, token).await.map_err(failed)?
+                    }
+                    ("raft" | "", _, Some(token)) => VaultStorageBackend::Raft(token),
+                    ("raft" | "", _, None) => {
+                        VaultStorageBackend::Raft(found.token().await.map_err(failed)?)
+                    }
+                    _ => {
+                        let words =
+                            "Vault's storage backend is consul, but no VaultServer specifies \
+                             the Consul address"
+                                .to_owned();
+                        return Err(missed(SnapshotAttemptError::Never(issues::BACKEND, words)));
+                    }
+                }
+            }
+        };
+        let endpoint = config.tls.apply_to(endpoint).map_err(|error| missed(error.into()))?;
+        let nodes = VaultEndpoints::new(&endpoint, &config.addresses, cluster.as_ref());
+        Ok(Self { name, config, opening, cluster, server, nodes, storage })
+    }
+
+    /// Waits until the VaultServer is ready. Returns the reason if it is still not ready, and the
+    /// remaining wait time. A degraded Vault is backed up anyway, because it needs a backup most.
+    async fn wait_for_operator(
+        &mut self,
+        patience: SnapshotRetryPolicy,
+    ) -> (Option<String>, SnapshotRetryPolicy) {
+        let (began, Self { name, opening, cluster, server, .. }) = (Instant::now(), self);
+        let mut is_first = true;
+        let ready = patience.retry(name, opening.progress, async |_| {
+            if let (Some(cluster), false) = (&*cluster, std::mem::take(&mut is_first))
+                && let Ok(now) = cluster.server().await
+            {
+                *server = now;
+            }
+            server
+                .as_ref()
+                .and_then(VaultServer::unready)
+                .map_or(Ok(()), |why| Err(SnapshotAttemptError::NotReady(why)))
+        });
+        let unready = ready.await.err().map(|miss| miss.to_string());
+        (
+            unready,
+            SnapshotRetryPolicy { wait: patience.wait.saturating_sub(began.elapsed()), ..patience },
+        )
+    }
+
+    async fn attempt(&self, is_last: bool) -> Result<SnapshotAttempt, SnapshotAttemptError> {
+        let (directory, stall) = (self.opening.state_dir, self.config.patience.stall);
+        let (outline, is_too_weak) = match &self.storage {
+            VaultStorageBackend::Raft(token) => {
+                let active = self.nodes.active().await?;
+                if self.config.token_file.is_some() {
+                    // Nothing else renews a periodic token. Other tokens reject the renewal, which
+                    // is harmless.
+                    let _ =
+                        active.server.post("auth/token/renew-self", Some(token), &json!({})).await;
+                }
+                let snapshot =
+                    snapshot::take_verified(&active, token, directory, stall, true).await?;
+                let rights = has_capabilities(
+                    &active.server,
+                    token,
+                    [("update", SNAPSHOT), ("update", FORCE)],
+                )
+                .await;
+                (snapshot.vault(None)?, rights.is_some_and(|rights| rights.contains(&false)))
+            }
+            VaultStorageBackend::Consul { endpoint, token, folder } => {
+                let server = consul::snapshot::connect(std::slice::from_ref(endpoint)).await?;
+                let snapshot =
+                    consul::snapshot::take_consistent(&server, token.as_ref(), directory, stall)
+                        .await?;
+                let lacks = |_| {
+                    SnapshotAttemptError::NotReady(format!(
+                        "Consul has no Vault data under {folder}"
+                    ))
+                };
+                (snapshot.vault(Some(folder)).map_err(lacks)?, false)
+            }
+        };
+        match self.verify_keys(&outline).await {
+            // A rekey may have happened between the snapshot and its checksums, or may not have
+            // reached the key store yet.
+            UnsealKeyCheck::Not(trouble, why)
+                if !is_last && [issues::KEYS_WRONG, issues::DAMAGED].contains(&trouble) =>
+            {
+                Err(SnapshotAttemptError::Spoilt(why))
+            }
+            proof => Ok(SnapshotAttempt { outline, proof, is_too_weak }),
+        }
+    }
+
+    /// Reads the unseal keys after the snapshot, and accepts them only if they decrypt it.
+    async fn verify_keys(&self, outline: &VaultOutline) -> UnsealKeyCheck {
+        if !outline.seal.is_shamir() {
+            return UnsealKeyCheck::Not(
+                issues::SEAL_UNREADABLE,
+                format!("Vault is sealed by {}", outline.seal),
+            );
+        }
+        let (keys, prefix) = match self.keys().await {
+            Ok(found) => found,
+            Err(why) => return UnsealKeyCheck::Not(issues::KEYS_UNAVAILABLE, why),
+        };
+        let (closed, tried) = (outline.clone(), keys.clone());
+        match blocking(move || closed.open(&tried)).await {
+            Ok(opened) => {
+                if opened.shares.len() < keys.shares.len() {
+                    let (fitting, found) = (opened.shares.len(), keys.shares.len());
+                    tracing::warn!(
+                        source = self.name,
+                        fitting,
+                        found,
+                        "some unseal keys do not belong to this Vault"
+                    );
+                }
+                let file = KeyFile::new(&outline.seal, &opened.shares, &keys, prefix);
+                UnsealKeyCheck::Opened(Box::new(opened), file)
+            }
+            Err(VaultDecryptError::Flaw(flaw)) => {
+                UnsealKeyCheck::Not(issues::DAMAGED, flaw.to_string())
+            }
+            Err(error @ VaultDecryptError::Wrong { .. }) => {
+                UnsealKeyCheck::Not(issues::KEYS_WRONG, error.to_string())
+            }
+            Err(error) => UnsealKeyCheck::Not(issues::KEYS_UNAVAILABLE, error.to_string()),
+        }
+    }
+
+    async fn keys(&self) -> Result<(UnsealKeySet, Option<String>), String> {
+        match (&self.config.keys_file, &self.cluster) {
+            (Some(file), _) => Ok((read_keys(file).map_err(|error| error.to_string())?, None)),
+            (None, Some(cluster)) => cluster.keys().await,
+            (None, None) => Err("keys_file is not set in agent.toml".to_owned()),
+        }
+    }
+
+    fn origin(&self, outline: &VaultOutline) -> SnapshotOrigin {
+        let mut origin = SnapshotOrigin {
+            vault: self.nodes.endpoints.clone(),
+            app_binding: self.config.app_binding.as_ref().map(ToString::to_string),
+            generation: Some(outline.generation.clone()),
+            ..SnapshotOrigin::default()
+        };
+        if let VaultStorageBackend::Consul { endpoint, folder, .. } = &self.storage {
+            (origin.consul, origin.folder) = (vec![endpoint.clone()], Some(folder.clone()));
+        }
+        origin
+    }
+
+    /// Returns whether the previous backup has the keys of this generation.
+    fn last_has_keys(&self, outline: &VaultOutline) -> bool {
+        let last = || self.opening.items.iter().filter(|item| item.key.source == self.name);
+        let generation = last().find_map(SnapshotOrigin::of).and_then(|origin| origin.generation);
+        generation.as_ref() == Some(&outline.generation)
+            && last().any(|item| item.key.path == KEYS.as_bytes())
+    }
+
+    fn items(
+        &self,
+        SnapshotAttempt { outline, proof, is_too_weak }: SnapshotAttempt,
+    ) -> SnapshotSource {
+        let mut taken =
+            SnapshotSource::new(self.name, &self.origin(&outline), records::about(&outline));
+        taken.add_snapshot(outline.snapshot().clone());
+        if let VaultStorageBackend::Raft(token)
+        | VaultStorageBackend::Consul { token: Some(token), .. } = &self.storage
+        {
+            taken.add_key(TOKEN, token.as_bytes().to_vec().into());
+        }
+        let has_keys = match proof {
+            UnsealKeyCheck::Opened(opened, file) => {
+                taken.add_key(KEYS, file.bytes());
+                records::all(&opened.catalog)
+                    .for_each(|(path, record)| taken.add_record(path, record));
+                if opened.catalog.unopened > 0 {
+                    taken.add_issue(issues::SEAL_UNREADABLE, "a namespace has its own seal");
+                }
+                true
+            }
+            UnsealKeyCheck::Not(trouble, why) => {
+                taken.add_issue(trouble, why);
+                let stay = self.last_has_keys(&outline);
+                stay.then(|| taken.keep_last_keys()).is_some()
+            }
+        };
+        if is_too_weak {
+            taken.add_issue(
+                issues::CANNOT_RESTORE,
+                "the token lacks `update` on a snapshot endpoint",
+            );
+        }
+        let unsealer = self.cluster.as_ref().map(|cluster| &cluster.binding.unsealer);
+        if self.server.as_ref().is_some_and(|server| server.wipes_out)
+            && matches!(unsealer, Some(Unsealer::Secret(_)))
+        {
+            let trouble = if has_keys { issues::WIPE_OUT } else { issues::KEYS_AT_RISK };
+            taken.add_issue(trouble, "terminationPolicy is WipeOut");
+        }
+        taken
+    }
+}
+
+async fn consul_storage(
+    cluster: &VaultKubernetesAccess,
+    consul: &ConsulBackend,
+    own_token: Option<Token>,
+) -> Result<VaultStorageBackend, ApiFailure> {
+    let endpoint = cluster.with_tls(consul.endpoint.clone(), consul.tls_secret.as_deref()).await?;
+    let token = match (own_token, &consul.token_secret) {
+        (None, Some(secret)) => Some(cluster.token_in(secret, "aclToken").await?),
+        (token, _) => token,
+    };
+    Ok(VaultStorageBackend::Consul { endpoint, token, folder: consul.folder.clone() })
+}
