@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use client::enroll_token::{EnrollToken, TokenKind};
+use client::operator_files::RECOVERY;
 use client::{Client, Config, Error, Result, datetime, key_files};
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
@@ -12,7 +13,6 @@ use proto_types::{Code, FleetId, KeyFingerprint, LogTime};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::operator_files::RECOVERY;
 use crate::systemd::ServerUnit;
 
 /// Parameters of a new enrollment token.

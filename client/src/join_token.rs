@@ -8,19 +8,28 @@
 //!           count:u8 (length:u8 host:port)*  checksum[4]
 //! ```
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use proto_types::env::Random;
-use proto_types::{Code, FleetId, Sha256, join_token_hash};
+use proto_types::{FleetId, join_token_hash};
 use zeroize::Zeroizing;
 
 use crate::error::{Error, Result};
+use crate::token_codec::{TokenCodec, parse_coordinators, select_coordinators};
 
 const PREFIX: &str = "strongroom-join-";
-const VERSION: u8 = 1;
-const CHECKSUM_DOMAIN: &[u8] = b"strongroom join token text v1\0";
-/// Maximum number of coordinator addresses in a token. One reachable coordinator is enough.
-const COORDINATORS_MAX: usize = 5;
+const CODEC: TokenCodec = TokenCodec {
+    prefix: PREFIX,
+    checksum_domain: b"strongroom join token text v1\0",
+    name: "join token",
+    missing: || {
+        Error::usage("not a join token").with_remedy(format!(
+            "pass the token from `strongroom node token`; it starts with {PREFIX}"
+        ))
+    },
+    mistyped: || {
+        Error::usage("the join token is truncated or mistyped")
+            .with_remedy("copy the entire token, or create a new one with `strongroom node token`")
+    },
+};
 
 /// The data that a coordinator needs to join a fleet.
 pub struct JoinToken {
@@ -40,10 +49,7 @@ impl JoinToken {
         coordinators: impl IntoIterator<Item = String>,
         random: &dyn Random,
     ) -> Result<Self> {
-        let coordinators: Vec<String> = coordinators.into_iter().take(COORDINATORS_MAX).collect();
-        if let Some(long) = coordinators.iter().find(|address| address.len() > 255) {
-            return Err(Error::usage(format!("address {long:?} is too long")));
-        }
+        let coordinators = select_coordinators(coordinators)?;
         let mut secret = Zeroizing::new([0; 32]);
         random.fill(&mut secret[..]);
         Ok(Self { fleet, root, secret, coordinators })
@@ -61,90 +67,34 @@ impl JoinToken {
 
     /// Encodes the token as text.
     pub fn to_text(&self) -> Zeroizing<String> {
-        let mut bytes = Zeroizing::new(Vec::with_capacity(2048));
-        bytes.push(VERSION);
-        bytes.extend_from_slice(self.fleet.as_bytes());
-        bytes.extend_from_slice(&self.root);
-        bytes.extend_from_slice(&self.secret[..]);
-        bytes.push(u8::try_from(self.coordinators.len()).expect("few coordinators"));
-        for address in &self.coordinators {
-            bytes.push(u8::try_from(address.len()).expect("checked when it was drawn"));
-            bytes.extend_from_slice(address.as_bytes());
-        }
-        let checksum = checksum(&bytes);
-        bytes.extend_from_slice(&checksum);
-        let mut text = Zeroizing::new(String::with_capacity(4096));
-        text.push_str(PREFIX);
-        URL_SAFE_NO_PAD.encode_string(&bytes[..], &mut text);
-        text
+        CODEC.encode(&[self.fleet.as_bytes(), &self.root, &self.secret[..]], &self.coordinators)
     }
 
     /// Parses a token. Fails if it is malformed, truncated, mistyped or from a newer release.
     /// Errors never include the text, because it is a secret.
     pub fn from_text(text: &str) -> Result<Self> {
-        // Accept a pasted command that contains the token.
-        let mut words = text.split_whitespace();
-        let encoded = words.find_map(|word| word.strip_prefix(PREFIX)).ok_or_else(|| {
-            Error::usage("not a join token").with_remedy(format!(
-                "pass the token from `strongroom node token`; it starts with {PREFIX}"
-            ))
-        })?;
-        let mistyped = || {
-            Error::usage("the join token is truncated or mistyped").with_remedy(
-                "copy the entire token, or create a new one with `strongroom node token`",
-            )
-        };
-        let bytes = URL_SAFE_NO_PAD.decode(encoded).map(Zeroizing::new).map_err(|_| mistyped())?;
-        match bytes.first() {
-            Some(&VERSION) => {}
-            Some(newer) => {
-                return Err(Error::new(
-                    Code::UnsupportedVersion,
-                    format!(
-                        "the join token has version {newer}, but this release supports only \
-                         version {VERSION}"
-                    ),
-                )
-                .with_remedy("use the same strongroom release as the coordinators"));
-            }
-            None => return Err(mistyped()),
-        }
-        let (content, found) = bytes.split_last_chunk::<4>().ok_or_else(mistyped)?;
-        if checksum(content) != *found {
-            return Err(mistyped());
-        }
-        Self::parse(content.get(1..).unwrap_or_default()).ok_or_else(mistyped)
+        CODEC.decode(text, Self::parse)
     }
 
     fn parse(content: &[u8]) -> Option<Self> {
         let (fleet, rest) = content.split_first_chunk::<16>()?;
         let (root, rest) = rest.split_first_chunk::<32>()?;
         let (secret, rest) = rest.split_first_chunk::<32>()?;
-        let (count, mut rest) = rest.split_first()?;
-        let mut coordinators = Vec::new();
-        for _ in 0..*count {
-            let (length, more) = rest.split_first()?;
-            let (address, more) = more.split_at_checked(usize::from(*length))?;
-            coordinators.push(std::str::from_utf8(address).ok()?.to_owned());
-            rest = more;
-        }
-        let token = Self {
+        Some(Self {
             fleet: FleetId::from_bytes(*fleet),
             root: *root,
             secret: Zeroizing::new(*secret),
-            coordinators,
-        };
-        (rest.is_empty() && !token.coordinators.is_empty()).then_some(token)
+            coordinators: parse_coordinators(rest)?,
+        })
     }
-}
-
-fn checksum(content: &[u8]) -> [u8; 4] {
-    let digest: [u8; 32] = Sha256::digest([CHECKSUM_DOMAIN, content].concat());
-    [digest[0], digest[1], digest[2], digest[3]]
 }
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+    use proto_types::Sha256;
+
     use super::*;
 
     /// A frozen token that all later versions must parse.
@@ -208,7 +158,7 @@ mod tests {
                     _ => {}
                 }
             }
-            let text = [&bytes[..], &checksum(&bytes)].concat();
+            let text = [&bytes[..], &CODEC.checksum(&bytes)].concat();
             let text = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(text));
             if let Ok(token) = JoinToken::from_text(&text) {
                 read += 1;

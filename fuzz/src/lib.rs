@@ -24,6 +24,7 @@ mod grpc;
 mod join_token;
 mod pki;
 mod raw_codec;
+mod token_codec;
 
 /// Parses a bundle of any kind and its plaintext header, and tries to decrypt it.
 #[cfg(not(test))] // the tests of `bundle` do it

@@ -9,12 +9,12 @@ use std::time::Duration;
 use agent::escape;
 use clap::{Args, Subcommand};
 use client::enroll_token::{EnrollToken, TokenKind};
+use client::enrollment::{self, AgentEnrollOptions};
 use client::{Error, Result, datetime, key_files};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
 use crate::context::Context;
-use crate::enrollment::{self, AgentEnrollOptions};
 use crate::file_ownership::OwnedDirectory;
 use crate::systemd::ServerUnit;
 use crate::{open_file_limit, reload, signals};

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use agent::escape::{self, plain};
 use clap::{Args, Subcommand, ValueEnum};
 use client::enroll_token::{EnrollToken, TokenKind};
-use client::{Client, Error, Result, datetime};
+use client::{Client, Error, Result, datetime, enrollment};
 use proto::v1;
 use proto_types::Code;
 use serde::Serialize;
@@ -15,7 +15,6 @@ use serde::Serialize;
 use crate::commands::agent::TokenText;
 use crate::context::Context;
 use crate::enroll_token_issuer::{self, EnrollTokenIssuer, EnrollTokenSpec};
-use crate::enrollment;
 use crate::output::TextTable;
 use crate::views;
 

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use agent::escape;
 use clap::Args;
+use client::coordinator_files::{CONFIG, advertised_address};
 use client::join_token::JoinToken;
+use client::joining::{self, JoinOptions};
 use client::{Error, Result, key_files};
 use coordinator::config::Config;
 use coordinator::recover::require_member;
@@ -14,8 +16,6 @@ use zeroize::Zeroizing;
 
 use super::{RunArgs, start};
 use crate::context::Context;
-use crate::coordinator_files::{CONFIG, advertised_address};
-use crate::joining::{self, JoinOptions};
 use crate::systemd::ServerUnit;
 
 /// Arguments of `coordinator join`.

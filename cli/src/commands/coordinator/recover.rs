@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use agent::escape::plain;
 use clap::Args;
+use client::coordinator_files::parse_reachable_address;
 use client::{Error, Result, datetime};
 use coordinator::config::Config;
 use coordinator::divergence::RUNBOOK;
@@ -17,7 +18,6 @@ use proto_types::Code;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::coordinator_files::parse_reachable_address;
 use crate::output::count;
 
 /// Arguments of `coordinator recover`.

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use agent::escape;
+use client::fleet_bootstrap::FleetSeed;
 use client::recovery::LoadedRecoveryKey;
 use client::{Error, Result};
 use coordinator::snapshot_file::RestorableSnapshot;
@@ -13,7 +14,6 @@ use proto::fleet_client::{FleetClient as Client, RetryPolicy};
 use proto_types::Code;
 
 use crate::context::Context;
-use crate::fleet_bootstrap::FleetSeed;
 
 /// Default name of the first admin.
 pub(super) const DEFAULT_ADMIN_NAME: &str = "admin";

@@ -6,6 +6,8 @@ use ::coordinator::config::{Config, SharedFleetSettings};
 use ::coordinator::policy_file::PolicyFile;
 use agent::escape;
 use clap::Args;
+use client::coordinator_files::{CONFIG, advertised_address};
+use client::fleet_bootstrap::{self, FirstNode, FleetSeed, OPERATOR};
 use client::staging::StagingDir;
 use client::{Error, Result, key_files};
 use proto_types::Code;
@@ -15,8 +17,6 @@ use super::from_snapshot::{self, DEFAULT_ADMIN_NAME};
 use crate::commands::coordinator::{self, RunArgs};
 use crate::commands::{policy, snapshot};
 use crate::context::Context;
-use crate::coordinator_files::{CONFIG, advertised_address};
-use crate::fleet_bootstrap::{self, FirstNode, FleetSeed, OPERATOR};
 use crate::share_entry::ShareArgs;
 use crate::systemd::ServerUnit;
 

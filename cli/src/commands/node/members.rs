@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use client::coordinator_files::parse_reachable_address;
 use client::{Client, Error, Result};
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
@@ -12,7 +13,6 @@ use serde::Serialize;
 
 use super::resolve_node;
 use crate::context::Context;
-use crate::coordinator_files::parse_reachable_address;
 use crate::views::StatusView;
 
 /// Time that the leader has to propagate a new address.

@@ -1,6 +1,7 @@
 //! `strongroom node token`: issues a one-time token with which a coordinator joins the fleet.
 
 use clap::Args;
+use client::coordinator_files::parse_reachable_address;
 use client::join_token::JoinToken;
 use client::{Error, Result, datetime};
 use proto::v1;
@@ -10,7 +11,6 @@ use serde::Serialize;
 
 use super::members;
 use crate::context::Context;
-use crate::coordinator_files::parse_reachable_address;
 use crate::systemd::ServerUnit;
 
 /// Arguments of `node token`.

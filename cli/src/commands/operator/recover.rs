@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use client::enroll_token::{EnrollToken, TokenKind};
+use client::enrollment::{self, EnrolledOperator};
 use client::{Error, Result};
 use coordinator::config::Config;
 use proto::authority::{certificate_digest, certificates_of};
@@ -16,7 +17,6 @@ use proto_types::{AdminAdmission, Code};
 
 use crate::commands::key_args::RecoveryArgs;
 use crate::context::Context;
-use crate::enrollment::{self, EnrolledOperator};
 use crate::environment;
 
 /// Short, because the token is used immediately.

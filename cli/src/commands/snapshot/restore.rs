@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use client::fleet_bootstrap::FleetSeed;
 use client::recovery::LoadedRecoveryKey;
 use client::{Client, Error, Result};
 use coordinator::snapshot_file::{RestorableSnapshot, SnapshotFileEntry};
 use futures::{Stream, StreamExt, stream};
 use indicatif::ProgressBar;
-use proto::ApiError;
-use proto::v1;
 use proto::v1::restore_client::RestoreClient;
+use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, KeyFingerprint};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -28,7 +28,6 @@ use super::extra_bundles::find_extra_bundles;
 use super::reading::{PIECES_MAX, SnapshotUploadItem, SnapshotUploadProgress, pump, read_snapshot};
 use super::{RETRY_DELAY, TRIES_MAX, preflight, previous_restore};
 use crate::context::Context;
-use crate::fleet_bootstrap::FleetSeed;
 use crate::output::count;
 
 /// Base timeout for sending one bundle or the state. It grows with the size.

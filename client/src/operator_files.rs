@@ -5,9 +5,10 @@
 use std::path::Path;
 
 use bundle::RecoveryPublic;
-use client::{Error, Result, private_file};
 use proto_types::Code;
 use serde::Serialize;
+
+use crate::{Error, Result, private_file};
 
 /// File name of the fleet's public recovery key.
 pub const RECOVERY: &str = "recovery.pub";
@@ -65,6 +66,6 @@ impl OperatorFiles<'_> {
         create("operator.pem", self.certificate)?;
         create("operator.key", self.key)?;
         create(RECOVERY, &self.recovery.to_text())?;
-        create(client::config::FILE, &text)
+        create(crate::config::FILE, &text)
     }
 }

@@ -15,10 +15,11 @@
 use std::path::{Path, PathBuf};
 
 use bundle::RecoveryPublic;
-use client::{Error, Result, private_file};
 use coordinator::config::SharedFleetSettings;
 use proto_types::{AddressError, Code, FleetId, check_advertised, split_address};
 use serde::Serialize;
+
+use crate::{Error, Result, private_file};
 
 pub const CONFIG: &str = "coordinator.toml";
 /// Certificate directory, next to the config file.

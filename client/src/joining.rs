@@ -6,9 +6,6 @@
 use std::path::{Path, PathBuf};
 
 use bundle::RecoveryPublic;
-use client::join_token::JoinToken;
-use client::staging::StagingDir;
-use client::{Error, Result, private_file};
 use coordinator::config::{SettingsFile, SharedFleetSettings};
 use proto::authority::{
     IntermediateCa, PrivateKey, certificate_digest, certificate_pem, certificates_of,
@@ -21,6 +18,9 @@ use proto::v1;
 use proto_types::{Code, NodeId};
 
 use crate::coordinator_files::{CONFIG, CoordinatorFiles, NODE_KEY, TLS};
+use crate::join_token::JoinToken;
+use crate::staging::StagingDir;
+use crate::{Error, Result, private_file};
 
 /// Join options that are not part of the token.
 #[derive(Debug)]

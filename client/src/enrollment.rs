@@ -11,9 +11,6 @@ use std::time::Duration;
 
 use ::agent::escape;
 use bundle::RecoveryPublic;
-use client::enroll_token::EnrollToken;
-use client::staging::StagingDir;
-use client::{Error, Result, key_files, private_file};
 use proto::authority::{PrivateKey, certificate_digest, certificate_pem, certificates_of};
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
@@ -24,8 +21,10 @@ use proto::v1;
 use proto_types::{ClusterId, Code, SigningPublicKey};
 use serde::{Deserialize, Serialize};
 
-use crate::joining;
+use crate::enroll_token::EnrollToken;
 use crate::operator_files::OperatorFiles;
+use crate::staging::StagingDir;
+use crate::{Error, Result, joining, key_files, private_file};
 
 /// File name of the agent's config.
 pub const CONFIG: &str = "agent.toml";
@@ -204,11 +203,11 @@ pub async fn operator(
     directory: &Path,
     env: &Env,
 ) -> Result<EnrolledOperator> {
-    StagingDir::recover(directory, client::config::FILE)?;
+    StagingDir::recover(directory, crate::config::FILE)?;
     let new = AgentEnrollOptions::default();
-    let again = directory.join(client::config::FILE).exists();
+    let again = directory.join(crate::config::FILE).exists();
     let (answer, certified) = if again {
-        let files = client::Config::load(directory)?.tls;
+        let files = crate::Config::load(directory)?.tls;
         require_fleet(token, &files)?;
         let key = files.next_key()?;
         let answer = EnrollmentAttempt { token, key: &key, signing: None, new: &new, env }
@@ -218,7 +217,7 @@ pub async fn operator(
         replace(&files, &certified, &answer.certificate_pem, &key)?;
         (answer, certified)
     } else {
-        let staging = StagingDir::resume(directory, client::config::FILE)?;
+        let staging = StagingDir::resume(directory, crate::config::FILE)?;
         let key = joining::load_or_generate_key(&staging, KEY)?;
         let answer = EnrollmentAttempt { token, key: &key, signing: None, new: &new, env }
             .send_request()
@@ -233,7 +232,7 @@ pub async fn operator(
             recovery: certified.recovery,
         }
         .write(staging.path())?;
-        client::Config::load(staging.path())?.tls.load()?;
+        crate::Config::load(staging.path())?.tls.load()?;
         staging.finish()?;
         (answer, certified)
     };

@@ -5,8 +5,6 @@
 use std::path::{Path, PathBuf};
 
 use bundle::{RecoveryPublic, RecoverySecret, open_authority, seal_authority};
-use client::staging::StagingDir;
-use client::{Error, Result};
 use coordinator::config::SharedFleetSettings;
 use proto::authority::{CertificateTerms, IntermediateCa, PrivateKey, RootCa, certificate_pem};
 use proto::ca_rotation::FormerRoot;
@@ -17,6 +15,8 @@ use proto_types::{FleetId, NodeId};
 
 use crate::coordinator_files::{CONFIG, CoordinatorFiles};
 use crate::operator_files::OperatorFiles;
+use crate::staging::StagingDir;
+use crate::{Error, Result};
 
 /// Directory for the first admin's files, next to the coordinator's config.
 pub const OPERATOR: &str = "operator";

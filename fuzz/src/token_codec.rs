@@ -1,0 +1,1 @@
+../../client/src/token_codec.rs
