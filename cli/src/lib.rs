@@ -8,7 +8,6 @@ pub mod commands;
 pub mod completion;
 pub mod context;
 pub mod dev;
-pub mod enroll_token_issuer;
 pub mod environment;
 pub mod error;
 mod error_hints;

@@ -1,7 +1,5 @@
-//! Output types for CLI commands.
-//!
-//! Each view has a stable JSON form, described in `docs/reference/json.md`, and a text form.
-//! Protocol messages are converted to views only in this module.
+//! Renders the views from the `client` crate as text. Their JSON form is described in
+//! `docs/reference/json.md`.
 
 mod audit;
 mod cluster;
@@ -11,12 +9,12 @@ mod point;
 pub(crate) mod policy;
 pub(crate) mod restore;
 
-pub use audit::{ActorView, AuditPositionView, EntryView, SubjectView, entry_rows};
-pub use cluster::{ClusterView, cluster_rows, revoked_line};
-pub use fleet::{
-    ClusterStatusView, FindingView, NodeView, StatusView, VoterChangeView, finding_rows,
-};
-pub use health_summary::{HealthProblem, HealthSummary, first_names};
+pub use audit::entry_rows;
+pub(crate) use cluster::ClusterText;
+pub use cluster::{cluster_rows, revoked_line};
+pub(crate) use fleet::StatusText;
+pub use fleet::finding_rows;
+pub use health_summary::{describe_health, describe_problems};
 pub use point::{describe_backup, point_rows, time_skew_warning};
 
 use client::{Result, datetime};
@@ -39,11 +37,6 @@ pub(crate) fn show_with_warnings<T: Serialize>(
         return screen.json(value);
     }
     screen.text(&text(value)).map(|()| warn())
-}
-
-/// Hex-encodes an ID, or returns `None` if it is empty.
-fn id(bytes: &[u8]) -> Option<String> {
-    if bytes.is_empty() { None } else { Some(hex::encode(bytes)) }
 }
 
 pub(crate) fn time(millis: u64) -> String {

@@ -94,6 +94,11 @@ pub fn duration(millis: u64) -> String {
     if text.is_empty() { "0s".to_owned() } else { text }
 }
 
+/// Formats Unix milliseconds in RFC 3339 format.
+pub fn format_millis(millis: u64) -> String {
+    rfc3339(LogTime::from_millis(millis))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

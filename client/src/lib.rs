@@ -3,31 +3,47 @@
 #[macro_use]
 mod rpc;
 
+pub mod audit;
+pub mod authority;
 pub mod backup;
+pub mod bootstrap_from_snapshot;
 mod client;
+pub mod clusters;
 pub mod config;
 pub mod config_file;
 pub mod coordinator_files;
 pub mod datetime;
 pub mod enroll_token;
+pub mod enroll_token_issuer;
 pub mod enrollment;
+pub mod erasure;
 mod error;
+pub mod findings;
+pub mod fleet;
 pub mod fleet_bootstrap;
 pub mod join_token;
 pub mod joining;
 pub mod key_files;
+pub mod keys;
 pub mod listing;
 pub mod lookup;
+pub mod nodes;
 mod observer;
+pub mod offline_renewal;
 pub mod operator_files;
+pub mod pending;
+pub mod policies;
 pub mod private_file;
 mod read_leases;
 pub mod recovery;
 pub mod selector;
 mod session;
 pub mod shell;
+pub mod snapshots;
 pub mod staging;
+pub mod status;
 mod token_codec;
+pub mod users;
 
 pub use self::client::Client;
 pub use self::config::Config;

@@ -1,29 +1,18 @@
 //! `strongroom audit`: lists, verifies and exports the audit log.
 
-mod file;
-
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use client::audit::entry::EntryView;
+use client::audit::{AuditFilter, AuditVerificationView, file, verify_file};
 use client::datetime::TimeArgumentUsage;
-use client::{Client, Error, Result};
-use proto::ApiError;
-use proto::v1;
-use proto::v1::audit_client::AuditClient;
-use proto::v1::export_audit_part::Part;
-use proto_types::{Code, LogTime};
-use serde::Serialize;
+use client::{Error, Result};
+use proto_types::LogTime;
 
 use crate::context::Context;
 use crate::out_file::OutFile;
 use crate::output::count;
-use crate::views::{AuditPositionView, EntryView, entry_rows};
-
-/// Long, because verification reads the entire log on every coordinator.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// Idle timeout for the export stream.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::views::entry_rows;
 
 /// Commands for the audit log.
 #[derive(Debug, Subcommand)]
@@ -117,46 +106,6 @@ pub struct ExportArgs {
     pub to: OutFile,
 }
 
-#[derive(Debug, Serialize)]
-struct ProblemView {
-    first: u64,
-    last: u64,
-    what: String,
-}
-
-#[derive(Debug, Serialize)]
-struct NodeAuditView {
-    node_id: u64,
-    /// `good`, `damaged`, `different` or `unreachable`.
-    verdict: &'static str,
-    head: Option<AuditPositionView>,
-    segments: u64,
-    problems: Vec<ProblemView>,
-}
-
-#[derive(Debug, Serialize)]
-struct AuditVerificationView {
-    /// Always `good`, meaning that the hash chain is consistent. Other outcomes are errors.
-    verdict: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    file: Option<PathBuf>,
-    head: AuditPositionView,
-    /// Number of entries missing from a snapshot.
-    missing: u64,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    nodes: Vec<NodeAuditView>,
-    /// The last entry of the earlier file that the log continues.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    continues: Option<AuditPositionView>,
-}
-
-#[derive(Debug, Serialize)]
-struct AuditExportView {
-    file: PathBuf,
-    entries: u64,
-    head: AuditPositionView,
-}
-
 pub(crate) async fn run(verb: AuditCommand, context: &Context) -> Result<()> {
     match verb {
         AuditCommand::List(mut arguments) => {
@@ -200,26 +149,13 @@ async fn find(
     limit: u64,
     context: &Context,
 ) -> Result<Vec<EntryView>> {
+    let ListArgs { actor, act, cluster, refused, .. } = arguments.clone();
+    let filter = AuditFilter { since, until, actor, act, cluster, refused };
     match &arguments.file {
-        Some(path) => {
-            let filter = file::AuditEntryFilter::of(arguments, since, until);
-            file::list(path, filter, limit, context).await
-        }
+        Some(path) => file::list(path, &filter, limit, &context.env).await,
         None => {
             let client = context.connect()?;
-            let text = |text: &Option<String>| text.clone().unwrap_or_default();
-            let request = v1::ListActsRequest {
-                stale: arguments.stale,
-                since_ms: since.map_or(0, LogTime::as_millis),
-                until_ms: until.map_or(0, LogTime::as_millis),
-                actor: text(&arguments.actor),
-                act: text(&arguments.act),
-                cluster: text(&arguments.cluster),
-                refused_only: arguments.refused,
-                page_size: 0,
-                before: 0,
-            };
-            pages(&client, request, limit).await
+            client.audit_events(&filter, limit, arguments.stale).await
         }
     }
 }
@@ -249,181 +185,16 @@ async fn warn_unmatched(arguments: &ListArgs, context: &Context) -> Result<()> {
     Ok(())
 }
 
-pub(crate) async fn pages(
-    client: &Client,
-    mut request: v1::ListActsRequest,
-    limit: u64,
-) -> Result<Vec<EntryView>> {
-    let mut entries: Vec<EntryView> = Vec::new();
-    loop {
-        let left = limit - entries.len() as u64;
-        request.page_size = u32::try_from(left.min(1000)).unwrap_or(1000);
-        let page = client
-            .call("listing audit events", |channel| {
-                let request = request.clone();
-                async move { AuditClient::new(channel).list_acts(request).await }
-            })
-            .await?;
-        entries.extend(page.entries.iter().map(EntryView::of));
-        if page.next_before == 0 || entries.len() as u64 >= limit {
-            return Ok(entries);
-        }
-        request.before = page.next_before;
-    }
-}
-
 async fn verify(arguments: &VerifyArgs, context: &Context) -> Result<()> {
     let before = match &arguments.continues {
-        Some(path) => Some(file::read(path, context, |_| {}).await?.head),
+        Some(path) => Some(file::read(path, &context.env, |_| {}).await?.head),
         None => None,
     };
-    let mut view = match &arguments.file {
-        Some(path) => verify_file(path, before.as_ref(), context).await?,
-        None => verify_fleet(arguments, before.as_ref(), context).await?,
+    let view = match &arguments.file {
+        Some(path) => verify_file(path, before.as_ref(), &context.env).await?,
+        None => context.connect()?.verify_audit(arguments.node, before.as_ref()).await?,
     };
-    view.continues = before;
     context.screen.show(&view, describe)
-}
-
-fn does_not_continue(before: &AuditPositionView) -> Error {
-    Error::new(
-        Code::Rollback,
-        format!(
-            "the audit log does not continue from entry {} of the --continues file: it was \
-             replaced, or is older than that file",
-            before.number
-        ),
-    )
-    .with_remedy("keep that file, and investigate which of the two logs is authentic")
-}
-
-async fn verify_file(
-    path: &Path,
-    before: Option<&AuditPositionView>,
-    context: &Context,
-) -> Result<AuditVerificationView> {
-    let wanted = before.cloned();
-    let found = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(
-        wanted.as_ref().is_none_or(|before| before.number == 0),
-    ));
-    let seen = found.clone();
-    let loaded = file::read(path, context, move |entry| {
-        if wanted.as_ref().is_some_and(|b| b.number == entry.number && b.hash == entry.hash) {
-            seen.store(true, std::sync::atomic::Ordering::Relaxed);
-        }
-    })
-    .await?;
-    if let Some(before) = before
-        && !found.load(std::sync::atomic::Ordering::Relaxed)
-    {
-        return Err(does_not_continue(before));
-    }
-    Ok(AuditVerificationView {
-        verdict: "good",
-        file: Some(path.to_owned()),
-        head: loaded.head,
-        missing: loaded.missing,
-        nodes: Vec::new(),
-        continues: None,
-    })
-}
-
-async fn verify_fleet(
-    arguments: &VerifyArgs,
-    before: Option<&AuditPositionView>,
-    context: &Context,
-) -> Result<AuditVerificationView> {
-    let client = context.connect()?;
-    let slow = context.session.connect_with(client.config().clone(), Some(VERIFY_TIMEOUT))?;
-    let request =
-        v1::VerifyAuditRequest { node_id: arguments.node.unwrap_or(0), ..Default::default() };
-    let answer = slow
-        .call("verifying the audit log", |channel| {
-            let request = request.clone();
-            async move { AuditClient::new(channel).verify_audit(request).await }
-        })
-        .await?;
-    let head = answer.head.as_ref().map(AuditPositionView::from);
-    let head = head.ok_or_else(|| {
-        Error::new(
-            Code::Internal,
-            "the coordinator's response does not include the last audit entry",
-        )
-    })?;
-    let nodes: Vec<NodeAuditView> =
-        answer.nodes.iter().map(|node| evaluate_node(node, &head)).collect();
-    if let Some(bad) = nodes.iter().find(|node| ["damaged", "different"].contains(&node.verdict)) {
-        return Err(bad_node(bad, &head));
-    }
-    if nodes.iter().all(|node| node.verdict == "unreachable") {
-        return Err(Error::new(Code::Unavailable, "none of the queried coordinators responded"));
-    }
-    if let Some(before) = before.filter(|before| before.number > 0) {
-        let request = v1::ListActsRequest {
-            before: before.number + 1,
-            page_size: 1,
-            ..v1::ListActsRequest::default()
-        };
-        let page = pages(&client, request, 1).await?;
-        let goes_on = page
-            .first()
-            .is_some_and(|entry| entry.number == before.number && entry.hash == before.hash);
-        if !goes_on {
-            return Err(does_not_continue(before));
-        }
-    }
-    Ok(AuditVerificationView {
-        verdict: "good",
-        file: None,
-        head,
-        missing: 0,
-        nodes,
-        continues: None,
-    })
-}
-
-fn evaluate_node(node: &v1::NodeAudit, head: &AuditPositionView) -> NodeAuditView {
-    let problems: Vec<ProblemView> = node
-        .problems
-        .iter()
-        .map(|problem| ProblemView {
-            first: problem.first,
-            last: problem.last,
-            what: problem.what.clone(),
-        })
-        .collect();
-    let compared = node.compared.as_ref().map(AuditPositionView::from);
-    let verdict = match (node.reachable, problems.is_empty()) {
-        (false, _) => "unreachable",
-        (true, false) => "damaged",
-        (true, true) if head.number > 0 && compared.as_ref() != Some(head) => "different",
-        (true, true) => "good",
-    };
-    NodeAuditView {
-        node_id: node.node_id,
-        verdict,
-        head: node.head.as_ref().map(AuditPositionView::from),
-        segments: node.segments,
-        problems,
-    }
-}
-
-fn bad_node(node: &NodeAuditView, head: &AuditPositionView) -> Error {
-    let text = match node.problems.first() {
-        Some(problem) => {
-            format!("the audit log of node {} is damaged: {}", node.node_id, problem.what)
-        }
-        None => format!(
-            "node {} differs from the other coordinators at audit entry {}: one of the logs was \
-             modified",
-            node.node_id, head.number
-        ),
-    };
-    Error::new(Code::Damaged, text).with_remedy(
-        "a damaged file is quarantined and fetched from another coordinator, so verify again in a \
-         minute and check `strongroom finding list`; to compare with an earlier export, run \
-         `strongroom audit verify --continues FILE`",
-    )
 }
 
 fn describe(view: &AuditVerificationView) -> String {
@@ -456,31 +227,7 @@ async fn export(arguments: &ExportArgs, context: &Context) -> Result<()> {
     // Check first, because the export request is recorded as an audit event.
     file::refuse_existing(out)?;
     let client = context.connect()?;
-    let mut stream = client
-        .call("exporting the audit log", |channel| async move {
-            AuditClient::new(channel).export_audit(v1::ExportAuditRequest {}).await
-        })
-        .await?;
-    let mut writer = None;
-    let broken = |what: &str| Error::new(Code::Damaged, format!("the export {what}"));
-    loop {
-        let message = tokio::time::timeout(IDLE_TIMEOUT, stream.message()).await;
-        let silent = |_| ApiError::new(Code::Unavailable, "timed out waiting for the coordinator");
-        let Some(message) = message.map_err(silent)?.map_err(ApiError::from)? else { break };
-        match (message.part, &mut writer) {
-            (Some(Part::Opening(opening)), None) => {
-                writer = Some(file::AuditExportWriter::new(out, &opening)?)
-            }
-            (Some(Part::Entries(entries)), Some(writer)) => {
-                for entry in &entries.entries {
-                    writer.entry(EntryView::of(entry).without_names())?;
-                }
-            }
-            _ => return Err(broken("does not start with a header")),
-        }
-    }
-    let head = writer.ok_or_else(|| broken("is empty"))?.finish()?;
-    let view = AuditExportView { file: out.clone(), entries: head.number, head };
+    let view = client.export_audit(out).await?;
     context.screen.show(&view, |view| {
         format!(
             "exported {} to {}\nlast hash {}\n",

@@ -16,13 +16,12 @@ use agent::export::write_export;
 use agent::point_store::{PointSelector, ProofInfo};
 use agent::{escape, stored_text};
 use clap::{Args, Subcommand};
-use client::backup::{PointView, status_word};
-use client::backup::{find_in_fleet, point_not_found_at};
+use client::backup::{PointView, find_in_fleet, point_not_found_at, status_word};
 use client::datetime::TimeArgumentUsage;
+use client::status::health_summary::first_names;
 use client::{Client, Error, Result};
-use proto::v1;
-use proto::v1::ReadPurpose;
 use proto::v1::catalog_client::CatalogClient;
+use proto::v1::{self, ReadPurpose};
 use proto_types::{ByteCount, PointName};
 use serde::Serialize;
 
@@ -31,7 +30,7 @@ use crate::context::Context;
 use crate::output::count;
 use crate::progress;
 use crate::selector::ClusterArgs;
-use crate::views::{first_names, point_rows, revoked_line, show_with_warnings};
+use crate::views::{point_rows, revoked_line, show_with_warnings};
 
 /// A coordinator rejects a selector with more terms.
 const SERVER_TERMS_MAX: usize = 64;

@@ -1,6 +1,6 @@
 //! `strongroom cluster`: manages the clusters that the fleet backs up.
 
-mod enroll;
+pub(super) mod enroll;
 mod enroll_file;
 pub(super) mod erased;
 mod keys;
@@ -10,16 +10,14 @@ mod show;
 use std::collections::BTreeMap;
 
 use agent::escape::plain;
-use agent::pin_store::KnownHeads;
 use clap::{Args, Subcommand};
+use client::status::health_summary::first_names;
 use client::{Error, Result, key_files};
-use proto::v1;
-use proto::v1::fleet_client::FleetClient;
-use proto_types::{ClusterId, Code, SigningPublicKey, check_cluster_name};
+use proto_types::{SigningPublicKey, check_cluster_name};
 
 use crate::context::Context;
 use crate::selector::SelectorArgs;
-use crate::views::{ClusterView, cluster_rows, first_names};
+use crate::views::cluster_rows;
 
 /// Commands for clusters.
 #[derive(Debug, Subcommand)]
@@ -175,31 +173,9 @@ async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
     let labels = label::from_flags(&arguments.labels, &context.screen)?;
     let signing_key: SigningPublicKey = key_files::signing_public(&arguments.signing_key)?;
     let client = context.connect()?;
-    let mut heads = KnownHeads::load(&client.config().pins)?;
-    let request = v1::RegisterClusterRequest {
-        write_id: Some(client.next_write_id()),
-        name: arguments.name,
-        signing_key: signing_key.as_bytes().to_vec().into(),
-        labels: labels.into_iter().collect(),
-        kube_system_uid: arguments.kube_system_uid,
-    };
-    let answer = client
-        .call("registering the cluster", |channel| {
-            let request = request.clone();
-            async move { FleetClient::new(channel).register_cluster(request).await }
-        })
+    let view = client
+        .register_cluster(&arguments.name, signing_key, labels, &arguments.kube_system_uid)
         .await?;
-    let cluster = answer.cluster.unwrap_or_default();
-    let id = ClusterId::from_slice(&cluster.cluster_id).map_err(|error| {
-        Error::new(
-            Code::Internal,
-            format!("the coordinator returned an invalid cluster ID: {error}"),
-        )
-    })?;
-    // Pin the key that the user passed, not the one that the coordinator echoes.
-    heads.pin(client.fleet(), id, &cluster.name, signing_key)?;
-    heads.save()?;
-    let view = ClusterView::from(&cluster);
     context.screen.show(&view, |view| {
         format!(
             "registered   {}\ncluster id   {}\nsigning key  {}\n",
@@ -213,8 +189,7 @@ async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
 async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let selector = arguments.selector.parse()?;
     let client = context.connect()?;
-    let clusters = client.select_clusters(&selector, arguments.stale).await?;
-    let views: Vec<ClusterView> = clusters.iter().map(ClusterView::from).collect();
+    let views = client.list_clusters(&selector, arguments.stale).await?;
     context.screen.show(&views, |views| cluster_rows(views))?;
     let stopped = views.iter().filter(|view| view.state() == "stopped");
     let mut stopped: Vec<String> = stopped.map(|view| view.name.clone()).collect();

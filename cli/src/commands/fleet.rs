@@ -2,7 +2,6 @@
 
 mod authority;
 mod bundles;
-mod from_snapshot;
 mod init;
 mod renew;
 

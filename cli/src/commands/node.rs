@@ -4,11 +4,9 @@ mod members;
 mod token;
 
 use clap::{Args, Subcommand};
+use client::nodes::ScrubView;
 use client::{Error, Result};
-use proto::v1;
-use proto::v1::fleet_client::FleetClient;
 use proto_types::Code;
-use serde::Serialize;
 
 use crate::context::Context;
 use crate::output::count;
@@ -85,17 +83,6 @@ pub struct ScrubArgs {
     pub node: Option<String>,
 }
 
-/// The result of scrubbing one coordinator.
-#[derive(Debug, Serialize)]
-struct ScrubView {
-    node_id: u64,
-    checked: u64,
-    damaged: u64,
-    missing: u64,
-    repaired: u64,
-    unrepaired: Vec<String>,
-}
-
 pub(crate) async fn run(verb: NodeCommand, context: &Context) -> Result<()> {
     match verb {
         NodeCommand::List(arguments) => members::list(&arguments, context).await,
@@ -112,12 +99,12 @@ pub(crate) async fn run(verb: NodeCommand, context: &Context) -> Result<()> {
 
 async fn scrub(arguments: &ScrubArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let nodes = select_nodes(&client, arguments.node.as_deref()).await?;
+    let nodes = client.select_nodes(arguments.node.as_deref()).await?;
     let mut views = Vec::new();
     for node in nodes {
-        views.push(scrub_one(&client, node, context).await?);
+        views.push(client.scrub_node(node).await?);
     }
-    context.screen.show(&views, |views| views.iter().map(ScrubView::describe).collect())?;
+    context.screen.show(&views, |views| views.iter().map(describe).collect())?;
     let bad: usize = views.iter().map(|view| view.unrepaired.len()).sum();
     if bad > 0 {
         return Err(Error::new(
@@ -136,83 +123,17 @@ async fn scrub(arguments: &ScrubArgs, context: &Context) -> Result<()> {
     Ok(())
 }
 
-async fn select_nodes(client: &client::Client, wanted: Option<&str>) -> Result<Vec<u64>> {
-    let status = members::status(client).await?;
-    match wanted {
-        Some(wanted) => resolve_node(&status, wanted).map(|node| vec![node]),
-        None => Ok(status.nodes.iter().map(|node| node.node_id).collect()),
+fn describe(view: &ScrubView) -> String {
+    let mut text = format!(
+        "node {}: {} checked, {} damaged, {} missing, {} repaired\n",
+        view.node_id,
+        count(view.checked, "bundle"),
+        view.damaged,
+        view.missing,
+        view.repaired
+    );
+    for id in &view.unrepaired {
+        text.push_str(&format!("  not repaired: {id}\n"));
     }
-}
-
-/// Resolves a coordinator's name or ID to its node ID.
-fn resolve_node(status: &v1::GetStatusResponse, wanted: &str) -> Result<u64> {
-    let mut matching = status
-        .nodes
-        .iter()
-        .filter(|node| node.name == wanted || node.node_id.to_string() == wanted)
-        .map(|node| node.node_id);
-    let found = matching.next();
-    if matching.next().is_some() {
-        return Err(Error::usage(format!(
-            "{wanted:?} is ambiguous: it is the ID of one node and the name of another"
-        ))
-        .with_remedy("pass the ID of the node with that name"));
-    }
-    drop(matching);
-    found.ok_or_else(|| {
-        let names: Vec<&str> = status.nodes.iter().map(|node| node.name.as_str()).collect();
-        Error::usage(format!("coordinator {wanted:?} not found"))
-            .with_remedy(format!("the coordinators are {}", names.join(", ")))
-    })
-}
-
-async fn scrub_one(client: &client::Client, node_id: u64, context: &Context) -> Result<ScrubView> {
-    let mut stream = client
-        .call("starting the scrub", |channel| async move {
-            FleetClient::new(channel)
-                .scrub_node(v1::ScrubNodeRequest { node_id, ..Default::default() })
-                .await
-        })
-        .await?;
-    let bar = context.screen.count_bar();
-    bar.set_message(format!("node {node_id}"));
-    let mut last = None;
-    while let Some(progress) = stream.message().await.map_err(proto::ApiError::from)? {
-        bar.set_length(progress.total);
-        bar.set_position(progress.checked);
-        last = Some(progress);
-    }
-    bar.finish_and_clear();
-    match last {
-        Some(last) if last.done => Ok(ScrubView {
-            node_id,
-            checked: last.checked,
-            damaged: last.damaged,
-            missing: last.missing,
-            repaired: last.repaired,
-            unrepaired: last.unrepaired_ids.iter().map(hex::encode).collect(),
-        }),
-        _ => Err(Error::new(
-            Code::Unavailable,
-            format!("node {node_id} stopped reporting progress before the scrub finished"),
-        )
-        .with_remedy("check `strongroom status`, then run the scrub again")),
-    }
-}
-
-impl ScrubView {
-    fn describe(&self) -> String {
-        let mut text = format!(
-            "node {}: {} checked, {} damaged, {} missing, {} repaired\n",
-            self.node_id,
-            count(self.checked, "bundle"),
-            self.damaged,
-            self.missing,
-            self.repaired
-        );
-        for id in &self.unrepaired {
-            text.push_str(&format!("  not repaired: {id}\n"));
-        }
-        text
-    }
+    text
 }

@@ -7,14 +7,12 @@ use std::path::PathBuf;
 use agent::escape::{self, plain};
 use clap::{Args, Subcommand, ValueEnum};
 use client::enroll_token::{EnrollToken, TokenKind};
-use client::{Client, Error, Result, datetime, enrollment};
-use proto::v1;
-use proto_types::Code;
-use serde::Serialize;
+use client::enroll_token_issuer::EnrollTokenSpec;
+use client::{Error, Result, datetime, enrollment};
 
 use crate::commands::agent::TokenText;
+use crate::commands::cluster::enroll::{command_with_default_dir, token_issuer};
 use crate::context::Context;
-use crate::enroll_token_issuer::{self, EnrollTokenIssuer, EnrollTokenSpec};
 use crate::output::TextTable;
 use crate::views;
 
@@ -129,7 +127,7 @@ pub(crate) async fn run(verb: OperatorCommand, context: &Context) -> Result<()> 
 }
 
 async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
-    let maker = EnrollTokenIssuer::connect(context, arguments.recovery_key.as_ref()).await?;
+    let maker = token_issuer(context, arguments.recovery_key.as_ref()).await?;
     let role = match arguments.role {
         RoleArg::Viewer => "viewer",
         RoleArg::Operator => "operator",
@@ -143,7 +141,7 @@ async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
         ttl_ms: arguments.expires,
         ..EnrollTokenSpec::default()
     };
-    let view = maker.issue(&wanted, context).await?;
+    let view = maker.issue(&wanted).await?;
     context.screen.show(&view, |view| {
         format!(
             "Created a one-time token for {role} {}. It expires at {}. On the user's machine, \
@@ -153,7 +151,7 @@ async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
              It is not shown again.\n",
             view.operator,
             view.expires,
-            view.command_with_default_dir()
+            command_with_default_dir(view)
         )
     })
 }
@@ -182,24 +180,9 @@ fn describe_enrolled(enrolled: &enrollment::EnrolledOperator) -> String {
     )
 }
 
-#[derive(Serialize)]
-struct RevokedView {
-    operator: String,
-    revoked: bool,
-    was_known: bool,
-}
-
 async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    if !arguments.unlisted
-        && let Err(unknown) =
-            require_known(&enroll_token_issuer::list(&client, false).await?, &arguments.name)
-        && !is_in_audit_log(&client, &arguments.name).await?
-    {
-        return Err(unknown);
-    }
-    let was_known = enroll_token_issuer::revoke(&client, "", &arguments.name).await?;
-    let view = RevokedView { operator: arguments.name, revoked: true, was_known };
+    let view = client.revoke_user(&arguments.name, arguments.unlisted).await?;
     context.screen.show(&view, |view| {
         let note = match view.was_known {
             true => "",
@@ -209,72 +192,9 @@ async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
     })
 }
 
-/// Returns whether a user of this name appears in the audit log. This identifies users whose certificate
-/// was never recorded, such as the first admin of a fleet that release 47aa29c initialized.
-async fn is_in_audit_log(client: &Client, name: &str) -> Result<bool> {
-    let request = v1::ListActsRequest { actor: format!("operator {name}"), ..Default::default() };
-    Ok(!super::audit::pages(client, request, 1).await?.is_empty())
-}
-
-/// Rejects a name that is neither enrolled nor invited, because a typo would leave the intended
-/// user with access.
-fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> {
-    let enrolled = listed.parties.iter().filter(|party| party.kind == "operator");
-    let enrolled = enrolled.map(|party| party.name.as_str());
-    let invited = listed.tokens.iter().map(|token| token.operator.as_str());
-    let known: Vec<&str> = enrolled.chain(invited).filter(|name| !name.is_empty()).collect();
-    if known.contains(&name) {
-        return Ok(());
-    }
-    let alike =
-        agent::closest_match(name, known).map(|alike| format!("did you mean {}? ", plain(alike)));
-    let words = format!("user {name:?} not found; nothing was revoked");
-    Err(Error::new(Code::NothingMatches, words).with_remedy(format!(
-        "{}`strongroom operator list` shows the known users; to revoke a certificate that is neither listed nor \
-         in the audit log, pass --unlisted",
-        alike.unwrap_or_default()
-    )))
-}
-
-#[derive(Serialize)]
-struct OperatorView {
-    name: String,
-    role: String,
-    state: &'static str,
-    since: Option<String>,
-    ends: Option<String>,
-}
-
-impl OperatorView {
-    fn of_party(party: &v1::PartyCertificate) -> Self {
-        let some = |millis: u64| (millis > 0).then(|| views::time(millis));
-        Self {
-            name: party.name.clone(),
-            role: party.role.clone(),
-            state: if party.revoked { "revoked" } else { "enrolled" },
-            since: some(party.since_ms),
-            ends: some(party.ends_ms),
-        }
-    }
-
-    fn of_token(token: &v1::OpenToken) -> Self {
-        Self {
-            name: token.operator.clone(),
-            role: token.role.clone(),
-            state: "invited",
-            since: None,
-            ends: Some(views::time(token.expires_ms)),
-        }
-    }
-}
-
 async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let listed = enroll_token_issuer::list(&client, arguments.stale).await?;
-    let parties = listed.parties.iter().filter(|party| party.kind == "operator");
-    let invited = listed.tokens.iter().filter(|token| !token.operator.is_empty());
-    let views: Vec<OperatorView> =
-        parties.map(OperatorView::of_party).chain(invited.map(OperatorView::of_token)).collect();
+    let views = client.list_users(arguments.stale).await?;
     context.screen.show(&views, |views| {
         let mut rows = TextTable::new(&["NAME", "ROLE", "STATE", "SINCE", "EXPIRES"]);
         for view in views {

@@ -1,18 +1,16 @@
 //! `strongroom pending`: manages changes that need a second admin's approval and a delay.
 
 use clap::{Args, Subcommand};
-use client::{Client, Error, Result, datetime};
-use proto::v1;
-use proto::v1::acts_client::ActsClient;
+use client::pending::{ChangeRequestedView, DelayChange, reduces_retention};
+use client::{Result, datetime};
 use proto::v1::judge_points_request::Change;
-use serde::Serialize;
 
-use crate::commands::cluster::erased::{KeyCopyView, copy_rows};
-use crate::commands::policy::{RetentionDetailArgs, evaluate_retention};
+use crate::commands::cluster::erased::copy_rows;
+use crate::commands::policy::RetentionDetailArgs;
 use crate::context::Context;
 use crate::output::TextTable;
 use crate::views;
-use crate::views::policy::VerdictsView;
+use crate::views::policy::VerdictsText;
 
 /// Commands for pending changes.
 #[derive(Debug, Subcommand)]
@@ -98,34 +96,9 @@ pub(crate) async fn run(verb: PendingCommand, context: &Context) -> Result<()> {
     }
 }
 
-#[derive(Serialize)]
-struct ChangeRequestedView {
-    act: u64,
-    /// Copies that a cluster deletion cannot erase.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    copies: Option<Vec<KeyCopyView>>,
-}
-
-/// Requests a pending change and prints the next steps.
-pub(crate) async fn request(
-    delete_cluster: &str,
-    shorten_delay_ms: u64,
-    copies: Option<Vec<KeyCopyView>>,
-    context: &Context,
-) -> Result<()> {
-    let client = context.connect()?;
-    let request = v1::RequestActRequest {
-        write_id: Some(client.next_write_id()),
-        delete_cluster: delete_cluster.to_owned(),
-        shorten_delay_ms,
-    };
-    let answer = client
-        .call("requesting the change", |channel| {
-            let request = request.clone();
-            async move { ActsClient::new(channel).request_act(request).await }
-        })
-        .await?;
-    context.screen.show(&ChangeRequestedView { act: answer.act, copies }, |view| {
+/// Prints a requested change and the next steps.
+pub(crate) fn show_requested(view: &ChangeRequestedView, context: &Context) -> Result<()> {
+    context.screen.show(view, |view| {
         let copies = view
             .copies
             .as_deref()
@@ -141,62 +114,9 @@ pub(crate) async fn request(
     })
 }
 
-async fn list_pending(client: &Client, stale: bool) -> Result<v1::ListWaitingActsResponse> {
-    let listed = client
-        .call("listing pending changes", |channel| async move {
-            ActsClient::new(channel).list_waiting_acts(v1::ListWaitingActsRequest { stale }).await
-        })
-        .await;
-    Ok(listed?)
-}
-
-#[derive(Serialize)]
-struct ActView {
-    act: u64,
-    what: String,
-    cluster: Option<String>,
-    cluster_id: Option<String>,
-    delay_ms: Option<u64>,
-    requested_by: String,
-    requested: String,
-    approved_by: Option<String>,
-    due: Option<String>,
-}
-
-#[derive(Serialize)]
-struct ListView {
-    delay_ms: u64,
-    floor: bool,
-    frozen: bool,
-    acts: Vec<ActView>,
-}
-
-impl From<&v1::WaitingAct> for ActView {
-    fn from(act: &v1::WaitingAct) -> Self {
-        let some = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
-        Self {
-            act: act.act,
-            what: act.what.clone(),
-            cluster: some(&act.cluster),
-            cluster_id: some(&hex::encode(&act.cluster_id)),
-            delay_ms: (act.delay_ms > 0).then_some(act.delay_ms),
-            requested_by: act.requested_by.clone(),
-            requested: views::time(act.requested_ms),
-            approved_by: some(&act.approved_by),
-            due: (act.due_ms > 0).then(|| views::time(act.due_ms)),
-        }
-    }
-}
-
 async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let listed = list_pending(&client, arguments.stale).await?;
-    let view = ListView {
-        delay_ms: listed.delay_ms,
-        floor: listed.floor,
-        frozen: listed.frozen,
-        acts: listed.acts.iter().map(ActView::from).collect(),
-    };
+    let view = client.pending_changes(arguments.stale).await?;
     context.screen.show(&view, |view| {
         let mut rows =
             TextTable::new(&["ID", "CHANGE", "CLUSTER", "REQUESTED BY", "APPROVED BY", "DUE"]);
@@ -235,53 +155,17 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     })
 }
 
-/// Returns whether this kind of pending change reduces retention.
-fn reduces_retention(what: &str) -> bool {
-    matches!(what, "apply-policy" | "label-cluster")
-}
-
 async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let view =
-        evaluate_retention(&client, Some(Change::Act(arguments.act)), &arguments.detail, false)
-            .await?;
+    let view = client
+        .evaluate_retention(Some(Change::Act(arguments.act)), &arguments.detail.scope(), false)
+        .await?;
     context.screen.show(&view, |view| view.describe(context.now.time_zone()))
-}
-
-#[derive(Serialize)]
-struct ChangeDecisionView {
-    act: u64,
-    approved: bool,
-    due: Option<String>,
-    /// The effect on retention, for a change that reduces it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    diff: Option<VerdictsView>,
 }
 
 async fn decide(arguments: &DecideArgs, approve: bool, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let acts = if approve { list_pending(&client, false).await?.acts } else { Vec::new() };
-    let change = Some(Change::Act(arguments.act));
-    let diff = match acts.iter().any(|act| act.act == arguments.act && reduces_retention(&act.what))
-    {
-        true => {
-            Some(evaluate_retention(&client, change, &RetentionDetailArgs::default(), false).await?)
-        }
-        false => None,
-    };
-    let request = v1::DecideActRequest {
-        write_id: Some(client.next_write_id()),
-        act: arguments.act,
-        approve,
-    };
-    let answer = client
-        .call("recording the decision", |channel| {
-            let request = request.clone();
-            async move { ActsClient::new(channel).decide_act(request).await }
-        })
-        .await?;
-    let due = (answer.due_ms > 0).then(|| views::time(answer.due_ms));
-    let view = ChangeDecisionView { act: arguments.act, approved: approve, due, diff };
+    let view = client.decide_change(arguments.act, approve).await?;
     let diff = view.diff.as_ref().map(|diff| diff.describe(context.now.time_zone()) + "\n");
     context.screen.show(&view, |view| match &view.due {
         Some(due) => format!(
@@ -298,30 +182,13 @@ async fn decide(arguments: &DecideArgs, approve: bool, context: &Context) -> Res
 
 async fn delay(arguments: &DelayArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let now = list_pending(&client, false).await?;
-    if arguments.time < now.delay_ms {
-        if arguments.floor && !now.floor {
-            return Err(Error::usage("cannot set --floor and shorten the delay at the same time")
-                .with_remedy(
-                    "set --floor with the current delay first, then request the shorter delay",
-                ));
-        }
-        return request("", arguments.time, None, context).await;
-    }
-    let request = v1::SetActDelayRequest {
-        write_id: Some(client.next_write_id()),
-        delay_ms: arguments.time,
-        floor: arguments.floor,
+    let floor = match client.set_change_delay(arguments.time, arguments.floor).await? {
+        DelayChange::Applied { floor } => floor,
+        DelayChange::Requested(view) => return show_requested(&view, context),
     };
-    client
-        .call("setting the delay", |channel| {
-            let request = request.clone();
-            async move { ActsClient::new(channel).set_act_delay(request).await }
-        })
-        .await?;
     let view = serde_json::json!({
         "delay_ms": arguments.time,
-        "floor": arguments.floor || now.floor,
+        "floor": floor,
     });
     context.screen.show(&view, |_| {
         format!("Approved changes now take effect after {}\n", datetime::duration(arguments.time))

@@ -1,24 +1,20 @@
 //! `strongroom policy`: manages retention policies.
 
-pub(crate) mod file;
-pub(crate) mod protection;
-mod selectors;
-pub(crate) mod show;
+mod show;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use client::{Client, Result};
-use coordinator::policy_file::{DEFAULT, SCHEMA};
+use client::Result;
+use client::policies::{PolicyCheckView, RetentionScope, file, has_selectors};
+use coordinator::policy_file::{DEFAULT, PolicyFile, SCHEMA};
 use proto::v1::judge_points_request::Change;
-use proto::v1::policies_client::PoliciesClient;
-use proto::{ApiError, v1};
 use proto_types::count;
-use serde::Serialize;
 
 use crate::context::Context;
 use crate::selector::SelectorArgs;
-use crate::views::policy::{PolicySetView, RetentionChangeView, VerdictsView};
+use crate::views::policy::{PolicySetText, RetentionChangeText, VerdictsText};
 
 /// Commands for retention policies.
 #[derive(Debug, Subcommand)]
@@ -115,60 +111,17 @@ pub(crate) async fn run(verb: PolicyCommand, context: &Context) -> Result<()> {
     }
 }
 
-/// Evaluates which backups are kept and pruned, under the current policies or after `change`.
-pub(crate) async fn evaluate_retention(
-    client: &Client,
-    change: Option<Change>,
-    detail: &RetentionDetailArgs,
-    stale: bool,
-) -> Result<VerdictsView> {
-    let cluster_name = detail.cluster.clone().unwrap_or_default();
-    let request = v1::JudgePointsRequest { change, cluster_name, points: detail.points, stale };
-    let mut stream = client
-        .call("evaluating the retention policies", |channel| {
-            let request = request.clone();
-            async move { PoliciesClient::new(channel).judge_points(request).await }
-        })
-        .await?;
-    let mut view = VerdictsView::default();
-    while let Some(message) = stream.message().await.map_err(ApiError::from)? {
-        view.add(message);
-    }
-    Ok(view)
-}
-
-async fn check_on_server(
-    client: &Client,
-    file: &v1::PolicyFile,
-) -> Result<v1::CheckPoliciesResponse> {
-    let checked = client.call("checking the policy file", |channel| {
-        let request = v1::CheckPoliciesRequest { file: Some(file.clone()) };
-        async move { PoliciesClient::new(channel).check_policies(request).await }
-    });
-    Ok(checked.await?)
-}
-
-#[derive(Serialize)]
-struct PolicyCheckView {
-    file: String,
-    time_zone: String,
-    policies: usize,
-    tests: usize,
-    /// Whether the tests were run. If so, they passed.
-    tests_run: bool,
-}
-
 async fn check(arguments: &CheckArgs, context: &Context) -> Result<()> {
     let (message, file) = file::read(&arguments.file)?;
-    file::warn(&file, context);
+    file::warn(&file, &context.screen);
     if file.tests() > 0 && !arguments.offline {
         let offline =
             "pass --offline to validate the file without its tests, which need the coordinators";
         let client = context.connect().map_err(|error| error.and_remedy(offline))?;
-        check_on_server(&client, &message).await?;
-        selectors::check(&file, &client, context).await?;
+        client.check_policies(&message).await?;
+        client.check_selectors(&file).await?;
     } else if !arguments.offline {
-        selectors::check_if_reachable(&file, context).await;
+        check_selectors_if_reachable(&file, context).await;
     }
     let view = PolicyCheckView {
         tests: file.tests(),
@@ -194,15 +147,16 @@ async fn check(arguments: &CheckArgs, context: &Context) -> Result<()> {
 async fn diff(arguments: &DiffArgs, context: &Context) -> Result<()> {
     let selector = arguments.selector.parse()?;
     let (file, read) = file::read(&arguments.file)?;
-    file::warn(&read, context);
+    file::warn(&read, &context.screen);
     let client = context.connect()?;
-    let mut view =
-        evaluate_retention(&client, Some(Change::File(file)), &arguments.detail, false).await?;
+    let mut view = client
+        .evaluate_retention(Some(Change::File(file)), &arguments.detail.scope(), false)
+        .await?;
     if !selector.is_empty() {
         view.retain(&client.select_clusters(&selector, false).await?);
     }
     let is_of_all = selector.is_empty() && arguments.detail.cluster.is_none();
-    selectors::check(&read, &client, context).await?;
+    client.check_selectors(&read).await?;
     context.screen.show(&view, |view| {
         let then = match (view.keeps_less, is_of_all) {
             (true, _) => {
@@ -217,46 +171,39 @@ async fn diff(arguments: &DiffArgs, context: &Context) -> Result<()> {
     })
 }
 
-#[derive(Serialize)]
-struct PolicyApplyView {
-    #[serde(flatten)]
-    change: RetentionChangeView,
-    policies: PolicySetView,
-    diff: VerdictsView,
-}
-
 async fn apply(arguments: &ApplyArgs, context: &Context) -> Result<()> {
     let (file, read) = file::read(&arguments.file)?;
-    file::warn(&read, context);
+    file::warn(&read, &context.screen);
     let client = context.connect()?;
-    let policies =
-        PolicySetView::from(check_on_server(&client, &file).await?.policies.unwrap_or_default());
-    selectors::check(&read, &client, context).await?;
-    let diff = evaluate_retention(
-        &client,
-        Some(Change::File(file.clone())),
-        &RetentionDetailArgs::default(),
-        false,
-    )
-    .await?;
-    if !read.policies.list.is_empty() {
-        let level = client.brief_status(false).await?.level;
-        if let Some(gap) = protection::gap(level, client.clusters(false).await?.iter()) {
-            context.screen.warn(&gap);
-        }
-    }
-    let write_id = Some(client.next_write_id());
-    let request = v1::ApplyPoliciesRequest { write_id, file: Some(file) };
-    let change = client
-        .call("applying the policy file", |channel| {
-            let request = request.clone();
-            async move { PoliciesClient::new(channel).apply_policies(request).await }
-        })
-        .await?;
-    let view = PolicyApplyView { change: change.into(), policies, diff };
+    let view = client.apply_policies(file, &read).await?;
     context.screen.show(&view, |view| {
         let zone = context.now.time_zone();
         let (policies, diff) = (view.policies.describe(), view.diff.describe(zone));
         format!("{policies}\n{diff}\n{}", view.change.describe(&view.policies.file, zone))
     })
+}
+
+/// How long `policy check` waits for coordinators that it does not need otherwise.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Checks the selectors of a file, but only warns if the coordinators are unreachable.
+async fn check_selectors_if_reachable(file: &PolicyFile, context: &Context) {
+    if !has_selectors(file) {
+        return;
+    }
+    let checking = async { context.connect()?.check_selectors(file).await };
+    let cause = match tokio::time::timeout(OPTIONAL_TIMEOUT, checking).await {
+        Ok(Ok(())) => return,
+        Ok(Err(error)) => error.message().to_owned(),
+        Err(_) => "the coordinators did not respond".to_owned(),
+    };
+    context.screen.warn(&format!(
+        "cannot check whether the selectors match any cluster: {cause}. Pass --offline to skip this check"
+    ));
+}
+
+impl RetentionDetailArgs {
+    pub(crate) fn scope(&self) -> RetentionScope {
+        RetentionScope { cluster: self.cluster.clone(), points: self.points }
+    }
 }

@@ -3,84 +3,18 @@
 use std::cmp::Ordering;
 
 use agent::escape::plain;
-use client::backup::PointView;
 use client::datetime;
+use client::findings::FindingView;
+use client::status::{ClusterStatusView, NodeView, StatusView, VoterChangeView};
 use jiff::tz::TimeZone;
-use proto::v1;
 use proto_types::LogTime;
-use serde::Serialize;
 
 use super::cluster::NO_CLUSTERS;
-use super::{ClusterView, revoked_line, size, time};
+use super::{ClusterText, revoked_line, size};
 use crate::output::{TextTable, count, is_wide};
 
 /// Maximum number of cluster rows shown by default, so that the preceding output stays on screen.
 const CLUSTERS_SHOWN_MAX: usize = 20;
-
-/// A problem or notice reported by the coordinators.
-#[derive(Debug, Clone, Serialize)]
-pub struct FindingView {
-    /// `info`, `warning` or `critical`.
-    pub severity: &'static str,
-    /// Stable identifier of the finding's type.
-    pub kind: String,
-    /// The affected cluster, if any.
-    pub cluster: Option<String>,
-    /// The affected node, if any.
-    pub node_id: Option<u64>,
-    /// Distinguishes multiple open findings of the same kind.
-    pub subject: String,
-    /// Time at which the finding was opened, RFC 3339.
-    pub since: String,
-    /// `since` in milliseconds since the Unix epoch.
-    pub since_ms: u64,
-    /// Description of the problem.
-    pub message: String,
-    /// Suggested fix.
-    pub remedy: String,
-    /// The numbers of the cluster's backups that are held while the finding is open.
-    pub held_points: Vec<u64>,
-}
-
-impl From<&v1::Finding> for FindingView {
-    fn from(finding: &v1::Finding) -> Self {
-        Self {
-            severity: match finding.severity() {
-                v1::Severity::Critical => "critical",
-                v1::Severity::Warning => "warning",
-                v1::Severity::Info | v1::Severity::Unspecified => "info",
-            },
-            kind: finding.kind.clone(),
-            cluster: Some(finding.cluster_name.clone()).filter(|name| !name.is_empty()),
-            node_id: Some(finding.node_id).filter(|id| *id != 0),
-            subject: finding.subject.clone(),
-            since: time(finding.since_ms),
-            since_ms: finding.since_ms,
-            message: finding.message.clone(),
-            remedy: finding.remedy.clone(),
-            held_points: finding.held_points.clone(),
-        }
-    }
-}
-
-impl FindingView {
-    /// Returns the finding's scope: a cluster, a node or the fleet.
-    pub fn scope(&self) -> String {
-        match (&self.cluster, self.node_id) {
-            (Some(cluster), _) => format!("cluster {cluster}"),
-            (None, Some(node)) => format!("node {node}"),
-            (None, None) => "the fleet".to_owned(),
-        }
-    }
-
-    /// Returns a name that uniquely identifies the finding.
-    pub fn name(&self) -> String {
-        match self.subject.as_str() {
-            "" => format!("{} of {}", self.kind, self.scope()),
-            subject => format!("{} ({subject}) of {}", self.kind, self.scope()),
-        }
-    }
-}
 
 /// Renders findings as a table, most severe last. Each row has the values that `finding clear`
 /// needs.
@@ -105,205 +39,14 @@ pub fn finding_rows(findings: &[FindingView], zone: &TimeZone) -> String {
     rows.render()
 }
 
-/// The status of a coordinator.
-#[derive(Debug, Clone, Serialize)]
-pub struct NodeView {
-    pub node_id: u64,
-    pub name: String,
-    /// The coordinator's network address.
-    pub address: String,
-    /// Whether the responding coordinator can reach this node.
-    pub reachable: bool,
-    /// Whether this node is the Raft leader.
-    pub leader: bool,
-    /// Whether this node is a voter.
-    pub voter: bool,
-    /// The node's Raft term.
-    pub term: u64,
-    /// Index of the node's last log entry.
-    pub last_log_index: u64,
-    /// Index of the last applied log entry.
-    pub applied_index: u64,
-    /// Number of entries in the leader's log that this node has not applied.
-    pub lag: u64,
-    pub disk_free_bytes: u64,
-    /// Total size of the stored bundles.
-    pub bundle_bytes: u64,
-    /// Number of stored bundles.
-    pub bundle_count: u64,
-    /// Number of bundles that backups need and that this node is not known to store.
-    pub missing_bundles: u64,
-    /// Version of the coordinator binary.
-    pub version: String,
-    /// Highest supported feature level, or 0 if the node is unreachable.
-    pub level_max: u32,
-    /// Milliseconds by which the clock is ahead of the median clock, if reported.
-    pub clock_offset_ms: Option<i64>,
-    /// Median log sync latency over the last ten seconds, or 0 if there were no syncs.
-    pub log_sync_median_micros: u64,
-    /// 99th percentile of the log sync latency over the last minute.
-    pub log_sync_p99_micros: u64,
-    /// Number of free inodes, if the file system reports it.
-    pub disk_free_inodes: Option<u64>,
-    /// Milliseconds until the disk is full, if that is forecast.
-    pub disk_bytes_end_in_ms: Option<u64>,
-    /// Milliseconds until the disk runs out of inodes, if that is forecast.
-    pub disk_inodes_end_in_ms: Option<u64>,
-}
-
-/// A Raft membership change in progress.
-#[derive(Debug, Clone, Serialize)]
-pub struct VoterChangeView {
-    /// The voters after the change.
-    pub voters: Vec<u64>,
-    /// The node that the change removes from the fleet.
-    pub remove: Option<u64>,
-    /// Whether all bundles are replicated as required, so that the change is about to commit.
-    pub sealed: bool,
-    /// Number of bundles that are not yet stored on a quorum of the new voters.
-    pub bundles_waited_for: u64,
-}
-
-impl From<&v1::VoterChange> for VoterChangeView {
-    fn from(change: &v1::VoterChange) -> Self {
-        Self {
-            voters: change.voters.clone(),
-            remove: Some(change.remove).filter(|node| *node != 0),
-            sealed: change.sealed,
-            bundles_waited_for: change.bundles_waited_for,
-        }
-    }
-}
-
-impl VoterChangeView {
-    fn describe(&self) -> String {
-        let voters: Vec<String> = self.voters.iter().map(ToString::to_string).collect();
-        let waits = match (self.sealed, self.bundles_waited_for) {
-            (true, _) => "committing".to_owned(),
-            (false, 0) => "waiting for the log to catch up".to_owned(),
-            (false, n) => format!("waiting for {} to be replicated", count(n, "bundle")),
-        };
-        format!("changing the voters to {}: {waits}\n", voters.join(", "))
-    }
-}
-
-/// The backup status of one cluster.
-#[derive(Debug, Clone, Serialize)]
-pub struct ClusterStatusView {
-    pub cluster: ClusterView,
-    /// The latest backup.
-    pub newest: Option<PointView>,
-    /// The latest complete backup.
-    pub newest_proved: Option<PointView>,
-    /// Number of retained backups.
-    pub points: u64,
-    /// Encrypted size of one replica of the backups.
-    pub stored_bytes: u64,
-}
-
-/// The status of the whole fleet.
-#[derive(Debug, Clone, Serialize)]
-pub struct StatusView {
-    pub fleet_id: String,
-    /// The fleet name.
-    pub fleet: String,
-    /// Number of times that the fleet was restored from a coordinator snapshot.
-    pub generation: u32,
-    /// Whether a coordinator snapshot is being restored.
-    pub restoring: bool,
-    /// Number of bundles that backups need and that no coordinator stores.
-    pub absent_bundles: u64,
-    pub recovery_key_fingerprint: String,
-    /// The leader's ID, or `None` if there is currently no leader.
-    pub leader_id: Option<u64>,
-    /// The Raft term.
-    pub term: u64,
-    /// Log time, RFC 3339.
-    pub log_time: String,
-    /// Log time in milliseconds since the Unix epoch.
-    pub log_time_ms: u64,
-    /// Log index at which the status was read.
-    pub log_index: u64,
-    /// ID of the responding node.
-    pub answered_by: u64,
-    /// Whether the response was not confirmed by a quorum.
-    pub stale: bool,
-    /// The active feature level.
-    pub level: u32,
-    /// Log time at which a clock jump froze time, RFC 3339. `None` if time is not frozen.
-    pub time_frozen_since: Option<String>,
-    /// All coordinators.
-    pub nodes: Vec<NodeView>,
-    /// The membership change in progress.
-    pub change: Option<VoterChangeView>,
-    /// All workload clusters.
-    pub clusters: Vec<ClusterStatusView>,
-    /// Open findings.
-    pub findings: Vec<FindingView>,
-}
-
-impl From<&v1::GetStatusResponse> for StatusView {
-    fn from(status: &v1::GetStatusResponse) -> Self {
-        let read = status.read.unwrap_or_default();
-        // Use the leader's last log index, or the highest of any node if there is no leader.
-        let end = status
-            .nodes
-            .iter()
-            .filter(|node| node.leader || status.leader_id == 0)
-            .map(|node| node.last_log_index)
-            .max()
-            .unwrap_or(0);
-        Self {
-            fleet_id: hex::encode(&status.fleet_id),
-            fleet: status.fleet_name.clone(),
-            generation: status.generation,
-            restoring: status.restoring,
-            absent_bundles: status.absent_bundles,
-            recovery_key_fingerprint: hex::encode(&status.recovery_key_fingerprint),
-            leader_id: Some(status.leader_id).filter(|id| *id != 0),
-            term: status.term,
-            log_time: time(status.log_time_ms),
-            log_time_ms: status.log_time_ms,
-            log_index: read.log_index,
-            answered_by: read.node_id,
-            stale: read.stale,
-            level: status.level,
-            time_frozen_since: Some(status.time_frozen_since_ms)
-                .filter(|since| *since != 0)
-                .map(time),
-            nodes: status.nodes.iter().map(|node| node_view(node, end)).collect(),
-            change: status.change.as_ref().map(VoterChangeView::from),
-            clusters: status.clusters.iter().map(cluster_status).collect(),
-            findings: status.findings.iter().map(FindingView::from).collect(),
-        }
-    }
-}
-
-fn node_view(node: &v1::NodeStatus, end: u64) -> NodeView {
-    NodeView {
-        node_id: node.node_id,
-        name: node.name.clone(),
-        address: node.address.clone(),
-        reachable: node.reachable,
-        leader: node.leader,
-        voter: node.voter,
-        term: node.term,
-        last_log_index: node.last_log_index,
-        applied_index: node.applied_index,
-        lag: end.saturating_sub(node.applied_index),
-        disk_free_bytes: node.disk_free_bytes,
-        bundle_bytes: node.bundle_bytes,
-        bundle_count: node.bundle_count,
-        missing_bundles: node.missing_bundles,
-        version: node.version.clone(),
-        level_max: node.level_max,
-        clock_offset_ms: node.clock_offset_ms,
-        log_sync_median_micros: node.log_sync_median_micros,
-        log_sync_p99_micros: node.log_sync_p99_micros,
-        disk_free_inodes: node.disk.and_then(|disk| disk.free_inodes),
-        disk_bytes_end_in_ms: node.disk.and_then(|disk| disk.bytes_end_in_ms),
-        disk_inodes_end_in_ms: node.disk.and_then(|disk| disk.inodes_end_in_ms),
-    }
+fn describe_change(view: &VoterChangeView) -> String {
+    let voters: Vec<String> = view.voters.iter().map(ToString::to_string).collect();
+    let waits = match (view.sealed, view.bundles_waited_for) {
+        (true, _) => "committing".to_owned(),
+        (false, 0) => "waiting for the log to catch up".to_owned(),
+        (false, n) => format!("waiting for {} to be replicated", count(n, "bundle")),
+    };
+    format!("changing the voters to {}: {waits}\n", voters.join(", "))
 }
 
 /// Formats the forecast of when a node runs out of disk space or inodes, if there is one.
@@ -334,19 +77,27 @@ fn format_clock_offset(millis: Option<i64>) -> String {
     format!("{sign}{}.{} s", millis / 1000, millis % 1000 / 100)
 }
 
-fn cluster_status(status: &v1::ClusterStatus) -> ClusterStatusView {
-    ClusterStatusView {
-        cluster: ClusterView::from(&status.cluster.clone().unwrap_or_default()),
-        newest: status.newest.as_ref().map(PointView::from),
-        newest_proved: status.newest_proved.as_ref().map(PointView::from),
-        points: status.points,
-        stored_bytes: status.stored_bytes,
-    }
+/// Renders [`StatusView`] as text.
+pub(crate) trait StatusText {
+    /// The facts that `status --watch` reports a change of. Ages, log positions and disk figures change all the time.
+    fn watched_facts(&self) -> serde_json::Value;
+    /// Renders the fleet, its coordinators and its clusters as text. If `all` is set, the cluster
+    /// list is not truncated.
+    ///
+    /// `now` is wall-clock time. Log time does not advance while nothing is committed, so ages
+    /// based on it would make old backups look recent.
+    fn describe(&self, zone: &TimeZone, now: LogTime, all: bool) -> String;
+    /// Formats the active feature level and the coordinators that block the next one.
+    fn level_line(&self) -> String;
+    /// Renders the coordinator table and any membership change in progress.
+    fn node_rows(&self) -> String;
+    /// Formats the number of unreachable voters and the effect on the quorum.
+    fn unreachable_line(&self) -> String;
+    fn cluster_rows(&self, zone: &TimeZone, now: LogTime, all: bool) -> String;
 }
 
-impl StatusView {
-    /// The facts that `status --watch` reports a change of. Ages, log positions and disk figures change all the time.
-    pub fn watched_facts(&self) -> serde_json::Value {
+impl StatusText for StatusView {
+    fn watched_facts(&self) -> serde_json::Value {
         let nodes = self
             .nodes
             .iter()
@@ -373,12 +124,7 @@ impl StatusView {
         ])
     }
 
-    /// Renders the fleet, its coordinators and its clusters as text. If `all` is set, the cluster
-    /// list is not truncated.
-    ///
-    /// `now` is wall-clock time. Log time does not advance while nothing is committed, so ages
-    /// based on it would make old backups look recent.
-    pub fn describe(&self, zone: &TimeZone, now: LogTime, all: bool) -> String {
+    fn describe(&self, zone: &TimeZone, now: LogTime, all: bool) -> String {
         let now = now.max(LogTime::from_millis(self.log_time_ms));
         let leader = match self.leader_id {
             Some(leader) => {
@@ -417,7 +163,6 @@ impl StatusView {
         text
     }
 
-    /// Formats the active feature level and the coordinators that block the next one.
     fn level_line(&self) -> String {
         let highest = self.nodes.iter().map(|node| node.level_max).max().unwrap_or(0);
         let holding = self.nodes.iter().filter(|node| node.level_max <= self.level);
@@ -436,8 +181,7 @@ impl StatusView {
         )
     }
 
-    /// Renders the coordinator table and any membership change in progress.
-    pub fn node_rows(&self) -> String {
+    fn node_rows(&self) -> String {
         let mut rows = TextTable::new(&[
             "ID",
             "NODE",
@@ -481,12 +225,11 @@ impl StatusView {
         let mut text = rows.render() + &self.unreachable_line();
         text.extend(self.nodes.iter().filter_map(disk_line));
         if let Some(change) = &self.change {
-            text.push_str(&change.describe());
+            text.push_str(&describe_change(change));
         }
         text
     }
 
-    /// Formats the number of unreachable voters and the effect on the quorum.
     fn unreachable_line(&self) -> String {
         let voters = self.nodes.iter().filter(|node| node.voter).count();
         let absent = self.nodes.iter().filter(|node| node.voter && !node.reachable).count();
@@ -574,6 +317,8 @@ impl StatusView {
 
 #[cfg(test)]
 mod tests {
+    use proto::v1;
+
     use super::*;
 
     #[test]

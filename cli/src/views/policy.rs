@@ -6,37 +6,21 @@ use std::collections::BTreeMap;
 
 use agent::escape::plain;
 use client::datetime;
-use coordinator::policy_file::{RetentionRule, RetentionRuleSet};
+use client::policies::views::{LabelTermView, PolicySetView, RetentionChangeView, RuleView};
 use jiff::tz::TimeZone;
-use proto::v1;
 use proto_types::{LogTime, count};
-use serde::Serialize;
 
 use crate::output::TextTable;
-pub(crate) use prune_preview::{ClusterVerdictView, VerdictsView};
 
-/// One rule of a policy.
-#[derive(Debug, Clone, Serialize)]
-struct RuleView {
-    rule: String,
-    /// The rule's count, or a duration in seconds for `within`.
-    number: u64,
-    policy: String,
-    line: u32,
-}
+pub(crate) use prune_preview::{ClusterVerdictText, VerdictsText};
 
-impl From<v1::KeepRule> for RuleView {
-    fn from(rule: v1::KeepRule) -> Self {
-        Self { rule: rule.rule, number: rule.number, policy: rule.policy, line: rule.line }
-    }
-}
-
-impl RuleView {
-    fn parsed_rule(&self) -> Option<RetentionRule> {
-        RetentionRule::ALL.into_iter().find(|rule| rule.as_str() == self.rule)
-    }
-
+/// Renders [`RuleView`] as text.
+pub(crate) trait RuleText {
     /// Formats the value as it is written in a policy file.
+    fn display_value(&self) -> String;
+}
+
+impl RuleText for RuleView {
     fn display_value(&self) -> String {
         self.parsed_rule().map_or(self.number.to_string(), |rule| rule.format_value(self.number))
     }
@@ -54,63 +38,13 @@ pub(crate) fn labels_text(labels: &BTreeMap<String, String>) -> String {
     if all.is_empty() { "no labels".to_owned() } else { plain(&all.join(" ")).to_string() }
 }
 
-#[derive(Debug, Serialize)]
-struct LabelTermView {
-    key: String,
-    values: Vec<String>,
-    negated: bool,
+/// Renders [`PolicySetView`] as text.
+pub(crate) trait PolicySetText {
+    fn describe(&self) -> String;
 }
 
-#[derive(Debug, Serialize)]
-struct PolicyView {
-    name: String,
-    selector: Vec<LabelTermView>,
-    /// Number of clusters that the policy currently selects.
-    clusters: u64,
-    keep: Vec<RuleView>,
-    points_most: u64,
-}
-
-/// All policies of one file.
-#[derive(Debug, Serialize)]
-pub(crate) struct PolicySetView {
-    pub(crate) file: String,
-    time_zone: String,
-    policies: Vec<PolicyView>,
-    unnamed_clusters: u64,
-}
-
-impl From<v1::PolicySet> for PolicySetView {
-    fn from(set: v1::PolicySet) -> Self {
-        let policy = |policy: v1::Policy| {
-            let term = |t: v1::LabelTerm| LabelTermView {
-                key: t.key,
-                values: t.values,
-                negated: t.negated,
-            };
-            let keep: Vec<RuleView> = policy.keep.into_iter().map(RuleView::from).collect();
-            let known = keep.iter().filter_map(|rule| Some((rule.parsed_rule()?, rule.number)));
-            let sum = known
-                .fold(RetentionRuleSet::default(), |keep, (rule, number)| keep.with(rule, number));
-            PolicyView {
-                name: policy.name,
-                selector: policy.selector.into_iter().map(term).collect(),
-                clusters: policy.clusters,
-                keep,
-                points_most: sum.max_points(),
-            }
-        };
-        Self {
-            file: set.file,
-            time_zone: set.time_zone,
-            policies: set.policies.into_iter().map(policy).collect(),
-            unnamed_clusters: set.unnamed_clusters,
-        }
-    }
-}
-
-impl PolicySetView {
-    pub(crate) fn describe(&self) -> String {
+impl PolicySetText for PolicySetView {
+    fn describe(&self) -> String {
         if self.policies.is_empty() {
             return "no retention policy: all backups are kept\n".to_owned();
         }
@@ -142,34 +76,13 @@ impl PolicySetView {
     }
 }
 
-/// The result of a policy or label change.
-#[derive(Debug, Serialize)]
-pub(crate) struct RetentionChangeView {
-    /// Whether the change took effect immediately. Otherwise it is pending.
-    counts: bool,
-    pub(crate) act: Option<u64>,
-    /// Time at which the change takes effect, or `None` while it needs approval.
-    due: Option<String>,
-    #[serde(skip)]
-    due_ms: u64,
-    withdrawn_act: Option<u64>,
+/// Renders [`RetentionChangeView`] as text.
+pub(crate) trait RetentionChangeText {
+    fn describe(&self, what: &str, zone: &TimeZone) -> String;
 }
 
-impl From<v1::RetentionChange> for RetentionChangeView {
-    fn from(change: v1::RetentionChange) -> Self {
-        let some = |number| Some(number).filter(|number| *number != 0);
-        Self {
-            counts: change.act == 0,
-            act: some(change.act),
-            due: some(change.due_ms).map(super::time),
-            due_ms: change.due_ms,
-            withdrawn_act: some(change.withdrawn_act),
-        }
-    }
-}
-
-impl RetentionChangeView {
-    pub(crate) fn describe(&self, what: &str, zone: &TimeZone) -> String {
+impl RetentionChangeText for RetentionChangeView {
+    fn describe(&self, what: &str, zone: &TimeZone) -> String {
         let withdrawn =
             self.withdrawn_act.map(|act| format!("withdrawn    pending change {act}\n"));
         let withdrawn = withdrawn.unwrap_or_default();

@@ -122,10 +122,10 @@ impl From<&v1::Point> for PointView {
             added_bytes: point.added_bytes,
             unchanged: point.unchanged,
             full: point.base_manifest_id.is_empty(),
-            manifest: id(&point.manifest_id),
-            base_manifest: id(&point.base_manifest_id),
-            key_bundle: id(&point.key_bundle_id),
-            wraps: id(&point.wraps_id),
+            manifest: non_empty_hex(&point.manifest_id),
+            base_manifest: non_empty_hex(&point.base_manifest_id),
+            key_bundle: non_empty_hex(&point.key_bundle_id),
+            wraps: non_empty_hex(&point.wraps_id),
             absent_bundles: point.absent_bundles,
             bucket_bundles: point.bucket_bundles,
             bucket_seen: (point.bucket_seen_ms > 0).then(|| time(point.bucket_seen_ms)),
@@ -268,7 +268,7 @@ impl PointView {
 }
 
 /// Hex-encodes an ID, or returns `None` if it is empty.
-fn id(bytes: &[u8]) -> Option<String> {
+pub(crate) fn non_empty_hex(bytes: &[u8]) -> Option<String> {
     (!bytes.is_empty()).then(|| hex::encode(bytes))
 }
 

@@ -8,10 +8,10 @@ use agent::inspect::{self, VerifyReport};
 use agent::point_store::PointSelector;
 use agent::progress::{NoProgress, Progress};
 use clap::{ArgGroup, Args};
-use client::backup::PointView;
 use client::backup::{
-    LocatedPoint, PointKey, find_for_inspection, open_export_file, require_intact,
+    LocatedPoint, PointKey, PointView, find_for_inspection, open_export_file, require_intact,
 };
+use client::status::health_summary::first_names;
 use client::{Error, Result};
 use futures::{StreamExt, stream};
 use proto::v1;
@@ -25,7 +25,6 @@ use crate::context::Context;
 use crate::output::{TextTable, count};
 use crate::progress;
 use crate::selector::SelectorArgs;
-use crate::views::first_names;
 
 const CLUSTERS_AT_ONCE: usize = 4;
 

@@ -1,22 +1,19 @@
 //! Cluster enrollment commands: `strongroom cluster enroll`, `revoke`, `token`, `pending`,
 //! `approve` and `reject`.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use agent::escape::plain;
 use clap::{Args, Subcommand};
-use client::{Error, Result, datetime};
-use proto::v1;
-use proto::v1::enrolment_client::EnrolmentClient;
-use proto_types::{ClusterId, Code, KeyFingerprint, LogTime};
-use serde::Serialize;
+use client::enroll_token_issuer::{EnrollTokenIssuer, EnrollTokenSpec, TokenView};
+use client::operator_files::RECOVERY;
+use client::{Result, datetime, key_files};
+use proto_types::{Code, LogTime};
 
 use super::{enroll_file, label};
 use crate::context::Context;
-use crate::enroll_token_issuer::{self, EnrollTokenIssuer, EnrollTokenSpec, TokenView};
 use crate::output::{TextTable, count};
-use crate::views;
+use crate::systemd::ServerUnit;
 
 /// Arguments of `cluster enroll`.
 #[derive(Debug, Args)]
@@ -122,7 +119,7 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
         return enroll_file::enroll(file, out, arguments.expires, recovery_key, context).await;
     }
     let labels = label::from_flags(&arguments.labels, &context.screen)?;
-    let maker = EnrollTokenIssuer::connect(context, recovery_key).await?;
+    let maker = token_issuer(context, recovery_key).await?;
     let wanted = EnrollTokenSpec {
         cluster: arguments.name.unwrap_or_default(),
         labels,
@@ -131,7 +128,7 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
         ttl_ms: arguments.expires,
         ..EnrollTokenSpec::default()
     };
-    let view = maker.issue(&wanted, context).await.map_err(|error| match error.code() {
+    let view = maker.issue(&wanted).await.map_err(|error| match error.code() {
         Code::AlreadyExists if !wanted.again => error.with_remedy(
             "choose a different name, or pass --again to enroll a new agent for the existing \
                  cluster",
@@ -148,7 +145,7 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
              It is not shown again.\n",
             view.cluster,
             view.expires,
-            view.command_with_default_dir()
+            command_with_default_dir(view)
         )
     })
 }
@@ -156,14 +153,14 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
 pub(super) async fn token(verb: ClusterTokenCommand, context: &Context) -> Result<()> {
     let ClusterTokenCommand::Create(arguments) = verb;
     let labels = label::from_flags(&arguments.labels, &context.screen)?;
-    let maker = EnrollTokenIssuer::connect(context, arguments.recovery_key.as_ref()).await?;
+    let maker = token_issuer(context, arguments.recovery_key.as_ref()).await?;
     let wanted = EnrollTokenSpec {
         labels,
         count: arguments.count,
         ttl_ms: arguments.expires,
         ..EnrollTokenSpec::default()
     };
-    let view = maker.issue(&wanted, context).await?;
+    let view = maker.issue(&wanted).await?;
     context.screen.show(&view, |view: &TokenView| {
         format!(
             "Created a token for {}. It expires at {}. On each agent's host, run:\n\n  \
@@ -172,21 +169,14 @@ pub(super) async fn token(verb: ClusterTokenCommand, context: &Context) -> Resul
              shown again.\n",
             count(arguments.count, "agent"),
             view.expires,
-            view.command_with_default_dir()
+            command_with_default_dir(view)
         )
     })
 }
 
-#[derive(Serialize)]
-struct RevokedView {
-    cluster: String,
-    revoked: bool,
-}
-
 pub(super) async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    enroll_token_issuer::revoke(&client, &arguments.name, "").await?;
-    let view = RevokedView { cluster: arguments.name, revoked: true };
+    let view = client.revoke_cluster(&arguments.name).await?;
     context.screen.show(&view, |view| {
         format!(
             "revoked      all agent certificates of {}\n\
@@ -196,40 +186,9 @@ pub(super) async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<(
     })
 }
 
-#[derive(Serialize)]
-struct PendingAgentView {
-    name: String,
-    cluster_id: String,
-    labels: BTreeMap<String, String>,
-    signing_key_fingerprint: String,
-    kube_system_uid: String,
-    since: String,
-    since_ms: u64,
-    token: String,
-    rejected: bool,
-}
-
-impl From<&v1::WaitingAgent> for PendingAgentView {
-    fn from(agent: &v1::WaitingAgent) -> Self {
-        Self {
-            name: agent.name.clone(),
-            cluster_id: hex::encode(&agent.cluster_id),
-            labels: agent.labels.clone().into_iter().collect(),
-            signing_key_fingerprint: KeyFingerprint::of(&agent.signing_key).to_string(),
-            kube_system_uid: agent.kube_system_uid.clone(),
-            since: views::time(agent.since_ms),
-            since_ms: agent.since_ms,
-            token: hex::encode(&agent.token_hash),
-            rejected: agent.rejected,
-        }
-    }
-}
-
 pub(super) async fn pending(arguments: &PendingArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let listed = enroll_token_issuer::list(&client, false).await?;
-    let shown = listed.waiting.iter().filter(|waiting| arguments.all || !waiting.rejected);
-    let views: Vec<PendingAgentView> = shown.map(PendingAgentView::from).collect();
+    let views = client.pending_agents(arguments.all).await?;
     let now = context.log_now();
     context.screen.show(&views, |views| {
         if views.is_empty() {
@@ -256,44 +215,39 @@ pub(super) async fn pending(arguments: &PendingArgs, context: &Context) -> Resul
     })
 }
 
-#[derive(Serialize)]
-struct EnrollmentDecisionView {
-    cluster_id: String,
-    approved: bool,
-}
-
 pub(super) async fn decide(arguments: DecideArgs, approve: bool, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let cluster = match arguments.cluster.parse::<ClusterId>() {
-        Ok(id) => id.as_bytes().to_vec(),
-        Err(_) => {
-            let listed = enroll_token_issuer::list(&client, false).await?;
-            let named = listed.waiting.iter().find(|w| !w.rejected && w.name == arguments.cluster);
-            let named = named.ok_or_else(|| {
-                Error::new(
-                    Code::NothingMatches,
-                    format!("no agent named {:?} is waiting for approval", arguments.cluster),
-                )
-                .with_remedy("list the waiting agents with `strongroom cluster pending`")
-            })?;
-            named.cluster_id.to_vec()
-        }
-    };
-    let request = v1::DecideEnrolmentRequest {
-        write_id: Some(client.next_write_id()),
-        cluster_id: cluster.clone().into(),
-        approve,
-        ..Default::default()
-    };
-    client
-        .call("recording the decision", |channel| {
-            let request = request.clone();
-            async move { EnrolmentClient::new(channel).decide_enrolment(request).await }
-        })
-        .await?;
-    let view = EnrollmentDecisionView { cluster_id: hex::encode(cluster), approved: approve };
+    let view = client.decide_enrollment(&arguments.cluster, approve).await?;
     context.screen.show(&view, |view| {
         let word = if approve { "approved" } else { "rejected" };
         format!("{word}     {} ({})\n", plain(&arguments.cluster), view.cluster_id)
     })
+}
+
+/// Returns the command for the default directory of the agent's systemd unit or of the user's
+/// CLI.
+pub(crate) fn command_with_default_dir(token: &TokenView) -> String {
+    match token.operator.is_empty() {
+        true => {
+            token.command.replace("--dir DIR", &format!("--dir {}", ServerUnit::Agent.directory()))
+        }
+        false => token.command.replace(" --dir DIR", ""),
+    }
+}
+
+/// Connects as the current user, to issue tokens that pin `recovery_key` or else the recovery.pub in
+/// the operator directory.
+pub(crate) async fn token_issuer(
+    context: &Context,
+    recovery_key: Option<&PathBuf>,
+) -> Result<EnrollTokenIssuer> {
+    let directory = context.session.operator_dir()?;
+    let profile = client::Config::load(&directory)?;
+    let own = directory.join(RECOVERY);
+    let pinned = recovery_key.or_else(|| own.exists().then_some(&own));
+    // A bad file is reported without waiting for the coordinators.
+    let pinned =
+        pinned.map(|path| key_files::recovery_public(path).map(|key| (path.as_path(), key)));
+    let pinned = pinned.transpose()?;
+    EnrollTokenIssuer::new(context.session.connect_with(profile, None)?, pinned).await
 }

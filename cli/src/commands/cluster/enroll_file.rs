@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 
 use agent::escape;
 use client::enroll_token::EnrollToken;
+use client::enroll_token_issuer::EnrollTokenSpec;
 use client::{Error, Result, private_file};
 use proto::input_file::InputLimit;
 use proto::v1;
 use proto_types::{Code, check_cluster_name};
 use serde::{Deserialize, Serialize};
 
+use super::enroll::token_issuer;
 use crate::context::Context;
-use crate::enroll_token_issuer::{self, EnrollTokenIssuer, EnrollTokenSpec};
 use crate::output::TextTable;
 use crate::views;
 
@@ -83,10 +84,10 @@ pub(super) async fn enroll(
     context: &Context,
 ) -> Result<()> {
     let entries = read(file)?;
-    let maker = EnrollTokenIssuer::connect(context, recovery_key).await?;
+    let maker = token_issuer(context, recovery_key).await?;
     let clusters = maker.client().clusters(false).await?;
     let known: BTreeSet<&str> = clusters.iter().map(|c| c.name.as_str()).collect();
-    let open = enroll_token_issuer::list(maker.client(), false).await?.tokens;
+    let open = maker.client().enrollments(false).await?.tokens;
     if let Some(out) = out {
         private_file::make_directory(out)?;
     }
@@ -123,7 +124,7 @@ pub(super) async fn enroll(
             ttl_ms,
             ..EnrollTokenSpec::default()
         };
-        let made = maker.issue(&wanted, context).await?;
+        let made = maker.issue(&wanted).await?;
         view.state = "new";
         view.expires = Some(made.expires);
         match &view.file {

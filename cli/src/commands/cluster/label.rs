@@ -6,15 +6,10 @@ use std::collections::BTreeMap;
 use agent::escape::plain;
 use clap::Args;
 use client::{Error, Result};
-use proto::v1;
-use proto::v1::judge_points_request::Change;
-use proto::v1::policies_client::PoliciesClient;
-use serde::Serialize;
 
-use crate::commands::policy::{RetentionDetailArgs, evaluate_retention};
 use crate::context::Context;
 use crate::output::Screen;
-use crate::views::policy::{RetentionChangeView, VerdictsView, labels_text};
+use crate::views::policy::{RetentionChangeText, VerdictsText, labels_text};
 
 /// Arguments of `cluster label`.
 #[derive(Debug, Args)]
@@ -29,17 +24,6 @@ pub struct LabelArgs {
     /// KEY=VALUE sets a label, KEY- removes it; separate several with spaces or commas. Other labels are kept
     #[arg(value_name = "KEY=VALUE|KEY-", required = true)]
     pub labels: Vec<String>,
-}
-
-#[derive(Serialize)]
-struct ClusterLabelView {
-    cluster: String,
-    /// The labels after the change takes effect.
-    labels: BTreeMap<String, String>,
-    #[serde(flatten)]
-    change: RetentionChangeView,
-    /// The effect on retention, if the change is pending.
-    diff: Option<VerdictsView>,
 }
 
 /// Splits an argument such as `a=1,b=2` at each comma that starts another label. Any other comma is part of a value:
@@ -100,43 +84,15 @@ pub(super) async fn run(arguments: LabelArgs, context: &Context) -> Result<()> {
         }
         set.push(parse(&text, &context.screen)?);
     }
-    let set = super::labels(set)?.into_iter().collect();
+    let set = super::labels(set)?;
     let client = context.connect()?;
-    let (write_id, cluster_name) = (Some(client.next_write_id()), arguments.name.clone());
-    let request = v1::LabelClusterRequest { write_id, cluster_name, set, remove };
-    let answer = client
-        .call("changing the labels", |channel| {
-            let request = request.clone();
-            async move { PoliciesClient::new(channel).label_cluster(request).await }
-        })
-        .await?;
-    for key in &answer.not_there {
-        context.screen.warn(&format!("{} has no label {}", plain(&arguments.name), plain(key)));
-    }
-    let change = RetentionChangeView::from(answer.change.unwrap_or_default());
-    let diff = match change.act {
-        Some(act) => Some(
-            evaluate_retention(
-                &client,
-                Some(Change::Act(act)),
-                &RetentionDetailArgs::default(),
-                false,
-            )
-            .await?,
-        ),
-        None => None,
-    };
-    let labels = answer.labels.into_iter().collect();
-    context.screen.show(
-        &ClusterLabelView { cluster: arguments.name, labels, change, diff },
-        |view| {
-            let zone = context.now.time_zone();
-            let diff =
-                view.diff.as_ref().map(|diff| diff.describe(zone) + "\n").unwrap_or_default();
-            let what = format!("{} with {}", plain(&view.cluster), labels_text(&view.labels));
-            diff + &view.change.describe(&what, zone)
-        },
-    )
+    let view = client.label_cluster(&arguments.name, set, remove).await?;
+    context.screen.show(&view, |view| {
+        let zone = context.now.time_zone();
+        let diff = view.diff.as_ref().map(|diff| diff.describe(zone) + "\n").unwrap_or_default();
+        let what = format!("{} with {}", plain(&view.cluster), labels_text(&view.labels));
+        diff + &view.change.describe(&what, zone)
+    })
 }
 
 #[cfg(test)]

@@ -5,22 +5,24 @@ use std::collections::BTreeSet;
 use agent::escape::plain;
 use clap::Args;
 use client::backup::{PointView, ProofView, status_word};
+use client::findings::FindingView;
+use client::policies::RetentionScope;
+use client::policies::views::ClusterVerdictView;
 use client::selector::unknown_cluster;
+use client::status::health_summary::{HealthProblem, HealthSummary};
+use client::status::{ClusterStatusView, StatusView, reference_time, retain_clusters};
 use client::{Client, Result};
 use jiff::tz::TimeZone;
 use proto_types::{ByteCount, Code, LogTime};
 use serde::Serialize;
 
+use crate::commands::backup;
 use crate::commands::backup::hold::{HoldView, hold_rows, holds};
-use crate::commands::policy::show::policies;
-use crate::commands::policy::{RetentionDetailArgs, evaluate_retention};
-use crate::commands::{backup, status};
 use crate::context::Context;
 use crate::output::{TextTable, count, is_wide};
-use crate::views::policy::{ClusterVerdictView, labels_text};
+use crate::views::policy::{ClusterVerdictText, labels_text};
 use crate::views::{
-    self, ClusterStatusView, FindingView, HealthSummary, StatusView, point_rows, revoked_line,
-    show_with_warnings,
+    self, ClusterText, describe_problems, point_rows, revoked_line, show_with_warnings,
 };
 
 const RECENT_BACKUPS: u64 = 5;
@@ -53,7 +55,7 @@ struct ClusterDetailView {
     holds: Vec<HoldView>,
     findings: Vec<FindingView>,
     /// The findings and the other problems that `status` reports, worst first.
-    needs: Vec<views::HealthProblem>,
+    needs: Vec<HealthProblem>,
     stale: bool,
 }
 
@@ -70,10 +72,10 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
     let names = BTreeSet::from([name.clone()]);
     let client = context.connect()?;
     let mut status = client.full_status(stale).await?;
-    status::retain_clusters(&mut status, &names);
+    retain_clusters(&mut status, &names);
     status.findings.retain(|finding| finding.cluster_name == *name);
     status.nodes.clear();
-    let (now, skew) = status::reference_time(&status, context);
+    let (now, skew) = reference_time(&status, context.log_now());
     let mut status = StatusView::from(&status);
     let zone = context.now.time_zone();
     let standing = HealthSummary::of(&status, zone, now);
@@ -96,18 +98,18 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
     let revoked = revoked_line(&[name.as_str()]).filter(|_| view.status.cluster.revoked);
     let warnings: Vec<String> = skew.into_iter().chain(revoked).collect();
     let text = |view: &ClusterDetailView| {
-        view.describe(zone, now) + "\nProblems:\n" + &standing.describe_problems(true)
+        view.describe(zone, now) + "\nProblems:\n" + &describe_problems(&view.needs, true)
     };
     show_with_warnings(&context.screen, &view, text, &warnings)
 }
 
 async fn policy(client: &Client, name: &str, stale: bool) -> Result<Option<PolicyView>> {
-    let file = match policies(client, stale).await {
+    let file = match client.get_policies(stale).await {
         Err(error) if error.code() == Code::UnsupportedVersion => return Ok(None),
         found => found?.in_force.map(|set| set.file),
     };
-    let detail = RetentionDetailArgs { cluster: Some(name.to_owned()), points: false };
-    let verdict = evaluate_retention(client, None, &detail, stale).await?.clusters.pop();
+    let detail = RetentionScope { cluster: Some(name.to_owned()), points: false };
+    let verdict = client.evaluate_retention(None, &detail, stale).await?.clusters.pop();
     Ok(verdict.map(|verdict| PolicyView { file, verdict }))
 }
 

@@ -3,11 +3,10 @@
 
 use agent::escape;
 use clap::{Args, Subcommand, ValueEnum};
-use client::{Error, Result, datetime};
+use client::fleet::BundleLocationView;
+use client::{Error, Result};
 use proto::v1;
-use proto::v1::fleet_client::FleetClient;
-use proto_types::{ByteCount, LogTime};
-use serde::Serialize;
+use proto_types::ByteCount;
 
 use crate::context::Context;
 use crate::output::count;
@@ -43,126 +42,59 @@ pub enum BundlesCommand {
     Status,
 }
 
-#[derive(Debug, Serialize)]
-struct BundleLocationView {
-    /// Where the bundles of new backups are stored: `disks` or `bucket`.
-    home: &'static str,
-    /// Whether every bundle is in that location.
-    settled: bool,
-    /// The bucket URL, if the responding coordinator has one configured.
-    bucket: Option<String>,
-    bundles: u64,
-    bytes: u64,
-    in_bucket: u64,
-    bytes_in_bucket: u64,
-    /// Time of the last check of the bucket's contents, in RFC 3339 format. `None` if it has no
-    /// bundles or no coordinator could access it.
-    bucket_seen: Option<String>,
-    /// Number of bundles on the disks of a quorum.
-    on_disks: u64,
-    /// Number of unreferenced objects that have not been deleted yet.
-    objects_to_delete: u64,
-    /// Objects of pruned backups that stay until a newer snapshot is saved.
-    objects_kept_for_snapshots: u64,
-    bytes_kept_for_snapshots: u64,
-}
-
-impl BundleLocationView {
-    fn of(status: v1::BundleHomeStatus) -> Self {
-        Self {
-            home: match status.home() {
-                v1::BundleHome::Bucket => "bucket",
-                v1::BundleHome::Disks | v1::BundleHome::Unspecified => "disks",
-            },
-            settled: status.settled,
-            bucket: Some(status.bucket).filter(|url| !url.is_empty()),
-            bundles: status.bundles,
-            bytes: status.bytes,
-            in_bucket: status.in_bucket,
-            bytes_in_bucket: status.bytes_in_bucket,
-            bucket_seen: (status.bucket_seen_ms > 0)
-                .then(|| datetime::rfc3339(LogTime::from_millis(status.bucket_seen_ms))),
-            on_disks: status.on_disks,
-            objects_to_delete: status.objects_to_delete,
-            objects_kept_for_snapshots: status.objects_kept_for_snapshots,
-            bytes_kept_for_snapshots: status.bytes_kept_for_snapshots,
-        }
-    }
-
-    fn describe(&self) -> String {
-        let place = match (self.home, &self.bucket) {
-            ("bucket", Some(url)) => format!("in the bucket {}", escape::plain(url)),
-            ("bucket", None) => "in the bucket".to_owned(),
-            _ => "on the coordinators' disks".to_owned(),
-        };
-        let there = if self.home == "bucket" { self.in_bucket } else { self.on_disks };
-        let mut text = format!(
-            "New backups are stored {place}\n{} in total, {}: {there} stored there",
-            count(self.bundles, "bundle"),
-            ByteCount::new(self.bytes)
-        );
-        text.push_str(if self.settled {
-            ", nothing left to move\n"
-        } else if there >= self.bundles {
-            "; the move finishes when the leader has verified them all\n"
-        } else {
-            ", the rest are being moved\n"
+fn describe(view: &BundleLocationView) -> String {
+    let place = match (view.home, &view.bucket) {
+        ("bucket", Some(url)) => format!("in the bucket {}", escape::plain(url)),
+        ("bucket", None) => "in the bucket".to_owned(),
+        _ => "on the coordinators' disks".to_owned(),
+    };
+    let there = if view.home == "bucket" { view.in_bucket } else { view.on_disks };
+    let mut text = format!(
+        "New backups are stored {place}\n{} in total, {}: {there} stored there",
+        count(view.bundles, "bundle"),
+        ByteCount::new(view.bytes)
+    );
+    text.push_str(if view.settled {
+        ", nothing left to move\n"
+    } else if there >= view.bundles {
+        "; the move finishes when the leader has verified them all\n"
+    } else {
+        ", the rest are being moved\n"
+    });
+    if view.in_bucket > 0 {
+        text.push_str(&match &view.bucket_seen {
+            Some(at) => format!("The bucket's contents were last checked at {at}\n"),
+            None => "The bucket's contents are unverified: no coordinator can access the bucket\n"
+                .to_owned(),
         });
-        if self.in_bucket > 0 {
-            text.push_str(&match &self.bucket_seen {
-                Some(at) => format!("The bucket's contents were last checked at {at}\n"),
-                None => {
-                    "The bucket's contents are unverified: no coordinator can access the bucket\n"
-                        .to_owned()
-                }
-            });
-        }
-        if self.objects_kept_for_snapshots > 0 {
-            text.push_str(&format!(
-                "Kept for the newest snapshot: {} from pruned backups, {}\n",
-                count(self.objects_kept_for_snapshots, "object"),
-                ByteCount::new(self.bytes_kept_for_snapshots)
-            ));
-        }
-        if self.objects_to_delete > 0 {
-            text.push_str(&format!(
-                "Deleting {} from the bucket\n",
-                count(self.objects_to_delete, "object")
-            ));
-        }
-        text
     }
+    if view.objects_kept_for_snapshots > 0 {
+        text.push_str(&format!(
+            "Kept for the newest snapshot: {} from pruned backups, {}\n",
+            count(view.objects_kept_for_snapshots, "object"),
+            ByteCount::new(view.bytes_kept_for_snapshots)
+        ));
+    }
+    if view.objects_to_delete > 0 {
+        text.push_str(&format!(
+            "Deleting {} from the bucket\n",
+            count(view.objects_to_delete, "object")
+        ));
+    }
+    text
 }
 
 pub(super) async fn run(arguments: &BundlesArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let status = match (arguments.to, arguments.verb) {
+    let view = match (arguments.to, arguments.verb) {
         (Some(place), _) => {
             let home = match place {
                 BundleLocationArg::Disks => v1::BundleHome::Disks,
                 BundleLocationArg::Bucket => v1::BundleHome::Bucket,
             };
-            let request = v1::SetBundleHomeRequest {
-                write_id: Some(client.next_write_id()),
-                home: home.into(),
-            };
-            let answer = client
-                .call("setting the storage location", |channel| {
-                    let request = request.clone();
-                    async move { FleetClient::new(channel).set_bundle_home(request).await }
-                })
-                .await?;
-            answer.status
+            client.set_bundle_location(home).await?
         }
-        (None, Some(BundlesCommand::Status)) => {
-            let request = v1::GetBundleHomeRequest { stale: false };
-            let answer = client
-                .call("reading the storage location", |channel| async move {
-                    FleetClient::new(channel).get_bundle_home(request).await
-                })
-                .await?;
-            answer.status
-        }
+        (None, Some(BundlesCommand::Status)) => client.bundle_location().await?,
         (None, None) => {
             return Err(Error::usage("missing --to or the status subcommand").with_remedy(
                 "run `strongroom fleet bundles status` to show where bundles are stored, or pass \
@@ -170,8 +102,7 @@ pub(super) async fn run(arguments: &BundlesArgs, context: &Context) -> Result<()
             ));
         }
     };
-    let view = BundleLocationView::of(status.unwrap_or_default());
-    context.screen.show(&view, BundleLocationView::describe)
+    context.screen.show(&view, describe)
 }
 
 #[cfg(test)]
@@ -182,7 +113,7 @@ mod tests {
     fn bundles_status_distinguishes_moving_from_verifying() {
         let told = |on_disks| {
             let status = v1::BundleHomeStatus { bundles: 664, on_disks, ..Default::default() };
-            BundleLocationView::of(status).describe()
+            describe(&status.into())
         };
         assert!(told(600).contains("600 stored there, the rest are being moved"));
         assert!(told(664).contains("664 stored there; the move finishes when"));

@@ -6,16 +6,15 @@ use ::coordinator::config::{Config, SharedFleetSettings};
 use ::coordinator::policy_file::PolicyFile;
 use agent::escape;
 use clap::Args;
+use client::bootstrap_from_snapshot::{self, DEFAULT_ADMIN_NAME};
 use client::coordinator_files::{CONFIG, advertised_address};
 use client::fleet_bootstrap::{self, FirstNode, FleetSeed, OPERATOR};
 use client::staging::StagingDir;
-use client::{Error, Result, key_files};
+use client::{Error, Result, key_files, policies, snapshots};
 use proto_types::Code;
 use serde::Serialize;
 
-use super::from_snapshot::{self, DEFAULT_ADMIN_NAME};
 use crate::commands::coordinator::{self, RunArgs};
-use crate::commands::{policy, snapshot};
 use crate::context::Context;
 use crate::share_entry::ShareArgs;
 use crate::systemd::ServerUnit;
@@ -186,7 +185,7 @@ async fn initialize_fleet(arguments: InitArgs, context: &Context) -> Result<Flee
     if arguments.trial && arguments.from_snapshot.is_none() {
         return Err(Error::usage("--trial requires --from-snapshot FILE"));
     }
-    let policy = arguments.policy.as_deref().map(policy::file::read).transpose()?;
+    let policy = arguments.policy.as_deref().map(policies::file::read).transpose()?;
     let keeps = describe_retention(
         policy.as_ref().map(|(_, file)| file),
         arguments.from_snapshot.is_some(),
@@ -202,13 +201,19 @@ async fn initialize_fleet(arguments: InitArgs, context: &Context) -> Result<Flee
             let recovery = arguments.shares.load_key(key)?.ok_or_else(|| {
                 Error::usage("missing recovery key: pass --share, --shares or --recovery-key")
             })?;
-            let found = snapshot::open(file, arguments.partial, context).await?;
-            let seed = from_snapshot::seed(&found, file, &recovery)?;
+            let found =
+                snapshots::damage::open(file, arguments.partial, &context.env, &context.screen)
+                    .await?;
+            let seed = bootstrap_from_snapshot::seed(&found, file, &recovery)?;
             if !arguments.trial {
-                from_snapshot::require_lost(&seed, &found, context).await?;
+                bootstrap_from_snapshot::require_lost(&seed, &found, &context.env).await?;
             }
             let id = found.first_node(context.env.clock.now());
-            (seed, id, from_snapshot::free_name(operator, |name| found.knows_operator(name)))
+            (
+                seed,
+                id,
+                bootstrap_from_snapshot::free_name(operator, |name| found.knows_operator(name)),
+            )
         }
         (None, Some(name)) => {
             let public =

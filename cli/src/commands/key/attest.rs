@@ -3,15 +3,9 @@
 
 use std::path::PathBuf;
 
-use bundle::{RecoveryPublicFile, RecoveryShare};
-use bytes::Bytes;
 use clap::Args;
 use client::recovery::{ProvidedShare, reject_inline_share};
-use client::{Error, Result, key_files};
-use proto::v1;
-use proto::v1::keys_client::KeysClient;
-use proto_types::Code;
-use serde::Serialize;
+use client::{Error, Result, key_files, keys};
 
 use crate::context::Context;
 use crate::share_entry;
@@ -34,19 +28,6 @@ pub struct AttestArgs {
     pub offline: bool,
 }
 
-/// The result of a successful attestation.
-#[derive(Serialize)]
-struct AttestationView {
-    attested: bool,
-    share: u8,
-    set: String,
-    threshold: u8,
-    total: u8,
-    fingerprint: String,
-    /// Whether the attestation was recorded with the coordinators.
-    told: bool,
-}
-
 pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()> {
     let file = key_files::recovery_public_file(&arguments.recovery_pub)?;
     let given = match &arguments.share[..] {
@@ -57,11 +38,12 @@ pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()>
             return Err(Error::usage("pass only one share at a time"));
         }
     };
-    let mut attested = attest(&given.share, &file).map_err(|error| error.during(&given.place))?;
+    let mut attested =
+        keys::attest(&given.share, &file).map_err(|error| error.during(&given.place))?;
     let operator =
         context.session.operator_dir().ok().filter(|dir| dir.join(client::config::FILE).exists());
     if !arguments.offline && operator.is_some() {
-        record_attestation(&given.share, &file, context).await?;
+        context.connect()?.record_attestation(&given.share, &file).await?;
         attested.told = true;
     }
     context.screen.show(&attested, |attested| {
@@ -80,60 +62,5 @@ pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()>
                 "The attestation was not recorded with the coordinators."
             }
         )
-    })
-}
-
-/// Records which share was attested, without sending the share itself.
-async fn record_attestation(
-    share: &RecoveryShare,
-    file: &RecoveryPublicFile,
-    context: &Context,
-) -> Result<()> {
-    let client = context.connect()?;
-    let set = share.set();
-    let request = v1::AttestShareRequest {
-        write_id: Some(client.next_write_id()),
-        set: Bytes::copy_from_slice(set.id_bytes()),
-        fingerprint: Bytes::copy_from_slice(file.public.fingerprint().as_bytes()),
-        index: share.index().into(),
-        threshold: set.threshold().into(),
-        total: set.total().into(),
-    };
-    client
-        .call("recording the attestation", |channel| {
-            let request = request.clone();
-            async move { KeysClient::new(channel).attest_share(request).await }
-        })
-        .await?;
-    Ok(())
-}
-
-/// Checks a share against its recorded digest.
-fn attest(share: &RecoveryShare, file: &RecoveryPublicFile) -> Result<AttestationView> {
-    let shares = file.shares.as_ref().ok_or_else(|| {
-        Error::new(Code::KeyMissing, "this recovery.pub records no shares").with_remedy(
-            "pass the recovery.pub that `strongroom key init` created together with the shares",
-        )
-    })?;
-    shares.attest(share).map_err(|error| {
-        let remedy = match error {
-            bundle::AttestError::OtherSet { .. } => {
-                "pass a share and a recovery.pub from the same set"
-            }
-            bundle::AttestError::OtherShare { .. } => {
-                "do not rely on this share: copy it again from the holder's original paper or \
-                 file; if it still fails, treat it as lost"
-            }
-        };
-        Error::new(error.code(), error.to_string()).with_remedy(remedy)
-    })?;
-    Ok(AttestationView {
-        attested: true,
-        share: share.index(),
-        set: share.set().id(),
-        threshold: share.set().threshold(),
-        total: share.set().total(),
-        fingerprint: file.public.fingerprint().to_string(),
-        told: false,
     })
 }

@@ -4,8 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use agent::escape;
-use bundle::{RecoveryPublic, RecoveryPublicFile, RecoverySecret, RecoveryShare, ShareDigests};
+use bundle::{RecoverySecret, RecoveryShare};
 use clap::Args;
+use client::keys::{self_test_shares, share_file_name};
 use client::{Error, Result, private_file};
 use proto_types::Code;
 use serde::Serialize;
@@ -78,7 +79,9 @@ pub(super) fn distribute_shares(
     if let Some(directory) = directory {
         private_file::make_directory(directory)?;
         files.extend(
-            shares.iter().map(|share| (directory.join(file_name(share)), share.to_file_text())),
+            shares
+                .iter()
+                .map(|share| (directory.join(share_file_name(share)), share.to_file_text())),
         );
     }
     let holders = files.len();
@@ -116,34 +119,6 @@ pub(super) fn distribute_shares(
     }
     made.keep();
     context.screen.show(&view, |view| view.describe().to_string())
-}
-
-pub(super) fn file_name(share: &RecoveryShare) -> String {
-    format!("share-{}-of-{}.txt", share.index(), share.set().total())
-}
-
-/// Self-tests new shares: parses them back from text, and reconstructs the key from both the first
-/// and the last threshold of them.
-pub(super) fn self_test_shares(
-    shares: &[RecoveryShare],
-    public: RecoveryPublic,
-) -> Result<RecoveryPublicFile> {
-    let bug = |what: &str| Error::new(Code::Internal, format!("the new shares {what}"));
-    let read = shares
-        .iter()
-        .map(|share| RecoveryShare::from_text(&share.to_file_text()))
-        .collect::<std::result::Result<Vec<_>, _>>()
-        .map_err(|error| bug(&format!("cannot be parsed: {error}")))?;
-    let digests = ShareDigests::of(&read).ok_or_else(|| bug("are not a complete set"))?;
-    let threshold = usize::from(digests.set().threshold());
-    for chosen in [&read[..threshold], &read[read.len() - threshold..]] {
-        let rebuilt = RecoverySecret::from_shares(&chosen.iter().collect::<Vec<_>>())
-            .map_err(|error| bug(&format!("do not reconstruct the key: {error}")))?;
-        if rebuilt.public() != public {
-            return Err(bug("reconstruct a different key"));
-        }
-    }
-    Ok(RecoveryPublicFile { public, shares: Some(digests) })
 }
 
 impl InitView<'_> {

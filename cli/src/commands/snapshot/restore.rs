@@ -1,45 +1,17 @@
 //! `strongroom snapshot restore`: uploads a snapshot's bundles and state into an empty fleet. The
 //! whole file is verified before the fleet is contacted, and interrupted uploads are resumed.
 
-use std::collections::BTreeSet;
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::path::PathBuf;
 
-use bytes::Bytes;
 use clap::Args;
-use client::fleet_bootstrap::FleetSeed;
-use client::recovery::LoadedRecoveryKey;
-use client::{Client, Error, Result};
-use coordinator::snapshot_file::{RestorableSnapshot, SnapshotFileEntry};
-use futures::{Stream, StreamExt, stream};
-use indicatif::ProgressBar;
-use proto::v1::restore_client::RestoreClient;
-use proto::{ApiError, v1};
-use proto_types::{BundleId, Code, KeyFingerprint};
+use client::snapshots::catalog::CatalogView;
+use client::snapshots::restore::{SnapshotRestoreOptions, SnapshotRestoreView};
+use client::{Error, Result};
 use serde::Serialize;
-use tokio::sync::mpsc;
 
 use super::super::key_args::RecoveryArgs;
-use super::catalog::{self, CatalogView};
-use super::damage::{self, DamageView};
-use super::extra_bundles::find_extra_bundles;
-use super::reading::{PIECES_MAX, SnapshotUploadItem, SnapshotUploadProgress, pump, read_snapshot};
-use super::{RETRY_DELAY, TRIES_MAX, preflight, previous_restore};
 use crate::context::Context;
 use crate::output::count;
-
-/// Base timeout for sending one bundle or the state. It grows with the size.
-const SEND_DEADLINE: Duration = Duration::from_secs(120);
-/// Minimum transfer rate that the timeout allows for, in bytes per second.
-const SEND_RATE_MIN: u64 = 256 << 10;
-/// Retry delay after `BUSY`. A coordinator needs a minute to notice that a sender's host is gone.
-const BUSY_PAUSE: Duration = Duration::from_secs(10);
-/// Time to wait without progress for the coordinators to report their bundles, which they do
-/// shortly after the state takes effect.
-const SETTLE_DEADLINE: Duration = Duration::from_secs(60);
-const SETTLE_PAUSE: Duration = Duration::from_millis(250);
 
 /// Arguments of `snapshot restore`.
 #[derive(Debug, Args)]
@@ -71,79 +43,46 @@ pub struct RestoreArgs {
     pub abandon: bool,
 }
 
-#[derive(Serialize)]
-struct SnapshotRestoreView {
-    file: PathBuf,
-    fleet: String,
-    fleet_id: String,
-    generation: u32,
-    clusters: u64,
-    points: u64,
-    bundles: u64,
-    bundles_sent: u64,
-    /// Number of bundles that no coordinator has. Backups that need one cannot be restored.
-    bundles_absent: u64,
-    /// Number of bundles that are expected in the bucket and have not been fetched.
-    bundles_in_bucket: u64,
-    /// Number of times that the upload was interrupted and resumed.
-    retries: u32,
-    /// Whether an earlier run had completed the restore, so that this one at most uploaded bundles.
-    restored_before: bool,
-    /// Backups made after the snapshot, recovered from the bucket.
-    catalog: CatalogView,
-    /// The data that could not be restored, if the snapshot was damaged.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    damage: Option<DamageView>,
-}
-
-impl SnapshotRestoreView {
-    fn describe(&self) -> String {
-        let absent = match (self.bundles_absent, self.bundles_in_bucket) {
-            (0, 0) => "none missing".to_owned(),
-            (0, left) => format!(
-                "{} not fetched from the bucket; check [bucket] in the config and `strongroom \
-                 finding list`",
-                count(left, "bundle")
-            ),
-            (absent, _) => format!(
-                "{} missing on every coordinator; the affected backups are marked absent",
-                count(absent, "bundle")
-            ),
-        };
-        let before = match (self.restored_before, self.bundles_sent) {
-            (false, _) => "",
-            (true, 0) => " in an earlier run; nothing was changed",
-            (true, _) => " in an earlier run; missing bundles were uploaded now",
-        };
-        format!(
-            "restored {}{before}\n\
-             fleet    {} ({}), now generation {}\n\
-             state    {}, {}\n\
-             {}bundles  {} sent, {absent}\n\n\
-             Agents resume automatically. Make sure that all coordinators of the old fleet are \
-             shut down.\n",
-            agent::escape::path(&self.file),
-            agent::escape::plain(&self.fleet),
-            self.fleet_id,
-            self.generation,
-            count(self.clusters, "cluster"),
-            count(self.points, "backup"),
-            self.catalog.describe(),
-            self.bundles_sent,
-        )
-    }
+fn describe(view: &SnapshotRestoreView) -> String {
+    let absent = match (view.bundles_absent, view.bundles_in_bucket) {
+        (0, 0) => "none missing".to_owned(),
+        (0, left) => format!(
+            "{} not fetched from the bucket; check [bucket] in the config and `strongroom \
+             finding list`",
+            count(left, "bundle")
+        ),
+        (absent, _) => format!(
+            "{} missing on every coordinator; the affected backups are marked absent",
+            count(absent, "bundle")
+        ),
+    };
+    let before = match (view.restored_before, view.bundles_sent) {
+        (false, _) => "",
+        (true, 0) => " in an earlier run; nothing was changed",
+        (true, _) => " in an earlier run; missing bundles were uploaded now",
+    };
+    format!(
+        "restored {}{before}\n\
+         fleet    {} ({}), now generation {}\n\
+         state    {}, {}\n\
+         {}bundles  {} sent, {absent}\n\n\
+         Agents resume automatically. Make sure that all coordinators of the old fleet are \
+         shut down.\n",
+        agent::escape::path(&view.file),
+        agent::escape::plain(&view.fleet),
+        view.fleet_id,
+        view.generation,
+        count(view.clusters, "cluster"),
+        count(view.points, "backup"),
+        describe_catalog(&view.catalog),
+        view.bundles_sent,
+    )
 }
 
 pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
     if arguments.abandon {
-        let request = v1::AbandonRestoreRequest { write_id: Some(client.next_write_id()) };
-        client
-            .call("canceling the restore", |channel| {
-                let request = request.clone();
-                async move { RestoreClient::new(channel).abandon(request).await }
-            })
-            .await?;
+        client.abandon_snapshot_restore().await?;
         #[derive(Serialize)]
         struct RestoreAbandonedView {
             abandoned: bool,
@@ -156,396 +95,25 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
         return Err(Error::usage("missing snapshot file"));
     };
     let recovery = arguments.recovery.require()?;
-    let mut found = damage::open(file, arguments.partial, context).await?;
-    check_key(&found, &recovery)?;
-    preflight::require_admin_stays_valid(&client.config().tls.load()?, &found)?;
-    let mut fleet = preflight::require_compatible_fleet(&client, &found, context).await?;
-    let (mut catalog, mut merged) = (CatalogView::default(), None);
-    // A fleet with clusters accepts only missing bundles, and no state.
-    if !arguments.skip_catalog && fleet.cluster_count.unwrap_or(0) == 0 {
-        let has_other_bundles = !arguments.bundles_from.is_empty();
-        (catalog, merged) = catalog::merge(&client, &mut found, has_other_bundles, context).await?;
-    }
-    if merged.is_some() {
-        // The records may need a higher feature level than the snapshot.
-        fleet = preflight::require_compatible_fleet(&client, &found, context).await?;
-    }
-    let stock = find_extra_bundles(&arguments.bundles_from, &found, context).await?;
-    let renumbered = found.renumber(fleet.nodes.iter().map(|node| node.node_id));
-    let renumbered = renumbered.or(merged).map(Bytes::from);
-    let begin = begin_request(arguments, &found);
-    let begun = match begin_restore(&client, &begin).await {
-        Ok(begun) => Some(begun),
-        // An earlier run may have been interrupted after it completed the restore.
-        Err(error) if error.code() == Code::Conflict => {
-            let lacks = fleet.absent_bundles > 0;
-            if !lacks && !previous_restore::has_restored(&client, &found).await? {
-                return Err(error);
-            }
-            None
-        }
-        Err(error) => return Err(error),
-    };
-    let restoring = SnapshotRestorer {
-        context,
-        client,
-        file: file.clone(),
-        found,
-        renumbered,
-        catalog,
-        stock,
-        begin,
-        begun: begun.clone().unwrap_or_default(),
-        done: Arc::default(),
-        bad: Mutex::default(),
-        bar: context.screen.byte_bar(),
-    };
-    let view = match begun {
-        Some(_) => restoring.run().await?,
-        None => restoring.upload_missing(fleet.absent_bundles).await?,
-    };
-    context.screen.show(&view, SnapshotRestoreView::describe)?;
-    match view.damage {
-        Some(damage) if !damage.is_harmless() => Err(damage.into_error(view.points)),
-        _ => view.catalog.require_complete(),
-    }
-}
-
-/// Checks that the recovery key matches the snapshot and decrypts its root CA key, before any
-/// request is sent to the fleet.
-fn check_key(found: &RestorableSnapshot, recovery: &LoadedRecoveryKey) -> Result<()> {
-    let fleet = found.state.fleet().ok_or_else(|| {
-        Error::new(Code::Damaged, "the snapshot contains no fleet; use another snapshot")
-    })?;
-    let known = KeyFingerprint::of_recovery_key(&fleet.recovery.hpke, &fleet.recovery.signing);
-    recovery.check(known, "the snapshot's fleet")?;
-    let Some(authority) = found.state.authority() else { return Ok(()) };
-    let (root, sealed) = (&authority.root_certificate, &authority.sealed_root_key);
-    let opened =
-        FleetSeed::reopen(fleet.id, &fleet.name, root, sealed, Vec::new(), recovery.secret());
-    opened.map(drop).map_err(|error| {
-        Error::new(error.code(), format!("cannot decrypt the snapshot's CA: {}", error.message()))
-            .with_remedy("use an older snapshot from before the damage")
-    })
-}
-
-fn begin_request(arguments: &RestoreArgs, found: &RestorableSnapshot) -> v1::BeginRestoreRequest {
-    let meta = &found.meta;
-    // The leader is always one of the snapshot's nodes.
-    let nodes = meta.nodes.iter().copied().chain([meta.leader]);
-    v1::BeginRestoreRequest {
-        write_id: None,
-        fleet_id: Bytes::copy_from_slice(meta.fleet.as_bytes()),
-        fleet_name: meta.fleet_name.clone(),
+    let options = SnapshotRestoreOptions {
+        bundles_from: arguments.bundles_from.clone(),
+        partial: arguments.partial,
         force: arguments.force,
-        state_sha256: Bytes::copy_from_slice(&found.state_sha256),
-        state_bytes: found.state_bytes,
-        node_ids: nodes.collect::<BTreeSet<_>>().into_iter().collect(),
-    }
+        skip_catalog: arguments.skip_catalog,
+    };
+    let view = client.restore_snapshot(file, &recovery, &options).await?;
+    context.screen.show(&view, describe)?;
+    view.require_complete()
 }
 
-/// The availability of bundles after the state has been restored.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct RestoredBundleStatus {
-    generation: u32,
-    absent: u64,
-    in_bucket: u64,
-}
-
-impl RestoredBundleStatus {
-    fn of(status: &v1::GetStatusResponse) -> Self {
-        // A bundle that no coordinator has counts as missing on every node.
-        let missing = status.nodes.iter().map(|node| node.missing_bundles).min().unwrap_or(0);
-        Self {
-            generation: status.generation,
-            absent: status.absent_bundles,
-            in_bucket: missing.saturating_sub(status.absent_bundles),
-        }
+/// Returns a line for the restore summary.
+fn describe_catalog(view: &CatalogView) -> String {
+    match view.backups {
+        0 => String::new(),
+        backups => format!(
+            "catalog  {} made after the snapshot, newest: {}\n",
+            count(backups, "backup"),
+            view.newest.join(", ")
+        ),
     }
-}
-
-struct SnapshotRestorer<'a> {
-    context: &'a Context,
-    client: Client,
-    file: PathBuf,
-    found: RestorableSnapshot,
-    /// The state to send, if it differs from the one in the file.
-    renumbered: Option<Bytes>,
-    catalog: CatalogView,
-    stock: Vec<(BundleId, PathBuf, u64)>,
-    begin: v1::BeginRestoreRequest,
-    begun: v1::BeginRestoreResponse,
-    done: Arc<Mutex<SnapshotUploadProgress>>,
-    /// Bundles from `--bundles-from` whose content does not match their ID.
-    bad: Mutex<BTreeSet<PathBuf>>,
-    bar: ProgressBar,
-}
-
-impl SnapshotRestorer<'_> {
-    fn done(&self) -> std::sync::MutexGuard<'_, SnapshotUploadProgress> {
-        self.done.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns the number of bundles and the bytes of state that have been uploaded.
-    fn progress(&self) -> (usize, u64) {
-        (self.done().bundles.len(), self.begun.received)
-    }
-
-    async fn run(mut self) -> Result<SnapshotRestoreView> {
-        let retries = self.send_with_retries().await?;
-        let request = v1::FinishRestoreRequest {
-            write_id: Some(self.client.next_write_id()),
-            restore_id: self.begun.restore_id.clone(),
-        };
-        let finished = self
-            .client
-            .call("finishing the restore", |channel| {
-                let request = request.clone();
-                async move { RestoreClient::new(channel).finish(request).await }
-            })
-            .await?;
-        let sent = self.done().bundles.len() as u64;
-        let settled = self.wait_for_bundles(self.found.counts.bundles - sent).await?;
-        Ok(self.view(RestoredBundleStatus { generation: finished.generation, ..settled }, retries))
-    }
-
-    /// Uploads everything, resuming after retryable errors. Returns the number of retries.
-    async fn send_with_retries(&mut self) -> Result<u32> {
-        let (mut retries, mut fruitless) = (0, 0);
-        loop {
-            let before = self.progress();
-            let error = match self.send_all().await {
-                Ok(()) => break,
-                Err(error) => error,
-            };
-            if !error.code().is_retryable() || fruitless == TRIES_MAX {
-                self.bar.finish_and_clear();
-                return Err(error.and_remedy(
-                    "run the same command to resume, or `strongroom snapshot restore --abandon` \
-                     to cancel the restore",
-                ));
-            }
-            retries += 1;
-            self.context.screen.warn(&format!(
-                "the restore was interrupted ({}: {}); resuming with another coordinator",
-                error.code(),
-                error.message()
-            ));
-            self.client.fail_over();
-            let is_busy = error.code() == Code::Busy;
-            tokio::time::sleep(if is_busy { BUSY_PAUSE } else { RETRY_DELAY }).await;
-            // Ask the fleet how much of the state it has received.
-            if !self.begun.restore_id.is_empty() {
-                self.begun = begin_restore(&self.client, &self.begin).await?;
-            }
-            fruitless = if self.progress() > before { 0 } else { fruitless + 1 };
-        }
-        self.bar.finish_and_clear();
-        Ok(retries)
-    }
-
-    /// Uploads the bundles that are still missing after an earlier run completed the restore, for
-    /// example from a better copy of the snapshot or an old disk.
-    async fn upload_missing(mut self, lacks: u64) -> Result<SnapshotRestoreView> {
-        self.done().state = true;
-        let retries = if lacks > 0 { self.send_with_retries().await? } else { 0 };
-        self.bar.finish_and_clear();
-        let taken = self.done().taken;
-        let view = self.view(self.wait_for_bundles(lacks.saturating_sub(taken)).await?, retries);
-        Ok(SnapshotRestoreView { restored_before: true, bundles_sent: taken, ..view })
-    }
-
-    fn view(&self, settled: RestoredBundleStatus, retries: u32) -> SnapshotRestoreView {
-        let (found, done) = (&self.found, self.done());
-        let RestoredBundleStatus { generation, absent, in_bucket } = settled;
-        // Other sources may have supplied bundles that the file has lost.
-        let is_lost = |id: &BundleId| absent > 0 && !done.bundles.contains(id);
-        let damage = DamageView::new(found, is_lost);
-        SnapshotRestoreView {
-            file: self.file.clone(),
-            fleet: found.meta.fleet_name.clone(),
-            fleet_id: found.meta.fleet.to_string(),
-            generation,
-            clusters: found.counts.clusters,
-            points: found.counts.points,
-            bundles: found.counts.bundles,
-            bundles_sent: done.bundles.len() as u64,
-            bundles_absent: absent,
-            bundles_in_bucket: in_bucket,
-            retries,
-            restored_before: false,
-            catalog: self.catalog.clone(),
-            damage,
-        }
-    }
-
-    /// Waits until the coordinators have reported their bundles and fetched those in the bucket, as
-    /// long as they make progress.
-    async fn wait_for_bundles(&self, expected: u64) -> Result<RestoredBundleStatus> {
-        let clock = &self.context.env.clock;
-        let (mut last, mut since) = (None, clock.elapsed_millis());
-        loop {
-            let status = self.client.brief_status(false).await?;
-            let now = RestoredBundleStatus::of(&status);
-            if last.replace(now) != Some(now) {
-                since = clock.elapsed_millis();
-            }
-            let waited = clock.elapsed_millis().saturating_sub(since);
-            let is_late = u128::from(waited) > SETTLE_DEADLINE.as_millis();
-            if (now.absent <= expected && now.in_bucket == 0) || is_late {
-                return Ok(now);
-            }
-            tokio::time::sleep(SETTLE_PAUSE).await;
-        }
-    }
-
-    /// Sends the file's bundles, then the state, then the `--bundles-from` files. No backup is
-    /// visible until the state takes effect, so none is seen while its data is in transit.
-    async fn send_all(&self) -> Result<()> {
-        let (items, receiver) = mpsc::channel(1);
-        let (path, done) = (self.file.clone(), self.done.clone());
-        let received = self.begun.received;
-        let whole = self.found.damage.as_ref().map(|damage| damage.whole.clone());
-        let renumbered = self.renumbered.clone();
-        let reading = self.context.env.blocking("read the snapshot", move || {
-            read_snapshot(&path, whole.as_ref(), renumbered.as_ref(), &done, received, &items)
-        });
-        let (sent, read) = futures::join!(self.send_items(receiver), reading);
-        let read = read.map_err(|error| Error::new(Code::Internal, error.to_string()))?;
-        // Report a read error first, because it is the cause of a failed upload.
-        read?;
-        sent?;
-        let bad = self.bad.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        for (id, path, bytes) in &self.stock {
-            if self.done().bundles.contains(id) || bad.contains(path) {
-                continue;
-            }
-            self.send_file(*id, path, *bytes).await?;
-        }
-        Ok(())
-    }
-
-    async fn send_file(&self, id: BundleId, path: &Path, bytes: u64) -> Result<()> {
-        let (pieces, receiver) = mpsc::channel(PIECES_MAX);
-        let shown = agent::escape::path(path).to_string();
-        let source = path.to_owned();
-        let reading = self.context.env.blocking("read a bundle", move || {
-            let mut file = File::open(&source)?;
-            pump(&mut file, &pieces)
-        });
-        let item =
-            SnapshotUploadItem { entry: SnapshotFileEntry::Bundle(id), bytes, pieces: receiver };
-        let (sent, read) = futures::join!(self.send(item), reading);
-        let read = read.map_err(|error| Error::new(Code::Internal, error.to_string()))?;
-        read.map_err(|error| Error::new(Code::LocalIo, format!("cannot read {shown}: {error}")))?;
-        match sent {
-            // Skip a damaged file instead of failing the restore.
-            Err(error) if [Code::DigestMismatch, Code::Damaged].contains(&error.code()) => {
-                self.context.screen.warn(&format!("skipping damaged bundle {shown}: {error}"));
-                self.bad.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned());
-                Ok(())
-            }
-            sent => sent,
-        }
-    }
-
-    async fn send_items(&self, mut items: mpsc::Receiver<SnapshotUploadItem>) -> Result<()> {
-        while let Some(item) = items.recv().await {
-            self.send(item).await?;
-        }
-        Ok(())
-    }
-
-    async fn send(&self, item: SnapshotUploadItem) -> Result<()> {
-        let limit = SEND_DEADLINE + Duration::from_secs(item.bytes / SEND_RATE_MIN);
-        let entry = item.entry;
-        let sending = async {
-            match entry {
-                SnapshotFileEntry::State => self.send_state(item).await,
-                SnapshotFileEntry::Bundle(id) => self.send_bundle(id, item).await,
-            }
-        };
-        let silent =
-            |_| ApiError::new(Code::DeadlineExceeded, "timed out waiting for a coordinator");
-        tokio::time::timeout(limit, sending).await.map_err(silent)??;
-        match entry {
-            SnapshotFileEntry::State => self.done().state = true,
-            SnapshotFileEntry::Bundle(id) => {
-                self.done().bundles.insert(id);
-            }
-        }
-        Ok(())
-    }
-
-    async fn send_state(&self, item: SnapshotUploadItem) -> std::result::Result<(), ApiError> {
-        use v1::send_state_request::Part;
-        let begin = v1::SendStateBegin {
-            restore_id: self.begun.restore_id.clone(),
-            offset: self.begun.received,
-        };
-        let bar = self.bar.clone();
-        let data = receiver_stream(item.pieces).map(move |data| {
-            bar.inc(data.len() as u64);
-            v1::SendStateRequest { part: Some(Part::Data(data)) }
-        });
-        let first = v1::SendStateRequest { part: Some(Part::Begin(begin)) };
-        let (channel, _) = self.client.channel();
-        let answer =
-            RestoreClient::new(channel).send_state(stream::iter([first]).chain(data)).await?;
-        let received = answer.into_inner().received;
-        if received >= self.found.state_bytes || self.begun.received >= self.found.state_bytes {
-            return Ok(());
-        }
-        Err(ApiError::new(Code::Unavailable, "the upload of the state was incomplete"))
-    }
-
-    async fn send_bundle(
-        &self,
-        id: BundleId,
-        item: SnapshotUploadItem,
-    ) -> std::result::Result<(), ApiError> {
-        use v1::upload_bundle_request::Part;
-        let begin = v1::UploadBundleBegin {
-            lease_id: self.begun.restore_id.clone(),
-            lease_log_index: self.begun.log_index,
-            bundle_id: Bytes::copy_from_slice(id.as_bytes()),
-            bytes: item.bytes,
-            offset: 0,
-            kind: String::new(),
-        };
-        let bar = self.bar.clone();
-        let data = receiver_stream(item.pieces).map(move |data| {
-            bar.inc(data.len() as u64);
-            v1::UploadBundleRequest { part: Some(Part::Data(data)) }
-        });
-        let first = v1::UploadBundleRequest { part: Some(Part::Begin(begin)) };
-        let (channel, _) = self.client.channel();
-        let answer =
-            RestoreClient::new(channel).send_bundle(stream::iter([first]).chain(data)).await?;
-        self.done().taken += u64::from(!answer.into_inner().holders.is_empty());
-        Ok(())
-    }
-}
-
-async fn begin_restore(
-    client: &Client,
-    request: &v1::BeginRestoreRequest,
-) -> Result<v1::BeginRestoreResponse> {
-    let request =
-        v1::BeginRestoreRequest { write_id: Some(client.next_write_id()), ..request.clone() };
-    let begun = client
-        .call("starting the restore", |channel| {
-            let request = request.clone();
-            async move { RestoreClient::new(channel).begin(request).await }
-        })
-        .await?;
-    Ok(begun)
-}
-
-fn receiver_stream<T: Send + 'static>(
-    receiver: mpsc::Receiver<T>,
-) -> impl Stream<Item = T> + Send + 'static {
-    stream::unfold(receiver, |mut receiver| async move {
-        receiver.recv().await.map(|message| (message, receiver))
-    })
 }

@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 
 use agent::escape::plain;
 use client::selector::Selector;
+use client::status::{StatusFailure, StatusReportView};
 use client::{Error, Result, datetime};
 use serde_json::{Value, json};
 
-use super::{StatusArgs, StatusFailure, StatusReportView, fetch};
+use super::{StatusArgs, report, show};
 use crate::context::Context;
 use crate::signals;
+use crate::views::StatusText;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Interval for renewing the user's certificate if it is due and reloading it, since a watch can
@@ -38,13 +40,12 @@ async fn poll(arguments: &StatusArgs, selector: &Selector, context: &Context) ->
     let (mut client, mut connected) = (context.connect()?, Instant::now());
     let mut printed = Value::Null;
     loop {
-        let (view, error) = match fetch(&client, arguments, context).await {
-            Ok(status) => (Some(StatusReportView::new(status, selector, context)?), None),
+        let (view, error) = match client.fleet_status(arguments.options(context)).await {
+            Ok(status) => (Some(report(status, selector, context)?), None),
             Err(StatusFailure { error, .. }) if !error.code().is_retryable() => return Err(error),
-            Err(StatusFailure { error, partial }) => (
-                partial.and_then(|status| StatusReportView::new(*status, selector, context).ok()),
-                Some(error),
-            ),
+            Err(StatusFailure { error, partial }) => {
+                (partial.and_then(|status| report(*status, selector, context).ok()), Some(error))
+            }
         };
         let facts = match (&view, &error) {
             (Some(view), None) => json!([view.standing.summary, view.status.watched_facts()]),
@@ -80,7 +81,7 @@ fn print(
         let now = datetime::local(context.log_now(), context.now.time_zone());
         screen.line(&format!("updated      {now}"))?;
     }
-    view.map_or(Ok(()), |view| view.show(all, context))?;
+    view.map_or(Ok(()), |view| show(view, all, context))?;
     let Some(error) = error else { return Ok(()) };
     let (code, message) = (error.code().as_str(), error.message());
     screen.show(&json!({"error": {"code": code, "message": message}}), |_| {

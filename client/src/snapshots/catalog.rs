@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use agent::escape::plain;
 use bytes::Bytes;
-use client::{Client, Error, Result};
 use coordinator::snapshot_file::{RecoveredCluster, RestorableSnapshot, SnapshotCatalog};
-use proto::ApiError;
-use proto::v1;
 use proto::v1::restore_client::RestoreClient;
+use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, LogIndex, Sequence, SignedHeader};
 use serde::Serialize;
 
-use crate::context::Context;
-use crate::output::{Screen, count};
+use crate::{Client, Error, Observer, Result};
 
 /// Idle timeout for the catalog stream.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,19 +19,19 @@ const HEADERS_PER_CALL: usize = 32;
 
 /// The backups that the catalog added to the snapshot.
 #[derive(Debug, Clone, Default, Serialize)]
-pub(super) struct CatalogView {
+pub struct CatalogView {
     /// The number of added backups.
-    backups: u64,
+    pub backups: u64,
     /// The newest added backup of each cluster.
-    newest: Vec<String>,
+    pub newest: Vec<String>,
     /// Clusters that enrolled after the snapshot.
-    new_clusters: Vec<String>,
+    pub new_clusters: Vec<String>,
     /// Backups that failed verification, and records that are damaged.
-    rejected: Vec<String>,
+    pub rejected: Vec<String>,
 }
 
 impl CatalogView {
-    fn add(&mut self, cluster: &RecoveredCluster, screen: &Screen) {
+    fn add(&mut self, cluster: &RecoveredCluster, observer: &dyn Observer) {
         let name = plain(&cluster.name);
         let backup = |sequence: &Sequence| format!("{name}@{sequence}");
         self.backups += cluster.added.len() as u64;
@@ -42,39 +39,27 @@ impl CatalogView {
         self.new_clusters.extend(cluster.is_new.then(|| name.clone()));
         self.rejected.extend(cluster.rejected.iter().map(backup));
         if let Some(key) = cluster.new_signing_key.map(|key| key.fingerprint()) {
-            screen.warn(&format!(
+            observer.warn(&format!(
                 "signing key {key} of cluster {name} is not in the snapshot; compare it with \
                  `strongroom agent keys` on that cluster"
             ));
         }
         if let Some(renamed) = &cluster.renamed_predecessor {
-            screen.warn(&format!(
+            observer.warn(&format!(
                 "cluster {name} was deleted and enrolled again after the snapshot; the deleted one \
                  is now named {renamed}"
             ));
         }
         if cluster.has_newer_recovery_key {
-            screen.warn(&format!(
+            observer.warn(&format!(
                 "the recovery key was rotated after the snapshot; restore backups of {name} with \
                  the new recovery key or the cluster key"
             ));
         }
     }
 
-    /// Returns a line for the restore summary.
-    pub(super) fn describe(&self) -> String {
-        match self.backups {
-            0 => String::new(),
-            backups => format!(
-                "catalog  {} made after the snapshot, newest: {}\n",
-                count(backups, "backup"),
-                self.newest.join(", ")
-            ),
-        }
-    }
-
     /// Fails if the catalog may list backups that were not recovered.
-    pub(super) fn require_complete(&self) -> Result<()> {
+    pub fn require_complete(&self) -> Result<()> {
         if self.rejected.is_empty() {
             return Ok(());
         }
@@ -98,7 +83,6 @@ pub(super) async fn merge(
     client: &Client,
     found: &mut RestorableSnapshot,
     has_other_bundles: bool,
-    context: &Context,
 ) -> Result<(CatalogView, Option<Vec<u8>>)> {
     let mut view = CatalogView::default();
     let records = match read_records(client).await {
@@ -114,7 +98,7 @@ pub(super) async fn merge(
         // The coordinator has no bucket, or is of a release without a catalog.
         Err(error) if error.code() == Code::InvalidConfig && !found.uses_bucket() => Vec::new(),
         Err(error) => {
-            context.screen.warn(&format!(
+            client.observer().warn(&format!(
                 "cannot read the bucket's catalog, so backups made after the snapshot are not \
                  recovered: {error}"
             ));
@@ -125,7 +109,7 @@ pub(super) async fn merge(
     let headers = read_headers(client, &catalog.objects()).await?;
     view.rejected.extend(catalog.damaged().iter().map(|name| format!("catalog/{name}")));
     let (clusters, state) = catalog.merge_into(found, &headers).unzip();
-    clusters.iter().flatten().for_each(|cluster| view.add(cluster, &context.screen));
+    clusters.iter().flatten().for_each(|cluster| view.add(cluster, client.observer()));
     Ok((view, state))
 }
 
@@ -163,10 +147,12 @@ async fn read_headers(
             generation: generation.get(),
         });
         let request = v1::ReadObjectHeadersRequest { objects: objects.collect() };
-        let reading = client.call("reading bundle headers from the bucket", |channel| {
-            let request = request.clone();
-            async move { RestoreClient::new(channel).read_object_headers(request).await }
-        });
+        let reading = rpc!(
+            client,
+            "reading bundle headers from the bucket",
+            RestoreClient::read_object_headers,
+            request
+        );
         for ((bundle, _), found) in batch.iter().zip(reading.await?.headers) {
             let header = SignedHeader::from_parts(&found.header, &found.signature).ok();
             headers.extend(header.map(|header| (*bundle, header)));

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, Error};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::v1;
 use proto_types::count;
+
+use crate::{Client, Error};
 
 /// Delay before each probe. A healthy fleet usually responds before the first one.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);

@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
-use client::{Client, Error, Result};
 use coordinator::snapshot_file::RestorableSnapshot;
 use proto::identity::Principal;
 use proto::tls::TlsMaterial;
 use proto::v1;
 use proto_types::{Code, KeyFingerprint};
 
-use crate::context::Context;
+use crate::{Client, Error, Result};
 
 /// A newly initialized fleet reaches its feature level within seconds.
 const LEVEL_DEADLINE: Duration = Duration::from_secs(30);
@@ -45,10 +44,9 @@ pub(super) fn require_admin_stays_valid(
 pub(super) async fn require_compatible_fleet(
     client: &Client,
     found: &RestorableSnapshot,
-    context: &Context,
 ) -> Result<v1::GetStatusResponse> {
     let needed = u32::from(found.state.level().get());
-    let started = context.env.clock.elapsed_millis();
+    let started = client.env().clock.elapsed_millis();
     loop {
         let status = client.brief_status(false).await?;
         if let Some(fleet) = found.state.fleet() {
@@ -68,7 +66,7 @@ pub(super) async fn require_compatible_fleet(
         if status.level >= needed {
             return Ok(status);
         }
-        let waited = context.env.clock.elapsed_millis().saturating_sub(started);
+        let waited = client.env().clock.elapsed_millis().saturating_sub(started);
         if u128::from(waited) > LEVEL_DEADLINE.as_millis() {
             return Err(Error::new(
                 Code::UnsupportedVersion,

@@ -1,29 +1,29 @@
-//! Support for `fleet init --from-snapshot`: loads the fleet's identity, checks that the fleet is
+//! Prepares a replacement for a lost fleet from its snapshot: loads the fleet's identity, checks that the fleet is
 //! really lost, and chooses a name for the new admin.
 
 use std::path::Path;
 use std::time::Duration;
 
 use agent::escape;
-use client::fleet_bootstrap::FleetSeed;
-use client::recovery::LoadedRecoveryKey;
-use client::{Error, Result};
 use coordinator::snapshot_file::RestorableSnapshot;
 use proto::ca_rotation::FormerRoot;
+use proto::env::Env;
 use proto::fleet_client::{FleetClient as Client, RetryPolicy};
 use proto_types::Code;
 
-use crate::context::Context;
+use crate::fleet_bootstrap::FleetSeed;
+use crate::recovery::LoadedRecoveryKey;
+use crate::{Error, Result};
 
 /// Default name of the first admin.
-pub(super) const DEFAULT_ADMIN_NAME: &str = "admin";
+pub const DEFAULT_ADMIN_NAME: &str = "admin";
 /// Maximum length of a user name before a numeric suffix is added.
 const NAME_BYTES_MAX: usize = 50;
 /// Time to wait for the old fleet to respond, which allows for a leader election.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Rebuilds the fleet's identity from the snapshot.
-pub(super) fn seed(
+pub fn seed(
     found: &RestorableSnapshot,
     snapshot: &Path,
     recovery: &LoadedRecoveryKey,
@@ -62,11 +62,7 @@ pub(super) fn seed(
 
 /// Fails if a quorum of the snapshot's coordinators is still running. A second fleet would take
 /// over its agents and lose the backups made since the snapshot.
-pub(super) async fn require_lost(
-    seed: &FleetSeed,
-    found: &RestorableSnapshot,
-    context: &Context,
-) -> Result<()> {
+pub async fn require_lost(seed: &FleetSeed, found: &RestorableSnapshot, env: &Env) -> Result<()> {
     let addresses = found.addresses();
     if addresses.is_empty() {
         return Ok(());
@@ -76,9 +72,9 @@ pub(super) async fn require_lost(
         total_timeout: PROBE_TIMEOUT,
         ..RetryPolicy::default()
     };
-    let tls = seed.temporary_viewer_tls(&context.env)?;
-    let client = Client::of_fleet(context.env.clone(), addresses, &tls, seed.id, policy)?;
-    let Ok(status) = client::listing::brief_status(&client, false).await else { return Ok(()) };
+    let tls = seed.temporary_viewer_tls(env)?;
+    let client = Client::of_fleet(env.clone(), addresses, &tls, seed.id, policy)?;
+    let Ok(status) = crate::listing::brief_status(&client, false).await else { return Ok(()) };
     let there = status.nodes.iter().filter(|node| node.reachable);
     let there: Vec<String> =
         there.map(|node| format!("{} ({})", escape::plain(&node.name), node.address)).collect();
@@ -100,7 +96,7 @@ pub(super) async fn require_lost(
 /// Returns an admin name that no user of the lost fleet had, because the snapshot's certificate
 /// records for that name would also apply to the new admin. The default name is always skipped,
 /// since older fleets do not list their first admin.
-pub(super) fn free_name(wanted: Option<&str>, is_known: impl Fn(&str) -> bool) -> String {
+pub fn free_name(wanted: Option<&str>, is_known: impl Fn(&str) -> bool) -> String {
     let base = wanted.unwrap_or(DEFAULT_ADMIN_NAME);
     let stem = base[..base.len().min(NAME_BYTES_MAX)].trim_end_matches('-');
     let numbered = (2_u32..).map(|number| format!("{stem}-{number}"));

@@ -14,17 +14,16 @@ use std::io::{BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use client::{Error, Result};
 use coordinator::audit::{AuditHead, encode_audit_entry};
 use coordinator::snapshot_file::{self, SnapshotFileError};
-use proto::input_file;
-use proto::v1;
+use proto::env::Env;
+use proto::{input_file, v1};
 use proto_types::{Code, FleetId, LogTime};
 use serde::{Deserialize, Serialize};
 
-use super::ListArgs;
-use crate::context::Context;
-use crate::views::{AuditPositionView, EntryView};
+use crate::audit::AuditFilter;
+use crate::audit::entry::{AuditPositionView, EntryView};
+use crate::{Error, Result};
 
 const FORMAT: &str = "strongroom audit export";
 const VERSION: u32 = 1;
@@ -51,9 +50,9 @@ struct AuditExportTrailer {
 
 /// Summary of a verified audit log file.
 #[derive(Debug)]
-pub(super) struct AuditFileSummary {
+pub struct AuditFileSummary {
     /// The last entry.
-    pub(super) head: AuditPositionView,
+    pub head: AuditPositionView,
     /// Number of entries missing from a snapshot.
     pub(super) missing: u64,
     /// Cluster names by ID, if the file has them.
@@ -70,13 +69,13 @@ fn read_error<'p>(path: &'p Path) -> impl Fn(std::io::Error) -> Error + use<'p> 
 }
 
 /// Reads and verifies an entire file, calling `each` for every entry, oldest first.
-pub(super) async fn read(
+pub async fn read(
     path: &Path,
-    context: &Context,
+    env: &Env,
     each: impl FnMut(&EntryView) + Send + 'static,
 ) -> Result<AuditFileSummary> {
     let path = path.to_owned();
-    let reading = context.env.blocking("read an audit log", move || read_blocking(&path, each));
+    let reading = env.blocking("read an audit log", move || read_blocking(&path, each));
     reading.await.map_err(|error| Error::new(Code::Internal, error.to_string()))?
 }
 
@@ -167,7 +166,7 @@ fn export(
 }
 
 /// Returns `ALREADY_EXISTS` if `out` exists.
-pub(super) fn refuse_existing(out: &Path) -> Result<()> {
+pub fn refuse_existing(out: &Path) -> Result<()> {
     if std::fs::symlink_metadata(out).is_err() {
         return Ok(());
     }
@@ -267,28 +266,7 @@ impl Drop for AuditExportWriter {
     }
 }
 
-/// Selects the entries to list from a file.
-pub(super) struct AuditEntryFilter {
-    since_ms: u64,
-    until_ms: u64,
-    actor: Option<String>,
-    act: Option<String>,
-    cluster: Option<String>,
-    refused: bool,
-}
-
-impl AuditEntryFilter {
-    pub(super) fn of(arguments: &ListArgs, since: Option<LogTime>, until: Option<LogTime>) -> Self {
-        Self {
-            since_ms: since.map_or(0, LogTime::as_millis),
-            until_ms: until.map_or(u64::MAX, LogTime::as_millis),
-            actor: arguments.actor.clone(),
-            act: arguments.act.clone(),
-            cluster: arguments.cluster.clone(),
-            refused: arguments.refused,
-        }
-    }
-
+impl AuditFilter {
     fn matches(&self, entry: &EntryView) -> bool {
         let (actor, subject) = (&entry.actor, &entry.subject);
         let is_one = |wanted: &Option<String>, of: &[Option<&String>]| {
@@ -298,7 +276,8 @@ impl AuditEntryFilter {
         let long = names.map(|name| name.map(|name| format!("{} {name}", actor.kind)));
         let [long_id, long_name] = &long;
         let agent = (actor.kind == "agent").then_some(&actor.name);
-        (self.since_ms..=self.until_ms).contains(&entry.time_ms)
+        (self.since.map_or(0, LogTime::as_millis)..=self.until.map_or(u64::MAX, LogTime::as_millis))
+            .contains(&entry.time_ms)
             && is_one(&self.act, &[Some(&entry.act)])
             && (!self.refused || entry.code.is_some())
             && is_one(
@@ -313,14 +292,14 @@ impl AuditEntryFilter {
 }
 
 /// Returns the file's matching entries, newest first.
-pub(super) async fn list(
+pub async fn list(
     path: &Path,
-    filter: AuditEntryFilter,
+    filter: &AuditFilter,
     limit: u64,
-    context: &Context,
+    env: &Env,
 ) -> Result<Vec<EntryView>> {
     let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
-    let loaded = read(path, context, move |entry| {
+    let loaded = read(path, env, move |entry| {
         // The receiver outlives the read, so this cannot fail.
         let _ = sender.send(entry.clone());
     })

@@ -2,18 +2,16 @@
 //! trusts, and registers the token's hash with the coordinators.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::Path;
 
-use client::enroll_token::{EnrollToken, TokenKind};
-use client::operator_files::RECOVERY;
-use client::{Client, Config, Error, Result, datetime, key_files};
+use bundle::RecoveryPublic;
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{Code, FleetId, KeyFingerprint, LogTime};
 use serde::Serialize;
 
-use crate::context::Context;
-use crate::systemd::ServerUnit;
+use crate::enroll_token::{EnrollToken, TokenKind};
+use crate::{Client, Error, Result, datetime};
 
 /// Parameters of a new enrollment token.
 #[derive(Debug, Clone, Default)]
@@ -67,20 +65,12 @@ pub struct EnrollTokenIssuer {
 }
 
 impl EnrollTokenIssuer {
-    /// Connects as the current user. `recovery_key` is the public key file that tokens pin. It
-    /// defaults to the one in the operator directory.
+    /// Creates an issuer. `pinned` is the recovery key that tokens pin, with the file that it was
+    /// read from. Without it, tokens pin the key that the coordinators report.
     ///
     /// # Errors
     /// Returns `WRONG_KEY` if the fleet's recovery key differs from the one that the user trusts.
-    pub async fn connect(context: &Context, recovery_key: Option<&PathBuf>) -> Result<Self> {
-        let directory = context.session.operator_dir()?;
-        let operator = Config::load(&directory)?;
-        let own = directory.join(RECOVERY);
-        let pinned = recovery_key.or_else(|| own.exists().then_some(&own));
-        // A bad file is reported without waiting for the coordinators.
-        let pinned = pinned.map(|path| key_files::recovery_public(path).map(|key| (path, key)));
-        let pinned = pinned.transpose()?;
-        let client = context.session.connect_with(operator, None)?;
+    pub async fn new(client: Client, pinned: Option<(&Path, RecoveryPublic)>) -> Result<Self> {
         let status = client.brief_status(false).await?;
         let fleet = FleetId::from_slice(&status.fleet_id)
             .map_err(|_| Error::new(Code::Internal, "the coordinator's status has no fleet ID"))?;
@@ -107,7 +97,7 @@ impl EnrollTokenIssuer {
                     ));
                 }
             }
-            None => context.screen.warn(&format!(
+            None => client.observer().warn(&format!(
                 "the token pins the recovery key that the coordinators reported ({said}); verify \
                  this fingerprint, or pass recovery.pub with --recovery-key"
             )),
@@ -122,7 +112,7 @@ impl EnrollTokenIssuer {
 
     /// Issues one token. Returns `WRONG_FLEET` if the fleet's root CA is not the one that the user
     /// trusts.
-    pub async fn issue(&self, wanted: &EnrollTokenSpec, context: &Context) -> Result<TokenView> {
+    pub async fn issue(&self, wanted: &EnrollTokenSpec) -> Result<TokenView> {
         let kind = match (wanted.cluster.is_empty(), wanted.operator.is_empty()) {
             (false, _) => TokenKind::Agent,
             (true, false) => TokenKind::Operator,
@@ -134,7 +124,7 @@ impl EnrollTokenIssuer {
             self.root,
             self.recovery,
             &self.coordinators,
-            &*context.env.random,
+            &*self.client.env().random,
         )?;
         let request = v1::CreateEnrolTokenRequest {
             write_id: Some(self.client.next_write_id()),
@@ -148,13 +138,9 @@ impl EnrollTokenIssuer {
             ttl_ms: wanted.ttl_ms,
             ..v1::CreateEnrolTokenRequest::default()
         };
-        let answer = self
-            .client
-            .call("creating the token", |channel| {
-                let request = request.clone();
-                async move { EnrolmentClient::new(channel).create_enrol_token(request).await }
-            })
-            .await?;
+        let answer =
+            rpc!(self.client, "creating the token", EnrolmentClient::create_enrol_token, request)
+                .await?;
         if answer.root_sha256[..] != self.root {
             return Err(Error::new(
                 Code::WrongFleet,
@@ -181,41 +167,8 @@ impl EnrollTokenIssuer {
         })
     }
 
+    /// Returns the client that issues the tokens.
     pub const fn client(&self) -> &Client {
         &self.client
     }
-}
-
-impl TokenView {
-    /// Returns the command for the default directory of the agent's systemd unit or of the user's
-    /// CLI.
-    pub fn command_with_default_dir(&self) -> String {
-        match self.operator.is_empty() {
-            true => self
-                .command
-                .replace("--dir DIR", &format!("--dir {}", ServerUnit::Agent.directory())),
-            false => self.command.replace(" --dir DIR", ""),
-        }
-    }
-}
-
-/// Revokes the certificates of a cluster's agents or of a user.
-pub async fn revoke(client: &Client, cluster: &str, named: &str) -> Result<bool> {
-    let request = v1::RevokeRequest {
-        write_id: Some(client.next_write_id()),
-        cluster: cluster.to_owned(),
-        operator: named.to_owned(),
-    };
-    let answer = client
-        .call("revoking the certificates", |channel| {
-            let request = request.clone();
-            async move { EnrolmentClient::new(channel).revoke(request).await }
-        })
-        .await?;
-    Ok(answer.was_known)
-}
-
-/// Lists enrolled principals, unused tokens and enrollments that await approval.
-pub async fn list(client: &Client, stale: bool) -> Result<v1::ListEnrolmentsResponse> {
-    client.enrollments(stale).await
 }

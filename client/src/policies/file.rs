@@ -3,16 +3,14 @@
 use std::path::Path;
 
 use agent::escape;
-use client::{Error, Result};
 use coordinator::policy_file::{DEFAULT, LIMIT, PolicyFile, RetentionRule, RetentionRuleSet};
-use proto::input_file;
-use proto::v1;
+use proto::{input_file, v1};
 use proto_types::{Code, file_text};
 
-use crate::context::Context;
+use crate::{Error, Observer, Result};
 
 /// Returns the file as a request message and in parsed form.
-pub(crate) fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
+pub fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let text = match path.as_os_str() == "default" {
         true if path.is_file() => {
@@ -30,7 +28,7 @@ pub(crate) fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
 }
 
 /// Warns about valid policies without a period rule, which may prune more than intended.
-pub(crate) fn warn(file: &PolicyFile, context: &Context) {
+pub fn warn(file: &PolicyFile, observer: &dyn Observer) {
     let counts_periods = |keep: &RetentionRuleSet| {
         RetentionRule::CALENDAR.into_iter().any(|rule| keep.get(rule) > 0)
     };
@@ -39,7 +37,7 @@ pub(crate) fn warn(file: &PolicyFile, context: &Context) {
         return;
     }
     for policy in all.iter().filter(|policy| !counts_periods(&policy.keep)) {
-        context.screen.warn(&format!(
+        observer.warn(&format!(
             "policy {} has no period rule: after a pause longer than `within`, the next backup causes all \
              earlier ones to be pruned, except those kept by `last`. Add a rule such as daily: 14",
             policy.name

@@ -1,11 +1,10 @@
 //! Uses the audit log to detect whether a fleet has already been restored from a snapshot.
 
-use client::{Client, Result};
 use coordinator::snapshot_file::RestorableSnapshot;
 use proto::v1;
 
-use super::super::audit::pages;
-use crate::views::EntryView;
+use crate::audit::entry::EntryView;
+use crate::{Client, Result};
 
 /// Number of audit events to search, since rejected ones may come between accepted ones.
 const ACTS_MAX: u64 = 100;
@@ -28,6 +27,6 @@ pub(super) async fn has_restored(client: &Client, found: &RestorableSnapshot) ->
 async fn newest(client: &Client, act: &str, before: u64) -> Result<Option<EntryView>> {
     let request =
         v1::ListActsRequest { act: act.to_owned(), before, ..v1::ListActsRequest::default() };
-    let entries = pages(client, request, ACTS_MAX).await?;
+    let entries = client.audit_pages(request, ACTS_MAX).await?;
     Ok(entries.into_iter().find(|entry| entry.code.is_none()))
 }

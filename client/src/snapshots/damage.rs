@@ -5,28 +5,27 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
-use client::{Error, Result};
 use coordinator::snapshot_file::{self, RestorableSnapshot, SnapshotFileError, SnapshotInspection};
+use proto::env::Env;
 use proto::input_file;
-use proto_types::{BundleId, Code};
+use proto_types::{BundleId, Code, count};
 use serde::Serialize;
 
 use super::file_error;
-use crate::context::Context;
-use crate::output::count;
+use crate::{Error, Observer, Result};
 
 /// Maximum number of backups named in a message. The rest are counted.
 const NAMED_MAX: usize = 20;
 
 /// The data that could not be restored from a damaged snapshot.
 #[derive(Debug, Serialize)]
-pub(super) struct DamageView {
+pub struct DamageView {
     /// Number of bundles lost from the file.
-    lost_bundles: u64,
+    pub lost_bundles: u64,
     /// IDs of the backups that need a lost bundle.
-    lost_points: Vec<String>,
+    pub lost_points: Vec<String>,
     /// Whether the state is verified to be as the coordinators saved it.
-    state_is_proved: bool,
+    pub state_is_proved: bool,
 }
 
 impl DamageView {
@@ -47,7 +46,7 @@ impl DamageView {
     }
 
     /// Returns whether nothing was lost and the state is verified.
-    pub(super) fn is_harmless(&self) -> bool {
+    pub fn is_harmless(&self) -> bool {
         self.lost_bundles == 0 && self.state_is_proved
     }
 
@@ -71,7 +70,7 @@ impl DamageView {
     }
 
     /// Converts the damage into the `PARTIAL` error that ends the command.
-    pub(super) fn into_error(self, points: u64) -> Error {
+    pub fn into_error(self, points: u64) -> Error {
         Error::new(Code::Partial, format!("the snapshot was damaged: {}", self.describe(points)))
             .with_remedy(
                 "back up every cluster now; another copy of the snapshot, or an older one, may \
@@ -123,13 +122,14 @@ fn diagnose(error: &SnapshotFileError, path: &Path) -> (Error, Option<Restorable
 
 /// Opens a snapshot for a restore. A damaged file is accepted only with `partial`, and yields its
 /// intact part.
-pub(in crate::commands) async fn open(
+pub async fn open(
     path: &Path,
     partial: bool,
-    context: &Context,
+    env: &Env,
+    observer: &dyn Observer,
 ) -> Result<RestorableSnapshot> {
     let (path, shown) = (path.to_owned(), agent::escape::path(path).to_string());
-    let opened = context.env.blocking("inspect a snapshot", move || match read(&path) {
+    let opened = env.blocking("inspect a snapshot", move || match read(&path) {
         Ok(found) => Ok(RestorableSnapshot::from(found)),
         Err(error) => match diagnose(&error, &path) {
             (_, Some(usable)) if partial => Ok(usable),
@@ -139,7 +139,7 @@ pub(in crate::commands) async fn open(
     let opened = opened.await.map_err(|error| Error::new(Code::Internal, error.to_string()))??;
     if let Some(damage) = DamageView::new(&opened, |_| true) {
         let whole = damage.describe(opened.counts.points);
-        context.screen.warn(&format!("{shown} is damaged: {whole}"));
+        observer.warn(&format!("{shown} is damaged: {whole}"));
     }
     Ok(opened)
 }

@@ -4,23 +4,23 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use client::{Error, Result};
 use coordinator::snapshot_file::RestorableSnapshot;
+use proto::env::Env;
 use proto_types::{BundleId, Code};
 
-use crate::context::Context;
+use crate::{Error, Result};
 
 /// Returns the path and expected size of each needed bundle in `directories`, by ID. The receiving
 /// coordinator verifies the content.
 pub(super) async fn find_extra_bundles(
     directories: &[PathBuf],
     found: &RestorableSnapshot,
-    context: &Context,
+    env: &Env,
 ) -> Result<Vec<(BundleId, PathBuf, u64)>> {
     let needed: BTreeMap<BundleId, u64> =
         found.state.bundles().map(|(id, row)| (*id, row.facts.bytes)).collect();
     let directories = directories.to_vec();
-    let walked = context.env.blocking("find bundles", move || {
+    let walked = env.blocking("find bundles", move || {
         let mut stock = Vec::new();
         for directory in &directories {
             for entry in walkdir::WalkDir::new(directory) {

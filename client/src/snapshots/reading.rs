@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
-use client::{Error, Result};
 use coordinator::snapshot_file::{self, SnapshotFileEntry, SnapshotFileError};
 use proto::input_file;
 use proto_types::BundleId;
 use tokio::sync::mpsc;
 
 use super::file_error;
+use crate::{Error, Result};
 
 /// Size of one message, in bytes.
 const PIECE_BYTES: usize = 1 << 20;

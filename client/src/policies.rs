@@ -1,0 +1,191 @@
+//! Checks, previews and applies retention policies.
+
+pub mod file;
+pub(crate) mod protection;
+mod selectors;
+pub mod views;
+
+use coordinator::policy_file::PolicyFile;
+use proto::v1::judge_points_request::Change;
+use proto::v1::policies_client::PoliciesClient;
+use proto::{ApiError, v1};
+use serde::Serialize;
+
+use crate::datetime::format_millis;
+use crate::policies::views::{
+    ClusterVerdictView, PolicySetView, RetentionChangeView, VerdictsView,
+};
+use crate::selector::Selector;
+use crate::{Client, Result};
+
+/// Returns whether any policy in the file selects clusters by label.
+pub fn has_selectors(file: &PolicyFile) -> bool {
+    file.policies.list.iter().any(|policy| !policy.clusters.0.is_empty())
+}
+
+/// Selects the retention decisions to return.
+#[derive(Debug, Clone, Default)]
+pub struct RetentionScope {
+    /// Return only this cluster.
+    pub cluster: Option<String>,
+    /// Include each backup of that cluster, and why it is kept or pruned.
+    pub points: bool,
+}
+
+/// A valid policy file.
+#[derive(Debug, Serialize)]
+pub struct PolicyCheckView {
+    pub file: String,
+    pub time_zone: String,
+    pub policies: usize,
+    pub tests: usize,
+    /// Whether the tests were run. If so, they passed.
+    pub tests_run: bool,
+}
+
+/// The result of applying a policy file.
+#[derive(Debug, Serialize)]
+pub struct PolicyApplyView {
+    #[serde(flatten)]
+    pub change: RetentionChangeView,
+    pub policies: PolicySetView,
+    pub diff: VerdictsView,
+}
+
+/// The active and pending policies.
+#[derive(Debug, Serialize)]
+pub struct PolicyShowView {
+    pub in_force: Option<PolicySetView>,
+    pub applied_by: Option<String>,
+    pub since: Option<String>,
+    /// The same time in Unix milliseconds.
+    #[serde(skip)]
+    pub since_ms: u64,
+    pub waiting: Option<PolicySetView>,
+    pub act: Option<u64>,
+    pub frozen: bool,
+    pub restored: bool,
+    pub stale: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<ClusterVerdictView>,
+    /// The clusters that match `--selector`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub clusters: Vec<ClusterVerdictView>,
+}
+
+impl Client {
+    /// Warns about selectors in the file that match no registered cluster.
+    pub async fn check_selectors(&self, file: &PolicyFile) -> Result<()> {
+        if has_selectors(file) {
+            for warning in selectors::unmatched(file, &self.clusters(false).await?) {
+                self.observer().warn(&warning);
+            }
+        }
+        Ok(())
+    }
+
+    /// Evaluates which backups are kept and pruned, under the current policies or after `change`.
+    pub async fn evaluate_retention(
+        &self,
+        change: Option<Change>,
+        detail: &RetentionScope,
+        stale: bool,
+    ) -> Result<VerdictsView> {
+        let cluster_name = detail.cluster.clone().unwrap_or_default();
+        let request = v1::JudgePointsRequest { change, cluster_name, points: detail.points, stale };
+        let mut stream =
+            rpc!(self, "evaluating the retention policies", PoliciesClient::judge_points, request)
+                .await?;
+        let mut view = VerdictsView::default();
+        while let Some(message) = stream.message().await.map_err(ApiError::from)? {
+            view.add(message);
+        }
+        Ok(view)
+    }
+
+    /// Validates a policy file and runs its tests on the coordinators.
+    pub async fn check_policies(&self, file: &v1::PolicyFile) -> Result<v1::CheckPoliciesResponse> {
+        let checked = self.call("checking the policy file", |channel| {
+            let request = v1::CheckPoliciesRequest { file: Some(file.clone()) };
+            async move { PoliciesClient::new(channel).check_policies(request).await }
+        });
+        Ok(checked.await?)
+    }
+
+    /// Replaces all retention policies with those from [`file::read`]. A change that keeps fewer
+    /// backups becomes a pending change.
+    pub async fn apply_policies(
+        &self,
+        file: v1::PolicyFile,
+        read: &PolicyFile,
+    ) -> Result<PolicyApplyView> {
+        let policies =
+            PolicySetView::from(self.check_policies(&file).await?.policies.unwrap_or_default());
+        self.check_selectors(read).await?;
+        let diff = self
+            .evaluate_retention(Some(Change::File(file.clone())), &RetentionScope::default(), false)
+            .await?;
+        if !read.policies.list.is_empty() {
+            let level = self.brief_status(false).await?.level;
+            if let Some(gap) = protection::gap(level, self.clusters(false).await?.iter()) {
+                self.observer().warn(&gap);
+            }
+        }
+        let write_id = Some(self.next_write_id());
+        let request = v1::ApplyPoliciesRequest { write_id, file: Some(file) };
+        let change =
+            rpc!(self, "applying the policy file", PoliciesClient::apply_policies, request).await?;
+        Ok(PolicyApplyView { change: change.into(), policies, diff })
+    }
+
+    /// Returns the active and pending policies.
+    pub async fn get_policies(&self, stale: bool) -> Result<v1::GetPoliciesResponse> {
+        let found = rpc!(
+            self,
+            "getting the policies",
+            PoliciesClient::get_policies,
+            v1::GetPoliciesRequest { stale }
+        );
+        Ok(found.await?)
+    }
+
+    /// Returns the active policies, and their effect on the clusters that `detail` or `selector`
+    /// selects.
+    pub async fn show_policies(
+        &self,
+        detail: &RetentionScope,
+        selector: &Selector,
+        stale: bool,
+    ) -> Result<PolicyShowView> {
+        let found = self.get_policies(stale).await?;
+        let policies = found.in_force.iter().flat_map(|set| &set.policies);
+        for policy in policies.filter(|policy| policy.clusters == 0 && !policy.selector.is_empty())
+        {
+            self.observer().warn(&selectors::unused_policy(&policy.name));
+        }
+        let cluster = match detail.cluster {
+            Some(_) => self.evaluate_retention(None, detail, stale).await?.clusters.pop(),
+            None => None,
+        };
+        let mut clusters = Vec::new();
+        if !selector.is_empty() {
+            let selected = self.select_clusters(selector, stale).await?;
+            let mut verdicts = self.evaluate_retention(None, detail, stale).await?;
+            verdicts.retain(&selected);
+            clusters = verdicts.clusters;
+        }
+        Ok(PolicyShowView {
+            since: found.in_force.as_ref().map(|_| format_millis(found.since_ms)),
+            since_ms: found.since_ms,
+            in_force: found.in_force.map(PolicySetView::from),
+            applied_by: Some(found.applied_by).filter(|name| !name.is_empty()),
+            waiting: found.waiting.map(PolicySetView::from),
+            act: Some(found.act).filter(|act| *act != 0),
+            frozen: found.frozen,
+            restored: found.restored,
+            stale,
+            cluster,
+            clusters,
+        })
+    }
+}

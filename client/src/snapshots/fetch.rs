@@ -1,0 +1,87 @@
+//! Downloads a scheduled snapshot from its directory or bucket, without a coordinator.
+
+use std::fs::OpenOptions;
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use coordinator::SnapshotRepository;
+use proto::ApiError;
+use proto::env::Env;
+use proto_types::Code;
+
+use super::{inspect, publish, require_absent, temp_path_for};
+use crate::snapshots::SnapshotView;
+use crate::{Error, Result};
+
+/// Options of [`fetch_scheduled`].
+#[derive(Debug, Clone)]
+pub struct FetchOptions {
+    /// A coordinator config, or a file with only its `[snapshots]` section.
+    pub config: PathBuf,
+    /// Name of the snapshot. The default is the newest.
+    pub name: Option<String>,
+    /// Keep the file even if it is damaged.
+    pub partial: bool,
+}
+
+/// Downloads a snapshot to the new file `out` and verifies it. Returns its name and summary.
+pub async fn fetch_scheduled(
+    out: &Path,
+    options: &FetchOptions,
+    env: &Env,
+) -> Result<(String, SnapshotView)> {
+    require_absent(out)?;
+    let shelf = Arc::new(SnapshotRepository::open(&options.config)?);
+    let partial = temp_path_for(out, env);
+    let (path, name) = (partial.clone(), options.name.clone());
+    let fetched = env.blocking("fetch a snapshot", move || fetch(&shelf, name, &path));
+    let fetched = fetched.await.map_err(|error| Error::new(Code::Internal, error.to_string()))?;
+    let found = match fetched {
+        Ok(name) => inspect(&partial, env).await.map(|found| (name, found)),
+        Err(error) => Err(error),
+    };
+    let is_damaged = found.as_ref().is_err_and(|error| error.code() == Code::Damaged);
+    let published = match &found {
+        Err(_) if !(is_damaged && options.partial) => Ok(()),
+        _ => publish(&partial, out).map_err(|error| Error::io("create", out, &error)),
+    };
+    // Remove the partial file, and report the original error.
+    let _ = std::fs::remove_file(&partial);
+    published?;
+    let (name, (found, bytes)) = match found {
+        // Inspect again, so that the error shows the final file name.
+        Err(_) if is_damaged && options.partial => (String::new(), inspect(out, env).await?),
+        Err(error) if is_damaged => {
+            return Err(error.and_remedy(
+                "pass --name to fetch an older snapshot, or --partial to keep this damaged one",
+            ));
+        }
+        found => found?,
+    };
+    Ok((name, SnapshotView::of(out, bytes, found.summary, 0)))
+}
+
+fn fetch(shelf: &SnapshotRepository, name: Option<String>, to: &Path) -> Result<String> {
+    let name = match name {
+        Some(name) => name,
+        None => shelf.newest()?.ok_or_else(|| {
+            ApiError::new(
+                Code::NothingMatches,
+                "no scheduled snapshot found in the configured location",
+            )
+        })?,
+    };
+    let mut from = shelf.read(&name)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(to)
+        .map_err(|error| Error::io("write", to, &error))?;
+    io::copy(&mut from, &mut file)
+        .and_then(|_| file.sync_all())
+        .map_err(|error| Error::io("copy the snapshot to", to, &error))?;
+    Ok(name)
+}

@@ -1,0 +1,205 @@
+//! Lists, revokes and recovers users.
+
+use std::path::Path;
+
+use agent::escape::plain;
+use coordinator::config::Config;
+use proto::authority::{certificate_digest, certificates_of};
+use proto::env::Env;
+use proto::fleet_client::{FleetClient, RetryPolicy};
+use proto::input_file::InputLimit;
+use proto::v1;
+use proto::v1::enrolment_client::EnrolmentClient;
+use proto_types::{AdminAdmission, Code};
+use serde::Serialize;
+
+use crate::datetime::format_millis;
+use crate::enroll_token::{EnrollToken, TokenKind};
+use crate::enrollment::{self, EnrolledOperator};
+use crate::recovery::LoadedRecoveryKey;
+use crate::{Client, Error, Result};
+
+/// A user whose certificates were revoked.
+#[derive(Debug, Serialize)]
+pub struct UserRevokedView {
+    pub operator: String,
+    pub revoked: bool,
+    pub was_known: bool,
+}
+
+/// An enrolled or invited user.
+#[derive(Debug, Serialize)]
+pub struct OperatorView {
+    pub name: String,
+    pub role: String,
+    pub state: &'static str,
+    pub since: Option<String>,
+    pub ends: Option<String>,
+}
+
+impl OperatorView {
+    fn of_party(party: &v1::PartyCertificate) -> Self {
+        let some = |millis: u64| (millis > 0).then(|| format_millis(millis));
+        Self {
+            name: party.name.clone(),
+            role: party.role.clone(),
+            state: if party.revoked { "revoked" } else { "enrolled" },
+            since: some(party.since_ms),
+            ends: some(party.ends_ms),
+        }
+    }
+
+    fn of_token(token: &v1::OpenToken) -> Self {
+        Self {
+            name: token.operator.clone(),
+            role: token.role.clone(),
+            state: "invited",
+            since: None,
+            ends: Some(format_millis(token.expires_ms)),
+        }
+    }
+}
+
+/// Returns whether a user of this name appears in the audit log. This identifies users whose certificate
+/// was never recorded, such as the first admin of a fleet that release 47aa29c initialized.
+async fn is_in_audit_log(client: &Client, name: &str) -> Result<bool> {
+    let request = v1::ListActsRequest { actor: format!("operator {name}"), ..Default::default() };
+    Ok(!client.audit_pages(request, 1).await?.is_empty())
+}
+
+/// Rejects a name that is neither enrolled nor invited, because a typo would leave the intended
+/// user with access.
+fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> {
+    let enrolled = listed.parties.iter().filter(|party| party.kind == "operator");
+    let enrolled = enrolled.map(|party| party.name.as_str());
+    let invited = listed.tokens.iter().map(|token| token.operator.as_str());
+    let known: Vec<&str> = enrolled.chain(invited).filter(|name| !name.is_empty()).collect();
+    if known.contains(&name) {
+        return Ok(());
+    }
+    let alike =
+        agent::closest_match(name, known).map(|alike| format!("did you mean {}? ", plain(alike)));
+    let words = format!("user {name:?} not found; nothing was revoked");
+    Err(Error::new(Code::NothingMatches, words).with_remedy(format!(
+        "{}`strongroom operator list` shows the known users; to revoke a certificate that is neither listed nor \
+         in the audit log, pass --unlisted",
+        alike.unwrap_or_default()
+    )))
+}
+
+/// Short, because the token is used immediately.
+const TTL_MS: u64 = 10 * 60 * 1000;
+
+/// Returns the `host:port` at which a coordinator is reachable from its own host.
+fn own_address(listen: &str) -> String {
+    let Some((host, port)) = listen.rsplit_once(':') else { return listen.to_owned() };
+    match host {
+        "0.0.0.0" => format!("127.0.0.1:{port}"),
+        "[::]" => format!("[::1]:{port}"),
+        _ => listen.to_owned(),
+    }
+}
+
+/// Issues new admin credentials into `directory` when those of all admins are lost. Requires
+/// both a coordinator's config and the recovery key.
+pub async fn recover_admin(
+    name: &str,
+    config: &Config,
+    recovery: &LoadedRecoveryKey,
+    directory: &Path,
+    env: &Env,
+) -> Result<EnrolledOperator> {
+    let tls = config.tls.load()?;
+    let fleet = config.fleet.id;
+    let others = config.members.values().map(|member| member.address.clone());
+    let coordinators: Vec<String> =
+        std::iter::once(own_address(&config.listen)).chain(others).collect();
+    let client = FleetClient::new(env.clone(), coordinators.clone(), &tls, RetryPolicy::default())?;
+    let pinned = recovery.secret().public().fingerprint();
+    // The root is filled in after the coordinators have reported it.
+    let mut token = EnrollToken::generate(
+        TokenKind::Operator,
+        fleet,
+        [0; 32],
+        pinned,
+        &coordinators,
+        &*env.random,
+    )?;
+    let admission = AdminAdmission { fleet, token: token.hash(), name: name.to_owned() };
+    let request = v1::CreateEnrolTokenRequest {
+        write_id: Some(client.next_write_id()),
+        token_hash: token.hash().to_vec().into(),
+        operator: name.to_owned(),
+        role: "admin".to_owned(),
+        again: true,
+        count: 1,
+        ttl_ms: TTL_MS,
+        recovery_signature: recovery.secret().sign_admission(&admission).to_vec().into(),
+        ..v1::CreateEnrolTokenRequest::default()
+    };
+    let answer =
+        rpc!(client, "granting admin access", EnrolmentClient::create_enrol_token, request).await?;
+    let path = &config.tls.ca;
+    let trusted = InputLimit::PEM.read(path).map_err(|error| Error::io("read", path, &error))?;
+    let roots = certificates_of(&trusted)?;
+    let mut known = roots.iter().map(|root| certificate_digest(root));
+    token.root = known.find(|root| root[..] == answer.root_sha256[..]).ok_or_else(|| {
+        Error::new(
+            Code::WrongFleet,
+            "the fleet's root CA certificate is not in this coordinator's CA file",
+        )
+        .with_remedy("start the coordinator so that it updates its CA file, then retry")
+    })?;
+    enrollment::operator(&token, directory, env).await
+}
+
+impl Client {
+    /// Revokes the certificates of a cluster's agents or of a user. Returns whether any were
+    /// recorded.
+    pub(crate) async fn revoke(&self, cluster: &str, named: &str) -> Result<bool> {
+        let request = v1::RevokeRequest {
+            write_id: Some(self.next_write_id()),
+            cluster: cluster.to_owned(),
+            operator: named.to_owned(),
+        };
+        let answer =
+            rpc!(self, "revoking the certificates", EnrolmentClient::revoke, request).await?;
+        Ok(answer.was_known)
+    }
+
+    /// Revokes all certificates of a user. An unknown name is an error unless `unlisted` is set.
+    pub async fn revoke_user(&self, name: &str, unlisted: bool) -> Result<UserRevokedView> {
+        if !unlisted
+            && let Err(unknown) = require_known(&self.enrollments(false).await?, name)
+            && !is_in_audit_log(self, name).await?
+        {
+            return Err(unknown);
+        }
+        let was_known = self.revoke("", name).await?;
+        Ok(UserRevokedView { operator: name.to_owned(), revoked: true, was_known })
+    }
+
+    /// Lists the users, including those who have not enrolled yet.
+    pub async fn list_users(&self, stale: bool) -> Result<Vec<OperatorView>> {
+        let listed = self.enrollments(stale).await?;
+        let parties = listed.parties.iter().filter(|party| party.kind == "operator");
+        let invited = listed.tokens.iter().filter(|token| !token.operator.is_empty());
+        Ok(parties.map(OperatorView::of_party).chain(invited.map(OperatorView::of_token)).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::own_address;
+
+    #[test]
+    fn a_wildcard_listen_address_maps_to_loopback() {
+        for (listen, address) in [
+            ("0.0.0.0:7401", "127.0.0.1:7401"),
+            ("[::]:7401", "[::1]:7401"),
+            ("10.0.0.1:7401", "10.0.0.1:7401"),
+        ] {
+            assert_eq!(own_address(listen), address);
+        }
+    }
+}
