@@ -1,5 +1,8 @@
 //! Shows, rotates and attests the fleet's recovery key.
 
+pub mod recover;
+pub mod verify;
+
 use std::path::PathBuf;
 
 use agent::escape;

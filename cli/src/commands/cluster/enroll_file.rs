@@ -1,48 +1,24 @@
 //! `strongroom cluster enroll --file`: issues tokens for the clusters in a list that are not
 //! registered yet. A rerun skips registered clusters and keeps tokens that are still valid.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use agent::escape;
-use client::enroll_token::EnrollToken;
-use client::enroll_token_issuer::EnrollTokenSpec;
-use client::{Error, Result, private_file};
+use client::bulk_enrollment::{ClusterListEntry, enroll_clusters};
+use client::{Error, Result};
 use proto::input_file::InputLimit;
-use proto::v1;
 use proto_types::{Code, check_cluster_name};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::enroll::token_issuer;
 use crate::context::Context;
 use crate::output::TextTable;
-use crate::views;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ClusterListFile {
     clusters: Vec<ClusterListEntry>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ClusterListEntry {
-    name: String,
-    #[serde(default)]
-    labels: BTreeMap<String, String>,
-}
-
-#[derive(Serialize)]
-struct BulkEnrollView {
-    cluster: String,
-    /// `enrolled` (already registered), `open` (an earlier token is still valid) or `new` (just
-    /// issued).
-    state: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    token: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    file: Option<PathBuf>,
-    expires: Option<String>,
 }
 
 fn read(path: &Path) -> Result<Vec<ClusterListEntry>> {
@@ -68,14 +44,6 @@ fn read(path: &Path) -> Result<Vec<ClusterListEntry>> {
     Ok(file.clusters)
 }
 
-/// Returns the expiry time of the token at `path`, if the fleet would still accept it.
-fn valid_token_expiry(path: &Path, open: &[v1::OpenToken]) -> Option<String> {
-    let text = InputLimit::CREDENTIAL.read_text(path).ok()?;
-    let hash = EnrollToken::from_text(&text).ok()?.hash();
-    let token = open.iter().find(|token| token.token_hash[..] == hash[..8])?;
-    Some(views::time(token.expires_ms))
-}
-
 pub(super) async fn enroll(
     file: &Path,
     out: Option<&Path>,
@@ -85,54 +53,7 @@ pub(super) async fn enroll(
 ) -> Result<()> {
     let entries = read(file)?;
     let maker = token_issuer(context, recovery_key).await?;
-    let clusters = maker.client().clusters(false).await?;
-    let known: BTreeSet<&str> = clusters.iter().map(|c| c.name.as_str()).collect();
-    let open = maker.client().enrollments(false).await?.tokens;
-    if let Some(out) = out {
-        private_file::make_directory(out)?;
-    }
-    let mut views = Vec::new();
-    for entry in entries {
-        let mut view = BulkEnrollView {
-            cluster: entry.name.clone(),
-            state: "enrolled",
-            token: None,
-            file: out.map(|out| out.join(format!("{}.token", entry.name))),
-            expires: None,
-        };
-        if known.contains(entry.name.as_str()) {
-            view.file = None;
-            views.push(view);
-            continue;
-        }
-        if let Some(path) = &view.file {
-            view.expires = valid_token_expiry(path, &open);
-            if view.expires.is_some() {
-                view.state = "open";
-                views.push(view);
-                continue;
-            }
-            // Remove the expired or replaced token.
-            if path.exists() {
-                std::fs::remove_file(path).map_err(|error| Error::io("remove", path, &error))?;
-            }
-        }
-        let wanted = EnrollTokenSpec {
-            cluster: entry.name,
-            labels: entry.labels,
-            count: 1,
-            ttl_ms,
-            ..EnrollTokenSpec::default()
-        };
-        let made = maker.issue(&wanted).await?;
-        view.state = "new";
-        view.expires = Some(made.expires);
-        match &view.file {
-            Some(path) => private_file::create(path, made.token.as_bytes())?,
-            None => view.token = Some(made.token),
-        }
-        views.push(view);
-    }
+    let views = enroll_clusters(&maker, entries, out, ttl_ms).await?;
     context.screen.show(&views, |views| {
         let mut rows = TextTable::new(&["CLUSTER", "STATE", "EXPIRES", "TOKEN"]);
         for view in views {
@@ -159,6 +80,8 @@ pub(super) async fn enroll(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     #[test]

@@ -7,15 +7,12 @@ use std::path::PathBuf;
 use agent::escape::plain;
 use clap::Args;
 use client::coordinator_files::parse_reachable_address;
+use client::quorum_recovery::{RecoveredView, require_recovery_needed};
 use client::{Error, Result, datetime};
 use coordinator::config::Config;
-use coordinator::divergence::RUNBOOK;
-use coordinator::recover::{
-    ForcedRecoveryPlan, ResponsivePeer, examine, force, is_unneeded, responsive_peers,
-};
+use coordinator::recover::{ForcedRecoveryPlan, ResponsivePeer, examine, force, responsive_peers};
 use coordinator::relocate::announce;
 use proto_types::Code;
-use serde::Serialize;
 
 use crate::context::Context;
 use crate::output::count;
@@ -45,23 +42,6 @@ pub struct MoveArgs {
     pub address: String,
 }
 
-#[derive(Serialize)]
-struct RecoveredView {
-    node_id: u64,
-    name: String,
-    /// `false` if the coordinator was already the only voter.
-    recovered: bool,
-    removed: Vec<u64>,
-    last_index: u64,
-    /// The last log index known to be committed.
-    committed_index: u64,
-    /// Log index of the recovery entry.
-    index: Option<u64>,
-    lost_bundles: u64,
-    lost_points: u64,
-    points: u64,
-}
-
 pub(super) async fn recover(arguments: &RecoverArgs, context: &Context) -> Result<()> {
     let config = Config::load(&arguments.config)?;
     let plan = examine(&config, &context.env).await?;
@@ -69,29 +49,7 @@ pub(super) async fn recover(arguments: &RecoverArgs, context: &Context) -> Resul
         return show(&plan, None, context);
     }
     let there = responsive_peers(&config, &context.env, &plan).await?;
-    let nodes: Vec<String> = there.iter().map(|other| other.node.to_string()).collect();
-    if plan.has_diverged && !there.is_empty() {
-        return Err(Error::new(
-            Code::Conflict,
-            format!(
-                "cannot recover this coordinator: its history has diverged, and other coordinators \
-                 are still running (node {}). Nothing was changed",
-                nodes.join(", ")
-            ),
-        )
-        .with_remedy(format!("stop all coordinators first; see {RUNBOOK}")));
-    }
-    if !plan.has_diverged && is_unneeded(&plan, &there) {
-        return Err(Error::new(
-            Code::Conflict,
-            format!(
-                "recovery is not needed: a quorum is available (node {} responded). Nothing was \
-                 changed",
-                nodes.join(", ")
-            ),
-        )
-        .with_remedy("start this coordinator as usual, then check `strongroom status`"));
-    }
+    require_recovery_needed(&plan, &there)?;
     for line in confirmation_warnings(&plan, &there, context) {
         match context.screen.is_json() {
             true => context.screen.warn(line.trim()),
@@ -197,18 +155,7 @@ fn confirmation_warnings(
 }
 
 fn show(plan: &ForcedRecoveryPlan, index: Option<u64>, context: &Context) -> Result<()> {
-    let view = RecoveredView {
-        node_id: plan.node.get(),
-        name: plan.member.name.clone(),
-        recovered: index.is_some(),
-        removed: plan.others.keys().map(|id| id.get()).collect(),
-        last_index: plan.last_index.get(),
-        committed_index: plan.committed_index.get(),
-        index,
-        lost_bundles: plan.lost_bundles,
-        lost_points: plan.lost_points,
-        points: plan.points,
-    };
+    let view = RecoveredView::new(plan, index);
     context.screen.show(&view, |view| {
         if view.recovered {
             format!(
