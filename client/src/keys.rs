@@ -387,7 +387,6 @@ impl Client {
         let rotated =
             rpc!(self, "rotating the recovery key", KeysClient::rotate_recovery, request).await;
         if let Err(error) = rotated {
-            let error = Error::from(error);
             // After a definite rejection, the new key is useless and its files are removed. After any
             // other error, the rotation may have succeeded.
             if !error.code().is_retryable() && error.code() != Code::Internal {

@@ -22,6 +22,7 @@ mod error;
 pub mod findings;
 pub mod fleet;
 pub mod fleet_bootstrap;
+pub mod fleet_init;
 pub mod join_token;
 pub mod joining;
 pub mod key_files;

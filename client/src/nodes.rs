@@ -265,11 +265,8 @@ impl Client {
     /// Transfers leadership to a coordinator, and returns its ID.
     pub async fn transfer_leader(&self, node: &str) -> Result<u64> {
         let node_id = resolve_node(&self.node_status(false).await?, node)?;
-        self.call("transferring leadership", |channel| async move {
-            let request = v1::TransferLeaderRequest { node_id, ..Default::default() };
-            FleetClient::new(channel).transfer_leader(request).await
-        })
-        .await?;
+        let request = v1::TransferLeaderRequest { node_id, ..Default::default() };
+        rpc!(self, "transferring leadership", FleetClient::transfer_leader, request).await?;
         Ok(node_id)
     }
 

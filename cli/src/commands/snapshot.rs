@@ -1,5 +1,5 @@
 //! `strongroom snapshot`: saves the coordinators' full state to one file, and inspects and restores
-//! such files. The leader is confirmed before and after saving (invariant S1).
+//! such files.
 
 mod fetch;
 mod restore;

@@ -2,17 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use ::coordinator::config::{Config, SharedFleetSettings};
-use ::coordinator::policy_file::PolicyFile;
+use ::coordinator::config::Config;
 use agent::escape;
 use clap::Args;
-use client::bootstrap_from_snapshot::{self, DEFAULT_ADMIN_NAME};
-use client::coordinator_files::{CONFIG, advertised_address};
-use client::fleet_bootstrap::{self, FirstNode, FleetSeed, OPERATOR};
+use client::coordinator_files::CONFIG;
+use client::fleet_init::{FleetInitView, InitOptions, initialize_fleet};
 use client::staging::StagingDir;
-use client::{Error, Result, key_files, policies, snapshots};
+use client::{Error, Result};
 use proto_types::Code;
-use serde::Serialize;
 
 use crate::commands::coordinator::{self, RunArgs};
 use crate::context::Context;
@@ -104,28 +101,10 @@ pub struct InitArgs {
     pub stop_with_stdin: bool,
 }
 
-#[derive(Serialize)]
-struct FleetInitView {
-    fleet_id: String,
-    fleet: String,
-    node_id: u64,
-    name: String,
-    address: String,
-    directory: PathBuf,
-    config: PathBuf,
-    operator: String,
-    operator_dir: PathBuf,
-    recovery_key_fingerprint: String,
-    /// Inherited config sections.
-    settings: Vec<String>,
-    /// Summary of the retention policy.
-    keeps: String,
-}
-
 pub(super) async fn run(arguments: InitArgs, context: &Context) -> Result<()> {
     if !arguments.run {
-        let view = initialize_fleet(arguments, context).await?;
-        return context.screen.show(&view, FleetInitView::describe);
+        let view = initialize(arguments, context).await?;
+        return context.screen.show(&view, describe);
     }
     let config = arguments.dir.join(CONFIG);
     let stop_with_stdin = arguments.stop_with_stdin;
@@ -136,7 +115,7 @@ pub(super) async fn run(arguments: InitArgs, context: &Context) -> Result<()> {
         let (node, fleet) = (known.node_id.get(), known.fleet.id);
         tracing::info!(event = "founded", already = true, node, %fleet, "fleet is already initialized");
     } else {
-        let view = initialize_fleet(arguments, context).await?;
+        let view = initialize(arguments, context).await?;
         let (node, fleet, operator_dir) =
             (view.node_id, view.fleet_id, escape::path(&view.operator_dir));
         tracing::info!(
@@ -169,144 +148,57 @@ fn load_existing_config(path: &Path, name: Option<&str>) -> Result<Config> {
     }
 }
 
-async fn initialize_fleet(arguments: InitArgs, context: &Context) -> Result<FleetInitView> {
-    for (what, name) in [
-        ("--name", arguments.name.as_ref()),
-        ("--node-name", arguments.node_name.as_ref()),
-        ("--operator", arguments.operator.as_ref()),
-    ] {
-        let Some(name) = name else { continue };
-        proto_types::check_cluster_name(name)
-            .map_err(|error| Error::usage(format!("{what} {name:?}: {error}")))?;
-    }
-    if arguments.partial && arguments.from_snapshot.is_none() {
-        return Err(Error::usage("--partial requires --from-snapshot FILE"));
-    }
-    if arguments.trial && arguments.from_snapshot.is_none() {
-        return Err(Error::usage("--trial requires --from-snapshot FILE"));
-    }
-    let policy = arguments.policy.as_deref().map(policies::file::read).transpose()?;
-    let keeps = describe_retention(
-        policy.as_ref().map(|(_, file)| file),
-        arguments.from_snapshot.is_some(),
-    );
-    let address = advertised_address(&arguments.listen, arguments.advertise.as_deref())?;
-    let data_dir = arguments
-        .data_dir
-        .map(|path| std::path::absolute(&path).map_err(|error| Error::io("use", &path, &error)));
-    let operator = arguments.operator.as_deref();
-    let (seed, id, operator) = match (&arguments.from_snapshot, &arguments.name) {
-        (Some(file), _) => {
-            let key = arguments.recovery_key.as_deref();
-            let recovery = arguments.shares.load_key(key)?.ok_or_else(|| {
-                Error::usage("missing recovery key: pass --share, --shares or --recovery-key")
-            })?;
-            let found =
-                snapshots::damage::open(file, arguments.partial, &context.env, &context.screen)
-                    .await?;
-            let seed = bootstrap_from_snapshot::seed(&found, file, &recovery)?;
-            if !arguments.trial {
-                bootstrap_from_snapshot::require_lost(&seed, &found, &context.env).await?;
-            }
-            let id = found.first_node(context.env.clock.now());
-            (
-                seed,
-                id,
-                bootstrap_from_snapshot::free_name(operator, |name| found.knows_operator(name)),
-            )
-        }
-        (None, Some(name)) => {
-            let public =
-                arguments.recovery_key.as_deref().filter(|_| !arguments.shares.are_given());
-            let public = public.ok_or_else(|| {
-                Error::usage("a new fleet needs only the public recovery key")
-                    .with_remedy("pass recovery.pub with --recovery-key, and omit the shares")
-            })?;
-            let recovery = key_files::recovery_public(public)?;
-            let operator = operator.unwrap_or(DEFAULT_ADMIN_NAME).to_owned();
-            (FleetSeed::generate(name, recovery, &context.env)?, 1, operator)
-        }
-        (None, None) => return Err(Error::usage("pass --name or --from-snapshot")),
-    };
-    let settings = match &arguments.settings {
-        Some(file) => SharedFleetSettings::load(file)?,
-        None => SharedFleetSettings::default(),
-    };
-    let node = FirstNode {
-        settings: settings.for_trial(arguments.trial),
-        policy: policy.map(|(file, _)| file.text),
-        id,
-        name: arguments.node_name.unwrap_or_else(|| format!("coordinator-{id}")),
-        listen: arguments.listen,
-        address,
-        metrics_listen: arguments.metrics_listen,
-        data_dir: data_dir.transpose()?,
-        operator,
-    };
-    fleet_bootstrap::initialize(&seed, &node, &arguments.dir, &context.env)?;
-    Ok(FleetInitView {
-        fleet_id: seed.id.to_string(),
-        fleet: seed.name,
-        node_id: node.id,
-        name: node.name,
-        address: node.address,
-        config: arguments.dir.join(CONFIG),
-        operator: node.operator,
-        operator_dir: arguments.dir.join(OPERATOR),
-        directory: arguments.dir,
-        recovery_key_fingerprint: seed.recovery.fingerprint().to_string(),
-        settings: node.settings.sections(),
-        keeps,
-    })
-}
-
-fn describe_retention(file: Option<&PolicyFile>, is_from_snapshot: bool) -> String {
-    let Some(file) = file.filter(|file| !file.policies.list.is_empty()) else {
-        return match is_from_snapshot {
-            true => "the snapshot's policies, after you restore it".to_owned(),
-            false => "all backups are kept until you run `strongroom policy apply`".to_owned(),
-        };
-    };
-    let all = file.policies.list.iter().map(|policy| format!("{} ({})", policy.name, policy.keep));
-    let tests = if file.tests() > 0 {
-        "; the policy file's tests were skipped because there are no clusters yet"
-    } else {
-        ""
-    };
+fn describe(view: &FleetInitView) -> String {
     format!(
-        "{}, time zone {}{tests}",
-        all.collect::<Vec<_>>().join(", "),
-        file.policies.zone.name()
+        "fleet         {} ({})\n\
+         coordinator   {} ({}), node {}\n\
+         files         {}\n\
+         admin user    {}, {}\n\
+         recovery key  {}\n\
+         retention     {}\n\n\
+         Check that the recovery key fingerprint matches yours, then start the \
+         coordinator:\n  \
+         {}\n\
+         Move the admin user's directory to your workstation. To add a coordinator, run:\n  \
+         strongroom node token NAME --address HOST:PORT\n\
+         To enroll a cluster, run:\n  \
+         strongroom cluster enroll NAME\n",
+        view.fleet,
+        view.fleet_id,
+        view.name,
+        view.address,
+        view.node_id,
+        escape::path(&view.directory),
+        view.operator,
+        escape::path(&view.operator_dir),
+        view.recovery_key_fingerprint,
+        view.keeps,
+        ServerUnit::Coordinator.start_command(&view.config),
     )
 }
 
-impl FleetInitView {
-    fn describe(&self) -> String {
-        format!(
-            "fleet         {} ({})\n\
-             coordinator   {} ({}), node {}\n\
-             files         {}\n\
-             admin user    {}, {}\n\
-             recovery key  {}\n\
-             retention     {}\n\n\
-             Check that the recovery key fingerprint matches yours, then start the \
-             coordinator:\n  \
-             {}\n\
-             Move the admin user's directory to your workstation. To add a coordinator, run:\n  \
-             strongroom node token NAME --address HOST:PORT\n\
-             To enroll a cluster, run:\n  \
-             strongroom cluster enroll NAME\n",
-            self.fleet,
-            self.fleet_id,
-            self.name,
-            self.address,
-            self.node_id,
-            escape::path(&self.directory),
-            self.operator,
-            escape::path(&self.operator_dir),
-            self.recovery_key_fingerprint,
-            self.keeps,
-            ServerUnit::Coordinator.start_command(&self.config),
-        )
-    }
+async fn initialize(arguments: InitArgs, context: &Context) -> Result<FleetInitView> {
+    let (key, shares) = (arguments.recovery_key, arguments.shares);
+    let options = InitOptions {
+        recovery_key: key.clone().filter(|_| !shares.are_given()),
+        name: arguments.name,
+        from_snapshot: arguments.from_snapshot,
+        partial: arguments.partial,
+        trial: arguments.trial,
+        settings: arguments.settings,
+        policy: arguments.policy,
+        dir: arguments.dir,
+        listen: arguments.listen,
+        advertise: arguments.advertise,
+        metrics_listen: arguments.metrics_listen,
+        data_dir: arguments.data_dir,
+        node_name: arguments.node_name,
+        operator: arguments.operator,
+    };
+    let load_key = || {
+        shares.load_key(key.as_deref())?.ok_or_else(|| {
+            Error::usage("missing recovery key: pass --share, --shares or --recovery-key")
+        })
+    };
+    initialize_fleet(options, load_key, &context.session).await
 }

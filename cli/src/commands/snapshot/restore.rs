@@ -1,5 +1,4 @@
-//! `strongroom snapshot restore`: uploads a snapshot's bundles and state into an empty fleet. The
-//! whole file is verified before the fleet is contacted, and interrupted uploads are resumed.
+//! `strongroom snapshot restore`: uploads a snapshot's bundles and state into an empty fleet.
 
 use std::path::PathBuf;
 
