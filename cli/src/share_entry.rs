@@ -159,7 +159,7 @@ fn unreadable(what: &str, error: &std::io::Error) -> Error {
 /// Shares of the recovery key.
 #[derive(Debug, Args)]
 #[group(skip)]
-pub struct ShareArgs {
+pub(crate) struct ShareArgs {
     /// File with one share of the recovery key. Repeat the flag for each share
     #[arg(long, value_name = "FILE", conflicts_with = "shares")]
     pub share: Vec<PathBuf>,
@@ -171,7 +171,7 @@ pub struct ShareArgs {
 
 impl ShareArgs {
     /// Returns whether share files were passed or prompting was requested.
-    pub fn are_given(&self) -> bool {
+    pub(crate) fn are_given(&self) -> bool {
         self.shares || !self.share.is_empty()
     }
 

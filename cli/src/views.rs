@@ -39,10 +39,6 @@ pub(crate) fn show_with_warnings<T: Serialize>(
     screen.text(&text(value)).map(|()| warn())
 }
 
-pub(crate) fn time(millis: u64) -> String {
-    datetime::rfc3339(LogTime::from_millis(millis))
-}
-
 /// Converts an RFC 3339 timestamp to the local time format used in tables.
 pub(crate) fn local(time: &str, zone: &jiff::tz::TimeZone) -> String {
     let millis = time.parse::<jiff::Timestamp>().ok().map(|time| time.as_millisecond());

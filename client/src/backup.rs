@@ -1,13 +1,52 @@
-//! Lists, inspects, verifies and exports backups.
+//! Takes, lists, inspects, verifies and exports backups.
+//!
+//! Operations that need the coordinators are methods of [`Client`](crate::Client). Those that also
+//! work on local files are functions that take a [`Session`](crate::Session).
 
+mod changes;
+mod diff;
+mod export;
+pub(crate) mod filter;
+mod history;
+mod hold;
 mod info;
+pub(crate) mod list;
+mod now;
+mod offline;
+mod offline_store;
 mod open;
+pub(crate) mod reader;
+mod show;
+pub(crate) mod targets;
 mod trust;
+mod verify;
 
+pub use self::changes::{
+    BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, GroupView,
+};
+pub use self::diff::{DiffRequest, DiffView};
+pub use self::export::ExportView;
+pub use self::filter::{DiffOptions, ItemFilter};
+pub use self::history::{
+    HistoryRequest, HistoryView, ItemHistory, ItemVersionView, UnreadView, history,
+};
+pub use self::hold::HoldView;
 pub(crate) use self::info::non_empty_hex;
 pub use self::info::{BundleView, PointView, ProofView, status_word};
-pub use self::open::{
-    LocatedPoint, PointKey, find_for_inspection, find_in_fleet, lease_point, open_export_file,
+pub use self::list::{BackupList, ListOptions};
+pub use self::now::{BackupOptions, BackupReport, request_backup};
+pub use self::offline::{
+    ExportedView, IncompleteView, MissingBundleView, OfflineExportRequest, OfflineView,
+    export_offline,
+};
+pub use self::open::{BackupLocation, PointKey};
+pub(crate) use self::open::{
+    LocatedPoint, find_for_inspection, find_in_fleet, lease_point, open_export_file,
     point_not_found_at, require_intact,
 };
+pub use self::reader::{BackupRef, gaps_note};
+pub use self::show::{ShowOptions, ShowView, show};
 pub use self::trust::TrustView;
+pub use self::verify::{
+    ClusterVerification, ErrorView, VerifyOutcome, VerifySummary, VerifyView, verify,
+};

@@ -1,4 +1,17 @@
-//! The typed client and Rust SDK for strongroom.
+//! The typed client and Rust SDK for strongroom. The `strongroom` command is built on it.
+//!
+//! This example lists the backups of a cluster, and restores one file from the newest:
+//!
+//! ```no_run
+#![doc = include_str!("../examples/restore_file.rs")]
+//! ```
+//!
+//! - [`Client`] is a user's connection to a fleet. Its methods retry, fail over between
+//!   coordinators, and return reports that serialize to the JSON that the CLI prints.
+//! - [`Session`] creates clients and renews the user's certificate. Workflows that can run without
+//!   coordinators, such as [`restore::restore`] from an export file, take a session.
+//! - [`Observer`] receives warnings, notes and progress. The library prints nothing.
+//! - [`Error`] has a stable code, a message and a remedy.
 
 #[macro_use]
 mod rpc;
@@ -39,6 +52,7 @@ pub mod private_file;
 pub mod quorum_recovery;
 mod read_leases;
 pub mod recovery;
+pub mod restore;
 pub mod selector;
 mod session;
 pub mod shell;

@@ -55,6 +55,20 @@ pub trait ProgressIndicator: Send + Sync {
 impl ProgressIndicator for () {}
 
 impl Session {
+    /// Starts an indicator that counts clusters, and returns it with the function that adds one.
+    pub(crate) fn cluster_progress(
+        &self,
+        total: usize,
+    ) -> (Arc<dyn ProgressIndicator>, impl FnMut() + use<>) {
+        let bar = self.observer().start_progress(ProgressUnit::Items);
+        bar.update("clusters", 0, total as u64);
+        let (moved, mut done) = (bar.clone(), 0);
+        (bar, move || {
+            done += 1;
+            moved.update("clusters", done, total as u64);
+        })
+    }
+
     /// Starts an indicator that counts bytes, and returns it with the listener that updates it.
     pub(crate) fn byte_progress(&self) -> (Arc<dyn ProgressIndicator>, Arc<dyn Progress>) {
         let bar = self.observer().start_progress(ProgressUnit::Bytes);

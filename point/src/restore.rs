@@ -12,9 +12,11 @@ mod error;
 mod item_selection;
 mod plan;
 mod report;
+mod run;
 mod safety;
 mod source_assignment;
 mod target;
+mod verdict;
 
 use std::collections::BTreeSet;
 
@@ -29,11 +31,15 @@ pub use plan::{
     RestoreAction,
 };
 pub use report::{ItemOutcome, ItemReport, SafetyCopy, TargetReport};
+pub use run::{
+    RestoreHooks, RestoreMode, RestoreOutcome, RestoreScope, RestoreTargetOutput, restore,
+};
 pub(crate) use safety::is_safety_manifest;
 pub use safety::{SafetyFile, hold};
 pub use target::{
     Fence, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, TargetFit, TargetRestore,
 };
+pub use verdict::{RestoreVerdict, incomplete_sources, is_empty_backup};
 
 /// The plan of a restore across all of its targets.
 pub struct RestorePlan<'p> {

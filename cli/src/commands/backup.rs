@@ -4,7 +4,6 @@ pub mod diff;
 pub mod history;
 pub(crate) mod hold;
 pub mod inspect;
-pub(crate) mod missing_items;
 pub mod now;
 mod offline;
 pub mod verify;
@@ -12,28 +11,20 @@ pub mod verify;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use agent::export::write_export;
-use agent::point_store::{PointSelector, ProofInfo};
-use agent::{escape, stored_text};
+use agent::escape;
+use agent::point_store::PointSelector;
 use clap::{Args, Subcommand};
-use client::backup::{PointView, find_in_fleet, point_not_found_at, status_word};
+use client::backup::{BackupList, ListOptions, PointView};
 use client::datetime::TimeArgumentUsage;
 use client::status::health_summary::first_names;
-use client::{Client, Error, Result};
-use proto::v1::catalog_client::CatalogClient;
-use proto::v1::{self, ReadPurpose};
+use client::{Error, Result};
 use proto_types::{ByteCount, PointName};
-use serde::Serialize;
 
 use super::key_args::point_name;
 use crate::context::Context;
 use crate::output::count;
-use crate::progress;
 use crate::selector::ClusterArgs;
 use crate::views::{point_rows, revoked_line, show_with_warnings};
-
-/// A coordinator rejects a selector with more terms.
-const SERVER_TERMS_MAX: usize = 64;
 
 /// Commands for backups.
 #[derive(Debug, Subcommand)]
@@ -112,14 +103,6 @@ pub struct ExportArgs {
     pub choice: offline::ChoiceArgs,
 }
 
-#[derive(Serialize)]
-struct ExportView {
-    point: String,
-    file: PathBuf,
-    bytes: u64,
-    bundles: u64,
-}
-
 pub(crate) async fn run(verb: BackupCommand, context: &Context) -> Result<()> {
     match verb {
         BackupCommand::Now(arguments) => now::run(arguments, context).await,
@@ -137,21 +120,14 @@ pub(crate) async fn run(verb: BackupCommand, context: &Context) -> Result<()> {
 async fn list(arguments: ListArgs, context: &Context) -> Result<()> {
     let selector = arguments.clusters.selector.parse()?;
     let client = context.connect()?;
-    let request = v1::ListPointsRequest {
-        cluster_name: arguments.clusters.name().unwrap_or_default().to_owned(),
+    let options = ListOptions {
+        cluster: arguments.clusters.name().map(str::to_owned),
+        selector,
+        limit: Some(arguments.limit).filter(|limit| *limit > 0),
         stale: arguments.stale,
-        selector: selector.terms().iter().take(SERVER_TERMS_MAX).cloned().collect(),
-        ..Default::default()
     };
-    let names = match selector.is_empty() {
-        true => None,
-        false => arguments.clusters.names(&client, arguments.stale).await?,
-    };
-    let limit = if arguments.limit == 0 { u64::MAX } else { arguments.limit };
-    let PointListing { points, revoked } =
-        fetch_listing(&client, request, names.as_ref(), limit).await?;
-    let revoked: Vec<&str> = revoked.iter().map(String::as_str).collect();
-    let points: Vec<PointView> = points.iter().map(PointView::from).collect();
+    let BackupList { backups: points, revoked_clusters } = client.list_backups(&options).await?;
+    let revoked: Vec<&str> = revoked_clusters.iter().map(String::as_str).collect();
     let table = |points: &Vec<PointView>| match points.is_empty() {
         true => "no backups\n".to_owned(),
         false => point_rows(points, context.now.time_zone(), context.log_now()),
@@ -169,58 +145,6 @@ async fn list(arguments: ListArgs, context: &Context) -> Result<()> {
         ));
     }
     Ok(())
-}
-
-struct PointListing {
-    points: Vec<v1::Point>,
-    /// Revoked clusters, which can no longer commit backups.
-    revoked: Vec<String>,
-}
-
-/// Returns the backups of `cluster`, newest first. An empty name selects all clusters.
-pub(crate) async fn points(
-    client: &Client,
-    cluster: &str,
-    stale: bool,
-    limit: u64,
-) -> Result<Vec<v1::Point>> {
-    let request =
-        v1::ListPointsRequest { cluster_name: cluster.to_owned(), stale, ..Default::default() };
-    Ok(fetch_listing(client, request, None, limit).await?.points)
-}
-
-/// Lists backups and revoked clusters. `names` are the clusters that the selector matches, and are
-/// needed because older coordinators ignore the selector in the request.
-async fn fetch_listing(
-    client: &Client,
-    mut request: v1::ListPointsRequest,
-    names: Option<&BTreeSet<String>>,
-    limit: u64,
-) -> Result<PointListing> {
-    let is_selected = |name: &String| names.is_none_or(|names| names.contains(name));
-    let mut left = limit;
-    let mut listed = PointListing { points: Vec::new(), revoked: Vec::new() };
-    request.page_size = limit;
-    while left > 0 {
-        let mut page = client
-            .call("listing backups", |channel| {
-                let request = request.clone();
-                async move { CatalogClient::new(channel).list_points(request).await }
-            })
-            .await?;
-        page.points.retain(|point| is_selected(&point.cluster_name));
-        page.points.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-        left -= page.points.len() as u64;
-        listed.points.extend(page.points);
-        listed.revoked = page.revoked_clusters.into_iter().filter(is_selected).collect();
-        if page.next_page_token.is_empty() {
-            break;
-        }
-        request.page_token = page.next_page_token;
-        // Request full pages if rows may be filtered out here.
-        request.page_size = if names.is_some() { 0 } else { left };
-    }
-    Ok(listed)
 }
 
 async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
@@ -245,24 +169,8 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
         (None, Some(cluster)) => (cluster, newest),
         (None, None) => return Err(Error::usage("pass a backup ID or a cluster name")),
     };
-    let found = find_in_fleet(&context.session, cluster, selector, ReadPurpose::Export).await;
-    let found = found.map_err(|error| point_not_found_at(error, cluster, at.as_ref()))?;
-    let info = found.store.point();
-    let point = format!("{cluster}@{}", info.sequence);
-    for proof in info.proofs.iter().filter(|proof| proof.state != "proved") {
-        let ProofInfo { source, state, reason } = proof;
-        let (status, reason) = (status_word(state), stored_text::reason(reason));
-        context
-            .screen
-            .warn(&format!("source {source} has the status {status} in {point}: {reason}"));
-    }
-    let (bar, progress) = progress::bar_with_listener(&context.screen);
-    let written = write_export(&found.store, &arguments.out, &context.env, progress).await;
-    found.store.end().await;
-    bar.finish_and_clear();
-    let written = written?;
     let view =
-        ExportView { point, file: written.path, bytes: written.bytes, bundles: written.bundles };
+        context.connect()?.export_backup(cluster, selector, at.as_ref(), &arguments.out).await?;
     context.screen.show(&view, |view| {
         format!(
             "exported {} to {} ({}, {}, read back and verified)\n\

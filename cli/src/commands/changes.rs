@@ -1,37 +1,25 @@
-//! `strongroom changes`: shows the changes in one or more clusters since a point in time. Each
-//! cluster is read separately, and `view` groups related changes.
-
-mod view;
+//! `strongroom changes`: shows the changes in one or more clusters since a point in time.
 
 use std::collections::BTreeSet;
 
-use agent::history::{
-    self, BackupComparison, ComparedBackup, DiffDetail, HistoryItemFilter, RenderedChange,
-    Timeline, UnreadBackups,
-};
-use agent::point_store::PointInfo;
-use agent::progress::NoProgress;
-use bundle::{BundleOrigin, ItemKind};
+use agent::escape::plain;
+use agent::history::ItemChangeKind;
 use clap::Args;
-use client::backup::PointKey;
+use client::backup::{
+    BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, GroupView,
+};
 use client::datetime::TimeArgumentUsage;
-use client::selector::{Selector, unknown_cluster};
 use client::{Error, Result};
-use futures::{StreamExt, stream};
-use proto::v1;
-use proto_types::{Code, LogTime, Sequence};
-use view::ChangesView;
 
-use super::backup_history::{ClusterBackups, DiffOutputArgs, FleetBackupReader, ItemArgs};
+use super::item_args::{DiffOutputArgs, ItemArgs, indented_diff};
 use super::key_args::SeveralKeyArgs;
 use crate::context::Context;
 use crate::output::count;
 use crate::selector::SelectorArgs;
 
-/// Number of clusters read concurrently. Each issues several requests.
-const CLUSTERS_AT_ONCE: usize = 4;
-/// Maximum number of clusters named in an error.
-const NAMED_MAX: usize = 10;
+/// Maximum number of changes or clusters listed per group, and of names per sentence, without
+/// `--full`.
+const LISTED_MAX: usize = 20;
 
 /// Arguments of `changes`.
 #[derive(Debug, Args)]
@@ -68,38 +56,6 @@ pub struct ChangesArgs {
     keys: SeveralKeyArgs,
 }
 
-/// The query that is run for each cluster.
-struct ChangesQuery<'a> {
-    fleet: &'a FleetBackupReader,
-    keys: &'a [PointKey],
-    since: LogTime,
-    until: Option<LogTime>,
-    items: &'a ItemArgs,
-    wanted: HistoryItemFilter,
-    is_full: bool,
-}
-
-/// The changes found in one cluster.
-struct ClusterChanges {
-    /// Contains only the steps in the requested time range.
-    timeline: Timeline,
-    /// The diff of each pair in each timeline step.
-    told: Vec<Vec<RenderedChange>>,
-    /// Commit time of the cluster's latest backup.
-    newest: LogTime,
-    unread: UnreadBackups,
-    /// Backups that were pruned while being read.
-    removed: Vec<Sequence>,
-    is_origin_proven: bool,
-    /// Whether the cluster has or had any requested item.
-    has_any: bool,
-    /// The `-n` values that match a current or former item.
-    namespaces: BTreeSet<String>,
-    /// Sources that are stateful servers. A change-triggered backup carries them over without
-    /// reading them.
-    servers: Vec<String>,
-}
-
 pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()> {
     let since = context.parse_time("--since", &arguments.since, TimeArgumentUsage::Since)?;
     let until = arguments.until.as_ref();
@@ -111,156 +67,108 @@ pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()
     }
     let labels = arguments.selector.parse()?;
     let keys = arguments.keys.read()?;
-    let fleet = FleetBackupReader::connect(context)?;
-    let clusters = select_clusters(arguments, &labels, fleet.clusters().await?)?;
-    let (wanted, is_full) = (arguments.items.all(), arguments.lines.full);
-    let items = &arguments.items;
-    let question =
-        ChangesQuery { fleet: &fleet, keys: &keys, since, until, items, wanted, is_full };
-    let bar = context.screen.count_bar().with_message("clusters");
-    bar.set_length(clusters.len() as u64);
-    let answers = stream::iter(&clusters)
-        .map(|cluster| async {
-            (cluster.name.as_str(), question.run_for_cluster(cluster, context).await)
-        })
-        .buffer_unordered(CLUSTERS_AT_ONCE)
-        .inspect(|_| bar.inc(1));
-    let mut answers: Vec<(&str, Result<Option<ClusterChanges>>)> = answers.collect().await;
-    bar.finish_and_clear();
-    answers.sort_by_key(|(name, _)| *name);
-    let lacks_it = |answer: &Option<ClusterChanges>| {
-        answer.as_ref().is_none_or(|of| !of.has_any && of.unread.is_empty())
+    let request = ChangesRequest {
+        clusters: [&arguments.cluster[..], &arguments.cluster_name].concat(),
+        selector: labels,
+        since,
+        until,
+        items: arguments.items.filter(),
+        all: arguments.all,
+        lines: arguments.lines.options(),
     };
-    if let Some(error) = arguments.items.no_match_error(&count(answers.len() as u64, "cluster"))
-        && answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(lacks_it))
-    {
-        return Err(error);
-    }
-    // A cluster that could not be read may have the namespace.
-    if require_fully_read(&answers).is_ok() {
-        let read = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()?.as_ref());
-        items.warn_unmatched(&read.flat_map(|answer| answer.namespaces.clone()).collect(), context);
-    }
-    let view = ChangesView::of(&answers, (since, until), arguments, context.now.time_zone());
-    context.screen.show(&view, |view| view.describe(&arguments.lines))?;
-    require_fully_read(&answers)
+    let view = context.connect()?.changes(&request, &keys).await?;
+    context.screen.show(&view, |view| describe(view, &arguments.lines))?;
+    view.incomplete.map_or(Ok(()), Err)
 }
 
-/// Returns the selected clusters. Fails if there are none.
-fn select_clusters(
-    arguments: &ChangesArgs,
-    labels: &Selector,
-    mut all: Vec<v1::Cluster>,
-) -> Result<Vec<v1::Cluster>> {
-    let names = [&arguments.cluster[..], &arguments.cluster_name].concat();
-    if let Some(name) = names.iter().find(|name| all.iter().all(|of| of.name != **name)) {
-        return Err(unknown_cluster(name));
+fn describe(view: &ChangesView, lines: &DiffOutputArgs) -> String {
+    let most = if lines.full { usize::MAX } else { LISTED_MAX };
+    let mut text: String =
+        view.groups.iter().map(|group| describe_group(group, most) + "\n").collect();
+    let changes: usize = view.groups.iter().map(|of| of.changes.len() * of.clusters.len()).sum();
+    let read = view.clusters.iter().filter(|cluster| cluster.error.is_none()).count();
+    let of = if read < view.clusters.len() { format!("{read} of ") } else { String::new() };
+    text.push_str(&format!(
+        "{} in {}; {of}{} read\n",
+        count(changes as u64, "change"),
+        count(view.groups.len() as u64, "group"),
+        count(view.clusters.len() as u64, "cluster"),
+    ));
+    if view.left_out > 0 {
+        let number = view.left_out;
+        text.push_str(&format!(
+            "{} hidden (timestamps, counters or snapshot bytes); use --all to show them\n",
+            count(number as u64, "routine change")
+        ));
     }
-    if all.is_empty() {
-        return Err(Error::new(Code::NothingMatches, "no clusters are enrolled")
-            .with_remedy("enroll one with `strongroom cluster enroll NAME`"));
+    let mut name = |what: &str, is_so: fn(&ClusterChangesView) -> bool| {
+        let names = view.clusters.iter().filter(|of| is_so(of)).map(|of| of.cluster.as_str());
+        let names: Vec<&str> = names.collect();
+        let more = names.len().saturating_sub(most);
+        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+        let named = names[..names.len().min(most)].join(", ");
+        text.extend((!names.is_empty()).then(|| format!("{what}: {}{more}\n", plain(&named))));
+    };
+    name("no backups in this time range (nothing changed, or no backup ran)", |of| of.is_quiet);
+    name("origin unverified (the signing key is not pinned on this machine)", |of| {
+        of.origin == Some("unproven")
+    });
+    let late = view.clusters.iter().flat_map(|of| &of.late_sources).map(String::as_str);
+    let late = Vec::from_iter(late.collect::<BTreeSet<_>>()).join(", ");
+    if !late.is_empty() {
+        let words =
+            "changes in these sources appear only after the next scheduled or manual backup";
+        text.push_str(&format!("{words}: {}\n", plain(&late)));
     }
-    all.retain(|cluster| names.is_empty() || names.contains(&cluster.name));
-    labels.select(all)
-}
-
-impl ChangesQuery<'_> {
-    /// Returns `None` if the cluster has no backup yet.
-    async fn run_for_cluster(
-        &self,
-        cluster: &v1::Cluster,
-        context: &Context,
-    ) -> Result<Option<ClusterChanges>> {
-        if cluster.head_sequence == 0 {
-            return Ok(None);
-        }
-        let past =
-            self.fleet.open_history(&cluster.name, Some(self.since), self.keys, context).await?;
-        let answer = self.read(&past).await;
-        past.opened.store().end().await;
-        let mut answer = answer?;
-        answer.removed = self.fleet.take_removed(&cluster.name, &mut answer.unread).await?;
-        Ok(Some(answer))
-    }
-
-    async fn read(&self, past: &ClusterBackups) -> Result<ClusterChanges> {
-        let is_later =
-            |info: &&PointInfo| self.until.is_some_and(|until| info.committed_ms > until);
-        // Include the first backup after the range, which closes a gap if there is one.
-        let points =
-            &past.points[past.points.iter().take_while(is_later).count().saturating_sub(1)..];
-        let reader = past.reader(self.keys);
-        let what = (&self.wanted, Some(self.since));
-        let (mut timeline, mut unread) =
-            history::timeline(&reader, points, what, &NoProgress).await?;
-        let has_any = !timeline.steps.is_empty()
-            || past.opened.manifest().items.iter().any(|item| (self.wanted)(item));
-        let changed = timeline
-            .steps
-            .iter()
-            .flat_map(|step| &step.pairs)
-            .flat_map(|pair| pair.sides())
-            .flatten();
-        let namespaces =
-            self.items.matched_namespaces(changed.chain(&past.opened.manifest().items));
-        timeline.keep_within(self.since, self.until);
-        let comparisons = timeline.steps.iter().map(|step| {
-            let infos = [step.newer + 1, step.newer].map(|place| &timeline.points[place].info);
-            let side = |at: usize| ComparedBackup {
-                reader: &reader,
-                info: infos[at],
-                beside: &step.beside[at],
-            };
-            BackupComparison { sides: [side(0), side(1)], pairs: &step.pairs }
+    for ClusterChangesView { cluster, notes, unread, error, .. } in &view.clusters {
+        let unread = unread.chunk_by(|one, other| one.reason == other.reason).map(|run| {
+            let more = (run.len() > 1).then(|| format!(" and {} older", run.len() - 1));
+            format!("NOT READ: {}{}: {}", run[0].point, more.unwrap_or_default(), run[0].reason)
         });
-        let detail = DiffDetail { is_full: self.is_full, has_homes: true };
-        let told = history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?;
-        unread.extend(told.iter().flatten().filter_map(|told| told.unread.clone()));
-        unread.sort_by_key(|(sequence, _)| std::cmp::Reverse(*sequence));
-        unread.dedup_by_key(|(sequence, _)| *sequence);
-        let roots = past.opened.manifest().items.iter().filter(|item| item.key.path.is_empty());
-        let roots = roots.filter(|root| root.kind == ItemKind::Record && (self.wanted)(root));
-        let servers = roots.map(|root| root.key.source.clone()).collect();
-        let is_origin_proven =
-            past.opened.origin() == BundleOrigin::Proven && !reader.has_seen_replaced_signer();
-        let (newest, removed) = (past.points[0].committed_ms, Vec::new());
-        Ok(ClusterChanges {
-            timeline,
-            told,
-            newest,
-            unread,
-            removed,
-            is_origin_proven,
-            has_any,
-            namespaces,
-            servers,
-        })
+        let error = error.iter().map(|of| format!("NOT READ: {}: {}", of.code, of.message));
+        for line in notes.iter().cloned().chain(unread).chain(error) {
+            text.push_str(&(plain(&format!("{cluster}: {line}")) + "\n"));
+        }
     }
+    text
 }
 
-/// Fails unless every cluster was read fully. If all clusters failed with the same code, the error
-/// uses it.
-fn require_fully_read(answers: &[(&str, Result<Option<ClusterChanges>>)]) -> Result<()> {
-    let is_whole =
-        |answer: &Option<ClusterChanges>| answer.as_ref().is_none_or(|of| of.unread.is_empty());
-    let lacking = answers.iter().filter(|(_, answer)| !answer.as_ref().is_ok_and(is_whole));
-    let names: Vec<&str> = lacking.map(|(name, _)| *name).collect();
-    if names.is_empty() {
-        return Ok(());
-    }
-    let code_of = |answer: &Result<_>| answer.as_ref().err().map(Error::code);
-    let code = code_of(&answers[0].1)
-        .filter(|code| answers.iter().all(|of| code_of(&of.1) == Some(*code)));
-    let more = if names.len() > NAMED_MAX { ", ..." } else { "" };
-    let words = format!(
-        "changes may be missing: {} of {} could not be read fully: {}{more}",
-        names.len(),
-        count(answers.len() as u64, "cluster"),
-        names[..names.len().min(NAMED_MAX)].join(", ")
-    );
-    let remedy = match answers.iter().any(|of| code_of(&of.1) == Some(Code::WrongKey)) {
-        true => "pass --kek once for each cluster, or the recovery key, which decrypts all of them",
-        false => "the output shows the cause for each cluster",
+fn describe_group(view: &GroupView, most: usize) -> String {
+    let names = [Some(&view.source), view.home.within.as_ref(), view.home.app.as_ref()];
+    let names: Vec<&str> = names.into_iter().flatten().map(String::as_str).collect();
+    let (name, newest) = (plain(&names.join(" / ")), &view.clusters[0]);
+    let points = |of: &BurstView| plain(&format!("{} -> {}", of.old_point, of.new_point));
+    let mut text = match view.clusters.len() {
+        1 => format!("{}  {name}  {}\n", newest.said, points(newest)),
+        number => {
+            let each = view.clusters.iter().take(most);
+            let each: String = each.map(|of| format!("  {}  {}\n", of.said, points(of))).collect();
+            let more = (number > most)
+                .then(|| format!("  ({} more; use --full to show all)\n", number - most));
+            format!(
+                "{}  {name}  in {number} clusters\n{each}{}",
+                newest.said,
+                more.unwrap_or_default()
+            )
+        }
     };
-    Err(Error::new(code.unwrap_or(Code::Partial), words).with_remedy(remedy))
+    let has_several = view.changes.iter().any(|of| of.point != view.changes[0].point);
+    for ChangeView { path, change, said, told, .. } in view.changes.iter().take(most) {
+        let sign = match change {
+            ItemChangeKind::Added => '+',
+            ItemChangeKind::Deleted => '-',
+            ItemChangeKind::Changed | ItemChangeKind::Attributes => '~',
+            ItemChangeKind::Sealed => '?',
+        };
+        let at = if has_several { format!("  ({said})") } else { String::new() };
+        text.push_str(&format!("  {sign} {}{at}\n{}", plain(path), indented_diff(told, 6)));
+    }
+    if let Some(rest) = view.changes.get(most..).filter(|rest| !rest.is_empty()) {
+        let number = |change| rest.iter().filter(|of| of.change == change).count();
+        let [added, deleted] = [ItemChangeKind::Added, ItemChangeKind::Deleted].map(number);
+        let changed = rest.len() - added - deleted;
+        let rest = format!("{added} added, {deleted} deleted, {changed} changed");
+        text.push_str(&format!("  (more: {rest}; use --full to show all)\n"));
+    }
+    text
 }

@@ -1,4 +1,5 @@
 use agent::restore::{RestoreRun, RestoreStep};
+use client::restore::TargetsView;
 use serde_json::json;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Locates a backup on the coordinators or in an export file, and decrypts it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use agent::escape::{self, plain};
@@ -43,12 +43,12 @@ impl PointKey {
     }
 
     /// Returns the key material.
-    pub const fn opener(&self) -> &DecryptionKey {
+    pub(crate) const fn opener(&self) -> &DecryptionKey {
         &self.opener
     }
 
     /// Converts a decryption error, adding a remedy that fits how the key was provided.
-    pub fn explain(&self, error: PointError) -> Error {
+    pub(crate) fn explain(&self, error: PointError) -> Error {
         let error = Error::from(error);
         match self.remedy {
             Some(remedy) if error.code() == Code::WrongKey => error.with_remedy(remedy),
@@ -58,7 +58,7 @@ impl PointKey {
 }
 
 /// Rewrites a not-found error to include the requested point in time as it was interpreted.
-pub fn point_not_found_at(error: Error, cluster: &str, at: Option<&TimeArgument>) -> Error {
+pub(crate) fn point_not_found_at(error: Error, cluster: &str, at: Option<&TimeArgument>) -> Error {
     match at {
         Some(at) if error.code() == Code::PointNotFound => Error::new(
             Code::PointNotFound,
@@ -69,11 +69,11 @@ pub fn point_not_found_at(error: Error, cluster: &str, at: Option<&TimeArgument>
 }
 
 /// A located backup that is not decrypted yet, and this machine's pins.
-pub struct LocatedPoint {
+pub(crate) struct LocatedPoint {
     /// Access to the backup's encrypted bundles.
-    pub store: SharedStore,
+    pub(crate) store: SharedStore,
     /// The pins. Empty if there is no operator directory.
-    pub heads: KnownHeads,
+    pub(crate) heads: KnownHeads,
     /// Whether the backup is an export file, which needs no coordinator.
     from_file: bool,
 }
@@ -86,7 +86,7 @@ const NOT_AN_EXPORT_REMEDY: &str = "pass a file that `strongroom backup export` 
 const NAMED_MAX: usize = 20;
 
 /// Fails with a list of the lost items if the backup's file is damaged.
-pub fn require_intact(opened: &OpenedPoint) -> Result<()> {
+pub(crate) fn require_intact(opened: &OpenedPoint) -> Result<()> {
     let lost = opened.lost();
     if lost.is_empty() {
         return Ok(());
@@ -108,20 +108,70 @@ pub fn require_intact(opened: &OpenedPoint) -> Result<()> {
 }
 
 /// Locates a backup on the coordinators.
-pub async fn find_in_fleet(
+pub(crate) async fn find_in_fleet(
     session: &Session,
     cluster: &str,
     selector: PointSelector,
     purpose: ReadPurpose,
 ) -> Result<LocatedPoint> {
-    let client = session.connect()?;
-    let heads = KnownHeads::load(&client.config().pins)?;
-    let store = lease_point(session, client, cluster, selector, purpose).await?;
-    Ok(LocatedPoint { store, heads, from_file: false })
+    session.connect()?.locate(cluster, selector, purpose).await
+}
+
+impl Client {
+    /// Like [`find_in_fleet`], with this connection.
+    pub(crate) async fn locate(
+        &self,
+        cluster: &str,
+        selector: PointSelector,
+        purpose: ReadPurpose,
+    ) -> Result<LocatedPoint> {
+        let heads = KnownHeads::load(&self.config.pins)?;
+        let store = lease_point(&self.session, self.clone(), cluster, selector, purpose).await?;
+        Ok(LocatedPoint { store, heads, from_file: false })
+    }
+}
+
+/// The place from which a backup is read.
+#[derive(Debug, Clone)]
+pub enum BackupLocation {
+    /// A backup on the coordinators.
+    Fleet {
+        cluster: String,
+        selector: PointSelector,
+        /// The point in time as the user entered it, for error messages.
+        at: Option<TimeArgument>,
+    },
+    /// An export or a safety file, which needs no coordinator.
+    File {
+        path: PathBuf,
+        /// Accepts a damaged file, and uses its intact items.
+        partial: bool,
+    },
+}
+
+impl BackupLocation {
+    /// Selects the newest backup of a cluster.
+    pub fn newest(cluster: impl Into<String>) -> Self {
+        Self::Fleet { cluster: cluster.into(), selector: PointSelector::Newest, at: None }
+    }
+
+    /// Locates the backup for inspection.
+    pub(super) async fn find(&self, session: &Session) -> Result<LocatedPoint> {
+        match self {
+            Self::File { path, partial } => open_export_file(session, path, *partial).await,
+            Self::Fleet { cluster, selector, .. } => {
+                find_in_fleet(session, cluster, *selector, ReadPurpose::Drill).await
+            }
+        }
+    }
+
+    pub(crate) const fn is_file(&self) -> bool {
+        matches!(self, Self::File { .. })
+    }
 }
 
 /// Locates a backup for inspection only, using an existing client.
-pub async fn find_for_inspection(
+pub(crate) async fn find_for_inspection(
     session: &Session,
     client: Client,
     heads: KnownHeads,
@@ -134,7 +184,7 @@ pub async fn find_for_inspection(
 
 /// Takes a read lease on a backup. The caller must release it. It is also released if the process
 /// is interrupted.
-pub async fn lease_point(
+pub(crate) async fn lease_point(
     session: &Session,
     client: Client,
     cluster: &str,
@@ -150,7 +200,7 @@ pub async fn lease_point(
 
 /// Opens an export file without contacting a coordinator, using the user's pins if there are any. A
 /// damaged file is accepted only with `partial`, and yields its intact parts.
-pub async fn open_export_file(
+pub(crate) async fn open_export_file(
     session: &Session,
     file: &Path,
     partial: bool,
@@ -202,7 +252,7 @@ pub async fn open_export_file(
 
 impl LocatedPoint {
     /// Decrypts the backup without saving pins.
-    pub async fn open_without_pinning(
+    pub(crate) async fn open_without_pinning(
         mut self,
         key: &PointKey,
         session: &Session,
@@ -270,13 +320,13 @@ impl LocatedPoint {
     }
 
     /// Decrypts the backup, and records it in the pins if it was selected as the latest or by time.
-    pub async fn open(self, key: &PointKey, session: &Session) -> Result<OpenedPoint> {
+    pub(crate) async fn open(self, key: &PointKey, session: &Session) -> Result<OpenedPoint> {
         self.open_with_any(std::slice::from_ref(key), session).await
     }
 
     /// Decrypts the backup and updates the pins, given keys of which some may belong to other
     /// clusters.
-    pub async fn open_with_any(
+    pub(crate) async fn open_with_any(
         mut self,
         keys: &[PointKey],
         session: &Session,

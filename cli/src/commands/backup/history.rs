@@ -1,38 +1,17 @@
 //! `strongroom backup history`: lists the versions of an item, with the backups that contain each,
 //! the changed lines and a restore command.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use agent::OpenedPoint;
-use agent::escape::{self, plain};
-use agent::history::{
-    self, BackupComparison, BackupView, ComparedBackup, ContentComparison, DiffDetail,
-    HistoryReader, ItemChangeKind, ItemVersionRun, RenderedChange, RestoreCandidate,
-    RestoreCandidateIndex, Timeline,
-};
-use agent::kubernetes::KindCatalog;
-use agent::point_store::PointInfo;
-use agent::progress::{Progress, ProgressEvent};
-use agent::sources::vault::{RestorableVersion, version_to_restore};
-use agent::stored_text;
-use bundle::{Item, ItemKey, ItemKind};
+use agent::escape::plain;
+use agent::history::ItemChangeKind;
 use clap::Args;
-use client::backup::{PointKey, open_export_file};
-use client::shell::quoted;
-use client::{Error, Result, datetime};
-use indicatif::ProgressBar;
-use jiff::tz::TimeZone;
-use proto_types::{ByteCount, Code};
-use serde::Serialize;
+use client::Result;
+use client::backup::{self, HistoryRequest, HistoryView, gaps_note};
+use proto_types::ByteCount;
 
-use crate::commands::backup_history::{
-    DiffOutputArgs, FleetBackupReader, ItemArgs, LIST_ITEMS, ObjectSelection, ObjectSelectorArgs,
-    gaps_note, indented_diff, path_of,
-};
+use crate::commands::item_args::{DiffOutputArgs, ItemArgs, ObjectSelectorArgs, indented_diff};
 use crate::commands::key_args::KeyArgs;
-use crate::commands::restore::targets;
 use crate::context::Context;
 use crate::output::{TextTable, count, is_wide};
 
@@ -66,477 +45,71 @@ pub struct HistoryArgs {
     key: KeyArgs,
 }
 
-#[derive(Serialize)]
-struct HistoryView {
-    cluster: String,
-    /// Number of backups searched.
-    points: usize,
-    /// Number of gaps in the sequence of backups.
-    gaps: usize,
-    items: Vec<ItemView>,
-    /// Backups that could not be read.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    unread: Vec<UnreadView>,
-}
-
-#[derive(Serialize)]
-struct ItemView {
-    source: String,
-    path: String,
-    /// Newest first.
-    states: Vec<ItemVersionView>,
-}
-
-#[derive(Serialize)]
-struct ItemVersionView {
-    change: ItemChangeKind,
-    first_point: String,
-    last_point: String,
-    /// Commit time of the first backup with this version.
-    since: String,
-    /// Whether backups before the first are missing, so that the version may be older than `since`.
-    or_earlier: bool,
-    /// If `or_earlier` is set, the commit time of the last backup without this version, if any.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    after: Option<String>,
-    #[serde(skip)]
-    since_local: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    size: Option<u64>,
-    /// The command that restores this version.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    command: Option<String>,
-    /// A warning about the command, or the reason that there is none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    caveat: Option<String>,
-    /// The diff from the previous version.
-    #[serde(flatten)]
-    told: RenderedChange,
-}
-
-#[derive(Serialize)]
-struct UnreadView {
-    point: String,
-    reason: String,
-}
-
 pub(super) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()> {
-    let mut labels = arguments.labels.parse()?;
+    let labels = arguments.labels.parse()?;
     let key = arguments.key.read()?;
-    let text = arguments.object.join("/");
-    let searched = match arguments.from.is_empty() {
-        true => search_fleet(arguments, &text, key, &mut labels, context).await?,
-        false => search_files(arguments, &text, &key, &mut labels, context).await?,
+    let request = HistoryRequest {
+        object: arguments.object.join("/"),
+        cluster: arguments.cluster.clone(),
+        from: arguments.from.clone(),
+        items: arguments.items.filter(),
+        labels,
+        lines: arguments.lines.options(),
+        key_args: arguments.key.to_args(),
     };
-    let HistorySearchResult { cluster, timeline, .. } = &searched;
-    let mut found = timeline.version_runs();
-    if found.is_empty() {
-        let read = count(timeline.points.len() as u64, "backup");
-        let unread = match searched.unread.len() {
-            0 => String::new(),
-            more => format!(" ({more} more could not be read)"),
-        };
-        let alike = searched.alike.as_ref().map(|path| format!("; did you mean {}?", plain(path)));
-        let alike = alike.unwrap_or_default();
-        let words = format!("{text} not found in {read} of {cluster}{unread}{alike}");
-        return Err(Error::new(Code::NothingMatches, words).with_remedy(LIST_ITEMS));
-    }
-    labels.require_match(&format!("the history of {text}"))?;
-    found.retain(|key, _| labels.contains(key));
-    let items = || found.values().map(|stretches| stretches[0].item);
-    for term in searched.kinds.split_list(&text) {
-        let wanted = arguments.items.name_filter(&term, &searched.kinds);
-        if !items().any(|item| wanted(item)) {
-            context.screen.warn(&format!("{term} matches nothing in any backup of {cluster}"));
-        }
-    }
-    arguments.items.warn_unmatched(&arguments.items.matched_namespaces(items()), context);
-    let (ways, zone) = (timeline.restore_candidates(), context.now.time_zone());
-    let states = VersionViewBuilder { arguments, searched: &searched, found: &found, ways, zone };
-    let items = found.values().map(|stretches| ItemView {
-        source: stretches[0].item.key.source.clone(),
-        path: path_of(stretches[0].item),
-        states: stretches.iter().map(|stretch| states.of(stretch, &stretches[0])).collect(),
-    });
-    let (items, points) = (items.collect(), timeline.points.len());
-    let gaps = (0..points - 1).filter(|place| timeline.follows_gap(*place)).count();
-    let view =
-        HistoryView { cluster: searched.cluster, points, gaps, items, unread: searched.unread };
-    context.screen.show(&view, HistoryView::describe)
+    let view = backup::history(&context.session, &request, key).await?;
+    context.screen.show(&view, describe)
 }
 
-/// The scope and results of a history search.
-struct HistorySearchResult {
-    cluster: String,
-    /// The export file of each backup. Empty when searching the coordinators.
-    files: Vec<PathBuf>,
-    timeline: Timeline,
-    /// The diff of each pair in each timeline step. Empty with `--brief`.
-    told: Vec<Vec<RenderedChange>>,
-    /// Backups and files that could not be read.
-    unread: Vec<UnreadView>,
-    /// The path of an item with a similar name, to suggest.
-    alike: Option<String>,
-    /// The Kubernetes kinds used to resolve the name.
-    kinds: Arc<KindCatalog>,
-}
-
-/// Returns a progress bar that counts manifests, and the listener that updates it.
-pub(super) fn manifest_progress(context: &Context) -> (ProgressBar, impl Progress + use<>) {
-    let bar = context.screen.count_bar().with_message("manifests");
-    let moved = bar.clone();
-    (bar, move |event: ProgressEvent| {
-        moved.set_length(event.bytes_total);
-        moved.set_position(event.bytes_done);
-    })
-}
-
-/// Computes the diffs of all timeline steps. `reader` returns the reader for the backup at an
-/// index.
-async fn compute_diffs<'r>(
-    timeline: &'r Timeline,
-    reader: impl Fn(usize) -> &'r HistoryReader<'r>,
-    lines: &DiffOutputArgs,
-) -> Result<Vec<Vec<RenderedChange>>> {
-    let comparisons = timeline.steps.iter().filter(|_| !lines.brief).map(|step| {
-        let side = |place: usize, beside| ComparedBackup {
-            reader: reader(place),
-            info: &timeline.points[place].info,
-            beside,
-        };
-        let sides = [side(step.newer + 1, &step.beside[0]), side(step.newer, &step.beside[1])];
-        BackupComparison { sides, pairs: &step.pairs }
-    });
-    let detail = DiffDetail { is_full: lines.full, has_homes: false };
-    Ok(history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?)
-}
-
-async fn search_fleet(
-    arguments: &HistoryArgs,
-    text: &str,
-    key: PointKey,
-    labels: &mut ObjectSelection,
-    context: &Context,
-) -> Result<HistorySearchResult> {
-    let (fleet, keys) = (FleetBackupReader::connect(context)?, [key]);
-    let cluster = match &arguments.cluster {
-        Some(cluster) => cluster.clone(),
-        None => only_cluster(&fleet).await?,
-    };
-    let past = fleet.open_history(&cluster, None, &keys, context).await?;
-    let (reader, (bar, listener)) = (past.reader(&keys), manifest_progress(context));
-    let read = async {
-        let search = async |kinds: &Arc<KindCatalog>| {
-            let wanted = arguments.items.name_filter(text, kinds);
-            history::timeline(&reader, &past.points, (&wanted, None), &listener).await
-        };
-        let mut kinds = Arc::new(KindCatalog::default());
-        Arc::make_mut(&mut kinds).add_backup(&past.opened).await?;
-        let (mut timeline, mut unread) = search(&kinds).await?;
-        // The name may belong to a kind that only older backups have.
-        if !kinds.is_empty() && (timeline.version_runs().is_empty() || text.contains(',')) {
-            let newest = kinds.clone();
-            Arc::make_mut(&mut kinds).add_history(&reader, &past.points).await?;
-            if kinds != newest {
-                (timeline, unread) = search(&kinds).await?;
+fn describe(view: &HistoryView) -> String {
+    let mut text = String::new();
+    let is_of_several = view.items.iter().any(|item| item.source != view.items[0].source);
+    for item in &view.items {
+        text.push_str(&plain(&item.path));
+        if is_of_several {
+            text.push_str(&format!(" ({})", plain(&item.source)));
+        }
+        text.push('\n');
+        let mut rows = TextTable::new(&["SINCE", "CHANGE", "BACKUPS", "SIZE", "RESTORE COMMAND"])
+            .wide_only(&["RESTORE COMMAND"]);
+        for state in &item.states {
+            let what = match state.change {
+                ItemChangeKind::Added if state.or_earlier && state.after.is_none() => "present",
+                ItemChangeKind::Added => "added",
+                ItemChangeKind::Changed => "changed",
+                ItemChangeKind::Attributes => "attributes changed",
+                ItemChangeKind::Sealed => "encrypted with new keys",
+                ItemChangeKind::Deleted => "deleted",
+            };
+            let points = match state.first_point == state.last_point {
+                true => state.first_point.clone(),
+                false => format!("{} to {}", state.first_point, state.last_point),
+            };
+            rows.push([
+                state.since_local.clone(),
+                what.to_owned(),
+                points,
+                state.size.map(|size| ByteCount::new(size).to_string()).unwrap_or_default(),
+                state.command.clone().unwrap_or_default(),
+            ]);
+            rows.push_details(&indented_diff(&state.told, 4));
+            if let Some(caveat) = &state.caveat {
+                rows.push_details(&format!("    ({})\n", plain(caveat)));
             }
         }
-        let versions = timeline.version_runs().into_values().flatten();
-        let versions = versions.filter(|version| version.change != ItemChangeKind::Deleted);
-        let versions = versions.map(|version| (&timeline.points[version.first].info, version.item));
-        labels.read(&reader, versions, context).await?;
-        let told = compute_diffs(&timeline, |_| &reader, &arguments.lines).await?;
-        Ok::<_, Error>((timeline, told, unread, kinds))
-    };
-    let read = read.await;
-    bar.finish_and_clear();
-    past.opened.store().end().await;
-    let (timeline, told, mut unread, kinds) = read?;
-    let removed = fleet.take_removed(&cluster, &mut unread).await?.into_iter();
-    let removed = removed.map(|sequence| (sequence, "it was pruned during the search".to_owned()));
-    let view = |(sequence, reason)| UnreadView { point: format!("{cluster}@{sequence}"), reason };
-    let unread = unread.into_iter().chain(removed).map(view).collect();
-    let is_unknown = timeline.steps.is_empty();
-    let items = &past.opened.manifest().items;
-    let alike = is_unknown.then(|| history::nearest(text, items)).flatten().map(path_of);
-    Ok(HistorySearchResult { cluster, files: Vec::new(), timeline, told, unread, alike, kinds })
-}
-
-async fn only_cluster(fleet: &FleetBackupReader) -> Result<String> {
-    match &fleet.clusters().await?[..] {
-        [only] => Ok(only.name.clone()),
-        _ => Err(Error::usage("no cluster specified").with_remedy("pass --cluster NAME")),
+        text.push_str(&rows.render());
+        text.push('\n');
     }
-}
-
-async fn search_files(
-    arguments: &HistoryArgs,
-    text: &str,
-    key: &PointKey,
-    labels: &mut ObjectSelection,
-    context: &Context,
-) -> Result<HistorySearchResult> {
-    let mut all: Vec<(PathBuf, OpenedPoint)> = Vec::new();
-    let (mut unread, mut refused, mut alike) = (Vec::new(), None, None);
-    for file in &arguments.from {
-        let opened = async {
-            open_export_file(&context.session, file, false).await?.open(key, &context.session).await
-        };
-        match opened.await {
-            Ok(opened) => {
-                let items = &opened.manifest().items;
-                alike = alike.or_else(|| history::nearest(text, items).map(path_of));
-                all.push((file.clone(), opened));
-            }
-            Err(error) => {
-                let reason = error.message().to_owned();
-                unread.push(UnreadView { point: escape::path(file), reason });
-                refused = refused.or(Some(error));
-            }
-        }
+    text.push_str(&format!("{} searched\n", count(view.points as u64, "backup")));
+    if view.gaps > 0 {
+        text.push_str(&(gaps_note(view.gaps) + "\n"));
     }
-    if let Some(error) = refused.filter(|_| all.is_empty()) {
-        return Err(error);
+    for unread in &view.unread {
+        text.push_str(&format!("could not read {}: {}\n", unread.point, plain(&unread.reason)));
     }
-    let first = all[0].1.info().clone();
-    if let Some((_, other)) = all.iter().find(|(_, other)| other.info().cluster != first.cluster) {
-        let (one, other) = (&first.cluster_name, &other.info().cluster_name);
-        let words = format!("the files belong to different clusters, {one} and {other}");
-        return Err(Error::usage(words).with_remedy("pass files from one cluster only"));
+    let mut states = view.items.iter().flat_map(|item| &item.states);
+    if !is_wide() && states.any(|state| state.command.is_some()) {
+        text.push_str("Add -o wide to show the command that restores each version\n");
     }
-    all.sort_by_key(|(_, opened)| std::cmp::Reverse(opened.info().sequence));
-    all.dedup_by_key(|(_, opened)| opened.info().sequence);
-    let (files, points): (Vec<PathBuf>, Vec<OpenedPoint>) = all.into_iter().unzip();
-    let mut kinds = KindCatalog::default();
-    for point in &points {
-        kinds.add_backup(point).await?;
-    }
-    let kinds = Arc::new(kinds);
-    let wanted = arguments.items.name_filter(text, &kinds);
-    for point in &points {
-        labels.read_backup(point, &wanted, context).await?;
-    }
-    let mut timeline = Timeline::new(wanted);
-    points
-        .iter()
-        .for_each(|point| timeline.add_older(BackupView::of(point, &history::everything())));
-    let readers: Vec<HistoryReader<'_>> = points.iter().map(HistoryReader::of).collect();
-    let told = compute_diffs(&timeline, |place| &readers[place], &arguments.lines).await?;
-    Ok(HistorySearchResult {
-        cluster: first.cluster_name,
-        files,
-        timeline,
-        told,
-        unread,
-        alike,
-        kinds,
-    })
-}
-
-/// Returns a pattern that matches only this item.
-pub(crate) fn pattern(item: &Item, info: &PointInfo) -> String {
-    let path = &item.key.path;
-    let is_file = targets::origin_flags(item, false).is_none();
-    let mut pattern = String::new();
-    if is_file && info.proofs.len() > 1 {
-        pattern.push_str(&format!("/{}", item.key.source));
-    }
-    // A bare name would match at any depth.
-    if is_file || !path.contains(&b'/') {
-        pattern.push('/');
-    }
-    for chunk in path.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            if matches!(c, '*' | '?' | '[' | ']' | '{' | '}' | '\\') {
-                pattern.push('\\');
-            }
-            pattern.push(c);
-        }
-        // `?` matches one byte.
-        pattern.extend(chunk.invalid().iter().map(|_| '?'));
-    }
-    // Patterns accept control characters in the form in which they are printed.
-    plain(&pattern)
-}
-
-/// Builds the views of an item's versions.
-struct VersionViewBuilder<'a> {
-    arguments: &'a HistoryArgs,
-    searched: &'a HistorySearchResult,
-    found: &'a BTreeMap<&'a ItemKey, Vec<ItemVersionRun<'a>>>,
-    ways: RestoreCandidateIndex<'a>,
-    zone: &'a TimeZone,
-}
-
-impl VersionViewBuilder<'_> {
-    /// Builds the view of `stretch`. `newest` is the latest version of the same item.
-    fn of(&self, stretch: &ItemVersionRun<'_>, newest: &ItemVersionRun<'_>) -> ItemVersionView {
-        let HistorySearchResult { cluster, timeline, told, .. } = self.searched;
-        let point = |place: usize| format!("{cluster}@{}", timeline.points[place].info.sequence);
-        let told = stretch.pair.and_then(|(step, pair)| told.get(step)?.get(pair));
-        let change = match (stretch.change, told.map(|told| told.likeness)) {
-            (ItemChangeKind::Sealed, Some(ContentComparison::Differs)) => ItemChangeKind::Changed,
-            (change, _) => change,
-        };
-        let (after, at) = timeline.time_of(stretch.first);
-        let (or_earlier, local) =
-            (timeline.follows_gap(stretch.first), datetime::local(at, self.zone));
-        let is_there = change != ItemChangeKind::Deleted;
-        let is_other = stretch != newest && newest.change != ItemChangeKind::Deleted;
-        let (command, caveat) = if is_there {
-            self.restore_command_with_caveat(stretch, is_other)
-        } else {
-            (None, None)
-        };
-        ItemVersionView {
-            change,
-            first_point: point(stretch.first),
-            last_point: point(stretch.last),
-            since: datetime::rfc3339(at),
-            or_earlier,
-            after: after.map(datetime::rfc3339),
-            since_local: match after {
-                Some(after) => format!("between {} and {local}", datetime::local(after, self.zone)),
-                None if or_earlier => format!("{local} or earlier"),
-                None => local,
-            },
-            size: is_there.then_some(stretch.item.size),
-            command,
-            caveat,
-            told: told.cloned().unwrap_or_default(),
-        }
-    }
-
-    /// Returns the command that restores a version, and a caveat about it.
-    fn restore_command_with_caveat(
-        &self,
-        stretch: &ItemVersionRun<'_>,
-        is_other: bool,
-    ) -> (Option<String>, Option<String>) {
-        let (place, caveat) = match self.ways.of(stretch) {
-            RestoreCandidate::Proved(place) => (place, None),
-            RestoreCandidate::Unproved(place, why) => {
-                let why = stored_text::reason(why);
-                (place, Some(format!("the source is incomplete in this backup: {why}")))
-            }
-            RestoreCandidate::Failed(why) => {
-                let why = stored_text::reason(why);
-                return (
-                    None,
-                    Some(format!("the source failed in every backup that has this version: {why}")),
-                );
-            }
-        };
-        let mut words = self.command(stretch.item, place, is_other);
-        match version_to_restore(stretch.item) {
-            RestorableVersion::Whole => {}
-            RestorableVersion::Version(number) => {
-                words.extend(["--secret-version".to_owned(), number.to_string()])
-            }
-            RestorableVersion::Nothing => {
-                return (None, Some("all of its versions are destroyed".to_owned()));
-            }
-        }
-        words.extend(self.arguments.key.to_args());
-        (Some(words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")), caveat)
-    }
-
-    /// Returns whether the backup at index `place` has items below the item's path.
-    fn has_children(&self, item: &Item, place: usize) -> bool {
-        let folder =
-            ItemKey { source: item.key.source.clone(), path: [&item.key.path[..], b"/"].concat() };
-        let beneath = self.found.range::<&ItemKey, _>(&folder..);
-        let beneath = beneath.take_while(|(key, _)| {
-            key.source == folder.source && key.path.starts_with(&folder.path)
-        });
-        let mut stretches = beneath.flat_map(|(_, stretches)| stretches);
-        stretches
-            .any(|of| of.change != ItemChangeKind::Deleted && (of.last..=of.first).contains(&place))
-    }
-
-    /// Returns the command that restores an item from a backup. `is_other` means that the latest
-    /// backup has a different version.
-    fn command(&self, item: &Item, place: usize, is_other: bool) -> Vec<String> {
-        let HistorySearchResult { cluster, files, timeline, .. } = self.searched;
-        let info = &timeline.points[place].info;
-        let mut words = vec!["strongroom".to_owned(), "restore".to_owned()];
-        let mut add = |option: &str, value: String| words.extend([option.to_owned(), value]);
-        match files.get(place) {
-            Some(file) => add("--from", file.to_string_lossy().into_owned()),
-            None => add("--point", format!("{cluster}@{}", info.sequence)),
-        }
-        if !item.key.path.is_empty() {
-            add("--include", pattern(item, info));
-        }
-        // A secret and a folder can have the same name, and the pattern would match both.
-        if item.kind == ItemKind::Record && self.has_children(item, place) {
-            add("--exclude", pattern(item, info) + "/*");
-        }
-        match targets::origin_flags(item, is_other) {
-            Some(options) => {
-                if info.proofs.len() > 1 {
-                    add("--source", item.key.source.clone());
-                }
-                words.extend(options.iter().map(|option| (*option).to_owned()));
-            }
-            None => add("--to", "restored".to_owned()),
-        }
-        words
-    }
-}
-
-impl HistoryView {
-    fn describe(&self) -> String {
-        let mut text = String::new();
-        let is_of_several = self.items.iter().any(|item| item.source != self.items[0].source);
-        for item in &self.items {
-            text.push_str(&plain(&item.path));
-            if is_of_several {
-                text.push_str(&format!(" ({})", plain(&item.source)));
-            }
-            text.push('\n');
-            let mut rows =
-                TextTable::new(&["SINCE", "CHANGE", "BACKUPS", "SIZE", "RESTORE COMMAND"])
-                    .wide_only(&["RESTORE COMMAND"]);
-            for state in &item.states {
-                let what = match state.change {
-                    ItemChangeKind::Added if state.or_earlier && state.after.is_none() => "present",
-                    ItemChangeKind::Added => "added",
-                    ItemChangeKind::Changed => "changed",
-                    ItemChangeKind::Attributes => "attributes changed",
-                    ItemChangeKind::Sealed => "encrypted with new keys",
-                    ItemChangeKind::Deleted => "deleted",
-                };
-                let points = match state.first_point == state.last_point {
-                    true => state.first_point.clone(),
-                    false => format!("{} to {}", state.first_point, state.last_point),
-                };
-                rows.push([
-                    state.since_local.clone(),
-                    what.to_owned(),
-                    points,
-                    state.size.map(|size| ByteCount::new(size).to_string()).unwrap_or_default(),
-                    state.command.clone().unwrap_or_default(),
-                ]);
-                rows.push_details(&indented_diff(&state.told, 4));
-                if let Some(caveat) = &state.caveat {
-                    rows.push_details(&format!("    ({})\n", plain(caveat)));
-                }
-            }
-            text.push_str(&rows.render());
-            text.push('\n');
-        }
-        text.push_str(&format!("{} searched\n", count(self.points as u64, "backup")));
-        if self.gaps > 0 {
-            text.push_str(&(gaps_note(self.gaps) + "\n"));
-        }
-        for unread in &self.unread {
-            text.push_str(&format!("could not read {}: {}\n", unread.point, plain(&unread.reason)));
-        }
-        let mut states = self.items.iter().flat_map(|item| &item.states);
-        if !is_wide() && states.any(|state| state.command.is_some()) {
-            text.push_str("Add -o wide to show the command that restores each version\n");
-        }
-        text
-    }
+    text
 }

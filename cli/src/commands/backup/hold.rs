@@ -1,16 +1,12 @@
 //! `strongroom backup hold` and `holds`: places and lists holds, which protect a backup from
 //! deletion until a date.
 
-use std::collections::BTreeSet;
-
 use clap::Args;
+use client::Result;
+use client::backup::HoldView;
 use client::datetime::TimeArgumentUsage;
-use client::{Client, Result};
 use jiff::tz::TimeZone;
-use proto::v1;
-use proto::v1::acts_client::ActsClient;
 use proto_types::PointName;
-use serde::Serialize;
 
 use crate::commands::key_args::point_name;
 use crate::context::Context;
@@ -49,39 +45,9 @@ pub struct HoldsArgs {
     pub stale: bool,
 }
 
-#[derive(Serialize)]
-pub(crate) struct HoldView {
-    point: String,
-    until: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    by: Option<String>,
-    /// The kind of the open finding that holds the backup.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    finding: Option<String>,
-}
-
 pub(super) async fn hold(arguments: &HoldArgs, context: &Context) -> Result<()> {
     let until = context.parse_time("--until", &arguments.until, TimeArgumentUsage::Deadline)?;
-    let client = context.connect()?;
-    let PointName { cluster, sequence } = &arguments.point;
-    let request = v1::HoldPointRequest {
-        write_id: Some(client.next_write_id()),
-        cluster_name: cluster.clone(),
-        sequence: sequence.get(),
-        until_ms: until.time.as_millis(),
-    };
-    let held = client
-        .call("placing the hold", |channel| {
-            let request = request.clone();
-            async move { ActsClient::new(channel).hold_point(request).await }
-        })
-        .await?;
-    let view = HoldView {
-        point: arguments.point.to_string(),
-        until: views::time(held.until_ms),
-        by: None,
-        finding: None,
-    };
+    let view = context.connect()?.hold_backup(&arguments.point, until.time).await?;
     context.screen.show(&view, |view| {
         let until = views::local(&view.until, context.now.time_zone());
         format!("held         {}: it cannot be deleted until {until}\n", view.point)
@@ -91,26 +57,8 @@ pub(super) async fn hold(arguments: &HoldArgs, context: &Context) -> Result<()> 
 pub(super) async fn list(arguments: &HoldsArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
     let names = arguments.clusters.names(&client, arguments.stale).await?;
-    let views = holds(&client, names.as_ref(), arguments.stale).await?;
+    let views = client.list_holds(names.as_ref(), arguments.stale).await?;
     context.screen.show(&views, |views| hold_rows(views, context.now.time_zone()))
-}
-
-/// Returns the holds of the named clusters, or of all clusters, sorted by cluster.
-pub(crate) async fn holds(
-    client: &Client,
-    names: Option<&BTreeSet<String>>,
-    stale: bool,
-) -> Result<Vec<HoldView>> {
-    let mut holds = client.holds(stale).await?;
-    holds.retain(|hold| names.is_none_or(|names| names.contains(&hold.cluster)));
-    holds.sort_by(|one, other| one.cluster.cmp(&other.cluster));
-    let view = |hold: v1::HeldPoint| HoldView {
-        point: format!("{}@{}", hold.cluster, hold.sequence),
-        until: views::time(hold.until_ms),
-        by: Some(hold.by),
-        finding: Some(hold.finding).filter(|kind| !kind.is_empty()),
-    };
-    Ok(holds.into_iter().map(view).collect())
 }
 
 pub(crate) fn hold_rows(views: &[HoldView], zone: &TimeZone) -> String {

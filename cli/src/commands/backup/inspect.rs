@@ -3,21 +3,15 @@
 use std::path::PathBuf;
 
 use agent::escape::plain;
-use agent::inspect::{self, ItemListing};
+use agent::inspect::ItemListing;
 use agent::stored_text;
 use clap::Args;
-use client::backup::PointView;
-use client::backup::{LocatedPoint, TrustView, find_in_fleet, open_export_file, require_intact};
+use client::backup::{self, BackupLocation, BackupRef, ShowOptions};
 use client::{Error, Result};
-use proto::v1;
-use proto::v1::ReadPurpose;
-use proto::v1::catalog_client::CatalogClient;
-use proto::v1::get_point_request::Which;
 use proto_types::ByteCount;
-use serde::Serialize;
 
 use super::super::key_args::OptionalKeyArgs;
-use crate::commands::backup_history::{BackupRef, ItemArgs, ObjectSelectorArgs};
+use crate::commands::item_args::{ItemArgs, ObjectSelectorArgs};
 use crate::context::Context;
 use crate::output::TextTable;
 
@@ -67,19 +61,11 @@ impl BackupSelectionArgs {
         if self.from.is_some() || self.backup().is_some() { Ok(()) } else { Err(none_selected()) }
     }
 
-    /// Locates the backup. With `partial`, a damaged export file yields its intact parts.
-    pub(super) async fn find(&self, context: &Context, partial: bool) -> Result<LocatedPoint> {
-        match (&self.from, self.backup()) {
-            (Some(file), _) => open_export_file(&context.session, file, partial).await,
-            (None, Some(backup)) => {
-                find_in_fleet(
-                    &context.session,
-                    &backup.cluster,
-                    backup.selector(),
-                    ReadPurpose::Drill,
-                )
-                .await
-            }
+    /// Returns the location of the selected backup.
+    pub(super) fn location(&self) -> Result<BackupLocation> {
+        match (self.from.clone(), self.backup()) {
+            (Some(path), _) => Ok(BackupLocation::File { path, partial: false }),
+            (None, Some(backup)) => Ok(backup.clone().into()),
             (None, None) => Err(none_selected()),
         }
     }
@@ -91,49 +77,19 @@ fn none_selected() -> Error {
     )
 }
 
-#[derive(Serialize)]
-struct ShowView {
-    #[serde(flatten)]
-    point: PointView,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    trust: Option<TrustView>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    contents: Option<Vec<ItemListing>>,
-}
-
 pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> {
     arguments.which.require()?;
     let labels = arguments.labels.parse()?;
     let key = arguments.key.read()?;
-    if key.is_none() && !(arguments.items.is_empty() && labels.selects_all()) {
+    let items = arguments.items.filter();
+    if key.is_none() && !(items.is_empty() && labels.is_empty()) {
         return Err(Error::usage(
             "-n, -l and --source filter a backup's items, and listing them needs a key",
         )
         .with_remedy("pass --kek, --share, --shares or --recovery-key"));
     }
-    let mut backup = arguments.which.backup().cloned();
-    let (mut trust, mut contents, mut is_whole) = (None, None, Ok(()));
-    if let Some(key) = &key {
-        let opened = arguments.which.find(context, true).await?.open(key, &context.session).await?;
-        let wanted = arguments.items.choose(labels, &[&opened], context).await;
-        opened.store().end().await;
-        let wanted = wanted?;
-        let items = opened.manifest().items.iter().zip(inspect::show(&opened));
-        contents = Some(items.filter(|(item, _)| wanted(item)).map(|(_, shown)| shown).collect());
-        (trust, is_whole) = (Some(TrustView::of(&opened)), require_intact(&opened));
-        // A newer backup may have been committed since.
-        backup.iter_mut().for_each(|backup| backup.sequence = Some(opened.info().sequence));
-    }
-    let point = match &backup {
-        Some(backup) => get(backup, context).await?,
-        None => {
-            // Accept a damaged file only with a key, which is needed to report the lost items.
-            let found = arguments.which.find(context, key.is_some()).await?;
-            let safety_file = found.store.is_safety_file();
-            PointView { safety_file, ..PointView::from(found.store.point()) }
-        }
-    };
-    let view = ShowView { point, trust, contents };
+    let options = ShowOptions { key: key.as_ref(), items, labels };
+    let view = backup::show(&context.session, &arguments.which.location()?, &options).await?;
     if let Some(trust) = &view.trust {
         trust.warn(&context.screen);
     }
@@ -145,26 +101,7 @@ pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> 
         }
         text
     })?;
-    is_whole
-}
-
-/// Fetches the backup's catalog entry, including the coordinators that store each bundle.
-async fn get(name: &BackupRef, context: &Context) -> Result<PointView> {
-    let client = context.connect()?;
-    let request = v1::GetPointRequest {
-        cluster_name: name.cluster.clone(),
-        which: Some(
-            name.sequence.map_or(Which::Newest(true), |number| Which::Sequence(number.get())),
-        ),
-        stale: false,
-    };
-    let answer = client
-        .call("looking up the backup", |channel| {
-            let request = request.clone();
-            async move { CatalogClient::new(channel).get_point(request).await }
-        })
-        .await?;
-    Ok(PointView::from(&answer.point.unwrap_or_default()))
+    view.damage.map_or(Ok(()), Err)
 }
 
 fn item_rows(items: &[ItemListing]) -> String {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use agent::escape::plain;
 use clap::Args;
-use client::backup::{PointView, ProofView, status_word};
+use client::backup::{HoldView, ListOptions, PointView, ProofView, status_word};
 use client::findings::FindingView;
 use client::policies::RetentionScope;
 use client::policies::views::ClusterVerdictView;
@@ -16,8 +16,7 @@ use jiff::tz::TimeZone;
 use proto_types::{ByteCount, Code, LogTime};
 use serde::Serialize;
 
-use crate::commands::backup;
-use crate::commands::backup::hold::{HoldView, hold_rows, holds};
+use crate::commands::backup::hold::hold_rows;
 use crate::context::Context;
 use crate::output::{TextTable, count, is_wide};
 use crate::views::policy::{ClusterVerdictText, labels_text};
@@ -80,15 +79,21 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
     let zone = context.now.time_zone();
     let standing = HealthSummary::of(&status, zone, now);
     let cluster = status.clusters.pop().ok_or_else(|| unknown_cluster(name))?;
-    let (points, policy, holds) = futures::try_join!(
-        backup::points(&client, name, stale, RECENT_BACKUPS),
+    let recent = ListOptions {
+        cluster: Some(name.to_owned()),
+        limit: Some(RECENT_BACKUPS),
+        stale,
+        ..Default::default()
+    };
+    let (recent, policy, holds) = futures::try_join!(
+        client.list_backups(&recent),
         policy(&client, name, stale),
-        holds(&client, Some(&names), stale),
+        client.list_holds(Some(&names), stale),
     )?;
     let view = ClusterDetailView {
         sources: cluster.newest.as_ref().map(|point| point.proofs.clone()).unwrap_or_default(),
         status: cluster,
-        recent_points: points.iter().map(PointView::from).collect(),
+        recent_points: recent.backups,
         policy,
         holds,
         findings: status.findings,

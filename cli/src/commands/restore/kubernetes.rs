@@ -2,15 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use agent::OpenedPoint;
+use agent::kubernetes::KubeConnection;
 use agent::kubernetes::restore::KubernetesTarget;
-use agent::kubernetes::{KindCatalog, KubeConnection, ObjectFilter, is_category};
-use agent::restore::{RestoreFilter, RestoreItemSelection, RestoreTarget};
-use bundle::{Item, ItemKind};
+use agent::restore::RestoreTarget;
 use clap::Args;
-use client::selector::Selector;
 use client::{Error, Result};
 use proto_types::check_cluster_name;
 
@@ -48,11 +44,6 @@ pub(crate) struct KubernetesArgs {
     pub(super) socket: Option<PathBuf>,
 }
 
-/// Returns whether an item is a Kubernetes object.
-pub(super) fn is_object(item: &Item) -> bool {
-    item.kind == ItemKind::Object
-}
-
 impl KubernetesArgs {
     /// Returns the kubeconfig and context to connect with.
     pub(super) fn connection(&self) -> KubeConnection {
@@ -68,46 +59,6 @@ impl KubernetesArgs {
         let (namespaces, into_cluster) =
             (parse_namespace_map(&self.map_namespace)?, self.into_cluster.clone());
         Ok(Some(Box::new(KubernetesTarget { connection, namespaces, into_cluster })))
-    }
-
-    /// Returns the filter for kinds, namespaces and labels.
-    pub(super) fn filter(&self) -> Result<Option<Arc<dyn RestoreFilter>>> {
-        self.filter_with(KindCatalog::default())
-    }
-
-    /// Lets `--kind`, `--include` and `--exclude` use the names of the kinds in this backup.
-    pub(super) async fn resolve_kinds(
-        &self,
-        choice: &mut RestoreItemSelection,
-        point: &OpenedPoint,
-    ) -> Result<()> {
-        if self.kind.is_empty() && choice.include.is_empty() && choice.exclude.is_empty() {
-            return Ok(());
-        }
-        let mut catalog = KindCatalog::default();
-        catalog.add_backup(point).await?;
-        if !catalog.is_empty() {
-            choice.add_aliases(point.manifest(), |glob| catalog.aliases(glob));
-            choice.filter = self.filter_with(catalog)?;
-        }
-        Ok(())
-    }
-
-    fn filter_with(&self, catalog: KindCatalog) -> Result<Option<Arc<dyn RestoreFilter>>> {
-        if let Some(kind) = self.kind.iter().find(|kind| is_category(kind)) {
-            return Err(Error::usage(format!(
-                "--kind {kind} is not supported: in kubectl, `all` does not include Secrets, ConfigMaps \
-                 or volumes"
-            ))
-            .with_remedy(
-                "to restore every kind, omit --kind. For kubectl's set, pass --kind \
-                 pod,service,deploy,statefulset,daemonset,cronjob,job,hpa",
-            ));
-        }
-        let labels = (*Selector::parse("--selector", &self.selector)?).clone();
-        let (kinds, namespaces) = (self.kind.clone(), self.namespace.clone());
-        let filter = ObjectFilter { kinds, namespaces, labels, catalog };
-        Ok((!filter.is_empty()).then(|| Arc::new(filter) as Arc<dyn RestoreFilter>))
     }
 }
 

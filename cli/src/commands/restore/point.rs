@@ -2,66 +2,27 @@
 
 use agent::OpenedPoint;
 use agent::escape::plain;
-use agent::point_store::{PointInfo, PointSelector, ProofInfo, RecencyClaim};
-use agent::stored_text;
-use bundle::{Proof, ProofState};
-use client::backup::{LocatedPoint, find_in_fleet, open_export_file, point_not_found_at};
-use client::datetime::{self, TimeArgument, TimeArgumentUsage};
+use agent::point_store::{PointInfo, PointSelector};
+use agent::restore::incomplete_sources;
+use client::backup::{BackupLocation, status_word};
+use client::datetime::{self, TimeArgumentUsage};
 use client::{Error, Result};
 use jiff::tz::TimeZone;
-use proto::v1::ReadPurpose;
-use proto_types::{Code, LogTime, PointName, Sequence};
+use proto_types::{LogTime, PointName, Sequence};
 
 use super::RestoreArgs;
 use crate::context::Context;
 use crate::output::count;
 use crate::views::time_skew_warning;
 
-pub(super) async fn find(arguments: &RestoreArgs, context: &Context) -> Result<LocatedPoint> {
-    if let Some(file) = &arguments.from {
-        return open_export_file(&context.session, file, arguments.partial).await;
+/// Resolves the backup selection flags. The default is the latest backup.
+pub(super) fn selection(arguments: &RestoreArgs, context: &Context) -> Result<BackupLocation> {
+    if let Some(path) = arguments.from.clone() {
+        return Ok(BackupLocation::File { path, partial: arguments.partial });
     }
     if arguments.partial {
         return Err(Error::usage("--partial requires --from FILE"));
     }
-    let RestoreSelection { cluster, selector, at } = selection(arguments, context)?;
-    let found = find_in_fleet(&context.session, &cluster, selector, ReadPurpose::Restore).await;
-    match found {
-        Err(error) if at.is_some() && error.code() == Code::PointNotFound => {
-            let error = point_not_found_at(error, &cluster, at.as_ref());
-            Err(match oldest_backup_hint(&cluster, arguments, context).await {
-                Some(first) => error.with_remedy(first),
-                None => error,
-            })
-        }
-        found => found,
-    }
-}
-
-/// Returns a remedy that names the cluster's oldest backup, for when the requested time is earlier.
-async fn oldest_backup_hint(
-    cluster: &str,
-    arguments: &RestoreArgs,
-    context: &Context,
-) -> Option<String> {
-    let client = context.connect().ok()?;
-    let first =
-        crate::commands::backup::points(&client, cluster, false, u64::MAX).await.ok()?.pop()?;
-    let committed = datetime::local(LogTime::from_millis(first.committed_ms), &TimeZone::system());
-    let hint = arguments.how_to_select(&format!("{}@{}", plain(cluster), first.sequence));
-    Some(format!("the oldest backup was committed at {committed}: {hint}"))
-}
-
-/// The cluster and backup to restore.
-struct RestoreSelection {
-    cluster: String,
-    selector: PointSelector,
-    /// The value of `--at`, if it was passed.
-    at: Option<TimeArgument>,
-}
-
-/// Resolves the backup selection flags. The default is the latest backup.
-fn selection(arguments: &RestoreArgs, context: &Context) -> Result<RestoreSelection> {
     let missing = || {
         Error::usage("the cluster name is missing")
             .with_remedy("pass --cluster NAME, or a full backup ID such as harbour@12")
@@ -72,9 +33,9 @@ fn selection(arguments: &RestoreArgs, context: &Context) -> Result<RestoreSelect
             arguments.at.as_ref().map(|at| context.parse_time("--at", at, TimeArgumentUsage::AsOf));
         let at = at.transpose()?;
         let selector = at.as_ref().map_or(PointSelector::Newest, |at| PointSelector::At(at.time));
-        return Ok(RestoreSelection { cluster, selector, at });
+        return Ok(BackupLocation::Fleet { cluster, selector, at });
     };
-    let of = |cluster, sequence| RestoreSelection {
+    let of = |cluster, sequence| BackupLocation::Fleet {
         cluster,
         selector: PointSelector::Sequence(sequence),
         at: None,
@@ -94,14 +55,6 @@ fn selection(arguments: &RestoreArgs, context: &Context) -> Result<RestoreSelect
     }
 }
 
-/// Returns the point in time by which the backup was selected, if any.
-pub(super) fn asked_at(opened: &OpenedPoint) -> Option<String> {
-    match opened.store().offered_as() {
-        RecencyClaim::At(time) => Some(datetime::rfc3339(time)),
-        RecencyClaim::Newest | RecencyClaim::Exactly => None,
-    }
-}
-
 /// Describes the backup and its sources that are not complete.
 pub(super) fn describe_point(opened: &OpenedPoint, context: &Context) -> String {
     let (zone, now) = (context.now.time_zone(), context.log_now());
@@ -110,14 +63,9 @@ pub(super) fn describe_point(opened: &OpenedPoint, context: &Context) -> String 
     let not_proved =
         incomplete_sources(opened).into_iter().filter(|_| !opened.is_safety_file()).map(|proof| {
             let (source, reason) = (plain(&proof.source), plain(&proof.reason));
-            format!("  source {source} is {}: {reason}\n", status_word(&proof))
+            format!("  source {source} is {}: {reason}\n", status_word(&proof.state))
         });
     head + &not_proved.collect::<String>()
-}
-
-/// Returns the displayed status of a source that is not complete.
-pub(super) fn status_word(proof: &ProofInfo) -> &str {
-    if proof.state == "unproved" { "incomplete" } else { &proof.state }
 }
 
 /// Formats the header line with the backup's ID and times.
@@ -139,21 +87,6 @@ fn point_head(info: &PointInfo, safety_file: bool, zone: &TimeZone, now: LogTime
         text.push_str(&format!("  warning: {warning}\n"));
     }
     text
-}
-
-/// Returns the sources that are not complete according to the signed manifest. The store's unsigned
-/// status is ignored.
-pub(crate) fn incomplete_sources(opened: &OpenedPoint) -> Vec<ProofInfo> {
-    let unproved = |proof: &Proof| {
-        let (state, reason) = match &proof.state {
-            ProofState::Proved => return None,
-            ProofState::Unproved(reason) => ("unproved", reason),
-            ProofState::Failed(reason) => ("failed", reason),
-        };
-        let (source, state) = (proof.source.clone(), state.to_owned());
-        Some(ProofInfo { source, state, reason: stored_text::reason(reason) })
-    };
-    opened.manifest().proofs.iter().filter_map(unproved).collect()
 }
 
 #[cfg(test)]

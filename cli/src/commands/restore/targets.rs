@@ -1,18 +1,12 @@
 //! The registry of restore targets. To add a target, define its flags and list it here.
 
-use std::path::PathBuf;
-
-use agent::archives::is_record_of;
 use agent::restore::RestoreTarget;
 use agent::sources::directory::restore::DirectoryTarget;
-use agent::sources::neuvector::is_key;
-use bundle::{Item, ItemKind};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use client::Result;
-use vault_format::Product;
 
-use super::{RestoreArgs, kubernetes, neuvector};
+use super::{RestoreArgs, neuvector};
 
 /// The flags that select a target other than a directory.
 const SERVICE_TARGET_FLAGS: [&str; 4] = ["to_kubernetes", "to_vault", "to_consul", "to_neuvector"];
@@ -30,7 +24,7 @@ const TARGET_SPECIFIC_FLAGS: [(&[&str], &[&str]); 3] = [
 /// there.
 pub(super) fn selected(arguments: &RestoreArgs) -> Result<Vec<Box<dyn RestoreTarget>>> {
     let all = [
-        directory(arguments),
+        arguments.to.clone().map(|to| Box::new(DirectoryTarget { to }) as Box<dyn RestoreTarget>),
         arguments.kubernetes.target()?,
         arguments.consul.target()?,
         arguments.vault.target(arguments.kubernetes.connection())?,
@@ -62,59 +56,4 @@ pub(crate) fn conflicting_flags(given: &ArgMatches) -> Option<(&'static str, &'s
         useless.flat_map(|(options, _)| options).filter_map(|option| Some((*option, target?)));
     let mut pairs = pairs.chain([("socket", "from"), ("socket", "into_cluster")]);
     pairs.find(|(one, other)| is_typed(one) && is_typed(other))
-}
-
-/// Returns the flags that restore an item to its origin, or `None` for items that go into a
-/// directory. `is_other` means that a different version exists there and should be overwritten.
-pub(crate) fn origin_flags(item: &Item, is_other: bool) -> Option<&'static [&'static str]> {
-    let options: &[&str] = match item {
-        _ if kubernetes::is_object(item) => &["--to-kubernetes", "--on-conflict", "overwrite"],
-        _ if is_record_of(item, Product::Vault) => &["--to-vault", "--on-conflict", "overwrite"],
-        _ if is_record_of(item, Product::Consul) => &["--to-consul", "--on-conflict", "overwrite"],
-        _ if is_key(item) => &["--to-neuvector", "--on-conflict", "overwrite"],
-        _ => return None,
-    };
-    Some(if is_other { options } else { &options[..1] })
-}
-
-/// Returns a remedy for a requested item that none of the selected targets accepts, if a snapshot
-/// is involved.
-pub(super) fn wrong_target_hint(arguments: &RestoreArgs, item: &Item) -> Option<String> {
-    let path = String::from_utf8_lossy(&item.key.path);
-    let servers =
-        [(Product::Vault, arguments.vault.to_vault), (Product::Consul, arguments.consul.to_consul)];
-    match servers.into_iter().find(|(product, _)| is_record_of(item, *product)) {
-        Some((_, true)) => None,
-        Some((product, false)) => {
-            let verb = product.name().to_lowercase();
-            Some(format!(
-                "{path} is inside a snapshot. Restore it with --to-{verb}, or restore {verb}.snap with \
-                 --to and read it with `strongroom {verb} get`"
-            ))
-        }
-        None => (item.kind == ItemKind::File
-            && arguments.to.is_none()
-            && servers.iter().any(|(_, is_named)| *is_named))
-        .then(|| {
-            format!(
-                "{path} is a file. Write it with --to DIR, or omit --include to restore the full snapshot \
-                 into the server"
-            )
-        }),
-    }
-}
-
-/// Returns whether the target is a different cluster from the one that was backed up.
-pub(super) const fn is_other_cluster(arguments: &RestoreArgs) -> bool {
-    arguments.kubernetes.into_cluster.is_some()
-}
-
-/// Returns the socket of the agent that backs up the targets, if it was given.
-pub(super) const fn agent_socket(arguments: &RestoreArgs) -> Option<&PathBuf> {
-    arguments.kubernetes.socket.as_ref()
-}
-
-fn directory(arguments: &RestoreArgs) -> Option<Box<dyn RestoreTarget>> {
-    let to = arguments.to.clone()?;
-    Some(Box::new(DirectoryTarget { to }))
 }

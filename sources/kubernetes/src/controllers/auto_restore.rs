@@ -17,7 +17,7 @@ use point::point_store::{FleetPointStore, PointSelector, SharedStore, StoreError
 use point::progress::NoProgress;
 use point::restore::{
     ConflictPolicy, Fence, ItemOutcome, RestoreAction, RestoreError, RestoreItemSelection,
-    RestoreOptions, RestorePlan, RestoreRun,
+    RestoreMode, RestoreOptions, RestorePlan, RestoreRun, RestoreScope, restore,
 };
 use point::source::{AgentBackupAccess, GuardError, GuardHost};
 use proto::ApiError;
@@ -268,13 +268,15 @@ impl AutoRestoreJob {
         let begun = RestoreJournal::at(&self.state_dir);
         begun.record(&self.label, Some(&unfinished))?;
         let unfinished = self.unfinished.insert(unfinished);
-        let run = RestoreRun {
+        let mut run = RestoreRun {
             progress: Arc::new(NoProgress),
             newest: Some(newest),
             fence: Some(guarded),
         };
-        let reports = RestorePlan::of(vec![Box::new(objects)]).execute(&run).await?;
-        let report = reports.into_iter().next().unwrap_or_default();
+        let scope = RestoreScope::Planned(RestorePlan::of(vec![Box::new(objects)]));
+        // The verdict is too strict here: only failed objects are retried, and the rest is counted.
+        let outputs = restore(opened, scope, RestoreMode::Apply, &mut run).await?.outputs;
+        let report = outputs.into_iter().find_map(|output| output.report).unwrap_or_default();
         let count = |outcomes: &[ItemOutcome]| {
             outcomes.iter().map(|outcome| report.count(*outcome)).sum::<usize>()
         };

@@ -1,5 +1,5 @@
 //! Diagnostics for a restore's selection: requested items that are not in the backup, and symlinks
-//! whose targets are not selected. Warnings are printed before anything is modified.
+//! whose targets are not selected. Warnings are reported before anything is modified.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -12,13 +12,13 @@ use agent::patterns::Patterns;
 use agent::point_store::RecencyClaim;
 use agent::restore::{DanglingLink, RestoreItemSelection, RestorePlan};
 use bundle::Item;
-use client::{Error, Result, datetime};
 use proto_types::{Code, LogTime};
 
-use super::{RestoreContext, targets};
-use crate::commands::backup::missing_items::UnmatchedRestore;
-use crate::context::Context;
-use crate::output::Screen;
+use super::RestoreContext;
+use super::search::UnmatchedRestore;
+use crate::backup::targets;
+use crate::{Error, Result, datetime};
+use crate::{Observer, Session};
 
 /// Maximum number of dangling symlinks reported individually.
 const LINKS_LISTED_MAX: usize = 5;
@@ -28,7 +28,7 @@ pub(super) async fn warn_unmatched(
     opened: &OpenedPoint,
     choice: &RestoreItemSelection,
     plan: &RestorePlan<'_>,
-    screen: &Screen,
+    observer: &dyn Observer,
 ) -> Result<Vec<String>> {
     let mut unmet = choice.unmatched_flags(opened).await?;
     // The keys inside a Vault or Consul snapshot are not always listed in the manifest.
@@ -42,20 +42,21 @@ pub(super) async fn warn_unmatched(
         }
     }
     for option in &unmet {
-        screen.warn(&format!("nothing in the backup matches {}", plain(option)));
+        observer.warn(&format!("nothing in the backup matches {}", plain(option)));
     }
     Ok(unmet)
 }
 
 /// Warns about symlinks whose targets are in the backup but were not selected, and returns them.
-pub(super) fn warn_dangling(plan: &RestorePlan<'_>, screen: &Screen) -> Vec<DanglingLink> {
+pub(super) fn warn_dangling(plan: &RestorePlan<'_>, observer: &dyn Observer) -> Vec<DanglingLink> {
     let left: Vec<DanglingLink> = plan.parts().flat_map(|part| part.dangling()).collect();
     for DanglingLink { link, needs } in left.iter().take(LINKS_LISTED_MAX) {
         let needs = needs.join(", ");
-        screen.warn(&format!("the symlink {link} points to items that are not selected: {needs}"));
+        observer
+            .warn(&format!("the symlink {link} points to items that are not selected: {needs}"));
     }
     if left.len() > LINKS_LISTED_MAX {
-        screen.warn(&format!(
+        observer.warn(&format!(
             "{} more symlinks point to items that are not selected",
             left.len() - LINKS_LISTED_MAX
         ));
@@ -80,17 +81,17 @@ pub(super) fn check_source(opened: &OpenedPoint, source: Option<&str>) -> Result
 /// Extends a `NOTHING_MATCHES` error with where the requested items can be found.
 pub(super) async fn explain_no_match(
     error: Error,
-    way: &RestoreContext<'_>,
+    context: &RestoreContext<'_>,
     opened: &OpenedPoint,
 ) -> Error {
     if error.code() != Code::NothingMatches {
         return error;
     }
-    let RestoreContext { arguments, request, key, context, .. } = way;
-    let choice = request.choice.clone();
+    let RestoreContext { request, options, .. } = context;
+    let choice = options.choice.clone();
     let (is_by_label, exclude) = (choice.needs_content(), choice.exclude.clone());
     let named = |text: &String| ItemNameMatcher::new(text, None, &[]);
-    let named: Vec<ItemNameMatcher> = arguments.include.iter().map(named).collect();
+    let named: Vec<ItemNameMatcher> = request.include.iter().map(named).collect();
     let is_asked_for = move |item: &Item| {
         let is_named =
             named.iter().any(|named| named.matches(item)) || choice.include.matches(&item.key.path);
@@ -112,7 +113,7 @@ pub(super) async fn explain_no_match(
     let items = opened.manifest().items.iter().filter(|item| !item.key.path.is_empty());
     if let Some(words) = items
         .filter(|item| is_asked_for(item))
-        .find_map(|item| targets::wrong_target_hint(arguments, item))
+        .find_map(|item| targets::wrong_target_hint(&request.targets, item))
     {
         return error.with_remedy(plain(&words));
     }
@@ -120,19 +121,18 @@ pub(super) async fn explain_no_match(
         move |item: &Item| is_asked_for(item) && !is_excluded(item, &exclude, is_of_several);
     let lost = UnmatchedRestore {
         opened,
-        key,
         wanted: Arc::new(wanted),
-        names: &arguments.include,
-        arguments,
+        names: &request.include,
+        context,
         is_by_label,
-        unknown_kinds: request
+        unknown_kinds: options
             .choice
             .filter
             .iter()
             .flat_map(|filter| filter.unknown_kinds())
             .collect(),
     };
-    lost.explain(error, context).await
+    lost.explain(error).await
 }
 
 /// Returns whether `exclude` matches an item. With several sources, a directory restore prefixes
@@ -143,12 +143,12 @@ fn is_excluded(item: &Item, exclude: &Patterns, is_of_several: bool) -> bool {
     exclude.matches_item(path, kind) || is_of_several && exclude.matches_item(&in_source(), kind)
 }
 
-/// Prints a hint if a restore from the latest backup changed nothing.
-pub(super) fn note_if_unchanged(opened: &OpenedPoint, is_idle: bool, context: &Context) {
+/// Reports a hint if a restore from the latest backup changed nothing.
+pub(super) fn note_if_unchanged(opened: &OpenedPoint, is_idle: bool, session: &Session) {
     let committed = opened.info().committed_ms;
-    let age = datetime::age(committed, LogTime::max(context.log_now(), committed));
+    let age = datetime::age(committed, LogTime::max(session.env().clock.now(), committed));
     if let Some(words) = unchanged_hint(opened.store().offered_as(), is_idle, &age) {
-        context.screen.note(&words);
+        session.observer().note(&words);
     }
 }
 

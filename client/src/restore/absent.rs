@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use agent::escape::plain;
 use agent::point_store::PointInfo;
-use client::{Error, Result, datetime};
 use proto::v1::{self, ProofState};
+use proto_types::count;
 use proto_types::{Code, LogTime};
 
-use super::RestoreArgs;
-use crate::commands::backup::points;
-use crate::context::Context;
-use crate::output::count;
+use super::RestoreContext;
+use crate::Session;
+use crate::backup::list::points;
+use crate::{Error, Result, datetime};
 
 /// Maximum time spent looking up a suggestion.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,13 +23,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn explain(
     error: Error,
     failed: &PointInfo,
-    arguments: &RestoreArgs,
-    context: &Context,
+    context: &RestoreContext<'_>,
 ) -> Error {
     if error.code() != Code::BundleNotFound {
         return error;
     }
-    let listing = tokio::time::timeout(TIMEOUT, list_once_absent(failed, context)).await;
+    let listing = tokio::time::timeout(TIMEOUT, list_once_absent(failed, context.session)).await;
     let Ok(Ok(Some((missing, backups)))) = listing else { return error };
     let (cluster, sequence) = (plain(&failed.cluster_name), failed.sequence.get());
     let message = format!(
@@ -50,8 +49,8 @@ pub(super) async fn explain(
                 "the newest {}{} backup with all its bundles is {name}, committed {}: {}",
                 if point.sequence < sequence { "earlier " } else { "" },
                 if is_complete(point) { "complete" } else { "incomplete" },
-                datetime::local(committed, context.now.time_zone()),
-                arguments.how_to_select(&name),
+                datetime::local(committed, context.session.time_zone()),
+                context.observer.how_to_select(&name),
             )
         }
         None => format!(
@@ -66,11 +65,11 @@ pub(super) async fn explain(
 /// and the cluster's backups.
 async fn list_once_absent(
     failed: &PointInfo,
-    context: &Context,
+    session: &Session,
 ) -> Result<Option<(u64, Vec<v1::Point>)>> {
-    let client = context.connect()?;
+    let client = session.connect()?;
     for _ in 0..POLLS {
-        let backups = points(&client, &failed.cluster_name, false, u64::MAX).await?;
+        let backups = points(&client, &failed.cluster_name).await?;
         match backups.iter().find(|point| point.sequence == failed.sequence.get()) {
             None => break,
             Some(point) if point.absent_bundles > 0 => {

@@ -1,124 +1,114 @@
-//! Output of `strongroom changes`: groups of changes, and notes about missing information per
+//! The report of changes: groups of changes, and notes about missing information per
 //! cluster. This module does no I/O.
 
-use std::collections::BTreeSet;
-
-use agent::escape::plain;
 use agent::history::{
     self, ChangeBurst, ChangeEvent, ContentComparison, ItemChangeKind, ItemGrouping, RenderedChange,
 };
 use agent::inspect::item_kind_name;
 use agent::stored_text;
 use bundle::ProofState;
-use client::{Result, datetime};
 use jiff::tz::TimeZone;
 use proto_types::LogTime;
 use serde::Serialize;
 
-use super::{ChangesArgs, ClusterChanges};
-use crate::commands::backup_history::{DiffOutputArgs, gaps_note, indented_diff, path_of};
-use crate::output::count;
+use super::{ChangesRequest, ClusterChanges, require_fully_read};
+use crate::Error;
+use crate::backup::filter::path_of;
+use crate::backup::{ErrorView, UnreadView, gaps_note};
+use crate::{Result, datetime};
 
-/// Maximum number of changes or clusters listed per group, and of names per sentence, without
-/// `--full`.
-const LISTED_MAX: usize = 20;
-
+/// The changes in a time range.
 #[derive(Serialize)]
-pub(super) struct ChangesView {
-    since: String,
+pub struct ChangesView {
+    pub since: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    until: Option<String>,
+    pub until: Option<String>,
     /// Newest first.
-    groups: Vec<GroupView>,
+    pub groups: Vec<GroupView>,
     /// Number of routine changes, such as timestamps and counters, that are hidden.
-    left_out: usize,
+    pub left_out: usize,
     /// All selected clusters.
-    clusters: Vec<ClusterView>,
+    pub clusters: Vec<ClusterChangesView>,
+    /// The error that names the clusters that could not be read fully.
+    #[serde(skip)]
+    pub incomplete: Option<Error>,
 }
 
+/// Related changes, which may have happened in several clusters.
 #[derive(Serialize)]
-struct GroupView {
-    source: String,
+pub struct GroupView {
+    pub source: String,
     #[serde(flatten)]
-    home: ItemGrouping,
+    pub home: ItemGrouping,
     /// Newest first.
-    clusters: Vec<BurstView>,
+    pub clusters: Vec<BurstView>,
     /// The changes in the first of the clusters, newest first.
-    changes: Vec<ChangeView>,
+    pub changes: Vec<ChangeView>,
 }
 
+/// The backups of one cluster in which a group of changes appeared.
 #[derive(Serialize)]
-struct BurstView {
-    cluster: String,
+pub struct BurstView {
+    pub cluster: String,
     /// The last backup without any of the changes.
-    old_point: String,
+    pub old_point: String,
     /// The first backup with all of the changes.
-    new_point: String,
+    pub new_point: String,
     /// Commit time of the earliest retained backup with one of the changes. `last_at` is that of
     /// the last change.
-    first_at: String,
-    last_at: String,
+    pub first_at: String,
+    pub last_at: String,
     /// Set if backups are missing: the first change happened between this time and `first_at`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    after: Option<String>,
+    pub after: Option<String>,
     #[serde(skip)]
-    said: String,
+    pub said: String,
 }
 
+/// One changed item.
 #[derive(Serialize)]
-struct ChangeView {
-    path: String,
-    kind: &'static str,
-    change: ItemChangeKind,
-    point: String,
-    at: String,
+pub struct ChangeView {
+    pub path: String,
+    pub kind: &'static str,
+    pub change: ItemChangeKind,
+    pub point: String,
+    pub at: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    after: Option<String>,
+    pub after: Option<String>,
     #[serde(skip)]
-    said: String,
+    pub said: String,
     #[serde(flatten)]
-    told: RenderedChange,
+    pub told: RenderedChange,
 }
 
+/// The completeness of one cluster's changes.
 #[derive(Default, Serialize)]
-struct ClusterView {
-    cluster: String,
+pub struct ClusterChangesView {
+    pub cluster: String,
     /// Commit time of the cluster's latest backup. Later changes are unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
-    newest_at: Option<String>,
+    pub newest_at: Option<String>,
     /// `proven` or `unproven`, if the backup was decrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
-    origin: Option<&'static str>,
+    pub origin: Option<&'static str>,
     /// Sources that only scheduled and manual backups read, so that their changes appear late.
-    late_sources: Vec<String>,
+    pub late_sources: Vec<String>,
     /// Notes about missing information.
-    notes: Vec<String>,
+    pub notes: Vec<String>,
     /// Backups that exist but could not be read.
-    unread: Vec<UnreadView>,
+    pub unread: Vec<UnreadView>,
     /// The error that prevented reading the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<ErrorView>,
+    pub error: Option<ErrorView>,
     #[serde(skip)]
-    is_quiet: bool,
-}
-
-#[derive(Serialize)]
-struct UnreadView {
-    point: String,
-    reason: String,
-}
-
-#[derive(Serialize)]
-struct ErrorView {
-    code: &'static str,
-    message: String,
+    pub is_quiet: bool,
 }
 
 impl ChangesView {
     pub(super) fn of(
         answers: &[(&str, Result<Option<ClusterChanges>>)],
         (since, until): (LogTime, Option<LogTime>),
-        arguments: &ChangesArgs,
+        options: &ChangesRequest,
         zone: &TimeZone,
     ) -> Self {
         let mut all = Vec::new();
@@ -126,72 +116,20 @@ impl ChangesView {
             all.extend(answer.iter().flatten().flat_map(|answer| events(cluster, answer)));
         }
         let found = all.len();
-        all.retain(|event| arguments.all || event.told.is_significant());
+        all.retain(|event| options.all || event.told.is_significant());
         let left_out = found - all.len();
         let group =
-            |bursts: Vec<ChangeBurst<'_>>| GroupView::of(&bursts, arguments.lines.brief, zone);
+            |bursts: Vec<ChangeBurst<'_>>| GroupView::of(&bursts, options.lines.brief, zone);
         let cluster =
-            |(name, answer): &(&str, _)| ClusterView::of(name, answer, (since, until), zone);
+            |(name, answer): &(&str, _)| ClusterChangesView::of(name, answer, (since, until), zone);
         Self {
             since: datetime::rfc3339(since),
             until: until.map(datetime::rfc3339),
             groups: history::groups(all).into_iter().map(group).collect(),
             left_out,
             clusters: answers.iter().map(cluster).collect(),
+            incomplete: require_fully_read(answers).err(),
         }
-    }
-
-    pub(super) fn describe(&self, lines: &DiffOutputArgs) -> String {
-        let most = if lines.full { usize::MAX } else { LISTED_MAX };
-        let mut text: String =
-            self.groups.iter().map(|group| group.describe(most) + "\n").collect();
-        let changes: usize =
-            self.groups.iter().map(|of| of.changes.len() * of.clusters.len()).sum();
-        let read = self.clusters.iter().filter(|cluster| cluster.error.is_none()).count();
-        let of = if read < self.clusters.len() { format!("{read} of ") } else { String::new() };
-        text.push_str(&format!(
-            "{} in {}; {of}{} read\n",
-            count(changes as u64, "change"),
-            count(self.groups.len() as u64, "group"),
-            count(self.clusters.len() as u64, "cluster"),
-        ));
-        if self.left_out > 0 {
-            let number = self.left_out;
-            text.push_str(&format!(
-                "{} hidden (timestamps, counters or snapshot bytes); use --all to show them\n",
-                count(number as u64, "routine change")
-            ));
-        }
-        let mut name = |what: &str, is_so: fn(&ClusterView) -> bool| {
-            let names = self.clusters.iter().filter(|of| is_so(of)).map(|of| of.cluster.as_str());
-            let names: Vec<&str> = names.collect();
-            let more = names.len().saturating_sub(most);
-            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            let named = names[..names.len().min(most)].join(", ");
-            text.extend((!names.is_empty()).then(|| format!("{what}: {}{more}\n", plain(&named))));
-        };
-        name("no backups in this time range (nothing changed, or no backup ran)", |of| of.is_quiet);
-        name("origin unverified (the signing key is not pinned on this machine)", |of| {
-            of.origin == Some("unproven")
-        });
-        let late = self.clusters.iter().flat_map(|of| &of.late_sources).map(String::as_str);
-        let late = Vec::from_iter(late.collect::<BTreeSet<_>>()).join(", ");
-        if !late.is_empty() {
-            let words =
-                "changes in these sources appear only after the next scheduled or manual backup";
-            text.push_str(&format!("{words}: {}\n", plain(&late)));
-        }
-        for ClusterView { cluster, notes, unread, error, .. } in &self.clusters {
-            let unread = unread.chunk_by(|one, other| one.reason == other.reason).map(|run| {
-                let more = (run.len() > 1).then(|| format!(" and {} older", run.len() - 1));
-                format!("NOT READ: {}{}: {}", run[0].point, more.unwrap_or_default(), run[0].reason)
-            });
-            let error = error.iter().map(|of| format!("NOT READ: {}: {}", of.code, of.message));
-            for line in notes.iter().cloned().chain(unread).chain(error) {
-                text.push_str(&(plain(&format!("{cluster}: {line}")) + "\n"));
-            }
-        }
-        text
     }
 }
 
@@ -268,50 +206,9 @@ impl GroupView {
             changes: bursts[0].iter().map(change).collect(),
         }
     }
-
-    fn describe(&self, most: usize) -> String {
-        let names = [Some(&self.source), self.home.within.as_ref(), self.home.app.as_ref()];
-        let names: Vec<&str> = names.into_iter().flatten().map(String::as_str).collect();
-        let (name, newest) = (plain(&names.join(" / ")), &self.clusters[0]);
-        let points = |of: &BurstView| plain(&format!("{} -> {}", of.old_point, of.new_point));
-        let mut text = match self.clusters.len() {
-            1 => format!("{}  {name}  {}\n", newest.said, points(newest)),
-            number => {
-                let each = self.clusters.iter().take(most);
-                let each: String =
-                    each.map(|of| format!("  {}  {}\n", of.said, points(of))).collect();
-                let more = (number > most)
-                    .then(|| format!("  ({} more; use --full to show all)\n", number - most));
-                format!(
-                    "{}  {name}  in {number} clusters\n{each}{}",
-                    newest.said,
-                    more.unwrap_or_default()
-                )
-            }
-        };
-        let has_several = self.changes.iter().any(|of| of.point != self.changes[0].point);
-        for ChangeView { path, change, said, told, .. } in self.changes.iter().take(most) {
-            let sign = match change {
-                ItemChangeKind::Added => '+',
-                ItemChangeKind::Deleted => '-',
-                ItemChangeKind::Changed | ItemChangeKind::Attributes => '~',
-                ItemChangeKind::Sealed => '?',
-            };
-            let at = if has_several { format!("  ({said})") } else { String::new() };
-            text.push_str(&format!("  {sign} {}{at}\n{}", plain(path), indented_diff(told, 6)));
-        }
-        if let Some(rest) = self.changes.get(most..).filter(|rest| !rest.is_empty()) {
-            let number = |change| rest.iter().filter(|of| of.change == change).count();
-            let [added, deleted] = [ItemChangeKind::Added, ItemChangeKind::Deleted].map(number);
-            let changed = rest.len() - added - deleted;
-            let rest = format!("{added} added, {deleted} deleted, {changed} changed");
-            text.push_str(&format!("  (more: {rest}; use --full to show all)\n"));
-        }
-        text
-    }
 }
 
-impl ClusterView {
+impl ClusterChangesView {
     fn of(
         cluster: &str,
         answer: &Result<Option<ClusterChanges>>,

@@ -7,14 +7,14 @@ use agent::history::{
     self, BackupView, History, HistoryItemFilter, HistoryReader, ItemNameMatcher, SearchDepth,
 };
 use bundle::Item;
-use client::backup::PointKey;
-use client::shell::quoted;
-use client::{Error, Result, datetime};
 
-use super::history::{manifest_progress, pattern};
-use crate::commands::backup_history::{FleetBackupReader, path_of};
-use crate::commands::restore::RestoreArgs;
-use crate::context::Context;
+use super::RestoreContext;
+use crate::Session;
+use crate::backup::PointKey;
+use crate::backup::filter::path_of;
+use crate::backup::targets::pattern;
+use crate::shell::quoted;
+use crate::{Error, Result, datetime};
 
 /// Searches the cluster's backups with a sequence number above `after`.
 async fn search(
@@ -22,16 +22,16 @@ async fn search(
     key: &PointKey,
     after: u64,
     what: (&HistoryItemFilter, SearchDepth),
-    context: &Context,
+    session: &Session,
 ) -> Result<History> {
-    let fleet = FleetBackupReader::connect(context)?;
-    let mut points = fleet.points(&opened.info().cluster_name, None).await?;
+    let fleet = session.connect()?;
+    let mut points = fleet.point_infos(&opened.info().cluster_name, None).await?;
     points.retain(|point| point.sequence.get() > after);
     let heads = fleet.heads()?;
     let reader = HistoryReader::with(opened, vec![key.opener()], &heads);
-    let (bar, listener) = manifest_progress(context);
+    let (bar, listener) = session.manifest_progress();
     let found = history::search(&reader, &points, what, &listener).await;
-    bar.finish_and_clear();
+    bar.finish();
     Ok(found?)
 }
 
@@ -40,21 +40,19 @@ pub(crate) async fn search_newer(
     opened: &OpenedPoint,
     key: &PointKey,
     wanted: &HistoryItemFilter,
-    context: &Context,
+    session: &Session,
 ) -> Result<History> {
-    search(opened, key, opened.info().sequence.get(), (wanted, SearchDepth::Beginning), context)
+    search(opened, key, opened.info().sequence.get(), (wanted, SearchDepth::Beginning), session)
         .await
 }
 
 /// The selection of a restore that matched nothing.
-pub(crate) struct UnmatchedRestore<'a> {
+pub(super) struct UnmatchedRestore<'a> {
     pub(crate) opened: &'a OpenedPoint,
-    pub(crate) key: &'a PointKey,
     pub(crate) wanted: HistoryItemFilter,
     /// The requested names, as the user typed them.
     pub(crate) names: &'a [String],
-    /// The command line of the restore.
-    pub(crate) arguments: &'a RestoreArgs,
+    pub(super) context: &'a RestoreContext<'a>,
     /// Whether a label selector was used. Labels are known only for decrypted items.
     pub(crate) is_by_label: bool,
     /// The `--kind` values that name no kind in this backup.
@@ -63,7 +61,8 @@ pub(crate) struct UnmatchedRestore<'a> {
 
 impl UnmatchedRestore<'_> {
     /// Extends the restore's error with where the item can be found.
-    pub(crate) async fn explain(&self, error: Error, context: &Context) -> Error {
+    pub(crate) async fn explain(&self, error: Error) -> Error {
+        let session = self.context.session;
         let info = self.opened.info();
         let cluster = &info.cluster_name;
         let here = BackupView::of(self.opened, &self.wanted);
@@ -89,17 +88,18 @@ impl UnmatchedRestore<'_> {
             let remedy = format!("to restore it, pass --include {}", quoted(&pattern(item, info)));
             return Error::new(error.code(), words).with_remedy(remedy);
         }
-        if self.arguments.from.is_some() {
+        if self.context.backup.is_file() {
             return error.with_remedy(
                 "an export file contains one backup. To search all backups, run `strongroom backup history OBJECT`; \
                  to search several files, repeat --from",
             );
         }
-        let found = search(self.opened, self.key, 0, (&self.wanted, SearchDepth::Found), context);
+        let found =
+            search(self.opened, self.context.key, 0, (&self.wanted, SearchDepth::Found), session);
         let history = match found.await {
             Ok(history) => history,
             Err(failed) => {
-                context.screen.warn(&format!("could not search the other backups: {failed}"));
+                session.observer().warn(&format!("could not search the other backups: {failed}"));
                 return error;
             }
         };
@@ -146,8 +146,8 @@ impl UnmatchedRestore<'_> {
             plain(&path),
             if self.is_by_label { " (labels not checked)" } else { "" },
             seen.info.sequence,
-            datetime::local(seen.info.committed_ms, context.now.time_zone()),
-            self.arguments.how_to_select(&format!("{cluster}@{}", seen.info.sequence)),
+            datetime::local(seen.info.committed_ms, session.time_zone()),
+            self.context.observer.how_to_select(&format!("{cluster}@{}", seen.info.sequence)),
         );
         let remedy = format!(
             "to list its versions and the command that restores each, run \

@@ -7,25 +7,25 @@ use agent::OpenedPoint;
 use agent::history::{HistoryItemFilter, last_before_loss};
 use agent::point_store::PointSelector;
 use agent::restore::RestorePlan;
-use client::Result;
-use client::backup::find_in_fleet;
 use proto::v1::ReadPurpose;
 
 use super::RestoreContext;
-use crate::commands::backup::missing_items::search_newer;
+use super::search::search_newer;
+use crate::Result;
+use crate::backup::find_in_fleet;
 
 /// Provides each part of a plan with the later backup that it requests. The caller must release the
 /// read leases of the backups in `given`.
 pub(super) async fn attach_later_backups(
-    way: &RestoreContext<'_>,
+    context: &RestoreContext<'_>,
     opened: &OpenedPoint,
     plan: &mut RestorePlan<'_>,
     given: &mut Vec<Arc<OpenedPoint>>,
 ) -> Result<()> {
     // An export file contains only one backup.
-    for part in plan.parts_mut().filter(|_| way.arguments.from.is_none()) {
+    for part in plan.parts_mut().filter(|_| !context.backup.is_file()) {
         let Some(wanted) = part.history_request() else { continue };
-        if let Some(later) = find(way, opened, &wanted).await? {
+        if let Some(later) = find(context, opened, &wanted).await? {
             given.push(later.clone());
             part.add_from_later_point(later).await?;
         }
@@ -34,20 +34,22 @@ pub(super) async fn attach_later_backups(
 }
 
 async fn find(
-    way: &RestoreContext<'_>,
+    context: &RestoreContext<'_>,
     opened: &OpenedPoint,
     wanted: &HistoryItemFilter,
 ) -> Result<Option<Arc<OpenedPoint>>> {
-    let history = search_newer(opened, way.key, wanted, way.context).await?;
+    let history = search_newer(opened, context.key, wanted, context.session).await?;
     for (point, why) in &history.unread {
-        way.context.screen.warn(&format!("cannot check backup {point} for newer items: {why}"));
+        context
+            .session
+            .observer()
+            .warn(&format!("cannot check backup {point} for newer items: {why}"));
     }
     let Some(sequence) = last_before_loss(&history.seen) else { return Ok(None) };
     let (cluster, selector) = (&opened.info().cluster_name, PointSelector::Sequence(sequence));
-    let found =
-        find_in_fleet(&way.context.session, cluster, selector, ReadPurpose::Restore).await?;
+    let found = find_in_fleet(context.session, cluster, selector, ReadPurpose::Restore).await?;
     let store = found.store.clone();
-    let later = found.open(way.key, &way.context.session).await;
+    let later = found.open(context.key, context.session).await;
     if later.is_err() {
         store.end().await;
     }

@@ -6,24 +6,24 @@ use std::time::Duration;
 
 use agent::OpenedPoint;
 use agent::escape::plain;
-use client::{Result, datetime};
+use agent::restore::incomplete_sources;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::{self, ProofState};
 use proto_types::LogTime;
 use serde::Serialize;
 
-use super::RestoreArgs;
-use super::point::incomplete_sources;
-use crate::context::Context;
+use super::RestoreContext;
+use crate::Session;
+use crate::{Result, datetime};
 
 /// Maximum time spent looking up a suggestion.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A complete backup to suggest instead.
 #[derive(Debug, Clone, Serialize)]
-pub(super) struct CompleteBackup {
-    point: String,
-    committed: String,
+pub struct CompleteBackup {
+    pub point: String,
+    pub committed: String,
     #[serde(skip)]
     committed_ms: LogTime,
 }
@@ -41,10 +41,10 @@ impl EarlierCompleteBackup {
     pub(super) async fn find(
         opened: &OpenedPoint,
         sources: &BTreeSet<String>,
-        context: &Context,
+        session: &Session,
     ) -> Option<Self> {
         incomplete_sources(opened).iter().find(|proof| sources.contains(&proof.source))?;
-        tokio::time::timeout(LOOKUP_TIMEOUT, search(opened, sources, context)).await.ok()?.ok()
+        tokio::time::timeout(LOOKUP_TIMEOUT, search(opened, sources, session)).await.ok()?.ok()
     }
 
     pub(super) fn backup(&self) -> Option<CompleteBackup> {
@@ -55,15 +55,15 @@ impl EarlierCompleteBackup {
     }
 
     /// Returns the suggestion as text.
-    pub(super) fn advice(&self, arguments: &RestoreArgs, context: &Context) -> String {
+    pub(super) fn advice(&self, context: &RestoreContext<'_>) -> String {
         let Self::Proved(CompleteBackup { point, committed_ms, .. }) = self else {
             return "no earlier backup is complete either".to_owned();
         };
         let (point, committed) =
-            (plain(point), datetime::local(*committed_ms, context.now.time_zone()));
+            (plain(point), datetime::local(*committed_ms, context.session.time_zone()));
         format!(
             "the newest earlier complete backup is {point}, committed {committed}: to restore it, {}",
-            arguments.how_to_select(&point)
+            context.observer.how_to_select(&point)
         )
     }
 }
@@ -72,9 +72,9 @@ impl EarlierCompleteBackup {
 async fn search(
     opened: &OpenedPoint,
     sources: &BTreeSet<String>,
-    context: &Context,
+    session: &Session,
 ) -> Result<EarlierCompleteBackup> {
-    let (info, client) = (opened.info(), context.connect()?);
+    let (info, client) = (opened.info(), session.connect()?);
     let cluster_name = info.cluster_name.clone();
     let mut request = v1::ListPointsRequest { cluster_name, ..Default::default() };
     let is_it = |point: &&v1::Point| {
@@ -87,11 +87,13 @@ async fn search(
             && sources.iter().all(is_proved)
     };
     loop {
-        let listing = client.call("looking for a complete backup", |channel| {
-            let request = request.clone();
-            async move { CatalogClient::new(channel).list_points(request).await }
-        });
-        let page = listing.await?;
+        let page = rpc!(
+            client,
+            "looking for a complete backup",
+            CatalogClient::list_points,
+            request.clone()
+        )
+        .await?;
         if let Some(found) = page.points.iter().find(is_it) {
             let committed_ms = LogTime::from_millis(found.committed_ms);
             let point = format!("{}@{}", info.cluster_name, found.sequence);

@@ -4,36 +4,37 @@
 use agent::OpenedPoint;
 use agent::point_store::PointSelector;
 use agent::restore::RestorePlan;
-use client::backup::find_in_fleet;
-use proto::v1::{BackupNowRequest, ReadPurpose};
+use proto::v1::ReadPurpose;
 
-use super::{RestoreContext, targets};
-use crate::commands::backup::now;
+use super::RestoreContext;
+use crate::backup::find_in_fleet;
+use crate::backup::{BackupOptions, request_backup};
 
 /// Returns the cluster's latest backup, or one that its agent takes now, if it contains that data.
 /// With `None`, a safety file is written instead.
 pub(super) async fn find_or_take(
-    way: &RestoreContext<'_>,
+    context: &RestoreContext<'_>,
     opened: &OpenedPoint,
     plan: &RestorePlan<'_>,
 ) -> Option<OpenedPoint> {
-    let is_elsewhere = way.arguments.from.is_some() || targets::is_other_cluster(way.arguments);
+    let is_elsewhere = context.backup.is_file() || context.request.is_other_cluster;
     if is_elsewhere || !plan.needs_point() {
         return None;
     }
     for made in [false, true] {
         if made {
-            let socket = targets::agent_socket(way.arguments)?;
-            let request = BackupNowRequest::default();
-            if let Err(error) = now::request_backup(socket, request, way.context).await {
+            let socket = context.request.agent_socket.as_ref()?;
+            if let Err(error) =
+                request_backup(context.session, socket, BackupOptions::default()).await
+            {
                 let words = format!(
                     "the agent could not back up the current state ({error}); saving it in a safety file instead"
                 );
-                way.context.screen.warn(&words);
+                context.session.observer().warn(&words);
                 return None;
             }
         }
-        let newest = newest(way, opened).await?;
+        let newest = newest(context, opened).await?;
         if plan.is_kept_in(&newest) {
             return Some(newest);
         }
@@ -42,14 +43,13 @@ pub(super) async fn find_or_take(
     None
 }
 
-async fn newest(way: &RestoreContext<'_>, opened: &OpenedPoint) -> Option<OpenedPoint> {
+async fn newest(context: &RestoreContext<'_>, opened: &OpenedPoint) -> Option<OpenedPoint> {
     let cluster = &opened.info().cluster_name;
     let found =
-        find_in_fleet(&way.context.session, cluster, PointSelector::Newest, ReadPurpose::Restore)
-            .await;
+        find_in_fleet(context.session, cluster, PointSelector::Newest, ReadPurpose::Restore).await;
     let found = found.ok()?;
     let store = found.store.clone();
-    match found.open(way.key, &way.context.session).await {
+    match found.open(context.key, context.session).await {
         Ok(newest) => Some(newest),
         Err(_) => {
             store.end().await;

@@ -1,0 +1,71 @@
+//! The item selection flags and diff formatting that `backup show`, `backup history`, `backup diff`
+//! and `changes` share.
+
+use agent::escape::plain;
+use agent::history::RenderedChange;
+use clap::Args;
+use client::Result;
+use client::backup::{DiffOptions, ItemFilter};
+use client::selector::Selector;
+
+use crate::output::count;
+
+// `-l` where it selects Kubernetes objects.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub(crate) struct ObjectSelectorArgs {
+    /// Only Kubernetes objects that match this label selector, such as app=web or 'tier in (a,b)'
+    #[arg(long, short = 'l', value_name = "SELECTOR")]
+    selector: Vec<String>,
+}
+
+impl ObjectSelectorArgs {
+    pub(crate) fn parse(&self) -> Result<Selector> {
+        Selector::parse("--selector", &self.selector)
+    }
+}
+
+/// Selects items.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct ItemArgs {
+    /// Only objects in this namespace; separate several with commas, or repeat the flag
+    #[arg(long, short = 'n', value_name = "NAME", value_delimiter = ',')]
+    pub namespace: Vec<String>,
+    /// Only items from this source, as it is named in agent.toml
+    #[arg(long, value_name = "NAME")]
+    pub source: Option<String>,
+}
+
+impl ItemArgs {
+    pub(crate) fn filter(&self) -> ItemFilter {
+        ItemFilter { namespace: self.namespace.clone(), source: self.source.clone() }
+    }
+}
+
+/// Sets the level of detail for each change.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct DiffOutputArgs {
+    /// List the changed items without their diffs
+    #[arg(long, conflicts_with = "full")]
+    pub brief: bool,
+    /// Do not truncate long diffs; secret values stay hidden
+    #[arg(long)]
+    pub full: bool,
+}
+
+impl DiffOutputArgs {
+    pub(crate) const fn options(&self) -> DiffOptions {
+        DiffOptions { brief: self.brief, full: self.full }
+    }
+}
+
+/// Formats a diff's lines, indented for printing below the item's name.
+pub(crate) fn indented_diff(told: &RenderedChange, indent: usize) -> String {
+    let more = format!("({} more; use --full to show all)", count(told.more_lines as u64, "line"));
+    let more = (told.more_lines > 0).then_some(more);
+    let note = told.note.as_ref().map(|note| format!("({note})"));
+    let lines = told.lines.iter().chain(&more).chain(&note);
+    lines.map(|line| format!("{:indent$}{}\n", "", plain(line))).collect()
+}

@@ -1,0 +1,234 @@
+//! Finds the changes in one or more clusters since a point in time. Each cluster is read
+//! separately, and `report` groups related changes.
+
+mod report;
+
+use std::collections::BTreeSet;
+
+use agent::history::{
+    self, BackupComparison, ComparedBackup, DiffDetail, HistoryItemFilter, RenderedChange,
+    Timeline, UnreadBackups,
+};
+use agent::point_store::PointInfo;
+use agent::progress::NoProgress;
+use bundle::{BundleOrigin, ItemKind};
+use futures::{StreamExt, stream};
+use proto::v1;
+use proto_types::count;
+use proto_types::{Code, LogTime, Sequence};
+
+use super::reader::ClusterBackups;
+use super::{DiffOptions, ItemFilter};
+use crate::Client;
+use crate::backup::PointKey;
+use crate::selector::{Selector, unknown_cluster};
+use crate::{Error, Result};
+
+pub use self::report::{BurstView, ChangeView, ChangesView, ClusterChangesView, GroupView};
+
+/// Number of clusters read concurrently. Each issues several requests.
+const CLUSTERS_AT_ONCE: usize = 4;
+/// Maximum number of clusters named in an error.
+const NAMED_MAX: usize = 10;
+
+/// The clusters, time range and items to report.
+#[derive(Debug, Clone)]
+pub struct ChangesRequest {
+    /// The clusters to read. Empty selects all.
+    pub clusters: Vec<String>,
+    /// Only clusters with these labels.
+    pub selector: Selector,
+    pub since: LogTime,
+    pub until: Option<LogTime>,
+    pub items: ItemFilter,
+    /// Includes routine changes, such as timestamps and counters.
+    pub all: bool,
+    pub lines: DiffOptions,
+}
+
+/// The query that is run for each cluster.
+struct ChangesQuery<'a> {
+    fleet: &'a Client,
+    keys: &'a [PointKey],
+    since: LogTime,
+    until: Option<LogTime>,
+    items: &'a ItemFilter,
+    wanted: HistoryItemFilter,
+    is_full: bool,
+}
+
+/// The changes found in one cluster.
+struct ClusterChanges {
+    /// Contains only the steps in the requested time range.
+    timeline: Timeline,
+    /// The diff of each pair in each timeline step.
+    told: Vec<Vec<RenderedChange>>,
+    /// Commit time of the cluster's latest backup.
+    newest: LogTime,
+    unread: UnreadBackups,
+    /// Backups that were pruned while being read.
+    removed: Vec<Sequence>,
+    is_origin_proven: bool,
+    /// Whether the cluster has or had any requested item.
+    has_any: bool,
+    /// The `-n` values that match a current or former item.
+    namespaces: BTreeSet<String>,
+    /// Sources that are stateful servers. A change-triggered backup carries them over without
+    /// reading them.
+    servers: Vec<String>,
+}
+
+impl Client {
+    /// Returns the changes in a time range. The report names clusters that could not be read.
+    pub async fn changes(
+        &self,
+        options: &ChangesRequest,
+        keys: &[PointKey],
+    ) -> Result<ChangesView> {
+        let (session, since, until) = (&self.session, options.since, options.until);
+        let clusters = select_clusters(options, self.clusters(false).await?)?;
+        let (wanted, is_full) = (options.items.all(), options.lines.full);
+        let items = &options.items;
+        let question = ChangesQuery { fleet: self, keys, since, until, items, wanted, is_full };
+        let (bar, mut advance) = session.cluster_progress(clusters.len());
+        let answers = stream::iter(&clusters)
+            .map(|cluster| async {
+                (cluster.name.as_str(), question.run_for_cluster(cluster).await)
+            })
+            .buffer_unordered(CLUSTERS_AT_ONCE)
+            .inspect(|_| advance());
+        let mut answers: Vec<(&str, Result<Option<ClusterChanges>>)> = answers.collect().await;
+        bar.finish();
+        answers.sort_by_key(|(name, _)| *name);
+        let lacks_it = |answer: &Option<ClusterChanges>| {
+            answer.as_ref().is_none_or(|of| !of.has_any && of.unread.is_empty())
+        };
+        if let Some(error) = options.items.no_match_error(&count(answers.len() as u64, "cluster"))
+            && answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(lacks_it))
+        {
+            return Err(error);
+        }
+        // A cluster that could not be read may have the namespace.
+        if require_fully_read(&answers).is_ok() {
+            let read = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()?.as_ref());
+            items.warn_unmatched(
+                &read.flat_map(|answer| answer.namespaces.clone()).collect(),
+                session,
+            );
+        }
+        Ok(ChangesView::of(&answers, (since, until), options, session.time_zone()))
+    }
+}
+
+/// Returns the selected clusters. Fails if there are none.
+fn select_clusters(
+    options: &ChangesRequest,
+    mut all: Vec<v1::Cluster>,
+) -> Result<Vec<v1::Cluster>> {
+    let names = &options.clusters;
+    if let Some(name) = names.iter().find(|name| all.iter().all(|of| of.name != **name)) {
+        return Err(unknown_cluster(name));
+    }
+    if all.is_empty() {
+        return Err(Error::new(Code::NothingMatches, "no clusters are enrolled")
+            .with_remedy("enroll one with `strongroom cluster enroll NAME`"));
+    }
+    all.retain(|cluster| names.is_empty() || names.contains(&cluster.name));
+    options.selector.select(all)
+}
+
+impl ChangesQuery<'_> {
+    /// Returns `None` if the cluster has no backup yet.
+    async fn run_for_cluster(&self, cluster: &v1::Cluster) -> Result<Option<ClusterChanges>> {
+        if cluster.head_sequence == 0 {
+            return Ok(None);
+        }
+        let past = self.fleet.open_history(&cluster.name, Some(self.since), self.keys).await?;
+        let answer = self.read(&past).await;
+        past.opened.store().end().await;
+        let mut answer = answer?;
+        answer.removed = self.fleet.take_removed(&cluster.name, &mut answer.unread).await?;
+        Ok(Some(answer))
+    }
+
+    async fn read(&self, past: &ClusterBackups) -> Result<ClusterChanges> {
+        let is_later =
+            |info: &&PointInfo| self.until.is_some_and(|until| info.committed_ms > until);
+        // Include the first backup after the range, which closes a gap if there is one.
+        let points =
+            &past.points[past.points.iter().take_while(is_later).count().saturating_sub(1)..];
+        let reader = past.reader(self.keys);
+        let what = (&self.wanted, Some(self.since));
+        let (mut timeline, mut unread) =
+            history::timeline(&reader, points, what, &NoProgress).await?;
+        let has_any = !timeline.steps.is_empty()
+            || past.opened.manifest().items.iter().any(|item| (self.wanted)(item));
+        let changed = timeline
+            .steps
+            .iter()
+            .flat_map(|step| &step.pairs)
+            .flat_map(|pair| pair.sides())
+            .flatten();
+        let namespaces =
+            self.items.matched_namespaces(changed.chain(&past.opened.manifest().items));
+        timeline.keep_within(self.since, self.until);
+        let comparisons = timeline.steps.iter().map(|step| {
+            let infos = [step.newer + 1, step.newer].map(|place| &timeline.points[place].info);
+            let side = |at: usize| ComparedBackup {
+                reader: &reader,
+                info: infos[at],
+                beside: &step.beside[at],
+            };
+            BackupComparison { sides: [side(0), side(1)], pairs: &step.pairs }
+        });
+        let detail = DiffDetail { is_full: self.is_full, has_homes: true };
+        let told = history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?;
+        unread.extend(told.iter().flatten().filter_map(|told| told.unread.clone()));
+        unread.sort_by_key(|(sequence, _)| std::cmp::Reverse(*sequence));
+        unread.dedup_by_key(|(sequence, _)| *sequence);
+        let roots = past.opened.manifest().items.iter().filter(|item| item.key.path.is_empty());
+        let roots = roots.filter(|root| root.kind == ItemKind::Record && (self.wanted)(root));
+        let servers = roots.map(|root| root.key.source.clone()).collect();
+        let is_origin_proven =
+            past.opened.origin() == BundleOrigin::Proven && !reader.has_seen_replaced_signer();
+        let (newest, removed) = (past.points[0].committed_ms, Vec::new());
+        Ok(ClusterChanges {
+            timeline,
+            told,
+            newest,
+            unread,
+            removed,
+            is_origin_proven,
+            has_any,
+            namespaces,
+            servers,
+        })
+    }
+}
+
+/// Fails unless every cluster was read fully. If all clusters failed with the same code, the error
+/// uses it.
+fn require_fully_read(answers: &[(&str, Result<Option<ClusterChanges>>)]) -> Result<()> {
+    let is_whole =
+        |answer: &Option<ClusterChanges>| answer.as_ref().is_none_or(|of| of.unread.is_empty());
+    let lacking = answers.iter().filter(|(_, answer)| !answer.as_ref().is_ok_and(is_whole));
+    let names: Vec<&str> = lacking.map(|(name, _)| *name).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let code_of = |answer: &Result<_>| answer.as_ref().err().map(Error::code);
+    let code = code_of(&answers[0].1)
+        .filter(|code| answers.iter().all(|of| code_of(&of.1) == Some(*code)));
+    let more = if names.len() > NAMED_MAX { ", ..." } else { "" };
+    let words = format!(
+        "changes may be missing: {} of {} could not be read fully: {}{more}",
+        names.len(),
+        count(answers.len() as u64, "cluster"),
+        names[..names.len().min(NAMED_MAX)].join(", ")
+    );
+    let remedy = match answers.iter().any(|of| code_of(&of.1) == Some(Code::WrongKey)) {
+        true => "pass --kek once for each cluster, or the recovery key, which decrypts all of them",
+        false => "the output shows the cause for each cluster",
+    };
+    Err(Error::new(code.unwrap_or(Code::Partial), words).with_remedy(remedy))
+}

@@ -1,0 +1,52 @@
+//! Saves a backup as one encrypted file that can be restored without a coordinator.
+
+use std::path::{Path, PathBuf};
+
+use agent::export::write_export;
+use agent::point_store::{PointSelector, ProofInfo};
+use agent::stored_text;
+use proto::v1::ReadPurpose;
+use serde::Serialize;
+
+use super::{point_not_found_at, status_word};
+use crate::datetime::TimeArgument;
+use crate::{Client, Result};
+
+/// An export file that was written, read back and verified.
+#[derive(Serialize)]
+pub struct ExportView {
+    pub point: String,
+    pub file: PathBuf,
+    pub bytes: u64,
+    pub bundles: u64,
+}
+
+impl Client {
+    /// Exports a backup to the new file `out`. `at` is the user's point in time, for error messages.
+    pub async fn export_backup(
+        &self,
+        cluster: &str,
+        selector: PointSelector,
+        at: Option<&TimeArgument>,
+        out: &Path,
+    ) -> Result<ExportView> {
+        let session = &self.session;
+        let found = self.locate(cluster, selector, ReadPurpose::Export).await;
+        let found = found.map_err(|error| point_not_found_at(error, cluster, at))?;
+        let info = found.store.point();
+        let point = format!("{cluster}@{}", info.sequence);
+        for proof in info.proofs.iter().filter(|proof| proof.state != "proved") {
+            let ProofInfo { source, state, reason } = proof;
+            let (status, reason) = (status_word(state), stored_text::reason(reason));
+            session
+                .observer()
+                .warn(&format!("source {source} has the status {status} in {point}: {reason}"));
+        }
+        let (bar, progress) = session.byte_progress();
+        let written = write_export(&found.store, out, session.env(), progress).await;
+        found.store.end().await;
+        bar.finish();
+        let written = written?;
+        Ok(ExportView { point, file: written.path, bytes: written.bytes, bundles: written.bundles })
+    }
+}

@@ -1,0 +1,61 @@
+//! Places and lists holds, which protect a backup from deletion until a date.
+
+use std::collections::BTreeSet;
+
+use proto::v1;
+use proto::v1::acts_client::ActsClient;
+use proto_types::{LogTime, PointName};
+use serde::Serialize;
+
+use super::info::time;
+use crate::{Client, Result};
+
+/// A hold on a backup.
+#[derive(Serialize)]
+pub struct HoldView {
+    pub point: String,
+    pub until: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+    /// The kind of the open finding that holds the backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub finding: Option<String>,
+}
+
+impl Client {
+    /// Protects a backup from deletion until a time. A hold cannot be shortened or removed.
+    pub async fn hold_backup(&self, backup: &PointName, until: LogTime) -> Result<HoldView> {
+        let PointName { cluster, sequence } = backup;
+        let request = v1::HoldPointRequest {
+            write_id: Some(self.next_write_id()),
+            cluster_name: cluster.clone(),
+            sequence: sequence.get(),
+            until_ms: until.as_millis(),
+        };
+        let held = rpc!(self, "placing the hold", ActsClient::hold_point, request).await?;
+        Ok(HoldView {
+            point: backup.to_string(),
+            until: time(held.until_ms),
+            by: None,
+            finding: None,
+        })
+    }
+
+    /// Returns the holds of the named clusters, or of all clusters, sorted by cluster.
+    pub async fn list_holds(
+        &self,
+        names: Option<&BTreeSet<String>>,
+        stale: bool,
+    ) -> Result<Vec<HoldView>> {
+        let mut holds = self.holds(stale).await?;
+        holds.retain(|hold| names.is_none_or(|names| names.contains(&hold.cluster)));
+        holds.sort_by(|one, other| one.cluster.cmp(&other.cluster));
+        let view = |hold: v1::HeldPoint| HoldView {
+            point: format!("{}@{}", hold.cluster, hold.sequence),
+            until: time(hold.until_ms),
+            by: Some(hold.by),
+            finding: Some(hold.finding).filter(|kind| !kind.is_empty()),
+        };
+        Ok(holds.into_iter().map(view).collect())
+    }
+}

@@ -1,0 +1,87 @@
+//! The details of one backup. Listing its items needs a key.
+
+use agent::inspect::{self, ItemListing};
+use agent::point_store::PointSelector;
+use proto::v1;
+use proto::v1::catalog_client::CatalogClient;
+use proto::v1::get_point_request::Which;
+use serde::Serialize;
+
+use super::filter::ObjectSelection;
+use super::{BackupLocation, ItemFilter, PointKey, PointView, TrustView, require_intact};
+use crate::selector::Selector;
+use crate::{Error, Result, Session};
+
+/// Options for [`show`]. The filters apply only with a key.
+#[derive(Default)]
+pub struct ShowOptions<'a> {
+    /// Decrypts the backup to list its items.
+    pub key: Option<&'a PointKey>,
+    pub items: ItemFilter,
+    /// Only Kubernetes objects with these labels.
+    pub labels: Selector,
+}
+
+/// The details of a backup.
+#[derive(Serialize)]
+pub struct ShowView {
+    #[serde(flatten)]
+    pub point: PointView,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trust: Option<TrustView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub contents: Option<Vec<ItemListing>>,
+    /// The error that names the lost items of a damaged file.
+    #[serde(skip)]
+    pub damage: Option<Error>,
+}
+
+/// Returns the details of a backup, and its items if `options` has a key.
+pub async fn show(
+    session: &Session,
+    backup: &BackupLocation,
+    options: &ShowOptions<'_>,
+) -> Result<ShowView> {
+    let mut backup = backup.clone();
+    // Accept a damaged file only with a key, which is needed to report the lost items.
+    if let BackupLocation::File { partial, .. } = &mut backup {
+        *partial = options.key.is_some();
+    }
+    let (mut trust, mut contents, mut damage) = (None, None, None);
+    if let Some(key) = options.key {
+        let opened = backup.find(session).await?.open(key, session).await?;
+        let labels = ObjectSelection::new(&options.labels);
+        let wanted = options.items.choose(labels, &[&opened], session).await;
+        opened.store().end().await;
+        let wanted = wanted?;
+        let items = opened.manifest().items.iter().zip(inspect::show(&opened));
+        contents = Some(items.filter(|(item, _)| wanted(item)).map(|(_, shown)| shown).collect());
+        (trust, damage) = (Some(TrustView::of(&opened)), require_intact(&opened).err());
+        // A newer backup may have been committed since.
+        if let BackupLocation::Fleet { selector, .. } = &mut backup {
+            *selector = PointSelector::Sequence(opened.info().sequence);
+        }
+    }
+    let point = match &backup {
+        BackupLocation::Fleet { cluster, selector, .. } => get(session, cluster, *selector).await?,
+        BackupLocation::File { .. } => {
+            let found = backup.find(session).await?;
+            let safety_file = found.store.is_safety_file();
+            PointView { safety_file, ..PointView::from(found.store.point()) }
+        }
+    };
+    Ok(ShowView { point, trust, contents, damage })
+}
+
+/// Fetches the backup's catalog entry, including the coordinators that store each bundle.
+async fn get(session: &Session, cluster: &str, selector: PointSelector) -> Result<PointView> {
+    let client = session.connect()?;
+    let which = Some(match selector {
+        PointSelector::Newest => Which::Newest(true),
+        PointSelector::Sequence(number) => Which::Sequence(number.get()),
+        PointSelector::At(time) => Which::AtMs(time.as_millis()),
+    });
+    let request = v1::GetPointRequest { cluster_name: cluster.to_owned(), which, stale: false };
+    let answer = rpc!(client, "looking up the backup", CatalogClient::get_point, request).await?;
+    Ok(PointView::from(&answer.point.unwrap_or_default()))
+}

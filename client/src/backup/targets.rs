@@ -1,0 +1,93 @@
+//! Relates items to the kinds of restore targets, and finds the flags and patterns that restore
+//! them. No other module of the client branches on the kind of a source.
+
+use agent::archives::is_record_of;
+use agent::escape::plain;
+use agent::kubernetes::ObjectName;
+use agent::point_store::PointInfo;
+use agent::restore::RestoreTarget;
+use agent::sources::neuvector::is_key;
+use bundle::{Item, ItemKind};
+use vault_format::Product;
+
+/// Returns the flags that restore an item to its origin, or `None` for items that go into a
+/// directory. `is_other` means that a different version exists there and should be overwritten.
+pub(crate) fn origin_flags(item: &Item, is_other: bool) -> Option<&'static [&'static str]> {
+    let options: &[&str] = match item {
+        _ if item.kind == ItemKind::Object => &["--to-kubernetes", "--on-conflict", "overwrite"],
+        _ if is_record_of(item, Product::Vault) => &["--to-vault", "--on-conflict", "overwrite"],
+        _ if is_record_of(item, Product::Consul) => &["--to-consul", "--on-conflict", "overwrite"],
+        _ if is_key(item) => &["--to-neuvector", "--on-conflict", "overwrite"],
+        _ => return None,
+    };
+    Some(if is_other { options } else { &options[..1] })
+}
+
+/// Returns a remedy for a requested item that none of the selected targets accepts, if a snapshot
+/// is involved.
+pub(crate) fn wrong_target_hint(targets: &[Box<dyn RestoreTarget>], item: &Item) -> Option<String> {
+    let path = String::from_utf8_lossy(&item.key.path);
+    let servers = [
+        (Product::Vault, has_target(targets, "vault")),
+        (Product::Consul, has_target(targets, "consul")),
+    ];
+    match servers.into_iter().find(|(product, _)| is_record_of(item, *product)) {
+        Some((_, true)) => None,
+        Some((product, false)) => {
+            let verb = product.name().to_lowercase();
+            Some(format!(
+                "{path} is inside a snapshot. Restore it with --to-{verb}, or restore {verb}.snap with \
+                 --to and read it with `strongroom {verb} get`"
+            ))
+        }
+        None => (item.kind == ItemKind::File
+            && !has_directory(targets)
+            && servers.iter().any(|(_, is_named)| *is_named))
+        .then(|| {
+            format!(
+                "{path} is a file. Write it with --to DIR, or omit --include to restore the full snapshot \
+                 into the server"
+            )
+        }),
+    }
+}
+
+/// Returns a pattern that matches only this item.
+pub(crate) fn pattern(item: &Item, info: &PointInfo) -> String {
+    let path = &item.key.path;
+    let is_file = origin_flags(item, false).is_none();
+    let mut pattern = String::new();
+    if is_file && info.proofs.len() > 1 {
+        pattern.push_str(&format!("/{}", item.key.source));
+    }
+    // A bare name would match at any depth.
+    if is_file || !path.contains(&b'/') {
+        pattern.push('/');
+    }
+    for chunk in path.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if matches!(c, '*' | '?' | '[' | ']' | '{' | '}' | '\\') {
+                pattern.push('\\');
+            }
+            pattern.push(c);
+        }
+        // `?` matches one byte.
+        pattern.extend(chunk.invalid().iter().map(|_| '?'));
+    }
+    // Patterns accept control characters in the form in which they are printed.
+    plain(&pattern)
+}
+
+/// Returns whether one of the targets is a directory.
+pub(crate) fn has_directory(targets: &[Box<dyn RestoreTarget>]) -> bool {
+    has_target(targets, "directory")
+}
+
+fn has_target(targets: &[Box<dyn RestoreTarget>], kind: &str) -> bool {
+    targets.iter().any(|target| target.kind() == kind)
+}
+
+/// Returns the name of an item that is a Kubernetes object.
+pub(crate) fn object_name(item: &Item) -> Option<ObjectName> {
+    ObjectName::parse(&item.key.path).filter(|_| item.kind == ItemKind::Object)
+}

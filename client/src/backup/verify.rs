@@ -1,0 +1,203 @@
+//! Checks the integrity of one backup, or of the newest backup of many clusters.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use agent::inspect::{self, VerifyReport};
+use agent::point_store::PointSelector;
+use agent::progress::{NoProgress, Progress};
+use futures::{StreamExt, stream};
+use proto::v1;
+use proto_types::Code;
+use serde::Serialize;
+
+use super::reader::backup_id;
+use super::{
+    BackupLocation, LocatedPoint, PointKey, PointView, find_for_inspection, open_export_file,
+    require_intact,
+};
+use crate::{Client, Error, Result, Session};
+
+const CLUSTERS_AT_ONCE: usize = 4;
+
+/// A backup that passed verification.
+#[derive(Serialize)]
+pub struct VerifyView {
+    pub point: String,
+    /// Whether its contents were decrypted too, which needs a key.
+    pub decrypted: bool,
+    /// Whether every source is complete. An intact backup can be incomplete.
+    pub proved: bool,
+    #[serde(flatten)]
+    pub report: VerifyReport,
+}
+
+/// The state of a verified backup, ordered from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum VerifyOutcome {
+    Intact,
+    Unchecked,
+    Damaged,
+}
+
+/// The result of verifying one cluster's newest backup.
+#[derive(Serialize)]
+pub struct ClusterVerification {
+    pub cluster: String,
+    /// `None` if the cluster has no backup.
+    pub point: Option<String>,
+    pub result: VerifyOutcome,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub report: Option<VerifyView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<ErrorView>,
+}
+
+/// The error that prevented reading a cluster.
+#[derive(Serialize)]
+pub struct ErrorView {
+    pub code: &'static str,
+    pub message: String,
+}
+
+/// The result of verifying several clusters.
+#[derive(Serialize)]
+pub struct VerifySummary {
+    pub intact: usize,
+    pub damaged: usize,
+    pub unchecked: usize,
+    /// Whether the intact backups were decrypted too.
+    pub decrypted: bool,
+    /// Worst last.
+    pub clusters: Vec<ClusterVerification>,
+}
+
+impl VerifySummary {
+    /// Returns the names of the clusters with this outcome.
+    pub fn names(&self, outcome: VerifyOutcome) -> Vec<String> {
+        self.clusters
+            .iter()
+            .filter(|row| row.result == outcome)
+            .map(|row| row.cluster.clone())
+            .collect()
+    }
+}
+
+/// Checks the checksums and signatures of a backup. With a key, also decrypts it.
+pub async fn verify(
+    session: &Session,
+    backup: &BackupLocation,
+    keys: &[PointKey],
+) -> Result<VerifyView> {
+    let found = match (backup.find(session).await, backup) {
+        (Err(error), BackupLocation::File { path, .. }) => {
+            return Err(add_lost_items(error, path, keys, session).await);
+        }
+        (found, _) => found?,
+    };
+    let (bar, progress) = session.byte_progress();
+    let view = verify_located(found, keys, progress, session).await;
+    bar.finish();
+    view
+}
+
+impl Client {
+    /// Verifies the newest backup of each cluster, and continues after a failure.
+    pub async fn verify_clusters(
+        &self,
+        clusters: &[v1::Cluster],
+        keys: &[PointKey],
+    ) -> VerifySummary {
+        let (bar, mut advance) = self.session.cluster_progress(clusters.len());
+        let results = stream::iter(clusters)
+            .map(|cluster| verify_cluster(self, cluster, keys, &self.session))
+            .buffer_unordered(CLUSTERS_AT_ONCE)
+            .inspect(|_| advance());
+        let mut clusters: Vec<ClusterVerification> = results.collect().await;
+        bar.finish();
+        clusters
+            .sort_by(|one, other| (one.result, &one.cluster).cmp(&(other.result, &other.cluster)));
+        let [intact, damaged, unchecked] =
+            [VerifyOutcome::Intact, VerifyOutcome::Damaged, VerifyOutcome::Unchecked]
+                .map(|outcome| clusters.iter().filter(|row| row.result == outcome).count());
+        VerifySummary { intact, damaged, unchecked, decrypted: !keys.is_empty(), clusters }
+    }
+}
+
+/// Checks one backup, and releases its read lease.
+async fn verify_located(
+    found: LocatedPoint,
+    keys: &[PointKey],
+    progress: Arc<dyn Progress>,
+    session: &Session,
+) -> Result<VerifyView> {
+    let store = found.store.clone();
+    let checked = async {
+        let mut report =
+            inspect::verify_sealed(&store, &found.heads, session.env(), progress.clone()).await?;
+        if !keys.is_empty() {
+            let opened = found.open_with_any(keys, session).await?;
+            inspect::verify_opened(&opened, &mut report, progress).await?;
+        }
+        Ok::<_, Error>(report)
+    }
+    .await;
+    store.end().await;
+    let PointView { point, proved, .. } = PointView::from(store.point());
+    Ok(VerifyView { point, decrypted: !keys.is_empty(), proved, report: checked? })
+}
+
+/// Adds the lost items to the error for a damaged file. Their names need a key.
+async fn add_lost_items(
+    refused: Error,
+    file: &Path,
+    keys: &[PointKey],
+    session: &Session,
+) -> Error {
+    for key in keys {
+        if let Ok(found) = open_export_file(session, file, true).await
+            && let Ok(opened) = found.open_without_pinning(key, session).await
+            && let Err(lost) = require_intact(&opened)
+        {
+            return refused.during(lost.message());
+        }
+    }
+    refused
+}
+
+async fn verify_cluster(
+    fleet: &Client,
+    cluster: &v1::Cluster,
+    keys: &[PointKey],
+    session: &Session,
+) -> ClusterVerification {
+    let name = &cluster.name;
+    let mut point =
+        (cluster.head_sequence > 0).then(|| format!("{name}@{}", cluster.head_sequence));
+    let checked = async {
+        if point.is_none() {
+            return Err(Error::new(Code::PointNotFound, "no backups yet"));
+        }
+        let (client, heads) = (fleet.clone(), fleet.heads()?);
+        let found =
+            find_for_inspection(session, client, heads, name, PointSelector::Newest).await?;
+        point = Some(backup_id(found.store.point()));
+        verify_located(found, keys, Arc::new(NoProgress), session).await
+    }
+    .await;
+    let result = match checked.as_ref().map_err(Error::code) {
+        Ok(_) => VerifyOutcome::Intact,
+        // A bundle is reported as missing only after every coordinator was asked for it.
+        Err(Code::Damaged | Code::DigestMismatch | Code::BadSignature | Code::BundleNotFound) => {
+            VerifyOutcome::Damaged
+        }
+        Err(_) => VerifyOutcome::Unchecked,
+    };
+    let error = checked.as_ref().err();
+    let error = error.map(|error| ErrorView {
+        code: error.code().as_str(),
+        message: error.message().to_owned(),
+    });
+    ClusterVerification { cluster: name.clone(), point, result, report: checked.ok(), error }
+}

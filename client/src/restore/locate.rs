@@ -1,0 +1,51 @@
+//! Locates the backup to restore.
+
+use agent::OpenedPoint;
+use agent::escape::plain;
+use agent::point_store::RecencyClaim;
+use jiff::tz::TimeZone;
+use proto::v1::ReadPurpose;
+use proto_types::{Code, LogTime};
+
+use super::RestoreContext;
+use crate::backup::list::points;
+use crate::backup::{
+    BackupLocation, LocatedPoint, find_in_fleet, open_export_file, point_not_found_at,
+};
+use crate::{Result, datetime};
+
+pub(super) async fn find(context: &RestoreContext<'_>) -> Result<LocatedPoint> {
+    let (cluster, selector, at) = match context.backup {
+        BackupLocation::File { path, partial } => {
+            return open_export_file(context.session, path, *partial).await;
+        }
+        BackupLocation::Fleet { cluster, selector, at } => (cluster, *selector, at.as_ref()),
+    };
+    match find_in_fleet(context.session, cluster, selector, ReadPurpose::Restore).await {
+        Err(error) if at.is_some() && error.code() == Code::PointNotFound => {
+            let error = point_not_found_at(error, cluster, at);
+            Err(match oldest_backup_hint(cluster, context).await {
+                Some(first) => error.with_remedy(first),
+                None => error,
+            })
+        }
+        found => found,
+    }
+}
+
+/// Returns a remedy that names the cluster's oldest backup, for when the requested time is earlier.
+async fn oldest_backup_hint(cluster: &str, context: &RestoreContext<'_>) -> Option<String> {
+    let client = context.session.connect().ok()?;
+    let first = points(&client, cluster).await.ok()?.pop()?;
+    let committed = datetime::local(LogTime::from_millis(first.committed_ms), &TimeZone::system());
+    let hint = context.observer.how_to_select(&format!("{}@{}", plain(cluster), first.sequence));
+    Some(format!("the oldest backup was committed at {committed}: {hint}"))
+}
+
+/// Returns the point in time by which the backup was selected, if any.
+pub(super) fn asked_at(opened: &OpenedPoint) -> Option<String> {
+    match opened.store().offered_as() {
+        RecencyClaim::At(time) => Some(datetime::rfc3339(time)),
+        RecencyClaim::Newest | RecencyClaim::Exactly => None,
+    }
+}

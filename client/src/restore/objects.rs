@@ -1,0 +1,196 @@
+//! Selects the Kubernetes objects to restore, by name or by kind, namespace and labels.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use agent::OpenedPoint;
+use agent::escape::plain;
+use agent::kubernetes::restore::{ObjectReference, default_namespace};
+use agent::kubernetes::{KindCatalog, KubeConnection, ObjectFilter, ObjectName, is_category};
+use agent::patterns::Patterns;
+use agent::restore::{RestoreFilter, RestoreItemSelection};
+use bundle::Item;
+use proto_types::Code;
+
+use super::RestoreContext;
+use super::missing::check_source;
+use super::request::patterns;
+use super::search::UnmatchedRestore;
+use crate::backup::targets::{object_name, pattern};
+use crate::selector::Selector;
+use crate::{Error, Result};
+
+/// Selects Kubernetes objects. The default does not restrict the restore.
+#[derive(Debug, Clone, Default)]
+pub struct ObjectQuery {
+    /// Exactly these objects, in the first of `namespaces`. They replace the other filters.
+    pub names: Vec<ObjectReference>,
+    /// Only objects of these kinds.
+    pub kinds: Vec<String>,
+    /// Only objects in these namespaces.
+    pub namespaces: Vec<String>,
+    /// Only objects that match all of these label selectors.
+    pub selector: Vec<String>,
+    /// The kubeconfig context that provides the namespace of `names` if `namespaces` is empty.
+    pub default_namespace_from: Option<KubeConnection>,
+}
+
+impl ObjectQuery {
+    /// Returns the filter for kinds, namespaces and labels.
+    pub(super) fn filter(&self) -> Result<Option<Arc<dyn RestoreFilter>>> {
+        self.filter_with(KindCatalog::default())
+    }
+
+    /// Lets `--kind`, `--include` and `--exclude` use the names of the kinds in this backup.
+    pub(super) async fn resolve_kinds(
+        &self,
+        choice: &mut RestoreItemSelection,
+        point: &OpenedPoint,
+    ) -> Result<()> {
+        if self.kinds.is_empty() && choice.include.is_empty() && choice.exclude.is_empty() {
+            return Ok(());
+        }
+        let mut catalog = KindCatalog::default();
+        catalog.add_backup(point).await?;
+        if !catalog.is_empty() {
+            choice.add_aliases(point.manifest(), |glob| catalog.aliases(glob));
+            choice.filter = self.filter_with(catalog)?;
+        }
+        Ok(())
+    }
+
+    fn filter_with(&self, catalog: KindCatalog) -> Result<Option<Arc<dyn RestoreFilter>>> {
+        if let Some(kind) = self.kinds.iter().find(|kind| is_category(kind)) {
+            return Err(Error::usage(format!(
+                "--kind {kind} is not supported: in kubectl, `all` does not include Secrets, ConfigMaps \
+                 or volumes"
+            ))
+            .with_remedy(
+                "to restore every kind, omit --kind. For kubectl's set, pass --kind \
+                 pod,service,deploy,statefulset,daemonset,cronjob,job,hpa",
+            ));
+        }
+        let labels = (*Selector::parse("--selector", &self.selector)?).clone();
+        let (kinds, namespaces) = (self.kinds.clone(), self.namespaces.clone());
+        let filter = ObjectFilter { kinds, namespaces, labels, catalog };
+        Ok((!filter.is_empty()).then(|| Arc::new(filter) as Arc<dyn RestoreFilter>))
+    }
+}
+
+/// Narrows the restore to exactly the named objects, as `--include` with their full paths does. Fails unless
+/// the backup has every one of them.
+pub(super) async fn select(context: &mut RestoreContext<'_>, opened: &OpenedPoint) -> Result<()> {
+    let query = &context.request.objects;
+    if query.names.is_empty() {
+        return Ok(());
+    }
+    check_source(opened, context.request.source.as_deref())?;
+    let mut catalog = KindCatalog::default();
+    catalog.add_backup(opened).await?;
+    // A directory has no default namespace, so the name alone must be unique in the backup.
+    let namespace = match (query.namespaces.first(), &query.default_namespace_from) {
+        (None, Some(connection)) => Some(default_namespace(connection)?),
+        (namespace, _) => namespace.cloned(),
+    };
+    let mut include = Vec::new();
+    for reference in &query.names {
+        let search = ObjectSearch {
+            reference: reference.clone(),
+            namespace: namespace.clone(),
+            source: context.request.source.clone(),
+            catalog: catalog.clone(),
+        };
+        let found = search.find(opened);
+        let Some(item) = found.first() else {
+            return Err(search.not_found(context, opened).await);
+        };
+        check_unique(reference, &found)?;
+        include.push(pattern(item, opened.info()));
+    }
+    context.options.choice.include = patterns("KIND/NAME", Patterns::new(&include))?;
+    // Replaces the filter of -n, which kubectl ignores for cluster-scoped objects. It still excludes files.
+    context.options.choice.filter = Some(Arc::new(ObjectFilter::default()));
+    context.request.include = include;
+    Ok(())
+}
+
+fn check_unique(reference: &ObjectReference, found: &[&Item]) -> Result<()> {
+    let names: BTreeSet<ObjectName> = found.iter().filter_map(|item| object_name(item)).collect();
+    let Some(first) = names.first().filter(|_| names.len() > 1) else { return Ok(()) };
+    let remedy = match names.iter().all(|name| name.kind == first.kind) {
+        true => "choose a namespace with -n",
+        false => "add the API group, as in KIND.GROUP/NAME",
+    };
+    let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+    let message = format!("{reference} is ambiguous: it matches {}", names.join(", "));
+    Err(Error::usage(plain(&message)).with_remedy(remedy))
+}
+
+/// Looks for one named object in backups.
+#[derive(Clone)]
+struct ObjectSearch {
+    reference: ObjectReference,
+    /// `None` searches every namespace.
+    namespace: Option<String>,
+    source: Option<String>,
+    catalog: KindCatalog,
+}
+
+impl ObjectSearch {
+    fn matches(&self, item: &Item) -> bool {
+        let is_in_scope = |name: &ObjectName| {
+            self.namespace.is_none() || name.namespace.is_none() || name.namespace == self.namespace
+        };
+        self.source.as_ref().is_none_or(|source| *source == item.key.source)
+            && object_name(item).is_some_and(|name| {
+                is_in_scope(&name) && self.reference.matches(&name, &self.catalog)
+            })
+    }
+
+    fn find<'p>(&self, opened: &'p OpenedPoint) -> Vec<&'p Item> {
+        opened.manifest().items.iter().filter(|item| self.matches(item)).collect()
+    }
+
+    /// Returns the error for a missing object. It names an older backup or another namespace that
+    /// has the object.
+    async fn not_found(self, context: &RestoreContext<'_>, opened: &OpenedPoint) -> Error {
+        let (info, reference) = (opened.info(), self.reference.clone());
+        let place = self.namespace.as_ref().map(|name| format!(" in namespace {name}"));
+        let message = format!(
+            "backup {}@{} has no {reference}{}",
+            info.cluster_name,
+            info.sequence,
+            place.unwrap_or_default()
+        );
+        let anywhere = Self { namespace: None, ..self.clone() }.find(opened);
+        let namespaces: BTreeSet<String> =
+            anywhere.into_iter().filter_map(|item| object_name(item)?.namespace).collect();
+        let hint = if !self.reference.has_known_kind(&self.catalog) {
+            Some(format!(
+                "this backup has no Kubernetes kind {:?}. To select files or full paths, use --include",
+                reference.kind
+            ))
+        } else if !namespaces.is_empty() {
+            let flags: Vec<String> = namespaces.iter().map(|name| format!("-n {name}")).collect();
+            Some(format!("this backup has {reference} with {}", flags.join(" or ")))
+        } else {
+            let is_default =
+                self.namespace.is_some() && context.request.objects.namespaces.is_empty();
+            is_default.then(|| "to use another namespace than the context's, pass -n".to_owned())
+        };
+        let lost = UnmatchedRestore {
+            opened,
+            wanted: Arc::new(move |item: &Item| self.matches(item)),
+            names: &[],
+            context,
+            is_by_label: false,
+            unknown_kinds: Vec::new(),
+        };
+        let error = Error::new(Code::NothingMatches, plain(&message));
+        let error = lost.explain(error).await;
+        match hint {
+            Some(hint) => error.and_remedy(&plain(&hint)),
+            None => error,
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! The serializable report of a restore.
+
+use std::path::{Path, PathBuf};
+
+use agent::point_store::ProofInfo;
+use agent::restore::{
+    ConflictPolicy, DanglingLink, ItemDifference, ItemReport, PlanTotals, PlannedItemView,
+    RestoreAction, RestorePlan, RestoreTargetOutput, SafetyCopy, TargetReport, TargetRestore,
+};
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use super::{CompleteBackup, HeldBackup};
+use crate::backup::TrustView;
+
+/// The result of a restore or of its preview.
+#[derive(Debug, Serialize)]
+pub struct RestoreReport {
+    pub point: String,
+    /// The point in time by which the backup was selected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at: Option<String>,
+    pub committed: String,
+    /// The signed time from the agent's clock.
+    pub taken: String,
+    /// Whether the restore changed anything. Always `false` for a dry run or diff.
+    pub changed: bool,
+    pub trust: TrustView,
+    /// Sources that are not complete according to the signed manifest.
+    pub not_proved: Vec<ProofInfo>,
+    /// If such a source is restored, the latest earlier backup in which all restored sources are
+    /// complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub newest_proved: Option<CompleteBackup>,
+    /// Earlier backups to restore instead, if this one is empty or follows a loss.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub held_backups: Vec<HeldBackup>,
+    /// Flags that match nothing in the backup.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unmet: Vec<String>,
+    /// Restored symlinks whose targets are in the backup but were not selected.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dangling: Vec<DanglingLink>,
+    #[serde(flatten)]
+    pub targets: TargetsView,
+}
+
+/// The restore options that affect the output.
+#[derive(Clone, Copy)]
+pub struct RestoreOutputOptions {
+    /// Whether this is a preview that changes nothing.
+    pub looks_only: bool,
+    pub on_conflict: ConflictPolicy,
+}
+
+/// The report for the targets of a restore.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum TargetsView {
+    /// A single directory target, which has its own format.
+    Directory(DirectoryView),
+    /// A single target of any other kind.
+    One(TargetView),
+    Several {
+        /// The targets in restore order.
+        targets: Vec<TargetView>,
+    },
+}
+
+/// The report for one target.
+#[derive(Debug, Serialize)]
+pub struct TargetView {
+    /// The target's kind.
+    pub target: &'static str,
+    /// A path, or the name of a cluster in the kubeconfig.
+    pub to: String,
+    /// The kubeconfig context that is written to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub context: Option<String>,
+    pub totals: PlanTotals,
+    /// Warnings to review before the restore starts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// All planned items, for previews only. A real restore may have thousands of items, so it
+    /// reports only totals.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<Vec<ItemView>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diff: Option<Vec<DifferenceView>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub report: Option<ReportView>,
+}
+
+/// A planned item.
+#[derive(Debug, Serialize)]
+pub struct ItemView {
+    pub path: String,
+    pub kind: &'static str,
+    pub action: RestoreAction,
+    pub reason: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<String>,
+    pub bytes: u64,
+    /// Whether the item is included only because another item needs it, such as a parent directory.
+    pub parent_only: bool,
+}
+
+/// The difference between an item in the backup and at the target.
+#[derive(Debug, Serialize)]
+pub struct DifferenceView {
+    pub path: String,
+    pub action: RestoreAction,
+    pub reason: String,
+    pub changes: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub text: Option<String>,
+}
+
+/// The result at one target.
+#[derive(Debug, Serialize)]
+pub struct ReportView {
+    pub objects: Vec<ItemReport>,
+    pub safety_file: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub safety_point: Option<String>,
+    pub compared: u64,
+    pub bytes_written: u64,
+    #[serde(flatten)]
+    pub details: Map<String, Value>,
+}
+
+/// The report when a directory is the only target.
+#[derive(Debug, Serialize)]
+pub struct DirectoryView {
+    pub to: String,
+    pub plan: DirectoryPlanView,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diff: Option<Vec<DifferenceView>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub report: Option<DirectoryReportView>,
+}
+
+/// The plan for a directory.
+#[derive(Debug, Serialize)]
+pub struct DirectoryPlanView {
+    pub totals: PlanTotals,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub items: Option<Vec<ItemView>>,
+}
+
+/// The result for a directory.
+#[derive(Debug, Serialize)]
+pub struct DirectoryReportView {
+    pub totals: PlanTotals,
+    pub bytes_written: u64,
+    pub safety_file: Option<PathBuf>,
+    pub compared: u64,
+    pub unequal: Vec<UnequalView>,
+    #[serde(flatten)]
+    pub details: Map<String, Value>,
+}
+
+/// A file that does not match the backup after the restore.
+#[derive(Debug, Serialize)]
+pub struct UnequalView {
+    pub path: String,
+    pub what: String,
+}
+
+impl TargetsView {
+    /// Builds the view. `has_directory` indicates whether one of the targets is a directory.
+    pub fn of(
+        plan: &RestorePlan<'_>,
+        told: &[RestoreTargetOutput],
+        asked: RestoreOutputOptions,
+        has_directory: bool,
+    ) -> Self {
+        let is_directory = has_directory && plan.parts().len() == 1;
+        let view = |(part, told): (&dyn TargetRestore, &RestoreTargetOutput)| {
+            TargetView::of(part, told, asked, is_directory)
+        };
+        let mut targets: Vec<TargetView> = plan.parts().zip(told).map(view).collect();
+        match (targets.pop(), targets.is_empty(), told.first()) {
+            (Some(one), true, Some(told)) if is_directory => {
+                Self::Directory(one.into_directory_view(told))
+            }
+            (Some(one), true, _) => Self::One(one),
+            (last, ..) => {
+                targets.extend(last);
+                Self::Several { targets }
+            }
+        }
+    }
+}
+
+impl TargetView {
+    /// Builds the view. If `by_word` is set, reasons use the target's machine-readable identifiers.
+    fn of(
+        part: &dyn TargetRestore,
+        told: &RestoreTargetOutput,
+        asked: RestoreOutputOptions,
+        by_word: bool,
+    ) -> Self {
+        let reason = |text: &str, cause: Option<&'static str>| match cause {
+            Some(cause) if by_word => cause.to_owned(),
+            _ => text.to_owned(),
+        };
+        let item = |planned: PlannedItemView<'_>| ItemView {
+            path: String::from_utf8_lossy(planned.path).into_owned(),
+            kind: planned.kind,
+            action: planned.action,
+            reason: reason(planned.reason, planned.cause),
+            changes: planned.changes.to_vec(),
+            bytes: planned.bytes,
+            parent_only: planned.is_companion,
+        };
+        let difference = |difference: &ItemDifference| DifferenceView {
+            path: difference.path.clone(),
+            action: difference.action,
+            reason: reason(&difference.reason, difference.cause),
+            changes: difference.changes.clone(),
+            text: difference.text.clone(),
+        };
+        Self {
+            target: part.target(),
+            to: part.destination(),
+            context: part.context().map(str::to_owned),
+            totals: PlanTotals::of(part.planned()),
+            warnings: part.warnings(),
+            plan: asked.looks_only.then(|| part.planned().map(item).collect()),
+            diff: told.differences.as_ref().map(|all| all.iter().map(difference).collect()),
+            report: told.report.as_ref().map(ReportView::of),
+        }
+    }
+
+    fn into_directory_view(self, told: &RestoreTargetOutput) -> DirectoryView {
+        let totals = self.totals;
+        let unequal =
+            |item: &ItemReport| UnequalView { path: item.path.clone(), what: item.note.clone() };
+        let report = told.report.as_ref().map(|report| DirectoryReportView {
+            totals,
+            bytes_written: report.bytes_written,
+            safety_file: report.safety_file().map(Path::to_owned),
+            compared: report.compared,
+            unequal: report.items.iter().map(unequal).collect(),
+            details: report.details.clone(),
+        });
+        let plan = DirectoryPlanView { totals, items: self.plan };
+        DirectoryView { to: self.to, plan, diff: self.diff, report }
+    }
+}
+
+impl ReportView {
+    fn of(report: &TargetReport) -> Self {
+        Self {
+            objects: report.items.clone(),
+            safety_file: report.safety_file().map(Path::to_owned),
+            safety_point: match &report.kept {
+                Some(SafetyCopy::Point(point)) => Some(point.clone()),
+                Some(SafetyCopy::File(_)) | None => None,
+            },
+            compared: report.compared,
+            bytes_written: report.bytes_written,
+            details: report.details.clone(),
+        }
+    }
+}

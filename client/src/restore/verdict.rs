@@ -1,0 +1,81 @@
+//! Converts the verdict of a restore that did not succeed into an error with a remedy.
+
+use agent::OpenedPoint;
+use agent::escape::plain;
+use agent::restore::{ItemOutcome, OmissionReason, RestoreOutcome, RestoreVerdict, TargetReport};
+use proto_types::{Code, count};
+
+use super::RestoreObserver;
+use crate::Error;
+use crate::backup::status_word;
+
+/// Returns `None` if the restore succeeded. `advice` names a complete backup.
+pub(super) fn error(
+    opened: &OpenedPoint,
+    outcome: &RestoreOutcome<'_>,
+    advice: Option<String>,
+    observer: &dyn RestoreObserver,
+) -> Option<Error> {
+    let (cluster, sequence) = (plain(&opened.info().cluster_name), opened.info().sequence.get());
+    Some(match &outcome.verdict {
+        RestoreVerdict::Restored | RestoreVerdict::Previewed => return None,
+        RestoreVerdict::AllSkipped { path, reason, omission } => {
+            let (path, reason) = (plain(path), plain(reason));
+            let message = format!(
+                "nothing was restored: every selected item was skipped, for example {path} ({reason})"
+            );
+            let remedy = match sequence < 2 || *omission != OmissionReason::Ending {
+                true => "select the items by name with --include".to_owned(),
+                false => format!(
+                    "restore an earlier backup: for example, {} if that backup has not been pruned",
+                    observer.how_to_select(&format!("{cluster}@{}", sequence - 1))
+                ),
+            };
+            Error::new(Code::NothingMatches, message).with_remedy(remedy)
+        }
+        RestoreVerdict::EmptyBackup => {
+            let message = format!("no files were restored: backup {cluster}@{sequence} is empty");
+            let remedy = format!(
+                "choose an earlier backup from `strongroom backup list --cluster {cluster}`"
+            );
+            Error::new(Code::NothingMatches, message).with_remedy(remedy)
+        }
+        RestoreVerdict::ItemsFailed { target, code } => {
+            problem(outcome.outputs[*target].report.as_ref()?, *code)
+        }
+        RestoreVerdict::IncompleteSource(proof) => {
+            let (source, reason) = (plain(&proof.source), plain(&proof.reason));
+            let state = status_word(&proof.state);
+            let message = format!(
+                "the restore finished, but data may be missing because source {source} is {state} in this \
+                 backup: {reason}"
+            );
+            Error::new(Code::Partial, message).with_remedy(advice.unwrap_or_else(|| {
+                "run `strongroom backup list` to find an earlier complete backup, and `strongroom backup diff` to \
+                 compare the two".to_owned()
+            }))
+        }
+    })
+}
+
+fn problem(report: &TargetReport, code: Code) -> Error {
+    let example = report.first_bad().map(|item| format!("{} ({})", plain(&item.path), item.note));
+    let words = match (code, report.count(ItemOutcome::Failed)) {
+        (Code::Partial, 0) => {
+            let unread = report.count(ItemOutcome::NotCompared);
+            format!("{} could not be compared with the backup", count(unread as u64, "item"))
+        }
+        (Code::Partial, failed) => {
+            format!("{} could not be restored", count(failed as u64, "item"))
+        }
+        _ => {
+            let unequal = report.count(ItemOutcome::NotEqual);
+            format!("{} did not match the backup after the restore", count(unequal as u64, "item"))
+        }
+    };
+    let remedy = "fix the problems that the report lists, then run the restore again";
+    let advice = report.advice.iter().map(String::as_str);
+    let remedy = std::iter::once(remedy).chain(advice).collect::<Vec<_>>().join("; ");
+    let example = example.unwrap_or_default();
+    Error::new(code, format!("{words}, for example {example}")).with_remedy(remedy)
+}

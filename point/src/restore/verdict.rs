@@ -1,0 +1,91 @@
+//! Decides whether a finished restore succeeded.
+
+use bundle::{ItemKind, Proof, ProofState};
+use proto_types::Code;
+
+use super::{
+    OmissionReason, RestoreItemSelection, RestorePlan, RestoreTargetOutput, TargetRestore,
+};
+use crate::opened::OpenedPoint;
+use crate::point_store::ProofInfo;
+use crate::stored_text;
+
+/// Whether a restore succeeded, or the first reason why it did not.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RestoreVerdict {
+    /// Every selected item matches the backup, or was skipped as requested.
+    Restored,
+    /// Nothing was changed. A preview always succeeds, whatever it shows.
+    Previewed,
+    /// A target skipped every selected item. The fields describe one of them.
+    AllSkipped { path: String, reason: String, omission: OmissionReason },
+    /// The restored sources have nothing but directories in this backup.
+    EmptyBackup,
+    /// The target at this index has items that failed, differ or could not be compared.
+    ItemsFailed { target: usize, code: Code },
+    /// A fully restored source is not complete in the backup, so data may be missing.
+    IncompleteSource(ProofInfo),
+}
+
+/// Evaluates an executed plan. Without a `selection`, the backup itself is not evaluated.
+pub(super) fn evaluate(
+    point: &OpenedPoint,
+    selection: Option<&RestoreItemSelection>,
+    plan: &RestorePlan<'_>,
+    outputs: &[RestoreTargetOutput],
+) -> RestoreVerdict {
+    if let Some(skipped) = plan.parts().find_map(all_skipped) {
+        return skipped;
+    }
+    // A safety file holds only overwritten data, and is already labeled as such.
+    let selection = selection.filter(|_| !point.is_safety_file());
+    let is_restored = |source: &String| plan.sources().contains(source);
+    // A partly damaged export reports its own result.
+    if selection.is_some() && point.lost().is_empty() && is_empty_backup(point, is_restored) {
+        return RestoreVerdict::EmptyBackup;
+    }
+    for (target, output) in outputs.iter().enumerate() {
+        if let Some(code) = output.report.as_ref().and_then(|report| report.problem()) {
+            return RestoreVerdict::ItemsFailed { target, code };
+        }
+    }
+    if selection.is_some_and(RestoreItemSelection::selects_everything)
+        && let Some(proof) =
+            incomplete_sources(point).into_iter().find(|proof| is_restored(&proof.source))
+    {
+        return RestoreVerdict::IncompleteSource(proof);
+    }
+    RestoreVerdict::Restored
+}
+
+fn all_skipped(part: &dyn TargetRestore) -> Option<RestoreVerdict> {
+    let mut selected = part.planned().filter(|planned| !planned.is_companion);
+    let first = selected.next()?;
+    let omission = first.left_out?;
+    selected.all(|planned| planned.left_out.is_some()).then(|| RestoreVerdict::AllSkipped {
+        path: String::from_utf8_lossy(first.path).into_owned(),
+        reason: first.reason.to_owned(),
+        omission,
+    })
+}
+
+/// Returns whether the backup has nothing but directories in the chosen sources.
+pub fn is_empty_backup(opened: &OpenedPoint, is_chosen: impl Fn(&String) -> bool) -> bool {
+    let mut items = opened.manifest().items.iter();
+    !items.any(|item| item.kind != ItemKind::Directory && is_chosen(&item.key.source))
+}
+
+/// Returns the sources that are not complete according to the signed manifest. The store's unsigned
+/// status is ignored.
+pub fn incomplete_sources(opened: &OpenedPoint) -> Vec<ProofInfo> {
+    let unproved = |proof: &Proof| {
+        let (state, reason) = match &proof.state {
+            ProofState::Proved => return None,
+            ProofState::Unproved(reason) => ("unproved", reason),
+            ProofState::Failed(reason) => ("failed", reason),
+        };
+        let (source, state) = (proof.source.clone(), state.to_owned());
+        Some(ProofInfo { source, state, reason: stored_text::reason(reason) })
+    };
+    opened.manifest().proofs.iter().filter_map(unproved).collect()
+}
