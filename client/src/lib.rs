@@ -27,6 +27,7 @@ pub mod config;
 pub mod config_file;
 pub mod coordinator_files;
 pub mod datetime;
+pub mod discovery;
 pub mod enroll_token;
 pub mod enroll_token_issuer;
 pub mod enrollment;

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use agent::kubernetes::{AppBinding, KubeApi, KubeConnection, app_bindings};
+use agent::kubernetes::KubeConnection;
 use clap::{Args, Subcommand};
 use client::Result;
-use serde::Serialize;
+use client::discovery::discover_sources;
 
 use crate::context::Context;
 use crate::output::TextTable;
@@ -31,17 +31,11 @@ pub struct DiscoverArgs {
     context: Option<String>,
 }
 
-#[derive(Serialize)]
-struct SourceDiscoveryView {
-    applications: Vec<AppBinding>,
-}
-
 pub(crate) async fn run(verb: SourceCommand, context: &Context) -> Result<()> {
     let SourceCommand::Discover(arguments) = verb;
     let connection =
         KubeConnection { kubeconfig: arguments.kubeconfig, context: arguments.context };
-    let api = KubeApi::connect(&connection).await?;
-    let view = SourceDiscoveryView { applications: app_bindings(&api).await? };
+    let view = discover_sources(&connection).await?;
     context.screen.show(&view, |view| {
         if view.applications.is_empty() {
             return "the cluster has no AppBindings\n".to_owned();
