@@ -5,8 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
+use agent::escape;
 use bundle::RecoveryPublic;
-use coordinator::config::{SettingsFile, SharedFleetSettings};
+use coordinator::config::{Config, SettingsFile, SharedFleetSettings};
 use proto::authority::{
     IntermediateCa, PrivateKey, certificate_digest, certificate_pem, certificates_of,
 };
@@ -16,6 +17,7 @@ use proto::identity::{Identity, Principal};
 use proto::tls::{ClientTls, TlsFiles};
 use proto::v1;
 use proto_types::{Code, NodeId};
+use serde::Serialize;
 
 use crate::coordinator_files::{CONFIG, CoordinatorFiles, NODE_KEY, TLS};
 use crate::join_token::JoinToken;
@@ -205,4 +207,46 @@ fn verify_response(token: &JoinToken, answer: &v1::JoinFleetResponse) -> Result<
             signing: half(&answer.recovery_signing)?,
         },
     })
+}
+
+/// A coordinator that has joined a fleet.
+#[derive(Debug, Serialize)]
+pub struct JoinedView {
+    pub node_id: u64,
+    pub name: String,
+    pub fleet: String,
+    pub config: PathBuf,
+    /// Whether the coordinator had already joined, so that nothing was changed.
+    pub already: bool,
+    /// Config sections inherited from the fleet.
+    pub settings: Vec<String>,
+}
+
+/// Loads the config of a coordinator that has already joined. A token, if passed, must be for the
+/// same fleet.
+fn load_joined_config(path: &std::path::Path, token: Option<&JoinToken>) -> Result<Config> {
+    let config = Config::load(path)?;
+    if let Some(token) = token
+        && token.fleet != config.fleet.id
+    {
+        return Err(Error::new(
+            Code::WrongFleet,
+            format!(
+                "{} belongs to a coordinator of fleet {}, but the token is for fleet {}",
+                escape::path(path),
+                config.fleet.id.short(),
+                token.fleet.short()
+            ),
+        )
+        .with_remedy("pass a different --dir for a coordinator of a different fleet"));
+    }
+    Ok(config)
+}
+
+/// Loads the config in `directory` if its coordinator has already joined, after finishing an
+/// interrupted join. A token, if passed, must be for the same fleet.
+pub fn find_joined(directory: &Path, token: Option<&JoinToken>) -> Result<Option<Config>> {
+    StagingDir::recover(directory, CONFIG)?;
+    let path = directory.join(CONFIG);
+    path.exists().then(|| load_joined_config(&path, token)).transpose()
 }

@@ -1,6 +1,7 @@
 //! Shows, rotates and attests the fleet's recovery key.
 
 pub mod recover;
+pub mod split;
 pub mod verify;
 
 use std::path::PathBuf;
@@ -228,13 +229,13 @@ pub fn attest(share: &RecoveryShare, file: &RecoveryPublicFile) -> Result<Attest
 }
 
 /// Returns the name of the file for a share.
-pub fn share_file_name(share: &RecoveryShare) -> String {
+fn share_file_name(share: &RecoveryShare) -> String {
     format!("share-{}-of-{}.txt", share.index(), share.set().total())
 }
 
 /// Self-tests new shares: parses them back from text, and reconstructs the key from both the first
 /// and the last threshold of them.
-pub fn self_test_shares(
+fn self_test_shares(
     shares: &[RecoveryShare],
     public: RecoveryPublic,
 ) -> Result<RecoveryPublicFile> {

@@ -51,32 +51,32 @@ pub fn create(path: &Path, content: &[u8]) -> Result<()> {
 ///
 /// # Errors
 /// Returns `ALREADY_EXISTS`, before creating any file, if one of them exists.
-pub fn create_all(files: &[(PathBuf, Zeroizing<String>)]) -> Result<CreatedFilesGuard<'_>> {
+pub fn create_all(files: &[(PathBuf, Zeroizing<String>)]) -> Result<CreatedFilesGuard> {
     for (path, _) in files {
         refuse_existing(path)?;
     }
     let mut made = CreatedFilesGuard { paths: Vec::new() };
     for (path, text) in files {
         create(path, text.as_bytes())?;
-        made.paths.push(path);
+        made.paths.push(path.clone());
     }
     Ok(made)
 }
 
 /// A guard that removes the files from [`create_all`] on drop.
 #[must_use = "dropping this removes the files unless they are kept"]
-pub struct CreatedFilesGuard<'a> {
-    paths: Vec<&'a Path>,
+pub struct CreatedFilesGuard {
+    paths: Vec<PathBuf>,
 }
 
-impl CreatedFilesGuard<'_> {
+impl CreatedFilesGuard {
     /// Keeps the files.
     pub fn keep(mut self) {
         self.paths.clear();
     }
 }
 
-impl Drop for CreatedFilesGuard<'_> {
+impl Drop for CreatedFilesGuard {
     fn drop(&mut self) {
         for path in &self.paths {
             // This run created the files. Ignore removal errors, because the original error is

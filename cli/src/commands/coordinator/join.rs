@@ -2,16 +2,12 @@
 
 use std::path::PathBuf;
 
-use agent::escape;
 use clap::Args;
 use client::coordinator_files::{CONFIG, advertised_address};
 use client::join_token::JoinToken;
-use client::joining::{self, JoinOptions};
+use client::joining::{self, JoinOptions, JoinedView};
 use client::{Error, Result, key_files};
-use coordinator::config::Config;
 use coordinator::recover::require_member;
-use proto_types::Code;
-use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::{RunArgs, start};
@@ -63,24 +59,10 @@ impl std::fmt::Debug for JoinArgs {
     }
 }
 
-#[derive(Serialize)]
-struct JoinedView {
-    node_id: u64,
-    name: String,
-    fleet: String,
-    config: PathBuf,
-    /// Whether the coordinator had already joined, so that nothing was changed.
-    already: bool,
-    /// Config sections inherited from the fleet.
-    settings: Vec<String>,
-}
-
 pub(super) async fn run(arguments: JoinArgs, context: &Context) -> Result<()> {
     let config = arguments.dir.join(CONFIG);
     let token = token(&arguments)?;
-    client::staging::StagingDir::recover(&arguments.dir, CONFIG)?;
-    let view = if config.exists() {
-        let known = load_joined_config(&config, token.as_ref())?;
+    let view = if let Some(known) = joining::find_joined(&arguments.dir, token.as_ref())? {
         // With `--run`, the coordinator checks its membership itself.
         if !arguments.run {
             require_member(&known, &context.env).await?;
@@ -129,7 +111,7 @@ pub(super) async fn run(arguments: JoinArgs, context: &Context) -> Result<()> {
         }
     };
     if !arguments.run {
-        return context.screen.show(&view, JoinedView::describe);
+        return context.screen.show(&view, describe);
     }
     tracing::info!(event = "joined", node = view.node_id, already = view.already);
     start(&RunArgs { config: Some(config), stop_with_stdin: arguments.stop_with_stdin }, context)
@@ -145,45 +127,21 @@ fn token(arguments: &JoinArgs) -> Result<Option<JoinToken>> {
     JoinToken::from_text(&text).map(Some)
 }
 
-/// Loads the config of a coordinator that has already joined. A token, if passed, must be for the
-/// same fleet.
-fn load_joined_config(path: &std::path::Path, token: Option<&JoinToken>) -> Result<Config> {
-    let config = Config::load(path)?;
-    if let Some(token) = token
-        && token.fleet != config.fleet.id
-    {
-        return Err(Error::new(
-            Code::WrongFleet,
-            format!(
-                "{} belongs to a coordinator of fleet {}, but the token is for fleet {}",
-                escape::path(path),
-                config.fleet.id.short(),
-                token.fleet.short()
-            ),
-        )
-        .with_remedy("pass a different --dir for a coordinator of a different fleet"));
-    }
-    Ok(config)
-}
-
-impl JoinedView {
-    fn describe(&self) -> String {
-        let Self { node_id, name, fleet, config, already, settings } = self;
-        let start = ServerUnit::Coordinator.start_command(config);
-        let done = if *already { "has already joined" } else { "joined" };
-        let settings = match settings.is_empty() {
-            true => String::new(),
-            false => format!(
-                " Copied these config sections from the fleet: [{}].",
-                settings.join("], [")
-            ),
-        };
-        format!(
-            "{name} {done} as node {node_id} of fleet {fleet}.{settings}\n\
-             Start the coordinator:\n  \
-             {start}\n\
-             Then promote it to a voter:\n  \
-             strongroom node promote {name}\n"
-        )
-    }
+fn describe(view: &JoinedView) -> String {
+    let JoinedView { node_id, name, fleet, config, already, settings } = view;
+    let start = ServerUnit::Coordinator.start_command(config);
+    let done = if *already { "has already joined" } else { "joined" };
+    let settings = match settings.is_empty() {
+        true => String::new(),
+        false => {
+            format!(" Copied these config sections from the fleet: [{}].", settings.join("], ["))
+        }
+    };
+    format!(
+        "{name} {done} as node {node_id} of fleet {fleet}.{settings}\n\
+         Start the coordinator:\n  \
+         {start}\n\
+         Then promote it to a voter:\n  \
+         strongroom node promote {name}\n"
+    )
 }

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use agent::escape;
 use bundle::{RecoverySecret, RecoveryShare};
 use clap::Args;
-use client::keys::{self_test_shares, share_file_name};
-use client::{Error, Result, private_file};
+use client::keys::split::{NewShares, SplitOptions, split_key};
+use client::{Error, Result};
 use proto_types::Code;
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -66,43 +66,25 @@ pub(super) fn distribute_shares(
     arguments: &InitArgs,
     context: &Context,
 ) -> Result<()> {
-    let random = &*context.env.random;
-    let shares = secret
-        .split(arguments.threshold, arguments.shares, random)
-        .map_err(|error| Error::usage(error.to_string()))?;
-    let public = secret.public();
-    let file = self_test_shares(&shares, public)?;
-    let set = *shares[0].set();
-
-    let directory = arguments.out.as_deref();
-    let mut files: Vec<(PathBuf, Zeroizing<String>)> = Vec::new();
-    if let Some(directory) = directory {
-        private_file::make_directory(directory)?;
-        files.extend(
-            shares
-                .iter()
-                .map(|share| (directory.join(share_file_name(share)), share.to_file_text())),
-        );
-    }
-    let holders = files.len();
-    files.extend(arguments.seed_file.iter().map(|path| (path.clone(), secret.to_text())));
-    let recovery_pub =
-        directory.map_or_else(|| PathBuf::from(RECOVERY_PUB), |dir| dir.join(RECOVERY_PUB));
-    files.push((recovery_pub.clone(), file.to_text().into()));
-    // Write all files or none, because a partial set of shares is worse than none.
-    let made = private_file::create_all(&files)?;
-
+    let options = SplitOptions {
+        shares: arguments.shares,
+        threshold: arguments.threshold,
+        out: arguments.out.clone(),
+        seed_file: arguments.seed_file.clone(),
+    };
+    let NewShares { shares, share_files, recovery_pub, files } =
+        split_key(secret, &options, &*context.env.random)?;
+    let set = shares[0].set();
     let texts: Vec<_> = shares.iter().map(RecoveryShare::to_text).collect();
-    let is_shown = directory.is_none();
+    let is_shown = options.out.is_none();
     let view = InitView {
         recovery_pub,
-        fingerprint: public.fingerprint().to_string(),
+        fingerprint: secret.public().fingerprint().to_string(),
         set: set.id(),
         threshold: set.threshold(),
         total: set.total(),
         shares: is_shown.then(|| texts.iter().map(|text| text.as_str()).collect()),
-        share_files: (!is_shown)
-            .then(|| files[..holders].iter().map(|(path, _)| path.as_path()).collect()),
+        share_files: (!is_shown).then(|| share_files.iter().map(PathBuf::as_path).collect()),
         recovery_key: arguments.seed_file.clone(),
     };
     if is_shown {
@@ -114,10 +96,10 @@ pub(super) fn distribute_shares(
                 format!("cannot print the shares, so no key was created: {}", error.message()),
             )
         })?;
-        made.keep();
+        files.keep();
         return Ok(());
     }
-    made.keep();
+    files.keep();
     context.screen.show(&view, |view| view.describe().to_string())
 }
 
