@@ -22,6 +22,7 @@ pub mod backup;
 pub mod bootstrap_from_snapshot;
 pub mod bulk_enrollment;
 mod client;
+pub mod cluster_detail;
 pub mod clusters;
 pub mod config;
 pub mod config_file;

@@ -139,7 +139,7 @@ impl Client {
     }
 
     /// Returns the active and pending policies.
-    pub async fn get_policies(&self, stale: bool) -> Result<v1::GetPoliciesResponse> {
+    pub(crate) async fn get_policies(&self, stale: bool) -> Result<v1::GetPoliciesResponse> {
         let found = rpc!(
             self,
             "getting the policies",

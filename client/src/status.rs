@@ -280,7 +280,7 @@ impl From<Error> for StatusFailure {
 
 /// Removes all other clusters and their findings. Keeps findings about the coordinators, which
 /// affect every cluster.
-pub fn retain_clusters(status: &mut v1::GetStatusResponse, names: &BTreeSet<String>) {
+pub(crate) fn retain_clusters(status: &mut v1::GetStatusResponse, names: &BTreeSet<String>) {
     let is_kept = |cluster: &v1::Cluster| names.contains(&cluster.name);
     status.clusters.retain(|row| row.cluster.as_ref().is_some_and(is_kept));
     status.findings.retain(|row| row.cluster_name.is_empty() || names.contains(&row.cluster_name));
@@ -288,7 +288,10 @@ pub fn retain_clusters(status: &mut v1::GetStatusResponse, names: &BTreeSet<Stri
 
 /// Returns the time that ages are measured from: the coordinators' clock, which also dates the
 /// backups. Also returns a warning if this machine's clock differs from it.
-pub fn reference_time(status: &v1::GetStatusResponse, local: LogTime) -> (LogTime, Option<String>) {
+pub(crate) fn reference_time(
+    status: &v1::GetStatusResponse,
+    local: LogTime,
+) -> (LogTime, Option<String>) {
     let fleet = LogTime::from_millis(status.clock_ms);
     if status.clock_ms == 0 {
         return (local, None);

@@ -11,7 +11,7 @@ use super::info::time;
 use crate::{Client, Result};
 
 /// A hold on a backup.
-#[derive(Serialize)]
+#[derive(Debug, Serialize)]
 pub struct HoldView {
     pub point: String,
     pub until: String,
