@@ -5,15 +5,11 @@
 
 use proto_types::LogTime;
 
-use crate::command::{Command, ConfirmTime, LogContext, Request};
+use crate::command::{LogContext, Request};
 use crate::outcome::{ApplyResult, Event, Outcome};
 use crate::refusal::Refusal;
 use crate::state::State;
-use crate::{
-    agents, audit, authority, bucket, clusters, commit, enrollment, findings, fleet,
-    forced_recovery, holders, holds, join_tokens, keys, leases, levels, members, node_address,
-    pending_changes, retention, sessions, snapshot_restore, snapshots, time, uploads,
-};
+use crate::{audit, levels, sessions};
 
 /// Per-entry context that is passed to command handlers.
 pub(crate) struct ApplyContext<'a> {
@@ -47,87 +43,12 @@ pub fn apply(state: &mut State, request: &Request, log: &LogContext<'_>) -> Appl
     ApplyResult { outcome, events: context.events }
 }
 
-/// Dispatches a command to its handler. Handlers validate everything before they modify the state,
-/// so that a rejected command changes nothing.
+/// Checks the command's feature level and runs its handler.
 fn execute(
     state: &mut State,
     context: &mut ApplyContext<'_>,
     request: &Request,
 ) -> Result<Outcome, Refusal> {
-    let command = &request.command;
-    levels::require(state, command)?;
-    match command {
-        Command::InitFleet(command) => fleet::init(state, context, command),
-        Command::RegisterCluster(command) => clusters::register(state, context, command),
-        Command::AcquireEpoch(command) => clusters::acquire_epoch(state, context, command),
-        Command::OpenUpload(command) => uploads::open(state, context, command),
-        Command::EndUpload(command) => uploads::end(state, context, command),
-        Command::CommitPoint(command) => commit::commit(state, context, command),
-        Command::OpenReadLease(command) => leases::open_read(state, context, command),
-        Command::EndReadLease(command) => leases::end_read(state, context, command),
-        Command::RenewLease(command) => leases::renew(state, context, command),
-        Command::ExpireLeases(command) => leases::expire(state, context, command),
-        Command::ExpireSessions(command) => sessions::expire(state, context, command),
-        Command::RecordHolders(command) => holders::record(state, context, command),
-        Command::RaiseFinding(command) => findings::raise(state, context, command),
-        Command::ClearFinding(command) => {
-            Ok(findings::clear(state, context, request.sender.as_ref(), command))
-        }
-        Command::AddNode(command) => members::add(state, context, command),
-        Command::BeginChange(command) => members::begin(state, context, command),
-        Command::SealChange(command) => members::seal(state, *command),
-        Command::EndChange(command) => members::end(state, context, *command),
-        Command::RemoveNode(command) => members::remove(state, context, command),
-        Command::RecoverByForce(command) => forced_recovery::recover(state, context, command),
-        Command::MoveNode(command) => node_address::move_node(state, context, command),
-        Command::SealSnapshot(_) => {
-            fleet::require(state)?;
-            Ok(Outcome::SnapshotSealed { index: context.log.index })
-        }
-        Command::BeginRestore(command) => snapshot_restore::begin(state, context, command),
-        Command::RestorePiece(command) => snapshot_restore::add_piece(state, command),
-        Command::FinishRestore(command) => snapshot_restore::finish(state, context, command),
-        Command::AbandonRestore(command) => snapshot_restore::abandon(state, context, command),
-        Command::SetBundleHome(command) => bucket::set_home(state, context, *command),
-        Command::AnnounceObject(command) => bucket::announce(state, command),
-        Command::RecordObjects(command) => bucket::record(state, command),
-        Command::RecordSnapshot(command) => snapshots::record(state, context, command),
-        Command::RecordManualSnapshot(index) => snapshots::record_manual(state, context, *index),
-        Command::SetAuthority(command) => authority::set(state, context, command),
-        Command::CreateJoinToken(command) => join_tokens::create(state, context, command),
-        Command::RedeemJoinToken(command) => join_tokens::redeem(state, context, command),
-        Command::RaiseLevel(command) => Ok(levels::raise(state, context, *command)),
-        Command::FreezeTime(command) => time::freeze(state, context, command),
-        Command::ConfirmTime(ConfirmTime) => Ok(time::confirm(state, context)),
-        Command::RecordAct(command) => {
-            audit::record_act(state, context, request.sender.as_ref(), command)
-        }
-        Command::Keys(command) => keys::run(state, context, command),
-        Command::CreateEnrolToken(command) => enrollment::create(state, context, command),
-        Command::RedeemEnrolToken(command) => enrollment::redeem(state, context, command),
-        Command::RecordCertificate(command) => enrollment::renew(state, context, command),
-        Command::RevokeParty(command) => {
-            enrollment::revoke(state, context, request.sender.as_ref(), command)
-        }
-        Command::DecideEnrolment(command) => enrollment::decide(state, context, *command),
-        Command::RequestAct(command) => {
-            pending_changes::request(state, context, request.sender.as_ref(), command)
-        }
-        Command::DecideAct(command) => {
-            pending_changes::decide(state, context, request.sender.as_ref(), *command)
-        }
-        Command::PerformAct(command) => pending_changes::perform(state, context, *command),
-        Command::SetActDelay(command) => pending_changes::set_delay(state, *command),
-        Command::HoldPoint(command) => {
-            holds::hold(state, context, request.sender.as_ref(), *command)
-        }
-        Command::SetPolicies(command) => {
-            retention::set_policies(state, context, request.sender.as_ref(), command)
-        }
-        Command::SetLabels(command) => {
-            retention::set_labels(state, context, request.sender.as_ref(), command)
-        }
-        Command::RemovePoints(command) => retention::remove(state, context, command),
-        Command::RecordAgent(command) => agents::record(state, command),
-    }
+    levels::require(state, &request.command)?;
+    request.command.execute(state, context, request.sender.as_ref())
 }

@@ -8,7 +8,7 @@
 //! the sender, and names itself for its own commands. Raft entries that predate the audit log have
 //! no sender.
 
-mod actions;
+pub(crate) mod actions;
 mod chain;
 
 use std::sync::Arc;
@@ -238,7 +238,7 @@ pub(crate) fn record(
         // A coordinator retries its own commands, so their rejections are routine.
         Some(_) if is_machine => {}
         Some(refusal) => {
-            let subject = actions::subject(state, &request.command, outcome);
+            let subject = request.command.audit_subject(state, outcome);
             let code = refusal.code().as_str().to_owned();
             record_refusal(state, context, draft(subject), code, 1);
         }
@@ -252,7 +252,7 @@ pub(crate) fn record(
             let is_nothing = *outcome == Outcome::FindingCleared { existed: false };
             let is_act = is_act && !is_nothing;
             if is_act {
-                let mut subject = actions::subject(state, &request.command, outcome);
+                let mut subject = request.command.audit_subject(state, outcome);
                 if !context.audit_note.is_empty() {
                     subject = subject.with_text(&context.audit_note);
                 }

@@ -2,6 +2,11 @@
 //!
 //! Each command carries all of its inputs: the proposer generates IDs and nonces, and the leader
 //! sets the time. The coordinator's service layer authorizes a command before it is proposed.
+//!
+//! The `table` module declares every command. This file has the request and the payloads that no
+//! handler module defines.
+
+mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,21 +16,16 @@ use proto_types::{
     SessionId, Severity, SigningPublicKey,
 };
 
-use crate::agents::RecordAgent;
 use crate::audit::{AuditSender, AuditSubject};
 use crate::dropped_bundles::{BundlePrefix, DroppedBundles};
-use crate::enrollment::{
-    CreateEnrolToken, DecideEnrolment, RecordCertificate, RedeemEnrolToken, RevokeParty,
-};
-use crate::holds::HoldPoint;
-use crate::keys::KeysCommand;
-use crate::pending_changes::{DecideAct, PerformAct, RequestAct, SetActDelay};
-use crate::retention::{PROTECTION_LEVEL, RETENTION_LEVEL, RemovePoints, SetLabels, SetPolicies};
 use crate::rows::{
     AgentInstanceId, BundleHome, ClockJump, FindingKey, Proof, ProofState, ReadPurpose,
     RecoveryPublicKey, SnapshotRow,
 };
 use crate::voters::Voters;
+
+pub use table::Command;
+pub(crate) use table::with_wire_commands;
 
 /// The payload of one Raft log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,257 +53,13 @@ pub struct LogContext<'a> {
     pub voters: &'a Voters,
 }
 
-/// A change to the replicated state.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Command {
-    /// Creates the fleet. The first command of every log.
-    InitFleet(InitFleet),
-    /// Adds a workload cluster.
-    RegisterCluster(RegisterCluster),
-    /// Makes an agent instance the only one that may commit backups for its cluster.
-    AcquireEpoch(AcquireEpoch),
-    /// Starts an upload.
-    OpenUpload(OpenUpload),
-    /// Extends an upload or read lease.
-    RenewLease(RenewLease),
-    /// Ends an upload without committing it.
-    EndUpload(EndUpload),
-    /// Commits a backup.
-    CommitPoint(Box<CommitPoint>),
-    /// Pins a backup while it is being read.
-    OpenReadLease(OpenReadLease),
-    /// Releases a read lease.
-    EndReadLease(EndReadLease),
-    /// Ends expired leases. Proposed by the leader, because a lease ends only through a log entry.
-    ExpireLeases(ExpireLeases),
-    /// Removes sessions that have been idle for [`crate::limits::SESSION_IDLE_MS`].
-    ExpireSessions(ExpireSessions),
-    /// Records the bundles that a node found present or missing on its disk.
-    RecordHolders(RecordHolders),
-    /// Opens or updates a finding.
-    RaiseFinding(RaiseFinding),
-    /// Closes a finding.
-    ClearFinding(ClearFinding),
-    /// Admits a coordinator and assigns its ID.
-    AddNode(AddNode),
-    /// Starts a change to the set of voters.
-    BeginChange(BeginChange),
-    /// Allows the Raft membership change to proceed once every required bundle is on a quorum of
-    /// the new voters. The leader retries it until it is accepted.
-    SealChange(VoterChangeRef),
-    /// Ends the voter change. Proposed by the leader once Raft has the new voters, or by an admin
-    /// to cancel a change that is not yet sealed.
-    EndChange(VoterChangeRef),
-    /// Removes a non-voting coordinator.
-    RemoveNode(RemoveNode),
-    /// Proves that the leader did not change while a snapshot was read from it (S1). Only that
-    /// leader appends it, in the same term, after the last byte. It does not modify the state.
-    SealSnapshot(SealSnapshot),
-    /// Starts restoring a coordinator snapshot into an empty fleet.
-    BeginRestore(BeginRestore),
-    /// Adds the next chunk of the snapshot's state.
-    RestorePiece(RestorePiece),
-    /// Activates the restored state.
-    FinishRestore(FinishRestore),
-    /// Cancels the snapshot restore.
-    AbandonRestore(AbandonRestore),
-    /// Makes a node the only voter after the quorum is permanently lost.
-    ///
-    /// Never proposed through Raft. It is written directly to the stopped node's log, after the
-    /// corresponding membership entry.
-    RecoverByForce(Box<RecoverByForce>),
-    /// Changes a coordinator's address.
-    MoveNode(MoveNode),
-    /// Starts or completes a migration of bundles between the coordinators' disks and the bucket.
-    SetBundleHome(SetBundleHome),
-    /// Registers a bucket object before its first byte is written.
-    AnnounceObject(AnnounceObject),
-    /// Records the objects that the leader copied to the bucket, found missing or deleted.
-    RecordObjects(RecordObjects),
-    /// Records the result of a scheduled snapshot.
-    RecordSnapshot(Box<RecordSnapshot>),
-    /// Records that a user saved a snapshot of the state at this log index.
-    RecordManualSnapshot(LogIndex),
-    /// Records the fleet's CA. It can be set only once.
-    SetAuthority(SetAuthority),
-    /// Creates a one-time token with which a coordinator can join.
-    CreateJoinToken(CreateJoinToken),
-    /// Admits the coordinator for which a join token was created.
-    RedeemJoinToken(RedeemJoinToken),
-    /// Raises the active feature level once every member supports it. Proposed by the leader.
-    RaiseLevel(RaiseLevel),
-    /// Records a clock jump (T1). Nothing expires until an admin confirms the time. Proposed by the
-    /// leader.
-    FreezeTime(FreezeTime),
-    /// Records an admin's confirmation that the clocks are correct. The entry's time is the median
-    /// of the clocks.
-    ConfirmTime(ConfirmTime),
-    /// Records an audit event for an action that has no command, or for a request that was rejected
-    /// before it became a command.
-    RecordAct(Box<RecordAct>),
-    /// A key management command, such as a rotation or a share attestation.
-    Keys(Box<KeysCommand>),
-    /// Creates an enrollment token for agents or a user.
-    CreateEnrolToken(Box<CreateEnrolToken>),
-    /// Enrolls the token's holder, or queues the enrollment for approval.
-    RedeemEnrolToken(Box<RedeemEnrolToken>),
-    /// Records the renewal of a principal's still valid certificate.
-    RecordCertificate(RecordCertificate),
-    /// Revokes all certificates of a principal.
-    RevokeParty(RevokeParty),
-    /// Approves or rejects a pending agent enrollment.
-    DecideEnrolment(DecideEnrolment),
-    /// Creates a pending change, which needs a second admin's approval and a delay.
-    RequestAct(RequestAct),
-    /// Approves or cancels a pending change.
-    DecideAct(DecideAct),
-    /// Executes a pending change that is due. Proposed by the leader.
-    PerformAct(PerformAct),
-    /// Increases the delay for pending changes.
-    SetActDelay(SetActDelay),
-    /// Protects a backup from deletion until a date.
-    HoldPoint(HoldPoint),
-    /// Replaces the retention policies. If a cluster would keep fewer backups, this creates a
-    /// pending change.
-    SetPolicies(SetPolicies),
-    /// Changes a cluster's labels. If the cluster would keep fewer backups, this creates a pending
-    /// change.
-    SetLabels(Box<SetLabels>),
-    /// Prunes backups that no policy or hold keeps. Proposed by the leader.
-    RemovePoints(RemovePoints),
-    /// Records the version of a cluster's agent.
-    RecordAgent(RecordAgent),
-}
-
 impl Command {
-    /// The command's name, for logs and metric labels.
-    pub const fn name(&self) -> &'static str {
-        match self {
-            Self::InitFleet(_) => "init_fleet",
-            Self::RegisterCluster(_) => "register_cluster",
-            Self::AcquireEpoch(_) => "acquire_epoch",
-            Self::OpenUpload(_) => "open_upload",
-            Self::RenewLease(_) => "renew_lease",
-            Self::EndUpload(_) => "end_upload",
-            Self::CommitPoint(_) => "commit_point",
-            Self::OpenReadLease(_) => "open_read_lease",
-            Self::EndReadLease(_) => "end_read_lease",
-            Self::ExpireLeases(_) => "expire_leases",
-            Self::ExpireSessions(_) => "expire_sessions",
-            Self::RecordHolders(_) => "record_holders",
-            Self::RaiseFinding(_) => "raise_finding",
-            Self::ClearFinding(_) => "clear_finding",
-            Self::AddNode(_) => "add_node",
-            Self::BeginChange(_) => "begin_change",
-            Self::SealChange(_) => "seal_change",
-            Self::EndChange(_) => "end_change",
-            Self::RemoveNode(_) => "remove_node",
-            Self::SealSnapshot(_) => "seal_snapshot",
-            Self::BeginRestore(_) => "begin_restore",
-            Self::RestorePiece(_) => "restore_piece",
-            Self::FinishRestore(_) => "finish_restore",
-            Self::AbandonRestore(_) => "abandon_restore",
-            Self::RecoverByForce(_) => "recover_by_force",
-            Self::MoveNode(_) => "move_node",
-            Self::SetBundleHome(_) => "set_bundle_home",
-            Self::AnnounceObject(_) => "announce_object",
-            Self::RecordObjects(_) => "record_objects",
-            Self::RecordSnapshot(_) => "record_snapshot",
-            Self::RecordManualSnapshot(_) => "record_manual_snapshot",
-            Self::SetAuthority(_) => "set_authority",
-            Self::CreateJoinToken(_) => "create_join_token",
-            Self::RedeemJoinToken(_) => "redeem_join_token",
-            Self::RaiseLevel(_) => "raise_level",
-            Self::FreezeTime(_) => "freeze_time",
-            Self::ConfirmTime(_) => "confirm_time",
-            Self::RecordAct(_) => "record_act",
-            Self::Keys(command) => command.name(),
-            Self::CreateEnrolToken(_) => "create_enrol_token",
-            Self::RedeemEnrolToken(_) => "redeem_enrol_token",
-            Self::RecordCertificate(_) => "record_certificate",
-            Self::RevokeParty(_) => "revoke_party",
-            Self::DecideEnrolment(_) => "decide_enrolment",
-            Self::RequestAct(_) => "request_act",
-            Self::DecideAct(_) => "decide_act",
-            Self::PerformAct(_) => "perform_act",
-            Self::SetActDelay(_) => "set_act_delay",
-            Self::HoldPoint(_) => "hold_point",
-            Self::SetPolicies(_) => "set_policies",
-            Self::SetLabels(_) => "set_labels",
-            Self::RemovePoints(_) => "remove_points",
-            Self::RecordAgent(_) => "record_agent",
-        }
-    }
-
     /// Returns whether the command requires its feature level to be active.
     ///
     /// The exceptions are raising the level, and forced recovery, which no leader proposes and
     /// which is read only by the node that wrote it.
     pub const fn requires_active_level(&self) -> bool {
         !matches!(self, Self::RaiseLevel(_) | Self::RecoverByForce(_))
-    }
-
-    /// Returns the feature level that is required to apply the command. A new command gets the
-    /// level of the release that introduces it.
-    pub fn level(&self) -> Level {
-        match self {
-            Self::RecordManualSnapshot(_) => crate::CATALOG_LEVEL,
-            Self::CommitPoint(commit) if commit.has_inline_bundles() => Level::new(2),
-            Self::Keys(command) if command.requires_level_3() => Level::new(3),
-            Self::HoldPoint(_) => Level::new(3),
-            Self::RaiseFinding(command) if !command.held.is_empty() => PROTECTION_LEVEL,
-            Self::RemovePoints(command) if !command.verified.is_empty() => PROTECTION_LEVEL,
-            Self::RecordAgent(_) => PROTECTION_LEVEL,
-            Self::SetPolicies(_) | Self::SetLabels(_) | Self::RemovePoints(_) => RETENTION_LEVEL,
-            Self::InitFleet(_)
-            | Self::RegisterCluster(_)
-            | Self::AcquireEpoch(_)
-            | Self::OpenUpload(_)
-            | Self::RenewLease(_)
-            | Self::EndUpload(_)
-            | Self::CommitPoint(_)
-            | Self::OpenReadLease(_)
-            | Self::EndReadLease(_)
-            | Self::ExpireLeases(_)
-            | Self::ExpireSessions(_)
-            | Self::RecordHolders(_)
-            | Self::RaiseFinding(_)
-            | Self::ClearFinding(_)
-            | Self::AddNode(_)
-            | Self::BeginChange(_)
-            | Self::SealChange(_)
-            | Self::EndChange(_)
-            | Self::RemoveNode(_)
-            | Self::SealSnapshot(_) => Level::new(1),
-            // Later log entries may need the new level.
-            Self::RaiseLevel(command) => command.to,
-            Self::FreezeTime(_)
-            | Self::ConfirmTime(_)
-            | Self::BeginRestore(_)
-            | Self::RestorePiece(_)
-            | Self::FinishRestore(_)
-            | Self::AbandonRestore(_)
-            | Self::RecoverByForce(_)
-            | Self::MoveNode(_)
-            | Self::SetBundleHome(_)
-            | Self::AnnounceObject(_)
-            | Self::RecordObjects(_)
-            | Self::RecordSnapshot(_)
-            | Self::SetAuthority(_)
-            | Self::CreateJoinToken(_)
-            | Self::RedeemJoinToken(_)
-            | Self::RecordAct(_)
-            | Self::Keys(_)
-            | Self::CreateEnrolToken(_)
-            | Self::RedeemEnrolToken(_)
-            | Self::RecordCertificate(_)
-            | Self::RevokeParty(_)
-            | Self::DecideEnrolment(_)
-            | Self::RequestAct(_)
-            | Self::DecideAct(_)
-            | Self::PerformAct(_)
-            | Self::SetActDelay(_) => Level::new(2),
-        }
     }
 }
 

@@ -3,8 +3,9 @@
 use prost::Message;
 
 use super::DecodeError;
-use super::wire::{FieldLocation, WireId, id, level};
-use crate::agents::{AgentVersion, RecordAgent};
+use super::convert::wire_value;
+use super::wire::{FieldLocation, level};
+use crate::agents::AgentVersion;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireAgent {
@@ -25,19 +26,4 @@ pub(super) fn get_agent(wire: WireAgent) -> Result<AgentVersion, DecodeError> {
     })
 }
 
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct WireRecordAgent {
-    #[prost(bytes = "vec", tag = "1")]
-    cluster: Vec<u8>,
-    #[prost(message, optional, tag = "2")]
-    agent: Option<WireAgent>,
-}
-
-pub(super) fn put_record(command: &RecordAgent) -> WireRecordAgent {
-    WireRecordAgent { cluster: command.cluster.put(), agent: command.agent.as_ref().map(put_agent) }
-}
-
-pub(super) fn get_record(wire: WireRecordAgent) -> Result<RecordAgent, DecodeError> {
-    let cluster = id(FieldLocation("log entry", "cluster"), &wire.cluster)?;
-    Ok(RecordAgent { cluster, agent: wire.agent.map(get_agent).transpose()? })
-}
+wire_value!(AgentVersion as WireAgent, |agent| put_agent(agent), |_, wire| get_agent(wire));

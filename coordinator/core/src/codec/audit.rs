@@ -8,6 +8,7 @@ use prost::Message;
 use proto_types::{LogIndex, LogTime, NodeId, Sequence};
 
 use super::DecodeError;
+use super::convert::wire_value;
 use super::wire::{
     FieldLocation, WireId, WireWord, array, array_or_none, id, id_or_none, present, put_or_none,
 };
@@ -206,7 +207,9 @@ pub(super) struct WireRecordAct {
     count: u64,
 }
 
-pub(super) fn put_record(command: &RecordAct) -> WireRecordAct {
+wire_value!(RecordAct as WireRecordAct, |command| put_record(command), |_, wire| get_record(wire));
+
+fn put_record(command: &RecordAct) -> WireRecordAct {
     WireRecordAct {
         act: command.act.clone(),
         subject: WireSubject::put(&command.subject),
@@ -215,7 +218,7 @@ pub(super) fn put_record(command: &RecordAct) -> WireRecordAct {
     }
 }
 
-pub(super) fn get_record(wire: WireRecordAct) -> Result<RecordAct, DecodeError> {
+fn get_record(wire: WireRecordAct) -> Result<RecordAct, DecodeError> {
     Ok(RecordAct {
         act: wire.act,
         subject: WireSubject::get(wire.subject)?,

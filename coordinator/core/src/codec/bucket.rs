@@ -5,14 +5,14 @@ use prost::Message;
 use proto_types::{BundleId, LogIndex, LogTime};
 
 use super::DecodeError;
+use super::convert::{ENTRY, wire_value};
 use super::wire::{
     FieldLocation, WireId, WireWord, array_or_none, decode_enum, id, id_or_none, ids, kind,
     put_ids, put_or_none,
 };
-use crate::command::{AnnounceObject, RecordObjects, SetBundleHome};
+use crate::command::{RecordObjects, RecordSnapshot, SetBundleHome};
 use crate::rows::{BundleHomeState, ManualSnapshot, ObjectRow, PrunedObject, SnapshotRow};
 
-const ENTRY: &str = "log entry";
 const STATE: &str = "state";
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -25,45 +25,23 @@ pub(super) struct WireSetBundleHome {
     began: u64,
 }
 
-pub(super) fn put_home(command: SetBundleHome) -> WireSetBundleHome {
+wire_value!(SetBundleHome as WireSetBundleHome, |command| put_home(*command), |_, wire| get_home(
+    &wire
+));
+
+fn put_home(command: SetBundleHome) -> WireSetBundleHome {
     match command {
         SetBundleHome::Begin { to } => WireSetBundleHome { to: to.number(), began: 0 },
         SetBundleHome::Settle { began } => WireSetBundleHome { to: 0, began: began.get() },
     }
 }
 
-pub(super) fn get_home(wire: &WireSetBundleHome) -> Result<SetBundleHome, DecodeError> {
+fn get_home(wire: &WireSetBundleHome) -> Result<SetBundleHome, DecodeError> {
     match (wire.to, wire.began) {
         (0, began) => Ok(SetBundleHome::Settle { began: LogIndex::new(began) }),
         (to, 0) => Ok(SetBundleHome::Begin { to: decode_enum(FieldLocation(ENTRY, "home"), to)? }),
         _ => Err(FieldLocation(ENTRY, "began").invalid()),
     }
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct WireAnnounceObject {
-    #[prost(bytes = "vec", tag = "1")]
-    lease: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    bundle: Vec<u8>,
-    #[prost(uint64, tag = "3")]
-    bytes: u64,
-}
-
-pub(super) fn put_announce(command: &AnnounceObject) -> WireAnnounceObject {
-    WireAnnounceObject {
-        lease: command.lease.put(),
-        bundle: command.bundle.put(),
-        bytes: command.bytes,
-    }
-}
-
-pub(super) fn get_announce(wire: &WireAnnounceObject) -> Result<AnnounceObject, DecodeError> {
-    Ok(AnnounceObject {
-        lease: id(FieldLocation(ENTRY, "lease"), &wire.lease)?,
-        bundle: id(FieldLocation(ENTRY, "bundle"), &wire.bundle)?,
-        bytes: wire.bytes,
-    })
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -84,7 +62,11 @@ pub(super) struct WireRecordObjects {
     generations: Vec<u64>,
 }
 
-pub(super) fn put_record(command: &RecordObjects) -> WireRecordObjects {
+wire_value!(RecordObjects as WireRecordObjects, |command| put_record(command), |_, wire| {
+    get_record(&wire)
+});
+
+fn put_record(command: &RecordObjects) -> WireRecordObjects {
     WireRecordObjects {
         began: command.began.get(),
         present: put_ids(&command.present),
@@ -94,7 +76,7 @@ pub(super) fn put_record(command: &RecordObjects) -> WireRecordObjects {
     }
 }
 
-pub(super) fn get_record(wire: &WireRecordObjects) -> Result<RecordObjects, DecodeError> {
+fn get_record(wire: &WireRecordObjects) -> Result<RecordObjects, DecodeError> {
     let gone: Vec<BundleId> = ids(FieldLocation(ENTRY, "gone"), &wire.gone)?;
     if gone.len() != wire.generations.len() {
         return Err(FieldLocation(ENTRY, "generations").invalid());
@@ -131,6 +113,12 @@ pub(super) struct WireSnapshot {
     #[prost(string, tag = "10")]
     problem: String,
 }
+
+wire_value!(
+    RecordSnapshot as WireSnapshot,
+    |command| put_snapshot(&command.snapshot),
+    |_, wire| Ok(RecordSnapshot { snapshot: get_snapshot(ENTRY, wire)? })
+);
 
 pub(super) fn put_snapshot(row: &SnapshotRow) -> WireSnapshot {
     WireSnapshot {

@@ -5,34 +5,8 @@ use proto_types::LogTime;
 
 use super::DecodeError;
 use super::enrollment::WirePrincipal;
-use crate::ca_rotation::{FormerAuthority, SucceedAuthority};
+use crate::ca_rotation::FormerAuthority;
 use crate::enrollment::PrincipalId;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct WireRotateAuthority {
-    #[prost(bytes = "vec", tag = "1")]
-    root_certificate: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    link: Vec<u8>,
-    #[prost(bytes = "vec", tag = "3")]
-    sealed_root_key: Vec<u8>,
-}
-
-pub(super) fn put_rotation(command: &SucceedAuthority) -> WireRotateAuthority {
-    WireRotateAuthority {
-        root_certificate: command.root_certificate.clone(),
-        link: command.link.clone(),
-        sealed_root_key: command.sealed_root_key.clone(),
-    }
-}
-
-pub(super) fn get_rotation(wire: WireRotateAuthority) -> SucceedAuthority {
-    SucceedAuthority {
-        root_certificate: wire.root_certificate,
-        link: wire.link,
-        sealed_root_key: wire.sealed_root_key,
-    }
-}
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct WireEndAuthority {

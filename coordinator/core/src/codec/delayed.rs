@@ -6,11 +6,10 @@ use prost::Message;
 use proto_types::{LogIndex, LogTime};
 
 use super::DecodeError;
+use super::convert::wire_value;
 use super::retention::{WirePolicies, get_policies, put_policies};
 use super::wire::{FieldLocation, WireId, id, present};
-use crate::pending_changes::{
-    ActDelay, DecideAct, DelayedAct, DelayedRow, RequestAct, SetActDelay,
-};
+use crate::pending_changes::{ActDelay, DelayedAct, DelayedRow, RequestAct, SetActDelay};
 
 const DATA_NAME: &str = "pending change";
 
@@ -65,29 +64,9 @@ impl WireAct {
     }
 }
 
-pub(super) fn put_request(command: &RequestAct) -> WireAct {
-    WireAct::put(&command.what)
-}
-
-pub(super) fn get_request(wire: &WireAct) -> Result<RequestAct, DecodeError> {
-    Ok(RequestAct { what: WireAct::get(wire)? })
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct WireDecideAct {
-    #[prost(uint64, tag = "1")]
-    act: u64,
-    #[prost(bool, tag = "2")]
-    approve: bool,
-}
-
-pub(super) fn put_decide(command: DecideAct) -> WireDecideAct {
-    WireDecideAct { act: command.act.get(), approve: command.approve }
-}
-
-pub(super) fn get_decide(wire: WireDecideAct) -> DecideAct {
-    DecideAct { act: LogIndex::new(wire.act), approve: wire.approve }
-}
+wire_value!(RequestAct as WireAct, |command| WireAct::put(&command.what), |_, wire| {
+    Ok(RequestAct { what: WireAct::get(&wire)? })
+});
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct WireDelay {
@@ -97,13 +76,11 @@ pub(super) struct WireDelay {
     floor: bool,
 }
 
-pub(super) fn put_set(command: SetActDelay) -> WireDelay {
-    WireDelay { delay_ms: command.delay_ms, floor: command.floor }
-}
-
-pub(super) fn get_set(wire: WireDelay) -> SetActDelay {
-    SetActDelay { delay_ms: wire.delay_ms, floor: wire.floor }
-}
+wire_value!(
+    SetActDelay as WireDelay,
+    |command| WireDelay { delay_ms: command.delay_ms, floor: command.floor },
+    |_, wire| Ok(SetActDelay { delay_ms: wire.delay_ms, floor: wire.floor })
+);
 
 pub(super) fn put_delay(delay: ActDelay) -> WireDelay {
     WireDelay { delay_ms: delay.delay_ms, floor: delay.has_floor }

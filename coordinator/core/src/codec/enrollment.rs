@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use proto_types::{ClusterId, LogTime, NodeId, SigningPublicKey};
+use proto_types::{ClusterId, LogTime, NodeId};
 
 use super::DecodeError;
+use super::convert::{ENTRY, wire_messages, wire_value};
 use super::wire::{FieldLocation, WireId, WireWord, array, decode_enum, id, present};
 use crate::enrollment::{
     CreateEnrolToken, DecideEnrolment, EnrollGrant, EnrollToken, EnrollmentRecord,
-    PendingEnrollment, PrincipalId, PrincipalRow, RecordCertificate, RedeemEnrolToken,
+    PendingEnrollment, PrincipalId, PrincipalRow, RecordCertificate, RevokeParty,
 };
 
-const ENTRY: &str = "log entry";
 const STATE: &str = "state";
 
 #[derive(Clone, PartialEq, Message)]
@@ -54,6 +54,18 @@ impl WirePrincipal {
         if Self::put(&party) == wire { Ok(party) } else { Err(at.invalid()) }
     }
 }
+
+wire_value!(
+    message PrincipalId as WirePrincipal,
+    |party| WirePrincipal::put(party),
+    |_, wire| WirePrincipal::get(Some(wire))
+);
+
+wire_value!(
+    RevokeParty as WirePrincipal,
+    |command| WirePrincipal::put(&command.party),
+    |_, wire| Ok(RevokeParty { party: WirePrincipal::get(Some(wire))? })
+);
 
 #[derive(Clone, PartialEq, Message)]
 struct WireGrant {
@@ -113,6 +125,32 @@ impl WireGrant {
     }
 }
 
+wire_value!(
+    message EnrollGrant as WireGrant,
+    |grant| WireGrant::put(grant),
+    |_, wire| WireGrant::get(Some(wire))
+);
+
+wire_messages! {
+    message WireCreateEnrollToken for CreateEnrolToken {
+        bytes token = 1;
+        message<WireGrant> grant = 2;
+        uint32 count = 3;
+        uint64 ttl_ms = 4;
+    }
+
+    message WireRecordCertificate for RecordCertificate {
+        message<WirePrincipal> party = 1;
+        uint32 generation = 2;
+        uint64 ends = 3;
+    }
+
+    message WireDecideEnrollment for DecideEnrolment {
+        bytes cluster = 1;
+        bool approve = 2;
+    }
+}
+
 #[derive(Clone, PartialEq, Message)]
 struct WireEnrollmentRecord {
     #[prost(bytes = "vec", tag = "1")]
@@ -139,122 +177,6 @@ impl WireEnrollmentRecord {
             until: LogTime::from_millis(wire.until_ms),
         })
     }
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct WireCreateEnrollToken {
-    #[prost(bytes = "vec", tag = "1")]
-    token: Vec<u8>,
-    #[prost(message, optional, tag = "2")]
-    grant: Option<WireGrant>,
-    #[prost(uint32, tag = "3")]
-    count: u32,
-    #[prost(uint64, tag = "4")]
-    ttl_ms: u64,
-}
-
-pub(super) fn put_create(command: &CreateEnrolToken) -> WireCreateEnrollToken {
-    WireCreateEnrollToken {
-        token: command.token.to_vec(),
-        grant: Some(WireGrant::put(&command.grant)),
-        count: command.count,
-        ttl_ms: command.ttl_ms,
-    }
-}
-
-pub(super) fn get_create(wire: WireCreateEnrollToken) -> Result<CreateEnrolToken, DecodeError> {
-    Ok(CreateEnrolToken {
-        token: array(FieldLocation(ENTRY, "token"), &wire.token)?,
-        grant: WireGrant::get(wire.grant)?,
-        count: wire.count,
-        ttl_ms: wire.ttl_ms,
-    })
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct WireRedeemEnrollToken {
-    #[prost(bytes = "vec", tag = "1")]
-    token: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    key: Vec<u8>,
-    #[prost(string, tag = "3")]
-    name: String,
-    #[prost(bytes = "vec", tag = "4")]
-    candidate: Vec<u8>,
-    #[prost(bytes = "vec", tag = "5")]
-    signing_key: Vec<u8>,
-    #[prost(string, optional, tag = "6")]
-    kube_system_uid: Option<String>,
-    #[prost(uint64, tag = "7")]
-    ends_ms: u64,
-}
-
-pub(super) fn put_redeem(command: &RedeemEnrolToken) -> WireRedeemEnrollToken {
-    WireRedeemEnrollToken {
-        token: command.token.to_vec(),
-        key: command.key.to_vec(),
-        name: command.name.clone(),
-        candidate: command.candidate.put(),
-        signing_key: command.signing_key.put(),
-        kube_system_uid: command.kube_system_uid.clone(),
-        ends_ms: command.ends.as_millis(),
-    }
-}
-
-pub(super) fn get_redeem(wire: WireRedeemEnrollToken) -> Result<RedeemEnrolToken, DecodeError> {
-    let at = |field| FieldLocation(ENTRY, field);
-    Ok(RedeemEnrolToken {
-        token: array(at("token"), &wire.token)?,
-        key: array(at("key"), &wire.key)?,
-        name: wire.name,
-        candidate: id::<ClusterId>(at("candidate"), &wire.candidate)?,
-        signing_key: id::<SigningPublicKey>(at("signing_key"), &wire.signing_key)?,
-        kube_system_uid: wire.kube_system_uid,
-        ends: LogTime::from_millis(wire.ends_ms),
-    })
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct WireRecordCertificate {
-    #[prost(message, optional, tag = "1")]
-    party: Option<WirePrincipal>,
-    #[prost(uint32, tag = "2")]
-    generation: u32,
-    #[prost(uint64, tag = "3")]
-    ends_ms: u64,
-}
-
-pub(super) fn put_record(command: &RecordCertificate) -> WireRecordCertificate {
-    WireRecordCertificate {
-        party: Some(WirePrincipal::put(&command.party)),
-        generation: command.generation,
-        ends_ms: command.ends.as_millis(),
-    }
-}
-
-pub(super) fn get_record(wire: WireRecordCertificate) -> Result<RecordCertificate, DecodeError> {
-    Ok(RecordCertificate {
-        party: WirePrincipal::get(wire.party)?,
-        generation: wire.generation,
-        ends: LogTime::from_millis(wire.ends_ms),
-    })
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct WireDecideEnrollment {
-    #[prost(bytes = "vec", tag = "1")]
-    cluster: Vec<u8>,
-    #[prost(bool, tag = "2")]
-    approve: bool,
-}
-
-pub(super) fn put_decide(command: &DecideEnrolment) -> WireDecideEnrollment {
-    WireDecideEnrollment { cluster: command.cluster.put(), approve: command.approve }
-}
-
-pub(super) fn get_decide(wire: &WireDecideEnrollment) -> Result<DecideEnrolment, DecodeError> {
-    let cluster = id(FieldLocation(ENTRY, "cluster"), &wire.cluster)?;
-    Ok(DecideEnrolment { cluster, approve: wire.approve })
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -4,35 +4,11 @@ use prost::Message;
 use proto_types::{BundleId, ClusterId, LogIndex, LogTime, NodeId, Sequence};
 
 use super::DecodeError;
+use super::commands::WireHold;
+use super::convert::WireValue;
 use super::wire::{FieldLocation, WireId, id};
-use crate::erasure::{AcknowledgeErasure, Erasure};
+use crate::erasure::Erasure;
 use crate::holds::{Hold, HoldPoint};
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct WireHold {
-    #[prost(bytes = "vec", tag = "1")]
-    cluster: Vec<u8>,
-    #[prost(uint64, tag = "2")]
-    sequence: u64,
-    #[prost(uint64, tag = "3")]
-    until_ms: u64,
-}
-
-pub(super) fn put_hold(command: &HoldPoint) -> WireHold {
-    WireHold {
-        cluster: command.cluster.put(),
-        sequence: command.sequence.get(),
-        until_ms: command.until.as_millis(),
-    }
-}
-
-pub(super) fn get_hold(wire: &WireHold) -> Result<HoldPoint, DecodeError> {
-    Ok(HoldPoint {
-        cluster: id(FieldLocation("log entry", "cluster"), &wire.cluster)?,
-        sequence: Sequence::new(wire.sequence),
-        until: LogTime::from_millis(wire.until_ms),
-    })
-}
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireHoldRow {
@@ -45,33 +21,17 @@ pub(super) struct WireHoldRow {
 }
 
 pub(super) fn put_hold_row((cluster, sequence): (ClusterId, Sequence), row: &Hold) -> WireHoldRow {
-    let point = put_hold(&HoldPoint { cluster, sequence, until: row.until });
-    WireHoldRow { point: Some(point), by: row.by.clone(), since_ms: row.since.as_millis() }
+    let point = HoldPoint { cluster, sequence, until: row.until }.to_wire();
+    WireHoldRow { point, by: row.by.clone(), since_ms: row.since.as_millis() }
 }
 
 pub(super) fn get_hold_row(
     wire: WireHoldRow,
 ) -> Result<((ClusterId, Sequence), Hold), DecodeError> {
     let at = FieldLocation("hold row", "point");
-    let point = get_hold(&wire.point.ok_or_else(|| at.invalid())?)?;
+    let point = HoldPoint::from_wire(at, wire.point)?;
     let since = LogTime::from_millis(wire.since_ms);
     Ok(((point.cluster, point.sequence), Hold { until: point.until, by: wire.by, since }))
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct WireAcknowledgeErasure {
-    #[prost(uint64, tag = "1")]
-    act: u64,
-    #[prost(uint64, tag = "2")]
-    node: u64,
-}
-
-pub(super) fn put_acknowledge(command: AcknowledgeErasure) -> WireAcknowledgeErasure {
-    WireAcknowledgeErasure { act: command.act.get(), node: command.node.get() }
-}
-
-pub(super) fn get_acknowledge(wire: WireAcknowledgeErasure) -> AcknowledgeErasure {
-    AcknowledgeErasure { act: LogIndex::new(wire.act), node: NodeId::new(wire.node) }
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

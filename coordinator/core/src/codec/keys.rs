@@ -1,17 +1,18 @@
 //! Encodes key management commands and rows, in log entries and in the state.
 
 use prost::{Message, Oneof};
-use proto_types::{ClusterId, Epoch, KeyFingerprint, LogTime, SigningPublicKey};
+use proto_types::{ClusterId, LogTime, SigningPublicKey};
 
-use super::request::{WireAddedBundle, get_added, put_added};
-use super::wire::{FieldLocation, WireId, WireRecoveryKey, array, id, ids, present, put_ids};
-use super::{DecodeError, ca_rotation, erasure};
+use super::commit::WireAddedBundle;
+use super::convert::{ENTRY, WireValue, wire_messages, wire_value};
+use super::wire::{FieldLocation, WireId, WireRecoveryKey, array, id, ids, put_ids};
+use super::{DecodeError, ca_rotation};
+use crate::ca_rotation::SucceedAuthority;
+use crate::erasure::AcknowledgeErasure;
 use crate::keys::{
     ApproveLineage, AttestShare, BeginLineage, FormerRecoveryKeyRow, KeyOrders, KeysCommand,
     Lineage, OrderKeys, RecordKeys, ReplaceWraps, RotateRecovery, ShareAttestation,
 };
-
-const ENTRY: &str = "log entry";
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireKeys {
@@ -38,147 +39,92 @@ enum WireKeysCommand {
     #[prost(message, tag = "8")]
     AttestShare(WireAttestShare),
     #[prost(message, tag = "110")]
-    AcknowledgeErasure(erasure::WireAcknowledgeErasure),
+    AcknowledgeErasure(WireAcknowledgeErasure),
     #[prost(message, tag = "111")]
-    SucceedAuthority(ca_rotation::WireRotateAuthority),
+    SucceedAuthority(WireRotateAuthority),
     #[prost(message, tag = "112")]
     ShowAuthority(ca_rotation::WireMigratedPrincipal),
     #[prost(message, tag = "113")]
     EndAuthority(ca_rotation::WireEndAuthority),
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct WireRotateRecovery {
-    #[prost(message, optional, tag = "1")]
-    successor: Option<WireRecoveryKey>,
-    #[prost(bytes = "vec", tag = "2")]
-    signature: Vec<u8>,
-    #[prost(bytes = "vec", tag = "3")]
-    sealed_root_key: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct WireReplaceWraps {
-    #[prost(bytes = "vec", tag = "1")]
-    cluster: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    key_bundle: Vec<u8>,
-    #[prost(bytes = "vec", tag = "3")]
-    lease: Vec<u8>,
-    #[prost(message, optional, tag = "4")]
-    wraps: Option<WireAddedBundle>,
-}
-
 #[derive(Clone, Copy, PartialEq, Message)]
 struct WireFinishRotation {}
 
-#[derive(Clone, PartialEq, Message)]
-struct WireBeginLineage {
-    #[prost(bytes = "vec", tag = "1")]
-    cluster: Vec<u8>,
-    #[prost(uint64, tag = "2")]
-    epoch: u64,
-    #[prost(uint32, tag = "3")]
-    lineage: u32,
-    #[prost(bytes = "vec", tag = "4")]
-    signing_key: Vec<u8>,
-    #[prost(bytes = "vec", tag = "5")]
-    signature: Vec<u8>,
+wire_messages! {
+    message WireRotateRecovery for RotateRecovery {
+        message<WireRecoveryKey> successor = 1;
+        bytes signature = 2;
+        bytes sealed_root_key = 3;
+    }
+
+    message WireReplaceWraps for ReplaceWraps {
+        bytes cluster = 1;
+        bytes key_bundle = 2;
+        bytes lease = 3;
+        message<WireAddedBundle> wraps = 4;
+    }
+
+    message WireBeginLineage for BeginLineage {
+        bytes cluster = 1;
+        uint64 epoch = 2;
+        uint32 lineage = 3;
+        bytes signing_key = 4;
+        bytes signature = 5;
+    }
+
+    message WireApproveLineage for ApproveLineage {
+        bytes cluster = 1;
+        bytes signing_key = 2;
+    }
+
+    message WireOrderKeys for OrderKeys {
+        bytes cluster = 1;
+        bool kek = 2;
+        bool dek = 3;
+    }
+
+    message WireRecordKeys for RecordKeys {
+        bytes cluster = 1;
+        uint64 epoch = 2;
+        uint64 kek = 3;
+        uint64 dek = 4;
+    }
+
+    message WireAttestShare for AttestShare {
+        bytes set = 1;
+        bytes key = 2;
+        uint32 index = 3;
+        uint32 threshold = 4;
+        uint32 total = 5;
+    }
+
+    message WireAcknowledgeErasure for AcknowledgeErasure {
+        uint64 act = 1;
+        uint64 node = 2;
+    }
+
+    message WireRotateAuthority for SucceedAuthority {
+        bytes root_certificate = 1;
+        bytes link = 2;
+        bytes sealed_root_key = 3;
+    }
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct WireApproveLineage {
-    #[prost(bytes = "vec", tag = "1")]
-    cluster: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    signing_key: Vec<u8>,
-}
+wire_value!(KeysCommand as WireKeys, |command| put(command), |at, wire| get(at, wire));
 
-#[derive(Clone, PartialEq, Message)]
-struct WireOrderKeys {
-    #[prost(bytes = "vec", tag = "1")]
-    cluster: Vec<u8>,
-    #[prost(bool, tag = "2")]
-    kek: bool,
-    #[prost(bool, tag = "3")]
-    dek: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct WireRecordKeys {
-    #[prost(bytes = "vec", tag = "1")]
-    cluster: Vec<u8>,
-    #[prost(uint64, tag = "2")]
-    epoch: u64,
-    #[prost(uint64, tag = "3")]
-    kek: u64,
-    #[prost(uint64, tag = "4")]
-    dek: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct WireAttestShare {
-    #[prost(bytes = "vec", tag = "1")]
-    set: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    key: Vec<u8>,
-    #[prost(uint32, tag = "3")]
-    index: u32,
-    #[prost(uint32, tag = "4")]
-    threshold: u32,
-    #[prost(uint32, tag = "5")]
-    total: u32,
-}
-
-pub(super) fn put(command: &KeysCommand) -> WireKeys {
+fn put(command: &KeysCommand) -> WireKeys {
     let command = match command {
-        KeysCommand::RotateRecovery(c) => WireKeysCommand::RotateRecovery(WireRotateRecovery {
-            successor: Some(WireRecoveryKey::put(&c.successor)),
-            signature: c.signature.to_vec(),
-            sealed_root_key: c.sealed_root_key.clone(),
-        }),
-        KeysCommand::ReplaceWraps(c) => WireKeysCommand::ReplaceWraps(WireReplaceWraps {
-            cluster: c.cluster.put(),
-            key_bundle: c.key_bundle.put(),
-            lease: c.lease.put(),
-            wraps: Some(put_added(&c.wraps)),
-        }),
+        KeysCommand::RotateRecovery(c) => WireKeysCommand::RotateRecovery(c.to_wire()),
+        KeysCommand::ReplaceWraps(c) => WireKeysCommand::ReplaceWraps(c.to_wire()),
+        KeysCommand::BeginLineage(c) => WireKeysCommand::BeginLineage(c.to_wire()),
+        KeysCommand::ApproveLineage(c) => WireKeysCommand::ApproveLineage(c.to_wire()),
+        KeysCommand::OrderKeys(c) => WireKeysCommand::OrderKeys(c.to_wire()),
+        KeysCommand::RecordKeys(c) => WireKeysCommand::RecordKeys(c.to_wire()),
+        KeysCommand::AttestShare(c) => WireKeysCommand::AttestShare(c.to_wire()),
+        KeysCommand::AcknowledgeErasure(c) => WireKeysCommand::AcknowledgeErasure(c.to_wire()),
+        KeysCommand::SucceedAuthority(c) => WireKeysCommand::SucceedAuthority(c.to_wire()),
         KeysCommand::FinishRotation => WireKeysCommand::FinishRotation(WireFinishRotation {}),
-        KeysCommand::BeginLineage(c) => WireKeysCommand::BeginLineage(WireBeginLineage {
-            cluster: c.cluster.put(),
-            epoch: c.epoch.get(),
-            lineage: c.lineage,
-            signing_key: c.signing_key.put(),
-            signature: c.signature.to_vec(),
-        }),
-        KeysCommand::ApproveLineage(c) => WireKeysCommand::ApproveLineage(WireApproveLineage {
-            cluster: c.cluster.put(),
-            signing_key: c.signing_key.put(),
-        }),
-        KeysCommand::OrderKeys(c) => WireKeysCommand::OrderKeys(WireOrderKeys {
-            cluster: c.cluster.put(),
-            kek: c.kek,
-            dek: c.dek,
-        }),
-        KeysCommand::RecordKeys(c) => WireKeysCommand::RecordKeys(WireRecordKeys {
-            cluster: c.cluster.put(),
-            epoch: c.epoch.get(),
-            kek: c.kek,
-            dek: c.dek,
-        }),
-        KeysCommand::AttestShare(c) => WireKeysCommand::AttestShare(WireAttestShare {
-            set: c.set.to_vec(),
-            key: c.key.as_bytes().to_vec(),
-            index: u32::from(c.index),
-            threshold: u32::from(c.threshold),
-            total: u32::from(c.total),
-        }),
-        KeysCommand::AcknowledgeErasure(c) => {
-            WireKeysCommand::AcknowledgeErasure(erasure::put_acknowledge(*c))
-        }
-        KeysCommand::SucceedAuthority(c) => {
-            WireKeysCommand::SucceedAuthority(ca_rotation::put_rotation(c))
-        }
         KeysCommand::ShowAuthority(party) => {
             WireKeysCommand::ShowAuthority(ca_rotation::put_migrated(party))
         }
@@ -189,60 +135,26 @@ pub(super) fn put(command: &KeysCommand) -> WireKeys {
     WireKeys { command: Some(command) }
 }
 
-fn byte(at: FieldLocation, number: u32) -> Result<u8, DecodeError> {
-    u8::try_from(number).map_err(|_| at.invalid())
-}
-
-pub(super) fn get(wire: WireKeys) -> Result<KeysCommand, DecodeError> {
-    let at = |field| FieldLocation(ENTRY, field);
+fn get(at: FieldLocation, wire: WireKeys) -> Result<KeysCommand, DecodeError> {
     Ok(match wire.command.ok_or(DecodeError::Unknown { what: ENTRY })? {
-        WireKeysCommand::RotateRecovery(c) => KeysCommand::RotateRecovery(RotateRecovery {
-            successor: WireRecoveryKey::get(at("successor"), c.successor)?,
-            signature: array(at("signature"), &c.signature)?,
-            sealed_root_key: c.sealed_root_key,
-        }),
-        WireKeysCommand::ReplaceWraps(c) => KeysCommand::ReplaceWraps(Box::new(ReplaceWraps {
-            cluster: id(at("cluster"), &c.cluster)?,
-            key_bundle: id(at("key_bundle"), &c.key_bundle)?,
-            lease: id(at("lease"), &c.lease)?,
-            wraps: get_added(present(at("wraps"), c.wraps)?)?,
-        })),
-        WireKeysCommand::FinishRotation(WireFinishRotation {}) => KeysCommand::FinishRotation,
-        WireKeysCommand::BeginLineage(c) => KeysCommand::BeginLineage(BeginLineage {
-            cluster: id(at("cluster"), &c.cluster)?,
-            epoch: Epoch::new(c.epoch),
-            lineage: c.lineage,
-            signing_key: id(at("signing_key"), &c.signing_key)?,
-            signature: array(at("signature"), &c.signature)?,
-        }),
-        WireKeysCommand::ApproveLineage(c) => KeysCommand::ApproveLineage(ApproveLineage {
-            cluster: id(at("cluster"), &c.cluster)?,
-            signing_key: id(at("signing_key"), &c.signing_key)?,
-        }),
-        WireKeysCommand::OrderKeys(c) => KeysCommand::OrderKeys(OrderKeys {
-            cluster: id(at("cluster"), &c.cluster)?,
-            kek: c.kek,
-            dek: c.dek,
-        }),
-        WireKeysCommand::RecordKeys(c) => KeysCommand::RecordKeys(RecordKeys {
-            cluster: id(at("cluster"), &c.cluster)?,
-            epoch: Epoch::new(c.epoch),
-            kek: c.kek,
-            dek: c.dek,
-        }),
-        WireKeysCommand::AttestShare(c) => KeysCommand::AttestShare(AttestShare {
-            set: array(at("set"), &c.set)?,
-            key: KeyFingerprint::from_bytes(array(at("key"), &c.key)?),
-            index: byte(at("index"), c.index)?,
-            threshold: byte(at("threshold"), c.threshold)?,
-            total: byte(at("total"), c.total)?,
-        }),
+        WireKeysCommand::RotateRecovery(c) => {
+            KeysCommand::RotateRecovery(WireValue::from_wire(at, c)?)
+        }
+        WireKeysCommand::ReplaceWraps(c) => KeysCommand::ReplaceWraps(WireValue::from_wire(at, c)?),
+        WireKeysCommand::BeginLineage(c) => KeysCommand::BeginLineage(WireValue::from_wire(at, c)?),
+        WireKeysCommand::ApproveLineage(c) => {
+            KeysCommand::ApproveLineage(WireValue::from_wire(at, c)?)
+        }
+        WireKeysCommand::OrderKeys(c) => KeysCommand::OrderKeys(WireValue::from_wire(at, c)?),
+        WireKeysCommand::RecordKeys(c) => KeysCommand::RecordKeys(WireValue::from_wire(at, c)?),
+        WireKeysCommand::AttestShare(c) => KeysCommand::AttestShare(WireValue::from_wire(at, c)?),
         WireKeysCommand::AcknowledgeErasure(c) => {
-            KeysCommand::AcknowledgeErasure(erasure::get_acknowledge(c))
+            KeysCommand::AcknowledgeErasure(WireValue::from_wire(at, c)?)
         }
         WireKeysCommand::SucceedAuthority(c) => {
-            KeysCommand::SucceedAuthority(Box::new(ca_rotation::get_rotation(c)))
+            KeysCommand::SucceedAuthority(WireValue::from_wire(at, c)?)
         }
+        WireKeysCommand::FinishRotation(WireFinishRotation {}) => KeysCommand::FinishRotation,
         WireKeysCommand::ShowAuthority(c) => {
             KeysCommand::ShowAuthority(ca_rotation::get_migrated(c)?)
         }
@@ -312,11 +224,11 @@ pub(super) fn get_attest(
     wire: &WireShareAttestation,
 ) -> Result<(([u8; 5], u8), ShareAttestation), DecodeError> {
     let at = |field| FieldLocation("attest row", field);
-    let key = (array(at("set"), &wire.set)?, byte(at("index"), wire.index)?);
+    let key = (array(at("set"), &wire.set)?, u8::from_wire(at("index"), wire.index)?);
     let row = ShareAttestation {
         at: LogTime::from_millis(wire.at_ms),
-        threshold: byte(at("threshold"), wire.threshold)?,
-        total: byte(at("total"), wire.total)?,
+        threshold: u8::from_wire(at("threshold"), wire.threshold)?,
+        total: u8::from_wire(at("total"), wire.total)?,
     };
     Ok((key, row))
 }

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use prost::Message;
 use proto_types::{LogTime, Sequence};
 
+use super::convert::wire_value;
 use super::wire::{FieldLocation, WireId, id};
 use super::{DecodeError, delayed};
 use crate::retention::{
     ActivePolicies, PolicySelector, PolicySelectorTerm, PolicyTimeZone, RemovePoints,
     RetentionPolicies, RetentionPolicyDefinition, RetentionRule, RetentionRuleSet, RetentionState,
-    SequenceRange, SetLabels,
+    SequenceRange, SetLabels, SetPolicies,
 };
 
 const DATA_NAME: &str = "policy";
@@ -57,6 +58,10 @@ struct WireTerm {
     #[prost(bool, tag = "3")]
     is_negated: bool,
 }
+
+wire_value!(SetPolicies as WirePolicies, |command| put_policies(&command.policies), |_, wire| {
+    Ok(SetPolicies { policies: get_policies(&wire)? })
+});
 
 pub(super) fn put_policies(policies: &RetentionPolicies) -> WirePolicies {
     let term = |(key, term): (&String, &PolicySelectorTerm)| WireTerm {
@@ -117,12 +122,14 @@ pub(super) struct WireLabels {
     remove: Vec<String>,
 }
 
-pub(super) fn put_labels(command: &SetLabels) -> WireLabels {
+wire_value!(SetLabels as WireLabels, |command| put_labels(command), |_, wire| get_labels(wire));
+
+fn put_labels(command: &SetLabels) -> WireLabels {
     let remove = command.remove.iter().cloned().collect();
     WireLabels { cluster: command.cluster.put(), set: command.set.clone(), remove }
 }
 
-pub(super) fn get_labels(wire: WireLabels) -> Result<SetLabels, DecodeError> {
+fn get_labels(wire: WireLabels) -> Result<SetLabels, DecodeError> {
     if !wire.remove.is_sorted_by(|a, b| a < b) {
         return Err(FieldLocation("log entry", "remove").invalid());
     }
@@ -141,7 +148,11 @@ pub(super) struct WireRemovePoints {
     verified: Vec<u64>,
 }
 
-pub(super) fn put_remove(command: &RemovePoints) -> WireRemovePoints {
+wire_value!(RemovePoints as WireRemovePoints, |command| put_remove(command), |_, wire| get_remove(
+    &wire
+));
+
+fn put_remove(command: &RemovePoints) -> WireRemovePoints {
     let put = |runs: &[SequenceRange]| {
         runs.iter().flat_map(|run| [run.first.get(), run.last.get()]).collect()
     };
@@ -149,7 +160,7 @@ pub(super) fn put_remove(command: &RemovePoints) -> WireRemovePoints {
     WireRemovePoints { cluster: command.cluster.put(), runs, verified }
 }
 
-pub(super) fn get_remove(wire: &WireRemovePoints) -> Result<RemovePoints, DecodeError> {
+fn get_remove(wire: &WireRemovePoints) -> Result<RemovePoints, DecodeError> {
     let run = |[first, last]: &[u64; 2]| SequenceRange {
         first: Sequence::new(*first),
         last: Sequence::new(*last),

@@ -10,6 +10,7 @@ use proto_types::{
 };
 
 use super::DecodeError;
+use super::convert::wire_value;
 use crate::audit::OperatorRole;
 use crate::command::UploadEnd;
 use crate::dropped_bundles::BundlePrefix;
@@ -46,6 +47,7 @@ macro_rules! wire_ids {
                 self.as_bytes().to_vec()
             }
         }
+        wire_value!($id as Vec<u8>, |id| id.put(), |at, wire| id(at, &wire));
     )* };
 }
 
@@ -132,6 +134,7 @@ macro_rules! wire_words {
                 match number { $($number => Some($name::$variant),)* _ => None }
             }
         }
+        wire_value!($name as u32, |word| word.number(), |at, wire| decode_enum(at, wire));
     )* };
 }
 
@@ -160,6 +163,12 @@ pub(super) struct WireRecoveryKey {
     signing: Vec<u8>,
 }
 
+wire_value!(
+    message RecoveryPublicKey as WireRecoveryKey,
+    |value| WireRecoveryKey::put(value),
+    |at, wire| WireRecoveryKey::get(at, Some(wire))
+);
+
 impl WireRecoveryKey {
     pub(super) fn put(key: &RecoveryPublicKey) -> Self {
         Self { hpke: key.hpke.to_vec(), signing: key.signing.to_vec() }
@@ -183,6 +192,12 @@ pub(super) struct WireClockJump {
     #[prost(uint64, repeated, tag = "3")]
     nodes: Vec<u64>,
 }
+
+wire_value!(
+    message ClockJump as WireClockJump,
+    |value| WireClockJump::put(value),
+    |at, wire| WireClockJump::get(at, Some(wire))
+);
 
 impl WireClockJump {
     pub(super) fn put(jump: &ClockJump) -> Self {
@@ -251,6 +266,12 @@ pub(super) struct WireFindingKey {
     #[prost(string, tag = "5")]
     subject: String,
 }
+
+wire_value!(
+    message FindingKey as WireFindingKey,
+    |value| WireFindingKey::put(value),
+    |at, wire| WireFindingKey::get(at, Some(wire))
+);
 
 impl WireFindingKey {
     pub(super) fn put(key: &FindingKey) -> Self {

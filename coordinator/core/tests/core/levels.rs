@@ -45,15 +45,42 @@ fn level_never_falls_and_needs_no_fleet() {
     assert!(world.state.fleet().is_none());
 }
 
+/// Each feature level, with the names of the request samples that require it.
+#[rustfmt::skip]
+const SAMPLE_LEVELS: [(u16, &str); 5] = [
+    (1, "init_fleet register_cluster register_cluster-plain acquire_epoch open_upload \
+         open_upload-first renew_lease end_upload commit_point-unchanged commit_point-changed \
+         commit_point-bucket open_read_lease end_read_lease expire_leases expire_sessions \
+         record_holders record_holders-home raise_finding clear_finding clear_finding-node \
+         add_node begin_change begin_change-removal remove_node seal_snapshot seal_change \
+         end_change"),
+    (2, "begin_restore restore_piece finish_restore abandon_restore recover_by_force move_node \
+         set_bundle_home set_bundle_home-settled announce_object record_objects record_snapshot \
+         record_snapshot-bad set_authority create_join_token redeem_join_token raise_level \
+         freeze_time freeze_time-stopped confirm_time sent-by-operator sent-by-agent \
+         sent-by-coordinator sent-by-token sent-by-console record_act record_act-refused \
+         keys-rotate_recovery keys-replace_wraps keys-finish_rotation keys-begin_lineage \
+         keys-approve_lineage keys-order_keys keys-record_keys keys-attest_share \
+         create_enrol_token create_enrol_token-again create_enrol_token-operator \
+         create_enrol_token-many redeem_enrol_token redeem_enrol_token-operator \
+         redeem_enrol_token-many record_certificate record_certificate-agent revoke_party \
+         revoke_party-operator decide_enrolment decide_enrolment-reject request_act \
+         request_act-shorten decide_act decide_act-cancel perform_act set_act_delay \
+         commit_point-carried"),
+    (3, "hold_point keys-erased keys-succeed_authority keys-show_authority keys-end_authority"),
+    (7, "set_policies set_labels set_labels-remove remove_points"),
+    (8, "record_manual_snapshot record_agent raise_finding-held remove_points-verified"),
+];
+
 /// A released command never changes its level, because older versions read exactly this set of
 /// commands.
 #[test]
 fn level_of_each_command_is_frozen() {
-    let of_two = ["raise_level", "freeze_time", "freeze_time-stopped", "confirm_time"];
     for (name, request) in requests() {
         let tag = codec::encode_request(&request);
-        let expected = if of_two.contains(&name.as_str()) { TWO } else { request.command.level() };
-        assert_eq!(request.command.level(), expected, "{name}: {tag:02x?}");
+        let pinned = SAMPLE_LEVELS.iter().find(|(_, names)| names.split(' ').any(|n| n == name));
+        let (level, _) = pinned.unwrap_or_else(|| panic!("add {name} to SAMPLE_LEVELS"));
+        assert_eq!(request.command.level(), Level::new(*level), "{name}");
         // Level 1 commands have tags up to 35, and have no inline bundles or backup holds.
         let is_extended = ["commit_point-carried", "raise_finding-held"].contains(&name.as_str());
         let is_old = command_tag(&tag) <= 35 && !is_extended;

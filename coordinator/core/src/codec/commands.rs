@@ -1,0 +1,196 @@
+//! Declares the wire messages of commands whose fields map directly to protobuf fields. Commands with
+//! an irregular encoding are in the codec module of their subject.
+
+use super::agents::WireAgent;
+use super::convert::{ENTRY, WireValue, wire_messages, wire_value};
+use super::wire::{FieldLocation, WireAuthority, WireClockJump, WireFindingKey, WireRecoveryKey};
+// This file refers to the payload type of most commands.
+#[allow(clippy::wildcard_imports)]
+use crate::*;
+
+wire_messages! {
+    message WireInitFleet for InitFleet {
+        bytes fleet = 1;
+        string name = 2;
+        message<WireRecoveryKey> recovery = 3;
+    }
+
+    message WireRegisterCluster for RegisterCluster {
+        bytes cluster = 1;
+        string name = 2;
+        bytes signing_key = 3;
+        map<string, string> labels = 4;
+        optional string kube_system_uid = 5;
+    }
+
+    message WireAcquireEpoch for AcquireEpoch {
+        bytes cluster = 1;
+        bytes instance = 2;
+    }
+
+    message WireOpenUpload for OpenUpload {
+        bytes cluster = 1;
+        uint64 epoch = 2;
+        bytes lease = 3;
+        uint64 parent = 4;
+        uint64 ttl_ms = 5;
+    }
+
+    message WireEndUpload for EndUpload {
+        bytes lease = 1;
+        uint32 reason = 2;
+    }
+
+    message WireOpenReadLease for OpenReadLease {
+        bytes lease = 1;
+        bytes cluster = 2;
+        uint64 sequence = 3;
+        uint32 purpose = 4;
+        uint64 ttl_ms = 5;
+    }
+
+    message WireRecordHolders for RecordHolders {
+        uint64 node = 1;
+        bytes present = 2;
+        bytes absent = 3;
+        uint64 home = 4;
+    }
+
+    message WireRaiseFinding for RaiseFinding {
+        message<WireFindingKey> key = 1;
+        uint32 severity = 2;
+        string message = 3;
+        string remedy = 4;
+        repeated uint64 held = 5;
+    }
+
+    message WireAddNode for AddNode {
+        string name = 1;
+        string address = 2;
+    }
+
+    message WireBeginChange for BeginChange {
+        repeated uint64 voters = 1;
+        uint64 remove = 2;
+    }
+
+    message WireVoterChangeRef for VoterChangeRef {
+        uint64 begun = 1;
+    }
+
+    message WireBeginRestore for BeginRestore {
+        bytes restore = 1;
+        bytes fleet = 2;
+        string fleet_name = 3;
+        bool force = 4;
+        bytes state_sha256 = 5;
+        uint64 state_bytes = 6;
+        repeated uint64 nodes = 7;
+    }
+
+    message WireRestorePiece for RestorePiece {
+        bytes restore = 1;
+        uint64 offset = 2;
+        bytes bytes = 3;
+    }
+
+    message WireRecoverByForce for RecoverByForce {
+        uint64 node = 1;
+        string name = 2;
+        string address = 3;
+        repeated uint64 members = 4;
+        uint64 committed = 5;
+    }
+
+    message WireMoveNode for MoveNode {
+        uint64 node = 1;
+        string name = 2;
+        string address = 3;
+    }
+
+    message WireCreateJoinToken for CreateJoinToken {
+        bytes token = 1;
+        string name = 2;
+        string address = 3;
+        uint64 ttl_ms = 4;
+    }
+
+    message WireRedeemJoinToken for RedeemJoinToken {
+        bytes token = 1;
+        bytes key = 2;
+    }
+
+    message WireConfirmTime for ConfirmTime {}
+
+    message WireAnnounceObject for AnnounceObject {
+        bytes lease = 1;
+        bytes bundle = 2;
+        uint64 bytes = 3;
+    }
+
+    message WireRedeemEnrollToken for RedeemEnrolToken {
+        bytes token = 1;
+        bytes key = 2;
+        string name = 3;
+        bytes candidate = 4;
+        bytes signing_key = 5;
+        optional string kube_system_uid = 6;
+        uint64 ends = 7;
+    }
+
+    message WireDecideAct for DecideAct {
+        uint64 act = 1;
+        bool approve = 2;
+    }
+
+    message WireHold for HoldPoint {
+        bytes cluster = 1;
+        uint64 sequence = 2;
+        uint64 until = 3;
+    }
+
+    message WireRecordAgent for RecordAgent {
+        bytes cluster = 1;
+        message<WireAgent> agent = 2;
+    }
+}
+
+/// Encodes commands that have one field as that field alone, without an enclosing message.
+macro_rules! single_field_commands {
+    ($($command:ident.$field:ident as $wire:ty;)*) => { $(
+        wire_value!($command as $wire, |command| command.$field.to_wire(), |_, wire| {
+            let at = FieldLocation(ENTRY, stringify!($field));
+            Ok($command { $field: WireValue::from_wire(at, wire)? })
+        });
+    )* };
+}
+
+single_field_commands! {
+    RenewLease.lease as Vec<u8>;
+    EndReadLease.lease as Vec<u8>;
+    ExpireLeases.leases as Vec<u8>;
+    ExpireSessions.sessions as Vec<u8>;
+    ClearFinding.key as WireFindingKey;
+    RemoveNode.node as u64;
+    SealSnapshot.nonce as Vec<u8>;
+    FinishRestore.restore as Vec<u8>;
+    AbandonRestore.restore as Vec<u8>;
+    FreezeTime.jump as WireClockJump;
+    PerformAct.act as u64;
+}
+
+wire_value!(RaiseLevel as u64, |command| command.to.to_wire(), |_, wire| {
+    Ok(RaiseLevel { to: WireValue::from_wire(FieldLocation(ENTRY, "level"), wire)? })
+});
+
+wire_value!(
+    SetAuthority as WireAuthority,
+    |command| WireAuthority {
+        root_certificate: command.root_certificate.clone(),
+        sealed_root_key: command.sealed_root_key.clone(),
+    },
+    |_, wire| Ok(SetAuthority {
+        root_certificate: wire.root_certificate,
+        sealed_root_key: wire.sealed_root_key,
+    })
+);

@@ -1,0 +1,737 @@
+//! The table of replicated commands. Each entry declares one [`Command`] variant and its properties:
+//!
+//! | Property | Meaning |
+//! |---|---|
+//! | `wire` | The protobuf type, the wire struct (relative to `codec`) and the tag in a log entry |
+//! | `name` | The name in logs and metric labels |
+//! | `level` | The feature level of the release that introduces the command |
+//! | `apply` | The call to the handler |
+//! | `audit` | The audit action name, and when the command is recorded |
+//! | `subject` | The audit subject: only names that the fleet assigns, never a path or an item name (K1) |
+//!
+//! Tags, levels, action names and subjects are stored. Never change a released one or reuse a tag.
+
+use proto_types::{Level, LogIndex};
+
+use crate::apply::ApplyContext;
+use crate::audit::actions::{
+    added_node_subject, always, by_others, cluster_subject, finding_subject, if_refused, keys_act,
+    keys_subject, principal_subject, retention_set, token_label,
+};
+// The table refers to the payload type and the handler module of every command.
+#[allow(clippy::wildcard_imports)]
+use crate::*;
+
+/// Generates [`Command`], its methods and the `with_wire_commands` macro from the table. The first
+/// line of the table names the variables that its expressions may use.
+macro_rules! commands {
+    (
+        |$command:ident, $state:ident, $context:ident, $sender:ident, $outcome:ident|
+        $(
+            $(#[$doc:meta])*
+            $variant:ident($payload:ty) {
+                wire: $kind:ident $wire:ty = $tag:tt,
+                name: $name:expr,
+                level: $level:expr,
+                apply: $apply:expr,
+                audit: $audit:expr,
+                subject: $subject:expr,
+            }
+        )*
+    ) => {
+        /// A change to the replicated state.
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub enum Command {
+            $($(#[$doc])* $variant($payload),)*
+        }
+
+        // Most expressions do not use the payload.
+        #[allow(unused_variables)]
+        impl Command {
+            /// Returns the command's name, for logs and metric labels.
+            pub const fn name(&self) -> &'static str {
+                match self { $(Self::$variant($command) => $name,)* }
+            }
+
+            /// Returns the feature level that is required to apply the command.
+            pub fn level(&self) -> Level {
+                match self { $(Self::$variant($command) => $level,)* }
+            }
+
+            /// Returns how the command is audited, or `None` if it carries its own action name.
+            pub const fn act(&self) -> Option<Act> {
+                match self { $(Self::$variant($command) => $audit,)* }
+            }
+
+            /// Returns the subject of the command's audit entry.
+            pub(crate) fn audit_subject(&self, $state: &State, $outcome: &Outcome) -> AuditSubject {
+                match self { $(Self::$variant($command) => $subject,)* }
+            }
+
+            /// Runs the command's handler. Handlers validate everything before they modify the
+            /// state, so that a rejected command changes nothing.
+            pub(crate) fn execute(
+                &self,
+                $state: &mut State,
+                $context: &mut ApplyContext<'_>,
+                $sender: Option<&AuditSender>,
+            ) -> Result<Outcome, Refusal> {
+                match self { $(Self::$variant($command) => $apply,)* }
+            }
+        }
+
+        /// Passes each command's `wire` property to a macro of the codec.
+        macro_rules! with_wire_commands {
+            ($callback:ident) => { $callback! { $($variant: $kind $wire = $tag,)* } };
+        }
+        pub(crate) use with_wire_commands;
+    };
+}
+
+commands! {
+    |command, state, context, sender, outcome|
+
+    /// Creates the fleet. The first command of every log.
+    InitFleet(InitFleet) {
+        wire: message commands::WireInitFleet = 16,
+        name: "init_fleet",
+        level: Level::new(1),
+        apply: fleet::init(state, context, command),
+        audit: always("init-fleet"),
+        subject: AuditSubject::text(&command.name),
+    }
+
+    /// Adds a workload cluster.
+    RegisterCluster(RegisterCluster) {
+        wire: message commands::WireRegisterCluster = 17,
+        name: "register_cluster",
+        level: Level::new(1),
+        apply: clusters::register(state, context, command),
+        audit: always("register-cluster"),
+        subject: {
+            let cluster = match outcome {
+                Outcome::ClusterRegistered { cluster } => Some(*cluster),
+                _ => None,
+            };
+            AuditSubject { cluster, ..AuditSubject::text(&command.name) }
+        },
+    }
+
+    /// Makes an agent instance the only one that may commit backups for its cluster.
+    AcquireEpoch(AcquireEpoch) {
+        wire: message commands::WireAcquireEpoch = 18,
+        name: "acquire_epoch",
+        level: Level::new(1),
+        apply: clusters::acquire_epoch(state, context, command),
+        audit: always("open-agent-session"),
+        subject: {
+            let subject = AuditSubject::cluster(command.cluster);
+            match outcome {
+                Outcome::EpochAcquired { epoch, .. } => {
+                    subject.with_text(&format!("epoch {epoch}"))
+                }
+                _ => subject,
+            }
+        },
+    }
+
+    /// Starts an upload.
+    OpenUpload(OpenUpload) {
+        wire: message commands::WireOpenUpload = 19,
+        name: "open_upload",
+        level: Level::new(1),
+        apply: uploads::open(state, context, command),
+        audit: if_refused("open-upload"),
+        subject: AuditSubject::cluster(command.cluster),
+    }
+
+    /// Extends an upload or read lease.
+    RenewLease(RenewLease) {
+        wire: bytes Vec<u8> = 20,
+        name: "renew_lease",
+        level: Level::new(1),
+        apply: leases::renew(state, context, command),
+        audit: if_refused("renew-lease"),
+        subject: cluster_subject(state.lease_cluster(&command.lease)),
+    }
+
+    /// Ends an upload without committing it.
+    EndUpload(EndUpload) {
+        wire: message commands::WireEndUpload = 21,
+        name: "end_upload",
+        level: Level::new(1),
+        apply: uploads::end(state, context, command),
+        audit: if_refused("end-upload"),
+        subject: cluster_subject(state.lease_cluster(&command.lease)),
+    }
+
+    /// Commits a backup.
+    CommitPoint(Box<CommitPoint>) {
+        wire: message commit::WireCommitPoint = 22,
+        name: "commit_point",
+        level: Level::new(if command.has_inline_bundles() { 2 } else { 1 }),
+        apply: commit::commit(state, context, command),
+        audit: always("commit-point"),
+        subject: AuditSubject {
+            sequence: Some(command.sequence),
+            ..AuditSubject::cluster(command.cluster)
+        },
+    }
+
+    /// Pins a backup while it is being read.
+    OpenReadLease(OpenReadLease) {
+        wire: message commands::WireOpenReadLease = 23,
+        name: "open_read_lease",
+        level: Level::new(1),
+        apply: leases::open_read(state, context, command),
+        audit: always("open-read-lease"),
+        subject: {
+            let purpose = match command.purpose {
+                ReadPurpose::Restore => "restore",
+                ReadPurpose::Export => "export",
+                ReadPurpose::Drill => "drill",
+                ReadPurpose::Snapshot => "snapshot",
+            };
+            let sequence = Some(command.sequence);
+            AuditSubject { sequence, ..AuditSubject::cluster(command.cluster) }.with_text(purpose)
+        },
+    }
+
+    /// Releases a read lease.
+    EndReadLease(EndReadLease) {
+        wire: bytes Vec<u8> = 24,
+        name: "end_read_lease",
+        level: Level::new(1),
+        apply: leases::end_read(state, context, command),
+        audit: if_refused("end-read-lease"),
+        subject: cluster_subject(state.lease_cluster(&command.lease)),
+    }
+
+    /// Ends expired leases. Proposed by the leader, because a lease ends only through a log entry.
+    ExpireLeases(ExpireLeases) {
+        wire: bytes Vec<u8> = 25,
+        name: "expire_leases",
+        level: Level::new(1),
+        apply: leases::expire(state, context, command),
+        audit: if_refused("expire-leases"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Removes sessions that have been idle for [`crate::limits::SESSION_IDLE_MS`].
+    ExpireSessions(ExpireSessions) {
+        wire: bytes Vec<u8> = 26,
+        name: "expire_sessions",
+        level: Level::new(1),
+        apply: sessions::expire(state, context, command),
+        audit: if_refused("expire-sessions"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Records the bundles that a node found present or missing on its disk.
+    RecordHolders(RecordHolders) {
+        wire: message commands::WireRecordHolders = 27,
+        name: "record_holders",
+        level: Level::new(1),
+        apply: holders::record(state, context, command),
+        audit: if_refused("record-holders"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Opens or updates a finding.
+    RaiseFinding(RaiseFinding) {
+        wire: message commands::WireRaiseFinding = 28,
+        name: "raise_finding",
+        level: if command.held.is_empty() { Level::new(1) } else { PROTECTION_LEVEL },
+        apply: findings::raise(state, context, command),
+        audit: if_refused("raise-finding"),
+        subject: finding_subject(&command.key),
+    }
+
+    /// Closes a finding.
+    ClearFinding(ClearFinding) {
+        wire: message wire::WireFindingKey = 29,
+        name: "clear_finding",
+        level: Level::new(1),
+        apply: Ok(findings::clear(state, context, sender, command)),
+        // An agent clears only findings that it raised, but a user may clear one that others
+        // still need to see.
+        audit: by_others("clear-finding"),
+        subject: match outcome {
+            // Include the subject only if the finding existed. Otherwise it is arbitrary client
+            // input.
+            Outcome::FindingCleared { existed: true } if !command.key.subject.is_empty() => {
+                let key = &command.key;
+                finding_subject(key).with_text(&format!("{} {}", key.kind, key.subject))
+            }
+            _ => finding_subject(&command.key),
+        },
+    }
+
+    /// Admits a coordinator and assigns its ID.
+    AddNode(AddNode) {
+        wire: message commands::WireAddNode = 30,
+        name: "add_node",
+        level: Level::new(1),
+        apply: members::add(state, context, command),
+        audit: always("add-node"),
+        subject: added_node_subject(outcome).with_text(&command.name),
+    }
+
+    /// Starts a change to the set of voters.
+    BeginChange(BeginChange) {
+        wire: message commands::WireBeginChange = 31,
+        name: "begin_change",
+        level: Level::new(1),
+        apply: members::begin(state, context, command),
+        audit: always("change-voters"),
+        subject: {
+            let voters: Vec<String> = command.voters.iter().map(ToString::to_string).collect();
+            let subject = AuditSubject { node: command.remove, ..AuditSubject::default() };
+            subject.with_text(&format!("voters {}", voters.join(",")))
+        },
+    }
+
+    /// Allows the Raft membership change to proceed once every required bundle is on a quorum of
+    /// the new voters. The leader retries it until it is accepted.
+    SealChange(VoterChangeRef) {
+        wire: message commands::WireVoterChangeRef = 32,
+        name: "seal_change",
+        level: Level::new(1),
+        apply: members::seal(state, *command),
+        audit: if_refused("seal-voter-change"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Ends the voter change. Proposed by the leader once Raft has the new voters, or by an admin
+    /// to cancel a change that is not yet sealed.
+    EndChange(VoterChangeRef) {
+        wire: message commands::WireVoterChangeRef = 33,
+        name: "end_change",
+        level: Level::new(1),
+        apply: members::end(state, context, *command),
+        audit: always("end-voter-change"),
+        subject: match outcome {
+            Outcome::ChangeEnded { done: true } => AuditSubject::text("made"),
+            _ => AuditSubject::text("given up"),
+        },
+    }
+
+    /// Removes a non-voting coordinator.
+    RemoveNode(RemoveNode) {
+        wire: uint64 u64 = 34,
+        name: "remove_node",
+        level: Level::new(1),
+        apply: members::remove(state, context, command),
+        audit: always("remove-node"),
+        subject: AuditSubject::node(command.node),
+    }
+
+    /// Proves that the leader did not change while a snapshot was read from it (S1). Only that
+    /// leader appends it, in the same term, after the last byte. It does not modify the state.
+    SealSnapshot(SealSnapshot) {
+        wire: bytes Vec<u8> = 35,
+        name: "seal_snapshot",
+        level: Level::new(1),
+        apply: {
+            fleet::require(state)?;
+            Ok(Outcome::SnapshotSealed { index: context.log.index })
+        },
+        // A snapshot download is recorded before its first byte is sent, not when it completes.
+        audit: if_refused("seal-snapshot"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Starts restoring a coordinator snapshot into an empty fleet.
+    BeginRestore(BeginRestore) {
+        wire: message commands::WireBeginRestore = 40,
+        name: "begin_restore",
+        level: Level::new(2),
+        apply: snapshot_restore::begin(state, context, command),
+        audit: always("begin-restore"),
+        subject: AuditSubject::text(&format!("state {}", hex::encode(command.state_sha256))),
+    }
+
+    /// Adds the next chunk of the snapshot's state.
+    RestorePiece(RestorePiece) {
+        wire: message commands::WireRestorePiece = 41,
+        name: "restore_piece",
+        level: Level::new(2),
+        apply: snapshot_restore::add_piece(state, command),
+        audit: if_refused("send-state"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Activates the restored state.
+    FinishRestore(FinishRestore) {
+        wire: bytes Vec<u8> = 42,
+        name: "finish_restore",
+        level: Level::new(2),
+        apply: snapshot_restore::finish(state, context, command),
+        audit: always("finish-restore"),
+        subject: match outcome {
+            Outcome::Restored { generation } => {
+                AuditSubject::text(&format!("generation {generation}"))
+            }
+            _ => AuditSubject::default(),
+        },
+    }
+
+    /// Cancels the snapshot restore.
+    AbandonRestore(AbandonRestore) {
+        wire: bytes Vec<u8> = 43,
+        name: "abandon_restore",
+        level: Level::new(2),
+        apply: snapshot_restore::abandon(state, context, command),
+        audit: always("abandon-restore"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Makes a node the only voter after the quorum is permanently lost.
+    ///
+    /// Never proposed through Raft. It is written directly to the stopped node's log, after the
+    /// corresponding membership entry.
+    RecoverByForce(Box<RecoverByForce>) {
+        wire: message commands::WireRecoverByForce = 52,
+        name: "recover_by_force",
+        level: Level::new(2),
+        apply: forced_recovery::recover(state, context, command),
+        audit: always("recover-by-force"),
+        subject: AuditSubject::node(command.node),
+    }
+
+    /// Changes a coordinator's address.
+    MoveNode(MoveNode) {
+        wire: message commands::WireMoveNode = 53,
+        name: "move_node",
+        level: Level::new(2),
+        apply: node_address::move_node(state, context, command),
+        audit: always("move-node"),
+        subject: AuditSubject::node(command.node).with_text(&command.address),
+    }
+
+    /// Starts or completes a migration of bundles between the coordinators' disks and the bucket.
+    SetBundleHome(SetBundleHome) {
+        wire: message bucket::WireSetBundleHome = 44,
+        name: "set_bundle_home",
+        level: Level::new(2),
+        apply: bucket::set_home(state, context, *command),
+        audit: match command {
+            SetBundleHome::Begin { .. } => always("set-bundle-home"),
+            SetBundleHome::Settle { .. } => always("settle-bundle-home"),
+        },
+        subject: match command {
+            SetBundleHome::Begin { to: BundleHome::Disks } => AuditSubject::text("disks"),
+            SetBundleHome::Begin { to: BundleHome::Bucket } => AuditSubject::text("bucket"),
+            SetBundleHome::Settle { .. } => AuditSubject::default(),
+        },
+    }
+
+    /// Registers a bucket object before its first byte is written.
+    AnnounceObject(AnnounceObject) {
+        wire: message commands::WireAnnounceObject = 45,
+        name: "announce_object",
+        level: Level::new(2),
+        apply: bucket::announce(state, command),
+        audit: if_refused("announce-object"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Records the objects that the leader copied to the bucket, found missing or deleted.
+    RecordObjects(RecordObjects) {
+        wire: message bucket::WireRecordObjects = 46,
+        name: "record_objects",
+        level: Level::new(2),
+        apply: bucket::record(state, command),
+        audit: if_refused("record-objects"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Records the result of a scheduled snapshot.
+    RecordSnapshot(Box<RecordSnapshot>) {
+        wire: message bucket::WireSnapshot = 47,
+        name: "record_snapshot",
+        level: Level::new(2),
+        apply: snapshots::record(state, context, command),
+        // A failed snapshot is retried repeatedly and is reported as a finding instead.
+        audit: if command.snapshot.is_good() {
+            always("save-scheduled-snapshot")
+        } else {
+            if_refused("save-scheduled-snapshot")
+        },
+        subject: AuditSubject::text(&command.snapshot.name),
+    }
+
+    /// Records that a user saved a snapshot of the state at this log index.
+    RecordManualSnapshot(LogIndex) {
+        wire: uint64 u64 = 126,
+        name: "record_manual_snapshot",
+        level: CATALOG_LEVEL,
+        apply: snapshots::record_manual(state, context, *command),
+        audit: if_refused("record-manual-snapshot"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Records the fleet's CA. It can be set only once.
+    SetAuthority(SetAuthority) {
+        wire: message wire::WireAuthority = 36,
+        name: "set_authority",
+        level: Level::new(2),
+        apply: authority::set(state, context, command),
+        audit: always("set-authority"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Creates a one-time token with which a coordinator can join.
+    CreateJoinToken(CreateJoinToken) {
+        wire: message commands::WireCreateJoinToken = 37,
+        name: "create_join_token",
+        level: Level::new(2),
+        apply: join_tokens::create(state, context, command),
+        audit: always("create-join-token"),
+        subject: {
+            AuditSubject::text(&format!("{} for {}", token_label(&command.token), command.name))
+        },
+    }
+
+    /// Admits the coordinator for which a join token was created.
+    RedeemJoinToken(RedeemJoinToken) {
+        wire: message commands::WireRedeemJoinToken = 38,
+        name: "redeem_join_token",
+        level: Level::new(2),
+        apply: join_tokens::redeem(state, context, command),
+        audit: always("redeem-join-token"),
+        subject: added_node_subject(outcome).with_text(&token_label(&command.token)),
+    }
+
+    /// Raises the active feature level once every member supports it. Proposed by the leader.
+    RaiseLevel(RaiseLevel) {
+        wire: uint64 u64 = 48,
+        name: "raise_level",
+        // Later log entries may need the new level.
+        level: command.to,
+        apply: Ok(levels::raise(state, context, *command)),
+        audit: always("raise-level"),
+        subject: AuditSubject::text(&format!("level {}", command.to)),
+    }
+
+    /// Records a clock jump (T1). Nothing expires until an admin confirms the time. Proposed by the
+    /// leader.
+    FreezeTime(FreezeTime) {
+        wire: message wire::WireClockJump = 49,
+        name: "freeze_time",
+        level: Level::new(2),
+        apply: time::freeze(state, context, command),
+        audit: always("freeze-time"),
+        subject: AuditSubject::text(&format!("clocks off by {} ms", command.jump.by_ms)),
+    }
+
+    /// Records an admin's confirmation that the clocks are correct. The entry's time is the median
+    /// of the clocks.
+    ConfirmTime(ConfirmTime) {
+        wire: message commands::WireConfirmTime = 50,
+        name: "confirm_time",
+        level: Level::new(2),
+        apply: Ok(time::confirm(state, context)),
+        audit: always("confirm-time"),
+        subject: AuditSubject::default(),
+    }
+
+    /// Records an audit event for an action that has no command, or for a request that was rejected
+    /// before it became a command.
+    RecordAct(Box<RecordAct>) {
+        wire: message audit::WireRecordAct = 60,
+        name: "record_act",
+        level: Level::new(2),
+        apply: audit::record_act(state, context, sender, command),
+        audit: None,
+        subject: command.subject.clone(),
+    }
+
+    /// A key management command, such as a rotation or a share attestation.
+    Keys(Box<KeysCommand>) {
+        wire: message keys::WireKeys = 75,
+        name: command.name(),
+        level: Level::new(if command.requires_level_3() { 3 } else { 2 }),
+        apply: keys::run(state, context, command),
+        audit: keys_act(command),
+        subject: keys_subject(state, command),
+    }
+
+    /// Creates an enrollment token for agents or a user.
+    CreateEnrolToken(Box<CreateEnrolToken>) {
+        wire: message enrollment::WireCreateEnrollToken = 63,
+        name: "create_enrol_token",
+        level: Level::new(2),
+        apply: enrollment::create(state, context, command),
+        audit: always("create-enrol-token"),
+        subject: {
+            let text = match &command.grant {
+                EnrollGrant::Cluster { name, .. } => format!("cluster {name}"),
+                EnrollGrant::Operator { name, role, .. } => format!("{} {name}", role.as_str()),
+                EnrollGrant::Clusters { .. } => format!("{} clusters", command.count),
+            };
+            AuditSubject::text(&format!("{} for {text}", token_label(&command.token)))
+        },
+    }
+
+    /// Enrolls the token's holder, or queues the enrollment for approval.
+    RedeemEnrolToken(Box<RedeemEnrolToken>) {
+        wire: message commands::WireRedeemEnrollToken = 64,
+        name: "redeem_enrol_token",
+        level: Level::new(2),
+        apply: enrollment::redeem(state, context, command),
+        audit: always("enrol"),
+        subject: {
+            let cluster = match outcome {
+                Outcome::Enrolled { cluster, .. } => *cluster,
+                Outcome::EnrolmentPending { cluster } => Some(*cluster),
+                _ => None,
+            };
+            cluster_subject(cluster).with_text(&token_label(&command.token))
+        },
+    }
+
+    /// Records the renewal of a principal's still valid certificate.
+    RecordCertificate(RecordCertificate) {
+        wire: message enrollment::WireRecordCertificate = 65,
+        name: "record_certificate",
+        level: Level::new(2),
+        apply: enrollment::renew(state, context, command),
+        audit: always("renew-certificate"),
+        subject: principal_subject(&command.party),
+    }
+
+    /// Revokes all certificates of a principal.
+    RevokeParty(RevokeParty) {
+        wire: message enrollment::WirePrincipal = 66,
+        name: "revoke_party",
+        level: Level::new(2),
+        apply: enrollment::revoke(state, context, sender, command),
+        audit: always("revoke"),
+        subject: principal_subject(&command.party),
+    }
+
+    /// Approves or rejects a pending agent enrollment.
+    DecideEnrolment(DecideEnrolment) {
+        wire: message enrollment::WireDecideEnrollment = 67,
+        name: "decide_enrolment",
+        level: Level::new(2),
+        apply: enrollment::decide(state, context, *command),
+        audit: always(if command.approve { "approve-enrolment" } else { "reject-enrolment" }),
+        subject: AuditSubject::cluster(command.cluster),
+    }
+
+    /// Creates a pending change, which needs a second admin's approval and a delay.
+    RequestAct(RequestAct) {
+        wire: message delayed::WireAct = 68,
+        name: "request_act",
+        level: Level::new(2),
+        apply: pending_changes::request(state, context, sender, command),
+        audit: always("request-act"),
+        subject: match &command.what {
+            DelayedAct::DeleteCluster { cluster } => {
+                AuditSubject::cluster(*cluster).with_text("delete the cluster")
+            }
+            DelayedAct::ShortenDelay { delay_ms } => {
+                AuditSubject::text(&format!("wait {delay_ms} ms and no longer"))
+            }
+            DelayedAct::SetPolicies { .. } | DelayedAct::SetLabels { .. } => {
+                AuditSubject::default()
+            }
+        },
+    }
+
+    /// Approves or cancels a pending change.
+    DecideAct(DecideAct) {
+        wire: message commands::WireDecideAct = 69,
+        name: "decide_act",
+        level: Level::new(2),
+        apply: pending_changes::decide(state, context, sender, *command),
+        audit: always(if command.approve { "approve-act" } else { "cancel-act" }),
+        subject: AuditSubject::text(&format!("act {}", command.act)),
+    }
+
+    /// Executes a pending change that is due. Proposed by the leader.
+    PerformAct(PerformAct) {
+        wire: uint64 u64 = 70,
+        name: "perform_act",
+        level: Level::new(2),
+        apply: pending_changes::perform(state, context, *command),
+        audit: always("perform-act"),
+        subject: AuditSubject::text(&format!("act {}", command.act)),
+    }
+
+    /// Increases the delay for pending changes.
+    SetActDelay(SetActDelay) {
+        wire: message delayed::WireDelay = 71,
+        name: "set_act_delay",
+        level: Level::new(2),
+        apply: pending_changes::set_delay(state, *command),
+        audit: always("set-act-delay"),
+        subject: AuditSubject::text(&format!("wait {} ms", command.delay_ms)),
+    }
+
+    /// Protects a backup from deletion until a date.
+    HoldPoint(HoldPoint) {
+        wire: message commands::WireHold = 110,
+        name: "hold_point",
+        level: Level::new(3),
+        apply: holds::hold(state, context, sender, *command),
+        audit: always("hold-point"),
+        subject: AuditSubject {
+            sequence: Some(command.sequence),
+            ..AuditSubject::cluster(command.cluster)
+        }
+        .with_text(&format!("until {} ms", command.until.as_millis())),
+    }
+
+    /// Replaces the retention policies. If a cluster would keep fewer backups, this creates a
+    /// pending change.
+    SetPolicies(SetPolicies) {
+        wire: message retention::WirePolicies = 120,
+        name: "set_policies",
+        level: RETENTION_LEVEL,
+        apply: retention::set_policies(state, context, sender, command),
+        audit: always("apply-policy"),
+        subject: {
+            let policies = command.policies.list.iter();
+            let policies = policies.map(|policy| format!("{} ({})", policy.name, policy.keep));
+            AuditSubject::text(&retention_set(outcome, policies))
+        },
+    }
+
+    /// Changes a cluster's labels. If the cluster would keep fewer backups, this creates a pending
+    /// change.
+    SetLabels(Box<SetLabels>) {
+        wire: message retention::WireLabels = 121,
+        name: "set_labels",
+        level: RETENTION_LEVEL,
+        apply: retention::set_labels(state, context, sender, command),
+        audit: always("label-cluster"),
+        subject: {
+            let set = command.set.iter().map(|(key, value)| format!("{key}={value}"));
+            let all = set.chain(command.remove.iter().map(|key| format!("{key}-")));
+            AuditSubject::cluster(command.cluster).with_text(&retention_set(outcome, all))
+        },
+    }
+
+    /// Prunes backups that no policy or hold keeps. Proposed by the leader.
+    RemovePoints(RemovePoints) {
+        wire: message retention::WireRemovePoints = 122,
+        name: "remove_points",
+        level: if command.verified.is_empty() { RETENTION_LEVEL } else { PROTECTION_LEVEL },
+        apply: retention::remove(state, context, command),
+        audit: always("remove-points"),
+        subject: AuditSubject::cluster(command.cluster),
+    }
+
+    /// Records the version of a cluster's agent.
+    RecordAgent(RecordAgent) {
+        wire: message commands::WireRecordAgent = 123,
+        name: "record_agent",
+        level: PROTECTION_LEVEL,
+        apply: agents::record(state, command),
+        audit: if_refused("record-agent"),
+        subject: AuditSubject::cluster(command.cluster),
+    }
+}
