@@ -11,7 +11,6 @@ mod directory;
 mod error;
 mod open;
 mod options;
-pub mod sim;
 mod timeouts;
 mod transfer;
 
@@ -145,6 +144,14 @@ impl Bucket {
         let shown = store.to_string();
         let way = StoreClient { store, without_checksums: None };
         Self::new(way, Path::from(prefix), BlockingMode::On(runtime), &shown)
+    }
+
+    /// Wraps a store that completes every request immediately, such as one in memory, and so needs no
+    /// runtime. A request that would wait panics, and objects must fit in one request.
+    pub fn from_immediate_store(store: Arc<dyn ObjectStore>) -> Self {
+        let shown = store.to_string();
+        let way = StoreClient { store, without_checksums: None };
+        Self::new(way, Path::default(), BlockingMode::Never, &shown)
     }
 
     /// Creates a bucket without provider-specific settings.

@@ -1,13 +1,11 @@
 //! The [`BundleStore`] trait for content-addressed storage of bundle files.
 //!
-//! [`FileBundleStore`] uses the coordinator's disk, [`BucketBundleStore`] uses an object store, and
-//! [`FaultyBundleStore`] injects faults. All of them pass the [`conformance`] tests. A store checks
+//! [`FileBundleStore`] uses the coordinator's disk, and [`BucketBundleStore`] uses an object store.
+//! Both pass the conformance suite in the `storage-testing` package. A store checks
 //! that a bundle's bytes match its ID. It cannot decrypt a bundle and does not decide which bundles
 //! may be deleted.
 
 mod bucket;
-pub mod conformance;
-mod faulty;
 mod file;
 mod pending_journal;
 
@@ -20,7 +18,6 @@ use proto_types::{BundleId, ByteCount, Code, HeaderError, SignedHeader};
 use crate::bucket::BucketError;
 
 pub use bucket::{BucketBundleStore, ObjectVersion};
-pub use faulty::{BundleFault, BundleOperation, FaultyBundleStore};
 pub use file::{BundleOptions, FileBundleStore};
 
 /// Stores immutable files named by the SHA-256 of their contents. Methods block, so call them on a

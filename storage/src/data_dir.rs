@@ -546,16 +546,17 @@ fn read_identity(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::sim::SimDisk;
+    use crate::disk::RealDisk;
 
     #[test]
     fn home_file_format_v1_is_stable() {
-        let disk = SimDisk::new();
+        let directory = tempfile::tempdir().unwrap();
+        let path = &directory.path().join("h");
         let identity =
             DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(3) };
-        let dir = DataDir::create(Arc::new(disk.clone()), Path::new("/h"), identity).unwrap();
+        let dir = DataDir::create(Arc::new(RealDisk), path, identity).unwrap();
         assert_eq!(
-            String::from_utf8(disk.content(Path::new("/h/HOME")).unwrap()).unwrap(),
+            std::fs::read_to_string(path.join("HOME")).unwrap(),
             "strongroom coordinator data directory\n\
              version 1\n\
              upgrade none\n\
@@ -565,23 +566,20 @@ mod tests {
              crc32c 848246fb\n"
         );
         drop(dir);
-        assert_eq!(
-            DataDir::open_any(Arc::new(disk), Path::new("/h")).unwrap().identity(),
-            identity
-        );
+        assert_eq!(DataDir::open_any(Arc::new(RealDisk), path).unwrap().identity(), identity);
     }
 
     #[test]
     fn home_file_format_v2_and_upgrade_are_stable() {
-        let disk = SimDisk::new();
+        let directory = tempfile::tempdir().unwrap();
+        let path = &directory.path().join("h");
         let identity =
             DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(3) };
-        let path = Path::new("/h");
-        let dir = DataDir::create(Arc::new(disk.clone()), path, identity).unwrap();
-        let text = || String::from_utf8(disk.content(Path::new("/h/HOME")).unwrap()).unwrap();
+        let dir = DataDir::create(Arc::new(RealDisk), path, identity).unwrap();
+        let text = || std::fs::read_to_string(path.join("HOME")).unwrap();
         let (one, two) = (Level::new(1), Level::new(2));
         write_identity(
-            &disk,
+            &RealDisk,
             path,
             identity,
             DataDirState::Ready,
@@ -597,14 +595,17 @@ mod tests {
         assert!(text().starts_with(expected), "{}", text());
         drop(dir);
         // An older release leaves the directory unchanged, and a newer one resumes the upgrade.
-        let older = DataDir::open_at(Arc::new(disk.clone()), path, identity, one).unwrap_err();
+        let older = DataDir::open_at(Arc::new(RealDisk), path, identity, one).unwrap_err();
         assert_eq!(
             older.to_string(),
-            "the data directory /h has format version 2, but this build supports up to 1: run the newer \
-             strongroom that wrote it"
+            format!(
+                "the data directory {} has format version 2, but this build supports up to 1: run the \
+                 newer strongroom that wrote it",
+                path.display()
+            )
         );
         assert_eq!(older.code(), Code::UnsupportedVersion);
-        let dir = DataDir::open(Arc::new(disk.clone()), path, identity).unwrap();
+        let dir = DataDir::open(Arc::new(RealDisk), path, identity).unwrap();
         assert_eq!(dir.level(), two);
         assert!(text().starts_with(&expected.replace("from 1 to 2", "none")), "{}", text());
     }

@@ -4,8 +4,7 @@
 //! - [`RealDisk`] uses the operating system.
 //! - [`ReadOnlyDisk`] does the same but rejects writes.
 //! - [`ReservedDisk`] reserves space that other programs cannot use.
-//! - [`sim`] is an in-memory disk that loses unsynced data in a crash.
-//! - [`steps`] names the file operations at which crash tests stop a process.
+//! - `SimDisk`, in the `storage-testing` package, loses unsynced data in a simulated crash.
 //!
 //! This layer is deliberately unaware of file formats and leaves error handling and retries to the
 //! caller.
@@ -13,8 +12,6 @@
 mod read_only;
 mod real;
 mod reserved;
-pub mod sim;
-pub mod steps;
 
 use std::ffi::OsString;
 use std::fmt;

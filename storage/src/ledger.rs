@@ -2,11 +2,8 @@
 //! claims and pending repairs.
 //!
 //! It is never the only copy of any data. It is reconciled with the bundle files at every start, so
-//! losing it costs only a directory walk. [`SledLedger`] stores it on disk, and [`MemoryLedger`] in
-//! memory for simulations.
+//! losing it costs only a directory walk. [`SledLedger`] stores it on disk.
 
-pub mod conformance;
-mod memory;
 mod rows;
 mod sled_ledger;
 
@@ -19,7 +16,6 @@ use proto_types::{BundleId, Code, LeaseId, LogTime};
 use crate::bundles::StoredBundle;
 use crate::disk;
 
-pub use memory::MemoryLedger;
 pub use sled_ledger::{LedgerOpenOutcome, SledLedger};
 
 /// A coordinator's local bundle index. Values are small and calls are cheap, but the on-disk

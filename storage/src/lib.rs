@@ -3,7 +3,7 @@
 //! access. It cannot decrypt bundles.
 //!
 //! All durable file I/O goes through [`disk::Disk`], so that crash tests and the simulation run the
-//! same code on [`disk::sim::SimDisk`]. The only exception is sled, which does its own file I/O.
+//! same code on a simulated disk. The only exception is sled, which does its own file I/O.
 //! That is one reason why it stores only the ledger (decision 0001).
 
 pub mod audit;

@@ -12,7 +12,8 @@ use proto::v1;
 use proto_types::{BundleId, Code, LogIndex};
 use serde_json::Value;
 use storage::bucket::{Bucket, BucketSettings, PART_BYTES};
-use storage::bundles::{BucketBundleStore, BundleStore, conformance};
+use storage::bundles::{BucketBundleStore, BundleStore};
+use storage_testing::bundle_conformance;
 use tests::raw::read_bundle;
 use tests::s3::S3Availability;
 use tests::test_bundles::TestFileContent;
@@ -110,7 +111,7 @@ fn bucket_store_conforms_on_a_real_s3_server() {
             Bucket::open(&s3.settings(&format!("c{}", next.get())), runtime.handle().clone());
         BucketBundleStore::new(bucket.expect("settings that make sense"), LogIndex::new(3))
     };
-    conformance::run(store);
+    bundle_conformance::run(store);
 
     // Large bundles use multipart uploads, and corruption is detected.
     let store = store();

@@ -10,7 +10,8 @@ use proto::v1;
 use proto_types::{BundleId, Code, LogIndex};
 use serde_json::{Value, json};
 use storage::bucket::{Bucket, BucketLimits, BucketSettings, PART_BYTES, PutOutcome};
-use storage::bundles::{BucketBundleStore, BundleError, BundleStore, conformance};
+use storage::bundles::{BucketBundleStore, BundleError, BundleStore};
+use storage_testing::bundle_conformance;
 use tests::binary::workspace;
 use tests::crash_points::noise;
 use tests::fleet::NODES;
@@ -157,7 +158,9 @@ async fn bucket_of_minio_object_lock_retains_deleted_objects() {
         let open =
             |prefix: &str| Bucket::open(&s3.settings(prefix), runtime.clone()).expect("open");
         let next = std::cell::Cell::new(0);
-        conformance::run(|| bundles(open(&format!("fleet/c{}", next.replace(next.get() + 1)))));
+        bundle_conformance::run(|| {
+            bundles(open(&format!("fleet/c{}", next.replace(next.get() + 1))))
+        });
         let refused = open("other").put_new("one", vec![1]).expect_err("not below its prefix");
         assert!(refused.to_string().contains("s3:PutObject"), "{refused}");
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use proto_types::BundleId;
-use storage::disk::steps;
+use storage_testing::steps;
 
 use crate::traced::{TracedExit, TracedProcess, TracedStep};
 use crate::tree::{Tree, assert_same};

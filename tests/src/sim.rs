@@ -30,7 +30,7 @@ use faults::SimFaultInjector;
 use net::HostId;
 use operator::SimAdminRequest;
 use retention::RetentionPolicy;
-use storage::disk::sim::CrashLoss;
+use storage_testing::disk::CrashLoss;
 use trace::TraceSubscriber;
 use tracing::dispatcher::{self, Dispatch};
 use world::SimWorld;

@@ -10,7 +10,7 @@ use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
-use storage::disk::steps::{self, FileAction};
+use storage_testing::steps::{self, FileAction};
 
 use crate::process::{Process, wait_for_all_threads};
 

@@ -8,7 +8,7 @@ use coordinator_core::{
 };
 use proto_types::{Level, LogIndex, LogTime, NodeId};
 use storage::data_dir::DataDirIdentity;
-use storage::disk::sim::SimDisk;
+use storage_testing::disk::SimDisk;
 
 use super::*;
 

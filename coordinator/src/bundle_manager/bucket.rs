@@ -417,7 +417,7 @@ mod tests {
     use std::sync::Mutex;
 
     use proto_types::FleetId;
-    use storage::bucket::sim::{SimObjects, SimRequestOutcome};
+    use storage_testing::bucket::{SimObjects, SimRequestOutcome};
 
     use super::*;
 

@@ -263,7 +263,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use storage::bucket::BucketSettings;
-    use storage::bucket::sim::{SimObjects, SimRequestOutcome};
+    use storage_testing::bucket::{SimObjects, SimRequestOutcome};
 
     use super::*;
 

@@ -55,10 +55,10 @@ mod tests {
     };
     use proto_types::{FleetId, LogIndex, LogTime, Severity};
     use storage::data_dir::{DataDir, DataDirIdentity};
-    use storage::disk::sim::SimDisk;
     use storage::raft_log::LogBounds;
     use storage::raft_types::{SnapshotMeta, log_id};
     use storage::snapshots::{SnapshotError, SnapshotStore};
+    use storage_testing::disk::SimDisk;
 
     use super::*;
 

@@ -54,7 +54,8 @@ async fn flush(env: &Env, ledger: &Arc<dyn Ledger>) -> Result<(), LedgerError> {
 #[cfg(test)]
 mod tests {
     use proto_types::{BundleId, LogTime};
-    use storage::ledger::{LedgerBundleRow, MemoryLedger};
+    use storage::ledger::LedgerBundleRow;
+    use storage_testing::ledger::MemoryLedger;
 
     use super::*;
 

@@ -115,7 +115,7 @@ fn failed(error: &dyn std::error::Error) -> ApiError {
 mod tests {
     use std::sync::Arc;
 
-    use storage::bucket::sim::{SimObjects, SimRequestOutcome};
+    use storage_testing::bucket::{SimObjects, SimRequestOutcome};
 
     use super::*;
 

@@ -12,15 +12,14 @@ use openraft::raft::{
 use openraft::storage::{RaftLogReader, RaftLogStorageExt};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use proto_types::{ClusterId, Epoch, FleetId, LogTime, Sequence};
-use storage::bundles::{
-    BundleFault, BundleOperation, BundleOptions, BundleStore, FaultyBundleStore, FileBundleStore,
-};
+use storage::bundles::{BundleOptions, BundleStore, FileBundleStore};
 use storage::data_dir::DataDirIdentity;
-use storage::disk::sim::{CrashLoss, SimDisk};
-use storage::ledger::MemoryLedger;
 use storage::log::LogOptions;
 use storage::raft_types::{Command as EntryBytes, Entry, Member, Vote, log_id};
 use storage::spawn::Driver;
+use storage_testing::bundles::{BundleFault, BundleOperation, FaultyBundleStore};
+use storage_testing::disk::{CrashLoss, SimDisk};
+use storage_testing::ledger::MemoryLedger;
 
 use super::*;
 

@@ -9,12 +9,12 @@ use proto_types::{FleetId, Level, NodeId};
 use storage::bundles::{BundleOptions, FileBundleStore};
 use storage::data_dir::{DataDir, DataDirIdentity};
 use storage::disk::RealDisk;
-use storage::ledger::MemoryLedger;
 use storage::log::LogOptions;
 use storage::raft_log::RaftLogStore;
 use storage::raft_types::TypeConfig as C;
 use storage::snapshots::SnapshotStore;
 use storage::spawn::Driver;
+use storage_testing::ledger::MemoryLedger;
 use tempfile::TempDir;
 
 use super::StateMachine;

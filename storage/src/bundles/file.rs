@@ -726,7 +726,3 @@ fn partial_id(name: &OsStr) -> Option<BundleId> {
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
-
-#[cfg(test)]
-#[path = "file_tests.rs"]
-mod tests;

@@ -5,7 +5,7 @@ use proto_types::{FleetId, NodeId};
 use super::frame::{self, WalFrameKind};
 use super::marker::{self, WalMarker, WalMarkerSlot};
 use super::*;
-use crate::disk::sim::SimDisk;
+use crate::disk::RealDisk;
 
 fn owner() -> DataDirIdentity {
     DataDirIdentity { fleet: FleetId::from_bytes([7; 16]), node: NodeId::new(3) }
@@ -48,13 +48,13 @@ fn log_bytes_of_version_1_are_frozen() {
 
 #[test]
 fn log_marker_bytes_of_version_1_are_frozen() {
-    let disk = SimDisk::new();
-    let dir = Path::new("/");
+    let directory = tempfile::tempdir().unwrap();
+    let (disk, dir) = (RealDisk, directory.path());
     marker::create(&disk, dir).unwrap();
     let mut marker = WalMarker::open(&disk, dir).unwrap();
     let durable = WalPosition { segment: 5, offset: 800 };
     marker.write(WalMarkerSlot { first_segment: 2, durable }).unwrap();
-    let content = disk.content(&marker::path(dir)).unwrap();
+    let content = std::fs::read(marker::path(dir)).unwrap();
     assert_eq!(content.len(), 8192);
     assert_eq!(
         hex::encode(&content[..64]),

@@ -17,16 +17,16 @@ fn snapshots_bytes_of_version_1_are_frozen() {
 /// A file classified as damaged would be quarantined at startup.
 #[test]
 fn snapshots_with_newer_meta_version_are_not_damaged() {
-    use crate::disk::Disk;
+    use crate::disk::{Disk, RealDisk};
     let fleet = FleetId::from_bytes([7; 16]);
     let mut bytes = header(&SnapshotMeta::default(), fleet);
     bytes.truncate(bytes.len() - CHECKSUM_BYTES);
     bytes[HEADER_FIXED_BYTES] += 1;
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
     bytes.extend(trailer(0, SnapshotDigest(Sha256::digest([]))));
-    let (disk, path) = (crate::disk::sim::SimDisk::new(), Path::new("/d/snapshot"));
-    disk.create_dir_all(Path::new("/d")).unwrap();
-    let file = disk.create(path).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let path = &directory.path().join("snapshot");
+    let file = RealDisk.create(path).unwrap();
     file.write_at(0, &bytes).unwrap();
     let error = verify(&*file, path, fleet).err().unwrap();
     assert!(matches!(error, SnapshotError::UnsupportedVersion { found: 2, .. }), "{error}");

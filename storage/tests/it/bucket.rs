@@ -17,9 +17,9 @@ use object_store::{
 };
 use proto_types::{BundleId, Code, LogIndex};
 use storage::bucket::{Bucket, PART_BYTES};
-use storage::bundles::{
-    BucketBundleStore, BundleError, BundleStore, FaultyBundleStore, conformance,
-};
+use storage::bundles::{BucketBundleStore, BundleError, BundleStore};
+use storage_testing::bundle_conformance;
+use storage_testing::bundles::FaultyBundleStore;
 use tokio::runtime::Runtime;
 
 const GENERATION: LogIndex = LogIndex::new(7);
@@ -193,12 +193,12 @@ fn multipart_content() -> Vec<u8> {
 #[test]
 fn bucket_store_conforms_on_every_backend() {
     let runtime = runtime();
-    conformance::run(|| over(InMemory::new(), &runtime));
-    conformance::run(|| over(FaultyObjectStore::new(), &runtime));
-    conformance::run(|| FaultyBundleStore::new(Arc::new(over(InMemory::new(), &runtime))));
+    bundle_conformance::run(|| over(InMemory::new(), &runtime));
+    bundle_conformance::run(|| over(FaultyObjectStore::new(), &runtime));
+    bundle_conformance::run(|| FaultyBundleStore::new(Arc::new(over(InMemory::new(), &runtime))));
     let directory = tempfile::tempdir().unwrap();
     let next = AtomicUsize::new(0);
-    conformance::run(|| {
+    bundle_conformance::run(|| {
         let own = directory.path().join(next.fetch_add(1, Ordering::Relaxed).to_string());
         std::fs::create_dir(&own).unwrap();
         over(LocalFileSystem::new_with_prefix(own).unwrap().with_fsync(true), &runtime)

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use storage::disk::sim::{CrashLoss, SimDisk, SyncCall};
+use storage_testing::disk::{CrashLoss, SimDisk, SyncCall};
 
 /// A disk workload and the conditions that must hold after a crash.
 pub(crate) trait Scenario {

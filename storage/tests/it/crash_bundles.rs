@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use proto_types::BundleId;
 use storage::bundles::{BundleOptions, BundleStore, FileBundleStore};
-use storage::disk::sim::{CrashLoss, DiskOperation, SimDisk};
+use storage_testing::disk::{CrashLoss, DiskOperation, SimDisk};
 
 use crate::crash::{
     Scenario, SyncRequirement, assert_every_sync_is_required, crash_at_every_operation,

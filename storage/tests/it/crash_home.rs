@@ -2,7 +2,7 @@
 
 use proto_types::{Code, Level};
 use storage::data_dir::DataDir;
-use storage::disk::sim::{CrashLoss, SimDisk};
+use storage_testing::disk::{CrashLoss, SimDisk};
 
 use crate::crash::{
     Scenario, SyncRequirement, assert_every_sync_is_required, crash_at_every_operation,

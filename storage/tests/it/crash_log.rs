@@ -5,8 +5,8 @@ use std::path::Path;
 
 use storage::data_dir::DataDir;
 use storage::disk::Disk;
-use storage::disk::sim::{CrashLoss, DiskOperation, SimDisk};
 use storage::raft_log::RaftLogStore;
+use storage_testing::disk::{CrashLoss, DiskOperation, SimDisk};
 
 use crate::crash::{
     Scenario, SyncRequirement, assert_every_sync_is_required, crash_at_every_operation,

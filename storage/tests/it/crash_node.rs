@@ -8,12 +8,12 @@ use openraft::storage::RaftLogStorage;
 use proto_types::LogTime;
 use storage::data_dir::DataDir;
 use storage::disk::ReservedDisk;
-use storage::disk::sim::SimDisk;
 use storage::log_marks::{AcknowledgedMark, read_marks, write_marks};
 use storage::raft_log::RaftLogStore;
 use storage::raft_types::log_id;
 use storage::snapshots::{SnapshotStore, StoredSnapshot};
 use storage::space::{SpaceSample, read_samples, write_samples};
+use storage_testing::disk::SimDisk;
 
 use crate::crash::{Scenario, crash_at_every_operation};
 use crate::crash_snapshots::build;

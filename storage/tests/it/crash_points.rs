@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use storage::disk::sim::{CrashLoss, SimDisk};
-use storage::disk::steps;
+use storage_testing::disk::{CrashLoss, SimDisk};
+use storage_testing::steps;
 
 use crate::crash::{LOSSES, Scenario, cut};
 use crate::crash_bundles::BundleScenario;
@@ -47,7 +47,7 @@ fn invariant_r2_every_durable_step_has_a_crash_test() {
     let seen: BTreeSet<&str> = seen.keys().map(String::as_str).collect();
     let all: BTreeSet<&str> = steps::ALL.into_iter().collect();
     let new: Vec<_> = seen.difference(&all).collect();
-    assert!(new.is_empty(), "name these in storage::disk::steps::ALL, or in `kind`: {new:?}");
+    assert!(new.is_empty(), "name these in storage_testing::steps::ALL, or in `kind`: {new:?}");
     let missed: Vec<_> = all.difference(&seen).collect();
     assert!(missed.is_empty(), "no story goes through these any more: {missed:?}");
 }

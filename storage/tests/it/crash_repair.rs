@@ -10,10 +10,10 @@ use storage::audit::AuditFiles;
 use storage::bundles::{BundleOptions, BundleStore, FileBundleStore};
 use storage::data_dir::DataDir;
 use storage::disk::Disk;
-use storage::disk::sim::SimDisk;
 use storage::raft_log::LogBounds;
 use storage::raft_types::log_id;
 use storage::snapshots::SnapshotStore;
+use storage_testing::disk::SimDisk;
 
 use crate::crash::{Scenario, crash_at_every_operation};
 use crate::crash_snapshots::{build, content as snapshot_content};

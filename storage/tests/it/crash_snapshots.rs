@@ -3,10 +3,10 @@
 
 use std::io::ErrorKind;
 
-use storage::disk::sim::{CrashLoss, DiskOperation, SimDisk};
 use storage::raft_log::LogBounds;
 use storage::raft_types::{SnapshotMeta, log_id};
 use storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
+use storage_testing::disk::{CrashLoss, DiskOperation, SimDisk};
 
 use crate::crash::{
     Scenario, SyncRequirement, assert_every_sync_is_required, crash_at_every_operation,

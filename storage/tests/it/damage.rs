@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use proto_types::{Code, FleetId, NodeId};
 use storage::data_dir::{DataDir, DataDirError, DataDirIdentity};
 use storage::disk::Disk;
-use storage::disk::sim::SimDisk;
 use storage::log::LogError;
 use storage::raft_log::RaftLogStore;
+use storage_testing::disk::SimDisk;
 
 use crate::fixtures::{
     HOME, LogModel, LogStep, as_dyn_disk, content_of, home, home_path, identity, open_log, reopen,
@@ -258,7 +258,7 @@ fn invariant_r2_stale_home_file_preserves_log() {
     let (disk, content) = disk_after_steps(&[LogStep::Vote(3), LogStep::Append(3, 2, 20)]);
     let unfinished = SimDisk::new();
     // Create a directory for the same node, and kill the process partway through.
-    unfinished.kill_at(storage::disk::sim::DiskOperation::Create, "/home/log");
+    unfinished.kill_at(storage_testing::disk::DiskOperation::Create, "/home/log");
     DataDir::create(as_dyn_disk(&unfinished), home_path(), identity()).unwrap_err();
     let older = unfinished.content(Path::new("/home/HOME")).unwrap();
     assert!(String::from_utf8_lossy(&older).contains("state initialising"));

@@ -8,11 +8,11 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use proto_types::{FleetId, NodeId};
 use storage::data_dir::{DataDir, DataDirError, DataDirIdentity};
 use storage::disk::Disk;
-use storage::disk::sim::{DiskOperation, SimDisk};
 use storage::log::{LogError, LogOptions};
 use storage::raft_log::RaftLogStore;
 use storage::raft_types::{Command, Entry, EntryPayload, LogId, Vote, log_id};
 use storage::spawn::Driver;
+use storage_testing::disk::{DiskOperation, SimDisk};
 
 /// The data directory path used by the tests.
 pub(crate) const HOME: &str = "/home";

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use openraft::storage::RaftLogStorage;
-use storage::disk::sim::SimDisk;
 use storage::history::{
     clear_divergence, mark_diverged, read_divergence, read_summary, write_summary,
 };
 use storage::raft_types::log_id;
+use storage_testing::disk::SimDisk;
 
 use crate::crash::{Scenario, crash_at_every_operation};
 use crate::fixtures::{LogModel, LogStep, home, open_log, wait};

@@ -9,10 +9,9 @@ use proto_types::{BundleId, LogTime};
 use storage::bundles::StoredBundle;
 use storage::data_dir::DataDir;
 use storage::disk::RealDisk;
-use storage::ledger::{
-    Ledger, LedgerBundleRow, LedgerOpenOutcome, MemoryLedger, RebuildReport, SledLedger,
-    conformance,
-};
+use storage::ledger::{Ledger, LedgerBundleRow, LedgerOpenOutcome, RebuildReport, SledLedger};
+use storage_testing::ledger::MemoryLedger;
+use storage_testing::ledger_conformance;
 
 use crate::fixtures::identity;
 
@@ -23,14 +22,14 @@ fn real_home(directory: &tempfile::TempDir, name: &str) -> DataDir {
 
 #[test]
 fn ledger_in_memory_conforms() {
-    conformance::run(MemoryLedger::new);
+    ledger_conformance::run(MemoryLedger::new);
 }
 
 #[test]
 fn ledger_on_sled_conforms() {
     let directory = tempfile::tempdir().unwrap();
     let number = Cell::new(0);
-    conformance::run(|| {
+    ledger_conformance::run(|| {
         number.set(number.get() + 1);
         let home = real_home(&directory, &format!("home-{}", number.get()));
         let (ledger, opened) = SledLedger::open(&home).unwrap();

@@ -11,12 +11,12 @@ use openraft::RaftLogReader;
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt};
 use proto_types::Code;
 use storage::data_dir::DataDir;
-use storage::disk::sim::{CrashLoss, DiskOperation, SimDisk};
 use storage::disk::{Disk, RealDisk};
 use storage::log::{LogError, LogOptions};
 use storage::raft_log::RaftLogStore;
 use storage::raft_types::{Command, Entry, EntryPayload, TypeConfig, Vote, log_id};
 use storage::spawn::{Driver, Spawn, Task, ThreadSpawn};
+use storage_testing::disk::{CrashLoss, DiskOperation, SimDisk};
 
 use crate::fixtures::{
     LogModel, LogStep, SMALL_LOG_OPTIONS, append, content_of, home, identity, open_log, reopen,

@@ -1,7 +1,8 @@
 //! Integration tests of the storage crate: openraft's storage suite, crash tests on the simulated
-//! disk, corruption at every byte, and the measurements behind decision 0001.
+//! disk, and corruption at every byte.
 
 mod bucket;
+mod bundle_files;
 mod crash;
 mod crash_bundles;
 mod crash_home;
@@ -15,6 +16,8 @@ mod fixtures;
 mod history;
 mod ledger;
 mod log_behavior;
+mod log_marks;
 mod raft_suite;
-mod sled_is_no_log;
+mod reserved_disk;
 mod snapshots;
+mod space;

@@ -10,7 +10,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, RaftSnapshotBuilder, StorageError};
 use proto_types::{FleetId, NodeId};
 use storage::data_dir::{DataDir, DataDirIdentity};
-use storage::disk::{Disk, RealDisk, sim::SimDisk};
+use storage::disk::{Disk, RealDisk};
 use storage::log::LogOptions;
 use storage::raft_log::RaftLogStore;
 use storage::raft_types::{
@@ -18,6 +18,7 @@ use storage::raft_types::{
 };
 use storage::snapshots::{SnapshotStore, StoredSnapshot};
 use storage::spawn::Driver;
+use storage_testing::disk::SimDisk;
 
 /// A state machine that tracks only the last applied log ID and the membership.
 struct MinimalStateMachine {

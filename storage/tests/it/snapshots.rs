@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use proto_types::Code;
 use storage::disk::Disk;
-use storage::disk::sim::SimDisk;
 use storage::raft_log::LogBounds;
 use storage::raft_types::log_id;
 use storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
+use storage_testing::disk::SimDisk;
 
 use crate::crash_snapshots::{build, content, meta, purged};
 use crate::fixtures::home;

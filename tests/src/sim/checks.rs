@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use coordinator::AppliedStateObserver;
 use coordinator_core::{PointRow, State, Voters};
 use proto_types::{BundleId, ClusterId, LogIndex, NodeId, Sequence};
-use storage::disk::sim::SimDisk;
+use storage_testing::disk::SimDisk;
 
 use super::net::HostId;
 use super::objects::FaultyObjectStore;

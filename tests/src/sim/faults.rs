@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
 use proto_types::{BundleId, NodeId};
-use storage::disk::sim::{CrashLoss, DiskOperation};
+use storage_testing::disk::{CrashLoss, DiskOperation};
 
 use super::net::{HostId, NetworkConditions};
 use super::operator::{SimAdminOutcome, SimAdminRequest};

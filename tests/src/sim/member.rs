@@ -11,10 +11,10 @@ use proto::env::Env;
 use proto::identity::Principal;
 use proto_types::{FleetId, NodeId};
 use storage::bucket::Bucket;
-use storage::disk::sim::SimDisk;
-use storage::ledger::MemoryLedger;
 use storage::log::LogOptions;
 use storage::spawn::Driver;
+use storage_testing::disk::SimDisk;
+use storage_testing::ledger::MemoryLedger;
 use tokio_util::sync::CancellationToken;
 
 use super::host::SimHost;

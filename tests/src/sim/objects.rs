@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use coordinator_core::{BundleRow, State};
 use proto_types::BundleId;
 use storage::bucket::Bucket;
-use storage::bucket::sim::{SimObjects, SimRequestOutcome};
 use storage::bundles::{BucketBundleStore, BundleStore};
+use storage_testing::bucket::{SimObjects, SimRequestOutcome};
 
 /// The store and its failure rate. Clones share their state.
 #[derive(Clone)]

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use coordinator_core::State;
 use proto_types::{BundleId, NodeId};
-use storage::disk::sim::{CrashLoss, SimDisk};
+use storage_testing::disk::{CrashLoss, SimDisk};
 
 use super::checks::bundle_path;
 use super::net::HostId;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use bundle::RecoverySecret;
 use proto::identity::{Principal, Role};
 use proto_types::{BundleId, ClusterId, FleetId, NodeId};
-use storage::disk::sim::{CrashLoss, SimDisk};
+use storage_testing::disk::{CrashLoss, SimDisk};
 use tempfile::TempDir;
 
 use super::checks::{

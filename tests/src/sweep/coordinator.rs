@@ -9,13 +9,14 @@ use coordinator_core::{AuditHead, AuditSegment};
 use proto_types::BundleId;
 use storage::bundles::{BundleStore, FileBundleStore};
 use storage::data_dir::{DataDir, DataDirIdentity};
-use storage::disk::sim::{DiskOperation, SimDisk};
-use storage::disk::{Disk, ReadOnlyDisk, steps};
+use storage::disk::{Disk, ReadOnlyDisk};
 use storage::ledger::{Ledger, SledLedger};
 use storage::log::LogOptions;
 use storage::raft_log::{LogContents, RaftLogStore};
 use storage::snapshots::{SnapshotStore, StoredSnapshot};
 use storage::spawn::Driver;
+use storage_testing::disk::{DiskOperation, SimDisk};
+use storage_testing::steps;
 
 use super::{CorruptionOutcome, SweepFileChange, SweepRow, SweepTarget, files_below};
 

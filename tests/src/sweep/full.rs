@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use storage::disk::steps;
+use storage_testing::steps;
 
 use super::coordinator::{DataDirectory, sweep_ledger};
 use super::{SweepRow, agent, archives, files_below};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use proto::identity::Role;
 use proto::v1;
-use storage::disk::steps;
+use storage_testing::steps;
 
 use super::{CorruptionOutcome, SweepRow, SweepTarget, files_below};
 use crate::crash_points::{bundle_files, copy_tree};

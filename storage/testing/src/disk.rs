@@ -17,10 +17,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::steps::FileAction;
-use super::{Disk, DiskEntry, DiskFile, DiskLock};
+use crate::steps::FileAction;
 use file::{SimFile, SimLock};
 use state::SimDiskState;
+use storage::disk::{Disk, DiskEntry, DiskFile, DiskLock};
 
 /// A simulated disk. Clones share the same state.
 #[derive(Debug, Clone, Default)]
@@ -145,7 +145,7 @@ impl SimDisk {
         self.lock().syncs.clone()
     }
 
-    /// Returns the names of all steps so far ([`super::steps`]).
+    /// Returns the names of all steps so far ([`crate::steps`]).
     pub fn steps(&self) -> BTreeSet<String> {
         self.lock().steps.clone()
     }
@@ -283,5 +283,4 @@ impl Disk for SimDisk {
 }
 
 #[cfg(test)]
-#[path = "sim/sim_tests.rs"]
 mod tests;

@@ -2,8 +2,7 @@
 //! stores and the fault-injecting wrapper.
 
 use proto_types::BundleId;
-
-use super::{BundleError, BundleStore, StoredBundle};
+use storage::bundles::{BundleError, BundleStore, StoredBundle};
 
 /// Runs the whole suite, with a new store for each case.
 ///

@@ -5,8 +5,8 @@ use std::io;
 use std::path::PathBuf;
 
 use super::{DiskOperation, SimDisk};
-use crate::disk::steps::FileAction;
-use crate::disk::{DiskFile, DiskLock};
+use crate::steps::FileAction;
+use storage::disk::{DiskFile, DiskLock};
 
 #[derive(Debug)]
 pub(super) struct SimFile {

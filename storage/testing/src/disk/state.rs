@@ -6,8 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{CrashLoss, DiskOperation, SyncCall};
-use crate::disk::steps::{self, FileAction};
-use crate::disk::{DiskEntry, EntryKind};
+use crate::steps::{self, FileAction};
+use storage::disk::{DiskEntry, EntryKind};
 
 /// The target of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

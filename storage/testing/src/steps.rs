@@ -2,7 +2,7 @@
 //! `rename upload to bundle`.
 //!
 //! Crash tests stop a process before and after these steps: all of them on the simulated disk, and
-//! in real processes by observing system calls. Production code does not use this module.
+//! in real processes by observing system calls.
 
 use std::path::Path;
 
@@ -176,7 +176,7 @@ pub fn kind(path: &Path) -> String {
         ("partial", "put") => "put bundle",
         ("partial", "aside") => "bundle aside",
         ("bundles", "") if name == "PENDING" => "pending names",
-        (_, "") if name.starts_with(super::reserved::PLACEHOLDER_PREFIX) => "reserve",
+        (_, "") if name.starts_with("RESERVE-") => "reserve",
         (_, "") if name == "ACKNOWLEDGED" => "marks",
         (_, "") if name == "HISTORY" || name == "DIVERGED" => "history",
         (_, "tmp") if name == "HISTORY.tmp" || name == "DIVERGED.tmp" => "history.tmp",

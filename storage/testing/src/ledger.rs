@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use proto_types::{BundleId, LeaseId, LogTime};
-
-use super::{Ledger, LedgerBundleRow, LedgerError, RepairRow, UploadClaim};
+use storage::ledger::{Ledger, LedgerBundleRow, LedgerError, RepairRow, UploadClaim};
 
 /// An in-memory ledger.
 #[derive(Debug, Default)]

@@ -13,8 +13,7 @@ use object_store::{
     CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload,
     ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
-
-use super::{BlockingMode, Bucket, StoreClient};
+use storage::bucket::Bucket;
 
 /// The simulated outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,8 +46,7 @@ impl SimObjects {
 
     /// Returns a bucket for this store. It supports only objects that fit in one request.
     pub fn bucket(&self) -> Bucket {
-        let way = StoreClient { store: Arc::new(self.clone()), without_checksums: None };
-        Bucket::new(way, Path::default(), BlockingMode::Never, &self.to_string())
+        Bucket::from_immediate_store(Arc::new(self.clone()))
     }
 
     /// Returns a bucket for the same objects that never fails.
@@ -159,7 +157,8 @@ impl ObjectStore for SimObjects {
 
 #[cfg(test)]
 mod tests {
-    use super::super::PutOutcome;
+    use storage::bucket::PutOutcome;
+
     use super::*;
 
     #[test]

@@ -1,9 +1,10 @@
 //! Conformance tests that every ledger implementation must pass.
 
 use proto_types::{BundleId, LeaseId, LogTime};
-
-use super::{Ledger, LedgerBundleRow, RebuildReport, RepairReason, RepairRow, UploadClaim};
-use crate::bundles::StoredBundle;
+use storage::bundles::StoredBundle;
+use storage::ledger::{
+    Ledger, LedgerBundleRow, RebuildReport, RepairReason, RepairRow, UploadClaim,
+};
 
 /// Runs the whole suite, with a new ledger for each case.
 ///

@@ -136,7 +136,7 @@ fn disk_short_reads_fail_instead_of_returning_zeros() {
     file.write_at(0, b"three").unwrap();
     let read = |offset, bytes| {
         let mut buffer = vec![0; bytes];
-        crate::disk::read_exact_at(&*file, offset, &mut buffer).map(|()| buffer)
+        storage::disk::read_exact_at(&*file, offset, &mut buffer).map(|()| buffer)
     };
     assert_eq!(read(1, 4).unwrap(), b"hree");
     for (offset, bytes) in [(0, 6), (4, 2), (5, 1), (9, 1)] {

@@ -1,14 +1,17 @@
 //! Tests for the file bundle store, including crashes, failed syncs and full disks.
 
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use proto_types::{FleetId, NodeId};
-
-use super::*;
-use crate::bundles::{BundleFault, BundleOperation as Call, FaultyBundleStore, conformance};
-use crate::data_dir::DataDirIdentity;
-use crate::disk::RealDisk;
-use crate::disk::sim::{CrashLoss, DiskOperation, SimDisk};
+use proto_types::{BundleId, FleetId, NodeId};
+use storage::bundles::{BundleError, BundleOptions, BundleStore, FileBundleStore, StoredBundle};
+use storage::data_dir::{DataDir, DataDirIdentity};
+use storage::disk::{Disk, RealDisk};
+use storage_testing::bundle_conformance;
+use storage_testing::bundles::{BundleFault, BundleOperation as Call, FaultyBundleStore};
+use storage_testing::disk::{CrashLoss, DiskOperation, SimDisk};
 
 const NO_RESERVE: BundleOptions = BundleOptions { reserve_bytes: 0 };
 
@@ -23,6 +26,12 @@ fn sim_home(disk: &SimDisk) -> DataDir {
 
 fn on_sim(disk: &SimDisk) -> FileBundleStore {
     FileBundleStore::open(&sim_home(disk), NO_RESERVE).unwrap()
+}
+
+/// Returns the path of a bundle on the simulated disk.
+fn path_of(id: &BundleId) -> PathBuf {
+    let name = id.to_string();
+    format!("/home/bundles/{}/{}/{name}", &name[..2], &name[2..4]).into()
 }
 
 fn content(seed: u8, bytes: usize) -> (BundleId, Vec<u8>) {
@@ -43,7 +52,7 @@ fn bundles_on_the_real_disk_conform() {
     // The directory outlives the stores and is removed when the test ends.
     let directory = tempfile::tempdir().unwrap();
     let number = std::cell::Cell::new(0);
-    conformance::run(|| {
+    bundle_conformance::run(|| {
         number.set(number.get() + 1);
         let path = directory.path().join(format!("home-{}", number.get()));
         let home = DataDir::create(Arc::new(RealDisk), &path, identity()).unwrap();
@@ -53,12 +62,12 @@ fn bundles_on_the_real_disk_conform() {
 
 #[test]
 fn bundles_on_the_simulated_disk_conform() {
-    conformance::run(|| on_sim(&SimDisk::new()));
+    bundle_conformance::run(|| on_sim(&SimDisk::new()));
 }
 
 #[test]
 fn bundles_behind_the_faulty_wrapper_conform() {
-    conformance::run(|| FaultyBundleStore::new(Arc::new(on_sim(&SimDisk::new()))));
+    bundle_conformance::run(|| FaultyBundleStore::new(Arc::new(on_sim(&SimDisk::new()))));
 }
 
 #[test]
@@ -67,7 +76,7 @@ fn invariant_b3_flipped_bit_is_detected_and_repaired() {
     let store = on_sim(&disk);
     let (id, content) = put(&store, 1, 5_000);
     for (offset, bit) in [(0, 0), (2_500, 3), (4_999, 7)] {
-        disk.flip_bit(&store.path(&id), offset, bit).unwrap();
+        disk.flip_bit(&path_of(&id), offset, bit).unwrap();
         assert!(matches!(store.read(&id), Err(BundleError::Damaged { .. })), "at {offset}");
         assert!(matches!(store.verify(&id), Err(BundleError::Damaged { .. })), "at {offset}");
         store.quarantine(&id).unwrap();
@@ -81,7 +90,7 @@ fn invariant_b3_truncated_copy_is_detected() {
     let disk = SimDisk::new();
     let store = on_sim(&disk);
     let (id, content) = put(&store, 2, 100);
-    disk.overwrite(&store.path(&id), &content[..99]).unwrap();
+    disk.overwrite(&path_of(&id), &content[..99]).unwrap();
     assert!(matches!(store.read(&id), Err(BundleError::Damaged { .. })));
     assert!(matches!(store.verify(&id), Err(BundleError::Damaged { .. })));
     assert!(matches!(store.header(&id), Err(BundleError::Header { .. })));
@@ -217,7 +226,7 @@ fn bundles_are_not_stored_after_failed_directory_sync() {
     let disk = SimDisk::new();
     let store = on_sim(&disk);
     let (id, content) = content(7, 100);
-    let dir = disk::parent(&store.path(&id)).to_owned();
+    let dir = path_of(&id).parent().unwrap().to_owned();
     store.begin(&id, 100).unwrap();
     store.write(&id, 0, &content).unwrap();
     let fragment = dir.to_string_lossy().into_owned();
@@ -258,9 +267,9 @@ fn fail_to_finish(
     disk.clear_faults();
 }
 
-fn dir_of(store: &FileBundleStore, seed: u8) -> String {
-    let path = store.path(&content(seed, 100).0);
-    disk::parent(&path).to_string_lossy().into_owned()
+fn dir_of(seed: u8) -> String {
+    let path = path_of(&content(seed, 100).0);
+    path.parent().unwrap().to_string_lossy().into_owned()
 }
 
 /// Completes the upload, simulates a power loss and checks that the bundle survived.
@@ -297,9 +306,9 @@ fn invariant_r2_unsynced_leftover_entry_is_not_trusted() {
     let disk = SimDisk::new();
     let store = on_sim(&disk);
     let id = content(11, 100).0;
-    let dir = dir_of(&store, 11);
+    let dir = dir_of(11);
     fail_to_finish(&disk, &store, 11, DiskOperation::SyncDir, &dir);
-    assert!(disk.exists(&store.path(&id)).unwrap(), "it is there still");
+    assert!(disk.exists(&path_of(&id)).unwrap(), "it is there still");
     assert!(!store.contains(&id).unwrap());
     assert_eq!(store.list().unwrap(), []);
     assert!(matches!(store.read(&id), Err(BundleError::NotFound { .. })));
@@ -313,7 +322,7 @@ fn invariant_r2_unsynced_directory_accepts_no_bundles() {
     let store = on_sim(&disk);
     let (old, _) = put(&store, 12, 100);
     let (id, _) = content(13, 100);
-    let outer = disk::parent(Path::new(&dir_of(&store, 13))).to_owned();
+    let outer = Path::new(&dir_of(13)).parent().unwrap().to_owned();
     // Fail this bundle's first directory sync: that of `bundles` after `ab` is created.
     disk.fail_path(DiskOperation::SyncDir, "/home/bundles", io::ErrorKind::Other, 1);
     store.begin(&id, 100).unwrap_err();
@@ -341,7 +350,7 @@ fn invariant_r2_restart_recreates_entries_dropped_by_sync() {
     let (first, bytes) = content(20, 100);
     store.put(&first, &bytes).unwrap();
     let (removed, _) = put(&store, 21, 100);
-    disk.kill_at(DiskOperation::SyncDir, &dir_of(&store, 21));
+    disk.kill_at(DiskOperation::SyncDir, &dir_of(21));
     store.delete(&removed).unwrap_err();
     disk.clear_faults();
     drop(store);

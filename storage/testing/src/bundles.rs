@@ -9,8 +9,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use proto_types::BundleId;
-
-use super::{BundleError, BundleStore, BundleStoreSpace, StoredBundle};
+use storage::bundles::{BundleError, BundleStore, BundleStoreSpace, StoredBundle};
 
 /// The store operation that a fault applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
