@@ -11,10 +11,13 @@ use crate::log_file::{self, LogWriter};
 const QUIET_DIRECTIVE: &str = "openraft=error";
 
 /// Known log targets: strongroom's crates and the libraries that log about connections.
-const KNOWN_TARGETS: [&str; 18] = [
+const KNOWN_TARGETS: [&str; 21] = [
     "agent",
+    "point",
+    "source",
     "bundle",
     "cli",
+    "client",
     "coordinator",
     "coordinator_core",
     "proto",
@@ -72,8 +75,20 @@ fn parse_filter(text: &str) -> std::result::Result<EnvFilter, String> {
             Ok(part)
         }
     });
-    let text = parts.collect::<std::result::Result<Vec<_>, _>>()?.join(",");
+    let parts = parts.collect::<std::result::Result<Vec<_>, _>>()?;
+    let text = parts.into_iter().map(with_agent_packages).collect::<Vec<_>>().join(",");
     build_filter(&text).map_err(|error| error.to_string())
+}
+
+/// Extends a directive for `agent` to the packages that do the agent's work. Targets match by
+/// prefix, so `source` covers every kind of source.
+fn with_agent_packages(directive: &str) -> String {
+    match directive.strip_prefix("agent") {
+        Some(level) if level.is_empty() || level.starts_with('=') => {
+            format!("{directive},point{level},source{level}")
+        }
+        _ => directive.to_owned(),
+    }
 }
 
 /// Builds the filter. openraft stays quiet unless the filter names it or enables a level more
@@ -107,8 +122,8 @@ mod tests {
             ("info", Ok("info")),
             ("DEBUG", Ok("debug")),
             ("off", Ok("off")),
-            ("agent", Ok("agent")),
-            ("warning,agent=debug", Ok("warn,agent=debug")),
+            ("agent", Ok("agent,point,source")),
+            ("warning,agent=debug", Ok("warn,agent=debug,point=debug,source=debug")),
             ("kube=trace", Ok("kube=trace")),
             ("wran", Err("\"wran\" is not a log level")),
             ("info,inf", Err("\"inf\" is not a log level")),
