@@ -1,3 +1,5 @@
+//! Tests for parsing and validating `agent.toml`.
+
 use source_directory::DirectoryConfig;
 use source_kubernetes::KubernetesConfig;
 

@@ -1,3 +1,5 @@
+//! Tests for the agent's state directory and its key files.
+
 use std::os::unix::fs::MetadataExt;
 
 use bundle::RecoverySecret;

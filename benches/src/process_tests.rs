@@ -1,3 +1,5 @@
+//! Tests for starting and measuring benchmark processes.
+
 use super::*;
 
 fn shell(script: &str) -> Command {

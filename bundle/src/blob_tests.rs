@@ -1,3 +1,5 @@
+//! Tests for encrypting and decrypting blobs.
+
 use proto_types::env::SystemRandom;
 use proto_types::{Generation, LogTime};
 

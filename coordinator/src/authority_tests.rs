@@ -1,3 +1,5 @@
+//! Tests for the coordinator's certificate authority.
+
 use coordinator_core::{
     InitFleet, LogContext, OperatorRole, PrincipalId, RaiseLevel, RecoveryPublicKey, Request,
     RevokeParty, Voters, apply,

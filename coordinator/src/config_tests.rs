@@ -1,3 +1,5 @@
+//! Tests for parsing and validating `coordinator.toml`.
+
 use super::*;
 
 const GOOD: &str = r#"

@@ -1,3 +1,5 @@
+//! Tests for comparing the items of two backups.
+
 use bundle::{ItemKey, ItemKind};
 use proto_types::SigningPublicKey;
 

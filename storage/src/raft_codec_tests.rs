@@ -1,3 +1,5 @@
+//! Tests for the stored encoding of Raft log entries and votes.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;

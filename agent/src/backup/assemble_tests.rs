@@ -1,3 +1,5 @@
+//! Tests for comparing a source's listing with the previous backup to build the next item list.
+
 use std::sync::Arc;
 
 use bundle::{FileTime, Keyring, Manifest, ManifestForm, ManifestTotals, SigningKey, Xattr};

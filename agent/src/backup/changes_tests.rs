@@ -1,3 +1,5 @@
+//! Tests for the changes between a backup's item list and its predecessor's.
+
 use bundle::{FileTime, ItemKind, Manifest, ManifestForm, ManifestTotals};
 use proto_types::Sequence;
 

@@ -1,3 +1,5 @@
+//! Tests for detecting sources that became empty.
+
 use bundle::{
     BlobId, BlobLocation, FileTime, Item, ItemKey, ItemKind, ManifestForm, ManifestTotals, Piece,
     Proof, ProofState,

@@ -1,5 +1,6 @@
-//! Converts source issues into findings. Findings carry only counts, because paths are plaintext
-//! (invariant K1). The paths stay in a file in the agent's directory.
+//! Reports problems with reading a source, such as unreadable files, as findings. Coordinators must
+//! not learn item paths (invariant K1), so findings carry only counts, and the paths stay in a file
+//! in the agent's directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Places holds on the backups that guards would restore from, so that retention does not prune
-//! them in favor of newer backups that lack the lost data.
+//! Protects from pruning the backups that an automatic restore may need. If a controller loses its
+//! data, newer backups lack that data, and must not replace the last backup that has it.
 
 use std::collections::BTreeMap;
 

@@ -1,3 +1,5 @@
+//! Tests for the demo's comparison of two directory trees.
+
 use std::fs::{self, OpenOptions};
 use std::io::{Seek, SeekFrom, Write};
 use std::os::unix::fs::{PermissionsExt, symlink};

@@ -1,3 +1,5 @@
+//! Tests for the text and JSON output of `strongroom restore`.
+
 use agent::restore::{RestoreRun, RestoreStep};
 use client::restore::TargetsView;
 use serde_json::json;

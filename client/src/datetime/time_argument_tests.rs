@@ -1,3 +1,5 @@
+//! Tests for parsing time arguments such as `--at`.
+
 use super::*;
 
 fn zoned_time(text: &str, zone: &str) -> Zoned {

@@ -1,3 +1,5 @@
+//! Tests for read-only queries of the replicated state.
+
 use std::sync::Arc;
 
 use imbl::OrdSet;

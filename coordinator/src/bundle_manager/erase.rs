@@ -1,5 +1,6 @@
-//! Erases a deleted cluster's keys from this node: complete, partial and quarantined bundle files,
-//! and the Raft log files that contained bundles.
+//! Erases the encrypted keys of a deleted workload cluster from this node. They are stored in
+//! bundles, so this removes complete, partial and quarantined bundle files, and the Raft log files
+//! that contained bundles.
 //!
 //! The node acknowledges the replicated `Erasure` only afterward, because users rely on it as
 //! evidence that a key is gone.

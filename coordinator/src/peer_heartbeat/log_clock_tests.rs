@@ -1,3 +1,5 @@
+//! Tests for deriving log time from the voters' clocks.
+
 use super::*;
 
 const HOUR: i64 = 3_600_000;

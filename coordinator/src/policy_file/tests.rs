@@ -1,3 +1,5 @@
+//! Tests for parsing retention policy files.
+
 use coordinator_core::{Command, Labels, RegisterCluster, RetentionPlan};
 use proptest::prelude::*;
 use proto_types::{ClusterId, SigningPublicKey};

@@ -1,3 +1,5 @@
+//! Tests for detecting diverged Raft histories (invariant R5).
+
 use storage::raft_types::Command;
 
 use super::*;

@@ -1,3 +1,5 @@
+//! Tests for storing scheduled coordinator snapshots.
+
 use std::fmt;
 use std::sync::Arc;
 

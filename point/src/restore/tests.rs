@@ -1,3 +1,5 @@
+//! Tests for the restore phases that all targets share (invariant P1).
+
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 

@@ -1,3 +1,5 @@
+//! Tests for listing and reading a directory source.
+
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::symlink;

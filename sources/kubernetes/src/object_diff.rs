@@ -1,5 +1,5 @@
-//! Renders the differences between two versions of an object, and determines the application that
-//! it belongs to. The values of Secrets, and of objects stored in the key bundle, are never shown.
+//! Renders the differences between two versions of a Kubernetes object, and groups changed objects
+//! by application. The values of Secrets and other key material are never shown.
 
 use bundle::{Item, ItemKind};
 use point::history::fields::{JsonValuePair, child_path, diff_redacted, diff_values, fields_of};

@@ -1,5 +1,6 @@
-//! Backs up NeuVector: reads the store Secret before and after the export, and checks that it
-//! decrypts every field.
+//! Backs up NeuVector's configuration export with the Secret that holds its encryption key. The
+//! Secret is read before and after the export to detect a key change, and must decrypt every
+//! encrypted field.
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;

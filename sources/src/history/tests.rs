@@ -1,3 +1,5 @@
+//! Tests for the change history of items across all kinds of sources.
+
 use bundle::{Item, ItemKind, Proof, ProofState};
 use point::history::{BackupView, ItemChangeKind, LayeredItems, everything};
 use point::point_store::PointInfo;

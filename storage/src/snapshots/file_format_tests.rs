@@ -1,3 +1,5 @@
+//! Tests for the file format of Raft snapshots.
+
 use super::*;
 use crate::raft_types::log_id;
 

@@ -1,3 +1,5 @@
+//! Tests for detecting mass deletion and mass overwrite across backups.
+
 use bundle::{
     BlobId, BlobLocation, FileTime, ItemKey, ItemKind, ManifestForm, ManifestTotals, Proof,
 };

@@ -1,4 +1,5 @@
-//! Tests for the active feature level, which only rises and blocks commands of higher levels.
+//! Tests for the active feature level: it never decreases, and commands that need a higher level
+//! are rejected.
 
 use coordinator_core::codec::{self, DecodeError};
 use coordinator_core::{Command, ConfirmTime, Event, Outcome, RaiseLevel, Refusal, State};

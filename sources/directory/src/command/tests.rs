@@ -1,3 +1,5 @@
+//! Tests for backing up the output of a command.
+
 use std::path::Path;
 
 use point::source::list_all;

@@ -1,3 +1,5 @@
+//! Tests for planning a directory restore: which files are created, replaced or in conflict.
+
 use bundle::{FileTime, Item, ItemKey, ManifestForm, Proof, ProofState};
 use point::patterns::Patterns;
 use proto_types::{BundleId, Code, Sequence};

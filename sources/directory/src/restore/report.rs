@@ -1,5 +1,5 @@
-//! Directory-specific parts of the restore report: the attributes that the file system or user
-//! could not apply, which are also excluded from the comparison.
+//! Reports the file attributes that a directory restore could not apply, because of the file system
+//! or the Unix user's permissions. Verification of the restored files ignores them.
 
 use point::escape::plain;
 use point::restore::{ItemOutcome, ItemReport, TargetReport};

@@ -1,3 +1,5 @@
+//! Tests for restoring into a real directory tree.
+
 use proto_types::env::SystemRandom;
 
 use super::*;

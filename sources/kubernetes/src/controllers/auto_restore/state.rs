@@ -1,5 +1,6 @@
-//! Automatic restore of a controller's internal state, performed by its source's restore target
-//! while the agent holds the Lease.
+//! Restores the internal state of a controller that restarted empty, such as NeuVector's
+//! configuration. It runs the same restore as the CLI, while the agent holds the Kubernetes Lease
+//! that keeps a second agent from restoring too.
 
 use std::sync::Arc;
 use std::time::Duration;
