@@ -27,31 +27,3 @@ pub use home::init;
 pub use local::SocketError;
 pub use run::{AgentError, run};
 pub use telemetry::METRICS;
-
-// BEGIN TEMPORARY: old paths for `cli` and `client`.
-pub use point::{
-    DecryptionKey, OpenedPoint, closest_match, escape, export, label_selector, opened, patterns,
-    pin_store, point_store, progress, restore, stored_text,
-};
-pub use source_http as archives;
-pub mod history {
-    pub use ::sources::history::*;
-    pub use point::history::*;
-}
-pub mod inspect {
-    pub use ::sources::history::{ChangedItem, PointDiff, diff};
-    pub use point::inspect::*;
-}
-pub mod kubernetes {
-    pub use source_kubernetes::*;
-    pub use source_vault::{AppBinding, app_bindings};
-}
-pub mod sources {
-    pub use point::source::*;
-    pub use source_directory::{self as directory, DirectorySource, command};
-    pub use source_neuvector as neuvector;
-    pub use source_vault::{self as vault, consul};
-
-    pub use crate::kubernetes;
-}
-// END TEMPORARY

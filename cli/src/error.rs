@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-use agent::escape::{plain, plain_json, plain_lines};
 use client::Error;
+use point::escape::{plain, plain_json, plain_lines};
 use serde_json::json;
 
 use crate::args::Format;
@@ -66,12 +66,12 @@ impl ErrorExt for Error {
 mod tests {
     use std::io;
 
-    use agent::opened::PointError;
-    use agent::point_store::StoreError;
-    use agent::restore::{RestoreError, SafetyCopy};
-    use agent::sources::directory::restore::DirectoryError;
+    use point::opened::PointError;
+    use point::point_store::StoreError;
+    use point::restore::{RestoreError, SafetyCopy};
     use proto::ApiError;
     use proto_types::Code;
+    use source_directory::restore::DirectoryError;
 
     use super::*;
 
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn an_unreachable_api_server_does_not_blame_coordinators() {
-        use agent::kubernetes::ApiFailure;
+        use source_kubernetes::ApiFailure;
         let away = || ApiFailure::OutOfReach("refused".to_owned());
         let (code, remedy) = (away().code(), away().remedy());
         let restoring = RestoreError::Target { code, remedy, source: Box::new(away()) };
@@ -134,8 +134,8 @@ mod tests {
                 .into(),
                 shown,
             ),
-            (agent::export::ExportError::Exists { path: path() }.into(), shown),
-            (agent::home::HomeError::KeyMissing { path: path() }.into(), shown),
+            (point::export::ExportError::Exists { path: path() }.into(), shown),
+            (point::files::HomeError::KeyMissing { path: path() }.into(), shown),
             (Error::io("read", &path(), &gone()), shown),
             // An arbitrary message that was not escaped beforehand.
             (Error::usage("a\u{1b}[2Jb\u{9b}1m\nerror[NONE]: c"), shown),
@@ -156,9 +156,9 @@ mod tests {
     #[test]
     fn only_coordinator_damage_suggests_a_scrub() {
         let path = || std::path::PathBuf::from("x");
-        let foreign = || agent::export::ExportError::NotAnExport { path: path(), what: "empty" };
+        let foreign = || point::export::ExportError::NotAnExport { path: path(), what: "empty" };
         let pins = serde_json::from_str::<u8>("").unwrap_err();
-        let pins = agent::pin_store::HeadsError::Damaged { path: path(), source: pins };
+        let pins = point::pin_store::HeadsError::Damaged { path: path(), source: pins };
         let contradiction = || PointError::Contradiction { what: "sequence" };
         for (error, is_theirs) in [
             (Error::from(ApiError::new(Code::Damaged, "no good copy")), true),

@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
-use agent::escape;
 use client::{Error, lookup};
+use point::escape;
 use proto_types::Code;
 
 use crate::arg_kinds::{ArgValueKind, ClassifiedArg};
@@ -102,5 +102,5 @@ fn suggest_cluster<'k>(given: &[ClassifiedArg], known: &[&'k str]) -> Option<&'k
     let names = values.flat_map(|value| value.split(',')).filter_map(|of| of.split('@').next());
     names
         .filter(|name| !known.contains(name))
-        .find_map(|name| agent::closest_match(&name.to_lowercase(), known.iter().copied()))
+        .find_map(|name| point::closest_match(&name.to_lowercase(), known.iter().copied()))
 }

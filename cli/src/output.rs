@@ -13,10 +13,10 @@ use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use agent::escape::{plain, plain_json, plain_lines};
 use client::{Error, Result};
 use comfy_table::Table;
 use indicatif::{ProgressBar, ProgressStyle};
+use point::escape::{plain, plain_json, plain_lines};
 use proto_types::Code;
 use serde::Serialize;
 use zeroize::Zeroizing;

@@ -6,12 +6,12 @@ use std::io::{ErrorKind, IsTerminal};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use agent::escape::plain;
 use bundle::{MAX_SHARES, RecoveryShare, check_next};
 use clap::Args;
 use client::key_files::damaged_share;
 use client::recovery::{LoadedRecoveryKey, ProvidedShare, combine_error};
 use client::{Error, Result};
+use point::escape::plain;
 use proto::input_file;
 use proto::input_file::InputLimit;
 use proto_types::{Code, file_text};

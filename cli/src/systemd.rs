@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use ::agent::escape;
+use ::point::escape;
 
 /// Parent of the coordinator and agent directories that the systemd units use.
 const HOME: &str = "/var/lib/strongroom";

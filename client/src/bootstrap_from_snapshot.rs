@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use agent::escape;
 use coordinator::snapshot_file::RestorableSnapshot;
+use point::escape;
 use proto::ca_rotation::FormerRoot;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient as Client, RetryPolicy};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use agent::escape::plain;
-use agent::pin_store::KnownHeads;
+use point::escape::plain;
+use point::pin_store::KnownHeads;
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto::v1::fleet_client::FleetClient;

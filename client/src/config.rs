@@ -13,7 +13,7 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::escape;
+use point::escape;
 use proto::authority::certificates_of;
 use proto::input_file::InputLimit;
 use proto::tls::TlsFiles;

@@ -1,7 +1,8 @@
 //! Discovers the applications in a Kubernetes cluster that can be backed up.
 
-use agent::kubernetes::{AppBinding, KubeApi, KubeConnection, app_bindings};
 use serde::Serialize;
+use source_kubernetes::{KubeApi, KubeConnection};
+use source_vault::{AppBinding, app_bindings};
 
 use crate::Result;
 

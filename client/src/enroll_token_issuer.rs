@@ -88,7 +88,7 @@ impl EnrollTokenIssuer {
                         format!(
                             "the coordinators report recovery key {said}, but {} contains \
                              {trusted}",
-                            agent::escape::path(path)
+                            point::escape::path(path)
                         ),
                     )
                     .with_remedy(

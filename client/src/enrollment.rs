@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ::agent::escape;
+use ::point::escape;
 use bundle::RecoveryPublic;
 use proto::authority::{PrivateKey, certificate_digest, certificate_pem, certificates_of};
 use proto::env::Env;

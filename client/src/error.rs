@@ -1,18 +1,16 @@
 //! The error type: a stable code, a message and a remedy. Errors from other crates are converted
 //! to text only here.
 
-use std::fmt;
-use std::io;
 use std::path::Path;
+use std::{fmt, io};
 
-use agent::escape;
-use agent::opened::PointError;
-use agent::point_store::StoreError;
-use agent::restore::RestoreError;
-use agent::sources::neuvector::FileError;
-use proto::ApiError;
-use proto::input_file;
+use point::escape;
+use point::opened::PointError;
+use point::point_store::StoreError;
+use point::restore::RestoreError;
+use proto::{ApiError, input_file};
 use proto_types::Code;
+use source_neuvector::FileError;
 
 /// The result of a client operation.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -109,7 +107,7 @@ impl Error {
     pub(crate) fn with_key_suggestion(self) -> Self {
         let Some((_, said)) = self.message.split_once("unknown field ") else { return self };
         let mut quoted = said.split('`').skip(1).step_by(2);
-        let meant = quoted.next().and_then(|key| agent::closest_match(key, quoted));
+        let meant = quoted.next().and_then(|key| point::closest_match(key, quoted));
         match meant.map(|meant| format!("did you mean `{meant}`?")) {
             Some(remedy) => self.with_remedy(remedy),
             None => self,
@@ -198,9 +196,9 @@ macro_rules! from_errors {
 from_errors!(
     agent::AgentError,
     agent::config::ConfigError,
-    agent::export::ExportError,
-    agent::pin_store::HeadsError,
-    agent::home::HomeError,
+    point::export::ExportError,
+    point::pin_store::HeadsError,
+    point::files::HomeError,
 );
 
 impl From<coordinator::config::ConfigError> for Error {
@@ -209,8 +207,8 @@ impl From<coordinator::config::ConfigError> for Error {
     }
 }
 
-impl From<agent::kubernetes::ApiFailure> for Error {
-    fn from(error: agent::kubernetes::ApiFailure) -> Self {
+impl From<source_kubernetes::ApiFailure> for Error {
+    fn from(error: source_kubernetes::ApiFailure) -> Self {
         let said = Self::new(error.code(), format_chain(&error));
         match error.remedy() {
             Some(remedy) => said.with_remedy(remedy),

@@ -5,9 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::escape;
 use bundle::RecoveryPublic;
 use coordinator::config::{Config, SettingsFile, SharedFleetSettings};
+use point::escape;
 use proto::authority::{
     IntermediateCa, PrivateKey, certificate_digest, certificate_pem, certificates_of,
 };

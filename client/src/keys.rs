@@ -6,13 +6,13 @@ pub mod verify;
 
 use std::path::PathBuf;
 
-use agent::escape;
-use agent::point_store::{PointSelector, read_small};
 use bundle::{
     BundleExpectation, BundleIdentity, PreviousRecoveryKey, RecoveryPublic, RecoveryPublicFile,
     RecoverySecret, RecoveryShare, ShareDigests,
 };
 use bytes::Bytes;
+use point::escape;
+use point::point_store::{PointSelector, read_small};
 use proto::v1::keys_client::KeysClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::env::Random;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use agent::progress::{Progress, ProgressEvent};
+use point::progress::{Progress, ProgressEvent};
 
 use crate::{ReadLeases, Result, Session};
 

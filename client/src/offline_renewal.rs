@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use agent::escape;
 use bundle::open_authority;
 use coordinator::config::{AuthorityFiles, Config};
 use coordinator::offline::OfflineDataDir;
+use point::escape;
 use proto::authority::{
     CertificateMetadata, CertificateTerms, EXPIRY_WARNING_MS, IntermediateCa, RootCa,
     certificate_digest, certificates_of,

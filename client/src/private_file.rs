@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use agent::escape;
+use point::escape;
 use proto_types::Code;
 use zeroize::Zeroizing;
 

@@ -3,8 +3,8 @@
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use agent::point_store::{PointStore, SharedStore};
 use futures::future::join_all;
+use point::point_store::{PointStore, SharedStore};
 
 /// The backups that a session is currently reading. Clones share their state.
 #[derive(Clone, Default)]

@@ -6,8 +6,8 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::escape;
 use bundle::{CombineError, RecoverySecret, RecoveryShare, ShareSet};
+use point::escape;
 use proto_types::{Code, KeyFingerprint, count};
 
 use crate::{Error, Result, key_files};

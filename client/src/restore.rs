@@ -17,10 +17,10 @@ mod verdict;
 
 use std::sync::Arc;
 
-use agent::OpenedPoint;
-use agent::progress::{NoProgress, Progress};
-pub use agent::restore::{ConflictPolicy, RestoreMode};
-use agent::restore::{
+use point::OpenedPoint;
+use point::progress::{NoProgress, Progress};
+pub use point::restore::{ConflictPolicy, RestoreMode};
+use point::restore::{
     DanglingLink, PlanTotals, RestoreError, RestoreHooks, RestoreOptions, RestoreOutcome,
     RestorePlan, RestoreRun, RestoreScope, RestoreVerdict, incomplete_sources,
 };
@@ -201,7 +201,7 @@ impl RestoreStages<'_> {
         self.trust.warn_of_problems(context.session.observer());
         missing::check_source(opened, context.request.source.as_deref())?;
         let scope = RestoreScope::Targets(&context.options, &context.request.targets);
-        let outcome = agent::restore::restore(opened, scope, context.request.mode, self).await;
+        let outcome = point::restore::restore(opened, scope, context.request.mode, self).await;
         self.progress.0.finish();
         if let Some(newest) = &self.newest {
             newest.store().end().await;

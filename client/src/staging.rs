@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::escape;
+use point::escape;
 use proto_types::Code;
 
 use crate::error::{Error, Result};

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use agent::escape::plain;
 use coordinator::config::Config;
+use point::escape::plain;
 use proto::authority::{certificate_digest, certificates_of};
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
@@ -78,7 +78,7 @@ fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> 
         return Ok(());
     }
     let alike =
-        agent::closest_match(name, known).map(|alike| format!("did you mean {}? ", plain(alike)));
+        point::closest_match(name, known).map(|alike| format!("did you mean {}? ", plain(alike)));
     let words = format!("user {name:?} not found; nothing was revoked");
     Err(Error::new(Code::NothingMatches, words).with_remedy(format!(
         "{}`strongroom operator list` shows the known users; to revoke a certificate that is neither listed nor \

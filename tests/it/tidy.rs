@@ -188,6 +188,7 @@ fn tidy_source_kinds_stay_in_their_modules() {
     let knowing = [
         // The registry of restore targets.
         "cli/src/commands/restore/targets.rs",
+        "client/src/backup/targets.rs",
         // Kubernetes-only flags and commands.
         "cli/src/commands/restore/kubernetes.rs",
         "cli/src/commands/agent/rbac.rs",

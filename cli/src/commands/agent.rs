@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use agent::escape;
 use clap::{Args, Subcommand};
 use client::enroll_token::{EnrollToken, TokenKind};
 use client::enrollment::{self, AgentEnrollOptions};
 use client::{Error, Result, datetime, key_files};
+use point::escape;
 use serde::Serialize;
 use zeroize::Zeroizing;
 

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use agent::escape::{self, plain};
 use client::{Error, Result, datetime};
+use point::escape::{self, plain};
 use proto_types::{ByteCount, LogTime, count};
 use serde::Serialize;
 use vault_format::{ArchiveError, Product, Server, Snapshot};
@@ -20,7 +20,7 @@ pub(super) fn flaw_to_error(path: &Path) -> impl Fn(ArchiveError) -> Error {
 }
 
 pub(super) fn open(path: &Path) -> Result<Snapshot> {
-    agent::archives::open_file(path).map_err(flaw_to_error(path))
+    source_http::open_file(path).map_err(flaw_to_error(path))
 }
 
 /// Returns whether `name` equals `folder` or is a path below it.

@@ -200,7 +200,7 @@ async fn verify(arguments: &VerifyArgs, context: &Context) -> Result<()> {
 fn describe(view: &AuditVerificationView) -> String {
     let mut text = format!("intact: {}", count(view.head.number, "entry"));
     if let Some(file) = &view.file {
-        text = format!("{}: {text}", agent::escape::path(file));
+        text = format!("{}: {text}", point::escape::path(file));
     }
     text.push_str(&format!("\nlast hash {}\n", view.head.hash));
     if view.missing > 0 {
@@ -232,7 +232,7 @@ async fn export(arguments: &ExportArgs, context: &Context) -> Result<()> {
         format!(
             "exported {} to {}\nlast hash {}\n",
             count(view.entries, "audit event"),
-            agent::escape::path(&view.file),
+            point::escape::path(&view.file),
             view.head.hash
         )
     })

@@ -11,13 +11,13 @@ pub mod verify;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use agent::escape;
-use agent::point_store::PointSelector;
 use clap::{Args, Subcommand};
 use client::backup::{BackupList, ListOptions, PointView};
 use client::datetime::TimeArgumentUsage;
 use client::status::health_summary::first_names;
 use client::{Error, Result};
+use point::escape;
+use point::point_store::PointSelector;
 use proto_types::{ByteCount, PointName};
 
 use super::key_args::point_name;

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use agent::escape::plain;
-use agent::history::ItemChangeKind;
 use clap::Args;
 use client::backup::{
     BurstView, ChangeView, ChangesRequest, ChangesView, ClusterChangesView, GroupView,
 };
 use client::datetime::TimeArgumentUsage;
 use client::{Error, Result};
+use point::escape::plain;
+use point::history::ItemChangeKind;
 
 use super::item_args::{DiffOutputArgs, ItemArgs, indented_diff};
 use super::key_args::SeveralKeyArgs;

@@ -9,10 +9,10 @@ mod show;
 
 use std::collections::BTreeMap;
 
-use agent::escape::plain;
 use clap::{Args, Subcommand};
 use client::status::health_summary::first_names;
 use client::{Error, Result, key_files};
+use point::escape::plain;
 use proto_types::{SigningPublicKey, check_cluster_name};
 
 use crate::context::Context;

@@ -5,11 +5,11 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use agent::escape::plain;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use client::{Error, Result};
+use point::escape::plain;
 use proto_types::{ByteCount, Code};
 use serde::Serialize;
 use vault_format::consul::{ConsulSnapshotKvEntry, type_name};

@@ -1,9 +1,9 @@
 //! `strongroom finding`: lists and clears findings.
 
-use agent::escape::plain;
 use clap::{Args, Subcommand};
 use client::Result;
 use client::findings::{FindingKey, FindingView};
+use point::escape::plain;
 use serde::Serialize;
 
 use crate::context::Context;

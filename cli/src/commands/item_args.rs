@@ -1,12 +1,12 @@
 //! The item selection flags and diff formatting that `backup show`, `backup history`, `backup diff`
 //! and `changes` share.
 
-use agent::escape::plain;
-use agent::history::RenderedChange;
 use clap::Args;
 use client::Result;
 use client::backup::{DiffOptions, ItemFilter};
 use client::selector::Selector;
+use point::escape::plain;
+use point::history::RenderedChange;
 
 use crate::output::count;
 

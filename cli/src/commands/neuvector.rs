@@ -8,11 +8,11 @@ mod write;
 
 use std::path::{Path, PathBuf};
 
-use agent::sources::neuvector::{SavedExport, read_secret};
 use clap::{Args, Subcommand};
 use client::{Error, Result};
 use neuvector_format::{Export, FieldDecryptor, endpoint};
 use proto_types::Code;
+use source_neuvector::{SavedExport, read_secret};
 
 use super::archive::is_within;
 use crate::context::Context;
@@ -131,7 +131,7 @@ fn key_filter(name: Option<&str>, exports: &[&Export]) -> Result<impl Fn(&str) -
 fn warn_if_incomplete(export: &Export, file: &Path, context: &Context) {
     let lacking = export.missing_endpoints();
     if !lacking.is_empty() {
-        let (file, lacking) = (agent::escape::path(file), lacking.join(", "));
+        let (file, lacking) = (point::escape::path(file), lacking.join(", "));
         context.screen.warn(&format!("{file} is incomplete: it has no keys for {lacking}"));
     }
 }

@@ -4,11 +4,11 @@ mod recover;
 
 use std::path::PathBuf;
 
-use agent::escape::{self, plain};
 use clap::{Args, Subcommand, ValueEnum};
 use client::enroll_token::{EnrollToken, TokenKind};
 use client::enroll_token_issuer::EnrollTokenSpec;
 use client::{Error, Result, datetime, enrollment};
+use point::escape::{self, plain};
 
 use crate::commands::agent::TokenText;
 use crate::commands::cluster::enroll::{command_with_default_dir, token_issuer};

@@ -14,8 +14,8 @@ mod vault;
 
 use std::path::PathBuf;
 
-use agent::OpenedPoint;
-use agent::restore::{ConflictPolicy, RestoreMode, RestoreOutcome, RestorePlan};
+use ::point::OpenedPoint;
+use ::point::restore::{ConflictPolicy, RestoreMode, RestoreOutcome, RestorePlan};
 use clap::{Args, ValueEnum};
 use client::Result;
 use client::restore::{

@@ -125,8 +125,8 @@ fn describe(view: &SnapshotView) -> String {
          audit    {audit}\n\
          bundles  {bundles}\n\
          {details}",
-        agent::escape::path(&view.file),
-        agent::escape::plain(&view.fleet),
+        point::escape::path(&view.file),
+        point::escape::plain(&view.fleet),
         view.fleet_id,
         view.log_time,
         ByteCount::new(view.state_bytes),

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use agent::kubernetes::KubeConnection;
 use clap::{Args, Subcommand};
 use client::Result;
 use client::discovery::discover_sources;
+use source_kubernetes::KubeConnection;
 
 use crate::context::Context;
 use crate::output::TextTable;
@@ -67,7 +67,7 @@ pub(crate) async fn run(verb: SourceCommand, context: &Context) -> Result<()> {
                     "# {}/{} cannot be backed up from this machine: {why}",
                     app.namespace, app.name
                 );
-                text.push_str(&format!("\n{}\n", agent::escape::plain(&words)));
+                text.push_str(&format!("\n{}\n", point::escape::plain(&words)));
             }
             text.extend(app.config.iter().map(|table| format!("\n# for agent.toml\n{table}")));
         }

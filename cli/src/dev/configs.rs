@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use bundle::RecoveryPublic;
 use client::{Error, Result};
+use proto_types::Code;
 use serde::Serialize;
 
 use super::pki::DemoTlsPaths;
 use super::state::DemoStateDir;
-use proto_types::Code;
 
 /// Coordinator names in node ID order, starting at 1.
 pub(super) const COORDINATORS: [&str; 3] = ["coordinator-1", "coordinator-2", "coordinator-3"];
@@ -166,7 +166,7 @@ fn write(path: &Path, config: &impl Serialize) -> Result<PathBuf> {
     let text = toml::to_string(config).map_err(|error| {
         Error::new(
             Code::Internal,
-            format!("cannot encode {} as TOML: {error}", agent::escape::path(path)),
+            format!("cannot encode {} as TOML: {error}", point::escape::path(path)),
         )
     })?;
     if let Some(parent) = path.parent() {

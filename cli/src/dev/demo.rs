@@ -81,7 +81,7 @@ impl<'a> Demo<'a> {
         told.map_err(|error| {
             let remedy = format!(
                 "the logs of all processes are in {}",
-                agent::escape::path(self.state.path("logs"))
+                point::escape::path(self.state.path("logs"))
             );
             error.during(self.narrator.step()).and_remedy(&remedy)
         })

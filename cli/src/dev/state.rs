@@ -153,7 +153,7 @@ fn read(path: &Path) -> Result<Option<PersistedDemoState>> {
     let unusable = |why: String| {
         Error::new(
             Code::InvalidConfig,
-            format!("{} cannot be used: {why}", agent::escape::path(path)),
+            format!("{} cannot be used: {why}", point::escape::path(path)),
         )
         .with_remedy("use another --data directory, or remove this one")
     };
@@ -180,7 +180,7 @@ fn reject_unrelated_files(root: &Path) -> Result<()> {
             Code::AlreadyExists,
             format!(
                 "{} contains {} and is not a demo directory; nothing was changed",
-                agent::escape::path(root),
+                point::escape::path(root),
                 name.to_string_lossy()
             ),
         )
@@ -200,7 +200,7 @@ fn lock(root: &Path) -> Result<File> {
         Ok(()) => Ok(file),
         Err(std::fs::TryLockError::WouldBlock) => Err(Error::new(
             Code::Busy,
-            format!("another `strongroom dev` is running in {}", agent::escape::path(root)),
+            format!("another `strongroom dev` is running in {}", point::escape::path(root)),
         )
         .with_remedy("stop it, or use another --data directory")),
         Err(std::fs::TryLockError::Error(error)) => Err(Error::io("lock", &path, &error)),

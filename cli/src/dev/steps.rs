@@ -86,7 +86,7 @@ impl Demo<'_> {
         let text =
             std::fs::read_to_string(&path).map_err(|error| Error::io("read", &path, &error))?;
         RecoveryPublic::from_text(&text).map_err(|error| {
-            Error::new(error.code(), format!("{}: {error}", agent::escape::path(&path)))
+            Error::new(error.code(), format!("{}: {error}", point::escape::path(&path)))
         })
     }
 
@@ -295,7 +295,7 @@ pub(super) fn require_equal(expected: &TreeSnapshot, found: &Path) -> Result<()>
         Code::NotEqual,
         format!(
             "{} differs from the backup in {}: {}",
-            agent::escape::path(found),
+            point::escape::path(found),
             count(differences.len() as u64, "place"),
             first.join("; ")
         ),

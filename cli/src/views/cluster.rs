@@ -1,7 +1,7 @@
 //! Text and JSON output for clusters and their agents.
 
-use agent::escape::plain;
 use client::clusters::ClusterView;
+use point::escape::plain;
 
 use crate::output::TextTable;
 

@@ -2,11 +2,11 @@
 
 use std::cmp::Ordering;
 
-use agent::escape::plain;
 use client::datetime;
 use client::findings::FindingView;
 use client::status::{ClusterStatusView, NodeView, StatusView, VoterChangeView};
 use jiff::tz::TimeZone;
+use point::escape::plain;
 use proto_types::LogTime;
 
 use super::cluster::NO_CLUSTERS;

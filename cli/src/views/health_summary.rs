@@ -1,7 +1,7 @@
 //! Renders the fleet's problems and the summary of its backup health.
 
-use agent::escape::plain;
 use client::status::health_summary::{HealthProblem, HealthSummary};
+use point::escape::plain;
 use proto_types::count;
 
 /// Maximum number of problems shown by default, so that they fit on screen with the summary.

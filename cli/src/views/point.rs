@@ -1,9 +1,9 @@
 //! Text and JSON output for backups.
 
-use agent::escape::plain;
 use client::backup::{BundleView, PointView, status_word};
 use client::datetime;
 use jiff::tz::TimeZone;
+use point::escape::plain;
 use proto_types::LogTime;
 
 use super::size;

@@ -4,10 +4,10 @@ mod prune_preview;
 
 use std::collections::BTreeMap;
 
-use agent::escape::plain;
 use client::datetime;
 use client::policies::views::{LabelTermView, PolicySetView, RetentionChangeView, RuleView};
 use jiff::tz::TimeZone;
+use point::escape::plain;
 use proto_types::{LogTime, count};
 
 use crate::output::TextTable;

@@ -1,12 +1,11 @@
 //! Text output for the plan and the result of each restore target.
 
-use agent::escape::{self, plain};
-use agent::restore::RestoreTargetOutput;
-use agent::restore::{
-    ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, PlanTotals, PlannedItemView,
-    RestoreAction, RestorePlan, SafetyCopy, TargetReport, TargetRestore,
-};
 use client::restore::RestoreOutputOptions;
+use point::escape::{self, plain};
+use point::restore::{
+    ConflictPolicy, ItemDifference, ItemOutcome, ItemReport, PlanTotals, PlannedItemView,
+    RestoreAction, RestorePlan, RestoreTargetOutput, SafetyCopy, TargetReport, TargetRestore,
+};
 use proto_types::ByteCount;
 
 use crate::output::count;

@@ -1,7 +1,7 @@
 //! Tests for the text and JSON output of `strongroom restore`.
 
-use agent::restore::{RestoreRun, RestoreStep};
 use client::restore::TargetsView;
+use point::restore::{RestoreRun, RestoreStep};
 use serde_json::json;
 
 use super::*;

@@ -5,24 +5,20 @@ mod report;
 
 use std::collections::BTreeSet;
 
-use agent::history::{
-    self, BackupComparison, ComparedBackup, DiffDetail, HistoryItemFilter, RenderedChange,
-    Timeline, UnreadBackups,
-};
-use agent::point_store::PointInfo;
-use agent::progress::NoProgress;
 use bundle::{BundleOrigin, ItemKind};
 use futures::{StreamExt, stream};
+use point::history::{HistoryItemFilter, RenderedChange, UnreadBackups};
+use point::point_store::PointInfo;
+use point::progress::NoProgress;
 use proto::v1;
-use proto_types::count;
-use proto_types::{Code, LogTime, Sequence};
+use proto_types::{Code, LogTime, Sequence, count};
+use sources::history::{BackupComparison, ComparedBackup, DiffDetail, Timeline};
 
 use super::reader::ClusterBackups;
 use super::{DiffOptions, ItemFilter};
-use crate::Client;
 use crate::backup::PointKey;
 use crate::selector::{Selector, unknown_cluster};
-use crate::{Error, Result};
+use crate::{Client, Error, Result};
 
 pub use self::report::{BurstView, ChangeView, ChangesView, ClusterChangesView, GroupView};
 
@@ -160,7 +156,7 @@ impl ChangesQuery<'_> {
         let reader = past.reader(self.keys);
         let what = (&self.wanted, Some(self.since));
         let (mut timeline, mut unread) =
-            history::timeline(&reader, points, what, &NoProgress).await?;
+            sources::history::timeline(&reader, points, what, &NoProgress).await?;
         let has_any = !timeline.steps.is_empty()
             || past.opened.manifest().items.iter().any(|item| (self.wanted)(item));
         let changed = timeline
@@ -182,7 +178,8 @@ impl ChangesQuery<'_> {
             BackupComparison { sides: [side(0), side(1)], pairs: &step.pairs }
         });
         let detail = DiffDetail { is_full: self.is_full, has_homes: true };
-        let told = history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?;
+        let told =
+            sources::history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?;
         unread.extend(told.iter().flatten().filter_map(|told| told.unread.clone()));
         unread.sort_by_key(|(sequence, _)| std::cmp::Reverse(*sequence));
         unread.dedup_by_key(|(sequence, _)| *sequence);

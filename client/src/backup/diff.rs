@@ -1,10 +1,10 @@
 //! Compares two backups of the same or different clusters, line by line.
 
-use agent::OpenedPoint;
-use agent::history::RenderedChange;
-use agent::inspect::{self, PointDiff};
-use agent::restore::incomplete_sources;
+use point::OpenedPoint;
+use point::history::RenderedChange;
+use point::restore::incomplete_sources;
 use serde::Serialize;
+use sources::history::PointDiff;
 
 use super::filter::ObjectSelection;
 use super::reader::backup_id;
@@ -75,7 +75,7 @@ async fn compare(
 ) -> Result<DiffView> {
     let wanted = options.items.choose(labels, &points, session).await?;
     let [old, new] = points.map(|point| backup_id(point.info()));
-    let mut diff = inspect::diff(points, &wanted, options.lines.full).await?;
+    let mut diff = sources::history::diff(points, &wanted, options.lines.full).await?;
     if options.lines.brief {
         diff.changed.iter_mut().for_each(|change| change.told = RenderedChange::default());
     }

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::export::write_export;
-use agent::point_store::{PointSelector, ProofInfo};
-use agent::stored_text;
+use point::export::write_export;
+use point::point_store::{PointSelector, ProofInfo};
+use point::stored_text;
 use proto::v1::ReadPurpose;
 use serde::Serialize;
 

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use agent::OpenedPoint;
-use agent::history::{self, HistoryItemFilter, HistoryReader, ItemNameMatcher};
-use agent::kubernetes::KindCatalog;
-use agent::point_store::PointInfo;
 use bundle::{Item, ItemKey};
+use point::OpenedPoint;
+use point::history::{HistoryItemFilter, HistoryReader};
+use point::point_store::PointInfo;
 use proto_types::Code;
+use source_kubernetes::KindCatalog;
+use sources::history::ItemNameMatcher;
 
 use super::reader::backup_id;
 use crate::selector::Selector;
@@ -147,7 +148,7 @@ impl ObjectSelection {
             return Ok(());
         }
         for (item, unread) in
-            history::matching_labels(reader, versions.collect(), &self.selector).await?
+            sources::history::matching_labels(reader, versions.collect(), &self.selector).await?
         {
             if let (true, Some(reason)) = (self.keys.insert(item.key.clone()), unread) {
                 let path = path_of(item);

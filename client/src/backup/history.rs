@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use agent::OpenedPoint;
-use agent::escape::{self, plain};
-use agent::history::{
-    self, BackupComparison, BackupView, ComparedBackup, ContentComparison, DiffDetail,
-    HistoryReader, ItemChangeKind, ItemVersionRun, RenderedChange, RestoreCandidate,
-    RestoreCandidateIndex, Timeline,
-};
-use agent::kubernetes::KindCatalog;
-use agent::sources::vault::{RestorableVersion, version_to_restore};
-use agent::stored_text;
 use bundle::{Item, ItemKey, ItemKind};
 use jiff::tz::TimeZone;
-use proto_types::Code;
-use proto_types::count;
+use point::escape::{self, plain};
+use point::history::{
+    self, BackupView, ContentComparison, HistoryReader, ItemChangeKind, RenderedChange,
+};
+use point::{OpenedPoint, stored_text};
+use proto_types::{Code, count};
 use serde::Serialize;
+use source_kubernetes::KindCatalog;
+use source_vault::{RestorableVersion, version_to_restore};
+use sources::history::{
+    BackupComparison, ComparedBackup, DiffDetail, ItemVersionRun, RestoreCandidate,
+    RestoreCandidateIndex, Timeline,
+};
 
 use super::filter::{LIST_ITEMS, ObjectSelection, path_of};
 use super::targets::{self, pattern};
@@ -27,8 +27,7 @@ use super::{DiffOptions, ItemFilter};
 use crate::backup::{PointKey, open_export_file};
 use crate::selector::Selector;
 use crate::shell::quoted;
-use crate::{Client, Session};
-use crate::{Error, Result, datetime};
+use crate::{Client, Error, Result, Session, datetime};
 
 /// The item to search for, and where to search.
 #[derive(Debug, Clone, Default)]
@@ -185,7 +184,7 @@ async fn compute_diffs<'r>(
         BackupComparison { sides, pairs: &step.pairs }
     });
     let detail = DiffDetail { is_full: lines.full, has_homes: false };
-    Ok(history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?)
+    Ok(sources::history::render_changes(&comparisons.collect::<Vec<_>>(), detail).await?)
 }
 
 async fn search_fleet(
@@ -205,7 +204,7 @@ async fn search_fleet(
     let read = async {
         let search = async |kinds: &Arc<KindCatalog>| {
             let wanted = options.items.name_filter(text, kinds);
-            history::timeline(&reader, &past.points, (&wanted, None), &listener).await
+            sources::history::timeline(&reader, &past.points, (&wanted, None), &listener).await
         };
         let mut kinds = Arc::new(KindCatalog::default());
         Arc::make_mut(&mut kinds).add_backup(&past.opened).await?;
@@ -235,7 +234,7 @@ async fn search_fleet(
     let unread = unread.into_iter().chain(removed).map(view).collect();
     let is_unknown = timeline.steps.is_empty();
     let items = &past.opened.manifest().items;
-    let alike = is_unknown.then(|| history::nearest(text, items)).flatten().map(path_of);
+    let alike = is_unknown.then(|| sources::history::nearest(text, items)).flatten().map(path_of);
     Ok(HistorySearchResult { cluster, files: Vec::new(), timeline, told, unread, alike, kinds })
 }
 
@@ -261,7 +260,7 @@ async fn search_files(
         match opened.await {
             Ok(opened) => {
                 let items = &opened.manifest().items;
-                alike = alike.or_else(|| history::nearest(text, items).map(path_of));
+                alike = alike.or_else(|| sources::history::nearest(text, items).map(path_of));
                 all.push((file.clone(), opened));
             }
             Err(error) => {

@@ -1,7 +1,7 @@
 //! The catalog entry of a backup.
 
-use agent::point_store::{PointInfo, ProofInfo};
-use agent::stored_text;
+use point::point_store::{PointInfo, ProofInfo};
+use point::stored_text;
 use proto::v1;
 use proto_types::LogTime;
 use serde::Serialize;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use agent::escape::plain;
+use point::escape::plain;
 use proto::v1::local_agent_client::LocalAgentClient;
 use proto::{ApiError, v1};
 use proto_types::Code;

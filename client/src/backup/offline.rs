@@ -4,20 +4,19 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use agent::export::write_export;
-use agent::point_store::PointInfo;
 use coordinator::offline::{
     OfflineDataDir, OfflineDataDirSummary, OfflinePoint, OfflinePointSelection,
     OfflinePointSelector,
 };
+use point::export::write_export;
+use point::point_store::PointInfo;
 use proto_types::{Code, LogTime, PointName};
 use serde::Serialize;
 
 use super::offline_store::OfflinePointStore;
-use crate::Session;
 use crate::backup::point_not_found_at;
 use crate::datetime::TimeArgument;
-use crate::{Error, Result, datetime};
+use crate::{Error, Result, Session, datetime};
 
 /// Selects backups in a data directory. By default, it selects the newest one of every cluster.
 #[derive(Debug, Clone, Default)]
@@ -107,7 +106,7 @@ pub async fn export_offline(
     let opened = directory.to_owned();
     let offline =
         session.env().blocking("open a data directory", move || OfflineDataDir::open(&opened));
-    let offline = Arc::new(offline.await.map_err(agent::export::ExportError::from)??);
+    let offline = Arc::new(offline.await.map_err(point::export::ExportError::from)??);
     let wanted = select_backups(&offline, options, at.as_ref().map(|at| at.time));
     let about = offline.summary().clone();
     for problem in &about.problems {
@@ -120,7 +119,7 @@ pub async fn export_offline(
         let name = cluster.clone();
         let choosing =
             session.env().blocking("inspect bundles", move || reader.choose(&name, which));
-        let chosen = match choosing.await.map_err(agent::export::ExportError::from)? {
+        let chosen = match choosing.await.map_err(point::export::ExportError::from)? {
             Ok(chosen) => chosen,
             // When exporting all clusters, some may have no backup yet.
             Err(error) if error.code() == Code::PointNotFound && !options.is_single_cluster() => {

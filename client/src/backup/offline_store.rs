@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use agent::export::ExportError;
-use agent::point_store::{PointInfo, PointStore, RecencyClaim, StoreError};
 use bytes::Bytes;
 use coordinator::offline::OfflineDataDir;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use point::export::ExportError;
+use point::point_store::{PointInfo, PointStore, RecencyClaim, StoreError};
 use proto::env::{BoxFuture, Env};
 use proto_types::BundleId;
 

@@ -3,20 +3,19 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use agent::escape::{self, plain};
-use agent::export::{ExportError, ExportPointStore};
-use agent::opened::PointError;
-use agent::pin_store::KnownHeads;
-use agent::point_store::{FleetPointStore, PointSelector, RecencyClaim, SharedStore, read_small};
-use agent::{DecryptionKey, OpenedPoint};
 use bundle::BundleExpectation;
+use point::escape::{self, plain};
+use point::export::{ExportError, ExportPointStore};
+use point::opened::PointError;
+use point::pin_store::KnownHeads;
+use point::point_store::{FleetPointStore, PointSelector, RecencyClaim, SharedStore, read_small};
+use point::{DecryptionKey, OpenedPoint};
 use proto::v1::ReadPurpose;
 use proto_types::{BundleKind, Code, count};
 
-use crate::Session;
 use crate::datetime::TimeArgument;
 use crate::recovery::LoadedRecoveryKey;
-use crate::{Client, Config, Error, Result};
+use crate::{Client, Config, Error, Result, Session};
 
 /// A key that decrypts backups, and the remedy to show if it is the wrong one.
 pub struct PointKey {

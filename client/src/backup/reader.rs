@@ -1,9 +1,9 @@
 //! Lists a cluster's backups, and decrypts them through the latest one that a key opens.
 
-use agent::OpenedPoint;
-use agent::history::{self, HistoryReader, UnreadBackups};
-use agent::pin_store::KnownHeads;
-use agent::point_store::{PointInfo, PointSelector};
+use point::OpenedPoint;
+use point::history::{self, HistoryReader, UnreadBackups};
+use point::pin_store::KnownHeads;
+use point::point_store::{PointInfo, PointSelector};
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto_types::{Code, LogTime, PointName, Sequence, check_cluster_name, count};

@@ -1,7 +1,7 @@
 //! The details of one backup. Listing its items needs a key.
 
-use agent::inspect::{self, ItemListing};
-use agent::point_store::PointSelector;
+use point::inspect::{self, ItemListing};
+use point::point_store::PointSelector;
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::get_point_request::Which;

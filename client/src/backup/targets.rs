@@ -1,13 +1,13 @@
 //! Relates items to the kinds of restore targets, and finds the flags and patterns that restore
 //! them. No other module of the client branches on the kind of a source.
 
-use agent::archives::is_record_of;
-use agent::escape::plain;
-use agent::kubernetes::ObjectName;
-use agent::point_store::PointInfo;
-use agent::restore::RestoreTarget;
-use agent::sources::neuvector::is_key;
 use bundle::{Item, ItemKind};
+use point::escape::plain;
+use point::point_store::PointInfo;
+use point::restore::RestoreTarget;
+use source_http::is_record_of;
+use source_kubernetes::ObjectName;
+use source_neuvector::is_key;
 use vault_format::Product;
 
 /// Returns the flags that restore an item to its origin, or `None` for items that go into a

@@ -1,7 +1,7 @@
 //! Reports how far the origin and freshness of a decrypted backup are verified.
 
-use agent::OpenedPoint;
 use bundle::{BundleOrigin, Freshness};
+use point::OpenedPoint;
 use proto_types::Sequence;
 use serde::Serialize;
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use agent::inspect::{self, VerifyReport};
-use agent::point_store::PointSelector;
-use agent::progress::{NoProgress, Progress};
 use futures::{StreamExt, stream};
+use point::inspect::{self, VerifyReport};
+use point::point_store::PointSelector;
+use point::progress::{NoProgress, Progress};
 use proto::v1;
 use proto_types::Code;
 use serde::Serialize;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use agent::{OpenedPoint, escape};
+use point::{OpenedPoint, escape};
 use proto::input_file::InputLimit;
 use proto_types::{Code, PointName, check_cluster_name};
 use serde::Serialize;

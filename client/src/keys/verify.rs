@@ -48,8 +48,8 @@ pub async fn verify_key(
     } else if let Some(wraps) = wraps {
         return Err(Error::usage(format!(
             "{} is not a key bundle, so --wraps {} does not apply",
-            agent::escape::path(file),
-            agent::escape::path(wraps)
+            point::escape::path(file),
+            point::escape::path(wraps)
         )));
     } else {
         open_export(file, recovery, session).await?
@@ -92,7 +92,7 @@ fn open_bundle(
     let wraps_path = wraps.ok_or_else(|| {
         Error::usage(format!(
             "cannot decrypt bundle {} without its wrapped keys",
-            agent::escape::path(file)
+            point::escape::path(file)
         ))
         .with_remedy(
             "pass the wrapped keys with --wraps, or use an exported backup, which contains \
@@ -103,7 +103,7 @@ fn open_bundle(
     let opening = |path: &Path| {
         let path = path.to_owned();
         move |error: bundle::OpenError| {
-            Error::new(error.code(), format!("{}: {error}", agent::escape::path(&path)))
+            Error::new(error.code(), format!("{}: {error}", point::escape::path(&path)))
         }
     };
     let signed = SignedHeader::of_file(&key_file).map_err(|error| opening(file)(error.into()))?;
@@ -111,7 +111,7 @@ fn open_bundle(
     let expect = BundleExpectation::of(header.fleet, header.cluster).signed_by(header.signer);
     let names =
         bundle::read_wrapped_keys_info(&wraps_file, &expect).map_err(opening(wraps_path))?;
-    recovery.check(names.recovery_key, &agent::escape::path(wraps_path))?;
+    recovery.check(names.recovery_key, &point::escape::path(wraps_path))?;
     let wraps = bundle::open_wraps_with_recovery(&wraps_file, recovery.secret(), &expect)
         .map_err(opening(wraps_path))?;
     let expect = expect.of_kind(BundleKind::Key).with_id(names.key_bundle);
@@ -144,7 +144,7 @@ fn is_bundle(path: &Path) -> Result<bool> {
 fn read(path: &Path) -> Result<Vec<u8>> {
     let mut bytes =
         KEY_BUNDLE_LIMIT.read(path).map_err(|error| match input_file::is_too_large(&error) {
-            true => Error::new(Code::TooLarge, format!("{}: {error}", agent::escape::path(path))),
+            true => Error::new(Code::TooLarge, format!("{}: {error}", point::escape::path(path))),
             false => Error::io("read", path, &error),
         })?;
     Ok(std::mem::take(&mut *bytes))

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use agent::escape;
 use coordinator::policy_file::{DEFAULT, LIMIT, PolicyFile, RetentionRule, RetentionRuleSet};
+use point::escape;
 use proto::{input_file, v1};
 use proto_types::{Code, file_text};
 

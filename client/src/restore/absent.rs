@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use agent::escape::plain;
-use agent::point_store::PointInfo;
+use point::escape::plain;
+use point::point_store::PointInfo;
 use proto::v1::{self, ProofState};
-use proto_types::count;
-use proto_types::{Code, LogTime};
+use proto_types::{Code, LogTime, count};
 
 use super::RestoreContext;
-use crate::Session;
 use crate::backup::list::points;
-use crate::{Error, Result, datetime};
+use crate::{Error, Result, Session, datetime};
 
 /// Maximum time spent looking up a suggestion.
 const TIMEOUT: Duration = Duration::from_secs(10);

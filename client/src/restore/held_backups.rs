@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use agent::OpenedPoint;
-use agent::escape::plain;
-use agent::restore::is_empty_backup;
+use point::OpenedPoint;
+use point::escape::plain;
+use point::restore::is_empty_backup;
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
 use proto_types::Code;

@@ -4,17 +4,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use agent::OpenedPoint;
-use agent::escape::plain;
-use agent::restore::incomplete_sources;
+use point::OpenedPoint;
+use point::escape::plain;
+use point::restore::incomplete_sources;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::{self, ProofState};
 use proto_types::LogTime;
 use serde::Serialize;
 
 use super::RestoreContext;
-use crate::Session;
-use crate::{Result, datetime};
+use crate::{Result, Session, datetime};
 
 /// Maximum time spent looking up a suggestion.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);

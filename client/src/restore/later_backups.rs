@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use agent::OpenedPoint;
-use agent::history::{HistoryItemFilter, last_before_loss};
-use agent::point_store::PointSelector;
-use agent::restore::RestorePlan;
+use point::OpenedPoint;
+use point::history::{HistoryItemFilter, last_before_loss};
+use point::point_store::PointSelector;
+use point::restore::RestorePlan;
 use proto::v1::ReadPurpose;
 
 use super::RestoreContext;

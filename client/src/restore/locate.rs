@@ -1,9 +1,9 @@
 //! Locates the backup to restore.
 
-use agent::OpenedPoint;
-use agent::escape::plain;
-use agent::point_store::RecencyClaim;
 use jiff::tz::TimeZone;
+use point::OpenedPoint;
+use point::escape::plain;
+use point::point_store::RecencyClaim;
 use proto::v1::ReadPurpose;
 use proto_types::{Code, LogTime};
 

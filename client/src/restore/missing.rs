@@ -5,20 +5,19 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
-use agent::OpenedPoint;
-use agent::escape::{self, plain};
-use agent::history::ItemNameMatcher;
-use agent::patterns::Patterns;
-use agent::point_store::RecencyClaim;
-use agent::restore::{DanglingLink, RestoreItemSelection, RestorePlan};
 use bundle::Item;
+use point::OpenedPoint;
+use point::escape::{self, plain};
+use point::patterns::Patterns;
+use point::point_store::RecencyClaim;
+use point::restore::{DanglingLink, RestoreItemSelection, RestorePlan};
 use proto_types::{Code, LogTime};
+use sources::history::ItemNameMatcher;
 
 use super::RestoreContext;
 use super::search::UnmatchedRestore;
 use crate::backup::targets;
-use crate::{Error, Result, datetime};
-use crate::{Observer, Session};
+use crate::{Error, Observer, Result, Session, datetime};
 
 /// Maximum number of dangling symlinks reported individually.
 const LINKS_LISTED_MAX: usize = 5;

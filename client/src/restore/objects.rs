@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use agent::OpenedPoint;
-use agent::escape::plain;
-use agent::kubernetes::restore::{ObjectReference, default_namespace};
-use agent::kubernetes::{KindCatalog, KubeConnection, ObjectFilter, ObjectName, is_category};
-use agent::patterns::Patterns;
-use agent::restore::{RestoreFilter, RestoreItemSelection};
 use bundle::Item;
+use point::OpenedPoint;
+use point::escape::plain;
+use point::patterns::Patterns;
+use point::restore::{RestoreFilter, RestoreItemSelection};
 use proto_types::Code;
+use source_kubernetes::restore::{ObjectReference, default_namespace};
+use source_kubernetes::{KindCatalog, KubeConnection, ObjectFilter, ObjectName, is_category};
 
 use super::RestoreContext;
 use super::missing::check_source;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::point_store::ProofInfo;
-use agent::restore::{
+use point::point_store::ProofInfo;
+use point::restore::{
     ConflictPolicy, DanglingLink, ItemDifference, ItemReport, PlanTotals, PlannedItemView,
     RestoreAction, RestorePlan, RestoreTargetOutput, SafetyCopy, TargetReport, TargetRestore,
 };

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use agent::patterns::Patterns;
-use agent::restore::{
+use point::patterns::Patterns;
+use point::restore::{
     ConflictPolicy, RestoreItemSelection, RestoreMode, RestoreOptions, RestoreTarget, check_policy,
 };
-use agent::sources::directory::restore::DirectoryTarget;
+use source_directory::restore::DirectoryTarget;
 
 use super::ObjectQuery;
 use crate::backup::targets::has_directory;
@@ -73,7 +73,7 @@ impl RestoreRequest {
 
 pub(super) fn patterns(
     flag: &str,
-    read: std::result::Result<Patterns, agent::patterns::PatternError>,
+    read: std::result::Result<Patterns, point::patterns::PatternError>,
 ) -> Result<Patterns> {
     read.map_err(|error| Error::usage(format!("{flag}: {error}")))
 }

@@ -1,14 +1,13 @@
 //! Finds a backup that contains the data that a restore is about to overwrite, so that no safety
 //! file is needed.
 
-use agent::OpenedPoint;
-use agent::point_store::PointSelector;
-use agent::restore::RestorePlan;
+use point::OpenedPoint;
+use point::point_store::PointSelector;
+use point::restore::RestorePlan;
 use proto::v1::ReadPurpose;
 
 use super::RestoreContext;
-use crate::backup::find_in_fleet;
-use crate::backup::{BackupOptions, request_backup};
+use crate::backup::{BackupOptions, find_in_fleet, request_backup};
 
 /// Returns the cluster's latest backup, or one that its agent takes now, if it contains that data.
 /// With `None`, a safety file is written instead.

@@ -1,20 +1,18 @@
 //! History searches for `restore`: locates items that a restore did not find, and checks what later
 //! backups contain.
 
-use agent::OpenedPoint;
-use agent::escape::plain;
-use agent::history::{
-    self, BackupView, History, HistoryItemFilter, HistoryReader, ItemNameMatcher, SearchDepth,
-};
 use bundle::Item;
+use point::OpenedPoint;
+use point::escape::plain;
+use point::history::{self, BackupView, History, HistoryItemFilter, HistoryReader, SearchDepth};
+use sources::history::ItemNameMatcher;
 
 use super::RestoreContext;
-use crate::Session;
 use crate::backup::PointKey;
 use crate::backup::filter::path_of;
 use crate::backup::targets::pattern;
 use crate::shell::quoted;
-use crate::{Error, Result, datetime};
+use crate::{Error, Result, Session, datetime};
 
 /// Searches the cluster's backups with a sequence number above `after`.
 async fn search(
@@ -72,8 +70,9 @@ impl UnmatchedRestore<'_> {
         // help.
         let is_called =
             |name: &str, item: &Item| ItemNameMatcher::new(name, None, &[]).matches(item);
-        let alike =
-            |name: &String| history::nearest(name, items).filter(|item| !is_called(name, item));
+        let alike = |name: &String| {
+            sources::history::nearest(name, items).filter(|item| !is_called(name, item))
+        };
         let alike = || self.names.iter().find_map(alike);
         if let Some(item) = here.items.iter().next().or_else(alike) {
             let path = plain(&path_of(item));

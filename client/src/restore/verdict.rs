@@ -1,8 +1,8 @@
 //! Converts the verdict of a restore that did not succeed into an error with a remedy.
 
-use agent::OpenedPoint;
-use agent::escape::plain;
-use agent::restore::{ItemOutcome, OmissionReason, RestoreOutcome, RestoreVerdict, TargetReport};
+use point::OpenedPoint;
+use point::escape::plain;
+use point::restore::{ItemOutcome, OmissionReason, RestoreOutcome, RestoreVerdict, TargetReport};
 use proto_types::{Code, count};
 
 use super::RestoreObserver;

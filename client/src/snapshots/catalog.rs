@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use agent::escape::plain;
 use bytes::Bytes;
 use coordinator::snapshot_file::{RecoveredCluster, RestorableSnapshot, SnapshotCatalog};
+use point::escape::plain;
 use proto::v1::restore_client::RestoreClient;
 use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, LogIndex, Sequence, SignedHeader};

@@ -128,7 +128,7 @@ pub async fn open(
     env: &Env,
     observer: &dyn Observer,
 ) -> Result<RestorableSnapshot> {
-    let (path, shown) = (path.to_owned(), agent::escape::path(path).to_string());
+    let (path, shown) = (path.to_owned(), point::escape::path(path).to_string());
     let opened = env.blocking("inspect a snapshot", move || match read(&path) {
         Ok(found) => Ok(RestorableSnapshot::from(found)),
         Err(error) => match diagnose(&error, &path) {

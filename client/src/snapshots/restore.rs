@@ -304,7 +304,7 @@ impl SnapshotRestorer<'_> {
 
     async fn send_file(&self, id: BundleId, path: &Path, bytes: u64) -> Result<()> {
         let (pieces, receiver) = mpsc::channel(PIECES_MAX);
-        let shown = agent::escape::path(path).to_string();
+        let shown = point::escape::path(path).to_string();
         let source = path.to_owned();
         let reading = self.client.env().blocking("read a bundle", move || {
             let mut file = File::open(&source)?;

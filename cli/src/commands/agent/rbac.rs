@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use agent::kubernetes::{KubeApi, KubeConnection, KubernetesConfig, RbacAccount, ServedKinds};
-use agent::sources::configs_of;
-use agent::sources::neuvector::{self, NeuVectorConfig};
-use agent::sources::vault::{self, VaultConfig};
 use clap::Args;
 use client::{Error, Result};
+use point::source::configs_of;
 use serde::Serialize;
+use source_kubernetes::{KubeApi, KubeConnection, KubernetesConfig, RbacAccount, ServedKinds};
+use source_neuvector::NeuVectorConfig;
+use source_vault::VaultConfig;
 
 use crate::context::Context;
 
@@ -91,10 +91,10 @@ pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
         None => [vec![account.object()], account.for_store_secret()].concat(),
     };
     for (name, vault, _) in bound.iter().filter(|(.., connection)| *connection == own) {
-        objects.extend(vault::rbac_objects(name, vault, &api, &account).await?);
+        objects.extend(source_vault::rbac_objects(name, vault, &api, &account).await?);
     }
     for (name, source, _) in guarded.iter().filter(|(.., connection)| *connection == own) {
-        objects.extend(neuvector::rbac_objects(name, source, &account));
+        objects.extend(source_neuvector::rbac_objects(name, source, &account));
     }
     let mut text = String::new();
     for object in &objects {
@@ -125,5 +125,5 @@ async fn kubernetes_source_rbac(
             group.group
         ));
     }
-    Ok(agent::kubernetes::rbac(&policy, kinds.listable(), account))
+    Ok(source_kubernetes::rbac(&policy, kinds.listable(), account))
 }

@@ -1,12 +1,13 @@
 //! `strongroom backup diff`: shows line-by-line differences between two backups of the same or
 //! different clusters.
 
-use agent::escape::plain;
-use agent::inspect::{ChangedItem, ItemListing, PointDiff};
-use agent::stored_text;
 use clap::Args;
 use client::Result;
 use client::backup::{BackupRef, DiffRequest, DiffView};
+use point::escape::plain;
+use point::inspect::ItemListing;
+use point::stored_text;
+use sources::history::{ChangedItem, PointDiff};
 
 use super::inspect::{description_suffix, shown_path};
 use crate::commands::item_args::{DiffOutputArgs, ItemArgs, ObjectSelectorArgs, indented_diff};

@@ -3,11 +3,11 @@
 
 use std::path::PathBuf;
 
-use agent::escape::plain;
-use agent::history::ItemChangeKind;
 use clap::Args;
 use client::Result;
 use client::backup::{self, HistoryRequest, HistoryView, gaps_note};
+use point::escape::plain;
+use point::history::ItemChangeKind;
 use proto_types::ByteCount;
 
 use crate::commands::item_args::{DiffOutputArgs, ItemArgs, ObjectSelectorArgs, indented_diff};

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use agent::escape::plain;
-use agent::inspect::ItemListing;
-use agent::stored_text;
 use clap::Args;
 use client::backup::{self, BackupLocation, BackupRef, ShowOptions};
 use client::{Error, Result};
+use point::escape::plain;
+use point::inspect::ItemListing;
+use point::stored_text;
 use proto_types::ByteCount;
 
 use super::super::key_args::OptionalKeyArgs;

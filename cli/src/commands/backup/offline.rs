@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
-use agent::escape;
 use clap::Args;
 use client::backup::{self, OfflineExportRequest, OfflineView};
 use client::datetime::TimeArgumentUsage;
 use client::{Error, Result};
+use point::escape;
 use proto_types::{ByteCount, Code};
 
 use super::ExportArgs;

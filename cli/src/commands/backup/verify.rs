@@ -1,11 +1,11 @@
 //! `strongroom backup verify`: checks the integrity of one backup, or of the newest backup of many clusters.
 
-use agent::escape::plain;
 use clap::{ArgGroup, Args};
 use client::backup::{self, PointKey, VerifyOutcome, VerifySummary, VerifyView};
 use client::selector::Selector;
 use client::status::health_summary::first_names;
 use client::{Error, Result};
+use point::escape::plain;
 use proto_types::{ByteCount, Code};
 
 use super::inspect::BackupSelectionArgs;

@@ -3,11 +3,11 @@
 
 use std::path::PathBuf;
 
-use agent::escape::plain;
 use clap::{Args, Subcommand};
 use client::enroll_token_issuer::{EnrollTokenIssuer, EnrollTokenSpec, TokenView};
 use client::operator_files::RECOVERY;
 use client::{Result, datetime, key_files};
+use point::escape::plain;
 use proto_types::{Code, LogTime};
 
 use super::{enroll_file, label};

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use agent::escape;
 use client::bulk_enrollment::{ClusterListEntry, enroll_clusters};
 use client::{Error, Result};
+use point::escape;
 use proto::input_file::InputLimit;
 use proto_types::{Code, check_cluster_name};
 use serde::Deserialize;

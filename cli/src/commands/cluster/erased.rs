@@ -1,10 +1,10 @@
 //! `strongroom cluster erased`: shows whether each coordinator has erased the keys of deleted
 //! clusters, and which snapshots and exports may still contain them.
 
-use agent::escape::plain;
 use clap::Args;
 use client::Result;
 use client::erasure::{ErasedView, KeyCopyView};
+use point::escape::plain;
 
 use crate::commands;
 use crate::context::Context;

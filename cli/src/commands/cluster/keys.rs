@@ -1,10 +1,10 @@
 //! `strongroom cluster rotate-kek`, `rotate-dek`, `approve-lineage` and `pin`. The agent performs
 //! rotations with its next backup, so no secret key passes through the CLI.
 
-use agent::escape::plain;
 use clap::Args;
 use client::Result;
 use client::clusters::RotatableKey;
+use point::escape::plain;
 
 use crate::context::Context;
 

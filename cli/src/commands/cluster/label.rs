@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use agent::escape::plain;
 use clap::Args;
 use client::{Error, Result};
+use point::escape::plain;
 
 use crate::context::Context;
 use crate::output::Screen;

@@ -1,12 +1,12 @@
 //! `strongroom cluster show`: everything about one cluster, like `kubectl describe`.
 
-use agent::escape::plain;
 use clap::Args;
 use client::Result;
 use client::backup::{ProofView, status_word};
 use client::cluster_detail::{ClusterDetailView, ClusterPolicyView};
 use client::status::ClusterStatusView;
 use jiff::tz::TimeZone;
+use point::escape::plain;
 use proto_types::{ByteCount, LogTime};
 
 use crate::commands::backup::hold::hold_rows;

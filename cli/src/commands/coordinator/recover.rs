@@ -4,7 +4,6 @@
 use std::io::{BufRead, Read};
 use std::path::PathBuf;
 
-use agent::escape::plain;
 use clap::Args;
 use client::coordinator_files::parse_reachable_address;
 use client::quorum_recovery::{RecoveredView, require_recovery_needed};
@@ -12,6 +11,7 @@ use client::{Error, Result, datetime};
 use coordinator::config::Config;
 use coordinator::recover::{ForcedRecoveryPlan, ResponsivePeer, examine, force, responsive_peers};
 use coordinator::relocate::announce;
+use point::escape::plain;
 use proto_types::Code;
 
 use crate::context::Context;

@@ -1,9 +1,9 @@
 //! `strongroom fleet authority`: rotates the CA without downtime. The previous root signs its
 //! successor, and both are trusted until the previous CA is retired.
 
-use agent::escape::plain;
 use clap::{Args, Subcommand};
 use client::Result;
+use point::escape::plain;
 
 use crate::commands::key_args::RecoveryArgs;
 use crate::context::Context;

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use ::coordinator::config::Config;
-use agent::escape;
 use clap::Args;
 use client::coordinator_files::CONFIG;
 use client::fleet_init::{FleetInitView, InitOptions, initialize_fleet};
 use client::staging::StagingDir;
 use client::{Error, Result};
+use point::escape;
 use proto_types::Code;
 
 use crate::commands::coordinator::{self, RunArgs};

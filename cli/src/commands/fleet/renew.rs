@@ -3,10 +3,10 @@
 
 use std::path::PathBuf;
 
-use agent::escape;
 use clap::Args;
 use client::{Error, Result, offline_renewal};
 use coordinator::config::Config;
+use point::escape;
 use proto_types::Code;
 
 use crate::context::Context;

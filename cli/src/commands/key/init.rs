@@ -3,11 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::escape;
 use bundle::{RecoverySecret, RecoveryShare};
 use clap::Args;
 use client::keys::split::{NewShares, SplitOptions, split_key};
 use client::{Error, Result};
+use point::escape;
 use proto_types::Code;
 use serde::Serialize;
 use zeroize::Zeroizing;

@@ -4,10 +4,10 @@
 
 use std::path::PathBuf;
 
-use agent::escape;
 use clap::Args;
 use client::Result;
 use client::keys::recover::{KeyRecoveryView, recover_keys};
+use point::escape;
 
 use super::super::key_args::RecoveryArgs;
 use crate::context::Context;

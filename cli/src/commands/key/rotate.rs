@@ -8,11 +8,11 @@
 
 use std::path::PathBuf;
 
-use agent::escape;
 use clap::Args;
 use client::keys::{KeyRotatedView, RewrapResultView, RotationOptions};
 use client::recovery::LoadedRecoveryKey;
 use client::{Client, Error, Result};
+use point::escape;
 use proto_types::Code;
 
 use super::super::key_args::RecoveryArgs;

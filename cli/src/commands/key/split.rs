@@ -3,9 +3,9 @@
 
 use std::path::PathBuf;
 
-use agent::escape;
 use clap::Args;
 use client::{Result, key_files};
+use point::escape;
 
 use super::init::{InitArgs, distribute_shares};
 use crate::context::Context;

@@ -3,10 +3,10 @@
 
 use std::path::PathBuf;
 
-use agent::escape::plain;
 use clap::Args;
 use client::keys::{FleetKeyStatusView, RecoveryPubView, SharesView};
 use client::{Result, key_files};
+use point::escape::plain;
 
 use crate::context::Context;
 use crate::output::count;

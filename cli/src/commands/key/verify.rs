@@ -33,7 +33,7 @@ pub(super) async fn run(arguments: &VerifyArgs, context: &Context) -> Result<()>
 
 fn describe(view: &KeyVerifyView) -> String {
     let what = match &view.point {
-        Some(point) => agent::escape::plain(point),
+        Some(point) => point::escape::plain(point),
         None => format!("a key bundle of cluster {}", view.cluster_id),
     };
     let with = match &view.set {

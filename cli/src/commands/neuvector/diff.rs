@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use agent::escape::plain;
 use clap::Args;
 use client::Result;
 use neuvector_format::{
     Export, NeuVectorFieldChange, changes, endpoint, ordered_keys, summarize_key,
 };
+use point::escape::plain;
 use serde::Serialize;
 use serde_json::Value;
 

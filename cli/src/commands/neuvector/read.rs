@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use agent::escape::plain;
 use clap::Args;
 use client::{Error, Result};
 use neuvector_format::{
     EncryptedField, Export, FieldDecryptError, FieldDecryptor, endpoint, ordered_keys,
     summarize_key,
 };
+use point::escape::plain;
 use proto_types::Code;
 use serde::Serialize;
 use serde_json::Value;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use agent::escape::{self, plain};
 use clap::Args;
 use client::{Error, Result};
 use neuvector_format::{
     ADVISORY, Export, ExportStatus, ExportValidation, FieldDecryptError, endpoint,
 };
+use point::escape::{self, plain};
 use proto_types::{Code, count};
 use serde::Serialize;
 

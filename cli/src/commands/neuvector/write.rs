@@ -3,11 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::escape;
 use clap::Args;
 use client::staging::StagingDir;
 use client::{Error, Result, private_file};
 use neuvector_format::{ADVISORY, Export, ExportValidation, SECRET_NAME, VERSION_FILE};
+use point::escape;
 use proto_types::{Code, count};
 use serde::Serialize;
 

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use agent::restore::RestoreTarget;
-use agent::sources::consul::restore::ConsulTarget;
 use clap::Args;
 use client::Result;
+use point::restore::RestoreTarget;
+use source_vault::consul::restore::ConsulTarget;
 
 use super::server_env::{ServerEnvVars, variable};
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use agent::kubernetes::KubeConnection;
-use agent::kubernetes::restore::KubernetesTarget;
-use agent::restore::RestoreTarget;
 use clap::Args;
 use client::{Error, Result};
+use point::restore::RestoreTarget;
 use proto_types::check_cluster_name;
+use source_kubernetes::KubeConnection;
+use source_kubernetes::restore::KubernetesTarget;
 
 /// Arguments of a restore into a cluster.
 #[derive(Debug, Args)]

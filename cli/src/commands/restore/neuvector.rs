@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use agent::archives::TlsFiles;
-use agent::restore::RestoreTarget;
-use agent::sources::neuvector::restore::NeuVectorTarget;
-use agent::sources::neuvector::{read_api_key, read_password};
 use clap::Args;
 use client::{Error, Result, datetime};
 use neuvector_format::endpoint;
+use point::restore::RestoreTarget;
+use source_http::TlsFiles;
+use source_neuvector::restore::NeuVectorTarget;
+use source_neuvector::{read_api_key, read_password};
 
 use super::kubernetes::KubernetesArgs;
 

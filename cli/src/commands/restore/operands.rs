@@ -1,9 +1,9 @@
 //! The positional arguments of `restore`: a cluster or backup ID, then objects as `KIND/NAME`.
 
-use agent::escape::plain;
-use agent::kubernetes::restore::ObjectReference;
 use client::{Error, Result};
+use point::escape::plain;
 use proto_types::{PointName, check_cluster_name};
+use source_kubernetes::restore::ObjectReference;
 
 use super::RestoreArgs;
 

@@ -1,13 +1,13 @@
 //! Selects the backup to restore and describes it to the user.
 
-use agent::OpenedPoint;
-use agent::escape::plain;
-use agent::point_store::{PointInfo, PointSelector};
-use agent::restore::incomplete_sources;
 use client::backup::{BackupLocation, status_word};
 use client::datetime::{self, TimeArgumentUsage};
 use client::{Error, Result};
 use jiff::tz::TimeZone;
+use point::OpenedPoint;
+use point::escape::plain;
+use point::point_store::{PointInfo, PointSelector};
+use point::restore::incomplete_sources;
 use proto_types::{LogTime, PointName, Sequence};
 
 use super::RestoreArgs;

@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::archives::{TlsFiles, read_token};
 use client::{Error, Result};
+use source_http::{TlsFiles, read_token};
 use zeroize::Zeroizing;
 
 /// Returns a variable's trimmed value. An empty variable counts as unset.

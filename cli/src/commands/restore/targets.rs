@@ -1,10 +1,10 @@
 //! The registry of restore targets. To add a target, define its flags and list it here.
 
-use agent::restore::RestoreTarget;
-use agent::sources::directory::restore::DirectoryTarget;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use client::Result;
+use point::restore::RestoreTarget;
+use source_directory::restore::DirectoryTarget;
 
 use super::{RestoreArgs, neuvector};
 

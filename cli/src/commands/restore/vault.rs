@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use agent::kubernetes::KubeConnection;
-use agent::restore::RestoreTarget;
-use agent::sources::vault::BindingName;
-use agent::sources::vault::restore::VaultTarget;
 use clap::Args;
 use client::Result;
+use point::restore::RestoreTarget;
+use source_kubernetes::KubeConnection;
+use source_vault::BindingName;
+use source_vault::restore::VaultTarget;
 
 use super::server_env::{ServerEnvVars, variable};
 use crate::commands::vault::read_all;

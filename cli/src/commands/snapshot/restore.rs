@@ -67,8 +67,8 @@ fn describe(view: &SnapshotRestoreView) -> String {
          {}bundles  {} sent, {absent}\n\n\
          Agents resume automatically. Make sure that all coordinators of the old fleet are \
          shut down.\n",
-        agent::escape::path(&view.file),
-        agent::escape::plain(&view.fleet),
+        point::escape::path(&view.file),
+        point::escape::plain(&view.fleet),
         view.fleet_id,
         view.generation,
         count(view.clusters, "cluster"),

@@ -1,9 +1,9 @@
 //! `strongroom snapshot status`: shows the last successful scheduled snapshot and any problems with
 //! the schedule.
 
-use agent::escape::plain;
 use client::snapshots::schedule::SnapshotsView;
 use client::{Result, datetime};
+use point::escape::plain;
 use proto_types::{ByteCount, LogTime};
 
 use crate::context::Context;

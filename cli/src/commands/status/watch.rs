@@ -3,10 +3,10 @@
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-use agent::escape::plain;
 use client::selector::Selector;
 use client::status::{StatusFailure, StatusReportView};
 use client::{Error, Result, datetime};
+use point::escape::plain;
 use serde_json::{Value, json};
 
 use super::{StatusArgs, report, show};

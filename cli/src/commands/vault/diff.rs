@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use agent::escape::plain;
 use clap::Args;
 use client::Result;
+use point::escape::plain;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use vault_format::vault::{

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use agent::escape::plain;
 use clap::Args;
 use client::{Error, Result, datetime};
+use point::escape::plain;
 use proto_types::{Code, LogTime};
 use serde_json::value::RawValue;
 use vault_format::vault::{KvSecret, KvSecretVersion, KvVersionState};

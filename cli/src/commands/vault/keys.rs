@@ -3,11 +3,11 @@
 use std::io::{ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 
-use agent::escape;
-use agent::sources::vault::read_keys;
 use clap::Args;
 use client::{Error, Result};
+use point::escape;
 use proto_types::Code;
+use source_vault::read_keys;
 use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, VaultOutline};
 use vault_format::{ArchiveError, Product};
 use zeroize::Zeroizing;

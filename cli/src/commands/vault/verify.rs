@@ -3,9 +3,9 @@
 
 use std::path::PathBuf;
 
-use agent::escape::plain;
 use clap::Args;
 use client::Result;
+use point::escape::plain;
 use proto_types::count;
 use serde::Serialize;
 use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultSealConfig};

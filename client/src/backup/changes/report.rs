@@ -1,21 +1,20 @@
 //! The report of changes: groups of changes, and notes about missing information per
 //! cluster. This module does no I/O.
 
-use agent::history::{
-    self, ChangeBurst, ChangeEvent, ContentComparison, ItemChangeKind, ItemGrouping, RenderedChange,
-};
-use agent::inspect::item_kind_name;
-use agent::stored_text;
 use bundle::ProofState;
 use jiff::tz::TimeZone;
+use point::history::{
+    self, ChangeBurst, ChangeEvent, ContentComparison, ItemChangeKind, ItemGrouping, RenderedChange,
+};
+use point::inspect::item_kind_name;
+use point::stored_text;
 use proto_types::LogTime;
 use serde::Serialize;
 
 use super::{ChangesRequest, ClusterChanges, require_fully_read};
-use crate::Error;
 use crate::backup::filter::path_of;
 use crate::backup::{ErrorView, UnreadView, gaps_note};
-use crate::{Result, datetime};
+use crate::{Error, Result, datetime};
 
 /// The changes in a time range.
 #[derive(Serialize)]
