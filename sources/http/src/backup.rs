@@ -133,7 +133,7 @@ impl<'p> BackedUpSource<'p> {
             spool = written.map_err(ServerError::Spool)?;
         }
         let bytes = spool.finish().map_err(ServerError::Spool)?;
-        Ok(blocking(|| Snapshot::check(bytes)).await.map_err(unusable_snapshot)?)
+        blocking(|| Snapshot::check(bytes)).await.map_err(unusable_snapshot)
     }
 
     /// Returns the directory for safety files.

@@ -77,13 +77,13 @@ async fn read_selected_secrets(
     let is_chosen = share.path_filter();
     let paths = opened.catalog.secrets.keys().filter(|path| is_chosen(path.as_bytes()));
     let paths: Vec<String> = paths.cloned().collect();
-    Ok(blocking(move || {
+    blocking(move || {
         let secrets = opened.secrets(paths.iter().map(String::as_str));
         let (cluster_id, mounts) = (opened.catalog.cluster_id, opened.catalog.mounts);
         secrets.map(|secrets| SelectedSecrets { cluster_id, mounts, secrets })
     })
     .await
-    .map_err(unusable_snapshot)?)
+    .map_err(unusable_snapshot)
 }
 
 /// Plans the restore. `kept` holds the secrets from a safety file.
