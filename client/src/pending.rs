@@ -72,14 +72,13 @@ pub struct ChangeDecisionView {
 }
 
 async fn list_pending(client: &Client, stale: bool) -> Result<v1::ListWaitingActsResponse> {
-    let listed = rpc!(
+    rpc!(
         client,
         "listing pending changes",
         ActsClient::list_waiting_acts,
         v1::ListWaitingActsRequest { stale }
     )
-    .await;
-    Ok(listed?)
+    .await
 }
 
 /// Returns whether this kind of pending change reduces retention.

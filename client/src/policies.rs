@@ -140,13 +140,13 @@ impl Client {
 
     /// Returns the active and pending policies.
     pub(crate) async fn get_policies(&self, stale: bool) -> Result<v1::GetPoliciesResponse> {
-        let found = rpc!(
+        rpc!(
             self,
             "getting the policies",
             PoliciesClient::get_policies,
             v1::GetPoliciesRequest { stale }
-        );
-        Ok(found.await?)
+        )
+        .await
     }
 
     /// Returns the active policies, and their effect on the clusters that `detail` or `selector`

@@ -52,7 +52,9 @@ pub async fn fetch_scheduled(
     published?;
     let (name, (found, bytes)) = match found {
         // Inspect again, so that the error shows the final file name.
-        Err(_) if is_damaged && options.partial => (String::new(), inspect(out, env).await?),
+        Err(error) if is_damaged && options.partial => {
+            return Err(inspect(out, env).await.err().unwrap_or(error));
+        }
         Err(error) if is_damaged => {
             return Err(error.and_remedy(
                 "pass --name to fetch an older snapshot, or --partial to keep this damaged one",
