@@ -94,7 +94,7 @@ fn findings_are_raised_only_through_table_entries() {
     // These files define the rows and messages, or convert findings received from other components.
     let by_hand = [
         "point/src/findings.rs",
-        "coordinator/core/src/codec/request.rs",
+        "coordinator/core/src/codec/commands.rs",
         "coordinator/core/src/codec/wire.rs",
         "coordinator/core/src/command.rs",
         "coordinator/core/src/query.rs",
