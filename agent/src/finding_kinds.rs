@@ -24,8 +24,9 @@ proto_types::finding_kinds! {
         "run `strongroom backup list` against each coordinator (list a single address in \
          operator.toml) and compare the results. If one is compromised, see \
          docs/operations/authority.md. Then run `strongroom finding clear`";
-    /// An agent cannot decrypt earlier backups with its keys, so it started a new lineage with a full
-    /// backup. To decrypt older backups, use a copy of the old cluster key or the recovery key.
+    /// An agent cannot decrypt earlier backups with its keys, so it created new keys and took a
+    /// full backup. To decrypt older backups, use a copy of the old cluster key or the recovery
+    /// key.
     KEY_LINEAGE_BEGUN = "key-lineage-begun", Critical, ByPerson,
         "if you have the old cluster key (kek.key), keep it and note the date. Check that the \
          recovery key decrypts an older backup with `strongroom key verify`, then run `strongroom \
@@ -35,13 +36,15 @@ proto_types::finding_kinds! {
     POINTS_TOO_OLD = "points-too-old", Warning, ByItself,
         "check `strongroom backup list --cluster NAME` and the agent's log for failed or \
          incomplete backups. If the cluster rarely changes, set a schedule in [backups]";
-    /// An agent has no schedule, so at least one source is backed up only once. Either the agent does not
-    /// watch a Kubernetes cluster, or it has a source that Kubernetes changes do not trigger.
+    /// An agent has no schedule, so at least one source is backed up only once. Without a schedule,
+    /// only changes in a watched Kubernetes cluster trigger backups. This agent watches no cluster,
+    /// or has a source that those changes do not cover.
     BACKUPS_NOT_SCHEDULED = "backups-not-scheduled", Warning, ByItself,
         "add [backups] with schedule = \"30 2 * * *\" to agent.toml and restart the agent. If an \
          external scheduler runs `strongroom backup now`, set schedule = \"never\"";
-    /// A cluster key was missing, and the agent created a new one. The new key decrypts all new backups,
-    /// and older backups through the keys in the latest one.
+    /// A cluster key was missing, and the agent created a new one. The new cluster key decrypts all
+    /// new backups. It also gives access to older backups, because the latest backup contains their
+    /// data encryption keys.
     STORE_SECRET_CREATED = "store-secret-created", Warning, ByPerson,
         "store a copy of the cluster key (kek.key) outside the cluster, then run `strongroom \
          finding clear`";

@@ -12,9 +12,9 @@ proto_types::finding_kinds! {
         "give the agent a token with the policy in docs/vault.md or docs/consul.md, or a \
          NeuVector API key with the reader role, then run `strongroom backup now --config \
          agent.toml`. If NeuVector is empty, see docs/operations/neuvector-lost.md";
-    /// Four consecutive snapshots were discarded. They were truncated, damaged or stalled, or the server
-    /// was not the leader for the whole transfer. Vault sends truncated snapshots with status 200 when its
-    /// seal is not working.
+    /// The agent discarded four consecutive Vault or Consul snapshots. They were truncated, damaged
+    /// or stalled, or the server was not the leader for the whole transfer. Vault sends truncated
+    /// snapshots with status 200 when its seal is not working.
     SNAPSHOT_SPOILT = "source-snapshot-spoilt", Critical, ByItself,
         "see the agent's log for why each snapshot was discarded. Check the server's log for seal \
          errors and leader elections, and check the limits of any proxy in between";
@@ -40,8 +40,9 @@ proto_types::finding_kinds! {
         "upgrade that application to a version that generates its own key, let it re-encrypt its data, \
          then run `strongroom finding clear`. Rotate the affected secrets if others could have \
          read them";
-    /// A cluster's keys exceed the key bundle's limit of 64 MiB. The remaining keys are padded and
-    /// encrypted in the config bundle, and are restored like other items. Every backup reads them again.
+    /// The items that are backed up as keys (see `keys` in `agent.toml`) exceed the limit of 64 MiB
+    /// per cluster. Items that do not fit are still backed up: they are encrypted with the ordinary
+    /// data, and are restored like other items. Every backup reads them again.
     KEYS_TOO_LARGE = "source-keys-too-large", Warning, ByItself,
         "restrict `keys` in agent.toml to items that decrypt other data. skipped.txt in the \
          agent's state_dir lists the keys that did not fit";
@@ -76,8 +77,9 @@ proto_types::finding_kinds! {
          restore the backup named in the finding with `strongroom restore --point ID`. If it was \
          intended, run `strongroom finding clear`. Clearing the finding allows that backup to be \
          pruned";
-    /// A source lost all of its keys, or more than half and at least five. Keys are the items in the key
-    /// bundle. The last backup before the loss is held.
+    /// A source lost all of its keys, or more than half and at least five. Keys are items that
+    /// decrypt other data, such as Vault's unseal keys or the items that `keys` in `agent.toml`
+    /// selects. The last backup before the loss is held.
     KEYS_GONE = "source-keys-gone", Warning, Either,
         "if this was not intended, check the source's `keys` in agent.toml, or restore the backup \
          named in the finding with `strongroom restore --point ID`. If it was intended, run \

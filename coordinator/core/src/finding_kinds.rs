@@ -18,7 +18,8 @@ proto_types::finding_kinds! {
         "free up space on the disk that holds data_dir, or move data_dir to a larger disk; if \
          space is available, check for free inodes (`df -i`); see docs/operations/disk-full.md";
     /// The coordinators' clocks jumped, so the current time cannot be trusted. Backups and restores
-    /// continue. Holds and leases do not expire until an admin confirms the time.
+    /// continue. Until an admin confirms the time, no backup is pruned and nothing expires,
+    /// including holds that protect backups from pruning.
     CLOCK_JUMPED = "clock-jumped", Critical, ByItself,
         "check the clocks of these coordinators (`strongroom status` shows each offset) and \
          correct them, then run `strongroom fleet confirm-time` to accept the current time";
@@ -37,27 +38,31 @@ proto_types::finding_kinds! {
         "mount the same share, not a copy, on every coordinator, and use the same [bucket] \
          settings on all of them. Until then, this coordinator accepts no backups. This finding clears \
          automatically";
-    /// A coordinator found a damaged or missing bundle, and no other coordinator had an intact
-    /// copy. Backups that need this bundle cannot be fully restored until it is repaired.
+    /// A coordinator found a damaged or missing bundle (a file of backup data), and no other
+    /// coordinator had an intact copy. Backups that need this bundle cannot be fully restored until
+    /// it is repaired.
     BUNDLE_DAMAGED = "bundle-damaged", Critical, ByItself,
         "start the coordinators that are down (`strongroom node list`), then run `strongroom node \
          scrub`; if the finding persists, restore the affected backups from an export, or take a \
          new full backup (`strongroom backup now --full` on the agent's host)";
     /// An agent is rejected because its cluster is not registered, so that cluster is not being
-    /// backed up. It enrolled after the snapshot from which the fleet was restored.
+    /// backed up. The coordinators were restored from a snapshot that was saved before the cluster
+    /// enrolled.
     CLUSTER_UNKNOWN = "cluster-unknown", Critical, ByPerson,
         "enroll the cluster again (`strongroom cluster enroll NAME`, then `strongroom agent \
          enroll` on the agent's host), then clear this finding";
-    /// A cluster's agent has not reported for two days, or for the configured threshold. Changes
-    /// since then are not backed up. Earlier backups are unaffected.
+    /// A cluster's agent has not stored a backup for two days (the default of
+    /// `findings.agent_silent_after_hours`). Changes since then are not backed up. Earlier backups
+    /// are unaffected.
     AGENT_SILENT = "agent-silent", Warning or Critical "after three times the threshold", ByItself,
-        "check that the agent is running and can reach a coordinator, and read its log; if it \
-         backs up less often on purpose, give it a schedule or raise \
+        "check that the agent is running and can reach a coordinator, and read its log; if the \
+         agent is healthy and the cluster rarely changes, set a backup schedule or raise \
          findings.agent_silent_after_hours on the coordinators; if the cluster no longer exists, \
          run `strongroom cluster revoke NAME`";
-    /// No scheduled snapshot has succeeded for two days, or for the configured threshold. If all
-    /// coordinators were lost now, the fleet would be restored to the last successful snapshot.
-    /// Backups are unaffected.
+    /// No scheduled snapshot of the coordinators' state has succeeded for two days
+    /// (`snapshots.stale_after_hours`). That state is their index of clusters and backups. New
+    /// backups are still stored, but if you lost all coordinators now, you could restore only what
+    /// the last successful snapshot contains.
     SNAPSHOT_STALE = "snapshot-stale", Critical, ByItself,
         "run `strongroom snapshot status` to see the error, then check [snapshots] in the \
          coordinators' configs, the credentials and the free space at the target; snapshots are \
@@ -111,8 +116,9 @@ proto_types::finding_kinds! {
          host) and that the others can reach its address, and read its log; if the host is \
          permanently lost, replace the coordinator; see docs/operations/one-disk-lost.md";
     /// A coordinator started with less data than it had acknowledged, for example after its disk
-    /// was rolled back. No coordinator that could detect this was reachable at the time. It catches
-    /// up automatically. If a quorum of disks had been rolled back, backups would be lost.
+    /// was rolled back. The other coordinators that could have detected this were unreachable when
+    /// it started. The coordinator copies the missing data from the others automatically. If a
+    /// quorum of disks had been rolled back, backups would be lost.
     DISK_SET_BACK = "disk-set-back", Warning, ByPerson,
         "find out who rolled back the disk, check with `strongroom backup list` that the newest \
          backups exist, then run `strongroom finding clear`; next time, rejoin the coordinator as \
@@ -156,8 +162,9 @@ proto_types::finding_kinds! {
         "make sure that no coordinator of the old fleet is still running, back up every cluster, \
          check `strongroom backup list`, then clear this finding; pruning is paused until you do; \
          see docs/operations/all-lost.md";
-    /// Too few holders have attested their recovery key share in the last 180 days. If the other
-    /// shares are lost, you cannot decrypt the backups of a cluster that has lost its cluster key.
+    /// Too few people have confirmed in the last 180 days that they still have their share of the
+    /// recovery key. If the unconfirmed shares are lost, you cannot decrypt the backups of a
+    /// cluster that has lost its cluster key.
     RECOVERY_SHARES_NOT_ATTESTED = "recovery-shares-not-attested", Warning, ByItself,
         "ask every share holder to run `strongroom key attest SHARE --recovery-pub FILE` with the \
          recovery.pub that came with the shares; if too few holders still have their share, run \
@@ -191,8 +198,9 @@ proto_types::finding_kinds! {
     CLOCK_SKEWED = "clock-skewed", Warning, ByItself,
         "correct the coordinator's clock and synchronize it with NTP; this finding clears \
          automatically";
-    /// The coordinators' clocks are behind log time, for example because they used to be ahead.
-    /// Until they catch up, the timestamps of new backups do not advance and nothing expires.
+    /// The coordinators' clocks are behind the latest time that they have recorded. This can happen
+    /// when clocks that ran ahead are corrected. Until the clocks reach the recorded time, the
+    /// timestamps of new backups do not advance and nothing expires.
     CLOCK_BEHIND = "clock-behind", Warning, ByItself,
         "compare the coordinators' clocks with the real time; if they were ahead earlier and are \
          correct now, wait for them to catch up";

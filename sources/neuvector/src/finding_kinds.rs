@@ -2,42 +2,45 @@
 //! Controller problems use the findings shared by all monitored servers.
 
 proto_types::finding_kinds! {
-    /// A key in NeuVector's store Secret differs from the key with the same number in the previous
-    /// backup. The Secret was replaced, or was deleted and then recreated by NeuVector. Previously
-    /// encrypted fields can no longer be decrypted, and the admission webhooks will stay down after
-    /// the next controller restart.
+    /// An encryption key in the Secret `neuvector-store-secret` has changed since the previous
+    /// backup. The Secret was replaced, or was deleted and then recreated by NeuVector. NeuVector
+    /// can no longer decrypt the fields that it encrypted earlier, and its admission webhooks will
+    /// stay down after the next restart of its controllers.
     SECRET_REPLACED = "source-neuvector-secret-replaced", Critical, ByPerson,
         "restore the previous Secret before any controller starts and before anyone saves a \
          setting. `strongroom backup history store-secret.json --cluster NAME --kek kek.key -o \
          wide` prints a command to restore each version; apply the version from before this \
          finding with `kubectl replace -f`. Afterward, or if NeuVector was reinstalled, run \
          `strongroom finding clear`";
-    /// NeuVector's store Secret was deleted. The latest backup contains the copy from the previous
-    /// backup. A controller creates a new Secret within seconds, which cannot decrypt existing
-    /// fields.
+    /// The Secret `neuvector-store-secret`, which holds NeuVector's encryption keys, was deleted.
+    /// The latest backup contains the copy from the previous backup. A NeuVector controller creates
+    /// a new Secret within seconds, but the new keys cannot decrypt existing fields.
     SECRET_DELETED = "source-neuvector-secret-deleted", Critical, ByItself,
         "restore the Secret before any controller starts: run `strongroom restore --cluster \
          NAME --kek kek.key --to DIR --source SOURCE --include store-secret.json`, then \
          `kubectl create -f DIR/store-secret.json`";
-    /// NeuVector's store Secret, or one of its keys, decrypts none of the fields that it should. If
-    /// the previous backup had different keys, the latest backup keeps those keys.
+    /// The Secret `neuvector-store-secret` has the wrong encryption keys. At least one key decrypts
+    /// none of the NeuVector fields that it should. If the previous backup had different keys, the
+    /// latest backup keeps those earlier keys.
     SECRET_WRONG = "source-neuvector-secret-wrong", Critical, ByItself,
         "restore store-secret.json from the last complete backup, and do not save anything in \
          NeuVector until then. If there is no such backup, re-enter the values listed in \
          skipped.txt in the agent's state_dir";
-    /// NeuVector has no store Secret, and no backup contains one. If the controllers are lost, the
-    /// encrypted fields cannot be recovered.
+    /// The Secret `neuvector-store-secret`, which holds NeuVector's encryption keys, is not in the
+    /// cluster or in any backup. If NeuVector's controllers are lost, the encrypted fields cannot
+    /// be recovered.
     SECRET_MISSING = "source-neuvector-secret-missing", Critical, ByItself,
         "check that `namespace` in agent.toml is NeuVector's namespace, and that the \
          controllers have the Role neuvector-binding-secret-controller, which lets them create \
          neuvector-store-secret";
-    /// The agent lacks permission to read NeuVector's store Secret. New backups do not capture the
-    /// live Secret.
+    /// The agent lacks permission to read the Secret `neuvector-store-secret`, which holds
+    /// NeuVector's encryption keys. New backups do not capture the live Secret.
     SECRET_UNREAD = "source-neuvector-secret-unread", Critical, ByItself,
         "grant access with `strongroom agent rbac --config agent.toml --kubeconfig ADMIN | \
          kubectl apply -f -`";
-    /// The current key in NeuVector's store Secret is shorter than 32 bytes. Running controllers
-    /// keep working, but any controller that starts exits immediately with code 254.
+    /// The current encryption key in the Secret `neuvector-store-secret` is shorter than 32 bytes.
+    /// Running NeuVector controllers keep working, but any controller that starts exits immediately
+    /// with code 254. The Secret's keys are numbered.
     SECRET_SHORT = "source-neuvector-secret-short", Critical, ByItself,
         "remove that key from neuvector-store-secret, or add 32 random bytes under the next number";
     /// Encrypted NeuVector fields are damaged. They were modified, or NeuVector ran with the
@@ -61,9 +64,10 @@ proto_types::finding_kinds! {
     SHORT = "source-neuvector-short", Warning, ByItself,
         "run another backup. If the problem persists, search the controller logs for `lock`. \
          The affected endpoints are listed in skipped.txt in the agent's state_dir";
-    /// Four NeuVector exports in a row were missing keys that are in the previous backup and that
-    /// the REST API still lists. The REST API can lag after large deletions. If an entire endpoint
-    /// is missing, the latest backup reuses the previous backup's copy.
+    /// Four NeuVector exports in a row were missing configuration entries. The entries are in the
+    /// previous backup, and NeuVector's REST API still lists them, although that API can lag after
+    /// large deletions. If an entire configuration section (endpoint) is missing, the latest backup
+    /// reuses the previous backup's copy.
     LOST = "source-neuvector-lost", Warning, ByItself,
         "run another backup. If the problem persists, search the controller logs for `lock`. \
          The affected endpoints are listed in skipped.txt in the agent's state_dir";
@@ -73,9 +77,10 @@ proto_types::finding_kinds! {
         "run another backup. If your exports are always this slow, raise this source's \
          slow_seconds in agent.toml to 20 more than your fastest export takes: for example, to 45 \
          if it takes 25 seconds";
-    /// The agent has no NeuVector API key that is in the export and has permission to import. An
-    /// import replaces all users and API keys, so a failed import could not be retried, and a
-    /// partial restore would need credentials from outside the backup.
+    /// The agent has no NeuVector admin API key to include in backups. A full restore replaces all
+    /// of NeuVector's users and API keys with those in the backup. Without an admin API key among
+    /// them, strongroom could not log in again to retry a failed restore. To restore single items,
+    /// you would also have to supply credentials yourself.
     NO_ADMIN_KEY = "source-neuvector-no-admin-key", Warning, ByItself,
         "create a non-expiring API key with the admin role (fedAdmin on a primary cluster), and \
          set admin_key_file to its file. If admin_key_file is already set, skipped.txt in the \
@@ -84,18 +89,20 @@ proto_types::finding_kinds! {
     /// existing backups stop working too.
     ADMIN_KEY_ENDS = "source-neuvector-admin-key-ends", Warning, ByItself,
         "create a non-expiring API key and save it in admin_key_file";
-    /// No source of this agent backs up NeuVector's custom resources and CRDs. An import removes
-    /// the policy of any custom resource that is missing from the cluster.
+    /// No source of this agent backs up NeuVector's custom resources and CRDs. When you restore its
+    /// configuration, NeuVector keeps a rule that a custom resource defines only if that resource
+    /// exists in the cluster. If you lose the custom resources, you therefore lose their rules too.
     RESOURCES_NOT_KEPT = "source-neuvector-resources-not-kept", Warning, ByItself,
         "add a \"kubernetes\" source for the same cluster that includes neuvector.com/**, \
          CustomResourceDefinition, and the neuvector-init ConfigMap and Secret";
-    /// NeuVector generated its store Secret and shows an alert that asks you to back it up. The
-    /// backups already contain the Secret. The alert cannot be acknowledged through the API.
+    /// NeuVector generated its encryption Secret, `neuvector-store-secret`, and shows an alert that
+    /// asks you to back it up. The backups already contain the Secret. The alert cannot be
+    /// acknowledged through the API.
     SECRET_ALERT = "source-neuvector-secret-alert", Info, ByItself,
         "to clear the alert and this finding, run: kubectl patch secret -n NAMESPACE \
          neuvector-store-secret -p '{\"data\":{\"resetByNV\":null}}'";
-    /// NeuVector added a key to its store Secret, as it does every 90 days. The latest backup
-    /// contains all keys.
+    /// NeuVector added an encryption key to the Secret `neuvector-store-secret`, as it does every
+    /// 90 days. The latest backup contains all keys.
     SECRET_ROTATED = "source-neuvector-secret-rotated", Info, ByItself,
         "no action is needed. If you keep a separate copy of the Secret, update it: the old \
          copy cannot decrypt newly saved settings";
