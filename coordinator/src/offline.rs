@@ -122,7 +122,8 @@ impl OfflineDataDir {
                     format!(
                         "cannot rebuild the state from {}: it has no intact Raft snapshot, and \
                          the start of its log was purged. Use another coordinator's data \
-                         directory; the bundles in this one can still be used to repair it",
+                         directory. Keep this one: its backup data can replace damaged copies in \
+                         the other",
                         path.display()
                     ),
                 ));

@@ -116,8 +116,8 @@ fn examine_data_dir(
     if has_gap {
         return Err(ApiError::new(
             Code::Damaged,
-            "cannot rebuild the state from this directory: no intact Raft snapshot reaches the \
-             start of the log",
+            "cannot rebuild the state from this directory: the start of the log was purged, and \
+             no intact Raft snapshot covers the purged entries",
         ));
     }
     let (Some(last), Some(member)) = (last, members.remove(&this)) else {

@@ -197,8 +197,8 @@ pub enum SnapshotFileError {
     CutShort,
     /// `seal.json` is missing.
     #[error(
-        "the snapshot has no final leader confirmation, so the leader may have changed while it \
-         was saved; save it again"
+        "the snapshot has no final leader confirmation, so the leader may have changed while the \
+         snapshot was being saved; save it again"
     )]
     Unsealed,
     /// The state exceeds the size that can be restored.

@@ -111,9 +111,10 @@ pub(crate) async fn check_empty_data_dir(
         Some((node, _)) => Err(ApiError::new(
             Code::Damaged,
             format!(
-                "the data directory of node {this} is empty, but node {node} reports that it was \
-                 an active member: its disk was lost or data_dir is wrong. Correct data_dir. If \
-                 the data is gone, do not start it under its old ID; rejoin as a new node"
+                "the data directory of node {this} is empty, but node {node} reports that node \
+                 {this} was an active member: the disk was lost or data_dir is wrong. Correct \
+                 data_dir. If the data is gone, do not start this node under its old ID; rejoin \
+                 as a new node"
             ),
         )),
     }
@@ -140,10 +141,10 @@ pub(crate) async fn check_not_rolled_back(
         Code::Damaged,
         format!(
             "the data directory of node {this} ends at log entry {last}, but node {other} reports \
-             that it acknowledged entry {}: the directory was damaged or rolled back, for example \
-             to a disk snapshot. Restore the newer data. If it is gone, do not start the node \
-             under its old ID; rejoin as a new node. If most coordinators were rolled back, \
-             follow {RUNBOOK}",
+             that node {this} acknowledged entry {}: the directory was damaged or rolled back, \
+             for example to a disk snapshot. Restore the newer data. If it is gone, do not start \
+             the node under its old ID; rejoin as a new node. If most coordinators were rolled \
+             back, follow {RUNBOOK}",
             answer.caller_log_index
         ),
     ))

@@ -90,7 +90,10 @@ pub enum PointError {
     #[error("the backup's metadata does not match its signed contents: {what}")]
     Contradiction { what: &'static str },
     /// The backup was not signed with the signing key in its keyring.
-    #[error("the backup is signed by {signer}, but its key bundle holds the signing key {keyring}")]
+    #[error(
+        "the backup is signed by key {signer}, but the signing key stored with the backup is \
+         {keyring}"
+    )]
     StrangeSigner {
         /// Fingerprint of the signer.
         signer: KeyFingerprint,

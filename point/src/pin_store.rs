@@ -46,8 +46,8 @@ pub enum HeadsError {
     Version { path: PathBuf, found: u32 },
     /// A different key is already pinned.
     #[error(
-        "cluster {name} is pinned to signing key {pinned}, not {offered}. If its agent was set up again, \
-         remove the cluster's entry from pins.json"
+        "this machine trusts signing key {pinned} for cluster {name}, not {offered}. If the \
+         cluster's agent was set up again, remove the cluster's entry from pins.json"
     )]
     OtherKey {
         name: String,

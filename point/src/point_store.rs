@@ -282,7 +282,7 @@ pub enum StoreError {
     )]
     Pruned { cluster: String, sequence: Sequence },
     /// The statement of an unchanged backup has a malformed signature.
-    #[error("the coordinator returned a statement whose signature is not 64 bytes long")]
+    #[error("the coordinator returned a backup record whose signature is not 64 bytes long")]
     Statement,
     /// The response was not confirmed by a quorum (invariant R4).
     #[error(

@@ -201,8 +201,8 @@ fn describe_tls(error: &rustls::Error) -> ApiError {
         Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => {
             ApiError::new(
                 Code::WrongFleet,
-                "the coordinator does not trust the CA of this client's certificate: it belongs \
-                 to another fleet",
+                "the coordinator does not trust the CA of this client's certificate: the \
+                 certificate belongs to another fleet",
             )
         }
         // TLS uses the same alert for an expired and a not yet valid certificate.

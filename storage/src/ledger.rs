@@ -155,8 +155,8 @@ pub struct RebuildReport {
 pub enum LedgerError {
     /// A sled operation failed.
     #[error(
-        "cannot {action} the ledger {}: you can delete it while the coordinator is stopped, and \
-         it is rebuilt at the next start", path.display()
+        "cannot {action} the local bundle index {}: stop the coordinator and delete that \
+         directory; the index is rebuilt at the next start", path.display()
     )]
     Sled {
         /// The operation that failed.
@@ -166,7 +166,7 @@ pub enum LedgerError {
         source: sled::Error,
     },
     /// A file system operation failed.
-    #[error("cannot {action} the ledger {}", path.display())]
+    #[error("cannot {action} the local bundle index {}", path.display())]
     Io {
         /// The operation that failed.
         action: &'static str,
@@ -175,8 +175,8 @@ pub enum LedgerError {
         source: std::io::Error,
     },
     #[error(
-        "the ledger {} contains an unreadable row: delete the directory while the coordinator is \
-         stopped, and it is rebuilt at the next start", path.display()
+        "the local bundle index {} contains an unreadable row: stop the coordinator and delete \
+         that directory; the index is rebuilt at the next start", path.display()
     )]
     Damaged { path: PathBuf },
 }

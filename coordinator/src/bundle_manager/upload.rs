@@ -255,8 +255,8 @@ fn too_slow(bytes: u64) -> ApiError {
     ApiError::new(
         Code::DeadlineExceeded,
         format!(
-            "the peer delayed the upload by a total of {:?} while a quorum was ready; check its \
-             disk and network if this recurs",
+            "the peer is too slow: it kept a quorum of coordinators waiting for a total of {:?} \
+             during the upload; check its disk and network if this recurs",
             lag_max(bytes)
         ),
     )

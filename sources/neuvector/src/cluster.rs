@@ -156,8 +156,8 @@ impl NeuVectorCluster {
             self.text(name, &["ssl-cert.pem", "tls.crt", "tls.pem"]).await.map_err(kube_error)?;
         let missing = || {
             ServerError::Config(format!(
-                "Secret {}/{name} has no certificate to verify the controllers with: set \
-                 `certificate_secret` to the Secret that they use, or `ca` to their CA \
+                "cannot verify the NeuVector controllers, because Secret {}/{name} has no \
+                 certificate: set `certificate_secret` to their TLS Secret, or `ca` to their CA \
                  certificate",
                 self.route.namespace
             ))

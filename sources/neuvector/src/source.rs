@@ -114,7 +114,7 @@ async fn attempt(
     match is_steady || is_last {
         true => Ok((export, doubt, after)),
         false => Err(SnapshotAttemptError::Spoilt(
-            "the store Secret changed during the export".to_owned(),
+            "NeuVector's encryption key Secret changed during the export".to_owned(),
         )),
     }
 }

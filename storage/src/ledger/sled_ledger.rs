@@ -94,7 +94,9 @@ impl SledLedger {
         };
         // sled 0.34 panics on some damage instead of returning an error (spacejam/sled#1533).
         let opened = catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| {
-            Err(sled::Error::ReportableBug("sled panicked while opening the ledger".to_owned()))
+            Err(sled::Error::ReportableBug(
+                "sled panicked while opening the local bundle index".to_owned(),
+            ))
         });
         let (db, [bundles, claims, repairs]) = opened.map_err(sled)?;
         let file = File::open(path.join(DATABASE_FILE)).map_err(|source| LedgerError::Io {

@@ -66,7 +66,10 @@ pub(crate) enum AutoRestoreError {
     #[error("cannot record the restore, so it was not started: {0}")]
     Note(#[from] HomeError),
     /// An object exists that a fresh installation does not create. Nothing was changed.
-    #[error("{example} exists: only an empty controller is restored automatically")]
+    #[error(
+        "{example} exists: a Kubernetes controller's objects are restored automatically only \
+         into a fresh installation"
+    )]
     NotEmpty {
         /// The path of one such object.
         example: String,

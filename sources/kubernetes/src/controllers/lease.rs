@@ -30,7 +30,8 @@ pub(crate) enum LeaseError {
     #[error("another agent of this cluster is running a restore")]
     Held,
     #[error(
-        "a newer agent of this cluster holds the Lease (its epoch is {theirs}, this agent's is {ours})"
+        "a newer agent of this cluster holds the Kubernetes Lease for automatic restores (its \
+         epoch is {theirs}, this agent's is {ours})"
     )]
     Newer {
         /// This agent's epoch.

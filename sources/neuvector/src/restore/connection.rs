@@ -309,7 +309,8 @@ impl<'t> NeuVectorConnection<'t> {
             ),
             ControllerLoginState::New(_) => refusal(
                 Code::Conflict,
-                "cannot run a partial restore, because the controllers have no configuration",
+                "cannot run a partial restore, because the NeuVector controllers have no \
+                 configuration yet",
                 "omit --include to run a full restore",
             ),
             ControllerLoginState::Shut(controller)

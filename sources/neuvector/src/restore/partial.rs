@@ -63,7 +63,7 @@ pub(super) async fn reliable_export(
         None => Ok(export),
         Some(why) => Err(refusal(
             Code::Unavailable,
-            format!("the controllers' export is unreliable: {why}"),
+            format!("the export of NeuVector's current configuration is unreliable: {why}"),
             "retry when the controllers are less busy. After a failed import, run a full restore",
         )),
     }

@@ -61,8 +61,8 @@ impl NeuVectorConnection<'_> {
             _ if is_coming => self.await_pods(&[], run).await,
             _ => Err(refusal(
                 Code::Unavailable,
-                "the store Secret and the custom resources are in place, but NeuVector is not \
-                 installed or is scaled to zero; nothing was imported",
+                "NeuVector's encryption key Secret and custom resources are in place, but \
+                 NeuVector is not installed or is scaled to zero; nothing was imported",
                 "install NeuVector or scale up neuvector-controller-pod, then retry",
             )),
         }
@@ -100,8 +100,8 @@ impl NeuVectorConnection<'_> {
         }
         Err(refusal(
             Code::Unavailable,
-            "the controller pods were replaced, but ports 20443 and 30443 are unreachable; \
-             nothing was imported",
+            "the NeuVector controller pods were replaced, but their webhook ports 20443 and 30443 \
+             are unreachable; nothing was imported",
             "from outside the cluster, forward both ports in addition to 10443. Inside the \
              cluster, check NetworkPolicies and the controller logs. Then retry",
         ))

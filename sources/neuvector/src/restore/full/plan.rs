@@ -171,8 +171,9 @@ fn check_access_after_import(
         )),
         false => Err(refusal(
             Code::KeyMissing,
-            "the import replaces all users and API keys, and no available credential is both in \
-             the backup and still valid, so the result could not be verified",
+            "a full restore would lock strongroom out before verification: the import replaces all \
+             NeuVector users and API keys with those in the backup, and no available credential \
+             would be valid afterwards",
             "pass an API key that is in the backup with --neuvector-key-file, or the `admin` \
              password from the time of the backup with --neuvector-password-file. \
              Alternatively, restore through the controllers' persistent volume (see \
