@@ -102,7 +102,8 @@ pub enum BackupError {
     },
     #[error(
         "refusing to encrypt for an unapproved recovery key: the coordinators report {found}, but \
-         this agent pins {pinned}; compare both fingerprints with `recovery.pub`"
+         this agent trusts only {pinned} (`recovery_key` in agent.toml); compare both \
+         fingerprints with `recovery.pub`"
     )]
     OtherRecoveryKey {
         /// Fingerprint of `recovery.pub`.

@@ -49,7 +49,10 @@ pub enum AgentError {
     #[error("cannot serve metrics at {address}: {source}")]
     Metrics { address: std::net::SocketAddr, source: metrics_exporter_prometheus::BuildError },
     /// The agent was re-enrolled for a different cluster with the same name.
-    #[error("the agent's new certificate is for a re-registered cluster: restart the agent")]
+    #[error(
+        "the agent's new certificate is for a cluster that was registered again with a new ID: \
+         restart the agent"
+    )]
     Registered,
     /// The agent must not continue.
     #[error("the agent is stopping: {0}")]

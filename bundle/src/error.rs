@@ -164,7 +164,7 @@ pub enum OpenError {
     /// A known sequence number was returned with a different manifest.
     #[error(
         "the backup history has forked: backup {sequence} differs from the one that this machine \
-         saw earlier (its manifest is {offered}, and was {known}); try another coordinator"
+         saw earlier (its manifest ID changed from {known} to {offered}); try another coordinator"
     )]
     Forked {
         /// Sequence number of the backup.
@@ -255,7 +255,7 @@ pub enum OpenError {
     },
     /// The wrapped keys are encrypted to a recovery key other than the pinned one.
     #[error(
-        "the backup's keys are encrypted with recovery key {found}, but the pinned recovery key \
+        "the backup's keys are encrypted with recovery key {found}, but the trusted recovery key \
          is {expected}: compare both fingerprints with `strongroom key status`, and enroll again \
          if the fleet's recovery key was rotated"
     )]

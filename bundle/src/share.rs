@@ -106,14 +106,14 @@ pub enum ShareError {
     Missing,
     /// The input does not start with the share prefix.
     #[error(
-        "not a recovery key share: a share begins with {START}; if your paper copy does, check \
-         the first characters for a typo"
+        "not a recovery key share: a share begins with {START}; if you typed it in, check the \
+         first characters for a typo"
     )]
     NotAShare,
     /// The input has a character outside the alphabet.
     #[error(
-        "the share is damaged: group {group} after {START} contains an invalid character (shares \
-         never contain b, i, o, 1 or punctuation)"
+        "the share is damaged: group {group} contains an invalid character (count the groups of \
+         six characters that follow {START}; they never contain b, i, o, 1 or punctuation)"
     )]
     Character {
         /// One-based index of the character group.
@@ -134,7 +134,7 @@ pub enum ShareError {
     /// The checksum is invalid, but changing one character would make it valid.
     #[error(
         "the share is damaged: its checksum does not match; if only one character is wrong, it is \
-         in group {group} after {START}"
+         in group {group} (count the groups of six characters that follow {START})"
     )]
     OneCharacter {
         /// One-based index of the character group.

@@ -92,8 +92,8 @@ pub enum CombineError {
     },
     /// The shares are well formed, but reconstruct a different key.
     #[error(
-        "the shares (set {set}) reconstruct the wrong key, {found}: at least one of them has been \
-         altered: it does not match the other shares"
+        "the shares (set {set}) reconstruct the wrong key, {found}: at least one share has been \
+         altered"
     )]
     OtherKey {
         /// The shares' set.

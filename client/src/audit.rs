@@ -85,8 +85,8 @@ fn does_not_continue(before: &AuditPositionView) -> Error {
     Error::new(
         Code::Rollback,
         format!(
-            "the audit log does not continue from entry {} of the --continues file: it was \
-             replaced, or is older than that file",
+            "the audit log does not continue from entry {} of the --continues file: the fleet's \
+             log was replaced, or is older than that file",
             before.number
         ),
     )

@@ -51,8 +51,8 @@ pub fn require_recovery_needed(plan: &ForcedRecoveryPlan, there: &[ResponsivePee
         return Err(Error::new(
             Code::Conflict,
             format!(
-                "cannot recover this coordinator: its history has diverged, and other coordinators \
-                 are still running (node {}). Nothing was changed",
+                "cannot recover this coordinator: its history has diverged from the other \
+                 coordinators, and some of those are still running (node {}). Nothing was changed",
                 nodes.join(", ")
             ),
         )

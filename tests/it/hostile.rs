@@ -212,7 +212,7 @@ async fn invariant_k3_clients_detect_tampered_responses() {
     let file = fleet.scratch("noticed").join("recovery-key.json");
     let process = Process::start("agent", &mut agent.run_command(), &file);
     until_true("the agent notices a recovery key that it does not pin", async || {
-        std::fs::read_to_string(&file).is_ok_and(|said| said.contains("this agent pins"))
+        std::fs::read_to_string(&file).is_ok_and(|said| said.contains("agent trusts only"))
     })
     .await;
     process.kill();

@@ -259,7 +259,7 @@ async fn backup_rejects_keys_that_are_not_pinned() {
     story.fleet.lock().recovery = Some(other);
     let error = story.try_backup(false).await.unwrap_err();
     assert_eq!(error.code(), Code::WrongKey);
-    assert!(error.to_string().contains("pins"), "{error}");
+    assert!(error.to_string().contains("trusts only"), "{error}");
 
     story.fleet.lock().recovery = right;
     let ours = story.fleet.lock().signing_key.clone();

@@ -231,7 +231,11 @@ fn shares_with_different_faults_give_distinct_errors() {
             vec!["share-3", "share-2", "forged"],
             6,
             "DAMAGED",
-            vec!["share-3 and forged: two different".into(), "share 3".into(), "key attest".into()],
+            vec![
+                "share-3 and forged: two different".into(),
+                "the number 3 ".into(),
+                "key attest".into(),
+            ],
         ),
         (
             "a wrong character",

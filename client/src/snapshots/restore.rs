@@ -373,7 +373,10 @@ impl SnapshotRestorer<'_> {
         if received >= self.found.state_bytes || self.begun.received >= self.found.state_bytes {
             return Ok(());
         }
-        Err(ApiError::new(Code::Unavailable, "the upload of the state was incomplete"))
+        Err(ApiError::new(
+            Code::Unavailable,
+            "the upload of the snapshot's coordinator state was incomplete",
+        ))
     }
 
     async fn send_bundle(

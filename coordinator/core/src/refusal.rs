@@ -294,8 +294,8 @@ pub enum Refusal {
     )]
     LevelTooLow { needed: Level, active: Level },
     #[error(
-        "time is frozen for expiry and pruning because the coordinators' clocks jumped: correct \
-         the clocks, then run `strongroom fleet confirm-time`"
+        "nothing expires or is pruned (time is frozen) because the coordinators' clocks jumped: \
+         correct the clocks, then run `strongroom fleet confirm-time`"
     )]
     TimeFrozen,
     /// A key management command was rejected.
@@ -338,8 +338,8 @@ pub enum Refusal {
     )]
     ActNotDue { act: LogIndex },
     #[error(
-        "pending change {act} is blocked because a backup that it would delete is being read: it \
-         is retried automatically"
+        "pending change {act} is blocked because a backup that it would delete is being read: the \
+         change is retried automatically"
     )]
     ActBlocked { act: LogIndex },
     #[error(

@@ -138,8 +138,8 @@ impl BundleManager {
         Err(ApiError::new(
             Code::Unavailable,
             format!(
-                "{}; mount the same share (not a copy) on every coordinator, and use the same \
-                 [bucket] section on all of them",
+                "{}; mount the same network share (not a copy) on every coordinator, and use the \
+                 same [bucket] section on all of them",
                 self.describe_bucket_mismatch(&strangers)
             ),
         ))

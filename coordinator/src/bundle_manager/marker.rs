@@ -32,8 +32,8 @@ pub(super) fn find(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
             Code::Unavailable,
             format!(
                 "{bucket} has no {MARKER}, so it is not recognized as this fleet's bucket; mount \
-                 the share or correct [bucket]. If it is the right bucket, run `strongroom fleet \
-                 bundles --to bucket` again"
+                 the network share, or correct the [bucket] section of the config. If it is the \
+                 right bucket, run `strongroom fleet bundles --to bucket` again"
             ),
         )
     })?;
@@ -141,7 +141,7 @@ mod tests {
         let find = |fleet| find(bucket, fleet);
         let missing = find(ours).unwrap_err();
         assert_eq!(missing.code(), Code::Unavailable);
-        assert!(missing.to_string().contains("mount the share"), "{missing}");
+        assert!(missing.to_string().contains("mount the network share"), "{missing}");
         assert_eq!(bucket.list("").unwrap(), [], "who looks writes nothing");
 
         mark(bucket, ours).unwrap();

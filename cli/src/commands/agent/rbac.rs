@@ -62,8 +62,8 @@ pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
         .or_else(of_neuvector)
         .ok_or_else(|| {
             Error::usage(
-                "the config has no matching source of kind \"kubernetes\" or \"neuvector\", or \
-                 with an app_binding",
+                "the config has no matching source that uses the Kubernetes API (a source of kind \
+                 \"kubernetes\" or \"neuvector\", or one with an app_binding)",
             )
             .with_remedy("select a source with --source")
         })?;
