@@ -61,7 +61,7 @@ pub enum AgentCommand {
 /// Arguments of `agent init`.
 #[derive(Debug, Args)]
 pub struct InitArgs {
-    /// Key directory (`state_dir` in agent.toml). `agent init` creates it
+    /// Directory for the agent's keys (`state_dir` in agent.toml). `agent init` creates it
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
 }
@@ -69,7 +69,8 @@ pub struct InitArgs {
 /// Flags that supply a token.
 #[derive(Args)]
 pub struct TokenText {
-    /// Enrollment token from `strongroom cluster enroll` or `strongroom operator add`
+    /// Enrollment token. An admin creates it with `strongroom cluster enroll` for an agent, or with
+    /// `strongroom operator add` for a user
     #[arg(
         value_name = "TOKEN",
         env = "STRONGROOM_ENROLL_TOKEN",
@@ -107,11 +108,11 @@ impl TokenText {
 pub struct EnrollArgs {
     #[command(flatten)]
     token: TokenText,
-    /// Directory for the agent's files. It must be empty, not exist, or belong to an agent that
-    /// needs a new certificate
+    /// New or empty directory for the agent's keys, certificate and config. To give an enrolled
+    /// agent a new certificate, pass its existing directory
     #[arg(long, value_name = "DIR", env = "STRONGROOM_ENROLL_DIR")]
     pub dir: PathBuf,
-    /// Name of the cluster. Required if the token is for several clusters
+    /// Name of the cluster. Required with a multi-cluster token from `cluster token create`
     #[arg(long, value_name = "NAME", env = "STRONGROOM_ENROLL_NAME")]
     pub name: Option<String>,
     /// UID of the cluster's kube-system namespace
@@ -120,11 +121,11 @@ pub struct EnrollArgs {
     /// Address on which to serve /metrics over plain HTTP [default: disabled]
     #[arg(long, value_name = "IP:PORT", env = "STRONGROOM_ENROLL_METRICS_LISTEN")]
     pub metrics_listen: Option<SocketAddr>,
-    /// Directory with an existing kek.key and signing.key, from `agent init` or `key recover`
-    /// [default: generate new keys]
+    /// Reuse the cluster key (kek.key) and signing key (signing.key) in this directory, written by
+    /// `agent init` or `key recover` [default: generate new keys]
     #[arg(long, value_name = "DIR")]
     pub keys: Option<PathBuf>,
-    /// How long to wait for approval if the token is for several clusters
+    /// With a multi-cluster token, how long to wait for an admin to run `cluster approve`
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = datetime::parse_duration_ms)]
     pub wait: u64,
 }

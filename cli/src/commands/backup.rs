@@ -33,7 +33,7 @@ pub enum BackupCommand {
     Now(now::NowArgs),
     /// List backups, newest first
     List(ListArgs),
-    /// Show the details of a backup, and its items if you pass a key
+    /// Show the details of a backup; with the cluster key or recovery key, also list its items
     Show(inspect::ShowArgs),
     /// Compare two backups, of one cluster or of two
     Diff(diff::DiffArgs),

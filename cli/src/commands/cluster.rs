@@ -33,8 +33,8 @@ pub enum ClusterCommand {
     Enroll(enroll::EnrollArgs),
     /// Set or remove a cluster's labels (requires the admin role)
     ///
-    /// Labels decide which retention policies apply. A change that keeps fewer backups needs a second
-    /// admin's approval and a delay.
+    /// Labels decide which retention policies apply. If the new labels would reduce retention, the
+    /// change needs a second admin's approval and takes effect after a delay.
     Label(label::LabelArgs),
     /// Manage tokens that enroll several clusters (requires the admin role)
     #[command(subcommand)]
@@ -46,7 +46,8 @@ pub enum ClusterCommand {
   # Approve a waiting agent
   strongroom cluster approve edge-7")]
     Approve(enroll::DecideArgs),
-    /// Reject a waiting agent until its token expires (requires the admin role)
+    /// Reject a waiting agent; the rejection lasts until its token expires (requires the admin
+    /// role)
     #[command(after_help = "Examples:
   # Reject a waiting agent
   strongroom cluster reject edge-8")]
@@ -85,7 +86,7 @@ pub enum ClusterCommand {
     RotateDek(keys::RotateArgs),
     /// Approve a cluster's new signing key after the old one was lost (requires the admin role)
     ApproveLineage(keys::ApproveArgs),
-    /// Pin a cluster's signing key on this machine, to verify the origin of its backups
+    /// Trust a cluster's signing key on this machine, to verify the origin of its backups
     Pin(keys::PinArgs),
 }
 

@@ -22,7 +22,8 @@ pub enum FleetCommand {
   # Recreate a lost fleet from a coordinator snapshot, prompting for the shares
   strongroom fleet init --from-snapshot prod.snapshot --shares --dir /var/lib/strongroom/coordinator --listen 10.0.0.1:7401")]
     Init(Box<init::InitArgs>),
-    /// Show or change where bundles are stored: on the coordinators' disks or in a bucket
+    /// Show or change where backup data (bundles) is stored: on the coordinators' disks or in a
+    /// bucket
     #[command(after_help = "Examples:
   # Move all bundles to the bucket
   strongroom fleet bundles --to bucket
@@ -46,8 +47,8 @@ pub enum FleetCommand {
     Authority(authority::AuthorityCommand),
     /// Confirm that the coordinators' clocks are correct after a clock jump
     ///
-    /// A large clock jump freezes log time, which pauses expiry and pruning. This command resumes
-    /// it from the coordinators' current time.
+    /// After a large clock jump, the coordinators pause expiry and pruning. Check their clocks,
+    /// then run this command to accept the current time and resume both.
     #[command(after_help = "Examples:
   # Resume log time after you have checked the clocks
   strongroom fleet confirm-time")]

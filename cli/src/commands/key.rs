@@ -38,7 +38,7 @@ pub enum KeyCommand {
   # Print three shares, any two of which reconstruct the key
   strongroom key init --shares 3 --threshold 2")]
     Init(InitArgs),
-    /// Show the recovery key's fingerprint, rotation progress and attested shares
+    /// Show the recovery key's fingerprint, rotation progress and shares checked by `key attest`
     ///
     /// Lists the clusters whose keys are still encrypted with a previous recovery key. With
     /// --recovery-pub, describes that file instead and does not contact the coordinators.
@@ -57,7 +57,7 @@ pub enum KeyCommand {
   # Type the share at a prompt, without contacting the coordinators
   strongroom key attest --recovery-pub recovery.pub --offline")]
     Attest(AttestArgs),
-    /// Verify that the shares decrypt a real key bundle, without writing anything
+    /// Verify that the recovery key or its shares decrypt a backup's keys, without writing anything
     #[command(after_help = "Examples:
   # Test the shares against an exported backup
   strongroom key verify --file harbour.export --shares")]

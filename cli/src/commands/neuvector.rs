@@ -56,7 +56,7 @@ pub enum NeuVectorCommand {
   # Show the old and new values of changed network rules
   strongroom neuvector diff old.conf.gz new.conf.gz rules --show-values")]
     Diff(diff::DiffArgs),
-    /// Convert an export to the files that controllers load from their persistent volume
+    /// Convert an export to the files that NeuVector controllers load from their persistent volume
     #[command(after_help = "Examples:
   # Write the .backup files to a new directory
   strongroom neuvector split NV.conf.gz --to ./backup --keys store-secret.yaml")]

@@ -37,8 +37,9 @@ pub enum NodeCommand {
     Token(token::TokenArgs),
     /// Promote a coordinator to a voter (requires the admin role)
     ///
-    /// The change takes effect when the coordinator has caught up and a quorum of the new voters
-    /// stores every bundle.
+    /// Voters are the coordinators that count toward quorum. The promotion takes effect when the
+    /// coordinator has caught up and all backup data is stored on a quorum of the new set of
+    /// voters.
     #[command(after_help = "Examples:
   # Promote a coordinator that has joined
   strongroom node promote coordinator-2")]
@@ -63,7 +64,7 @@ pub enum NodeCommand {
   # Move leadership away before maintenance
   strongroom node transfer-leader coordinator-2")]
     TransferLeader(members::TransferArgs),
-    /// Verify every bundle that the coordinators store
+    /// Verify every bundle (file of backup data) that the coordinators store
     ///
     /// Damaged copies are quarantined and repaired from other coordinators.
     #[command(after_help = "Examples:

@@ -55,7 +55,7 @@ pub enum OperatorCommand {
 /// A user's role.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum RoleArg {
-    /// Can read everything, and restore with a key
+    /// Can read everything, and restore if they have the cluster key or recovery key
     Viewer,
     /// Can also hold backups, clear findings and save snapshots
     Operator,
@@ -77,8 +77,8 @@ pub struct AddArgs {
     /// Lifetime of the token, such as 90s, 2h or 7d
     #[arg(long, value_name = "TIME", default_value = "2h", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
-    /// The fleet's recovery.pub. The token's holder accepts no other recovery key
-    /// [default: the one in --operator-dir]
+    /// The fleet's recovery.pub. Enrollment fails if the coordinators present a different recovery
+    /// key [default: the one in --operator-dir]
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 }
@@ -99,8 +99,7 @@ pub struct EnrollArgs {
 pub struct RevokeArgs {
     /// Name of the user
     pub name: String,
-    /// Revoke the name even if it is unknown, for a certificate that the coordinators never
-    /// recorded
+    /// Revoke a user who has a certificate but is missing from `operator list`
     #[arg(long)]
     pub unlisted: bool,
 }

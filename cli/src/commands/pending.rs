@@ -20,7 +20,8 @@ pub enum PendingCommand {
   # List changes that are waiting for approval or for their delay to pass
   strongroom pending list")]
     List(ListArgs),
-    /// Show which backups a pending policy or label change would prune
+    /// Preview the backups that a pending change to retention policies or cluster labels would
+    /// prune
     #[command(after_help = "Examples:
   # Review change 42
   strongroom pending show 42

@@ -19,14 +19,14 @@ use crate::views::policy::{PolicySetText, RetentionChangeText, VerdictsText};
 /// Commands for retention policies.
 #[derive(Debug, Subcommand)]
 pub enum PolicyCommand {
-    /// Validate a policy file and run its tests, without applying it
+    /// Validate a policy file and run its `tests:` section, without applying the file
     Check(CheckArgs),
     /// Preview a policy file: show the changed rules and the backups that would be pruned
     Diff(DiffArgs),
     /// Replace all retention policies with those in a file (requires the admin role)
     ///
-    /// A change that keeps more backups takes effect immediately. A change that keeps fewer needs a
-    /// second admin's approval and a delay, three days by default.
+    /// Increasing retention takes effect immediately. Reducing retention needs a second admin's
+    /// approval and takes effect after a delay, three days by default.
     Apply(ApplyArgs),
     /// Show the active policies, or the rules that apply to a cluster
     Show(show::ShowArgs),
@@ -52,7 +52,8 @@ pub enum PolicyCommand {
 pub struct CheckArgs {
     /// The policy file, or `default` for the built-in policy
     pub file: PathBuf,
-    /// Do not contact the coordinators: skip the tests and the check for selectors that match no cluster
+    /// Do not contact the coordinators. This skips the file's `tests:` section and the check for
+    /// selectors that match no cluster
     #[arg(long)]
     pub offline: bool,
 }

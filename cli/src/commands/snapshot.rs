@@ -67,7 +67,7 @@ pub struct SaveArgs {
     /// The file to write.
     #[command(flatten)]
     pub to: OutFile,
-    /// Include all bundles, which stay encrypted
+    /// Also include the backup data (bundles), which stays encrypted
     #[arg(long)]
     pub include_bundles: bool,
     /// Limit the download to this many bytes per second. 0 means unlimited

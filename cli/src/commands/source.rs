@@ -13,7 +13,8 @@ use crate::output::TextTable;
 /// Commands for sources.
 #[derive(Debug, Subcommand)]
 pub enum SourceCommand {
-    /// Find applications to back up from a cluster's AppBindings
+    /// Find applications to back up by reading a cluster's AppBinding resources, such as
+    /// KubeVault's
     #[command(after_help = "Examples:
   # List the applications, with a source for agent.toml for each one
   strongroom source discover --context harbour")]

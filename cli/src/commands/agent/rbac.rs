@@ -22,7 +22,7 @@ pub struct RbacArgs {
     /// Kubeconfig for API discovery [default: the one in the agent config, or KUBECONFIG]
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
-    /// Source that selects the Kubernetes cluster, if the config covers several
+    /// If the config covers several Kubernetes clusters, use the cluster of this source
     #[arg(long, value_name = "NAME")]
     pub source: Option<String>,
     /// Name of the ServiceAccount, its role and its role binding

@@ -17,14 +17,14 @@ use crate::output::count;
 /// Selects backups when no backup ID is given.
 #[derive(Debug, Args)]
 pub struct ChoiceArgs {
-    /// A backup ID, or a cluster name for its newest backup. With --offline, the newest backup whose bundles
-    /// are all on that disk [default with --offline: every cluster]
+    /// A backup ID, or a cluster name for its newest backup. With --offline, a cluster name selects
+    /// the newest backup that is fully stored in DATA_DIR [default with --offline: every cluster]
     #[arg(value_name = "CLUSTER[@NUMBER]")]
     pub cluster: Option<String>,
     /// Export the newest backup committed at or before this time; a date alone means the end of that day
     #[arg(long, value_name = "TIME", conflicts_with_all = ["point", "all"])]
     pub at: Option<String>,
-    /// With --offline, export every backup whose bundles are all on that disk
+    /// With --offline, export every backup that is fully stored in DATA_DIR
     #[arg(long, requires = "offline", conflicts_with = "point")]
     pub all: bool,
 }

@@ -48,8 +48,8 @@ pub struct EnrollArgs {
     /// Lifetime of the token, such as 90s, 2h or 7d
     #[arg(long, value_name = "TIME", default_value = "2h", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
-    /// The fleet's recovery.pub. The token's holder accepts no other recovery key
-    /// [default: the one in --operator-dir]
+    /// The fleet's recovery.pub. Enrollment fails if the coordinators present a different recovery
+    /// key [default: the one in --operator-dir]
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 }
@@ -85,8 +85,8 @@ pub struct TokenArgs {
     /// Lifetime of the token, such as 90s, 2h or 7d
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
-    /// The fleet's recovery.pub. The token's holder accepts no other recovery key
-    /// [default: the one in --operator-dir]
+    /// The fleet's recovery.pub. Enrollment fails if the coordinators present a different recovery
+    /// key [default: the one in --operator-dir]
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 }

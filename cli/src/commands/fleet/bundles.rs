@@ -35,7 +35,7 @@ pub enum BundleLocationArg {
 /// Commands for bundle storage.
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub enum BundlesCommand {
-    /// Show where bundles are stored and the progress of a move
+    /// Show where backup data is stored, and the progress of a move between disks and bucket
     #[command(after_help = "Examples:
   # Show the storage location
   strongroom fleet bundles status")]

@@ -19,9 +19,9 @@ use crate::systemd::ServerUnit;
 /// Arguments of `fleet init`.
 #[derive(Debug, Args)]
 pub struct InitArgs {
-    /// Public recovery key (recovery.pub) with which all cluster keys are encrypted. With
-    /// --from-snapshot, the fleet's CA must be decrypted instead: use --share, or pass a private
-    /// recovery key file here
+    /// Public recovery key (recovery.pub) with which all cluster keys are encrypted.
+    /// --from-snapshot needs the private recovery key instead, to decrypt the fleet's CA: pass the
+    /// private key file here, or use --share
     #[arg(
         long,
         value_name = "FILE",

@@ -35,8 +35,8 @@ pub struct RotateArgs {
     /// decrypts every backup
     #[arg(long, value_name = "FILE")]
     pub new_seed_file: Option<PathBuf>,
-    /// Re-encrypt the remaining keys of a cluster that has no agent, using the previous recovery
-    /// key. Can be repeated
+    /// Finish the rotation for a cluster that has no agent to re-encrypt its keys. Needs the
+    /// previous recovery key. Can be repeated
     #[arg(
         long,
         value_name = "CLUSTER",

@@ -14,10 +14,11 @@ use crate::output::count;
 /// Arguments of `key verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// Exported backup or key bundle to decrypt
+    /// Exported backup to decrypt, or a key bundle (the part of a backup that holds its keys)
     #[arg(long, value_name = "FILE")]
     pub file: PathBuf,
-    /// File with the key bundle's wrapped keys. Required if --file is a key bundle
+    /// File with the encrypted copies of the key that decrypts the key bundle. Required if --file
+    /// is a key bundle
     #[arg(long, value_name = "FILE")]
     pub wraps: Option<PathBuf>,
     #[command(flatten)]

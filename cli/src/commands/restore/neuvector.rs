@@ -24,7 +24,7 @@ pub(super) struct NeuVectorArgs {
     /// Restore items through the REST API: users stay logged in, but some IDs change
     #[arg(long, requires = "to_neuvector")]
     keep_sessions: bool,
-    /// Do not re-create missing custom resources that are newer than this backup
+    /// Do not restore missing NeuVector custom resources from a later backup
     #[arg(long, requires = "to_neuvector")]
     without_newer_resources: bool,
     /// NeuVector's namespace [default: from the backup]
@@ -33,7 +33,7 @@ pub(super) struct NeuVectorArgs {
     /// Controller address, https://HOST:PORT [default: from the backup, or the pods]
     #[arg(long, value_name = "URL", value_delimiter = ',', requires = "to_neuvector")]
     neuvector_address: Vec<String>,
-    /// CA certificate [default: pin the certificate in the controllers' Secret]
+    /// CA certificate [default: trust only the certificate in the NeuVector controllers' Secret]
     #[arg(long, value_name = "FILE", requires = "to_neuvector")]
     neuvector_ca: Option<PathBuf>,
     /// Admin API key as NAME:SECRET [default: from the backup, or the bootstrap password]

@@ -31,7 +31,8 @@ pub(super) struct VaultArgs {
     /// Vault address; list every node for a full restore [default: VAULT_ADDR, or from the backup]
     #[arg(long, value_name = "URL", value_delimiter = ',', requires = "to_vault")]
     vault_address: Vec<String>,
-    /// KubeVault AppBinding of the target Vault [default: from the backup; none with an address]
+    /// KubeVault AppBinding of the target Vault [default: from the backup, unless you give a Vault
+    /// address]
     #[arg(long, value_name = "NAMESPACE/NAME", requires = "to_vault")]
     app_binding: Option<BindingName>,
     /// CA certificate [default: VAULT_CACERT]

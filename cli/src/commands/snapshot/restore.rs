@@ -21,8 +21,8 @@ pub struct RestoreArgs {
     /// The fleet's recovery key, which proves that what is restored can be opened
     #[command(flatten)]
     recovery: RecoveryArgs,
-    /// Also look for bundles in this directory, such as `bundles` in an old data directory. Can be
-    /// repeated
+    /// Also look for backup data in this directory, such as `bundles` in a coordinator's old data
+    /// directory. Can be repeated
     #[arg(long, value_name = "DIR")]
     pub bundles_from: Vec<PathBuf>,
     /// Restore the intact part of a damaged snapshot and list the affected backups
