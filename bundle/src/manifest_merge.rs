@@ -12,7 +12,7 @@ use crate::manifest::{Item, ItemKey, Manifest, ManifestError, ManifestForm, Mani
 ///
 /// # Errors
 /// Returns [`ManifestError::WrongBase`] or [`ManifestError::WrongForm`] if the manifests do not
-/// belong together, and [`ManifestError::ManifestTotals`] if the result does not match the delta's totals.
+/// belong together, and [`ManifestError::Totals`] if the result does not match the delta's totals.
 pub fn merge(
     base_id: BundleId,
     base: Manifest,

@@ -182,7 +182,7 @@ fn sentence(all: usize, behind: &[String], suspect: &[String], revoked: usize) -
 }
 
 impl HealthSummary {
-    /// Builds the summary. `now` is wall-clock time, as for [`StatusView::describe`].
+    /// Builds the summary. `now` is wall-clock time.
     pub fn of(status: &StatusView, zone: &TimeZone, now: LogTime) -> Self {
         let now = now.max(LogTime::from_millis(status.log_time_ms));
         let is_fresh = |ms| now.millis_since(LogTime::from_millis(ms)) < DAY_MS;

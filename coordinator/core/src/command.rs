@@ -265,7 +265,7 @@ pub struct RecordHolders {
     pub present: Vec<BundleId>,
     /// Bundles that are missing or damaged on the node.
     pub absent: Vec<BundleId>,
-    /// The value of [`crate::Home::changed`] that the node had applied when it checked. A copy
+    /// The value of [`crate::BundleHomeState::changed`] that the node had applied when it checked. A copy
     /// reported before the latest change may have been deleted since.
     pub home: LogIndex,
 }

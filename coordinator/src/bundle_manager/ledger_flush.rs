@@ -29,7 +29,7 @@ impl BundleManager {
         if let Err(error) = flush(&self.inner.env, &self.inner.ledger).await {
             tracing::warn!(
                 error = super::error_chain(&error),
-                "cannot flush the bundle ledger; it will be rebuilt at the next start"
+                "cannot flush the local bundle index; it will be rebuilt at the next start"
             );
         }
     }

@@ -10,7 +10,7 @@ use crate::store::ControllerState;
 use crate::wire::Reply;
 use crate::{export_format, rules, writes};
 
-/// The password of `admin` in [`State::Example`](crate::State::Example).
+/// The password of `admin` in [`crate::InitialState::Example`].
 pub const EXAMPLE_PASSWORD: &str = "Quay-Lantern-47";
 /// The decrypted `bind_password` of the example's `ldap1` server.
 pub const EXAMPLE_BIND_PASSWORD: &str = "quay-bind-tide-table";

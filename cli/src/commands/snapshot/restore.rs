@@ -18,7 +18,7 @@ pub struct RestoreArgs {
     /// Snapshot file
     #[arg(required_unless_present = "abandon")]
     pub file: Option<PathBuf>,
-    /// The fleet's recovery key, which proves that what is restored can be opened
+    /// The recovery key, to check that the restored backups can be decrypted
     #[command(flatten)]
     recovery: RecoveryArgs,
     /// Also look for backup data in this directory, such as `bundles` in a coordinator's old data
