@@ -128,7 +128,9 @@ fn findings_are_raised_only_through_table_entries() {
     let tables = sources.iter().filter(|(path, _)| path.contains("finding_kinds"));
     let entries = tables.flat_map(|(_, text)| text.lines()).filter_map(|line| {
         let (constant, rest) = line.trim().split_once(" = \"")?;
-        Some((constant, rest.split('"').next()?))
+        // Descriptions and remedies may quote config keys.
+        let is_constant = constant.chars().all(|c| c.is_ascii_uppercase() || c == '_');
+        is_constant.then_some((constant, rest.split('"').next()?))
     });
     let entries: Vec<_> = entries.collect();
     assert_eq!(entries.len(), finding_kinds::all().count(), "a table is joined nowhere");
