@@ -135,7 +135,7 @@ pub enum OpenError {
     },
     /// A backup is marked as unchanged without a valid signature from the cluster.
     #[error(
-        "the coordinator reports this backup as identical to backup {since}, but that record is \
+        "the coordinator reports this backup as identical to backup {since}, but that report is \
          not signed by the cluster, so it may be forged: try another coordinator"
     )]
     BadStatement {

@@ -38,7 +38,10 @@ pub(crate) fn read_one_share() -> Result<ProvidedShare> {
         (Some(share), None) => Ok(share),
         (None, _) => Err(Error::new(Code::KeyMissing, "no share was given")
             .with_remedy("pass a share file, or one share on standard input")),
-        (Some(_), Some(_)) => Err(Error::usage("more than one share was given; pass only one")),
+        (Some(_), Some(_)) => Err(Error::usage(
+            "this command checks one share at a time, but \
+            several were given",
+        )),
     }
 }
 

@@ -164,7 +164,7 @@ impl BundleManagerInner {
             Err(ApiError::new(
                 Code::Busy,
                 format!(
-                    "bundle {} is already being written to node {}; try again",
+                    "backup data (bundle {}) is already being written to node {}; try again",
                     bundle.short(),
                     self.this
                 ),

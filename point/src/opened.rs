@@ -85,7 +85,7 @@ pub enum PointError {
         #[source]
         source: Box<OpenError>,
     },
-    #[error("the incremental manifest does not match its base: {0}")]
+    #[error("this incremental backup does not match the full backup that it builds on: {0}")]
     Merge(#[from] ManifestError),
     #[error("the backup's metadata does not match its signed contents: {what}")]
     Contradiction { what: &'static str },

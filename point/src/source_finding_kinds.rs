@@ -46,18 +46,21 @@ proto_types::finding_kinds! {
     KEYS_TOO_LARGE = "source-keys-too-large", Warning, ByItself,
         "restrict `keys` in agent.toml to items that decrypt other data. skipped.txt in the \
          agent's state_dir lists the keys that did not fit";
-    /// A large share of a source's items was deleted, at once or over several days. For a command, its output shrank
-    /// by half. The last backup before the loss is held until you clear the finding.
+    /// A large share of a source's items was deleted, at once or over several days. For a source
+    /// that backs up a command's output, the output shrank by half. The last backup before the loss is held until you clear the finding.
     MASS_DELETION = "source-mass-deletion", Warning, ByPerson,
         "compare the held backup with the newest one using `strongroom backup diff`. If the deletion was not intended, \
-         restore the held backup with `strongroom restore --point ID`. Then release it with `strongroom finding clear`";
+         restore the held backup with `strongroom restore --point ID`. When you no longer need \
+         that backup, run `strongroom finding clear`";
     /// A large share of a source's items was overwritten with unrelated content, at once or over several days.
     /// Ransomware causes this. The last backup before the loss is held until you clear the finding.
     MASS_OVERWRITE = "source-mass-overwrite", Warning, ByPerson,
         "compare the held backup with the newest one using `strongroom backup diff`. If the change was not intended, \
-         restore the held backup with `strongroom restore --point ID`. Then release it with `strongroom finding clear`";
-    /// A source is empty, or lost more than half of its items and at least five. The finding is also raised
-    /// when all files of a small source are replaced by fewer files. An unmounted volume can cause this.
+         restore the held backup with `strongroom restore --point ID`. When you no longer need \
+         that backup, run `strongroom finding clear`";
+    /// A source is empty, or lost more than half of its items (five items or more). For a source
+    /// with only a few files, the finding is also raised when they are all replaced by fewer or
+    /// much smaller files. An unmounted volume can cause this.
     /// The last backup before the loss is held.
     EMPTIED = "source-emptied", Warning, Either,
         "if this was not intended, check for an unmounted volume, or restore the backup named in \
@@ -77,7 +80,7 @@ proto_types::finding_kinds! {
          restore the backup named in the finding with `strongroom restore --point ID`. If it was \
          intended, run `strongroom finding clear`. Clearing the finding allows that backup to be \
          pruned";
-    /// A source lost all of its keys, or more than half and at least five. Keys are items that
+    /// A source lost all of its keys, or more than half of them (five keys or more). Keys are items that
     /// decrypt other data, such as Vault's unseal keys or the items that `keys` in `agent.toml`
     /// selects. The last backup before the loss is held.
     KEYS_GONE = "source-keys-gone", Warning, Either,

@@ -181,7 +181,7 @@ pub enum BundleError {
         ByteCount::new(*reserve_bytes)
     )]
     NoSpace { id: BundleId, free_bytes: u64, reserve_bytes: u64 },
-    #[error("bundle {id} is not stored on this node")]
+    #[error("this coordinator has no copy of the backup data (bundle {id})")]
     NotFound { id: BundleId },
     /// A write arrived without a preceding `begin`.
     #[error("no upload of bundle {id} is in progress on this node: start it again")]

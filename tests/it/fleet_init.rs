@@ -282,8 +282,8 @@ async fn assert_invalid_tokens_rejected(fleet: &mut BootstrappedFleet, used: &st
     .await;
     // A token cannot reuse the name or address of an existing member.
     for (arguments, parts) in [
-        (["coordinator-2", "--address", "new:1"], ["name", "node 2"]),
-        (["new", "--address", &address], ["address", "node 2"]),
+        (["coordinator-2", "--address", "new:1"], ["name", "coordinator 2"]),
+        (["new", "--address", &address], ["address", "coordinator 2"]),
     ] {
         let done = fleet.run_as_admin(1, &[&["node", "token"][..], &arguments].concat()).await;
         done.assert_refused("a taken one", Code::AlreadyExists, &parts);

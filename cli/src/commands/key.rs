@@ -38,7 +38,7 @@ pub enum KeyCommand {
   # Print three shares, any two of which reconstruct the key
   strongroom key init --shares 3 --threshold 2")]
     Init(InitArgs),
-    /// Show the recovery key's fingerprint, rotation progress and shares checked by `key attest`
+    /// Show the status of the recovery key and its shares
     ///
     /// Lists the clusters whose keys are still encrypted with a previous recovery key. With
     /// --recovery-pub, describes that file instead and does not contact the coordinators.

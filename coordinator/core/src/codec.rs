@@ -85,14 +85,18 @@ pub enum DecodeError {
     #[error("not a strongroom state file: the magic bytes are wrong")]
     NotAState,
     /// A row exceeds the maximum encoded length.
-    #[error("the state is damaged: a row has an invalid length of {bytes} bytes")]
+    #[error(
+        "the coordinator's replicated state is damaged: a record has an invalid length of {bytes} bytes"
+    )]
     RowTooLong {
         /// The declared length.
         bytes: u32,
     },
-    #[error("the state is damaged: found {found} rows, but expected {expected}")]
+    #[error(
+        "the coordinator's replicated state is damaged: found {found} records, but expected {expected}"
+    )]
     RowCount { found: u64, expected: u64 },
-    #[error("the state is damaged: its rows are inconsistent ({what})")]
+    #[error("the coordinator's replicated state is damaged: its records are inconsistent ({what})")]
     Contradiction {
         /// Description of the inconsistency.
         what: &'static str,

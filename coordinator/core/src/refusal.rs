@@ -235,8 +235,8 @@ pub enum Refusal {
         restore: LeaseId,
     },
     #[error(
-        "the agent session of cluster {cluster} expired when the fleet was restored from a \
-         snapshot: open a new session"
+        "the coordinators were restored from a snapshot, so the agent of cluster {cluster} must \
+         open a new session; it does so automatically"
     )]
     SessionEnded { cluster: ClusterId },
     #[error(

@@ -27,7 +27,7 @@ proto_types::finding_kinds! {
     CONTROLLER_STOPPED = "controller-stopped", Critical, ByItself,
         "run `kubectl describe pod` to find out why its pods are not ready. Its objects remain in \
          the backups";
-    /// A monitored controller is running again, but has only the objects of a fresh installation.
+    /// A monitored application, such as NeuVector, restarted and lost its Kubernetes objects.
     /// The backup named in the finding contains the missing objects. The agent restores them
     /// automatically only if you have set `auto_restore = "on_empty"`. The agent monitors the
     /// workloads listed under `[[sources.controllers]]` in `agent.toml`, and the controller of each

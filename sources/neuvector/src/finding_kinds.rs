@@ -75,8 +75,7 @@ proto_types::finding_kinds! {
     /// waits 20 seconds for locked data, then leaves it out.
     SLOW = "source-neuvector-slow", Warning, ByItself,
         "run another backup. If your exports are always this slow, raise this source's \
-         slow_seconds in agent.toml to 20 more than your fastest export takes: for example, to 45 \
-         if it takes 25 seconds";
+         slow_seconds in agent.toml to the duration of your fastest export plus 20 seconds";
     /// The agent has no NeuVector admin API key to include in backups. A full restore replaces all
     /// of NeuVector's users and API keys with those in the backup. Without an admin API key among
     /// them, strongroom could not log in again to retry a failed restore. To restore single items,

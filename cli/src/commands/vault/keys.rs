@@ -21,8 +21,8 @@ const KEY_FORMATS_HINT: &str = "--keys accepts the output of `vault operator ini
 /// Keys that decrypt a Vault snapshot.
 #[derive(Debug, Args)]
 pub(super) struct KeyArgs {
-    /// File with unseal keys: the output of `vault operator init`, the unsealer's Secret, or one
-    /// key per line; repeatable [default: prompt for the keys]
+    /// File with unseal keys: the output of `vault operator init`, KubeVault's unseal key
+    /// Secret, or a plain list of keys; repeatable [default: prompt for the keys]
     #[arg(long, value_name = "FILE")]
     pub(super) keys: Vec<PathBuf>,
     /// Storage `path` of the Vault to read, if a Consul snapshot contains several Vaults
