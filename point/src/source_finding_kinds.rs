@@ -47,7 +47,8 @@ proto_types::finding_kinds! {
         "restrict `keys` in agent.toml to items that decrypt other data. skipped.txt in the \
          agent's state_dir lists the keys that did not fit";
     /// A large share of a source's items was deleted, at once or over several days. For a source
-    /// that backs up a command's output, the output shrank by half. The last backup before the loss is held until you clear the finding.
+    /// that backs up a command's output, the output shrank by half. The last backup before the
+    /// loss is held until you clear the finding.
     MASS_DELETION = "source-mass-deletion", Warning, ByPerson,
         "compare the held backup with the newest one using `strongroom backup diff`. If the deletion was not intended, \
          restore the held backup with `strongroom restore --point ID`. When you no longer need \
