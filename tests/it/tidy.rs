@@ -250,8 +250,8 @@ fn tidy_no_banned_macros_in_product_code() {
         let is_test =
             shown.contains("/tests/") || shown.contains("tests.rs") || shown.starts_with("tests/");
         for (word, remedy) in banned {
-            // Tests may print skip reasons and measurements.
-            if is_test && word.starts_with("print") {
+            // Tests may print skip reasons and measurements, and examples their results.
+            if (is_test || shown.contains("/examples/")) && word.starts_with("print") {
                 continue;
             }
             assert!(!text.contains(word), "{shown} contains {word:?}: {remedy}");
