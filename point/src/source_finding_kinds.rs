@@ -13,7 +13,7 @@ proto_types::finding_kinds! {
          NeuVector API key with the reader role, then run `strongroom backup now --config \
          agent.toml`. If NeuVector is empty, see docs/operations/neuvector-lost.md";
     /// The agent discarded four consecutive Vault or Consul snapshots. They were truncated, damaged
-    /// or stalled, or the server was not the leader for the whole transfer. Vault sends truncated
+    /// or stalled, or the server lost its leadership during the transfer. Vault sends truncated
     /// snapshots with status 200 when its seal is not working.
     SNAPSHOT_SPOILT = "source-snapshot-spoilt", Critical, ByItself,
         "see the agent's log for why each snapshot was discarded. Check the server's log for seal \

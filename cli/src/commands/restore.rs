@@ -57,8 +57,8 @@ pub struct RestoreArgs {
     /// Backup ID, or its number if you name the cluster
     #[arg(long, visible_alias = "backup", value_name = "ID", conflicts_with = "from", help_heading = BACKUP)]
     pub point: Option<String>,
-    /// Restore from an export, or undo a restore with the file it saved in --safety-dir; needs no
-    /// coordinators
+    /// Restore from an export file, without coordinators. To undo a restore, pass its safety
+    /// file
     #[arg(long, value_name = "FILE", help_heading = BACKUP)]
     pub from: Option<PathBuf>,
     /// Restore the intact items of a damaged export

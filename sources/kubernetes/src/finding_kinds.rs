@@ -35,7 +35,8 @@ proto_types::finding_kinds! {
     CONTROLLER_EMPTY = "controller-empty", Critical, ByItself,
         "restore the objects from that backup with `strongroom restore --to-kubernetes --point \
          ID`. To restore them automatically, set auto_restore = \"on_empty\"";
-    /// A monitored controller lacks objects that it had in the last seven days. The agent started
+    /// Kubernetes objects that a monitored controller managed in the last seven days are
+    /// missing. The agent started
     /// with an empty `state_dir`, so it cannot tell whether the objects were deleted on purpose. It
     /// does not restore them automatically, even if you have set `auto_restore = "on_empty"`. The
     /// agent monitors the workloads listed under `[[sources.controllers]]` in `agent.toml`, and the
@@ -43,16 +44,17 @@ proto_types::finding_kinds! {
     CONTROLLER_IN_DOUBT = "controller-in-doubt", Warning, ByPerson,
         "if you need the objects, restore the last backup that contains them with `strongroom \
          restore --to-kubernetes --point ID`. Then run `strongroom finding clear`";
-    /// A monitored controller restarted without its objects, and the automatic restore failed. The
+    /// A monitored controller restarted, the objects that it manages were gone, and restoring
+    /// them failed. The
     /// agent tries to restore the objects because you set `auto_restore = "on_empty"`. The agent
     /// monitors the workloads listed under `[[sources.controllers]]` in `agent.toml`, and the
     /// controller of each NeuVector source.
     CONTROLLER_RESTORE_FAILED = "controller-restore-failed", Critical, ByItself,
         "see unrestored.txt in the agent's state_dir for the cause. The agent keeps retrying; to \
          restore manually, run `strongroom restore --to-kubernetes`";
-    /// A monitored controller restarted without its objects, and the agent restored them from a
-    /// backup. The agent did this because you set `auto_restore = "on_empty"`. It first saved the
-    /// state before the restore: in another backup that the finding names or, for a NeuVector
+    /// A monitored controller restarted, the objects that it manages were gone, and the agent
+    /// restored them. The agent did this because you set `auto_restore = "on_empty"`. The state
+    /// that was overwritten is saved in the backup shown in this finding or, for a NeuVector
     /// source, in a file in `state_dir`. The agent monitors the workloads listed under
     /// `[[sources.controllers]]` in `agent.toml`, and the controller of each NeuVector source.
     CONTROLLER_RESTORED = "controller-restored", Warning or Critical "if some objects could not be restored", ByPerson,

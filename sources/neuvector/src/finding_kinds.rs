@@ -7,16 +7,16 @@ proto_types::finding_kinds! {
     /// can no longer decrypt the fields that it encrypted earlier, and its admission webhooks will
     /// stay down after the next restart of its controllers.
     SECRET_REPLACED = "source-neuvector-secret-replaced", Critical, ByPerson,
-        "restore the previous Secret before any controller starts and before anyone saves a \
+        "restore the previous Secret before any NeuVector controller restarts and before anyone saves a \
          setting. `strongroom backup history store-secret.json --cluster NAME --kek kek.key -o \
-         wide` prints a command to restore each version; apply the version from before this \
-         finding with `kubectl replace -f`. Afterward, or if NeuVector was reinstalled, run \
+         wide` prints a command that writes each version to a file. Run the one for the version \
+         from before this finding, and pass the file to `kubectl replace -f`. Afterward, or if NeuVector was reinstalled, run \
          `strongroom finding clear`";
     /// The Secret `neuvector-store-secret`, which holds NeuVector's encryption keys, was deleted.
     /// The latest backup contains the copy from the previous backup. A NeuVector controller creates
     /// a new Secret within seconds, but the new keys cannot decrypt existing fields.
     SECRET_DELETED = "source-neuvector-secret-deleted", Critical, ByItself,
-        "restore the Secret before any controller starts: run `strongroom restore --cluster \
+        "restore the Secret before any NeuVector controller restarts: run `strongroom restore --cluster \
          NAME --kek kek.key --to DIR --source SOURCE --include store-secret.json`, then \
          `kubectl create -f DIR/store-secret.json`";
     /// The Secret `neuvector-store-secret` has the wrong encryption keys. At least one key decrypts

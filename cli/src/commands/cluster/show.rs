@@ -22,7 +22,7 @@ use crate::views::{
 #[command(after_help = "Examples:
   # Show a cluster
   strongroom cluster show harbour
-  # Include its ID, signing key and epoch
+  # Include internal details, such as its ID and signing key
   strongroom cluster show harbour -o wide")]
 pub struct ShowArgs {
     /// The cluster's name

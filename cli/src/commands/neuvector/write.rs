@@ -29,8 +29,8 @@ pub struct SplitArgs {
 /// Arguments of `neuvector join`.
 #[derive(Debug, Args)]
 pub struct JoinArgs {
-    /// Directory with a restored backup or the files from the controllers' persistent volume, or an
-    /// export in any format
+    /// An export file, or a directory with either a restored backup or NeuVector's volume
+    /// contents
     file: PathBuf,
     /// Output file to create, such as NV.conf.gz
     #[arg(long, value_name = "FILE")]

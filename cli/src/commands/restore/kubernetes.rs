@@ -36,10 +36,10 @@ pub(crate) struct KubernetesArgs {
     /// Kubeconfig context [default: the current context]
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
-    /// Allow restoring into a different cluster, given by its name in the kubeconfig
+    /// Confirm a restore into a different cluster, by repeating its name from the kubeconfig
     #[arg(long, value_name = "NAME")]
     pub(super) into_cluster: Option<String>,
-    /// Also ask the agent at this socket for a backup before overwriting objects
+    /// Make the agent at this socket take a new backup before objects are overwritten
     #[arg(long, value_name = "PATH", env = "STRONGROOM_SOCKET")]
     pub(super) socket: Option<PathBuf>,
 }

@@ -21,10 +21,10 @@ pub(super) struct NeuVectorArgs {
     /// Restore the items that --include selects (group/web, rules/3), or else everything
     #[arg(long)]
     pub(super) to_neuvector: bool,
-    /// Restore items through the REST API: users stay logged in, but some IDs change
+    /// Use the REST API, which does not log users out. Restored items may get new IDs
     #[arg(long, requires = "to_neuvector")]
     keep_sessions: bool,
-    /// Do not restore missing NeuVector custom resources from a later backup
+    /// Do not recreate NeuVector custom resources that exist only in newer backups
     #[arg(long, requires = "to_neuvector")]
     without_newer_resources: bool,
     /// NeuVector's namespace [default: from the backup]
@@ -36,7 +36,7 @@ pub(super) struct NeuVectorArgs {
     /// CA certificate [default: trust only the certificate in the NeuVector controllers' Secret]
     #[arg(long, value_name = "FILE", requires = "to_neuvector")]
     neuvector_ca: Option<PathBuf>,
-    /// Admin API key as NAME:SECRET [default: from the backup, or the bootstrap password]
+    /// File with an admin API key, as NAME:SECRET [default: credentials from the backup]
     #[arg(long, value_name = "FILE", requires = "to_neuvector")]
     neuvector_key_file: Option<PathBuf>,
     /// Password of `admin`, if there is no API key

@@ -25,7 +25,7 @@ pub(super) struct KeyArgs {
     /// Secret, or a plain list of keys; repeatable [default: prompt for the keys]
     #[arg(long, value_name = "FILE")]
     pub(super) keys: Vec<PathBuf>,
-    /// Storage `path` of the Vault to read, if a Consul snapshot contains several Vaults
+    /// If the file is a Consul snapshot that stores several Vaults: the storage `path` of one
     #[arg(long, value_name = "FOLDER")]
     consul_path: Option<String>,
 }
