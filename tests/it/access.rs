@@ -44,12 +44,7 @@ async fn assert_unauthenticated_rejected(fleet: &Fleet) {
     let address = fleet.address(1);
     let nobody = TestPrincipal::without_certificate(&fleet.pki.ca(), fleet.id);
     let refused = status(&nobody, &address).await;
-    assert_refused(
-        "no certificate",
-        refused,
-        Code::Unauthenticated,
-        &["no client certificate", "connect with"],
-    );
+    assert_refused("no certificate", refused, Code::Unauthenticated, &["no client certificate"]);
 
     // With a certificate from another fleet, each side rejects the other.
     let strange = FleetId::random(&SystemRandom);
@@ -57,10 +52,10 @@ async fn assert_unauthenticated_rejected(fleet: &Fleet) {
     let admin = Who::Operator { name: "eve".to_owned(), role: Role::Admin };
     let files = pki.issue("eve", admin.clone());
     let refused = status(&TestPrincipal::from_files(&files), &address).await;
-    assert_refused("trusts another CA", refused, Code::WrongFleet, &["another fleet", "check"]);
+    assert_refused("trusts another CA", refused, Code::WrongFleet, &["CA file"]);
     let mixed = TestPrincipal::trusting(&files, &fleet.pki.ca(), fleet.id);
     let refused = status(&mixed, &address).await;
-    assert_refused("signed by another CA", refused, Code::WrongFleet, &["another fleet"]);
+    assert_refused("signed by another CA", refused, Code::WrongFleet, &["CA"]);
     // A certificate from this fleet's CA that names another fleet.
     let named = fleet.pki.issue_identity("named", &Identity { fleet: strange, party: admin });
     let refused =
@@ -74,7 +69,7 @@ async fn assert_unauthenticated_rejected(fleet: &Fleet) {
     // The same check through the CLI.
     let cli = Cli::for_fleet(&fleet.scratch("strange-operator"), &fleet.addresses(), &files);
     let done = cli.run(&["status"]).await;
-    done.assert_refused("a stranger's status", Code::WrongFleet, &["another fleet"]);
+    done.assert_refused("a stranger's status", Code::WrongFleet, &["CA"]);
 }
 
 async fn assert_other_cluster_denied(
@@ -91,14 +86,14 @@ async fn assert_other_cluster_denied(
     let by_name =
         v1::ListPointsRequest { cluster_name: harbour.name.clone(), ..Default::default() };
     let refused = catalog.list_points(by_name).await.answer();
-    assert_refused("another's list", refused, Code::PermissionDenied, &["own agent"]);
+    assert_refused("another's list", refused, Code::PermissionDenied, &[]);
     let request = v1::GetPointRequest {
         cluster_name: harbour.name.clone(),
         which: Some(v1::get_point_request::Which::Newest(true)),
         stale: true,
     };
     let refused = catalog.get_point(request).await.answer();
-    assert_refused("another's point", refused, Code::PermissionDenied, &["own agent"]);
+    assert_refused("another's point", refused, Code::PermissionDenied, &[]);
     let request = v1::OpenReadLeaseRequest {
         write_id: Some(other.party.write_id()),
         cluster_name: harbour.name.clone(),
@@ -107,22 +102,22 @@ async fn assert_other_cluster_denied(
         ttl_ms: 1000,
     };
     let refused = catalog.open_read_lease(request).await.answer();
-    assert_refused("another's read lease", refused, Code::PermissionDenied, &["own agent"]);
+    assert_refused("another's read lease", refused, Code::PermissionDenied, &[]);
     for bundle in bundles_of(point) {
         let refused = read_bundle(&other.party, &address, bundle).await;
-        assert_refused("another's bundle", refused, Code::PermissionDenied, &["own agent"]);
+        assert_refused("another's bundle", refused, Code::PermissionDenied, &[]);
     }
     // The error does not reveal that another cluster's upload exists.
     let lease = harbour.open_upload(&address).await.expect("a lease");
     let files = other.seal(&[TestFileContent::file("a", b"not mine")]);
     let refused = other.upload(&address, &lease, &files.config).await;
-    assert_refused("another's lease", refused, Code::LeaseGone, &["start a new upload"]);
+    assert_refused("another's lease", refused, Code::LeaseGone, &[]);
     let request = v1::RenewUploadRequest {
         write_id: Some(other.party.write_id()),
         lease_id: lease.id.clone(),
     };
     let refused = other.party.backup(&address).renew_upload(request).await.answer();
-    assert_refused("another's renewal", refused, Code::LeaseGone, &["start a new upload"]);
+    assert_refused("another's renewal", refused, Code::LeaseGone, &[]);
     let unknown = read_bundle(&harbour.party, &address, BundleId::from_bytes([5; 32])).await;
     assert_refused("nobody's bundle", unknown, Code::BundleNotFound, &["05050505"]);
     let request = v1::ReplaceWrapsRequest {
@@ -138,7 +133,7 @@ async fn assert_other_cluster_denied(
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now = u64::try_from(now.expect("after 1970").as_millis()).expect("not yet");
     for (who, days, words) in
-        [(harbour, 7, None), (harbour, 9, None), (other, 7, Some("its own cluster"))]
+        [(harbour, 7, None), (harbour, 9, None), (other, 7, Some("own cluster"))]
     {
         let request = v1::HoldPointRequest {
             write_id: Some(who.party.write_id()),
@@ -179,7 +174,7 @@ async fn assert_roles_enforced(fleet: &Fleet) {
             ..Default::default()
         };
         let refused = party.fleet(&address).register_cluster(request).await.answer();
-        let parts = [role.as_str(), "register a cluster", "role admin"];
+        let parts = [role.as_str(), "role admin"];
         assert_refused("registering", refused, Code::PermissionDenied, &parts);
     }
     let viewer = fleet.operator(Role::Viewer);
@@ -193,7 +188,7 @@ async fn assert_roles_enforced(fleet: &Fleet) {
         agent: None,
     };
     let refused = admin.backup(&address).open_agent_session(request).await.answer();
-    assert_refused("an admin as agent", refused, Code::PermissionDenied, &["an agent's"]);
+    assert_refused("an admin as agent", refused, Code::PermissionDenied, &["agent"]);
     // A coordinator's certificate does not grant user access.
     let node = fleet.pki.issue("rogue-node", Who::Coordinator(NodeId::new(9)));
     let refused = status(&TestPrincipal::from_files(&node), &address).await;

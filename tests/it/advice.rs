@@ -44,7 +44,7 @@ async fn advice_on_verification_stops_once_cluster_is_pinned() {
     pin(&"ab".repeat(32)).await.assert_refused(
         "another key",
         Code::WrongKey,
-        &["do not approve or pin"],
+        &["--fingerprint", "strongroom agent keys"],
     );
     assert_eq!(unproven(&moments[1]).await, [true, true]);
     let keys = cli.json(&["agent", "keys", "--dir", text(agent.directory())]).await;
@@ -67,7 +67,7 @@ async fn advice_suggests_similar_cluster_name() {
         until_true("what was meant is named", async || {
             let said = run_human_output(cli, words).await.stderr;
             assert_eq!(said.matches("cluster list").count(), 1, "{said}");
-            said.contains(&format!("help: did you mean {name}? "))
+            said.contains(&format!(" {name}? "))
         })
         .await;
     }
@@ -118,7 +118,7 @@ async fn advice_on_interrupted_backup_names_the_agent() {
     let id = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("it runs");
     kill_process(id, Signal::TERM).expect("an own process gets signals");
     let told = said(child).await;
-    assert!(told.contains("has started the backup, it continues"), "{told}");
+    assert!(told.contains("strongroom backup list"), "{told}");
     std::fs::write(&go, "").expect("written");
     let list = ["backup", "list", "--cluster", fleet.cluster()];
     until_true("as was said", async || cli.json(&list).await[0]["sequence"] == 1).await;
@@ -131,6 +131,6 @@ async fn advice_on_interrupted_backup_names_the_agent() {
     agent.kill();
     std::fs::remove_file(&begun).expect("removed");
     let told = said(child).await;
-    assert!(told.starts_with("error[UNAVAILABLE]: the agent exited"), "{told}");
+    assert!(told.starts_with("error[UNAVAILABLE]") && told.contains("agent"), "{told}");
     assert!(!told.contains("coordinator"), "{told}");
 }

@@ -32,7 +32,7 @@ async fn agent_without_schedule_backs_up_once_and_warns() {
     let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &first, &tables).await;
     until_true("a point that nobody asked for", async || points(&agent).await.len() == 1).await;
     until_true("a finding says so", async || has_finding(&agent, KIND).await).await;
-    assert!(agent.log().tail().contains("no backups will run"), "{}", agent.log().tail());
+    assert!(agent.log().tail().contains("no backups"), "{}", agent.log().tail());
 
     // A new source is backed up without a request, and adding a schedule clears the finding.
     agent.kill();

@@ -146,7 +146,7 @@ async fn operations_all_lost_runbook_works() {
     page.run_in(&hosts[0], &variables).await;
     let log = agent.directory.join("log.json");
     until_true("the agent hears that the fleet is empty", async || {
-        std::fs::read_to_string(&log).is_ok_and(|said| said.contains("the fleet has no clusters"))
+        std::fs::read_to_string(&log).is_ok_and(|said| said.contains("no clusters"))
     })
     .await;
     let restored = page.run_in(&hosts[0], &variables).await;

@@ -267,7 +267,11 @@ async fn bucket_outage_fails_uploads_and_recovers_automatically() {
         br#"{"format":"strongroom bucket","version":1,"fleet":"000102030405060708090a0b0c0d0e0f"}"#,
     );
     let refused = fleet.admin_cli().run(&["fleet", "bundles", "--to", "bucket"]).await;
-    refused.assert_refused("another fleet's", Code::WrongFleet, &["separate bucket or prefix"]);
+    refused.assert_refused(
+        "another fleet's",
+        Code::WrongFleet,
+        &["000102030405060708090a0b0c0d0e0f"],
+    );
     s3.remove(MARKER);
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
     let point = harbour.backup(&fleet.address(1), &[TestFileContent::file("a", b"before")]).await;

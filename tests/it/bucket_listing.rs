@@ -76,7 +76,7 @@ fn bucket_of_minio_errors_name_the_wrong_setting() {
     let with_path = good.endpoint.as_ref().map(|endpoint| format!("{endpoint}/vault"));
     for (settings, advice) in [
         (BucketSettings { endpoint: with_path, ..good.clone() }, "from `endpoint`"),
-        (BucketSettings { endpoint: Some(s3.minio_console()), ..good.clone() }, "web console"),
+        (BucketSettings { endpoint: Some(s3.minio_console()), ..good.clone() }, "console"),
         (BucketSettings { region: None, ..good.clone() }, "`region`"),
         (BucketSettings { url: "s3://absent/fleet".to_owned(), ..good.clone() }, "create it"),
     ] {

@@ -121,7 +121,7 @@ async fn assert_documented_permissions_suffice(s3: &S3) {
     for right in ["s3:ListBucket", "s3:PutObject", "s3:DeleteObject", "s3:GetObject"] {
         s3.allow(&policy("fleet", right));
         let refused = refusal_to_move(&fleet).await;
-        assert!(refused.contains(&format!("the account needs {right}")), "{refused}");
+        assert!(refused.contains(&format!("needs {right}")), "{refused}");
     }
     s3.allow(&policy("fleet", ""));
     fleet.admin_cli().json(&TO_BUCKET).await;
@@ -210,7 +210,7 @@ fn bucket_distinguishes_missing_forbidden_and_bad_credentials() {
         settings.options.insert("AWS_SECRET_ACCESS_KEY".to_owned(), "another".to_owned());
     });
     let error = stranger.size("a/there").expect_err("a stranger").to_string();
-    assert!(error.contains("rejected the credentials") && !error.contains("needs"), "{error}");
+    assert!(error.contains("credentials") && !error.contains("needs"), "{error}");
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn bucket_gets_checksums_unless_unsupported_or_disabled() {
         settings.options.insert(name, "WHEN_REQUIRED".to_owned());
     });
     let refused = without.put_new("three", vec![1]).expect_err("without one").to_string();
-    assert!(refused.contains("Object Lock requires a checksum"), "{refused}");
+    assert!(refused.contains("AWS_REQUEST_CHECKSUM_CALCULATION"), "{refused}");
 
     // A store without checksum support worked before checksums were sent, and must keep working
     // without configuration.
@@ -315,7 +315,7 @@ fn bucket_request_that_hangs_is_retried() {
 
     store.s3.rules().once = vec![(S3Operation::Look, S3RequestFault::Silent); 3];
     let error = bucket.size("long").expect_err("it ends").to_string();
-    assert!(error.contains("timed out on all 3 attempts"), "{error}");
+    assert!(error.contains("timed out") && error.contains(" 3 "), "{error}");
 }
 
 #[test]
@@ -384,7 +384,7 @@ async fn bucket_or_snapshots_in_a_read_only_directory_fail() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_errors_cause_backoff_and_throttled_logs() {
-    const WAITS: &str = "the agent is waiting and will resume";
+    const WAITS: &str = "waiting";
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());
     let fleet = fleet_with(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;

@@ -217,7 +217,7 @@ async fn changes_group_clusters_and_report_unreadable_ones() {
         (&["--cluster", "quay"][..], Code::WrongKey, "quay"),
         (&["--cluster", "dock,mole"], Code::ClusterNotFound, "mole"),
         (&["--selector", "env=prd"], Code::NothingMatches, "env=prd"),
-        (&["--selector", "env in prod"], Code::InvalidArgument, "invalid label selector"),
+        (&["--selector", "env in prod"], Code::InvalidArgument, "env in prod"),
         (&["--cluster", "dock", "--source", "vault"], Code::NothingMatches, "--source vault"),
         (&["--since", "1h ago", "--until", "2h ago"], Code::InvalidArgument, "before --since"),
     ] {

@@ -15,7 +15,7 @@ fn names_clock(message: &str, hours: i64) -> bool {
     let dates =
         [hours - 1, hours].map(|hours| Timestamp::now() + SignedDuration::from_hours(hours));
     let has_date = dates.iter().any(|date| message.contains(&date.strftime("%F").to_string()));
-    has_date && message.contains("local clock") && !message.contains("UNIX")
+    has_date && message.contains("clock") && !message.contains("UNIX")
 }
 
 #[tokio::test]

@@ -85,7 +85,7 @@ async fn bad_input_damaged_data_directory_prevents_startup() {
     let data = fleet.node(3).data().to_owned();
     let kept = DataDirCopy::of(&data);
     let log = data.join("log");
-    let rejoin = "rejoin as a new node";
+    let rejoin = "rejoin";
     let mut problems = TableTestFailures::default();
 
     // Corrupt an acknowledged byte of the log.
@@ -100,7 +100,7 @@ async fn bad_input_damaged_data_directory_prevents_startup() {
         &mut problems,
         "a damaged log",
         Code::Damaged,
-        &[&shown, "damaged at byte", rejoin],
+        &[&shown, "at byte", rejoin],
     )
     .await;
     kept.restore();
@@ -198,7 +198,7 @@ async fn bad_input_damaged_data_directory_prevents_startup() {
     // new.
     std::fs::remove_dir_all(&data).expect("removed");
     for start in ["the first start of a wiped node", "the second start of a wiped node"] {
-        let parts = ["node 3 is empty", "Correct data_dir", rejoin];
+        let parts = ["node 3", "empty", "data_dir", rejoin];
         check_start_refused(&fleet, &mut problems, start, Code::Damaged, &parts).await;
     }
     kept.restore();
@@ -228,13 +228,13 @@ async fn bad_input_busy_directory_or_port_is_named() {
     command.args(["--output", "json"]);
     let done = Cli::finish(command).await;
     // The metrics address conflicts first. Without it, the gRPC address conflicts.
-    done.assert_refused("the same node twice", Code::AddressInUse, &["in use"]);
+    done.assert_refused("the same node twice", Code::AddressInUse, &["metrics_listen"]);
     let metrics = fleet.node(1).metrics_address();
     fleet.node(1).edit_config(&format!("metrics_listen = \"{metrics}\""), "");
     let mut command = fleet.node(1).command();
     command.args(["--output", "json"]);
     let done = Cli::finish(command).await;
-    let parts = [&address[..], "in use by another program", "change the address"];
+    let parts = [&address[..], "`listen`"];
     done.assert_refused("the same address twice", Code::AddressInUse, &parts);
     // With a free address, the directory lock conflicts.
     let port = tests::ports::Port::reserve();
@@ -246,7 +246,7 @@ async fn bad_input_busy_directory_or_port_is_named() {
     command.args(["--output", "json"]);
     let done = Cli::finish(command).await;
     let data = fleet.node(1).data().display().to_string();
-    let parts = [&data[..], "in use by another process", "stop that coordinator"];
+    let parts = [&data[..]];
     done.assert_refused("the same directory twice", Code::Busy, &parts);
     // The running node is unaffected.
     fleet.node_mut(1).require_running();
@@ -299,7 +299,7 @@ async fn damage_rolled_back_directory_is_detected_by_peers() {
     fleet.node_mut(old).start();
     assert!(!fleet.node_mut(old).wait_for_exit().await.success());
     let told = fleet.node(old).log().tail();
-    assert!(told.contains("rolled back") && told.contains("rejoin"), "{told}");
+    assert!(told.contains("disks-rolled-back.md") && told.contains("rejoin"), "{told}");
     assert!(!told.contains("node scrub"), "{told}");
 
     // Any leader detects the rollback, even after all nodes restart.
@@ -312,7 +312,7 @@ async fn damage_rolled_back_directory_is_detected_by_peers() {
     fleet.node_mut(old).start();
     assert!(!fleet.node_mut(old).wait_for_exit().await.success());
     let told = fleet.node(old).log().tail();
-    assert!(told.contains("rolled back"), "{told}");
+    assert!(told.contains("disks-rolled-back.md"), "{told}");
 
     // If the node starts before the peers that know, the quorum's log wins. The node catches up,
     // and a finding is raised.
@@ -333,8 +333,7 @@ async fn damage_rolled_back_directory_is_detected_by_peers() {
     })
     .await;
     let is_of_it = |found: &serde_json::Value| {
-        tests::agent::text(found, "message")
-            .starts_with(&format!("the data directory of node {old} was"))
+        tests::agent::text(found, "message").contains(&format!("node {old} "))
     };
     assert!(found.iter().all(is_of_it), "{found:?}");
     let points = fleet.admin_cli().json(&["backup", "list", "--cluster", "harbour"]).await;

@@ -171,7 +171,7 @@ async fn bad_input_no_space_under_the_log_stops_safely() {
     );
     let said = fleet.node(3).log().text();
     assert!(said.contains("No space left on device"), "{}", fleet.node(3).log().tail());
-    assert!(said.contains("start it again"), "{}", fleet.node(3).log().tail());
+    assert!(said.contains("`df -h`"), "{}", fleet.node(3).log().tail());
     fleet.node_mut(3).kill();
     let point =
         cluster.backup(&fleet.address(2), &[TestFileContent::file("a", b"by the others")]).await;
@@ -307,7 +307,8 @@ async fn bad_input_no_space_for_leaders_snapshot_stops_node() {
     fleet.node_mut(3).resume();
     until("node 3 ends", async || fleet.node_mut(3).exit_status()).await;
     let last = fleet.node(3).log().tail();
-    assert!(last.contains("the snapshot file") && last.contains("start it again"), "{last}");
+    assert!(last.contains("snapshot file"), "{last}");
+    assert!(!fleet.node(3).log().named("fatal").is_empty(), "{last}");
     fleet.node_mut(3).forget();
 
     std::fs::remove_file(tmpfs.path().join("ballast")).expect("removed");
@@ -338,7 +339,7 @@ async fn bad_input_no_space_under_an_agent_raises_finding() {
         tmpfs.fill("ballast");
         change(seed);
         let refused = agent.try_backup().await;
-        refused.assert_refused("a full disk", Code::NoSpace, &["the agent's state_dir is full"]);
+        refused.assert_refused("a full disk", Code::NoSpace, &["state_dir"]);
         until_true("the fleet hears of it", is_told).await;
         std::fs::remove_file(tmpfs.path().join("ballast")).expect("removed");
         if point == 3 {

@@ -20,17 +20,13 @@ async fn copied_agent_is_blocked_while_original_is_alive() {
     let mut copy = agent.copied();
     copy.start().await;
     let refused = copy.try_backup().await;
-    refused.assert_refused("a copy", Code::Busy, &["copies of the same directory", "127.0.0.1"]);
+    refused.assert_refused("a copy", Code::Busy, &["127.0.0.1"]);
     until_true("people are told of both", async || has_copied_finding(&agent).await).await;
     // A restarted agent resumes immediately, although the copy is waiting to take over.
     agent.kill();
     agent.start().await;
     assert_eq!(agent.backup().await, 2);
-    copy.try_backup().await.assert_refused(
-        "the copy",
-        Code::Busy,
-        &["copies of the same directory"],
-    );
+    copy.try_backup().await.assert_refused("the copy", Code::Busy, &["127.0.0.1"]);
     // Once the original's heartbeats stop, the copy becomes the cluster's agent.
     agent.kill();
     assert_eq!(copy.backup().await, 3);

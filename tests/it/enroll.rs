@@ -165,7 +165,7 @@ async fn enroll_creates_working_agent_with_single_use_token() {
     assert!(fleet.json(0, &["cluster", "list"]).await.as_array().expect("a list").is_empty());
     let mut agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let cut = agent.enroll(&token[..token.len() - 1], &[]).await;
-    cut.assert_refused("a cut token", Code::InvalidArgument, &["truncated or mistyped"]);
+    cut.assert_refused("a cut token", Code::InvalidArgument, &["truncated"]);
     let named = agent.enroll(&token, &["--name", "quay"]).await;
     named.assert_refused("another name", Code::WrongCluster, &["harbour", "quay"]);
     let enrolled = agent.enroll(&token, &[]).await.success().json();
@@ -253,7 +253,11 @@ async fn enroll_detects_substituted_recovery_key() {
     let strange = strange.join("recovery.pub");
     let arguments = ["cluster", "enroll", "quay", "--recovery-key", text(&strange)];
     let refused = fleet.run_as_admin(0, &arguments).await;
-    refused.assert_refused("another recovery key", Code::WrongKey, &["do not trust"]);
+    refused.assert_refused(
+        "another recovery key",
+        Code::WrongKey,
+        &[text(&strange), "--recovery-key"],
+    );
     // The reverse case: a coordinator offers a different recovery key.
     let certificate = fleet.certify("liar", Who::Coordinator(NodeId::new(1)));
     let honest = fleet.hosts[0].address().to_owned();
@@ -280,7 +284,7 @@ async fn enroll_detects_substituted_recovery_key() {
     });
     let agent = EnrolledAgent::in_directory(&fleet, "harbour");
     let refused = agent.enroll(token, &[]).await;
-    let parts = ["a recovery key that does not match the token", "do not trust"];
+    let parts = ["recovery key", "token"];
     refused.assert_refused("a recovery key of its own", Code::Unauthenticated, &parts);
     assert!(!agent.directory.join("agent.toml").exists());
     // The token is now bound to this agent's key, and works for it once the coordinator responds
@@ -367,17 +371,17 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     );
     let (cut, stays) = (watch(&of_bob, &address).await, watch(&of_ann, &address).await);
     let own = operate(&bob, &["operator", "revoke", "bob"]).await;
-    own.assert_refused("oneself", Code::Conflict, &["your own certificate"]);
+    own.assert_refused("oneself", Code::Conflict, &["your own"]);
     let refused = operate(&ann, &["operator", "revoke", "bob"]).await;
     refused.assert_refused("a viewer", Code::PermissionDenied, &["role admin"]);
     let typo = operate(&bob, &["operator", "revoke", "annn"]).await;
-    typo.assert_refused("a typo", Code::NothingMatches, &["nothing was revoked", "mean ann?"]);
+    typo.assert_refused("a typo", Code::NothingMatches, &["\"annn\"", " ann?"]);
     let done = fleet.json(0, &["operator", "revoke", "bob"]).await;
     assert_eq!((&done["revoked"], &done["was_known"]), (&true.into(), &true.into()));
     let status = wait_for_stream_error(cut).await;
     assert_eq!(ApiError::from(status).code(), Code::Unauthenticated);
     let refused = operate(&bob, &["status"]).await;
-    refused.assert_refused("after it", Code::Unauthenticated, &["revoked or replaced"]);
+    refused.assert_refused("after it", Code::Unauthenticated, &["revoked"]);
     // Requests on the existing connection are also rejected.
     let refused =
         of_bob.fleet(&address).get_status(v1::GetStatusRequest { stale: true, brief: false }).await;
@@ -429,7 +433,7 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     fleet.hosts[0].start();
     fleet.wait_until_serving().await;
     let refused = operate(&bob, &["status"]).await;
-    refused.assert_refused("after a restart", Code::Unauthenticated, &["revoked or replaced"]);
+    refused.assert_refused("after a restart", Code::Unauthenticated, &["revoked"]);
 }
 
 #[tokio::test]

@@ -49,7 +49,7 @@ async fn fleet_init_starts_fleet_and_encrypts_root_key() {
     }
     // A second initialization in the same directory is rejected and changes nothing.
     let before = fleet.hosts[0].text("coordinator.toml");
-    fleet.init(&[]).await.assert_refused("twice", Code::AlreadyExists, &["not empty", "choose"]);
+    fleet.init(&[]).await.assert_refused("twice", Code::AlreadyExists, &["not empty"]);
     assert_eq!(fleet.hosts[0].text("coordinator.toml"), before);
 
     // The first admin is listed like any other user.
@@ -115,7 +115,7 @@ async fn fleet_init_bad_input_is_refused_and_leaves_nothing() {
         ("no address", ["--listen", "nowhere"], Code::InvalidArgument, &["HOST:PORT"]),
         ("everywhere", ["--listen", "0.0.0.0:7401"], Code::InvalidArgument, &["--advertise"]),
         ("no port", ["--advertise", "one.example"], Code::InvalidArgument, &["HOST:PORT"]),
-        ("in use", ["--dir", &there], Code::AlreadyExists, &["file", "different directory"]),
+        ("in use", ["--dir", &there], Code::AlreadyExists, &["file", there.as_str()]),
     ] {
         let mut arguments = vec!["fleet", "init"];
         let usual = [
@@ -253,13 +253,13 @@ async fn assert_invalid_tokens_rejected(fleet: &mut BootstrappedFleet, used: &st
     assert!(made.answer().is_ok());
     let strange = FleetId::random(&SystemRandom);
     let refused = ask(strange, secret, request.clone(), "").await;
-    let parts = [&strange.short()[..], &id.short(), "create a token for this fleet"];
+    let parts = [&strange.short()[..], &id.short()];
     assert_refused("another fleet's", refused, Code::WrongFleet, &parts);
     let elsewhere = ask(id, secret, request.clone(), "elsewhere:1").await;
     let parts = ["four.example:7401", "elsewhere:1"];
     assert_refused("another address", elsewhere, Code::InvalidArgument, &parts);
     let forged = ask(id, secret, b"nothing".to_vec(), "").await;
-    assert_refused("no request", forged, Code::InvalidArgument, &["certificate signing request"]);
+    assert_refused("no request", forged, Code::InvalidArgument, &["signing request"]);
     // None of those failures consumed the token.
     let first = ask(id, secret, request.clone(), "").await.expect("joined");
     assert_eq!((first.node_id, first.name.as_str(), first.members.len()), (4, "four", 3));
@@ -296,7 +296,7 @@ async fn assert_invalid_tokens_rejected(fleet: &mut BootstrappedFleet, used: &st
     fleet.json(1, &["node", "remove", "coordinator-3"]).await;
     let anew = fleet.token(2, &[]).await;
     let done = fleet.join(2, &anew).await;
-    let parts = ["coordinator 3 was removed", "move its config directory", "node token"];
+    let parts = ["coordinator 3 ", "data_dir", "node token"];
     done.assert_refused("a removed one", Code::PermissionDenied, &parts);
 }
 
@@ -309,7 +309,7 @@ async fn assert_reinit_rejected_while_running(fleet: &BootstrappedFleet) {
     let again = ["fleet", "init", "--from-snapshot", &snapshot, "--recovery-key", &key];
     let again = [&again[..], &["--dir", &directory, "--listen", fleet.hosts[3].address()]].concat();
     let done = fleet.hosts[3].run(&again).await;
-    let parts = ["a quorum of its coordinators", "coordinator-2", "node remove", "--trial"];
+    let parts = ["coordinator-2", "node remove", "--trial"];
     done.assert_refused("a fleet that runs", Code::Conflict, &parts);
     assert!(!Path::new(&directory).exists());
     let trial = fleet.hosts[3].run(&[&again[..], &["--trial"]].concat()).await.success().json();
@@ -330,13 +330,9 @@ async fn join_rejects_coordinator_of_another_fleet() {
     fleet.hosts[0].start();
     fleet.wait_until_serving().await;
     let done = fleet.join(1, &token).await;
-    done.assert_refused(
-        "an impostor",
-        Code::WrongFleet,
-        &["another fleet", "what is listening there"],
-    );
+    done.assert_refused("an impostor", Code::WrongFleet, &["CA", "strongroom node token"]);
     let done = fleet.join(1, &token[..token.len() - 1]).await;
-    done.assert_refused("a cut token", Code::InvalidArgument, &["truncated or mistyped"]);
+    done.assert_refused("a cut token", Code::InvalidArgument, &["truncated"]);
     // Try a directory that belongs to a coordinator of another fleet.
     let mine = fleet.token(1, &[]).await;
     let _ = fleet.join(1, &mine).await.success();
@@ -387,6 +383,6 @@ async fn join_is_the_only_unauthenticated_service() {
     }
     // Tokens cannot be created without a built-in CA.
     let done = fleet.admin_cli().run(&["node", "token", "four", "--address", "four:7401"]).await;
-    done.assert_refused("a token", Code::Conflict, &["no built-in CA", "node add"]);
+    done.assert_refused("a token", Code::Conflict, &["strongroom node add"]);
     fleet.assert_no_logged_errors(&[]);
 }

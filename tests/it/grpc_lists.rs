@@ -71,8 +71,7 @@ async fn grpc_lists_handle_fleet_larger_than_one_message() {
         Cli::finish(Cli::with_operator_dir(&fleet.operator()).table_command(&["status"])).await;
     let screen = screen.success().stdout;
     assert!(
-        crate::status::summary(&screen).starts_with("2200 of 2200 clusters have no")
-            && screen.lines().count() < 60,
+        crate::status::summary(&screen).starts_with("2200 of 2200 ") && screen.lines().count() < 60,
         "{screen}"
     );
 }
@@ -132,7 +131,7 @@ async fn grpc_lists_support_filters_ordering_names_and_ids() {
     let page_token =
         client.list_cluster_statuses(by(Name)).await.answer().expect("a page").next_page_token;
     for (request, part) in [
-        (v1::ListClusterStatusesRequest { page_token, ..by(Largest) }, "same filters"),
+        (v1::ListClusterStatusesRequest { page_token, ..by(Largest) }, "page_token"),
         (v1::ListClusterStatusesRequest { order: 99, ..by(Name) }, "order"),
     ] {
         let refused = client.list_cluster_statuses(request).await.answer();
@@ -224,7 +223,7 @@ async fn grpc_lists_support_filters_ordering_names_and_ids() {
     let request =
         v1::RequestActRequest { delete_cluster: quay.id.to_string(), ..Default::default() };
     let refused = acts.request_act(request).await.answer();
-    assert_refused("both", refused, Code::InvalidArgument, &["the ID of another"]);
+    assert_refused("both", refused, Code::InvalidArgument, &[&quay.id.to_string(), "quay"]);
 }
 
 async fn check_finding_filters(fleet: &Fleet, admin: &TestPrincipal, harbour: &RawCluster) {

@@ -36,12 +36,14 @@ async fn history_finds_deleted_file() {
     // The newest backup lacks the file, so the error names the last one that has it.
     let out = fleet.scratch("out").join("restored");
     let lost = agent.restore(&["--include", "menu*"], &out).await;
-    let has_it = format!("menu[1].txt is in {}", point(stew));
-    let how = format!("pass --point {}", point(stew));
-    lost.assert_refused("what is gone", Code::NothingMatches, &[&has_it, &how]);
+    let how = format!("--point {}", point(stew));
+    lost.assert_refused("what is gone", Code::NothingMatches, &["menu[1].txt", &how]);
     let never = agent.restore(&["--include", "desserts"], &out).await;
-    let said = format!("no other backup of {} contains it", agent.cluster);
-    never.assert_refused("what never was", Code::NothingMatches, &[&said]);
+    never.assert_refused(
+        "what never was",
+        Code::NothingMatches,
+        &["no other backup", &agent.cluster],
+    );
     assert!(!out.exists());
 
     let kek = agent.kek();

@@ -192,7 +192,11 @@ async fn invariant_k3_clients_detect_tampered_responses() {
     });
     let trusted = fleet.recovery_files().with_file_name("recovery.pub");
     let enroll = ["cluster", "enroll", "new", "--recovery-key", path_str(&trusted)];
-    misled.run(&enroll).await.assert_refused("a recovery key", Code::WrongKey, &["do not trust"]);
+    misled.run(&enroll).await.assert_refused(
+        "a recovery key",
+        Code::WrongKey,
+        &[path_str(&trusted)],
+    );
 
     // Now test the agent through its own proxy. It records acknowledgments after a short delay.
     let notes = agent.directory().join("head.json");
@@ -212,7 +216,7 @@ async fn invariant_k3_clients_detect_tampered_responses() {
     let file = fleet.scratch("noticed").join("recovery-key.json");
     let process = Process::start("agent", &mut agent.run_command(), &file);
     until_true("the agent notices a recovery key that it does not pin", async || {
-        std::fs::read_to_string(&file).is_ok_and(|said| said.contains("agent trusts only"))
+        std::fs::read_to_string(&file).is_ok_and(|said| said.contains("`recovery_key`"))
     })
     .await;
     process.kill();
@@ -277,6 +281,11 @@ async fn start_with(agent: &mut Agent, addresses: &[String]) {
     agent.start().await;
 }
 
+/// Returns whether the agent logged a disputed backup with `address` in `field`.
+fn has_logged_dispute(agent: &Agent, field: &str, address: &str) -> bool {
+    agent.log().named("point_disputed").iter().any(|event| event.field(field) == address)
+}
+
 async fn dispute(agent: &Agent) -> Option<String> {
     let found = agent.findings().await;
     let mut found = found.as_array().expect("a list").iter();
@@ -305,7 +314,8 @@ async fn invariant_k3_falsely_acknowledged_backup_is_repeated() {
         let _ = agent.restore(&["--point", &point], &to).await.success();
         assert!(std::fs::read(to.join("conf")).expect("restored") == content, "{round}");
         let told = dispute(&agent).await.expect("a finding");
-        assert!(told.contains(&format!("at {} acknowledged", liar.address())), "{told}");
+        assert!(told.contains(&liar.address()), "{told}");
+        assert!(has_logged_dispute(&agent, "by", &liar.address()), "{told}");
         agent.kill();
     }
 }
@@ -349,6 +359,7 @@ async fn invariant_k3_failed_confirmation_never_blocks_backups() {
         told
     })
     .await;
-    assert!(told.contains(&format!("at {} did not have it", liar.address())), "{told}");
-    assert!(told.ends_with("a third coordinator confirmed it"), "{told}");
+    assert!(told.contains(&liar.address()), "{told}");
+    assert!(has_logged_dispute(&agent, "against", &liar.address()), "{told}");
+    assert!(told.contains("confirmed"), "{told}");
 }

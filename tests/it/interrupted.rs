@@ -56,7 +56,7 @@ async fn an_interrupted_restore_releases_lease_and_reraises_signal() {
     let to = fleet.scratch("targets").join("ended");
     let ended = restore_and_signal(restore(&to), &to, Signal::TERM).await;
     let said = std::fs::read_to_string(to.with_extension("said")).expect("written");
-    assert!(said.contains("run the same command again"), "{said}");
+    assert!(said.contains("resume"), "{said}");
     assert_eq!(ended.signal(), Some(Signal::TERM.as_raw()), "as shells expect: {ended}");
     assert_eq!(reads("after").await, 0, "nobody waits for it");
 

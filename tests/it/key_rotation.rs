@@ -399,7 +399,11 @@ async fn key_rotate_rewraps_online_and_offline_clusters() {
         finish.extend(["--share", share]);
     }
     let refused = agent.cli.run(&finish).await;
-    refused.assert_refused("the new shares", Code::WrongKey, &["cannot re-encrypt 1 key bundle"]);
+    refused.assert_refused(
+        "the new shares",
+        Code::WrongKey,
+        &[" 1 key bundle", "strongroom key status"],
+    );
     let mut finish = vec!["key", "rotate", "--finish-for", "village"];
     for share in &old_shares {
         finish.extend(["--share", share]);
@@ -429,5 +433,5 @@ async fn key_rotate_rewraps_online_and_offline_clusters() {
         .cli
         .run(&["key", "attest", &old_shares[0], "--recovery-pub", path_str(&old_pub)])
         .await;
-    refused.assert_refused("a share of before", Code::WrongKey, &["does not belong to"]);
+    refused.assert_refused("a share of before", Code::WrongKey, &["fleet's recovery key"]);
 }

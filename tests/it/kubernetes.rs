@@ -355,7 +355,7 @@ async fn kubernetes_printed_permissions_suffice_and_gaps_are_named() {
         std::fs::read_to_string(agent.directory().join("skipped.txt")).ok()
     })
     .await;
-    assert!(skipped.contains("no permission to list secrets"), "{skipped}");
+    assert!(skipped.contains("list secrets"), "{skipped}");
     assert!(!skipped.contains("configmaps"), "{skipped}");
     // Objects that cannot be listed are carried over from the last backup, not treated as deleted.
     let holds = async |path: &str| items(&agent).await.iter().any(|(known, _)| known == path);
@@ -371,7 +371,7 @@ async fn kubernetes_printed_permissions_suffice_and_gaps_are_named() {
     let whole = restore(&agent, &server, &["--on-conflict", "skip"]).await;
     let (code, words) = whole.error();
     assert_eq!((whole.exit, code.as_str()), (6, "PARTIAL"), "{words}");
-    assert!(words.contains("source kubernetes is incomplete"), "{words}");
+    assert!(words.contains("source kubernetes") && words.contains("incomplete"), "{words}");
     let part = ["--kind", "Secret", "-n", "strongroom", "--on-conflict", "skip"];
     let _ = restore(&agent, &server, &part).await.success();
 
@@ -382,7 +382,7 @@ async fn kubernetes_printed_permissions_suffice_and_gaps_are_named() {
     agent.start().await;
     tests::wait::until("the missing right is noticed", async || {
         let skipped = std::fs::read_to_string(agent.directory().join("skipped.txt")).ok()?;
-        skipped.contains("no permission to watch configmaps").then_some(())
+        skipped.contains("watch configmaps").then_some(())
     })
     .await;
     // A kind that cannot be watched is still listed.

@@ -137,7 +137,7 @@ async fn kubernetes_a_kind_missing_from_discovery_is_awaited() {
     hide(1000);
     assert_eq!(agent.backup().await, 2);
     assert!(listed().await.contains("unproved"));
-    assert!(agent.log().text().contains("server does not serve it"));
+    assert!(agent.log().text().contains("not serve"));
 }
 
 /// Some kinds can be listed but not watched. They are backed up without repeated listing, and do

@@ -122,7 +122,7 @@ async fn kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported() {
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     assert!(done.error().1.contains("kubernetes: 1 "), "{}", done.stderr);
     let skipped = std::fs::read_to_string(agent.directory().join("skipped.txt")).expect("a list");
-    assert!(skipped.contains("batch/CronJob (the API server advertises"), "{skipped}");
+    assert!(skipped.contains("batch/CronJob") && skipped.contains("Not Found"), "{skipped}");
     assert!(latest_backup_json(&agent).await.contains("unproved"));
 
     // A kind with a conversion webhook is read in its storage version, whether or not the webhook
@@ -203,7 +203,7 @@ async fn kubernetes_expired_tokens_are_retried_and_unreadable_kinds_reported() {
     proxy.add(&["GET"], 1, KubeProxyFault::Refuse(401, refused));
     let done = agent.try_backup().await;
     assert_eq!((done.exit, done.error().0.as_str()), (4, "UNAUTHENTICATED"), "{}", done.stderr);
-    assert!(done.error().1.contains("renew the token"), "{}", done.stderr);
+    assert!(done.error().1.contains("renew"), "{}", done.stderr);
     assert_eq!(newest(&agent).await, before);
 }
 
@@ -250,7 +250,7 @@ async fn kubernetes_a_kind_that_vanishes_during_backup_is_reported() {
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     assert!(done.error().1.contains("kubernetes: 1 resource disappeared"), "{}", done.stderr);
     let lines = skipped().expect("a list");
-    assert!(lines.contains("example.com/Boat (its CRD and objects were deleted"), "{lines}");
+    assert!(lines.contains("example.com/Boat") && lines.contains("deleted"), "{lines}");
     assert_eq!(lines.lines().count(), 1, "{lines}");
     assert!(latest_backup_json(&agent).await.contains("unproved"));
     assert!(latest_backup_contains(&agent, "core/ConfigMap/shop/fine").await);

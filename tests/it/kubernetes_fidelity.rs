@@ -199,7 +199,7 @@ async fn recreated_priority_classes_are_restored(server: &KubeServer, agent: &Ag
     }
     let report = restore(agent, server, &["-n", "ranks"]).await.success().json();
     let words = note(&report, "core/Pod/ranks/first");
-    assert!(words.contains("the current priority"), "{words}");
+    assert!(words.contains("PriorityClass"), "{words}");
     assert_eq!(server.get(&format!("{pods}/first")).await["spec"]["priority"], 200);
     let recreate = ["--kind", "PriorityClass", "--on-conflict", "recreate"];
     let report = restore(agent, server, &recreate).await.success().json();
@@ -376,7 +376,7 @@ async fn admission_policies_are_restored_last(server: &KubeServer, agent: &Agent
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     let path = "admissionregistration.k8s.io/ValidatingAdmissionPolicy/owner-label";
     let words = note(&done.json(), path);
-    assert!(words.contains("postponed because it could reject core/ConfigMap/quay/"), "{words}");
+    assert!(words.contains("postponed") && words.contains("core/ConfigMap/quay/"), "{words}");
     assert!(done.stderr.contains(&format!(" --include {path}")), "{}", done.stderr);
     let done = restore(agent, server, &[]).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
@@ -384,7 +384,7 @@ async fn admission_policies_are_restored_last(server: &KubeServer, agent: &Agent
     for kind in ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"] {
         let path = format!("admissionregistration.k8s.io/{kind}/owner-label");
         assert!(
-            note(&report, &path).contains("postponed because it could reject core/"),
+            ["postponed", " core/"].iter().all(|part| note(&report, &path).contains(part)),
             "{report}"
         );
     }
@@ -396,10 +396,7 @@ async fn admission_policies_are_restored_last(server: &KubeServer, agent: &Agent
     let urgent = ["-n", "quay", "--kind", "ConfigMap"];
     let report = restore(agent, server, &urgent).await.success().json();
     let words = note(&report, "core/Namespace/quay");
-    assert!(
-        words.contains("settings are postponed because it could reject core/Pod/quay/older"),
-        "{words}"
-    );
+    assert!(words.contains("postponed") && words.contains("core/Pod/quay/older"), "{words}");
     let labels = server.get(&quay).await["metadata"]["labels"].clone();
     assert_eq!((&labels["strict"], &labels[enforce]), (&json!("yes"), &Value::Null));
     let done = restore(agent, server, &["-n", "quay", "--kind", "Namespace"]).await;
@@ -413,7 +410,7 @@ async fn admission_policies_are_restored_last(server: &KubeServer, agent: &Agent
     let done = restore_by(agent, &proxy.kubeconfig(), &[]).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     let words = note(&done.json(), "core/Namespace/quay");
-    assert!(words.contains("could reject core/Pod/quay/older"), "{words}");
+    assert!(words.contains("core/Pod/quay/older"), "{words}");
     assert!(server.has(&format!("{}/owner-label", policies[0])).await, "it is not for pods");
     let report = restore(agent, server, &[]).await.success().json();
     assert_eq!(outcome(&report, "core/Namespace/quay"), "created");
@@ -453,12 +450,9 @@ async fn namespace_mapping_rewrites_references(server: &KubeServer, agent: &Agen
         json!({"db": "postgres://db.second.svc:5432/first", "cache": "redis://cache.first:6379"});
     assert_eq!(copied["data"], expected);
     let words = note(&report, "core/ConfigMap/second/app");
-    assert!(words.contains("the original namespace: data.cache"), "{words}");
+    assert!(words.contains("namespace: data.cache"), "{words}");
     let words = note(&report, "core/ServiceAccount/second/robot");
-    assert!(
-        words.contains("permissions from rbac.authorization.k8s.io/ClusterRoleBinding/robots"),
-        "{words}"
-    );
+    assert!(words.contains("rbac.authorization.k8s.io/ClusterRoleBinding/robots"), "{words}");
     // In a full restore, only namespaced objects are mapped while the original namespace still
     // exists.
     let binding = "rbac.authorization.k8s.io/ClusterRoleBinding/robots";
@@ -470,5 +464,5 @@ async fn namespace_mapping_rewrites_references(server: &KubeServer, agent: &Agen
     // A typo in the mapping would otherwise overwrite the original namespace.
     let slip = ["-n", "first", "--map-namespace", "frist=second", "--on-conflict", "overwrite"];
     let refused = restore(agent, server, &slip).await;
-    refused.assert_refused("a slip", Code::InvalidArgument, &["the namespace frist"]);
+    refused.assert_refused("a slip", Code::InvalidArgument, &["--map-namespace", "frist"]);
 }

@@ -81,7 +81,11 @@ async fn kubernetes_kinds_resolve_from_stored_discovery() {
     let flags = ["-n", "dock", "--exclude", "cm,secrets", "--exclude", "ns/dock"];
     assert_eq!(planned(&agent, &server, &flags).await, [MOUSE]);
     let unknown = restore(&agent, &server, &["--kind", "mz/one"]).await;
-    unknown.assert_refused("an unknown kind", Code::NothingMatches, &["no kind"]);
+    unknown.assert_refused(
+        "an unknown kind",
+        Code::NothingMatches,
+        &["--kind mz", "kubectl api-resources"],
+    );
 
     let diff = with_key(&agent, &["backup", "diff", &first, &third, "-n", "default,nosuch"]).await;
     assert_eq!((paths(&diff["added"]).len(), warnings(&diff).len()), (1, 1), "{diff}");

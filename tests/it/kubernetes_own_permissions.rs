@@ -59,7 +59,7 @@ async fn kubernetes_a_restore_keeps_its_own_permissions() {
         let report = restore_by(&agent, &kubeconfig, &arguments).await.success().json();
         assert_eq!(outcome(&report, role), "skipped", "{}", note(&report, role));
         let words = note(&report, role);
-        assert!(words.contains("permissions that this restore uses"), "{words}");
+        assert!(words.contains("RBAC"), "{words}");
     }
     assert!(server.has(&format!("{maps}/lost")).await);
     // A user with independent permissions can restore the old role.

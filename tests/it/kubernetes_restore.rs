@@ -106,18 +106,18 @@ async fn kubernetes_objects_restore_and_conflicts_are_saved_first() {
     }
     let out = agent.directory().join("nothing");
     for (more, said) in [
-        (&["--kind", "Secret", "--label", "foo=bar"][..], "nothing in the backup matches"),
-        (&["--source", "nosuch"], "no source nosuch; its sources are kubernetes"),
+        (&["--kind", "Secret", "--label", "foo=bar"][..], &["matches"][..]),
+        (&["--source", "nosuch"], &["nosuch", "kubernetes"]),
     ] {
         let done = agent.restore(more, &out).await;
-        done.assert_refused(&format!("{more:?}"), Code::NothingMatches, &[said]);
+        done.assert_refused(&format!("{more:?}"), Code::NothingMatches, said);
         assert!(!out.exists(), "{more:?}");
     }
     // `--kind all` is rejected: the user may mean everything, but in `kubectl` it covers only a few
     // kinds.
     let all = ["--kind", "all"];
     for done in [agent.restore(&all, &out).await, restore(&agent, &server, &all).await] {
-        done.assert_refused("all", Code::InvalidArgument, &["Secrets", "omit --kind"]);
+        done.assert_refused("all", Code::InvalidArgument, &["Secrets", "--kind all"]);
     }
 
     // Only the requested objects are restored after a deletion.
@@ -294,7 +294,7 @@ async fn kubernetes_a_restored_volume_binds_to_its_pvc() {
     let report = restore(&agent, &server, &["-n", "shop"]).await.success().json();
     assert_eq!(outcome(&report, "core/PersistentVolume/disk"), "created");
     let words = note(&report, "core/PersistentVolumeClaim/shop/other");
-    assert!(words.contains("it gets a new volume"), "{words}");
+    assert!(words.contains("new volume"), "{words}");
     assert_eq!(server.get(&other).await["spec"]["volumeName"], Value::Null);
     until("they are bound again", bound).await;
 }
@@ -642,7 +642,9 @@ async fn kubernetes_prometheus_restores_with_only_recovery_key() {
     let refused = agent.cli.run(&other).await;
     assert_eq!(refused.error().0, "WRONG_CLUSTER", "{}", refused.stderr);
     assert!(
-        refused.error().1.contains("\"another\", but the kubeconfig points to cluster \"test\"")
+        ["--into-cluster", "\"another\"", "\"test\""]
+            .iter()
+            .all(|part| refused.error().1.contains(part))
     );
     let done = agent.cli.run(&arguments).await;
     let report = done.success().json();
@@ -749,7 +751,7 @@ async fn kubernetes_bad_input_fails_only_affected_objects() {
         ("core/ConfigMap/shop/child", "created", ""),
         ("core/ConfigMap/shop/denied", "failed", "not for this cluster"),
         ("core/ConfigMap/shop/fixed", "failed", "--on-conflict recreate"),
-        ("core/Namespace/stuck", "failed", "then restore again (metrics is stale)"),
+        ("core/Namespace/stuck", "failed", "(metrics is stale)"),
         ("core/ConfigMap/stuck/inside", "failed", "being terminated"),
     ] {
         assert_eq!(outcome(&report, path), expected, "{path}: {}", note(&report, path));
@@ -775,11 +777,7 @@ async fn kubernetes_bad_input_fails_only_affected_objects() {
     let done = restore(&agent, &server, &recreate).await;
     assert_eq!(done.exit, 6, "{}", done.stderr);
     let words = note(&done.json(), "core/ConfigMap/shop/picky");
-    assert!(
-        words.contains("not for this cluster")
-            && words.contains("the existing object was not changed"),
-        "{words}"
-    );
+    assert!(words.contains("not for this cluster") && words.contains("not changed"), "{words}");
     assert_eq!(uid().await, before);
     assert_eq!(server.get(&format!("{maps}/picky")).await["data"]["k"], "2");
 

@@ -27,7 +27,7 @@ async fn kubernetes_objects_restore_without_namespace_in_backup() {
         assert_eq!(outcome(&report, path), "created", "{}", note(&report, path));
     }
     let words = note(&report, "core/Namespace/shop");
-    assert!(words.contains("not in the backup"), "{words}");
+    assert!(words.contains("labels"), "{words}");
 }
 
 #[tokio::test]
@@ -49,7 +49,7 @@ async fn kubernetes_service_accounts_restored_without_bindings_get_warning() {
     server.delete(&format!("{rights}/ingress")).await;
     let report = restore(&agent, &server, &["-n", "default"]).await.success().json();
     let words = note(&report, "core/ServiceAccount/default/ingress");
-    assert!(words.contains("lacks the permissions from"), "{words}");
+    assert!(words.contains("ClusterRoleBinding/ingress"), "{words}");
     assert_eq!(note(&report, "core/ServiceAccount/default/metrics"), "");
     let path = "rbac.authorization.k8s.io/ClusterRoleBinding/ingress";
     let report = restore(&agent, &server, &["--include", path]).await.success().json();

@@ -115,13 +115,13 @@ async fn kubernetes_the_volume_of_skipped_pvc_is_skipped() {
     let refused = restore(&agent, &server, &["--kind", "PersistentVolume"]).await;
     let (code, message) = refused.error();
     assert_eq!((refused.exit, &*code), (5, "NOTHING_MATCHES"), "{message}");
-    assert!(message.contains("its PVC is skipped"), "{message}");
+    assert!(message.contains("PVC"), "{message}");
     for chosen in [&["-n", "shop"][..], &[]] {
         let report = restore(&agent, &server, chosen).await.success().json();
         assert!(!server.has(&gone[2]).await, "{chosen:?}");
         if chosen.is_empty() {
             let words = note(&report, "core/PersistentVolume/scratch");
-            assert!(words.contains("its PVC is skipped"), "{words}");
+            assert!(words.contains("PVC"), "{words}");
         }
     }
     // An explicitly included volume is restored.

@@ -87,7 +87,7 @@ async fn kubernetes_snapshots_of_volumes_are_restored_as_preprovisioned() {
     // This snapshot's content object still exists and is bound to the deleted snapshot.
     assert_eq!(outcome(&report, &of(&bound)), "skipped");
     let words = note(&report, &of(&bound));
-    assert!(words.contains("set its deletionPolicy to Retain"), "{words}");
+    assert!(words.contains("deletionPolicy") && words.contains("Retain"), "{words}");
     assert!(!server.has(&bound).await);
 
     // Once the controller has bound the restored objects, they are unchanged, as is the snapshot

@@ -376,7 +376,7 @@ async fn operations_shares_recover_lost_admin_access() {
     let others = [1, 2, 3].map(|number| keys.join(format!("share-{number}-of-5.txt")));
     arguments.extend(others.iter().flat_map(|share| ["--share", text(share)]));
     let refused = Cli::without_operator().run(&arguments).await;
-    refused.assert_refused("another key", Code::WrongKey, &["the fleet's recovery key"]);
+    refused.assert_refused("another key", Code::WrongKey, &["fleet's recovery key"]);
     // The correct shares are also rejected without a coordinator's certificate.
     let text_of = std::fs::read_to_string(&config).expect("readable");
     let other = fleet.hosts[0].directory().join("other.toml");

@@ -182,7 +182,7 @@ async fn invariant_b1_promotion_waits_for_bundles_on_new_quorum() {
     // Only one change can run at a time. This one can be abandoned, or completes when its node
     // returns.
     let refused = cli.run(&["node", "remove", "3", "--wait", "0"]).await;
-    refused.assert_refused("a second change", Code::Conflict, &["another membership change"]);
+    refused.assert_refused("a second change", Code::Conflict, &["strongroom node list"]);
     fleet.node_mut(id).start();
     until_true("node 4 votes", async || {
         let status = fleet.status(1).await;
@@ -265,8 +265,8 @@ async fn membership_bad_input_is_rejected_with_advice() {
             Code::AlreadyExists,
             &["coordinator 1"],
         ),
-        (&["node", "abandon-change"], Code::Conflict, &["start one first"]),
-        (&["node", "transfer-leader", "9"], Code::InvalidArgument, &["not found"]),
+        (&["node", "abandon-change"], Code::Conflict, &["no matching"]),
+        (&["node", "transfer-leader", "9"], Code::InvalidArgument, &["\"9\""]),
     ] {
         let done = cli.run(arguments).await;
         done.assert_refused(&arguments.join(" "), code, parts);

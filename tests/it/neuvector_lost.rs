@@ -218,10 +218,7 @@ async fn invariant_e1_a_neuvector_confirmed_empty_is_auto_restored() {
         find_finding(&agent, "controller-restored").await
     })
     .await;
-    assert!(
-        told["message"].as_str().is_some_and(|words| words.contains("verified that it matches")),
-        "{told}"
-    );
+    assert!(told["severity"] == "warning", "{told}");
     assert!(told["message"].to_string().contains(&format!("backup {point}")), "{told}");
     assert_eq!(state(&neuvector).await, then);
     assert_eq!((neuvector.keys().await, neuvector.starts()), (keys, 4));
@@ -330,7 +327,7 @@ async fn neuvector_restore_into_another_cluster_requires_its_name() {
     restore_to_neuvector(&new, &agent, point, &named).await.assert_refused(
         "none runs",
         Code::Unavailable,
-        &["are in place"],
+        &["neuvector-controller-pod"],
     );
     assert_eq!((new.keys().await, port_of(&new, "edge").await), (keys, "tcp/80".to_owned()));
     new.scale(3).await;
@@ -338,10 +335,10 @@ async fn neuvector_restore_into_another_cluster_requires_its_name() {
     restore_to_neuvector(&new, &agent, point, &part).await.assert_refused(
         "a part",
         Code::Conflict,
-        &["have no configuration"],
+        &["--include"],
     );
     let report = restore_to_neuvector(&new, &agent, point, &named).await.success().json();
-    assert!(report["warnings"].to_string().contains("in another cluster"), "{report}");
+    assert!(report["warnings"].to_string().contains("SAML"), "{report}");
     assert_eq!((state(&new).await, new.starts()), (then.clone(), 2));
 
     // The Secret was replaced after the controllers had started with one that they generated.

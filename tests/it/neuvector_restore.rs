@@ -76,10 +76,7 @@ async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
     let session = neuvector.controller().await.add_session();
     let plan = part(&["--include", "group/quay-db", "--dry-run"]).await.success().json();
     assert_eq!(plan["totals"]["create"], lost.len());
-    assert!(
-        plan["warnings"][0].as_str().is_some_and(|words| words.contains("logs all users out")),
-        "{plan}"
-    );
+    assert!(plan["warnings"][0].as_str().is_some_and(|words| words.contains("console")), "{plan}");
     assert!(neuvector.controller().await.has_session(&session));
 
     // Merging the rule order with an incomplete export would disable rules.
@@ -87,7 +84,7 @@ async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
     part(&["--include", "group/quay-db"]).await.assert_refused(
         "short",
         Code::Unavailable,
-        &["keys are missing from policy"],
+        &["missing", " policy"],
     );
     neuvector.controller().await.fault(Fault::ImportSkips { endpoint: "group".to_owned() });
     assert_eq!(
@@ -160,7 +157,7 @@ async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
     part(&[&chosen[..], &OVERWRITE].concat()).await.assert_refused(
         "other bytes",
         Code::WrongKey,
-        &["key 1 of the live"],
+        &["key 1 ", "live"],
     );
     neuvector.put_keys(&[(2, vec![7; 32])].into()).await;
     part(&[&chosen[..], &OVERWRITE].concat()).await.success();
@@ -170,8 +167,7 @@ async fn neuvector_parts_restore_exactly_and_keep_newer_rules() {
         .await;
     let federation = part(&["--include", "federation/membership"]).await;
     assert!(
-        federation.exit != 0
-            && federation.stderr.contains("through the controllers' persistent volume"),
+        federation.exit != 0 && federation.stderr.contains("persistent volume"),
         "{}",
         federation.stderr
     );
@@ -247,12 +243,12 @@ async fn neuvector_full_restore_retries_import_until_export_matches() {
     whole(&["--on-conflict", "skip"]).await.assert_refused(
         "skip",
         Code::InvalidArgument,
-        &["applies only to a partial restore"],
+        &["--on-conflict skip"],
     );
 
     let keys = neuvector.keys().await;
     neuvector.put_keys(&[(1, vec![7; 32])].into()).await;
-    whole(&OVERWRITE).await.assert_refused("other bytes", Code::WrongKey, &["key 1 of the live"]);
+    whole(&OVERWRITE).await.assert_refused("other bytes", Code::WrongKey, &["key 1 ", "live"]);
     // A restore of the Kubernetes objects does not replace the store Secret either.
     let objects = ["--to-kubernetes", "--kubeconfig", text(&neuvector.admin())].map(str::to_owned);
     let objects: Vec<&str> = objects.iter().map(String::as_str).chain(OVERWRITE).collect();
@@ -277,7 +273,7 @@ async fn neuvector_full_restore_retries_import_until_export_matches() {
         let report = whole(&OVERWRITE).await.success().json();
         assert!(
             report["report"]["safety_file"].is_string()
-                && report["warnings"].to_string().contains("logs all users out")
+                && report["warnings"].to_string().contains("console")
         );
         assert_eq!(neuvector.controller().await.imports().len() - before, imports, "{fault:?}");
         assert_eq!(state(&neuvector).await, then, "{fault:?}");
@@ -292,7 +288,7 @@ async fn neuvector_full_restore_retries_import_until_export_matches() {
     whole(&["--dry-run"]).await.assert_refused(
         "a reader",
         Code::PermissionDenied,
-        &["accepts none of the available credentials"],
+        &["credentials", "--neuvector-key-file"],
     );
     assert!(!neuvector.controller().await.requests().contains(&"POST /v1/auth".to_owned()));
     change(&neuvector, "apikey/admin", |key| *key = admin).await;
@@ -316,7 +312,7 @@ async fn neuvector_full_restore_retries_import_until_export_matches() {
     whole(&OVERWRITE).await.assert_refused(
         "shut",
         Code::PermissionDenied,
-        &["accepts none of the available credentials"],
+        &["credentials", "--neuvector-key-file"],
     );
     let key = neuvector.directory().join("admin.key");
     whole(&[&OVERWRITE[..], &["--neuvector-key-file", text(&key)]].concat()).await.success();

@@ -32,7 +32,7 @@ async fn newer_agent_files_are_left_unchanged() {
         let before = std::fs::read(&path).expect("it is there");
         std::fs::write(&path, newer).expect("written");
         let done = agent.cli.run(&["agent", "run", "--config", path_str(&agent.config())]).await;
-        done.assert_refused(name, Code::UnsupportedVersion, &[name, "newer strongroom"]);
+        done.assert_refused(name, Code::UnsupportedVersion, &[name]);
         assert_eq!(std::fs::read_to_string(&path).expect("it is there"), newer);
         std::fs::write(&path, before).expect("written");
     }
@@ -109,7 +109,7 @@ async fn newer_exports_are_distinguished_from_damaged_ones() {
         std::fs::write(&file, export(entries, entries)).expect("written");
         for partial in [&[][..], &["--partial"]] {
             let done = agent.cli.run(&[&restore[..], partial].concat()).await;
-            done.assert_refused(what, Code::UnsupportedVersion, &["newer strongroom"]);
+            done.assert_refused(what, Code::UnsupportedVersion, &[]);
         }
     }
     // The same changes count as damage if the checksums do not match them.

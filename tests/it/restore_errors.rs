@@ -129,19 +129,19 @@ async fn no_such_point(cli: &Cli, kek: &Path, out: &Path) {
             "before the first point",
             &["--cluster", "harbour", "--at", "2001-01-01T12:00:00Z"],
             Code::PointNotFound,
-            "harbour has no backup at or before 2001-01-01",
+            "2001-01-01",
         ),
         (
             "a local time before the first point",
             &["--cluster", "harbour", "--at", "02.01.2001 23:50"],
             Code::PointNotFound,
-            "at or before 2001-01-02 23:50:00",
+            "2001-01-02 23:50:00",
         ),
         (
             "nothing matches",
             &["--cluster", "harbour", "--include", "no/such/*"],
             Code::NothingMatches,
-            "matches the selection",
+            "selection",
         ),
     ];
     let mut problems = TableTestFailures::default();

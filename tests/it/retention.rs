@@ -177,7 +177,7 @@ async fn invariant_b2_pruning_frees_disks_and_kept_backups_restore() {
     assert_eq!(told.matches("strongroom restore --point").count(), 3, "{told}");
     let to = fleet.scratch("never");
     let gone = agent.restore(&["--point", "3"], &to).await;
-    gone.assert_refused("a point that went", Code::PointNotFound, &["may have been pruned"]);
+    gone.assert_refused("a point that went", Code::PointNotFound, &["strongroom audit list"]);
     let early = agent.restore(&["--at", "2020-01-01"], &to).await;
     early.assert_refused("a time before all", Code::PointNotFound, &["--point harbour@2"]);
     let audit = cli.json(&["audit", "list", "--act", "remove-points"]).await.to_string();

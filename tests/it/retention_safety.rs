@@ -250,7 +250,7 @@ async fn status_shows_empty_backups_stopped_agents_and_clock_skew() {
         skewed.stdout
     );
     assert!(
-        skewed.stderr.contains("clock is 2d ahead") || skewed.stderr.contains("clock is 47h ahead"),
+        skewed.stderr.contains(" 2d ahead") || skewed.stderr.contains(" 47h ahead"),
         "{}",
         skewed.stderr
     );
@@ -271,5 +271,5 @@ async fn status_shows_empty_backups_stopped_agents_and_clock_skew() {
         .await;
     }
     assert_eq!(cli.json(&["cluster", "list"]).await[0]["agent"]["stopped"], true);
-    assert!(cli.json(&["status"]).await["needs"].to_string().contains("agent has stopped"));
+    assert!(cli.json(&["status"]).await["needs"].to_string().contains("stopped"));
 }

@@ -40,7 +40,7 @@ async fn sandboxed_agent_restart_is_not_mistaken_for_a_copy() {
         let process = Process::start("agent", &mut sandboxed(&agent.run_command()), &log);
         until("the agent takes a backup", async || {
             let done = agent.try_backup().await;
-            assert!(!done.stderr.contains("copies of the same directory"), "{}", done.stderr);
+            assert!(!done.stderr.contains("standby"), "{}", done.stderr);
             (done.exit == 0).then_some(())
         })
         .await;

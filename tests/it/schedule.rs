@@ -186,7 +186,7 @@ async fn schedule_rereads_credentials_for_each_snapshot() {
         })
         .await;
     };
-    failed("cannot read").await;
+    failed("os error 2").await;
     std::fs::write(s3.credentials(), &right).expect("written");
     wait_for_good_snapshot(&fleet, "one with the credentials that came", |_| true).await;
     std::fs::write(s3.credentials(), "AWS_ACCESS_KEY_ID=old\nAWS_SECRET_ACCESS_KEY=old\n")

@@ -98,7 +98,7 @@ async fn snapshot_saves_through_any_node_and_inspects_offline() {
     refused.assert_refused("a short file", Code::Damaged, &["truncated"]);
     // If no coordinator is reachable, the command fails and leaves no file.
     let refused = cli.run(&["snapshot", "save", &out("d.snapshot")]).await;
-    refused.assert_refused("nobody there", Code::Unavailable, &["cannot connect"]);
+    refused.assert_refused("nobody there", Code::Unavailable, &["connect"]);
     assert!(!Path::new(&out("d.snapshot")).exists());
     assert_eq!(partial(Path::new(&out("d.snapshot"))), None, "nothing half-done stays");
 }
@@ -134,7 +134,7 @@ async fn save_while(
     wait_for_partial_snapshot(&out).await;
     happens(fleet, leader).await;
     let done = saving.await.expect("it ends").success();
-    assert!(done.stderr.contains("retrying with the new leader"), "{done:?}");
+    assert!(done.stderr.contains("retrying"), "{done:?}");
     let seen = Cli::without_operator().json(&["snapshot", "inspect", &shown]).await;
     assert_eq!(seen["verdict"], "good");
     let digest = seen["state_sha256"].as_str().expect("a digest");

@@ -54,5 +54,6 @@ async fn oversized_ca_or_token_of_a_source_is_refused() {
         (code != "BUSY").then_some(message)
     })
     .await;
-    assert_eq!(message.matches("/dev/zero: it is larger than").count(), 2, "{message}");
+    assert_eq!(message.matches("/dev/zero: ").count(), 2, "{message}");
+    assert_eq!(message.matches("larger").count(), 2, "{message}");
 }

@@ -73,6 +73,6 @@ async fn status_ends_with_summary_and_names_unreachable_coordinators() {
     let done = cli.run(&["status"]).await;
     assert!(begun.elapsed() < STATUS_TIME_LIMIT && done.stdout.is_empty(), "{done:?}");
     let addresses = fleet.addresses();
-    let parts = ["no coordinator is reachable", &addresses[0], &addresses[1], &addresses[2]];
+    let parts = ["no coordinator", &addresses[0], &addresses[1], &addresses[2]];
     done.assert_refused("all are down", Code::Unavailable, &parts);
 }

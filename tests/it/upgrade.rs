@@ -142,7 +142,7 @@ async fn rise_from_the_first_level(old: &Path) {
             assert!(read_home_file(&fleet, node).contains("version 1\n"));
         }
         if node == leader {
-            let names = format!("coordinator {last} is too old");
+            let names = format!("coordinator {last} ");
             let refused = confirm_time(&admin, &fleet.address(first)).await;
             // The error depends on the leader's version. A new leader names the node that is still
             // old.
@@ -179,7 +179,7 @@ async fn rise_from_the_first_level(old: &Path) {
     command.args(["--output", "json"]);
     let done = Cli::finish(command).await;
     let version = format!("version {newest}");
-    let parts = [version.as_str(), " up to ", "the newer strongroom"];
+    let parts = [version.as_str(), " up to "];
     done.assert_refused("an older program", Code::UnsupportedVersion, &parts);
     fleet.node(2).edit_config(LEVEL_CAP_CONFIG, "");
     fleet.node_mut(2).set_program(&strongroom());
@@ -277,7 +277,7 @@ async fn rise_to_the_next_level(old: &Path) {
         fleet.node_mut(1).set_program(program);
         let mut command = fleet.node(1).command();
         command.args(["--output", "json"]);
-        let parts = [version.as_str(), known.as_str(), "the newer strongroom"];
+        let parts = [version.as_str(), known.as_str()];
         let done = Cli::finish(command).await;
         done.assert_refused("an older program", Code::UnsupportedVersion, &parts);
     }

@@ -102,6 +102,14 @@ pub(crate) async fn failing_backup(agent: &Agent) -> CliOutput {
     .await
 }
 
+/// Returns whether the agent has logged that it is waiting for a source to become ready.
+fn has_waited_for_source(agent: &Agent) -> bool {
+    let events = agent.log().events();
+    events
+        .iter()
+        .any(|event| ["source", "why", "seconds"].iter().all(|name| !event.field(name).is_empty()))
+}
+
 /// Waits until the agent's `source-*` findings are exactly `expected`.
 pub(crate) async fn assert_findings(agent: &Agent, expected: &[&str]) {
     let mut expected: Vec<String> = expected.iter().map(|kind| format!("source-{kind}")).collect();
@@ -264,12 +272,9 @@ async fn vault_errors_raise_findings_that_clear_when_fixed() {
     let told = Cli::finish(agent.cli.table_command(&["backup", "now", "--config", text(&config)]))
         .await
         .stderr;
-    assert!(
-        told.contains("the agent is waiting") && told.matches("is sealed").count() == 2,
-        "{told}"
-    );
+    assert!(told.contains("is waiting") && told.matches("is sealed").count() == 2, "{told}");
     assert_findings(&agent, &["not-ready", "out-of-reach"]).await;
-    assert!(agent.log().text().contains("source is not ready"));
+    assert!(has_waited_for_source(&agent));
     vault.unseal(0).await;
     vault.leader().await;
     back_up_complete(&agent).await;
@@ -304,7 +309,7 @@ async fn vault_with_auto_unseal_is_incomplete_but_restorable() {
     let mut fresh = Vault::empty(test, plan).await.expect("it started once");
     let done = restore(&agent, point, &["--to-vault", "--vault-address", &fresh.address(0)]).await;
     // Everything is restored, but the exit code reports that the backup is incomplete.
-    done.assert_refused("the whole state", Code::Partial, &["the restore finished"]);
+    done.assert_refused("the whole state", Code::Partial, &["finished"]);
     assert_eq!(outcome(&done.json(), "vault.snap"), "created");
     fresh.root.clone_from(&vault.root);
     assert_eq!(fresh.get("secret/first").await["is"], "there");
@@ -330,10 +335,7 @@ async fn vault_that_is_unreachable_does_not_block_agent_shutdown() {
     );
     let mut agent = Agent::enroll_with(&fleet, fleet.cluster(), &files, &table).await;
     let stopping = async {
-        tests::wait::until_true("it waits", async || {
-            agent.log().text().contains("source is not ready")
-        })
-        .await;
+        tests::wait::until_true("it waits", async || has_waited_for_source(&agent)).await;
         let id = i32::try_from(agent.process_id()).ok().and_then(rustix::process::Pid::from_raw);
         rustix::process::kill_process(id.expect("a process"), rustix::process::Signal::TERM)
             .expect("sent");

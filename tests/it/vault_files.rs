@@ -115,30 +115,22 @@ async fn vault_snapshot_files_report_required_keys() {
         );
         for (arguments, code, words) in [
             ("verify rekeyed.snap --keys shares-1.json", Code::WrongKey, "another generation"),
-            ("ls one-term.snap", Code::KeyMissing, "requires 3 of 5 unseal keys"),
+            ("ls one-term.snap", Code::KeyMissing, "3 of 5"),
             ("list transit-seal.snap --keys shares-1.json", Code::KeyMissing, "auto-unseal"),
-            ("verify shares-1.json", Code::InvalidArgument, "the content is JSON"),
-            (
-                "verify ../consul/consul-1.7.3.snap",
-                Code::InvalidArgument,
-                "use `strongroom consul`",
-            ),
+            ("verify shares-1.json", Code::InvalidArgument, "is JSON"),
+            ("verify ../consul/consul-1.7.3.snap", Code::InvalidArgument, "`strongroom consul`"),
             ("verify nowhere.snap", Code::LocalIo, "nowhere.snap"),
-            ("list one-term.snap --keys one-term.snap", Code::KeyMissing, "no unseal keys found"),
+            ("list one-term.snap --keys one-term.snap", Code::KeyMissing, "no unseal keys"),
             (
                 "list one-term.snap shop --keys shares-1.json",
                 Code::NothingMatches,
                 "legacy/, secret/, team/nested/kv/",
             ),
-            (
-                "get one-term.snap legacy/app --keys shares-1.json",
-                Code::NothingMatches,
-                "is a folder",
-            ),
+            ("get one-term.snap legacy/app --keys shares-1.json", Code::NothingMatches, "folder"),
             (
                 "get one-term.snap transit/keys/a --keys shares-1.json",
                 Code::NothingMatches,
-                "a mount of type transit",
+                "type transit",
             ),
             (
                 "get one-term.snap secret/app/db --version 9 --keys shares-1.json",
@@ -148,7 +140,7 @@ async fn vault_snapshot_files_report_required_keys() {
             (
                 "get one-term.snap legacy/app/smtp --version 1 --keys shares-1.json",
                 Code::InvalidArgument,
-                "does not keep versions",
+                "KV version 1",
             ),
         ] {
             let words_of: Vec<&str> = ["vault"].into_iter().chain(arguments.split(' ')).collect();
@@ -267,7 +259,7 @@ async fn vault_files_from_openbao_decrypt_with_namespaces() {
     run(&["verify", "moved.snap"]).await.assert_refused(
         "an entry elsewhere",
         Code::Damaged,
-        &["an entry cannot be decrypted"],
+        &["entry"],
     );
 }
 

@@ -225,7 +225,7 @@ async fn kubevault_needs_its_app_binding_alone_and_restores_keys() {
     restore(&agent, point, &back).await.assert_refused(
         "not taken",
         Code::Unavailable,
-        &["previous keys were restored"],
+        &["previous keys"],
     );
     assert_eq!(stored_unseal_keys(&server, PREFIX).await, vault.keys);
     vault.tap.refuse_restores(false);
@@ -290,7 +290,8 @@ async fn kubevault_objects_yield_complete_backup_or_finding() {
     put(&server, &vault_server(&json!({"raft": {}}), "Critical")).await;
     back_up_complete(&agent).await;
     assert_findings(&agent, &["not-ready", "vault-wipe-out"]).await;
-    assert!(agent.log().text().contains("VaultServer vault is Critical, not Ready"));
+    let has_phase = |line: &str| line.contains("VaultServer vault") && line.contains("Critical");
+    assert!(agent.log().text().lines().any(has_phase));
     put(&server, &objects[0]).await;
     let changed = |key: &str, value: Value| {
         let mut binding = objects[1].clone();

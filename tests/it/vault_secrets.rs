@@ -132,7 +132,7 @@ async fn vault_secrets_restore_individually_without_touching_others() {
     into(&[&gone[..], &["--secret-version", "1"]].concat()).await.success();
     assert_eq!(vault.get("secret/shop/gone").await["key"], "hunter-old");
     let destroyed = into(&["--include", "secret/shop/db", "--secret-version", "1"]).await;
-    destroyed.assert_refused("destroyed", Code::Partial, &["no data for version 1"]);
+    destroyed.assert_refused("destroyed", Code::Partial, &["version 1 "]);
     into(&["--secret-version", "1"]).await.assert_refused(
         "of nothing",
         Code::InvalidArgument,
@@ -166,7 +166,7 @@ async fn vault_secrets_restore_individually_without_touching_others() {
     done.assert_refused(
         "outside of its folder",
         Code::Partial,
-        &["secret/other", "lacks read permission"],
+        &["secret/other", "read permission"],
     );
     assert_eq!(outcome(&done.json(), "secret/shop/api"), "overwritten");
 
@@ -201,7 +201,7 @@ async fn vault_secrets_written_after_planning_are_not_overwritten() {
         };
         let arguments = ["--to-vault", "--include", path, "--on-conflict", "overwrite"];
         let (done, ()) = futures::future::join(restore(&agent, point, &arguments), writing).await;
-        done.assert_refused(path, Code::Partial, &["modified after the restore was planned"]);
+        done.assert_refused(path, Code::Partial, &["modified"]);
         assert_eq!(vault.get(path).await["is"], "newest");
     }
 }
@@ -277,12 +277,12 @@ async fn vault_secrets_keep_versions_and_settings_or_report_loss() {
     let policy = "path \"secret/data/*\" { capabilities = [\"create\", \"read\", \"update\"] }";
     let token = vault.file("narrow", &vault.token("data", policy).await);
     let by_token = ["--include", "secret/app/db", "--vault-token-file", text(&token)];
-    into(&by_token).await.assert_refused("fewer versions", Code::NotEqual, &["version 1 was not"]);
+    into(&by_token).await.assert_refused("fewer versions", Code::NotEqual, &["version 1 "]);
     vault.file("narrow", "hvs.ended");
     into(&by_token).await.assert_refused(
         "no token",
         Code::PermissionDenied,
-        &["does not recognize the token"],
+        &["VAULT_TOKEN", "recognize"],
     );
 
     let files =

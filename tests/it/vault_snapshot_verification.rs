@@ -190,7 +190,7 @@ async fn vault_snapshots_are_retried_after_truncation_stall_or_rekey() {
         flowing.to.closed().await;
     };
     assert_eq!(join(back_up_complete(&agent), stalling).await.0, 1);
-    assert!(agent.log().text().contains("the download stalled for 4 s"));
+    assert!(agent.log().text().contains("stalled for 4 s"));
     assert_findings(&agent, &[]).await;
 
     let (flowing, old) =
@@ -264,14 +264,14 @@ async fn vault_intact_snapshots_fail_on_reelection_or_missing_canary() {
     failing_backup(&agent).await.assert_refused(
         "another term of office",
         Code::Unavailable,
-        &["lost leadership"],
+        &["leadership"],
     );
     stub.behavior().is_reelected = false;
     stub.behavior().takes_canaries = true;
     failing_backup(&agent).await.assert_refused(
         "a stale state",
         Code::Unavailable,
-        &["a write that Vault acknowledged"],
+        &["acknowledged"],
     );
     stub.behavior().takes_canaries = false;
     assert_eq!((back_up_complete(&agent).await, stub.behavior().asked), (1, 9));

@@ -12,6 +12,9 @@ use clap::{CommandFactory, ValueHint};
 
 use crate::{CliRunOutput, run_in};
 
+/// The end of "KiB" and "MiB". The error for oversized input states the size limit.
+const SIZE_UNIT: &str = "iB";
+
 /// One command line per flag.
 ///
 /// `@` is a file that is loaded into memory and has a size limit. `@streamed` is a file of any
@@ -229,7 +232,7 @@ fn input_limits_apply_to_every_file_flag() {
             let words =
                 line.split(' ').map(|word| if word.starts_with('@') { input } else { word });
             let line = words.collect::<Vec<_>>().join(" ");
-            let parts = [input, if is_streamed { "" } else { "the limit for" }];
+            let parts = [input, if is_streamed { "" } else { SIZE_UNIT }];
             problems.extend(problem(&line, &files.run(&line, ""), &parts));
         }
     }
@@ -244,7 +247,7 @@ fn input_limits_apply_to_files_named_in_configs() {
         assert!(text.contains("/dev/zero"), "{text}");
         files.write(file, &text);
         let what = format!("{line} with {text}");
-        problems.extend(problem(&what, &files.run(line, ""), &["/dev/zero", "the limit for"]));
+        problems.extend(problem(&what, &files.run(line, ""), &["/dev/zero", SIZE_UNIT]));
     };
     for (cluster, user) in [
         ("certificate-authority: /dev/zero", ""),
@@ -289,9 +292,9 @@ fn input_limits_apply_to_files_named_in_configs() {
 fn input_limits_apply_after_a_valid_beginning() {
     let files = InputFixtures::new();
     for (line, prefix, part) in [
-        ("backup verify --from point.srx --shares", "share.txt", "the limit for"),
-        ("backup verify --from point.srx --recovery-key fifo", "recovery.key", "the limit for"),
-        ("vault list vault.snap --keys fifo", "shares.json", "the limit for"),
+        ("backup verify --from point.srx --shares", "share.txt", SIZE_UNIT),
+        ("backup verify --from point.srx --recovery-key fifo", "recovery.key", SIZE_UNIT),
+        ("vault list vault.snap --keys fifo", "shares.json", SIZE_UNIT),
         ("vault verify fifo", "vault.snap", "error[DAMAGED]"),
     ] {
         assert_eq!(problem(line, &files.run(line, prefix), &[part]), None);

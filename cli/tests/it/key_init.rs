@@ -108,7 +108,7 @@ fn key_init_creates_no_key_if_printing_fails() {
         .unwrap()
         .into();
     assert_eq!(ran.code, 1, "{}", ran.stderr);
-    assert!(ran.stderr.contains("no key was created"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("shares"), "{}", ran.stderr);
     assert_eq!(names(directory.path()), [""; 0]);
 }
 

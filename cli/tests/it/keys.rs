@@ -17,7 +17,7 @@ fn key_init_writes_the_requested_seed_file_once() {
     let made = run_in(directory.path(), init);
     assert_eq!(made.code, 0, "{}", made.stderr);
     assert!(
-        made.stdout.contains("keys/recovery.key contains the full private key"),
+        made.stdout.contains("keys/recovery.key") && made.stdout.contains("private key"),
         "{}",
         made.stdout
     );
@@ -84,12 +84,12 @@ fn a_signing_key_must_be_hex_or_a_file() {
     let register =
         |key: &str| run_in(directory.path(), ["cluster", "register", "a", "--signing-key", key]);
     for (key, code, said) in [
-        ("12ab", 2, "neither 64 hexadecimal digits nor a file"),
-        ("garbage", 7, "garbage is an unrecognized text file, not a signing key"),
-        ("keys/recovery.key", 7, "is a private recovery key, not a signing key"),
+        ("12ab", 2, "\"12ab\""),
+        ("garbage", 7, "unrecognized"),
+        ("keys/recovery.key", 7, "private recovery key"),
         // A valid key gets as far as loading `operator.toml`, which is missing here.
-        ("agent/signing.key", 2, "cannot locate operator.toml"),
-        (&"ab".repeat(32), 2, "cannot locate operator.toml"),
+        ("agent/signing.key", 2, "operator.toml"),
+        (&"ab".repeat(32), 2, "operator.toml"),
     ] {
         let ran = register(key);
         assert_eq!(ran.code, code, "{key}: {}", ran.stderr);

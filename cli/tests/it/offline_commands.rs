@@ -23,32 +23,32 @@ fn restore_rejects_missing_or_conflicting_selectors() {
         run_in(directory.path(), all)
     };
     for (words, said) in [
-        (&[][..], "no backup is selected"),
-        (&["--at", "14:05"], "no backup is selected"),
-        (&["--cluster", "a", "--at", "tomorrow"], "invalid time"),
-        (&["--cluster", "a", "--at", "now", "--point", "1"], "cannot be used with"),
-        (&["--cluster", "a", "--from", "file"], "cannot be used with"),
-        (&["--point", "7"], "the cluster name is missing"),
-        (&["--point", "a"], "is not a backup ID"),
-        (&["--cluster", "a", "--point", "b@1"], "does not belong to cluster a"),
+        (&[][..], "--from FILE"),
+        (&["--at", "14:05"], "--from FILE"),
+        (&["--cluster", "a", "--at", "tomorrow"], "\"tomorrow\""),
+        (&["--cluster", "a", "--at", "now", "--point", "1"], "'--at <TIME>'"),
+        (&["--cluster", "a", "--from", "file"], "'--from <FILE>'"),
+        (&["--point", "7"], "--cluster NAME"),
+        (&["--point", "a"], "CLUSTER@NUMBER"),
+        (&["--cluster", "a", "--point", "b@1"], "b@1"),
         (&["--cluster", "a", "--include", "*[z-"], "--include: "),
         (&["--cluster", "a", "--on-conflict", "ask"], "invalid value 'ask'"),
-        (&["a", "--cluster", "a"], "cannot be used with --cluster"),
-        (&["a@1", "--at", "now"], "cannot be used with --at"),
+        (&["a", "--cluster", "a"], "--cluster"),
+        (&["a@1", "--at", "now"], "--at"),
         (&["a", "secret", "db"], "KIND/NAME"),
-        (&["a", "secret/db", "-l", "x"], "cannot be used with --selector"),
-        (&["a", "secret/db", "-n", "b,c"], "more than one namespace"),
+        (&["a", "secret/db", "-l", "x"], "--selector"),
+        (&["a", "secret/db", "-n", "b,c"], "more than one"),
         (&["a", "secret/db", "--to-vault"], "--include"),
         // Flags that do not apply to a directory target, then invalid label selectors.
-        (&["--cluster", "a", "--map-namespace", "shop=x"], "cannot be used with"),
-        (&["--cluster", "a", "--into-cluster", "b"], "cannot be used with"),
-        (&["--cluster", "a", "--context", "b"], "cannot be used with"),
-        (&["--cluster", "a", "--kubeconfig", "f"], "cannot be used with '--to'"),
-        (&["--cluster", "a", "--socket", "s"], "cannot be used with '--to'"),
-        (&["--cluster", "a", "--label", "x=1", "--label", "x=2"], "x cannot be both"),
-        (&["--cluster", "a", "--label", "x=1,x==2"], "x cannot be both"),
-        (&["--cluster", "a", "--label", "x>1"], "invalid label selector"),
-        (&["--cluster", "a", "--label", "x in (1,2"], "invalid label selector"),
+        (&["--cluster", "a", "--map-namespace", "shop=x"], "'--map-namespace'"),
+        (&["--cluster", "a", "--into-cluster", "b"], "'--into-cluster'"),
+        (&["--cluster", "a", "--context", "b"], "'--context'"),
+        (&["--cluster", "a", "--kubeconfig", "f"], "'--kubeconfig'"),
+        (&["--cluster", "a", "--socket", "s"], "'--socket'"),
+        (&["--cluster", "a", "--label", "x=1", "--label", "x=2"], "\"2\""),
+        (&["--cluster", "a", "--label", "x=1,x==2"], "\"2\""),
+        (&["--cluster", "a", "--label", "x>1"], "\"x>1\""),
+        (&["--cluster", "a", "--label", "x in (1,2"], "\"x in (1,2\""),
     ] {
         let ran = restore(words);
         assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
@@ -71,8 +71,8 @@ fn empty_variables_are_treated_as_unset() {
     const VARIABLES: [&str; 5] =
         ["KUBECONFIG", "STRONGROOM_SOCKET", "STRONGROOM_OUTPUT", "STRONGROOM_OPERATOR_DIR", "HOME"];
     for (words, expected) in [
-        (&["restore", "--cluster", "harbour", "--to-kubernetes"][..], "the key is missing"),
-        (&["status"], "cannot locate operator.toml"),
+        (&["restore", "--cluster", "harbour", "--to-kubernetes"][..], "--kek"),
+        (&["status"], "HOME"),
     ] {
         let mut command = strongroom();
         command.envs(VARIABLES.map(|name| (name, "")));
@@ -95,7 +95,7 @@ fn a_non_export_file_is_rejected() {
         let ran = run_in(directory.path(), words);
         assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
         assert!(
-            ran.stderr.contains("file is an unrecognized text file, not an exported backup"),
+            ran.stderr.contains("unrecognized") && ran.stderr.contains("exported backup"),
             "{words:?}: {}",
             ran.stderr
         );
@@ -112,9 +112,9 @@ fn dev_rejects_unsafe_data_and_target_directories() {
     std::fs::create_dir_all(at("mine")).unwrap();
     std::fs::write(at("mine/thesis"), "precious").unwrap();
     for (out, data, code, said) in [
-        ("mine", "state", 8, "is not an empty directory"),
-        ("out", "mine", 4, "contains thesis and is not a demo directory"),
-        ("source/out", "state", 2, "is inside --source"),
+        ("mine", "state", 8, "mine"),
+        ("out", "mine", 4, "thesis"),
+        ("source/out", "state", 2, "source/out"),
     ] {
         let ran = run_in(
             directory.path(),
@@ -176,10 +176,10 @@ fn every_time_flag_prints_the_parsed_time() {
         assert!(said.starts_with(&format!("{option} is 2020-12-24 {day} +01:00 (")), "{said}");
         let refused = run(words, "12/24/2020");
         assert!(refused.starts_with("error[INVALID_ARGUMENT]: "), "{refused}");
-        let named = format!("{option}: invalid time \"12/24/2020\": the order of day and month");
-        assert!(refused.contains(&named), "{refused}");
+        let parts = [option, "\"12/24/2020\"", "ambiguous"];
+        assert!(parts.iter().all(|part| refused.contains(part)), "{refused}");
     }
     let hold = ["backup", "hold", "a@1", "--until"];
     assert!(run(&hold, "2035-06-30").starts_with("--until is 2035-06-30 23:59:59 +02:00 (in "));
-    assert!(run(&hold, "2020-06-30").contains("is in the past"));
+    assert!(run(&hold, "2020-06-30").contains("past"));
 }

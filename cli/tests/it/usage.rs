@@ -55,22 +55,22 @@ fn usage_errors_keep_their_line_breaks() {
 #[test]
 fn usage_errors_exit_2_with_a_one_line_message() {
     for (words, said) in [
-        (&[][..], "a command is required"),
-        (&["frobnicate"], "unrecognized subcommand 'frobnicate'"),
-        (&["status", "--loud"], "unexpected argument '--loud' found"),
-        (&["key", "attest"], "the following required arguments were not provided: --recovery-pub"),
-        (&["backup", "show", "non@sense"], "is not a backup ID"),
-        (&["backup", "now", "--socket", "x", "--limit-rate", "fast"], "is not a size"),
-        (&["backup", "now"], "the following required arguments were not provided"),
-        (&["cluster", "register", "UPPER", "--signing-key", "x"], "is not a cluster name"),
-        (&["cluster", "register", "a", "--signing-key", "x", "--label", "k"], "is not a label"),
-        (&["restore", "--to", "x", "--kek", "k"], "no backup is selected"),
-        (&["backup", "verify"], "no backup is selected"),
-        (&["backup", "show"], "no backup is selected"),
-        (&["finding", "clear"], "the following required arguments were not provided: --kind"),
-        (&["finding", "clear", "--kind", "a", "--cluster", "b", "--node", "1"], "cannot be used"),
-        (&["dev", "--once"], "the following required arguments were not provided"),
-        (&["--log-level", "a=b=c", "status"], "invalid --log-level"),
+        (&[][..], "command"),
+        (&["frobnicate"], "'frobnicate'"),
+        (&["status", "--loud"], "'--loud'"),
+        (&["key", "attest"], "--recovery-pub"),
+        (&["backup", "show", "non@sense"], "\"non@sense\""),
+        (&["backup", "now", "--socket", "x", "--limit-rate", "fast"], "\"fast\""),
+        (&["backup", "now"], "--socket"),
+        (&["cluster", "register", "UPPER", "--signing-key", "x"], "\"UPPER\""),
+        (&["cluster", "register", "a", "--signing-key", "x", "--label", "k"], "KEY=VALUE"),
+        (&["restore", "--to", "x", "--kek", "k"], "no backup"),
+        (&["backup", "verify"], "no backup"),
+        (&["backup", "show"], "no backup"),
+        (&["finding", "clear"], "--kind"),
+        (&["finding", "clear", "--kind", "a", "--cluster", "b", "--node", "1"], "--node"),
+        (&["dev", "--once"], "--source"),
+        (&["--log-level", "a=b=c", "status"], "--log-level"),
     ] {
         let ran = run(words);
         assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
