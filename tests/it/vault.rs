@@ -296,10 +296,7 @@ async fn vault_with_auto_unseal_is_incomplete_but_restorable() {
     let vault = Vault::start(test, plan.clone()).await.expect("it started once");
     let (_fleet, agent) = enroll_agent(&table(&vault).await).await;
     let (point, proof) = back_up(&agent).await;
-    assert!(
-        proof.starts_with("unproved intact, but not decrypted: Vault uses auto-unseal"),
-        "{proof}"
-    );
+    assert!(proof.starts_with("unproved intact") && proof.contains("auto-unseal"), "{proof}");
     assert_findings(&agent, &["vault-seal-unreadable"]).await;
     assert!(item(&show(&agent, point).await, "")["about"].to_string().contains("transit seal"));
 

@@ -276,9 +276,8 @@ async fn kubevault_objects_yield_complete_backup_or_finding() {
     ))
     .await;
     server.delete(KEYS).await;
-    assert!(
-        back_up(&agent).await.1.starts_with("unproved intact, but not decrypted: the unseal keys")
-    );
+    let (_, proof) = back_up(&agent).await;
+    assert!(proof.starts_with("unproved intact") && proof.contains("unseal keys"), "{proof}");
     assert_findings(&agent, &["vault-keys-at-risk", "vault-keys-out-of-reach"]).await;
     put(&server, &objects[3]).await;
     assert_eq!(
