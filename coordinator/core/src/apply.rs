@@ -3,23 +3,16 @@
 //! Advances log time and dispatches each command to its handler. All validation rules are in the
 //! handlers.
 
-use proto_types::LogTime;
-
-use crate::command::{LogContext, Request};
-use crate::outcome::{ApplyResult, Event, Outcome};
-use crate::refusal::Refusal;
+use crate::command::{Command, LogContext, Request};
+use crate::handlers::context::ApplyContext;
+use crate::handlers::{
+    agents, audit, authority, bucket, clusters, commit, enrollment, findings, fleet,
+    forced_recovery, holders, holds, join_tokens, keys, leases, levels, members, node_address,
+    pending_changes, policies, pruning, sessions, snapshot_restore, snapshots, time, uploads,
+};
+use crate::model::{ApplyResult, Outcome, Refusal};
 use crate::state::State;
-use crate::{audit, levels, sessions};
-
-/// Per-entry context that is passed to command handlers.
-pub(crate) struct ApplyContext<'a> {
-    pub(crate) log: LogContext<'a>,
-    /// Log time as of this entry.
-    pub(crate) now: LogTime,
-    pub(crate) events: Vec<Event>,
-    /// Additional text for this command's audit entry.
-    pub(crate) audit_note: String,
-}
+use crate::state::preconditions::require_fleet;
 
 /// Applies one log entry. The result depends only on the arguments (R1).
 ///
@@ -50,5 +43,65 @@ fn execute(
     request: &Request,
 ) -> Result<Outcome, Refusal> {
     levels::require(state, &request.command)?;
-    request.command.execute(state, context, request.sender.as_ref())
+    let sender = request.sender.as_ref();
+    match &request.command {
+        Command::InitFleet(command) => fleet::init(state, context, command),
+        Command::RegisterCluster(command) => clusters::register(state, context, command),
+        Command::AcquireEpoch(command) => clusters::acquire_epoch(state, context, command),
+        Command::OpenUpload(command) => uploads::open(state, context, command),
+        Command::RenewLease(command) => leases::renew(state, context, command),
+        Command::EndUpload(command) => uploads::end(state, context, command),
+        Command::CommitPoint(command) => commit::commit(state, context, command),
+        Command::OpenReadLease(command) => leases::open_read(state, context, command),
+        Command::EndReadLease(command) => leases::end_read(state, context, command),
+        Command::ExpireLeases(command) => leases::expire(state, context, command),
+        Command::ExpireSessions(command) => sessions::expire(state, context, command),
+        Command::RecordHolders(command) => holders::record(state, context, command),
+        Command::RaiseFinding(command) => findings::raise(state, context, command),
+        Command::ClearFinding(command) => Ok(findings::clear(state, context, sender, command)),
+        Command::AddNode(command) => members::add(state, context, command),
+        Command::BeginChange(command) => members::begin(state, context, command),
+        Command::SealChange(command) => members::seal(state, *command),
+        Command::EndChange(command) => members::end(state, context, *command),
+        Command::RemoveNode(command) => members::remove(state, context, command),
+        Command::SealSnapshot(_) => {
+            require_fleet(state)?;
+            Ok(Outcome::SnapshotSealed { index: context.log.index })
+        }
+        Command::BeginRestore(command) => snapshot_restore::begin(state, context, command),
+        Command::RestorePiece(command) => snapshot_restore::add_piece(state, command),
+        Command::FinishRestore(command) => snapshot_restore::finish(state, context, command),
+        Command::AbandonRestore(command) => snapshot_restore::abandon(state, context, command),
+        Command::RecoverByForce(command) => forced_recovery::recover(state, context, command),
+        Command::MoveNode(command) => node_address::move_node(state, context, command),
+        Command::SetBundleHome(command) => bucket::set_home(state, context, *command),
+        Command::AnnounceObject(command) => bucket::announce(state, command),
+        Command::RecordObjects(command) => bucket::record(state, command),
+        Command::RecordSnapshot(command) => snapshots::record(state, context, command),
+        Command::RecordManualSnapshot(command) => {
+            snapshots::record_manual(state, context, *command)
+        }
+        Command::SetAuthority(command) => authority::set(state, context, command),
+        Command::CreateJoinToken(command) => join_tokens::create(state, context, command),
+        Command::RedeemJoinToken(command) => join_tokens::redeem(state, context, command),
+        Command::RaiseLevel(command) => Ok(levels::raise(state, context, *command)),
+        Command::FreezeTime(command) => time::freeze(state, context, command),
+        Command::ConfirmTime(_) => Ok(time::confirm(state, context)),
+        Command::RecordAct(command) => audit::record_act(state, context, sender, command),
+        Command::Keys(command) => keys::run(state, context, command),
+        Command::CreateEnrolToken(command) => enrollment::create(state, context, command),
+        Command::RedeemEnrolToken(command) => enrollment::redeem(state, context, command),
+        Command::RecordCertificate(command) => enrollment::renew(state, context, command),
+        Command::RevokeParty(command) => enrollment::revoke(state, context, sender, command),
+        Command::DecideEnrolment(command) => enrollment::decide(state, context, *command),
+        Command::RequestAct(command) => pending_changes::request(state, context, sender, command),
+        Command::DecideAct(command) => pending_changes::decide(state, context, sender, *command),
+        Command::PerformAct(command) => pending_changes::perform(state, context, *command),
+        Command::SetActDelay(command) => pending_changes::set_delay(state, *command),
+        Command::HoldPoint(command) => holds::hold(state, context, sender, *command),
+        Command::SetPolicies(command) => policies::set_policies(state, context, sender, command),
+        Command::SetLabels(command) => policies::set_labels(state, context, sender, command),
+        Command::RemovePoints(command) => pruning::remove(state, context, command),
+        Command::RecordAgent(command) => agents::record(state, command),
+    }
 }

@@ -1,24 +1,19 @@
 //! Records of the bucket catalog: one cluster's part of the state, stored beside its bundles so that
 //! backups made after the last snapshot survive the loss of all coordinators (decision 0030).
 
-mod merge;
+pub(crate) mod merge;
 
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use proto_types::{BundleId, ClusterId, Level, LogIndex, Sequence, Sha256};
+use proto_types::{BundleId, ClusterId, LogIndex, Sequence, Sha256};
 
-use crate::codec::{self, DecodeError};
-use crate::enrollment::PrincipalId;
-use crate::rows::{BundleRow, FindingScope, PointRow};
+use crate::codec;
+use crate::codec::DecodeError;
+use crate::model::{BundleRow, FindingScope, PointRow, PrincipalId};
 use crate::state::State;
-
-pub use merge::{CatalogMerge, RecoveredCluster};
-
-/// The feature level at which the catalog is written and snapshots protect pruned objects.
-pub const CATALOG_LEVEL: Level = Level::new(8);
 
 const RECORD_TYPE_NAME: &str = "catalog record";
 

@@ -7,6 +7,7 @@
 
 mod agents;
 mod audit;
+pub(crate) mod audit_chain;
 mod bucket;
 mod ca_rotation;
 mod commands;
@@ -28,9 +29,8 @@ use std::io;
 use prost::Message;
 use proto_types::{Code, Level};
 
-use crate::audit::{AuditEntry, AuditSender};
 use crate::command::Request;
-use crate::outcome::Outcome;
+use crate::model::{AuditEntry, AuditSender, Outcome};
 use crate::state::State;
 
 /// Version of encoded requests.
@@ -163,7 +163,7 @@ pub fn decode_audit_entry(bytes: &[u8]) -> Result<AuditEntry, DecodeError> {
 }
 
 /// Decodes only the number of an audit entry, for callers that verify the rest by its hash.
-pub(crate) fn audit_entry_number(bytes: &[u8]) -> Result<u64, DecodeError> {
+fn audit_entry_number(bytes: &[u8]) -> Result<u64, DecodeError> {
     audit::entry_number(bytes)
 }
 

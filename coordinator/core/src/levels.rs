@@ -1,43 +1,13 @@
-//! The active feature level, which every member supports.
-//!
-//! Commands above this level are rejected, so a node that runs an older release never receives an
-//! entry that it cannot read. The level only increases, through a log entry that the leader
-//! proposes once every member supports the new level.
+//! The feature levels at which the rules of the state machine change.
 
 use proto_types::Level;
 
-use crate::apply::ApplyContext;
-use crate::command::{Command, RaiseLevel};
-use crate::outcome::{Event, Outcome};
-use crate::refusal::Refusal;
-use crate::state::State;
+/// From this feature level, backup rows are encoded independently of their parents, so backups can
+/// be pruned.
+pub const RETENTION_LEVEL: Level = Level::new(7);
 
-/// Rejects a command that needs a higher level than the active one.
-pub(crate) fn require(state: &State, command: &Command) -> Result<(), Refusal> {
-    let needed = command.level();
-    if needed > state.level && command.requires_active_level() {
-        return Err(Refusal::LevelTooLow { needed, active: state.level });
-    }
-    Ok(())
-}
+/// From this level on, pruning requires verified backups, and open findings hold backups.
+pub const PROTECTION_LEVEL: Level = Level::new(8);
 
-/// Raises the level. This also works before the fleet is initialized, because initialization may
-/// need the level.
-pub(crate) fn raise(
-    state: &mut State,
-    context: &mut ApplyContext<'_>,
-    command: RaiseLevel,
-) -> Outcome {
-    if command.to > state.level {
-        state.level = command.to;
-        context.events.push(Event::LevelRaised { level: command.to });
-    }
-    Outcome::LevelRaised { level: state.level }
-}
-
-impl State {
-    /// Returns the active feature level.
-    pub const fn level(&self) -> Level {
-        self.level
-    }
-}
+/// The feature level at which the catalog is written and snapshots protect pruned objects.
+pub const CATALOG_LEVEL: Level = Level::new(8);

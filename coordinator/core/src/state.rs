@@ -1,27 +1,38 @@
-//! The replicated state.
+//! The replicated state. The submodules contain its read-only queries, by subject.
 //!
 //! It consists of persistent ordered maps, so a consistent snapshot is a cheap clone and does not
 //! block writes. Fields are private to the crate: the command handlers maintain the invariants
 //! between them, and other crates use the query methods.
 
+mod authority;
+mod bucket;
+pub(crate) mod downgrade;
+pub(crate) mod enrollment;
+mod erasure;
+pub(crate) mod holds;
+pub(crate) mod keys;
+mod members;
+mod pending_changes;
+mod policies;
+pub(crate) mod preconditions;
+pub(crate) mod query;
+mod snapshots;
+pub(crate) mod sole_admin;
+pub(crate) mod updates;
+
+use std::sync::Arc;
+
 use imbl::OrdMap;
 use proto_types::{
     BundleId, ClusterId, LeaseId, Level, LogIndex, LogTime, NodeId, Sequence, SessionId,
 };
-use std::sync::Arc;
 
-use crate::audit::AuditLog;
-use crate::ca_rotation::CaRotationState;
-use crate::enrollment::{EnrollToken, PendingEnrollment, PrincipalId, PrincipalRow};
-use crate::erasure::Erasure;
-use crate::holds::Hold;
-use crate::keys::KeyManagementState;
-use crate::pending_changes::{ActDelay, DelayedRow};
-use crate::retention::RetentionState;
-use crate::rows::{
-    Authority, BundleHomeState, BundleRow, Cluster, Finding, FindingKey, Fleet, ForcedRecoveryRow,
-    JoinToken, ManualSnapshot, NodeRow, ObjectRow, PointRow, ReadLease, Session,
-    SnapshotRestoreRow, SnapshotRow, TimeFreeze, UploadLease, VoterChangeRow,
+use crate::model::{
+    ActDelay, AuditLog, Authority, BundleHomeState, BundleRow, CaRotationState, Cluster,
+    DelayedRow, EnrollToken, Erasure, Finding, FindingKey, Fleet, ForcedRecoveryRow, Hold,
+    JoinToken, KeyManagementState, ManualSnapshot, NodeRow, ObjectRow, PendingEnrollment, PointRow,
+    PrincipalId, PrincipalRow, ReadLease, RetentionState, Session, SnapshotRestoreRow, SnapshotRow,
+    TimeFreeze, UploadLease, VoterChangeRow,
 };
 
 /// The state of the whole fleet. Clones share structure and are cheap.
@@ -164,5 +175,31 @@ impl State {
     /// Returns all open findings, ordered by scope, kind and subject.
     pub fn findings(&self) -> impl Iterator<Item = (&FindingKey, &Finding)> {
         self.findings.iter().map(|(key, finding)| (key, finding.as_ref()))
+    }
+
+    /// Returns the part of the audit log that is kept in the state.
+    pub const fn audit(&self) -> &AuditLog {
+        &self.audit
+    }
+
+    /// Returns the active feature level.
+    pub const fn level(&self) -> Level {
+        self.level
+    }
+
+    /// Returns whether pruning and the expiry of holds, leases and sessions are paused. If so, such
+    /// commands must not be proposed, and `apply` must reject them.
+    pub const fn time_is_frozen(&self) -> bool {
+        self.freeze.is_some()
+    }
+
+    /// Returns the cause and start of the time freeze, if there is one.
+    pub fn freeze(&self) -> Option<&TimeFreeze> {
+        self.freeze.as_deref()
+    }
+
+    /// Returns whether the feature level supports freezing time.
+    pub fn can_freeze_time(&self) -> bool {
+        self.level >= Level::new(2)
     }
 }

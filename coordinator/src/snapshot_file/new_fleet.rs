@@ -69,7 +69,7 @@ impl RestorableSnapshot {
     }
 }
 
-/// Mirrors the rule in `coordinator_core::restore`: the snapshot's record for the user name takes
+/// Mirrors the state machine's restore rule: the snapshot's record for the user name takes
 /// precedence.
 fn lets_in(theirs: Option<&PrincipalRow>, generation: u32) -> bool {
     theirs.is_none_or(|row| (row.least..=row.issued).contains(&generation))

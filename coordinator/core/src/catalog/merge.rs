@@ -14,10 +14,11 @@ use proto_types::{
 };
 
 use super::{CatalogRecord, RecordExtent, RecordName};
-use crate::enrollment::PrincipalId;
-use crate::keys;
+use crate::handlers::lineage;
 use crate::limits::HELD_PER_FINDING_MAX;
-use crate::rows::{BundleFacts, BundleRow, Cluster, ClusterHead, FindingScope, PointRow};
+use crate::model::{
+    BundleFacts, BundleRow, Cluster, ClusterHead, FindingScope, PointRow, PrincipalId,
+};
 use crate::state::State;
 
 /// The changes that the catalog made to one cluster.
@@ -258,7 +259,7 @@ impl<'a> ClusterCatalog<'a> {
             };
             let mut point = PointRow::clone(point);
             if known.is_some_and(|known| signers.iter().any(|key| *key != known.signing_key)) {
-                point.proofs = keys::unapproved_proofs(point.proofs);
+                point.proofs = lineage::unapproved_proofs(point.proofs);
             }
             cluster.head = ClusterHead { sequence: point.sequence, manifest: Some(point.manifest) };
             report.added.push(point.sequence);
@@ -281,7 +282,7 @@ impl<'a> ClusterCatalog<'a> {
         let has_new_key = is_genuine && cluster.signing_key != self.cluster.signing_key;
         state.clusters.insert(id, Arc::new(cluster));
         if has_new_key {
-            keys::set_unapproved_key(state, id, self.cluster.signing_key);
+            lineage::set_unapproved_key(state, id, self.cluster.signing_key);
             report.new_signing_key = Some(self.cluster.signing_key);
         }
         report

@@ -5,7 +5,7 @@ use prost::Message;
 use super::DecodeError;
 use super::convert::wire_value;
 use super::wire::{FieldLocation, level};
-use crate::agents::AgentVersion;
+use crate::model::AgentVersion;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireAgent {

@@ -12,12 +12,12 @@ use super::convert::wire_value;
 use super::wire::{
     FieldLocation, WireId, WireWord, array, array_or_none, id, id_or_none, present, put_or_none,
 };
-use crate::audit::{
+use crate::command::RecordAct;
+use crate::limits::{AUDIT_ENTRY_BYTES_MAX, AUDIT_SEGMENT_ENTRIES};
+use crate::model::{
     Actor, AuditEntry, AuditHead, AuditLog, AuditRefusalKey, AuditSender, AuditSubject,
     OperatorRole, PendingRefusals,
 };
-use crate::command::RecordAct;
-use crate::limits::{AUDIT_ENTRY_BYTES_MAX, AUDIT_SEGMENT_ENTRIES};
 
 pub(super) const DATA_NAME: &str = "audit log";
 

@@ -11,7 +11,7 @@ use super::wire::{
     put_ids, put_or_none,
 };
 use crate::command::{RecordObjects, RecordSnapshot, SetBundleHome};
-use crate::rows::{BundleHomeState, ManualSnapshot, ObjectRow, PrunedObject, SnapshotRow};
+use crate::model::{BundleHomeState, ManualSnapshot, ObjectRow, PrunedObject, SnapshotRow};
 
 const STATE: &str = "state";
 

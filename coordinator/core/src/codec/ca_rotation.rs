@@ -5,8 +5,7 @@ use proto_types::LogTime;
 
 use super::DecodeError;
 use super::enrollment::WirePrincipal;
-use crate::ca_rotation::FormerAuthority;
-use crate::enrollment::PrincipalId;
+use crate::model::{FormerAuthority, PrincipalId};
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct WireEndAuthority {

@@ -6,7 +6,7 @@ use super::convert::{ENTRY, WireValue, wire_messages, wire_value};
 use super::wire::{FieldLocation, WireAuthority, WireClockJump, WireFindingKey, WireRecoveryKey};
 // This file refers to the payload type of most commands.
 #[allow(clippy::wildcard_imports)]
-use crate::*;
+use crate::command::*;
 
 wire_messages! {
     message WireInitFleet for InitFleet {

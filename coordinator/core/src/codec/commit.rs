@@ -9,7 +9,7 @@ use super::wire::{
     FieldLocation, WireId, WireProof, array, id, id_or_none, ids, present, put_ids, put_or_none,
 };
 use crate::command::{AddedBundle, ChangedContent, CommitContent, CommitPoint};
-use crate::dropped_bundles::DroppedBundles;
+use crate::model::DroppedBundles;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireCommitPoint {

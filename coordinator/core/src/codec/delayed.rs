@@ -9,7 +9,8 @@ use super::DecodeError;
 use super::convert::wire_value;
 use super::retention::{WirePolicies, get_policies, put_policies};
 use super::wire::{FieldLocation, WireId, id, present};
-use crate::pending_changes::{ActDelay, DelayedAct, DelayedRow, RequestAct, SetActDelay};
+use crate::command::{RequestAct, SetActDelay};
+use crate::model::{ActDelay, DelayedAct, DelayedRow};
 
 const DATA_NAME: &str = "pending change";
 

@@ -8,9 +8,9 @@ use proto_types::{ClusterId, LogTime, NodeId};
 use super::DecodeError;
 use super::convert::{ENTRY, wire_messages, wire_value};
 use super::wire::{FieldLocation, WireId, WireWord, array, decode_enum, id, present};
-use crate::enrollment::{
-    CreateEnrolToken, DecideEnrolment, EnrollGrant, EnrollToken, EnrollmentRecord,
-    PendingEnrollment, PrincipalId, PrincipalRow, RecordCertificate, RevokeParty,
+use crate::command::{CreateEnrolToken, DecideEnrolment, RecordCertificate, RevokeParty};
+use crate::model::{
+    EnrollGrant, EnrollToken, EnrollmentRecord, PendingEnrollment, PrincipalId, PrincipalRow,
 };
 
 const STATE: &str = "state";

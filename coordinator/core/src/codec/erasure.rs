@@ -7,8 +7,8 @@ use super::DecodeError;
 use super::commands::WireHold;
 use super::convert::WireValue;
 use super::wire::{FieldLocation, WireId, id};
-use crate::erasure::Erasure;
-use crate::holds::{Hold, HoldPoint};
+use crate::command::HoldPoint;
+use crate::model::{Erasure, Hold};
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireHoldRow {

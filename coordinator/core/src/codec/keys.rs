@@ -7,12 +7,11 @@ use super::commit::WireAddedBundle;
 use super::convert::{ENTRY, WireValue, wire_messages, wire_value};
 use super::wire::{FieldLocation, WireId, WireRecoveryKey, array, id, ids, put_ids};
 use super::{DecodeError, ca_rotation};
-use crate::ca_rotation::SucceedAuthority;
-use crate::erasure::AcknowledgeErasure;
-use crate::keys::{
-    ApproveLineage, AttestShare, BeginLineage, FormerRecoveryKeyRow, KeyOrders, KeysCommand,
-    Lineage, OrderKeys, RecordKeys, ReplaceWraps, RotateRecovery, ShareAttestation,
+use crate::command::{
+    AcknowledgeErasure, ApproveLineage, AttestShare, BeginLineage, KeysCommand, OrderKeys,
+    RecordKeys, ReplaceWraps, RotateRecovery, SucceedAuthority,
 };
+use crate::model::{FormerRecoveryKeyRow, KeyOrders, Lineage, ShareAttestation};
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireKeys {

@@ -9,7 +9,7 @@ use super::DecodeError;
 use super::convert::WireValue;
 use super::refusal::{self, WireRefusal};
 use super::wire::{FieldLocation, present};
-use crate::outcome::Outcome;
+use crate::model::Outcome;
 
 const DATA_NAME: &str = "outcome";
 

@@ -6,7 +6,7 @@ use prost::Message;
 use super::DecodeError;
 use super::convert::{WireValue, wire_value};
 use super::wire::{FieldLocation, present};
-use crate::refusal::{
+use crate::model::{
     Field, HeaderField, HeaderProblem, KeysProblem, Limit, Refusal, RestoreProblem, Role,
 };
 

@@ -9,10 +9,10 @@ use proto_types::{LogTime, Sequence};
 use super::convert::wire_value;
 use super::wire::{FieldLocation, WireId, id};
 use super::{DecodeError, delayed};
-use crate::retention::{
-    ActivePolicies, PolicySelector, PolicySelectorTerm, PolicyTimeZone, RemovePoints,
-    RetentionPolicies, RetentionPolicyDefinition, RetentionRule, RetentionRuleSet, RetentionState,
-    SequenceRange, SetLabels, SetPolicies,
+use crate::command::{RemovePoints, SetLabels, SetPolicies};
+use crate::model::{
+    ActivePolicies, PolicySelector, PolicySelectorTerm, PolicyTimeZone, RetentionPolicies,
+    RetentionPolicyDefinition, RetentionRule, RetentionRuleSet, RetentionState, SequenceRange,
 };
 
 const DATA_NAME: &str = "policy";

@@ -26,10 +26,8 @@ use super::{
     DecodeError, STATE_MAGIC, STATE_VERSION, audit, bucket, ca_rotation, decode_exact, delayed,
     enrollment, erasure, keys, retention,
 };
-use crate::audit::AuditLog;
-use crate::pending_changes::ActDelay;
-use crate::retention::{RETENTION_LEVEL, RetentionState};
-use crate::rows::{BundleHomeState, PointRow};
+use crate::levels::RETENTION_LEVEL;
+use crate::model::{ActDelay, AuditLog, BundleHomeState, PointRow, RetentionState};
 use crate::state::State;
 use required_bundles::{RequiredBundlesDecoder, RequiredBundlesEncoder};
 use rows::{StateRow, WireEnd, WireRow};

@@ -11,12 +11,10 @@ use proto_types::{
 
 use super::DecodeError;
 use super::convert::wire_value;
-use crate::audit::OperatorRole;
 use crate::command::UploadEnd;
-use crate::dropped_bundles::BundlePrefix;
-use crate::rows::{
-    AgentInstanceId, BundleHome, ClockJump, FindingKey, FindingScope, NodeState, Proof, ProofState,
-    ReadPurpose, RecoveryPublicKey,
+use crate::model::{
+    AgentInstanceId, BundleHome, BundlePrefix, ClockJump, FindingKey, FindingScope, NodeState,
+    OperatorRole, Proof, ProofState, ReadPurpose, RecoveryPublicKey,
 };
 
 /// The data type and field name to report in a decoding error.

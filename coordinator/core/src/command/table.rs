@@ -5,7 +5,6 @@
 //! | `wire` | The protobuf type, the wire struct (relative to `codec`) and the tag in a log entry |
 //! | `name` | The name in logs and metric labels |
 //! | `level` | The feature level of the release that introduces the command |
-//! | `apply` | The call to the handler |
 //! | `audit` | The audit action name, and when the command is recorded |
 //! | `subject` | The audit subject: only names that the fleet assigns, never a path or an item name (K1) |
 //!
@@ -13,27 +12,28 @@
 
 use proto_types::{Level, LogIndex};
 
-use crate::apply::ApplyContext;
-use crate::audit::actions::{
-    added_node_subject, always, by_others, cluster_subject, finding_subject, if_refused, keys_act,
-    keys_subject, principal_subject, retention_set, token_label,
+use super::audit::{
+    Act, added_node_subject, always, by_others, cluster_subject, finding_subject, if_refused,
+    keys_act, keys_subject, principal_subject, retention_set, token_label,
 };
-// The table refers to the payload type and the handler module of every command.
+use crate::levels::{CATALOG_LEVEL, PROTECTION_LEVEL, RETENTION_LEVEL};
+use crate::model::{AuditSubject, BundleHome, DelayedAct, EnrollGrant, Outcome, ReadPurpose};
+use crate::state::State;
+// The table refers to the payload type of every command.
 #[allow(clippy::wildcard_imports)]
-use crate::*;
+use super::*;
 
 /// Generates [`Command`], its methods and the `with_wire_commands` macro from the table. The first
 /// line of the table names the variables that its expressions may use.
 macro_rules! commands {
     (
-        |$command:ident, $state:ident, $context:ident, $sender:ident, $outcome:ident|
+        |$command:ident, $state:ident, $outcome:ident|
         $(
             $(#[$doc:meta])*
             $variant:ident($payload:ty) {
                 wire: $kind:ident $wire:ty = $tag:tt,
                 name: $name:expr,
                 level: $level:expr,
-                apply: $apply:expr,
                 audit: $audit:expr,
                 subject: $subject:expr,
             }
@@ -67,17 +67,6 @@ macro_rules! commands {
             pub(crate) fn audit_subject(&self, $state: &State, $outcome: &Outcome) -> AuditSubject {
                 match self { $(Self::$variant($command) => $subject,)* }
             }
-
-            /// Runs the command's handler. Handlers validate everything before they modify the
-            /// state, so that a rejected command changes nothing.
-            pub(crate) fn execute(
-                &self,
-                $state: &mut State,
-                $context: &mut ApplyContext<'_>,
-                $sender: Option<&AuditSender>,
-            ) -> Result<Outcome, Refusal> {
-                match self { $(Self::$variant($command) => $apply,)* }
-            }
         }
 
         /// Passes each command's `wire` property to a macro of the codec.
@@ -89,14 +78,13 @@ macro_rules! commands {
 }
 
 commands! {
-    |command, state, context, sender, outcome|
+    |command, state, outcome|
 
     /// Creates the fleet. The first command of every log.
     InitFleet(InitFleet) {
         wire: message commands::WireInitFleet = 16,
         name: "init_fleet",
         level: Level::new(1),
-        apply: fleet::init(state, context, command),
         audit: always("init-fleet"),
         subject: AuditSubject::text(&command.name),
     }
@@ -106,7 +94,6 @@ commands! {
         wire: message commands::WireRegisterCluster = 17,
         name: "register_cluster",
         level: Level::new(1),
-        apply: clusters::register(state, context, command),
         audit: always("register-cluster"),
         subject: {
             let cluster = match outcome {
@@ -122,7 +109,6 @@ commands! {
         wire: message commands::WireAcquireEpoch = 18,
         name: "acquire_epoch",
         level: Level::new(1),
-        apply: clusters::acquire_epoch(state, context, command),
         audit: always("open-agent-session"),
         subject: {
             let subject = AuditSubject::cluster(command.cluster);
@@ -140,7 +126,6 @@ commands! {
         wire: message commands::WireOpenUpload = 19,
         name: "open_upload",
         level: Level::new(1),
-        apply: uploads::open(state, context, command),
         audit: if_refused("open-upload"),
         subject: AuditSubject::cluster(command.cluster),
     }
@@ -150,7 +135,6 @@ commands! {
         wire: bytes Vec<u8> = 20,
         name: "renew_lease",
         level: Level::new(1),
-        apply: leases::renew(state, context, command),
         audit: if_refused("renew-lease"),
         subject: cluster_subject(state.lease_cluster(&command.lease)),
     }
@@ -160,7 +144,6 @@ commands! {
         wire: message commands::WireEndUpload = 21,
         name: "end_upload",
         level: Level::new(1),
-        apply: uploads::end(state, context, command),
         audit: if_refused("end-upload"),
         subject: cluster_subject(state.lease_cluster(&command.lease)),
     }
@@ -170,7 +153,6 @@ commands! {
         wire: message commit::WireCommitPoint = 22,
         name: "commit_point",
         level: Level::new(if command.has_inline_bundles() { 2 } else { 1 }),
-        apply: commit::commit(state, context, command),
         audit: always("commit-point"),
         subject: AuditSubject {
             sequence: Some(command.sequence),
@@ -183,7 +165,6 @@ commands! {
         wire: message commands::WireOpenReadLease = 23,
         name: "open_read_lease",
         level: Level::new(1),
-        apply: leases::open_read(state, context, command),
         audit: always("open-read-lease"),
         subject: {
             let purpose = match command.purpose {
@@ -202,7 +183,6 @@ commands! {
         wire: bytes Vec<u8> = 24,
         name: "end_read_lease",
         level: Level::new(1),
-        apply: leases::end_read(state, context, command),
         audit: if_refused("end-read-lease"),
         subject: cluster_subject(state.lease_cluster(&command.lease)),
     }
@@ -212,7 +192,6 @@ commands! {
         wire: bytes Vec<u8> = 25,
         name: "expire_leases",
         level: Level::new(1),
-        apply: leases::expire(state, context, command),
         audit: if_refused("expire-leases"),
         subject: AuditSubject::default(),
     }
@@ -222,7 +201,6 @@ commands! {
         wire: bytes Vec<u8> = 26,
         name: "expire_sessions",
         level: Level::new(1),
-        apply: sessions::expire(state, context, command),
         audit: if_refused("expire-sessions"),
         subject: AuditSubject::default(),
     }
@@ -232,7 +210,6 @@ commands! {
         wire: message commands::WireRecordHolders = 27,
         name: "record_holders",
         level: Level::new(1),
-        apply: holders::record(state, context, command),
         audit: if_refused("record-holders"),
         subject: AuditSubject::default(),
     }
@@ -242,7 +219,6 @@ commands! {
         wire: message commands::WireRaiseFinding = 28,
         name: "raise_finding",
         level: if command.held.is_empty() { Level::new(1) } else { PROTECTION_LEVEL },
-        apply: findings::raise(state, context, command),
         audit: if_refused("raise-finding"),
         subject: finding_subject(&command.key),
     }
@@ -252,7 +228,6 @@ commands! {
         wire: message wire::WireFindingKey = 29,
         name: "clear_finding",
         level: Level::new(1),
-        apply: Ok(findings::clear(state, context, sender, command)),
         // An agent clears only findings that it raised, but a user may clear one that others
         // still need to see.
         audit: by_others("clear-finding"),
@@ -272,7 +247,6 @@ commands! {
         wire: message commands::WireAddNode = 30,
         name: "add_node",
         level: Level::new(1),
-        apply: members::add(state, context, command),
         audit: always("add-node"),
         subject: added_node_subject(outcome).with_text(&command.name),
     }
@@ -282,7 +256,6 @@ commands! {
         wire: message commands::WireBeginChange = 31,
         name: "begin_change",
         level: Level::new(1),
-        apply: members::begin(state, context, command),
         audit: always("change-voters"),
         subject: {
             let voters: Vec<String> = command.voters.iter().map(ToString::to_string).collect();
@@ -297,7 +270,6 @@ commands! {
         wire: message commands::WireVoterChangeRef = 32,
         name: "seal_change",
         level: Level::new(1),
-        apply: members::seal(state, *command),
         audit: if_refused("seal-voter-change"),
         subject: AuditSubject::default(),
     }
@@ -308,7 +280,6 @@ commands! {
         wire: message commands::WireVoterChangeRef = 33,
         name: "end_change",
         level: Level::new(1),
-        apply: members::end(state, context, *command),
         audit: always("end-voter-change"),
         subject: match outcome {
             Outcome::ChangeEnded { done: true } => AuditSubject::text("made"),
@@ -321,7 +292,6 @@ commands! {
         wire: uint64 u64 = 34,
         name: "remove_node",
         level: Level::new(1),
-        apply: members::remove(state, context, command),
         audit: always("remove-node"),
         subject: AuditSubject::node(command.node),
     }
@@ -332,10 +302,6 @@ commands! {
         wire: bytes Vec<u8> = 35,
         name: "seal_snapshot",
         level: Level::new(1),
-        apply: {
-            fleet::require(state)?;
-            Ok(Outcome::SnapshotSealed { index: context.log.index })
-        },
         // A snapshot download is recorded before its first byte is sent, not when it completes.
         audit: if_refused("seal-snapshot"),
         subject: AuditSubject::default(),
@@ -346,7 +312,6 @@ commands! {
         wire: message commands::WireBeginRestore = 40,
         name: "begin_restore",
         level: Level::new(2),
-        apply: snapshot_restore::begin(state, context, command),
         audit: always("begin-restore"),
         subject: AuditSubject::text(&format!("state {}", hex::encode(command.state_sha256))),
     }
@@ -356,7 +321,6 @@ commands! {
         wire: message commands::WireRestorePiece = 41,
         name: "restore_piece",
         level: Level::new(2),
-        apply: snapshot_restore::add_piece(state, command),
         audit: if_refused("send-state"),
         subject: AuditSubject::default(),
     }
@@ -366,7 +330,6 @@ commands! {
         wire: bytes Vec<u8> = 42,
         name: "finish_restore",
         level: Level::new(2),
-        apply: snapshot_restore::finish(state, context, command),
         audit: always("finish-restore"),
         subject: match outcome {
             Outcome::Restored { generation } => {
@@ -381,7 +344,6 @@ commands! {
         wire: bytes Vec<u8> = 43,
         name: "abandon_restore",
         level: Level::new(2),
-        apply: snapshot_restore::abandon(state, context, command),
         audit: always("abandon-restore"),
         subject: AuditSubject::default(),
     }
@@ -394,7 +356,6 @@ commands! {
         wire: message commands::WireRecoverByForce = 52,
         name: "recover_by_force",
         level: Level::new(2),
-        apply: forced_recovery::recover(state, context, command),
         audit: always("recover-by-force"),
         subject: AuditSubject::node(command.node),
     }
@@ -404,7 +365,6 @@ commands! {
         wire: message commands::WireMoveNode = 53,
         name: "move_node",
         level: Level::new(2),
-        apply: node_address::move_node(state, context, command),
         audit: always("move-node"),
         subject: AuditSubject::node(command.node).with_text(&command.address),
     }
@@ -414,7 +374,6 @@ commands! {
         wire: message bucket::WireSetBundleHome = 44,
         name: "set_bundle_home",
         level: Level::new(2),
-        apply: bucket::set_home(state, context, *command),
         audit: match command {
             SetBundleHome::Begin { .. } => always("set-bundle-home"),
             SetBundleHome::Settle { .. } => always("settle-bundle-home"),
@@ -431,7 +390,6 @@ commands! {
         wire: message commands::WireAnnounceObject = 45,
         name: "announce_object",
         level: Level::new(2),
-        apply: bucket::announce(state, command),
         audit: if_refused("announce-object"),
         subject: AuditSubject::default(),
     }
@@ -441,7 +399,6 @@ commands! {
         wire: message bucket::WireRecordObjects = 46,
         name: "record_objects",
         level: Level::new(2),
-        apply: bucket::record(state, command),
         audit: if_refused("record-objects"),
         subject: AuditSubject::default(),
     }
@@ -451,7 +408,6 @@ commands! {
         wire: message bucket::WireSnapshot = 47,
         name: "record_snapshot",
         level: Level::new(2),
-        apply: snapshots::record(state, context, command),
         // A failed snapshot is retried repeatedly and is reported as a finding instead.
         audit: if command.snapshot.is_good() {
             always("save-scheduled-snapshot")
@@ -466,7 +422,6 @@ commands! {
         wire: uint64 u64 = 126,
         name: "record_manual_snapshot",
         level: CATALOG_LEVEL,
-        apply: snapshots::record_manual(state, context, *command),
         audit: if_refused("record-manual-snapshot"),
         subject: AuditSubject::default(),
     }
@@ -476,7 +431,6 @@ commands! {
         wire: message wire::WireAuthority = 36,
         name: "set_authority",
         level: Level::new(2),
-        apply: authority::set(state, context, command),
         audit: always("set-authority"),
         subject: AuditSubject::default(),
     }
@@ -486,7 +440,6 @@ commands! {
         wire: message commands::WireCreateJoinToken = 37,
         name: "create_join_token",
         level: Level::new(2),
-        apply: join_tokens::create(state, context, command),
         audit: always("create-join-token"),
         subject: {
             AuditSubject::text(&format!("{} for {}", token_label(&command.token), command.name))
@@ -498,7 +451,6 @@ commands! {
         wire: message commands::WireRedeemJoinToken = 38,
         name: "redeem_join_token",
         level: Level::new(2),
-        apply: join_tokens::redeem(state, context, command),
         audit: always("redeem-join-token"),
         subject: added_node_subject(outcome).with_text(&token_label(&command.token)),
     }
@@ -509,7 +461,6 @@ commands! {
         name: "raise_level",
         // Later log entries may need the new level.
         level: command.to,
-        apply: Ok(levels::raise(state, context, *command)),
         audit: always("raise-level"),
         subject: AuditSubject::text(&format!("level {}", command.to)),
     }
@@ -520,7 +471,6 @@ commands! {
         wire: message wire::WireClockJump = 49,
         name: "freeze_time",
         level: Level::new(2),
-        apply: time::freeze(state, context, command),
         audit: always("freeze-time"),
         subject: AuditSubject::text(&format!("clocks off by {} ms", command.jump.by_ms)),
     }
@@ -531,7 +481,6 @@ commands! {
         wire: message commands::WireConfirmTime = 50,
         name: "confirm_time",
         level: Level::new(2),
-        apply: Ok(time::confirm(state, context)),
         audit: always("confirm-time"),
         subject: AuditSubject::default(),
     }
@@ -542,7 +491,6 @@ commands! {
         wire: message audit::WireRecordAct = 60,
         name: "record_act",
         level: Level::new(2),
-        apply: audit::record_act(state, context, sender, command),
         audit: None,
         subject: command.subject.clone(),
     }
@@ -552,7 +500,6 @@ commands! {
         wire: message keys::WireKeys = 75,
         name: command.name(),
         level: Level::new(if command.requires_level_3() { 3 } else { 2 }),
-        apply: keys::run(state, context, command),
         audit: keys_act(command),
         subject: keys_subject(state, command),
     }
@@ -562,7 +509,6 @@ commands! {
         wire: message enrollment::WireCreateEnrollToken = 63,
         name: "create_enrol_token",
         level: Level::new(2),
-        apply: enrollment::create(state, context, command),
         audit: always("create-enrol-token"),
         subject: {
             let text = match &command.grant {
@@ -579,7 +525,6 @@ commands! {
         wire: message commands::WireRedeemEnrollToken = 64,
         name: "redeem_enrol_token",
         level: Level::new(2),
-        apply: enrollment::redeem(state, context, command),
         audit: always("enrol"),
         subject: {
             let cluster = match outcome {
@@ -596,7 +541,6 @@ commands! {
         wire: message enrollment::WireRecordCertificate = 65,
         name: "record_certificate",
         level: Level::new(2),
-        apply: enrollment::renew(state, context, command),
         audit: always("renew-certificate"),
         subject: principal_subject(&command.party),
     }
@@ -606,7 +550,6 @@ commands! {
         wire: message enrollment::WirePrincipal = 66,
         name: "revoke_party",
         level: Level::new(2),
-        apply: enrollment::revoke(state, context, sender, command),
         audit: always("revoke"),
         subject: principal_subject(&command.party),
     }
@@ -616,7 +559,6 @@ commands! {
         wire: message enrollment::WireDecideEnrollment = 67,
         name: "decide_enrolment",
         level: Level::new(2),
-        apply: enrollment::decide(state, context, *command),
         audit: always(if command.approve { "approve-enrolment" } else { "reject-enrolment" }),
         subject: AuditSubject::cluster(command.cluster),
     }
@@ -626,7 +568,6 @@ commands! {
         wire: message delayed::WireAct = 68,
         name: "request_act",
         level: Level::new(2),
-        apply: pending_changes::request(state, context, sender, command),
         audit: always("request-act"),
         subject: match &command.what {
             DelayedAct::DeleteCluster { cluster } => {
@@ -646,7 +587,6 @@ commands! {
         wire: message commands::WireDecideAct = 69,
         name: "decide_act",
         level: Level::new(2),
-        apply: pending_changes::decide(state, context, sender, *command),
         audit: always(if command.approve { "approve-act" } else { "cancel-act" }),
         subject: AuditSubject::text(&format!("act {}", command.act)),
     }
@@ -656,7 +596,6 @@ commands! {
         wire: uint64 u64 = 70,
         name: "perform_act",
         level: Level::new(2),
-        apply: pending_changes::perform(state, context, *command),
         audit: always("perform-act"),
         subject: AuditSubject::text(&format!("act {}", command.act)),
     }
@@ -666,7 +605,6 @@ commands! {
         wire: message delayed::WireDelay = 71,
         name: "set_act_delay",
         level: Level::new(2),
-        apply: pending_changes::set_delay(state, *command),
         audit: always("set-act-delay"),
         subject: AuditSubject::text(&format!("wait {} ms", command.delay_ms)),
     }
@@ -676,7 +614,6 @@ commands! {
         wire: message commands::WireHold = 110,
         name: "hold_point",
         level: Level::new(3),
-        apply: holds::hold(state, context, sender, *command),
         audit: always("hold-point"),
         subject: AuditSubject {
             sequence: Some(command.sequence),
@@ -691,7 +628,6 @@ commands! {
         wire: message retention::WirePolicies = 120,
         name: "set_policies",
         level: RETENTION_LEVEL,
-        apply: retention::set_policies(state, context, sender, command),
         audit: always("apply-policy"),
         subject: {
             let policies = command.policies.list.iter();
@@ -706,7 +642,6 @@ commands! {
         wire: message retention::WireLabels = 121,
         name: "set_labels",
         level: RETENTION_LEVEL,
-        apply: retention::set_labels(state, context, sender, command),
         audit: always("label-cluster"),
         subject: {
             let set = command.set.iter().map(|(key, value)| format!("{key}={value}"));
@@ -720,7 +655,6 @@ commands! {
         wire: message retention::WireRemovePoints = 122,
         name: "remove_points",
         level: if command.verified.is_empty() { RETENTION_LEVEL } else { PROTECTION_LEVEL },
-        apply: retention::remove(state, context, command),
         audit: always("remove-points"),
         subject: AuditSubject::cluster(command.cluster),
     }
@@ -730,7 +664,6 @@ commands! {
         wire: message commands::WireRecordAgent = 123,
         name: "record_agent",
         level: PROTECTION_LEVEL,
-        apply: agents::record(state, command),
         audit: if_refused("record-agent"),
         subject: AuditSubject::cluster(command.cluster),
     }

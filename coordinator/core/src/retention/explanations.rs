@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 
 use proto_types::LogTime;
 
-use super::calendar::{CalendarPeriod, PolicyTimeZone};
-use super::keep::{RetentionRule, RetentionRuleSet};
-use super::policy::RetentionPlan;
 use super::rules::{BackupGrade, KeepReason};
 use super::verdicts::RetentionVerdicts;
-use crate::rows::PointRow;
+use crate::model::{
+    CalendarPeriod, PointRow, PolicyTimeZone, RetentionPlan, RetentionRule, RetentionRuleSet,
+};
 
 impl<'a> RetentionVerdicts<'a> {
     /// Returns all backups, oldest first, with whether each is kept and the explanations.

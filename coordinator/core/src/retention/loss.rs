@@ -3,57 +3,17 @@
 //! A finding holds the backups that it names for as long as it is open. Independently of any agent,
 //! the item counts show when a cluster shrinks, so the largest recent backup is kept as well.
 
-use std::sync::Arc;
+use proto_types::count;
 
-use proto_types::{ClusterId, Sequence, count};
-
-use super::PROTECTION_LEVEL;
-use crate::command::RaiseFinding;
-use crate::finding_handle::FindingHandle;
+use crate::command::{FindingHandle, RaiseFinding};
 use crate::finding_kinds::CLUSTER_MASS_DELETION;
-use crate::rows::{Cluster, Finding, FindingKey, FindingScope, PointRow};
+use crate::levels::PROTECTION_LEVEL;
+use crate::model::{Cluster, PointRow};
 use crate::state::State;
 
 /// How long the largest backup is kept after a cluster shrinks. Changing this, or the thresholds in
 /// [`has_shrunk`], changes the results of `apply` and needs a new feature level.
 const SHRINK_WINDOW_MS: u64 = 30 * 24 * 60 * 60 * 1000;
-
-/// Findings that an agent cannot clear: a compromised host must not release the last good backup.
-const CLEARED_BY_USERS_ONLY: [&str; 3] =
-    ["source-mass-deletion", "source-mass-overwrite", CLUSTER_MASS_DELETION.name];
-
-/// Findings that are open exactly as long as a whole source is empty.
-const SOURCE_IS_EMPTY: [&str; 2] = ["source-emptied", "source-files-emptied"];
-
-/// Level 7 agents name the last good backups only in a finding's message, after these phrases.
-const LEVEL_7_PHRASES: [&str; 3] =
-    ["last full point: ", "last point with that: ", "last point of the first one: "];
-
-pub(crate) fn is_cleared_by_users_only(key: &FindingKey) -> bool {
-    CLEARED_BY_USERS_ONLY.contains(&key.kind.as_str())
-}
-
-/// Extracts the backups that the message of a level 7 agent names.
-pub(crate) fn named_in_message(key: &FindingKey, message: &str) -> Vec<Sequence> {
-    if !matches!(key.scope, FindingScope::Cluster(_)) || !key.kind.starts_with("source-") {
-        return Vec::new();
-    }
-    let Some((_, rest)) = LEVEL_7_PHRASES.iter().find_map(|phrase| message.split_once(phrase))
-    else {
-        return Vec::new();
-    };
-    let list = rest.split(';').next().unwrap_or_default().split(", ");
-    let mut numbers: Vec<_> = list.filter_map(|n| n.parse().ok()).map(Sequence::new).collect();
-    numbers.sort_unstable();
-    numbers
-}
-
-/// Accepts the cluster's current content as intended, after a user has released a held backup.
-pub(crate) fn accept_as_baseline(state: &mut State, cluster: &ClusterId) {
-    if let Some(cluster) = state.clusters.get_mut(cluster).map(Arc::make_mut) {
-        cluster.baseline = cluster.head.sequence;
-    }
-}
 
 fn size(point: &PointRow) -> u64 {
     if point.is_empty() { 0 } else { point.items }
@@ -70,34 +30,6 @@ fn is_mass_deletion(before: u64, now: u64) -> bool {
 }
 
 impl State {
-    /// The backups that an open finding holds, oldest first.
-    pub fn held_by(&self, key: &FindingKey, finding: &Finding) -> Vec<Sequence> {
-        if self.level < PROTECTION_LEVEL {
-            Vec::new()
-        } else if finding.held.is_empty() {
-            named_in_message(key, &finding.message)
-        } else {
-            finding.held.clone()
-        }
-    }
-
-    /// Every backup of a cluster that an open finding holds, with that finding.
-    pub fn finding_holds(
-        &self,
-        cluster: &ClusterId,
-    ) -> impl Iterator<Item = (Sequence, &FindingKey, &Finding)> {
-        self.findings_of(FindingScope::Cluster(*cluster)).flat_map(|(key, finding)| {
-            self.held_by(key, finding).into_iter().map(move |sequence| (sequence, key, finding))
-        })
-    }
-
-    /// The last backup before a source became empty, while that source is still empty.
-    pub(crate) fn last_before_emptied(&self, cluster: &ClusterId) -> Option<Sequence> {
-        let holds = self.finding_holds(cluster);
-        let holds = holds.filter(|(_, key, _)| SOURCE_IS_EMPTY.contains(&key.kind.as_str()));
-        holds.map(|(sequence, ..)| sequence).max()
-    }
-
     /// The largest recent backup, if the newest one is considerably smaller.
     pub(super) fn last_before_shrinking(&self, cluster: &Cluster) -> Option<&PointRow> {
         if self.level < PROTECTION_LEVEL {

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use proto_types::LogTime;
 
-use super::calendar::PolicyTimeZone;
-use super::keep::{RetentionRule, RetentionRuleSet};
-use crate::rows::{PointRow, Proof, ProofState, ReadPurpose};
+use crate::model::{
+    PointRow, PolicyTimeZone, Proof, ProofState, ReadPurpose, RetentionRule, RetentionRuleSet,
+};
 
 /// The properties of a backup that the rules evaluate.
 #[derive(Debug, Clone, Copy)]

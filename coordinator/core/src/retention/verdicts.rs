@@ -5,12 +5,10 @@ use std::collections::BTreeMap;
 
 use proto_types::{BundleId, LogTime, Sequence};
 
-use super::calendar::PolicyTimeZone;
-use super::keep::RetentionRuleSet;
-use super::policy::RetentionPlan;
-use super::pruning::SequenceRange;
 use super::rules::{KeepReason, RetentionCandidate, evaluate_rules};
-use crate::rows::{Cluster, PointRow};
+use crate::model::{
+    Cluster, PointRow, PolicyTimeZone, RetentionPlan, RetentionRuleSet, SequenceRange,
+};
 use crate::state::State;
 
 /// The backups of one cluster, with the reasons to keep each. A backup without a reason is pruned.
@@ -179,7 +177,7 @@ impl<'a> RetentionVerdicts<'a> {
 }
 
 /// Counts how many of `points` require each bundle.
-pub(super) fn needed_by<'a>(points: impl Iterator<Item = &'a PointRow>) -> BTreeMap<BundleId, u64> {
+pub(crate) fn needed_by<'a>(points: impl Iterator<Item = &'a PointRow>) -> BTreeMap<BundleId, u64> {
     let mut needed = BTreeMap::new();
     for bundle in points.flat_map(|point| &point.needs) {
         *needed.entry(*bundle).or_default() += 1;

@@ -5,12 +5,10 @@ use std::collections::BTreeSet;
 
 use proto_types::{BundleId, ClusterId, Sequence};
 
-use super::policy::RetentionPlan;
-use super::pruning::SequenceRange;
 use super::rules::{RetentionCandidate, evaluate_rules};
 use super::verdicts::RetentionVerdicts;
 use crate::limits::VERIFIED_RUNS_MAX;
-use crate::rows::PointRow;
+use crate::model::{PointRow, RetentionPlan, SequenceRange};
 use crate::state::State;
 
 impl RetentionVerdicts<'_> {
@@ -33,7 +31,7 @@ impl RetentionVerdicts<'_> {
 
     /// Whether the rules would still prune all of `pruned` (ascending) if the only other backups were
     /// the intact ones in `verified`. Backups committed or damaged since then do not count.
-    pub(super) fn are_replaced(&self, pruned: &[Sequence], verified: &[SequenceRange]) -> bool {
+    pub(crate) fn are_replaced(&self, pruned: &[Sequence], verified: &[SequenceRange]) -> bool {
         let RetentionPlan::Rules(keep, zone) = self.plan else { return false };
         let is_pruned = |point: &PointRow| pruned.binary_search(&point.sequence).is_ok();
         let mut points = self.points.clone();

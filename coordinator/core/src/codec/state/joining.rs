@@ -6,7 +6,7 @@ use proto_types::{LogTime, NodeId};
 use super::super::DecodeError;
 use super::super::wire::{FieldLocation, WireAuthority, array, array_or_none};
 use super::rows::StateRow;
-use crate::rows::{Authority, JoinToken, JoinTokenRedemption};
+use crate::model::{Authority, JoinToken, JoinTokenRedemption};
 
 pub(super) fn put_authority(authority: &Authority) -> StateRow {
     StateRow::Authority(WireAuthority {

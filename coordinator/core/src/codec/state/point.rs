@@ -10,7 +10,7 @@ use prost::encoding::{
 };
 use proto_types::{BundleId, ClusterId, Epoch, LeaseId, LogIndex, LogTime, Sequence};
 
-use crate::rows::{PointRow, Proof, ProofState};
+use crate::model::{PointRow, Proof, ProofState};
 
 /// The protobuf tag of a backup within a row.
 const POINT_TAG: u32 = 4;

@@ -13,7 +13,7 @@ use proto_types::BundleId;
 
 use super::super::DecodeError;
 use super::contradiction;
-use crate::rows::PointRow;
+use crate::model::PointRow;
 use crate::state::State;
 
 /// Encodes the required bundles of consecutive backups. Their sets are nearly identical, so each

@@ -19,9 +19,9 @@ use super::super::{
     DecodeError, agents, audit, bucket, ca_rotation, delayed, enrollment, erasure, keys, retention,
 };
 use super::joining::WireJoinToken;
-use crate::rows::{
+use crate::model::{
     BundleFacts, BundleRow, Cluster, ClusterHead, Finding, FindingKey, Fleet, ForcedRecoveryRow,
-    NodeRow, PointRow, ReadLease, Session, SnapshotRestoreRow, TimeFreeze, UploadLease,
+    NodeRow, Outcome, PointRow, ReadLease, Session, SnapshotRestoreRow, TimeFreeze, UploadLease,
     VoterChangeRow,
 };
 use crate::state::State;
@@ -413,7 +413,7 @@ pub(super) struct WirePoint {
     statement: Vec<u8>,
     #[prost(uint32, tag = "20")]
     generation: u32,
-    /// The encoded set of required bundles. See [`super::needs`].
+    /// The encoded set of required bundles. See [`super::required_bundles`].
     #[prost(bytes = "vec", tag = "21")]
     pub(super) needs: Vec<u8>,
     #[prost(uint32, tag = "53")]
@@ -593,7 +593,7 @@ struct WireResult {
 }
 
 pub(super) fn put_session(id: &SessionId, session: &Session) -> StateRow {
-    let result = |(number, outcome): (&u64, &crate::outcome::Outcome)| WireResult {
+    let result = |(number, outcome): (&u64, &Outcome)| WireResult {
         number: *number,
         outcome: Some(outcome::to_wire(outcome)),
     };

@@ -1,0 +1,90 @@
+//! Builds the commands that raise and clear a finding from its kind, which defines the severity and
+//! remedy, and its scope.
+
+use proto_types::{ClusterId, FindingKind, NodeId, Severity};
+
+use super::findings::{ClearFinding, RaiseFinding};
+use super::table::Command;
+use crate::model::{Finding, FindingKey, FindingScope};
+use crate::state::State;
+
+/// Identifies one finding, and builds the commands to raise and clear it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FindingHandle {
+    kind: &'static FindingKind,
+    key: FindingKey,
+}
+
+impl FindingHandle {
+    pub fn new(kind: &'static FindingKind, scope: FindingScope, subject: impl ToString) -> Self {
+        let (name, subject) = (kind.name.to_owned(), subject.to_string());
+        Self { kind, key: FindingKey { scope, kind: name, subject } }
+    }
+
+    /// Creates a handle for a fleet finding without a subject.
+    pub fn of_fleet(kind: &'static FindingKind) -> Self {
+        Self::new(kind, FindingScope::Fleet, "")
+    }
+
+    /// Creates a handle for a coordinator finding without a subject.
+    pub fn of_node(kind: &'static FindingKind, node: NodeId) -> Self {
+        Self::new(kind, FindingScope::Node(node), "")
+    }
+
+    /// Creates a handle for a cluster finding without a subject.
+    pub fn of_cluster(kind: &'static FindingKind, cluster: ClusterId) -> Self {
+        Self::new(kind, FindingScope::Cluster(cluster), "")
+    }
+
+    /// Returns the finding's key in the state.
+    pub const fn key(&self) -> &FindingKey {
+        &self.key
+    }
+
+    /// Returns the finding if it is open.
+    pub fn open_finding<'s>(&self, state: &'s State) -> Option<&'s Finding> {
+        state.findings.get(&self.key).map(AsRef::as_ref)
+    }
+
+    /// Builds the command that raises the finding, with its kind's severity and remedy.
+    pub fn raise(&self, message: impl Into<String>) -> RaiseFinding {
+        RaiseFinding {
+            key: self.key.clone(),
+            severity: self.kind.severity,
+            message: message.into(),
+            remedy: self.kind.remedy.to_owned(),
+            held: Vec::new(),
+        }
+    }
+
+    /// Builds the command that raises the finding with another severity, which its kind must allow.
+    pub fn raise_as(&self, severity: Severity, message: impl Into<String>) -> RaiseFinding {
+        debug_assert!(
+            self.kind.allows_severity(severity),
+            "{} is never {severity:?}",
+            self.kind.name
+        );
+        RaiseFinding { severity, ..self.raise(message) }
+    }
+
+    /// Builds the command that clears the finding.
+    pub fn clear(&self) -> Command {
+        Command::ClearFinding(ClearFinding { key: self.key.clone() })
+    }
+
+    /// Returns the command, if any, that makes the finding open exactly while `due` is set. An open
+    /// finding keeps its text.
+    pub fn reconcile(&self, state: &State, due: Option<RaiseFinding>) -> Option<Command> {
+        match (due, self.open_finding(state)) {
+            (Some(finding), None) => Some(finding.into()),
+            (None, Some(_)) => Some(self.clear()),
+            (Some(_), Some(_)) | (None, None) => None,
+        }
+    }
+}
+
+impl From<RaiseFinding> for Command {
+    fn from(finding: RaiseFinding) -> Self {
+        Self::RaiseFinding(finding)
+    }
+}

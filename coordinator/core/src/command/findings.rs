@@ -1,0 +1,38 @@
+//! Commands that raise and clear findings.
+
+use proto_types::{Sequence, Severity};
+
+use crate::model::FindingKey;
+
+/// See [`crate::Command::RaiseFinding`]. A finding that is raised again keeps its `since`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RaiseFinding {
+    pub key: FindingKey,
+    pub severity: Severity,
+    /// Description of the problem. Never names an item, because coordinators hold no plaintext
+    /// (K1).
+    pub message: String,
+    /// Suggested fix.
+    pub remedy: String,
+    /// Backups of the cluster to hold while the finding is open, in addition to those it holds already.
+    pub held: Vec<Sequence>,
+}
+
+impl RaiseFinding {
+    /// Replaces the kind's default remedy with a more specific one.
+    #[must_use]
+    pub fn with_remedy(self, remedy: impl Into<String>) -> Self {
+        Self { remedy: remedy.into(), ..self }
+    }
+
+    /// Sets the backups that the finding holds while it is open.
+    pub(crate) fn holding(self, held: Vec<Sequence>) -> Self {
+        Self { held, ..self }
+    }
+}
+
+/// See [`crate::Command::ClearFinding`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClearFinding {
+    pub key: FindingKey,
+}

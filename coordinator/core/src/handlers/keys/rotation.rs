@@ -1,0 +1,227 @@
+//! Recovery key rotation.
+//!
+//! Wrapped keys that are encrypted with the previous recovery key are replaced one file at a time.
+//! They are the only part of a backup that may be replaced (B3), because the key bundle stays the
+//! same.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use imbl::OrdSet;
+use proto_types::{BundleId, ClusterId, RecoverySuccession, SigningPublicKey};
+
+use crate::command::{ReplaceWraps, RotateRecovery};
+use crate::handlers::context::ApplyContext;
+use crate::handlers::{bucket, commit, leases};
+use crate::limits::AUTHORITY_KEY_BYTES_MAX;
+use crate::model::{
+    Authority, BundleRow, Field, FormerRecoveryKeyRow, KeysProblem, LeaseEnd, ObjectRow, Outcome,
+    PointRow, Refusal, keys_refused,
+};
+use crate::state::State;
+use crate::state::keys::current_key_generation;
+use crate::state::preconditions::{require_cluster, require_fleet};
+
+/// Maximum number of former recovery keys, which is ample for yearly rotation.
+const FORMER_KEYS_MAX: usize = 256;
+
+pub(super) fn begin(
+    state: &mut State,
+    context: &ApplyContext<'_>,
+    command: &RotateRecovery,
+) -> Result<Outcome, Refusal> {
+    let fleet = require_fleet(state)?;
+    let last = state.keys.former.last();
+    if fleet.recovery == command.successor && last.is_some_and(|f| f.signature == command.signature)
+    {
+        return Ok(Outcome::RecoveryRotated { generation: current_key_generation(state) });
+    }
+    if last.is_some_and(|former| !former.finished) {
+        return Err(keys_refused(KeysProblem::RotationUnderWay));
+    }
+    let keys = state.keys.former.iter().map(|former| former.key).chain([fleet.recovery]);
+    if command.successor.hpke == [0; 32]
+        || command.successor.signing == [0; 32]
+        || keys.into_iter().any(|key| key == command.successor)
+    {
+        return Err(Refusal::InvalidField { field: Field::PublicKey });
+    }
+    let succession = RecoverySuccession {
+        fleet: fleet.id,
+        former: fleet.recovery.fingerprint(),
+        hpke: command.successor.hpke,
+        signing: command.successor.signing,
+    };
+    let signer = SigningPublicKey::from_bytes(fleet.recovery.signing);
+    if !succession.is_signed_by(&signer, &command.signature) {
+        return Err(keys_refused(KeysProblem::NotSignedByFormer));
+    }
+    if state.keys.former.len() >= FORMER_KEYS_MAX {
+        return Err(keys_refused(KeysProblem::TooMany));
+    }
+    let sealed = &command.sealed_root_key;
+    let authority = match state.authority() {
+        None if sealed.is_empty() => None,
+        Some(there) if (1..=AUTHORITY_KEY_BYTES_MAX).contains(&sealed.len()) => {
+            let root_certificate = there.root_certificate.clone();
+            Some(Arc::new(Authority { root_certificate, sealed_root_key: sealed.clone() }))
+        }
+        Some(_) | None => return Err(Refusal::InvalidField { field: Field::Authority }),
+    };
+    let mut next = fleet.clone();
+    let former = FormerRecoveryKeyRow {
+        key: fleet.recovery,
+        signature: command.signature,
+        since: context.now,
+        finished: false,
+    };
+    next.recovery = command.successor;
+    state.fleet = Some(Arc::new(next));
+    state.keys.former.push_back(Arc::new(former));
+    // The attestations refer to shares of the previous key.
+    state.keys.attests.clear();
+    if authority.is_some() {
+        state.authority = authority;
+    }
+    Ok(Outcome::RecoveryRotated { generation: current_key_generation(state) })
+}
+
+pub(super) fn replace(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    command: &ReplaceWraps,
+) -> Result<Outcome, Refusal> {
+    let cluster = require_cluster(state, &command.cluster)?;
+    let fleet = require_fleet(state)?;
+    let points: Vec<Arc<PointRow>> = state
+        .points
+        .range((cluster.id, proto_types::Sequence::new(0))..)
+        .take_while(|((of, _), _)| *of == cluster.id)
+        .map(|(_, point)| point.clone())
+        .collect();
+    let old: BTreeSet<BundleId> = points
+        .iter()
+        .filter(|point| point.key_bundle == command.key_bundle)
+        .map(|point| point.wraps)
+        .collect();
+    if old.contains(&command.wraps.id) {
+        return Ok(Outcome::KeysNoted { new: false });
+    }
+    if old.is_empty() {
+        return Err(keys_refused(KeysProblem::WrapsUnknown));
+    }
+    if !command.wraps.carried.is_empty() {
+        return Err(Refusal::InvalidField { field: Field::Carried });
+    }
+    let facts = commit::wraps_facts(state, fleet, cluster, command.key_bundle, &command.wraps)?;
+    if state.bundle(&command.wraps.id).is_some() {
+        return Err(Refusal::BundleRepeated { bundle: command.wraps.id });
+    }
+    let lease = state.upload(&command.lease).ok_or(Refusal::LeaseGone { lease: command.lease })?;
+    if lease.cluster != cluster.id {
+        return Err(Refusal::LeaseOfAnother { lease: command.lease });
+    }
+    // Active readers already have the IDs of the backup's files, so those files must remain (B2).
+    let in_use = state.reads.values().any(|lease| old.iter().any(|id| lease.pinned.contains(id)));
+    if in_use {
+        return Err(keys_refused(KeysProblem::WrapsInUse));
+    }
+    let mut row = BundleRow {
+        facts: Arc::new(facts),
+        holders: command.wraps.holders.iter().copied().collect(),
+        points: 0,
+        object: None,
+        in_log: false,
+    };
+    if row.holders.len() != command.wraps.holders.len() {
+        return Err(Refusal::InvalidField { field: Field::Holders });
+    }
+    bucket::resolve_announced_object(state, Some(command.lease), &command.wraps, &mut row)?;
+    let voters = state.durable_on(context.log.voters);
+    bucket::require_durable(command.wraps.id, Some(&row), &voters)?;
+    // Validation is complete.
+    let id = cluster.id;
+    leases::end_upload(state, context, command.lease, LeaseEnd::Committed);
+    // Other uploads are based on a backup that is about to be rewritten.
+    leases::supersede_uploads(state, context, &id);
+    if let Some(generation) = row.object {
+        state.objects.remove(&(generation, command.wraps.id));
+    }
+    state.bundles.insert(command.wraps.id, Arc::new(row));
+    replace_in_points(state, id, &old, command.wraps.id);
+    Ok(Outcome::KeysNoted { new: true })
+}
+
+/// Replaces the `old` bundle IDs with `new` in all backups of the cluster.
+///
+/// Updating all of them keeps each backup's required bundles derivable from its parent's.
+fn replace_in_points(
+    state: &mut State,
+    cluster: ClusterId,
+    old: &BTreeSet<BundleId>,
+    new: BundleId,
+) {
+    let keys: Vec<_> = state
+        .points
+        .range((cluster, proto_types::Sequence::new(0))..)
+        .map(|(key, _)| *key)
+        .take_while(|(of, _)| *of == cluster)
+        .collect();
+    let mut before = OrdSet::new();
+    for key in keys {
+        let point = &state.points[&key];
+        let mut next = point.as_ref().clone();
+        let takes = |ids: &[BundleId]| {
+            let mut ids: Vec<BundleId> =
+                ids.iter().map(|id| if old.contains(id) { new } else { *id }).collect();
+            ids.sort_unstable();
+            ids.dedup();
+            ids
+        };
+        for id in old {
+            if next.needs.remove(id).is_some() {
+                next.needs.insert(new);
+                adjust_refcount(state, &new, 1);
+                adjust_refcount(state, id, -1);
+            }
+        }
+        if old.contains(&next.wraps) {
+            next.wraps = new;
+        }
+        // A backup that only replaced its wrapped keys would now both add and drop the same file.
+        let (added, dropped) = (takes(&next.added), takes(&next.dropped));
+        let had = before.contains(&new);
+        let has = next.needs.contains(&new);
+        next.added = added.into_iter().filter(|id| *id != new || (has && !had)).collect();
+        next.dropped = dropped.into_iter().filter(|id| *id != new || (had && !has)).collect();
+        before = next.needs.clone();
+        state.points.insert(key, Arc::new(next));
+    }
+    for id in old {
+        let Some(row) = state.bundles.remove(id) else { continue };
+        debug_assert_eq!(row.points, 0, "no other cluster's point needs the wraps");
+        if let Some(generation) = row.object {
+            let object = ObjectRow::unneeded(row.facts.bytes);
+            state.objects.insert((generation, *id), object);
+        }
+    }
+}
+
+fn adjust_refcount(state: &mut State, bundle: &BundleId, points: i64) {
+    if let Some(row) = state.bundle_mut(bundle) {
+        row.points = row.points.saturating_add_signed(points);
+    }
+}
+
+pub(super) fn finish(state: &mut State) -> Result<Outcome, Refusal> {
+    let Some(last) = state.keys.former.last().filter(|former| !former.finished) else {
+        return Ok(Outcome::KeysNoted { new: false });
+    };
+    if state.outdated_wraps().next().is_some() {
+        return Err(keys_refused(KeysProblem::WrapsLeft));
+    }
+    let finished = FormerRecoveryKeyRow { finished: true, ..last.as_ref().clone() };
+    state.keys.former.pop_back();
+    state.keys.former.push_back(Arc::new(finished));
+    Ok(Outcome::KeysNoted { new: true })
+}

@@ -1,0 +1,166 @@
+//! Starts a new key lineage when an agent has lost the keys that decrypt its last backup.
+//!
+//! The next backup is a full backup with new keys. If the registered signing key signs the request,
+//! no approval is needed. A new signing key needs a user's approval, and until then the cluster's
+//! backups are marked incomplete (K3).
+
+use std::sync::Arc;
+
+use proto_types::{ClusterId, Level, LineageStatement, LogIndex, SigningPublicKey};
+
+use super::context::ApplyContext;
+use super::{findings, leases};
+use crate::command::{ApproveLineage, BeginLineage, FindingHandle, LogContext};
+use crate::finding_kinds::KEY_LINEAGE_UNAPPROVED;
+use crate::model::{
+    Field, KeysProblem, Lineage, Outcome, Proof, ProofState, Refusal, Voters, keys_refused,
+};
+use crate::state::State;
+use crate::state::preconditions::{require_cluster, require_epoch, require_fleet};
+
+/// Maximum number of former signing keys per cluster.
+const FORMER_SIGNERS_MAX: usize = 64;
+/// From this feature level, returning to a signing key whose replacement was approved needs
+/// approval again.
+const FORMER_KEY_APPROVAL_LEVEL: Level = Level::new(4);
+/// The reason recorded for backups that are signed by an unapproved key.
+const UNAPPROVED_REASON: &str = "signed by a new key that no operator has approved";
+
+pub(super) fn begin(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    command: &BeginLineage,
+) -> Result<Outcome, Refusal> {
+    let cluster = require_epoch(state, &command.cluster, command.epoch)?.clone();
+    let fleet = require_fleet(state)?;
+    let there = state.keys.lineages.get(&cluster.id).cloned();
+    let approved = |lineage: Option<&Lineage>| lineage.is_none_or(|l| l.unapproved.is_none());
+    if cluster.lineage == command.lineage && cluster.signing_key == command.signing_key {
+        let approved = approved(there.as_deref());
+        return Ok(Outcome::LineageBegun { lineage: cluster.lineage, approved });
+    }
+    if Some(command.lineage) != cluster.lineage.checked_add(1) {
+        return Err(keys_refused(KeysProblem::LineageNotNext));
+    }
+    if command.signing_key == SigningPublicKey::ZERO {
+        return Err(Refusal::InvalidField { field: Field::PublicKey });
+    }
+    let statement = LineageStatement {
+        fleet: fleet.id,
+        cluster: cluster.id,
+        lineage: command.lineage,
+        signing_key: command.signing_key,
+    };
+    if !statement.is_signed_by(&command.signing_key, &command.signature) {
+        return Err(keys_refused(KeysProblem::LineageNotSigned));
+    }
+    let mut row = there.map_or_else(
+        || Lineage { former: Vec::new(), unapproved: None },
+        |row| row.as_ref().clone(),
+    );
+    let same_signer = cluster.signing_key == command.signing_key;
+    if !same_signer {
+        // An unapproved key was never trusted, so do not record it as a former key.
+        if row.unapproved.is_none() {
+            row.former.push(cluster.signing_key);
+        }
+        if row.former.len() > FORMER_SIGNERS_MAX {
+            return Err(keys_refused(KeysProblem::TooMany));
+        }
+        // Returning to the last approved key needs no approval. A key whose replacement was
+        // approved is treated as compromised. Older releases accept any former key.
+        let known = if state.level >= FORMER_KEY_APPROVAL_LEVEL {
+            row.unapproved.is_some() && row.former.last() == Some(&command.signing_key)
+        } else {
+            row.former.contains(&command.signing_key)
+        };
+        row.unapproved = (!known).then_some(context.now);
+    }
+    // Validation is complete. Open uploads are ended below, because they are encrypted with the
+    // lost keys.
+    let approved = row.unapproved.is_none();
+    let mut next = cluster;
+    (next.lineage, next.signing_key) = (command.lineage, command.signing_key);
+    let id = next.id;
+    if approved {
+        findings::end(state, context, FindingHandle::of_cluster(&KEY_LINEAGE_UNAPPROVED, id).key());
+    } else {
+        raise(state, context, id, &command.signing_key);
+    }
+    state.clusters.insert(id, Arc::new(next));
+    state.keys.lineages.insert(id, Arc::new(row));
+    leases::supersede_uploads(state, context, &id);
+    Ok(Outcome::LineageBegun { lineage: command.lineage, approved })
+}
+
+pub(super) fn approve(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    command: ApproveLineage,
+) -> Result<Outcome, Refusal> {
+    let cluster = require_cluster(state, &command.cluster)?;
+    if cluster.signing_key != command.signing_key {
+        return Err(keys_refused(KeysProblem::OtherSigningKey));
+    }
+    let id = cluster.id;
+    let Some(row) = state.keys.lineages.get(&id).filter(|row| row.unapproved.is_some()) else {
+        return Ok(Outcome::KeysNoted { new: false });
+    };
+    let row = Lineage { unapproved: None, ..row.as_ref().clone() };
+    state.keys.lineages.insert(id, Arc::new(row));
+    findings::end(state, context, FindingHandle::of_cluster(&KEY_LINEAGE_UNAPPROVED, id).key());
+    Ok(Outcome::KeysNoted { new: true })
+}
+
+/// Gives a cluster a signing key that was found outside the log, and that a user must approve.
+pub(crate) fn set_unapproved_key(state: &mut State, id: ClusterId, key: SigningPublicKey) {
+    let mut row =
+        state.lineage_of(&id).cloned().unwrap_or(Lineage { former: Vec::new(), unapproved: None });
+    let Some(cluster) = state.clusters.get_mut(&id).map(Arc::make_mut) else { return };
+    let before = std::mem::replace(&mut cluster.signing_key, key);
+    if row.unapproved.replace(state.time).is_none() {
+        row.former.push(before);
+    }
+    state.keys.lineages.insert(id, Arc::new(row));
+    let log = LogContext { index: LogIndex::new(0), voters: &Voters::default() };
+    let mut context =
+        ApplyContext { log, now: state.time, events: Vec::new(), audit_note: String::new() };
+    raise(state, &mut context, id, &key);
+}
+
+fn raise(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    id: ClusterId,
+    signer: &SigningPublicKey,
+) {
+    let message = format!(
+        "the cluster's agent signs with a new key, fingerprint {}: it says that the one before \
+         is lost; no point is proved until an operator approves the key",
+        signer.fingerprint()
+    );
+    let finding = FindingHandle::of_cluster(&KEY_LINEAGE_UNAPPROVED, id).raise(message);
+    findings::raise_internal(state, context, finding.with_remedy(REMEDY));
+}
+
+const REMEDY: &str = "compare the fingerprint with what `strongroom agent keys` prints on the cluster, \
+                      then `strongroom cluster approve-lineage`; if nobody lost a key, revoke the agent";
+
+/// Returns `proofs`, marked incomplete if the cluster's signing key is waiting for approval.
+pub(crate) fn proofs(state: &State, cluster: &ClusterId, proofs: Vec<Proof>) -> Vec<Proof> {
+    if state.lineage_of(cluster).is_none_or(|row| row.unapproved.is_none()) {
+        return proofs;
+    }
+    unapproved_proofs(proofs)
+}
+
+/// Marks every complete source as incomplete, because its signing key is not approved.
+pub(crate) fn unapproved_proofs(proofs: Vec<Proof>) -> Vec<Proof> {
+    let unapproved = |mut proof: Proof| {
+        if proof.state == ProofState::Proved {
+            proof.state = ProofState::Unproved { reason: UNAPPROVED_REASON.to_owned() };
+        }
+        proof
+    };
+    proofs.into_iter().map(unapproved).collect()
+}

@@ -1,0 +1,119 @@
+//! Adds and removes pending changes, together with the findings that announce them.
+
+use std::sync::Arc;
+
+use proto_types::{LogIndex, LogTime};
+
+use super::context::ApplyContext;
+use super::findings;
+use crate::command::FindingHandle;
+use crate::finding_kinds::ACT_WAITS;
+use crate::limits::{PENDING_ACTS_MAX, WITHDRAWN_MAX};
+use crate::model::{
+    Actor, AuditSender, DelayedAct, DelayedRow, FindingScope, Limit, OperatorRole, Refusal,
+    RetentionPlan, check_limit,
+};
+use crate::state::State;
+
+impl DelayedAct {
+    fn topic(&self, act: LogIndex) -> FindingHandle {
+        let scope = match self {
+            Self::DeleteCluster { cluster } | Self::SetLabels { cluster, .. } => {
+                FindingScope::Cluster(*cluster)
+            }
+            Self::ShortenDelay { .. } | Self::SetPolicies { .. } => FindingScope::Fleet,
+        };
+        FindingHandle::new(&ACT_WAITS, scope, act)
+    }
+}
+
+/// Returns the sender's name, or a rejection if the sender is not an admin.
+pub(crate) fn require_admin(sender: Option<&AuditSender>) -> Result<&str, Refusal> {
+    match sender.map(|sender| &sender.actor) {
+        Some(Actor::Operator { name, role: OperatorRole::Admin }) => Ok(name),
+        _ => Err(Refusal::SecondAdminNeeded),
+    }
+}
+
+/// Creates a validated pending change and its finding. It replaces `withdrawn`, if set.
+pub(crate) fn begin(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    requested_by: &str,
+    what: DelayedAct,
+    withdrawn: Option<LogIndex>,
+) -> Result<LogIndex, Refusal> {
+    match withdrawn {
+        Some(act) => withdraw(state, context, act),
+        None => check_limit(Limit::ActsWaiting, state.acts.len() + 1, PENDING_ACTS_MAX)?,
+    }
+    let act = context.log.index;
+    let words = match &what {
+        DelayedAct::DeleteCluster { .. } => "the deletion of this cluster and of all its points",
+        DelayedAct::ShortenDelay { .. } => "a shorter wait for acts that need a second admin",
+        DelayedAct::SetPolicies { .. } => "policies by which clusters keep fewer points",
+        DelayedAct::SetLabels { .. } => "labels with which this cluster keeps fewer points",
+    };
+    let (remedy, due) = if what.affects_retention() {
+        let remedy = format!(
+            "`strongroom pending show {act}` names the points that would go; if that is wanted, \
+             another admin says `strongroom pending approve {act}`, and it waits (where there is no \
+             other, the wait alone does it); if not, `strongroom pending cancel {act}`"
+        );
+        (remedy, context.now.plus_millis(state.act_delay.delay_ms))
+    } else {
+        let remedy = format!(
+            "if that is wanted, another admin says `strongroom pending approve {act}`, and it waits; \
+             if not, `strongroom pending cancel {act}`"
+        );
+        (remedy, LogTime::ZERO)
+    };
+    let finding = what.topic(act).raise(format!("{requested_by} asked for {words}"));
+    findings::raise_internal(state, context, finding.with_remedy(remedy));
+    let (requested_by, requested) = (requested_by.to_owned(), context.now);
+    let row = DelayedRow { what, requested_by, requested, approved_by: None, due };
+    state.acts.insert(act, Arc::new(row));
+    Ok(act)
+}
+
+/// Removes a pending change and clears its finding.
+pub(crate) fn end(state: &mut State, context: &mut ApplyContext<'_>, act: LogIndex) {
+    if let Some(row) = state.acts.remove(&act) {
+        findings::end(state, context, row.what.topic(act).key());
+    }
+}
+
+/// Restarts the delay of all pending changes. After a clock jump, the time that has elapsed cannot
+/// be trusted.
+pub(crate) fn restart_delays(state: &mut State, now: LogTime) {
+    let delay_ms = state.act_delay.delay_ms;
+    let anew = state.acts.iter().map(|(act, row)| {
+        let mut row = row.as_ref().clone();
+        if row.approved_by.is_some() || row.what.affects_retention() {
+            row.due = now.plus_millis(delay_ms);
+        }
+        (*act, Arc::new(row))
+    });
+    state.acts = anew.collect();
+}
+
+/// Ends a pending change without executing it.
+///
+/// Backups that the change was keeping stay protected for one more delay, so that a single admin
+/// cannot release them immediately.
+pub(crate) fn withdraw(state: &mut State, context: &mut ApplyContext<'_>, act: LogIndex) {
+    let keeps_more = |row: &&Arc<DelayedRow>| {
+        state.clusters().any(|cluster| {
+            let plan = RetentionPlan::of(state.policies(), &cluster.labels);
+            state.plan_by(&row.what, cluster).is_some_and(|other| plan.keeps_less_than(&other))
+        })
+    };
+    if let Some(row) = state.acts.get(&act).filter(keeps_more) {
+        let due = context.now.plus_millis(state.act_delay.delay_ms);
+        let row = Arc::new(DelayedRow { due, ..row.as_ref().clone() });
+        let lasting = state.retention.withdrawn.iter().filter(|(_, row)| row.due > context.now);
+        let newest = lasting.rev().take(WITHDRAWN_MAX - 1).map(|(act, row)| (*act, row.clone()));
+        state.retention.withdrawn = newest.chain([(act, row)]).collect();
+    }
+    end(state, context, act);
+}

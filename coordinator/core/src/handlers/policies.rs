@@ -1,0 +1,97 @@
+//! Changes to retention policies and cluster labels.
+//!
+//! A change under which no cluster keeps fewer backups takes effect immediately. Any other becomes
+//! a pending change, so that one admin cannot use a policy to bypass the protection against
+//! deletion. A newer change replaces a pending one, and does not inherit its approval.
+
+use std::sync::Arc;
+
+use proto_types::{ClusterId, LogTime};
+
+use super::context::ApplyContext;
+use super::pending_queue::withdraw;
+use super::{clusters, pending_queue};
+use crate::command::{SetLabels, SetPolicies};
+use crate::model::{
+    ActivePolicies, Actor, AuditSender, DelayedAct, Field, Labels, Outcome, Refusal,
+    RetentionPolicies,
+};
+use crate::state::State;
+use crate::state::preconditions::{require_cluster, require_fleet};
+
+pub(crate) fn set_policies(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    sender: Option<&AuditSender>,
+    command: &SetPolicies,
+) -> Result<Outcome, Refusal> {
+    require_fleet(state)?;
+    let policies = &command.policies;
+    if !policies.are_valid() {
+        return Err(Refusal::InvalidField { field: Field::Policies });
+    }
+    let is_own = matches!(sender.map(|sender| &sender.actor), Some(Actor::Coordinator(_)));
+    if is_own && state.accepts_initial_policies() {
+        put_policies(state, context.now, policies, "");
+        return Ok(Outcome::RetentionSet { act: None, withdrawn: None });
+    }
+    let by = pending_queue::require_admin(sender)?;
+    let waits = state.pending_policies();
+    if let Some((act, _)) = waits.filter(|(_, waiting)| waiting.is_equivalent_to(policies)) {
+        return Ok(Outcome::RetentionSet { act: Some(act), withdrawn: None });
+    }
+    let withdrawn = waits.map(|(act, _)| act);
+    if state.clusters().any(|cluster| state.policies_keep_less(policies, cluster)) {
+        let what = DelayedAct::SetPolicies { policies: policies.clone() };
+        let act = pending_queue::begin(state, context, by, what, withdrawn)?;
+        return Ok(Outcome::RetentionSet { act: Some(act), withdrawn });
+    }
+    withdrawn.inspect(|act| withdraw(state, context, *act));
+    if state.policies() != Some(policies) {
+        put_policies(state, context.now, policies, by);
+    }
+    Ok(Outcome::RetentionSet { act: None, withdrawn })
+}
+
+pub(crate) fn set_labels(
+    state: &mut State,
+    context: &mut ApplyContext<'_>,
+    sender: Option<&AuditSender>,
+    command: &SetLabels,
+) -> Result<Outcome, Refusal> {
+    let by = pending_queue::require_admin(sender)?;
+    let cluster = require_cluster(state, &command.cluster)?;
+    let labels = command.applied_to(&cluster.labels);
+    clusters::check_labels(&labels)?;
+    let waits = state.pending_labels(&cluster.id);
+    if let Some((act, _)) = waits.filter(|(_, waiting)| **waiting == labels) {
+        return Ok(Outcome::RetentionSet { act: Some(act), withdrawn: None });
+    }
+    let withdrawn = waits.map(|(act, _)| act);
+    if state.labels_keep_less(&labels, cluster) {
+        let what = DelayedAct::SetLabels { cluster: cluster.id, labels };
+        let act = pending_queue::begin(state, context, by, what, withdrawn)?;
+        return Ok(Outcome::RetentionSet { act: Some(act), withdrawn });
+    }
+    withdrawn.inspect(|act| withdraw(state, context, *act));
+    put_labels(state, &command.cluster, labels);
+    Ok(Outcome::RetentionSet { act: None, withdrawn })
+}
+
+/// Activates the policies.
+pub(crate) fn put_policies(
+    state: &mut State,
+    now: LogTime,
+    policies: &Arc<RetentionPolicies>,
+    by: &str,
+) {
+    let in_force = ActivePolicies { policies: policies.clone(), by: by.to_owned(), since: now };
+    state.retention.in_force = Some(in_force);
+}
+
+/// Replaces the cluster's labels.
+pub(crate) fn put_labels(state: &mut State, cluster: &ClusterId, labels: Labels) {
+    if let Some(row) = state.clusters.get_mut(cluster) {
+        Arc::make_mut(row).labels = labels;
+    }
+}

@@ -1,0 +1,119 @@
+//! Bundles, their storage location and bucket objects.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use proto_types::{BundleId, BundleKind, ClusterId, DekId, LeaseId, LogIndex, NodeId};
+
+/// Immutable bundle metadata, recorded at commit time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BundleFacts {
+    pub cluster: ClusterId,
+    pub kind: BundleKind,
+    /// Length of the file.
+    pub bytes: u64,
+    /// Sorted data key IDs: the keys that encrypt the blobs of a config bundle or manifest, or the
+    /// keys that a key bundle contains.
+    pub dek_ids: Vec<DekId>,
+    /// For a manifest or key bundle, the previous one. For wrapped keys, the key bundle that they
+    /// decrypt.
+    pub predecessor: Option<BundleId>,
+    /// For an incremental manifest, the full manifest on which it is based.
+    pub base: Option<BundleId>,
+    /// For wrapped keys, the number of recovery keys that precede the one that encrypts them.
+    pub recovery: u32,
+}
+
+/// A bundle that committed backups require.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BundleRow {
+    /// The immutable metadata.
+    pub facts: Arc<BundleFacts>,
+    /// Nodes that have the bundle on stable storage, according to their latest reports.
+    pub holders: BTreeSet<NodeId>,
+    /// Number of backups that require the bundle.
+    pub points: u64,
+    /// The generation of the bundle's object, if it is in the bucket.
+    pub object: Option<LogIndex>,
+    /// Whether the bundle was inline in its commit's log entry, so that Raft guarantees a quorum
+    /// has it. Cleared once `holders` lists a quorum (decision 0018).
+    pub in_log: bool,
+}
+
+impl BundleRow {
+    /// Returns whether the bundle has no known copy on any node or in the bucket.
+    pub fn has_no_copy(&self) -> bool {
+        self.holders.is_empty() && self.object.is_none() && !self.in_log
+    }
+}
+
+/// The storage location of bundles.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum BundleHome {
+    /// On the disks of the coordinators.
+    #[default]
+    Disks,
+    /// In the bucket that every coordinator is configured to use.
+    Bucket,
+}
+
+impl BundleHome {
+    /// Returns the name used in messages, metrics and JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Disks => "disks",
+            Self::Bucket => "bucket",
+        }
+    }
+}
+
+/// The bundle storage location, and the state of any migration to it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BundleHomeState {
+    /// The location for the bundles of new backups.
+    pub to: BundleHome,
+    /// Log index at which the location was set, or 0 if it never was.
+    pub began: LogIndex,
+    /// The object generation of the current or last migration to the bucket.
+    pub copies: LogIndex,
+    /// Whether every bundle has reached the location, so that other copies may be deleted.
+    pub settled: bool,
+    /// Log index of the last change to this row.
+    pub changed: LogIndex,
+}
+
+impl Default for BundleHomeState {
+    fn default() -> Self {
+        let never = LogIndex::new(0);
+        Self { to: BundleHome::Disks, began: never, copies: never, settled: true, changed: never }
+    }
+}
+
+/// A bucket object that no committed backup needs, because it is being uploaded or awaits deletion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ObjectRow {
+    /// Length of the bundle.
+    pub bytes: u64,
+    /// The upload lease, or `None` if the object is to be deleted.
+    pub lease: Option<LeaseId>,
+    /// Set if retention released it. Its deletion then waits while a snapshot needs it.
+    pub pruned: Option<PrunedObject>,
+}
+
+impl ObjectRow {
+    /// An object that is to be deleted regardless of snapshots.
+    pub(crate) const fn unneeded(bytes: u64) -> Self {
+        Self { bytes, lease: None, pruned: None }
+    }
+}
+
+/// The origin of an object whose last backup was pruned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PrunedObject {
+    /// The log entry that pruned it.
+    pub index: LogIndex,
+    /// The cluster that it belonged to.
+    pub cluster: ClusterId,
+    /// The kind of bundle.
+    pub kind: BundleKind,
+}

@@ -1,0 +1,73 @@
+//! Queries on bucket objects and on migrations between disks and the bucket.
+
+use proto_types::{BundleId, LogIndex};
+
+use super::State;
+use crate::model::{BundleHome, BundleHomeState, BundleRow, ObjectRow, Voters};
+
+impl State {
+    /// Returns the bundle storage location, or the destination of a migration in progress.
+    pub fn home(&self) -> &BundleHomeState {
+        &self.home
+    }
+
+    /// Returns the bundles that are not known to be in the bucket, ordered by ID.
+    pub fn not_in_bucket(&self) -> impl Iterator<Item = (&BundleId, &BundleRow)> {
+        self.bundles().filter(|(_, row)| row.object.is_none())
+    }
+
+    /// Counts the bundles that are not on the disks of a quorum of `voters`, whether or not they
+    /// are in the bucket. Lost bundles are excluded.
+    pub fn not_on_disks(&self, voters: &Voters) -> u64 {
+        let is_lacking =
+            |row: &BundleRow| !row.has_no_copy() && !voters.have_majority(&row.holders);
+        self.bundles().filter(|(_, row)| is_lacking(row)).count() as u64
+    }
+
+    /// Returns whether uploads that were already open added bundles to the bucket after the
+    /// migration to disks completed. The leader completes the migration again once those bundles
+    /// are on disk.
+    pub fn is_left_in_bucket(&self) -> bool {
+        self.home.to == BundleHome::Disks && self.bundles.values().any(|row| row.object.is_some())
+    }
+
+    /// Returns whether every node may delete its copy of a bundle. This requires that the bundle is
+    /// in the bucket and that the migration has completed (invariant B1).
+    pub fn is_released(&self, bundle: &BundleId) -> bool {
+        self.home.to == BundleHome::Bucket
+            && self.home.settled
+            && self.bundles.get(bundle).is_some_and(|row| row.object.is_some())
+    }
+
+    /// Returns whether a node that lacks this bundle should fetch it.
+    pub fn wants_copies(&self, row: &BundleRow) -> bool {
+        self.home.to == BundleHome::Disks || row.object.is_none()
+    }
+
+    /// Returns the objects that no backup, upload or protected snapshot needs.
+    pub fn objects_to_delete(&self) -> impl Iterator<Item = (LogIndex, BundleId)> {
+        let over = self.objects.iter().filter(|((generation, _), row)| {
+            row.lease.is_none() && !self.is_kept_for_snapshot(*generation, row)
+        });
+        over.map(|((generation, bundle), _)| (*generation, *bundle))
+    }
+
+    /// Whether retention released this object, so that a snapshot being saved now may need it.
+    pub fn is_pruned_object(&self, generation: LogIndex, bundle: &BundleId) -> bool {
+        self.objects.get(&(generation, *bundle)).is_some_and(|row| row.pruned.is_some())
+    }
+
+    /// Returns whether an object was announced and its upload is still open.
+    pub fn is_announced(&self, generation: LogIndex, bundle: &BundleId) -> bool {
+        self.objects.get(&(generation, *bundle)).is_some_and(|row| row.lease.is_some())
+    }
+
+    /// Returns the objects that were announced under one generation.
+    pub(crate) fn objects_of(
+        &self,
+        generation: LogIndex,
+    ) -> impl Iterator<Item = (&(LogIndex, BundleId), &ObjectRow)> {
+        let first = (generation, BundleId::ZERO);
+        self.objects.range(first..).take_while(move |((of, _), _)| *of == generation)
+    }
+}

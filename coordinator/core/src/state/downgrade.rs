@@ -1,0 +1,87 @@
+//! Converts the state to the feature level of the first release, so that older CLIs can save snapshots.
+//!
+//! When you add a field to an existing row, handle it here: return `None` if a restore needs it, or clear
+//! it otherwise. A new table prevents the conversion while it has content, unless you clear it here.
+
+use std::sync::Arc;
+
+use proto_types::{Level, Sequence};
+
+use super::State;
+use crate::model::{Cluster, Session};
+
+/// The feature level that every released CLI can read.
+pub const FIRST_RELEASE_LEVEL: Level = Level::new(6);
+
+impl State {
+    /// Returns this state at [`FIRST_RELEASE_LEVEL`], or `None` if that level cannot represent everything
+    /// that a restore needs.
+    pub fn downgraded(&self) -> Option<Self> {
+        let has_newer_content = self.acts.values().any(|act| act.what.affects_retention())
+            || self.findings.values().any(|finding| !finding.held.is_empty());
+        // Agents report their version again. Without a baseline, a loss that a user accepted is reported again.
+        let clusters = self.clusters.iter().map(|(id, row)| {
+            (*id, Arc::new(Cluster { agent: None, baseline: Sequence::new(0), ..(**row).clone() }))
+        });
+        let sessions = self.sessions.iter().map(|(id, session)| (*id, without_results(session)));
+        let state = Self {
+            level: self.level.min(FIRST_RELEASE_LEVEL),
+            clusters: clusters.collect(),
+            sessions: sessions.collect(),
+            manual_snapshot: None,
+            ..self.clone()
+        };
+        // This also excludes policies. Without one no backup was pruned, so each backup still has the
+        // parent that level 6 requires.
+        (!has_newer_content && state == state.first_release_tables()).then_some(state)
+    }
+
+    /// Returns only the tables that the first release has. Never add to this list.
+    fn first_release_tables(&self) -> Self {
+        Self {
+            fleet: self.fleet.clone(),
+            time: self.time,
+            clusters: self.clusters.clone(),
+            points: self.points.clone(),
+            bundles: self.bundles.clone(),
+            uploads: self.uploads.clone(),
+            reads: self.reads.clone(),
+            sessions: self.sessions.clone(),
+            findings: self.findings.clone(),
+            nodes: self.nodes.clone(),
+            change: self.change.clone(),
+            restore: self.restore.clone(),
+            recoveries: self.recoveries.clone(),
+            home: self.home,
+            objects: self.objects.clone(),
+            last_snapshot: self.last_snapshot.clone(),
+            last_good_snapshot: self.last_good_snapshot.clone(),
+            authority: self.authority.clone(),
+            join_tokens: self.join_tokens.clone(),
+            level: self.level,
+            freeze: self.freeze.clone(),
+            audit: self.audit.clone(),
+            keys: self.keys.clone(),
+            parties: self.parties.clone(),
+            enrol_tokens: self.enrol_tokens.clone(),
+            acts: self.acts.clone(),
+            act_delay: self.act_delay,
+            holds: self.holds.clone(),
+            erasures: self.erasures.clone(),
+            succession: self.succession.clone(),
+            waiting: self.waiting.clone(),
+            ..Self::default()
+        }
+    }
+}
+
+/// Drops cached results, which may be of a newer kind. A retry of those requests is then refused, so
+/// nothing is applied twice.
+fn without_results(session: &Session) -> Session {
+    let forgotten = session.results.get_max().map_or(0, |(number, _)| *number);
+    Session {
+        last_used: session.last_used,
+        forgotten: forgotten.max(session.forgotten),
+        results: imbl::OrdMap::new(),
+    }
+}

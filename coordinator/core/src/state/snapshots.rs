@@ -1,0 +1,81 @@
+//! Queries on saved coordinator snapshots and on a snapshot restore.
+
+use std::collections::BTreeSet;
+
+use proto_types::{BundleId, ClusterId, LogIndex, LogTime};
+
+use super::State;
+use crate::finding_kinds::RESTORED;
+use crate::model::{
+    BundleHome, FindingScope, ObjectRow, PrunedObject, SnapshotRestoreRow, SnapshotRow,
+};
+
+/// A manual snapshot that is this much newer than the last scheduled one replaces it: 30 days.
+const SCHEDULE_ABANDONED_MS: u64 = 30 * 24 * 60 * 60 * 1000;
+
+impl State {
+    /// The log indexes of the last good scheduled snapshot, and of a newer manual one.
+    fn protected_snapshots(&self) -> impl Iterator<Item = LogIndex> {
+        let manual = self.manual_snapshot;
+        let scheduled = self.last_good_snapshot().filter(|row| {
+            manual.is_none_or(|manual| manual.saved.millis_since(row.ended) < SCHEDULE_ABANDONED_MS)
+        });
+        scheduled.map(|row| row.index).into_iter().chain(manual.map(|manual| manual.index))
+    }
+
+    /// Whether the object was written before a protected snapshot and pruned after it.
+    pub(crate) fn is_kept_for_snapshot(&self, generation: LogIndex, row: &ObjectRow) -> bool {
+        let Some(pruned) = row.pruned else { return false };
+        self.home.to == BundleHome::Bucket
+            && self.protected_snapshots().any(|index| (generation..pruned.index).contains(&index))
+    }
+
+    /// Objects of pruned backups that stay in the bucket because a snapshot needs them.
+    pub fn objects_kept_for_snapshots(&self) -> impl Iterator<Item = &ObjectRow> {
+        let kept = self.objects.iter().filter(|(key, row)| self.is_kept_for_snapshot(key.0, row));
+        kept.map(|(_, row)| row)
+    }
+
+    /// A cluster's pruned objects that have not been deleted yet.
+    pub(crate) fn pruned_objects_of(
+        &self,
+        cluster: &ClusterId,
+    ) -> Vec<((LogIndex, BundleId), PrunedObject)> {
+        let pruned = self.objects.iter().filter_map(|(key, row)| Some((*key, row.pruned?)));
+        pruned.filter(|(_, pruned)| pruned.cluster == *cluster).collect()
+    }
+
+    /// Returns the latest scheduled snapshot, whether or not it succeeded.
+    pub fn last_snapshot(&self) -> Option<&SnapshotRow> {
+        self.last_snapshot.as_ref()
+    }
+
+    /// Returns the latest scheduled snapshot that was read back and verified.
+    pub fn last_good_snapshot(&self) -> Option<&SnapshotRow> {
+        self.last_good_snapshot.as_ref()
+    }
+
+    /// Returns the snapshot restore in progress.
+    pub fn restore(&self) -> Option<&SnapshotRestoreRow> {
+        self.restore.as_ref()
+    }
+
+    /// Returns the time of the last snapshot restore while its finding is open. Older data reflects
+    /// the time of the snapshot.
+    pub fn restored_at(&self) -> Option<LogTime> {
+        let findings =
+            self.findings_of(FindingScope::Fleet).filter(|(key, _)| key.kind == RESTORED.name);
+        findings.map(|(_, finding)| finding.since).max()
+    }
+
+    /// Returns the bundles that backups need and that have no known copy.
+    pub fn absent_bundles(&self) -> BTreeSet<proto_types::BundleId> {
+        self.bundles.iter().filter(|(_, row)| row.has_no_copy()).map(|(id, _)| *id).collect()
+    }
+
+    /// Counts a backup's bundles that have no known copy. The backup can be restored only if this
+    /// is zero.
+    pub fn absent_of(&self, point: &crate::PointRow) -> u64 {
+        self.bundles_of(point).filter(|(_, row)| row.has_no_copy()).count() as u64
+    }
+}
