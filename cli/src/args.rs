@@ -1,12 +1,11 @@
-//! Top-level command-line parsing: global options and the list of commands. Each command defines
+//! Top-level command-line parsing: the list of commands and usage errors. Each command defines
 //! its own arguments next to its implementation.
 
 use std::ffi::{OsStr, OsString};
-use std::path::PathBuf;
 
 use clap::builder::Resettable;
 use clap::error::ErrorKind;
-use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use client::Error;
 
 use crate::arg_kinds::{self, ClassifiedArg};
@@ -14,6 +13,7 @@ use crate::commands::{
     about, agent, audit, backup, cluster, consul, coordinator, explain, finding, fleet, key,
     neuvector, node, operator, pending, restore, snapshot, source, status, vault,
 };
+use crate::global_args::{Format, GlobalArgs};
 use crate::{dev, exit_codes, help, output};
 
 /// Make encrypted backups of Kubernetes cluster configuration and secrets
@@ -36,88 +36,6 @@ pub struct Cli {
     /// What its options were given, for advice when it fails.
     #[arg(skip)]
     pub(crate) given: Vec<ClassifiedArg>,
-}
-
-/// Help heading for the global options, shown below each command's own options.
-const COMMON_OPTIONS_HEADING: &str = "Common options";
-
-/// Flags shared by all commands.
-#[derive(Debug, Args)]
-pub struct GlobalArgs {
-    /// Directory with your operator.toml and certificate
-    /// [default: ~/.config/strongroom]
-    #[arg(
-        long,
-        global = true,
-        help_heading = COMMON_OPTIONS_HEADING,
-        env = "STRONGROOM_OPERATOR_DIR",
-        value_name = "DIR"
-    )]
-    pub operator_dir: Option<PathBuf>,
-    /// Output format: table, wide, json or yaml
-    #[arg(
-        short,
-        long,
-        global = true,
-        help_heading = COMMON_OPTIONS_HEADING,
-        env = "STRONGROOM_OUTPUT",
-        value_enum,
-        hide_possible_values = true,
-        default_value = "table",
-        value_name = "FORMAT"
-    )]
-    pub output: Format,
-    /// Format of the log on standard error: text or json
-    #[arg(
-        long,
-        global = true,
-        help_heading = COMMON_OPTIONS_HEADING,
-        env = "STRONGROOM_LOG",
-        value_enum,
-        hide_possible_values = true,
-        default_value = "text",
-        value_name = "FORMAT"
-    )]
-    pub log: LogFormat,
-    /// Log level, or a filter such as info,openraft=warn
-    /// [default: info for servers, error for other commands]
-    #[arg(
-        long,
-        global = true,
-        help_heading = COMMON_OPTIONS_HEADING,
-        env = "STRONGROOM_LOG_LEVEL",
-        value_name = "FILTER"
-    )]
-    pub log_level: Option<String>,
-}
-
-/// Output format of a command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Format {
-    /// For people.
-    Table,
-    /// Tables with additional columns.
-    Wide,
-    /// For programs; stable.
-    Json,
-    /// The same data as JSON.
-    Yaml,
-}
-
-impl Format {
-    /// Returns `true` for JSON and YAML.
-    pub const fn is_structured(self) -> bool {
-        matches!(self, Self::Json | Self::Yaml)
-    }
-}
-
-/// Log format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum LogFormat {
-    /// For people.
-    Text,
-    /// One JSON object per line.
-    Json,
 }
 
 /// The top-level commands.

@@ -9,7 +9,7 @@ use jiff::Zoned;
 use proto::env::Env;
 use proto_types::LogTime;
 
-use crate::args::GlobalArgs;
+use crate::global_args::GlobalArgs;
 use crate::output::Screen;
 
 /// The external dependencies of a command.
@@ -22,11 +22,17 @@ pub struct Context {
     pub now: Zoned,
     /// The user's operator directory and credentials.
     pub session: Session,
+    /// Builds the definition of all commands and flags, for the commands that inspect it.
+    pub root_command: fn() -> clap::Command,
 }
 
 impl Context {
     /// Creates the context for this process. `home` is the user's home directory.
-    pub fn for_process(global: &GlobalArgs, home: Option<PathBuf>) -> Self {
+    pub fn for_process(
+        global: &GlobalArgs,
+        home: Option<PathBuf>,
+        root_command: fn() -> clap::Command,
+    ) -> Self {
         let operator_dir = global
             .operator_dir
             .clone()
@@ -39,6 +45,7 @@ impl Context {
             screen,
             env,
             now,
+            root_command,
         }
     }
 

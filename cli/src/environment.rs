@@ -3,29 +3,29 @@
 
 use std::collections::BTreeSet;
 
-use clap::CommandFactory;
+use clap::Command;
 use client::{Error, Result};
 use coordinator::config::environment::{PREFIX, is_service_link};
 use proto_types::Code;
 
-use crate::args::Cli;
-
 const ENV_PREFIX: &str = "STRONGROOM_";
 
-/// Returns the variables that set coordinator config keys.
+/// Returns the variables that set coordinator config keys. `root` defines the variables that set
+/// flags.
 ///
 /// # Errors
 /// Returns `INVALID_CONFIG` for an unknown `STRONGROOM_*` variable. The error omits its value.
-pub fn settings() -> Result<Vec<(String, String)>> {
+pub fn settings(root: Command) -> Result<Vec<(String, String)>> {
     let text = |value: std::ffi::OsString| value.into_string().ok();
     let all = std::env::vars_os().filter_map(|(name, value)| Some((text(name)?, text(value)?)));
-    select_settings(all)
+    select_settings(all, root)
 }
 
 fn select_settings(
     variables: impl IntoIterator<Item = (String, String)>,
+    root: Command,
 ) -> Result<Vec<(String, String)>> {
-    let known = cli_variables();
+    let known = cli_variables(root);
     let mut settings = Vec::new();
     for (name, value) in variables {
         let is_set = name.starts_with(ENV_PREFIX) && !value.is_empty();
@@ -47,9 +47,9 @@ fn select_settings(
 }
 
 /// Returns the names of all variables that set a command-line option.
-fn cli_variables() -> BTreeSet<String> {
+fn cli_variables(root: Command) -> BTreeSet<String> {
     let mut known = BTreeSet::new();
-    let mut commands = vec![Cli::command()];
+    let mut commands = vec![root];
     while let Some(command) = commands.pop() {
         let names = command.get_arguments().filter_map(|argument| argument.get_env());
         known.extend(names.map(|name| name.to_string_lossy().into_owned()));
@@ -60,10 +60,16 @@ fn cli_variables() -> BTreeSet<String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
+    use crate::args::Cli;
 
     fn all(names: &[&str]) -> Result<Vec<(String, String)>> {
-        select_settings(names.iter().map(|name| ((*name).to_owned(), "1".to_owned())))
+        select_settings(
+            names.iter().map(|name| ((*name).to_owned(), "1".to_owned())),
+            Cli::command(),
+        )
     }
 
     #[test]
@@ -81,6 +87,6 @@ mod tests {
         assert_eq!(refused.code(), Code::InvalidConfig);
         assert!(refused.message().contains("STRONGROOM_RAFT__HEARTBEAT_MS"));
         let empty = ("STRONGROOM_RAFT__HEARTBEAT_MS".to_owned(), String::new());
-        assert_eq!(select_settings([empty]).unwrap(), [], "as good as not set");
+        assert_eq!(select_settings([empty], Cli::command()).unwrap(), [], "as good as not set");
     }
 }

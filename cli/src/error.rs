@@ -6,7 +6,7 @@ use client::Error;
 use point::escape::{plain, plain_json, plain_lines};
 use serde_json::json;
 
-use crate::args::Format;
+use crate::global_args::Format;
 
 /// Signals that standard output was closed, for example by `head`. The process exits silently and
 /// successfully.

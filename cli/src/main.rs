@@ -7,9 +7,11 @@ use std::io::Write;
 use std::panic::AssertUnwindSafe;
 use std::process::ExitCode;
 
-use cli::args::{self, Cli, Format, ParseOutcome};
+use clap::CommandFactory;
+use cli::args::{self, Cli, ParseOutcome};
 use cli::context::Context;
 use cli::error::ErrorExt;
+use cli::global_args::Format;
 use cli::log_file::LogWriter;
 use cli::output::{Screen, final_report};
 use cli::telemetry;
@@ -56,7 +58,7 @@ fn start(cli: Cli) -> Result<()> {
     })?;
     let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
     let home = home.map(std::path::PathBuf::from);
-    let context = Context::for_process(&cli.global, home);
+    let context = Context::for_process(&cli.global, home, Cli::command);
     let done = runtime.block_on(cli::run(cli, &context));
     // All required work is done. Do not wait for a thread that is blocked on standard input, as
     // under `dev`.

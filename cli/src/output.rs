@@ -21,8 +21,8 @@ use proto_types::Code;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use crate::args::Format;
 use crate::error::{ErrorExt, stdout_closed};
+use crate::global_args::Format;
 
 /// Buffer capacity for secret output. It exceeds the largest output (64 shares), so that no
 /// reallocation leaves a copy in memory.

@@ -4,7 +4,7 @@ use client::{Error, Result};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{LevelFilter, ParseError};
 
-use crate::args::LogFormat;
+use crate::global_args::LogFormat;
 use crate::log_file::{self, LogWriter};
 
 /// Silences openraft, which warns about an unreachable peer several times per second.

@@ -22,7 +22,7 @@ use zeroize::Zeroizing;
 
 use crate::backup::lease_point;
 use crate::datetime::format_millis;
-use crate::operator_files::RECOVERY;
+use crate::operator_files::RECOVERY_PUB;
 use crate::recovery::LoadedRecoveryKey;
 use crate::{Client, Error, Result, private_file};
 
@@ -373,7 +373,7 @@ impl Client {
             .zip(shares.iter().map(RecoveryShare::to_file_text))
             .collect();
         files.extend(options.seed_file.iter().map(|path| (path.clone(), secret.to_text())));
-        let recovery_pub = out.join(RECOVERY);
+        let recovery_pub = out.join(RECOVERY_PUB);
         files.push((recovery_pub.clone(), file.to_text().into()));
         let made = private_file::create_all(&files)?;
 

@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::{Error, Result, private_file};
 
 /// File name of the fleet's public recovery key.
-pub const RECOVERY: &str = "recovery.pub";
+pub const RECOVERY_PUB: &str = "recovery.pub";
 
 /// The config values and credentials of a new user.
 pub struct OperatorFiles<'a> {
@@ -65,7 +65,7 @@ impl OperatorFiles<'_> {
         create("ca.pem", self.root)?;
         create("operator.pem", self.certificate)?;
         create("operator.key", self.key)?;
-        create(RECOVERY, &self.recovery.to_text())?;
+        create(RECOVERY_PUB, &self.recovery.to_text())?;
         create(crate::config::FILE, &text)
     }
 }

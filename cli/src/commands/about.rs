@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::builder::Resettable;
-use clap::{Args, Command, CommandFactory};
+use clap::{Args, Command};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
 use client::{Error, Result};
@@ -11,8 +11,7 @@ use point::escape;
 use proto_types::Level;
 use serde::Serialize;
 
-use crate::args::Cli;
-use crate::completion::{self, Shell};
+use crate::completion_script::{self, Shell};
 use crate::context::Context;
 use crate::output::count;
 
@@ -72,7 +71,7 @@ pub(crate) fn version(context: &Context) -> Result<()> {
 }
 
 pub(crate) fn completion(arguments: &CompletionArgs, context: &Context) -> Result<()> {
-    context.screen.text(&completion::script(arguments.shell))
+    context.screen.text(&completion_script::script(arguments.shell))
 }
 
 #[derive(Serialize)]
@@ -83,7 +82,7 @@ struct ManualView {
 pub(crate) fn manual(arguments: &ManualArgs, context: &Context) -> Result<()> {
     let out = &arguments.out;
     std::fs::create_dir_all(out).map_err(|error| Error::io("create", out, &error))?;
-    let mut command = Cli::command().disable_help_subcommand(true);
+    let mut command = (context.root_command)().disable_help_subcommand(true);
     command.build();
     let mut pages = Vec::new();
     write_pages(&command, out, &mut pages)?;

@@ -75,7 +75,7 @@ pub(crate) async fn run(verb: CoordinatorCommand, context: &Context) -> Result<(
 
 /// Runs the coordinator described by the config file and the environment until it is stopped.
 pub(crate) async fn start(arguments: &RunArgs, context: &Context) -> Result<()> {
-    let variables = environment::settings()?;
+    let variables = environment::settings((context.root_command)())?;
     if arguments.config.is_none() && variables.is_empty() {
         return Err(Error::usage("no coordinator configuration found").with_remedy(
             "pass --config FILE, or set every key in a STRONGROOM_COORDINATOR_* environment \

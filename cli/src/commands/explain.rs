@@ -228,7 +228,7 @@ mod tests {
             ("xyz", "run `strongroom explain` to list all"),
         ] {
             let error = ExplainView::all().filter_by_name(word).err().unwrap();
-            let text = error.render(crate::args::Format::Table).unwrap();
+            let text = error.render(crate::global_args::Format::Table).unwrap();
             assert!(text.contains(said), "{text}");
         }
     }

@@ -24,9 +24,6 @@ pub use split::SplitArgs;
 pub use status::StatusArgs;
 pub use verify::VerifyArgs;
 
-/// File name of the public recovery key.
-pub const RECOVERY_PUB: &str = "recovery.pub";
-
 /// Commands for keys.
 #[derive(Debug, Subcommand)]
 pub enum KeyCommand {

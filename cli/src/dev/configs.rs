@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use bundle::RecoveryPublic;
+use client::operator_files::RECOVERY_PUB;
 use client::{Error, Result};
 use proto_types::Code;
 use serde::Serialize;
@@ -145,7 +146,7 @@ pub(super) fn agent(
     source: &Path,
     keys: &[&str],
 ) -> Result<PathBuf> {
-    let recovery_key = state.path("operator").join(crate::commands::key::RECOVERY_PUB);
+    let recovery_key = state.path("operator").join(RECOVERY_PUB);
     let mut coordinators = addresses(state);
     coordinators.rotate_left(first);
     let config = DemoAgentToml {

@@ -219,16 +219,16 @@ fn remove(path: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Format;
+    use crate::global_args::Format;
 
     fn context() -> Context {
-        let global = crate::args::GlobalArgs {
+        let global = crate::global_args::GlobalArgs {
             operator_dir: None,
             output: Format::Table,
-            log: crate::args::LogFormat::Text,
+            log: crate::global_args::LogFormat::Text,
             log_level: None,
         };
-        Context::for_process(&global, None)
+        Context::for_process(&global, None, || clap::Command::new("strongroom"))
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bundle::RecoveryPublic;
+use client::operator_files::RECOVERY_PUB;
 use client::{Error, Result};
 use proto::identity::{Identity, Principal};
 use proto_types::{ByteCount, ClusterId, Code};
@@ -16,7 +17,6 @@ use super::fleet::DemoFleet;
 use super::process::ServerProcess;
 use super::state::RECOVERY_KEY;
 use super::{configs, wait};
-use crate::commands::key::RECOVERY_PUB;
 use crate::output::count;
 
 /// Timeout for the agent to open its session and respond on its socket.

@@ -5,8 +5,9 @@ use std::fmt::Write;
 
 use clap::builder::StyledStr;
 use clap::{Arg, Command, CommandFactory};
-use cli::args::{self, Cli, Format, ParseOutcome};
+use cli::args::{self, Cli, ParseOutcome};
 use cli::error::ErrorExt;
+use cli::global_args::Format;
 use proto_types::Code;
 
 use crate::explain::check_generated_page;

@@ -7,7 +7,7 @@ use proto_types::env::Random;
 use zeroize::Zeroizing;
 
 use super::{self_test_shares, share_file_name};
-use crate::operator_files::RECOVERY;
+use crate::operator_files::RECOVERY_PUB;
 use crate::private_file::{self, CreatedFilesGuard};
 use crate::{Error, Result};
 
@@ -58,7 +58,8 @@ pub fn split_key(
     }
     let share_files = files.iter().map(|(path, _)| path.clone()).collect();
     files.extend(options.seed_file.iter().map(|path| (path.clone(), secret.to_text())));
-    let recovery_pub = directory.map_or_else(|| PathBuf::from(RECOVERY), |dir| dir.join(RECOVERY));
+    let recovery_pub =
+        directory.map_or_else(|| PathBuf::from(RECOVERY_PUB), |dir| dir.join(RECOVERY_PUB));
     files.push((recovery_pub.clone(), file.to_text().into()));
     // Write all files or none, because a partial set of shares is worse than none.
     let files = private_file::create_all(&files)?;

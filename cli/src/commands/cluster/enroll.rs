@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use client::enroll_token_issuer::{EnrollTokenIssuer, EnrollTokenSpec, TokenView};
-use client::operator_files::RECOVERY;
+use client::operator_files::RECOVERY_PUB;
 use client::{Result, datetime, key_files};
 use point::escape::plain;
 use proto_types::{Code, LogTime};
@@ -243,7 +243,7 @@ pub(crate) async fn token_issuer(
 ) -> Result<EnrollTokenIssuer> {
     let directory = context.session.operator_dir()?;
     let profile = client::Config::load(&directory)?;
-    let own = directory.join(RECOVERY);
+    let own = directory.join(RECOVERY_PUB);
     let pinned = recovery_key.or_else(|| own.exists().then_some(&own));
     // A bad file is reported without waiting for the coordinators.
     let pinned =

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use bundle::{RecoverySecret, RecoveryShare};
 use clap::Args;
 use client::keys::split::{NewShares, SplitOptions, split_key};
+use client::operator_files::RECOVERY_PUB;
 use client::{Error, Result};
 use point::escape;
 use proto_types::Code;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::RECOVERY_PUB;
 use crate::context::Context;
 
 /// Arguments of `key init`.

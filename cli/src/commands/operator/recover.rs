@@ -31,7 +31,10 @@ pub struct RecoverArgs {
 
 pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<EnrolledOperator> {
     let recovery = arguments.recovery.require()?;
-    let config = Config::load_with(Some(&arguments.config), environment::settings()?)?;
+    let config = Config::load_with(
+        Some(&arguments.config),
+        environment::settings((context.root_command)())?,
+    )?;
     let directory = match arguments.dir {
         Some(directory) => directory,
         None => context.session.operator_dir()?,
