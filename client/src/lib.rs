@@ -44,6 +44,7 @@ pub mod key_files;
 pub mod keys;
 pub mod listing;
 pub mod lookup;
+pub mod name_list;
 pub mod nodes;
 mod observer;
 pub mod offline_renewal;

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use client::backup::{BackupList, ListOptions, PointView};
 use client::datetime::TimeArgumentUsage;
-use client::status::health_summary::first_names;
+use client::name_list::first_names;
 use client::{Error, Result};
 use point::escape;
 use point::point_store::PointSelector;

@@ -10,7 +10,7 @@ mod show;
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use client::status::health_summary::first_names;
+use client::name_list::first_names;
 use client::{Error, Result, key_files};
 use point::escape::plain;
 use proto_types::{SigningPublicKey, check_cluster_name};

@@ -3,7 +3,7 @@
 use coordinator::PROTECTION_LEVEL;
 use proto::v1;
 
-use crate::status::health_summary::first_names;
+use crate::name_list::first_names;
 
 /// Returns a warning if a component is too old. `level` is the fleet's active feature level.
 pub(crate) fn gap<'a>(

@@ -11,12 +11,11 @@ use serde::Serialize;
 use crate::clusters::ClusterView;
 use crate::datetime;
 use crate::findings::FindingView;
+use crate::name_list::first_names;
 use crate::status::{ClusterStatusView, NodeView, StatusView};
 
 /// Age at which a complete backup is no longer considered recent.
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// Maximum number of cluster names in the summary.
-const NAMED_MAX: usize = 3;
 
 const GOOD_BACKUP: &str = "complete backup from the last 24 hours";
 
@@ -141,15 +140,6 @@ fn finding_problem(finding: &FindingView, zone: &TimeZone) -> HealthProblem {
         what: format!("{}, since {since}: {}", finding.name(), finding.message),
         help,
         place: (2, finding.since_ms),
-    }
-}
-
-/// Formats the first few names and the number of remaining names.
-pub fn first_names(names: &[String]) -> String {
-    let named = names[..names.len().min(NAMED_MAX)].join(", ");
-    match names.len().saturating_sub(NAMED_MAX) {
-        0 => named,
-        more => format!("{named} and {more} more"),
     }
 }
 

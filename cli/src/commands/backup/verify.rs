@@ -2,8 +2,8 @@
 
 use clap::{ArgGroup, Args};
 use client::backup::{self, PointKey, VerifyOutcome, VerifySummary, VerifyView};
+use client::name_list::first_names;
 use client::selector::Selector;
-use client::status::health_summary::first_names;
 use client::{Error, Result};
 use point::escape::plain;
 use proto_types::{ByteCount, Code};
