@@ -50,7 +50,7 @@ static FLEET: LazyLock<FuzzFleet> = LazyLock::new(FuzzFleet::start);
 
 /// Makes one call. The first byte selects the caller, the second selects the method, and the rest
 /// is the message.
-pub fn call(bytes: &[u8]) {
+pub(crate) fn call(bytes: &[u8]) {
     let [who, what, message @ ..] = bytes else { return };
     let fleet = &*FLEET;
     let caller = fleet.callers[usize::from(*who) % fleet.callers.len()].clone();

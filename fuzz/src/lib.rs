@@ -1,30 +1,24 @@
 //! The functions behind the fuzz targets, one per target.
 //!
 //! No parser may panic or use unbounded memory, and accepted input must match the writer's output.
-//! The token code from the client and the certificate code from the test harness are symlinked here
-//! unchanged.
+//! `pki` and `raw_codec` are symbolic links into the test harness, which is too large to depend on.
 //!
 //! The workspace also compiles this file as tests (`tests/Cargo.toml`). That checks that the
 //! functions called here exist, and runs a short fuzzing pass over each parser.
 
-// Parts of the symlinked sources are unused here.
-#![allow(dead_code, unreachable_pub, unused_imports)]
-
 use std::io::Write;
 use std::sync::LazyLock;
 
+use client::enroll_token::EnrollToken;
+use client::join_token::JoinToken;
 use coordinator::snapshot_file;
 use coordinator_core::codec;
 use point::export::ExportPointStore;
 use proto::env::Env;
 
-mod enroll_token;
-mod error;
 mod grpc;
-mod join_token;
-mod pki;
-mod raw_codec;
-mod token_codec;
+pub mod pki;
+pub mod raw_codec;
 
 /// Parses a bundle of any kind and its plaintext header, and tries to decrypt it.
 #[cfg(not(test))] // the tests of `bundle` do it
@@ -47,10 +41,10 @@ pub fn key_text(bytes: &[u8]) {
 /// Parses enrollment and join tokens as users paste them.
 pub fn token(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    if let Ok(token) = enroll_token::EnrollToken::from_text(text) {
+    if let Ok(token) = EnrollToken::from_text(text) {
         assert_eq!(token.to_text().as_str(), text.trim());
     }
-    if let Ok(token) = join_token::JoinToken::from_text(text) {
+    if let Ok(token) = JoinToken::from_text(text) {
         assert_eq!(token.to_text().as_str(), text.trim());
     }
 }

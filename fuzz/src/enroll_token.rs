@@ -1,1 +1,0 @@
-../../client/src/enroll_token.rs

@@ -1,1 +1,0 @@
-../../client/src/join_token.rs

@@ -1,1 +1,0 @@
-../../client/src/token_codec.rs
