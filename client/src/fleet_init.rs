@@ -1,15 +1,18 @@
 //! Initializes a new fleet, or a replacement for a lost one from its snapshot.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use coordinator::config::SharedFleetSettings;
+use coordinator::config::{Config, SharedFleetSettings};
 use coordinator::policy_file::PolicyFile;
+use point::escape;
+use proto_types::Code;
 use serde::Serialize;
 
 use crate::bootstrap_from_snapshot::{self, DEFAULT_ADMIN_NAME};
 use crate::coordinator_files::{CONFIG, advertised_address};
 use crate::fleet_bootstrap::{self, FirstNode, FleetSeed, OPERATOR};
 use crate::recovery::LoadedRecoveryKey;
+use crate::staging::StagingDir;
 use crate::{Error, Result, Session, key_files, policies, snapshots};
 
 /// Options of [`initialize_fleet`]. Set either `name` or `from_snapshot`.
@@ -152,6 +155,30 @@ pub async fn initialize_fleet(
         settings: node.settings.sections(),
         keeps,
     })
+}
+
+/// Loads the config in `directory` if a fleet was already initialized there. Fails if `name` is set
+/// and differs from that fleet's name.
+pub fn find_initialized(directory: &Path, name: Option<&str>) -> Result<Option<Config>> {
+    // An earlier start may have been interrupted after staging all files but before moving them.
+    StagingDir::recover(directory, CONFIG)?;
+    let path = directory.join(CONFIG);
+    if !path.exists() {
+        return Ok(None);
+    }
+    let config = Config::load(&path)?;
+    match name {
+        Some(name) if name != config.fleet.name => Err(Error::new(
+            Code::WrongFleet,
+            format!(
+                "{} belongs to a coordinator of fleet {}, not {name}",
+                escape::path(&path),
+                config.fleet.name
+            ),
+        )
+        .with_remedy("pass a different --dir for a different fleet")),
+        _ => Ok(Some(config)),
+    }
 }
 
 fn describe_retention(file: Option<&PolicyFile>, is_from_snapshot: bool) -> String {

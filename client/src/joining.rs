@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bundle::RecoveryPublic;
 use coordinator::config::{Config, SettingsFile, SharedFleetSettings};
+use coordinator::recover::require_member;
 use point::escape;
 use proto::authority::{
     IntermediateCa, PrivateKey, certificate_digest, certificate_pem, certificates_of,
@@ -16,10 +17,10 @@ use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::identity::{Identity, Principal};
 use proto::tls::{ClientTls, TlsFiles};
 use proto::v1;
-use proto_types::{Code, NodeId};
+use proto_types::{Code, NodeId, split_address};
 use serde::Serialize;
 
-use crate::coordinator_files::{CONFIG, CoordinatorFiles, NODE_KEY, TLS};
+use crate::coordinator_files::{CONFIG, CoordinatorFiles, NODE_KEY, TLS, advertised_address};
 use crate::join_token::JoinToken;
 use crate::staging::StagingDir;
 use crate::{Error, Result, private_file};
@@ -30,40 +31,84 @@ pub struct JoinOptions {
     /// `host:port` for gRPC.
     pub listen: String,
     /// Advertised `host:port`, which is checked against the address that the token was issued for.
-    pub address: Option<String>,
+    pub advertise: Option<String>,
     /// `host:port` for `/metrics`.
     pub metrics_listen: Option<String>,
     /// Data directory. Defaults to a directory next to the config.
     pub data_dir: Option<PathBuf>,
+    /// Whether to fail if the coordinator joined earlier and has since been removed from the fleet.
+    pub check_membership: bool,
 }
 
-/// The result of joining a fleet.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JoinOutcome {
+/// A coordinator that has joined a fleet.
+#[derive(Debug, Serialize)]
+pub struct JoinedView {
     pub node_id: u64,
     pub name: String,
-    /// Advertised `host:port`.
-    pub address: String,
-    /// The fleet name.
     pub fleet: String,
+    pub config: PathBuf,
+    /// Whether the coordinator had already joined, so that nothing was changed.
+    pub already: bool,
     /// Config sections inherited from the fleet.
     pub settings: Vec<String>,
 }
 
-/// Joins the fleet and writes `directory`.
+/// Joins the fleet and writes `directory`. If its coordinator has already joined, nothing is changed
+/// and no token is needed.
 ///
 /// # Errors
-/// Returns `WRONG_FLEET` if the server does not belong to the token's fleet, and `ALREADY_EXISTS`
-/// if the directory has other content.
+/// Returns `WRONG_FLEET` if the server or the directory does not belong to the token's fleet, and
+/// `ALREADY_EXISTS` if the directory has other content.
 pub async fn join(
-    token: &JoinToken,
-    newcomer: &JoinOptions,
+    token: Option<&JoinToken>,
+    options: &JoinOptions,
     directory: &Path,
     env: &Env,
-) -> Result<JoinOutcome> {
+) -> Result<JoinedView> {
+    // An earlier run may have been interrupted after staging all files but before moving them.
+    StagingDir::recover(directory, CONFIG)?;
+    let config = directory.join(CONFIG);
+    if !config.exists() {
+        let token = token.ok_or_else(|| {
+            Error::usage("missing join token").with_remedy(
+                "pass the token from `strongroom node token` as an argument, or with \
+                 --token-file FILE",
+            )
+        })?;
+        return join_with_token(token, options, directory, env).await;
+    }
+    let known = load_joined_config(&config, token)?;
+    if options.check_membership {
+        require_member(&known, env).await?;
+    }
+    Ok(JoinedView {
+        node_id: known.node_id.get(),
+        name: known.name,
+        fleet: known.fleet.name,
+        config,
+        already: true,
+        settings: Vec::new(),
+    })
+}
+
+async fn join_with_token(
+    token: &JoinToken,
+    options: &JoinOptions,
+    directory: &Path,
+    env: &Env,
+) -> Result<JoinedView> {
+    if let Some(advertise) = &options.advertise {
+        advertised_address(&options.listen, Some(advertise))?;
+    } else {
+        // The advertised address comes from the token.
+        split_address(&options.listen)
+            .map_err(|error| Error::usage(format!("--listen {error}")))?;
+    }
+    let absolute = |path| std::path::absolute(path).map_err(|error| Error::io("use", path, &error));
+    let data_dir = options.data_dir.as_deref().map(absolute).transpose()?;
     let staging = StagingDir::resume(directory, CONFIG)?;
     let key = load_or_generate_key(&staging, KEY)?;
-    let answer = redeem(token, newcomer, &key, env).await?;
+    let answer = redeem(token, options, &key, env).await?;
     let certified = verify_response(token, &answer)?;
     let files = answer.settings_files.iter();
     let files =
@@ -74,9 +119,9 @@ pub async fn join(
     CoordinatorFiles {
         node_id: answer.node_id,
         name: &answer.name,
-        data_dir: newcomer.data_dir.as_deref(),
-        listen: &newcomer.listen,
-        metrics_listen: newcomer.metrics_listen.as_deref(),
+        data_dir: data_dir.as_deref(),
+        listen: &options.listen,
+        metrics_listen: options.metrics_listen.as_deref(),
         join: true,
         fleet: token.fleet,
         fleet_name: &answer.fleet_name,
@@ -106,11 +151,12 @@ pub async fn join(
     // Loading also detects a certificate that does not match the key.
     files.load()?;
     staging.finish()?;
-    Ok(JoinOutcome {
+    Ok(JoinedView {
         node_id: answer.node_id,
         name: answer.name,
-        address: answer.address,
         fleet: answer.fleet_name,
+        config: directory.join(CONFIG),
+        already: false,
         settings: settings.sections(),
     })
 }
@@ -134,7 +180,7 @@ pub(crate) fn load_or_generate_key(staging: &StagingDir, name: &str) -> Result<P
 
 async fn redeem(
     token: &JoinToken,
-    newcomer: &JoinOptions,
+    options: &JoinOptions,
     key: &PrivateKey,
     env: &Env,
 ) -> Result<v1::JoinFleetResponse> {
@@ -150,7 +196,7 @@ async fn redeem(
         fleet_id: token.fleet.as_bytes().to_vec().into(),
         secret: token.secret().to_vec().into(),
         request: key.request()?.into(),
-        address: newcomer.address.clone().unwrap_or_default(),
+        address: options.advertise.clone().unwrap_or_default(),
     };
     let joined = client
         .call("joining the fleet", |channel| {
@@ -209,22 +255,9 @@ fn verify_response(token: &JoinToken, answer: &v1::JoinFleetResponse) -> Result<
     })
 }
 
-/// A coordinator that has joined a fleet.
-#[derive(Debug, Serialize)]
-pub struct JoinedView {
-    pub node_id: u64,
-    pub name: String,
-    pub fleet: String,
-    pub config: PathBuf,
-    /// Whether the coordinator had already joined, so that nothing was changed.
-    pub already: bool,
-    /// Config sections inherited from the fleet.
-    pub settings: Vec<String>,
-}
-
 /// Loads the config of a coordinator that has already joined. A token, if passed, must be for the
 /// same fleet.
-fn load_joined_config(path: &std::path::Path, token: Option<&JoinToken>) -> Result<Config> {
+fn load_joined_config(path: &Path, token: Option<&JoinToken>) -> Result<Config> {
     let config = Config::load(path)?;
     if let Some(token) = token
         && token.fleet != config.fleet.id
@@ -241,12 +274,4 @@ fn load_joined_config(path: &std::path::Path, token: Option<&JoinToken>) -> Resu
         .with_remedy("pass a different --dir for a coordinator of a different fleet"));
     }
     Ok(config)
-}
-
-/// Loads the config in `directory` if its coordinator has already joined, after finishing an
-/// interrupted join. A token, if passed, must be for the same fleet.
-pub fn find_joined(directory: &Path, token: Option<&JoinToken>) -> Result<Option<Config>> {
-    StagingDir::recover(directory, CONFIG)?;
-    let path = directory.join(CONFIG);
-    path.exists().then(|| load_joined_config(&path, token)).transpose()
 }

@@ -55,6 +55,7 @@ pub mod private_file;
 pub mod quorum_recovery;
 mod read_leases;
 pub mod recovery;
+pub mod relocation;
 pub mod restore;
 pub mod selector;
 mod session;

@@ -3,11 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use client::coordinator_files::{CONFIG, advertised_address};
 use client::join_token::JoinToken;
 use client::joining::{self, JoinOptions, JoinedView};
-use client::{Error, Result, key_files};
-use coordinator::recover::require_member;
+use client::{Result, key_files};
 use zeroize::Zeroizing;
 
 use super::{RunArgs, start};
@@ -60,62 +58,25 @@ impl std::fmt::Debug for JoinArgs {
 }
 
 pub(super) async fn run(arguments: JoinArgs, context: &Context) -> Result<()> {
-    let config = arguments.dir.join(CONFIG);
     let token = token(&arguments)?;
-    let view = if let Some(known) = joining::find_joined(&arguments.dir, token.as_ref())? {
+    let options = JoinOptions {
+        listen: arguments.listen,
+        advertise: arguments.advertise,
+        metrics_listen: arguments.metrics_listen,
+        data_dir: arguments.data_dir,
         // With `--run`, the coordinator checks its membership itself.
-        if !arguments.run {
-            require_member(&known, &context.env).await?;
-        }
-        JoinedView {
-            node_id: known.node_id.get(),
-            name: known.name,
-            fleet: known.fleet.name,
-            config: config.clone(),
-            already: true,
-            settings: Vec::new(),
-        }
-    } else {
-        let token = token.ok_or_else(|| {
-            Error::usage("missing join token").with_remedy(
-                "pass the token from `strongroom node token` as an argument, or with \
-                     --token-file FILE",
-            )
-        })?;
-        // Without `--advertise`, the address comes from the token, so validate only `--listen`.
-        let address = match &arguments.advertise {
-            Some(advertise) => Some(advertised_address(&arguments.listen, Some(advertise))?),
-            None => {
-                advertised_address(&arguments.listen, Some("the-token-says:1"))?;
-                None
-            }
-        };
-        let data_dir = arguments
-            .data_dir
-            .as_ref()
-            .map(|path| std::path::absolute(path).map_err(|error| Error::io("use", path, &error)));
-        let newcomer = JoinOptions {
-            listen: arguments.listen,
-            address,
-            metrics_listen: arguments.metrics_listen,
-            data_dir: data_dir.transpose()?,
-        };
-        let joined = joining::join(&token, &newcomer, &arguments.dir, &context.env).await?;
-        JoinedView {
-            node_id: joined.node_id,
-            name: joined.name,
-            fleet: joined.fleet,
-            config: config.clone(),
-            already: false,
-            settings: joined.settings,
-        }
+        check_membership: !arguments.run,
     };
+    let view = joining::join(token.as_ref(), &options, &arguments.dir, &context.env).await?;
     if !arguments.run {
         return context.screen.show(&view, describe);
     }
     tracing::info!(event = "joined", node = view.node_id, already = view.already);
-    start(&RunArgs { config: Some(config), stop_with_stdin: arguments.stop_with_stdin }, context)
-        .await
+    start(
+        &RunArgs { config: Some(view.config), stop_with_stdin: arguments.stop_with_stdin },
+        context,
+    )
+    .await
 }
 
 fn token(arguments: &JoinArgs) -> Result<Option<JoinToken>> {

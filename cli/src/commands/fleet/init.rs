@@ -1,15 +1,12 @@
 //! `strongroom fleet init`: initializes a fleet on the host of its first coordinator.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use ::coordinator::config::Config;
 use clap::Args;
 use client::coordinator_files::CONFIG;
-use client::fleet_init::{FleetInitView, InitOptions, initialize_fleet};
-use client::staging::StagingDir;
+use client::fleet_init::{FleetInitView, InitOptions, find_initialized, initialize_fleet};
 use client::{Error, Result};
 use point::escape;
-use proto_types::Code;
 
 use crate::commands::coordinator::{self, RunArgs};
 use crate::context::Context;
@@ -108,10 +105,7 @@ pub(super) async fn run(arguments: InitArgs, context: &Context) -> Result<()> {
     }
     let config = arguments.dir.join(CONFIG);
     let stop_with_stdin = arguments.stop_with_stdin;
-    // An earlier start may have been interrupted after staging all files but before moving them.
-    StagingDir::recover(&arguments.dir, CONFIG)?;
-    if config.exists() {
-        let known = load_existing_config(&config, arguments.name.as_deref())?;
+    if let Some(known) = find_initialized(&arguments.dir, arguments.name.as_deref())? {
         let (node, fleet) = (known.node_id.get(), known.fleet.id);
         tracing::info!(event = "founded", already = true, node, %fleet, "fleet is already initialized");
     } else {
@@ -128,24 +122,6 @@ pub(super) async fn run(arguments: InitArgs, context: &Context) -> Result<()> {
         );
     }
     coordinator::start(&RunArgs { config: Some(config), stop_with_stdin }, context).await
-}
-
-/// Loads the config of an initialized fleet, as when a container restarts. Fails if it belongs to a
-/// fleet with a different name.
-fn load_existing_config(path: &Path, name: Option<&str>) -> Result<Config> {
-    let config = Config::load(path)?;
-    match name {
-        Some(name) if name != config.fleet.name => Err(Error::new(
-            Code::WrongFleet,
-            format!(
-                "{} belongs to a coordinator of fleet {}, not {name}",
-                escape::path(path),
-                config.fleet.name
-            ),
-        )
-        .with_remedy("pass a different --dir for a different fleet")),
-        _ => Ok(config),
-    }
 }
 
 fn describe(view: &FleetInitView) -> String {
