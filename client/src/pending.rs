@@ -96,6 +96,11 @@ pub enum DelayChange {
 }
 
 impl Client {
+    /// Evaluates which backups are kept and pruned once the pending change `act` takes effect.
+    pub async fn preview_change(&self, act: u64, scope: &RetentionScope) -> Result<VerdictsView> {
+        self.evaluate_retention(Some(Change::Act(act)), scope, false).await
+    }
+
     /// Requests the deletion of a cluster, or a shorter delay.
     pub(crate) async fn request_change(
         &self,

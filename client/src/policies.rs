@@ -1,9 +1,12 @@
 //! Checks, previews and applies retention policies.
 
-pub mod file;
+pub(crate) mod file;
 pub(crate) mod protection;
 mod selectors;
 pub mod views;
+
+use std::path::Path;
+use std::time::Duration;
 
 use coordinator::policy_file::PolicyFile;
 use proto::v1::judge_points_request::Change;
@@ -16,10 +19,10 @@ use crate::policies::views::{
     ClusterVerdictView, PolicySetView, RetentionChangeView, VerdictsView,
 };
 use crate::selector::Selector;
-use crate::{Client, Result};
+use crate::{Client, Result, Session};
 
 /// Returns whether any policy in the file selects clusters by label.
-pub fn has_selectors(file: &PolicyFile) -> bool {
+fn has_selectors(file: &PolicyFile) -> bool {
     file.policies.list.iter().any(|policy| !policy.clusters.0.is_empty())
 }
 
@@ -73,9 +76,77 @@ pub struct PolicyShowView {
     pub clusters: Vec<ClusterVerdictView>,
 }
 
+/// Validates the policy file at `path`, or the built-in policy if `path` is `default`. Unless
+/// `offline` is set, also runs its tests and warns about selectors that match no cluster.
+pub async fn check(path: &Path, offline: bool, session: &Session) -> Result<PolicyCheckView> {
+    let (message, file) = file::read(path)?;
+    file::warn(&file, session.observer());
+    if file.tests() > 0 && !offline {
+        let remedy =
+            "pass --offline to validate the file without its tests, which need the coordinators";
+        let client = session.connect().map_err(|error| error.and_remedy(remedy))?;
+        client.check_policies(&message).await?;
+        client.check_selectors(&file).await?;
+    } else if !offline {
+        check_selectors_if_reachable(&file, session).await;
+    }
+    Ok(PolicyCheckView {
+        tests: file.tests(),
+        tests_run: !offline,
+        time_zone: file.policies.zone.name().to_owned(),
+        policies: file.policies.list.len(),
+        file: file.policies.file,
+    })
+}
+
+/// Previews the effect of a policy file on the clusters that `scope` and `selector` select.
+pub async fn diff(
+    path: &Path,
+    scope: &RetentionScope,
+    selector: &Selector,
+    session: &Session,
+) -> Result<VerdictsView> {
+    let (message, file) = file::read(path)?;
+    file::warn(&file, session.observer());
+    let client = session.connect()?;
+    let mut view = client.evaluate_retention(Some(Change::File(message)), scope, false).await?;
+    if !selector.is_empty() {
+        view.retain(&client.select_clusters(selector, false).await?);
+    }
+    client.check_selectors(&file).await?;
+    Ok(view)
+}
+
+/// Replaces all retention policies with those in a file. A change that keeps fewer backups becomes
+/// a pending change.
+pub async fn apply(path: &Path, session: &Session) -> Result<PolicyApplyView> {
+    let (message, file) = file::read(path)?;
+    file::warn(&file, session.observer());
+    session.connect()?.apply_policies(message, &file).await
+}
+
+/// How long [`check`] waits for coordinators that it does not need otherwise.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Checks the selectors of a file, but only warns if the coordinators are unreachable.
+async fn check_selectors_if_reachable(file: &PolicyFile, session: &Session) {
+    if !has_selectors(file) {
+        return;
+    }
+    let checking = async { session.connect()?.check_selectors(file).await };
+    let cause = match tokio::time::timeout(OPTIONAL_TIMEOUT, checking).await {
+        Ok(Ok(())) => return,
+        Ok(Err(error)) => error.message().to_owned(),
+        Err(_) => "the coordinators did not respond".to_owned(),
+    };
+    session.observer().warn(&format!(
+        "cannot check whether the selectors match any cluster: {cause}. Pass --offline to skip this check"
+    ));
+}
+
 impl Client {
     /// Warns about selectors in the file that match no registered cluster.
-    pub async fn check_selectors(&self, file: &PolicyFile) -> Result<()> {
+    async fn check_selectors(&self, file: &PolicyFile) -> Result<()> {
         if has_selectors(file) {
             for warning in selectors::unmatched(file, &self.clusters(false).await?) {
                 self.observer().warn(&warning);
@@ -85,7 +156,7 @@ impl Client {
     }
 
     /// Evaluates which backups are kept and pruned, under the current policies or after `change`.
-    pub async fn evaluate_retention(
+    pub(crate) async fn evaluate_retention(
         &self,
         change: Option<Change>,
         detail: &RetentionScope,
@@ -104,7 +175,7 @@ impl Client {
     }
 
     /// Validates a policy file and runs its tests on the coordinators.
-    pub async fn check_policies(&self, file: &v1::PolicyFile) -> Result<v1::CheckPoliciesResponse> {
+    async fn check_policies(&self, file: &v1::PolicyFile) -> Result<v1::CheckPoliciesResponse> {
         let checked = self.call("checking the policy file", |channel| {
             let request = v1::CheckPoliciesRequest { file: Some(file.clone()) };
             async move { PoliciesClient::new(channel).check_policies(request).await }
@@ -112,9 +183,7 @@ impl Client {
         Ok(checked.await?)
     }
 
-    /// Replaces all retention policies with those from [`file::read`]. A change that keeps fewer
-    /// backups becomes a pending change.
-    pub async fn apply_policies(
+    async fn apply_policies(
         &self,
         file: v1::PolicyFile,
         read: &PolicyFile,

@@ -3,7 +3,6 @@
 use clap::{Args, Subcommand};
 use client::pending::{ChangeRequestedView, DelayChange, reduces_retention};
 use client::{Result, datetime};
-use proto::v1::judge_points_request::Change;
 
 use crate::commands::cluster::erased::copy_rows;
 use crate::commands::policy::RetentionDetailArgs;
@@ -158,9 +157,7 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
 
 async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let view = client
-        .evaluate_retention(Some(Change::Act(arguments.act)), &arguments.detail.scope(), false)
-        .await?;
+    let view = client.preview_change(arguments.act, &arguments.detail.scope()).await?;
     context.screen.show(&view, |view| view.describe(context.now.time_zone()))
 }
 

@@ -3,13 +3,11 @@
 mod show;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use client::Result;
-use client::policies::{PolicyCheckView, RetentionScope, file, has_selectors};
-use coordinator::policy_file::{DEFAULT, PolicyFile, SCHEMA};
-use proto::v1::judge_points_request::Change;
+use client::policies::{self, RetentionScope};
+use coordinator::policy_file::{DEFAULT, SCHEMA};
 use proto_types::count;
 
 use crate::context::Context;
@@ -113,24 +111,7 @@ pub(crate) async fn run(verb: PolicyCommand, context: &Context) -> Result<()> {
 }
 
 async fn check(arguments: &CheckArgs, context: &Context) -> Result<()> {
-    let (message, file) = file::read(&arguments.file)?;
-    file::warn(&file, &context.screen);
-    if file.tests() > 0 && !arguments.offline {
-        let offline =
-            "pass --offline to validate the file without its tests, which need the coordinators";
-        let client = context.connect().map_err(|error| error.and_remedy(offline))?;
-        client.check_policies(&message).await?;
-        client.check_selectors(&file).await?;
-    } else if !arguments.offline {
-        check_selectors_if_reachable(&file, context).await;
-    }
-    let view = PolicyCheckView {
-        tests: file.tests(),
-        tests_run: !arguments.offline,
-        time_zone: file.policies.zone.name().to_owned(),
-        policies: file.policies.list.len(),
-        file: file.policies.file,
-    };
+    let view = policies::check(&arguments.file, arguments.offline, &context.session).await?;
     context.screen.show(&view, |view| {
         let tests = match (view.tests as u64, view.tests_run) {
             (0, _) => "no tests".to_owned(),
@@ -147,17 +128,9 @@ async fn check(arguments: &CheckArgs, context: &Context) -> Result<()> {
 
 async fn diff(arguments: &DiffArgs, context: &Context) -> Result<()> {
     let selector = arguments.selector.parse()?;
-    let (file, read) = file::read(&arguments.file)?;
-    file::warn(&read, &context.screen);
-    let client = context.connect()?;
-    let mut view = client
-        .evaluate_retention(Some(Change::File(file)), &arguments.detail.scope(), false)
-        .await?;
-    if !selector.is_empty() {
-        view.retain(&client.select_clusters(&selector, false).await?);
-    }
-    let is_of_all = selector.is_empty() && arguments.detail.cluster.is_none();
-    client.check_selectors(&read).await?;
+    let scope = arguments.detail.scope();
+    let view = policies::diff(&arguments.file, &scope, &selector, &context.session).await?;
+    let is_of_all = selector.is_empty() && scope.cluster.is_none();
     context.screen.show(&view, |view| {
         let then = match (view.keeps_less, is_of_all) {
             (true, _) => {
@@ -173,34 +146,12 @@ async fn diff(arguments: &DiffArgs, context: &Context) -> Result<()> {
 }
 
 async fn apply(arguments: &ApplyArgs, context: &Context) -> Result<()> {
-    let (file, read) = file::read(&arguments.file)?;
-    file::warn(&read, &context.screen);
-    let client = context.connect()?;
-    let view = client.apply_policies(file, &read).await?;
+    let view = policies::apply(&arguments.file, &context.session).await?;
     context.screen.show(&view, |view| {
         let zone = context.now.time_zone();
         let (policies, diff) = (view.policies.describe(), view.diff.describe(zone));
         format!("{policies}\n{diff}\n{}", view.change.describe(&view.policies.file, zone))
     })
-}
-
-/// How long `policy check` waits for coordinators that it does not need otherwise.
-const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Checks the selectors of a file, but only warns if the coordinators are unreachable.
-async fn check_selectors_if_reachable(file: &PolicyFile, context: &Context) {
-    if !has_selectors(file) {
-        return;
-    }
-    let checking = async { context.connect()?.check_selectors(file).await };
-    let cause = match tokio::time::timeout(OPTIONAL_TIMEOUT, checking).await {
-        Ok(Ok(())) => return,
-        Ok(Err(error)) => error.message().to_owned(),
-        Err(_) => "the coordinators did not respond".to_owned(),
-    };
-    context.screen.warn(&format!(
-        "cannot check whether the selectors match any cluster: {cause}. Pass --offline to skip this check"
-    ));
 }
 
 impl RetentionDetailArgs {

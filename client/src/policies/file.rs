@@ -10,7 +10,7 @@ use proto_types::{Code, file_text};
 use crate::{Error, Observer, Result};
 
 /// Returns the file as a request message and in parsed form.
-pub fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
+pub(crate) fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let text = match path.as_os_str() == "default" {
         true if path.is_file() => {
@@ -28,7 +28,7 @@ pub fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
 }
 
 /// Warns about valid policies without a period rule, which may prune more than intended.
-pub fn warn(file: &PolicyFile, observer: &dyn Observer) {
+pub(super) fn warn(file: &PolicyFile, observer: &dyn Observer) {
     let counts_periods = |keep: &RetentionRuleSet| {
         RetentionRule::CALENDAR.into_iter().any(|rule| keep.get(rule) > 0)
     };
