@@ -11,7 +11,8 @@ use proto_types::{Code, FleetId, KeyFingerprint, LogTime};
 use serde::Serialize;
 
 use crate::enroll_token::{EnrollToken, TokenKind};
-use crate::{Client, Error, Result, datetime};
+use crate::operator_files::RECOVERY_PUB;
+use crate::{Client, Config, Error, Result, Session, datetime, key_files};
 
 /// Parameters of a new enrollment token.
 #[derive(Debug, Clone, Default)]
@@ -65,6 +66,19 @@ pub struct EnrollTokenIssuer {
 }
 
 impl EnrollTokenIssuer {
+    /// Connects as the current user, to issue tokens that pin `recovery_key` or else the recovery.pub
+    /// in the operator directory.
+    pub async fn connect(session: &Session, recovery_key: Option<&Path>) -> Result<Self> {
+        let directory = session.operator_dir()?;
+        let config = Config::load(&directory)?;
+        let own = directory.join(RECOVERY_PUB);
+        let pinned = recovery_key.or_else(|| own.exists().then_some(own.as_path()));
+        // A bad file is reported without waiting for the coordinators.
+        let pinned = pinned.map(|path| key_files::recovery_public(path).map(|key| (path, key)));
+        let pinned = pinned.transpose()?;
+        Self::new(session.connect_with(config, None)?, pinned).await
+    }
+
     /// Creates an issuer. `pinned` is the recovery key that tokens pin, with the file that it was
     /// read from. Without it, tokens pin the key that the coordinators report.
     ///

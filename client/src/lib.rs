@@ -16,6 +16,7 @@
 #[macro_use]
 mod rpc;
 
+pub mod agent_rbac;
 pub mod audit;
 pub mod authority;
 pub mod backup;

@@ -191,7 +191,7 @@ fn tidy_source_kinds_stay_in_their_modules() {
         "client/src/backup/targets.rs",
         // Kubernetes-only flags and commands.
         "cli/src/commands/restore/kubernetes.rs",
-        "cli/src/commands/agent/rbac.rs",
+        "client/src/agent_rbac.rs",
         "cli/src/commands/restore/operands.rs",
         // Groups the commands by name.
         "cli/src/help.rs",

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use client::enroll_token::{EnrollToken, TokenKind};
-use client::enroll_token_issuer::EnrollTokenSpec;
+use client::enroll_token_issuer::{EnrollTokenIssuer, EnrollTokenSpec};
 use client::{Error, Result, datetime, enrollment};
 use point::escape::{self, plain};
 
 use crate::commands::agent::TokenText;
-use crate::commands::cluster::enroll::{command_with_default_dir, token_issuer};
+use crate::commands::cluster::enroll::command_with_default_dir;
 use crate::context::Context;
 use crate::output::TextTable;
 use crate::views;
@@ -126,7 +126,8 @@ pub(crate) async fn run(verb: OperatorCommand, context: &Context) -> Result<()> 
 }
 
 async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
-    let maker = token_issuer(context, arguments.recovery_key.as_ref()).await?;
+    let maker =
+        EnrollTokenIssuer::connect(&context.session, arguments.recovery_key.as_deref()).await?;
     let role = match arguments.role {
         RoleArg::Viewer => "viewer",
         RoleArg::Operator => "operator",

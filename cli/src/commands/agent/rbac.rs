@@ -3,12 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use client::agent_rbac::{self, RbacOptions};
 use client::{Error, Result};
-use point::source::configs_of;
 use serde::Serialize;
-use source_kubernetes::{KubeApi, KubeConnection, KubernetesConfig, RbacAccount, ServedKinds};
-use source_neuvector::NeuVectorConfig;
-use source_vault::VaultConfig;
 
 use crate::context::Context;
 
@@ -42,60 +39,9 @@ struct RbacView {
 }
 
 pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
-    let config = agent::config::Config::load(&arguments.config)?;
-    let is_wanted = |name: &str| arguments.source.as_ref().is_none_or(|wanted| wanted == name);
-    let mut clusters = configs_of::<KubernetesConfig>(&config.sources);
-    let source = clusters.find(|(name, _)| is_wanted(name)).map(|(_, source)| source);
-    let bound =
-        configs_of::<VaultConfig>(&config.sources).filter(|(_, of)| of.app_binding.is_some());
-    let bound: Vec<_> =
-        bound.map(|(name, of)| (name, of, of.connection(&config.sources))).collect();
-    let of_vault = || bound.iter().find(|(name, ..)| is_wanted(name)).map(|(.., of)| of.clone());
-    let guarded = configs_of::<NeuVectorConfig>(&config.sources);
-    let guarded: Vec<_> =
-        guarded.map(|(name, of)| (name, of, of.connection(&config.sources))).collect();
-    let of_neuvector =
-        || guarded.iter().find(|(name, ..)| is_wanted(name)).map(|(.., of)| of.clone());
-    let own = source
-        .map(|source| source.connection.clone())
-        .or_else(of_vault)
-        .or_else(of_neuvector)
-        .ok_or_else(|| {
-            Error::usage(
-                "the config has no matching source that uses the Kubernetes API (a source of kind \
-                 \"kubernetes\" or \"neuvector\", or one with an app_binding)",
-            )
-            .with_remedy("select a source with --source")
-        })?;
-    let connection = match &arguments.kubeconfig {
-        Some(path) => KubeConnection { kubeconfig: Some(path.clone()), context: None },
-        None if own.kubeconfig.is_some() => own.clone(),
-        // An agent in a pod has no kubeconfig. This command runs outside the pod, so locate the
-        // cluster as `kubectl` does.
-        None => {
-            let kubeconfig = std::env::var_os("KUBECONFIG").filter(|path| !path.is_empty());
-            KubeConnection { kubeconfig: kubeconfig.map(PathBuf::from), context: None }
-        }
-    };
-    let api = KubeApi::connect(&connection).await?;
-    let account = RbacAccount {
-        name: arguments.name,
-        namespace: arguments.namespace,
-        follows: source.is_some_and(|source| source.on_change),
-        restores: arguments.restore,
-        controllers: source.map(|source| source.controllers.clone()).unwrap_or_default(),
-        store_secret: config.store_secret.filter(|place| place.connection == own),
-    };
-    let mut objects = match source {
-        Some(source) => kubernetes_source_rbac(source, &api, &account, context).await?,
-        None => [vec![account.object()], account.for_store_secret()].concat(),
-    };
-    for (name, vault, _) in bound.iter().filter(|(.., connection)| *connection == own) {
-        objects.extend(source_vault::rbac_objects(name, vault, &api, &account).await?);
-    }
-    for (name, source, _) in guarded.iter().filter(|(.., connection)| *connection == own) {
-        objects.extend(source_neuvector::rbac_objects(name, source, &account));
-    }
+    let RbacArgs { config, kubeconfig, source, name, namespace, restore } = arguments;
+    let options = RbacOptions { kubeconfig, source, name, namespace, restore };
+    let objects = agent_rbac::objects(&config, options, &context.screen).await?;
     let mut text = String::new();
     for object in &objects {
         let yaml = serde_saphyr::to_string(object).map_err(|error| {
@@ -107,23 +53,4 @@ pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
         text.push_str(&format!("---\n{}\n", yaml.trim_end()));
     }
     context.screen.show(&RbacView { objects }, |_| text)
-}
-
-/// Returns the ServiceAccount and the RBAC objects for reading a Kubernetes source.
-async fn kubernetes_source_rbac(
-    source: &KubernetesConfig,
-    api: &KubeApi,
-    account: &RbacAccount,
-    context: &Context,
-) -> Result<Vec<serde_json::Value>> {
-    let kinds = ServedKinds::discover(api).await?;
-    let policy = source.policy.resolve(api, kinds.catalog()).await?;
-    for group in kinds.unavailable_groups().filter(|group| policy.lists(group)) {
-        context.screen.warn(&format!(
-            "API group {} is unavailable, so its permissions are missing from the output; run \
-             this command again when it is available, or exclude the group",
-            group.group
-        ));
-    }
-    Ok(source_kubernetes::rbac(&policy, kinds.listable(), account))
 }

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use client::enroll_token_issuer::{EnrollTokenIssuer, EnrollTokenSpec, TokenView};
-use client::operator_files::RECOVERY_PUB;
-use client::{Result, datetime, key_files};
+use client::{Result, datetime};
 use point::escape::plain;
 use proto_types::{Code, LogTime};
 
@@ -113,13 +112,13 @@ pub struct DecideArgs {
 }
 
 pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
-    let recovery_key = arguments.recovery_key.as_ref();
+    let recovery_key = arguments.recovery_key.as_deref();
     if let Some(file) = &arguments.file {
         let out = arguments.out.as_deref();
         return enroll_file::enroll(file, out, arguments.expires, recovery_key, context).await;
     }
     let labels = label::from_flags(&arguments.labels, &context.screen)?;
-    let maker = token_issuer(context, recovery_key).await?;
+    let maker = EnrollTokenIssuer::connect(&context.session, recovery_key).await?;
     let wanted = EnrollTokenSpec {
         cluster: arguments.name.unwrap_or_default(),
         labels,
@@ -153,7 +152,8 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
 pub(super) async fn token(verb: ClusterTokenCommand, context: &Context) -> Result<()> {
     let ClusterTokenCommand::Create(arguments) = verb;
     let labels = label::from_flags(&arguments.labels, &context.screen)?;
-    let maker = token_issuer(context, arguments.recovery_key.as_ref()).await?;
+    let maker =
+        EnrollTokenIssuer::connect(&context.session, arguments.recovery_key.as_deref()).await?;
     let wanted = EnrollTokenSpec {
         labels,
         count: arguments.count,
@@ -233,21 +233,4 @@ pub(crate) fn command_with_default_dir(token: &TokenView) -> String {
         }
         false => token.command.replace(" --dir DIR", ""),
     }
-}
-
-/// Connects as the current user, to issue tokens that pin `recovery_key` or else the recovery.pub in
-/// the operator directory.
-pub(crate) async fn token_issuer(
-    context: &Context,
-    recovery_key: Option<&PathBuf>,
-) -> Result<EnrollTokenIssuer> {
-    let directory = context.session.operator_dir()?;
-    let profile = client::Config::load(&directory)?;
-    let own = directory.join(RECOVERY_PUB);
-    let pinned = recovery_key.or_else(|| own.exists().then_some(&own));
-    // A bad file is reported without waiting for the coordinators.
-    let pinned =
-        pinned.map(|path| key_files::recovery_public(path).map(|key| (path.as_path(), key)));
-    let pinned = pinned.transpose()?;
-    EnrollTokenIssuer::new(context.session.connect_with(profile, None)?, pinned).await
 }

@@ -2,16 +2,16 @@
 //! registered yet. A rerun skips registered clusters and keeps tokens that are still valid.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use client::bulk_enrollment::{ClusterListEntry, enroll_clusters};
+use client::enroll_token_issuer::EnrollTokenIssuer;
 use client::{Error, Result};
 use point::escape;
 use proto::input_file::InputLimit;
 use proto_types::{Code, check_cluster_name};
 use serde::Deserialize;
 
-use super::enroll::token_issuer;
 use crate::context::Context;
 use crate::output::TextTable;
 
@@ -48,11 +48,11 @@ pub(super) async fn enroll(
     file: &Path,
     out: Option<&Path>,
     ttl_ms: u64,
-    recovery_key: Option<&PathBuf>,
+    recovery_key: Option<&Path>,
     context: &Context,
 ) -> Result<()> {
     let entries = read(file)?;
-    let maker = token_issuer(context, recovery_key).await?;
+    let maker = EnrollTokenIssuer::connect(&context.session, recovery_key).await?;
     let views = enroll_clusters(&maker, entries, out, ttl_ms).await?;
     context.screen.show(&views, |views| {
         let mut rows = TextTable::new(&["CLUSTER", "STATE", "EXPIRES", "TOKEN"]);
