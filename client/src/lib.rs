@@ -17,6 +17,7 @@
 mod rpc;
 
 pub mod agent_rbac;
+pub mod archive;
 pub mod audit;
 pub mod authority;
 pub mod backup;
@@ -46,6 +47,7 @@ pub mod keys;
 pub mod listing;
 pub mod lookup;
 pub mod name_list;
+pub mod neuvector;
 pub mod nodes;
 mod observer;
 pub mod offline_renewal;
@@ -66,6 +68,7 @@ pub mod staging;
 pub mod status;
 mod token_codec;
 pub mod users;
+pub mod vault;
 
 pub use self::client::Client;
 pub use self::config::Config;

@@ -1,34 +1,14 @@
-//! Shared code for the commands that read Vault and Consul snapshot files: validation and the
-//! common summary.
+//! The summary that the commands for Vault and Consul snapshot files share.
 
 use std::path::Path;
 
-use client::{Error, Result, datetime};
+use client::datetime;
 use point::escape::{self, plain};
 use proto_types::{ByteCount, LogTime, count};
 use serde::Serialize;
-use vault_format::{ArchiveError, Product, Server, Snapshot};
+use vault_format::{Product, Server, Snapshot};
 
 use crate::context::Context;
-
-/// Returns a function that converts a flaw in the file at `path` into an error.
-pub(super) fn flaw_to_error(path: &Path) -> impl Fn(ArchiveError) -> Error {
-    move |flaw| {
-        Error::new(flaw.code(), format!("{}: {flaw}", escape::path(path)))
-            .with_remedy(flaw.remedy())
-    }
-}
-
-pub(super) fn open(path: &Path) -> Result<Snapshot> {
-    source_http::open_file(path).map_err(flaw_to_error(path))
-}
-
-/// Returns whether `name` equals `folder` or is a path below it.
-pub(super) fn is_within(name: &[u8], folder: &str) -> bool {
-    let folder = folder.trim_matches('/').as_bytes();
-    folder.is_empty()
-        || name.strip_prefix(folder).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
-}
 
 /// Summary of an intact snapshot.
 #[derive(Serialize)]

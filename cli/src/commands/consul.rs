@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
+use client::archive::{self, flaw_to_error, is_within};
 use client::{Error, Result};
 use point::escape::plain;
 use proto_types::{ByteCount, Code};
@@ -15,7 +16,7 @@ use serde::Serialize;
 use vault_format::consul::{ConsulSnapshotKvEntry, type_name};
 use vault_format::{Product, Snapshot};
 
-use super::archive::{self, ArchiveView, flaw_to_error, is_within, labeled_rows};
+use super::archive::{ArchiveView, labeled_rows};
 use crate::context::Context;
 use crate::output::TextTable;
 

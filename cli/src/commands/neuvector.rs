@@ -9,12 +9,9 @@ mod write;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use client::{Error, Result};
-use neuvector_format::{Export, FieldDecryptor, endpoint};
-use proto_types::Code;
-use source_neuvector::{SavedExport, read_secret};
+use client::{Result, neuvector};
+use neuvector_format::{Export, FieldDecryptor};
 
-use super::archive::is_within;
 use crate::context::Context;
 
 /// Commands for NeuVector export files.
@@ -91,47 +88,6 @@ struct KeyArgs {
 impl KeyArgs {
     /// Reads the exports in `files` and the store Secrets that decrypt them.
     fn open<const N: usize>(&self, files: [&Path; N]) -> Result<([Export; N], FieldDecryptor)> {
-        let saved =
-            files.into_iter().map(SavedExport::read).collect::<std::result::Result<Vec<_>, _>>()?;
-        let named = self
-            .keys
-            .iter()
-            .map(|file| read_secret(file))
-            .collect::<std::result::Result<Vec<_>, _>>()?;
-        let beside =
-            saved.iter().filter(|_| named.is_empty()).filter_map(|saved| saved.secret.as_ref());
-        let opener = FieldDecryptor::of(named.iter().chain(beside));
-        let exports: Vec<Export> = saved.into_iter().map(|saved| saved.export).collect();
-        let lost = |_| Error::new(Code::Internal, "an input file was not read");
-        Ok((exports.try_into().map_err(lost)?, opener))
-    }
-}
-
-/// Returns a predicate for the keys at or below `name`. Fails if none of the exports has such a
-/// key.
-fn key_filter(name: Option<&str>, exports: &[&Export]) -> Result<impl Fn(&str) -> bool + use<>> {
-    let is_all = |name: &&str| endpoint::PREFIX.starts_with(name.trim_matches('/'));
-    let name = name.filter(|name| !is_all(name));
-    let meant = name.map(endpoint::resolve_name);
-    let is_chosen = move |key: &str| {
-        let is_it = |folder: &String| is_within(key.as_bytes(), folder);
-        meant.as_ref().is_none_or(|meant| meant.iter().any(is_it))
-    };
-    let mut keys = exports.iter().flat_map(|export| export.pairs.keys());
-    match name.filter(|_| !keys.any(|key| is_chosen(key))) {
-        Some(name) => {
-            Err(Error::new(Code::NothingMatches, format!("{name} not found in the export"))
-                .with_remedy("run `strongroom neuvector list FILE` to list the keys"))
-        }
-        None => Ok(is_chosen),
-    }
-}
-
-/// Warns if an export is incomplete.
-fn warn_if_incomplete(export: &Export, file: &Path, context: &Context) {
-    let lacking = export.missing_endpoints();
-    if !lacking.is_empty() {
-        let (file, lacking) = (point::escape::path(file), lacking.join(", "));
-        context.screen.warn(&format!("{file} is incomplete: it has no keys for {lacking}"));
+        neuvector::open(files, &self.keys)
     }
 }

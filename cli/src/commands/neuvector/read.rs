@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use client::neuvector::{key_filter, warn_if_incomplete};
 use client::{Error, Result};
 use neuvector_format::{
     EncryptedField, Export, FieldDecryptError, FieldDecryptor, endpoint, ordered_keys,
@@ -13,7 +14,7 @@ use proto_types::Code;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{KeyArgs, key_filter, warn_if_incomplete};
+use super::KeyArgs;
 use crate::context::Context;
 use crate::output::TextTable;
 
@@ -55,7 +56,7 @@ fn prepare(opener: &mut FieldDecryptor, export: &Export, is_chosen: &impl Fn(&st
 
 pub(super) fn list(arguments: &ReadArgs, context: &Context) -> Result<()> {
     let ([export], mut opener) = arguments.keys.open([&arguments.file])?;
-    warn_if_incomplete(&export, &arguments.file, context);
+    warn_if_incomplete(&export, &arguments.file, &context.screen);
     let is_chosen = key_filter(arguments.path.as_deref(), &[&export])?;
     let has_secret = !opener.is_empty();
     prepare(&mut opener, &export, &is_chosen);
@@ -103,7 +104,7 @@ struct ValueView {
 
 pub(super) fn get(arguments: &ReadArgs, context: &Context) -> Result<()> {
     let ([export], mut opener) = arguments.keys.open([&arguments.file])?;
-    warn_if_incomplete(&export, &arguments.file, context);
+    warn_if_incomplete(&export, &arguments.file, &context.screen);
     let is_chosen = key_filter(arguments.path.as_deref(), &[&export])?;
     prepare(&mut opener, &export, &is_chosen);
     let (mut keys, mut shut) = (Vec::new(), Vec::new());

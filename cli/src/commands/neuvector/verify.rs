@@ -1,15 +1,16 @@
 //! `strongroom neuvector verify`: checks that a NeuVector export is complete and can be decrypted.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
-use client::{Error, Result};
+use client::Result;
+use client::neuvector::require_intact;
 use neuvector_format::{
     ADVISORY, Export, ExportStatus, ExportValidation, FieldDecryptError, endpoint,
 };
 use point::escape::{self, plain};
-use proto_types::{Code, count};
+use proto_types::count;
 use serde::Serialize;
 
 use super::KeyArgs;
@@ -110,52 +111,6 @@ pub(super) fn run(arguments: &VerifyArgs, context: &Context) -> Result<()> {
     };
     context.screen.show(&view, |view| describe(view, &export))?;
     require_intact(&arguments.file, &verdict)
-}
-
-/// Fails unless the export is intact.
-pub(super) fn require_intact(file: &Path, verdict: &ExportValidation) -> Result<()> {
-    let example = |is_it: fn(&FieldDecryptError) -> bool| {
-        let first = verdict
-            .undecryptable_fields()
-            .find(|(_, shut)| is_it(shut))
-            .or(verdict.undecryptable_fields().next());
-        first.map(|(field, why)| (format!("{} {}: {why}", field.key, field.pointer), why))
-    };
-    let (code, words, remedy) = match verdict.state() {
-        ExportStatus::Whole => return Ok(()),
-        ExportStatus::Incomplete => (
-            Code::Partial,
-            format!("is incomplete: it has no keys for {}", verdict.lacking.join(", ")),
-            "create a new export. A controller that times out on a lock omits an endpoint but \
-             still reports success. Importing this file would delete the omitted configuration",
-        ),
-        ExportStatus::Damaged => (
-            Code::Damaged,
-            format!(
-                "is damaged: {}",
-                example(|shut| *shut == FieldDecryptError::Wrapped)
-                    .map(|(words, _)| words)
-                    .unwrap_or_default()
-            ),
-            "use an export from before the store Secret was replaced, or re-enter the affected \
-             secrets",
-        ),
-        ExportStatus::Unopened => {
-            let (words, why) = example(|shut| *shut != FieldDecryptError::OtherBuild).unzip();
-            (
-                if matches!(why, Some(FieldDecryptError::KeyMissing(_))) {
-                    Code::KeyMissing
-                } else {
-                    Code::WrongKey
-                },
-                format!("cannot be decrypted with these keys: {}", words.unwrap_or_default()),
-                "pass the store Secret of the same installation, from the time of the export or \
-                 later. Every installation numbers its first key 1, so a matching number does \
-                 not mean a matching key",
-            )
-        }
-    };
-    Err(Error::new(code, format!("{} {}", escape::path(file), plain(&words))).with_remedy(remedy))
 }
 
 fn describe(view: &NeuVectorVerifyView<'_>, export: &Export) -> String {

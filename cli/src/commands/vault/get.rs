@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
+use client::archive::{flaw_to_error, is_within};
+use client::vault::not_found_error;
 use client::{Error, Result, datetime};
 use point::escape::plain;
 use proto_types::{Code, LogTime};
@@ -11,8 +13,8 @@ use serde_json::value::RawValue;
 use vault_format::vault::{KvSecret, KvSecretVersion, KvVersionState};
 
 use super::keys::KeyArgs;
-use super::list::{not_found_error, resolve_path};
-use crate::commands::archive::{flaw_to_error, is_within, labeled_rows};
+use super::list::resolve_path;
+use crate::commands::archive::labeled_rows;
 use crate::context::Context;
 use crate::output::TextTable;
 

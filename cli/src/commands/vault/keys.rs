@@ -4,6 +4,7 @@ use std::io::{ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use client::archive::{self, flaw_to_error};
 use client::{Error, Result};
 use point::escape;
 use proto_types::Code;
@@ -12,7 +13,6 @@ use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultDecryptError, Vault
 use vault_format::{ArchiveError, Product};
 use zeroize::Zeroizing;
 
-use crate::commands::archive::{self, flaw_to_error};
 use crate::share_entry::{MAX_INVALID_ENTRIES, NoEchoGuard};
 
 const KEY_FORMATS_HINT: &str = "--keys accepts the output of `vault operator init` (text or JSON), the unsealer's Secret \

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use client::{Error, Result, datetime};
+use client::archive::is_within;
+use client::vault::not_found_error;
+use client::{Result, datetime};
 use point::escape::plain;
-use proto_types::{Code, LogTime, count};
+use proto_types::{LogTime, count};
 use serde::Serialize;
 use vault_format::vault::{KvSecret, KvVersionState, VaultCatalog, VaultMount};
 
 use super::keys::KeyArgs;
-use crate::commands::archive::is_within;
 use crate::context::Context;
 use crate::output::TextTable;
 
@@ -91,28 +92,6 @@ pub(super) fn resolve_path(catalog: &VaultCatalog, typed: &str) -> String {
         Some(mount.path.clone() + rest.strip_prefix("data/").or(rest.strip_prefix("metadata/"))?)
     });
     without.unwrap_or_else(|| typed.to_owned())
-}
-
-/// Returns a not-found error for `path`, with a hint about what the snapshot contains.
-pub(super) fn not_found_error(catalog: &VaultCatalog, path: &str) -> Error {
-    let mount = catalog.mounts.iter().find(|mount| format!("{path}/").starts_with(&mount.path));
-    let readable = catalog.mounts.iter().filter(|mount| mount.kv_version.is_some());
-    let readable: Vec<&str> = readable.map(|mount| mount.path.as_str()).collect();
-    let remedy = match mount {
-        Some(mount) if mount.kv_version.is_none() => format!(
-            "{} is a mount of type {}, and only KV secrets can be read from a snapshot. To read \
-             other data, restore the snapshot into a spare Vault",
-            mount.path, mount.engine
-        ),
-        Some(mount) => format!(
-            "run `strongroom vault list FILE {}` to list the secrets in this mount",
-            mount.path
-        ),
-        None if readable.is_empty() => "the snapshot has no KV mounts".to_owned(),
-        None => format!("start the path with a KV mount: {}", readable.join(", ")),
-    };
-    Error::new(Code::NothingMatches, format!("secret {path} not found in the snapshot"))
-        .with_remedy(plain(&remedy))
 }
 
 pub(super) fn run(arguments: &ListArgs, context: &Context) -> Result<()> {

@@ -5,13 +5,14 @@ use std::path::PathBuf;
 
 use clap::Args;
 use client::Result;
+use client::archive::flaw_to_error;
 use point::escape::plain;
 use proto_types::count;
 use serde::Serialize;
 use vault_format::vault::{DecryptedVault, UnsealKeySet, VaultSealConfig};
 
 use super::keys::{KeyArgs, decrypt_error, read_all};
-use crate::commands::archive::{ArchiveView, flaw_to_error, labeled_rows};
+use crate::commands::archive::{ArchiveView, labeled_rows};
 use crate::context::Context;
 
 /// Arguments of `vault verify`.
