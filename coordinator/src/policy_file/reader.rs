@@ -222,7 +222,12 @@ impl PolicyFileReader {
         let units: Vec<&str> = units.collect();
         let is_minutes = units.windows(2).any(|pair| matches!(pair, ["h", "m"] | ["m", "s"]));
         let is_unclear = !is_minutes && units.iter().any(|unit| unit.eq_ignore_ascii_case("m"));
-        let span = text.to_lowercase().parse::<Span>().ok().filter(|_| !is_unclear);
+        if is_unclear {
+            let what = "is not a valid duration for within: `m` could mean minutes or months; write minutes \
+                as `min`, such as 90min, and months as days, such as 180d";
+            return self.refuse(node.line, format!("{} {what}", quoted(text)));
+        }
+        let span = text.to_lowercase().parse::<Span>().ok();
         let length = span.and_then(|s| s.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
         let seconds = length.filter(|length| length.subsec_nanos() == 0);
         let seconds = seconds.and_then(|length| u64::try_from(length.as_secs()).ok());

@@ -152,6 +152,13 @@ fn what_fails_validation_reports_its_line() {
 }
 
 #[test]
+fn within_explains_why_a_bare_m_is_rejected() {
+    let with = |duration| parse(&FLEET.replace("36h", duration));
+    assert!(with("90m").unwrap_err().contains("`m` could mean minutes or months"));
+    assert!(with("90min").is_ok() && with("1h30m").is_ok());
+}
+
+#[test]
 fn a_test_that_fails_refuses_the_file() {
     let (mut state, now) = initialized_state();
     for (n, name, with) in [(1, "harbour", "env=prod tier=gold"), (2, "quay", "env=prod")] {
