@@ -2,6 +2,8 @@
 
 /// A line that names one of these outside backticks may be a command to copy.
 const PROGRAMS: [&str; 5] = ["strongroom", "kubectl", "systemctl", "helm", "curl"];
+/// Units that stay on the same line as their number.
+const UNITS: [&str; 8] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "ms", "s"];
 
 /// Wraps the lines of `text` that are prose. Tables, indented data and commands stay as they are.
 pub(super) fn prose(text: &str, columns: usize) -> String {
@@ -46,13 +48,21 @@ pub(super) fn hanging(label: &str, text: &str, indent: usize, columns: usize) ->
     wrapped
 }
 
-/// Splits at spaces outside backticks.
+/// Splits at spaces outside backticks, except between a number and its unit.
 fn words(line: &str) -> impl Iterator<Item = &str> {
-    let mut in_code = false;
+    let (mut in_code, mut end) = (false, 0);
     line.split(move |c: char| {
+        let start = end;
+        end += c.len_utf8();
         in_code ^= c == '`';
-        c == ' ' && !in_code
+        c == ' ' && !in_code && !is_quantity(&line[..start], &line[end..])
     })
+}
+
+/// Returns whether `before` ends with a number and `after` starts with a unit.
+fn is_quantity(before: &str, after: &str) -> bool {
+    let unit = after.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
+    before.ends_with(|c: char| c.is_ascii_digit()) && UNITS.contains(&unit)
 }
 
 #[cfg(test)]
@@ -67,6 +77,15 @@ mod tests {
             prose("  help: run `strongroom node scrub` again", 16),
             "  help: run\n        `strongroom node scrub`\n        again"
         );
+    }
+
+    #[test]
+    fn a_number_stays_with_its_unit() {
+        assert_eq!(
+            prose("  2 new, 0 refused; 0 B to write", 21),
+            "  2 new, 0 refused;\n  0 B to write"
+        );
+        assert_eq!(prose("café 1.5 MiB, 2 Backups", 9), "café\n  1.5 MiB,\n  2\n  Backups");
     }
 
     #[test]
