@@ -7,7 +7,6 @@ use clap::Args;
 use client::archive::is_within;
 use client::vault::not_found_error;
 use client::{Result, datetime};
-use point::escape::plain;
 use proto_types::{LogTime, count};
 use serde::Serialize;
 use vault_format::vault::{KvSecret, KvVersionState, VaultCatalog, VaultMount};
