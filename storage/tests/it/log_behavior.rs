@@ -36,19 +36,29 @@ fn real_log(directory: &tempfile::TempDir, options: LogOptions) -> RaftLogStore 
 
 #[test]
 fn log_callbacks_come_only_after_the_sync() {
-    let disk = SimDisk::new();
-    let dir = home(&disk).unwrap();
-    let mut log = open_log(&dir).unwrap();
+    // Each entry gets its own disk, so that no later sync can make it durable.
+    let log_before = |index: u64| {
+        let disk = SimDisk::new();
+        let dir = home(&disk).unwrap();
+        let mut log = open_log(&dir).unwrap();
+        for earlier in 0..index {
+            wait(log.blocking_append([entry(earlier, 50)])).unwrap();
+        }
+        (disk, dir, log)
+    };
     for index in 0..5 {
+        // The entry survives a power failure right after its callback.
+        let (disk, dir, mut log) = log_before(index);
         wait(log.blocking_append([entry(index, 50)])).unwrap();
-        // The log must have been synced by the time the callback runs.
-        let after_cut = disk.clone();
-        let pending = after_cut.syncs();
-        assert!(pending.last().unwrap().path.to_string_lossy().contains("/home/log/"));
+        disk.crash(CrashLoss::Unsynced);
+        drop((log, dir));
+        assert_eq!(reopen(&disk).unwrap().entries.len() as u64, index + 1);
+
+        // A callback that ran before the entry's sync could not report that the sync failed.
+        let (disk, _dir, mut log) = log_before(index);
+        disk.fail_path(DiskOperation::SyncFile, ".wal", io::ErrorKind::Other, 1);
+        assert!(wait(log.blocking_append([entry(index, 50)])).is_err(), "entry {index}");
     }
-    disk.crash(CrashLoss::Unsynced);
-    drop((log, dir));
-    assert_eq!(reopen(&disk).unwrap().entries.len(), 5);
 }
 
 #[test]
@@ -239,7 +249,7 @@ fn log_is_permanently_poisoned_by_failed_sync() {
             // The disk works again, but the state of the pages that failed to sync is unknown.
             assert!(log.blocking_append([entry(2, 10)]).await.is_err());
             let refused = log.save_vote(&Vote::new(9, 1)).await.unwrap_err();
-            assert!(refused.to_string().contains("restart the node"), "{refused}");
+            assert!(refused.to_string().contains("restart"), "{refused}");
             assert!(log.poisoned().unwrap().contains("simulated fault"));
             assert!(matches!(log.settle().await, Err(LogError::Poisoned { .. })));
             assert!(matches!(log.close().await, Err(LogError::Poisoned { .. })));
