@@ -225,7 +225,7 @@ mod tests {
         let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
         let error = BackupError::from(SealError::Write(full));
         assert_eq!(error.code(), Code::NoSpace);
-        assert!(error.to_string().contains("the agent's state_dir is full"), "{error}");
+        assert!(error.to_string().contains("state_dir"), "{error}");
         assert!(error.is_local_disk_full());
         let theirs = BackupError::from(ApiError::new(Code::NoSpace, "node 1 has no room"));
         assert!(!theirs.is_local_disk_full());

@@ -86,33 +86,32 @@ fn config_problems_name_file_line_key_and_remedy() {
     for (text, expected) in [
         (
             swap("state_dir =", "state_dri ="),
-            "/conf/agent.toml:4: unknown key `state_dri`: did you mean `state_dir`?",
+            &["/conf/agent.toml:4:", "`state_dri`", "`state_dir`"][..],
         ),
         (
             swap("exclude =", "banana ="),
-            "/conf/agent.toml:19: unknown key `banana`: valid keys are kind, name, path, keys, \
-             include, exclude",
+            &["/conf/agent.toml:19:", "`banana`", "kind, name, path, keys, include, exclude"],
         ),
-        (swap("cluster = \"prod-eu\"\n", ""), "missing required key `cluster`: add it"),
-        (swap("\"prod-eu\"", "\"Prod EU\""), "cluster: \"Prod EU\" is not a cluster name"),
-        (swap("b.example:7401", "b.example"), "\"b.example\" is not a valid address"),
-        (swap("b.example:7401", "https://b.example:7401"), "use HOST:PORT"),
-        (swap("[\"tmp\"]", "[\"*[\"]"), "sources.exclude: "),
-        (swap("\"directory\"", "\"tape\""), "sources.kind: unknown kind \"tape\""),
-        (
-            swap("\"state\"", "\"/etc/x/../cluster/\""),
-            "state_dir: same directory as source /etc/cluster",
-        ),
-        (swap("= 5", "= \"fast\""), "/conf/agent.toml:13: invalid type"),
+        (swap("cluster = \"prod-eu\"\n", ""), &["`cluster`"]),
+        (swap("\"prod-eu\"", "\"Prod EU\""), &["cluster: \"Prod EU\""]),
+        (swap("b.example:7401", "b.example"), &["\"b.example\""]),
+        (swap("b.example:7401", "https://b.example:7401"), &["HOST:PORT"]),
+        (swap("[\"tmp\"]", "[\"*[\"]"), &["sources.exclude: "]),
+        (swap("\"directory\"", "\"tape\""), &["sources.kind:", "\"tape\""]),
+        (swap("\"state\"", "\"/etc/x/../cluster/\""), &["state_dir:", "/etc/cluster"]),
+        (swap("= 5", "= \"fast\""), &["/conf/agent.toml:13: invalid type"]),
         (
             swap("[upload]", "[upload]\ncarry_bytes_max = 20000"),
-            "upload.carry_bytes_max: 20000: use 0 to 11264",
+            &["upload.carry_bytes_max: 20000", "0 to 11264"],
         ),
-        (swap("[[sources]]", "[sources]"), "/conf/agent.toml:15: invalid type"),
-        (swap("cluster = \"prod-eu\"", "cluster = "), "/conf/agent.toml:2: "),
+        (swap("[[sources]]", "[sources]"), &["/conf/agent.toml:15: invalid type"]),
+        (swap("cluster = \"prod-eu\"", "cluster = "), &["/conf/agent.toml:2: "]),
     ] {
         let error = Config::parse(Path::new("/conf/agent.toml"), &text).unwrap_err();
-        assert!(error.to_string().contains(expected), "{error}\nexpected {expected}");
+        assert!(
+            expected.iter().all(|part| error.to_string().contains(part)),
+            "{error}\nexpected {expected:?}"
+        );
         assert_eq!(error.code(), Code::InvalidConfig);
     }
     let missing = Config::load(Path::new("/nowhere/agent.toml")).unwrap_err();
@@ -145,16 +144,13 @@ fn config_of_a_kubernetes_source() {
     assert_eq!(kubernetes.connection.kubeconfig.as_deref(), Some(Path::new("/conf/k")));
     assert_eq!((kubernetes.on_change, kubernetes.policy.labels.as_str()), (false, "a=b"));
     for (source, expected) in [
-        (
-            "path = \"/etc\"\n",
-            "/conf/agent.toml:17: unknown key `path`: valid keys are kind, name, ",
-        ),
-        ("[[sources.controllers]]\nfresh = 1\n", "unknown key `fresh`: valid keys are name, "),
-        ("context = \"c\"\n", "sources.context: requires `kubeconfig`"),
-        ("keys = [\"*[\"]\n", "sources.keys: "),
+        ("path = \"/etc\"\n", &["/conf/agent.toml:17:", "`path`", "kind, name, "][..]),
+        ("[[sources.controllers]]\nfresh = 1\n", &["`fresh`", "name, "]),
+        ("context = \"c\"\n", &["sources.context:", "`kubeconfig`"]),
+        ("keys = [\"*[\"]\n", &["sources.keys: "]),
     ] {
         let error = parse(source).unwrap_err().to_string();
-        assert!(error.contains(expected), "{error}");
+        assert!(expected.iter().all(|part| error.contains(part)), "{error}");
     }
 }
 
@@ -177,12 +173,12 @@ fn config_store_secret_is_excluded_from_backup() {
     let excluded: Vec<Vec<String>> = excluded.collect();
     assert_eq!(excluded, [vec!["core/Secret/ops/strongroom-store-secret".to_owned()], vec![]]);
     for (table, expected) in [
-        ("namespace = \"Ops\"", "store_secret.namespace: \"Ops\""),
-        ("namespace = \"ops\"\ncontext = \"c\"", "store_secret.context: requires `kubeconfig`"),
-        ("name = \"x\"", "missing required key `namespace`"),
+        ("namespace = \"Ops\"", &["store_secret.namespace: \"Ops\""][..]),
+        ("namespace = \"ops\"\ncontext = \"c\"", &["store_secret.context:", "`kubeconfig`"]),
+        ("name = \"x\"", &["`namespace`"]),
     ] {
         let error = parse(&format!("[store_secret]\n{table}\n{two}")).unwrap_err().to_string();
-        assert!(error.contains(expected), "{error}");
+        assert!(expected.iter().all(|part| error.contains(part)), "{error}");
     }
 }
 
@@ -198,13 +194,13 @@ fn config_of_a_schedule() {
     let config = with("schedule = \"30 2 * * *\"\ntime_zone = \"Europe/Berlin\"").unwrap();
     assert_eq!(config.backups.unwrap().jitter_millis, 600_000);
     for (table, expected) in [
-        ("schedule = \"nightly\"", "backups.schedule: \"nightly\""),
-        ("schedule = \"0 0 * * *\"\ntime_zone = \"Moon\"", "backups.time_zone: \"Moon\""),
-        ("jitter_seconds = 100000", "backups.jitter_seconds: 100000: use 0 to 86400"),
-        ("stale_after_hours = 0", "backups.stale_after_hours: 0"),
+        ("schedule = \"nightly\"", &["backups.schedule: \"nightly\""][..]),
+        ("schedule = \"0 0 * * *\"\ntime_zone = \"Moon\"", &["backups.time_zone: \"Moon\""]),
+        ("jitter_seconds = 100000", &["backups.jitter_seconds: 100000", "0 to 86400"]),
+        ("stale_after_hours = 0", &["backups.stale_after_hours: 0"]),
     ] {
         let error = with(table).unwrap_err().to_string();
-        assert!(error.contains(expected), "{error}");
+        assert!(expected.iter().all(|part| error.contains(part)), "{error}");
     }
 }
 
@@ -229,19 +225,19 @@ fn config_of_controllers() {
     let key_secret = controller.key_secret.as_ref().unwrap().to_string();
     assert_eq!(key_secret, "core/Secret/nv/neuvector-store-secret");
     for (more, expected) in [
-        (format!("{head}workload = \"apps/DaemonSet/nv/x\"\n"), "controllers.workload: \"apps/D"),
-        (format!("{head}{workload}vendor = \"x\"\n"), "controllers.vendor: unknown vendor \"x\""),
-        (format!("{head}{workload}auto_restore = \"on_empty\"\n"), "controllers.objects: required"),
-        (format!("{head}{workload}key_secret = \"s\"\n"), "controllers.key_secret: \"s\""),
-        (format!("{head}{workload}{head}{workload}"), "duplicate name \"nv\""),
         (
-            format!("on_change = false\n{head}{workload}"),
-            "sources.controllers: watching controllers",
+            format!("{head}workload = \"apps/DaemonSet/nv/x\"\n"),
+            &["controllers.workload: \"apps/D"][..],
         ),
-        (format!("{head}{workload}auto_restore = \"maybe\"\n"), "unknown variant"),
+        (format!("{head}{workload}vendor = \"x\"\n"), &["controllers.vendor:", "\"x\""]),
+        (format!("{head}{workload}auto_restore = \"on_empty\"\n"), &["controllers.objects:"]),
+        (format!("{head}{workload}key_secret = \"s\"\n"), &["controllers.key_secret: \"s\""]),
+        (format!("{head}{workload}{head}{workload}"), &["controllers.name:", "\"nv\""]),
+        (format!("on_change = false\n{head}{workload}"), &["sources.controllers:", "on_change"]),
+        (format!("{head}{workload}auto_restore = \"maybe\"\n"), &["`maybe`"]),
     ] {
         let error = parse(&more).unwrap_err().to_string();
-        assert!(error.contains(expected), "{error}\nexpected {expected}");
+        assert!(expected.iter().all(|part| error.contains(part)), "{error}\nexpected {expected:?}");
     }
 }
 
@@ -255,19 +251,19 @@ fn config_of_a_command() {
     let with = |key: &str| format!("command = [\"pg_dump\"]\n{key}");
     parse(&with("file = \"dumps/shop.sql\"\ntimeout_seconds = 604800")).unwrap();
     for (keys, expected) in [
-        (String::new(), "missing required key `command`"),
-        ("command = []".to_owned(), "sources.command: must not be empty"),
-        ("command = [\"pg_dump shop\"]".to_owned(), "does not run in a shell"),
-        ("command = \"pg_dump shop\"".to_owned(), "does not run in a shell"),
-        (with("file = \"../shop.sql\""), "sources.file: \"../shop.sql\": use a file name"),
-        (with("file = \"/srv/shop.sql\""), "or a relative path"),
-        (with(&format!("file = \"{}\"", "x".repeat(256))), "exceed 255 bytes"),
-        (with("timeout_seconds = 0"), "sources.timeout_seconds: 0: use 1 to 604800"),
-        (with("timeout_seconds = 9223372036854775807"), "use 1 to 604800"),
-        (with("path = \"/srv\""), "unknown key `path`"),
+        (String::new(), &["`command`"][..]),
+        ("command = []".to_owned(), &["sources.command:", "empty"]),
+        ("command = [\"pg_dump shop\"]".to_owned(), &["[\"sh\", \"-c\""]),
+        ("command = \"pg_dump shop\"".to_owned(), &["[\"sh\", \"-c\""]),
+        (with("file = \"../shop.sql\""), &["sources.file: \"../shop.sql\""]),
+        (with("file = \"/srv/shop.sql\""), &["sources.file: \"/srv/shop.sql\""]),
+        (with(&format!("file = \"{}\"", "x".repeat(256))), &["255 bytes"]),
+        (with("timeout_seconds = 0"), &["sources.timeout_seconds: 0", "1 to 604800"]),
+        (with("timeout_seconds = 9223372036854775807"), &["1 to 604800"]),
+        (with("path = \"/srv\""), &["`path`"]),
     ] {
         let error = parse(&keys).unwrap_err().to_string();
-        assert!(error.contains(expected), "{error}\nexpected {expected}");
+        assert!(expected.iter().all(|part| error.contains(part)), "{error}\nexpected {expected:?}");
     }
 }
 

@@ -86,7 +86,7 @@ fn home_replaces_lost_or_truncated_key_with_notice() {
         std::fs::write(&report.kek, &text).unwrap();
         let home = open().unwrap();
         assert_eq!(home.notices(), [KeyNotice::Replaced], "{text:?}");
-        assert_eq!(home.kek().to_text().as_str(), read(), "what is used is what is kept");
+        assert_eq!(home.kek().to_text().as_str(), read(), "the key in use is the stored key");
         home.clear_notices();
         aside += 1;
         let kept = temp.path().join(format!("kek.unusable.{aside}"));
@@ -98,7 +98,11 @@ fn home_replaces_lost_or_truncated_key_with_notice() {
     let home = open().unwrap();
     assert_eq!(home.notices(), [KeyNotice::Created]);
     drop(home);
-    assert_eq!(open().unwrap().notices(), [KeyNotice::Created], "until somebody was told");
+    assert_eq!(
+        open().unwrap().notices(),
+        [KeyNotice::Created],
+        "the notice remains until it is reported"
+    );
     // A symlink whose target is mounted later.
     let there = std::fs::read(&report.kek).unwrap();
     std::fs::remove_file(&report.kek).unwrap();

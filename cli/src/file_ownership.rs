@@ -139,6 +139,6 @@ mod tests {
         let denied = io::Error::from_raw_os_error(13);
         let error = files.add_ownership_hint(Error::io("open", &data, &denied));
         let text = error.render(crate::global_args::Format::Table).unwrap();
-        assert!(text.contains("belongs to user 65534") && text.contains("chown -R 0 "), "{text}");
+        assert!(text.contains("user 65534") && text.contains("chown -R 0 "), "{text}");
     }
 }

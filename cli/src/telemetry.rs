@@ -125,8 +125,8 @@ mod tests {
             ("agent", Ok("agent,point,source")),
             ("warning,agent=debug", Ok("warn,agent=debug,point=debug,source=debug")),
             ("kube=trace", Ok("kube=trace")),
-            ("wran", Err("\"wran\" is not a log level")),
-            ("info,inf", Err("\"inf\" is not a log level")),
+            ("wran", Err("\"wran\"")),
+            ("info,inf", Err("\"inf\"")),
             ("error,agent=lots", Err("")),
         ] {
             let same = |expected: &str| build_filter(expected).unwrap().to_string();

@@ -226,6 +226,7 @@ mod tests {
     #[test]
     fn a_finding_is_chosen_by_kind_scope_and_subject() {
         let status = status();
+        let usage = Error::usage("").code();
         for (kind, cluster, node, subject, expected) in [
             ("source-unreadable", Some("harbour"), None, "conf", Ok(0)),
             ("source-unreadable", Some("quay"), None, "conf", Ok(1)),
@@ -236,14 +237,32 @@ mod tests {
             ("disk-full", None, Some("7"), "", Ok(4)),
             ("clock-jumped", None, None, "", Ok(5)),
             // Cluster and node findings are distinct from fleet findings.
-            ("disk-full", None, None, "", Err((5, "the fleet has no finding \"disk-full\""))),
-            ("clock-jumped", None, Some("1"), "", Err((5, "node 1 has no finding"))),
-            ("head-rolled-back", Some("quay"), None, "", Err((5, "cluster quay has no finding"))),
-            ("source-unreadable", Some("quay"), None, "", Err((5, "--subject \"conf\""))),
-            ("source-unreadable", Some("quay"), None, "x", Err((5, "with subject \"x\""))),
-            ("disk-full", Some("pier"), None, "", Err((5, "cluster \"pier\" not found"))),
-            ("disk-full", None, Some("three"), "", Err((2, "the coordinators are one, two"))),
-            ("disk-full", None, Some("0"), "", Err((2, "coordinator \"0\" not found"))),
+            (
+                "disk-full",
+                None,
+                None,
+                "",
+                Err((Code::NothingMatches, &["fleet", "\"disk-full\""][..])),
+            ),
+            ("clock-jumped", None, Some("1"), "", Err((Code::NothingMatches, &["node 1"]))),
+            (
+                "head-rolled-back",
+                Some("quay"),
+                None,
+                "",
+                Err((Code::NothingMatches, &["cluster quay"])),
+            ),
+            (
+                "source-unreadable",
+                Some("quay"),
+                None,
+                "",
+                Err((Code::NothingMatches, &["--subject \"conf\""])),
+            ),
+            ("source-unreadable", Some("quay"), None, "x", Err((Code::NothingMatches, &["\"x\""]))),
+            ("disk-full", Some("pier"), None, "", Err((Code::ClusterNotFound, &["\"pier\""]))),
+            ("disk-full", None, Some("three"), "", Err((usage, &["one, two"]))),
+            ("disk-full", None, Some("0"), "", Err((usage, &["\"0\""]))),
         ] {
             let key = FindingKey {
                 kind: kind.to_owned(),
@@ -253,11 +272,11 @@ mod tests {
             };
             match (select_finding(&status, &key), expected) {
                 (Ok(found), Ok(at)) => assert_eq!(*found, status.findings[at], "{key:?}"),
-                (Err(error), Err((exit, said))) => {
-                    assert_eq!(error.code().exit_code(), exit, "{key:?}");
+                (Err(error), Err((code, parts))) => {
+                    assert_eq!(error.code(), code, "{key:?}");
                     let text =
                         format!("{} {}", error.message(), error.remedy().unwrap_or_default());
-                    assert!(text.contains(said), "{key:?}: {text}");
+                    assert!(parts.iter().all(|part| text.contains(part)), "{key:?}: {text}");
                 }
                 (found, expected) => panic!("{key:?}: {found:?}, not {expected:?}"),
             }

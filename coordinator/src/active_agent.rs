@@ -202,7 +202,7 @@ mod tests {
     fn attendance_keeps_latest_heartbeats_within_limit() {
         let attendance = AgentHeartbeatRegistry::default();
         let first = process(1, 10, true);
-        assert!(attendance.needs_peer_query(CLUSTER, &first, 0), "nobody is known");
+        assert!(attendance.needs_peer_query(CLUSTER, &first, 0), "no agent is known yet");
         attendance.record(CLUSTER, heard(first.clone(), 0), 1000, true);
         assert!(!attendance.needs_peer_query(CLUSTER, &first, 1000 + PEER_QUERY_INTERVAL_MS - 1));
         attendance.record(CLUSTER, heard(first.clone(), 0), 6000, false);

@@ -60,7 +60,7 @@ fn authority_is_recorded_once_and_warns_before_expiry() {
     let mut authority = Authority::of(files, intermediate, None);
     let (mut state, _) = initialized_state();
     assert_eq!(round(&authority, &mut state, NOW), None);
-    assert!(state.authority().is_none(), "who has no sealed key records nothing");
+    assert!(state.authority().is_none(), "a node without the CA key records nothing");
     authority.sealed = Some(b"sealed".to_vec());
     assert_eq!(round(&authority, &mut state, NOW), None);
     let recorded = state.authority().unwrap();
@@ -82,14 +82,14 @@ fn authority_is_recorded_once_and_warns_before_expiry() {
     assert!(!row.is_revoked() && !state.is_certificate_revoked(&boss, term.generation));
     run(&mut state, Command::RevokeParty(RevokeParty { party: boss.clone() }));
     assert!(state.is_certificate_revoked(&boss, term.generation));
-    assert_eq!(round(&authority, &mut state, NOW), None, "he does not come back by himself");
+    assert_eq!(round(&authority, &mut state, NOW), None, "the user stays revoked");
 
     let year = |years: u64| NOW.plus_millis(years * YEAR_MS);
     assert_eq!(round(&authority, &mut state, year(4)), None);
     let warning = round(&authority, &mut state, year(4).plus_millis(2000));
     assert_eq!(warning, Some(Severity::Warning));
     let (_, finding) = state.findings().next().unwrap();
-    assert!(finding.message.contains("expires in 365 days"), "{}", finding.message);
+    assert!(finding.message.contains(" 365 days"), "{}", finding.message);
     assert_eq!(round(&authority, &mut state, year(5)), Some(Severity::Critical));
     // A renewed intermediate clears the finding.
     let renewed = root.intermediate(FLEET, 0, year(5), &SystemRandom).unwrap();

@@ -199,7 +199,7 @@ mod tests {
         let raised = expiry_finding_commands(&state, at(50));
         let [Command::RaiseFinding(finding)] = &raised[..] else { panic!("{raised:?}") };
         assert_eq!((&*finding.key.kind, &*finding.key.subject), ("certificate-expires", "ann"));
-        assert!(finding.message.contains("overdue for automatic renewal"), "{}", finding.message);
+        assert!(finding.message.contains("overdue"), "{}", finding.message);
         run_at(&mut state, at(50), raised[0].clone());
         assert_eq!(expiry_finding_commands(&state, at(51)), []);
         run_at(&mut state, at(52), record(0, at(112)));

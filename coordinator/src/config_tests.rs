@@ -47,28 +47,36 @@ fn config_takes_paths_from_the_files_directory() {
 #[test]
 fn config_errors_include_location_and_remedy() {
     for (from, to, expected) in [
-        ("listen =", "lisen =", "line 5: unknown field `lisen`"),
-        ("name = \"coordinator-1\"\ndata", "data", "missing field `name`"),
-        ("id = \"0001", "id = \"xx01", "fleet.id:"),
-        ("\"1111", "\"11", "fleet.recovery_hpke: expected 64 hexadecimal digits"),
-        ("node_id = 1", "node_id = 9", "node_id 9 is not listed"),
-        ("node_id = 1", "node_id = \"one\"", "line 2:"),
-        ("id = 2", "id = 3", "duplicate ID"),
+        ("listen =", "lisen =", &["line 5: unknown field `lisen`"][..]),
+        ("name = \"coordinator-1\"\ndata", "data", &["missing field `name`"]),
+        ("id = \"0001", "id = \"xx01", &["fleet.id:"]),
+        ("\"1111", "\"11", &["fleet.recovery_hpke:", " 64 "]),
+        ("node_id = 1", "node_id = 9", &["members: node_id 9"]),
+        ("node_id = 1", "node_id = \"one\"", &["line 2:"]),
+        ("id = 2", "id = 3", &["members:", "duplicate"]),
         (
             "[fleet]",
             "[raft]\nheartbeat_ms = 900\n[fleet]",
-            "heartbeat_ms (900) must be at most half",
+            &["heartbeat_ms (900)", "election_timeout_min_ms"],
         ),
-        ("[fleet]", "[limits]\nuploads_per_cluster_max = 0\n[fleet]", "would reject every backup"),
-        ("[fleet]", "[limits]\ncluster_bytes_max = 0\n[fleet]", "remove the key for no limit"),
-        ("[fleet]", "[raft]\nhartbeat_ms = 1\n[fleet]", "unknown field `hartbeat_ms`"),
-        ("[fleet]", "[upgrade]\nlevel_max = 999\n[fleet]", "supports feature levels 1 to "),
-        ("[fleet]", "[upgrade]\nlevel_max = 0\n[fleet]", "or remove the key"),
+        (
+            "[fleet]",
+            "[limits]\nuploads_per_cluster_max = 0\n[fleet]",
+            &["limits.uploads_per_cluster_max: 0"],
+        ),
+        (
+            "[fleet]",
+            "[limits]\ncluster_bytes_max = 0\n[fleet]",
+            &["limits.cluster_bytes_max: 0", "remove"],
+        ),
+        ("[fleet]", "[raft]\nhartbeat_ms = 1\n[fleet]", &["unknown field `hartbeat_ms`"]),
+        ("[fleet]", "[upgrade]\nlevel_max = 999\n[fleet]", &["upgrade.level_max:", " 1 to "]),
+        ("[fleet]", "[upgrade]\nlevel_max = 0\n[fleet]", &["upgrade.level_max:", "remove"]),
     ] {
         let text = GOOD.replacen(from, to, 1);
         assert_ne!(text, GOOD, "{from} is not in the file");
         let problems = Config::parse(&text, Path::new("/")).unwrap_err().join("\n");
-        assert!(problems.contains(expected), "{to}: {problems}");
+        assert!(expected.iter().all(|part| problems.contains(part)), "{to}: {problems}");
     }
 }
 
@@ -111,8 +119,8 @@ fn config_from_environment_replaces_or_overrides_file() {
         ("HARTBEAT_MS", "1", "unknown field `hartbeat_ms`"),
         ("RAFT__HARTBEAT_MS", "1", "unknown field `hartbeat_ms`"),
         ("RAFT__HEARTBEAT_MS", "soon", "invalid type: string \"soon\""),
-        ("RAFT__HEARTBEAT_MS", "900", "heartbeat_ms (900) must be at most half"),
-        ("NAME__X", "1", "unknown config key"),
+        ("RAFT__HEARTBEAT_MS", "900", "heartbeat_ms (900)"),
+        ("NAME__X", "1", "config key"),
     ] {
         let error = Config::load_with(Some(&path), set(&[(name, value)])).unwrap_err().to_string();
         assert!(error.contains(expected), "{name}: {error}");

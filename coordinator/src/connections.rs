@@ -84,21 +84,25 @@ mod tests {
             (ConnectionUsage { held: all, max: 100 }, ConnectionUsage { held: agents, max: 50 })
         };
         assert_eq!(finding_command(&state, this, taken(89, 44)), None);
-        for (of, expected) in [
-            (taken(90, 0), "90 open connections; it rejects new connections at the limit of 100"),
-            (
-                taken(60, 45),
-                "45 open connections from agents; it rejects new connections at the limit of 50",
-            ),
-        ] {
+        for (of, expected) in
+            [(taken(90, 0), &[" 90 ", " 100"][..]), (taken(60, 45), &[" 45 ", "agents", " 50"])]
+        {
             let Some(Command::RaiseFinding(finding)) = finding_command(&state, this, of) else {
-                panic!("{of:?} is nothing to tell")
+                panic!("{of:?} raised no finding")
             };
-            assert!(finding.message.contains(expected), "{}", finding.message);
+            assert!(
+                expected.iter().all(|part| finding.message.contains(part)),
+                "{}",
+                finding.message
+            );
         }
         let raised = finding_command(&state, this, taken(95, 10)).expect("a finding");
         run_at(&mut state, now, raised);
-        assert_eq!(finding_command(&state, this, taken(99, 10)), None, "it stands");
+        assert_eq!(
+            finding_command(&state, this, taken(99, 10)),
+            None,
+            "the finding is already open"
+        );
         assert_eq!(finding_command(&state, this, taken(75, 10)), None);
         assert_eq!(finding_command(&state, this, taken(74, 38)), None);
         assert!(matches!(

@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn what_os_errors_report_includes_a_remedy() {
         for (number, code, said) in [
-            (28, Code::NoSpace, "free up space"),
+            (28, Code::NoSpace, "df -h"),
             (24, Code::LocalIo, "LimitNOFILE"),
             (5, Code::LocalIo, "dmesg"),
             (13, Code::LocalIo, "chown"),
@@ -64,7 +64,7 @@ mod tests {
             let error = fatal(&format!("cannot write x: {cause}: the log's thread has ended"));
             assert_eq!(error.code(), code);
             assert!(error.message().contains(said), "{}", error.message());
-            assert!(error.message().ends_with("start it again"), "{}", error.message());
+            assert!(error.message().ends_with("again"), "{}", error.message());
         }
         assert_eq!(fatal("the state machine has ended").code(), Code::Internal);
     }

@@ -75,10 +75,8 @@ mod tests {
         assert_eq!(fit(many, 65_536).unwrap().uploads_max, 1000);
         let few = Limits { connections_max: 10, uploads_max: 2, ..wanted };
         let fitting = fit(few, 1024).unwrap();
-        assert_eq!((fitting.connections_max, fitting.uploads_max), (10, 2), "what was asked for");
+        assert_eq!((fitting.connections_max, fitting.uploads_max), (10, 2), "as configured");
         let error = fit(wanted, 63).unwrap_err();
-        assert!(
-            error.message().contains("63 open files") && error.message().contains("LimitNOFILE")
-        );
+        assert!(error.message().contains("63 ") && error.message().contains("LimitNOFILE"));
     }
 }

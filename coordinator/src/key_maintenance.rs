@@ -87,12 +87,12 @@ mod tests {
         let (mut state, founded) = initialized_state();
         let day = |days: u64| founded.plus_millis(days * DAY_MS);
         assert_eq!(due(&state, day(179)), None);
-        let raise = due(&state, day(180)).expect("nobody showed one for half a year");
+        let raise = due(&state, day(180)).expect("no key was checked for 180 days");
         let Command::RaiseFinding(finding) = &raise else { panic!("{raise:?}") };
         assert_eq!(finding.key.kind, "recovery-shares-not-attested");
         assert!(finding.message.contains("180 days"), "{}", finding.message);
         run_at(&mut state, day(180), raise);
-        assert_eq!(due(&state, day(181)), None, "said once");
+        assert_eq!(due(&state, day(181)), None, "raised once");
 
         let key = RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] }.fingerprint();
         for index in [1, 4] {

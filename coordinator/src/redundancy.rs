@@ -114,20 +114,30 @@ mod tests {
         let off = FindingsConfig { few_voters_after_seconds: 0, ..config };
         assert_eq!(finding_command(off, &state, &one, later), None);
 
-        for (now, said) in [
-            (one, "add coordinators until"),
-            (membership(&[1], &all), "node promote two`, `strongroom node promote three`"),
-            (membership(&[1], &all[..2]), "node promote two`; then add another"),
-            (membership(&[1, 2], &all), "node promote three`. If"),
-            (membership(&[1, 2], &all[..2]), "add coordinators until"),
+        // Columns: membership, nodes to promote, whether another node must join.
+        for (now, promote, must_join) in [
+            (one, &["NAME"][..], true),
+            (membership(&[1], &all), &["two", "three"], false),
+            (membership(&[1], &all[..2]), &["two"], true),
+            (membership(&[1, 2], &all), &["three"], false),
+            (membership(&[1, 2], &all[..2]), &["NAME"], true),
         ] {
-            let raised =
-                finding_command(config, &state, &now, later).expect("another state, other words");
+            let raised = finding_command(config, &state, &now, later)
+                .expect("a new membership updates the finding");
             let Command::RaiseFinding(finding) = &raised else { panic!("{raised:?}") };
             assert_eq!((&*finding.key.kind, finding.severity), ("few-voters", Severity::Warning));
-            assert!(finding.remedy.contains(said), "{}", finding.remedy);
+            let remedy = &finding.remedy;
+            let commands = remedy.split('`');
+            let named: Vec<&str> =
+                commands.filter_map(|text| text.strip_prefix("strongroom node promote ")).collect();
+            assert_eq!(named, promote, "{remedy}");
+            assert_eq!(remedy.contains("strongroom node token"), must_join, "{remedy}");
             run_at(&mut state, later, raised);
-            assert_eq!(finding_command(config, &state, &now, later), None, "it stands");
+            assert_eq!(
+                finding_command(config, &state, &now, later),
+                None,
+                "the finding is already open"
+            );
         }
         let cleared = finding_command(config, &state, &membership(&[1, 2, 3], &all), later);
         assert!(matches!(cleared, Some(Command::ClearFinding(_))), "{cleared:?}");

@@ -168,7 +168,11 @@ mod tests {
         let raised = owed(&mut watch, &state, at(548));
         assert!(matches!(&raised[..], [Command::RaiseFinding(_)]), "{raised:?}");
         run_at(&mut state, at(548), raised[0].clone());
-        assert_eq!(owed(&mut SilenceWatch::default(), &state, at(549)), [], "it stands");
+        assert_eq!(
+            owed(&mut SilenceWatch::default(), &state, at(549)),
+            [],
+            "the finding is already open"
+        );
 
         run_at(&mut state, at(600), raise(FindingScope::Fleet, "restored", "9".to_owned()));
         let cleared = owed(&mut watch, &state, at(601));
@@ -199,7 +203,7 @@ mod tests {
             assert_eq!((&*finding.key.kind, finding.severity), ("agent-silent", severity));
             assert!(finding.message.contains(&format!("for {hours} hours")), "{}", finding.message);
             run_at(&mut state, at(hours), raised[0].clone());
-            assert_eq!(owed(&mut watch, &state, at(hours + 1)), [], "it stands");
+            assert_eq!(owed(&mut watch, &state, at(hours + 1)), [], "the finding is already open");
         }
         // Simulate a backup committed an hour ago.
         assert!(matches!(owed(&mut watch, &state, at(1))[..], [Command::ClearFinding(_)]));

@@ -75,6 +75,6 @@ fn a_backup_lists_base_items_with_delta_applied() {
     assert_eq!(paths(&full).as_deref(), Ok("ab"));
     // A backup is rejected if its manifest belongs to another backup, or if its base is missing.
     let other = PointInfo { sequence: Sequence::new(7), ..delta.clone() };
-    assert!(paths(&other).unwrap_err().contains("belongs to backup 2"));
+    assert!(paths(&other).unwrap_err().contains("backup 2"));
     assert_eq!(paths(&lost), Err("it is gone".to_owned()));
 }

@@ -509,7 +509,7 @@ mod tests {
                 assert_eq!(patterns.matches(b"a b/c"), below, "{glob}");
             }
         }
-        assert!(Patterns::new(&["*/"]).unwrap().matches(b"a b"), "what is taken is not lost");
+        assert!(Patterns::new(&["*/"]).unwrap().matches(b"a b"), "an accepted pattern matches");
     }
 
     #[test]

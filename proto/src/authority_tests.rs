@@ -156,7 +156,7 @@ fn certificates_carry_generation_and_renewal_time() {
         let ends = NOW.plus_millis(ends_ms);
         assert_eq!(facts, CertificateMetadata { generation, authority: 0, made: NOW, ends });
         assert_eq!(facts.renewal_time(), NOW.plus_millis(renews_ms));
-        assert_eq!(Identity::from_certificate(&leaf).unwrap(), ann, "and who it is");
+        assert_eq!(Identity::from_certificate(&leaf).unwrap(), ann, "the identity is preserved");
         assert!(is_trusted(&root, &certified.chain, NOW));
         assert!(!is_trusted(&root, &certified.chain, ends.plus_millis(1000)));
     }

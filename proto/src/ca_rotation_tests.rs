@@ -75,7 +75,7 @@ fn invariant_k3_new_root_needs_link_from_trusted_root() {
     assert_eq!(resolve_trusted_roots(&trusted, &both).unwrap(), [der(&third), der(&second)]);
     let mut gap = both.clone();
     gap.former[0].link = link(&stranger, &second);
-    assert!(resolve_trusted_roots(&trusted, &gap).is_err(), "a step nobody vouches for");
+    assert!(resolve_trusted_roots(&trusted, &gap).is_err(), "a link signed by an untrusted CA");
     assert_eq!(
         resolve_trusted_roots(&[der(&third)], &both).unwrap(),
         [der(&third)],

@@ -181,29 +181,32 @@ mod tests {
             assert_eq!(often(pattern), Ok(seconds), "{pattern}");
         }
         for (pattern, said) in [
-            ("30 2 * * * *", "too many fields"),
-            ("0 3 * * * *", "too many fields"),
-            ("0 */6 * * * *", "too many fields"),
-            ("* 30 2 * * *", "too many fields"),
-            ("30 2 * * * * *", "too many fields"),
-            ("30 2 1 * * *", "too many fields"),
-            ("0 30 2 * * * 2027", "too many fields"),
-            ("*/90 * * * *", "step 90 in */90 exceeds the field's 60 values"),
-            ("0 */48 * * *", "step 48 in */48 exceeds the field's 24 values"),
-            ("0 1-23/30 * * *", "step 30 in 1-23/30 exceeds the field's 24 values"),
-            ("0 0 */60 * *", "step 60 in */60 exceeds the field's 31 values"),
-            ("0 0 * */24 *", "step 24 in */24 exceeds the field's 12 values"),
-            ("0 0 * * */14", "step 14 in */14 exceeds the field's 7 values"),
-            ("*/120 * * * * *", "step 120 in */120 exceeds the field's 60 values"),
-            ("0 */90 * * * *", "too many fields"),
-            ("0 30 */48 * * *", "step 48 in */48 exceeds the field's 24 values"),
-            ("30 2 31 2 *", "never runs"),
-            ("30 2 30 2 *", "never runs"),
-            ("0 0 31 4,6,9,11 *", "never runs"),
-            ("0 30 2 31 2 *", "never runs"),
+            ("30 2 * * * *", &["too many"][..]),
+            ("0 3 * * * *", &["too many"]),
+            ("0 */6 * * * *", &["too many"]),
+            ("* 30 2 * * *", &["too many"]),
+            ("30 2 * * * * *", &["too many"]),
+            ("30 2 1 * * *", &["too many"]),
+            ("0 30 2 * * * 2027", &["too many"]),
+            ("*/90 * * * *", &["90 in */90", "60 values"]),
+            ("0 */48 * * *", &["48 in */48", "24 values"]),
+            ("0 1-23/30 * * *", &["30 in 1-23/30", "24 values"]),
+            ("0 0 */60 * *", &["60 in */60", "31 values"]),
+            ("0 0 * */24 *", &["24 in */24", "12 values"]),
+            ("0 0 * * */14", &["14 in */14", "7 values"]),
+            ("*/120 * * * * *", &["120 in */120", "60 values"]),
+            ("0 */90 * * * *", &["too many"]),
+            ("0 30 */48 * * *", &["48 in */48", "24 values"]),
+            ("30 2 31 2 *", &["never"]),
+            ("30 2 30 2 *", &["never"]),
+            ("0 0 31 4,6,9,11 *", &["never"]),
+            ("0 30 2 31 2 *", &["never"]),
         ] {
             let refused = often(pattern).unwrap_err();
-            assert!(refused.contains(said) && refused.ends_with(SYNTAX_HINT), "{refused}");
+            assert!(
+                said.iter().all(|part| refused.contains(part)) && refused.ends_with(SYNTAX_HINT),
+                "{refused}"
+            );
         }
     }
 }

@@ -158,7 +158,7 @@ mod tests {
                    [[sources]]\nkind = \"directory\"\nname = \"b\"\npath = \"/b\"\n";
         assert!(
             !SourceConfigDigests::load(temp.path(), &sources(two)).are_changed(),
-            "nobody took notes"
+            "no digests were saved"
         );
         let none =
             serde_json::to_vec(&SavedConfigDigests { version: VERSION, sources: Digests::new() });

@@ -242,7 +242,7 @@ fn emptied_is_detected_even_for_small_sources() {
         assert_eq!(kinds, expected, "{points:?}");
     }
     let [(_, message)] = &findings_after(&[mounted.clone(), emptied])[..] else { panic!("one") };
-    assert!(message.starts_with("1 directory or namespace is now empty; it had 9 items"));
+    assert!(message.starts_with("1 directory") && message.contains(" 9 items"), "{message}");
     let [(_, message)] = &findings_after(&[vault, vec!["README"]])[..] else { panic!("one") };
     let expected = "the source lost all of its 4 items and now has 1 new item; last full point: 1";
     assert_eq!(message, expected);
@@ -266,7 +266,7 @@ fn emptied_is_detected_after_restart_until_user_clears() {
     assert_eq!((found.len(), &*found[0].kind), (1, "source-emptied"));
     watch.notes.losses[0].told = true;
     watch.forget_cleared(&found);
-    assert_eq!(watch.notes.losses.len(), 1, "it stands");
+    assert_eq!(watch.notes.losses.len(), 1, "the finding is still open");
     watch.forget_cleared(&[]);
     look(&mut watch, 3, &[]);
     assert_eq!((watch.notes.losses.len(), watch.unreported_findings().len()), (0, 0));

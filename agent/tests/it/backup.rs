@@ -234,7 +234,7 @@ async fn backup_after_large_change_is_full_and_repacks() {
 
     let asked = story.try_backup(true).await.unwrap();
     assert!(asked.base_manifest_id.is_empty());
-    assert!(asked.added_bytes > 40 * 3000, "everything was sealed anew");
+    assert!(asked.added_bytes > 40 * 3000, "everything was encrypted again");
     let copy = story.path("again");
     story.restore(4, &copy).await;
     tree::assert_equal(&source, &copy);
@@ -259,7 +259,7 @@ async fn backup_rejects_keys_that_are_not_pinned() {
     story.fleet.lock().recovery = Some(other);
     let error = story.try_backup(false).await.unwrap_err();
     assert_eq!(error.code(), Code::WrongKey);
-    assert!(error.to_string().contains("trusts only"), "{error}");
+    assert!(matches!(error, agent::backup::BackupError::OtherRecoveryKey { .. }), "{error}");
 
     story.fleet.lock().recovery = right;
     let ours = story.fleet.lock().signing_key.clone();
@@ -422,7 +422,7 @@ async fn a_reader_renews_its_lease_until_it_ends() {
         }
     }
     assert!(calls.get("renew_read_lease") >= Some(&3), "{calls:?}");
-    assert_eq!(calls["open_read_lease"], 2, "it is taken anew");
+    assert_eq!(calls["open_read_lease"], 2, "the lease is reopened");
     store.end().await;
     assert!(story.fleet.take_calls().contains_key("end_read_lease"));
     tokio::time::sleep(std::time::Duration::from_millis(200)).await;
@@ -446,7 +446,7 @@ async fn invariant_k3_agent_detects_lost_acknowledged_backups() {
     }
     story.start_agent();
     let point = story.backup().await;
-    assert_eq!(point.sequence, 2, "what protects goes on");
+    assert_eq!(point.sequence, 2, "backups continue");
     let found = story.fleet.lock().findings.keys().cloned().collect::<Vec<_>>();
     assert_eq!(found, [("head-rolled-back".to_owned(), String::new())]);
     tree::write(&story.source(), "file", b"four");

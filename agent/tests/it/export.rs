@@ -110,19 +110,19 @@ async fn export_cut_short_at_any_block_is_refused() {
         }
     }
     for (begin, said) in [
-        (&b""[..], "it is empty"),
-        (b"\x1f\x8b\x08\x00", "with gunzip"),
-        (b"\x28\xb5\x2f\xfd\x04", "with unzstd"),
-        (b"srshare1", "does not begin with point.json"),
+        (&b""[..], "empty"),
+        (b"\x1f\x8b\x08\x00", "gunzip"),
+        (b"\x28\xb5\x2f\xfd\x04", "unzstd"),
+        (b"srshare1", "point.json"),
     ] {
         std::fs::write(&cut, begin).unwrap();
-        let foreign = ExportPointStore::open(&cut, &story.env).await.err().unwrap().to_string();
+        let foreign = ExportPointStore::open(&cut, &story.env).await.err().unwrap();
         assert!(
-            foreign.contains("is not a strongroom export") && foreign.contains(said),
+            matches!(&foreign, ExportError::NotAnExport { what, .. } if what.contains(said)),
             "{foreign}"
         );
         let partial = ExportPointStore::open_partial(&cut, &story.env).await.err().unwrap();
-        assert_eq!(partial.to_string(), foreign);
+        assert_eq!(partial.to_string(), foreign.to_string());
     }
     std::fs::write(&cut, [&whole[..], &[0; 512]].concat()).unwrap();
     let longer = ExportPointStore::open(&cut, &story.env).await.err().unwrap();

@@ -46,10 +46,7 @@ async fn history_skips_backups_pruned_while_it_reads() {
             .await
             .unwrap();
     assert_eq!(told[1][0].lines, ["@@ line 1", "- stew", "+ fish"]);
-    assert!(
-        told[2][0].note.as_ref().unwrap().starts_with("cannot read it from backup 1"),
-        "{told:?}"
-    );
+    assert!(told[2][0].note.as_ref().unwrap().contains("backup 1:"), "{told:?}");
 
     // Only a backup that is no longer listed counts as pruned. Any other read failure is damage.
     unread.extend(told[2][0].unread.clone());

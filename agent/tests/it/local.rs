@@ -181,7 +181,7 @@ async fn local_errors_reach_caller_and_stale_epoch_stops_agent() {
     last(client.backup_now(request).await.unwrap().into_inner()).await.unwrap();
     std::fs::rename(story.source(), story.path("gone")).unwrap();
     let error = last(client.backup_now(request).await.unwrap().into_inner()).await.unwrap_err();
-    assert!(error.message().contains("cannot open the source directory"), "{error}");
+    assert!(error.message().contains(story.source().to_str().unwrap()), "{error}");
     assert_eq!(code(error), Code::LocalIo);
     let out_of_reach = ("source-out-of-reach".to_owned(), "directory".to_owned());
     assert!(story.fleet.lock().findings.contains_key(&out_of_reach));

@@ -36,7 +36,7 @@ async fn invariant_a1_the_recovery_key_alone_opens_everything() {
     // be compared.
     assert_eq!(point.origin(), BundleOrigin::Unproven(point.signer().fingerprint()));
     assert_eq!(point.freshness(), Some(Freshness::Unproven));
-    assert!(heads.cluster(CLUSTER).is_none(), "what is not proven is no measure of later ones");
+    assert!(heads.cluster(CLUSTER).is_none(), "an unverified backup is not pinned");
     let to = story.path("new/place");
     let report = restore(&point, &options(&to)).await.unwrap();
     tree::assert_equal(&story.source(), &to);
@@ -80,7 +80,7 @@ async fn restore_again_finds_nothing_to_do() {
     let report = story.restore(1, &to).await;
     assert_eq!(report.totals.create, 2);
     let left = partials(&to);
-    assert_eq!(left, std::slice::from_ref(&partial), "what another made stays");
+    assert_eq!(left, std::slice::from_ref(&partial), "another process's file is kept");
     std::fs::remove_file(to.join(&partial)).unwrap();
     tree::times(&to, ".", 0, 0);
     story.restore(1, &to).await;
@@ -356,9 +356,10 @@ async fn keys_that_are_wrong_fail_before_decryption() {
     };
     assert_eq!(open(DecryptionKey::Kek(Kek::generate(random))).await.code(), Code::WrongKey);
     let stranger = bundle::RecoverySecret::generate(random);
+    let fingerprint = stranger.public().fingerprint().to_string();
     let error = open(DecryptionKey::Recovery(stranger)).await;
     assert_eq!(error.code(), Code::WrongKey);
-    assert!(error.to_string().contains("recovery key"), "{error}");
+    assert!(error.to_string().contains(&fingerprint), "{error}");
     let missing = DecryptionKey::from_kek_file(&story.path("nowhere")).err().unwrap();
     assert_eq!(missing.code(), Code::KeyMissing);
     std::fs::write(story.path("short"), "strongroom-store-secret-v1\nkey 00ff\n").unwrap();
@@ -425,7 +426,7 @@ async fn invariant_k3_rolled_back_manifest_is_rejected() {
     let mut heads = KnownHeads::load(&story.path("pins.json")).unwrap();
     let store = story.store(PointSelector::Newest).await;
     let point = OpenedPoint::open(store, &story.kek(), &mut heads, &story.env).await.unwrap();
-    assert_eq!(point.origin(), BundleOrigin::Proven, "only who has the KEK can make its wrap");
+    assert_eq!(point.origin(), BundleOrigin::Proven, "the wrap requires the cluster key");
     heads.pin(FLEET, CLUSTER, CLUSTER_NAME, *point.signer()).unwrap();
     heads.save().unwrap();
 

@@ -78,7 +78,7 @@ fn authority_frozen_v1_file_opens() {
     let path = directory().join(FROZEN);
     if let Ok(mut file) = fs::File::create_new(&path) {
         file.write_all(&seal()).unwrap();
-        panic!("{FROZEN} was missing and is written anew: was it deleted by mistake?");
+        panic!("{FROZEN} was missing and has been recreated: was it deleted by mistake?");
     }
     let bytes = fs::read(path).unwrap();
     assert_eq!(hex::encode(Sha256::digest(&bytes)), FROZEN_SHA256);

@@ -193,7 +193,10 @@ fn damaged_files_do_not_open() {
 fn not_a_bundle_and_newer_version_have_distinct_errors() {
     let world = ClusterFixture::new(1);
     let error = verify_bytes(&[b'x'; 4000], &BundleExpectation::anything()).unwrap_err();
-    assert_eq!(error.to_string(), "not a strongroom bundle: the first bytes are wrong");
+    assert!(
+        matches!(error, OpenError::Header(proto_types::HeaderError::NotABundle { place: "first" })),
+        "{error}"
+    );
     let mut newer = world.config.clone();
     newer[8] = 1 + BundleFormat::NEWEST.number() as u8;
     let error = verify_bytes(&newer, &BundleExpectation::anything()).unwrap_err();

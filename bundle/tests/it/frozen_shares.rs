@@ -90,7 +90,7 @@ fn frozen_shares_are_never_written_again() {
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::AlreadyExists, "{name}"),
             Ok(mut file) => {
                 file.write_all(text.as_bytes()).unwrap();
-                panic!("{name} was missing and is written anew: was it deleted by mistake?");
+                panic!("{name} was missing and has been recreated: was it deleted by mistake?");
             }
         }
     }

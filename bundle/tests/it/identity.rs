@@ -265,7 +265,10 @@ fn lead_and_header_name_the_same_kind() {
     let world = ClusterFixture::new(1);
     let forged = forge_header(&world.full_file, |header| header.kind = BundleKind::Config);
     let error = verify_bytes(&forged, &BundleExpectation::anything()).unwrap_err();
-    assert_eq!(error.to_string(), "the bundle's header field kind is not valid");
+    assert!(
+        matches!(error, OpenError::Header(proto_types::HeaderError::Field { field: "kind" })),
+        "{error}"
+    );
 }
 
 #[test]

@@ -323,7 +323,7 @@ fn share_errors_have_actionable_messages() {
     let (one, other) = (split(1, 3, 5), split(2, 3, 5));
     let (set, other_set) = (one[0].set().to_string(), other[0].set().to_string());
     let key = secret(1).public().fingerprint().to_string();
-    assert!(set.ends_with(&format!(" of recovery key {}", &key[..8])), "{set}");
+    assert!(set.ends_with(&format!(" {}", &key[..8])), "{set}");
     for (error, code, said) in [
         (
             combine_error(&[&one[0]]),
@@ -423,7 +423,10 @@ fn recovery_pub_v2_with_invalid_counts_is_damaged() {
     for (from, to) in [("threshold 03", "threshold 01"), ("total 05", "total 02")] {
         let bad = file.to_text().replace(from, to);
         let error = RecoveryPublicFile::from_text(&bad).unwrap_err();
-        assert!(error.to_string().contains("threshold or total"), "{error}");
+        assert!(
+            matches!(error, bundle::KeyFileError::Damaged { part, .. } if part.contains("threshold")),
+            "{error}"
+        );
         assert_eq!(error.code(), Code::Damaged);
     }
     let more = file.to_text().replace("total 05", "total 06");

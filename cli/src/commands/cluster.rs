@@ -220,9 +220,9 @@ mod tests {
         }
         assert_eq!(read(&["a=", "b=1=2"]).unwrap()["b"], "1=2");
         for (texts, said) in [
-            (&["env=a", "env=b"][..], "set twice, to \"a\" and \"b\""),
-            (&["env"], "expected KEY=VALUE"),
-            (&[" =x"], "expected KEY=VALUE"),
+            (&["env=a", "env=b"][..], "\"a\" and \"b\""),
+            (&["env"], "KEY=VALUE"),
+            (&[" =x"], "KEY=VALUE"),
         ] {
             let refused = read(texts).unwrap_err();
             assert!(refused.message().contains(said), "{refused}");

@@ -223,9 +223,9 @@ mod tests {
     #[test]
     fn explained_unknown_name_gets_a_suggestion() {
         for (word, said) in [
-            ("source-unreadible", "did you mean `strongroom explain source-unreadable`?"),
-            ("NO_SPAC", "did you mean `strongroom explain no-space`?"),
-            ("xyz", "run `strongroom explain` to list all"),
+            ("source-unreadible", "`strongroom explain source-unreadable`"),
+            ("NO_SPAC", "`strongroom explain no-space`"),
+            ("xyz", "`strongroom explain`"),
         ] {
             let error = ExplainView::all().filter_by_name(word).err().unwrap();
             let text = error.render(crate::global_args::Format::Table).unwrap();

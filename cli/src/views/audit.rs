@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn audit_entry_round_trips_and_rejects_inconsistent_fields() {
         let view = sample();
-        let entry = view.entry().expect("it says one");
+        let entry = view.entry().expect("the view is a valid entry");
         assert_eq!(EntryView::of_entry(&entry, [9; 32]), view);
         let text = serde_json::to_string(&view).unwrap();
         assert_eq!(serde_json::from_str::<EntryView>(&text).unwrap(), view);

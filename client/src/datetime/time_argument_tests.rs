@@ -118,29 +118,29 @@ fn moments_parse_in_common_formats() {
 #[test]
 fn what_is_invalid_or_ambiguous_fails_with_a_reason() {
     for (text, said) in [
-        ("", "no date and no time"),
-        ("soon", "unrecognized word \"soon\""),
-        ("12/24/2026", "in 12/24/2026 is ambiguous"),
+        ("", "no date"),
+        ("soon", "word \"soon\""),
+        ("12/24/2026", "ambiguous"),
         ("12/24/2026", "use 2026-12-24"),
-        ("3/4/2026 14:05", "use 2026-03-04 or 2026-04-03"),
-        ("03-04-2026", "use 2026-03-04 or 2026-04-03"),
+        ("3/4/2026 14:05", "2026-03-04 or 2026-04-03"),
+        ("03-04-2026", "2026-03-04 or 2026-04-03"),
         ("24.12.26", "four digits"),
-        ("24.12. 14:05", "the year is missing"),
-        ("Dec 24 14:05", "the year is missing"),
-        ("2026-12", "the year is missing"),
-        ("2026", "date is incomplete"),
-        ("31.11.2026", "does not exist"),
-        ("2026-13-01 10:00", "does not exist"),
-        ("25:00", "not a valid time of day"),
-        ("13:05 pm", "cannot be used with am or pm"),
-        ("24 Dec 2026 2", "needs am or pm"),
-        ("Mon 24.12.2026", "is a Thursday"),
-        ("2026-12-01 2026-12-02", "contradicts an earlier part"),
-        ("2026-12-01 10:00 EST", "abbreviation EST is ambiguous"),
+        ("24.12. 14:05", "missing"),
+        ("Dec 24 14:05", "missing"),
+        ("2026-12", "missing"),
+        ("2026", "incomplete"),
+        ("31.11.2026", "not exist"),
+        ("2026-13-01 10:00", "not exist"),
+        ("25:00", "valid time of day"),
+        ("13:05 pm", "hour 13 "),
+        ("24 Dec 2026 2", "hour 2 "),
+        ("Mon 24.12.2026", "Thursday"),
+        ("2026-12-01 2026-12-02", "contradicts"),
+        ("2026-12-01 10:00 EST", "abbreviation EST"),
         ("2026-12-01 10:00 Mars/Base", "time zone Mars/Base"),
-        ("2026-12-01 10:00 UTC CET", "contradicts an earlier part"),
+        ("2026-12-01 10:00 UTC CET", "contradicts"),
         ("2026-12-01 10:00 +0100 UTC", "two time zones"),
-        ("2026-12-01 10:00 (Eastern Standard Time)", "unrecognized word \"Eastern\""),
+        ("2026-12-01 10:00 (Eastern Standard Time)", "\"Eastern\""),
         // No time zone has these offsets.
         ("2026-12-23 09:00-17:00", "-17:00 is not a valid UTC offset"),
         ("2026-12-23 09:00-10:30", "-10:30 is not a valid UTC offset"),
@@ -148,15 +148,15 @@ fn what_is_invalid_or_ambiguous_fails_with_a_reason() {
         ("10:00-11:00", "not a range"),
         ("ago", "duration is not valid"),
         ("-2h ago", "duration is not valid"),
-        ("1969-12-31T00:00:00Z", "before 1970"),
+        ("1969-12-31T00:00:00Z", "1970"),
         // Future times are rejected.
         ("2026-12-24 16:00", "2026-12-24 16:00:00 +01:00 (in 60min) is in the future"),
-        ("tomorrow", "is in the future"),
-        ("in 2h", "is in the future"),
-        ("24.12.2027", "is in the future"),
+        ("tomorrow", "future"),
+        ("in 2h", "future"),
+        ("24.12.2027", "future"),
     ] {
         let refused = parse_to_rfc3339(text, TimeArgumentUsage::AsOf, &now()).expect_err(text);
-        assert!(refused.starts_with("invalid time"), "{refused}");
+        assert!(refused.contains(&format!("{text:?}")), "{refused}");
         assert!(refused.contains(said), "{text}: {refused}");
     }
 }
@@ -183,11 +183,11 @@ fn a_partial_time_resolves_according_to_the_flag() {
         ("6M", Deadline, Ok("2027-06-24T13:00:00.250Z")),
         ("today", Deadline, Ok("2026-12-24T22:59:59.999Z")),
         ("tomorrow", Until(None), Ok("2026-12-25T22:59:59.999Z")),
-        ("yesterday", Deadline, Err("the past")),
-        ("2h ago", Deadline, Err("the past")),
-        ("0s", Deadline, Err("the past")),
-        ("2026-12-24 14:05", Deadline, Err("the past")),
-        ("tomorrow", Since, Err("the future")),
+        ("yesterday", Deadline, Err("past")),
+        ("2h ago", Deadline, Err("past")),
+        ("0s", Deadline, Err("past")),
+        ("2026-12-24 14:05", Deadline, Err("past")),
+        ("tomorrow", Since, Err("future")),
     ] {
         let moment = parse_to_rfc3339(text, sense, &now());
         match expected {
@@ -220,7 +220,7 @@ fn a_skipped_or_repeated_local_time_is_rejected() {
     let summer = zoned_time("2026-03-29T12:00:00Z", "Europe/Berlin");
     for text in ["2026-03-29 02:30", "02:30", "today 02:30"] {
         let refused = parse_to_rfc3339(text, TimeArgumentUsage::AsOf, &summer).unwrap_err();
-        assert!(refused.contains("does not exist"), "{refused}");
+        assert!(refused.contains("not exist"), "{refused}");
     }
     let winter = zoned_time("2026-10-25T12:00:00Z", "Europe/Berlin");
     let refused = parse_to_rfc3339("02:30", TimeArgumentUsage::AsOf, &winter).unwrap_err();

@@ -276,10 +276,10 @@ mod tests {
         let voters = Voters::of(nodes([1, 2, 3]));
         let agree = |yes, no| ProbeResponses { yes, no }.agree(&voters);
         assert!(agree(nodes([1, 2]), nodes([3])));
-        assert!(agree(nodes([1]), nodes([])), "the others cannot look");
-        assert!(!agree(nodes([1]), nodes([2])), "nobody knows which of them is right");
+        assert!(agree(nodes([1]), nodes([])), "the others cannot probe the bucket");
+        assert!(!agree(nodes([1]), nodes([2])), "a tie is not agreement");
         assert!(!agree(nodes([1]), nodes([2, 3])));
-        assert!(agree(nodes([1]), nodes([4])), "who does not vote has no say");
+        assert!(agree(nodes([1]), nodes([4])), "non-voters are ignored");
     }
 
     #[test]

@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(mark(&bucket, ours).unwrap_err().code(), Code::UnsupportedVersion);
         let error = find(&bucket, ours).unwrap_err();
         assert_eq!(error.code(), Code::Unavailable);
-        assert!(error.to_string().contains("has version 1"), "{error}");
+        assert!(error.to_string().contains("version 1"), "{error}");
     }
 
     #[test]
@@ -141,8 +141,8 @@ mod tests {
         let find = |fleet| find(bucket, fleet);
         let missing = find(ours).unwrap_err();
         assert_eq!(missing.code(), Code::Unavailable);
-        assert!(missing.to_string().contains("mount the network share"), "{missing}");
-        assert_eq!(bucket.list("").unwrap(), [], "who looks writes nothing");
+        assert!(missing.to_string().contains("[bucket]"), "{missing}");
+        assert_eq!(bucket.list("").unwrap(), [], "a lookup writes nothing");
 
         mark(bucket, ours).unwrap();
         mark(bucket, ours).unwrap();

@@ -204,8 +204,8 @@ mod tests {
         for (own, theirs, active, blamed) in [
             (levels(ONE, TWO), levels(ONE, TWO), TWO, None),
             (levels(ONE, TWO), levels(ONE, ONE), ONE, None),
-            (levels(ONE, TWO), levels(ONE, ONE), TWO, Some("upgrade it")),
-            (levels(TWO, THREE), levels(ONE, ONE), ONE, Some("upgrade it")),
+            (levels(ONE, TWO), levels(ONE, ONE), TWO, Some("upgrade.level_max")),
+            (levels(TWO, THREE), levels(ONE, ONE), ONE, Some("upgrade.level_max")),
             (levels(ONE, ONE), levels(TWO, THREE), ONE, Some("upgrade this coordinator")),
             (levels(ONE, TWO), levels(TWO, THREE), TWO, None),
         ] {

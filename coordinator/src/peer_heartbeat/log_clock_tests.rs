@@ -104,7 +104,7 @@ fn invariant_t1_step_over_five_minutes_is_jump() {
             let nodes = [1, 2].map(NodeId::new).into();
             let jump = ClockJump { by_ms: step, elapsed_known: true, nodes };
             assert_eq!(verdict, ClockRoundResult::Jumped(jump), "{step}");
-            assert_eq!(clock.now(AT + 10), Some(known(10)), "it goes on from before the jump");
+            assert_eq!(clock.now(AT + 10), Some(known(10)), "the clock ignores the jump");
         } else {
             assert!(matches!(verdict, ClockRoundResult::Median { .. }), "{step}: {verdict:?}");
             assert_eq!(clock.now(AT + 10), Some(known(step + 10)));

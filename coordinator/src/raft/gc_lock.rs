@@ -131,8 +131,8 @@ mod tests {
         let waits = async |reading: &mut std::pin::Pin<&mut _>| {
             tokio::time::timeout(Duration::from_secs(1), reading).await
         };
-        assert!(waits(&mut reading).await.is_err(), "two entries are on their way");
-        assert!(staying.try_begin_deletion().is_none(), "who waits is not overtaken for ever");
+        assert!(waits(&mut reading).await.is_err(), "two entries are in flight");
+        assert!(staying.try_begin_deletion().is_none(), "a waiter is not starved");
         drop(one);
         assert!(waits(&mut reading).await.is_err(), "one is");
         drop(other);

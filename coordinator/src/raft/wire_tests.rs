@@ -148,6 +148,6 @@ fn wire_snapshot_bytes_of_version_1_are_frozen() {
 fn wire_rejects_other_version_with_clear_error() {
     let newer = read_vote_reply(&[2, 8, 5]).expect_err("version 2");
     assert_eq!(newer.code(), Code::UnsupportedVersion);
-    assert!(newer.message().contains("upgrade the older node"), "{newer}");
+    assert!(newer.message().contains("version 2"), "{newer}");
     assert_eq!(read_vote_reply(&[]).expect_err("nothing").code(), Code::InvalidArgument);
 }

@@ -214,7 +214,7 @@ mod tests {
             let _ = tokio::time::timeout(LONG, under_way.gather(&mut waiting, batch)).await;
             begun.elapsed()
         };
-        assert_eq!(waits(&mut batch).await, Duration::ZERO, "nobody is in front of it");
+        assert_eq!(waits(&mut batch).await, Duration::ZERO, "the queue is empty");
         let first = under_way.begin();
         assert!((LINGER_MAX..LONG).contains(&waits(&mut batch).await), "it is alone");
         for _ in 1..CONCURRENT_BATCH_ENTRIES_MIN {

@@ -73,5 +73,5 @@ fn a_removed_schedule_is_reported() {
 fn a_recreated_fleet_saves_nothing_until_restored() {
     let state = fleet();
     assert!(!waits_for_restore(&state, true), "a new one");
-    assert!(waits_for_restore(&state, false), "its first coordinator goes on behind the lost ones");
+    assert!(waits_for_restore(&state, false), "a fleet that replaces lost coordinators");
 }

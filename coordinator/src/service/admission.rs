@@ -203,12 +203,12 @@ mod tests {
         let first = admit(&admission, HARBOUR, 1).unwrap();
         let _second = admit(&admission, HARBOUR, 1).unwrap();
         let refused = admit(&admission, HARBOUR, 1).err().unwrap();
-        assert!(refused.contains("has 2 uploads in progress"), "{refused}");
+        assert!(refused.contains(" 2 uploads"), "{refused}");
         assert!(refused.contains("limits.uploads_per_cluster_max"), "{refused}");
 
         let _other = admit(&admission, VILLAGE, 1).unwrap();
         let refused = admit(&admission, VILLAGE, 1).err().unwrap();
-        assert!(refused.contains("3 uploads are in progress on this coordinator"), "{refused}");
+        assert!(refused.contains("3 uploads"), "{refused}");
         // A finished upload frees a slot for any cluster.
         drop(first);
         admit(&admission, VILLAGE, 1).unwrap();

@@ -79,21 +79,13 @@ fn audit_hash_chain_in_snapshot_is_fully_verified() {
     last.act = "another-act".to_owned();
     changed.entries[1023] = coordinator_core::codec::encode_audit_entry(&last).into();
     for (what, entries, part) in [
-        ("another name", vec![renamed(0, 1)], "does not match its name"),
-        ("out of order", vec![entry(1), entry(0)], "does not continue"),
-        ("twice", vec![entry(0), entry(0)], "does not continue"),
+        ("another name", vec![renamed(0, 1)], "its name"),
+        ("out of order", vec![entry(1), entry(0)], "previous segment"),
+        ("twice", vec![entry(0), entry(0)], "previous segment"),
         ("swapped entries", vec![entry(0), (audit_entry_name(1), forged.encode())], "was expected"),
-        (
-            "a changed entry",
-            vec![entry(0), (audit_entry_name(1), changed.encode())],
-            "does not end",
-        ),
+        ("a changed entry", vec![entry(0), (audit_entry_name(1), changed.encode())], "position"),
         ("more than the state", vec![entry(0), entry(1), renamed(1, 2)], "name"),
-        (
-            "no segment",
-            vec![(audit_entry_name(0), b"something".to_vec())],
-            "not a complete audit log segment",
-        ),
+        ("no segment", vec![(audit_entry_name(0), b"something".to_vec())], "not a complete"),
     ] {
         let error = inspect(&build_snapshot(&state, &entries).file()[..]).unwrap_err();
         assert_eq!(error.code(), Code::Damaged, "{what}");

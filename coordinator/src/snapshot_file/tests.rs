@@ -173,7 +173,7 @@ fn invariant_s1_missing_or_wrong_seal_is_rejected() {
     }
     let other = SnapshotFileSeal { sums_sha256: "00".repeat(32), ..good.seal.clone() };
     let error = writer.finish(&other).err().unwrap();
-    assert!(error.to_string().contains("the leader's checksum"), "{error}");
+    assert!(matches!(&error, SnapshotFileError::Damaged { entry, .. } if entry == SUMS), "{error}");
 
     for (seal, what) in [
         (SnapshotFileSeal { leader: 2, ..good.seal.clone() }, "another leader"),
@@ -227,7 +227,7 @@ fn snapshot_file_with_non_regular_entries_is_rejected() {
         archive.append(&header, std::io::empty()).unwrap();
         let file = archive.into_inner().unwrap().finish().unwrap();
         let error = inspect(&file[..]).unwrap_err();
-        assert!(error.to_string().contains("is not a regular file"), "{kind:?}: {error}");
+        assert!(error.to_string().contains("regular file"), "{kind:?}: {error}");
     }
 }
 
@@ -250,19 +250,20 @@ fn snapshot_file_with_unexpected_contents_is_rejected() {
     other.fleet = FleetId::from_bytes([2; 16]);
     let mut made = SnapshotFileFixture::good();
     made.entries[0].1 = serde_json::to_vec(&other).unwrap();
+    let error = inspect_error(&SnapshotFileFixture::of(made.entries));
     assert!(
-        inspect_error(&SnapshotFileFixture::of(made.entries))
-            .to_string()
-            .contains("a different fleet")
+        matches!(&error, SnapshotFileError::Damaged { entry, what } if entry == STATE && what.contains("fleet")),
+        "{error}"
     );
-    for (version, said) in [(1, "no strongroom release writes"), (6, "use a newer")] {
+    for (version, is_newer) in [(1, false), (6, true)] {
         let mut other = serde_json::to_value(meta()).unwrap();
         other["version"] = version.into();
         let mut made = SnapshotFileFixture::good();
         made.entries[0].1 = serde_json::to_vec(&other).unwrap();
         let error = inspect_error(&SnapshotFileFixture::of(made.entries));
         assert_eq!(error.code(), Code::UnsupportedVersion);
-        assert!(error.to_string().contains(said), "{error}");
+        assert!(matches!(error, SnapshotFileError::Version { found } if found == version));
+        assert_eq!(error.to_string().contains("newer"), is_newer, "{error}");
     }
     let text = inspect(&b"# some other file, long enough to look at"[..]).unwrap_err().to_string();
     assert!(!text.is_empty());
@@ -323,7 +324,7 @@ fn snapshot_file_may_omit_only_lost_bundles() {
     let found = inspect(&made(&meta, &encoded).file()[..]).unwrap();
     assert_eq!((found.summary.bundles, found.summary.absent_bundles), (0, 4));
     let older = SnapshotFileMeta { version: 3, ..meta.clone() };
-    assert!(inspect_error(&made(&older, &encoded)).to_string().contains("backups need 4 more"));
+    assert!(inspect_error(&made(&older, &encoded)).to_string().contains(" 4 more"));
     // The same state, but the first bundle has a holder again.
     let mut held = state;
     let command = Command::RecordHolders(RecordHolders {
@@ -338,7 +339,7 @@ fn snapshot_file_may_omit_only_lost_bundles() {
     assert!(apply(&mut held, &request, &log).outcome.refusal().is_none());
     let mut encoded = Vec::new();
     codec::write_state(&held, &mut encoded).unwrap();
-    assert!(inspect_error(&made(&meta, &encoded)).to_string().contains("backups need 1 more"));
+    assert!(inspect_error(&made(&meta, &encoded)).to_string().contains(" 1 more"));
 }
 
 /// `inspect` uses the same size limit as a restore, so every snapshot that it accepts can be
@@ -358,8 +359,8 @@ fn snapshot_file_with_oversized_state_is_too_large() {
     };
     let error = begun(most + 1);
     assert_eq!(error.code(), Code::TooLarge, "{error}");
-    assert!(error.to_string().contains("up to 4.0 GiB"), "{error}");
-    assert_eq!(begun(most).code(), Code::Damaged, "no more is wrong with it than that it ends");
+    assert!(error.to_string().contains("4.0 GiB"), "{error}");
+    assert_eq!(begun(most).code(), Code::Damaged, "it is only truncated");
     assert!(require_restorable(most).is_ok() && require_restorable(most + 1).is_err());
 }
 

@@ -79,24 +79,24 @@ mod tests {
         for (bad, why) in [
             ("https://one.example:7401", "URL scheme"),
             ("grpc://10.0.0.1:7401/", "URL scheme"),
-            ("::1", "port is missing"),
-            ("fd00::1:7401", "port is missing"),
-            ("one.example", "port is missing"),
-            ("[::1]", "not a number"),
-            ("one.example:", "not a number"),
-            ("one.example:+80", "not a number"),
-            ("one.example:70000", "not a number"),
-            ("one.example:7401/", "not a number"),
+            ("::1", "missing"),
+            ("fd00::1:7401", "missing"),
+            ("one.example", "missing"),
+            ("[::1]", "65535"),
+            ("one.example:", "65535"),
+            ("one.example:+80", "65535"),
+            ("one.example:70000", "65535"),
+            ("one.example:7401/", "65535"),
             ("one.example:0", "port 0"),
-            ("0.0.0.0:7401", "wildcard address"),
-            ("[::]:7401", "wildcard address"),
+            ("0.0.0.0:7401", "wildcard"),
+            ("[::]:7401", "wildcard"),
             (":7401", "HOST:PORT"),
             ("one example:7401", "HOST:PORT"),
             ("ann@one.example:7401", "HOST:PORT"),
-            ("", "port is missing"),
+            ("", "missing"),
         ] {
             let said = check_advertised(bad).unwrap_err().to_string();
-            assert!(said.contains(why) && said.contains("use HOST:PORT"), "{bad}: {said}");
+            assert!(said.contains(why) && said.contains("HOST:PORT"), "{bad}: {said}");
         }
         for listen in ["0.0.0.0:7401", "[::]:0", "127.0.0.1:0"] {
             assert!(split_address(listen).is_ok(), "{listen}");

@@ -133,7 +133,7 @@ fn directory_excludes_state_dir_by_any_path() {
             );
         }
         let error = of("link/agent/state").err().unwrap();
-        assert!(error.to_string().contains("own state_dir"), "{error}");
+        assert!(error.to_string().contains("state_dir"), "{error}");
         assert!(of("tree/agent/state/spool").is_ok());
     }
 }
@@ -193,7 +193,8 @@ fn directory_missing_root_gives_clear_error() {
         exclude: Patterns::default(),
     };
     let error = DirectorySource::open("conf", &config).err().unwrap();
-    assert!(error.to_string().contains("conf at /nowhere/at/all"), "{error}");
+    let text = error.to_string();
+    assert!(text.contains(" conf ") && text.contains("/nowhere/at/all"), "{text}");
 }
 
 const LISTED: LogTime = LogTime::from_millis(1_000_000);

@@ -485,11 +485,17 @@ mod tests {
                 "{code} {message}"
             );
         }
-        let forbidden = refused(403, missing, 0).failure.to_string();
-        assert!(forbidden.contains("no permission to list secrets"), "{forbidden}");
+        let forbidden = refused(403, missing, 0).failure;
+        assert!(
+            matches!(&forbidden, ApiFailure::Forbidden { verb: "list", resource } if resource == "secrets"),
+            "{forbidden}"
+        );
         let missing = missing.replace("list", "create");
-        let forbidden = refused(403, &missing, 0).failure.to_string();
-        assert!(forbidden.contains("no permission to create secrets"), "{forbidden}");
+        let forbidden = refused(403, &missing, 0).failure;
+        assert!(
+            matches!(&forbidden, ApiFailure::Forbidden { verb: "create", resource } if resource == "secrets"),
+            "{forbidden}"
+        );
         assert_eq!(refused(429, "", 7).after, Some(Duration::from_secs(7)));
         assert_eq!(refused(429, "", 0).after, None);
     }

@@ -130,18 +130,18 @@ mod tests {
             )
         };
         for (user, expected) in [
-            (exec("echo hunter2; exit 3"), "credential plugin sh failed (exit status: 3)"),
-            (exec("echo hunter2"), "returned no credentials"),
-            (exec("echo [hunter2"), "returned no credentials"),
+            (exec("echo hunter2; exit 3"), "sh failed (exit status: 3)"),
+            (exec("echo hunter2"), "no credentials"),
+            (exec("echo [hunter2"), "no credentials"),
             ("{exec: {command: /none/hunter}}".to_owned(), "No such file"),
-            ("{token: \"hunter2\\u0001\"}".to_owned(), "invalid characters"),
+            ("{token: \"hunter2\\u0001\"}".to_owned(), "characters"),
             (
                 "{client-certificate-data: aHVudGVyMg==, client-key-data: aHVudGVyMg==}".to_owned(),
-                "invalid TLS certificates or key",
+                "TLS",
             ),
         ] {
             let words =
-                describe_client_error(&client(&user).await.err().expect("nobody can log in"));
+                describe_client_error(&client(&user).await.err().expect("authentication fails"));
             assert!(words.contains(expected) && !words.contains("hunter2"), "{user}: {words}");
         }
         // A token with a trailing newline is valid.

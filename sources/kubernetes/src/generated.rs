@@ -328,13 +328,13 @@ mod tests {
                 false,
             ),
             ("written by others", binding, rbac_object(json!([people()]), json!({})), false),
-            ("nobody knows", binding, rbac_object(json!([]), json!({})), true),
-            ("nobody knows", binding, rbac_object(json!([]), admins), false),
-            ("nobody knows", role, rbac_object(json!([]), of("scheduling.x-k8s.io")), false),
+            ("no field managers", binding, rbac_object(json!([]), json!({})), true),
+            ("no field managers", binding, rbac_object(json!([]), admins), false),
+            ("no field managers", role, rbac_object(json!([]), of("scheduling.x-k8s.io")), false),
             // The server restored removed entries and took ownership of the user's additions.
             ("the server added", binding, rbac_object(json!([later()]), json!({})), false),
             (
-                "nobody has it",
+                "no subjects",
                 binding,
                 rbac_object(json!([server()]), json!({"subjects": null})),
                 false,

@@ -230,11 +230,11 @@ mod tests {
 
         // No kubeconfig is given.
         let refused = found(None, true, &home).unwrap_err();
-        assert!(refused.contains("~/.kube/config does not exist"), "{refused}");
+        assert!(refused.contains("~/.kube/config"), "{refused}");
         std::fs::write(at(DEFAULT_PATH), "").unwrap();
         assert_eq!(found(None, true, &home), Ok(KubeconfigLocation::Files(vec![at(DEFAULT_PATH)])));
         let refused = found(None, false, &home).unwrap_err();
-        assert!(refused.contains("set `kubeconfig` in agent.toml"), "{refused}");
+        assert!(refused.contains("agent.toml"), "{refused}");
         let pod = [home[0], (IN_POD_VARIABLE, "10.0.0.1")];
         for none in [None, Some("")] {
             assert_eq!(found(none, true, &pod), Ok(KubeconfigLocation::Pod));

@@ -222,7 +222,7 @@ mod tests {
         let left = restored_managers(&object(&[ours]), None).unwrap();
         let mut left = left.as_array().unwrap().clone();
         left[0]["time"] = json!("2026-12-24T08:00:00Z");
-        assert!(!is_owned_by_restore(&object(&left)), "it is nobody's already");
+        assert!(!is_owned_by_restore(&object(&left)), "the restore no longer owns it");
         assert_eq!(restored_managers(&object(&left), None), None);
         assert_eq!(restored_managers(&object(&[flux]), Some(&wanted)), None);
         assert_eq!(

@@ -106,7 +106,7 @@ mod tests {
         let url = format!("file://{}", share.display());
         let settings = BucketSettings { url, ..BucketSettings::default() };
         let bucket = Bucket::open(&settings, runtime.handle().clone()).unwrap();
-        assert!(!bucket.size("one").unwrap_err().is_not_found(), "nobody knows what it holds");
+        assert!(!bucket.size("one").unwrap_err().is_not_found(), "its contents are unknown");
         bucket.list("").unwrap_err();
         bucket.put_new("one", vec![1]).unwrap_err();
         assert!(!share.exists());

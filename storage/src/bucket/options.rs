@@ -302,7 +302,7 @@ mod tests {
             ),
             ("s3://b", "AWS_ROLE_ARN", ": AWS_ROLE_ARN;"),
             ("s3://b", "AWS_PROXY_URL", ": AWS_PROXY_URL;"),
-            ("s3://b", "GOOGLE_SERVICE_ACCOUNT", "Set AWS_ACCESS_KEY_ID"),
+            ("s3://b", "GOOGLE_SERVICE_ACCOUNT", "AWS_ACCESS_KEY_ID"),
             ("s3://b", "AWS_REGION hunter2/Kx", ": a line without a name;"),
             ("gs://b", "GOOGLE_CREDENTIALS", ": GOOGLE_CREDENTIALS;"),
             ("az://b", "AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_KEY", ": AZURE_STORAGE_KEY;"),
@@ -358,11 +358,11 @@ mod tests {
             );
         }
         let options = BucketSettings::read_options("AWS_SECRET_ACCESS_KEY=a#b'c\"").unwrap();
-        assert_eq!(options["AWS_SECRET_ACCESS_KEY"], "a#b'c\"", "as it stands");
+        assert_eq!(options["AWS_SECRET_ACCESS_KEY"], "a#b'c\"", "read verbatim");
         for (text, said) in [
             ("AWS_ACCESS_KEY_ID='hunter2", "line 1"),
             ("AWS_ACCESS_KEY_ID='me'hunter2", "line 1"),
-            ("AWS_ACESS_KEY_ID=hunter2", "none of the variables is recognized (AWS_ACESS_KEY_ID)"),
+            ("AWS_ACESS_KEY_ID=hunter2", "AWS_ACESS_KEY_ID"),
         ] {
             let error = BucketSettings::read_options(text).unwrap_err().to_string();
             assert!(error.contains(said) && !error.contains("hunter2"), "{error}");

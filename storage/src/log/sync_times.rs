@@ -117,6 +117,6 @@ mod tests {
         inner.running = Some(at(300));
         let hangs = SyncLatencyStats { recent: 1, median_micros: 2_000_000, p99_micros: 2_000_000 };
         assert_eq!(inner.stats(at(302)), hangs);
-        assert!(inner.done.len() <= 61, "what is older than a minute is let go");
+        assert!(inner.done.len() <= 61, "samples older than a minute are dropped");
     }
 }

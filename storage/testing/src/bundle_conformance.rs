@@ -157,7 +157,7 @@ fn quarantined_copy_is_hidden_and_replaceable(store: &dyn BundleStore) {
     store.quarantine(&id).expect("quarantine");
     store.discard_quarantined(&id).expect("discard");
     store.discard_quarantined(&id).expect("again");
-    assert_eq!(store.quarantined().expect("quarantined"), [], "nobody wanted it");
+    assert_eq!(store.quarantined().expect("quarantined"), [], "the bundle was discarded");
 }
 
 fn missing_bundle_is_not_found(store: &dyn BundleStore) {

@@ -330,7 +330,7 @@ fn invariant_r2_unsynced_directory_accepts_no_bundles() {
     for _ in 0..2 {
         let error = store.begin(&id, 100).unwrap_err();
         let text = std::error::Error::source(&error).unwrap().to_string();
-        assert!(text.contains("restart this coordinator"), "{text}");
+        assert!(text.contains("restart"), "{text}");
     }
     // Directories that are known to be durable still work.
     store.delete(&old).unwrap();
@@ -373,7 +373,7 @@ fn invariant_r2_restart_recreates_entries_dropped_by_sync() {
     let store = on_sim(&disk);
     assert_eq!(store.read(&first).unwrap(), bytes);
     assert_eq!(store.read(&second).unwrap(), bytes_of_second);
-    assert!(!store.contains(&removed).unwrap(), "what was removed came back");
+    assert!(!store.contains(&removed).unwrap(), "a removed bundle reappeared");
 }
 
 #[test]

@@ -89,7 +89,7 @@ pub(crate) fn assert_every_sync_is_required<S: Scenario>(
             problems.push_str(&format!("\nevery one of: {name}"));
         }
     }
-    assert!(problems.is_empty(), "nobody misses these syncs:{problems}");
+    assert!(problems.is_empty(), "no test fails without these syncs:{problems}");
 }
 
 /// Cuts the power before one operation, optionally dropping one sync, and runs the scenario's

@@ -130,7 +130,7 @@ impl Scenario for RepairScenario {
         for content in &told.held {
             let found = store.read(&BundleId::of(content)).map_err(|e| error_text(&e))?;
             if found != *content {
-                return Err("a bundle is another".to_owned());
+                return Err("a bundle differs".to_owned());
             }
         }
         let audit = AuditFiles::new(dir.clone());
@@ -155,7 +155,7 @@ impl Scenario for RepairScenario {
         if let (Some(newest), Some(index)) = (newest, index)
             && newest.read(0, usize::MAX).map_err(|e| error_text(&e))? != snapshot_content(index)
         {
-            return Err("the snapshot's content is another".to_owned());
+            return Err("the snapshot's content differs".to_owned());
         }
         let is_left = |path: &Path| path.extension().is_some_and(|e| e == "tmp" || e == "put");
         let left: Vec<_> = disk.files().into_iter().filter(|path| is_left(path)).collect();

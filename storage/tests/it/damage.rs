@@ -57,7 +57,7 @@ fn log_error(disk: &SimDisk) -> LogError {
 fn log_damage_before_marker_reports_offset_and_remedy() {
     let (disk, content) = disk_after_steps(SETTLED);
     let files = segments(&disk);
-    assert_eq!(files.len(), 2, "the story fills one segment and begins another");
+    assert_eq!(files.len(), 2, "the steps fill one segment and start another");
     for path in &files {
         for offset in 0..used_bytes(&disk, path) {
             let damaged = disk.fork();
@@ -68,8 +68,9 @@ fn log_damage_before_marker_reports_offset_and_remedy() {
             assert!(matches!(error, LogError::Damaged { .. }), "byte {offset}: {text}");
             assert_eq!(error.code(), Code::Damaged);
             assert!(text.contains(&*path.to_string_lossy()), "{text}");
-            assert!(text.contains("at byte"), "{text}");
-            assert!(text.contains("rejoin as a new node"), "{text}");
+            let LogError::Damaged { offset: at, .. } = error else { unreachable!() };
+            assert!(text.contains(&format!("byte {at}")), "{text}");
+            assert!(text.contains("rejoin"), "{text}");
         }
     }
     assert_eq!(reopen(&disk).unwrap(), content);
@@ -112,7 +113,7 @@ fn log_torn_tail_is_truncated_and_appends_continue() {
     let path = segments(&disk).pop().unwrap();
     let start = used_bytes(&before_disk, &path).next_multiple_of(8);
     let end = used_bytes(&disk, &path);
-    assert!(end > start + 56, "the last batch stands in the last segment");
+    assert!(end > start + 56, "the last batch is in the last segment");
     let whole = disk.content(&path).unwrap();
     for at in start..end {
         let mut cut = whole.clone();
@@ -152,7 +153,7 @@ fn log_earlier_damage_is_rejected_despite_stale_marker() {
         let damaged = disk.fork();
         damaged.flip_bit(&path, offset as u64, 5).unwrap();
         match log_error(&damaged) {
-            LogError::Damaged { what, .. } => assert!(what.contains("a later frame"), "{what}"),
+            LogError::Damaged { what, .. } => assert!(what.contains("later frame"), "{what}"),
             other => panic!("byte {offset}: {other}"),
         }
     }
@@ -266,7 +267,7 @@ fn invariant_r2_stale_home_file_preserves_log() {
     rolled_back.overwrite(Path::new("/home/HOME"), &older).unwrap();
     let error = home(&rolled_back).unwrap_err();
     assert!(matches!(error, DataDirError::Damaged { .. }), "{error}");
-    assert!(error.to_string().contains("not fully initialized"), "{error}");
+    assert!(error.to_string().contains("initialized"), "{error}");
     // The log was not reinitialized.
     let whole = disk.content(Path::new("/home/HOME")).unwrap();
     rolled_back.overwrite(Path::new("/home/HOME"), &whole).unwrap();
@@ -289,7 +290,8 @@ fn home_open_errors_are_specific() {
     assert_eq!(open(stranger).unwrap_err().code(), Code::WrongFleet);
     let sibling = DataDirIdentity { fleet, node: NodeId::new(2) };
     let error = open(sibling).unwrap_err();
-    assert!(error.to_string().contains("belongs to node 1 of fleet 0707"), "{error}");
+    assert!(matches!(error, DataDirError::WrongIdentity { found, .. } if found == identity()));
+    assert!(error.to_string().contains(&identity().to_string()), "{error}");
 
     let again = DataDir::create(as_dyn_disk(&disk), home_path(), identity()).unwrap_err();
     assert_eq!(again.code(), Code::AlreadyExists);

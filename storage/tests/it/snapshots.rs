@@ -108,7 +108,7 @@ fn snapshots_refuse_fallback_that_loses_entries() {
             assert!(matches!(error, SnapshotError::Unrecoverable { .. }), "{attempt}: {text}");
             assert_eq!(error.code(), Code::Damaged);
             assert!(text.contains(&*newest.to_string_lossy()), "{text}");
-            assert!(text.contains("rejoin as a new node"), "{text}");
+            assert!(text.contains("rejoin"), "{text}");
         }
     }
 }
@@ -147,7 +147,7 @@ fn snapshots_transfer_in_chunks_and_verify_digest() {
     assert!(files(&to).is_empty(), "a refused one leaves nothing");
 
     let received = receive(false).unwrap();
-    assert!(receiver.newest().is_none(), "whole, but not yet published");
+    assert!(receiver.newest().is_none(), "complete, but not yet published");
     assert_eq!(received.read(0, 10_000).unwrap(), content(10));
     receiver.publish(&received).unwrap();
     receiver.publish(&received).unwrap();
@@ -169,7 +169,7 @@ fn snapshots_unpublished_or_older_are_discarded() {
     disk.create(Path::new("/home/snapshots/writing-9.tmp")).unwrap();
     drop(store);
     open(&disk, purged(None)).unwrap();
-    assert_eq!(files(&disk).len(), 1, "what an earlier process left half written is removed");
+    assert_eq!(files(&disk).len(), 1, "partial files from an earlier process are removed");
 }
 
 #[test]

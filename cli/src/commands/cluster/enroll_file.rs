@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(said(good).unwrap(), expected);
         for (text, part) in [
             ("clusters:\n  - name: No!\n", "No!"),
-            ("clusters:\n  - name: a\n  - name: a\n", "listed twice"),
+            ("clusters:\n  - name: a\n  - name: a\n", "twice"),
             ("clusters:\n  - name: a\n    label: {}\n", "label"),
             ("clusters: [", "clusters.yaml"),
         ] {

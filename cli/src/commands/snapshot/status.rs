@@ -94,7 +94,7 @@ mod tests {
             last_good_snapshot: Some(row(30, true)),
             ..v1::GetStatusResponse::default()
         };
-        assert!(SnapshotsView::of(&same).last.is_none(), "it is told once");
+        assert!(SnapshotsView::of(&same).last.is_none(), "the snapshot is shown once");
         let none = SnapshotsView::of(&v1::GetStatusResponse::default());
         assert!(describe(&none, LogTime::ZERO).contains("none"));
     }

@@ -43,7 +43,11 @@ type AuditStep = (AuditSender, Command, Option<(&'static str, AuditSubject)>);
 fn world() -> CoreTestWorld {
     let mut world = CoreTestWorld::new();
     world.ok(Command::RaiseLevel(RaiseLevel { to: Level::new(2) }));
-    assert_eq!(world.state.audit().head(), AuditHead::default(), "nobody is named: nobody acted");
+    assert_eq!(
+        world.state.audit().head(),
+        AuditHead::default(),
+        "a command without an actor is not audited"
+    );
     world
 }
 
@@ -417,7 +421,7 @@ fn audit_aggregates_a_rejection_flood_per_minute() {
     // minute.
     assert_eq!(of_one, [10, 1190, 1200, 1200, 1200]);
     let counted = codec::read_state(&mut &state_bytes(&world.state)[..]).unwrap();
-    assert!(counted == world.state, "what is counted is kept");
+    assert!(counted == world.state, "the counts are persisted");
     // After the flood, the remainder is written once log time advances, and then the aggregate is
     // removed.
     world.now_ms += AUDIT_REFUSAL_MS;
@@ -491,7 +495,7 @@ fn audit_rejects_invalid_events_and_missing_senders() {
         bad(act, code, text, count);
     }
     let applied = world.run(accepted("get-status"));
-    assert!(applied.outcome.refusal().is_some(), "nobody did it");
+    assert!(applied.outcome.refusal().is_some(), "the event has no actor");
     assert_eq!(world.state.audit().head().number, 0);
     // Subject text from commands is truncated and sanitized. It never causes a rejection.
     let text = AuditSubject::text(&format!("a\n{}", "\u{e9}".repeat(300))).text;

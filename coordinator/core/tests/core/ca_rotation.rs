@@ -100,7 +100,7 @@ fn authorities_overlap_until_old_ca_is_unused() {
     assert_eq!(
         world.ok(confirm_new_ca(node(1))),
         Outcome::KeysNoted { new: false },
-        "nobody asks any more"
+        "no confirmation is pending"
     );
     let former: Vec<_> = world.state.former_authorities().collect();
     assert_eq!((former[0].root_certificate.as_slice(), former[0].ended), (&b"first"[..], true));

@@ -193,7 +193,7 @@ fn invariant_b2_commit_ends_other_uploads_of_the_cluster() {
         [end(upload, LeaseEnd::Committed), end(left_behind, LeaseEnd::Superseded)]
     );
     assert!(!world.state.lease_live(&left_behind));
-    assert!(world.state.lease_live(&of_another), "other clusters go on");
+    assert!(world.state.lease_live(&of_another), "other clusters are unaffected");
 }
 
 #[test]
@@ -211,5 +211,5 @@ fn invariant_e1_new_instance_ends_earlier_uploads() {
         ]
     );
     assert!(!world.state.lease_live(&lease(100)));
-    assert!(world.state.lease_live(&lease(200)), "other clusters go on");
+    assert!(world.state.lease_live(&lease(200)), "other clusters are unaffected");
 }

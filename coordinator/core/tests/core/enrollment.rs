@@ -162,7 +162,7 @@ fn enroll_registers_cluster_once_for_one_key() {
     assert_eq!((&row.labels, row.signing_key), (&labels(), signing(2)));
     assert_eq!(world.ok(redeem_as_agent(1, KEY, 2)), enrolled(2, 1), "a lost answer");
     assert_eq!(world.refused(redeem_as_agent(1, OTHER_KEY, 2)), refused, "used up");
-    assert_eq!(world.refused(create(1, cluster_grant(2, false))), refused, "made anew");
+    assert_eq!(world.refused(create(1, cluster_grant(2, false))), refused, "recreated");
     let party = world.state.principal(&agent(2)).unwrap();
     assert_eq!((party.least, party.issued, party.ends), (1, 1, CERTIFICATE_EXPIRY));
     world.now_ms += HOUR_MS;
@@ -255,7 +255,7 @@ fn enroll_user_again_replaces_role() {
     );
     let now = LogTime::from_millis(world.now_ms);
     let found = world.state.enrollment_status(&[1; 32], &KEY, now);
-    assert_eq!(found, None, "what the first token gave is gone");
+    assert_eq!(found, None, "the first token's enrollment is removed");
     assert_eq!(world.refused(redeem_as_operator(1, KEY)), Refusal::EnrolTokenRefused);
     world.ok(revoke(ann()));
     assert_eq!(world.refused(redeem_as_operator(2, OTHER_KEY)), Refusal::EnrolTokenRefused);
@@ -398,7 +398,7 @@ fn a_restored_fleet_skips_generations_and_keeps_revocations() {
     let restored = crate::restore::restored(&state(), &[1, 2, 9]).state;
     let enrolled = restored.principal(&agent(2)).unwrap();
     assert_eq!((enrolled.least, enrolled.issued), (1, 1_000_001));
-    assert!(!restored.is_certificate_revoked(&agent(2), 1), "agents go on with what they have");
+    assert!(!restored.is_certificate_revoked(&agent(2), 1), "agent certificates stay valid");
     let revoked = restored.principal(&ann()).unwrap();
     assert!(revoked.is_revoked(), "{revoked:?}");
     assert!(

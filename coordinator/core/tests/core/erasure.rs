@@ -88,7 +88,7 @@ fn hold_only_extends_and_expires_by_log_time() {
     assert_eq!(
         run_as_admin(&mut world, "bob", shorter),
         Outcome::PointHeld { until },
-        "nobody shortens it"
+        "a hold cannot be shortened"
     );
     let (_, held) = world.state.holds_of(&cluster(1)).next().unwrap();
     assert_eq!((held.by.as_str(), held.until), ("ann", until));
@@ -155,14 +155,14 @@ fn erasure_tracks_acknowledgment_from_every_coordinator() {
         row.nodes.keys().copied().collect::<std::collections::BTreeSet<_>>(),
         nodes(&[1, 2, 3, 4])
     );
-    assert!(row.nodes.values().all(Option::is_none), "nobody has said so yet");
+    assert!(row.nodes.values().all(Option::is_none), "no node has confirmed yet");
 
     assert_eq!(world.ok(acknowledge(act, 2)), Outcome::KeysNoted { new: true });
     let said = LogTime::from_millis(world.now_ms);
     world.now_ms += 5;
     assert_eq!(world.ok(acknowledge(act, 2)), Outcome::KeysNoted { new: false });
     let (_, row) = world.state.erasures().next().unwrap();
-    assert_eq!(row.nodes[&NodeId::new(2)], Some(said), "the first word counts");
+    assert_eq!(row.nodes[&NodeId::new(2)], Some(said), "the first confirmation is kept");
     assert_eq!(world.state.unacknowledged_erasures(NodeId::new(2)).count(), 0);
     assert_eq!(world.state.unacknowledged_erasures(NodeId::new(3)).count(), 1);
     assert_eq!(world.refused(acknowledge(act, 9)).code(), Code::InvalidArgument);

@@ -77,7 +77,7 @@ fn join_token_admits_one_node_once_for_one_key() {
     assert_eq!(world.ok(redeem(4, KEY)), added(4));
     assert_eq!(world.ok(redeem(4, KEY)), added(4), "a lost answer");
     assert_eq!(world.refused(redeem(4, [9; 32])), Refusal::JoinTokenRefused, "another key");
-    assert_eq!(world.refused(create(4)), Refusal::JoinTokenRefused, "made anew");
+    assert_eq!(world.refused(create(4)), Refusal::JoinTokenRefused, "recreated");
     let row = world.state.nodes().next().unwrap();
     assert_eq!((row.name.as_str(), row.address.as_str()), ("joins-4", "10.0.0.4:7401"));
 

@@ -285,7 +285,7 @@ fn a_lost_kek_starts_lineage_with_same_signer() {
     let id = world.open(1);
     world.ok(begin(&world, 1, 1, &ours));
     check(&world, begin(&world, 1, 1, &ours), begun);
-    assert!(world.state.upload(&id).is_none(), "what was sealed before cannot be committed");
+    assert!(world.state.upload(&id).is_none(), "an earlier upload cannot be committed");
     let id = world.open(1);
     let draft = lineage_draft(&world, id, 1, &ours);
     world.ok(draft.command());
@@ -352,7 +352,7 @@ fn invariant_k3_unapproved_signing_key_makes_backups_incomplete() {
     world.ok(draft.command());
     assert!(world.head(1).unwrap().is_proved());
     let before = world.state.point(&cluster(1), seq(3)).unwrap();
-    assert!(!before.is_proved(), "what was not proved then is not proved by this");
+    assert!(!before.is_proved(), "an incomplete backup stays incomplete");
     assert_eq!(world.state.lineage_of(&cluster(1)).unwrap().former, [public_key(&signing_key(1))]);
     assert_round_trip(&world);
 }

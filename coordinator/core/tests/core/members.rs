@@ -40,7 +40,7 @@ fn membership_ids_are_never_reused() {
     assert_eq!(world.ok(add("four", 4)), added(4), "the same again");
     assert_eq!(world.ok(add("five", 5)), added(5));
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(5) }));
-    assert_eq!(world.ok(add("five", 5)), added(6), "a removed id does not come back");
+    assert_eq!(world.ok(add("five", 5)), added(6), "a removed ID is not reused");
     assert!(world.state.was_removed(NodeId::new(5)));
     // New IDs also skip Raft members that have no row in the state.
     world.voters = nodes(&[1, 2, 9]);

@@ -186,7 +186,7 @@ fn restored_again(snapshot: &State) -> CoreTestWorld {
     world.ok(begin(lease(RESTORE), &bytes, &[10, 11, 12]));
     send(&mut world, &bytes);
     assert_eq!(world.ok(finish()), Outcome::Restored { generation: 2 });
-    assert!(!world.state.was_removed(NodeId::new(10)), "who votes here belongs here");
+    assert!(!world.state.was_removed(NodeId::new(10)), "a current voter is not removed");
     world
 }
 

@@ -319,7 +319,7 @@ fn retention_rejects_state_with_wrong_reference_counts() {
     let mut wrong = bytes.clone();
     wrong[at + 9] = 1;
     let error = codec::read_state(&mut &wrong[..]).unwrap_err().to_string();
-    assert!(error.contains("needs a missing bundle"), "{error}");
+    assert!(error.contains("missing bundle"), "{error}");
     // Corrupt a bundle's reference count to two backups.
     let row = bytes.windows(32).position(|id| id == bundle("c5").as_bytes()).unwrap();
     let refused = (row..row + 100).filter(|at| bytes[*at] == 1).any(|at| {

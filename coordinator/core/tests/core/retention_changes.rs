@@ -79,7 +79,7 @@ fn retention_reduction_needs_two_admins_and_delay() {
     // Without a policy all backups are kept, so the first policy keeps fewer.
     let act = expect_pending(&admin(&mut world, "ann", daily()));
     world.now_ms += 2 * WAIT_MS;
-    assert_eq!(expect_pending(&admin(&mut world, "ann", daily())), act, "said again");
+    assert_eq!(expect_pending(&admin(&mut world, "ann", daily())), act, "requested again");
     assert_eq!(world.refused(Command::PerformAct(PerformAct { act })), Refusal::ActNotDue { act });
     let own = admin(&mut world, "ann", Command::DecideAct(DecideAct { act, approve: true }));
     assert_eq!(own, Outcome::Refused(Refusal::SecondAdminNeeded));
@@ -249,7 +249,11 @@ fn delays_until_performed(world: &CoreTestWorld, name: &str) -> Option<u64> {
 fn retention_sole_admin_needs_only_the_delay() {
     assert_eq!(delays_until_performed(&world(), "ann"), None, "certificates come from elsewhere");
     let mut world = with_authority();
-    assert_eq!(delays_until_performed(&world, "ann"), Some(1), "a first admin who has no row");
+    assert_eq!(
+        delays_until_performed(&world, "ann"),
+        Some(1),
+        "an initial admin without a user record"
+    );
     enroll(&mut world, "ann", Admin, 1, 1);
     enroll(&mut world, "vi", Viewer, 2, 12);
     assert_eq!(delays_until_performed(&world, "ann"), Some(1));

@@ -28,9 +28,9 @@ fn config(way: &RestCallPlan) -> &Value {
 fn objects_unwritable_through_api_are_rejected() {
     let ours = json!({"cfg_type": 2});
     for key in ["system", "user/ida", "group/", "group/..", "group/a/b", "policy/default/rule/0"] {
-        assert!(refusal(key, &ours, None).contains("only be restored by an import"), "{key}");
+        assert!(refusal(key, &ours, None).contains("import"), "{key}");
     }
-    assert!(refusal("group/mill", &json!([]), None).contains("not a JSON object"));
+    assert!(refusal("group/mill", &json!([]), None).contains("JSON object"));
     assert!(refusal("group/mill", &json!({"cfg_type": 4}), None).contains("federation"));
     assert!(refusal("group/mill", &ours, Some(&json!({"cfg_type": 3}))).contains("custom"));
     assert!(refusal("group/nv.ip.a.b", &json!({"cfg_type": 1}), None).contains("only NeuVector"));

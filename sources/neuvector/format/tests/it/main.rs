@@ -8,7 +8,7 @@ use neuvector_format::Export;
 use serde_json::Value;
 
 fn example() -> Export {
-    Export::read(include_bytes!("../fixtures/example.conf")).expect("it is whole")
+    Export::read(include_bytes!("../fixtures/example.conf")).expect("the fixture is intact")
 }
 
 /// Modifies the value of a key. Setting it to null removes the key.

@@ -5,8 +5,16 @@ use vault_format::{ArchiveError, Product};
 
 use crate::{CONSUL, VAULT, check, fixture, gunzip, gzip, members, pack, with_state};
 
-fn refusal(bytes: &[u8]) -> String {
-    check(bytes).err().expect("it is refused").to_string()
+fn refusal(bytes: &[u8]) -> ArchiveError {
+    check(bytes).err().expect("the archive is rejected")
+}
+
+/// Asserts that `bytes` are rejected as damaged, for a reason that names all of `parts`.
+#[track_caller]
+fn assert_damaged(bytes: &[u8], parts: &[&str]) {
+    let error = refusal(bytes);
+    let ArchiveError::Damaged(reason) = error else { panic!("{error}") };
+    assert!(parts.iter().all(|part| reason.contains(part)), "{reason}");
 }
 
 #[test]
@@ -37,26 +45,20 @@ fn archives_with_missing_extra_or_modified_members_are_rejected() {
         for (place, (member, _)) in whole.iter().enumerate() {
             let mut others = whole.clone();
             others.remove(place);
-            assert_eq!(refusal(&pack(&others)), format!("the snapshot is missing {member}"));
-            assert!(
-                refusal(&pack(&[&whole[..], &whole[place..=place]].concat()))
-                    .contains("duplicated")
-            );
+            assert!(matches!(refusal(&pack(&others)), ArchiveError::Lacks(name) if name == member));
+            assert_damaged(&pack(&[&whole[..], &whole[place..=place]].concat()), &["duplicated"]);
         }
         let more = [&whole[..], &[("notes".to_owned(), Vec::new())]].concat();
-        assert!(refusal(&pack(&more)).contains("an unexpected member"));
+        assert_damaged(&pack(&more), &["unexpected member"]);
         for place in [0, 1] {
             let mut changed = whole.clone();
             changed[place].1[40] ^= 1;
-            assert!(
-                refusal(&pack(&changed))
-                    .contains(&format!("{} does not match SHA256SUMS", whole[place].0))
-            );
+            assert_damaged(&pack(&changed), &[&whole[place].0, "SHA256SUMS"]);
         }
     }
     let mut unsealed = members(&fixture(VAULT));
     unsealed[3].1.clear();
-    assert_eq!(refusal(&pack(&unsealed)), "the snapshot is missing SHA256SUMS.sealed");
+    assert!(matches!(refusal(&pack(&unsealed)), ArchiveError::Lacks("SHA256SUMS.sealed")));
 }
 
 #[test]
@@ -65,16 +67,13 @@ fn archives_with_trailing_data_or_partial_record_are_rejected() {
         let archive = fixture(name);
         let tar = gunzip(&archive);
         // Consul appends its error message to the data that it has already sent.
-        assert!(
-            refusal(&[&archive[..], b"failed to stream"].concat())
-                .contains("follows the gzip stream")
-        );
-        assert!(refusal(&gzip(&[&tar[..], b"x"].concat())).contains("follows the tar archive"));
+        assert_damaged(&[&archive[..], b"failed to stream"].concat(), &["follows", "gzip"]);
+        assert_damaged(&gzip(&[&tar[..], b"x"].concat()), &["follows", "tar"]);
         let mut wrong_sum = archive.clone();
         wrong_sum[archive.len() - 6] ^= 1;
-        assert!(refusal(&wrong_sum).contains("the gzip stream is corrupt"));
+        assert_damaged(&wrong_sum, &["gzip", "corrupt"]);
         let short = with_state(&archive, |state| _ = state.pop());
-        assert!(refusal(&short).contains("an invalid record"), "{}", refusal(&short));
+        assert_damaged(&short, &["state.bin", "record"]);
     }
 }
 
@@ -103,17 +102,16 @@ fn archives_repacked_are_readable_but_not_restorable() {
 fn files_of_other_formats_are_identified_in_error() {
     for (bytes, words) in [
         (Vec::new(), "empty"),
-        (br#"{"errors":["permission denied"]}"#.to_vec(), "an error response"),
-        (b"\n<a href=\"https://leader\">Temporary Redirect</a>".to_vec(), "an HTML page"),
+        (br#"{"errors":["permission denied"]}"#.to_vec(), "error response"),
+        (b"\n<a href=\"https://leader\">Temporary Redirect</a>".to_vec(), "HTML"),
         (b"Permission denied\n".to_vec(), "plain text"),
-        (gzip(&[b'x'; 4000]), "gzip data that does not contain a tar archive"),
-        (pack(&[("etc/passwd".to_owned(), Vec::new())]), "an archive of unrelated files"),
+        (gzip(&[b'x'; 4000]), "gzip"),
+        (pack(&[("etc/passwd".to_owned(), Vec::new())]), "unrelated"),
     ] {
+        let error = refusal(&bytes);
         assert!(
-            refusal(&bytes)
-                .contains(&format!("not a Vault or Consul snapshot: the content is {words}")),
-            "{}",
-            refusal(&bytes)
+            matches!(error, ArchiveError::Other(content) if content.contains(words)),
+            "{error}"
         );
     }
 }

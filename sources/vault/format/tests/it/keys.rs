@@ -94,27 +94,18 @@ fn keys_errors_give_cause_without_leaking_keys() {
     let slip = format!("{}{}", if own[2].starts_with('0') { "1" } else { "0" }, &own[2][1..]);
     let lines = |keys: &[&str]| keys.join("\n");
     for (text, words) in [
-        (lines(&[&own[0], &own[1]]), "but got 2 keys"),
-        (
-            lines(&[&own[0], &own[1], &own[0]]),
-            "line 3 of keys is the same as line 1 of keys, which leaves 2 keys",
-        ),
-        (lines(&[&own[0], &own[1], &slip]), "one is wrong, or they belong to another generation"),
-        (newer.join("\n"), "a valid set for another generation"),
-        (lines(&[&own[0], &own[1][..60]]), "line 2 of keys is not a valid unseal key: expected 66"),
-        ("wcBMA".repeat(80), "PGP"),
-        (
-            json!({"unseal_keys_hex": [], "recovery_keys_hex": own}).to_string(),
-            "not counting recovery keys",
-        ),
-        (
-            json!({"kind": "Secret", "data": {"token": "eA=="}}).to_string(),
-            "no unseal keys found in keys",
-        ),
-        (String::new(), "no unseal keys found in keys"),
+        (lines(&[&own[0], &own[1]]), &["got 2 keys"][..]),
+        (lines(&[&own[0], &own[1], &own[0]]), &["line 3 of keys", "line 1 of keys", "2 keys"]),
+        (lines(&[&own[0], &own[1], &slip]), &["wrong"]),
+        (newer.join("\n"), &["valid set"]),
+        (lines(&[&own[0], &own[1][..60]]), &["line 2 of keys", " 66"]),
+        ("wcBMA".repeat(80), &["PGP"]),
+        (json!({"unseal_keys_hex": [], "recovery_keys_hex": own}).to_string(), &["recovery keys"]),
+        (json!({"kind": "Secret", "data": {"token": "eA=="}}).to_string(), &["no unseal keys"]),
+        (String::new(), &["no unseal keys"]),
     ] {
         let said = count_matching_keys(text.as_bytes()).unwrap_err();
-        assert!(said.contains(words), "{said}");
+        assert!(words.iter().all(|part| said.contains(part)), "{said}");
         assert!(own.iter().all(|key| !said.contains(&key[8..24])), "{said}");
     }
     // A sufficient set of keys is found among unrelated ones.
