@@ -205,7 +205,7 @@ impl Authority {
         let (files, kept) = (self.files().clone(), next.clone());
         let write = move || {
             let text = Zeroizing::new(kept.key().to_pem().to_string() + kept.chain());
-            proto::renewal::write_atomically(&pending_ca_path(&files), text.as_bytes())
+            proto::atomic_file::write_atomically(&pending_ca_path(&files), text.as_bytes())
         };
         env.blocking("take-authority", write).await.map_err(panicked)??;
         self.set_next(Some(next));

@@ -11,8 +11,8 @@ use std::str::FromStr;
 use proto_types::LogTime;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
+use crate::atomic_file::write_atomically;
 use crate::error::ApiError;
-use crate::renewal::write_atomically;
 
 /// The gRPC metadata key, set on every response including errors.
 const KEY: &str = "strongroom-generation";

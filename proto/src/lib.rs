@@ -4,6 +4,7 @@
 //! `build.rs` generates the gRPC code from `strongroom/v1/*.proto`. The generated code is not
 //! committed.
 
+pub mod atomic_file;
 pub mod authority;
 pub mod ca_rotation;
 pub mod certificate_time;

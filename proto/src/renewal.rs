@@ -11,17 +11,18 @@
 //!
 //! The certificate is replaced first. If it does not match the key, it matches `KEY.next`.
 
-use std::fs::File;
 use std::future::Future;
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
-use std::path::{Path, PathBuf};
+use std::io::ErrorKind;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use proto_types::Code;
 use zeroize::Zeroizing;
 
+use crate::atomic_file::{
+    rename, renewal_io_error, staged_path, sync_parent, write_atomically, write_staged,
+};
 use crate::authority::{PrivateKey, certificate_pem};
 use crate::ca_rotation::{CaHistory, resolve_trusted_roots};
 use crate::env::Env;
@@ -263,78 +264,6 @@ impl TlsFiles {
     pub fn staged_key(&self) -> Option<Zeroizing<Vec<u8>>> {
         std::fs::read(self.key_next()).ok().map(Zeroizing::new)
     }
-}
-
-fn staged_path(path: &Path) -> PathBuf {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".next");
-    path.with_file_name(name)
-}
-
-/// Atomically and durably writes a file with mode 0600, preserving the previous file's owner. On
-/// failure, the previous file is intact.
-pub fn write_atomically(path: &Path, content: &[u8]) -> Result<(), ApiError> {
-    let next = write_staged(path, content)?;
-    rename(&next, path)
-}
-
-/// Writes the replacement for `path` next to it, with mode 0600.
-fn write_staged(path: &Path, content: &[u8]) -> Result<PathBuf, ApiError> {
-    let next = staged_path(path);
-    let write = || {
-        // Always create a new file, so that root does not write through a symlink planted by the
-        // directory's owner.
-        match std::fs::remove_file(&next) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
-        let mut options = std::fs::OpenOptions::new();
-        let mut file = options.write(true).create_new(true).mode(0o600).open(&next)?;
-        copy_owner(path, &file)?;
-        file.write_all(content)?;
-        file.sync_all()
-    };
-    write().map_err(|error| renewal_io_error(&next, &error))?;
-    Ok(next)
-}
-
-/// Copies the previous file's owner, because root may renew files for a service that runs as
-/// another user.
-fn copy_owner(before: &Path, file: &File) -> std::io::Result<()> {
-    let owner = match std::fs::metadata(before) {
-        Ok(found) => (found.uid(), found.gid()),
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error),
-    };
-    let new = file.metadata()?;
-    if owner == (new.uid(), new.gid()) {
-        return Ok(());
-    }
-    match fchown(file, Some(owner.0), Some(owner.1)) {
-        // Only root can change a file's owner. Any other user who renews the files is also their
-        // reader.
-        Err(error) if error.kind() == ErrorKind::PermissionDenied && new.uid() != 0 => Ok(()),
-        done => done,
-    }
-}
-
-fn rename(from: &Path, to: &Path) -> Result<(), ApiError> {
-    std::fs::rename(from, to).map_err(|error| renewal_io_error(to, &error))?;
-    sync_parent(to)
-}
-
-fn sync_parent(path: &Path) -> Result<(), ApiError> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    std::fs::File::open(parent.unwrap_or(Path::new(".")))
-        .and_then(|directory| directory.sync_all())
-        .map_err(|error| renewal_io_error(path, &error))
-}
-
-fn renewal_io_error(path: &Path, error: &std::io::Error) -> ApiError {
-    ApiError::new(
-        Code::LocalIo,
-        format!("cannot renew the certificate: {}: {error}", path.display()),
-    )
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Tests for certificate renewal and crash-safe replacement of the TLS files.
 
 use std::cell::RefCell;
-use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
+use std::path::Path;
 
 use proto_types::env::{Clock, SystemClock, SystemRandom};
 use proto_types::{FleetId, NodeId};
