@@ -9,30 +9,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use proto_types::{Code, FleetId, Level, NodeId};
+use proto_types::{Code, Level};
 
 use crate::disk::{self, Disk, DiskLock};
-use crate::log::{self, LogError};
+use crate::identity::REJOIN;
+use crate::log::{self, LogDir, LogError};
+
+pub use crate::identity::DataDirIdentity;
 
 const IDENTITY_FILE: &str = "HOME";
 const LOCK_FILE: &str = "LOCK";
 const TITLE: &str = "strongroom coordinator data directory";
-
-/// The fleet and node that own a data directory. Every log segment and snapshot in it is checked
-/// against this identity.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DataDirIdentity {
-    /// The fleet's ID.
-    pub fleet: FleetId,
-    /// The coordinator's node ID, which is never reused.
-    pub node: NodeId,
-}
-
-impl fmt::Display for DataDirIdentity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node {} of fleet {}", self.node, self.fleet)
-    }
-}
 
 /// An error in creating or opening a data directory.
 #[derive(Debug, thiserror::Error)]
@@ -119,11 +106,6 @@ pub enum DataDirError {
     Log(#[from] LogError),
 }
 
-/// The remedy included in every message about damaged durable state. A node that has lost a vote or
-/// an acknowledged entry must never return under its old ID.
-pub(crate) const REJOIN: &str = "remove this node from the fleet, then rejoin as a new node, with a new ID and an empty data \
-     directory; you can keep its bundles for `export`";
-
 impl DataDirError {
     /// Returns the stable error code.
     pub fn code(&self) -> Code {
@@ -148,8 +130,8 @@ impl DataDirError {
 
 /// An open, locked data directory.
 ///
-/// Clones share the lock, which is released when the last one is dropped. The log writer holds a
-/// clone, so that no second process can start while it is still writing.
+/// Clones share the lock, which is released when the last one is dropped. The log writer shares it
+/// too, so that no second process can start while it is still writing.
 #[derive(Debug, Clone)]
 pub struct DataDir {
     inner: Arc<DataDirInner>,
@@ -161,7 +143,7 @@ struct DataDirInner {
     path: PathBuf,
     identity: DataDirIdentity,
     level: Mutex<Level>,
-    _lock: Box<dyn DiskLock>,
+    lock: Arc<dyn DiskLock>,
 }
 
 impl DataDir {
@@ -219,7 +201,7 @@ impl DataDir {
             path: path.to_owned(),
             identity,
             level: Mutex::new(Level::OLDEST),
-            _lock: lock,
+            lock: lock.into(),
         };
         let dir = Self { inner: Arc::new(inner) };
         for part in [dir.log_dir(), dir.snapshots_dir(), dir.bundles_dir()] {
@@ -293,7 +275,7 @@ impl DataDir {
                 path: path.to_owned(),
                 identity: before.identity,
                 level: Mutex::new(before.mark.from),
-                _lock: lock,
+                lock: lock.into(),
             }),
         };
         log::require(&**dir.disk(), &dir.log_dir())?;
@@ -377,6 +359,17 @@ impl DataDir {
     pub fn log_dir(&self) -> PathBuf {
         self.inner.path.join("log")
     }
+
+    /// Returns the log's directory, with a share of the lock.
+    pub(crate) fn locked_log_dir(&self) -> LogDir {
+        LogDir {
+            disk: Arc::clone(self.disk()),
+            path: self.log_dir(),
+            owner: self.identity(),
+            _lock: Arc::clone(&self.inner.lock),
+        }
+    }
+
     /// Returns the directory of the Raft snapshots.
     pub fn snapshots_dir(&self) -> PathBuf {
         self.inner.path.join("snapshots")
@@ -545,6 +538,8 @@ fn read_identity(
 
 #[cfg(test)]
 mod tests {
+    use proto_types::{FleetId, NodeId};
+
     use super::*;
     use crate::disk::RealDisk;
 

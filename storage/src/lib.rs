@@ -12,6 +12,7 @@ pub mod bundles;
 pub mod data_dir;
 pub mod disk;
 pub mod history;
+mod identity;
 pub mod ledger;
 pub mod log;
 pub mod log_marks;

@@ -18,11 +18,12 @@ mod writer;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use proto_types::{Code, FleetId, NodeId};
 
-use crate::data_dir::{DataDirIdentity, REJOIN};
-use crate::disk::{self, Disk};
+use crate::disk::{self, Disk, DiskLock};
+use crate::identity::{DataDirIdentity, REJOIN};
 
 pub(crate) use frame::{WalRecord, WalRecordKind};
 pub(crate) use queue::{LogHandle, WalSubmission, to_io_error};
@@ -63,6 +64,14 @@ impl Default for LogOptions {
             idle_millis: 10,
         }
     }
+}
+
+/// The directory of a log, locked against other processes.
+pub(crate) struct LogDir {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) path: PathBuf,
+    pub(crate) owner: DataDirIdentity,
+    pub(crate) _lock: Arc<dyn DiskLock>,
 }
 
 /// A position in the log files. Positions sort in write order.

@@ -53,7 +53,7 @@ impl RaftLogStore {
     /// Fails if durable data is missing or damaged, if the log belongs to another fleet or node, or
     /// if a newer version wrote it. It never falls back to an empty log.
     pub fn open(home: &DataDir, options: LogOptions, driver: Driver) -> Result<Self, LogError> {
-        let (log, recovered) = LogHandle::open(home, options, driver)?;
+        let (log, recovered) = LogHandle::open(home.locked_log_dir(), options, driver)?;
         let memory = load(recovered, options.cache_bytes)
             .map_err(|source| undecodable_record_error(home, source))?;
         Ok(Self { log, memory: Arc::new(Mutex::new(memory)) })

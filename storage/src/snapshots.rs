@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use proto_types::{Code, FleetId};
 
-use crate::data_dir::REJOIN;
 use crate::disk;
+use crate::identity::REJOIN;
 use crate::raft_codec::CodecError;
 
 pub use store::SnapshotStore;

@@ -16,8 +16,7 @@ use super::frame::{WalRecord, WalRecordKind};
 use super::recover::{self, RecoveredLog};
 use super::segment::{self, RecordLocation};
 use super::writer::{SegmentFiles, Writer};
-use super::{LogError, LogOptions, RECORD_BYTES_MAX, SyncTimes};
-use crate::data_dir::DataDir;
+use super::{LogDir, LogError, LogOptions, RECORD_BYTES_MAX, SyncTimes};
 use crate::disk::DiskFile;
 use crate::spawn::Driver;
 
@@ -59,7 +58,7 @@ struct WalShared {
     /// The writer. Set only with [`Driver::Inline`].
     inline: Mutex<Option<Writer>>,
     /// Holds the data directory's lock for as long as anything may still be written.
-    _home: DataDir,
+    _locked: LogDir,
 }
 
 #[derive(Default)]
@@ -85,12 +84,12 @@ enum WriterTask {
 impl LogHandle {
     /// Opens the log of a data directory and starts its writer.
     pub(crate) fn open(
-        home: &DataDir,
+        locked: LogDir,
         options: LogOptions,
         driver: Driver,
     ) -> Result<(Self, RecoveredLog), LogError> {
-        let dir = home.log_dir();
-        let (writer, recovered) = recover::open(home.disk(), &dir, home.identity(), options)?;
+        let dir = locked.path.clone();
+        let (writer, recovered) = recover::open(&locked.disk, &dir, locked.owner, options)?;
         let shared = Arc::new(WalShared {
             queue: Mutex::default(),
             wake: Condvar::new(),
@@ -101,7 +100,7 @@ impl LogHandle {
             options,
             driver: driver.clone(),
             inline: Mutex::default(),
-            _home: home.clone(),
+            _locked: locked,
         });
         match driver {
             Driver::Inline => *lock(&shared.inline) = Some(writer),

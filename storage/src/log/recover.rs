@@ -19,8 +19,8 @@ use super::marker::{WalMarker, WalMarkerSlot};
 use super::segment::{self, HEADER_BYTES, RecordLocation};
 use super::writer::{ActiveSegment, Checkpoint, SealedSegment, Writer};
 use super::{LogError, LogOptions, WalPosition};
-use crate::data_dir::DataDirIdentity;
 use crate::disk::{self, Disk, DiskFile, EntryKind};
+use crate::identity::DataDirIdentity;
 
 /// The state that results from replaying a log's records.
 #[derive(Debug, Default)]

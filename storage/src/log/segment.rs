@@ -10,8 +10,8 @@ use proto_types::{FleetId, NodeId};
 
 use super::frame::{self, RECORD_HEADER_BYTES};
 use super::{LOG_VERSION, LogError};
-use crate::data_dir::DataDirIdentity;
 use crate::disk::{self, Disk, DiskFile};
+use crate::identity::DataDirIdentity;
 
 /// Size of the segment header, and the offset of the first frame.
 pub(super) const HEADER_BYTES: u64 = 64;

@@ -11,8 +11,8 @@ use super::frame::{self, FRAME_HEADER_BYTES, WalFrameKind, WalRecord, WalRecordK
 use super::marker::{WalMarker, WalMarkerSlot};
 use super::segment::{self, HEADER_BYTES, RecordLocation};
 use super::{LogError, LogOptions, SyncTimes, WalPosition};
-use crate::data_dir::DataDirIdentity;
 use crate::disk::{Disk, DiskFile};
+use crate::identity::DataDirIdentity;
 use crate::spawn::Driver;
 
 /// The segment that is currently being written.
