@@ -18,8 +18,7 @@ use zeroize::Zeroizing;
 use crate::ca_rotation;
 use crate::config::AuthorityFiles;
 use crate::first_admin::FirstAdmin;
-use crate::raft::RaftNode;
-use crate::service::core_request;
+use crate::raft::{RaftNode, core_request};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 

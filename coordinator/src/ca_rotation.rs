@@ -20,8 +20,7 @@ use zeroize::Zeroizing;
 use crate::authority::Authority;
 use crate::config::AuthorityFiles;
 use crate::peers::Peers;
-use crate::raft::RaftNode;
-use crate::service::core_request;
+use crate::raft::{RaftNode, core_request};
 
 /// Delay before a retry, and timeout for fetching the CA from a peer.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

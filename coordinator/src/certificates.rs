@@ -22,8 +22,7 @@ use crate::authority::Authority;
 use crate::ca_rotation;
 use crate::config::Config;
 use crate::peers::Peers;
-use crate::raft::RaftNode;
-use crate::service::core_request;
+use crate::raft::{RaftNode, core_request};
 
 /// Maximum number of findings that the leader changes in one round.
 const FINDINGS_PER_ROUND_MAX: usize = 32;

@@ -10,8 +10,7 @@ use coordinator_core::{Command, FindingHandle, Outcome, State};
 use proto::serving::{ConnectionLimits, ConnectionTracker, ConnectionUsage};
 use proto_types::NodeId;
 
-use crate::raft::RaftNode;
-use crate::service::core_request;
+use crate::raft::{RaftNode, core_request};
 
 /// Interval between checks. It equals the timeout for a connection that sends nothing.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -19,10 +19,9 @@ use crate::config::Config;
 use crate::key_maintenance;
 use crate::membership;
 use crate::missing_bundles::MissingBundleMonitor;
-use crate::raft::RaftNode;
+use crate::raft::{RaftNode, core_request};
 use crate::redundancy;
 use crate::retention;
-use crate::service::core_request;
 use crate::silent_agents::SilenceWatch;
 use crate::telemetry;
 

@@ -4,6 +4,7 @@
 //! [`run`] is the entry point, which `cli` calls.
 
 mod active_agent;
+mod applied_state;
 pub mod audit;
 mod auth;
 mod authority;
@@ -24,6 +25,7 @@ mod key_maintenance;
 mod leader;
 mod membership;
 mod missing_bundles;
+mod node_status;
 pub mod offline;
 mod open_storage;
 mod peer_heartbeat;
@@ -45,7 +47,8 @@ mod startup_checks;
 pub mod telemetry;
 mod update_feed;
 
+pub use applied_state::AppliedStateObserver;
 pub use coordinator_core::{PROTECTION_LEVEL, finding_kinds};
-pub use open_storage::{AppliedStateObserver, StorageBackends};
+pub use open_storage::StorageBackends;
 pub use scheduled_snapshots::{Schedule, SnapshotRepository};
 pub use server::{RunError, run, run_on};

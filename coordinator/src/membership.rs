@@ -10,8 +10,7 @@ use proto::ApiError;
 use proto_types::NodeId;
 
 use crate::config::Member;
-use crate::raft::{RaftMembershipView, RaftNode};
-use crate::service::core_request;
+use crate::raft::{RaftMembershipView, RaftNode, core_request};
 
 /// Returns whether there is work to do, in which case the next round should follow soon.
 pub(crate) fn needs_reconciliation(raft: &RaftNode, state: &State) -> bool {

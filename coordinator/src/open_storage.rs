@@ -5,10 +5,9 @@
 
 use std::sync::Arc;
 
-use coordinator_core::{State, Voters};
 use proto::ApiError;
 use proto::env::Env;
-use proto_types::{Code, LogIndex};
+use proto_types::Code;
 use storage::bucket::Bucket;
 use storage::bundles::{BundleOptions, BundleStore, FileBundleStore};
 use storage::data_dir::{DataDir, DataDirIdentity};
@@ -19,6 +18,7 @@ use storage::raft_log::RaftLogStore;
 use storage::snapshots::SnapshotStore;
 use storage::spawn::Driver;
 
+use crate::applied_state::AppliedStateObserver;
 use crate::bundle_manager::error_chain;
 use crate::config::Config;
 use crate::divergence;
@@ -43,10 +43,6 @@ fn refusal(code: Code, error: &dyn std::error::Error) -> ApiError {
 }
 
 type OpenLedger = fn(&DataDir) -> Result<Arc<dyn Ledger>, LedgerError>;
-
-/// Callback that sees each applied state before it is published. Simulations use it to check
-/// invariants.
-pub type AppliedStateObserver = Arc<dyn Fn(&State, LogIndex, &Voters) + Send + Sync>;
 
 /// The injectable storage dependencies: file system, log writer thread and ledger. A simulation
 /// supplies its own.

@@ -25,7 +25,8 @@ use proto_types::{Code, Level, LogIndex, LogTime, NodeId};
 use storage::log::{SyncLatencyStats, SyncTimes};
 use tokio::sync::watch;
 
-use crate::raft::{AppliedStateView, RAFT_MESSAGES_VERSION};
+use crate::applied_state::AppliedStateView;
+use crate::raft::RAFT_MESSAGES_VERSION;
 use high_water_marks::{CoordinatorStart, LogHighWaterMarks};
 use levels::{FeatureLevelRange, LevelBlocker};
 use log_clock::{ClockReading, ClockRoundInput, ClockRoundResult, LogClock, LogTimeEstimate};

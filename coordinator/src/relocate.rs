@@ -11,8 +11,8 @@ use proto_types::Code;
 
 use crate::config::Config;
 use crate::peers::Peers;
+use crate::raft::core_request;
 use crate::server::load_tls;
-use crate::service::core_request;
 
 /// Timeout for a call to one coordinator.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -18,8 +18,8 @@ use proto_types::{BundleId, ClusterId, Code, LogTime, Sequence};
 
 use crate::config::Config;
 use crate::policy_file::PolicyFile;
-use crate::raft::RaftNode;
-use crate::service::{ServiceContext, core_request};
+use crate::raft::{RaftNode, core_request};
+use crate::service::ServiceContext;
 use crate::telemetry;
 use read_budget::ReadBudget;
 

@@ -25,7 +25,8 @@ pub use proto::schedule::Schedule;
 pub use repository::SnapshotRepository;
 
 use crate::config::{Config, SnapshotsConfig};
-use crate::service::{ServiceContext, core_request};
+use crate::raft::core_request;
+use crate::service::ServiceContext;
 use crate::telemetry;
 use monitor::LastSnapshotMonitor;
 use target::{SavedScheduledSnapshot, ScheduledSnapshotTarget};

@@ -50,6 +50,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use crate::active_agent::AgentHeartbeatRegistry;
+use crate::applied_state::AppliedStateView;
 use crate::audit::{
     AuditContext, AuditStore, RecentReads, RefusalBuffer, audit_event_name, is_refusal,
 };
@@ -61,7 +62,7 @@ use crate::generation;
 use crate::heartbeats::Heartbeats;
 use crate::peer_heartbeat::levels::FeatureLevelRange;
 use crate::peers::Peers;
-use crate::raft::{AppliedStateView, RaftNode};
+use crate::raft::{RaftNode, core_request};
 use crate::telemetry;
 use crate::update_feed::UpdateFeed;
 
@@ -71,7 +72,7 @@ pub(crate) use audit::AuditService;
 pub(crate) use backup::{BackupService, lease_gone};
 pub(crate) use catalog::CatalogService;
 pub(crate) use enrollment::EnrollmentService;
-pub(crate) use fleet::{FleetService, core_request};
+pub(crate) use fleet::FleetService;
 pub(crate) use join::{JoinService, MESSAGE_BYTES_MAX as JOIN_BYTES_MAX};
 pub(crate) use keys::KeysService;
 pub(crate) use peer::PeerService;

@@ -17,7 +17,7 @@ use proto_types::{
 
 use crate::config::Member;
 use crate::gauges::{ClusterGauges, FindingScopeLabel, FindingSeries, SEVERITIES};
-use crate::raft::{LeaderStats, RaftStatus};
+use crate::node_status::{LeaderStats, RaftStatus};
 
 pub use proto::metric::{Metric, MetricKind};
 

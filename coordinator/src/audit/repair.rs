@@ -18,8 +18,7 @@ use super::store::{
     last_entry_number,
 };
 use crate::peers::Peers;
-use crate::raft::RaftNode;
-use crate::service::core_request;
+use crate::raft::{RaftNode, core_request};
 use crate::telemetry;
 
 /// Interval between checks for missing segments.

@@ -19,7 +19,7 @@ use super::{
     BundleChunkStream, BundleManager, BundleManagerInner, BundleWriteGuard, IncomingBundle, lock,
     marker, store_error,
 };
-use crate::service::core_request;
+use crate::raft::core_request;
 use crate::telemetry;
 
 /// How long a verification stays valid. An object name is never rewritten, so only bit rot can

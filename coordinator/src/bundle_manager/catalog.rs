@@ -17,7 +17,7 @@ use storage::bucket::{Bucket, PART_BYTES};
 use storage::bundles::{BundleError, BundleStore};
 
 use super::{BundleManager, BundleManagerInner, error_chain, store_error};
-use crate::raft::AppliedStateView;
+use crate::applied_state::AppliedStateView;
 
 const DIRECTORY: &str = "catalog";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -15,8 +15,7 @@ use proto_types::{BundleId, ClusterId, Code, LogIndex};
 use storage::bundles::{BundleError, BundleStore};
 
 use super::{BundleManager, BundleManagerInner, lock, store_error};
-use crate::raft::LogPurgeTarget;
-use crate::service::core_request;
+use crate::raft::{LogPurgeTarget, core_request};
 
 /// Retry delay after a failed attempt, for example during a network partition.
 const RETRY_DELAY: Duration = Duration::from_secs(5);

@@ -16,7 +16,7 @@ use storage::bundles::BundleStore;
 use storage::ledger::UploadClaim;
 
 use super::{BundleManager, BundleManagerInner, lock, store_error};
-use crate::service::core_request;
+use crate::raft::core_request;
 use crate::telemetry;
 
 /// Delay that batches changes arriving close together.

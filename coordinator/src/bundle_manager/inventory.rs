@@ -20,7 +20,7 @@ use tokio::sync::{Notify, watch};
 
 use super::bucket::{BucketObjectStatus, check_object};
 use super::{BundleManager, store_error};
-use crate::service::core_request;
+use crate::raft::core_request;
 use crate::telemetry;
 
 /// Interval between background listings. It is added once more for every ten thousand objects.

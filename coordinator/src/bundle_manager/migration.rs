@@ -17,7 +17,7 @@ use proto_types::{BundleId, Code, FleetId, LogIndex, Severity};
 use storage::bundles::{BundleError, BundleStore};
 
 use super::{BundleManager, BundleManagerInner, catalog, inventory, marker, store_error};
-use crate::service::core_request;
+use crate::raft::core_request;
 use crate::telemetry;
 
 /// Interval between rounds while idle.

@@ -12,7 +12,7 @@ use proto_types::{BundleId, Code, LeaseId, LogIndex, NodeId};
 
 use super::{BundleManager, BundleWriteGuard, IncomingBundle, lock, store_error};
 use crate::peers::Peer;
-use crate::service::core_request;
+use crate::raft::core_request;
 use crate::telemetry;
 
 /// Idle timeout after which a peer is considered gone, even if its connection is open.

@@ -22,10 +22,10 @@ use super::log_clock::{self, ClockRoundResult, LogTimeEstimate};
 use super::slow_disk::{self, VoterDiskStats};
 use super::unreachable::{ReachabilityEvent, UnreachablePeers};
 use super::{PeerHeartbeatResponse, RESPONSE_MAX_AGE_MS};
+use crate::applied_state::AppliedStateView;
 use crate::config::{FindingsConfig, Member};
 use crate::peers::Peers;
-use crate::raft::{AppliedStateView, RaftNode};
-use crate::service::core_request;
+use crate::raft::{RaftNode, core_request};
 use crate::telemetry;
 
 /// Interval between rounds.

@@ -9,7 +9,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use proto::ApiError;
 use proto_types::{Code, LogIndex};
 
-use super::node::{RaftNode, internal, stopped};
+use super::errors::{internal, stopped};
+use super::node::RaftNode;
 
 /// Timeout, long enough to write the snapshot of a large state to a slow disk.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -11,7 +11,9 @@ use proto::ApiError;
 use proto_types::{Code, LogIndex};
 use storage::raft_types::{Command as CommandBytes, TypeConfig as C};
 
-use super::node::{AppliedStateView, RaftNode, internal, not_leader, stopped};
+use super::errors::{internal, not_leader, stopped};
+use super::node::RaftNode;
+use crate::applied_state::AppliedStateView;
 
 /// A leader and its term, confirmed by a quorum.
 pub(crate) struct ConfirmedLeadership {

@@ -14,7 +14,9 @@ use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 use storage::raft_types::{Member as RaftMember, TypeConfig as C};
 
-use super::node::{LeaderTarget, RaftNode, not_leader, stopped};
+use super::errors::{not_leader, stopped};
+use super::forwarding::LeaderTarget;
+use super::node::RaftNode;
 use super::state_machine::members;
 use super::successor::{FollowerProgress, successor};
 use crate::config::Member;

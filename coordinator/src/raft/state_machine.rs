@@ -26,13 +26,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::history_guard::HistoryGuard;
-use super::node::AppliedStateView;
 use super::skipped_entries::SkippedEntrySaver;
 use super::snapshot_data::SnapshotData;
+use crate::applied_state::{AppliedStateObserver, AppliedStateView};
 use crate::audit::AuditStore;
 use crate::bundle_manager::InlineBundleWriter;
 use crate::config::Member;
-use crate::open_storage::AppliedStateObserver;
 use crate::telemetry;
 use crate::update_feed::{FeedEntry, UpdateFeed};
 

@@ -1,6 +1,5 @@
 //! Raft statistics for metrics: replication lag, quorum acknowledgments and elections.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,16 +9,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use proto_types::NodeId;
 
 use super::node::RaftNode;
+use crate::node_status::LeaderStats;
 use crate::telemetry;
-
-/// A leader's view of its followers.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct LeaderStats {
-    /// Time since a quorum last acknowledged this leader, or `None` if none has yet.
-    pub(crate) quorum_ack_age: Option<Duration>,
-    /// Replication lag of each other member, in entries.
-    pub(crate) lag: BTreeMap<NodeId, u64>,
-}
 
 impl RaftNode {
     /// Returns this node's statistics, which are meaningful only on the leader.
@@ -38,13 +29,6 @@ impl RaftNode {
             quorum_ack_age: if is_alone { Some(Duration::ZERO) } else { acked },
             lag: lag.collect(),
         }
-    }
-}
-
-impl LeaderStats {
-    /// Returns whether a quorum has responded within the timeout, or `None` if it never has.
-    pub(crate) fn has_majority(&self, patience: Duration) -> Option<bool> {
-        self.quorum_ack_age.map(|age| age <= patience)
     }
 }
 

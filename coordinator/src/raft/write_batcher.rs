@@ -17,8 +17,8 @@ use proto_types::NodeId;
 use storage::raft_types::{Command, TypeConfig as C};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::errors::{internal, not_leader, stopped};
 use super::gc_lock::BundleDeletionPermit;
-use super::node::{internal, not_leader, stopped};
 use super::state_machine::StateMachine;
 
 /// Maximum number of batches in flight, so that one is written locally while another is being

@@ -8,9 +8,10 @@ use coordinator_core::{Actor, AuditSubject, FindingHandle, FindingScope, Outcome
 use proto::{ApiError, v1};
 use proto_types::{AdminAdmission, Code, SigningPublicKey};
 
-use super::{ServiceContext, convert, core_request, missing_after_write_error, unexpected};
+use super::{ServiceContext, convert, missing_after_write_error, unexpected};
 use crate::audit::AuditContext;
 use crate::auth::Caller;
+use crate::raft::core_request;
 
 /// Maximum token lifetime. The requester redeems the token immediately.
 const TTL_MS_MAX: u64 = 60 * 60 * 1000;

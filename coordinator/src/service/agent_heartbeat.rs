@@ -17,8 +17,9 @@ use proto::v1::{
 };
 use proto_types::{ClusterId, Code, Level, NodeId};
 
-use super::{ServiceContext, convert, core_request, members, unknown_cluster_error};
+use super::{ServiceContext, convert, members, unknown_cluster_error};
 use crate::active_agent::{copies, preferred_agent};
+use crate::raft::core_request;
 
 const HOST_CHARS_MAX: usize = 64;
 /// Timeout for fetching the agent heartbeats that another coordinator has received.

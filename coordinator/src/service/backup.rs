@@ -17,10 +17,10 @@ use proto_types::{
 };
 use tonic::{Request, Response, Status, Streaming};
 
-use super::fleet::core_request;
 use super::{ServiceContext, convert};
+use crate::applied_state::AppliedStateView;
 use crate::bundle_manager::IncomingBundle;
-use crate::raft::AppliedStateView;
+use crate::raft::core_request;
 use crate::telemetry;
 
 /// Maximum number of findings that one report may raise and clear in total. Each is a log entry.

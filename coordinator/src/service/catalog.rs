@@ -11,8 +11,8 @@ use tonic::{Request, Response, Status};
 
 use super::selection::{self, ClusterFilter};
 use super::{ReceiverStreamOf, ServiceContext, convert};
+use crate::applied_state::AppliedStateView;
 use crate::auth::Caller;
-use crate::raft::AppliedStateView;
 
 pub(crate) struct CatalogService(pub(crate) ServiceContext);
 

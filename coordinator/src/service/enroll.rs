@@ -16,9 +16,10 @@ use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
 use super::join::{JoinService, check_root};
-use super::{ServiceContext, convert, core_request, members};
+use super::{ServiceContext, convert, members};
 use crate::audit::AuditContext;
 use crate::authority::Authority;
+use crate::raft::core_request;
 
 fn token_refused_error() -> ApiError {
     let refusal = Refusal::EnrolTokenRefused;

@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status};
 use super::{ServiceContext, convert, selection};
 use crate::auth::Caller;
 use crate::authority::Authority;
+use crate::raft::core_request;
 
 pub(crate) struct EnrollmentService(pub(crate) ServiceContext);
 
@@ -119,7 +120,7 @@ impl ServiceContext {
         proto::authority::requested_key(&message.request)?;
         let (id, generation) = (caller.party_id(), caller.generation());
         let command = Command::RecordCertificate(RecordCertificate { party: id, generation, ends });
-        let request = super::core_request(None, command);
+        let request = core_request(None, command);
         match self.propose_checked(request).await? {
             Outcome::CertificateRecorded { .. } => {}
             outcome => return Err(super::unexpected(&outcome)),

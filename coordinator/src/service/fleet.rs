@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use coordinator_core::{
     AuditSubject, ClearFinding, Command, ConfirmTime, FindingKey, Outcome, RegisterCluster,
-    Request as CoreRequest,
 };
 use proto::identity::Role;
 use proto::v1::fleet_server::Fleet;
 use proto::{ApiError, v1};
-use proto_types::{ClusterId, LogTime, NodeId, SigningPublicKey};
+use proto_types::{ClusterId, NodeId, SigningPublicKey};
 use tonic::{Request, Response, Status};
 
 use super::{ReceiverStreamOf, ServiceContext};
 use super::{bundle_location, convert, lists, members, selection};
+use crate::raft::core_request;
 
 /// Maximum age of the bucket listing used for a status response. Some clients poll the status every
 /// second.
@@ -371,13 +371,4 @@ impl Fleet for FleetService {
         };
         self.0.handle_rpc("ScrubNode", work).await
     }
-}
-
-/// Builds a state machine request for a client session or, without one, for the coordinators
-/// themselves.
-pub(crate) const fn core_request(
-    session: Option<(proto_types::SessionId, u64)>,
-    command: Command,
-) -> CoreRequest {
-    CoreRequest { session, time: LogTime::ZERO, sender: None, command }
 }

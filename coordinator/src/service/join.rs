@@ -17,8 +17,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
-use super::{ServiceContext, convert, core_request, members};
+use super::{ServiceContext, convert, members};
 use crate::authority::Authority;
+use crate::raft::core_request;
 
 /// Maximum number of concurrent unauthenticated requests. Each costs a quorum read, and joins are
 /// rare.

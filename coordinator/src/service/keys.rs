@@ -14,12 +14,12 @@ use proto::{ApiError, v1};
 use proto_types::{BundleId, ClusterId, Code, Epoch, KeyFingerprint, LeaseId, SigningPublicKey};
 use tonic::{Request, Response, Status};
 
-use super::fleet::core_request;
 use super::pagination::{PageSortKey, Paginator};
 use super::selection::{self, ClusterFilter};
 use super::{ServiceContext, convert};
 use crate::auth::Caller;
 use crate::bundle_manager::IncomingBundle;
+use crate::raft::core_request;
 
 /// Maximum size of a wrapped keys file, which holds a header of a few hundred bytes and two
 /// records.

@@ -11,8 +11,8 @@ use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 
 use super::ServiceContext;
+use crate::applied_state::AppliedStateView;
 use crate::config::Member;
-use crate::raft::AppliedStateView;
 
 fn require_settled_voters(view: &AppliedStateView) -> Result<&BTreeSet<NodeId>, ApiError> {
     view.voters.single_set().ok_or_else(|| {

@@ -16,8 +16,8 @@ use tonic::{Request, Response, Status};
 
 use super::selection;
 use super::{ReceiverStreamOf, ServiceContext, convert};
+use crate::applied_state::AppliedStateView;
 use crate::policy_file::PolicyFile;
-use crate::raft::AppliedStateView;
 use crate::retention;
 use verdicts::ProposedRetentionChange;
 

@@ -19,9 +19,10 @@ use proto_types::{Code, FleetId, LeaseId, LogIndex, NodeId};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{ReceiverStreamOf, ServiceContext, convert, core_request, lease_gone};
+use super::{ReceiverStreamOf, ServiceContext, convert, lease_gone};
 use crate::bundle_manager::{BundleManager, IncomingBundle};
 use crate::generation;
+use crate::raft::core_request;
 
 /// Maximum number of state chunks proposed concurrently. Raft preserves their submission order.
 const CHUNKS_IN_FLIGHT: usize = 16;

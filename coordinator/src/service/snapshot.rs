@@ -18,9 +18,9 @@ use proto_types::{ByteCount, Code, Level, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
-use super::fleet::core_request;
 use super::{ReceiverStreamOf, ServiceContext};
 use crate::audit::ENTRIES_PER_SEGMENT;
+use crate::raft::core_request;
 use crate::snapshot_file::{
     BUNDLES, ChecksumList, META, STATE, SnapshotFileMeta, SnapshotFileSeal, audit_entry_name,
     require_restorable,

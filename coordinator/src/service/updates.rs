@@ -17,8 +17,8 @@ use tonic::{Request, Response, Status};
 
 use super::selection::{self, ClusterFilter};
 use super::{ServiceContext, convert};
+use crate::applied_state::AppliedStateView;
 use crate::auth::Caller;
-use crate::raft::AppliedStateView;
 use crate::update_feed::{FeedEntry, UpdatesExpired};
 
 /// Interval between quorum reads that confirm that this node is up to date. The API promises a

@@ -1,0 +1,19 @@
+//! Errors that the Raft operations share.
+
+use proto::ApiError;
+use proto_types::{Code, NodeId};
+
+pub(super) fn not_leader(this: NodeId) -> ApiError {
+    ApiError::new(Code::Unavailable, format!("node {this} is no longer the leader; try again"))
+}
+
+pub(super) fn stopped(reason: &str) -> ApiError {
+    ApiError::new(
+        Code::Unavailable,
+        format!("this coordinator has stopped participating in Raft ({reason}); check its log"),
+    )
+}
+
+pub(super) fn internal(reason: &str) -> ApiError {
+    ApiError::new(Code::Internal, reason.to_owned())
+}
