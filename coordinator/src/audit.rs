@@ -1,5 +1,5 @@
-//! This node's audit log: storage of closed segments, repair from peers, and buffering of refusals
-//! before they are logged. `coordinator_core` defines which events are recorded.
+//! This node's audit log: repair from peers, and buffering of refusals before they are logged.
+//! `audit_store` stores the log, and `coordinator_core` defines which events are recorded.
 //!
 //! Authentication identifies the sender once and stores it in a task-local context. The sender
 //! reaches the log from there, so a handler cannot omit it.
@@ -7,7 +7,6 @@
 mod recent_reads;
 mod refusals;
 mod repair;
-mod store;
 
 use std::cell::RefCell;
 
@@ -20,10 +19,6 @@ pub use coordinator_core::{Actor, AuditEntry, AuditHead, AuditSender, AuditSubje
 pub(crate) use recent_reads::RecentReads;
 pub(crate) use refusals::{RefusalBuffer, record_refusals};
 pub(crate) use repair::verify_and_repair;
-pub(crate) use store::{
-    AuditSegmentError, AuditStore, ENTRIES_PER_SEGMENT, HashedAuditEntry, last_entry_number,
-    with_chain_hashes,
-};
 
 tokio::task_local! {
     static ASKED: RefCell<AuditContext>;

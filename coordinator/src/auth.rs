@@ -4,14 +4,14 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-use coordinator_core::{Actor, AuditSender, OperatorRole, PrincipalId, State};
+use coordinator_core::{Actor, AuditSender, OperatorRole, PrincipalId, Refusal, State};
 use proto::ApiError;
 use proto::authority::CertificateMetadata;
 use proto::identity::{Identity, Principal, Role};
 use proto_types::{ClusterId, Code, FleetId, LogTime, NodeId, Sha256};
 use tonic::{Request, Status};
 
-use crate::{revocation, telemetry};
+use crate::telemetry;
 
 fn no_certificate() -> ApiError {
     ApiError::new(
@@ -19,6 +19,12 @@ fn no_certificate() -> ApiError {
         "the connection has no client certificate; connect with a certificate and key issued for \
          this fleet",
     )
+}
+
+/// Returns the error for a revoked certificate.
+pub(crate) fn revoked_error() -> ApiError {
+    let refusal = Refusal::CertificateVoid;
+    ApiError::new(refusal.code(), refusal.to_string())
 }
 
 /// Interceptor that rejects requests without a client certificate, regardless of the handler's own
@@ -159,7 +165,7 @@ impl Caller {
         let is_coordinator = matches!(self.party, Principal::Coordinator(_));
         if !is_coordinator && state.is_certificate_revoked(&self.party_id(), self.facts.generation)
         {
-            return Err(revocation::revoked_error());
+            return Err(revoked_error());
         }
         Ok(())
     }

@@ -3,19 +3,20 @@
 //! The leader also stores the root certificate and the encrypted root key in the replicated state,
 //! and raises a finding one year before the intermediate expires.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use coordinator_core::finding_kinds::AUTHORITY_EXPIRES;
 use coordinator_core::{Command, FindingHandle, Outcome, SetAuthority, State};
 use proto::ApiError;
 use proto::authority::{EXPIRY_WARNING_MS, IntermediateCa};
+use proto::env::Env;
 use proto::input_file::InputLimit;
+use proto::tls::TlsFiles;
 use proto_types::{Code, LogTime, Severity, count};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use crate::ca_rotation;
 use crate::config::AuthorityFiles;
 use crate::first_admin::FirstAdmin;
 use crate::raft::{RaftNode, core_request};
@@ -42,14 +43,14 @@ impl Authority {
         let key = std::str::from_utf8(&key).map_err(|_| invalid(&files.key, "not a PEM file"))?;
         let chain = read(&files.certificate)?;
         let intermediate = IntermediateCa::from_pem(&chain, key)
-            .or_else(|error| ca_rotation::finish_takeover(files, &chain).ok_or(error))
+            .or_else(|error| finish_takeover(files, &chain).ok_or(error))
             .map_err(|error| invalid(&files.certificate, &error.to_string()))?;
         // The file may be deleted once the replicated state holds the key.
         let sealed = match files.sealed.as_deref().filter(|path| path.exists()) {
             Some(path) => Some(read(path)?),
             None => None,
         };
-        let next = ca_rotation::read_pending_ca(files);
+        let next = read_pending_ca(files);
         let mut authority = Self::of(files.clone(), intermediate, sealed);
         if let Some(sealed) = &files.sealed {
             authority.first_admin = FirstAdmin::load_next_to(sealed)?;
@@ -73,7 +74,7 @@ impl Authority {
         self.intermediate.subscribe()
     }
 
-    pub(crate) fn set_intermediate(&self, intermediate: Arc<IntermediateCa>) {
+    fn set_intermediate(&self, intermediate: Arc<IntermediateCa>) {
         self.intermediate.send_replace(intermediate);
     }
 
@@ -82,12 +83,36 @@ impl Authority {
         self.next.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn set_next(&self, next: Option<Arc<IntermediateCa>>) {
+    fn set_next(&self, next: Option<Arc<IntermediateCa>>) {
         *self.next.lock().unwrap_or_else(PoisonError::into_inner) = next;
     }
 
-    pub(crate) const fn files(&self) -> &AuthorityFiles {
-        &self.files
+    /// Stores a CA that is about to become active. It is on disk when this returns.
+    pub(crate) async fn store_next(&self, env: &Env, next: IntermediateCa) -> Result<(), ApiError> {
+        let next = Arc::new(next);
+        let (files, kept) = (self.files.clone(), next.clone());
+        let write = move || {
+            let text = Zeroizing::new(kept.key().to_pem().to_string() + kept.chain());
+            proto::atomic_file::write_atomically(&pending_ca_path(&files), text.as_bytes())
+        };
+        env.blocking("take-authority", write).await.map_err(panicked)??;
+        self.set_next(Some(next));
+        Ok(())
+    }
+
+    /// Switches to issuing certificates from `next`.
+    pub(crate) async fn adopt(&self, env: &Env, next: Arc<IntermediateCa>) -> Result<(), ApiError> {
+        let (files, new) = (self.files.clone(), next.clone());
+        let replace = move || {
+            let pair = pair(&files);
+            pair.write_next_key(new.key())?;
+            pair.replace(new.chain())?;
+            remove(&pending_ca_path(&files))
+        };
+        env.blocking("adopt-authority", replace).await.map_err(panicked)??;
+        self.set_intermediate(next);
+        self.set_next(None);
+        Ok(())
     }
 
     /// Proposes the pending CA commands. The leader calls this periodically.
@@ -155,6 +180,49 @@ fn expiry_finding_command(state: &State, ends: LogTime, now: LogTime) -> Option<
         ),
     };
     Some(finding.raise_as(severity, message).into())
+}
+
+/// Returns the path of a CA that was received but is not yet active. Its key and certificates share
+/// one file, so that they are written atomically.
+fn pending_ca_path(files: &AuthorityFiles) -> PathBuf {
+    let mut name = files.certificate.file_name().unwrap_or_default().to_owned();
+    name.push(".successor");
+    files.certificate.with_file_name(name)
+}
+
+/// Reads the pending CA. Returns `None` if the file is missing or incomplete.
+fn read_pending_ca(files: &AuthorityFiles) -> Option<IntermediateCa> {
+    let text = Zeroizing::new(std::fs::read_to_string(pending_ca_path(files)).ok()?);
+    let at = text.find("-----BEGIN CERTIFICATE")?;
+    let (key, chain) = text.split_at(at);
+    IntermediateCa::from_pem(chain.as_bytes(), key).ok()
+}
+
+fn pair(files: &AuthorityFiles) -> TlsFiles {
+    TlsFiles { ca: PathBuf::new(), certificate: files.certificate.clone(), key: files.key.clone() }
+}
+
+/// Completes an adoption that was interrupted after replacing the certificate but before replacing
+/// the key. The staged key then matches the certificate.
+fn finish_takeover(files: &AuthorityFiles, chain: &[u8]) -> Option<IntermediateCa> {
+    let pair = pair(files);
+    let key = pair.staged_key()?;
+    let found = IntermediateCa::from_pem(chain, std::str::from_utf8(&key).ok()?).ok()?;
+    pair.adopt_next_key().ok()?;
+    Some(found)
+}
+
+fn remove(path: &Path) -> Result<(), ApiError> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(ApiError::new(Code::LocalIo, format!("cannot remove {}: {error}", path.display())))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn panicked(error: proto::env::BlockingPanicked) -> ApiError {
+    ApiError::new(Code::Internal, error.to_string())
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, ApiError> {

@@ -16,7 +16,6 @@ mod erase;
 mod fan_out;
 mod gc;
 mod housekeeping;
-mod inline_bundles;
 mod inventory;
 mod ledger_flush;
 mod marker;
@@ -30,12 +29,9 @@ mod storage_errors;
 mod upload;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::pin::Pin;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
-use futures::Stream;
 use proto::ApiError;
 use proto::env::Env;
 use proto_types::{BundleId, Code, LeaseId, LogIndex, NodeId, SignedHeader};
@@ -45,18 +41,16 @@ use storage::ledger::{Ledger, LedgerBundleRow};
 use storage::snapshots::SnapshotStore;
 use tokio::sync::{Notify, watch};
 
+use crate::errors::error_chain;
+use crate::inline_bundles::InlineBundleWriter;
 use crate::peers::Peers;
 use crate::raft::RaftNode;
 
 pub(crate) use disk_space::classify_disk_full_exit;
 pub(crate) use erase::run_erasures;
 pub(crate) use housekeeping::{findings_of_removed_nodes, run_housekeeping};
-pub(crate) use inline_bundles::{InlineBundleError, InlineBundleGuard, InlineBundleWriter};
 pub(crate) use inventory::BucketListingResult;
 pub(crate) use migration::maintain_bucket;
-
-/// A stream of encrypted bundle chunks of at most 1 MiB each.
-pub(crate) type BundleChunkStream = Pin<Box<dyn Stream<Item = Result<Bytes, ApiError>> + Send>>;
 
 /// An incoming bundle under an upload lease.
 #[derive(Debug, Clone, Copy)]
@@ -278,18 +272,6 @@ impl BundleManager {
 /// Converts a storage error to an API error.
 fn store_error(error: storage::bundles::BundleError) -> ApiError {
     ApiError::new(error.code(), error_chain(&error))
-}
-
-/// Formats an error and its chain of causes on one line.
-pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }
 
 /// The nodes that hold each bundle.

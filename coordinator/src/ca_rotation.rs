@@ -4,21 +4,18 @@
 //! sent to it in advance or is fetched from a peer, and renews its own certificate. Trusted roots
 //! are updated by `proto::succession`, as for all other principals.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use coordinator_core::{Command, KeysCommand, PrincipalId, State};
 use proto::authority::IntermediateCa;
 use proto::ca_rotation::{CaHistory, FormerRoot};
 use proto::env::Env;
-use proto::tls::{TlsFiles, TlsMaterial};
+use proto::tls::TlsMaterial;
 use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 use zeroize::Zeroizing;
 
 use crate::authority::Authority;
-use crate::config::AuthorityFiles;
 use crate::peers::Peers;
 use crate::raft::{RaftNode, core_request};
 
@@ -156,77 +153,4 @@ pub(crate) fn encode_authority(authority: &IntermediateCa) -> v1::CoordinatorsAu
         authority_pem: authority.chain().to_owned(),
         authority_key_pem: authority.key().to_pem().to_string(),
     }
-}
-
-/// Returns the path of a CA that was received but is not yet active. Its key and certificates share
-/// one file, so that they are written atomically.
-fn pending_ca_path(files: &AuthorityFiles) -> PathBuf {
-    let mut name = files.certificate.file_name().unwrap_or_default().to_owned();
-    name.push(".successor");
-    files.certificate.with_file_name(name)
-}
-
-/// Reads the pending CA. Returns `None` if the file is missing or incomplete.
-pub(crate) fn read_pending_ca(files: &AuthorityFiles) -> Option<IntermediateCa> {
-    let text = Zeroizing::new(std::fs::read_to_string(pending_ca_path(files)).ok()?);
-    let at = text.find("-----BEGIN CERTIFICATE")?;
-    let (key, chain) = text.split_at(at);
-    IntermediateCa::from_pem(chain.as_bytes(), key).ok()
-}
-
-fn pair(files: &AuthorityFiles) -> TlsFiles {
-    TlsFiles { ca: PathBuf::new(), certificate: files.certificate.clone(), key: files.key.clone() }
-}
-
-/// Completes an adoption that was interrupted after replacing the certificate but before replacing
-/// the key. The staged key then matches the certificate.
-pub(crate) fn finish_takeover(files: &AuthorityFiles, chain: &[u8]) -> Option<IntermediateCa> {
-    let pair = pair(files);
-    let key = pair.staged_key()?;
-    let found = IntermediateCa::from_pem(chain, std::str::from_utf8(&key).ok()?).ok()?;
-    pair.adopt_next_key().ok()?;
-    Some(found)
-}
-
-fn remove(path: &Path) -> Result<(), ApiError> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(ApiError::new(Code::LocalIo, format!("cannot remove {}: {error}", path.display())))
-        }
-        _ => Ok(()),
-    }
-}
-
-impl Authority {
-    /// Stores a CA that is about to become active. It is on disk when this returns.
-    pub(crate) async fn store_next(&self, env: &Env, next: IntermediateCa) -> Result<(), ApiError> {
-        let next = Arc::new(next);
-        let (files, kept) = (self.files().clone(), next.clone());
-        let write = move || {
-            let text = Zeroizing::new(kept.key().to_pem().to_string() + kept.chain());
-            proto::atomic_file::write_atomically(&pending_ca_path(&files), text.as_bytes())
-        };
-        env.blocking("take-authority", write).await.map_err(panicked)??;
-        self.set_next(Some(next));
-        Ok(())
-    }
-
-    /// Switches to issuing certificates from `next`.
-    async fn adopt(&self, env: &Env, next: Arc<IntermediateCa>) -> Result<(), ApiError> {
-        let (files, new) = (self.files().clone(), next.clone());
-        let replace = move || {
-            let pair = pair(&files);
-            pair.write_next_key(new.key())?;
-            pair.replace(new.chain())?;
-            remove(&pending_ca_path(&files))
-        };
-        env.blocking("adopt-authority", replace).await.map_err(panicked)??;
-        self.set_intermediate(next);
-        self.set_next(None);
-        Ok(())
-    }
-}
-
-fn panicked(error: proto::env::BlockingPanicked) -> ApiError {
-    ApiError::new(Code::Internal, error.to_string())
 }

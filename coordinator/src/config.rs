@@ -17,10 +17,11 @@ use proto::tls::TlsFiles;
 use proto_types::{ByteCount, Code, FleetId, Level, NodeId};
 use serde::Deserialize;
 
-use crate::peer_heartbeat::levels::FeatureLevelRange;
 pub use certificates::CertificatesConfig;
 pub use settings::{SettingsFile, SharedFleetSettings};
 use targets::SnapshotsFile;
+
+use crate::feature_levels::FeatureLevelRange;
 pub use targets::{BucketConfig, SnapshotsConfig};
 
 /// A coordinator's validated configuration.

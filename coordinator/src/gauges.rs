@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use coordinator_core::{FindingScope, PrincipalId, State};
 use proto::tls::TlsMaterial;
-use proto_types::{ClusterId, LogTime, NodeId, Severity};
+use proto_types::{ClusterId, LogTime};
 
 use crate::active_agent::AgentHeartbeatRegistry;
 use crate::service::ServiceContext;
-use crate::telemetry;
+use crate::telemetry::{self, ClusterGauges, FindingScopeLabel, FindingSeries, SEVERITIES};
 
 /// Refresh interval for the Raft gauges.
 const RAFT_REFRESH_INTERVAL: Duration = Duration::from_millis(500);
@@ -28,10 +28,6 @@ const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(120);
 const KINDS_MAX: usize = 128;
 /// Label for all kinds beyond the limit.
 const OTHER: &str = "other";
-
-/// The severities, in the order of the per-severity counts.
-pub(crate) const SEVERITIES: [Severity; 3] =
-    [Severity::Info, Severity::Warning, Severity::Critical];
 
 /// Refreshes the gauges until the future is dropped.
 pub(crate) async fn refresh_gauges(shared: &ServiceContext, tls: &TlsMaterial) {
@@ -123,37 +119,6 @@ fn last_heartbeat(
     Some(LogTime::from_millis(now.as_millis().saturating_sub(silent_ms)))
 }
 
-/// The metric values of one cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ClusterGauges {
-    pub(crate) registered: LogTime,
-    /// Commit time of the newest complete backup that has no lost bundles.
-    pub(crate) proved: Option<LogTime>,
-    pub(crate) points: u64,
-    pub(crate) stored_bytes: u64,
-    /// Number of findings, in the order of [`SEVERITIES`].
-    pub(crate) findings: [u64; 3],
-    pub(crate) agent_seen: Option<LogTime>,
-    /// Expiry of the agent's certificate, if the fleet issued it and has not revoked it.
-    pub(crate) certificate_ends: Option<LogTime>,
-}
-
-/// The scope label of a findings gauge.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum FindingScopeLabel {
-    Fleet,
-    Node(NodeId),
-    Cluster(String),
-}
-
-/// The labels under which findings are counted together.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct FindingSeries {
-    pub(crate) whose: FindingScopeLabel,
-    pub(crate) kind: String,
-    pub(crate) severity: Severity,
-}
-
 /// Remembers the reported series, so that they can be reset and stop alerting when their subject is
 /// gone. Does no I/O.
 #[derive(Debug, Default)]
@@ -230,6 +195,7 @@ impl GaugeTracker {
 #[cfg(test)]
 mod tests {
     use coordinator_core::{ClearFinding, Command, FindingKey, RaiseFinding};
+    use proto_types::Severity;
 
     use super::*;
     use crate::authority::tests::run_at;

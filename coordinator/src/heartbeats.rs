@@ -10,10 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordinator_core::{Cluster, State};
 use futures::future::join_all;
+use proto::env::Env;
 use proto::v1;
 use proto_types::{ClusterId, LogTime};
 
-use crate::service::ServiceContext;
+use crate::peers::Peers;
+use crate::raft::RaftNode;
 
 /// An agent that is silent for this long counts as stopped. This leaves time to fail over to another
 /// coordinator and for one exchange.
@@ -102,12 +104,12 @@ impl Heartbeats {
 }
 
 /// Merges the heartbeats that the other coordinators know of, until it is dropped.
-pub(crate) async fn exchange(shared: &ServiceContext) {
+pub(crate) async fn exchange(env: &Env, raft: &RaftNode, peers: &Peers, heartbeats: &Heartbeats) {
     loop {
         tokio::time::sleep(EXCHANGE_INTERVAL).await;
         // Ages count from before the request, so a heartbeat cannot get younger by being passed around.
-        let asked_ms = shared.env.clock.elapsed_millis();
-        let answers = shared.peers.all().map(|(_, mut peer)| async move {
+        let asked_ms = env.clock.elapsed_millis();
+        let answers = peers.all().map(|(_, mut peer)| async move {
             let answer = peer.list_heartbeats(v1::ListHeartbeatsRequest {});
             tokio::time::timeout(EXCHANGE_TIMEOUT, answer).await.ok()?.ok()
         });
@@ -115,11 +117,11 @@ pub(crate) async fn exchange(shared: &ServiceContext) {
         for heard in answers.flat_map(|answer| answer.into_inner().heartbeats) {
             if let Ok(cluster) = ClusterId::from_slice(&heard.cluster_id) {
                 let age_ms = heard.age_ms.saturating_add(1);
-                shared.heartbeats.record(cluster, asked_ms, age_ms, heard.shut_down);
+                heartbeats.record(cluster, asked_ms, age_ms, heard.shut_down);
             }
         }
-        let state = shared.raft.local().state;
-        shared.heartbeats.latest().retain(|cluster, _| state.cluster(cluster).is_some());
+        let state = raft.local().state;
+        heartbeats.latest().retain(|cluster, _| state.cluster(cluster).is_some());
     }
 }
 

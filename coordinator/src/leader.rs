@@ -16,12 +16,12 @@ use crate::authority::Authority;
 use crate::bundle_manager;
 use crate::certificates;
 use crate::config::Config;
+use crate::initial_policies;
 use crate::key_maintenance;
 use crate::membership;
 use crate::missing_bundles::MissingBundleMonitor;
 use crate::raft::{RaftNode, core_request};
 use crate::redundancy;
-use crate::retention;
 use crate::silent_agents::SilenceWatch;
 use crate::telemetry;
 
@@ -61,7 +61,7 @@ pub(crate) async fn lead(config: &Config, authority: Option<&Authority>, raft: &
         let state = raft.local().state;
         let waited_for = state.fleet().is_none()
             || authority.is_some_and(|authority| authority.needs_recording(&state))
-            || retention::needs_initial_policies(config, &state)
+            || initial_policies::needs_initial_policies(config, &state)
             || membership::needs_reconciliation(raft, &state);
         tokio::time::sleep(if waited_for {
             MAINTENANCE_INTERVAL / 20
@@ -101,7 +101,7 @@ async fn round(
         return Ok(());
     }
     // An unreadable policy file must not block the other steps.
-    let first_policies = retention::install_initial_policies(config, raft).await;
+    let first_policies = initial_policies::install_initial_policies(config, raft).await;
     membership::reconcile(config.node_id, raft).await?;
     let now = raft.log_time_now().await;
     if let Some(authority) = authority {

@@ -16,7 +16,7 @@ use storage::disk::ReadOnlyDisk;
 use storage::raft_log::LogContents;
 use storage::snapshots::{SnapshotStore, StoredSnapshot};
 
-use crate::bundle_manager::error_chain;
+use crate::errors::error_chain;
 use crate::raft::{ReplayedState, replay};
 use crate::service::convert;
 

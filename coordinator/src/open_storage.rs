@@ -19,9 +19,9 @@ use storage::snapshots::SnapshotStore;
 use storage::spawn::Driver;
 
 use crate::applied_state::AppliedStateObserver;
-use crate::bundle_manager::error_chain;
 use crate::config::Config;
 use crate::divergence;
+use crate::errors::error_chain;
 
 /// The opened storage components, which together hold the directory's lock.
 pub(crate) struct OpenedStorage {

@@ -26,9 +26,10 @@ use storage::log::{SyncLatencyStats, SyncTimes};
 use tokio::sync::watch;
 
 use crate::applied_state::AppliedStateView;
+use crate::feature_levels::FeatureLevelRange;
 use crate::raft::RAFT_MESSAGES_VERSION;
 use high_water_marks::{CoordinatorStart, LogHighWaterMarks};
-use levels::{FeatureLevelRange, LevelBlocker};
+use levels::LevelBlocker;
 use log_clock::{ClockReading, ClockRoundInput, ClockRoundResult, LogClock, LogTimeEstimate};
 
 pub(crate) use rounds::run_heartbeats;

@@ -22,7 +22,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::config::Member;
-use crate::peer_heartbeat::levels::FeatureLevelRange;
+use crate::feature_levels::FeatureLevelRange;
 
 const FLEET: &str = "strongroom-fleet";
 const FROM: &str = "strongroom-from-node";

@@ -21,9 +21,9 @@ use storage::raft_types::LogId;
 use storage::snapshots::SnapshotStore;
 use storage::spawn::Driver;
 
-use crate::bundle_manager::error_chain;
 use crate::config::{Config, Member};
 use crate::divergence;
+use crate::errors::error_chain;
 use crate::peers::Peers;
 use crate::raft::{ReplayedState, replay, single_voter_entries};
 use crate::server::load_tls;

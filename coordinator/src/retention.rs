@@ -1,23 +1,19 @@
-//! Enforces retention on the leader: installs the initial policies, reads backups back, and proposes
-//! to prune the others. `apply` makes the final decision (invariant B2).
+//! Enforces retention on the leader: reads the retained backups back, and proposes to prune the
+//! others. `apply` makes the final decision (invariant B2).
 
 mod read_budget;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use coordinator_core::{
-    Cluster, Command, Outcome, PROTECTION_LEVEL, RETENTION_LEVEL, RaiseFinding, SequenceRange,
-    SetPolicies, State,
+    Cluster, Command, Outcome, PROTECTION_LEVEL, RaiseFinding, SequenceRange, State,
 };
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::ApiError;
-use proto_types::{BundleId, ClusterId, Code, LogTime, Sequence};
+use proto_types::{BundleId, ClusterId, LogTime, Sequence};
 
-use crate::config::Config;
-use crate::policy_file::PolicyFile;
 use crate::raft::{RaftNode, core_request};
 use crate::service::ServiceContext;
 use crate::telemetry;
@@ -35,28 +31,6 @@ const AGENT_REPORTS_WITHIN_MS: u64 = 5_000;
 const BACKOFF_STEPS_MAX: u32 = 7;
 /// How often the newest backup is read back while it stays the newest.
 const RECHECK_MS: u64 = 3_600_000;
-
-/// Returns whether the initial policies from this coordinator's config still have to be installed.
-pub(crate) fn needs_initial_policies(config: &Config, state: &State) -> bool {
-    config.fleet.policy.is_some() && state.accepts_initial_policies()
-}
-
-/// Installs the initial policies once the feature level supports them.
-pub(crate) async fn install_initial_policies(
-    config: &Config,
-    raft: &RaftNode,
-) -> Result<(), ApiError> {
-    let state = raft.local().state;
-    let is_due = needs_initial_policies(config, &state) && state.level() >= RETENTION_LEVEL;
-    let Some(path) = config.fleet.policy.as_ref().filter(|_| is_due) else { return Ok(()) };
-    let text = crate::policy_file::LIMIT.read_text(path).map_err(|error| {
-        ApiError::new(Code::InvalidConfig, format!("fleet.policy: {}: {error}", path.display()))
-    })?;
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let policies = Arc::new(PolicyFile::parse(&name, &text)?.policies);
-    let command = Command::SetPolicies(SetPolicies { policies });
-    raft.propose_here(core_request(None, command)).await.map(drop)
-}
 
 /// The leader's read-back state for one cluster.
 #[derive(Debug, Clone, Copy)]

@@ -10,11 +10,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use coordinator_core::{PrincipalId, Refusal};
+use coordinator_core::PrincipalId;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use http_body::Frame;
-use proto::ApiError;
 use proto::authority::CertificateMetadata;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
@@ -22,14 +21,8 @@ use tonic::server::NamedService;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tonic::{Code, Status};
 
-use crate::auth::{ClientCertificateCache, ParsedClientCertificate};
+use crate::auth::{ClientCertificateCache, ParsedClientCertificate, revoked_error};
 use crate::raft::RaftNode;
-
-/// Returns the error for a revoked certificate.
-pub(crate) fn revoked_error() -> ApiError {
-    let refusal = Refusal::CertificateVoid;
-    ApiError::new(refusal.code(), refusal.to_string())
-}
 
 /// A service that aborts calls when their caller is revoked.
 #[derive(Clone)]

@@ -21,7 +21,6 @@ use proto::ApiError;
 use proto_types::{Code, FindingKind, LogIndex, LogTime, NodeId, count};
 use tokio::sync::mpsc;
 
-pub use proto::schedule::Schedule;
 pub use repository::SnapshotRepository;
 
 use crate::config::{Config, SnapshotsConfig};

@@ -39,11 +39,12 @@ use crate::audit;
 use crate::auth::require_certificate;
 use crate::authority::Authority;
 use crate::bundle_manager::{
-    BundleManager, InlineBundleWriter, NodeStores, classify_disk_full_exit, maintain_bucket,
-    run_erasures, run_housekeeping,
+    BundleManager, NodeStores, classify_disk_full_exit, maintain_bucket, run_erasures,
+    run_housekeeping,
 };
 use crate::config::Config;
 use crate::fatal_error::fatal;
+use crate::inline_bundles::InlineBundleWriter;
 use crate::open_storage::StorageBackends;
 use crate::peer_heartbeat::{self, PeerHeartbeat};
 use crate::peers::Peers;
@@ -249,7 +250,7 @@ async fn serve(
         () = bucket_credentials::watch_credentials(&env, followed) => Ok("the credentials reload task stopped"),
         () = run_erasures(&keeper) => Ok("the key erasure task stopped"),
         () = crate::retention::enforce(&shared) => Ok("the retention task stopped"),
-        () = crate::heartbeats::exchange(&shared) => Ok("the heartbeat exchange task stopped"),
+        () = crate::heartbeats::exchange(&env, &raft, &peers, &shared.heartbeats) => Ok("the heartbeat exchange task stopped"),
         () = crate::gauges::refresh_gauges(&shared, &tls) => Ok("the metrics task stopped"),
         () = scheduled_snapshots::run(&shared) => Ok("the snapshot scheduler stopped"),
         () = audit::verify_and_repair(&env, &raft, &peers, &book) => Ok("the audit log task stopped"),

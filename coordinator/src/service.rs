@@ -51,25 +51,25 @@ use tonic::{Request, Response, Status};
 
 use crate::active_agent::AgentHeartbeatRegistry;
 use crate::applied_state::AppliedStateView;
-use crate::audit::{
-    AuditContext, AuditStore, RecentReads, RefusalBuffer, audit_event_name, is_refusal,
-};
+use crate::audit::{AuditContext, RecentReads, RefusalBuffer, audit_event_name, is_refusal};
+use crate::audit_store::AuditStore;
 use crate::auth::{Caller, ClientCertificateCache};
 use crate::authority::Authority;
 use crate::bundle_manager::BundleManager;
 use crate::config::Config;
+use crate::feature_levels::FeatureLevelRange;
 use crate::generation;
 use crate::heartbeats::Heartbeats;
-use crate::peer_heartbeat::levels::FeatureLevelRange;
 use crate::peers::Peers;
 use crate::raft::{RaftNode, core_request};
+use crate::streams::ReceiverStreamOf;
 use crate::telemetry;
 use crate::update_feed::UpdateFeed;
 
 pub(crate) use acts::ActsService;
 pub(crate) use admission::UploadAdmission;
 pub(crate) use audit::AuditService;
-pub(crate) use backup::{BackupService, lease_gone};
+pub(crate) use backup::BackupService;
 pub(crate) use catalog::CatalogService;
 pub(crate) use enrollment::EnrollmentService;
 pub(crate) use fleet::FleetService;
@@ -80,9 +80,6 @@ pub(crate) use policies::PoliciesService;
 pub(crate) use restore::RestoreService;
 pub(crate) use session_pool::SessionPool;
 pub(crate) use updates::UpdatesService;
-
-/// The stream type of all server-streaming methods.
-pub(crate) type ReceiverStreamOf<M> = ReceiverStream<Result<M, Status>>;
 
 /// A peer that does not report its status within this time is shown as unreachable.
 const STATUS_DEADLINE: Duration = Duration::from_millis(800);

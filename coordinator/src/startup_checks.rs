@@ -10,7 +10,7 @@ use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 
 use crate::divergence::RUNBOOK;
-use crate::peer_heartbeat::levels::FeatureLevelRange;
+use crate::feature_levels::FeatureLevelRange;
 use crate::peers::Peers;
 use crate::raft::RaftNode;
 

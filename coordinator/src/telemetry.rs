@@ -16,7 +16,6 @@ use proto_types::{
 };
 
 use crate::config::Member;
-use crate::gauges::{ClusterGauges, FindingScopeLabel, FindingSeries, SEVERITIES};
 use crate::node_status::{LeaderStats, RaftStatus};
 
 pub use proto::metric::{Metric, MetricKind};
@@ -305,6 +304,41 @@ pub(crate) fn point_committed(cluster: ClusterId, sequence: Sequence, added_byte
         event = "point_committed", %cluster, sequence = sequence.get(), added_bytes,
         "backup committed"
     );
+}
+
+/// The severities, in the order of the per-severity counts.
+pub(crate) const SEVERITIES: [Severity; 3] =
+    [Severity::Info, Severity::Warning, Severity::Critical];
+
+/// The metric values of one cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ClusterGauges {
+    pub(crate) registered: LogTime,
+    /// Commit time of the newest complete backup that has no lost bundles.
+    pub(crate) proved: Option<LogTime>,
+    pub(crate) points: u64,
+    pub(crate) stored_bytes: u64,
+    /// Number of findings, in the order of [`SEVERITIES`].
+    pub(crate) findings: [u64; 3],
+    pub(crate) agent_seen: Option<LogTime>,
+    /// Expiry of the agent's certificate, if the fleet issued it and has not revoked it.
+    pub(crate) certificate_ends: Option<LogTime>,
+}
+
+/// The scope label of a findings gauge.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FindingScopeLabel {
+    Fleet,
+    Node(NodeId),
+    Cluster(String),
+}
+
+/// The labels under which findings are counted together.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FindingSeries {
+    pub(crate) whose: FindingScopeLabel,
+    pub(crate) kind: String,
+    pub(crate) severity: Severity,
 }
 
 /// Updates a cluster's metrics. They become NaN after the cluster is deleted.

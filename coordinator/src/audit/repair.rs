@@ -13,7 +13,7 @@ use proto::env::Env;
 use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 
-use super::store::{
+use crate::audit_store::{
     AuditSegmentError, AuditSegmentFault, AuditStore, QuarantinedSegment, first_entry_number,
     last_entry_number,
 };

@@ -16,10 +16,11 @@ use tokio::sync::mpsc;
 
 use super::receive::next_piece;
 use super::{
-    BundleChunkStream, BundleManager, BundleManagerInner, BundleWriteGuard, IncomingBundle, lock,
-    marker, store_error,
+    BundleManager, BundleManagerInner, BundleWriteGuard, IncomingBundle, lock, marker, store_error,
 };
+use crate::errors::error_chain;
 use crate::raft::core_request;
+use crate::streams::ChunkStream;
 use crate::telemetry;
 
 /// How long a verification stays valid. An object name is never rewritten, so only bit rot can
@@ -100,7 +101,7 @@ pub(super) fn check_object(
 ) -> Result<BucketObjectStatus, ApiError> {
     let mut found = store.verify(bundle);
     if let Err(error @ BundleError::Damaged { .. }) = &found {
-        telemetry::damage_on_read(*bundle, &super::error_chain(error));
+        telemetry::damage_on_read(*bundle, &error_chain(error));
         found = store.verify(bundle);
     }
     let seen = match found {
@@ -159,7 +160,7 @@ impl BundleManager {
     pub(super) async fn upload_object(
         &self,
         upload: IncomingBundle,
-        mut pieces: BundleChunkStream,
+        mut pieces: ChunkStream,
     ) -> Result<(), ApiError> {
         self.reach_bucket().await?;
         let receiving = self.begin_write(upload.bundle)?;

@@ -15,7 +15,8 @@ use proto::{ApiError, v1};
 use proto_types::{Code, LogIndex, NodeId};
 use storage::bucket::{Bucket, BucketError};
 
-use super::{BundleManager, BundleManagerInner, error_chain};
+use super::{BundleManager, BundleManagerInner};
+use crate::errors::error_chain;
 
 /// Prefix under which each node has a directory for its probes.
 const PROBE_PREFIX: &str = "signs";

@@ -16,8 +16,9 @@ use proto_types::{BundleId, ClusterId, Code, LogIndex, Sha256, SignedHeader};
 use storage::bucket::{Bucket, PART_BYTES};
 use storage::bundles::{BundleError, BundleStore};
 
-use super::{BundleManager, BundleManagerInner, error_chain, store_error};
+use super::{BundleManager, BundleManagerInner, store_error};
 use crate::applied_state::AppliedStateView;
+use crate::errors::error_chain;
 
 const DIRECTORY: &str = "catalog";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

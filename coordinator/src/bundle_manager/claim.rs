@@ -13,7 +13,7 @@ use proto_types::{BundleId, Code, LeaseId, LogIndex, NodeId};
 use storage::ledger::UploadClaim;
 
 use super::{BundleHolders, BundleManager, store_error};
-use crate::service::lease_gone;
+use crate::errors::lease_gone;
 
 /// Timeout for a peer's response. A slower peer is not counted as a holder; repair finds its copy
 /// later.

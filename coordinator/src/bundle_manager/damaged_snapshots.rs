@@ -9,7 +9,8 @@ use proto::ApiError;
 use proto_types::NodeId;
 use storage::snapshots::DamagedSnapshot;
 
-use super::{BundleManager, error_chain};
+use super::BundleManager;
+use crate::errors::error_chain;
 
 /// Maximum length of the reason, which includes a path of any length. It keeps the whole message
 /// under a finding's 1 KB limit.

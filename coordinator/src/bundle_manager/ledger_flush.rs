@@ -10,6 +10,7 @@ use proto::env::Env;
 use storage::ledger::{Ledger, LedgerError};
 
 use super::BundleManager;
+use crate::errors::error_chain;
 
 /// Flush interval, which bounds the data lost in a power failure. Bundles scrubbed in that time are
 /// scrubbed again after the restart. An fdatasync this infrequent does not slow uploads.
@@ -28,7 +29,7 @@ impl BundleManager {
     pub(crate) async fn flush_ledger_at_shutdown(&self) {
         if let Err(error) = flush(&self.inner.env, &self.inner.ledger).await {
             tracing::warn!(
-                error = super::error_chain(&error),
+                error = error_chain(&error),
                 "cannot flush the local bundle index; it will be rebuilt at the next start"
             );
         }

@@ -9,6 +9,8 @@ use proto_types::{Code, FleetId};
 use serde::{Deserialize, Serialize};
 use storage::bucket::Bucket;
 
+use crate::errors::error_chain;
+
 /// Name of the marker object.
 const MARKER: &str = "strongroom.json";
 /// An object name that never exists.
@@ -105,10 +107,7 @@ fn check(bucket: &Bucket, found: &[u8], fleet: FleetId) -> Result<(), ApiError> 
 }
 
 fn failed(error: &dyn std::error::Error) -> ApiError {
-    ApiError::new(
-        Code::Unavailable,
-        format!("{}; check the [bucket] section", super::error_chain(error)),
-    )
+    ApiError::new(Code::Unavailable, format!("{}; check the [bucket] section", error_chain(error)))
 }
 
 #[cfg(test)]

@@ -11,8 +11,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::storage_errors::is_damage;
-use super::{BundleManager, BundleManagerInner, error_chain, lock, store_error};
-use crate::service::ReceiverStreamOf;
+use super::{BundleManager, BundleManagerInner, lock, store_error};
+use crate::errors::error_chain;
+use crate::streams::ReceiverStreamOf;
 use crate::telemetry;
 
 /// Payload size of one message.

@@ -13,10 +13,9 @@ use storage::ledger::UploadClaim;
 use tokio::sync::mpsc;
 
 use super::storage_errors::is_fatal;
-use super::{
-    BundleChunkStream, BundleManager, BundleManagerInner, BundleWriteGuard, IncomingBundle,
-};
-use crate::service::lease_gone;
+use super::{BundleManager, BundleManagerInner, BundleWriteGuard, IncomingBundle};
+use crate::errors::lease_gone;
+use crate::streams::ChunkStream;
 use crate::telemetry;
 
 /// Maximum size of a chunk passed between network, disk and peers, regardless of the message size.
@@ -63,7 +62,7 @@ async fn outcome(
 }
 
 /// Splits a stream into chunks of the size that the queues are dimensioned for.
-pub(super) fn split_chunks(pieces: BundleChunkStream) -> BundleChunkStream {
+pub(super) fn split_chunks(pieces: ChunkStream) -> ChunkStream {
     let parts = |mut piece: Bytes| {
         std::iter::from_fn(move || {
             let part = piece.split_to(piece.len().min(PIECE_BYTES));
@@ -77,7 +76,7 @@ pub(super) fn split_chunks(pieces: BundleChunkStream) -> BundleChunkStream {
 }
 
 /// Returns the next chunk of a stream, or an error after the idle timeout.
-pub(super) async fn next_piece(pieces: &mut BundleChunkStream) -> Option<Result<Bytes, ApiError>> {
+pub(super) async fn next_piece(pieces: &mut ChunkStream) -> Option<Result<Bytes, ApiError>> {
     tokio::time::timeout(SENDER_IDLE_TIMEOUT, pieces.next()).await.unwrap_or_else(|_| {
         Some(Err(ApiError::new(
             Code::Unavailable,
@@ -168,7 +167,7 @@ impl BundleManager {
     pub(crate) async fn store_copy(
         &self,
         upload: IncomingBundle,
-        pieces: BundleChunkStream,
+        pieces: ChunkStream,
     ) -> Result<(), ApiError> {
         let mut pieces = split_chunks(pieces);
         self.inner.raft.applied(upload.lease_index).await?;

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::BundleManager;
 use crate::config::ScrubConfig;
-use crate::service::ReceiverStreamOf;
+use crate::streams::ReceiverStreamOf;
 use crate::telemetry;
 
 /// Number of progress messages buffered for a slow reader.

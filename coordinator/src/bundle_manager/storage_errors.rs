@@ -12,8 +12,9 @@ use storage::bundles::BundleError;
 use storage::disk::{is_no_space, is_too_many_files};
 use storage::ledger::LedgerError;
 
-use super::InlineBundleError;
-use super::{BundleManager, BundleManagerInner, error_chain, store_error};
+use super::{BundleManager, BundleManagerInner, store_error};
+use crate::errors::error_chain;
+use crate::inline_bundles::InlineBundleError;
 
 /// `EIO`, `EBADMSG` and `EUCLEAN`: the errors from reading a bad sector.
 const BAD_MEDIUM: [i32; 3] = [5, 74, 117];

@@ -20,8 +20,9 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::fan_out::{FanOut, PeerChunkReceiver, lag_max};
 use super::receive::{next_piece, split_chunks};
-use super::{BundleChunkStream, BundleManager, BundleWriteGuard, IncomingBundle};
+use super::{BundleManager, BundleWriteGuard, IncomingBundle};
 use crate::peers::Peer;
+use crate::streams::ChunkStream;
 use crate::telemetry;
 
 /// Number of messages buffered between a peer's queue and its call. Buffering belongs in the queue.
@@ -43,7 +44,7 @@ impl BundleManager {
     pub(crate) async fn upload(
         &self,
         upload: IncomingBundle,
-        pieces: BundleChunkStream,
+        pieces: ChunkStream,
     ) -> Result<Vec<NodeId>, ApiError> {
         let started = self.inner.env.clock.elapsed_millis();
         telemetry::upload_started(upload.lease, upload.bundle, upload.bytes, upload.offset);
@@ -70,7 +71,7 @@ impl BundleManager {
     async fn store_and_replicate(
         &self,
         upload: IncomingBundle,
-        pieces: BundleChunkStream,
+        pieces: ChunkStream,
     ) -> Result<Vec<NodeId>, ApiError> {
         if self.stores_in_bucket() {
             self.upload_object(upload, pieces).await?;
@@ -127,7 +128,7 @@ impl BundleManager {
         &self,
         receiving: &Arc<BundleWriteGuard>,
         upload: IncomingBundle,
-        mut pieces: BundleChunkStream,
+        mut pieces: ChunkStream,
         mut fan_out: FanOut,
     ) -> Result<(), ApiError> {
         let local = self.begin_local(receiving, upload.bytes, upload.offset);

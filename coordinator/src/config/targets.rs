@@ -7,11 +7,10 @@ use std::sync::Arc;
 
 use proto::ApiError;
 use proto::input_file::InputLimit;
+use proto::schedule::Schedule;
 use proto_types::{Code, file_text};
 use serde::Deserialize;
 use storage::bucket::{Bucket, BucketSettings};
-
-use crate::scheduled_snapshots::Schedule;
 
 /// The `[bucket]` section: where bundles are stored after an admin runs
 /// `fleet bundles --to bucket`.

@@ -8,84 +8,6 @@ use proto_types::{Code, Level, NodeId};
 
 use super::{PeerHeartbeatResponse, RESPONSE_MAX_AGE_MS};
 
-/// The range of feature levels that a node supports. `upgrade.level_max` can lower the maximum.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FeatureLevelRange {
-    /// The lowest fleet or peer level that it works with.
-    pub(crate) min: Level,
-    /// The highest level that it can apply, decode and serve.
-    pub(crate) max: Level,
-}
-
-impl FeatureLevelRange {
-    /// Returns this version's levels, with `max` as the maximum if given. A config file cannot
-    /// exceed this version's level, but a test can.
-    pub(crate) fn up_to(max: Option<Level>) -> Self {
-        Self { min: Level::OLDEST, max: max.unwrap_or(Level::NEWEST) }
-    }
-
-    /// Parses the levels that another node reports. A node that reports none supports only level 1.
-    pub(crate) fn from_reported(min: u32, max: u32) -> Self {
-        let level = |number: u32| u16::try_from(number).ok().filter(|n| *n > 0).map(Level::new);
-        Self { min: level(min).unwrap_or_default(), max: level(max).unwrap_or_default() }
-    }
-
-    /// Checks that this node can work with a peer in a fleet at level `active`. Fails with
-    /// `UNSUPPORTED_VERSION`, naming the node that is too old.
-    pub(crate) fn check_peer(
-        self,
-        peer: NodeId,
-        theirs: Self,
-        active: Level,
-    ) -> Result<(), ApiError> {
-        let needed = self.min.max(active);
-        if theirs.max < needed {
-            return Err(ApiError::new(
-                Code::UnsupportedVersion,
-                format!(
-                    "coordinator {peer} is too old for this fleet (it supports feature levels up \
-                     to {}, and level {needed} is required); upgrade it, or remove \
-                     upgrade.level_max from its config",
-                    theirs.max
-                ),
-            ));
-        }
-        if theirs.min > self.max {
-            return Err(ApiError::new(
-                Code::UnsupportedVersion,
-                format!(
-                    "this coordinator is too old to work with coordinator {peer} (which requires \
-                     at least feature level {}, while this one supports up to {}); upgrade this \
-                     coordinator",
-                    theirs.min, self.max
-                ),
-            ));
-        }
-        Ok(())
-    }
-
-    /// Checks that this node can participate in a fleet at level `active`. Fails with
-    /// `UNSUPPORTED_VERSION` otherwise.
-    pub(crate) fn check_fleet(self, active: Level) -> Result<(), ApiError> {
-        if active <= self.max {
-            return Ok(());
-        }
-        let why = if self.max < Level::NEWEST {
-            "remove upgrade.level_max from its config".to_owned()
-        } else {
-            "upgrade strongroom".to_owned()
-        };
-        Err(ApiError::new(
-            Code::UnsupportedVersion,
-            format!(
-                "this coordinator is too old for the fleet (the fleet is at feature level \
-                 {active}, and this coordinator supports only up to {}); {why}",
-                self.max
-            ),
-        ))
-    }
-}
-
 /// The node that prevents the feature level from rising.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LevelBlocker {
@@ -152,6 +74,7 @@ impl LevelBlocker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::feature_levels::FeatureLevelRange;
 
     const ONE: Level = Level::new(1);
     const TWO: Level = Level::new(2);
@@ -194,41 +117,5 @@ mod tests {
             assert_eq!(of(&rows), expected, "{rows:?}");
         }
         assert!(supported(&BTreeSet::new(), &BTreeMap::new(), 0, TWO).is_err());
-    }
-
-    #[test]
-    fn level_mismatch_names_the_node_to_upgrade() {
-        let node = NodeId::new(7);
-        let levels = |min, max| FeatureLevelRange { min, max };
-        // Columns: own levels, peer's levels, active level, expected advice.
-        for (own, theirs, active, blamed) in [
-            (levels(ONE, TWO), levels(ONE, TWO), TWO, None),
-            (levels(ONE, TWO), levels(ONE, ONE), ONE, None),
-            (levels(ONE, TWO), levels(ONE, ONE), TWO, Some("upgrade.level_max")),
-            (levels(TWO, THREE), levels(ONE, ONE), ONE, Some("upgrade.level_max")),
-            (levels(ONE, ONE), levels(TWO, THREE), ONE, Some("upgrade this coordinator")),
-            (levels(ONE, TWO), levels(TWO, THREE), TWO, None),
-        ] {
-            let checked = own.check_peer(node, theirs, active);
-            match blamed {
-                None => assert_eq!(checked, Ok(()), "{own:?} {theirs:?} {active}"),
-                Some(word) => {
-                    let error = checked.unwrap_err();
-                    assert_eq!(error.code(), Code::UnsupportedVersion);
-                    assert!(error.message().contains("coordinator 7"), "{error}");
-                    assert!(error.message().contains(word), "{error}");
-                }
-            }
-        }
-        assert_eq!(FeatureLevelRange::from_reported(0, 0), levels(ONE, ONE));
-        assert_eq!(FeatureLevelRange::from_reported(1, 70_000), levels(ONE, ONE));
-        assert_eq!(FeatureLevelRange::from_reported(2, 3), levels(TWO, THREE));
-        assert_eq!(FeatureLevelRange::up_to(None), levels(ONE, Level::NEWEST));
-        assert_eq!(FeatureLevelRange::up_to(Some(ONE)), levels(ONE, ONE));
-        assert!(levels(ONE, TWO).check_fleet(TWO).is_ok());
-        assert!(levels(ONE, ONE).check_fleet(TWO).unwrap_err().message().contains("level_max"));
-        let next = Level::new(Level::NEWEST.get() + 1);
-        let newer = levels(ONE, Level::NEWEST).check_fleet(next).unwrap_err();
-        assert!(newer.message().contains("upgrade strongroom"), "{newer}");
     }
 }

@@ -19,7 +19,7 @@ use storage::raft_types::{LogId, SnapshotMeta, TypeConfig as C, Vote};
 
 use super::snapshot_data::SnapshotData;
 use super::state_machine::{StateMachine, unreadable};
-use crate::bundle_manager::{InlineBundleGuard, InlineBundleWriter};
+use crate::inline_bundles::{InlineBundleGuard, InlineBundleWriter};
 
 /// Copies inline bundles from the log to files. Cheap to clone, and never writes to the log.
 #[derive(Clone)]
@@ -43,7 +43,7 @@ impl SkippedEntrySaver {
                 if sync {
                     carried.sync()?;
                 }
-                Ok::<_, crate::bundle_manager::InlineBundleError>(arriving)
+                Ok::<_, crate::inline_bundles::InlineBundleError>(arriving)
             })
             .await
             .map_err(io::Error::other)?

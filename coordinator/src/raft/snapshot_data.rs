@@ -13,7 +13,8 @@ use storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 use tokio::sync::mpsc;
 
 use super::wire;
-use crate::bundle_manager::{BundleChunkStream, error_chain};
+use crate::errors::error_chain;
+use crate::streams::ChunkStream;
 
 /// Payload size of one message.
 const PIECE_BYTES: usize = 1 << 20;
@@ -99,7 +100,7 @@ impl SnapshotData {
         env: &Env,
         store: SnapshotStore,
         head: &[u8],
-        mut pieces: BundleChunkStream,
+        mut pieces: ChunkStream,
     ) -> Result<Self, ApiError> {
         let (_, meta, digest) = wire::read_snapshot_head(head)?;
         let (sender, mut receiver) = mpsc::channel::<Bytes>(PIECES_IN_FLIGHT);

@@ -29,9 +29,9 @@ use super::history_guard::HistoryGuard;
 use super::skipped_entries::SkippedEntrySaver;
 use super::snapshot_data::SnapshotData;
 use crate::applied_state::{AppliedStateObserver, AppliedStateView};
-use crate::audit::AuditStore;
-use crate::bundle_manager::InlineBundleWriter;
+use crate::audit_store::AuditStore;
 use crate::config::Member;
+use crate::inline_bundles::InlineBundleWriter;
 use crate::telemetry;
 use crate::update_feed::{FeedEntry, UpdateFeed};
 

@@ -18,7 +18,7 @@ use storage_testing::ledger::MemoryLedger;
 use tempfile::TempDir;
 
 use super::StateMachine;
-use crate::bundle_manager::InlineBundleWriter;
+use crate::inline_bundles::InlineBundleWriter;
 
 struct SuiteStoreBuilder;
 

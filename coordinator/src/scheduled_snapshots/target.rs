@@ -14,8 +14,8 @@ use storage::disk::reopen_from_disk;
 use tokio::sync::mpsc;
 
 use super::plan;
-use crate::bundle_manager::error_chain;
 use crate::config::SnapshotsConfig;
+use crate::errors::error_chain;
 use crate::snapshot_file::{
     META, Sha256Reader, SnapshotFileError, SnapshotFileMeta, VerifyingSnapshotWriter,
     WrittenSnapshot,

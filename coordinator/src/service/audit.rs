@@ -15,10 +15,11 @@ use proto_types::{ClusterId, Code, LogIndex, NodeId};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
-use super::{ReceiverStreamOf, ServiceContext, convert, members};
-use crate::audit::{
+use super::{ServiceContext, convert, members};
+use crate::audit_store::{
     AuditSegmentError, ENTRIES_PER_SEGMENT, HashedAuditEntry, last_entry_number, with_chain_hashes,
 };
+use crate::streams::ReceiverStreamOf;
 
 /// Maximum number of entries per page.
 const PAGE_MAX: usize = 1000;

@@ -20,6 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{ServiceContext, convert};
 use crate::applied_state::AppliedStateView;
 use crate::bundle_manager::IncomingBundle;
+use crate::errors::lease_gone;
 use crate::raft::core_request;
 use crate::telemetry;
 
@@ -56,16 +57,6 @@ async fn known_lease(
     }
     shared.view(false).await?;
     live_lease(shared, cluster, lease)
-}
-
-pub(crate) fn lease_gone(lease: LeaseId) -> ApiError {
-    ApiError::new(
-        Code::LeaseGone,
-        format!(
-            "the upload has expired or does not exist (lease {}); start a new upload",
-            lease.short()
-        ),
-    )
 }
 
 /// Builds the state's metadata for each new bundle. It comes from this node's verified copy and

@@ -10,9 +10,10 @@ use proto_types::{Code, LeaseId, LogIndex, LogTime, Sequence};
 use tonic::{Request, Response, Status};
 
 use super::selection::{self, ClusterFilter};
-use super::{ReceiverStreamOf, ServiceContext, convert};
+use super::{ServiceContext, convert};
 use crate::applied_state::AppliedStateView;
 use crate::auth::Caller;
+use crate::streams::ReceiverStreamOf;
 
 pub(crate) struct CatalogService(pub(crate) ServiceContext);
 

@@ -12,9 +12,10 @@ use proto::{ApiError, v1};
 use proto_types::{ClusterId, NodeId, SigningPublicKey};
 use tonic::{Request, Response, Status};
 
-use super::{ReceiverStreamOf, ServiceContext};
+use super::ServiceContext;
 use super::{bundle_location, convert, lists, members, selection};
 use crate::raft::core_request;
+use crate::streams::ReceiverStreamOf;
 
 /// Maximum age of the bucket listing used for a status response. Some clients poll the status every
 /// second.

@@ -8,12 +8,13 @@ use proto::{ApiError, v1};
 use proto_types::{Code, LogIndex, NodeId};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{ReceiverStreamOf, ServiceContext, convert};
+use super::{ServiceContext, convert};
 use crate::audit::AuditContext;
 use crate::bundle_manager::IncomingBundle;
 use crate::ca_rotation;
 use crate::peers::{check_peer_identity, levels_of};
 use crate::raft::SnapshotData;
+use crate::streams::ReceiverStreamOf;
 
 /// Audit event name for a denied call to this service.
 const CALL_PEER: &str = "call-peer";

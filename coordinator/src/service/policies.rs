@@ -15,10 +15,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::selection;
-use super::{ReceiverStreamOf, ServiceContext, convert};
+use super::{ServiceContext, convert};
 use crate::applied_state::AppliedStateView;
+use crate::initial_policies;
 use crate::policy_file::PolicyFile;
-use crate::retention;
+use crate::streams::ReceiverStreamOf;
 use verdicts::ProposedRetentionChange;
 
 /// Maximum number of messages buffered between retention evaluation and the network.
@@ -152,7 +153,7 @@ impl Policies for PoliciesService {
             let stale = request.get_ref().stale;
             let view = self.0.view(stale).await?;
             let state = &view.state;
-            if retention::needs_initial_policies(&self.0.config, state) {
+            if initial_policies::needs_initial_policies(&self.0.config, state) {
                 let why = "the fleet's initial policy file has not taken effect yet; if this persists, \
                     check the leader's log";
                 return Err(ApiError::new(Code::Unavailable, why));

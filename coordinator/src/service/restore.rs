@@ -19,10 +19,12 @@ use proto_types::{Code, FleetId, LeaseId, LogIndex, NodeId};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{ReceiverStreamOf, ServiceContext, convert, lease_gone};
+use super::{ServiceContext, convert};
 use crate::bundle_manager::{BundleManager, IncomingBundle};
+use crate::errors::lease_gone;
 use crate::generation;
 use crate::raft::core_request;
+use crate::streams::ReceiverStreamOf;
 
 /// Maximum number of state chunks proposed concurrently. Raft preserves their submission order.
 const CHUNKS_IN_FLIGHT: usize = 16;

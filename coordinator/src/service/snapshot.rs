@@ -18,13 +18,14 @@ use proto_types::{ByteCount, Code, Level, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
-use super::{ReceiverStreamOf, ServiceContext};
-use crate::audit::ENTRIES_PER_SEGMENT;
+use super::ServiceContext;
+use crate::audit_store::ENTRIES_PER_SEGMENT;
 use crate::raft::core_request;
 use crate::snapshot_file::{
     BUNDLES, ChecksumList, META, STATE, SnapshotFileMeta, SnapshotFileSeal, audit_entry_name,
     require_restorable,
 };
+use crate::streams::ReceiverStreamOf;
 
 /// Maximum number of data bytes per message.
 const CHUNK_BYTES: usize = 1 << 20;

@@ -345,5 +345,5 @@ pub(crate) fn with_chain_hashes(mut at: AuditHead, entries: &[Arc<[u8]>]) -> Vec
 }
 
 #[cfg(test)]
-#[path = "store_tests.rs"]
+#[path = "audit_store_tests.rs"]
 mod tests;

@@ -1,0 +1,27 @@
+//! Error formatting, and errors that several modules return.
+
+use proto::ApiError;
+use proto_types::{Code, LeaseId};
+
+/// Formats an error and its chain of causes on one line.
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        text.push_str(": ");
+        text.push_str(&cause.to_string());
+        source = cause.source();
+    }
+    text
+}
+
+/// Returns the error for an upload lease that is not live.
+pub(crate) fn lease_gone(lease: LeaseId) -> ApiError {
+    ApiError::new(
+        Code::LeaseGone,
+        format!(
+            "the upload has expired or does not exist (lease {}); start a new upload",
+            lease.short()
+        ),
+    )
+}
