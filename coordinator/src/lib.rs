@@ -34,6 +34,7 @@ mod node_status;
 pub mod offline;
 mod open_storage;
 mod peer_heartbeat;
+mod peer_monitor;
 mod peers;
 pub mod policy_file;
 mod raft;

@@ -1,17 +1,12 @@
 //! Peer heartbeats: the leader polls every coordinator once per second to determine the supported
 //! feature level, log time, clock skew and slow disks.
 //!
-//! This module stores the responses for the rest of the coordinator. `rounds` polls and acts on the
-//! results, and the other submodules contain the decision logic.
+//! This module stores the responses for the rest of the coordinator. Raft reads the log time and
+//! the feature level from it. `peer_monitor` polls and acts on the results.
 
-mod debounce;
-mod findings;
 pub(crate) mod high_water_marks;
 pub(crate) mod levels;
-mod log_clock;
-mod rounds;
-mod slow_disk;
-mod unreachable;
+pub(crate) mod log_clock;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,12 +22,9 @@ use tokio::sync::watch;
 
 use crate::applied_state::AppliedStateView;
 use crate::feature_levels::FeatureLevelRange;
-use crate::raft::RAFT_MESSAGES_VERSION;
 use high_water_marks::{CoordinatorStart, LogHighWaterMarks};
 use levels::LevelBlocker;
 use log_clock::{ClockReading, ClockRoundInput, ClockRoundResult, LogClock, LogTimeEstimate};
-
-pub(crate) use rounds::run_heartbeats;
 
 /// Age after which a response is stale. It spans a few rounds.
 pub(crate) const RESPONSE_MAX_AGE_MS: u64 = 5000;
@@ -55,7 +47,7 @@ pub(crate) struct PeerHeartbeatResponse {
     pub(crate) syncs: SyncLatencyStats,
     /// Whether its free disk space is down to the reserve.
     lacks_room: bool,
-    start: CoordinatorStart,
+    pub(crate) start: CoordinatorStart,
 }
 
 impl PeerHeartbeatResponse {
@@ -74,7 +66,7 @@ impl PeerHeartbeatResponse {
         }
     }
 
-    fn of(status: &v1::GetNodeStatusResponse, at_ms: u64) -> Self {
+    pub(crate) fn of(status: &v1::GetNodeStatusResponse, at_ms: u64) -> Self {
         let time = |millis: u64| (millis > 0).then(|| LogTime::from_millis(millis));
         Self {
             at_ms,
@@ -149,7 +141,7 @@ impl PeerHeartbeat {
         self.clock.elapsed_millis()
     }
 
-    fn responses(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerHeartbeatResponse>> {
+    pub(crate) fn responses(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerHeartbeatResponse>> {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -162,7 +154,7 @@ impl PeerHeartbeat {
     }
 
     /// Returns this node's current estimate of log time.
-    fn estimated_log_time(&self) -> Option<LogTimeEstimate> {
+    pub(crate) fn estimated_log_time(&self) -> Option<LogTimeEstimate> {
         self.log_clock().now(self.elapsed_ms())
     }
 
@@ -172,7 +164,6 @@ impl PeerHeartbeat {
         let syncs = self.sync_times.stats();
         status.level_min = u32::from(self.levels.min.get());
         status.level_max = u32::from(self.levels.max.get());
-        status.raft_messages = u32::from(RAFT_MESSAGES_VERSION);
         status.lacks_room = self.lacks_room.load(Ordering::Relaxed);
         status.log_syncs_recent = syncs.recent;
         status.log_sync_median_micros = syncs.median_micros;
@@ -215,6 +206,11 @@ impl PeerHeartbeat {
         {
             self.log_clock().set(known, self.elapsed_ms());
         }
+    }
+
+    /// Records that this node has completed a round as the leader.
+    pub(crate) fn complete_round(&self) {
+        self.rounds.send_modify(|rounds| *rounds += 1);
     }
 
     /// Waits briefly until this node has completed a round as the leader.
@@ -263,7 +259,7 @@ impl PeerHeartbeat {
         levels::supported(members, &self.responses(), self.elapsed_ms(), wanted)
     }
 
-    fn clocks(&self) -> Vec<ClockReading> {
+    pub(crate) fn clocks(&self) -> Vec<ClockReading> {
         let heard = self.responses();
         let clocks = heard.iter().filter_map(|(node, answer)| {
             Some(ClockReading { node: *node, clock: answer.clock?, at_ms: answer.at_ms })
@@ -272,7 +268,11 @@ impl PeerHeartbeat {
     }
 
     /// Evaluates the clock readings of a round against this view.
-    fn evaluate_clocks(&self, voters: &Voters, view: &AppliedStateView) -> ClockRoundResult {
+    pub(crate) fn evaluate_clocks(
+        &self,
+        voters: &Voters,
+        view: &AppliedStateView,
+    ) -> ClockRoundResult {
         let now_ms = self.elapsed_ms();
         let clocks = self.clocks();
         let known_elsewhere: Vec<LogTimeEstimate> = self

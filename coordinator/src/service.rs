@@ -61,7 +61,7 @@ use crate::feature_levels::FeatureLevelRange;
 use crate::generation;
 use crate::heartbeats::Heartbeats;
 use crate::peers::Peers;
-use crate::raft::{RaftNode, core_request};
+use crate::raft::{RAFT_MESSAGES_VERSION, RaftNode, core_request};
 use crate::streams::ReceiverStreamOf;
 use crate::telemetry;
 use crate::update_feed::UpdateFeed;
@@ -323,6 +323,7 @@ impl ServiceContext {
             applied_index: raft.applied_index,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             leader: raft.is_leader,
+            raft_messages: u32::from(RAFT_MESSAGES_VERSION),
             ..Default::default()
         };
         self.raft.peer_heartbeat().fill_status(self.raft.local().state.level(), &mut status);

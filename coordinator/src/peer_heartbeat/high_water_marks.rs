@@ -27,7 +27,7 @@ pub(crate) struct CoordinatorStart {
 impl CoordinatorStart {
     /// Returns whether the node started without entries that it had acknowledged. `mark` must
     /// predate the report of this start; a later mark proves nothing.
-    pub(super) const fn is_behind(self, mark: AcknowledgedMark) -> bool {
+    pub(crate) const fn is_behind(self, mark: AcknowledgedMark) -> bool {
         self.id != 0 && self.id != mark.start_id && self.log_index < mark.log_index
     }
 }
@@ -61,7 +61,7 @@ impl LogHighWaterMarks {
         self.known().get(&node).copied().unwrap_or_default()
     }
 
-    pub(super) fn advance(&self, node: NodeId, mark: AcknowledgedMark) {
+    pub(crate) fn advance(&self, node: NodeId, mark: AcknowledgedMark) {
         let mut known = self.known();
         if mark.log_index > known.get(&node).map_or(0, |known| known.log_index) {
             known.insert(node, mark);
@@ -69,7 +69,7 @@ impl LogHighWaterMarks {
     }
 
     /// Returns the marks of these nodes, to be sent to the peers.
-    pub(super) fn to_messages(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<v1::Acknowledged> {
+    pub(crate) fn to_messages(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<v1::Acknowledged> {
         let told = |node: NodeId| {
             let AcknowledgedMark { start_id, log_index } = self.of(node);
             v1::Acknowledged { node_id: node.get(), start_id, log_index }

@@ -14,32 +14,32 @@ use super::RESPONSE_MAX_AGE_MS;
 
 /// Largest clock step, relative to elapsed time, that is accepted without an admin's confirmation:
 /// five minutes.
-pub(super) const JUMP_MS: u64 = 5 * 60 * 1000;
+pub(crate) const JUMP_MS: u64 = 5 * 60 * 1000;
 /// The limit used when the elapsed time is unknown because all coordinators were stopped: one day.
 pub(super) const UNKNOWN_JUMP_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// A reading of a node's wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ClockReading {
-    pub(super) node: NodeId,
+pub(crate) struct ClockReading {
+    pub(crate) node: NodeId,
     /// The reported time.
     pub(super) clock: LogTime,
     /// When it was received, in this node's elapsed time.
-    pub(super) at_ms: u64,
+    pub(crate) at_ms: u64,
 }
 
 impl ClockReading {
     /// Extrapolates the reading to `now_ms`.
-    pub(super) fn at(&self, now_ms: u64) -> LogTime {
+    pub(crate) fn at(&self, now_ms: u64) -> LogTime {
         self.clock.plus_millis(now_ms.saturating_sub(self.at_ms))
     }
 }
 
 /// An estimate of log time, and the log entry that it is based on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct LogTimeEstimate {
-    pub(super) time: LogTime,
-    pub(super) as_of: LogIndex,
+pub(crate) struct LogTimeEstimate {
+    pub(crate) time: LogTime,
+    pub(crate) as_of: LogIndex,
 }
 
 impl LogTimeEstimate {
@@ -74,7 +74,7 @@ pub(super) struct ClockRoundInput<'a> {
 
 /// The result of a round.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum ClockRoundResult {
+pub(crate) enum ClockRoundResult {
     /// Log time follows the median.
     Median {
         /// Milliseconds by which the median is behind the highest log time so far. Log time pauses
@@ -203,7 +203,7 @@ fn disagreeing(
 }
 
 /// Returns `a - b` in milliseconds.
-pub(super) fn difference(a: LogTime, b: LogTime) -> i64 {
+pub(crate) fn difference(a: LogTime, b: LogTime) -> i64 {
     if a >= b {
         i64::try_from(a.millis_since(b)).unwrap_or(i64::MAX)
     } else {

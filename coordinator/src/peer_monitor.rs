@@ -1,8 +1,13 @@
-//! The leader's heartbeat loop: polls every member, records the responses, and acts on the
-//! decisions of the other submodules.
+//! The leader's heartbeat loop: polls every member, records the responses in `peer_heartbeat`, and
+//! acts on the decisions of the submodules.
 //!
 //! Every action is a log entry or a leadership transfer. A new leader starts with fresh tracking
 //! state.
+
+mod debounce;
+mod findings;
+mod slow_disk;
+mod unreachable;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,17 +21,17 @@ use proto::{ApiError, v1};
 use proto_types::{Code, Level, NodeId};
 use storage::log_marks::AcknowledgedMark;
 
-use super::debounce::NodeConditionDebouncer;
-use super::findings::{behind, rolled_back, silent, skewed, slow};
-use super::log_clock::{self, ClockRoundResult, LogTimeEstimate};
-use super::slow_disk::{self, VoterDiskStats};
-use super::unreachable::{ReachabilityEvent, UnreachablePeers};
-use super::{PeerHeartbeatResponse, RESPONSE_MAX_AGE_MS};
 use crate::applied_state::AppliedStateView;
 use crate::config::{FindingsConfig, Member};
+use crate::peer_heartbeat::log_clock::{self, ClockRoundResult, LogTimeEstimate};
+use crate::peer_heartbeat::{PeerHeartbeatResponse, RESPONSE_MAX_AGE_MS};
 use crate::peers::Peers;
 use crate::raft::{RaftNode, core_request};
 use crate::telemetry;
+use debounce::NodeConditionDebouncer;
+use findings::{behind, rolled_back, silent, skewed, slow};
+use slow_disk::VoterDiskStats;
+use unreachable::{ReachabilityEvent, UnreachablePeers};
 
 /// Interval between rounds.
 const HEARTBEAT_INTERVAL_MS: u64 = 1000;
@@ -129,7 +134,7 @@ impl PeerHeartbeatLoop<'_> {
         let view = self.raft.local();
         let roll = self.raft.peer_heartbeat();
         let verdict = roll.evaluate_clocks(&self.raft.membership().voters, &view);
-        roll.rounds.send_modify(|rounds| *rounds += 1);
+        roll.complete_round();
         telemetry::leader_metrics(&self.raft.leader_stats(), &self.clock_offsets());
         // Each step may fail if leadership is lost. The next leader then performs it.
         for acted in [
