@@ -28,6 +28,7 @@ mod session_pool;
 mod snapshot;
 mod stored_text;
 mod updates;
+mod upload_lease;
 
 use std::future::Future;
 use std::ops::Deref;

@@ -250,7 +250,8 @@ impl KeysService {
         let piece = futures::stream::iter([Ok(message.wraps.clone())]);
         self.0.keeper.upload(upload, Box::pin(piece)).await?;
         let added =
-            super::backup::describe_added_bundles(&self.0, lease, index, &[upload.bundle]).await?;
+            super::upload_lease::describe_added_bundles(&self.0, lease, index, &[upload.bundle])
+                .await?;
         let [wraps] =
             <[_; 1]>::try_from(added).map_err(|_| super::missing_after_write_error("wraps"))?;
         let command =

@@ -1,0 +1,241 @@
+//! Handler for `CommitPoint`: validates the content of a new backup and commits it.
+
+use coordinator_core::{AddedBundle, ChangedContent, Command, CommitContent, CommitPoint, Outcome};
+use proto::{ApiError, v1};
+use proto_types::{
+    BundleId, CARRIED_BYTES_MAX, ClusterId, Code, Epoch, LeaseId, LogTime, Sequence, SignedHeader,
+    count,
+};
+
+use super::{BackupService, coordinator_addresses};
+use crate::service::upload_lease::{describe_added_bundles, known_lease, live_lease};
+use crate::service::{convert, keys, missing_after_write_error, unexpected};
+use crate::telemetry;
+
+impl BackupService {
+    pub(super) async fn commit(
+        &self,
+        cluster: ClusterId,
+        message: v1::CommitPointRequest,
+    ) -> Result<v1::CommitPointResponse, ApiError> {
+        let lease = (!message.lease_id.is_empty())
+            .then(|| convert::lease_id(&message.lease_id, "lease_id"))
+            .transpose()?;
+        let parent_manifest = if message.parent_manifest_id.is_empty() {
+            BundleId::ZERO
+        } else {
+            convert::bundle_id(&message.parent_manifest_id, "parent_manifest_id")?
+        };
+        let command = Command::CommitPoint(Box::new(CommitPoint {
+            cluster,
+            epoch: Epoch::new(message.epoch),
+            lease,
+            sequence: Sequence::new(message.sequence),
+            parent_manifest,
+            taken: LogTime::from_millis(message.taken_ms),
+            content: self.content(cluster, lease, message.content).await?,
+            proofs: message.proofs.into_iter().map(convert::proof_row).collect::<Result<_, _>>()?,
+            items: message.items,
+            logical_bytes: message.logical_bytes,
+        }));
+        // Detect objects lost from the bucket before a new backup depends on them (invariant B1).
+        let look = self.0.keeper.fresh_bucket_listing().await;
+        let written = self.0.write(message.write_id.as_ref(), command).await;
+        let outcome = written.map_err(|error| self.map_lost_head_error(cluster, error))?;
+        let Outcome::Committed { sequence, .. } = outcome else {
+            return Err(unexpected(&outcome));
+        };
+        let view = self.0.raft.local();
+        let state = &view.state;
+        let row = state.cluster(&cluster).ok_or_else(|| missing_after_write_error("cluster"))?;
+        // A retried commit can arrive after newer backups have replaced this one.
+        let point = state.point(&cluster, sequence).ok_or_else(|| {
+            let message = format!("backup {sequence} was committed, but has since been pruned");
+            ApiError::new(Code::PointNotFound, message)
+        })?;
+        telemetry::point_committed(cluster, sequence, point.stored_bytes_added);
+        self.0.keeper.write_head_record(&view, cluster).await;
+        let generation = state.former_recovery_keys().count();
+        Ok(v1::CommitPointResponse {
+            point: Some(convert::with_bucket_seen_time(
+                state,
+                point,
+                &look,
+                convert::point_with_bundles(state, point, row),
+            )),
+            key_orders: Some(keys::orders(state.key_orders(&cluster))),
+            recovery_generation: u32::try_from(generation).unwrap_or(u32::MAX),
+            level: u32::from(state.level().get()),
+            coordinators: coordinator_addresses(&view),
+        })
+    }
+
+    /// Converts `BundleNotDurable` to `StaleHead` if the newest backup has lost bundles. Waiting
+    /// would not help, so the agent must reload its head and create a full backup.
+    fn map_lost_head_error(&self, cluster: ClusterId, error: ApiError) -> ApiError {
+        let state = self.0.raft.local().state;
+        let head = state.cluster(&cluster).map(|row| row.head.sequence);
+        let lost =
+            head.and_then(|head| state.point(&cluster, head)).map(|row| state.absent_of(row));
+        match lost {
+            Some(lost) if lost > 0 && error.code() == Code::BundleNotDurable => ApiError::new(
+                Code::StaleHead,
+                format!(
+                    "the newest backup has lost {} and cannot be the base of an incremental \
+                     backup; the next backup must be a full one",
+                    count(lost, "bundle")
+                ),
+            ),
+            _ => error,
+        }
+    }
+
+    async fn content(
+        &self,
+        cluster: ClusterId,
+        lease: Option<LeaseId>,
+        content: Option<v1::commit_point_request::Content>,
+    ) -> Result<CommitContent, ApiError> {
+        use v1::commit_point_request::Content as Wire;
+        match content {
+            None => Err(convert::invalid("content: specify either changed or unchanged")),
+            Some(Wire::Unchanged(unchanged)) => Ok(CommitContent::Unchanged {
+                signature: unchanged
+                    .signature
+                    .as_ref()
+                    .try_into()
+                    .map_err(|_| convert::invalid("unchanged.signature: expected 64 bytes"))?,
+            }),
+            Some(Wire::Changed(changed)) if !changed.carried.is_empty() => {
+                let added = self.inline_bundles(&changed).await?;
+                let lengths = added.iter().map(|bundle| (bundle.id, bundle.bytes));
+                self.0.uploads.check_commit(&self.0.raft.local().state, cluster, lengths)?;
+                Self::changed(changed, added)
+            }
+            Some(Wire::Changed(changed)) => {
+                let lease = lease.ok_or_else(|| convert::invalid("lease_id: missing"))?;
+                let row = match known_lease(&self.0, cluster, lease).await {
+                    Ok(row) => row,
+                    // A retry of a successful commit finds its lease ended. `apply` recognizes the
+                    // retry.
+                    Err(error) if error.code() == Code::LeaseGone => {
+                        return self.retried_commit_content(changed);
+                    }
+                    Err(error) => return Err(error),
+                };
+                if changed.added.len() > coordinator_core::limits::ADDED_MAX {
+                    return Err(ApiError::new(
+                        Code::TooLarge,
+                        format!(
+                            "a commit can add at most {} bundles, but this one adds {}",
+                            coordinator_core::limits::ADDED_MAX,
+                            changed.added.len()
+                        ),
+                    ));
+                }
+                let ids = changed
+                    .added
+                    .iter()
+                    .map(|id| convert::bundle_id(id, "added"))
+                    .collect::<Result<Vec<_>, _>>()?;
+                let added = match describe_added_bundles(&self.0, lease, row.index, &ids).await {
+                    Ok(added) => added,
+                    // The lease ended in the meantime, perhaps because of a newer agent. `apply`
+                    // reports the reason.
+                    Err(_) if self.lease_has_ended(cluster, lease).await => {
+                        return self.retried_commit_content(changed);
+                    }
+                    Err(error) => return Err(error),
+                };
+                let lengths = added.iter().map(|bundle| (bundle.id, bundle.bytes));
+                self.0.uploads.check_commit(&self.0.raft.local().state, cluster, lengths)?;
+                Self::changed(changed, added)
+            }
+        }
+    }
+
+    /// Validates the bundles that are inlined in the commit and builds their metadata.
+    async fn inline_bundles(
+        &self,
+        changed: &v1::ChangedPoint,
+    ) -> Result<Vec<AddedBundle>, ApiError> {
+        let bytes: u64 = changed.carried.iter().map(|file| file.len() as u64).sum();
+        if bytes > CARRIED_BYTES_MAX {
+            return Err(ApiError::new(
+                Code::TooLarge,
+                format!(
+                    "the commit includes {bytes} bytes of bundles, but the limit is \
+                     {CARRIED_BYTES_MAX}; upload them first"
+                ),
+            ));
+        }
+        if changed.carried.len() != changed.added.len() {
+            return Err(convert::invalid("carried: expected one file for each bundle in `added`"));
+        }
+        let mut added = Vec::with_capacity(changed.added.len());
+        for (id, file) in changed.added.iter().zip(&changed.carried) {
+            let id = convert::bundle_id(id, "added")?;
+            let found = BundleId::of(file);
+            if found != id {
+                return Err(ApiError::new(
+                    Code::DigestMismatch,
+                    format!(
+                        "checksum mismatch: the data sent as bundle {} has the digest {}",
+                        id,
+                        found.short()
+                    ),
+                ));
+            }
+            let signed = SignedHeader::of_file(file).map_err(|error| {
+                let code =
+                    if error.is_newer() { Code::UnsupportedVersion } else { Code::InvalidArgument };
+                ApiError::new(code, format!("bundle {} has no valid header: {error}", id.short()))
+            })?;
+            added.push(AddedBundle {
+                id,
+                bytes: file.len() as u64,
+                header: signed.header_bytes().to_vec(),
+                signature: *signed.signature(),
+                holders: Vec::new(),
+                in_bucket: false,
+                carried: file.to_vec(),
+            });
+        }
+        if let Some(first) = added.first() {
+            self.0.keeper.require_disk_space(first.id, bytes).await?;
+        }
+        Ok(added)
+    }
+
+    /// Returns `true` if a quorum read confirms that the lease has ended.
+    async fn lease_has_ended(&self, cluster: ClusterId, lease: LeaseId) -> bool {
+        self.0.view(false).await.is_ok() && live_lease(&self.0, cluster, lease).is_err()
+    }
+
+    /// Builds the content of a commit whose lease is gone. The state machine accepts it only as a
+    /// retry of an earlier commit.
+    fn retried_commit_content(&self, changed: v1::ChangedPoint) -> Result<CommitContent, ApiError> {
+        Self::changed(changed, Vec::new())
+    }
+
+    fn changed(
+        changed: v1::ChangedPoint,
+        added: Vec<AddedBundle>,
+    ) -> Result<CommitContent, ApiError> {
+        // A missing ID becomes zero, so that `apply` rejects it and names the missing bundle.
+        let optional = |bytes: &[u8], field: &str| {
+            if bytes.is_empty() { Ok(BundleId::ZERO) } else { convert::bundle_id(bytes, field) }
+        };
+        Ok(CommitContent::Changed(ChangedContent {
+            added,
+            dropped: changed
+                .dropped
+                .iter()
+                .map(|id| convert::bundle_id(id, "dropped"))
+                .collect::<Result<_, _>>()?,
+            manifest: optional(&changed.manifest_id, "manifest_id")?,
+            key_bundle: optional(&changed.key_bundle_id, "key_bundle_id")?,
+            wraps: optional(&changed.wraps_id, "wraps_id")?,
+        }))
+    }
+}

@@ -1,0 +1,78 @@
+//! Handler for `ReportFindings`: raises and clears the findings that an agent reports.
+
+use coordinator_core::{
+    ClearFinding, Command, FindingKey, FindingScope, PROTECTION_LEVEL, RaiseFinding, limits,
+};
+use futures::future::try_join_all;
+use proto::{ApiError, v1};
+use proto_types::{ClusterId, Code, Epoch, Sequence};
+
+use super::BackupService;
+use crate::raft::core_request;
+use crate::service::{convert, unknown_cluster_error};
+
+/// Maximum number of findings that one report may raise and clear in total. Each is a log entry.
+const FINDINGS_PER_REPORT_MAX: usize = 64;
+
+impl BackupService {
+    pub(super) async fn report(
+        &self,
+        cluster: ClusterId,
+        message: v1::ReportFindingsRequest,
+    ) -> Result<v1::ReportFindingsResponse, ApiError> {
+        let view = self.0.view(false).await?;
+        view.state.cluster(&cluster).ok_or_else(|| unknown_cluster_error(&view.state))?;
+        view.state
+            .require_epoch(&cluster, Epoch::new(message.epoch))
+            .map_err(|refusal| ApiError::new(refusal.code(), refusal.to_string()))?;
+        let findings = message.raise.len() + message.clear.len();
+        if findings > FINDINGS_PER_REPORT_MAX {
+            return Err(ApiError::new(
+                Code::TooLarge,
+                format!(
+                    "a report can contain at most {FINDINGS_PER_REPORT_MAX} findings, but this \
+                     one has {findings}"
+                ),
+            ));
+        }
+        let standing =
+            view.state.findings_of(FindingScope::Cluster(cluster)).filter(|_| message.ask);
+        let standing = standing.map(|(key, finding)| v1::Finding {
+            since_ms: finding.since.as_millis(),
+            kind: key.kind.clone(),
+            subject: key.subject.clone(),
+            held_points: convert::numbers(&view.state.held_by(key, finding)),
+            ..v1::Finding::default()
+        });
+        let holds_points = view.state.level() >= PROTECTION_LEVEL;
+        let answer = v1::ReportFindingsResponse {
+            answered: message.ask,
+            standing: standing.collect(),
+            holds_points,
+        };
+        let key = |finding: &v1::Finding| FindingKey {
+            scope: FindingScope::Cluster(cluster),
+            kind: finding.kind.clone(),
+            subject: finding.subject.clone(),
+        };
+        let mut raise = Vec::with_capacity(message.raise.len());
+        for finding in message.raise {
+            let held = finding.held_points.iter().filter(|_| holds_points);
+            raise.push(Command::RaiseFinding(RaiseFinding {
+                held: held.take(limits::HELD_PER_FINDING_MAX).copied().map(Sequence::new).collect(),
+                key: key(&finding),
+                severity: convert::severity_row(finding.severity())?,
+                message: finding.message,
+                remedy: finding.remedy,
+            }));
+        }
+        let clear =
+            message.clear.iter().map(|f| Command::ClearFinding(ClearFinding { key: key(f) }));
+        // Raising and clearing are idempotent, so no session is needed. Proposing them concurrently
+        // lets them be written to disk in one batch.
+        let write = |command| self.0.propose_checked(core_request(None, command));
+        try_join_all(raise.into_iter().map(write)).await?;
+        try_join_all(clear.map(write)).await?;
+        Ok(answer)
+    }
+}
