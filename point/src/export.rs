@@ -7,16 +7,12 @@ mod reader;
 mod salvage;
 mod writer;
 
-use std::path::PathBuf;
-
-use bundle::OpenError;
-use proto::env::BlockingPanicked;
-use proto_types::{BundleId, Code};
+use proto_types::BundleId;
 use serde::{Deserialize, Serialize};
 
-use crate::files::io_code;
-use crate::point_store::{PointInfo, StoreError};
+use crate::point_store::PointInfo;
 
+pub use crate::store_error::ExportError;
 pub use reader::ExportPointStore;
 pub(crate) use writer::ExportWriter;
 pub use writer::{ExportReport, write_export};
@@ -47,89 +43,6 @@ struct ExportDescription {
     version: u32,
     kind: ExportKind,
     point: PointInfo,
-}
-
-/// An error from writing or reading an export file.
-#[derive(Debug, thiserror::Error)]
-pub enum ExportError {
-    /// A file system operation failed.
-    #[error("cannot {what} {}: {source}", crate::escape::path(path))]
-    Io {
-        /// The operation that failed.
-        what: &'static str,
-        path: PathBuf,
-        source: std::io::Error,
-    },
-    /// The file already exists. Exports are never overwritten.
-    #[error(
-        "{} already exists; choose another name, or remove the file",
-        crate::escape::path(path)
-    )]
-    Exists { path: PathBuf },
-    #[error("{} is not a strongroom export: {what}", crate::escape::path(path))]
-    NotAnExport {
-        path: PathBuf,
-        /// The check that failed.
-        what: &'static str,
-    },
-    /// The file was written by a newer version.
-    #[error(
-        "{} has the unsupported export version {found}; use a newer strongroom",
-        crate::escape::path(path)
-    )]
-    Version { path: PathBuf, found: u32 },
-    #[error(
-        "the export {} is truncated ({bytes} bytes); copy it again from an intact source",
-        crate::escape::path(path)
-    )]
-    CutShort {
-        path: PathBuf,
-        /// Actual size of the file.
-        bytes: u64,
-    },
-    /// An entry has changed since the file was written.
-    #[error(
-        "the export {} is damaged: {entry} {what}; use another copy",
-        crate::escape::path(path)
-    )]
-    Damaged { path: PathBuf, entry: String, what: &'static str },
-    /// A bundle in the export is invalid.
-    #[error("cannot read the export {}: bundle {id}: {source}", crate::escape::path(path))]
-    Bundle {
-        path: PathBuf,
-        id: BundleId,
-        #[source]
-        source: Box<OpenError>,
-    },
-    /// A bundle that the backup needs could not be read from the store.
-    #[error(transparent)]
-    Store(Box<StoreError>),
-    /// A blocking task panicked. This is a bug.
-    #[error(transparent)]
-    Panicked(#[from] BlockingPanicked),
-}
-
-impl ExportError {
-    /// Returns the stable error code.
-    pub fn code(&self) -> Code {
-        match self {
-            Self::Io { source, .. } => io_code(source),
-            Self::Exists { .. } => Code::AlreadyExists,
-            Self::NotAnExport { .. } | Self::CutShort { .. } | Self::Damaged { .. } => {
-                Code::Damaged
-            }
-            Self::Version { .. } => Code::UnsupportedVersion,
-            Self::Bundle { source, .. } => source.code(),
-            Self::Store(error) => error.code(),
-            Self::Panicked(_) => Code::Internal,
-        }
-    }
-}
-
-impl From<StoreError> for ExportError {
-    fn from(error: StoreError) -> Self {
-        Self::Store(Box::new(error))
-    }
 }
 
 fn bundle_name(id: BundleId) -> String {

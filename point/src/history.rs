@@ -5,10 +5,8 @@
 //! I/O.
 
 mod before_loss;
-pub mod fields;
 mod groups;
 pub mod items;
-pub mod lines;
 pub mod pair;
 pub mod reader;
 
@@ -23,7 +21,6 @@ use proto_types::{BundleId, Sequence};
 pub use before_loss::last_before_loss;
 pub use groups::{ChangeBurst, ChangeEvent, groups};
 pub use items::LayeredItems;
-pub use lines::{ContentComparison, ItemGrouping, RenderedChange};
 pub use pair::{ItemChangeKind, ItemPair};
 pub use reader::HistoryReader;
 

@@ -4,6 +4,7 @@
 //! This crate depends on the protocol and the encrypted bundle format, but never on coordinator
 //! internals or on a specific kind of source (invariant L1).
 
+pub mod diff;
 pub mod encrypt;
 pub mod escape;
 pub mod export;
@@ -21,9 +22,11 @@ pub mod progress;
 pub mod records;
 pub mod restore;
 pub mod retry_log;
+mod safety_marker;
 pub mod source;
 pub mod source_finding_kinds;
 pub mod state_files;
+mod store_error;
 pub mod stored_text;
 mod suggestions;
 #[cfg(any(test, feature = "testing"))]

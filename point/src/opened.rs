@@ -26,7 +26,7 @@ use crate::point_store::{
     COPIES_TRIED_MAX, PointInfo, RangeRead, RecencyClaim, SharedStore, StoreError, read_all,
     read_small,
 };
-use crate::restore::is_safety_manifest;
+use crate::safety_marker::is_safety_manifest;
 
 /// Number of ranges fetched and decrypted concurrently.
 const RANGES_AT_ONCE: usize = 2;

@@ -18,8 +18,8 @@ use futures::stream::BoxStream;
 use proto::ApiError;
 use proto::env::BoxFuture;
 use proto_types::{
-    BundleId, BundleKind, ClusterId, Code, Epoch, FleetId, LogTime, ParseIdError, PointNameError,
-    PointStatement, Sequence, SigningPublicKey, check_cluster_name,
+    BundleId, BundleKind, ClusterId, Code, Epoch, FleetId, LogTime, ParseIdError, PointStatement,
+    Sequence, SigningPublicKey, check_cluster_name,
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ pub use fleet::{FleetPointStore, hold};
 pub use read::coalesce;
 pub(crate) use read::{ChannelReader, RangeRead, pump, read_all};
 
-use crate::export::ExportError;
+pub use crate::store_error::StoreError;
 
 /// Selects one of a cluster's backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -257,65 +257,6 @@ impl ProofInfo {
             ProofState::Failed => "failed",
         };
         Self { source: proof.source.clone(), state: state.to_owned(), reason: proof.reason.clone() }
-    }
-}
-
-/// An error from reading a backup store.
-#[derive(Debug, thiserror::Error)]
-pub enum StoreError {
-    /// The coordinators were unreachable or rejected the request.
-    #[error(transparent)]
-    Api(#[from] ApiError),
-    #[error("the coordinator returned an invalid ID: {0}")]
-    Answer(#[from] ParseIdError),
-    #[error("the coordinator returned an invalid cluster name: {0}")]
-    Name(#[from] PointNameError),
-    #[error(
-        "the coordinator returned backup {answered}, but the request was for {asked}; try another coordinator"
-    )]
-    OtherPoint { asked: String, answered: String },
-    /// The backup was pruned while it was being read.
-    #[error(
-        "cannot finish reading {cluster}@{sequence}: the backup was pruned after its read lease expired, which \
-         happens when a command is paused or cannot reach the coordinators for five minutes; choose another backup \
-         from `strongroom backup list --cluster {cluster}` and run the command again"
-    )]
-    Pruned { cluster: String, sequence: Sequence },
-    /// The statement of an unchanged backup has a malformed signature.
-    #[error("the coordinator returned a backup record whose signature is not 64 bytes long")]
-    Statement,
-    /// The response was not confirmed by a quorum (invariant R4).
-    #[error(
-        "the coordinator's answer may be outdated, because a quorum did not confirm it; try \
-        again"
-    )]
-    Stale,
-    #[error("bundle {0} is needed, but the backup does not list it")]
-    NotListed(BundleId),
-    /// The store returned a different number of bytes than requested.
-    #[error("bundle {id} ended after {found} bytes; expected {expected}")]
-    Length { id: BundleId, expected: u64, found: u64 },
-    /// The bundle is too large to hold in memory.
-    #[error("the {kind} bundle {id} has {bytes} bytes, which exceeds the limit of {limit}")]
-    TooLarge { id: BundleId, kind: &'static str, bytes: u64, limit: u64 },
-    /// An error from an export file.
-    #[error(transparent)]
-    Export(#[from] ExportError),
-}
-
-impl StoreError {
-    /// Returns the stable error code.
-    pub fn code(&self) -> Code {
-        match self {
-            Self::Api(error) => error.code(),
-            Self::Answer(_) | Self::Name(_) | Self::Statement => Code::Internal,
-            Self::OtherPoint { .. } => Code::WrongCluster,
-            Self::Stale => Code::Unavailable,
-            Self::NotListed(_) | Self::Pruned { .. } => Code::BundleNotFound,
-            Self::Length { .. } => Code::Damaged,
-            Self::TooLarge { .. } => Code::TooLarge,
-            Self::Export(error) => error.code(),
-        }
     }
 }
 

@@ -34,7 +34,6 @@ pub use report::{ItemOutcome, ItemReport, SafetyCopy, TargetReport};
 pub use run::{
     RestoreHooks, RestoreMode, RestoreOutcome, RestoreScope, RestoreTargetOutput, restore,
 };
-pub(crate) use safety::is_safety_manifest;
 pub use safety::{SafetyFile, hold};
 pub use target::{
     Fence, RestoreOptions, RestoreRun, RestoreStep, RestoreTarget, TargetFit, TargetRestore,

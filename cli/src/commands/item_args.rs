@@ -5,8 +5,8 @@ use clap::Args;
 use client::Result;
 use client::backup::{DiffOptions, ItemFilter};
 use client::selector::Selector;
+use point::diff::RenderedChange;
 use point::escape::plain;
-use point::history::RenderedChange;
 
 use crate::output::count;
 

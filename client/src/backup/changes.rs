@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use bundle::{BundleOrigin, ItemKind};
 use futures::{StreamExt, stream};
-use point::history::{HistoryItemFilter, RenderedChange, UnreadBackups};
+use point::diff::RenderedChange;
+use point::history::{HistoryItemFilter, UnreadBackups};
 use point::point_store::PointInfo;
 use point::progress::NoProgress;
 use proto::v1;

@@ -1,7 +1,7 @@
 //! Compares two backups of the same or different clusters, line by line.
 
 use point::OpenedPoint;
-use point::history::RenderedChange;
+use point::diff::RenderedChange;
 use point::restore::incomplete_sources;
 use serde::Serialize;
 use sources::history::PointDiff;

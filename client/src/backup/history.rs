@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use bundle::{Item, ItemKey, ItemKind};
 use jiff::tz::TimeZone;
+use point::diff::{ContentComparison, RenderedChange};
 use point::escape::{self, plain};
-use point::history::{
-    self, BackupView, ContentComparison, HistoryReader, ItemChangeKind, RenderedChange,
-};
+use point::history::{self, BackupView, HistoryReader, ItemChangeKind};
 use point::{OpenedPoint, stored_text};
 use proto_types::{Code, count};
 use serde::Serialize;

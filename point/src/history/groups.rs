@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use proto_types::{LogTime, Sequence};
 
-use super::{ItemChangeKind, ItemGrouping, ItemPair, RenderedChange};
+use super::{ItemChangeKind, ItemPair};
+use crate::diff::{ItemGrouping, RenderedChange};
 
 /// Maximum gap between consecutive changes in one burst.
 const PAUSE_MILLIS_MAX: u64 = 60_000;

@@ -12,9 +12,9 @@ use bundle::{
 };
 use futures::{StreamExt, stream};
 use proto_types::{BundleId, Code, HeaderError, SigningPublicKey};
-use zeroize::Zeroizing;
 
 use super::{HistoryItemFilter, LayeredItems};
+use crate::diff::ItemPlaintext;
 use crate::opened::{
     DecryptionKey, OpenedPoint, PointError, SignedManifestClaims, opening, unlock,
 };
@@ -25,9 +25,6 @@ use crate::point_store::{
 
 /// Number of ranges fetched concurrently. Most hold one small object.
 const RANGES_AT_ONCE: usize = 16;
-
-/// The plaintext of an item.
-pub type ItemPlaintext = Zeroizing<Vec<u8>>;
 
 /// A decrypted manifest.
 pub(super) struct ManifestView {

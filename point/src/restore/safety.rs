@@ -19,21 +19,11 @@ use crate::export::{ExportKind, ExportWriter};
 use crate::opened::{OpenedPoint, PointError};
 use crate::point_store::{BundleEntry, PointInfo, ProofInfo, read_small};
 use crate::progress::Progress;
+use crate::safety_marker::{self, REASON};
 use crate::source::{Entry, Source};
 
-const REASON: &str = "what a restore overwrote; not a recovery point";
 /// Duration of the hold. Users who need overwritten data notice within days.
 const HOLD_MILLIS: u64 = 7 * 24 * 60 * 60 * 1000;
-
-/// Returns whether a signed manifest was written by [`SafetyFile`]. Regular backups never have this
-/// form.
-pub(crate) fn is_safety_manifest(manifest: &Manifest) -> bool {
-    matches!(
-        &manifest.proofs[..],
-        [Proof { source, state: ProofState::Unproved(reason) }]
-            if source == SafetyFile::SOURCE && reason == REASON
-    )
-}
 
 /// Places a hold on a backup that contains the data about to be overwritten. Returns `false` on
 /// failure, in which case the caller writes a safety file.
@@ -59,7 +49,7 @@ pub struct SafetyFile {
 
 impl SafetyFile {
     /// The source name used in safety files.
-    pub const SOURCE: &str = "safety";
+    pub const SOURCE: &str = safety_marker::SOURCE;
 
     /// Starts a safety file named after the target and the backup. Creates `directory` if it is
     /// missing.

@@ -13,7 +13,6 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use super::{ChangeWatcher, SourceConfig};
-use crate::encrypt::EncryptError;
 use crate::pin_store::KnownHeads;
 
 /// A backup that was acknowledged by, or found on, the coordinators.
@@ -128,8 +127,6 @@ pub enum GuardError {
     /// A backup failed for another reason.
     #[error("{message}")]
     Backup { code: Code, message: String },
-    #[error(transparent)]
-    Encrypt(#[from] EncryptError),
     /// A blocking task panicked. This is a bug.
     #[error(transparent)]
     Panicked(#[from] BlockingPanicked),
@@ -141,7 +138,6 @@ impl GuardError {
         match self {
             Self::Api(error) => error.code(),
             Self::Backup { code, .. } => *code,
-            Self::Encrypt(error) => error.code(),
             Self::Panicked(_) => Code::Internal,
         }
     }

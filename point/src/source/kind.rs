@@ -22,7 +22,7 @@ use super::loss::LossRules;
 use super::{
     ChangeWatcher, GuardContext, SecretLocation, Source, SourceError, SourceGuard, SourceIssue,
 };
-use crate::history::lines::DiffRenderer;
+use crate::diff::DiffRenderer;
 use crate::patterns::{PatternError, Patterns};
 use crate::progress::Progress;
 

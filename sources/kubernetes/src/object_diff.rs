@@ -2,9 +2,10 @@
 //! by application. The values of Secrets and other key material are never shown.
 
 use bundle::{Item, ItemKind};
-use point::history::fields::{JsonValuePair, child_path, diff_redacted, diff_values, fields_of};
-use point::history::lines::{DiffRenderer, DifferingItem, HIDDEN};
-use point::history::{ContentComparison, ItemGrouping, RenderedChange};
+use point::diff::fields::{JsonValuePair, child_path, diff_redacted, diff_values, fields_of};
+use point::diff::{
+    ContentComparison, DiffRenderer, DifferingItem, HIDDEN, ItemGrouping, RenderedChange,
+};
 use serde_json::Value;
 
 use super::managed_fields;

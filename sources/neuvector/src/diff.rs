@@ -4,9 +4,11 @@
 use neuvector_format::{
     EncryptedField, FieldDecryptor, NeuVectorFieldChange, StoreSecret, changes, endpoint,
 };
-use point::history::fields::{diff_redacted, diff_values};
-use point::history::lines::{DiffContext, DiffRenderer, DifferingItem, HIDDEN};
-use point::history::{ContentComparison, ItemGrouping, RenderedChange};
+use point::diff::fields::{diff_redacted, diff_values};
+use point::diff::{
+    ContentComparison, DiffContext, DiffRenderer, DifferingItem, HIDDEN, ItemGrouping,
+    RenderedChange,
+};
 use serde_json::Value;
 
 use super::items::{NeuVectorInstallation, SECRET, is_key, key_of};

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use bundle::Item;
+use point::diff::{ContentComparison, RenderedChange};
 use point::history::items::find;
 use point::history::pair::have_same_keys;
-use point::history::{
-    ContentComparison, HistoryItemFilter, HistoryReader, ItemPair, RenderedChange,
-};
+use point::history::{HistoryItemFilter, HistoryReader, ItemPair};
 use point::inspect::ItemListing;
 use point::opened::{OpenedPoint, PointError};
 use serde::Serialize;

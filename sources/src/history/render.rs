@@ -4,13 +4,13 @@
 use std::collections::{BTreeSet, HashSet};
 
 use bundle::{Item, ItemKey, ItemKind};
-use point::history::items::find;
-use point::history::lines::{
-    DiffContext, DiffRenderer, DifferingItem, FILE_RENDERER, HIDDEN, sizes,
+use point::diff::{
+    ContentComparison, DiffContext, DiffRenderer, DifferingItem, FILE_RENDERER, HIDDEN,
+    ItemPlaintext, RenderedChange, sizes,
 };
+use point::history::items::find;
 use point::history::pair::is_key;
-use point::history::reader::ItemPlaintext;
-use point::history::{ContentComparison, HistoryReader, ItemChangeKind, ItemPair, RenderedChange};
+use point::history::{HistoryReader, ItemChangeKind, ItemPair};
 use point::opened::PointError;
 use point::point_store::PointInfo;
 use proto_types::{ByteCount, Sequence};

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use point::history::fields::child_path;
-use point::history::lines::{DiffContext, DiffRenderer, DifferingItem, in_folder};
-use point::history::{ContentComparison, RenderedChange};
+use point::diff::fields::child_path;
+use point::diff::{
+    ContentComparison, DiffContext, DiffRenderer, DifferingItem, RenderedChange, in_folder,
+};
 use serde_json::value::RawValue;
 use source_http::{KEYS, SnapshotOrigin, file_of};
 use vault_format::vault::{KvSecret, field_changes};

@@ -3,9 +3,8 @@
 
 use bundle::ProofState;
 use jiff::tz::TimeZone;
-use point::history::{
-    self, ChangeBurst, ChangeEvent, ContentComparison, ItemChangeKind, ItemGrouping, RenderedChange,
-};
+use point::diff::{ContentComparison, ItemGrouping, RenderedChange};
+use point::history::{self, ChangeBurst, ChangeEvent, ItemChangeKind};
 use point::inspect::item_kind_name;
 use point::stored_text;
 use proto_types::LogTime;

@@ -146,7 +146,7 @@ impl AutoRestoreJob {
             Some(_) => self.point,
             None => Sequence::new(self.service.back_up_all().await?.sequence),
         };
-        let access = self.service.access().await.ok_or(GuardError::from(EncryptError::Lost))?;
+        let access = self.service.access().await.ok_or_else(missing_backup)?;
         let api = KubeApi::connect(&self.connection).await?;
         // A cloned machine has the same instance ID, so add a random suffix to keep holders
         // distinct.
@@ -182,7 +182,7 @@ impl AutoRestoreJob {
         let done = match (done, points.as_slice()) {
             (Ok(()), [point, newest]) => self.write(guarded, point, newest, newest).await,
             (Ok(()), [point, newest, first]) => self.write(guarded, point, newest, first).await,
-            (Ok(()), _) => Err(GuardError::from(EncryptError::Lost).into()),
+            (Ok(()), _) => Err(missing_backup().into()),
             (Err(error), _) => Err(error),
         };
         futures::future::join_all(points.iter().map(|point| point.store().end())).await;
@@ -301,6 +301,12 @@ impl AutoRestoreJob {
         self.unfinished = None;
         Ok(restored)
     }
+}
+
+/// Returns the internal error for a backup that was just made or opened, but is not available.
+fn missing_backup() -> GuardError {
+    let error = EncryptError::Lost;
+    GuardError::Backup { code: error.code(), message: error.to_string() }
 }
 
 /// Opens a backup of the agent's own cluster. The caller must end its store.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 use similar::{Algorithm, DiffTag, capture_diff_slices};
 
-use super::lines::line_diff;
+use super::line_diff;
 
 /// Maximum list length for aligning elements. Longer lists are compared by index.
 const ALIGNED_MAX: usize = 1000;

@@ -1,14 +1,15 @@
 //! The rendered form of a change, the renderer interface for source kinds, and the line diff for
 //! plain files. Performs no I/O.
 
+pub mod fields;
+
 use std::time::Duration;
 
 use bundle::Item;
 use proto_types::{ByteCount, Sequence};
 use serde::Serialize;
 use similar::{ChangeTag, TextDiff};
-
-use super::reader::ItemPlaintext;
+use zeroize::Zeroizing;
 
 /// Maximum lines per change and characters per line, unless full output is requested.
 const LINES_MAX: usize = 40;
@@ -151,6 +152,9 @@ fn shortened(lines: &[String], place: usize) -> String {
     if end < length { text + "[...]" } else { text }
 }
 
+/// The plaintext of an item.
+pub type ItemPlaintext = Zeroizing<Vec<u8>>;
+
 /// An item whose content differs between two backups.
 pub struct DifferingItem {
     /// The item in the newer backup.
@@ -239,7 +243,7 @@ fn text_of(bytes: &[u8]) -> Option<&str> {
 }
 
 /// Returns a line diff with context.
-pub(super) fn line_diff(old: &str, new: &str) -> Vec<String> {
+fn line_diff(old: &str, new: &str) -> Vec<String> {
     let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old, new);
     let is_end_other = old.ends_with('\n') != new.ends_with('\n');
     let mut lines = Vec::new();

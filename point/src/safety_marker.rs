@@ -1,0 +1,18 @@
+//! The marker in a signed manifest that distinguishes a safety file from a backup.
+
+use bundle::{Manifest, Proof, ProofState};
+
+/// The name of a safety file's only source.
+pub(crate) const SOURCE: &str = "safety";
+/// The reason why that source is incomplete. It is part of the stored format.
+pub(crate) const REASON: &str = "what a restore overwrote; not a recovery point";
+
+/// Returns whether a signed manifest belongs to a safety file. Regular backups never have this
+/// form.
+pub(crate) fn is_safety_manifest(manifest: &Manifest) -> bool {
+    matches!(
+        &manifest.proofs[..],
+        [Proof { source, state: ProofState::Unproved(reason) }]
+            if source == SOURCE && reason == REASON
+    )
+}
