@@ -9,9 +9,11 @@ mod error;
 mod links;
 mod observe;
 mod plan;
+mod privileges;
 mod report;
 mod safety;
 mod tree;
+mod write_records;
 mod xattrs;
 
 use std::ffi::OsStr;
@@ -32,9 +34,11 @@ use point::restore::{
     TargetFit, TargetReport, TargetRestore,
 };
 
-use observe::{ObservedState, ProcessPrivileges, TargetObserver};
+use observe::{ObservedState, TargetObserver};
 use plan::{ActionReason, TreePlan, TreePlanItem};
-use tree::{TargetTree, UnappliedByPath, VerifiedFiles, full_path};
+use privileges::ProcessPrivileges;
+use tree::{TargetTree, full_path};
+use write_records::{UnappliedByPath, VerifiedFiles};
 
 /// A directory to restore into. It is created if it does not exist. If the backup has several
 /// sources, each gets its own subdirectory, unless only one of them is restored here.
@@ -99,7 +103,7 @@ impl DirectoryTarget {
             let mut items = Vec::with_capacity(chosen.len());
             for chosen in chosen {
                 let item = &manifest.items[chosen.index];
-                let failed = |error: observe::ObserveError| failed(&chosen.path, error.source);
+                let failed = |error: error::ObserveError| failed(&chosen.path, error.source);
                 let observed = observer.observe(&chosen.path, item).map_err(failed)?;
                 let (action, reason) = plan::decide(observed, on_conflict, chosen.parent_only);
                 let changes = match reason {

@@ -15,8 +15,9 @@ use similar::TextDiff;
 use zeroize::Zeroizing;
 
 use super::DirectoryError;
-use super::observe::{ProcessPrivileges, attribute_changes};
+use super::observe::attribute_changes;
 use super::plan::{ActionReason, TreePlan, TreePlanItem};
+use super::privileges::ProcessPrivileges;
 use super::tree::full_path;
 use crate::beneath::ConfinedRoot;
 

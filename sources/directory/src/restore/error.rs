@@ -6,6 +6,7 @@ use point::escape;
 use point::files::io_code;
 use point::restore::RestoreError;
 use proto_types::Code;
+use rustix::io::Errno;
 
 /// An error while restoring into a directory.
 #[derive(Debug, thiserror::Error)]
@@ -75,5 +76,23 @@ impl From<DirectoryError> for RestoreError {
             DirectoryError::Busy { .. } => Code::Busy,
         };
         Self::Target { code, remedy: None, source: Box::new(error) }
+    }
+}
+
+/// An error inspecting a path.
+#[derive(Debug)]
+pub(crate) struct ObserveError {
+    pub(crate) source: std::io::Error,
+}
+
+impl From<Errno> for ObserveError {
+    fn from(error: Errno) -> Self {
+        Self { source: error.into() }
+    }
+}
+
+impl From<std::io::Error> for ObserveError {
+    fn from(source: std::io::Error) -> Self {
+        Self { source }
     }
 }

@@ -9,42 +9,13 @@ use bundle::{Item, ItemKind, Keyring, Piece};
 use rustix::fs::{AtFlags, Dir, FileType, statat};
 use rustix::io::Errno;
 
+use super::error::ObserveError;
 pub(crate) use super::plan::ObservedState;
-use super::tree::{UnappliedAttributes, UnappliedByPath, VerifiedFiles};
+use super::privileges::ProcessPrivileges;
+use super::write_records::{UnappliedAttributes, UnappliedByPath, VerifiedFiles};
 use super::xattrs;
 use crate::beneath::{ConfinedRoot, file_in, split};
 use crate::{FileStat, StatTimestamp, attributes_of, stat};
-
-/// The privileges of this process, which determine the attributes that it sets and compares.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ProcessPrivileges {
-    /// Whether the process may change file ownership.
-    pub(crate) owners: bool,
-}
-
-impl ProcessPrivileges {
-    pub(crate) fn of_this_process() -> Self {
-        Self { owners: rustix::process::geteuid().is_root() }
-    }
-}
-
-/// An error inspecting a path.
-#[derive(Debug)]
-pub(crate) struct ObserveError {
-    pub(crate) source: std::io::Error,
-}
-
-impl From<Errno> for ObserveError {
-    fn from(error: Errno) -> Self {
-        Self { source: error.into() }
-    }
-}
-
-impl From<std::io::Error> for ObserveError {
-    fn from(source: std::io::Error) -> Self {
-        Self { source }
-    }
-}
 
 /// Compares a target tree with backup items, one at a time in path order.
 pub(crate) struct TargetObserver<'k> {

@@ -6,7 +6,7 @@ use point::restore::{ItemOutcome, ItemReport, TargetReport};
 use proto_types::count;
 use serde_json::json;
 
-use super::tree::UnappliedByPath;
+use super::write_records::UnappliedByPath;
 
 /// Returns the report for an item that does not match the backup.
 pub(super) fn unequal(path: &[u8], what: &str) -> ItemReport {
@@ -64,7 +64,7 @@ pub(super) fn initial_report(excuses: &UnappliedByPath, owners: bool) -> TargetR
 
 #[cfg(test)]
 mod tests {
-    use super::super::tree::UnappliedAttributes;
+    use super::super::write_records::UnappliedAttributes;
     use super::*;
     use crate::StatTimestamp;
 

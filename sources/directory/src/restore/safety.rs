@@ -13,7 +13,8 @@ use point::source::{Entry, SourceIssue, StorageClass};
 
 use super::DirectoryError;
 use super::plan::{TreePlan, TreePlanItem};
-use super::tree::{FileFingerprint, full_path};
+use super::tree::full_path;
+use super::write_records::FileFingerprint;
 use crate::{DirectoryConfig, DirectorySource};
 
 /// A completed safety file.

@@ -8,7 +8,7 @@
 mod deferred_modes;
 mod exchange;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
@@ -25,7 +25,9 @@ use rustix::fs::{
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
-use super::observe::{ProcessPrivileges, content_equals, is_rounded};
+use super::observe::{content_equals, is_rounded};
+use super::privileges::ProcessPrivileges;
+use super::write_records::{FileFingerprint, UnappliedAttributes, UnappliedByPath, VerifiedFiles};
 use super::{DirectoryError, xattrs};
 use crate::beneath::{ConfinedRoot, split};
 use crate::{FileStat, StatTimestamp};
@@ -53,58 +55,6 @@ pub(crate) struct TargetTree {
     open: Mutex<Vec<(Vec<u8>, u32)>>,
     /// Fingerprints of the files to overwrite, as saved in the safety file.
     kept: HashMap<Vec<u8>, FileFingerprint>,
-}
-
-/// Unapplied attributes by path. The post-restore comparison ignores exactly these.
-pub(crate) type UnappliedByPath = BTreeMap<Vec<u8>, UnappliedAttributes>;
-
-/// The attributes of one item that could not be applied.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct UnappliedAttributes {
-    /// The owner could not be set.
-    pub(crate) owner: bool,
-    /// The hard link could not be created.
-    pub(crate) link: bool,
-    /// Names of the extended attributes that could not be set.
-    pub(crate) attributes: BTreeSet<Vec<u8>>,
-    /// The directory's final mode is not set yet.
-    pub(crate) is_open: bool,
-    /// The rounded modification time that was read back after the exact one was set.
-    pub(crate) modified: Option<StatTimestamp>,
-}
-
-/// Files that only root can read once their mode is set, keyed by device and inode. They were
-/// verified through the writing descriptor before the mode was set.
-pub(crate) type VerifiedFiles = BTreeMap<(u64, u64), FileFingerprint>;
-
-/// Metadata that shows whether a file is unchanged since it was saved or verified.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FileFingerprint {
-    device: u64,
-    inode: u64,
-    size: u64,
-    modified: StatTimestamp,
-    /// `None` for hard-linked files, because removing any one link updates the `ctime`.
-    changed: Option<StatTimestamp>,
-}
-
-impl FileFingerprint {
-    pub(crate) fn of(stat: &FileStat) -> Self {
-        let changed = (stat.links <= 1).then_some(stat.changed);
-        let FileStat { device, inode, size, modified, .. } = *stat;
-        Self { device, inode, size, modified, changed }
-    }
-
-    pub(crate) fn matches(&self, stat: &FileStat) -> bool {
-        self.matches_after_rename(stat)
-            && self.changed.is_none_or(|changed| changed == stat.changed)
-    }
-
-    /// Compares the metadata except `ctime`, which a rename updates.
-    fn matches_after_rename(&self, stat: &FileStat) -> bool {
-        (self.device, self.inode, self.size, self.modified)
-            == (stat.device, stat.inode, stat.size, stat.modified)
-    }
 }
 
 impl TargetTree {

@@ -8,8 +8,9 @@ use bundle::Item;
 use point::source::Attribute;
 use rustix::io::Errno;
 
-use super::observe::{ObserveError, ProcessPrivileges};
-use super::tree::UnappliedAttributes;
+use super::error::ObserveError;
+use super::privileges::ProcessPrivileges;
+use super::write_records::UnappliedAttributes;
 use crate::attributes_of;
 
 /// POSIX ACL attributes.
