@@ -8,6 +8,7 @@
 mod archive;
 mod chunker;
 pub mod consul;
+mod core_entries;
 mod error;
 mod records;
 mod snapshot;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::archive::{self, Archive, SEALED_SUMS};
+use crate::core_entries::VaultCoreEntries;
 use crate::records::{StateRecord, StateRecordReader};
-use crate::vault::outline::VaultCoreEntries;
 use crate::{ArchiveError, SnapshotChunker};
 
 /// Storage from which a snapshot can be read repeatedly, because the state may not fit in memory.

@@ -10,7 +10,7 @@ mod changes;
 mod keys;
 mod kv;
 mod mounts;
-pub(crate) mod outline;
+mod outline;
 mod secret;
 mod unseal;
 

@@ -11,7 +11,7 @@ use prost::Message;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
-use super::outline::KEYRING;
+use crate::core_entries::KEYRING;
 
 pub(super) type VaultPlaintext = Zeroizing<Vec<u8>>;
 

@@ -11,9 +11,10 @@ use super::barrier::{Barrier, SealWrappedValue, VaultPlaintext};
 use super::keys::{UnsealKeySet, UnsealKeyShare};
 use super::kv;
 use super::mounts::{self, VaultMount, has_separate_seal, split_namespace};
-use super::outline::{CLUSTER, KEYRING, VaultOutline};
+use super::outline::VaultOutline;
 use super::secret::{KvSecret, KvSecretVersion, KvVersionState};
 use super::unseal::{UnsealOutcome, VaultDecryptError};
+use crate::core_entries::{CLUSTER, KEYRING};
 use crate::{ArchiveError, ContentFingerprint, fingerprint_parts};
 
 const UNDECRYPTABLE_ENTRY: ArchiveError =

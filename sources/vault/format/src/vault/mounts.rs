@@ -9,8 +9,8 @@ use std::io::Read;
 use serde::{Deserialize, Serialize};
 
 use super::barrier::{Barrier, VaultPlaintext};
-use super::outline::{NAMESPACES, SEAL_CONFIG, TABLES};
 use super::secret::KvSettings;
+use crate::core_entries::{NAMESPACES, SEAL_CONFIG, TABLES};
 use crate::{ArchiveError, ContentFingerprint};
 
 const TABLE_BYTES_MAX: u64 = 256 << 20;

@@ -8,42 +8,9 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::barrier::SealWrappedValue;
+use crate::core_entries::{CLUSTER_NAME, KEYRING, ROOT_KEY, SEAL_CONFIG};
 use crate::records::StateRecord;
-use crate::{ArchiveError, ContentFingerprint, Product, Snapshot, fingerprint_parts};
-
-pub(super) const SEAL_CONFIG: &str = "core/seal-config";
-pub(super) const KEYRING: &str = "core/keyring";
-pub(super) const ROOT_KEY: &str = "core/hsm/barrier-unseal-keys";
-pub(super) const CLUSTER: &str = "core/cluster/local/info";
-const CLUSTER_NAME: &str = "core/cluster/local/name";
-pub(super) const NAMESPACES: &str = "core/namespaces";
-pub(super) const TABLES: [&str; 4] =
-    ["core/mounts", "core/local-mounts", "core/auth", "core/local-auth"];
-
-/// The `core/` entries that are needed to interpret all other entries. Their keys are prefixed in
-/// Consul storage and in OpenBao namespaces.
-#[derive(Clone, Default)]
-pub(crate) struct VaultCoreEntries {
-    entries: BTreeMap<String, Vec<u8>>,
-    versioned: ContentFingerprint,
-}
-
-impl VaultCoreEntries {
-    pub(crate) fn add(&mut self, key: &str, value: &[u8]) {
-        let name = key.rfind("core/").map_or("", |at| &key[at..]);
-        let is_table = || TABLES.iter().chain([&NAMESPACES]).any(|table| name.starts_with(table));
-        if [SEAL_CONFIG, KEYRING, ROOT_KEY, CLUSTER, CLUSTER_NAME].contains(&name) || is_table() {
-            self.entries.insert(key.to_owned(), value.to_vec());
-        }
-        let mut parts = key.split('/');
-        if parts.next() == Some("logical") && matches!(parts.nth(2), Some("metadata" | "versions"))
-        {
-            // The value ends with its GCM tag, which covers the whole value.
-            let tag = &value[value.len().saturating_sub(16)..];
-            self.versioned = fingerprint_parts(&[&self.versioned, key.as_bytes(), tag]);
-        }
-    }
-}
+use crate::{ArchiveError, ContentFingerprint, Product, Snapshot};
 
 /// A Vault's seal configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

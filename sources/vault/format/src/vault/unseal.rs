@@ -9,8 +9,9 @@ use zeroize::Zeroizing;
 
 use super::barrier::{Barrier, SealWrappedValue, VaultPlaintext, from_base64};
 use super::keys::{UnsealKeySet, UnsealKeyShare};
-use super::outline::{KEYRING, ROOT_KEY, VaultOutline, VaultSealConfig};
+use super::outline::{VaultOutline, VaultSealConfig};
 use crate::ArchiveError;
+use crate::core_entries::{KEYRING, ROOT_KEY};
 
 /// Maximum number of key combinations to try. Enough for three generations of seven keys with a
 /// threshold of four.
