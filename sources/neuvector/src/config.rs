@@ -4,33 +4,16 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::TryFutureExt;
-use neuvector_format::{FieldDecryptor, SECRET_NAME};
-use point::source::{
-    GuardContext, SettingsFingerprint, Source, SourceConfig, SourceError, SourceGuard, SourceKind,
-    SourceOpenContext, SourceSettings, SourceTable,
-};
+use neuvector_format::FieldDecryptor;
+use point::source::{SourceConfig, SourceSettings, SourceTable};
 use proto_types::check_cluster_name;
 use serde::Deserialize;
 use source_http::{Addresses, ServerEndpoint, ServerError, SnapshotRetryPolicy, TlsFiles};
-use source_kubernetes::{AutoRestore, KubeConnection, SecretLocation, connection_of};
+use source_kubernetes::{AutoRestore, KubeConnection, connection_of};
 use toml::de::Error;
 
 use super::cluster::ControllerAccess;
-use super::{export, finding_kinds, issues, source, watch};
-
-/// Registration of the `neuvector` source kind.
-pub const KIND: SourceKind = SourceKind {
-    name: "neuvector",
-    read,
-    troubles: &issues::ALL,
-    items: None,
-    telling: Some(&super::diff::DIFF_RENDERER),
-    parts: None,
-    identity: None,
-    loss: super::items::LOSS_RULES,
-    findings: finding_kinds::ALL,
-};
+use super::export;
 
 /// Default wait. It is long enough for an import to finish, and other sources are blocked during
 /// it.
@@ -39,9 +22,9 @@ const WAIT_SECONDS: u64 = 30;
 /// Settings of a NeuVector source.
 #[derive(Clone)]
 pub struct NeuVectorConfig {
-    connection: Option<KubeConnection>,
+    pub(super) connection: Option<KubeConnection>,
     pub(super) namespace: String,
-    addresses: Vec<String>,
+    pub(super) addresses: Vec<String>,
     pub(super) tls: TlsFiles,
     pub(super) certificate_secret: Option<String>,
     pub(super) api_key_file: PathBuf,
@@ -88,7 +71,7 @@ enum Sections {
     Policy,
 }
 
-fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
+pub(super) fn read(table: &mut SourceTable<'_>) -> Result<Arc<dyn SourceSettings>, Error> {
     let keys: RawNeuVectorConfig = table.deserialize()?;
     let addresses = Addresses::checked(keys.address, table);
     let namespace = keys.namespace.unwrap_or_else(|| "neuvector".to_owned());
@@ -159,44 +142,5 @@ impl NeuVectorConfig {
         let (namespace, addresses) = (self.namespace.clone(), self.addresses.clone());
         let certificate_secret = self.certificate_secret.clone();
         Ok(ControllerAccess { namespace, addresses, certificate_secret, ca, server_name })
-    }
-}
-
-impl SourceSettings for NeuVectorConfig {
-    fn fingerprint(&self, said: &mut SettingsFingerprint) {
-        let KubeConnection { kubeconfig, context } = self.connection.clone().unwrap_or_default();
-        said.add("kubeconfig", kubeconfig.unwrap_or_default());
-        said.add("context", context.unwrap_or_default());
-        said.add("namespace", &self.namespace);
-        self.addresses.iter().for_each(|address| said.add("address", address));
-        self.tls.record_settings(said);
-        said.add("certificate_secret", self.certificate_secret.as_deref().unwrap_or_default());
-        said.add("api_key_file", &self.api_key_file);
-        said.add("admin_key_file", self.admin_key_file.clone().unwrap_or_default());
-        said.add("sections", if self.is_policy_only { "policy" } else { "" });
-    }
-
-    fn is_costly(&self) -> bool {
-        true
-    }
-
-    fn open(
-        &self,
-        name: &str,
-        opening: &SourceOpenContext<'_>,
-    ) -> Result<Arc<dyn Source>, SourceError> {
-        opening.run(
-            name,
-            source::take_backup(name, self, opening).map_err(|miss| miss.of_source(name)),
-        )
-    }
-
-    fn key_secret(&self, opening: &SourceOpenContext<'_>) -> Option<SecretLocation> {
-        let (connection, namespace) = (self.connection(opening.sources), self.namespace.clone());
-        Some(SecretLocation { connection, namespace, name: SECRET_NAME.to_owned() })
-    }
-
-    fn guards(&self, watch: &GuardContext<'_>) -> Vec<Box<dyn SourceGuard>> {
-        vec![watch::guard(self, watch)]
     }
 }

@@ -16,9 +16,11 @@ mod key_checks;
 mod rbac;
 pub mod restore;
 mod source;
+mod source_kind;
 mod watch;
 
-pub use config::{KIND, NeuVectorConfig};
+pub use config::NeuVectorConfig;
 pub use file::{FileError, SavedExport, read_api_key, read_password, read_secret};
 pub use items::is_key;
 pub use rbac::rbac_objects;
+pub use source_kind::KIND;

@@ -24,10 +24,13 @@ use source_kubernetes::KubeConnection;
 use source_kubernetes::controllers::internal_state::RestoreAttempt;
 use zeroize::Zeroizing;
 
+use super::export;
 use super::items::NeuVectorInstallation;
-use super::{KIND, export};
 use backup_contents::NeuVectorRestoreInput;
 use connection::NeuVectorConnection;
+
+/// The name of this target in reports and safety file names.
+const TARGET_NAME: &str = "neuvector";
 
 /// Options for restoring into NeuVector. Unset options default to the values in the backup.
 pub struct NeuVectorTarget {
@@ -87,7 +90,7 @@ impl Default for NeuVectorTarget {
 
 impl RestoreTarget for NeuVectorTarget {
     fn kind(&self) -> &'static str {
-        KIND.name
+        TARGET_NAME
     }
 
     fn supports_policy(&self, policy: ConflictPolicy) -> bool {

@@ -11,7 +11,7 @@ use proto_types::Code;
 use source_http::{blocking, refusal};
 
 use super::super::items::{ExportSource, NeuVectorBackup, NeuVectorInstallation};
-use super::KIND;
+use super::TARGET_NAME;
 use super::connection::NeuVectorConnection;
 
 pub(super) struct NeuVectorRestoreInput<'p> {
@@ -125,7 +125,7 @@ impl<'p> NeuVectorRestoreInput<'p> {
         };
         let taken = ExportSource::new(SafetyFile::SOURCE, &installation, backup);
         let directory = self.request.safety_directory.clone().unwrap_or_else(|| ".".into());
-        source_http::write_safety_file(self.point, &directory, KIND.name, taken, &run.progress)
+        source_http::write_safety_file(self.point, &directory, TARGET_NAME, taken, &run.progress)
             .await
     }
 }

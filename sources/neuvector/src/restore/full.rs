@@ -17,10 +17,11 @@ use proto_types::{Code, count};
 use source_http::{ServerPlanEntry, refusal};
 
 use super::super::import::{ImportOutcome, import};
+use super::TARGET_NAME;
 use super::backup_contents::NeuVectorRestoreInput;
 use super::connection::{ControllerLoginState, NeuVectorConnection, RequiredAccess, with_remedy};
+use super::lines;
 use super::resources::{self, NeuVectorResources, ResourcePhase};
-use super::{KIND, lines};
 pub(super) use plan::plan;
 
 /// Maximum number of import attempts. An import that fails to get a lock still reports `done`, and
@@ -270,7 +271,7 @@ fn locked_out_error(notes: &[String]) -> RestoreError {
 
 impl TargetRestore for FullNeuVectorRestore<'_> {
     fn target(&self) -> &'static str {
-        KIND.name
+        TARGET_NAME
     }
 
     fn destination(&self) -> String {

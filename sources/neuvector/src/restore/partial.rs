@@ -15,13 +15,14 @@ use proto_types::Code;
 use source_http::{ServerPlanEntry, refusal};
 
 use super::super::import::{ImportOutcome, import};
+use super::TARGET_NAME;
 use super::backup_contents::NeuVectorRestoreInput;
 use super::connection::{
     ControllerLoginState, ControllerSession, NeuVectorConnection, RequiredAccess, key_conflict,
     with_remedy,
 };
+use super::lines;
 use super::rest_api::RestApiRestore;
-use super::{KIND, lines};
 
 const IMPORTS_MAX: u32 = 3;
 
@@ -280,7 +281,7 @@ impl PartialNeuVectorRestore<'_> {
 
 impl TargetRestore for PartialNeuVectorRestore<'_> {
     fn target(&self) -> &'static str {
-        KIND.name
+        TARGET_NAME
     }
 
     fn destination(&self) -> String {
