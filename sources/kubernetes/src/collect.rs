@@ -13,13 +13,13 @@ use super::catalog::KindCatalog;
 use super::crds::{CrdTracker, NOT_SERVED, discovery_backoff, is_missing};
 use super::inventory::{ClusterInventory, entry};
 use super::issues::{self, API_UNAVAILABLE, KIND_VANISHED};
-use super::kinds::{ServedKind, ServedKinds};
+use super::kinds::{ServedKind, ServedKinds, name_of};
 use super::list::{ListEvent, Lister};
 use super::name::KindName;
 use super::select::ANY_KIND;
 use super::source::{
     ANOTHER_VERSION, GROUP_UNAVAILABLE, KIND_DELETED, ListingCache, NOT_FOUND, ObjectFingerprint,
-    backup_bytes, name_of,
+    backup_bytes,
 };
 use super::stored_versions::EarlierVersionObjects;
 use super::{CLUSTER_ITEM, KubeSelectionPolicy, normalize, versions};

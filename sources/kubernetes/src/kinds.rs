@@ -266,6 +266,12 @@ impl ServedKinds {
     }
 }
 
+/// Returns the name of an object received from the server.
+pub(crate) fn name_of(kind: &ServedKind, object: &Value) -> Option<ObjectName> {
+    let metadata = &object["metadata"];
+    Some(kind.object(metadata["namespace"].as_str(), metadata["name"].as_str()?))
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

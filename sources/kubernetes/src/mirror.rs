@@ -13,12 +13,11 @@ use tokio::sync::Notify;
 use zeroize::Zeroizing;
 
 use super::CLUSTER_ITEM;
-use super::controllers::MonitoredController;
-use super::controllers::health::ObjectPresence;
 use super::debounce::DebouncedChanges;
 use super::inventory::ClusterInventory;
 use super::issues::FORBIDDEN;
 use super::kinds::{ServedKind, ServedKinds};
+use super::monitored_controller::{MonitoredController, ObjectPresence};
 use super::name::{KindName, ObjectName};
 use super::select::{ANY_KIND, KubeSelectionPolicy, may_match};
 use super::source::{CACHE_BYTES_MAX, ObjectFingerprint};
@@ -522,7 +521,7 @@ mod tests {
     use proto_types::LogTime;
 
     use super::*;
-    use crate::controllers::AutoRestore;
+    use crate::AutoRestore;
 
     #[derive(Default)]
     struct MirrorTestClock(AtomicU64);

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::controllers::{AutoRestore, MonitoredController, lease};
+use super::controllers::lease;
 use super::decide;
 use super::kinds::ServedKind;
+use super::monitored_controller::{AutoRestore, MonitoredController};
 use super::select::{KubeSelectionPolicy, may_match};
 use crate::SecretLocation;
 
@@ -210,10 +211,10 @@ impl RbacAccount {
 mod tests {
     use point::patterns::{Patterns, Selection};
 
-    use super::super::controllers::vendor::vendor;
     use super::super::name::KindName;
     use super::*;
     use crate::KubeConnection;
+    use crate::vendor::vendor;
 
     fn kind(group: &str, kind: &str, plural: &str) -> ServedKind {
         ServedKind {

@@ -19,13 +19,14 @@ use super::collect::ClusterCollector;
 use super::crds::CrdTracker;
 use super::inventory::ClusterInventory;
 use super::issues::{API_UNAVAILABLE, KIND_EXCLUDED, KIND_VANISHED};
-use super::kinds::{ServedKind, ServedKinds};
+use super::kinds::{ServedKind, ServedKinds, name_of};
 use super::list::{ListEvent, Lister};
+use super::mirror::ClusterMirror;
 use super::name::{KindName, ObjectName};
 use super::stored_versions::{self, EarlierStoredVersion};
 use super::{
-    CLUSTER_ITEM, ClusterMirror, KubeSelectionPolicy, KubernetesConfig, managed_fields, normalize,
-    run_detection, terminating, volume_snapshot,
+    CLUSTER_ITEM, KubeSelectionPolicy, KubernetesConfig, managed_fields, normalize, run_detection,
+    terminating, volume_snapshot,
 };
 
 /// Maximum size of the objects cached between listing and encryption.
@@ -450,12 +451,6 @@ pub(crate) fn kinds_of<'a>(paths: impl Iterator<Item = &'a [u8]>) -> Vec<KindNam
         kinds.push(name.kind);
     }
     kinds
-}
-
-/// Returns the name of an object received from the server.
-pub(crate) fn name_of(kind: &ServedKind, object: &Value) -> Option<ObjectName> {
-    let metadata = &object["metadata"];
-    Some(kind.object(metadata["namespace"].as_str(), metadata["name"].as_str()?))
 }
 
 /// An object's length and truncated BLAKE3 hash. BLAKE3 is ten times faster than SHA-256 on CPUs

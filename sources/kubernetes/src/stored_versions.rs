@@ -11,10 +11,9 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use super::api::{ApiFailure, KubeApi};
-use super::kinds::ServedKind;
+use super::kinds::{ServedKind, name_of};
 use super::list::{ListEvent, ListSelector, Lister};
 use super::name::ObjectName;
-use super::source::name_of;
 use super::{normalize, pruning};
 
 /// Top-level fields that no schema governs.

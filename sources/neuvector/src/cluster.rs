@@ -8,7 +8,7 @@ use neuvector_format::{NeuVectorVersion, SECRET_NAME, StoreSecret};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use source_http::{ServerEndpoint, ServerError, SnapshotAttemptError};
-use source_kubernetes::controllers::vendor::{NEUVECTOR_LABELS, NEUVECTOR_WORKLOAD};
+use source_kubernetes::vendor::{NEUVECTOR_LABELS, NEUVECTOR_WORKLOAD};
 use source_kubernetes::{
     AgentSecret, ApiFailure, KubeApi, KubeConnection, SecretData, SecretLocation,
 };

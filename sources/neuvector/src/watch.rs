@@ -10,12 +10,13 @@ use point::restore::RestoreTarget;
 use point::source::{GuardContext, SourceGuard};
 use proto::env::BoxFuture;
 use source_http::SnapshotAttemptError;
-use source_kubernetes::controllers::health::ObjectPresence;
+use source_kubernetes::controllers::guard;
 use source_kubernetes::controllers::internal_state::{
     BackedUpState, InternalState, RestoreAttempt,
 };
-use source_kubernetes::controllers::{guard, vendor};
-use source_kubernetes::{KindName, KubeConnection, MonitoredController, ObjectName};
+use source_kubernetes::{
+    KindName, KubeConnection, MonitoredController, ObjectName, ObjectPresence, vendor,
+};
 
 use super::cluster::{GROUP, INIT, NeuVectorCluster};
 use super::items::NeuVectorInstallation;

@@ -7,8 +7,8 @@ use bundle::{Item, Manifest, ProofState};
 use point::source::{ObservedPoint, PointListener};
 use proto_types::Sequence;
 
-use super::MonitoredController;
 use super::internal_state::{BackedUpState, InternalState};
+use crate::MonitoredController;
 
 /// The backup coverage of one controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -14,16 +14,17 @@ use serde_json::Value;
 
 use super::auto_restore::{self, AutoRestoreError, AutoRestoreSummary};
 use super::backup_coverage::CoverageTracker;
-use super::health::{self, ControllerHealth, ControllerIssue, ObjectPresence, PersistedHealth};
+use super::findings;
+use super::health::{self, ControllerHealth, ControllerIssue, PersistedHealth};
 use super::history_search::{self, ControllerHistorySearch, HistoryVerdict, PreviousFindings};
 use super::internal_state::{InternalState, StateProbe};
 use super::posture::{self, ControllerEnvironment};
 use super::unfinished::{RestoreJournal, UnfinishedRestore};
 use super::workload_watch::{self, SharedObservation, WorkloadObservation};
-use super::{AutoRestore, MonitoredController, findings};
-use crate::config::mirror_of;
+use crate::change_watcher::mirror_of;
 use crate::finding_kinds::CONTROLLER_EMPTY;
-use crate::{ClusterMirror, KubeConnection, KubernetesConfig};
+use crate::mirror::ClusterMirror;
+use crate::{AutoRestore, KubeConnection, KubernetesConfig, MonitoredController, ObjectPresence};
 
 /// Initial retry delay after a failed restore. It doubles on each failure.
 const RETRY_MILLIS: u64 = 30_000;

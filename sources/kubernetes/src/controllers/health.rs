@@ -8,6 +8,8 @@
 use proto_types::Sequence;
 use serde::{Deserialize, Serialize};
 
+use crate::ObjectPresence;
+
 /// Time with desired but no ready replicas after which a controller is considered stopped.
 pub(crate) const STOPPED_MILLIS: u64 = 15_000;
 /// Grace period after a restart, during which another tool may recreate the objects.
@@ -19,17 +21,6 @@ pub(crate) const UNWANTED_MILLIS: u64 = 60_000;
 pub(crate) const HOLD_MILLIS: u64 = 7 * 24 * 3_600_000;
 /// Hold duration while it is unclear whether anything is wrong.
 const DOUBT_HOLD_MILLIS: u64 = 3_600_000;
-
-/// The presence of a controller's objects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ObjectPresence {
-    /// The objects could not all be read. This is not the same as empty.
-    Unknown,
-    /// Only a fresh installation's defaults exist.
-    Empty,
-    /// At least one object exists that a fresh installation does not create.
-    Held,
-}
 
 /// One observation of a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

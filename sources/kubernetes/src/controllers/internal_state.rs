@@ -8,8 +8,8 @@ use bundle::{Item, Manifest};
 use point::restore::RestoreTarget;
 use proto::env::BoxFuture;
 
-use super::health::ObjectPresence;
 use super::workload_watch::SharedObservation;
+use crate::ObjectPresence;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Query interval while the state is present and the workload is unchanged. Each query can cost the

@@ -17,12 +17,11 @@ use super::compare::LiveObject;
 use super::crd_validation;
 use super::plan::{KubePlan, PlannedObject, served};
 use crate::api::KubeApi;
-use crate::kinds::ServedKinds;
+use crate::kinds::{ServedKinds, name_of};
 use crate::list::{ListEvent, ListSelector, Lister};
 use crate::name::{KindName, ObjectName};
 use crate::normalize;
 use crate::order::{self, KubeRestorePhase};
-use crate::source::name_of;
 
 /// Namespace labels and annotations that restrict or mutate Pods.
 const NAMESPACE_ADMISSION_KEYS: [&str; 2] =

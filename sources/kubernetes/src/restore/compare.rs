@@ -14,9 +14,8 @@ use super::plan::PlannedObject;
 use super::{status, tokens};
 use crate::api::{ApiFailure, KubeApi};
 use crate::decide::{LiveObjectState, differing_fields};
-use crate::kinds::ServedKind;
+use crate::kinds::{ServedKind, name_of};
 use crate::list::{ListEvent, ListSelector, Lister};
-use crate::source::name_of;
 use crate::{assigned_fields, managed_fields, normalize, run_detection};
 
 /// Maximum number of objects of a kind to fetch individually. Larger sets are listed.

@@ -8,7 +8,7 @@ use point::restore::RestoreAction;
 
 use super::plan::PlannedObject;
 use crate::api::KubeApi;
-use crate::controllers::vendor::{NEUVECTOR_LABELS, NEUVECTOR_STORE_SECRET};
+use crate::vendor::{NEUVECTOR_LABELS, NEUVECTOR_STORE_SECRET};
 
 const SKIPPED_REASON: &str = "replacing it while NeuVector's controllers run breaks their admission webhooks (--to-neuvector replaces \
  it safely)";

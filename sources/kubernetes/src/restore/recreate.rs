@@ -16,11 +16,10 @@ use super::plan::PlannedObject;
 use super::writer::CONFLICTS_MAX;
 use crate::api::ApiFailure;
 use crate::decide;
-use crate::kinds::ServedKind;
+use crate::kinds::{ServedKind, name_of};
 use crate::list::{ListEvent, ListSelector, Lister};
 use crate::managed_fields::RESTORE_MANAGER;
 use crate::name::ObjectName;
-use crate::source::name_of;
 
 /// Number of kinds listed concurrently.
 const MAX_CONCURRENT_KINDS: usize = 8;

@@ -15,11 +15,10 @@ use zeroize::Zeroizing;
 use super::compare::{LiveObject, owner_uids};
 use super::plan::PlannedObject;
 use crate::api::{ApiFailure, KubeApi};
-use crate::kinds::{ServedKind, ServedKinds};
+use crate::kinds::{ServedKind, ServedKinds, name_of};
 use crate::list::{ListEvent, ListSelector, Lister};
 use crate::managed_fields::RESTORE_MANAGER;
 use crate::name::ObjectName;
-use crate::source::name_of;
 use crate::{assigned_fields, decide, normalize};
 
 /// An `Accept` header that requests only the object's metadata, falling back to the full object.

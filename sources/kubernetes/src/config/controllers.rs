@@ -4,13 +4,12 @@ use point::patterns::Patterns;
 use proto_types::check_cluster_name;
 use serde::Deserialize;
 
-use super::vendor::{self, VendorPreset};
-use super::{AutoRestore, MonitoredController};
-use crate::{KindCatalog, KindName, ObjectName};
+use crate::vendor::{self, VendorPreset};
+use crate::{AutoRestore, KindCatalog, KindName, MonitoredController, ObjectName};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct RawController {
+pub(super) struct RawController {
     name: String,
     workload: String,
     vendor: Option<String>,
@@ -24,14 +23,14 @@ pub(crate) struct RawController {
 
 /// Returns the `objects` and `defaults` patterns set in the configuration. Vendor presets are
 /// omitted, because they may legitimately match nothing.
-pub(crate) fn explicit_patterns(raw: &[RawController]) -> Vec<(&'static str, Patterns)> {
+pub(super) fn explicit_patterns(raw: &[RawController]) -> Vec<(&'static str, Patterns)> {
     let keys = raw.iter().flat_map(|raw| {
         [("controllers.objects", &raw.objects), ("controllers.defaults", &raw.defaults)]
     });
     keys.filter_map(|(key, globs)| Some((key, Patterns::new(globs.as_ref()?).ok()?))).collect()
 }
 
-pub(crate) fn check(
+pub(super) fn check(
     raw: Vec<RawController>,
     on_change: bool,
     problems: &mut Vec<String>,

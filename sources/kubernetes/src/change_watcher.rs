@@ -1,0 +1,61 @@
+//! Reports the changes in a watched cluster to the agent.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use point::source::ChangeWatcher;
+use proto::env::{BoxFuture, Env};
+use tokio_util::sync::CancellationToken;
+
+use super::config::KubernetesConfig;
+use super::mirror::ClusterMirror;
+use super::watch::watch_cluster;
+
+/// The change watcher of a Kubernetes source.
+pub(super) struct KubernetesChangeWatcher {
+    config: KubernetesConfig,
+    mirror: Arc<ClusterMirror>,
+}
+
+impl KubernetesChangeWatcher {
+    pub(super) fn new(config: KubernetesConfig, env: &Env) -> Self {
+        Self { config, mirror: Arc::new(ClusterMirror::new(env.clock.clone())) }
+    }
+}
+
+/// Returns the mirror of a watched cluster, if the watcher belongs to a Kubernetes source.
+pub(super) fn mirror_of(follower: &dyn ChangeWatcher) -> Option<Arc<ClusterMirror>> {
+    let following: Option<&KubernetesChangeWatcher> = (follower as &dyn Any).downcast_ref();
+    following.map(|following| following.mirror.clone())
+}
+
+impl ChangeWatcher for KubernetesChangeWatcher {
+    fn follow(
+        self: Arc<Self>,
+        source: String,
+        env: Env,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(watch_cluster(source, self.config.clone(), self.mirror.clone(), env, stop))
+    }
+
+    fn due_in_millis(&self) -> Option<u64> {
+        self.mirror.due_in_millis()
+    }
+
+    fn changed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.mirror.rung.notified())
+    }
+
+    fn committed(&self) {
+        self.mirror.committed();
+    }
+
+    fn requeue(&self) {
+        self.mirror.requeue();
+    }
+
+    fn is_stale(&self) -> bool {
+        self.mirror.is_stale()
+    }
+}

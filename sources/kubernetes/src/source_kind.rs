@@ -1,0 +1,99 @@
+//! Registers Kubernetes as a source kind, and connects its settings to the source, the change
+//! watcher and the guards.
+
+use std::sync::Arc;
+
+use bundle::ItemKind;
+use point::patterns::Selection;
+use point::source::{
+    ChangeWatcher, GuardContext, SettingsFingerprint, Source, SourceError, SourceGuard,
+    SourceItemType, SourceKind, SourceOpenContext, SourceSettings,
+};
+use proto::env::Env;
+
+use super::change_watcher::{KubernetesChangeWatcher, mirror_of};
+use super::config::{KubernetesConfig, read};
+use super::inventory::namespaces;
+use super::name_matching::has_name;
+use super::source::{KubernetesSource, kinds_of};
+use super::{
+    CLUSTER_ITEM, KindCatalog, KubeConnection, KubeSelectionPolicy, controllers, finding_kinds,
+    issues,
+};
+
+/// The registry entry for Kubernetes sources.
+pub const KIND: SourceKind = SourceKind {
+    name: "kubernetes",
+    read,
+    troubles: &issues::ALL,
+    items: Some(SourceItemType { kind: ItemKind::Object, is_called: has_name }),
+    telling: Some(&super::object_diff::DIFF_RENDERER),
+    parts: Some(namespaces),
+    identity: Some(CLUSTER_ITEM),
+    loss: super::loss::RULES,
+    findings: finding_kinds::ALL,
+};
+
+impl SourceSettings for KubernetesConfig {
+    fn fingerprint(&self, said: &mut SettingsFingerprint) {
+        let Self {
+            connection: KubeConnection { kubeconfig, context },
+            policy,
+            // These settings control timing and monitoring, and do not affect a backup's content.
+            on_change: _,
+            controllers: _,
+            configured_excludes: _,
+        } = self;
+        // The last two come from the cluster, not from the config.
+        let KubeSelectionPolicy {
+            selection,
+            keys,
+            status,
+            labels,
+            everything,
+            controller_patterns: _,
+            literal_words: _,
+            looked_up_namespaces: _,
+        } = policy;
+        let Selection { include, exclude } = selection;
+        said.add("kubeconfig", kubeconfig.as_deref().unwrap_or("".as_ref()));
+        said.add("context", context.as_deref().unwrap_or_default());
+        said.add_patterns("include", include);
+        said.add_patterns("exclude", exclude);
+        said.add_patterns("keys", keys);
+        said.add_patterns("status", status);
+        said.add("labels", labels);
+        said.add("everything", if *everything { "true" } else { "" });
+    }
+
+    fn open(
+        &self,
+        name: &str,
+        opening: &SourceOpenContext<'_>,
+    ) -> Result<Arc<dyn Source>, SourceError> {
+        let objects = opening.items.iter().filter(|item| item.key.source == name);
+        let known = kinds_of(objects.map(|item| item.key.path.as_slice()));
+        let mirror = opening.follower.as_deref().and_then(mirror_of);
+        let secrets = opening.sources.iter().filter_map(|other| other.settings.key_secret(opening));
+        let keys = secrets.filter(|secret| secret.connection == self.connection);
+        let keys = keys.map(|secret| format!("core/Secret/{}/{}", secret.namespace, secret.name));
+        let keys = keys.map(String::into_bytes).collect();
+        let catalog = KindCatalog::decode(opening.metadata);
+        Ok(Arc::new(KubernetesSource::open(name, self, mirror, known, catalog)?.with_keys(keys)))
+    }
+
+    fn is_watched(&self) -> bool {
+        self.on_change
+    }
+
+    fn change_watcher(&self, env: &Env) -> Option<Arc<dyn ChangeWatcher>> {
+        if !self.on_change {
+            return None;
+        }
+        Some(Arc::new(KubernetesChangeWatcher::new(self.clone(), env)))
+    }
+
+    fn guards(&self, watch: &GuardContext<'_>) -> Vec<Box<dyn SourceGuard>> {
+        controllers::guard::guards(self, watch)
+    }
+}
