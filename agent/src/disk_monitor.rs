@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use proto::v1;
 
-use crate::backup::BackupError;
+use crate::backup_error::BackupError;
 use crate::finding_kinds::AGENT_DISK_FULL;
 
 /// Increase in free space at which the disk no longer counts as full. If a tenth of the earlier

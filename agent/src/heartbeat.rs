@@ -16,7 +16,7 @@ use proto::v1::backup_client::BackupClient;
 use proto::v1::{AgentProcess, AgentVersion, AttendRequest};
 use proto_types::{Code, Level, SessionId};
 
-use crate::backup::BackupError;
+use crate::backup_error::BackupError;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum backoff while the coordinators reject the agent. Each rejected request adds an audit

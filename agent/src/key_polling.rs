@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto_types::Code;
 
-use crate::backup::BackupError;
+use crate::backup_error::BackupError;
 use crate::local::LocalAgentService;
 
 /// Polls at the interval `every`, and runs a backup if a key change is pending. Zero disables

@@ -5,6 +5,8 @@
 //! internals (invariant L1).
 
 pub mod backup;
+mod backup_error;
+mod backup_notifier;
 mod certificate_reload;
 mod cluster_key;
 pub mod config;

@@ -24,7 +24,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use crate::backup::{BackupError, BackupRequest, Engine, EngineStatus};
+use crate::backup::{BackupRequest, Engine, EngineStatus};
+use crate::backup_error::BackupError;
 use crate::disk_monitor::AgentDiskMonitor;
 use crate::heartbeat::AgentHeartbeatSender;
 

@@ -12,7 +12,8 @@ use proto_types::Code;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::{BackupError, failed_sources, incomplete_sources};
+use crate::backup::{failed_sources, incomplete_sources};
+use crate::backup_error::BackupError;
 use crate::local::LocalAgentService;
 
 /// Initial backoff after a failed backup. It doubles each time, and also delays the other sources.

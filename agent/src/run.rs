@@ -20,7 +20,8 @@ use proto_types::Code;
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::{BackupError, Engine};
+use crate::backup::Engine;
+use crate::backup_error::BackupError;
 use crate::config::Config;
 use crate::heartbeat::AgentHeartbeatSender;
 use crate::home::AgentHome;

@@ -15,7 +15,8 @@ use proto::env::Env;
 use proto::schedule::Schedule;
 use proto_types::{ClusterId, Code, LogTime};
 
-use crate::backup::{BackupError, failed_sources, incomplete_sources};
+use crate::backup::{failed_sources, incomplete_sources};
+use crate::backup_error::BackupError;
 use crate::config::{BackupsConfig, Config};
 use crate::local::LocalAgentService;
 

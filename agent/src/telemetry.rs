@@ -16,7 +16,7 @@ use proto::tls::TlsMaterial;
 use proto::v1;
 use proto_types::{Code, LogTime, Sequence};
 
-use crate::backup::BackupError;
+use crate::backup_error::BackupError;
 
 proto::metric_names! {
     /// The agent's metrics, in addition to those that it shares with coordinators.

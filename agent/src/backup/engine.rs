@@ -41,8 +41,8 @@ use super::previous::{BackupHead, BundleLoader, PreviousBackup};
 use super::run::{BackupRun, BackupRunOutcome, CacheUpdate};
 use super::version_cache::VersionCache;
 use super::{BackupError, decide, opening};
+use crate::backup_notifier::BackupNotifier;
 use crate::config::Config;
-use crate::guards::BackupNotifier;
 use crate::home::AgentHome;
 
 /// Maximum number of immediate follow-up backups when items are renamed during a backup.
