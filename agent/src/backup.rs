@@ -15,6 +15,7 @@ mod emptied;
 mod engine;
 mod files;
 mod findings;
+mod findings_client;
 #[cfg(test)]
 mod fixed_key_tests;
 mod keys;

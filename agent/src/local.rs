@@ -183,7 +183,7 @@ impl LocalAgentService {
         &self,
         (raise, clear): (Vec<v1::Finding>, Vec<v1::Finding>),
     ) -> Result<(), ApiError> {
-        self.engine.lock().await.send_findings(raise, clear).await
+        self.engine.lock().await.findings().send(raise, clear).await
     }
 
     /// Places a hold on one of the cluster's backups. Works while a backup is running.
@@ -319,7 +319,7 @@ impl GuardHost for LocalAgentService {
 
     fn list_open_findings(&self) -> BoxFuture<'_, Result<Vec<v1::Finding>, ApiError>> {
         Box::pin(async {
-            Ok(self.engine.lock().await.list_open_findings().await?.unwrap_or_default())
+            Ok(self.engine.lock().await.findings().list_open().await?.unwrap_or_default())
         })
     }
 

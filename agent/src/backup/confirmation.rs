@@ -278,7 +278,7 @@ impl Engine {
     /// backup.
     pub(super) async fn report_dispute(&self) {
         let Some(words) = self.opinions.lock().dispute.clone() else { return };
-        match self.send_findings(vec![raise(&POINT_DISPUTED, "", words)], Vec::new()).await {
+        match self.findings().send(vec![raise(&POINT_DISPUTED, "", words)], Vec::new()).await {
             Ok(()) => self.opinions.lock().dispute = None,
             Err(error) => tracing::warn!(%error, "cannot report a disputed backup"),
         }

@@ -12,31 +12,21 @@ use std::path::{Path, PathBuf};
 
 use bundle::Manifest;
 use point::source::SourceConfig;
-use point::{point_store, source_finding_kinds};
-use proto::v1::backup_client::BackupClient;
+use point::source_finding_kinds;
+use proto::env::Env;
 use proto::{ApiError, v1};
-use proto_types::{BundleId, Code, FindingKind, Sequence, count};
+use proto_types::{BundleId, FindingKind, Sequence, count};
 use serde::{Deserialize, Serialize};
 
-use super::engine::Engine;
+use super::findings_client::{FINDINGS_POLL_MILLIS, FindingsClient, HELD_MAX, HOLD_LEFT_MILLIS};
 use super::previous::{BackupHead, PreviousBackup};
 use census::{SourceCensus, SourceKinds, SourcePart};
 use losses::ItemCountSample;
 
 const FILE: &str = "emptied.json";
 const VERSION: u32 = 1;
-const HOUR_MILLIS: u64 = 3_600_000;
-/// Duration of each hold. An agent cannot place a hold longer than eight days.
-const HOLD_MILLIS: u64 = 7 * 24 * HOUR_MILLIS;
-/// A hold is renewed when less than this time remains.
-pub(super) const HOLD_LEFT_MILLIS: u64 = 6 * 24 * HOUR_MILLIS;
-/// Minimum interval between queries for open findings, because change-triggered backups can run
-/// seconds apart.
-pub(super) const FINDINGS_POLL_MILLIS: u64 = 10 * 60_000;
 /// Maximum number of backups named in a finding's message.
 const POINTS_MAX: usize = 8;
-/// The coordinators hold at most this many backups per finding.
-pub(super) const HELD_MAX: usize = 64;
 
 /// A detected loss of content in a source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -188,6 +178,21 @@ impl EmptiedSourceDetector {
             self.notes.lineage = lineage;
             self.notes.clusters.clear();
         }
+    }
+
+    /// Checks the newest backup for losses. `before_deletions` comes from mass loss detection.
+    pub(super) fn check(
+        &mut self,
+        newest: &PreviousBackup,
+        lineage: Option<u32>,
+        before_deletions: BTreeMap<String, (u64, u64)>,
+        now: u64,
+    ) {
+        if let Some(lineage) = lineage {
+            self.set_lineage(lineage);
+        }
+        self.before_deletions = before_deletions;
+        self.observe(newest.head.sequence, newest.head.manifest, &newest.current, now);
     }
 
     /// Compares a backup with the preceding ones.
@@ -430,6 +435,76 @@ impl EmptiedSourceDetector {
                 .for_each(|loss| loss.told = false);
         }
     }
+
+    /// Reports new and resolved losses, and places holds on the last backups with the content.
+    /// Failures are retried with the next backup.
+    pub(super) async fn report(&mut self, findings: &FindingsClient, env: &Env) {
+        self.save(env).await;
+        if let Err(error) = self.try_report(findings, env).await {
+            tracing::warn!(%error, "cannot report an emptied source");
+        }
+        self.save(env).await;
+    }
+
+    async fn save(&mut self, env: &Env) {
+        if self.notes == self.written {
+            return;
+        }
+        let (path, notes) = (self.path.clone(), self.notes.clone());
+        let bytes = serde_json::to_vec(&notes).unwrap_or_default();
+        let writing = move || point::files::replace(&path, &bytes);
+        match env.blocking("save source item counts", writing).await {
+            Ok(Ok(())) => self.written = notes,
+            Ok(Err(error)) => tracing::warn!(%error, "cannot save source item counts"),
+            Err(error) => tracing::warn!(%error, "cannot save source item counts"),
+        }
+    }
+
+    async fn try_report(&mut self, findings: &FindingsClient, env: &Env) -> Result<(), ApiError> {
+        let (elapsed, now) = (env.clock.elapsed_millis(), env.clock.now().as_millis());
+        let is_told = self.notes.losses.iter().any(|loss| loss.told);
+        let is_long_ago = |asked: u64| elapsed.saturating_sub(asked) >= FINDINGS_POLL_MILLIS;
+        // Extend a hold only if the finding is known to be open, so that no backup is held forever.
+        let mut is_known = false;
+        if is_told && self.asked_millis.is_none_or(is_long_ago) {
+            let response = findings.query().await?;
+            self.coordinators_hold = response.holds_points;
+            if response.answered {
+                self.forget_cleared(&response.standing);
+                is_known = true;
+            }
+            self.asked_millis = Some(elapsed);
+        }
+        let over = self.notes.over.iter();
+        let over = over.map(|(kind, subject)| point::findings::clear(kind, subject));
+        let (raise, clear) = (self.unreported_findings(), over.collect::<Vec<_>>());
+        if !raise.is_empty() || !clear.is_empty() {
+            findings.send(raise, clear).await?;
+            self.notes.over.clear();
+            self.notes.losses.iter_mut().for_each(|loss| loss.told = true);
+        }
+        // A namespace that is being deleted is briefly empty, which does not justify a hold.
+        let is_first =
+            |loss: &ContentLoss| loss.until_ms == 0 && !matches!(loss.part, SourcePart::Top(_));
+        let is_due = |loss: &&ContentLoss| {
+            let left = loss.until_ms.saturating_sub(now);
+            loss.held > 0 && left < HOLD_LEFT_MILLIS && (is_known || is_first(loss))
+        };
+        let due: BTreeSet<u64> =
+            self.notes.losses.iter().filter(is_due).map(|loss| loss.point).collect();
+        if !due.is_empty() && !is_known && !self.coordinators_hold {
+            self.coordinators_hold = findings.query().await?.holds_points;
+        }
+        if self.coordinators_hold {
+            return Ok(());
+        }
+        for point in due {
+            let until_ms = findings.place_timed_hold(point).await?;
+            let of = self.notes.losses.iter_mut().filter(|loss| loss.point == point);
+            of.for_each(|loss| loss.until_ms = until_ms);
+        }
+        Ok(())
+    }
 }
 
 /// Builds the finding for losses that share one. It never names anything inside the source
@@ -489,125 +564,6 @@ fn finding(losses: &[&ContentLoss]) -> Option<v1::Finding> {
     let to_hold = losses.iter().filter(|loss| loss.held > 0).map(|loss| loss.point);
     let held_points = to_hold.collect::<BTreeSet<u64>>().into_iter().take(HELD_MAX).collect();
     Some(point::findings::raise_holding(first.kind(), &first.source, message, held_points))
-}
-
-impl Engine {
-    /// Checks the newest backup for losses, if that backup is known.
-    pub(super) fn check_for_losses(&mut self) {
-        let now = self.env.clock.now().as_millis();
-        if let Some(PreviousBackup { head, current, .. }) = &self.previous {
-            if let Some(session) = &self.session {
-                self.emptied.set_lineage(session.lineage);
-            }
-            self.emptied.before_deletions = self.loss.before_deletions();
-            self.emptied.observe(head.sequence, head.manifest, current, now);
-        }
-    }
-
-    /// Reports new and resolved losses, and places holds on the last backups with the content.
-    /// Failures are retried with the next backup.
-    pub(super) async fn report_losses(&mut self) {
-        self.save_losses().await;
-        if let Err(error) = self.try_report_losses().await {
-            tracing::warn!(%error, "cannot report an emptied source");
-        }
-        self.save_losses().await;
-    }
-
-    async fn save_losses(&mut self) {
-        if self.emptied.notes == self.emptied.written {
-            return;
-        }
-        let (path, notes) = (self.emptied.path.clone(), self.emptied.notes.clone());
-        let bytes = serde_json::to_vec(&notes).unwrap_or_default();
-        let writing = move || point::files::replace(&path, &bytes);
-        match self.env.blocking("save source item counts", writing).await {
-            Ok(Ok(())) => self.emptied.written = notes,
-            Ok(Err(error)) => tracing::warn!(%error, "cannot save source item counts"),
-            Err(error) => tracing::warn!(%error, "cannot save source item counts"),
-        }
-    }
-
-    async fn try_report_losses(&mut self) -> Result<(), ApiError> {
-        let (elapsed, now) = (self.env.clock.elapsed_millis(), self.env.clock.now().as_millis());
-        let is_told = self.emptied.notes.losses.iter().any(|loss| loss.told);
-        let is_long_ago = |asked: u64| elapsed.saturating_sub(asked) >= FINDINGS_POLL_MILLIS;
-        // Extend a hold only if the finding is known to be open, so that no backup is held forever.
-        let mut is_known = false;
-        if is_told && self.emptied.asked_millis.is_none_or(is_long_ago) {
-            let response = self.open_findings().await?;
-            self.emptied.coordinators_hold = response.holds_points;
-            if response.answered {
-                self.emptied.forget_cleared(&response.standing);
-                is_known = true;
-            }
-            self.emptied.asked_millis = Some(elapsed);
-        }
-        let over = self.emptied.notes.over.iter();
-        let over = over.map(|(kind, subject)| point::findings::clear(kind, subject));
-        let (raise, clear) = (self.emptied.unreported_findings(), over.collect::<Vec<_>>());
-        if !raise.is_empty() || !clear.is_empty() {
-            self.send_findings(raise, clear).await?;
-            self.emptied.notes.over.clear();
-            self.emptied.notes.losses.iter_mut().for_each(|loss| loss.told = true);
-        }
-        // A namespace that is being deleted is briefly empty, which does not justify a hold.
-        let is_first =
-            |loss: &ContentLoss| loss.until_ms == 0 && !matches!(loss.part, SourcePart::Top(_));
-        let is_due = |loss: &&ContentLoss| {
-            let left = loss.until_ms.saturating_sub(now);
-            loss.held > 0 && left < HOLD_LEFT_MILLIS && (is_known || is_first(loss))
-        };
-        let due: BTreeSet<u64> =
-            self.emptied.notes.losses.iter().filter(is_due).map(|loss| loss.point).collect();
-        if !due.is_empty() && !is_known && !self.emptied.coordinators_hold {
-            self.emptied.coordinators_hold = self.open_findings().await?.holds_points;
-        }
-        if self.emptied.coordinators_hold {
-            return Ok(());
-        }
-        for point in due {
-            let until_ms = self.place_timed_hold(point).await?;
-            let of = self.emptied.notes.losses.iter_mut().filter(|loss| loss.point == point);
-            of.for_each(|loss| loss.until_ms = until_ms);
-        }
-        Ok(())
-    }
-
-    /// Holds a backup for a week and returns the hold's expiry time.
-    pub(super) async fn place_timed_hold(&self, point: u64) -> Result<u64, ApiError> {
-        let until = self.env.clock.now().plus_millis(HOLD_MILLIS);
-        match point_store::hold(&self.client, &self.config.cluster, Sequence::new(point), until)
-            .await
-        {
-            Err(error) if error.code() != Code::PointNotFound => Err(error),
-            // A backup that no longer exists needs no hold.
-            Ok(()) | Err(_) => Ok(until.as_millis()),
-        }
-    }
-
-    /// Returns the cluster's open findings without their messages, or `None` if the coordinators do
-    /// not provide them.
-    pub(crate) async fn list_open_findings(&self) -> Result<Option<Vec<v1::Finding>>, ApiError> {
-        let response = self.open_findings().await?;
-        Ok(response.answered.then_some(response.standing))
-    }
-
-    /// Queries the cluster's open findings, and whether the coordinators hold backups for them.
-    pub(super) async fn open_findings(&self) -> Result<v1::ReportFindingsResponse, ApiError> {
-        let request = v1::ReportFindingsRequest {
-            write_id: Some(self.client.next_write_id()),
-            epoch: self.status.epoch,
-            ask: true,
-            ..v1::ReportFindingsRequest::default()
-        };
-        self.client
-            .call("listing open findings", |channel| {
-                let request = request.clone();
-                async move { BackupClient::new(channel).report_findings(request).await }
-            })
-            .await
-    }
 }
 
 #[cfg(test)]

@@ -108,6 +108,16 @@ impl AgentSession {
         }
     }
 
+    /// Returns a loader for the bundles of this session's cluster.
+    pub(super) fn loader<'a>(
+        &self,
+        home: &'a AgentHome,
+        client: &'a Arc<FleetClient>,
+        cluster_name: &'a str,
+    ) -> BundleLoader<'a> {
+        BundleLoader { home, client, cluster_name, fleet: self.fleet, cluster: self.cluster }
+    }
+
     /// Returns the format for config bundles: the newest that the whole fleet can read.
     pub(super) fn format(&self) -> BundleFormat {
         BundleFormat::of_level(Level::new(self.level.load(Ordering::Relaxed)))
@@ -308,10 +318,10 @@ impl Engine {
         self.detect_rollback();
         // An agent may have stopped between a commit and its report.
         if let Some(head) = &head {
-            self.check_for_loss(head, None).await;
-            self.check_for_losses();
+            self.check_for_mass_loss(head, None).await;
+            self.check_for_emptied_sources();
             if self.emptied.has_unreported_loss() {
-                self.report_losses().await;
+                self.report_emptied_sources().await;
             }
         }
         self.synced = true;
@@ -501,13 +511,7 @@ impl Engine {
     }
 
     pub(super) fn shelf<'a>(&'a self, session: &AgentSession) -> BundleLoader<'a> {
-        BundleLoader {
-            home: &self.home,
-            client: &self.client,
-            cluster_name: &self.config.cluster,
-            fleet: session.fleet,
-            cluster: session.cluster,
-        }
+        session.loader(&self.home, &self.client, &self.config.cluster)
     }
 
     /// Runs one backup and returns it once it is acknowledged.
@@ -660,7 +664,7 @@ impl Engine {
         // Distrust the cached state until an acknowledgement arrives. This also covers cancellation
         // of this future.
         self.synced = false;
-        self.check_for_losses();
+        self.check_for_emptied_sources();
         let previous = self.previous.take();
         let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         self.runs += 1;
@@ -720,9 +724,9 @@ impl Engine {
         let settled = self.commit_key_changes().await;
         self.record_head().await;
         self.report(troubles).await;
-        self.check_for_loss(&point, change).await;
-        self.check_for_losses();
-        self.report_losses().await;
+        self.check_for_mass_loss(&point, change).await;
+        self.check_for_emptied_sources();
+        self.report_emptied_sources().await;
         self.synced = true;
         settled?;
         Ok(point)

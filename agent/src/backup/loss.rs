@@ -14,18 +14,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bundle::Manifest;
+use bundle::{Keyring, Manifest};
 use futures::future::try_join_all;
 use point::encrypt::EncryptError;
 use point::source::loss::{Comparison, Damage, FILE_RULES, HEAD_BYTES, compare};
 use point::source::{SourceConfig, SourceKind};
+use proto::env::Env;
 use proto::{ApiError, v1};
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
-use super::engine::Engine;
-use super::previous::{BackupHead, PreviousBackup};
+use super::emptied::EmptiedSourceDetector;
+use super::findings_client::FindingsClient;
+use super::previous::{BackupHead, BundleLoader, PreviousBackup};
+use crate::config::Config;
 use diff::Sample;
 use ledger::{SourceLedger, SourceTransition};
 use reader::{BackupReader, list_backups};
@@ -139,13 +142,23 @@ fn backups_to_replay(mut listed: Vec<v1::Point>) -> Vec<v1::Point> {
     listed.into_iter().chain(older).chain(oldest).rev().collect()
 }
 
-impl Engine {
+/// One check for mass loss, with the parts of the engine that it needs.
+pub(super) struct LossCheck<'a> {
+    pub(super) loss: &'a mut LossDetector,
+    /// A replay seeds this detector with the second-newest backup.
+    pub(super) emptied: &'a mut EmptiedSourceDetector,
+    pub(super) config: &'a Config,
+    pub(super) env: &'a Env,
+    pub(super) findings: FindingsClient,
+    /// `None` before the first session.
+    pub(super) loader: Option<BundleLoader<'a>>,
+    /// The newest backup, if it is loaded.
+    pub(super) previous: Option<&'a PreviousBackup>,
+}
+
+impl LossCheck<'_> {
     /// Records the newest backup and reports any loss. A failure is retried with the next backup.
-    pub(super) async fn check_for_loss(
-        &mut self,
-        newest: &v1::Point,
-        change: Option<CommittedChange>,
-    ) {
+    pub(super) async fn run(&mut self, newest: &v1::Point, change: Option<CommittedChange>) {
         let check = Box::pin(self.update_ledger(newest, change));
         let timed_out = |_| Err(ApiError::new(Code::DeadlineExceeded, "timed out").into());
         let updated = tokio::time::timeout(CHECK_TIMEOUT, check).await.unwrap_or_else(timed_out);
@@ -164,7 +177,7 @@ impl Engine {
         newest: &v1::Point,
         change: Option<CommittedChange>,
     ) -> Result<(), BackupError> {
-        let Some(PreviousBackup { head, current, .. }) = &self.previous else { return Ok(()) };
+        let Some(PreviousBackup { head, current, .. }) = self.previous else { return Ok(()) };
         let (head, manifest) = (head.clone(), current.clone());
         let is_recorded = self.loss.is_at(&head);
         // A finding that was cleared must not cover new losses.
@@ -198,11 +211,10 @@ impl Engine {
         let recorded = self.loss.ledger.sequence;
         let window_start =
             newest.committed_ms.saturating_sub(self.config.loss_detection.window_millis());
-        let session = self.session.as_ref().ok_or(EncryptError::Lost)?;
         let is_last = |it: &v1::Point| it.sequence <= recorded || it.committed_ms < window_start;
-        let mut listed = list_backups(&self.shelf(session), is_last).await?;
+        let mut listed = list_backups(self.loader()?, is_last).await?;
         listed.retain(|it| it.lineage == newest.lineage && it.sequence <= newest.sequence);
-        let open = self.list_open_findings().await?.unwrap_or_default();
+        let open = self.findings.list_open().await?.unwrap_or_default();
         let mut before: Option<(BackupHead, Arc<Manifest>)> = None;
         for point in backups_to_replay(listed) {
             let after = BackupHead::from_wire(&point)?;
@@ -230,10 +242,18 @@ impl Engine {
     }
 
     async fn read_manifest(&self, head: &BackupHead) -> Result<Option<Arc<Manifest>>, BackupError> {
-        let shelf = self.shelf(self.session.as_ref().ok_or(EncryptError::Lost)?);
-        let keyring = self.newest_keyring().ok_or(EncryptError::Lost)?;
-        let manifest = BackupReader::new(&shelf, head.clone(), keyring).manifest().await;
+        let loader = self.loader()?;
+        let keyring = self.keyring()?;
+        let manifest = BackupReader::new(loader, head.clone(), keyring).manifest().await;
         Ok(skip_unreadable(manifest)?.map(Arc::new))
+    }
+
+    fn loader(&self) -> Result<&BundleLoader<'_>, EncryptError> {
+        self.loader.as_ref().ok_or(EncryptError::Lost)
+    }
+
+    fn keyring(&self) -> Result<&Arc<Keyring>, EncryptError> {
+        self.previous.map(|previous| &previous.keyring).ok_or(EncryptError::Lost)
     }
 
     fn checked_sources(&self) -> impl Iterator<Item = &SourceConfig> {
@@ -244,7 +264,7 @@ impl Engine {
     /// Compares the content of changed items, and then updates the ledger in one uninterruptible step.
     async fn record(&mut self, transition: Transition) -> Result<(), BackupError> {
         let Transition { before, after, at_ms, diff, manifest } = transition;
-        let keyring = self.newest_keyring().ok_or(EncryptError::Lost)?;
+        let keyring = self.keyring()?;
         let hash_key = *keyring.blob_id(b"strongroom loss detection").as_bytes();
         let sources: Vec<(String, Option<&'static SourceKind>)> =
             self.checked_sources().map(|source| (source.name.clone(), source.kind)).collect();
@@ -253,8 +273,8 @@ impl Engine {
         for (source, kind) in &sources {
             samples.extend(diff.samples(source, rules(*kind).comparison, &manifest));
         }
-        let shelf = self.shelf(self.session.as_ref().ok_or(EncryptError::Lost)?);
-        let readers = [before, after].map(|head| BackupReader::new(&shelf, head, keyring));
+        let loader = self.loader()?;
+        let readers = [before, after].map(|head| BackupReader::new(loader, head, keyring));
         let mut damage = HashMap::new();
         for batch in samples.chunks(SAMPLES_AT_ONCE) {
             let comparisons: Vec<_> = batch.iter().map(|it| compare_sample(&readers, it)).collect();

@@ -1,12 +1,12 @@
 //! Reports findings about the sources to the coordinators after each backup.
 
-use point::findings::send_batch;
-use proto::fleet_client::FleetClient;
-use proto::{ApiError, v1};
+use proto::v1;
 use proto_types::Epoch;
 
 use super::engine::Engine;
 use super::findings::{self, SourceIssueCounts};
+use super::findings_client::FindingsClient;
+use super::loss::{CommittedChange, LossCheck};
 
 impl Engine {
     /// Raises and clears findings if they differ from the last report.
@@ -26,12 +26,12 @@ impl Engine {
         // were removed from the config.
         let asked = match self.reported.take() {
             Some(_) => Ok(None),
-            None => self.list_open_findings().await,
+            None => self.findings().list_open().await,
         };
         let told = match asked {
             Ok(standing) => {
                 clear.extend(findings::orphaned_findings(standing.unwrap_or_default(), &sources));
-                self.send_findings(raise, clear).await
+                self.findings().send(raise, clear).await
             }
             Err(error) => Err(error),
         };
@@ -56,7 +56,7 @@ impl Engine {
         if raise.is_empty() {
             return;
         }
-        match self.send_findings(raise, Vec::new()).await {
+        match self.findings().send(raise, Vec::new()).await {
             Ok(()) => self.home.clear_notices(),
             Err(error) => {
                 tracing::warn!(%error, "cannot report a key change; retrying with the next backup")
@@ -64,25 +64,47 @@ impl Engine {
         }
     }
 
-    /// Raises and clears findings as the active agent.
-    pub(crate) async fn send_findings(
-        &self,
-        raise: Vec<v1::Finding>,
-        clear: Vec<v1::Finding>,
-    ) -> Result<(), ApiError> {
-        send_findings(&self.client, Epoch::new(self.status.epoch), raise, clear).await
+    /// Checks `newest` for mass deletion and mass overwrite, and reports any loss.
+    pub(super) async fn check_for_mass_loss(
+        &mut self,
+        newest: &v1::Point,
+        change: Option<CommittedChange>,
+    ) {
+        let (findings, session) = (self.findings(), self.session.as_ref());
+        let mut check = LossCheck {
+            loss: &mut self.loss,
+            emptied: &mut self.emptied,
+            config: &self.config,
+            env: &self.env,
+            findings,
+            loader: session.map(|it| it.loader(&self.home, &self.client, &self.config.cluster)),
+            previous: self.previous.as_ref(),
+        };
+        check.run(newest, change).await;
     }
-}
 
-/// Raises and clears findings as the agent of `epoch`.
-pub(super) async fn send_findings(
-    client: &FleetClient,
-    epoch: Epoch,
-    raise: Vec<v1::Finding>,
-    clear: Vec<v1::Finding>,
-) -> Result<(), ApiError> {
-    for (raise, clear) in findings::report_batches(raise, clear) {
-        send_batch(client, epoch, raise, clear).await?;
+    /// Checks the newest backup for emptied sources, if that backup is known.
+    pub(super) fn check_for_emptied_sources(&mut self) {
+        let now = self.env.clock.now().as_millis();
+        if let Some(previous) = &self.previous {
+            let lineage = self.session.as_ref().map(|session| session.lineage);
+            self.emptied.check(previous, lineage, self.loss.before_deletions(), now);
+        }
     }
-    Ok(())
+
+    /// Raises and clears the findings about emptied sources.
+    pub(super) async fn report_emptied_sources(&mut self) {
+        let findings = self.findings();
+        self.emptied.report(&findings, &self.env).await;
+    }
+
+    /// Returns a client that manages findings as the active agent.
+    pub(crate) fn findings(&self) -> FindingsClient {
+        FindingsClient {
+            client: self.client.clone(),
+            cluster: self.config.cluster.clone(),
+            epoch: Epoch::new(self.status.epoch),
+            env: self.env.clone(),
+        }
+    }
 }

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::diff::ItemDiff;
 use super::rotation::{self, VariablePathParts};
 use super::threshold::{self, GroupId, LostItem};
-use crate::backup::emptied::HELD_MAX;
 use crate::backup::emptied::census::{find, of_source};
+use crate::backup::findings_client::HELD_MAX;
 use crate::config::LossDetectionConfig;
 
 /// A value that changed this often is expected to change again.

@@ -3,17 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use point::encrypt::EncryptError;
 use point::source_finding_kinds::{MASS_DELETION, MASS_OVERWRITE};
 use proto::v1;
 use proto_types::{FindingKind, count};
 
-use super::LossDetector;
 use super::ledger::LossIncident;
 use super::reader::list_backups;
+use super::{LossCheck, LossDetector};
 use crate::backup::BackupError;
-use crate::backup::emptied::{FINDINGS_POLL_MILLIS, HOLD_LEFT_MILLIS};
-use crate::backup::engine::Engine;
+use crate::backup::findings_client::{FINDINGS_POLL_MILLIS, HOLD_LEFT_MILLIS};
 
 impl LossIncident {
     const fn kind(&self) -> &'static FindingKind {
@@ -89,7 +87,7 @@ impl LossDetector {
     }
 }
 
-impl Engine {
+impl LossCheck<'_> {
     /// Fetches the open findings if there are incidents: immediately if `is_urgent`, otherwise periodically.
     pub(super) async fn refresh_incidents(&mut self, is_urgent: bool) -> Result<(), BackupError> {
         let elapsed = self.env.clock.elapsed_millis();
@@ -99,7 +97,7 @@ impl Engine {
         {
             return Ok(());
         }
-        let response = self.open_findings().await?;
+        let response = self.findings.query().await?;
         if response.answered {
             self.loss.close_cleared(&response.standing);
         }
@@ -123,8 +121,8 @@ impl Engine {
         }
         let new = self.loss.incidents().filter(|(_, incident)| !incident.is_raised);
         if let Some(oldest) = new.filter_map(|(_, it)| it.backups.first().copied()).min() {
-            let shelf = self.shelf(self.session.as_ref().ok_or(EncryptError::Lost)?);
-            let stored = list_backups(&shelf, |point| point.sequence <= oldest).await?;
+            let loader = self.loader()?;
+            let stored = list_backups(loader, |point| point.sequence <= oldest).await?;
             let stored: BTreeSet<u64> = stored.iter().map(|point| point.sequence).collect();
             let new = self.loss.incidents().filter(|(_, incident)| !incident.is_raised);
             new.for_each(|(_, incident)| incident.replace_pruned(&stored));
@@ -135,7 +133,7 @@ impl Engine {
         for finding in &raise {
             tracing::warn!(source = finding.subject, finding = finding.kind, "{}", finding.message);
         }
-        self.send_findings(raise, Vec::new()).await?;
+        self.findings.send(raise, Vec::new()).await?;
         for (_, incident) in self.loss.incidents() {
             (incident.is_raised, incident.is_current) = (true, true);
         }
@@ -152,7 +150,7 @@ impl Engine {
         let backups: BTreeSet<u64> = due.flat_map(|(_, it)| it.backups.clone()).collect();
         let mut until = None;
         for backup in backups {
-            match self.place_timed_hold(backup).await {
+            match self.findings.place_timed_hold(backup).await {
                 Ok(held_until) => until = Some(held_until),
                 Err(error) => return tracing::warn!(%error, backup, "cannot hold the backup"),
             }
