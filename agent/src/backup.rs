@@ -7,9 +7,7 @@ mod ack_journal;
 mod assemble;
 mod base;
 mod changes;
-mod commit;
 mod config_digests;
-mod confirmation;
 mod decide;
 mod emptied;
 mod engine;
@@ -18,13 +16,8 @@ mod findings;
 mod findings_client;
 #[cfg(test)]
 mod fixed_key_tests;
-mod keys;
 mod loss;
-mod lost_keys;
 mod previous;
-mod report;
-mod rewrap;
-mod run;
 mod version_cache;
 
 use bundle::OpenError;

@@ -19,8 +19,8 @@ use proto::v1::keys_client::KeysClient;
 use proto::{ApiError, v1};
 use proto_types::{Code, Sequence};
 
-use super::BackupError;
-use super::engine::Engine;
+use super::Engine;
+use crate::backup::BackupError;
 use crate::finding_kinds::POINT_DISPUTED;
 
 /// Delay after which the next coordinator is queried in parallel with a slow one.

@@ -9,8 +9,8 @@ use proto::v1::keys_client::KeysClient;
 use proto::v1::{self, ReadPurpose};
 use proto_types::{BundleKind, Code, Sequence};
 
-use super::engine::Engine;
-use super::{BackupError, opening};
+use super::Engine;
+use crate::backup::{BackupError, opening};
 
 impl Engine {
     /// Rewraps all key bundles that need it. Failures are retried after the next backup.

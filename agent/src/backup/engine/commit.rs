@@ -16,15 +16,15 @@ use proto::v1::backup_client::BackupClient;
 use proto::{ApiError, v1};
 use proto_types::{BundleId, Code, PointStatement, Sequence};
 
-use super::BackupError;
-use super::changes::ItemListChanges;
 use super::confirmation::CommittedBackup;
-use super::files::{self, PreparedBackup};
-use super::findings::SourceIssueCounts;
-use super::loss::{CommittedChange, ItemDiff};
-use super::previous::PreviousBackup;
 use super::run::{BackupRun, BackupRunOutcome, CacheUpdate};
-use super::version_cache::ItemNameHash;
+use crate::backup::BackupError;
+use crate::backup::changes::ItemListChanges;
+use crate::backup::files::{self, PreparedBackup};
+use crate::backup::findings::SourceIssueCounts;
+use crate::backup::loss::{CommittedChange, ItemDiff};
+use crate::backup::previous::PreviousBackup;
+use crate::backup::version_cache::ItemNameHash;
 use crate::home::AgentHome;
 use crate::upload::{AgentUploadLease, BandwidthLimiter, UploadFile, Uploader};
 

@@ -3,10 +3,10 @@
 use proto::v1;
 use proto_types::Epoch;
 
-use super::engine::Engine;
-use super::findings::{self, SourceIssueCounts};
-use super::findings_client::FindingsClient;
-use super::loss::{CommittedChange, LossCheck};
+use super::Engine;
+use crate::backup::findings::{self, SourceIssueCounts};
+use crate::backup::findings_client::FindingsClient;
+use crate::backup::loss::{CommittedChange, LossCheck};
 
 impl Engine {
     /// Raises and clears findings if they differ from the last report.

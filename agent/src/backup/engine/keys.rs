@@ -10,10 +10,10 @@ use proto::v1;
 use proto::v1::keys_client::KeysClient;
 use proto_types::BundleId;
 
-use super::BackupError;
-use super::engine::Engine;
-use super::previous::{BackupHead, PreviousBackup};
+use super::Engine;
 use super::run::BackupRun;
+use crate::backup::BackupError;
+use crate::backup::previous::{BackupHead, PreviousBackup};
 
 /// The key rotation requests for this cluster that the agent has received.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -14,10 +14,10 @@ use proto::v1::catalog_client::CatalogClient;
 use proto::v1::keys_client::KeysClient;
 use proto_types::{BundleId, BundleKind, Code, FleetId, LineageStatement, SigningPublicKey};
 
-use super::engine::Engine;
+use super::Engine;
 use super::keys::UndecryptableParent;
-use super::previous::{BackupHead, PreviousBackup};
-use super::{BackupError, opening};
+use crate::backup::previous::{BackupHead, PreviousBackup};
+use crate::backup::{BackupError, opening};
 use crate::key_notices::KeyNotice;
 
 fn is_wrong_kek(error: &BackupError) -> bool {

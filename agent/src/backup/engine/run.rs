@@ -18,15 +18,16 @@ use proto::v1::catalog_client::CatalogClient;
 use proto_types::{BundleId, LogTime, Sequence};
 use tokio_util::sync::CancellationToken;
 
-use super::BackupError;
-use super::assemble::{self, SourceSurvey};
-use super::changes::ItemListChanges;
-use super::decide::{self, DeltaStats, FullReason};
-use super::engine::{AgentSession, BackupRequest, Engine};
-use super::files::{self, BackupFileBuilder};
-use super::findings::{self, SourceIssueCounts};
-use super::loss::CommittedChange;
-use super::previous::PreviousBackup;
+use super::session::AgentSession;
+use super::{BackupRequest, Engine};
+use crate::backup::BackupError;
+use crate::backup::assemble::{self, SourceSurvey};
+use crate::backup::changes::ItemListChanges;
+use crate::backup::decide::{self, DeltaStats, FullReason};
+use crate::backup::files::{self, BackupFileBuilder};
+use crate::backup::findings::{self, SourceIssueCounts};
+use crate::backup::loss::CommittedChange;
+use crate::backup::previous::PreviousBackup;
 use crate::upload::UploadFile;
 
 /// One backup run.
