@@ -5,7 +5,6 @@
 
 mod state;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -16,8 +15,9 @@ use point::opened::{DecryptionKey, OpenedPoint, PointError};
 use point::point_store::{FleetPointStore, PointSelector, SharedStore, StoreError};
 use point::progress::NoProgress;
 use point::restore::{
-    ConflictPolicy, Fence, ItemOutcome, RestoreAction, RestoreError, RestoreItemSelection,
-    RestoreMode, RestoreOptions, RestorePlan, RestoreRun, RestoreScope, restore,
+    ConflictPolicy, Fence, ItemOutcome, ItemReport, RestoreAction, RestoreError,
+    RestoreItemSelection, RestoreMode, RestoreOptions, RestoreOutcome, RestorePlan, RestoreRun,
+    RestoreScope, RestoreVerdict, TargetReport, restore,
 };
 use point::source::{AgentBackupAccess, GuardError, GuardHost};
 use proto::ApiError;
@@ -74,6 +74,9 @@ pub(crate) enum AutoRestoreError {
         /// The path of one such object.
         example: String,
     },
+    /// The backup has only objects that an automatic restore skips, such as terminating ones.
+    #[error("nothing was restored: every selected item was skipped, for example {path} ({reason})")]
+    AllSkipped { path: String, reason: String },
     #[error("cannot restore {}:\n{}", count(.0.len() as u64, "object"), .0.join("\n"))]
     Partial(
         /// Each object's path with the reason.
@@ -93,6 +96,7 @@ impl AutoRestoreError {
             Self::Lease(LeaseError::Newer { .. }) => Code::StaleEpoch,
             Self::Restore(error) => error.code(),
             Self::NotEmpty { .. } => Code::Conflict,
+            Self::AllSkipped { .. } => Code::NothingMatches,
             Self::Partial(_) => Code::Partial,
         }
     }
@@ -277,30 +281,52 @@ impl AutoRestoreJob {
             fence: Some(guarded),
         };
         let scope = RestoreScope::Planned(RestorePlan::of(vec![Box::new(objects)]));
-        // The verdict is too strict here: only failed objects are retried, and the rest is counted.
-        let outputs = restore(opened, scope, RestoreMode::Apply, &mut run).await?.outputs;
+        let RestoreOutcome { outputs, verdict, .. } =
+            restore(opened, scope, RestoreMode::Apply, &mut run).await?;
         let report = outputs.into_iter().find_map(|output| output.report).unwrap_or_default();
         let count = |outcomes: &[ItemOutcome]| {
             outcomes.iter().map(|outcome| report.count(*outcome)).sum::<usize>()
         };
         let unlike = count(&[ItemOutcome::NotEqual, ItemOutcome::NotCompared]);
         unfinished.written += unlike + count(&[ItemOutcome::Created, ItemOutcome::Overwritten]);
-        let failed = || report.items.iter().filter(|o| o.outcome == ItemOutcome::Failed);
-        if failed().next().is_some() {
-            unfinished.left = Some(failed().map(|object| object.path.clone()).collect());
+        let result = check_verdict(verdict, &report);
+        unfinished.left = Some(failed(&report).map(|object| object.path.clone()).collect());
+        let (objects, safety) = (unfinished.written, unfinished.safety);
+        if matches!(result, Err(AutoRestoreError::Partial(_))) {
             begun.record(&self.label, Some(unfinished))?;
-            let lines = failed().map(|object| format!("{}: {}", object.path, object.note));
-            return Err(AutoRestoreError::Partial(lines.collect()));
+        } else {
+            // If removing the record fails, it lists no remaining work.
+            begun.record(&self.label, None)?;
+            self.unfinished = None;
         }
-        let safety = unfinished.safety;
-        let restored =
-            AutoRestoreSummary { objects: unfinished.written, unlike: unlike + left_alone, safety };
-        // If removing the record fails, it lists no remaining work.
-        unfinished.left = Some(BTreeSet::new());
-        begun.record(&self.label, None)?;
-        self.unfinished = None;
-        Ok(restored)
+        result.map(|()| AutoRestoreSummary { objects, unlike: unlike + left_alone, safety })
     }
+}
+
+/// Converts the verdict that the CLI also uses into the result of an attempt.
+fn check_verdict(verdict: RestoreVerdict, report: &TargetReport) -> Result<(), AutoRestoreError> {
+    match verdict {
+        RestoreVerdict::AllSkipped { path, reason, .. } => {
+            Err(AutoRestoreError::AllSkipped { path, reason })
+        }
+        RestoreVerdict::ItemsFailed { .. } if failed(report).next().is_some() => {
+            let lines = failed(report).map(|object| format!("{}: {}", object.path, object.note));
+            Err(AutoRestoreError::Partial(lines.collect()))
+        }
+        // Every object was written, but some differ or could not be read back. The CLI fails here.
+        // The agent retries after an error, which would compete with the running controller for
+        // objects that it changed, so the finding reports their number instead.
+        RestoreVerdict::ItemsFailed { .. } | RestoreVerdict::Restored => Ok(()),
+        // These do not occur when a prepared plan is applied. The guard selects only complete
+        // backups that contain the controller's objects.
+        RestoreVerdict::Previewed
+        | RestoreVerdict::EmptyBackup
+        | RestoreVerdict::IncompleteSource(_) => Ok(()),
+    }
+}
+
+fn failed(report: &TargetReport) -> impl Iterator<Item = &ItemReport> {
+    report.items.iter().filter(|object| object.outcome == ItemOutcome::Failed)
 }
 
 /// Returns the internal error for a backup that was just made or opened, but is not available.
@@ -346,5 +372,45 @@ impl Fence for LeaseFence {
                 send_batch(&self.access.client, self.access.epoch, Vec::new(), Vec::new()).await;
             asked.map_err(|error: ApiError| error.to_string())
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use point::restore::OmissionReason;
+
+    use super::*;
+
+    fn check_items(outcomes: &[ItemOutcome]) -> Result<(), AutoRestoreError> {
+        let item = |&outcome: &ItemOutcome| ItemReport {
+            path: "core/ConfigMap/nv/rules".to_owned(),
+            outcome,
+            note: String::new(),
+            wave: 0,
+        };
+        let items = outcomes.iter().map(item).collect();
+        let report = TargetReport { items, ..TargetReport::default() };
+        let failure = report.problem().map(|code| RestoreVerdict::ItemsFailed { target: 0, code });
+        check_verdict(failure.unwrap_or(RestoreVerdict::Restored), &report)
+    }
+
+    #[test]
+    fn auto_restore_fails_if_every_object_is_skipped() {
+        let verdict = RestoreVerdict::AllSkipped {
+            path: "core/ConfigMap/nv/rules".to_owned(),
+            reason: "it was being deleted".to_owned(),
+            omission: OmissionReason::Ending,
+        };
+        let error = check_verdict(verdict, &TargetReport::default()).unwrap_err();
+        assert_eq!(error.code(), Code::NothingMatches);
+    }
+
+    #[test]
+    fn auto_restore_retries_failed_objects_but_not_changed_ones() {
+        use ItemOutcome::{Created, Failed, NotCompared, NotEqual};
+        check_items(&[Created]).unwrap();
+        check_items(&[Created, NotEqual, NotCompared]).unwrap();
+        let error = check_items(&[NotEqual, Failed]).unwrap_err();
+        assert!(matches!(error, AutoRestoreError::Partial(lines) if lines.len() == 1));
     }
 }

@@ -1,5 +1,5 @@
 //! Restores the internal state of a controller that restarted empty, such as NeuVector's
-//! configuration. It runs the same restore as the CLI, while the agent holds the Kubernetes Lease
+//! configuration. It uses the same target as the CLI, while the agent holds the Kubernetes Lease
 //! that keeps a second agent from restoring too.
 
 use std::sync::Arc;
@@ -90,6 +90,8 @@ impl AutoRestoreJob {
         begun.record(&self.label, Some(unfinished))?;
         part.apply(&run).await?;
         let report = part.compare(&run).await?;
+        // The CLI fails on these items. The agent imports the state only once, because a retry would
+        // overwrite a running controller, so it reports their number in a critical finding.
         let unlike = report.items.iter().filter(|item| item.outcome.is_bad()).count();
         Ok(AutoRestoreSummary { objects: unfinished.written, unlike, safety: self.point })
     }
