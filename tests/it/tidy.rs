@@ -1,6 +1,7 @@
 //! Checks the workspace architecture and code hygiene: package dependencies follow the layering
 //! (invariant L1), and certain libraries are restricted to certain packages.
 
+mod cycles;
 mod schema;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +86,7 @@ fn invariant_l1_edges_between_packages_point_down_only() {
 
 #[test]
 fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
-    let doors: [(&str, &[&str]); 22] = [
+    let allowed: [(&str, &[&str]); 22] = [
         // Only `storage` accesses object stores, and it selects reqwest's TLS backend. `source-http`
         // uses reqwest for Vault and Consul.
         ("object_store", &["storage"]),
@@ -128,21 +129,21 @@ fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
         ("rcgen", &["proto", "strongroom-client", "strongroom"]),
     ];
     let dependencies = dependencies();
-    for (library, doors) in doors {
+    for (library, allowed) in allowed {
         for (package, names) in &dependencies {
             if TEST_PACKAGES.contains(&package.as_str()) || package == "counterpart" {
                 continue;
             }
             assert!(
-                !names.contains(library) || doors.contains(&package.as_str()),
-                "{package} must not depend on {library}: only {doors:?} may"
+                !names.contains(library) || allowed.contains(&package.as_str()),
+                "{package} must not depend on {library}: only {allowed:?} may"
             );
         }
     }
     // The pure logic packages must not perform I/O.
     for library in ["tokio", "tonic", "rustix", "tempfile", "getrandom", "tracing", "metrics"] {
         for package in ["coordinator-core", "bundle", "vault-format", "neuvector-format"] {
-            assert!(!dependencies[package].contains(library), "{package} must not know {library}");
+            assert!(!dependencies[package].contains(library), "{package} must not depend on {library}");
         }
     }
 }
@@ -185,7 +186,7 @@ fn invariant_l1_openraft_stays_in_the_raft_modules() {
 /// Only the packages under `sources/` may branch on the kind of a source.
 #[test]
 fn tidy_source_kinds_stay_in_their_modules() {
-    let knowing = [
+    let allowed = [
         // The registry of restore targets.
         "cli/src/commands/restore/targets.rs",
         "client/src/backup/targets.rs",
@@ -217,7 +218,7 @@ fn tidy_source_kinds_stay_in_their_modules() {
     let mut found = Vec::new();
     for (shown, text) in &all {
         let is_test = shown.contains("/tests/") || shown.ends_with("tests.rs");
-        if is_test || exempt.iter().chain(&knowing).any(|prefix| shown.starts_with(prefix)) {
+        if is_test || exempt.iter().chain(&allowed).any(|prefix| shown.starts_with(prefix)) {
             continue;
         }
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
@@ -227,7 +228,7 @@ fn tidy_source_kinds_stay_in_their_modules() {
             }
         }
     }
-    assert!(found.is_empty(), "let the kind say it, in `Kind` or `Settings`: {found:#?}");
+    assert!(found.is_empty(), "move this logic into the `SourceKind` or its `SourceSettings`: {found:#?}");
 }
 
 #[test]
@@ -236,7 +237,7 @@ fn tidy_no_banned_macros_in_product_code() {
         (concat!("todo", "!("), "finish it"),
         (concat!("unimplemented", "!("), "finish it"),
         (concat!("FIX", "ME"), "fix it or file an issue"),
-        (concat!("#[", "ignore"), "a test that does not run shows nothing"),
+        (concat!("#[", "ignore"), "fix or delete the test"),
         (concat!("println", "!("), "write through the output module or tracing"),
     ];
     for (shown, text) in workspace_sources() {
@@ -279,5 +280,5 @@ fn tidy_tests_named_in_threat_model_exist() {
     let named: Vec<&str> = page.split('`').skip(1).step_by(2).filter(is_name).collect();
     assert!(named.len() > 50, "the page names {} tests", named.len());
     let missing: Vec<&str> = named.into_iter().filter(|name| !tests.contains(*name)).collect();
-    assert!(missing.is_empty(), "docs/threat-model.md names tests that are not there: {missing:?}");
+    assert!(missing.is_empty(), "docs/threat-model.md names tests that do not exist: {missing:?}");
 }
