@@ -34,7 +34,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
 }
 
 /// Packages that only test or measure the product. The dependency rules do not apply to them.
-const TEST_PACKAGES: [&str; 3] = ["tests", "benches", "storage-testing"];
+const TEST_PACKAGES: [&str; 4] = ["tests", "test-features", "benches", "storage-testing"];
 
 #[test]
 fn invariant_l1_edges_between_packages_point_down_only() {
