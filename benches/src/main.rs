@@ -61,7 +61,7 @@ struct PeersArgs {
     /// removed at the end [default: the cargo target directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// The binary to measure [default: built by `cargo build --release -p strongroom`]
+    /// The binary to measure [default: built by `cargo build --profile dist -p strongroom`]
     #[arg(long, value_name = "FILE")]
     strongroom: Option<PathBuf>,
     /// Measure only these groups (repeatable)

@@ -48,19 +48,19 @@ impl StrongroomBinary {
         Ok(Self(path))
     }
 
-    /// Builds a release binary in this program's target directory.
+    /// Builds the binary with the packaging profile, in this program's target directory.
     pub(crate) fn build() -> Result<Self> {
-        print_progress("building target/release/strongroom");
+        print_progress("building target/dist/strongroom");
         let target = files::target_directory()?;
         // Set by `cargo run`.
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let mut command = Command::new(cargo);
         command
-            .args(["build", "--release", "--locked", "--package", "strongroom", "--target-dir"])
+            .args(["build", "--profile=dist", "--locked", "--package", "strongroom", "--target-dir"])
             .arg(&target)
             .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
         process::run(&mut command)?;
-        Self::at(&target.join("release/strongroom"))
+        Self::at(&target.join("dist/strongroom"))
     }
 
     /// Returns a command with all `STRONGROOM_*` environment variables removed.

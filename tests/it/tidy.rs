@@ -143,9 +143,30 @@ fn invariant_l1_libraries_are_restricted_to_allowed_packages() {
     // The pure logic packages must not perform I/O.
     for library in ["tokio", "tonic", "rustix", "tempfile", "getrandom", "tracing", "metrics"] {
         for package in ["coordinator-core", "bundle", "vault-format", "neuvector-format"] {
-            assert!(!dependencies[package].contains(library), "{package} must not depend on {library}");
+            assert!(
+                !dependencies[package].contains(library),
+                "{package} must not depend on {library}"
+            );
         }
     }
+}
+
+#[test]
+fn tidy_run_and_test_share_one_build() {
+    let features = |arguments: &[&str]| -> BTreeSet<String> {
+        let mut cargo = std::process::Command::new(env!("CARGO"));
+        cargo.args(["tree", "--offline", "--prefix=none", "--format={p} [{f}]"]).args(arguments);
+        let output = cargo.current_dir(root()).output().expect("cargo tree runs");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).lines().map(|l| l.replace(" (*)", "")).collect()
+    };
+    let run = features(&["--edges=normal,no-proc-macro"]);
+    let test = features(&["--edges=normal,dev,no-proc-macro", "--workspace"]);
+    let rebuilt: Vec<&String> = run.difference(&test).collect();
+    assert!(
+        rebuilt.is_empty(),
+        "tests enable more features of {rebuilt:#?}: add them to tests/features/Cargo.toml"
+    );
 }
 
 /// Returns the path and text of every Rust file under `directory`.
@@ -228,7 +249,10 @@ fn tidy_source_kinds_stay_in_their_modules() {
             }
         }
     }
-    assert!(found.is_empty(), "move this logic into the `SourceKind` or its `SourceSettings`: {found:#?}");
+    assert!(
+        found.is_empty(),
+        "move this logic into the `SourceKind` or its `SourceSettings`: {found:#?}"
+    );
 }
 
 #[test]
