@@ -11,25 +11,26 @@ proto_types::finding_kinds! {
     /// reachable. New changes are not backed up.
     BACKUP_FAILING = "backup-failing", Critical, ByItself,
         "check the agent's log for the cause. A full disk under state_dir is a common one";
-    /// The coordinators reported an older or different latest backup than the one they acknowledged to the
-    /// agent. Backups were lost, or a coordinator is withholding them.
+    /// The coordinators' newest backup of a cluster is not the one that they last acknowledged
+    /// to its agent. Backups were lost, or a coordinator is faulty or compromised.
     HEAD_ROLLED_BACK = "head-rolled-back", Critical, ByPerson,
-        "unless you restored the coordinators to an older state, query each one separately (list \
-         a single address in operator.toml) and compare the results. When you know the cause, run \
+        "this is expected if you restored the coordinators to an older state. Otherwise, edit \
+         operator.toml to keep only one address, and run `strongroom backup list`. Repeat for \
+         each coordinator and compare the results. When you know the cause, run \
          `strongroom finding clear`";
     /// One coordinator acknowledged a backup, but another did not have it. One of the two is faulty or
-    /// compromised. The agent then asked a third coordinator. If that one did not confirm the backup
-    /// either, the agent sent it again to the coordinator that lacked it.
+    /// compromised. The agent treats the backup as stored only if a third coordinator confirms
+    /// it. Otherwise, the agent sends the backup again.
     POINT_DISPUTED = "point-disputed", Critical, ByPerson,
-        "run `strongroom backup list` against each coordinator (list a single address in \
-         operator.toml) and compare the results. If one is compromised, see \
+        "edit operator.toml to keep only one address, and run `strongroom backup list`. Repeat \
+         for each coordinator and compare the results. If one is compromised, see \
          docs/operations/authority.md. Then run `strongroom finding clear`";
     /// An agent cannot decrypt earlier backups with its keys, so it created new keys and took a
-    /// full backup. To decrypt older backups, use a copy of the old cluster key or the recovery
+    /// full backup. To decrypt the earlier backups, you need the recovery key or the old cluster
     /// key.
     KEY_LINEAGE_BEGUN = "key-lineage-begun", Critical, ByPerson,
-        "if you have the old cluster key (kek.key), keep it and note the date. Check that the \
-         recovery key decrypts an older backup with `strongroom key verify`, then run `strongroom \
+        "if you have the old cluster key (kek.key), keep it: it decrypts backups from before this \
+         finding. Check that the recovery key decrypts one of those backups with `strongroom key verify`, then run `strongroom \
          finding clear`";
     /// A cluster's latest complete backup is older than the agent's `stale_after_hours` (two days by
     /// default). Newer backups may exist, but they are incomplete or did not read every source.
@@ -37,22 +38,23 @@ proto_types::finding_kinds! {
         "check `strongroom backup list --cluster NAME` and the agent's log for failed or \
          incomplete backups. If the cluster rarely changes, set a schedule in [backups]";
     /// An agent has no schedule, so at least one source is backed up only once. Without a schedule,
-    /// only changes in a watched Kubernetes cluster trigger backups. This agent watches no cluster,
-    /// or has a source that those changes do not cover.
+    /// only changes in a watched Kubernetes cluster trigger backups. This agent watches no
+    /// cluster, or has a source that is not backed up when the cluster changes.
     BACKUPS_NOT_SCHEDULED = "backups-not-scheduled", Warning, ByItself,
         "add [backups] with schedule = \"30 2 * * *\" to agent.toml and restart the agent. If an \
-         external scheduler runs `strongroom backup now`, set schedule = \"never\"";
+         external scheduler runs `strongroom backup now`, silence this finding with schedule = \
+         \"never\"";
     /// A cluster key was missing, and the agent created a new one. The new cluster key decrypts all
-    /// new backups. It also gives access to older backups, because the latest backup contains their
-    /// data encryption keys.
+    /// new backups. It also decrypts older backups: the agent still had the keys that encrypt
+    /// their data, and saved those keys under the new cluster key.
     STORE_SECRET_CREATED = "store-secret-created", Warning, ByPerson,
         "store a copy of the cluster key (kek.key) outside the cluster, then run `strongroom \
          finding clear`";
     /// A cluster key was truncated or damaged, and the agent created a new one. The old file is kept as
     /// `kek.unusable.N`.
     STORE_SECRET_REPLACED = "store-secret-replaced", Warning, ByPerson,
-        "store a copy of the cluster key (kek.key) outside the cluster, check its disk for \
-         errors, then run `strongroom finding clear`";
+        "store a copy of the cluster key (kek.key) outside the cluster. Check the agent's disk \
+         for errors, then run `strongroom finding clear`";
     /// A cluster key was changed outside the agent. The agent now uses the new key.
     STORE_SECRET_CHANGED = "store-secret-changed", Warning, ByPerson,
         "if the change was unexpected, find out who made it. Store a copy of the new key, then \

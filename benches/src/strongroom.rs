@@ -56,7 +56,14 @@ impl StrongroomBinary {
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let mut command = Command::new(cargo);
         command
-            .args(["build", "--profile=dist", "--locked", "--package", "strongroom", "--target-dir"])
+            .args([
+                "build",
+                "--profile=dist",
+                "--locked",
+                "--package",
+                "strongroom",
+                "--target-dir",
+            ])
             .arg(&target)
             .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
         process::run(&mut command)?;

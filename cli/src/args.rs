@@ -70,11 +70,11 @@ pub enum Command {
     /// Create, list, compare, verify and export backups
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Show what changed across clusters, newest first
+    /// List changes across clusters, newest first
     Changes(crate::commands::changes::ChangesArgs),
     /// Restore a backup, or selected objects and files from it
     Restore(Box<restore::RestoreArgs>),
-    /// Discover what can be backed up in a cluster
+    /// Discover applications to back up in a cluster
     #[command(subcommand)]
     Source(source::SourceCommand),
     /// Read a Vault snapshot file offline, using its unseal keys
@@ -97,7 +97,7 @@ pub enum Command {
     /// List, verify and export the audit log
     #[command(subcommand)]
     Audit(audit::AuditCommand),
-    /// Add, remove and maintain coordinator nodes
+    /// Add, remove and maintain coordinators
     #[command(subcommand)]
     Node(node::NodeCommand),
     /// Run a local demo fleet with example data; needs no Kubernetes
@@ -108,7 +108,7 @@ pub enum Command {
     Manual(about::ManualArgs),
     /// Print the version and the git commit
     #[command(after_help = "Examples:
-  # Also print the highest feature level that this binary supports
+  # Also print the newest coordinator state format (feature level) that it supports
   strongroom version -o json")]
     Version,
 }

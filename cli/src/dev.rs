@@ -42,7 +42,7 @@ static PROCESS_TEST_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new
 /// Arguments of `dev`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  # Take the tour, then try commands against the demo fleet
+  # Run the demo, then try commands against its fleet
   strongroom dev
   # Test backup, failover and restore with your own files, then exit
   strongroom dev --once --source ./manifests --restore-to ./restored --clean")]

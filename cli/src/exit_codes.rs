@@ -10,7 +10,7 @@ pub const MEANINGS: [(u8, &str); 10] = [
     (3, "unavailable or busy; try again"),
     (4, "request refused"),
     (5, "not found"),
-    (6, "damaged, incomplete, unverified or different data"),
+    (6, "data is damaged, incomplete or unverified, or differs from the backup"),
     (7, "wrong or missing key"),
     (8, "conflict with existing data at the restore target"),
     (9, "out of resources"),

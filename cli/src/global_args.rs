@@ -45,8 +45,8 @@ pub struct GlobalArgs {
         value_name = "FORMAT"
     )]
     pub log: LogFormat,
-    /// Log level, or a filter such as info,openraft=warn
-    /// [default: info for servers, error for other commands]
+    /// Log level, or per-module levels such as info,openraft=warn [default: info for a running
+    /// coordinator or agent, otherwise error]
     #[arg(
         long,
         global = true,

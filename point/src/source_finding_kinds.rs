@@ -13,93 +13,99 @@ proto_types::finding_kinds! {
          NeuVector API key with the reader role, then run `strongroom backup now --config \
          agent.toml`. If NeuVector is empty, see docs/operations/neuvector-lost.md";
     /// The agent discarded four consecutive Vault or Consul snapshots. They were truncated, damaged
-    /// or stalled, or the server lost its leadership during the transfer. Vault sends truncated
-    /// snapshots with status 200 when its seal is not working.
+    /// or stalled, or the server lost its leadership during the transfer. If Vault's seal
+    /// mechanism (such as its KMS) fails, Vault sends a truncated snapshot but still returns
+    /// HTTP 200.
     SNAPSHOT_SPOILT = "source-snapshot-spoilt", Critical, ByItself,
         "see the agent's log for why each snapshot was discarded. Check the server's log for seal \
          errors and leader elections, and check the limits of any proxy in between";
     /// The agent timed out waiting for Vault or Consul to become ready. The server is sealed or has no
-    /// leader, or its VaultServer is not `Ready`. If a leader responds anyway, the agent takes its
-    /// snapshot.
+    /// leader, or its VaultServer is not `Ready`. The agent still tries to take a snapshot,
+    /// which succeeds only if a leader responds.
     NOT_READY = "source-not-ready", Warning, ByItself,
         "run `vault status` or `kubectl describe vaultserver` to find the cause. If no server \
          recovers, see docs/operations/vault-lost.md";
-    /// Some items in a source could not be read. Backups keep their previous versions, if any, and are
-    /// incomplete.
+    /// Some items in a source could not be read. New backups are marked incomplete. They contain
+    /// the last readable version of each item, if there is one.
     UNREADABLE = "source-unreadable", Critical, ByItself,
-        "skipped.txt in the agent's state_dir lists each item, and the cause for a Kubernetes kind; for a file, give the \
-         agent's user read permission";
-    /// A source returned less data than expected, or its command failed. Backups keep the previous version,
-    /// if any, and are incomplete.
+        "see skipped.txt in the agent's state_dir for the items. For Kubernetes resources, it \
+         also gives the cause. Make unreadable files readable by the user that runs the agent";
+    /// A source returned less data than expected, or its command failed. New backups are marked
+    /// incomplete. They contain the previously backed-up data, if there is any.
     INCOMPLETE = "source-incomplete", Critical, ByItself,
         "fix the error shown in the agent's log, then run `strongroom backup now --config agent.toml`";
     /// The backed-up application, such as an old NeuVector, encrypts values with a publicly
-    /// known, hard-coded key. They are safe in
-    /// backups, but effectively plaintext in the source.
+    /// known, hard-coded key. Backups protect these values, but anyone who can read the
+    /// application's own data can decrypt them.
     FIXED_KEY = "source-fixed-key", Critical, ByPerson,
         "upgrade that application to a version that generates its own key, let it re-encrypt its data, \
          then run `strongroom finding clear`. Rotate the affected secrets if others could have \
          read them";
-    /// The items that are backed up as keys (see `keys` in `agent.toml`) exceed the limit of 64 MiB
+    /// The items that `keys` in `agent.toml` marks as encryption keys exceed the limit of 64 MiB
     /// per cluster. Items that do not fit are still backed up: they are encrypted with the ordinary
-    /// data, and are restored like other items. Every backup reads them again.
+    /// data, and are restored like other items. Backups can take longer, because the agent reads
+    /// these items every time, even if they are unchanged.
     KEYS_TOO_LARGE = "source-keys-too-large", Warning, ByItself,
         "restrict `keys` in agent.toml to items that decrypt other data. skipped.txt in the \
          agent's state_dir lists the keys that did not fit";
-    /// A large share of a source's items was deleted, at once or over several days. For a source
-    /// that backs up a command's output, the output shrank by half. The last backup before the
-    /// loss is held until you clear the finding.
+    /// Many of a source's items were deleted, at once or over several days. The default
+    /// threshold for a whole source is 30%. This finding is also raised if the output of a
+    /// `command` source shrinks by half. The last backup before the
+    /// loss is held (protected from pruning) until you clear the finding.
     MASS_DELETION = "source-mass-deletion", Warning, ByPerson,
         "compare the held backup with the newest one using `strongroom backup diff`. If the deletion was not intended, \
          restore the held backup with `strongroom restore --point ID`. When you no longer need \
          that backup, run `strongroom finding clear`";
-    /// A large share of a source's items was overwritten with unrelated content, at once or over several days.
-    /// Ransomware causes this. The last backup before the loss is held until you clear the finding.
+    /// Many of a source's items were overwritten with unrelated content, at once or over several
+    /// days. Ransomware can cause this. The last backup before the loss is held (protected from pruning)
+    /// until you clear the finding.
     MASS_OVERWRITE = "source-mass-overwrite", Warning, ByPerson,
         "compare the held backup with the newest one using `strongroom backup diff`. If the change was not intended, \
          restore the held backup with `strongroom restore --point ID`. When you no longer need \
          that backup, run `strongroom finding clear`";
-    /// A source is empty, or lost more than half of its items (five items or more). For a source
-    /// with only a few files, the finding is also raised when they are all replaced by fewer or
-    /// much smaller files. An unmounted volume can cause this.
-    /// The last backup before the loss is held.
+    /// A source is empty, or lost more than half of its items. A partial loss counts only if at
+    /// least five items are gone. A small source also counts as emptied if all of its files were
+    /// replaced and much less data or fewer files remain. An unmounted volume can cause this.
+    /// The last backup before the loss is protected from pruning while this finding is active.
     EMPTIED = "source-emptied", Warning, Either,
         "if this was not intended, check for an unmounted volume, or restore the backup named in \
          the finding with `strongroom restore --point ID`. If it was intended, run `strongroom \
          finding clear`. Clearing the finding allows that backup to be pruned";
-    /// A directory or namespace still exists but lost all of its items, and it had at least five. The last
-    /// backup before the loss is held.
+    /// A directory or namespace that had five or more items is now empty. The
+    /// last backup before the loss is protected from pruning while this finding is active.
     PART_EMPTIED = "source-part-emptied", Warning, Either,
-        "see the agent's log for the name. If this was not intended, check for an unmounted \
+        "the agent's log names the directory or namespace. If this was not intended, check for an unmounted \
          volume, or restore the backup named in the finding with `strongroom restore --point ID`. \
          If it was intended, run `strongroom finding clear`. Clearing the finding allows that \
          backup to be pruned";
     /// A source lost most of its bytes because a large file is now almost empty, as after a failed dump.
-    /// The last backup before the loss is held.
+    /// The last backup before the loss is protected from pruning while this finding is active.
     FILES_EMPTIED = "source-files-emptied", Warning, Either,
         "see the agent's log for the file name. If this was not intended, recreate the file, or \
          restore the backup named in the finding with `strongroom restore --point ID`. If it was \
          intended, run `strongroom finding clear`. Clearing the finding allows that backup to be \
          pruned";
-    /// A source lost all of its keys, or more than half of them (five keys or more). Keys are items that
-    /// decrypt other data, such as Vault's unseal keys or the items that `keys` in `agent.toml`
-    /// selects. The last backup before the loss is held.
+    /// A source lost all or most of its encryption keys. Examples are Vault's unseal keys and
+    /// the items that `keys` in `agent.toml` selects. A partial loss counts only if at least
+    /// five keys are gone. The last backup before the loss is protected from pruning while this finding is
+    /// active.
     KEYS_GONE = "source-keys-gone", Warning, Either,
         "if this was not intended, check the source's `keys` in agent.toml, or restore the backup \
          named in the finding with `strongroom restore --point ID`. If it was intended, run \
          `strongroom finding clear`. Clearing the finding allows that backup to be pruned";
     /// A source was removed from `agent.toml`. Its data remains in older backups, and the last
-    /// of those is protected from pruning while this finding is open.
+    /// of those is protected from pruning while this finding is active.
     DROPPED = "source-dropped", Warning, Either,
         "if this was not intended, add the source back to agent.toml. If you removed or renamed \
          it on purpose, run `strongroom finding clear`. Clearing the finding allows that backup \
          to be pruned";
     /// A source now points to a different cluster, for example because its kubeconfig's current context
-    /// changed. New backups contain the new cluster. The last backup of the original cluster is held.
+    /// changed. New backups contain the new cluster. The last backup of the original cluster is
+    /// protected from pruning while this finding is active.
     OTHER_CLUSTER = "source-other-cluster", Critical, Either,
-        "point agent.toml at the right cluster. With a kubeconfig, set `context`, or the agent \
-         uses the current context. If the cluster was rebuilt, run `strongroom finding clear`. \
-         Clearing the finding allows that backup to be pruned";
+        "point agent.toml at the right cluster. If you use a kubeconfig, set `context`; without \
+         it, the agent follows the current context. If the cluster was rebuilt, run \
+         `strongroom finding clear`. The original cluster's last backup can then be pruned";
     /// A source has been empty since its first backup.
     EMPTY = "source-empty", Warning, Either,
         "check for an unmounted volume, and check `path` and the patterns in agent.toml. If the \
@@ -114,7 +120,9 @@ proto_types::finding_kinds! {
     PATTERN_UNMATCHED = "source-pattern-unmatched", Warning, ByItself,
         "correct or remove the pattern in agent.toml. The agent's log and skipped.txt in its \
          state_dir list it";
-    /// A pattern in `exclude` or `status`, or a wildcard pattern in `keys`, matches nothing. It may be a precaution.
+    /// A pattern in `agent.toml` matches nothing. It is in a source's `exclude` or `status`
+    /// setting, or is a wildcard in its `keys` setting. You can ignore this finding if the
+    /// pattern is meant for items that do not exist yet.
     PATTERN_UNUSED = "source-pattern-unused", Info, ByItself,
         "correct or remove the pattern in agent.toml. The agent's log and skipped.txt in its \
          state_dir list it";

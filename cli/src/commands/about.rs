@@ -37,7 +37,7 @@ The packages install completion for you. Otherwise, add one line to your shell's
   ~/.config/fish/config.fish  strongroom completion fish | source
 
 Examples:
-  # Install completion of commands, flags, cluster names and backup IDs for fish
+  # In fish, enable completion of commands, flags, cluster names and backup IDs
   strongroom completion fish > ~/.config/fish/completions/strongroom.fish")]
 pub struct CompletionArgs {
     /// Shell to print the script for

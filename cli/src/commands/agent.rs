@@ -40,7 +40,7 @@ pub enum AgentCommand {
   # Enroll with a token from `strongroom cluster enroll`
   strongroom agent enroll --token-file harbour.token --dir /var/lib/strongroom/agent
 
-  # Enroll with a token for several clusters, and wait for approval
+  # Enroll with a multi-cluster token, and wait for approval
   strongroom agent enroll --token-file edge.token --dir /var/lib/strongroom/agent --name edge-7")]
     Enroll(EnrollArgs),
     /// Run an agent until it receives SIGINT or SIGTERM
@@ -61,7 +61,7 @@ pub enum AgentCommand {
 /// Arguments of `agent init`.
 #[derive(Debug, Args)]
 pub struct InitArgs {
-    /// Directory for the agent's keys (`state_dir` in agent.toml). `agent init` creates it
+    /// Directory for the agent's keys (`state_dir` in agent.toml)
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
 }
@@ -69,8 +69,8 @@ pub struct InitArgs {
 /// Flags that supply a token.
 #[derive(Args)]
 pub struct TokenText {
-    /// Enrollment token. An admin creates it with `strongroom cluster enroll` for an agent, or with
-    /// `strongroom operator add` for a user
+    /// Enrollment token. An agent needs a token from `strongroom cluster enroll`. A user needs
+    /// one from `strongroom operator add`
     #[arg(
         value_name = "TOKEN",
         env = "STRONGROOM_ENROLL_TOKEN",
@@ -115,7 +115,8 @@ pub struct EnrollArgs {
     /// Name of the cluster. Required with a multi-cluster token from `cluster token create`
     #[arg(long, value_name = "NAME", env = "STRONGROOM_ENROLL_NAME")]
     pub name: Option<String>,
-    /// UID of the cluster's kube-system namespace
+    /// UID of the cluster's kube-system namespace. Optional; prevents registering the same
+    /// Kubernetes cluster twice
     #[arg(long, value_name = "UID")]
     pub kube_system_uid: Option<String>,
     /// Address on which to serve /metrics over plain HTTP [default: disabled]

@@ -33,7 +33,7 @@ pub enum AuditCommand {
   # Verify the log on every coordinator
   strongroom audit verify
 
-  # Also check that the log continues an earlier export
+  # Also check that the log was not rewritten after an earlier export
   strongroom audit verify --continues audit.jsonl
 
   # Verify an export offline
@@ -60,7 +60,8 @@ pub struct ListArgs {
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
     /// Filter by actor: a name, a kind (operator, agent, coordinator, token, console), or both,
-    /// such as "agent harbour"
+    /// such as "agent harbour". `token` is a client that used a token. `console` is a command
+    /// run on a stopped coordinator's files
     #[arg(long, value_name = "ACTOR")]
     pub actor: Option<String>,
     /// Filter by action, as shown in the ACTION column
@@ -92,8 +93,8 @@ pub struct VerifyArgs {
     /// Verify only the coordinator with this node ID [default: all]
     #[arg(long, value_name = "NODE", conflicts_with = "file")]
     pub node: Option<u64>,
-    /// Check that the audit log was not replaced or rolled back since this earlier audit export
-    /// or coordinator snapshot
+    /// Earlier audit export or coordinator snapshot to compare with. Detects a log that was
+    /// replaced or rolled back
     #[arg(long, value_name = "FILE")]
     pub continues: Option<PathBuf>,
 }

@@ -33,23 +33,24 @@ pub enum BackupCommand {
     Now(now::NowArgs),
     /// List backups, newest first
     List(ListArgs),
-    /// Show the details of a backup; with the cluster key or recovery key, also list its items
+    /// Show the details of a backup. Pass a key to also list the objects and files in the backup
     Show(inspect::ShowArgs),
-    /// Compare two backups, of one cluster or of two
+    /// Compare two backups from the same cluster or from different clusters
     Diff(diff::DiffArgs),
     /// Show every version of an object or file; -o wide adds the restore commands
     History(history::HistoryArgs),
     /// Check that backups are intact
     ///
-    /// Downloads the backup's encrypted data and checks its checksums and signatures. With a key, also
-    /// decrypts it. With --all or -l, continues after a failure, and exits with code 6 if any cluster's
-    /// newest backup is damaged or could not be checked.
+    /// Downloads the backup's encrypted data and checks its checksums and signatures. If you
+    /// pass the cluster key or recovery key, the data is also decrypted. With --all or -l, a
+    /// failure does not stop the remaining checks. The exit code is 6 if any of those backups is
+    /// damaged or could not be checked.
     Verify(verify::VerifyArgs),
     /// Save a backup as one encrypted file that you can restore without a coordinator
     Export(ExportArgs),
     /// Protect a backup from deletion until a date (requires the operator role)
     ///
-    /// A hold also prevents deleting the backup's cluster. It cannot be shortened or removed.
+    /// You cannot shorten or remove a hold. A hold also prevents deleting the backup's cluster.
     Hold(hold::HoldArgs),
     /// List the backups that are protected by a hold
     Holds(hold::HoldsArgs),

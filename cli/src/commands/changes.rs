@@ -47,7 +47,8 @@ pub struct ChangesArgs {
     pub cluster: Vec<String>,
     #[command(flatten)]
     items: ItemArgs,
-    /// Include routine changes: file timestamps, counters and the raw bytes of snapshots
+    /// Include routine changes: file timestamps, NeuVector counters, and the raw bytes of Vault
+    /// and Consul snapshots
     #[arg(long)]
     pub all: bool,
     #[command(flatten)]

@@ -24,7 +24,7 @@ use crate::views::cluster_rows;
 pub enum ClusterCommand {
     /// List clusters
     List(ListArgs),
-    /// Show a cluster's agent, backups, sources, retention, holds and findings
+    /// Show a cluster's agent, backups, sources, retention, protected backups and problems
     #[command(alias = "describe")]
     Show(show::ShowArgs),
     /// Create a one-time token that enrolls a cluster's agent (requires the admin role)
@@ -33,10 +33,11 @@ pub enum ClusterCommand {
     Enroll(enroll::EnrollArgs),
     /// Set or remove a cluster's labels (requires the admin role)
     ///
-    /// Labels decide which retention policies apply. If the new labels would reduce retention, the
-    /// change needs a second admin's approval and takes effect after a delay.
+    /// Labels decide which retention policies apply. If the new labels would reduce retention,
+    /// the change takes effect after a delay. If you have several admins, a second admin must
+    /// approve it first.
     Label(label::LabelArgs),
-    /// Manage tokens that enroll several clusters (requires the admin role)
+    /// Manage multi-cluster enrollment tokens (requires the admin role)
     #[command(subcommand)]
     Token(enroll::ClusterTokenCommand),
     /// List agents that are waiting for approval
@@ -46,20 +47,21 @@ pub enum ClusterCommand {
   # Approve a waiting agent
   strongroom cluster approve edge-7")]
     Approve(enroll::DecideArgs),
-    /// Reject a waiting agent; the rejection lasts until its token expires (requires the admin
+    /// Reject a waiting agent, so that it cannot enroll with the same token (requires the admin
     /// role)
     #[command(after_help = "Examples:
   # Reject a waiting agent
   strongroom cluster reject edge-8")]
     Reject(enroll::DecideArgs),
-    /// Revoke the credentials of a cluster's agents, including open connections (requires the admin role)
+    /// Revoke the access of a cluster's agent, even if it is connected (requires the admin role)
     #[command(after_help = "Examples:
   # Revoke the certificates of a cluster's agents, and keep its backups
   strongroom cluster revoke harbour")]
     Revoke(enroll::RevokeArgs),
     /// Request the deletion of a cluster with all its backups and keys (requires the admin role)
     ///
-    /// The deletion needs a second admin's approval, and takes effect after a delay.
+    /// The deletion always needs a second admin's approval, even if you are the only admin now.
+    /// It takes effect after a delay.
     #[command(after_help = "Examples:
   # Request the deletion of a cluster, its backups and its keys
   strongroom cluster delete harbour")]
@@ -77,11 +79,11 @@ pub enum ClusterCommand {
   # Rotate the cluster key with the next backup
   strongroom cluster rotate-kek harbour")]
     RotateKek(keys::RotateArgs),
-    /// Rotate the data key that encrypts new data (requires the admin role)
+    /// Rotate the data encryption key, which the cluster key protects (requires the admin role)
     ///
     /// Existing data is not re-encrypted or uploaded again.
     #[command(after_help = "Examples:
-  # Encrypt new data with a new data key
+  # Encrypt new backup data with a new key
   strongroom cluster rotate-dek harbour")]
     RotateDek(keys::RotateArgs),
     /// Approve a cluster's new signing key after the old one was lost (requires the admin role)
@@ -105,7 +107,8 @@ pub struct RegisterArgs {
     /// Set a label; separate several with commas, or repeat the flag
     #[arg(long = "label", value_name = "KEY=VALUE")]
     pub labels: Vec<String>,
-    /// UID of the cluster's kube-system namespace
+    /// UID of the cluster's kube-system namespace. Optional; prevents registering the same
+    /// Kubernetes cluster twice
     #[arg(long, value_name = "UID", default_value = "")]
     pub kube_system_uid: String,
 }

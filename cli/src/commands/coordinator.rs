@@ -34,7 +34,7 @@ pub enum CoordinatorCommand {
   # Recover from the last surviving coordinator
   strongroom coordinator recover --config coordinator.toml --force-single")]
     Recover(recover::RecoverArgs),
-    /// Announce this coordinator's new address before you start it there
+    /// Announce this coordinator's new address. Run this on its host while it is stopped
     #[command(after_help = "Examples:
   # Announce a new address to the other coordinators
   strongroom coordinator move --config coordinator.toml --address 10.0.1.2:7401")]

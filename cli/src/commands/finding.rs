@@ -53,7 +53,8 @@ pub struct ClearArgs {
     /// Node ID or name of the coordinator that the finding belongs to
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
-    /// Subject of the finding, as shown by `finding list`, if it has one
+    /// Source or other item that the finding is about. Required if `finding list` shows a
+    /// subject
     #[arg(long, value_name = "SUBJECT", default_value = "")]
     pub subject: String,
 }

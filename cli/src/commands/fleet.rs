@@ -42,15 +42,15 @@ pub enum FleetCommand {
   # Also renew the intermediate CA, prompting for the shares
   strongroom fleet renew --config coordinator.toml --shares")]
     Renew(renew::RenewArgs),
-    /// Show or rotate the fleet's CA without downtime
+    /// Show the fleet's CA, or rotate it without downtime
     #[command(subcommand)]
     Authority(authority::AuthorityCommand),
     /// Confirm that the coordinators' clocks are correct after a clock jump
     ///
-    /// After a large clock jump, the coordinators pause expiry and pruning. Check their clocks,
-    /// then run this command to accept the current time and resume both.
+    /// After a large clock jump, the coordinators stop pruning backups, and holds do not expire.
+    /// Check their clocks, then run this command to accept the current time and resume pruning.
     #[command(after_help = "Examples:
-  # Resume log time after you have checked the clocks
+  # Accept the current time after you have checked the clocks
   strongroom fleet confirm-time")]
     ConfirmTime,
 }

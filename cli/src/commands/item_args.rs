@@ -14,7 +14,7 @@ use crate::output::count;
 #[derive(Debug, Args)]
 #[group(skip)]
 pub(crate) struct ObjectSelectorArgs {
-    /// Only Kubernetes objects that match this label selector, such as app=web or 'tier in (a,b)'
+    /// Show only Kubernetes objects that match this label selector, such as app=web or 'tier in (a,b)'
     #[arg(long, short = 'l', value_name = "SELECTOR")]
     selector: Vec<String>,
 }
@@ -29,10 +29,10 @@ impl ObjectSelectorArgs {
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct ItemArgs {
-    /// Only objects in this namespace; separate several with commas, or repeat the flag
+    /// Show only objects in this namespace; separate several with commas, or repeat the flag
     #[arg(long, short = 'n', value_name = "NAME", value_delimiter = ',')]
     pub namespace: Vec<String>,
-    /// Only items from this source, as it is named in agent.toml
+    /// Show only items from this source, as it is named in agent.toml
     #[arg(long, value_name = "NAME")]
     pub source: Option<String>,
 }

@@ -37,8 +37,8 @@ pub enum KeyCommand {
     Init(InitArgs),
     /// Show the status of the recovery key and its shares
     ///
-    /// Lists the clusters whose keys are still encrypted with a previous recovery key. With
-    /// --recovery-pub, describes that file instead and does not contact the coordinators.
+    /// Lists the clusters whose keys are still encrypted with a previous recovery key. To
+    /// inspect a recovery.pub file offline instead, pass --recovery-pub.
     #[command(after_help = "Examples:
   # Show the status of the fleet's recovery key
   strongroom key status
@@ -46,7 +46,8 @@ pub enum KeyCommand {
   # Describe a public key file
   strongroom key status --recovery-pub recovery.pub")]
     Status(StatusArgs),
-    /// Verify one share and record with the coordinators that it still exists
+    /// Verify your share of the recovery key, and report to the coordinators that you still have
+    /// it
     #[command(after_help = "Examples:
   # Verify a share file
   strongroom key attest share-1-of-5.txt --recovery-pub recovery.pub
@@ -54,20 +55,21 @@ pub enum KeyCommand {
   # Type the share at a prompt, without contacting the coordinators
   strongroom key attest --recovery-pub recovery.pub --offline")]
     Attest(AttestArgs),
-    /// Verify that the recovery key or its shares decrypt a backup's keys, without writing anything
+    /// Check that the recovery key or its shares can unlock a backup, without writing anything
     #[command(after_help = "Examples:
   # Test the shares against an exported backup
   strongroom key verify --file harbour.export --shares")]
     Verify(VerifyArgs),
     /// Extract cluster keys from exported backups, without the cluster or the coordinators
     #[command(after_help = "Examples:
-  # Recover a cluster's keys, prompting for the shares
+  # Recover the cluster key and signing key, prompting for the shares
   strongroom key recover --from harbour.export --out keys --shares")]
     Recover(RecoverArgs),
     /// Replace the recovery key (requires the admin role)
     ///
-    /// You need the current recovery key. Each agent re-encrypts its keys with the new one during
-    /// its next backup. Use --finish-for for clusters that no longer have an agent.
+    /// You need the current recovery key. This command generates a new recovery key, and each
+    /// agent switches to it during its next backup. If a cluster no longer has an agent, use
+    /// --finish-for.
     #[command(after_help = "Examples:
   # Generate a new recovery key, prompting for the current shares
   strongroom key rotate --out new-recovery --shares

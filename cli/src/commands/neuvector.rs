@@ -79,8 +79,8 @@ pub(crate) fn run(verb: NeuVectorCommand, context: &Context) -> Result<()> {
 /// Keys that decrypt the encrypted fields of an export.
 #[derive(Debug, Args)]
 struct KeyArgs {
-    /// The neuvector-store-secret Secret, as YAML, JSON or a mounted directory; repeatable
-    /// [default: the Secret in the restored backup directory]
+    /// NeuVector's encryption keys (neuvector-store-secret), as YAML, JSON or a mounted
+    /// directory; repeatable [default: if you pass a restored backup directory, the keys in it]
     #[arg(long, value_name = "FILE")]
     keys: Vec<PathBuf>,
 }

@@ -24,8 +24,9 @@ pub enum NodeCommand {
     List(members::ListArgs),
     /// Register a coordinator that you configure manually (requires the admin role)
     ///
-    /// Prints the node ID for its config and certificate. Only for fleets with an external CA;
-    /// otherwise use `strongroom node token`.
+    /// Prints the node ID to put in the new coordinator's config and certificate. Use this
+    /// command only if you issue certificates with your own CA. Otherwise, use `strongroom node
+    /// token`.
     #[command(after_help = "Examples:
   # Reserve a node ID
   strongroom node add coordinator-4 --address 10.0.0.4:7401")]
@@ -37,9 +38,9 @@ pub enum NodeCommand {
     Token(token::TokenArgs),
     /// Promote a coordinator to a voter (requires the admin role)
     ///
-    /// Voters are the coordinators that count toward quorum. The promotion takes effect when the
-    /// coordinator has caught up and all backup data is stored on a quorum of the new set of
-    /// voters.
+    /// Voters are the coordinators that count toward quorum. The promotion waits until the
+    /// coordinator has caught up. It also waits until all backup data is stored on more than
+    /// half of the voters, counting the new one.
     #[command(after_help = "Examples:
   # Promote a coordinator that has joined
   strongroom node promote coordinator-2")]
@@ -64,7 +65,7 @@ pub enum NodeCommand {
   # Move leadership away before maintenance
   strongroom node transfer-leader coordinator-2")]
     TransferLeader(members::TransferArgs),
-    /// Verify every bundle (file of backup data) that the coordinators store
+    /// Verify all backup data that the coordinators store
     ///
     /// Damaged copies are quarantined and repaired from other coordinators.
     #[command(after_help = "Examples:

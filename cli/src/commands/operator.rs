@@ -40,7 +40,7 @@ pub enum OperatorCommand {
   # Issue new admin credentials, prompting for the shares
   strongroom operator recover --config coordinator.toml --shares --dir admin")]
     Recover(recover::RecoverArgs),
-    /// Revoke a user's certificates, including on open connections (requires the admin role)
+    /// Revoke a user's access, even if they are connected (requires the admin role)
     #[command(after_help = "Examples:
   # Revoke a user's access
   strongroom operator revoke bob")]
@@ -57,7 +57,7 @@ pub enum OperatorCommand {
 pub enum RoleArg {
     /// Can read everything, and restore if they have the cluster key or recovery key
     Viewer,
-    /// Can also hold backups, clear findings and save snapshots
+    /// Can also protect backups from deletion, clear findings and save coordinator snapshots
     Operator,
     /// Can also change the fleet
     Admin,
@@ -77,8 +77,8 @@ pub struct AddArgs {
     /// Lifetime of the token, such as 90s, 2h or 7d
     #[arg(long, value_name = "TIME", default_value = "2h", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
-    /// The fleet's recovery.pub. Enrollment fails if the coordinators present a different recovery
-    /// key [default: the one in --operator-dir]
+    /// The fleet's public recovery key. Enrollment fails if the coordinators report a different
+    /// public key [default: recovery.pub in --operator-dir]
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 }
@@ -88,8 +88,8 @@ pub struct AddArgs {
 pub struct EnrollArgs {
     #[command(flatten)]
     token: TokenText,
-    /// Directory for operator.toml and the credentials. It must be empty, not exist, or belong to
-    /// this user [default: the --operator-dir directory]
+    /// Directory for operator.toml and the credentials. It must be new or empty, unless it holds
+    /// your earlier credentials [default: the --operator-dir directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
 }
@@ -99,7 +99,8 @@ pub struct EnrollArgs {
 pub struct RevokeArgs {
     /// Name of the user
     pub name: String,
-    /// Revoke a user who has a certificate but is missing from `operator list`
+    /// Revoke the name even if `operator list` does not show it, such as the first admin of a
+    /// fleet that an early release initialized
     #[arg(long)]
     pub unlisted: bool,
 }

@@ -19,8 +19,7 @@ pub enum PendingCommand {
   # List changes that are waiting for approval or for their delay to pass
   strongroom pending list")]
     List(ListArgs),
-    /// Preview the backups that a pending change to retention policies or cluster labels would
-    /// prune
+    /// Show which backups would be pruned by a pending policy or label change
     #[command(after_help = "Examples:
   # Review change 42
   strongroom pending show 42
@@ -40,8 +39,8 @@ pub enum PendingCommand {
     Cancel(DecideArgs),
     /// Set the delay before approved changes take effect (requires the admin role)
     ///
-    /// A longer delay applies immediately. A shorter one needs the same approval and delay as
-    /// any other destructive change.
+    /// A longer delay applies immediately. A shorter delay needs approval from a second admin,
+    /// and takes effect only after the current delay has passed.
     #[command(after_help = "Examples:
   # Wait five days after approval
   strongroom pending delay 5d

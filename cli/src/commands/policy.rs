@@ -23,8 +23,9 @@ pub enum PolicyCommand {
     Diff(DiffArgs),
     /// Replace all retention policies with those in a file (requires the admin role)
     ///
-    /// Increasing retention takes effect immediately. Reducing retention needs a second admin's
-    /// approval and takes effect after a delay, three days by default.
+    /// Increasing retention takes effect immediately. Reducing retention takes effect after a
+    /// delay, three days by default. If you have several admins, a second admin must approve the
+    /// reduction first.
     Apply(ApplyArgs),
     /// Show the active policies, or the rules that apply to a cluster
     Show(show::ShowArgs),
@@ -80,7 +81,7 @@ pub struct RetentionDetailArgs {
     /// Show only this cluster
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub cluster: Option<String>,
-    /// List each backup of that cluster, and why it is kept or pruned
+    /// With --cluster, list each backup and why it is kept or pruned
     #[arg(long, visible_alias = "backups", requires = "cluster")]
     pub points: bool,
 }

@@ -44,11 +44,12 @@ const GENERAL: &str = "Items and conflicts";
   # Write everything in backup 12 to a directory
   strongroom restore harbour@12 --to restored --kek harbour.key")]
 pub struct RestoreArgs {
-    /// A cluster or backup ID (harbour@12), then any Kubernetes objects (secret/db). Objects are restored into
+    /// The backup to restore from: a cluster name (harbour) or a backup ID (harbour@12).
+    /// Kubernetes objects (secret/db) can follow. Objects are restored into
     /// the current kubeconfig context, unless you pass --to
     #[arg(value_name = "CLUSTER|BACKUP|KIND/NAME")]
     operands: Vec<String>,
-    /// Cluster whose newest backup is restored
+    /// Cluster to restore from. Its newest backup is used, unless you pass --at or --point
     #[arg(long, value_name = "NAME", conflicts_with = "from", help_heading = BACKUP)]
     pub cluster: Option<String>,
     /// Use the newest backup at or before this time: 14:05, "2h ago", "2026-11-21 14:05"
@@ -57,8 +58,8 @@ pub struct RestoreArgs {
     /// Backup ID, or its number if you name the cluster
     #[arg(long, visible_alias = "backup", value_name = "ID", conflicts_with = "from", help_heading = BACKUP)]
     pub point: Option<String>,
-    /// Restore from an export file, without coordinators. To undo a restore, pass its safety
-    /// file
+    /// Restore from an export file, without coordinators. To undo a restore, pass the file in
+    /// which it saved the overwritten data (see --safety-dir)
     #[arg(long, value_name = "FILE", help_heading = BACKUP)]
     pub from: Option<PathBuf>,
     /// Restore the intact items of a damaged export
@@ -66,7 +67,7 @@ pub struct RestoreArgs {
     pub partial: bool,
     #[command(flatten, next_help_heading = "Keys")]
     key: KeyArgs,
-    /// Restore only this source of the agent
+    /// Restore only this source, as it is named in agent.toml
     #[arg(long, value_name = "NAME", help_heading = GENERAL)]
     source: Option<String>,
     /// Restore only matching paths (repeatable)
@@ -75,7 +76,8 @@ pub struct RestoreArgs {
     /// Skip matching paths (repeatable)
     #[arg(long, value_name = "GLOB", help_heading = GENERAL)]
     pub exclude: Vec<String>,
-    /// If an existing item differs: fail, skip, overwrite, or recreate (Kubernetes only)
+    /// If an existing item differs: fail, skip, overwrite or recreate. `recreate` also deletes
+    /// and recreates Kubernetes objects whose immutable fields differ
     #[arg(
         long,
         value_enum,
@@ -85,7 +87,8 @@ pub struct RestoreArgs {
     )]
     #[arg(help_heading = GENERAL)]
     pub on_conflict: OnConflict,
-    /// Where to save overwritten data, encrypted [default: next to --to, or the current directory]
+    /// Directory for the safety file, an encrypted copy of the overwritten data [default: the
+    /// parent of the --to directory, or the current directory]
     #[arg(long, value_name = "DIR", help_heading = GENERAL)]
     pub safety_dir: Option<PathBuf>,
     /// Print the full plan and change nothing

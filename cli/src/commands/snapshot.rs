@@ -42,8 +42,9 @@ pub enum SnapshotCommand {
     Fetch(fetch::FetchArgs),
     /// Restore the coordinators' state into an empty fleet (requires the admin role)
     ///
-    /// Create the empty fleet with `strongroom fleet init --from-snapshot`, from a file that
-    /// `strongroom snapshot save` or the snapshot schedule wrote.
+    /// First run `strongroom fleet init --from-snapshot FILE`, which recreates the fleet without
+    /// its data. Then run this command with the same file. You can use a scheduled snapshot or
+    /// one from `strongroom snapshot save`.
     #[command(after_help = "Examples:
   # Restore a snapshot, prompting for the shares
   strongroom snapshot restore prod.snapshot --shares

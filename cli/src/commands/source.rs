@@ -13,10 +13,10 @@ use crate::output::TextTable;
 /// Commands for sources.
 #[derive(Debug, Subcommand)]
 pub enum SourceCommand {
-    /// Find applications to back up by reading a cluster's AppBinding resources, such as
-    /// KubeVault's
+    /// Find applications to back up. Reads the AppBinding custom resources that KubeVault and
+    /// similar operators create
     #[command(after_help = "Examples:
-  # List the applications, with a source for agent.toml for each one
+  # List the applications, each with a [[sources]] block to add to agent.toml
   strongroom source discover --context harbour")]
     Discover(DiscoverArgs),
 }

@@ -19,7 +19,7 @@ use crate::views::{StatusText, describe_health, show_with_warnings};
   strongroom status
   # Watch the production clusters
   strongroom status -l env=prod --watch
-  # Include the Raft term, replication lag and feature levels
+  # Include the Raft term, replication lag and state format versions (feature levels)
   strongroom status -o wide")]
 pub struct StatusArgs {
     #[command(flatten)]

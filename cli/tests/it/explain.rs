@@ -176,7 +176,7 @@ or node and the subject that `finding list` shows:
 strongroom finding clear --kind source-emptied --cluster harbour --subject vault
 ```
 
-The entries refer to logs and directories. With the units and manifests in `deploy`, they are here:
+The entries refer to logs and directories. A standard installation uses these:
 
 ",
     );
@@ -195,7 +195,7 @@ The entries refer to logs and directories. With the units and manifests in `depl
     for (severity, what) in [
         (Severity::Critical, "A restore would fail, or data is at risk."),
         (Severity::Warning, "Action is needed soon."),
-        (Severity::Info, "For your information."),
+        (Severity::Info, "No immediate action is needed."),
     ] {
         let name = severity.as_str();
         let _ = write!(page, "\n## {}{}\n\n{what}\n", name[..1].to_uppercase(), &name[1..]);

@@ -9,8 +9,8 @@ proto_types::finding_kinds! {
     /// cannot be fully restored. All other backups are unaffected, and the next backup of each
     /// affected cluster is a full backup.
     BUNDLES_ABSENT = "bundles-absent", Critical, ByItself,
-        "start the coordinators that are down (`strongroom node list`), then back up every \
-         cluster (`strongroom backup now` on its agent's host); permanently lost data can be \
+        "run `strongroom node list`, and start any coordinators that are down. Then run \
+         `strongroom backup now` on each agent's host. Permanently lost data can be \
          restored only from an export (`strongroom restore --from FILE`)";
     /// A coordinator has no disk space for new backups. Backups continue while a quorum of
     /// coordinators has space. Restores still work, and no data is lost.
@@ -18,8 +18,8 @@ proto_types::finding_kinds! {
         "free up space on the disk that holds data_dir, or move data_dir to a larger disk; if \
          space is available, check for free inodes (`df -i`); see docs/operations/disk-full.md";
     /// The coordinators' clocks jumped, so the current time cannot be trusted. Backups and restores
-    /// continue. Until an admin confirms the time, no backup is pruned and nothing expires,
-    /// including holds that protect backups from pruning.
+    /// continue. Until an admin confirms the time, no backup is pruned, holds do not expire, and
+    /// pending changes do not take effect.
     CLOCK_JUMPED = "clock-jumped", Critical, ByItself,
         "check the clocks of these coordinators (`strongroom status` shows each offset) and \
          correct them, then run `strongroom fleet confirm-time` to accept the current time";
@@ -27,16 +27,15 @@ proto_types::finding_kinds! {
     /// nor serve backups. Coordinators that can reach the bucket are unaffected.
     BUCKET_UNREACHABLE = "bucket-unreachable", Critical or Warning "if no backup depends on the \
         bucket", ByItself,
-        "check [bucket] in the coordinator's config, the credentials and the network; without the \
-         bucket, this coordinator cannot store or serve backups. If the bucket was permanently \
-         emptied, run `strongroom fleet bundles --to bucket` to reinitialize it and detect the \
-         lost data. If you then want to use local disks instead, run `strongroom fleet bundles \
+        "check [bucket] in the coordinator's config, the credentials and the network. If the \
+         bucket was permanently emptied, run `strongroom fleet bundles --to bucket` to \
+         reinitialize it. The coordinators then report which backups lost data. If you then want to use local disks instead, run `strongroom fleet bundles \
          --to disks`";
     /// A coordinator sees a different bucket or network share than most of the others. It accepts
     /// no backups until it sees the same storage.
     BUCKET_DIFFERS = "bucket-differs", Critical or Warning "if no backup depends on the bucket", ByItself,
-        "mount the same share, not a copy, on every coordinator, and use the same [bucket] \
-         settings on all of them. Until then, this coordinator accepts no backups. This finding clears \
+        "use the same [bucket] settings on all coordinators. If the bucket is a network file \
+         system, mount the same one on every coordinator, not a copy. This finding clears \
          automatically";
     /// A coordinator found a damaged or missing bundle (a file of backup data), and no other
     /// coordinator had an intact copy. Backups that need this bundle cannot be fully restored until
@@ -46,15 +45,16 @@ proto_types::finding_kinds! {
          scrub`; if the finding persists, restore the affected backups from an export, or take a \
          new full backup (`strongroom backup now --full` on the agent's host)";
     /// An agent is rejected because its cluster is not registered, so that cluster is not being
-    /// backed up. The coordinators were restored from a snapshot that was saved before the cluster
-    /// enrolled.
+    /// backed up. This happens when the coordinators are restored from a snapshot that is older
+    /// than the cluster's enrollment.
     CLUSTER_UNKNOWN = "cluster-unknown", Critical, ByPerson,
         "enroll the cluster again (`strongroom cluster enroll NAME`, then `strongroom agent \
          enroll` on the agent's host), then clear this finding";
     /// A cluster's agent has not stored a backup for two days (the default of
     /// `findings.agent_silent_after_hours`). Changes since then are not backed up. Earlier backups
     /// are unaffected.
-    AGENT_SILENT = "agent-silent", Warning or Critical "after three times the threshold", ByItself,
+    AGENT_SILENT = "agent-silent", Warning or Critical "after three times that long (six days by \
+        default)", ByItself,
         "check that the agent is running and can reach a coordinator, and read its log; if the \
          agent is healthy and the cluster rarely changes, set a backup schedule or raise \
          findings.agent_silent_after_hours on the coordinators; if the cluster no longer exists, \
@@ -79,8 +79,8 @@ proto_types::finding_kinds! {
         "wipe the removed coordinators, which must never rejoin; add new ones until there are \
          three voters (`strongroom node token NAME --address HOST:PORT`); back up every cluster, \
          then clear this finding; see docs/operations/majority-lost.md";
-    /// Someone gained admin access with the recovery key and a coordinator's files. No other admin
-    /// granted this access.
+    /// Someone gained admin access with the recovery key and a coordinator's files. This is
+    /// expected only if one of your admins ran `strongroom operator recover`.
     ADMIN_RECOVERED = "admin-recovered", Critical, ByPerson,
         "if this was not authorized, run `strongroom operator revoke NAME`, then rotate the CA \
          and the recovery key (`strongroom fleet authority rotate`, `strongroom key rotate`); \
@@ -89,23 +89,25 @@ proto_types::finding_kinds! {
     /// backups are stored, but are marked incomplete until an admin approves the key, because the
     /// agent could be an impostor.
     KEY_LINEAGE_UNAPPROVED = "key-lineage-unapproved", Critical, ByItself,
-        "compare the fingerprint with the output of `strongroom agent keys --dir STATE_DIR` on \
-         the cluster, then run `strongroom cluster approve-lineage NAME --fingerprint HEX`; if no \
-         key was lost, run `strongroom cluster revoke NAME`; see docs/operations/store-secret.md";
+        "if no key was lost, run `strongroom cluster revoke NAME`. Otherwise, run `strongroom \
+         agent keys --dir STATE_DIR` on the cluster. If it prints the fingerprint shown in \
+         this finding, run `strongroom cluster approve-lineage NAME --fingerprint HEX`. See docs/operations/store-secret.md";
     /// An audit log file was modified on a coordinator's disk. It was replaced with an intact copy
     /// from another coordinator. The cause can be a failing disk or tampering.
     AUDIT_SEGMENT_DAMAGED = "audit-segment-damaged", Critical, ByPerson,
-        "compare the quarantined file with another coordinator's copy; find out who wrote to this \
-         node's disk, or replace the disk; check that `strongroom audit verify` passes, then \
-         clear this finding";
+        "the modified file was kept under the name shown in this finding. Compare it with another \
+         coordinator's copy. Find out who wrote to this coordinator's disk, or replace the \
+         disk. When `strongroom audit verify` passes, clear this finding";
     /// Some audit events are missing from every reachable coordinator. Backups are unaffected.
     AUDIT_INCOMPLETE = "audit-incomplete", Critical, ByItself,
-        "start the other coordinators; if none has the entries, look for them in a saved snapshot \
-         or an audit export, and check it with `strongroom audit verify FILE`. This finding \
+        "start the other coordinators. If none has the missing events, look for a coordinator \
+         snapshot or audit export that does. Check that file with `strongroom audit verify \
+         FILE`. This finding \
          clears automatically";
-    /// A cluster's newest backup is empty, or has fewer than half of the items of a recent one. The
-    /// coordinators check this for agents that are too old to detect mass deletion. The last good backup
-    /// is held until you clear the finding.
+    /// A cluster's newest backup is empty, or has fewer than half of the items of a recent one. Only
+    /// clusters with an older agent version get this finding; newer agents report
+    /// `source-mass-deletion` instead. The last good backup is held (protected from pruning)
+    /// until you clear the finding.
     CLUSTER_MASS_DELETION = "cluster-mass-deletion", Warning, ByPerson,
         "if the deletion was not intended, restore the held backup with `strongroom restore --point`; then run `strongroom \
          finding clear` to release it";
@@ -116,26 +118,28 @@ proto_types::finding_kinds! {
          host) and that the others can reach its address, and read its log; if the host is \
          permanently lost, replace the coordinator; see docs/operations/one-disk-lost.md";
     /// A coordinator started with less data than it had acknowledged, for example after its disk
-    /// was rolled back. The other coordinators that could have detected this were unreachable when
-    /// it started. The coordinator copies the missing data from the others automatically. If a
-    /// quorum of disks had been rolled back, backups would be lost.
+    /// was rolled back. The other coordinators were unreachable at the time, so the rollback was
+    /// detected only later. The coordinator copies the missing data from the others
+    /// automatically. Backups can be lost only if the disks of a quorum of coordinators were
+    /// rolled back.
     DISK_SET_BACK = "disk-set-back", Warning, ByPerson,
         "find out who rolled back the disk, check with `strongroom backup list` that the newest \
-         backups exist, then run `strongroom finding clear`; next time, rejoin the coordinator as \
-         a new node (docs/operations/one-disk-lost.md)";
+         backups exist, then run `strongroom finding clear`. In future, replace a coordinator \
+         instead of starting it from an old copy of its disk; see \
+         docs/operations/one-disk-lost.md";
     /// The fleet has fewer than three voting coordinators. If one of them fails, backups and
     /// restores through the coordinators stop.
     FEW_VOTERS = "few-voters", Warning, ByItself,
         "add coordinators until there are at least three: run `strongroom node token NAME \
-         --address HOST:PORT`, start each one, then run `strongroom node promote NAME`; to run \
-         with fewer on purpose, set findings.few_voters_after_seconds = 0 on all coordinators";
+         --address HOST:PORT`, start each one, then run `strongroom node promote NAME`. To \
+         disable this finding, set findings.few_voters_after_seconds = 0 on all coordinators";
     /// At the recent growth rate, a coordinator's disk will run out of space or inodes within four
     /// weeks. Everything keeps working until then.
     DISK_FILLING = "disk-filling", Warning, ByItself,
         "check what is using the disk (`df -h`, `df -i`); then set a retention policy that prunes \
          old backups (`strongroom policy diff default`), use a larger disk, or move the bundles \
          to a bucket; see docs/operations/disk-full.md";
-    /// The coordinators' CA expires within a year. When it does, all certificates in the fleet
+    /// The coordinators' intermediate CA expires within a year. When it does, all certificates in the fleet
     /// expire with it, and no client can authenticate.
     AUTHORITY_EXPIRES = "authority-expires", Warning or Critical "after it expires", ByItself,
         "run `strongroom fleet authority rotate --keep-root` with the recovery key; if the CA has \
@@ -144,8 +148,9 @@ proto_types::finding_kinds! {
     /// owner cannot authenticate: an agent cannot back up, and a coordinator is disconnected.
     CERTIFICATE_EXPIRES = "certificate-expires",
         Warning or Critical "after it expires" or Info "for a user's certificate", ByItself,
-        "start the program that uses the certificate, and check its log for warnings; if the \
-         certificate has already expired, see docs/operations/certificates-ended.md";
+        "start the agent or coordinator that owns the certificate, so that it can renew it. If it \
+         is already running, check its log for warnings. If the certificate has already \
+         expired, see docs/operations/certificates-ended.md";
     /// Two agents are running from copies of the same state directory. One backs up the cluster,
     /// and the other is blocked.
     AGENT_COPIED = "agent-copied", Warning, ByItself,
@@ -167,28 +172,28 @@ proto_types::finding_kinds! {
     /// cluster that has lost its cluster key.
     RECOVERY_SHARES_NOT_ATTESTED = "recovery-shares-not-attested", Warning, ByItself,
         "ask every share holder to run `strongroom key attest SHARE --recovery-pub FILE` with the \
-         recovery.pub that came with the shares; if too few holders still have their share, run \
-         `strongroom key rotate` while you can";
+         recovery.pub that came with the shares. If shares were lost, run `strongroom key rotate` \
+         while enough remain to reconstruct the key (three by default)";
     /// A destructive change is waiting for a second admin's approval or for its delay to pass.
     /// Examples are deleting a cluster with all of its backups, and changing a policy or label so
     /// that fewer backups are kept.
     ACT_WAITS = "act-waits", Warning, ByItself,
         "review the change with `strongroom pending list`; to approve it, have another admin run \
-         `strongroom pending approve NUMBER`; to reject it, run `strongroom pending cancel \
-         NUMBER`";
+         `strongroom pending approve ID`; to cancel it, run `strongroom pending cancel ID`";
     /// A deleted cluster's keys may still be on the disks of some coordinators.
     KEYS_NOT_ERASED = "keys-not-erased", Warning, ByItself,
         "start those coordinators, or remove them from the fleet and destroy their disks; \
          `strongroom cluster erased` shows the status of each";
     /// The CA was rotated and all certificates have migrated, but the previous CA is still trusted.
-    /// Anyone who has stolen its key can authenticate until you end the rotation.
+    /// Anyone who has stolen its key can authenticate until you retire the previous CA.
     AUTHORITY_OVERLAPS = "authority-overlaps", Warning, ByItself,
         "stop trusting the previous CA with `strongroom fleet authority end`";
     /// A coordinator is close to its connection limit. It rejects connections above the limit.
     CONNECTIONS_SCARCE = "connections-scarce", Warning, ByItself,
-        "check which clients hold the connections (`ss -tn` on the coordinator's host); raise \
-         limits.connections_max in its config and, if its log has the event few_files, the hard \
-         limit on open files, then restart it; this finding clears automatically";
+        "check which clients hold the connections (`ss -tn` on the coordinator's host). Raise \
+         limits.connections_max in the coordinator's config. If its log has the event \
+         few_files, also raise the hard limit on open files. Then restart the coordinator. \
+         This finding clears automatically";
     /// Writes to one coordinator's disk take many times longer than on another coordinator. Backups
     /// slow down when that coordinator is needed for a quorum.
     DISK_SLOW = "disk-slow", Warning, ByItself,
@@ -198,16 +203,16 @@ proto_types::finding_kinds! {
     CLOCK_SKEWED = "clock-skewed", Warning, ByItself,
         "correct the coordinator's clock and synchronize it with NTP; this finding clears \
          automatically";
-    /// The coordinators' clocks are behind the latest time that they have recorded. This can happen
+    /// The coordinators' clocks are behind the newest timestamp in their replicated state. This can happen
     /// when clocks that ran ahead are corrected. Until the clocks reach the recorded time, the
     /// timestamps of new backups do not advance and nothing expires.
     CLOCK_BEHIND = "clock-behind", Warning, ByItself,
-        "compare the coordinators' clocks with the real time; if they were ahead earlier and are \
-         correct now, wait for them to catch up";
+        "compare the coordinators' clocks with the real time, and correct them if they are wrong. \
+         If they are correct, wait until they reach the recorded timestamp";
     /// A coordinator found a damaged Raft snapshot at startup. It recovered from the previous
     /// snapshot and the log, so no data is lost. The disk may be failing.
     SNAPSHOT_DAMAGED = "snapshot-damaged", Warning, ByPerson,
-        "check this node's disk and kernel log, replace the disk if it shows more errors, then \
+        "check this coordinator's disk and kernel log, replace the disk if it shows more errors, then \
          clear this finding";
     /// The coordinators' state (their index of clusters and backups) is larger than 3 GiB. Above
     /// 4 GiB, you can no longer save coordinator snapshots, which you need for disaster recovery.

@@ -69,12 +69,11 @@ codes! {
     /// A coordinator, an agent or a cluster's API server is unreachable, or the coordinators have
     /// no leader.
     Unavailable = "UNAVAILABLE", retry true, exit 3,
-        "check with `strongroom status` that a quorum of coordinators is running; without one, \
-         you can restore an export with `restore --from`";
+        "check with `strongroom status` that a quorum of coordinators is running. Even with no \
+         coordinator running, you can restore an export with `restore --from`";
     /// The request timed out. It may or may not have taken effect.
     DeadlineExceeded = "DEADLINE_EXCEEDED", retry true, exit 3,
-        "the request may or may not have taken effect: check with `strongroom status`, then try \
-         again";
+        "check with `strongroom status` whether the request took effect, then try again";
     /// Another operation is using the same resource.
     Busy = "BUSY", retry true, exit 3,
         "try again when the other operation has finished";
@@ -83,9 +82,10 @@ codes! {
         "find the process with `ss -ltnp` and stop it, or configure another address";
     /// The certificate is missing, has expired, or was revoked or replaced.
     Unauthenticated = "UNAUTHENTICATED", retry false, exit 4,
-        "compare the clocks of both hosts (`date`); if they are correct, have an admin run \
-         `strongroom cluster enroll NAME --again` for an agent or `strongroom operator add NAME \
-         --again` for a user; for a coordinator, run `strongroom fleet renew` on its host";
+        "check the clocks of this host and the coordinator (`date`). If they are correct, get a \
+         new certificate. For an agent, have an admin run `strongroom cluster enroll NAME \
+         --again`. For a user, have an admin run `strongroom operator add NAME --again`. For a \
+         coordinator, run `strongroom fleet renew` on its host";
     /// The certificate, token or account lacks the required permission.
     PermissionDenied = "PERMISSION_DENIED", retry false, exit 4,
         "ask a user who has the required role (`strongroom operator list`); if a token was \
@@ -93,34 +93,39 @@ codes! {
     /// The peer belongs to another fleet.
     WrongFleet = "WRONG_FLEET", retry false, exit 4,
         "check the `coordinators` addresses in operator.toml or agent.toml";
-    /// A newer agent of the same cluster is active.
+    /// The request was rejected, because another agent for this cluster started more recently.
     StaleEpoch = "STALE_EPOCH", retry false, exit 4,
         "stop the older agent; only a cluster's newest agent can commit backups";
     /// The new backup is not based on the cluster's newest backup.
     StaleHead = "STALE_HEAD", retry false, exit 4,
         "no action is needed: the agent fetches the newest backup and continues from there";
-    /// The lease for a read or an upload has expired.
+    /// A download or upload cannot continue, because its temporary reservation on the
+    /// coordinators (lease) has expired.
     LeaseGone = "LEASE_GONE", retry false, exit 4,
         "start the restore or export again; an agent restarts its upload automatically";
-    /// A request was retried after its original result had expired.
+    /// A retry was rejected, because the coordinators no longer know whether the first attempt
+    /// succeeded.
     SessionExpired = "SESSION_EXPIRED", retry false, exit 4,
         "check whether the request took effect, and run the command again if it did not";
     /// A watch cannot resume, because the coordinator no longer has the updates from that log
     /// position.
     UpdatesGone = "UPDATES_GONE", retry false, exit 4,
-        "list the resources again, and restart the watch from that position; see docs/grpc.md";
-    /// The backup lacks a key that its data is encrypted with, so it could not be decrypted.
+        "list the resources again, and restart the watch from the position that the new list \
+         returns; see docs/grpc.md";
+    /// The backup lacks a key that is needed to decrypt its data. The coordinators reject such a
+    /// backup.
     KeyBundleIncomplete = "KEY_BUNDLE_INCOMPLETE", retry false, exit 4,
         "take a full backup: run `strongroom backup now --full` on the agent's host";
     /// Data that the backup needs is not yet stored on a quorum of coordinators.
     BundleNotDurable = "BUNDLE_NOT_DURABLE", retry true, exit 4,
         "check with `strongroom node list` that a quorum of coordinators is running and has free \
          space; agents retry automatically";
-    /// The operation needs a higher feature level, but a coordinator still runs an older version.
+    /// The operation is unavailable until every coordinator runs a version that supports it.
     LevelTooLow = "LEVEL_TOO_LOW", retry false, exit 4,
         "upgrade every coordinator; `strongroom status` shows which ones are outdated; see \
          docs/operations/upgrade.md";
-    /// The clocks jumped, so expiry is paused until an admin confirms the time.
+    /// The request depends on the current time, which is not trusted after a clock jump until an
+    /// admin confirms it.
     TimeFrozen = "TIME_FROZEN", retry false, exit 4,
         "correct the clocks, then run `strongroom fleet confirm-time`";
     /// The data does not match its checksum: it was changed in transit or on disk.
@@ -158,8 +163,9 @@ codes! {
          `version`";
     /// A signature is missing or was not made with the cluster's signing key.
     BadSignature = "BAD_SIGNATURE", retry false, exit 6,
-        "do not trust this data, and try another coordinator; if the cluster has new keys, \
-         compare them with the output of `strongroom agent keys` on the cluster";
+        "do not trust this data, and try another coordinator. If the cluster has a new signing \
+         key, check that `strongroom cluster show NAME -o wide` shows the same fingerprint as \
+         `strongroom agent keys` on the cluster";
     /// The data belongs to another cluster.
     WrongCluster = "WRONG_CLUSTER", retry false, exit 6,
         "check the cluster name; to restore into another Kubernetes cluster, pass `--into-cluster \
@@ -173,7 +179,7 @@ codes! {
         "check whether another process is writing to the listed items, then run the restore again";
     /// The operation only partly succeeded.
     Partial = "PARTIAL", retry false, exit 6,
-        "the output lists what is missing; after a backup, see `skipped.txt` in the agent's \
+        "the output lists the missing items; after a backup, see `skipped.txt` in the agent's \
          state_dir";
     /// The data was encrypted with a different key.
     WrongKey = "WRONG_KEY", retry false, exit 7,
@@ -185,13 +191,14 @@ codes! {
          share of the recovery key";
     /// The key file is truncated.
     KeyTooShort = "KEY_TOO_SHORT", retry false, exit 7,
-        "this key file is truncated; use another copy";
+        "use another copy of the key file";
     /// The operation conflicts with existing data at the restore target, or with a change in
     /// progress.
     Conflict = "CONFLICT", retry false, exit 8,
         "resolve the conflict named in the error; for a restore, `--on-conflict` controls how \
          existing data is handled";
-    /// A backup's data cannot be sent inline with its commit now, and must be uploaded first.
+    /// The coordinators rejected a small backup sent as one request. The agent must upload the
+    /// data separately first.
     UploadFirst = "UPLOAD_FIRST", retry false, exit 8,
         "no action is needed: only agents receive this error, and they handle it automatically";
     /// A disk is full, or has only its reserved space left.
@@ -221,6 +228,10 @@ mod tests {
             assert_eq!(code.as_str().parse(), Ok(*code));
         }
         assert!("NO_SUCH_CODE".parse::<Code>().is_err());
-        assert_eq!(Code::StaleEpoch.meaning(), "A newer agent of the same cluster is active.");
+        assert_eq!(
+            Code::StaleEpoch.meaning(),
+            "The request was rejected, because another agent \
+            for this cluster started more recently."
+        );
     }
 }

@@ -9,22 +9,23 @@ proto_types::finding_kinds! {
     SECRET_REPLACED = "source-neuvector-secret-replaced", Critical, ByPerson,
         "restore the previous Secret before any NeuVector controller restarts and before anyone saves a \
          setting. `strongroom backup history store-secret.json --cluster NAME --kek kek.key -o \
-         wide` prints a command that writes each version to a file. Run the one for the version \
-         from before this finding, and pass the file to `kubectl replace -f`. Afterward, or if NeuVector was reinstalled, run \
+         wide` lists each version with a command that writes it to a file. Run the command for \
+         the last version before this finding, and pass the file to `kubectl replace -f`. Afterward, or if NeuVector was reinstalled, run \
          `strongroom finding clear`";
     /// The Secret `neuvector-store-secret`, which holds NeuVector's encryption keys, was deleted.
-    /// The latest backup contains the copy from the previous backup. A NeuVector controller creates
+    /// The latest backup still contains the deleted Secret. A NeuVector controller creates
     /// a new Secret within seconds, but the new keys cannot decrypt existing fields.
     SECRET_DELETED = "source-neuvector-secret-deleted", Critical, ByItself,
         "restore the Secret before any NeuVector controller restarts: run `strongroom restore --cluster \
          NAME --kek kek.key --to DIR --source SOURCE --include store-secret.json`, then \
          `kubectl create -f DIR/store-secret.json`";
-    /// The Secret `neuvector-store-secret` has the wrong encryption keys. At least one key decrypts
-    /// none of the NeuVector fields that it should. If the previous backup had different keys, the
-    /// latest backup keeps those earlier keys.
+    /// The Secret `neuvector-store-secret` has the wrong encryption keys. One or more keys do
+    /// not match the fields that NeuVector encrypted. If the previous backup had different keys,
+    /// you can still restore those keys from the latest backup.
     SECRET_WRONG = "source-neuvector-secret-wrong", Critical, ByItself,
-        "restore store-secret.json from the last complete backup, and do not save anything in \
-         NeuVector until then. If there is no such backup, re-enter the values listed in \
+        "do not save anything in NeuVector until the Secret is restored. Get it from the last \
+         complete backup with `strongroom restore --point ID --kek kek.key --to DIR --source \
+         SOURCE --include store-secret.json`, and pass that file to `kubectl replace -f`. If there is no such backup, re-enter the values listed in \
          skipped.txt in the agent's state_dir";
     /// The Secret `neuvector-store-secret`, which holds NeuVector's encryption keys, is not in the
     /// cluster or in any backup. If NeuVector's controllers are lost, the encrypted fields cannot
@@ -34,51 +35,57 @@ proto_types::finding_kinds! {
          controllers have the Role neuvector-binding-secret-controller, which lets them create \
          neuvector-store-secret";
     /// The agent lacks permission to read the Secret `neuvector-store-secret`, which holds
-    /// NeuVector's encryption keys. New backups do not capture the live Secret.
+    /// NeuVector's encryption keys. New backups do not contain the current Secret.
     SECRET_UNREAD = "source-neuvector-secret-unread", Critical, ByItself,
         "grant access with `strongroom agent rbac --config agent.toml --kubeconfig ADMIN | \
-         kubectl apply -f -`";
+         kubectl apply -f -`, where ADMIN is a cluster admin's kubeconfig";
     /// The current encryption key in the Secret `neuvector-store-secret` is shorter than 32 bytes.
     /// Running NeuVector controllers keep working, but any controller that starts exits immediately
-    /// with code 254. The Secret's keys are numbered.
+    /// with code 254.
     SECRET_SHORT = "source-neuvector-secret-short", Critical, ByItself,
-        "remove that key from neuvector-store-secret, or add 32 random bytes under the next number";
+        "the data fields of neuvector-store-secret are named 1, 2 and so on, and the highest is \
+         the current key. Remove that field, or add a field with the next number and 32 random \
+         bytes as its value";
     /// Encrypted NeuVector fields are damaged. They were modified, or NeuVector ran with the
     /// wrong encryption key and encrypted them a second time. NeuVector still uses the damaged values as passwords.
     DAMAGED = "source-neuvector-damaged", Critical, ByItself,
         "re-enter the values, or restore the affected settings from the last complete backup with \
-         `strongroom restore --to-neuvector --include PATH`. They are listed in skipped.txt in the agent's state_dir";
+         `strongroom restore --to-neuvector --include PATH`. The damaged fields are listed in \
+         skipped.txt in the agent's state_dir";
     /// NeuVector is older than 5.4.7. It encrypts with a hard-coded key that all installations
     /// share (GHSA-h773-7gf7-9m2x), and strongroom does not restore into it.
     OLD = "source-neuvector-old", Critical, ByItself,
         "upgrade NeuVector to 5.4.7 or later. Existing backups can be restored into the \
          upgraded version";
-    /// NeuVector fields are encrypted with the hard-coded key of the vendor's build, which the
-    /// agent does not have. The fields are backed up, but their decryption was not checked.
+    /// NeuVector fields are encrypted with a hard-coded key that the agent does not have. The
+    /// vendor's builds use a different key than NeuVector's public source code. The fields are backed up, but their decryption was not checked.
     OTHER_BUILD = "source-neuvector-other-build", Warning, ByItself,
-        "upgrade NeuVector to 5.4.7 or later, which re-encrypts these fields with its store Secret";
-    /// Four NeuVector exports in a row were missing configuration sections (endpoints) that are
-    /// never empty.
+        "upgrade NeuVector to 5.4.7 or later, which re-encrypts these fields with the keys in the \
+         Secret neuvector-store-secret";
+    /// Four NeuVector exports in a row were missing configuration sections that every complete
+    /// export has.
     /// This can happen when another operation holds a lock. The latest backup reuses the
     /// previous backup's copy of these sections.
     SHORT = "source-neuvector-short", Warning, ByItself,
         "run another backup. If the problem persists, search the controller logs for `lock`. \
-         The affected endpoints are listed in skipped.txt in the agent's state_dir";
-    /// Four NeuVector exports in a row were missing configuration entries. The entries are in the
-    /// previous backup, and NeuVector's REST API still lists them, although that API can lag after
-    /// large deletions. If an entire configuration section (endpoint) is missing, the latest backup
+         The affected configuration sections are listed in skipped.txt in the agent's state_dir";
+    /// Four NeuVector exports in a row were missing configuration entries. NeuVector's REST API
+    /// still lists these entries, so the exports are probably incomplete. After a large
+    /// deletion, the API may instead be out of date. The previous backup contains the entries.
+    /// If an entire configuration section is missing, the latest backup
     /// reuses the previous backup's copy.
     LOST = "source-neuvector-lost", Warning, ByItself,
         "run another backup. If the problem persists, search the controller logs for `lock`. \
-         The affected endpoints are listed in skipped.txt in the agent's state_dir";
+         The affected configuration sections are listed in skipped.txt in the agent's state_dir";
     /// Four NeuVector exports in a row took 20 seconds or more. They may be incomplete: NeuVector
     /// waits 20 seconds for locked data, then leaves it out.
     SLOW = "source-neuvector-slow", Warning, ByItself,
         "run another backup. If your exports are always this slow, raise this source's \
-         slow_seconds in agent.toml to the duration of your fastest export plus 20 seconds";
+         slow_seconds in agent.toml to the duration of your fastest export plus 20 seconds, so \
+         that an export that waits for a lock is still detected";
     /// The agent has no NeuVector admin API key to include in backups. A full restore replaces all
-    /// of NeuVector's users and API keys with those in the backup. Without an admin API key among
-    /// them, strongroom could not log in again to retry a failed restore. To restore single items,
+    /// of NeuVector's users and API keys with those in the backup. If the backup has no admin
+    /// API key and a restore fails, strongroom cannot log in to retry it. To restore single items,
     /// you would also have to supply credentials yourself.
     NO_ADMIN_KEY = "source-neuvector-no-admin-key", Warning, ByItself,
         "create a non-expiring API key with the admin role (fedAdmin on a primary cluster), and \
@@ -88,9 +95,9 @@ proto_types::finding_kinds! {
     /// existing backups stop working too.
     ADMIN_KEY_ENDS = "source-neuvector-admin-key-ends", Warning, ByItself,
         "create a non-expiring API key and save it in admin_key_file";
-    /// No source of this agent backs up NeuVector's custom resources and CRDs. When you restore its
-    /// configuration, NeuVector keeps a rule that a custom resource defines only if that resource
-    /// exists in the cluster. If you lose the custom resources, you therefore lose their rules too.
+    /// No source of this agent backs up NeuVector's custom resources and CRDs. Some NeuVector
+    /// rules are defined by custom resources. A restore drops such a rule if its custom resource
+    /// is missing from the cluster. If you lose the custom resources, you lose their rules too.
     RESOURCES_NOT_KEPT = "source-neuvector-resources-not-kept", Warning, ByItself,
         "add a \"kubernetes\" source for the same cluster that includes neuvector.com/**, \
          CustomResourceDefinition, and the neuvector-init ConfigMap and Secret";
@@ -105,7 +112,7 @@ proto_types::finding_kinds! {
     SECRET_ROTATED = "source-neuvector-secret-rotated", Info, ByItself,
         "no action is needed. If you keep a separate copy of the Secret, update it: the old \
          copy cannot decrypt newly saved settings";
-    /// NeuVector's policy is configured manually. The vendor recommends managing it with custom
+    /// NeuVector's policy is configured only through its console or REST API. The vendor recommends managing it with custom
     /// resources.
     NO_RESOURCES = "source-neuvector-no-resources", Info, ByItself,
         "export groups and admission rules as YAML from the NeuVector console, commit them to \

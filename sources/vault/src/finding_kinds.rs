@@ -5,25 +5,26 @@ proto_types::finding_kinds! {
     /// stored, but the backup is marked as failed. Vault itself may stay sealed after its next
     /// restart.
     KEYS_WRONG = "source-vault-keys-wrong", Critical, ByItself,
-        "after a rekey, save the new unseal keys in the unsealer's key store or in `keys_file`. \
-         To test keys against a snapshot, run `strongroom vault verify`. The agent log shows \
-         the required key generation";
+        "after a rekey, save the new unseal keys where the agent reads them: in KubeVault's \
+         unseal key Secret, or in the file that `keys_file` in agent.toml names. \
+         To test keys against a snapshot, run `strongroom vault verify`. The agent's log \
+         identifies the set of unseal keys that the snapshot needs";
     /// The unseal keys are correct, but part of the Vault snapshot cannot be decrypted, so Vault's
     /// storage is damaged. The snapshot is stored, but the backup is marked as failed.
     DAMAGED = "source-vault-damaged", Critical, ByItself,
         "protect the newest complete backup with `strongroom backup hold`, then check Vault's \
          log and disks";
-    /// Vault is not backed up, because its storage backend does not support snapshots. Only Raft
-    /// and Consul do; `backend: postgresql`, for example, does not.
+    /// Vault is not backed up, because its storage backend does not support snapshots. Snapshots
+    /// need the Raft or Consul backend. For example, `backend: postgresql` is not supported.
     BACKEND = "source-vault-backend", Critical, ByItself,
-        "dump Vault's database with a `command` source, and list its unseal Secret in `keys` of \
-         the Kubernetes source. Alternatively, migrate to Raft with `vault operator migrate`";
-    /// The AppBinding is a `RemoteRelay` to a Vault in another cluster, so this agent does not back
-    /// it up.
+        "in agent.toml, add a `command` source that dumps Vault's database. To back up the unseal \
+         keys too, add their Secret to the `keys` setting of the Kubernetes source. Alternatively, migrate to Raft with `vault operator migrate`";
+    /// This agent does not back up a Vault, because that Vault runs in another cluster. The
+    /// source's KubeVault AppBinding only relays to it (`RemoteRelay`).
     RELAY = "source-vault-relay", Warning, ByItself,
         "remove the source from this agent.toml, and add it to the agent in the cluster that \
          runs the Vault";
-    /// Vault uses auto-unseal, or has namespaces with their own seals. The snapshot is intact, but
+    /// Vault uses auto-unseal, or some Vault namespaces have their own seals. The snapshot is intact, but
     /// the agent cannot check that it can be decrypted. Without the seal key, the snapshot cannot
     /// be restored.
     SEAL_UNREADABLE = "source-vault-seal-unreadable", Warning, ByItself,
@@ -34,7 +35,7 @@ proto_types::finding_kinds! {
     /// but its decryption was not checked.
     KEYS_OUT_OF_REACH = "source-vault-keys-out-of-reach", Warning, ByItself,
         "set `keys_file` to a file with the unseal keys, or apply the permissions that \
-         `strongroom agent rbac` prints. The agent log shows the cause";
+         `strongroom agent rbac` prints. The agent's log shows the cause";
     /// The VaultServer has `terminationPolicy: WipeOut`, and no backup contains its unseal keys.
     /// Deleting the VaultServer deletes the only copy of the keys, after which no snapshot can be
     /// decrypted.

@@ -19,7 +19,8 @@ pub struct RbacArgs {
     /// Kubeconfig for API discovery [default: the one in the agent config, or KUBECONFIG]
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
-    /// If the config covers several Kubernetes clusters, use the cluster of this source
+    /// Name of a source in agent.toml. Selects the Kubernetes cluster if the sources point to
+    /// several
     #[arg(long, value_name = "NAME")]
     pub source: Option<String>,
     /// Name of the ServiceAccount, its role and its role binding

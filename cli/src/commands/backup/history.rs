@@ -22,14 +22,14 @@ use crate::output::{TextTable, count, is_wide};
   strongroom backup history secret/db -n shop --cluster harbour --kek kek.key -o wide
   # List the changes to the ConfigMaps of one application
   strongroom backup history cm -l app=web --cluster harbour --kek kek.key
-  # Search export files for a file
+  # Show the history of one file in two exported backups
   strongroom backup history policies/admin.hcl --from monday.srx --from friday.srx --kek kek.key")]
 pub struct HistoryArgs {
     /// A Kubernetes object (secret/db, `secret db` or core/Secret/shop/db), a kind, or the path of a file
     /// or directory
     #[arg(value_name = "OBJECT", required = true, num_args = 1..=2)]
     pub object: Vec<String>,
-    /// The cluster whose backups to search; required if there is more than one
+    /// The cluster whose backups to search; required if there are several clusters
     #[arg(long, value_name = "NAME", conflicts_with = "from")]
     pub cluster: Option<String>,
     /// Search this export file instead of the coordinators; repeatable

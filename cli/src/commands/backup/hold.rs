@@ -25,7 +25,8 @@ pub struct HoldArgs {
     /// The backup ID, such as harbour@12
     #[arg(value_name = "CLUSTER@NUMBER", value_parser = point_name)]
     pub point: PointName,
-    /// A duration such as 90d, or a date such as 2027-06-30, which includes that day; at most ten years
+    /// A duration such as 90d, or the last day of the hold, such as 2027-06-30. The maximum is
+    /// ten years
     #[arg(long, value_name = "DURATION|TIME")]
     pub until: String,
 }

@@ -17,8 +17,8 @@ use crate::output::count;
 /// Selects backups when no backup ID is given.
 #[derive(Debug, Args)]
 pub struct ChoiceArgs {
-    /// A backup ID, or a cluster name for its newest backup. With --offline, a cluster name selects
-    /// the newest backup that is fully stored in DATA_DIR [default with --offline: every cluster]
+    /// A backup ID, or a cluster name for its newest backup. With --offline, backups for which
+    /// that coordinator lacks some data are skipped [default with --offline: every cluster]
     #[arg(value_name = "CLUSTER[@NUMBER]")]
     pub cluster: Option<String>,
     /// Export the newest backup committed at or before this time; a date alone means the end of that day

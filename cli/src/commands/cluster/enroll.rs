@@ -37,18 +37,18 @@ pub struct EnrollArgs {
     /// still valid are kept
     #[arg(long, value_name = "DIR", requires = "file", conflicts_with = "name")]
     pub out: Option<PathBuf>,
-    /// Label for retention policies to select. Separate several with commas, or repeat the flag
+    /// Label to set on the cluster. Retention policies select clusters by label. Separate several with commas, or repeat the flag
     #[arg(long = "label", value_name = "KEY=VALUE", conflicts_with = "again")]
     pub labels: Vec<String>,
-    /// Re-enroll a registered cluster. It keeps its ID and backups. Its agents' current
-    /// certificates are revoked when the token is used
+    /// Re-enroll a registered cluster. It keeps its ID and backups. The previous agent's
+    /// certificate is revoked when the token is used
     #[arg(long)]
     pub again: bool,
     /// Lifetime of the token, such as 90s, 2h or 7d
     #[arg(long, value_name = "TIME", default_value = "2h", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
-    /// The fleet's recovery.pub. Enrollment fails if the coordinators present a different recovery
-    /// key [default: the one in --operator-dir]
+    /// The fleet's public recovery key. Enrollment fails if the coordinators report a different
+    /// public key [default: recovery.pub in --operator-dir]
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 }
@@ -84,8 +84,8 @@ pub struct TokenArgs {
     /// Lifetime of the token, such as 90s, 2h or 7d
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = datetime::parse_duration_ms)]
     pub expires: u64,
-    /// The fleet's recovery.pub. Enrollment fails if the coordinators present a different recovery
-    /// key [default: the one in --operator-dir]
+    /// The fleet's public recovery key. Enrollment fails if the coordinators report a different
+    /// public key [default: recovery.pub in --operator-dir]
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 }

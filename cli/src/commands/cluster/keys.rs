@@ -37,7 +37,8 @@ pub struct PinArgs {
     /// Name of the cluster
     pub name: String,
     /// Fingerprint of the signing key, from `strongroom agent enroll` or `strongroom agent keys` on
-    /// the cluster. Do not copy it from the coordinators, because that verifies nothing
+    /// the cluster. Do not copy the fingerprint from the coordinators: a compromised coordinator
+    /// could report a false one
     #[arg(long, value_name = "HEX")]
     pub fingerprint: String,
 }

@@ -23,7 +23,7 @@ pub struct RecoverArgs {
     /// Make this coordinator the only voter. Use this only if quorum is permanently lost
     #[arg(long, required = true)]
     pub force_single: bool,
-    /// Skip the confirmation prompt by passing this coordinator's name from its config
+    /// Skip the confirmation prompt. NAME must match the name in this coordinator's config
     #[arg(long, value_name = "NAME")]
     pub yes_i_lost_the_others: Option<String>,
 }

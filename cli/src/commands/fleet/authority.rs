@@ -11,7 +11,8 @@ use crate::context::Context;
 /// Commands for the fleet's CA.
 #[derive(Debug, Subcommand)]
 pub enum AuthorityCommand {
-    /// Show the current CA and the clients that still depend on the previous one
+    /// Show the current CA, and the coordinators, agents and users that still need the previous
+    /// CA
     #[command(after_help = "Examples:
   # Check the progress of a CA rotation
   strongroom fleet authority status")]

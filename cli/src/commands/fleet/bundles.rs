@@ -26,7 +26,7 @@ pub struct BundlesArgs {
 /// Storage locations for bundles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum BundleLocationArg {
-    /// The disks of a quorum of coordinators
+    /// The coordinators' disks, with a copy on more than half of them
     Disks,
     /// The bucket in the [bucket] section of the coordinators' config
     Bucket,

@@ -16,9 +16,9 @@ use crate::systemd::ServerUnit;
 /// Arguments of `fleet init`.
 #[derive(Debug, Args)]
 pub struct InitArgs {
-    /// Public recovery key (recovery.pub) with which all cluster keys are encrypted.
-    /// --from-snapshot needs the private recovery key instead, to decrypt the fleet's CA: pass the
-    /// private key file here, or use --share
+    /// The recovery.pub file from `strongroom key init`. With --from-snapshot, pass the shares
+    /// instead (--share or --shares). If you saved the private key as a single file, you can
+    /// pass that file here in place of the shares
     #[arg(
         long,
         value_name = "FILE",
@@ -37,8 +37,8 @@ pub struct InitArgs {
         required_unless_present = "from_snapshot"
     )]
     pub name: Option<String>,
-    /// Recreate a fleet that lost all its coordinators, with the ID, name and CA from this
-    /// snapshot. Run `strongroom snapshot restore` afterwards
+    /// Recreate a lost fleet from this coordinator snapshot (see `strongroom snapshot`). The
+    /// fleet keeps its ID, name and CA. Run `strongroom snapshot restore` afterwards
     #[arg(
         long,
         value_name = "FILE",
@@ -46,11 +46,11 @@ pub struct InitArgs {
         conflicts_with = "name"
     )]
     pub from_snapshot: Option<PathBuf>,
-    /// Accept a damaged snapshot if its fleet metadata is intact
+    /// With --from-snapshot, accept a damaged snapshot if the fleet's ID, name and CA are intact
     #[arg(long)]
     pub partial: bool,
-    /// With --from-snapshot, create a test copy while the original fleet is running. Use it to test a
-    /// restore on a network that the agents cannot reach. The test fleet reads the original's
+    /// With --from-snapshot, create a test copy while the original fleet is running. Run the
+    /// copy only on a host that no agent connects to. The test fleet reads the original's
     /// bucket, deletes nothing from it and saves no snapshots
     #[arg(long)]
     pub trial: bool,
@@ -59,7 +59,7 @@ pub struct InitArgs {
     #[arg(long, value_name = "FILE", env = "STRONGROOM_INIT_SETTINGS")]
     pub settings: Option<PathBuf>,
     /// Initial retention policy: a policy file, or `default`. Without a policy, no backup is ever
-    /// pruned. A snapshot contains its own policies
+    /// pruned. Not allowed with --from-snapshot, because the snapshot contains the policies
     #[arg(
         long,
         value_name = "FILE|default",
@@ -85,8 +85,8 @@ pub struct InitArgs {
     /// Name of the coordinator [default: coordinator-ID]
     #[arg(long, value_name = "NAME", env = "STRONGROOM_INIT_NODE_NAME")]
     pub node_name: Option<String>,
-    /// Name of the first user, who gets the admin role [default: admin; with --from-snapshot, a
-    /// name that the lost fleet did not use, such as admin-2]
+    /// Name of the first user, who gets the admin role [default: admin; with --from-snapshot,
+    /// strongroom picks an unused name such as admin-2]
     #[arg(long, value_name = "NAME", env = "STRONGROOM_INIT_OPERATOR")]
     pub operator: Option<String>,
     /// Initialize the fleet if needed, then run the coordinator. Intended for

@@ -19,8 +19,8 @@ pub struct RenewArgs {
     /// Coordinator config file
     #[arg(long, env = "STRONGROOM_CONFIG", value_name = "FILE")]
     pub config: PathBuf,
-    /// Private recovery key file. Pass it to also renew the coordinators' intermediate CA, which
-    /// you must do in the year before that CA expires
+    /// Private recovery key file. Pass it to also renew the coordinators' intermediate CA. This
+    /// is needed if that CA has expired or expires within a year
     #[arg(long, value_name = "FILE", conflicts_with_all = ["share", "shares"])]
     pub recovery_key: Option<PathBuf>,
     #[command(flatten)]

@@ -14,11 +14,12 @@ use crate::output::count;
 /// Arguments of `key verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// Exported backup to decrypt, or a key bundle (the part of a backup that holds its keys)
+    /// Backup file from `strongroom backup export`. Also accepts a key bundle: the file in a
+    /// coordinator's storage that holds a backup's keys
     #[arg(long, value_name = "FILE")]
     pub file: PathBuf,
-    /// File with the encrypted copies of the key that decrypts the key bundle. Required if --file
-    /// is a key bundle
+    /// Only needed if --file is a key bundle: the file that holds that bundle's own key in
+    /// encrypted form. An export already includes it
     #[arg(long, value_name = "FILE")]
     pub wraps: Option<PathBuf>,
     #[command(flatten)]

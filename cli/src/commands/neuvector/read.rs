@@ -21,7 +21,7 @@ use crate::output::TextTable;
 /// Arguments of `neuvector list` and `get`.
 #[derive(Debug, Args)]
 pub struct ReadArgs {
-    /// Export file, or a directory with a restored backup or the files from the controllers'
+    /// NeuVector export file, restored backup directory, or copy of the files on NeuVector's
     /// persistent volume
     file: PathBuf,
     /// Key or prefix, such as object/config/server/ldap1, group/web, rules, rules/3, admission,

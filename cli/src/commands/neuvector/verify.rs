@@ -23,7 +23,7 @@ const FIELDS_LISTED_MAX: usize = 20;
 /// Arguments of `neuvector verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// Export file, or a directory with a restored backup or the files from the controllers'
+    /// NeuVector export file, restored backup directory, or copy of the files on NeuVector's
     /// persistent volume
     file: PathBuf,
     #[command(flatten)]

@@ -27,8 +27,8 @@ pub struct SplitArgs {
 /// Arguments of `neuvector join`.
 #[derive(Debug, Args)]
 pub struct JoinArgs {
-    /// An export file, or a directory with either a restored backup or NeuVector's volume
-    /// contents
+    /// NeuVector export file, restored backup directory, or copy of the files on NeuVector's
+    /// persistent volume
     file: PathBuf,
     /// Output file to create, such as NV.conf.gz
     #[arg(long, value_name = "FILE")]

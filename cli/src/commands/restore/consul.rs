@@ -22,7 +22,8 @@ const VARIABLES: ServerEnvVars = ServerEnvVars {
 #[group(skip)]
 #[command(next_help_heading = "Consul")]
 pub(super) struct ConsulArgs {
-    /// Restore the keys that --include selects ('kv/app/**'), or else the full snapshot
+    /// Restore into Consul: the full snapshot, or only the KV entries that --include selects
+    /// ('kv/app/**')
     #[arg(long)]
     pub(super) to_consul: bool,
     /// Server or agent address [default: CONSUL_HTTP_ADDR, or from the backup]
@@ -31,7 +32,8 @@ pub(super) struct ConsulArgs {
     /// CA certificate [default: CONSUL_CACERT]
     #[arg(long, value_name = "FILE", requires = "to_consul")]
     consul_ca: Option<PathBuf>,
-    /// Token file [default: CONSUL_HTTP_TOKEN, or the backed-up bootstrap token]
+    /// File with a Consul token [default: the token in CONSUL_HTTP_TOKEN, or the backed-up
+    /// bootstrap token]
     #[arg(long, value_name = "FILE", requires = "to_consul")]
     consul_token_file: Option<PathBuf>,
 }

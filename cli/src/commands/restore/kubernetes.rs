@@ -36,7 +36,8 @@ pub(crate) struct KubernetesArgs {
     /// Kubeconfig context [default: the current context]
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
-    /// Confirm a restore into a different cluster, by repeating its name from the kubeconfig
+    /// Allow restoring into a cluster other than the backed-up one. NAME is the target's cluster
+    /// name in the kubeconfig
     #[arg(long, value_name = "NAME")]
     pub(super) into_cluster: Option<String>,
     /// Make the agent at this socket take a new backup before objects are overwritten

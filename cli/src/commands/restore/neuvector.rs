@@ -18,19 +18,23 @@ use super::kubernetes::KubernetesArgs;
 #[group(skip)]
 #[command(next_help_heading = "NeuVector")]
 pub(super) struct NeuVectorArgs {
-    /// Restore the items that --include selects (group/web, rules/3), or else everything
+    /// Restore into NeuVector: everything, or only the items that --include selects (group/web,
+    /// rules/3)
     #[arg(long)]
     pub(super) to_neuvector: bool,
-    /// Use the REST API, which does not log users out. Restored items may get new IDs
+    /// Keep NeuVector users logged in; by default, a restore logs them out. Restored items may
+    /// get new IDs
     #[arg(long, requires = "to_neuvector")]
     keep_sessions: bool,
-    /// Do not recreate NeuVector custom resources that exist only in newer backups
+    /// Do not take NeuVector custom resources from a newer backup. By default, if the cluster
+    /// has lost all of them, they come from the latest backup that has any
     #[arg(long, requires = "to_neuvector")]
     without_newer_resources: bool,
     /// NeuVector's namespace [default: from the backup]
     #[arg(long, value_name = "NAME", requires = "to_neuvector")]
     neuvector_namespace: Option<String>,
-    /// Controller address, https://HOST:PORT [default: from the backup, or the pods]
+    /// NeuVector controller address, https://HOST:PORT [default: the backed-up address if there
+    /// is one and the cluster is the same, otherwise the pod IPs]
     #[arg(long, value_name = "URL", value_delimiter = ',', requires = "to_neuvector")]
     neuvector_address: Vec<String>,
     /// CA certificate [default: trust only the certificate in the NeuVector controllers' Secret]
@@ -39,7 +43,7 @@ pub(super) struct NeuVectorArgs {
     /// File with an admin API key, as NAME:SECRET [default: credentials from the backup]
     #[arg(long, value_name = "FILE", requires = "to_neuvector")]
     neuvector_key_file: Option<PathBuf>,
-    /// Password of `admin`, if there is no API key
+    /// File with the password of NeuVector's `admin` user, if there is no API key
     #[arg(long, value_name = "FILE", requires = "to_neuvector")]
     neuvector_password_file: Option<PathBuf>,
     /// How long to wait for controllers to start [default: 5m]

@@ -25,7 +25,7 @@ const VARIABLES: ServerEnvVars = ServerEnvVars {
 #[group(skip)]
 #[command(next_help_heading = "Vault")]
 pub(super) struct VaultArgs {
-    /// Restore the secrets that --include selects, or else the full snapshot
+    /// Restore into Vault: the full snapshot, or only the secrets that --include selects
     #[arg(long)]
     pub(super) to_vault: bool,
     /// Vault address; list every node for a full restore [default: VAULT_ADDR, or from the backup]
@@ -38,19 +38,19 @@ pub(super) struct VaultArgs {
     /// CA certificate [default: VAULT_CACERT]
     #[arg(long, value_name = "FILE", requires = "to_vault")]
     vault_ca: Option<PathBuf>,
-    /// Token file [default: VAULT_TOKEN, or the backed-up root token]
+    /// File with a Vault token [default: the token in VAULT_TOKEN, or the backed-up root token]
     #[arg(long, value_name = "FILE", requires = "to_vault")]
     vault_token_file: Option<PathBuf>,
-    /// Unseal keys that the backup lacks (repeatable)
+    /// File with Vault's unseal keys, if the backup lacks them (repeatable)
     #[arg(long, value_name = "FILE", requires = "to_vault")]
     vault_keys: Vec<PathBuf>,
-    /// Write the unseal keys and root token of a full restore to this new file
+    /// In a full restore, write the restored Vault's unseal keys and root token to this new file
     #[arg(long, value_name = "FILE", requires = "to_vault")]
     keys_to: Option<PathBuf>,
-    /// Secret version to restore, even a deleted one [default: the newest]
+    /// Version of the Vault secret to restore, even a deleted one [default: the newest]
     #[arg(long, value_name = "NUMBER", requires = "to_vault", value_parser = clap::value_parser!(u64).range(1..))]
     secret_version: Option<u64>,
-    /// Allow restoring into a different Vault
+    /// Allow restoring into a Vault other than the backed-up one
     #[arg(long, requires = "to_vault")]
     into_other_vault: bool,
 }

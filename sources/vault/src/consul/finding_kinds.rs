@@ -5,5 +5,6 @@ proto_types::finding_kinds! {
     /// Rebuilt servers need these keys to communicate with the remaining Consul agents, so the
     /// backup is incomplete.
     GOSSIP_KEY = "source-consul-gossip-key", Warning, ByItself,
-        "add keyring = \"read\" to the token's ACL policy. The agent log shows Consul's response";
+        "add keyring = \"read\" to the token's ACL policy. The agent's log shows Consul's \
+         response";
 }
