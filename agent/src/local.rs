@@ -405,7 +405,11 @@ impl LocalAgent for LocalAgentService {
         });
         let end = stream::once(async move {
             end.await.unwrap_or_else(|_| {
-                Err(ApiError::new(Code::Internal, "the backup task ended without a result").into())
+                Err(ApiError::new(
+                    Code::Internal,
+                    "the agent stopped running the requested backup without reporting a result",
+                )
+                .into())
             })
         });
         Ok(Response::new(Box::pin(futures::StreamExt::chain(events, end))))

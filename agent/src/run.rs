@@ -51,8 +51,8 @@ pub enum AgentError {
     Metrics { address: std::net::SocketAddr, source: metrics_exporter_prometheus::BuildError },
     /// The agent was re-enrolled for a different cluster with the same name.
     #[error(
-        "the agent's new certificate is for a cluster that was registered again with a new ID: \
-         restart the agent"
+        "this cluster was enrolled again under the same name and has a new cluster ID: restart \
+         the agent to use its new certificate"
     )]
     Registered,
     /// The agent must not continue.

@@ -41,7 +41,10 @@ pub struct AuthorityKeyOwner {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuthorityError {
     /// The magic bytes do not match.
-    #[error("not an encrypted CA key: pass the fleet's authority.sealed file or a snapshot")]
+    #[error(
+        "the file does not contain the encrypted CA key: pass the fleet's authority.sealed file, \
+         or a coordinator snapshot"
+    )]
     NotOne,
     /// The format version is not supported.
     #[error(

@@ -18,7 +18,7 @@ pub enum SealError {
     #[error("cannot write the bundle")]
     Write(#[source] io::Error),
     /// A blob exceeds the size limit.
-    #[error("a blob of {found} bytes exceeds the limit of {limit}: split it into smaller blobs")]
+    #[error("a chunk of {found} bytes exceeds the limit of {limit}: split it into smaller chunks")]
     BlobTooLarge {
         /// Size of the blob in bytes.
         found: usize,
@@ -26,18 +26,18 @@ pub enum SealError {
         limit: usize,
     },
     /// There are more records than a header can count.
-    #[error("a bundle holds at most {} blobs: start a new bundle", u32::MAX)]
+    #[error("a bundle holds at most {} chunks: start a new bundle", u32::MAX)]
     TooManyBlobs,
     /// There are more DEKs than a header can list.
     #[error(
-        "a keyring holds at most {MAX_DEK_IDS} data keys: remove those that no retained backup \
-         needs"
+        "cannot encrypt the backup: it uses more than the limit of {MAX_DEK_IDS} data keys (the \
+         keys that encrypt a cluster's items)"
     )]
     TooManyDeks,
     /// The identity and the keyring have different lineages.
     #[error(
-        "cannot encrypt the bundle: it is for key lineage {identity}, but the agent's keys are \
-         from lineage {keyring}"
+        "cannot encrypt the backup: the agent's signing key and its encryption keys belong to \
+         different key chains (lineage {identity} and lineage {keyring})"
     )]
     Lineage {
         /// Lineage of the keyring.
@@ -47,7 +47,8 @@ pub enum SealError {
     },
     /// A blob was encrypted for a newer bundle format.
     #[error(
-        "the blob was encrypted for bundle format version {}, but this bundle has version {}",
+        "cannot write the backup data: a chunk was encrypted for format version {}, but the file \
+         being written uses version {}",
         blob.number(),
         bundle.number()
     )]
@@ -102,7 +103,7 @@ pub enum OpenError {
         bytes: u64,
     },
     /// The bundle has the wrong kind.
-    #[error("found a {} bundle, but expected a {} bundle", found.as_str(), expected.as_str())]
+    #[error("the backup data is of the wrong type: found a {} bundle, but expected a {} bundle", found.as_str(), expected.as_str())]
     WrongKind {
         /// The expected kind.
         expected: BundleKind,
@@ -135,8 +136,8 @@ pub enum OpenError {
     },
     /// A backup is marked as unchanged without a valid signature from the cluster.
     #[error(
-        "the coordinator reports this backup as identical to backup {since}, but that report is \
-         not signed by the cluster, so it may be forged: try another coordinator"
+        "the coordinator reports that the requested backup is identical to backup {since}. That \
+         report is not signed by the cluster and may be forged: try another coordinator"
     )]
     BadStatement {
         /// The earlier backup that it claims to equal.
@@ -163,8 +164,8 @@ pub enum OpenError {
     },
     /// A known sequence number was returned with a different manifest.
     #[error(
-        "the backup history has forked: backup {sequence} differs from the one that this machine \
-         saw earlier (its manifest ID changed from {known} to {offered}); try another coordinator"
+        "the backup history has forked: backup {sequence} has different contents than when this \
+         machine last saw it (content ID {known} then, {offered} now); try another coordinator"
     )]
     Forked {
         /// Sequence number of the backup.
@@ -192,14 +193,13 @@ pub enum OpenError {
     },
     /// The record does not match its blob reference.
     #[error(
-        "a chunk of backup data (blob {0}) is damaged or missing from its bundle: download the \
-         bundle again"
+        "a chunk of backup data (ID {0}) is damaged or missing: download the backup data again"
     )]
     Blob(BlobId),
     /// The blob decrypts, but uses an encoding that this version does not support.
     #[error(
-        "a chunk of backup data (blob {0}) was written by a newer version of strongroom: upgrade \
-         to that version or later"
+        "a chunk of backup data (ID {0}) was written by a newer version of strongroom: upgrade to \
+         that version or later"
     )]
     NewerBlob(BlobId),
     /// A record of a manifest, key bundle or wrapped keys file uses an unsupported encoding.
@@ -230,17 +230,20 @@ pub enum OpenError {
     },
     /// The keyring does not have the DEK.
     #[error(
-        "cannot decrypt the data: the key bundle does not contain data key {0}; use the key \
-         bundle of the same backup"
+        "cannot decrypt the data: it needs data key {0}, which is not among the keys stored with \
+         this backup"
     )]
     UnknownDek(DekId),
     /// The key bundle does not have a secret that the backup needs.
-    #[error("the key bundle does not contain secret {0}: use the key bundle of the same backup")]
+    #[error(
+        "the backup needs a key or credential of one of its sources (ID {0}), which is not among \
+         the keys stored with this backup"
+    )]
     MissingSecret(BlobId),
     /// The KEK does not decrypt the wrapped keys.
     #[error(
-        "this cluster key belongs to another cluster or has been rotated (the backup needs key \
-         generation {0})"
+        "this cluster key belongs to another cluster or has been rotated (the backup needs \
+         generation {0} of its cluster's key)"
     )]
     WrongKek(Generation),
     /// The wrong recovery key was provided.
@@ -255,9 +258,9 @@ pub enum OpenError {
     },
     /// The wrapped keys are encrypted to a recovery key other than the pinned one.
     #[error(
-        "the backup's keys are encrypted with recovery key {found}, but the trusted recovery key \
-         is {expected}: compare both fingerprints with `strongroom key status`, and enroll again \
-         if the fleet's recovery key was rotated"
+        "the backup's keys are encrypted with recovery key {found}, but this machine trusts \
+         recovery key {expected}. Compare both fingerprints with `strongroom key status`. If \
+         the fleet's recovery key was rotated, enroll this machine again"
     )]
     NotThePinnedRecoveryKey {
         /// The pinned key.
@@ -267,8 +270,8 @@ pub enum OpenError {
     },
     /// The wrapped keys belong to another key bundle.
     #[error(
-        "cannot decrypt this backup: its stored keys belong to a different backup (expected key \
-         bundle {expected}, found {found})"
+        "cannot decrypt this backup: the keys that came with it belong to a different backup \
+         (they are for key bundle {found}, not key bundle {expected})"
     )]
     WrongWraps {
         /// The key bundle being decrypted.

@@ -28,7 +28,9 @@ pub enum ManifestError {
         what: &'static str,
     },
     /// A list is not sorted by source and path, or has a duplicate key.
-    #[error("{list} {index} of the manifest is out of order or duplicated")]
+    #[error(
+        "the backup's item index is invalid: {list} number {index} is out of order or duplicated"
+    )]
     Order {
         /// "item" or "removed item".
         list: &'static str,
@@ -42,10 +44,13 @@ pub enum ManifestError {
         what: &'static str,
     },
     /// The totals do not match the items.
-    #[error("the manifest's totals do not match its items")]
+    #[error("the totals in the backup's item index do not match its items")]
     Totals,
     /// A delta was merged with a manifest other than its base.
-    #[error("the incremental manifest is based on manifest {expected}, not {found}")]
+    #[error(
+        "the incremental backup builds on item index {expected}, but was combined with item index \
+         {found}"
+    )]
     WrongBase {
         /// The base that the delta names.
         expected: BundleId,

@@ -112,8 +112,8 @@ pub enum ShareError {
     NotAShare,
     /// The input has a character outside the alphabet.
     #[error(
-        "the share is damaged: group {group} contains an invalid character (count the groups of \
-         six characters that follow {START}; they never contain b, i, o, 1 or punctuation)"
+        "the share is damaged: group {group} contains an invalid character (groups have six \
+         characters and start after {START}). A group never contains b, i, o, 1 or punctuation"
     )]
     Character {
         /// One-based index of the character group.
@@ -133,8 +133,8 @@ pub enum ShareError {
     TooLong,
     /// The checksum is invalid, but changing one character would make it valid.
     #[error(
-        "the share is damaged: its checksum does not match; if only one character is wrong, it is \
-         in group {group} (count the groups of six characters that follow {START})"
+        "the share is damaged: its checksum does not match. If only one character is wrong, it is \
+         in group {group} (groups have six characters and start after {START})"
     )]
     OneCharacter {
         /// One-based index of the character group.
@@ -153,7 +153,10 @@ pub enum ShareError {
     )]
     Version(u8),
     /// The checksum is valid, but a field is out of range.
-    #[error("the share is not valid: its {what} is out of range, so strongroom did not create it")]
+    #[error(
+        "the share is not valid: its {what} is out of range. This is not a share that strongroom \
+         created"
+    )]
     Contents {
         /// Name of the field.
         what: &'static str,

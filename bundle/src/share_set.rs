@@ -15,8 +15,8 @@ use crate::wraps::RngAdapter;
 /// The threshold or the number of shares is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "cannot split the key into {threshold} of {total} shares: the threshold must be between \
-     {MIN_THRESHOLD} and the number of shares, which is at most {MAX_SHARES}"
+    "cannot split the recovery key into {threshold} of {total} shares: the threshold must be \
+     between {MIN_THRESHOLD} and the number of shares, which is at most {MAX_SHARES}"
 )]
 pub struct SplitError {
     /// The requested threshold.
@@ -92,8 +92,8 @@ pub enum CombineError {
     },
     /// The shares are well formed, but reconstruct a different key.
     #[error(
-        "the shares (set {set}) reconstruct the wrong key, {found}: at least one share has been \
-         altered"
+        "at least one share has been altered: the shares (set {set}) reconstruct the wrong key, \
+         with fingerprint {found}"
     )]
     OtherKey {
         /// The shares' set.
@@ -103,8 +103,8 @@ pub enum CombineError {
     },
     /// The shares are well formed, but reconstruct the key only if one of them is left out.
     #[error(
-        "share {index} (set {set}) has been altered: it does not match the other shares, which \
-         reconstruct the key without it"
+        "share {index} (set {set}) has been altered: it does not match the other shares. Leave it \
+         out: the other shares can reconstruct the key without it"
     )]
     OddOne {
         /// Zero-based input position of that share.

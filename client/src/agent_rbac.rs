@@ -50,8 +50,9 @@ pub async fn objects(
         .or_else(of_neuvector)
         .ok_or_else(|| {
             Error::usage(
-                "the config has no matching source that uses the Kubernetes API (a source of kind \
-                 \"kubernetes\" or \"neuvector\", or one with an app_binding)",
+                "cannot generate RBAC rules: the config has no matching source that uses the \
+                 Kubernetes API. Only sources of kind \"kubernetes\" or \"neuvector\", and \
+                 Vault sources with an app_binding setting, use it",
             )
             .with_remedy("select a source with --source")
         })?;

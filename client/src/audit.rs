@@ -85,8 +85,8 @@ fn does_not_continue(before: &AuditPositionView) -> Error {
     Error::new(
         Code::Rollback,
         format!(
-            "the audit log does not continue from entry {} of the --continues file: the fleet's \
-             log was replaced, or is older than that file",
+            "the audit log does not continue from entry {}, where the --continues file ends. \
+             Either the fleet's log was replaced, or it is older than that file",
             before.number
         ),
     )
@@ -239,7 +239,7 @@ impl Client {
         if nodes.iter().all(|node| node.verdict == "unreachable") {
             return Err(Error::new(
                 Code::Unavailable,
-                "none of the queried coordinators responded",
+                "cannot verify the audit log: none of the queried coordinators responded",
             ));
         }
         if let Some(before) = before.filter(|before| before.number > 0) {
@@ -279,8 +279,12 @@ impl Client {
         let broken = |what: &str| Error::new(Code::Damaged, format!("the export {what}"));
         loop {
             let message = tokio::time::timeout(IDLE_TIMEOUT, stream.message()).await;
-            let silent =
-                |_| ApiError::new(Code::Unavailable, "timed out waiting for the coordinator");
+            let silent = |_| {
+                ApiError::new(
+                    Code::Unavailable,
+                    "timed out waiting for the coordinator to send the audit log",
+                )
+            };
             let Some(message) = message.map_err(silent)?.map_err(ApiError::from)? else { break };
             match (message.part, &mut writer) {
                 (Some(Part::Opening(opening)), None) => {

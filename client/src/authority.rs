@@ -47,7 +47,8 @@ async fn get_authority(client: &Client) -> Result<v1::GetAuthorityResponse> {
     if said.root.is_empty() {
         return Err(Error::new(
             Code::InvalidConfig,
-            "this fleet's certificates are issued by an external CA",
+            "strongroom does not manage this fleet's CA: the certificates are issued by an \
+             external CA",
         )
         .with_remedy("rotate them with the tool that issued them"));
     }

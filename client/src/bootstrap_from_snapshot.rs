@@ -32,8 +32,8 @@ pub fn seed(
         Error::new(
             Code::InvalidConfig,
             format!(
-                "{} contains no CA because its fleet was not initialized with `strongroom fleet \
-                 init`",
+                "cannot initialize a fleet from the snapshot {}: it contains no CA, because the \
+                 original fleet was not initialized with `strongroom fleet init`",
                 escape::path(snapshot)
             ),
         )
@@ -81,8 +81,9 @@ pub async fn require_lost(seed: &FleetSeed, found: &RestorableSnapshot, env: &En
     Err(Error::new(
         Code::Conflict,
         format!(
-            "the fleet is not lost: a quorum of its coordinators is still running: {}. Nothing \
-             was initialized",
+            "cannot initialize a replacement fleet: the original fleet is not lost, because a \
+             quorum of its coordinators is still running. These responded: {}. Nothing was \
+             initialized",
             there.join(", ")
         ),
     )

@@ -116,8 +116,11 @@ pub async fn initialize_fleet(
         }
         (None, Some(name)) => {
             let public = options.recovery_key.as_deref().ok_or_else(|| {
-                Error::usage("a new fleet needs only the public recovery key")
-                    .with_remedy("pass recovery.pub with --recovery-key, and omit the shares")
+                Error::usage(
+                    "--recovery-key is missing: a new fleet needs only the public recovery key, \
+                     not its shares",
+                )
+                .with_remedy("pass recovery.pub with --recovery-key, and omit the shares")
             })?;
             let recovery = key_files::recovery_public(public)?;
             let operator = operator.unwrap_or(DEFAULT_ADMIN_NAME).to_owned();

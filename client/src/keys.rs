@@ -434,8 +434,8 @@ impl Client {
             return Err(Error::new(
             Code::WrongKey,
             format!(
-                "the fleet's recovery key {} is not linked by signed key rotations to the key \
-                 that you passed ({})",
+                "cannot verify the fleet's recovery key {}: no signed key rotations lead to it \
+                 from the key that you passed ({})",
                 newest.fingerprint(),
                 held.fingerprint()
             ),

@@ -29,7 +29,13 @@ pub fn open<const N: usize>(
         saved.iter().filter(|_| named.is_empty()).filter_map(|saved| saved.secret.as_ref());
     let opener = FieldDecryptor::of(named.iter().chain(beside));
     let exports: Vec<Export> = saved.into_iter().map(|saved| saved.export).collect();
-    let lost = |_| Error::new(Code::Internal, "an input file was not read");
+    let lost = |_| {
+        Error::new(
+            Code::Internal,
+            "the number of NeuVector exports that were read differs from the number of input \
+             files",
+        )
+    };
     Ok((exports.try_into().map_err(lost)?, opener))
 }
 

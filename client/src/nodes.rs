@@ -32,9 +32,9 @@ fn resolve_node(status: &v1::GetStatusResponse, wanted: &str) -> Result<u64> {
     let found = matching.next();
     if matching.next().is_some() {
         return Err(Error::usage(format!(
-            "{wanted:?} is ambiguous: it is the ID of one node and the name of another"
+            "{wanted:?} is ambiguous: it is the ID of one coordinator and the name of another"
         ))
-        .with_remedy("pass the ID of the node with that name"));
+        .with_remedy("pass the ID of the coordinator with that name"));
     }
     drop(matching);
     found.ok_or_else(|| {
@@ -124,7 +124,9 @@ impl Client {
             }),
             _ => Err(Error::new(
                 Code::Unavailable,
-                format!("node {node_id} stopped reporting progress before the scrub finished"),
+                format!(
+                    "coordinator {node_id} stopped reporting progress before the scrub finished"
+                ),
             )
             .with_remedy("check `strongroom status`, then run the scrub again")),
         }
@@ -251,8 +253,8 @@ impl Client {
             return Err(Error::new(
                 Code::DeadlineExceeded,
                 format!(
-                    "the new address of node {node_id} is recorded, but has not reached all \
-                 coordinators yet"
+                    "the new address of coordinator {node_id} is recorded, but has not reached \
+                     all coordinators yet"
                 ),
             )
             .with_remedy(

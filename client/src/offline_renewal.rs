@@ -136,8 +136,11 @@ fn sealed_root(config: &Config, files: &AuthorityFiles) -> Result<(Vec<u8>, Vec<
     let offline = OfflineDataDir::open(&config.data_dir)?;
     let authority = offline.authority();
     authority.map(|(root, sealed)| (root.to_vec(), sealed.to_vec())).ok_or_else(|| {
-        Error::new(Code::InvalidConfig, "the fleet's state contains no CA")
-            .with_remedy("run this command on the host where the fleet was initialized")
+        Error::new(
+            Code::InvalidConfig,
+            "cannot renew the certificate: this coordinator's data directory contains no CA",
+        )
+        .with_remedy("run this command on the host where the fleet was initialized")
     })
 }
 

@@ -149,7 +149,8 @@ impl Client {
         if delay_ms < now.delay_ms {
             if floor && !now.floor {
                 return Err(Error::usage(
-                    "cannot set --floor and shorten the delay at the same time",
+                    "cannot shorten the delay for pending changes and set its permanent minimum \
+                     (--floor) in one command",
                 )
                 .with_remedy(
                     "set --floor with the current delay first, then request the shorter delay",

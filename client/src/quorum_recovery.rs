@@ -78,7 +78,11 @@ pub async fn force_single(
     if typed.trim() != plan.member.name {
         return Err(Error::new(
             Code::Conflict,
-            format!("{:?} is not the name of this coordinator: nothing was changed", typed.trim()),
+            format!(
+                "the recovery was not confirmed, so nothing was changed: you entered {:?}, which \
+                 is not the name of this coordinator",
+                typed.trim()
+            ),
         )
         .with_remedy("to confirm the recovery, run the command again and enter the exact name"));
     }
@@ -94,8 +98,8 @@ fn require_recovery_needed(plan: &ForcedRecoveryPlan, there: &[ResponsivePeer]) 
         return Err(Error::new(
             Code::Conflict,
             format!(
-                "cannot recover this coordinator: its history has diverged from the other \
-                 coordinators, and some of those are still running (node {}). Nothing was changed",
+                "cannot recover this coordinator while others are still running (coordinator {}), \
+                 because its Raft log has diverged from theirs. Nothing was changed",
                 nodes.join(", ")
             ),
         )
@@ -105,7 +109,7 @@ fn require_recovery_needed(plan: &ForcedRecoveryPlan, there: &[ResponsivePeer]) 
         return Err(Error::new(
             Code::Conflict,
             format!(
-                "recovery is not needed: a quorum is available (node {} responded). Nothing was \
+                "recovery is not needed: a quorum is available (coordinator {} responded). Nothing was \
                  changed",
                 nodes.join(", ")
             ),

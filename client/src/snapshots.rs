@@ -209,7 +209,12 @@ impl SnapshotStream {
             return first;
         }
         let message = tokio::time::timeout(IDLE_TIMEOUT, self.rest.message()).await;
-        let silent = |_| ApiError::new(Code::Unavailable, "timed out waiting for the leader");
+        let silent = |_| {
+            ApiError::new(
+                Code::Unavailable,
+                "timed out waiting for the leader to send the snapshot",
+            )
+        };
         message.map_err(silent)?.map_err(ApiError::from)
     }
 }

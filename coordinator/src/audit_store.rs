@@ -33,7 +33,7 @@ pub(crate) enum AuditSegmentFault {
 
 /// An error that identifies an unreadable segment.
 #[derive(Debug, thiserror::Error)]
-#[error("audit log segment {segment} (entries {} to {}): {lack}", first_entry_number(*segment), last_entry_number(*segment))]
+#[error("cannot use audit log segment {segment} (entries {} to {}): {lack}", first_entry_number(*segment), last_entry_number(*segment))]
 pub(crate) struct AuditSegmentError {
     pub(crate) segment: u64,
     /// The position and hash at which the segment must end.

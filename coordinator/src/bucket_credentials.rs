@@ -87,7 +87,7 @@ impl BucketCredentialsTracker {
         if said.settings.options.is_empty() {
             return Err(ApiError::new(
                 Code::InvalidConfig,
-                "the credentials file contains no credentials",
+                "the bucket credentials file contains no credentials",
             ));
         }
         let bucket = Bucket::open(&said.settings, tokio::runtime::Handle::current())

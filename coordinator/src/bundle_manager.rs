@@ -158,7 +158,8 @@ impl BundleManagerInner {
             Err(ApiError::new(
                 Code::Busy,
                 format!(
-                    "backup data (bundle {}) is already being written to node {}; try again",
+                    "backup data (bundle {}) is already being written to coordinator {}; try \
+                     again",
                     bundle.short(),
                     self.this
                 ),

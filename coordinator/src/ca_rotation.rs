@@ -134,7 +134,13 @@ async fn fetch_and_adopt(
         }
     }
     let next = found.ok_or_else(|| {
-        ApiError::new(Code::Unavailable, format!("no coordinator has provided CA {number} yet"))
+        ApiError::new(
+            Code::Unavailable,
+            format!(
+                "cannot finish the CA rotation yet: no other coordinator has sent the new CA \
+                 (number {number}) to this one"
+            ),
+        )
     })?;
     authority.adopt(env, next).await
 }

@@ -59,8 +59,8 @@ fn finding_command(
     is_from(taken, RAISE_FROM).then(|| {
         let ConnectionUsage { held, max } = taken;
         let message = format!(
-            "node {this} has {held} open connections{whose}; it rejects new connections at the \
-             limit of {max}"
+            "coordinator {this} has {held} open connections{whose}; it rejects new connections at \
+             the limit of {max}"
         );
         finding.raise(message).into()
     })

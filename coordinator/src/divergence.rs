@@ -15,10 +15,10 @@ pub(crate) fn error(node: NodeId, reason: &str) -> ApiError {
     ApiError::new(
         Code::Damaged,
         format!(
-            "node {node} stopped because its history has diverged from the other coordinators: \
-             {reason}. This happens when coordinators are restored from old disk images. Do not \
-             delete its data directory, which may hold the only copy of the newest backups. Stop \
-             all coordinators and follow {RUNBOOK}"
+            "coordinator {node} stopped because its history has diverged from the other \
+             coordinators: {reason}. This happens when coordinators are restored from old disk \
+             images. Do not delete its data directory, which may hold the only copy of the \
+             newest backups. Stop all coordinators and follow {RUNBOOK}"
         ),
     )
 }
@@ -26,7 +26,11 @@ pub(crate) fn error(node: NodeId, reason: &str) -> ApiError {
 /// Marks the data directory as diverged and returns the error to exit with.
 pub(crate) async fn record(env: &Env, home: &DataDir, reason: String) -> ApiError {
     let (error, home) = (error(home.identity().node, &reason), home.clone());
-    tracing::error!(event = "history_diverged", reason, "stopping to protect this node's data");
+    tracing::error!(
+        event = "history_diverged",
+        reason,
+        "stopping to protect this coordinator's data"
+    );
     let marked = env.blocking("mark-diverged", move || history::mark_diverged(&home, &reason));
     match marked.await {
         Ok(Ok(())) => {}

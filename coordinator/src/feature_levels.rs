@@ -38,9 +38,9 @@ impl FeatureLevelRange {
             return Err(ApiError::new(
                 Code::UnsupportedVersion,
                 format!(
-                    "coordinator {peer} is too old for this fleet (it supports feature levels up \
-                     to {}, and level {needed} is required); upgrade it, or remove \
-                     upgrade.level_max from its config",
+                    "coordinator {peer} is too old for this fleet; upgrade it. If its config \
+                     limits the feature level with upgrade.level_max, remove that setting. It \
+                     supports feature levels up to {}, but feature level {needed} is required",
                     theirs.max
                 ),
             ));
@@ -49,9 +49,9 @@ impl FeatureLevelRange {
             return Err(ApiError::new(
                 Code::UnsupportedVersion,
                 format!(
-                    "this coordinator is too old to work with coordinator {peer} (which requires \
-                     at least feature level {}, while this one supports up to {}); upgrade this \
-                     coordinator",
+                    "this coordinator is too old to work with coordinator {peer}; upgrade this \
+                     coordinator. Coordinator {peer} requires at least feature level {}, but \
+                     this one supports only up to {}",
                     theirs.min, self.max
                 ),
             ));
@@ -73,8 +73,8 @@ impl FeatureLevelRange {
         Err(ApiError::new(
             Code::UnsupportedVersion,
             format!(
-                "this coordinator is too old for the fleet (the fleet is at feature level \
-                 {active}, and this coordinator supports only up to {}); {why}",
+                "this coordinator is too old for the other coordinators (they are at feature \
+                 level {active}, and this coordinator supports only up to {}); {why}",
                 self.max
             ),
         ))

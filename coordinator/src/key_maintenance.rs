@@ -49,7 +49,7 @@ fn erasures(state: &State, now: LogTime) -> Option<Command> {
         let finding = FindingHandle::new(&KEYS_NOT_ERASED, FindingScope::Fleet, act);
         let due = is_late.then(|| {
             finding.raise(format!(
-                "the keys of the deleted cluster {} may still be on the disks of nodes {}",
+                "the keys of the deleted cluster {} may still be on the disks of coordinators {}",
                 row.name,
                 silent.join(", ")
             ))

@@ -120,10 +120,10 @@ impl OfflineDataDir {
                 return Err(ApiError::new(
                     Code::Damaged,
                     format!(
-                        "cannot rebuild the state from {}: it has no intact Raft snapshot, and \
-                         the start of its log was purged. Use another coordinator's data \
-                         directory. Keep this one: its backup data can replace damaged copies in \
-                         the other",
+                        "cannot rebuild the coordinators' state from {}: it has no intact Raft \
+                         snapshot, and the oldest Raft log entries were already deleted. Use \
+                         another coordinator's data directory. Do not delete the damaged \
+                         directory: its backup data can replace damaged copies elsewhere",
                         path.display()
                     ),
                 ));
@@ -138,7 +138,8 @@ impl OfflineDataDir {
             return Err(ApiError::new(
                 Code::PointNotFound,
                 format!(
-                    "{} contains no fleet: this coordinator never took part in a backup",
+                    "the data directory {} contains no backups: its coordinator was never part of \
+                     an initialized fleet",
                     path.display()
                 ),
             ));

@@ -113,7 +113,7 @@ fn open_blocking(config: &Config, machine: StorageBackends) -> Result<OpenedStor
             path = %snapshot.path.display(),
             error = error_chain(&snapshot.error),
             "quarantined a damaged Raft snapshot and recovered from the log; a finding will be \
-             raised once the node is up"
+             raised once the coordinator is up"
         );
     }
     let options = BundleOptions { reserve_bytes };

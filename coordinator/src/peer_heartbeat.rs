@@ -194,7 +194,9 @@ impl PeerHeartbeat {
         let Some((node, _)) = recent.find(|(_, answer)| answer.lacks_room) else { return Ok(()) };
         Err(ApiError::new(
             Code::UploadFirst,
-            format!("node {node} is low on disk space; upload the bundles before the commit"),
+            format!(
+                "coordinator {node} is low on disk space; upload the bundles before the commit"
+            ),
         ))
     }
 

@@ -146,7 +146,7 @@ impl PeerHeartbeatLoop<'_> {
             self.check_unreachable(&view, &known).await,
         ] {
             if let Err(error) = acted {
-                tracing::debug!(%error, "cannot act on all peer heartbeat results; will retry");
+                tracing::debug!(%error, "cannot act on all heartbeat results; will retry");
             }
         }
     }
@@ -430,7 +430,7 @@ impl PeerHeartbeatLoop<'_> {
                 target_node = target.get(),
                 own_median_micros = voters[&this].syncs.median_micros,
                 target_median_micros = voters[&target].syncs.median_micros,
-                "transferring leadership because this node's disk is slow"
+                "transferring leadership because this coordinator's disk is slow"
             );
             self.raft.hand_over_to(target).await?;
         }

@@ -70,14 +70,18 @@ pub(crate) fn check_peer_identity(
     if get(FLEET) != fleet.to_string() {
         return Err(ApiError::new(
             Code::WrongFleet,
-            format!("the calling peer belongs to another fleet; this is fleet {}", fleet.short()),
+            format!(
+                "the calling coordinator belongs to another fleet; this is fleet {}",
+                fleet.short()
+            ),
         ));
     }
     if get(FROM) != certified.to_string() {
         return Err(ApiError::new(
             Code::PermissionDenied,
             format!(
-                "the caller claims to be node {}, but its certificate is for node {certified}",
+                "the caller claims to be coordinator {}, but its certificate is for coordinator \
+                 {certified}",
                 get(FROM)
             ),
         ));
@@ -86,8 +90,8 @@ pub(crate) fn check_peer_identity(
         return Err(ApiError::new(
             Code::InvalidArgument,
             format!(
-                "the request is for node {}, but this is node {this}; check the addresses in \
-                 `members`",
+                "the request is for coordinator {}, but this is coordinator {this}; check the \
+                 addresses in `members`",
                 get(TO)
             ),
         ));

@@ -116,16 +116,17 @@ fn examine_data_dir(
     if has_gap {
         return Err(ApiError::new(
             Code::Damaged,
-            "cannot rebuild the state from this directory: the start of the log was purged, and \
-             no intact Raft snapshot covers the purged entries",
+            "cannot rebuild the coordinators' state from this directory: the oldest Raft log \
+             entries were already deleted, and no intact Raft snapshot contains them. Use \
+             another coordinator's data directory",
         ));
     }
     let (Some(last), Some(member)) = (last, members.remove(&this)) else {
         return Err(ApiError::new(
             Code::Conflict,
             format!(
-                "nothing to recover: according to its data directory, node {this} never joined \
-                 the fleet"
+                "nothing to recover: according to its data directory, coordinator {this} never \
+                 joined the fleet"
             ),
         ));
     };
@@ -135,8 +136,8 @@ fn examine_data_dir(
     if state.fleet().is_none() {
         return Err(ApiError::new(
             Code::Conflict,
-            "the fleet was never initialized; wipe the data directories and start the \
-             coordinators again",
+            "nothing to recover: the fleet was never initialized. To start over, empty the \
+             data_dir of every coordinator, then start the coordinators again",
         ));
     }
     // A bundle in the bucket is not lost, even though it is not on this disk.
@@ -281,7 +282,13 @@ pub async fn force(
         // Clear the marker before writing the log. After a crash in between, the node repeats its
         // history check.
         storage::history::clear_divergence(&home).map_err(|error| {
-            ApiError::new(Code::LocalIo, format!("cannot remove the DIVERGED marker: {error}"))
+            ApiError::new(
+                Code::LocalIo,
+                format!(
+                    "cannot remove the DIVERGED file, which marks this coordinator's Raft log as \
+                     diverged, from the data directory: {error}"
+                ),
+            )
         })?;
         Ok((store, made))
     };

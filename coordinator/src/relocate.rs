@@ -56,9 +56,9 @@ pub async fn announce(config: &Config, env: &Env, address: &str) -> Result<(), A
             return Err(ApiError::new(
                 Code::Unavailable,
                 format!(
-                    "no leader among the other coordinators accepted the new address ({last}); \
-                     stop this coordinator so that another becomes the leader, and check that a \
-                     quorum is running"
+                    "cannot record the new address: none of the other coordinators accepted it as \
+                     the leader ({last}). Stop this coordinator, because it may be the leader \
+                     itself, and check that a quorum of coordinators is running"
                 ),
             ));
         }

@@ -241,7 +241,8 @@ async fn serve(
         () = ca_rotation::watch_ca_rotation(&env, authority.as_deref(), &raft, &peers) => {
             Ok("the CA update task stopped")
         }
-        () = peer_monitor::run_heartbeats(&env, &raft, &peers, config.findings) => Ok("the peer heartbeat task stopped"),
+        () = peer_monitor::run_heartbeats(&env, &raft, &peers, config.findings) => Ok("the \
+            heartbeat task stopped"),
         () = raft.peer_heartbeat().marks().save_periodically(&env, &home) => Ok("the log position tracking task stopped"),
         () = connections::watch(&raft, doors, &held) => Ok("the connection monitor stopped"),
         () = keeper.scrub_periodically(&env, config.scrub) => Ok("the scrub task stopped"),

@@ -133,7 +133,10 @@ fn relative_to_median(statuses: &mut [v1::NodeStatus]) {
 /// Returns the internal error for an outcome that the command should never produce. This indicates
 /// a bug.
 fn unexpected(outcome: &Outcome) -> ApiError {
-    ApiError::new(Code::Internal, format!("unexpected result from the state machine: {outcome:?}"))
+    ApiError::new(
+        Code::Internal,
+        format!("internal error: the request returned an unexpected result: {outcome:?}"),
+    )
 }
 
 /// Returns the error for an agent whose cluster is not in the state. A fleet without clusters is
@@ -142,8 +145,9 @@ fn unknown_cluster_error(state: &State) -> ApiError {
     if state.restore().is_some() || state.clusters().next().is_none() {
         return ApiError::new(
             Code::Unavailable,
-            "the fleet has no clusters: it was just initialized, or a snapshot is being restored; \
-             the agent will resume when its cluster exists",
+            "the fleet has no clusters yet, because it was just initialized or a snapshot is \
+             being restored. The agent resumes automatically once its cluster is registered or \
+             restored",
         );
     }
     ApiError::new(
@@ -155,7 +159,10 @@ fn unknown_cluster_error(state: &State) -> ApiError {
 fn missing_after_write_error(what: &str) -> ApiError {
     ApiError::new(
         Code::Internal,
-        format!("the {what} is missing from the state right after it was written"),
+        format!(
+            "internal error: the {what} is missing from the coordinator's replicated state right \
+             after it was written"
+        ),
     )
 }
 

@@ -171,7 +171,7 @@ pub enum SnapshotFileError {
         what: String,
     },
     /// The format version is from a newer release or predates the first release.
-    #[error("the snapshot has version {found}: {}", if *found < VERSION_WITHOUT_AUDIT {
+    #[error("cannot read the snapshot, because it has format version {found}: {}", if *found < VERSION_WITHOUT_AUDIT {
         "no strongroom release writes or reads this version"
     } else {
         "use a newer strongroom"
@@ -183,7 +183,7 @@ pub enum SnapshotFileError {
     /// The state has a feature level that this version does not support.
     #[error(
         "the snapshot was saved by a newer version of strongroom (it needs feature level {found}, \
-         and this version supports up to level {}): use a newer strongroom",
+         and this version supports up to feature level {}): use a newer strongroom",
         Level::NEWEST
     )]
     Level {
@@ -197,14 +197,15 @@ pub enum SnapshotFileError {
     CutShort,
     /// `seal.json` is missing.
     #[error(
-        "the snapshot has no final leader confirmation, so the leader may have changed while the \
-         snapshot was being saved; save it again"
+        "the snapshot may be out of date: the coordinator did not confirm that it was still the \
+         leader when it finished saving; save it again"
     )]
     Unsealed,
     /// The state exceeds the size that can be restored.
     #[error(
-        "the coordinators' state is {}, but a snapshot can only be restored up to {}; split the \
-         clusters across several fleets, or delete clusters that you no longer need",
+        "the coordinators' state is too large to restore from a snapshot: its size is {}, and the \
+         limit is {}. Split the clusters across several fleets, or delete clusters that you no \
+         longer need",
         ByteCount::new(*bytes),
         ByteCount::new(limits::RESTORE_BYTES_MAX)
     )]

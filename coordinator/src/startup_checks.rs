@@ -111,10 +111,10 @@ pub(crate) async fn check_empty_data_dir(
         Some((node, _)) => Err(ApiError::new(
             Code::Damaged,
             format!(
-                "the data directory of node {this} is empty, but node {node} reports that node \
-                 {this} was an active member: the disk was lost or data_dir is wrong. Correct \
-                 data_dir. If the data is gone, do not start this node under its old ID; rejoin \
-                 as a new node"
+                "the data directory of coordinator {this} is empty, but coordinator {node} \
+                 reports that coordinator {this} was an active member: the disk was lost or \
+                 data_dir is wrong. Correct data_dir. If the data is gone, do not start this \
+                 coordinator under its old ID; rejoin as a new coordinator"
             ),
         )),
     }
@@ -140,11 +140,11 @@ pub(crate) async fn check_not_rolled_back(
     Err(ApiError::new(
         Code::Damaged,
         format!(
-            "the data directory of node {this} ends at log entry {last}, but node {other} reports \
-             that node {this} acknowledged entry {}: the directory was damaged or rolled back, \
-             for example to a disk snapshot. Restore the newer data. If it is gone, do not start \
-             the node under its old ID; rejoin as a new node. If most coordinators were rolled \
-             back, follow {RUNBOOK}",
+            "the data directory of coordinator {this} was damaged or rolled back, for example to \
+             a disk snapshot. It ends at log entry {last}, but coordinator {other} reports \
+             that coordinator {this} acknowledged entry {}. Restore the newer data. If it is \
+             gone, do not start this coordinator under its old ID; rejoin as a new \
+             coordinator. If most coordinators were rolled back, follow {RUNBOOK}",
             answer.caller_log_index
         ),
     ))
@@ -156,9 +156,10 @@ pub(crate) fn removed_error(this: NodeId) -> ApiError {
         Code::PermissionDenied,
         format!(
             "coordinator {this} was removed from the fleet, and its ID cannot be reused. To reuse \
-             this host, move its config directory and data_dir away, then run the join command \
-             that `strongroom node token` prints. With an external CA, add it with `strongroom \
-             node add` and start it under its new ID"
+             this host, first move its config directory and data_dir away. Then run the join \
+             command that `strongroom node token` prints. If the fleet uses an external CA, \
+             instead add a new coordinator with `strongroom node add` and start it under its \
+             new ID"
         ),
     )
 }

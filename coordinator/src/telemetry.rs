@@ -30,62 +30,62 @@ const SYNC_SECONDS: Metric = Metric {
 proto::metric_names! {
     /// All coordinator metrics, except those shared with agents.
     METRICS + SYNC_SECONDS;
-    PROPOSALS Counter "strongroom_raft_proposals_total" "Commands handled by this node as leader, by command and result.";
-    LEADER Gauge "strongroom_raft_is_leader" "1 if this node is the leader and has a quorum.";
-    HAS_LEADER Gauge "strongroom_raft_has_leader" "1 if this node is in contact with a leader, or is the leader and has a quorum.";
-    VOTERS Gauge "strongroom_raft_voters" "Number of voting coordinators known to this node.";
+    PROPOSALS Counter "strongroom_raft_proposals_total" "Commands handled by this coordinator as leader, by command and result.";
+    LEADER Gauge "strongroom_raft_is_leader" "1 if this coordinator is the leader and has a quorum.";
+    HAS_LEADER Gauge "strongroom_raft_has_leader" "1 if this coordinator is in contact with a leader, or is the leader and has a quorum.";
+    VOTERS Gauge "strongroom_raft_voters" "Number of voting coordinators known to this coordinator.";
     VOTERS_READY Gauge "strongroom_raft_voters_ready" "Voters that are reachable and caught up, including the leader; 0 on followers.";
     TERM Gauge "strongroom_raft_term" "Current Raft term.";
-    LAST_LOG Gauge "strongroom_raft_last_log_index" "Index of the last entry in this node's log.";
-    APPLIED Gauge "strongroom_raft_applied_index" "Index of the last entry this node applied.";
+    LAST_LOG Gauge "strongroom_raft_last_log_index" "Index of the last entry in this coordinator's log.";
+    APPLIED Gauge "strongroom_raft_applied_index" "Index of the last entry this coordinator applied.";
     APPLY_SECONDS Histogram "strongroom_raft_apply_seconds" "Time to apply and publish one batch of log entries.";
-    LEADER_CHANGES Counter "strongroom_raft_leader_changes_total" "Leader changes this node has seen.";
-    UPLOADS Counter "strongroom_uploads_total" "Bundles that this node received from agents, by result.";
-    UPLOAD_BYTES Counter "strongroom_upload_bytes_total" "Encrypted bytes that this node received from agents.";
+    LEADER_CHANGES Counter "strongroom_raft_leader_changes_total" "Leader changes this coordinator has seen.";
+    UPLOADS Counter "strongroom_uploads_total" "Bundles that this coordinator received from agents, by result.";
+    UPLOAD_BYTES Counter "strongroom_upload_bytes_total" "Encrypted bytes that this coordinator received from agents.";
     UPLOAD_SECONDS Histogram "strongroom_upload_seconds" "Time from the first byte of a bundle until a quorum has stored it.";
-    STORED Counter "strongroom_bundles_stored_total" "Bundles fsynced by this node, by `way` (upload, log, repair, bucket).";
-    POINTS Counter "strongroom_points_committed_total" "Backups committed through this node.";
-    POINTS_REMOVED Counter "strongroom_points_removed_total" "Backups that this node pruned as leader.";
-    NEWEST_POINT Gauge "strongroom_newest_point_timestamp_seconds" "Commit time of a cluster's newest complete backup, as applied on this node, by cluster name (in `cluster` and `member_cluster`); the registration time if there is none; NaN after the cluster is deleted.";
+    STORED Counter "strongroom_bundles_stored_total" "Bundles fsynced by this coordinator, by `way` (upload, log, repair, bucket).";
+    POINTS Counter "strongroom_points_committed_total" "Backups committed through this coordinator.";
+    POINTS_REMOVED Counter "strongroom_points_removed_total" "Backups that this coordinator pruned as leader.";
+    NEWEST_POINT Gauge "strongroom_newest_point_timestamp_seconds" "Commit time of a cluster's newest complete backup, as applied on this coordinator, by cluster name (in `cluster` and `member_cluster`); the registration time if there is none; NaN after the cluster is deleted.";
     PROVED_POINT Gauge "strongroom_cluster_newest_proved_point_timestamp_seconds" "Commit time of a cluster's newest complete backup that has no lost bundles, by `member_cluster`; 0 if there is none.";
     CLUSTER_POINTS Gauge "strongroom_cluster_points" "Retained backups, by `member_cluster`.";
     CLUSTER_BYTES Gauge "strongroom_cluster_stored_bytes" "Encrypted size of a cluster's backups, excluding replicas, by `member_cluster`.";
     CLUSTER_FINDINGS Gauge "strongroom_cluster_findings" "Open findings of a cluster, by `member_cluster` and severity.";
-    AGENT_SEEN Gauge "strongroom_cluster_agent_seen_timestamp_seconds" "Time at which a cluster's agent last contacted this node or committed a backup, by `member_cluster`; 0 if never. An agent contacts only one node, so use the maximum.";
+    AGENT_SEEN Gauge "strongroom_cluster_agent_seen_timestamp_seconds" "Time at which a cluster's agent last contacted this coordinator or committed a backup, by `member_cluster`; 0 if never. An agent contacts only one coordinator, so use the maximum.";
     FINDINGS_STANDING Gauge "strongroom_findings_standing" "Open findings, by kind, severity and scope (`member_cluster`, `peer`, or neither for the fleet); absent until the first is raised, 0 after the last is cleared.";
-    FINDINGS Gauge "strongroom_findings" "Open findings, by severity (info, warning, critical), as applied on this node.";
-    BUNDLES Gauge "strongroom_bundles" "Bundles stored on this node.";
-    BUNDLE_BYTES Gauge "strongroom_bundle_bytes" "Size of the bundles stored on this node.";
+    FINDINGS Gauge "strongroom_findings" "Open findings, by severity (info, warning, critical), as applied on this coordinator.";
+    BUNDLES Gauge "strongroom_bundles" "Bundles stored on this coordinator.";
+    BUNDLE_BYTES Gauge "strongroom_bundle_bytes" "Size of the bundles stored on this coordinator.";
     DISK_FREE Gauge "strongroom_disk_free_bytes" "Free bytes on the data directory's disk; 0 if it is almost out of inodes.";
     DISK_SIZE Gauge "strongroom_disk_size_bytes" "Size of the data directory's disk.";
-    DISK_RESERVE Gauge "strongroom_disk_reserve_bytes" "Free bytes below which this node rejects bundles.";
+    DISK_RESERVE Gauge "strongroom_disk_reserve_bytes" "Free bytes below which this coordinator rejects bundles.";
     DISK_FILES Gauge "strongroom_disk_free_files" "Free inodes on the data directory's disk; NaN if the file system does not report them.";
     SCRUBBED Counter "strongroom_scrub_bundles_total" "Bundles checked by scrubbing, by result (good, damaged, missing).";
-    REPAIRED Counter "strongroom_repairs_total" "Bundles fetched from a peer, by result.";
-    UNDER_REPLICATED Gauge "strongroom_bundles_missing" "Bundles that backups need and that are missing on this node.";
-    READ_BYTES Counter "strongroom_read_bytes_total" "Encrypted bytes that clients read from this node.";
+    REPAIRED Counter "strongroom_repairs_total" "Bundles fetched from another coordinator, by result.";
+    UNDER_REPLICATED Gauge "strongroom_bundles_missing" "Bundles that backups need and that are missing on this coordinator.";
+    READ_BYTES Counter "strongroom_read_bytes_total" "Encrypted bytes that clients read from this coordinator.";
     SNAPSHOT_AGE Gauge "strongroom_snapshot_age_seconds" "Time since the last successful scheduled snapshot; absent before the first.";
     SNAPSHOT_TIME Gauge "strongroom_snapshot_timestamp_seconds" "Time of the last successful scheduled snapshot; 0 before the first.";
-    SNAPSHOT_SCHEDULED Gauge "strongroom_snapshot_scheduled" "1 if this node's config has a snapshot schedule.";
-    SNAPSHOT_BYTES Gauge "strongroom_snapshot_bytes" "Size of the last scheduled snapshot that this node saved.";
+    SNAPSHOT_SCHEDULED Gauge "strongroom_snapshot_scheduled" "1 if this coordinator's config has a snapshot schedule.";
+    SNAPSHOT_BYTES Gauge "strongroom_snapshot_bytes" "Size of the last scheduled snapshot that this coordinator saved.";
     SNAPSHOT_SECONDS Histogram "strongroom_snapshot_save_seconds" "Time to save a scheduled snapshot and read it back.";
-    SNAPSHOTS Counter "strongroom_snapshots_total" "Scheduled snapshots that this node tried to save, by result.";
+    SNAPSHOTS Counter "strongroom_snapshots_total" "Scheduled snapshots that this coordinator tried to save, by result.";
     REQUESTS Counter "strongroom_requests_total" "gRPC requests, by method and code.";
     REQUEST_SECONDS Histogram "strongroom_request_seconds" "Duration of gRPC requests, by method.";
-    REJECTED Counter "strongroom_raft_proposals_rejected_total" "Commands that this node rejected or failed to commit as leader, by reason (the error code).";
+    REJECTED Counter "strongroom_raft_proposals_rejected_total" "Commands that this coordinator rejected or failed to commit as leader, by reason (the error code).";
     QUORUM_ACK_AGE Gauge "strongroom_raft_quorum_ack_age_seconds" "Time since a quorum last acknowledged this leader; 0 on followers.";
     LAG Gauge "strongroom_raft_lag_entries" "Replication lag in log entries, by peer; 0 on followers.";
-    RAFT_SNAPSHOT_AGE Gauge "strongroom_raft_snapshot_age_seconds" "Age of this node's newest Raft snapshot; 0 if there is none.";
-    RAFT_SNAPSHOT_TIME Gauge "strongroom_raft_snapshot_timestamp_seconds" "Time of this node's newest Raft snapshot; 0 if there is none.";
-    QUORUM_ACK_TIME Gauge "strongroom_raft_quorum_ack_timestamp_seconds" "Time at which a quorum last acknowledged this node as leader; 0 if never since it started.";
-    ELECTIONS Counter "strongroom_raft_elections_total" "Elections of this node, by event (started, won).";
+    RAFT_SNAPSHOT_AGE Gauge "strongroom_raft_snapshot_age_seconds" "Age of this coordinator's newest Raft snapshot; 0 if there is none.";
+    RAFT_SNAPSHOT_TIME Gauge "strongroom_raft_snapshot_timestamp_seconds" "Time of this coordinator's newest Raft snapshot; 0 if there is none.";
+    QUORUM_ACK_TIME Gauge "strongroom_raft_quorum_ack_timestamp_seconds" "Time at which a quorum last acknowledged this coordinator as leader; 0 if never since it started.";
+    ELECTIONS Counter "strongroom_raft_elections_total" "Elections of this coordinator, by event (started, won).";
     CLOCK_OFFSET Gauge "strongroom_clock_offset_seconds" "A coordinator's clock minus log time, by peer; 0 on followers.";
-    LEVEL Gauge "strongroom_level" "The fleet's active feature level, as applied on this node.";
-    AUDIT_ENTRIES Counter "strongroom_audit_entries_total" "Audit events that this node recorded as leader, by outcome (accepted, refused).";
-    AUDIT_HEAD Gauge "strongroom_audit_head_number" "Number of the last audit event applied on this node.";
-    AUDIT_SEGMENTS Counter "strongroom_audit_segments_total" "Closed audit log segments that failed verification on this node, by result (damaged, missing, repaired).";
-    UNAUTHENTICATED Counter "strongroom_unauthenticated_refusals_total" "Requests that this node rejected before authentication.";
-    CONNECTIONS_REFUSED Counter "strongroom_connections_refused_total" "Connections that this node rejected because too many were open.";
+    LEVEL Gauge "strongroom_level" "The fleet's active feature level, as applied on this coordinator.";
+    AUDIT_ENTRIES Counter "strongroom_audit_entries_total" "Audit events that this coordinator recorded as leader, by outcome (accepted, refused).";
+    AUDIT_HEAD Gauge "strongroom_audit_head_number" "Number of the last audit event applied on this coordinator.";
+    AUDIT_SEGMENTS Counter "strongroom_audit_segments_total" "Closed audit log segments that failed verification on this coordinator, by result (damaged, missing, repaired).";
+    UNAUTHENTICATED Counter "strongroom_unauthenticated_refusals_total" "Requests that this coordinator rejected before authentication.";
+    CONNECTIONS_REFUSED Counter "strongroom_connections_refused_total" "Connections that this coordinator rejected because too many were open.";
 }
 
 /// Registers the metrics' descriptions and units. Call it once, after installing the recorder.
@@ -294,7 +294,7 @@ pub(crate) fn peer_copy_failed(bundle: BundleId, peer: NodeId, error: &proto::Ap
     let Some(times) = FAILED.due(peer) else { return };
     tracing::warn!(
         event = "peer_copy_failed", %bundle, peer = peer.get(), code = error.code().as_str(), times,
-        %error, "failed to replicate a bundle to a peer; it will be repaired later"
+        %error, "failed to replicate a bundle to another coordinator; it will be repaired later"
     );
 }
 

@@ -87,12 +87,15 @@ pub enum PointError {
     },
     #[error("this incremental backup does not match the full backup that it builds on: {0}")]
     Merge(#[from] ManifestError),
-    #[error("the backup's metadata does not match its signed contents: {what}")]
+    #[error(
+        "cannot trust the backup: its metadata does not match the contents that the cluster \
+         signed: {what}"
+    )]
     Contradiction { what: &'static str },
     /// The backup was not signed with the signing key in its keyring.
     #[error(
-        "the backup is signed by key {signer}, but the signing key stored with the backup is \
-         {keyring}"
+        "cannot trust the backup: it should be signed by key {keyring}, which is stored with it, \
+         but it is signed by key {signer}"
     )]
     StrangeSigner {
         /// Fingerprint of the signer.

@@ -23,7 +23,8 @@ const VERSION: u32 = 1;
 pub enum HeadsError {
     /// A file system operation failed.
     #[error(
-        "cannot {what} the file of trusted cluster signing keys, {}: {source}",
+        "cannot {what} {} (the file in which this machine remembers each cluster's signing key): \
+         {source}",
         crate::escape::path(path)
     )]
     Io {
@@ -33,8 +34,10 @@ pub enum HeadsError {
         source: std::io::Error,
     },
     #[error(
-        "the file of trusted cluster signing keys, {}, is damaged ({source}). Replace it with a copy, or move it away to continue. \
-         Without it, this machine cannot detect a rollback until it has seen each cluster again",
+        "{} is damaged ({source}). In this file, this machine remembers each cluster's signing \
+         key and newest backup. Replace it with a copy, or move it away to continue. Without \
+         it, this machine cannot detect a rollback to older backups until it has seen each \
+         cluster again",
         crate::escape::path(path)
     )]
     Damaged { path: PathBuf, source: serde_json::Error },
@@ -58,8 +61,8 @@ pub enum HeadsError {
     },
     /// The name now refers to a different cluster.
     #[error(
-        "the name {name} belonged to cluster {known}, but the coordinator now serves data of cluster \
-         {offered} under it; try another coordinator"
+        "the coordinator returned a different cluster for the name {name}: its ID is {offered}, \
+         but this machine knows it as {known}; try another coordinator"
     )]
     OtherCluster {
         name: String,

@@ -293,8 +293,11 @@ pub trait PointStore: Send + Sync + 'static {
 
     /// Protects the backup from deletion until the given log time. Only coordinators support this.
     fn hold(&self, _until: LogTime) -> BoxFuture<'_, Result<(), StoreError>> {
-        let refused =
-            ApiError::new(Code::InvalidArgument, "only backups stored by coordinators can be held");
+        let refused = ApiError::new(
+            Code::InvalidArgument,
+            "cannot place a hold on this backup: only backups stored by coordinators support \
+             holds",
+        );
         Box::pin(async move { Err(refused.into()) })
     }
 

@@ -26,9 +26,10 @@ pub enum StoreError {
     OtherPoint { asked: String, answered: String },
     /// The backup was pruned while it was being read.
     #[error(
-        "cannot finish reading {cluster}@{sequence}: the backup was pruned after its read lease expired, which \
-         happens when a command is paused or cannot reach the coordinators for five minutes; choose another backup \
-         from `strongroom backup list --cluster {cluster}` and run the command again"
+        "cannot finish reading {cluster}@{sequence}: the backup was pruned. A backup that is \
+         being read loses its protection from pruning when the command is paused or cannot \
+         reach the coordinators for five minutes. Choose another backup from `strongroom \
+         backup list --cluster {cluster}` and run the command again"
     )]
     Pruned { cluster: String, sequence: Sequence },
     /// The statement of an unchanged backup has a malformed signature.
@@ -40,7 +41,10 @@ pub enum StoreError {
         again"
     )]
     Stale,
-    #[error("bundle {0} is needed, but the backup does not list it")]
+    #[error(
+        "cannot read the backup: it refers to bundle {0}, but does not list that bundle as part \
+         of its data"
+    )]
     NotListed(BundleId),
     /// The store returned a different number of bytes than requested.
     #[error("bundle {id} ended after {found} bytes; expected {expected}")]

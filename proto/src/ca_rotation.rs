@@ -68,8 +68,9 @@ pub fn resolve_trusted_roots(
     if !believed[said.former.len()] {
         return Err(ApiError::new(
             proto_types::Code::Unauthenticated,
-            "the coordinators present a root certificate that the trusted root did not sign: do \
-             not trust them, and compare their tls/ca.pem with yours",
+            "the coordinators present a new root certificate that is not signed by the CA that \
+             this machine trusts: do not trust these coordinators, and compare their \
+             tls/ca.pem with yours",
         ));
     }
     let mut from_now_on = vec![said.root.clone()];

@@ -62,7 +62,8 @@ pub fn channel_to_any(
         // Split the timeout, so that an address that hangs leaves time for the others.
         let share = deadlines.connect / u32::try_from(addresses.len()).unwrap_or(1).max(1);
         async move {
-            let mut last = std::io::Error::other("there is no address to connect to");
+            let mut last =
+                std::io::Error::other("cannot connect: no coordinator address is configured");
             for address in addresses.iter() {
                 let connecting = connect(&*net, address, tls.clone());
                 match tokio::time::timeout(share, connecting).await {

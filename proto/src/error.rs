@@ -208,7 +208,8 @@ fn describe_tls(error: &rustls::Error) -> ApiError {
         // TLS uses the same alert for an expired and a not yet valid certificate.
         Error::AlertReceived(AlertDescription::CertificateExpired) => ApiError::new(
             Code::Unauthenticated,
-            "this client's certificate has expired, or the coordinator's clock is wrong",
+            "this client's certificate has expired, or the coordinator's clock is wrong: compare \
+             the clocks of both hosts (`date`)",
         ),
         other => ApiError::new(Code::Unauthenticated, format!("TLS failed: {other}")),
     }

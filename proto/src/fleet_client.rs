@@ -361,9 +361,9 @@ impl FleetClient {
         ApiError::new(
             Code::Rollback,
             format!(
-                "the coordinator at {address} belongs to a lost fleet (generation {}) that was \
-                 replaced by a newer one (generation {}): shut down the old coordinators, and \
-                 configure the addresses of the current ones{kept}",
+                "the coordinator at {address} belongs to an old fleet (generation {}) that was \
+                 lost and replaced by a newer one (generation {}). Shut down the old \
+                 coordinators, and configure the addresses of the current ones{kept}",
                 said.number, newest.number
             ),
         )

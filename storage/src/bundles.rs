@@ -184,11 +184,12 @@ pub enum BundleError {
     #[error("this coordinator has no copy of the backup data (bundle {id})")]
     NotFound { id: BundleId },
     /// A write arrived without a preceding `begin`.
-    #[error("no upload of bundle {id} is in progress on this node: start it again")]
+    #[error("no upload of bundle {id} is in progress on this coordinator: start it again")]
     NotBegun { id: BundleId },
     /// A write does not start at the upload's current length.
     #[error(
-        "cannot continue the upload of bundle {id} at offset {offset}: this node has {have} bytes"
+        "cannot continue the upload of bundle {id} at offset {offset}: this coordinator has \
+         {have} bytes"
     )]
     WrongOffset {
         id: BundleId,
@@ -217,7 +218,7 @@ pub enum BundleError {
         found: BundleId,
     },
     /// A stored copy does not match the bundle's ID.
-    #[error("this node's copy of bundle {id} is damaged: its digest is {found}")]
+    #[error("this coordinator's copy of bundle {id} is damaged: its digest is {found}")]
     Damaged {
         /// The expected digest.
         id: BundleId,
@@ -227,7 +228,7 @@ pub enum BundleError {
     /// The object store returned an error or did not respond.
     #[error(transparent)]
     Bucket { source: Box<BucketError> },
-    #[error("this node's copy of bundle {id} has an invalid or unsupported header")]
+    #[error("this coordinator's copy of bundle {id} has an invalid or unsupported header")]
     Header {
         id: BundleId,
         #[source]

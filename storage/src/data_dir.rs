@@ -40,8 +40,8 @@ pub enum DataDirError {
     )]
     InUse { path: PathBuf },
     #[error(
-        "{} is not a coordinator data directory: it has no HOME file; initialize it first, or \
-         correct the path", path.display()
+        "{} is not a coordinator data directory: it has no HOME file (the file that identifies \
+         its coordinator); initialize it first, or correct the path", path.display()
     )]
     NotInitialised { path: PathBuf },
     #[error("{} is already the data directory of {found}", path.display())]
@@ -52,8 +52,8 @@ pub enum DataDirError {
     },
     /// The directory contains data, but its `HOME` file has been lost.
     #[error(
-        "{} contains {part} but no HOME file: refusing to reinitialize a data directory that lost \
-         its identity; {REJOIN}", path.display()
+        "cannot use the data directory {}: it contains {part}, but the file that identifies its \
+         coordinator (named HOME) is missing; {REJOIN}", path.display()
     )]
     Orphaned {
         path: PathBuf,
@@ -81,8 +81,8 @@ pub enum DataDirError {
     },
     /// The recorded upgrade is not one from a lower version to the directory's version.
     #[error(
-        "{} records an unfinished upgrade that this build does not support ({found:?}): run the \
-         newer strongroom that started it", path.display()
+        "a newer strongroom started to upgrade {} and did not finish. This build does not support \
+         that upgrade ({found:?}): run the newer strongroom that started it", path.display()
     )]
     UnknownUpgrade {
         path: PathBuf,

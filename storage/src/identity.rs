@@ -22,5 +22,6 @@ impl fmt::Display for DataDirIdentity {
 
 /// The remedy included in every message about damaged durable state. A node that has lost a vote or
 /// an acknowledged entry must never return under its old ID.
-pub(crate) const REJOIN: &str = "remove this node from the fleet, then rejoin as a new node, with a new ID and an empty data \
+pub(crate) const REJOIN: &str = "remove this coordinator from the fleet, then rejoin as a new \
+    coordinator, with a new ID and an empty data \
      directory; you can keep its bundles for `export`";

@@ -106,12 +106,12 @@ pub enum LogError {
         what: &'static str,
     },
     /// A required file or directory is missing.
-    #[error("the log's {} is missing; {REJOIN}", path.display())]
+    #[error("part of the Raft log is missing: {}; {REJOIN}", path.display())]
     Missing { path: PathBuf },
     /// A segment belongs to another fleet or node.
     #[error(
-        "the log file {} was written by node {found_node} of fleet {found_fleet}: it does not \
-         belong in this data directory", path.display()
+        "the Raft log file {} was written by coordinator {found_node} of fleet {found_fleet}: it \
+         does not belong in this data directory", path.display()
     )]
     WrongIdentity {
         path: PathBuf,
@@ -135,8 +135,8 @@ pub enum LogError {
     /// An earlier write or sync failed. The state of the disk is unknown, so all further writes are
     /// rejected.
     #[error(
-        "the log is read-only after a failed write ({reason}): repair the disk, then restart the \
-         node"
+        "the Raft log is read-only after a failed write ({reason}): repair the disk, then restart \
+         the coordinator"
     )]
     Poisoned {
         /// The first failure.

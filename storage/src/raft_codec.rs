@@ -35,7 +35,7 @@ pub enum CodecError {
         found: u8,
     },
     /// The data is not valid protobuf.
-    #[error("an encoded {what} cannot be read")]
+    #[error("cannot decode a Raft record ({what})")]
     Malformed {
         /// The type being decoded.
         what: &'static str,
@@ -43,7 +43,7 @@ pub enum CodecError {
         source: prost::DecodeError,
     },
     /// The protobuf is valid, but a required field is missing or inconsistent.
-    #[error("an encoded {what} lacks a valid {field}")]
+    #[error("cannot decode a Raft record ({what}): its {field} is missing or invalid")]
     Field {
         /// The type being decoded.
         what: &'static str,

@@ -233,7 +233,10 @@ impl RaftLogStore {
                     EntryLookup::Cached(entry) => Source::Cached(entry.clone()),
                     EntryLookup::OnDisk(location) => {
                         let file = self.log.file(location.segment).ok_or_else(|| {
-                            io::Error::other("a live entry's log segment is not open")
+                            io::Error::other(
+                                "cannot read a Raft log entry: the log file that contains it is \
+                                 not open",
+                            )
                         })?;
                         Source::Disk(file, location)
                     }

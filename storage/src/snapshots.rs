@@ -62,13 +62,13 @@ pub enum SnapshotError {
         #[source]
         source: io::Error,
     },
-    #[error("the snapshot file {} is damaged ({what})", path.display())]
+    #[error("the Raft snapshot file {} is damaged ({what})", path.display())]
     Damaged {
         path: PathBuf,
         /// A description of the damage.
         what: &'static str,
     },
-    #[error("the snapshot file {} is damaged (cannot decode its metadata)", path.display())]
+    #[error("the Raft snapshot file {} is damaged (cannot decode its metadata)", path.display())]
     Meta {
         path: PathBuf,
         #[source]
@@ -76,17 +76,17 @@ pub enum SnapshotError {
     },
     /// The file was written by a newer version of strongroom.
     #[error(
-        "the snapshot file {} has format version {found}, but this build supports version \
+        "the Raft snapshot file {} has format version {found}, but this build supports version \
          {SNAPSHOT_VERSION}: run the newer strongroom that wrote it", path.display()
     )]
     UnsupportedVersion { path: PathBuf, found: u16 },
-    #[error("the snapshot file {} belongs to another fleet ({found})", path.display())]
+    #[error("the Raft snapshot file {} belongs to another fleet ({found})", path.display())]
     WrongFleet { path: PathBuf, found: FleetId },
     /// The state cannot be rebuilt without this file, because the log starts after the previous
     /// snapshot.
     #[error(
-        "cannot rebuild this node's state: {} is missing or damaged, and the log does not reach \
-         back to the previous snapshot; {REJOIN}", path.display()
+        "cannot rebuild this coordinator's state: {} is missing or damaged, and the log does not \
+         reach back to the previous snapshot; {REJOIN}", path.display()
     )]
     Unrecoverable {
         /// The file, or the snapshot directory if there is no file.
@@ -94,7 +94,10 @@ pub enum SnapshotError {
         #[source]
         source: Option<Box<SnapshotError>>,
     },
-    #[error("the received snapshot has digest {found}, but the sender's has {expected}")]
+    #[error(
+        "the Raft snapshot was damaged in transfer: it has digest {found}, but the sender's has \
+         {expected}"
+    )]
     WrongDigest { found: SnapshotDigest, expected: SnapshotDigest },
 }
 

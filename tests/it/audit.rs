@@ -325,7 +325,7 @@ async fn audit_segment_damage_is_detected_and_repaired() {
     flip(&file, 9000);
     let at_3 = cli_at(&fleet, 3, Role::Viewer);
     let refused = at_3.run(&["audit", "verify", "--node", "3"]).await;
-    refused.assert_refused("a changed byte", Code::Damaged, &["node 3", "segment 0"]);
+    refused.assert_refused("a changed byte", Code::Damaged, &["coordinator 3", "segment 0"]);
     until_true("it is mended", async || std::fs::read(&file).is_ok_and(|now| now == good)).await;
     wait_for_finding(&fleet, 1, "audit-segment-damaged", 3).await;
     assert_audit_intact(&fleet, 3).await;

@@ -62,7 +62,7 @@ async fn one_down_coordinator_is_logged_briefly_and_raises_finding() {
         findings.into_iter().find(|finding| finding.kind == "coordinator-silent")
     };
     let finding = until("people hear of it", silent).await;
-    assert!(finding.message.contains("coordinator-3 (node 3"), "{}", finding.message);
+    assert!(finding.message.contains("coordinator-3 (ID 3"), "{}", finding.message);
     let gone = log.wait_for("coordinator_gone", |_| true).await;
     assert_eq!((gone.field("peer"), gone.field("name")), ("3".into(), "coordinator-3".into()));
     let said: Vec<String> = log.events()[before..].iter().map(|event| event.line()).collect();

@@ -532,7 +532,7 @@ async fn operations_filling_disk_is_forecast_and_replaced() {
     assert_eq!(kind, "disk-filling");
     assert!(["node 1 ", "full", " 3 days"].iter().all(|part| message.contains(part)), "{message}");
     let status = Cli::finish(fleet.admin_cli().table_command(&["status"])).await.success().stdout;
-    assert!(status.contains("the disk of node 1 will be full in about "), "{status}");
+    assert!(status.contains("the disk of coordinator 1 will be full in about "), "{status}");
     // The policy that the finding suggests can be used as printed.
     let remedy = fleet.status(2).await.findings.remove(0).remedy;
     let policy = remedy.split('`').find(|part| part.starts_with("{version")).expect("a policy");

@@ -290,5 +290,8 @@ fn a_manifest_of_another_cluster_is_refused_by_name() {
     let mut manifest = world.full.clone();
     manifest.items.push(item("a secret name", bundle::ItemKind::File, vec![]));
     let error = manifest.check().unwrap_err();
-    assert_eq!(error.to_string(), "item 8 of the manifest is out of order or duplicated");
+    assert_eq!(
+        error.to_string(),
+        "the backup's item index is invalid: item number 8 is out of order or duplicated"
+    );
 }

@@ -211,8 +211,11 @@ async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
     }
     let again = arguments.dir.join(enrollment::CONFIG).exists();
     if token.kind == TokenKind::Agents && arguments.name.is_none() && !again {
-        return Err(Error::usage("this token is for several clusters")
-            .with_remedy("pass this cluster's name with --name NAME"));
+        return Err(Error::usage(
+            "the cluster name is missing: this token is for several clusters, so it contains no \
+             name",
+        )
+        .with_remedy("pass this cluster's name with --name NAME"));
     }
     let new = AgentEnrollOptions {
         name: arguments.name,

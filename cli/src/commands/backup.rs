@@ -168,7 +168,9 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
     let (cluster, selector) = match (&arguments.point, &arguments.choice.cluster) {
         (Some(point), _) => (&point.cluster, PointSelector::Sequence(point.sequence)),
         (None, Some(cluster)) => (cluster, newest),
-        (None, None) => return Err(Error::usage("pass a backup ID or a cluster name")),
+        (None, None) => {
+            return Err(Error::usage("no backup is selected: pass a backup ID or a cluster name"));
+        }
     };
     let view =
         context.connect()?.export_backup(cluster, selector, at.as_ref(), &arguments.out).await?;

@@ -112,8 +112,8 @@ async fn scrub(arguments: &ScrubArgs, context: &Context) -> Result<()> {
         return Err(Error::new(
             Code::Damaged,
             format!(
-                "cannot repair {}: no coordinator has an intact copy, or the node is out of disk \
-                 space",
+                "cannot repair {}: either no coordinator has an intact copy, or the scrubbed \
+                 coordinator is out of disk space",
                 count(bad as u64, "bundle")
             ),
         )

@@ -71,9 +71,12 @@ impl<'a> Demo<'a> {
 
     /// Returns the coordinators. Calling this before they are started is an internal error.
     pub(super) fn fleet(&mut self) -> Result<&mut DemoFleet> {
-        self.fleet
-            .as_mut()
-            .ok_or_else(|| Error::new(Code::Internal, "the coordinators have not been started"))
+        self.fleet.as_mut().ok_or_else(|| {
+            Error::new(
+                Code::Internal,
+                "cannot run this demo step: the coordinators have not been started",
+            )
+        })
     }
 
     /// Adds the current step and the log location to an error.

@@ -123,7 +123,8 @@ impl Demo<'_> {
             if found.is_none() && running.has_exited()? {
                 return Err(Error::new(
                     Code::Internal,
-                    "the backup finished before the logs showed the upload of the large file",
+                    "cannot test a failover during an upload: the backup finished before the logs \
+                     showed that the upload of the demo's large file had started",
                 ));
             }
             Ok(found)
@@ -200,7 +201,8 @@ fn require_order(
     Err(Error::new(
         Code::Internal,
         format!(
-            "the leader was killed at {killed}, which is not between the first byte at {} and the commit at {}",
+            "the failover test missed the upload: the leader was killed at {killed}, but the \
+             upload started at {} and was committed at {}",
             upload.at, committed.at
         ),
     )

@@ -122,7 +122,10 @@ impl DemoFleet {
         if at >= COORDINATORS.len() {
             return Err(Error::new(
                 Code::Internal,
-                format!("the leader, node {}, is not part of the demo fleet", status.leader_id),
+                format!(
+                    "the leader, coordinator {}, is not part of the demo fleet",
+                    status.leader_id
+                ),
             ));
         }
         Ok((at, status.term))

@@ -193,7 +193,8 @@ impl Demo<'_> {
             }
             Ok(_) => Err(Error::new(
                 Code::Internal,
-                "the coordinators accepted a backup that cannot be decrypted",
+                "the demo's check failed: the coordinators accepted a test backup that was sent \
+                 without its keys and cannot be decrypted",
             )),
         }
     }

@@ -155,7 +155,10 @@ impl Demo<'_> {
         if let Some(other) = touched {
             return Err(Error::new(
                 Code::NotEqual,
-                format!("{} {} although only the Secret was restored", other.path, other.what),
+                format!(
+                    "the demo restored only the Secret, but another file also changed: {} {}",
+                    other.path, other.what
+                ),
             ));
         }
         let point = self.backup().await?;

@@ -38,7 +38,10 @@ impl PointKey {
 
     /// Returns the error for an operation that needs a key and has none.
     pub fn missing() -> Error {
-        Error::usage("the key is missing: pass --kek, --share, --shares or --recovery-key")
+        Error::usage(
+            "the key is missing: to decrypt the backup, pass the cluster key with --kek, or the \
+             recovery key with --share, --shares or --recovery-key",
+        )
     }
 
     /// Returns the key material.

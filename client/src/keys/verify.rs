@@ -47,7 +47,8 @@ pub async fn verify_key(
         open_bundle(file, wraps, &recovery)?
     } else if let Some(wraps) = wraps {
         return Err(Error::usage(format!(
-            "{} is not a key bundle, so --wraps {} does not apply",
+            "{} is not a key bundle (the file that holds a backup's keys), and only those need \
+             --wraps: omit --wraps {}",
             point::escape::path(file),
             point::escape::path(wraps)
         )));
@@ -91,7 +92,8 @@ fn open_bundle(
     let key_file = read(file)?;
     let wraps_path = wraps.ok_or_else(|| {
         Error::usage(format!(
-            "cannot decrypt bundle {} without its wrapped keys",
+            "cannot decrypt bundle {} without its wrapped keys (a separate file that holds its \
+             encrypted key)",
             point::escape::path(file)
         ))
         .with_remedy(

@@ -62,8 +62,8 @@ impl ObjectQuery {
     fn filter_with(&self, catalog: KindCatalog) -> Result<Option<Arc<dyn RestoreFilter>>> {
         if let Some(kind) = self.kinds.iter().find(|kind| is_category(kind)) {
             return Err(Error::usage(format!(
-                "--kind {kind} is not supported: in kubectl, `all` does not include Secrets, ConfigMaps \
-                 or volumes"
+                "--kind {kind} is not supported: name each kind instead. In kubectl, `all` does \
+                 not include Secrets, ConfigMaps or volumes"
             ))
             .with_remedy(
                 "to restore every kind, omit --kind. For kubectl's set, pass --kind \

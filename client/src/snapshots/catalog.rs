@@ -118,15 +118,19 @@ async fn read_records(client: &Client) -> std::result::Result<Vec<(String, Vec<u
     let opening = client.call("reading the bucket's catalog", |channel| async move {
         let opened = RestoreClient::new(channel).read_catalog(v1::ReadCatalogRequest {}).await;
         opened.map_err(|status| match status.code() {
-            tonic::Code::Unimplemented => {
-                ApiError::new(Code::InvalidConfig, "the coordinator runs an older release").into()
-            }
+            tonic::Code::Unimplemented => ApiError::new(
+                Code::InvalidConfig,
+                "cannot read the bucket's catalog: the coordinator runs an older release that \
+                 does not support this; upgrade the coordinator",
+            )
+            .into(),
             _ => status,
         })
     });
     let mut parts = opening.await?;
     let mut records: BTreeMap<String, Vec<u8>> = BTreeMap::new();
-    let timed_out = |_| ApiError::new(Code::DeadlineExceeded, "timed out waiting for the bucket");
+    let timed_out =
+        |_| ApiError::new(Code::DeadlineExceeded, "timed out waiting for the bucket's catalog");
     while let Some(part) =
         tokio::time::timeout(READ_TIMEOUT, parts.message()).await.map_err(timed_out)??
     {

@@ -71,7 +71,8 @@ fn fetch(shelf: &SnapshotRepository, name: Option<String>, to: &Path) -> Result<
         None => shelf.newest()?.ok_or_else(|| {
             ApiError::new(
                 Code::NothingMatches,
-                "no scheduled snapshot found in the configured location",
+                "no scheduled snapshot found in the configured location: check the [snapshots] \
+                 section of the config",
             )
         })?,
     };

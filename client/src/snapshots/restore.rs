@@ -342,8 +342,12 @@ impl SnapshotRestorer<'_> {
                 SnapshotFileEntry::Bundle(id) => self.send_bundle(id, item).await,
             }
         };
-        let silent =
-            |_| ApiError::new(Code::DeadlineExceeded, "timed out waiting for a coordinator");
+        let silent = |_| {
+            ApiError::new(
+                Code::DeadlineExceeded,
+                "timed out uploading the snapshot to a coordinator",
+            )
+        };
         tokio::time::timeout(limit, sending).await.map_err(silent)??;
         match entry {
             SnapshotFileEntry::State => self.done().state = true,
@@ -375,7 +379,8 @@ impl SnapshotRestorer<'_> {
         }
         Err(ApiError::new(
             Code::Unavailable,
-            "the upload of the snapshot's coordinator state was incomplete",
+            "the restore stopped before all of the coordinators' state was uploaded from the \
+             snapshot",
         ))
     }
 

@@ -45,7 +45,10 @@ pub const STATE_MAGIC: [u8; 8] = *b"SRSTATE\0";
 /// An error from decoding. A node must stop if it cannot decode its own log or state.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    #[error("the {what} is empty: restore the file that it came from, or rejoin as a new node")]
+    #[error(
+        "the {what} is empty: restore the damaged file in the data directory, or rejoin as a new \
+         coordinator"
+    )]
     Empty {
         /// The type of data being decoded.
         what: &'static str,
@@ -82,7 +85,7 @@ pub enum DecodeError {
         what: &'static str,
         field: &'static str,
     },
-    #[error("not a strongroom state file: the magic bytes are wrong")]
+    #[error("the data is not a coordinator's replicated state: the magic bytes are wrong")]
     NotAState,
     /// A row exceeds the maximum encoded length.
     #[error(

@@ -145,8 +145,8 @@ impl AuditRepairer<'_> {
             Some(_) if self.in_vain < FAILED_ROUNDS_BEFORE_FINDING => return Ok(()),
             lacks => lacks.map(|problem| {
                 incomplete.raise(format!(
-                    "node {this} is missing audit log entries and cannot fetch them from another \
-                     coordinator: {problem}"
+                    "coordinator {this} is missing audit log entries and cannot fetch them from \
+                     another coordinator: {problem}"
                 ))
             }),
         };
@@ -177,8 +177,9 @@ fn damaged_segment_finding(this: NodeId, damage: &QuarantinedSegment) -> RaiseFi
     let segment = damage.segment;
     let name = damage.aside.file_name().unwrap_or_default().to_string_lossy().into_owned();
     FindingHandle::new(&AUDIT_SEGMENT_DAMAGED, FindingScope::Node(this), segment).raise(format!(
-        "node {this} found that audit log entries {} to {} were modified on its disk ({}); it \
-         quarantined the file as {name} and is fetching an intact copy from another coordinator",
+        "coordinator {this} found that audit log entries {} to {} were modified on its disk ({}); \
+         it quarantined the file as {name} and is fetching an intact copy from another \
+         coordinator",
         first_entry_number(segment),
         last_entry_number(segment),
         damage.what

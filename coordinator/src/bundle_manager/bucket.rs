@@ -43,9 +43,9 @@ impl BundleManagerInner {
             ApiError::new(
                 Code::Unavailable,
                 format!(
-                    "bundles are stored in a bucket, but node {} has no [bucket] section in its \
-                     config; copy the section from another coordinator, and use another node \
-                     until then",
+                    "backup data is stored in a bucket, but coordinator {} has no [bucket] \
+                     section in its config. Copy the section from another coordinator. Until \
+                     you do, connect to another coordinator",
                     self.this
                 ),
             )

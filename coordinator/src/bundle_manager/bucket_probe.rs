@@ -139,8 +139,8 @@ impl BundleManager {
         Err(ApiError::new(
             Code::Unavailable,
             format!(
-                "{}; mount the same network share (not a copy) on every coordinator, and use the \
-                 same [bucket] section on all of them",
+                "{}. Use the same [bucket] section on every coordinator. If the bucket is a \
+                 directory, mount the same network share (not a copy) on all of them",
                 self.describe_bucket_mismatch(&strangers)
             ),
         ))
@@ -148,9 +148,10 @@ impl BundleManager {
 
     /// Formats a message that lists the nodes that cannot see this node's writes.
     pub(super) fn describe_bucket_mismatch(&self, strangers: &[NodeId]) -> String {
-        let nodes: Vec<String> = strangers.iter().map(|node| format!("node {node}")).collect();
+        let nodes: Vec<String> =
+            strangers.iter().map(|node| format!("coordinator {node}")).collect();
         format!(
-            "files that node {} writes to {} are not visible to {}",
+            "files that coordinator {} writes to {} are not visible to {}",
             self.inner.this,
             self.bucket_url().unwrap_or_default(),
             nodes.join(" and ")

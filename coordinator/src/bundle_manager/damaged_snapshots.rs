@@ -40,8 +40,8 @@ fn finding(this: NodeId, snapshot: &DamagedSnapshot) -> Command {
     let mut reason = error_chain(&*snapshot.error);
     reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
     let message = format!(
-        "node {this} found a damaged Raft snapshot at startup, quarantined it, and recovered from \
-         the previous snapshot and the log without data loss: {reason}"
+        "coordinator {this} found a damaged Raft snapshot at startup, quarantined it, and \
+         recovered from the previous snapshot and the log without data loss: {reason}"
     );
     FindingHandle::new(&SNAPSHOT_DAMAGED, FindingScope::Node(this), name).raise(message).into()
 }

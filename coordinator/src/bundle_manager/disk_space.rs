@@ -112,7 +112,7 @@ impl BundleManager {
         let was_full = finding.open_finding(&state).is_some();
         let due = (lacks_room || !has_free_space(space, was_full)).then(|| {
             finding.raise(format!(
-                "node {this} has no disk space for bundles: {} free, with {} reserved",
+                "coordinator {this} has no disk space for bundles: {} free, with {} reserved",
                 ByteCount::new(space.free_bytes),
                 ByteCount::new(space.reserve_bytes)
             ))
@@ -278,8 +278,8 @@ fn disk_filling_finding(
         DiskResource::Files => ("will run out of inodes", "`df -i`"),
     };
     let message = format!(
-        "at the recent growth rate, the disk of node {node} {lacks} {time}; the node will then \
-         reject new backups"
+        "at the recent growth rate, the disk of coordinator {node} {lacks} {time}; the \
+         coordinator will then reject new backups"
     );
     let keeps_all =
         |c: &&Cluster| RetentionPlan::of(state.policies(), &c.labels) == RetentionPlan::Everything;

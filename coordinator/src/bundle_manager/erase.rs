@@ -40,7 +40,8 @@ pub(crate) async fn run_erasures(keeper: &BundleManager) {
         match keeper.erase(&owed, &mut forgetting).await {
             Ok(()) => forgetting = None,
             Err(error) => {
-                tracing::info!(%error, "cannot finish erasing a deleted cluster's keys on this node; will retry");
+                tracing::info!(%error, "cannot finish erasing a deleted cluster's keys on this \
+                    coordinator; will retry");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
@@ -77,7 +78,7 @@ impl BundleManager {
                     event = "keys_erased",
                     cluster = %erasure.cluster,
                     act = act.get(),
-                    "erased a deleted cluster's keys on this node"
+                    "erased a deleted cluster's keys on this coordinator"
                 ),
                 // The erasure record was removed in the meantime, so no acknowledgment is needed.
                 Outcome::Refused(refusal) => {

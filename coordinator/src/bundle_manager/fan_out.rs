@@ -124,7 +124,10 @@ impl PeerChunkQueue {
             // The peer's task has ended, and its result has the reason.
             Ok(Err(_)) => self.is_over = true,
             Err(_) => {
-                tracing::debug!(peer = self.node.get(), "stopped waiting for a slow peer's copy");
+                tracing::debug!(
+                    peer = self.node.get(),
+                    "stopped waiting for a slow coordinator's copy"
+                );
                 self.left_behind.cancel();
                 self.is_over = true;
             }

@@ -33,9 +33,10 @@ pub(super) fn find(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
         ApiError::new(
             Code::Unavailable,
             format!(
-                "{bucket} has no {MARKER}, so it is not recognized as this fleet's bucket; mount \
-                 the network share, or correct the [bucket] section of the config. If it is the \
-                 right bucket, run `strongroom fleet bundles --to bucket` again"
+                "{bucket} is not recognized as this fleet's bucket: it has no {MARKER} file. \
+                 Check the [bucket] section of the config. If the bucket is a directory, mount \
+                 the network share that holds it. If both are correct, run `strongroom fleet \
+                 bundles --to bucket` again"
             ),
         )
     })?;
@@ -93,8 +94,8 @@ fn check(bucket: &Bucket, found: &[u8], fleet: FleetId) -> Result<(), ApiError> 
         Some(found) if found.format == FORMAT && found.version < VERSION => Err(ApiError::new(
             Code::UnsupportedVersion,
             format!(
-                "{MARKER} in {bucket} has version {}, which no strongroom release wrote; delete \
-                 it and run `strongroom fleet bundles --to bucket` again",
+                "the file {MARKER} in {bucket} has version {}, which no strongroom release wrote; \
+                 delete that file and run `strongroom fleet bundles --to bucket` again",
                 found.version
             ),
         )),

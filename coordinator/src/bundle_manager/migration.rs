@@ -273,7 +273,8 @@ impl BundleManager {
                 Ok(strangers) if strangers.is_empty() => {}
                 Ok(strangers) => differs = Some(self.describe_bucket_mismatch(&strangers)),
                 Err(error) => {
-                    unreachable = Some(format!("node {this} cannot reach the bucket: {error}"));
+                    unreachable =
+                        Some(format!("coordinator {this} cannot reach the bucket: {error}"));
                 }
             }
         }
@@ -332,7 +333,7 @@ fn copy(
     while at < bytes {
         let piece = inner.store.read_range(&bundle, at, PIECE_BYTES).map_err(store_error)?;
         if piece.is_empty() {
-            return Err(ApiError::new(Code::Damaged, "this node's copy is truncated"));
+            return Err(ApiError::new(Code::Damaged, "this coordinator's copy is truncated"));
         }
         objects.write(&bundle, at, &piece).map_err(store_error)?;
         at += piece.len() as u64;

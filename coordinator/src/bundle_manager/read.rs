@@ -62,7 +62,11 @@ impl BundleManager {
             self.wake();
             return Err(ApiError::new(
                 Code::BundleNotFound,
-                format!("node {} has no intact copy of {}", self.inner.this, bundle.short()),
+                format!(
+                    "coordinator {} has no intact copy of bundle {}",
+                    self.inner.this,
+                    bundle.short()
+                ),
             ));
         }
         let total = self.length(bundle).await?;

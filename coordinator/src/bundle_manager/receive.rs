@@ -234,7 +234,7 @@ fn write(
         return Err(ApiError::new(
             Code::Unavailable,
             format!(
-                "this node has {have} bytes of bundle {}, but the stream starts at offset \
+                "this coordinator has {have} bytes of bundle {}, but the stream starts at offset \
                  {offset}; resume from the end of the stored bytes",
                 bundle.short()
             ),

@@ -29,7 +29,10 @@ enum RepairSource {
 }
 
 fn idle_timeout_error(limit: Duration) -> ApiError {
-    ApiError::new(Code::DeadlineExceeded, format!("the peer sent no data for {limit:?}"))
+    ApiError::new(
+        Code::DeadlineExceeded,
+        format!("the other coordinator sent no data for {limit:?}"),
+    )
 }
 
 async fn next_message(
@@ -189,12 +192,15 @@ impl BundleManager {
             tokio::time::timeout(limit, call).await.map_err(|_| idle_timeout_error(limit))?;
         let mut stream = answer?.into_inner();
         let Some(first) = next_message(&mut stream).await else {
-            return Err(ApiError::new(Code::Damaged, "the peer sent an empty bundle"));
+            return Err(ApiError::new(Code::Damaged, "the other coordinator sent an empty bundle"));
         };
         let first = first?;
         let bytes = first.total_bytes;
         if expected.is_some_and(|expected| expected != bytes) {
-            return Err(ApiError::new(Code::Damaged, "the peer's copy has the wrong size"));
+            return Err(ApiError::new(
+                Code::Damaged,
+                "the other coordinator's copy has the wrong size",
+            ));
         }
         let copy = self.begin_local(receiving, bytes, 0);
         let mut next = Some(Ok(first));
@@ -259,8 +265,8 @@ impl BundleManager {
         let finding = FindingHandle::new(&BUNDLE_DAMAGED, FindingScope::Node(this), &bundle);
         let due = damaged.then(|| {
             finding.raise(format!(
-                "node {this} has no intact copy of bundle {bundle} and found none on the other \
-                 coordinators"
+                "coordinator {this} has no intact copy of bundle {bundle} and found none on the \
+                 other coordinators"
             ))
         });
         if let Some(command) = finding.reconcile(&self.inner.raft.local().state, due) {

@@ -241,7 +241,12 @@ impl BundleManager {
         let both = async { tokio::join!(feed, call).1 };
         tokio::time::timeout(Self::copy_timeout(upload.bytes), both)
             .await
-            .map_err(|_| ApiError::new(Code::DeadlineExceeded, "timed out waiting for the peer"))?
+            .map_err(|_| {
+                ApiError::new(
+                    Code::DeadlineExceeded,
+                    "timed out copying backup data to another coordinator",
+                )
+            })?
             .map_err(ApiError::from)
             .map(drop)
     }
@@ -256,8 +261,8 @@ fn too_slow(bytes: u64) -> ApiError {
     ApiError::new(
         Code::DeadlineExceeded,
         format!(
-            "the peer is too slow: it kept a quorum of coordinators waiting for a total of {:?} \
-             during the upload; check its disk and network if this recurs",
+            "the coordinator that receives this copy is too slow: it delayed the upload by a \
+             total of {:?}; check its disk and network if this recurs",
             lag_max(bytes)
         ),
     )

@@ -200,7 +200,7 @@ fn check_members(file: &RawCoordinatorConfig, problems: &mut Vec<String>) {
     if !ids.contains(&file.node_id) {
         problems.push(format!(
             "members: node_id {} is not listed; list every coordinator, including this one, or \
-             set `join = true` if this node was added later",
+             set `join = true` if this coordinator was added later",
             file.node_id
         ));
     }

@@ -99,7 +99,10 @@ impl LogHighWaterMarks {
                 Ok(Ok(())) => written = known,
                 // Disk failures are reported by the operations that depend on the disk.
                 failed => {
-                    tracing::debug!(?failed, "cannot save the peers' acknowledged log positions")
+                    tracing::debug!(
+                        ?failed,
+                        "cannot save the other coordinators' acknowledged log positions"
+                    )
                 }
             }
         }

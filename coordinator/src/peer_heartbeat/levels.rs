@@ -53,18 +53,19 @@ impl LevelBlocker {
                 Code::Unavailable,
                 format!(
                     "this operation is unavailable until every coordinator confirms that it has \
-                     been upgraded, and coordinator {node} has not responded (the operation \
-                     requires feature level {needed}; the fleet is at level {active}). Bring that \
-                     coordinator back online or remove it, then try again"
+                     been upgraded, and coordinator {node} has not responded. Bring that \
+                     coordinator back online or remove it, then try again. The operation \
+                     requires feature level {needed}, and the active feature level is {active}"
                 ),
             ),
             Self::Older { node, max, version } => ApiError::new(
                 Code::LevelTooLow,
                 format!(
                     "coordinator {node} is too old for this operation: it runs strongroom \
-                     {version} and supports feature levels up to {max} (the operation requires \
-                     feature level {needed}; the fleet is at level {active}). Upgrade that \
-                     coordinator, or remove upgrade.level_max from its config"
+                     {version}. Upgrade that coordinator. If its config limits the feature \
+                     level with upgrade.level_max, remove that setting. The operation requires \
+                     feature level {needed}; that coordinator supports feature levels up to \
+                     {max}, and the active one is {active}"
                 ),
             ),
         }

@@ -19,8 +19,8 @@ pub(super) fn behind(topic: &FindingHandle, behind_ms: u64) -> RaiseFinding {
 pub(super) fn skewed(topic: &FindingHandle, node: NodeId, offset_ms: i64) -> RaiseFinding {
     let way = if offset_ms < 0 { "behind" } else { "ahead of" };
     topic.raise(format!(
-        "the clock of node {node} is {} seconds {way} log time; this has no effect while most \
-         voters' clocks are correct",
+        "the clock of coordinator {node} is {} seconds {way} log time; this has no effect while \
+         most voters' clocks are correct",
         offset_ms.unsigned_abs() / 1000
     ))
 }
@@ -32,7 +32,7 @@ pub(super) fn silent(
     away_ms: u64,
 ) -> RaiseFinding {
     let message = format!(
-        "coordinator {} (node {node}, {}) has not responded to the leader for at least {}",
+        "coordinator {} (ID {node}, {}) has not responded to the leader for at least {}",
         member.name,
         member.address,
         count(away_ms.div_ceil(60_000), "minute")
@@ -51,9 +51,9 @@ pub(super) fn rolled_back(
     had: u64,
 ) -> RaiseFinding {
     topic.raise(format!(
-        "the data directory of node {node} was rolled back: at startup its log ended at entry \
-         {began}, but it had already acknowledged entry {had}. The leader is bringing it up to \
-         date"
+        "the data directory of coordinator {node} was rolled back: at startup its log ended at \
+         entry {began}, but it had already acknowledged entry {had}. The leader is bringing it \
+         up to date"
     ))
 }
 
@@ -64,8 +64,9 @@ pub(super) fn slow(
 ) -> RaiseFinding {
     let syncs = voters.get(&node).map(|voter| voter.syncs).unwrap_or_default();
     topic.raise(format!(
-        "the disk of node {node} takes {} ms to sync the log (recent median), many times longer \
-         than another voter's; if it is the leader, leadership is transferred automatically",
+        "the disk of coordinator {node} takes {} ms to sync the log (recent median), many times \
+         longer than another voter's; if it is the leader, leadership is transferred \
+         automatically",
         syncs.median_micros / 1000
     ))
 }

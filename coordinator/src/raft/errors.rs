@@ -4,7 +4,10 @@ use proto::ApiError;
 use proto_types::{Code, NodeId};
 
 pub(super) fn not_leader(this: NodeId) -> ApiError {
-    ApiError::new(Code::Unavailable, format!("node {this} is no longer the leader; try again"))
+    ApiError::new(
+        Code::Unavailable,
+        format!("coordinator {this} is no longer the leader; try again"),
+    )
 }
 
 pub(super) fn stopped(reason: &str) -> ApiError {

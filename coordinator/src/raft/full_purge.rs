@@ -65,7 +65,8 @@ impl RaftNode {
         tokio::time::timeout(PURGE_TIMEOUT, work).await.unwrap_or_else(|_| {
             Err(ApiError::new(
                 Code::DeadlineExceeded,
-                "timed out waiting for the log purge, which is still running",
+                "timed out waiting for old Raft log entries to be deleted; the deletion is still \
+                 running",
             ))
         })
     }

@@ -198,7 +198,8 @@ impl HistoryGuard {
             Conflict::DiffersAt(index) => format!("has a different entry {index}"),
         };
         let reason = format!(
-            "it has committed log entries up to {}, but the log of the leader (node {}) {problem}",
+            "it has committed log entries up to {}, but the log of the leader (coordinator {}) \
+             {problem}",
             committed.index, leader.node_id
         );
         let error = self.refusal(&reason);

@@ -64,7 +64,11 @@ impl RaftNode {
             // The next heartbeat completes the check.
             return Err(ApiError::new(
                 Code::Unavailable,
-                format!("node {} has not verified the leader's history yet; retry", self.this),
+                format!(
+                    "coordinator {} has not yet checked that its Raft log matches the leader's; \
+                     try again",
+                    self.this
+                ),
             ));
         }
         let applied = self.published.borrow().applied.get();

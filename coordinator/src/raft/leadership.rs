@@ -59,7 +59,7 @@ impl RaftNode {
         let deposed = || {
             ApiError::new(
                 Code::Unavailable,
-                format!("node {} lost leadership during the request; try again", self.this),
+                format!("coordinator {} lost leadership during the request; try again", self.this),
             )
         };
         let (_, bytes) = self.entry(request).await?;

@@ -172,7 +172,8 @@ impl RaftNode {
             return Err(ApiError::new(
                 Code::InvalidArgument,
                 format!(
-                    "node {target} is not a voter and cannot become the leader; promote it first"
+                    "coordinator {target} is not a voter and cannot become the leader; promote it \
+                     first"
                 ),
             ));
         }
@@ -187,7 +188,7 @@ impl RaftNode {
             Ok(metrics) if metrics.current_leader == Some(to) => Ok(()),
             Ok(_) | Err(_) => Err(ApiError::new(
                 Code::Unavailable,
-                format!("node {target} did not become the leader; try again"),
+                format!("coordinator {target} did not become the leader; try again"),
             )),
         }
     }

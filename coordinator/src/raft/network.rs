@@ -152,7 +152,11 @@ impl RaftNetworkV2<C> for PeerNetwork {
                 return wire::read_append_reply(&reply).map_err(|error| unreadable(&error));
             }
         }
-        let error = ApiError::new(Code::Unavailable, "the follower repeated its history check");
+        let error = ApiError::new(
+            Code::Unavailable,
+            "cannot replicate the Raft log: the follower asked again to compare its log with the \
+             leader's, instead of accepting the entries",
+        );
         Err(NetworkError::new(&error).into())
     }
 

@@ -153,7 +153,10 @@ impl RaftNode {
             Ok(Err(_)) => Err(stopped("the state machine has stopped")),
             Err(_) => Err(ApiError::new(
                 Code::Unavailable,
-                format!("node {} has not applied log index {index} yet; try again", self.this),
+                format!(
+                    "coordinator {} has not applied log index {index} yet; try again",
+                    self.this
+                ),
             )),
         }
     }

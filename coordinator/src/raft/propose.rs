@@ -44,7 +44,7 @@ impl RaftNode {
         if *stopping {
             return Err(ApiError::new(
                 Code::Unavailable,
-                format!("node {} is shutting down; use another coordinator", self.this),
+                format!("coordinator {} is shutting down; use another coordinator", self.this),
             ));
         }
         self.require_known(request.command.level())?;
@@ -83,7 +83,7 @@ impl RaftNode {
         let limit = self.timing.leader_timeout() * 2;
         match tokio::time::timeout(limit, self.stopping.write()).await {
             Ok(mut stopping) => *stopping = true,
-            Err(_) => tracing::info!("writes through this node are still pending"),
+            Err(_) => tracing::info!("writes through this coordinator are still pending"),
         }
     }
 
@@ -193,9 +193,9 @@ impl RaftNode {
         Err(ApiError::new(
             Code::UnsupportedVersion,
             format!(
-                "coordinator {} is too old for this operation (it supports feature levels up to \
-                 {max}, and level {needed} is required); upgrade it, or remove upgrade.level_max \
-                 from its config",
+                "coordinator {} is too old for this operation; upgrade it. If its config limits \
+                 the feature level with upgrade.level_max, remove that setting. It supports \
+                 feature levels up to {max}, but feature level {needed} is required",
                 self.this
             ),
         ))

@@ -96,7 +96,8 @@ impl SkippedEntrySaver {
         let _kept = match kept {
             Ok(kept) => kept,
             Err(error) => {
-                tracing::error!(%error, "cannot write bundles that exist only in this node's log");
+                tracing::error!(%error, "cannot write bundles that exist only in this \
+                    coordinator's log");
                 // This fails only if Raft has already stopped.
                 let _ = raft.shutdown().await;
                 return Err(error);

@@ -153,8 +153,8 @@ fn unpack<M: Message + Default>(bytes: &[u8]) -> Result<M, ApiError> {
         Some((version, _)) => Err(ApiError::new(
             Code::UnsupportedVersion,
             format!(
-                "a peer uses Raft message version {version}, but this node uses {VERSION}; \
-                 upgrade the older node"
+                "another coordinator uses Raft message version {version}, but this one uses \
+                 {VERSION}; upgrade the older coordinator"
             ),
         )),
         None => Err(malformed()),
@@ -162,7 +162,7 @@ fn unpack<M: Message + Default>(bytes: &[u8]) -> Result<M, ApiError> {
 }
 
 fn malformed() -> ApiError {
-    ApiError::new(Code::InvalidArgument, "cannot decode a Raft message from a peer")
+    ApiError::new(Code::InvalidArgument, "cannot decode a Raft message from another coordinator")
 }
 
 fn vote(bytes: &[u8]) -> Result<VoteOf<C>, ApiError> {

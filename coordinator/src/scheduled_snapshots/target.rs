@@ -274,7 +274,10 @@ fn save_to_bucket(
     if bucket.size(name).map_err(bucket_error)?.is_some() {
         return Err(ApiError::new(
             Code::AlreadyExists,
-            format!("{name} already exists in {bucket} and was not written by this leader"),
+            format!(
+                "cannot save the scheduled snapshot: an object named {name} already exists in \
+                 {bucket}, and this leader did not write it"
+            ),
         ));
     }
     // The object becomes visible only after its last byte is written.

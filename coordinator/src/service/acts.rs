@@ -83,7 +83,7 @@ impl ServiceContext {
                 found.ok().filter(|cluster| cluster.id == own).ok_or_else(|| {
                     ApiError::new(
                         Code::PermissionDenied,
-                        "an agent may only hold backups of its own cluster",
+                        "an agent may only place a hold on backups of its own cluster",
                     )
                 })?
             }

@@ -158,8 +158,9 @@ impl ServiceContext {
         ApiError::new(
             Code::Damaged,
             format!(
-                "node {}: {problem}. The segment is being fetched from another coordinator; use \
-                 that coordinator or try again shortly, and check `strongroom finding list`",
+                "cannot read the audit log on coordinator {}: {problem}. An intact copy is being \
+                 fetched from another coordinator. Try again shortly or connect to another \
+                 coordinator, and check `strongroom finding list`",
                 self.config.node_id
             ),
         )
@@ -302,7 +303,11 @@ impl ServiceContext {
         let send = async |part| {
             let sent = out.send(Ok(v1::ExportAuditPart { part: Some(part) })).await;
             sent.map_err(|_| {
-                ApiError::new(Code::Unavailable, "the client stopped reading the export")
+                ApiError::new(
+                    Code::Unavailable,
+                    "the audit log export was interrupted: the client that requested it stopped \
+                     reading",
+                )
             })
         };
         send(Part::Opening(v1::ExportAuditOpening {

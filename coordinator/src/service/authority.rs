@@ -87,9 +87,9 @@ impl ServiceContext {
         let authority = self.require_authority()?;
         let view = self.view(false).await?;
         let state = &view.state;
-        let recorded = state
-            .authority()
-            .ok_or_else(|| ApiError::new(Code::Conflict, "this fleet uses an external CA"))?;
+        let recorded = state.authority().ok_or_else(|| {
+            ApiError::new(Code::Conflict, "cannot rotate the CA: this fleet uses an external CA")
+        })?;
         let next = ca_rotation::decode_authority(v1::CoordinatorsAuthority {
             authority_pem: message.authority_pem,
             authority_key_pem: message.authority_key_pem,
@@ -163,7 +163,13 @@ impl ServiceContext {
         let found = [Some(own), authority.next()].into_iter().flatten();
         let found = found.into_iter().find(|own| own.number() == number);
         found.map(|own| ca_rotation::encode_authority(&own)).ok_or_else(|| {
-            ApiError::new(Code::Unavailable, format!("this coordinator does not have CA {number}"))
+            ApiError::new(
+                Code::Unavailable,
+                format!(
+                    "this coordinator does not have the requested intermediate CA (number \
+                     {number})"
+                ),
+            )
         })
     }
 }

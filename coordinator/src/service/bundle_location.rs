@@ -49,8 +49,8 @@ impl ServiceContext {
         let refused = |text: String| ApiError::new(Code::InvalidConfig, text);
         let ours = self.keeper.bucket_url().ok_or_else(|| {
             refused(format!(
-                "node {} has no [bucket] section in its config; add the same section on every \
-                 coordinator, restart them one at a time, then run this command again",
+                "coordinator {} has no [bucket] section in its config; add the same section on \
+                 every coordinator, restart them one at a time, then run this command again",
                 self.config.node_id
             ))
         })?;
@@ -63,8 +63,8 @@ impl ServiceContext {
                     url => format!("the bucket {url}"),
                 };
                 return Err(refused(format!(
-                    "node {node} has {theirs}, but node {} has {ours}; configure the same bucket \
-                     on every coordinator",
+                    "coordinator {node} has {theirs}, but coordinator {} has {ours}; configure \
+                     the same bucket on every coordinator",
                     self.config.node_id
                 )));
             }

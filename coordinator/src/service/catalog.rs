@@ -214,8 +214,9 @@ impl CatalogService {
             ApiError::new(
                 Code::LeaseGone,
                 format!(
-                    "the read lease that protects this backup from pruning has expired or does \
-                     not exist (lease {}); request a new lease",
+                    "cannot continue reading this backup: its temporary protection from pruning \
+                     (read lease {}) has expired or does not exist; start the restore or \
+                     export again",
                     lease.short()
                 ),
             )

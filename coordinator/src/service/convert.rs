@@ -215,7 +215,9 @@ pub(super) fn scope(cluster: &[u8], node: u64) -> Result<FindingScope, ApiError>
         (true, 0) => Ok(FindingScope::Fleet),
         (true, node) => Ok(FindingScope::Node(NodeId::new(node))),
         (false, 0) => Ok(FindingScope::Cluster(cluster_id(cluster, "cluster_id")?)),
-        (false, _) => Err(invalid("a finding can refer to a cluster or a node, but not both")),
+        (false, _) => {
+            Err(invalid("a finding can refer to a cluster or a coordinator, but not both"))
+        }
     }
 }
 

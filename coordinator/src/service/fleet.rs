@@ -363,7 +363,7 @@ impl Fleet for FleetService {
         request: Request<v1::ScrubNodeRequest>,
     ) -> Result<Response<Self::ScrubNodeStream>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("scrub a node", Role::Operator)?;
+            self.0.caller(&request)?.operator("scrub a coordinator", Role::Operator)?;
             let message = request.get_ref();
             let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
             let node = if node.get() == 0 { self.0.config.node_id } else { node };

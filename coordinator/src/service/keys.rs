@@ -180,7 +180,10 @@ impl KeysService {
         if message.wraps.len() > WRAPPED_KEYS_BYTES_MAX {
             return Err(ApiError::new(
                 Code::TooLarge,
-                format!("the wrapped keys file is too large ({} bytes)", message.wraps.len()),
+                format!(
+                    "cannot store a backup's re-encrypted keys: they are too large ({} bytes)",
+                    message.wraps.len()
+                ),
             ));
         }
         let key_bundle = convert::bundle_id(&message.key_bundle_id, "key_bundle_id")?;

@@ -16,7 +16,7 @@ use crate::config::Member;
 
 fn require_settled_voters(view: &AppliedStateView) -> Result<&BTreeSet<NodeId>, ApiError> {
     view.voters.single_set().ok_or_else(|| {
-        ApiError::new(Code::Conflict, "a voter change is in progress; wait for it to finish")
+        ApiError::new(Code::Conflict, "a membership change is in progress; wait for it to finish")
     })
 }
 

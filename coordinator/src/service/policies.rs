@@ -127,8 +127,11 @@ impl ServiceContext {
                 let (state, change) = (view.state.clone(), change.clone());
                 let judge = move || change.evaluate(&state, &cluster, now, message.points);
                 let Ok(answers) = env.blocking("judge-points", judge).await else {
-                    let error =
-                        ApiError::new(Code::Internal, "cannot evaluate retention for the backups");
+                    let error = ApiError::new(
+                        Code::Internal,
+                        "cannot evaluate the retention policy: the task that evaluates it stopped \
+                         unexpectedly",
+                    );
                     return sender.send(Err(error.into())).await.ok();
                 };
                 for answer in answers {

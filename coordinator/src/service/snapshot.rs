@@ -79,7 +79,7 @@ impl ServiceContext {
         let mut peer = self.peers.for_bundles(leader).ok_or_else(|| {
             ApiError::new(
                 Code::Unavailable,
-                format!("the address of the leader (node {leader}) is not known yet"),
+                format!("the address of the leader (coordinator {leader}) is not known yet"),
             )
         })?;
         let request = v1::SaveSnapshotRequest { from_leader: false, ..request };

@@ -42,7 +42,10 @@ const NEW_SIGNING_KEY: Phrases = &[
 ];
 
 const FORCED_RECOVERY: Phrases = &[
-    ("What only those had acknowledged", "Data that only the removed nodes had acknowledged"),
+    (
+        "What only those had acknowledged",
+        "Data that only the removed coordinators had acknowledged",
+    ),
     (
         "that it had, and that were not known to be committed, became so",
         "were committed without confirmation from a quorum",

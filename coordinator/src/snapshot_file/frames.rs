@@ -64,7 +64,7 @@ impl<W: Write> ZstdFrameWriter<W> {
 
 /// Returns the error for writes after an earlier failure.
 fn writer_failed_error() -> io::Error {
-    io::Error::other("the writer stopped with an error")
+    io::Error::other("cannot continue writing the snapshot, because an earlier write failed")
 }
 
 impl<W: Write> Write for ZstdFrameWriter<W> {

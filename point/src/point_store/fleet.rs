@@ -248,7 +248,10 @@ impl ResumableBundleRead<'_> {
 
     async fn try_next(&mut self) -> Result<Bytes, ApiError> {
         let silent = |_| {
-            ApiError::new(Code::DeadlineExceeded, "timed out waiting for data from a coordinator")
+            ApiError::new(
+                Code::DeadlineExceeded,
+                "timed out downloading backup data from a coordinator",
+            )
         };
         let stream = match &mut self.stream {
             Some(stream) => stream,

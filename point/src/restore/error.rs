@@ -25,12 +25,12 @@ pub enum RestoreError {
         /// The kind of the target.
         target: &'static str,
     },
-    #[error("nothing in the backup matches the selection")]
+    #[error("nothing in the backup matches the selection: check the filters that you passed")]
     NothingMatches,
     /// One of several targets has no selected items.
     #[error(
-        "no selected item belongs to the {target} target, so nothing was changed; remove that target, or \
-         select more items"
+        "none of the selected items can be restored to the {target} target, so nothing was \
+         changed; omit that target, or select more items"
     )]
     NothingFor {
         /// The kind of the target.
@@ -38,7 +38,8 @@ pub enum RestoreError {
     },
     /// The plan has conflicts.
     #[error(
-        "the target differs from the backup in {}, for example {example}; nothing was changed. {}",
+        "the target already has a different version of {}, for example {example}; nothing was \
+         changed. {}",
         proto_types::count(*count, "item"), advice(*is_fixed)
     )]
     Conflicts {
@@ -70,9 +71,15 @@ pub enum RestoreError {
         equal: Vec<String>,
         source: Box<RestoreError>,
     },
-    #[error("cannot create the safety file, so nothing was changed: {0}")]
+    #[error(
+        "cannot create the safety file (a copy of the data that the restore would overwrite), so \
+         nothing was changed: {0}"
+    )]
     SafetySeal(#[source] EncryptError),
-    #[error("cannot write the safety file, so nothing was changed: {0}")]
+    #[error(
+        "cannot write the safety file (a copy of the data that the restore would overwrite), so \
+         nothing was changed: {0}"
+    )]
     SafetyWrite(#[source] ExportError),
     /// A blocking task panicked.
     #[error(transparent)]

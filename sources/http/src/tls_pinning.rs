@@ -39,7 +39,9 @@ impl ServerCertVerifier for PinnedCertVerifier {
         match *shown == self.certificate {
             true => Ok(ServerCertVerified::assertion()),
             false => Err(Error::General(
-                "the server's certificate does not match the one in its Secret".into(),
+                "the server's TLS certificate does not match the one in its Secret, which \
+                 strongroom read from Kubernetes"
+                    .into(),
             )),
         }
     }

@@ -60,7 +60,10 @@ pub enum ApiFailure {
     #[error("{0}")]
     Conflict(String),
     /// A list's continue token or a watch's resource version has expired.
-    #[error("the resource version is too old")]
+    #[error(
+        "the Kubernetes API server ended a list or watch because its resource version is too old \
+         (410 Gone)"
+    )]
     Gone,
     /// The server rejected the request as invalid.
     #[error("{0}")]

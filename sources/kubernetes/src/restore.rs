@@ -265,7 +265,10 @@ pub enum KubeRestoreError {
         /// The target's name in the kubeconfig.
         name: String,
     },
-    #[error("--into-cluster is {expected:?}, but the kubeconfig points to cluster {found:?}")]
+    #[error(
+        "--into-cluster is {expected:?}, but the kubeconfig points to cluster {found:?}: correct \
+         --into-cluster, or use another kubeconfig context"
+    )]
     OtherName {
         /// The value of `--into-cluster`.
         expected: String,

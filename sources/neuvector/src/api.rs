@@ -139,7 +139,9 @@ impl Controller {
             || answer.status.is_success() && self.is_importing(by).await
         {
             return Err(SnapshotAttemptError::NotReady(
-                "a NeuVector import is in progress".to_owned(),
+                "cannot export the NeuVector configuration while a NeuVector import is in \
+                 progress"
+                    .to_owned(),
             ));
         }
         let answer = answer.ok()?;
@@ -148,7 +150,7 @@ impl Controller {
         match export.header.has_all() || is_policy_only && export.header.has("policy") {
             true => Ok(export),
             false => Err(SnapshotAttemptError::Spoilt(
-                "the export does not have the requested sections".to_owned(),
+                "NeuVector returned an export that does not have the requested sections".to_owned(),
             )),
         }
     }

@@ -143,7 +143,9 @@ pub fn read_secret(path: &Path) -> Result<StoreSecret, FileError> {
     let secret = StoreSecret::of(files.iter().map(|(name, bytes)| (name.as_str(), &bytes[..])));
     match secret.is_empty() {
         true => Err(flawed(path)(NeuVectorFileError::NoSecret(
-            "the directory has no numbered key files".to_owned(),
+            "the directory has no numbered key files (files named 1, 2 and so on, as in the \
+             mounted Secret)"
+                .to_owned(),
         ))),
         false => Ok(secret),
     }

@@ -55,7 +55,7 @@ pub(super) async fn take_verified(
     snapshot.require_exact(Product::Vault)?;
     match lacking {
         Some(_) => Err(SnapshotAttemptError::Spoilt(
-            "a write that Vault acknowledged before the snapshot is missing from it".to_owned(),
+            "a write that Vault acknowledged earlier is missing from the snapshot".to_owned(),
         )),
         None => Ok(snapshot),
     }

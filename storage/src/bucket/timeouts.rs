@@ -66,7 +66,8 @@ impl IdleTimeoutClient {
                 return Ok(Some(HttpResponse::from_parts(head, bytes.into())));
             };
             if bytes.len() + piece.len() > RESPONSE_BYTES_MAX {
-                let error = io::Error::other("the response is much longer than requested");
+                let error =
+                    io::Error::other("the object store's response is much larger than requested");
                 return Err(HttpError::new(HttpErrorKind::Unknown, error));
             }
             bytes.extend_from_slice(&piece);

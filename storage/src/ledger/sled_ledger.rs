@@ -95,7 +95,9 @@ impl SledLedger {
         // sled 0.34 panics on some damage instead of returning an error (spacejam/sled#1533).
         let opened = catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| {
             Err(sled::Error::ReportableBug(
-                "sled panicked while opening the local bundle index".to_owned(),
+                "the embedded database (sled) panicked while opening the local index of backup \
+                 data"
+                    .to_owned(),
             ))
         });
         let (db, [bundles, claims, repairs]) = opened.map_err(sled)?;

@@ -112,7 +112,10 @@ async fn query_coordinator(
     let mut rows = status.await?.clusters.into_iter().filter_map(|keys| keys.cluster);
     let row = rows.find(|row| row.name == cluster);
     let row = row.ok_or_else(|| {
-        ApiError::new(Code::ClusterNotFound, "the coordinator does not know this cluster")
+        ApiError::new(
+            Code::ClusterNotFound,
+            "cannot confirm the backup: the coordinator does not know this cluster",
+        )
     })?;
     let sequence = point.sequence.get();
     if row.head_sequence <= sequence {

@@ -84,7 +84,8 @@ pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> 
     let items = arguments.items.filter();
     if key.is_none() && !(items.is_empty() && labels.is_empty()) {
         return Err(Error::usage(
-            "-n, -l and --source need a key, because the backup's list of items is encrypted",
+            "-n, -l and --source need the cluster key or the recovery key, because the backup's \
+             list of items is encrypted",
         )
         .with_remedy("pass --kek, --share, --shares or --recovery-key"));
     }

@@ -86,22 +86,24 @@ fn describe(view: &BundleLocationView) -> String {
 
 pub(super) async fn run(arguments: &BundlesArgs, context: &Context) -> Result<()> {
     let client = context.connect()?;
-    let view = match (arguments.to, arguments.verb) {
-        (Some(place), _) => {
-            let home = match place {
-                BundleLocationArg::Disks => v1::BundleHome::Disks,
-                BundleLocationArg::Bucket => v1::BundleHome::Bucket,
-            };
-            client.set_bundle_location(home).await?
-        }
-        (None, Some(BundlesCommand::Status)) => client.bundle_location().await?,
-        (None, None) => {
-            return Err(Error::usage("missing --to or the status subcommand").with_remedy(
+    let view =
+        match (arguments.to, arguments.verb) {
+            (Some(place), _) => {
+                let home = match place {
+                    BundleLocationArg::Disks => v1::BundleHome::Disks,
+                    BundleLocationArg::Bucket => v1::BundleHome::Bucket,
+                };
+                client.set_bundle_location(home).await?
+            }
+            (None, Some(BundlesCommand::Status)) => client.bundle_location().await?,
+            (None, None) => {
+                return Err(Error::usage("nothing to do: pass either the --to flag or the `status` \
+                    subcommand").with_remedy(
                 "run `strongroom fleet bundles status` to show where bundles are stored, or pass \
                  `--to bucket` or `--to disks` to move them",
             ));
-        }
-    };
+            }
+        };
     context.screen.show(&view, describe)
 }
 

@@ -35,7 +35,9 @@ pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()>
         [path] => ProvidedShare::read(path)?,
         [first, ..] => {
             reject_inline_share(first)?;
-            return Err(Error::usage("pass only one share at a time"));
+            return Err(Error::usage(
+                "more than one share was passed: pass only one share at a time",
+            ));
         }
     };
     let mut attested =

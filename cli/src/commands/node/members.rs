@@ -118,7 +118,7 @@ fn show(view: MembershipChangeResultView, context: &Context) -> Result<()> {
     }
     Err(Error::new(
         Code::DeadlineExceeded,
-        format!("the membership change for node {node_id} has started but has not finished"),
+        format!("the membership change for coordinator {node_id} has started but has not finished"),
     )
     .with_remedy(
         "the change continues in the background; run `strongroom node list` to see what it is \

@@ -49,7 +49,8 @@ pub(super) fn selection(arguments: &RestoreArgs, context: &Context) -> Result<Ba
         .map_err(|error: proto_types::PointNameError| Error::usage(format!("--point: {error}")))?;
     match &arguments.cluster {
         Some(cluster) if *cluster != name.cluster => Err(Error::usage(format!(
-            "backup {point} does not belong to cluster {cluster}: pass only one of them"
+            "backup {point} does not belong to cluster {cluster}: omit --cluster, or pass a \
+             backup ID of that cluster"
         ))),
         _ => Ok(of(name.cluster, name.sequence)),
     }

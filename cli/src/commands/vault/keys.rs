@@ -86,7 +86,13 @@ impl KeyArgs {
             }
             opened.push(outline.open(&keys).map_err(decrypt_error(path))?);
         }
-        opened.try_into().map_err(|_| Error::new(Code::Internal, "an input file was not decrypted"))
+        opened.try_into().map_err(|_| {
+            Error::new(
+                Code::Internal,
+                "the number of Vault snapshots that were decrypted differs from the number of \
+                 input files",
+            )
+        })
     }
 }
 

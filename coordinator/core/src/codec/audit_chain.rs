@@ -15,7 +15,7 @@ const HEADER_BYTES: usize = 8 + FleetId::LEN + 8 + 32 + 4;
 /// An error from parsing or verifying the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
-    #[error("it is not a complete audit log segment")]
+    #[error("the data is not a complete audit log segment")]
     Form,
     #[error("it belongs to fleet {found}")]
     OtherFleet { found: FleetId },

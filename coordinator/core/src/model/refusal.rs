@@ -38,7 +38,8 @@ pub enum Refusal {
         max: u64,
     },
     #[error(
-        "cluster ID {cluster} is already registered with different properties: generate a new ID"
+        "cluster ID {cluster} is already registered with different details: enroll this cluster \
+         under a new ID"
     )]
     ClusterExists { cluster: ClusterId },
     #[error("the name {name} already belongs to cluster {cluster}: choose another name")]
@@ -66,7 +67,8 @@ pub enum Refusal {
     /// Another agent is active (E1), or this agent never acquired an epoch.
     #[error(
         "this agent can no longer commit backups of cluster {cluster}: another agent is active \
-         (it has epoch {current}, and this one has epoch {offered}); stop one of them"
+         (it has epoch {current}, and this one has epoch {offered}; the epoch increases with \
+         each new agent instance). A cluster must have only one agent, so stop one of them"
     )]
     StaleEpoch {
         cluster: ClusterId,
@@ -76,7 +78,7 @@ pub enum Refusal {
     },
     #[error(
         "backup {offered} of cluster {cluster} is not based on the cluster's newest backup, \
-         {head}: fetch the newest backup, then back up again"
+         {head}. The agent fetches the newest backup and continues from there"
     )]
     StaleHead {
         cluster: ClusterId,
@@ -87,9 +89,9 @@ pub enum Refusal {
     },
     /// The commit names the head's sequence number as its parent, but a different manifest.
     #[error(
-        "the new backup of cluster {cluster} is based on a copy of backup {head} that differs \
-         from the committed one: fetch that backup again, and find out which coordinator served \
-         the wrong copy"
+        "cannot commit the new backup of cluster {cluster}: the agent's copy of the previous \
+         backup ({head}) differs from the committed one. The agent must fetch that backup \
+         again. Find out which coordinator served the wrong copy"
     )]
     ParentManifestDiffers {
         cluster: ClusterId,
@@ -99,40 +101,44 @@ pub enum Refusal {
     #[error("the upload or download has expired or does not exist (lease {lease}): start it again")]
     LeaseGone { lease: LeaseId },
     #[error(
-        "cannot start the upload or download, because another one already uses its lease ID \
-         ({lease}): retry with a new random ID"
+        "cannot start the upload or download: another one already uses its ID ({lease}); start it \
+         again with a new random ID"
     )]
     LeaseExists { lease: LeaseId },
     #[error(
-        "the upload (lease {lease}) was started for another cluster, agent instance or parent \
-         backup: start a new upload"
+        "cannot use upload {lease} for this backup: it was started for another cluster, by \
+         another agent instance, or on top of another backup. The agent must start a new \
+         upload"
     )]
     LeaseOfAnother { lease: LeaseId },
     #[error(
-        "cannot commit a backup with new content without an upload lease: start an upload first"
+        "cannot commit the backup: it has new data, but the agent did not start an upload for it"
     )]
     LeaseRequired,
     #[error(
-        "a commit request cannot contain the backup's data while coordinators are being added or \
-         removed, or while bundles are stored in a bucket: upload this backup's bundles first, \
-         then commit"
+        "the agent must upload this backup's data first, then commit. It cannot send both in one \
+         request while coordinators are being added or removed, or while backup data is stored \
+         in a bucket"
     )]
     UploadFirst,
     /// The cached result is gone, so the state machine cannot determine whether the request is a
     /// duplicate.
     #[error(
-        "the result of request {number} in session {session} is no longer cached, or the session \
-         has expired: check whether the request took effect, then continue in a new session"
+        "cannot tell whether a retried request already took effect: its result is no longer \
+         cached, or the client's session has expired (request {number}, session {session}). \
+         Check whether it took effect before you repeat it"
     )]
     SessionExpired { session: SessionId, number: u64 },
     #[error(
-        "the first backup of cluster {cluster} cannot be marked as unchanged: send a full manifest"
+        "cannot commit the first backup of cluster {cluster}: the agent marked it as unchanged, \
+         but there is no earlier backup. The agent must send a full backup"
     )]
     FirstPointUnchanged { cluster: ClusterId },
     /// The signature of an unchanged backup is invalid (K3).
     #[error(
-        "backup {sequence} of cluster {cluster} is marked as unchanged, but its signature does \
-         not match the cluster's newest backup: sign it again with the cluster's signing key"
+        "cannot commit backup {sequence} of cluster {cluster}: the agent marked it as unchanged, \
+         but its signature does not match the cluster's newest backup. Check that the agent \
+         uses the cluster's signing key"
     )]
     BadStatement { cluster: ClusterId, sequence: Sequence },
     /// A header cannot be parsed or is not signed by the cluster (K3).
@@ -148,21 +154,22 @@ pub enum Refusal {
     #[error("duplicate bundle {bundle}: list each added or dropped bundle only once")]
     BundleRepeated { bundle: BundleId },
     #[error(
-        "cannot drop the bundle with prefix {prefix}: the prefix must match exactly one bundle of \
-         the parent backup"
+        "cannot commit the backup: the agent asked to leave out bundle {prefix}, but that ID \
+         prefix does not match exactly one bundle of the previous backup"
     )]
     DroppedUnknown { prefix: BundlePrefix },
     /// A required bundle is neither added nor inherited from the parent.
     #[error(
-        "the backup is missing its {role} (bundle {bundle}): upload the bundle, or keep it from \
-         the parent backup"
+        "cannot commit the backup: it is missing its {role} (bundle {bundle}). The agent must \
+         upload that bundle, or reuse the one in the previous backup"
     )]
     RoleMissing {
         role: Role,
         /// The bundle, or zero if none was named.
         bundle: BundleId,
     },
-    #[error("bundle {bundle} cannot be the backup's {role}: {}", role.rule())]
+    #[error("cannot commit the backup: the agent sent bundle {bundle} as its {role}, which is not \
+        valid: {}", role.rule())]
     RoleWrong { role: Role, bundle: BundleId },
     /// The backup includes a manifest, key bundle or wrapped keys that it does not reference.
     #[error(
@@ -171,8 +178,9 @@ pub enum Refusal {
     Surplus { bundle: BundleId },
     /// The key bundle lacks data keys (B4).
     #[error(
-        "key bundle {key_bundle} lacks {missing} keys that the backup's bundles are encrypted \
-         with, starting with {first}: commit a key bundle that contains all keys"
+        "cannot commit the backup, because nobody could decrypt it: it lacks {missing} keys that \
+         its data is encrypted with, starting with {first}. The agent must include all of them \
+         in key bundle {key_bundle}"
     )]
     KeysMissing {
         key_bundle: BundleId,
@@ -209,8 +217,8 @@ pub enum Refusal {
         node: NodeId,
     },
     #[error(
-        "coordinator {node} is a voting member, or is about to become one: remove it with \
-         `strongroom node remove` first"
+        "cannot change or delete the registration of coordinator {node} while it is a voter, or \
+         is about to become one: remove it with `strongroom node remove` first"
     )]
     NodeVotes { node: NodeId },
     #[error(
@@ -219,11 +227,14 @@ pub enum Refusal {
     )]
     ChangeUnderWay,
     #[error(
-        "a membership change must add or remove exactly one voting coordinator, and cannot remove \
-         the last voter"
+        "a membership change must add or remove exactly one voter, and cannot remove the last \
+         voter"
     )]
     ChangeNotOneStep,
-    #[error("no matching membership change is in progress: start one first")]
+    #[error(
+        "there is no such membership change (adding or removing a voter) in progress: start one \
+         first, with `strongroom node promote` or `strongroom node remove`"
+    )]
     NoChange,
     #[error("cannot restore the snapshot: {problem}; {}", problem.remedy())]
     RestoreRefused { problem: RestoreProblem },
@@ -236,13 +247,14 @@ pub enum Refusal {
         restore: LeaseId,
     },
     #[error(
-        "the coordinators were restored from a snapshot, so the agent of cluster {cluster} must \
-         open a new session; it does so automatically"
+        "the session of the agent of cluster {cluster} ended, because the coordinators were \
+         restored from a snapshot. No action is needed: the agent opens a new session \
+         automatically"
     )]
     SessionEnded { cluster: ClusterId },
     #[error(
-        "cannot force a recovery because coordinator {node} is not the only voter: remove the \
-         other coordinators with `strongroom node remove`"
+        "cannot force a recovery: it must leave coordinator {node} as the only voter, but there \
+         are other voters. Remove the other coordinators with `strongroom node remove`"
     )]
     NotTheOnlyVoter { node: NodeId },
     #[error(
@@ -273,8 +285,8 @@ pub enum Refusal {
     )]
     BundlesOnDisks,
     #[error(
-        "the coordinators have no record that this upload put bundle {bundle} in the bucket: \
-         upload it again"
+        "cannot commit the backup: bundle {bundle} is not recorded as stored in the bucket for \
+         this upload. The agent must upload it again"
     )]
     ObjectUnknown { bundle: BundleId },
     /// The token is used, expired or unknown. The error deliberately does not say which.
@@ -290,12 +302,12 @@ pub enum Refusal {
     /// A coordinator that runs an older release could not apply the command.
     #[error(
         "some coordinators are too old for this operation (it needs feature level {needed}, and \
-         the fleet is at level {active}): upgrade every coordinator; `strongroom status` shows \
-         which ones are outdated"
+         the active feature level is {active}): upgrade every coordinator; `strongroom status` \
+         shows which ones are outdated"
     )]
     LevelTooLow { needed: Level, active: Level },
     #[error(
-        "nothing expires or is pruned (time is frozen) because the coordinators' clocks jumped: \
+        "expiry and pruning are paused (time is frozen) because the coordinators' clocks jumped: \
          correct the clocks, then run `strongroom fleet confirm-time`"
     )]
     TimeFrozen,
@@ -334,8 +346,8 @@ pub enum Refusal {
     )]
     SecondAdminNeeded,
     #[error(
-        "pending change {act} is not due: it needs another admin's approval, and then its delay \
-         must pass"
+        "pending change {act} cannot take effect yet: it is waiting for another admin's approval, \
+         or for its delay to pass. See `strongroom pending list`"
     )]
     ActNotDue { act: LogIndex },
     #[error(
@@ -344,8 +356,8 @@ pub enum Refusal {
     )]
     ActBlocked { act: LogIndex },
     #[error(
-        "backups of this cluster are protected from deletion by a hold: `strongroom backup holds` \
-         shows when each hold expires, or which finding to clear"
+        "backups of this cluster are protected from deletion by a hold. A hold lasts until a \
+         date, or until a finding is cleared. List the holds with `strongroom backup holds`"
     )]
     HoldStands,
 }

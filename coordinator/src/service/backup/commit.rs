@@ -81,8 +81,8 @@ impl BackupService {
             Some(lost) if lost > 0 && error.code() == Code::BundleNotDurable => ApiError::new(
                 Code::StaleHead,
                 format!(
-                    "the newest backup has lost {} and cannot be the base of an incremental \
-                     backup; the next backup must be a full one",
+                    "cannot make an incremental backup: part of the newest backup's data ({}) is \
+                     lost. The next backup must be a full one",
                     count(lost, "bundle")
                 ),
             ),
@@ -164,8 +164,9 @@ impl BackupService {
             return Err(ApiError::new(
                 Code::TooLarge,
                 format!(
-                    "the commit includes {bytes} bytes of bundles, but the limit is \
-                     {CARRIED_BYTES_MAX}; upload them first"
+                    "cannot commit the backup: the request carries {bytes} bytes of backup data, \
+                     but the limit is {CARRIED_BYTES_MAX}. The agent must upload the data \
+                     first"
                 ),
             ));
         }

@@ -30,8 +30,8 @@ impl BackupService {
             return Err(ApiError::new(
                 Code::TooLarge,
                 format!(
-                    "a report can contain at most {FINDINGS_PER_REPORT_MAX} findings, but this \
-                     one has {findings}"
+                    "the agent reported {findings} findings in one request, but the limit is \
+                     {FINDINGS_PER_REPORT_MAX}"
                 ),
             ));
         }

@@ -46,8 +46,8 @@ pub enum DirectoryError {
     /// Another process modified the target after planning, and the displaced entry could not be
     /// moved back.
     #[error(
-        "{} changed after the restore was planned and could not be moved back from {}: {source}; \
-         move it back manually, then run the restore again",
+        "{} changed after the restore was planned. The restore had already moved it to {}, and \
+         cannot move it back: {source}. Move it back manually, then run the restore again",
         escape::path(path),
         escape::path(now)
     )]

@@ -67,8 +67,8 @@ pub(crate) enum AutoRestoreError {
     Note(#[from] HomeError),
     /// An object exists that a fresh installation does not create. Nothing was changed.
     #[error(
-        "{example} exists: a Kubernetes controller's objects are restored automatically only \
-         into a fresh installation"
+        "cannot restore the Kubernetes controller's objects automatically, because {example} \
+         already exists. An automatic restore runs only into a fresh installation"
     )]
     NotEmpty {
         /// The path of one such object.

@@ -27,11 +27,12 @@ const WAIT_MAX_MILLIS: u64 = 60_000;
 pub(crate) enum LeaseError {
     #[error(transparent)]
     Api(#[from] ApiFailure),
-    #[error("another agent of this cluster is running a restore")]
+    #[error("cannot restore automatically: another agent of this cluster is running a restore")]
     Held,
     #[error(
-        "a newer agent of this cluster holds the Kubernetes Lease for automatic restores (its \
-         epoch is {theirs}, this agent's is {ours})"
+        "this agent did not run the automatic restore: a newer agent of this cluster holds the \
+         Kubernetes Lease for it (agent instance {theirs}; this is instance {ours}). Stop this \
+         older agent"
     )]
     Newer {
         /// This agent's epoch.

@@ -33,7 +33,11 @@ pub(crate) fn text_of(bytes: &[u8]) -> Result<(String, Option<&'static str>), Ne
             "the file is a raw API response, and NeuVector imports only the gzip file inside it",
         ),
     };
-    let other = || NeuVectorFileError::Other("the file is neither gzip nor text".to_owned());
+    let other = || {
+        NeuVectorFileError::Other(
+            "the file is neither gzip nor text, the two formats of a NeuVector export".to_owned(),
+        )
+    };
     Ok((proto_types::file_text(&bytes).ok_or_else(other)?, remark))
 }
 
@@ -64,7 +68,9 @@ fn first_part(bytes: &[u8], boundary: String) -> Result<Vec<u8>, NeuVectorFileEr
     let part = part.now_or_never().flatten();
     let cut = || {
         NeuVectorFileError::Damaged(
-            "the multipart body is truncated or was saved as text".to_owned(),
+            "the file is a raw API response whose multipart body is truncated or was saved as \
+             text"
+                .to_owned(),
         )
     };
     part.map(Vec::from).ok_or_else(cut)

@@ -84,28 +84,25 @@ pub enum FieldEncryption {
 /// An error from decrypting a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FieldDecryptError {
-    #[error("store Secret key {0} is not available")]
+    #[error("NeuVector's encryption key {0} is not available")]
     KeyMissing(u32),
     /// The key with this number is a different one, or the field was modified.
-    #[error("store Secret key {0} does not decrypt the field")]
+    #[error("NeuVector's encryption key {0} does not decrypt this field")]
     WrongKey(u32),
     /// A controller that could not decrypt the field encrypted it again.
     #[error(
-        "the field is encrypted twice, because it was saved while a different store Secret was in \
-     place"
+        "this field is encrypted twice, because NeuVector saved it while using a different \
+         encryption key (store Secret)"
     )]
     Wrapped,
     /// The vendor's builds use a different hard-coded key than the public source.
     #[error(
-        "the field is encrypted with the hard-coded key of the vendor's build, which strongroom \
-     does not have"
+        "this field is encrypted with a key that is hard-coded in the vendor's NeuVector builds, \
+         and strongroom does not have that key"
     )]
     OtherBuild,
     /// See [`FieldEncryption::Unknown`].
-    #[error(
-        "the field should contain a value that NeuVector encrypted, but the value is damaged or \
-         not encrypted"
-    )]
+    #[error("this field is damaged or not encrypted, although NeuVector normally encrypts it")]
     Malformed,
 }
 

@@ -14,7 +14,7 @@ pub enum NeuVectorFileError {
     Damaged(String),
     #[error("the export exceeds the limit of 512 MiB uncompressed")]
     TooLarge,
-    #[error("not NeuVector's encryption key Secret: {0}")]
+    #[error("the input is not NeuVector's encryption key Secret: {0}")]
     NoSecret(String),
 }
 

@@ -139,7 +139,9 @@ impl Export {
             }
             let key = line.strip_prefix(PREFIX).filter(|key| !endpoint::split(key).0.is_empty());
             let key = key.ok_or_else(|| {
-                NeuVectorFileError::Damaged(format!("line {number} is not a configuration key"))
+                NeuVectorFileError::Damaged(format!(
+                    "line {number} should name a NeuVector configuration key, but does not"
+                ))
             })?;
             let shape = endpoint::of_key(key).map(|endpoint| endpoint.shape);
             let value = match value {

@@ -317,7 +317,8 @@ impl<'t> NeuVectorConnection<'t> {
             | ControllerLoginState::Open(ControllerSession { controller, .. }) => refusal(
                 Code::PermissionDenied,
                 format!(
-                    "{} accepts none of the available credentials for admin access",
+                    "cannot log in to {} as an admin: it accepts none of the available \
+                     credentials",
                     controller.address()
                 ),
                 "pass an API key with the admin role with --neuvector-key-file, or the `admin` \

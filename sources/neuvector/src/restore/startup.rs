@@ -61,8 +61,8 @@ impl NeuVectorConnection<'_> {
             _ if is_coming => self.await_pods(&[], run).await,
             _ => Err(refusal(
                 Code::Unavailable,
-                "NeuVector's encryption key Secret and custom resources are in place, but \
-                 NeuVector is not installed or is scaled to zero; nothing was imported",
+                "nothing was imported, because NeuVector is not installed or is scaled to zero. \
+                 Its encryption key Secret and custom resources are in place",
                 "install NeuVector or scale up neuvector-controller-pod, then retry",
             )),
         }

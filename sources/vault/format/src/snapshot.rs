@@ -98,7 +98,7 @@ impl Snapshot {
             (Product::Vault, _) => return Err(ArchiveError::Lacks(SEALED_SUMS)),
             (Product::Consul, Some(_)) => {
                 return Err(ArchiveError::Damaged(
-                    "the archive has a member that Consul snapshots do not have",
+                    "the archive contains a file that Consul snapshots do not have",
                 ));
             }
             (Product::Consul, None) => {}

@@ -171,9 +171,9 @@ fn check_access_after_import(
         )),
         false => Err(refusal(
             Code::KeyMissing,
-            "a full restore would lock strongroom out before verification: the import replaces all \
-             NeuVector users and API keys with those in the backup, and no available credential \
-             would be valid afterwards",
+            "a full restore would lock strongroom out of NeuVector before it can verify the \
+             result. The import replaces all NeuVector users and API keys with those in the \
+             backup, and no available credential would be valid afterwards",
             "pass an API key that is in the backup with --neuvector-key-file, or the `admin` \
              password from the time of the backup with --neuvector-password-file. \
              Alternatively, restore through the controllers' persistent volume (see \

@@ -20,10 +20,16 @@ const COMBINATIONS_MAX: usize = 10_000;
 /// An error from decrypting a Vault snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum VaultDecryptError {
-    #[error("the snapshot is sealed by {0}, so unseal keys and recovery keys cannot decrypt it")]
+    #[error(
+        "this Vault snapshot is sealed by {0}, so Vault's unseal keys and recovery keys cannot \
+         decrypt it"
+    )]
     AutoUnseal(VaultSealConfig),
     /// There are fewer keys than the threshold.
-    #[error("the snapshot requires {seal} of generation {generation}, but {given}")]
+    #[error(
+        "not enough keys to decrypt the Vault snapshot, which requires {seal} (key generation \
+         {generation}): {given}"
+    )]
     TooFew {
         seal: VaultSealConfig,
         generation: String,
@@ -31,7 +37,7 @@ pub enum VaultDecryptError {
         given: String,
     },
     /// There are enough keys, but they do not decrypt this snapshot.
-    #[error("the snapshot requires {seal} of generation {generation}, but {what}")]
+    #[error("the Vault snapshot requires {seal} (key generation {generation}), but {what}")]
     Wrong {
         seal: VaultSealConfig,
         generation: String,
@@ -175,7 +181,9 @@ impl VaultOutline {
         let root_keys: Vec<&str> = serde_json::from_slice(&text).unwrap_or_default();
         let root_key = root_keys.first().and_then(|text| from_base64(text));
         let barrier = root_key.and_then(|root_key| Barrier::of(keyring, &root_key));
-        barrier.map(Some).ok_or(ArchiveError::Damaged("the root key does not decrypt the keyring"))
+        barrier
+            .map(Some)
+            .ok_or(ArchiveError::Damaged("Vault's root key does not decrypt Vault's keyring"))
     }
 }
 

@@ -24,7 +24,8 @@ pub(in super::super) async fn plan<'p>(
             "stop Vault and restore with --to-consul, or restore individual secrets with --include";
         return Err(refusal(
             Code::InvalidArgument,
-            "this Vault stores its data in Consul, so its state is part of the Consul snapshot",
+            "cannot restore this Vault from a Vault snapshot: it stores its data in Consul, so \
+             its state is part of the Consul snapshot",
             remedy,
         ));
     }
