@@ -2,6 +2,7 @@
 //! linearizable and stale reads, Raft writes, audit recording and error conversion.
 
 mod acts;
+mod adapter;
 mod admin_recovery;
 mod admission;
 mod agent_heartbeat;

@@ -9,8 +9,9 @@ use proto::identity::Role;
 use proto::v1::acts_server::Acts;
 use proto::{ApiError, v1};
 use proto_types::{ClusterId, Code, LogIndex, LogTime, Sequence};
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
+use super::adapter::grpc_service;
 use super::pagination::{Page, PageSortKey, Paginator};
 use super::selection::{self, ClusterFilter};
 use super::{ServiceContext, convert};
@@ -186,115 +187,104 @@ fn erased_keys_message(state: &State, act: LogIndex, row: &Erasure) -> v1::Erase
     }
 }
 
-#[tonic::async_trait]
-impl Acts for ActsService {
+grpc_service!(Acts for ActsService {
+    fn hold_point(v1::HoldPointRequest) -> v1::HoldPointResponse as "HoldPoint";
+    fn list_holds(v1::ListHoldsRequest) -> v1::ListHoldsResponse as "ListHolds";
+    fn list_erasures(v1::ListErasuresRequest) -> v1::ListErasuresResponse as "ListErasures";
+    fn request_act(v1::RequestActRequest) -> v1::RequestActResponse as "RequestAct";
+    fn decide_act(v1::DecideActRequest) -> v1::DecideActResponse as "DecideAct";
+    fn set_act_delay(v1::SetActDelayRequest) -> v1::SetActDelayResponse as "SetActDelay";
+    fn list_waiting_acts(v1::ListWaitingActsRequest)
+        -> v1::ListWaitingActsResponse as "ListWaitingActs";
+});
+
+impl ActsService {
     async fn hold_point(
         &self,
         request: Request<v1::HoldPointRequest>,
-    ) -> Result<Response<v1::HoldPointResponse>, Status> {
-        let work = async {
-            let caller = self.0.caller(&request)?;
-            // An agent may hold the backup of data that it is about to overwrite, but only for a
-            // limited time.
-            let own = caller.restricted_to();
-            if own.is_none() {
-                caller.operator("hold a backup", Role::Operator)?;
-            }
-            self.0.hold_point(request.into_inner(), own).await
-        };
-        self.0.handle_rpc("HoldPoint", work).await
+    ) -> Result<v1::HoldPointResponse, ApiError> {
+        let caller = self.0.caller(&request)?;
+        // An agent may hold the backup of data that it is about to overwrite, but only for a
+        // limited time.
+        let own = caller.restricted_to();
+        if own.is_none() {
+            caller.operator("hold a backup", Role::Operator)?;
+        }
+        self.0.hold_point(request.into_inner(), own).await
     }
 
     async fn list_holds(
         &self,
         request: Request<v1::ListHoldsRequest>,
-    ) -> Result<Response<v1::ListHoldsResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("list holds", Role::Viewer)?;
-            let stale = request.get_ref().stale;
-            let view = self.0.view(stale).await?;
-            let now = self.0.raft.log_time_now().await;
-            let page = holds_page(&view.state, now, request.get_ref())?;
-            Ok(v1::ListHoldsResponse {
-                read: Some(self.0.read_info(&view, stale)),
-                holds: page.rows,
-                next_page_token: page.next_token,
-                total_size: Some(page.total),
-            })
-        };
-        self.0.handle_rpc("ListHolds", work).await
+    ) -> Result<v1::ListHoldsResponse, ApiError> {
+        self.0.caller(&request)?.operator("list holds", Role::Viewer)?;
+        let stale = request.get_ref().stale;
+        let view = self.0.view(stale).await?;
+        let now = self.0.raft.log_time_now().await;
+        let page = holds_page(&view.state, now, request.get_ref())?;
+        Ok(v1::ListHoldsResponse {
+            read: Some(self.0.read_info(&view, stale)),
+            holds: page.rows,
+            next_page_token: page.next_token,
+            total_size: Some(page.total),
+        })
     }
 
     async fn list_erasures(
         &self,
         request: Request<v1::ListErasuresRequest>,
-    ) -> Result<Response<v1::ListErasuresResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("list erased keys", Role::Viewer)?;
-            let stale = request.get_ref().stale;
-            let view = self.0.view(stale).await?;
-            let state = &view.state;
-            let erasures =
-                state.erasures().map(|(act, row)| erased_keys_message(state, act, row)).collect();
-            Ok(v1::ListErasuresResponse { read: Some(self.0.read_info(&view, stale)), erasures })
-        };
-        self.0.handle_rpc("ListErasures", work).await
+    ) -> Result<v1::ListErasuresResponse, ApiError> {
+        self.0.caller(&request)?.operator("list erased keys", Role::Viewer)?;
+        let stale = request.get_ref().stale;
+        let view = self.0.view(stale).await?;
+        let state = &view.state;
+        let erasures =
+            state.erasures().map(|(act, row)| erased_keys_message(state, act, row)).collect();
+        Ok(v1::ListErasuresResponse { read: Some(self.0.read_info(&view, stale)), erasures })
     }
 
     async fn request_act(
         &self,
         request: Request<v1::RequestActRequest>,
-    ) -> Result<Response<v1::RequestActResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("request this change", Role::Admin)?;
-            self.0.request_act(request.into_inner()).await
-        };
-        self.0.handle_rpc("RequestAct", work).await
+    ) -> Result<v1::RequestActResponse, ApiError> {
+        self.0.caller(&request)?.operator("request this change", Role::Admin)?;
+        self.0.request_act(request.into_inner()).await
     }
 
     async fn decide_act(
         &self,
         request: Request<v1::DecideActRequest>,
-    ) -> Result<Response<v1::DecideActResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("approve or cancel a pending change", Role::Admin)?;
-            self.0.decide_act(request.into_inner()).await
-        };
-        self.0.handle_rpc("DecideAct", work).await
+    ) -> Result<v1::DecideActResponse, ApiError> {
+        self.0.caller(&request)?.operator("approve or cancel a pending change", Role::Admin)?;
+        self.0.decide_act(request.into_inner()).await
     }
 
     async fn set_act_delay(
         &self,
         request: Request<v1::SetActDelayRequest>,
-    ) -> Result<Response<v1::SetActDelayResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("set the delay for pending changes", Role::Admin)?;
-            self.0.set_act_delay(request.into_inner()).await
-        };
-        self.0.handle_rpc("SetActDelay", work).await
+    ) -> Result<v1::SetActDelayResponse, ApiError> {
+        self.0.caller(&request)?.operator("set the delay for pending changes", Role::Admin)?;
+        self.0.set_act_delay(request.into_inner()).await
     }
 
     async fn list_waiting_acts(
         &self,
         request: Request<v1::ListWaitingActsRequest>,
-    ) -> Result<Response<v1::ListWaitingActsResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("list pending changes", Role::Viewer)?;
-            let stale = request.get_ref().stale;
-            let view = self.0.view(stale).await?;
-            let state = &view.state;
-            let (delay, now) = (state.act_delay(), self.0.raft.log_time_now().await);
-            Ok(v1::ListWaitingActsResponse {
-                read: Some(self.0.read_info(&view, stale)),
-                acts: state
-                    .acts()
-                    .map(|(act, row)| waiting_act_message(state, act, row, now))
-                    .collect(),
-                delay_ms: delay.delay_ms,
-                floor: delay.has_floor,
-                frozen: state.time_is_frozen(),
-            })
-        };
-        self.0.handle_rpc("ListWaitingActs", work).await
+    ) -> Result<v1::ListWaitingActsResponse, ApiError> {
+        self.0.caller(&request)?.operator("list pending changes", Role::Viewer)?;
+        let stale = request.get_ref().stale;
+        let view = self.0.view(stale).await?;
+        let state = &view.state;
+        let (delay, now) = (state.act_delay(), self.0.raft.log_time_now().await);
+        Ok(v1::ListWaitingActsResponse {
+            read: Some(self.0.read_info(&view, stale)),
+            acts: state
+                .acts()
+                .map(|(act, row)| waiting_act_message(state, act, row, now))
+                .collect(),
+            delay_ms: delay.delay_ms,
+            floor: delay.has_floor,
+            frozen: state.time_is_frozen(),
+        })
     }
 }

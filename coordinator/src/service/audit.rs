@@ -13,8 +13,9 @@ use proto::v1::audit_server::Audit;
 use proto::{ApiError, v1};
 use proto_types::{ClusterId, Code, LogIndex, NodeId};
 use tokio::sync::mpsc;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
+use super::adapter::grpc_service;
 use super::{ServiceContext, convert, members};
 use crate::audit_store::{
     AuditSegmentError, ENTRIES_PER_SEGMENT, HashedAuditEntry, last_entry_number, with_chain_hashes,
@@ -349,42 +350,39 @@ impl ServiceContext {
     }
 }
 
-#[tonic::async_trait]
-impl Audit for AuditService {
+grpc_service!(Audit for AuditService {
+    type ExportAuditStream = ReceiverStreamOf<v1::ExportAuditPart>;
+
+    fn list_acts(v1::ListActsRequest) -> v1::ListActsResponse as "ListActs";
+    fn verify_audit(v1::VerifyAuditRequest) -> v1::VerifyAuditResponse as "VerifyAudit";
+    fn export_audit(v1::ExportAuditRequest)
+        -> ReceiverStreamOf<v1::ExportAuditPart> as "ExportAudit";
+});
+
+impl AuditService {
     async fn list_acts(
         &self,
         request: Request<v1::ListActsRequest>,
-    ) -> Result<Response<v1::ListActsResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("read the audit log", Role::Viewer)?;
-            self.0.list_acts(request.into_inner()).await
-        };
-        self.0.handle_rpc("ListActs", work).await
+    ) -> Result<v1::ListActsResponse, ApiError> {
+        self.0.caller(&request)?.operator("read the audit log", Role::Viewer)?;
+        self.0.list_acts(request.into_inner()).await
     }
 
     async fn verify_audit(
         &self,
         request: Request<v1::VerifyAuditRequest>,
-    ) -> Result<Response<v1::VerifyAuditResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("verify the audit log", Role::Viewer)?;
-            let message = request.get_ref();
-            let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
-            self.0.verify_audit(node.get()).await
-        };
-        self.0.handle_rpc("VerifyAudit", work).await
+    ) -> Result<v1::VerifyAuditResponse, ApiError> {
+        self.0.caller(&request)?.operator("verify the audit log", Role::Viewer)?;
+        let message = request.get_ref();
+        let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
+        self.0.verify_audit(node.get()).await
     }
-
-    type ExportAuditStream = ReceiverStreamOf<v1::ExportAuditPart>;
 
     async fn export_audit(
         &self,
         request: Request<v1::ExportAuditRequest>,
-    ) -> Result<Response<Self::ExportAuditStream>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("export the audit log", Role::Viewer)?;
-            self.0.export_audit().await
-        };
-        self.0.handle_rpc("ExportAudit", work).await
+    ) -> Result<ReceiverStreamOf<v1::ExportAuditPart>, ApiError> {
+        self.0.caller(&request)?.operator("export the audit log", Role::Viewer)?;
+        self.0.export_audit().await
     }
 }

@@ -11,8 +11,9 @@ use coordinator_core::{
 use proto::v1::backup_server::Backup;
 use proto::{ApiError, v1};
 use proto_types::{ClusterId, Epoch, LeaseId, NodeId, Sequence};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Streaming};
 
+use super::adapter::grpc_service;
 use super::upload_lease::{known_lease, live_lease};
 use super::{ServiceContext, convert};
 use crate::applied_state::AppliedStateView;
@@ -83,9 +84,10 @@ impl BackupService {
 
     async fn open_upload(
         &self,
-        cluster: ClusterId,
-        message: v1::OpenUploadRequest,
+        request: Request<v1::OpenUploadRequest>,
     ) -> Result<v1::OpenUploadResponse, ApiError> {
+        let cluster = self.0.caller(&request)?.agent()?;
+        let message = request.into_inner();
         let ttl_ms = message.ttl_ms;
         let command = Command::OpenUpload(OpenUpload {
             cluster,
@@ -199,105 +201,84 @@ impl BackupService {
     }
 }
 
-#[tonic::async_trait]
-impl Backup for BackupService {
+grpc_service!(Backup for BackupService {
+    fn open_agent_session(v1::OpenAgentSessionRequest)
+        -> v1::OpenAgentSessionResponse as "OpenAgentSession";
+    fn open_upload(v1::OpenUploadRequest) -> v1::OpenUploadResponse as "OpenUpload";
+    fn renew_upload(v1::RenewUploadRequest) -> v1::RenewUploadResponse as "RenewUpload";
+    fn get_upload_offset(v1::GetUploadOffsetRequest)
+        -> v1::GetUploadOffsetResponse as "GetUploadOffset";
+    fn upload_bundle(Streaming<v1::UploadBundleRequest>)
+        -> v1::UploadBundleResponse as "UploadBundle";
+    fn commit_point(v1::CommitPointRequest) -> v1::CommitPointResponse as "CommitPoint";
+    fn end_upload(v1::EndUploadRequest) -> v1::EndUploadResponse as "EndUpload";
+    fn attend(v1::AttendRequest) -> v1::AttendResponse as "Attend";
+    fn report_findings(v1::ReportFindingsRequest) -> v1::ReportFindingsResponse as "ReportFindings";
+});
+
+impl BackupService {
     async fn open_agent_session(
         &self,
         request: Request<v1::OpenAgentSessionRequest>,
-    ) -> Result<Response<v1::OpenAgentSessionResponse>, Status> {
-        let work = async {
-            let cluster = self.0.caller(&request)?.agent()?;
-            self.open_session(cluster, request.into_inner()).await
-        };
-        self.0.handle_rpc("OpenAgentSession", work).await
-    }
-
-    async fn open_upload(
-        &self,
-        request: Request<v1::OpenUploadRequest>,
-    ) -> Result<Response<v1::OpenUploadResponse>, Status> {
-        let work = async {
-            let cluster = self.0.caller(&request)?.agent()?;
-            BackupService::open_upload(self, cluster, request.into_inner()).await
-        };
-        self.0.handle_rpc("OpenUpload", work).await
+    ) -> Result<v1::OpenAgentSessionResponse, ApiError> {
+        let cluster = self.0.caller(&request)?.agent()?;
+        self.open_session(cluster, request.into_inner()).await
     }
 
     async fn renew_upload(
         &self,
         request: Request<v1::RenewUploadRequest>,
-    ) -> Result<Response<v1::RenewUploadResponse>, Status> {
-        let work = async {
-            let cluster = self.0.caller(&request)?.agent()?;
-            self.renew(cluster, request.into_inner()).await
-        };
-        self.0.handle_rpc("RenewUpload", work).await
+    ) -> Result<v1::RenewUploadResponse, ApiError> {
+        let cluster = self.0.caller(&request)?.agent()?;
+        self.renew(cluster, request.into_inner()).await
     }
 
     async fn get_upload_offset(
         &self,
         request: Request<v1::GetUploadOffsetRequest>,
-    ) -> Result<Response<v1::GetUploadOffsetResponse>, Status> {
-        let work = async {
-            let cluster = self.0.caller(&request)?.agent()?;
-            self.offset(cluster, request.into_inner()).await
-        };
-        self.0.handle_rpc("GetUploadOffset", work).await
+    ) -> Result<v1::GetUploadOffsetResponse, ApiError> {
+        let cluster = self.0.caller(&request)?.agent()?;
+        self.offset(cluster, request.into_inner()).await
     }
 
     async fn upload_bundle(
         &self,
         request: Request<Streaming<v1::UploadBundleRequest>>,
-    ) -> Result<Response<v1::UploadBundleResponse>, Status> {
-        let work = async {
-            let cluster = self.0.caller(&request)?.agent()?;
-            self.upload(cluster, request.into_inner()).await
-        };
-        self.0.handle_rpc("UploadBundle", work).await
+    ) -> Result<v1::UploadBundleResponse, ApiError> {
+        let cluster = self.0.caller(&request)?.agent()?;
+        self.upload(cluster, request.into_inner()).await
     }
 
     async fn commit_point(
         &self,
         request: Request<v1::CommitPointRequest>,
-    ) -> Result<Response<v1::CommitPointResponse>, Status> {
-        let work = async {
-            let cluster = self.0.caller(&request)?.agent()?;
-            self.commit(cluster, request.into_inner()).await
-        };
-        self.0.handle_rpc("CommitPoint", work).await
+    ) -> Result<v1::CommitPointResponse, ApiError> {
+        let cluster = self.0.caller(&request)?.agent()?;
+        self.commit(cluster, request.into_inner()).await
     }
 
     async fn end_upload(
         &self,
         request: Request<v1::EndUploadRequest>,
-    ) -> Result<Response<v1::EndUploadResponse>, Status> {
-        let work = async {
-            let cluster = self.0.caller(&request)?.agent()?;
-            self.end(cluster, request.into_inner()).await
-        };
-        self.0.handle_rpc("EndUpload", work).await
+    ) -> Result<v1::EndUploadResponse, ApiError> {
+        let cluster = self.0.caller(&request)?.agent()?;
+        self.end(cluster, request.into_inner()).await
     }
 
     async fn attend(
         &self,
         request: Request<v1::AttendRequest>,
-    ) -> Result<Response<v1::AttendResponse>, Status> {
-        let work = async {
-            let cluster = self.0.caller(&request)?.agent()?;
-            let address = request.remote_addr().map(|address| address.ip());
-            self.0.handle_heartbeat(cluster, address, request.into_inner()).await
-        };
-        self.0.handle_rpc("Attend", work).await
+    ) -> Result<v1::AttendResponse, ApiError> {
+        let cluster = self.0.caller(&request)?.agent()?;
+        let address = request.remote_addr().map(|address| address.ip());
+        self.0.handle_heartbeat(cluster, address, request.into_inner()).await
     }
 
     async fn report_findings(
         &self,
         request: Request<v1::ReportFindingsRequest>,
-    ) -> Result<Response<v1::ReportFindingsResponse>, Status> {
-        let work = async {
-            let cluster = self.0.caller(&request)?.agent()?;
-            self.report(cluster, request.into_inner()).await
-        };
-        self.0.handle_rpc("ReportFindings", work).await
+    ) -> Result<v1::ReportFindingsResponse, ApiError> {
+        let cluster = self.0.caller(&request)?.agent()?;
+        self.report(cluster, request.into_inner()).await
     }
 }

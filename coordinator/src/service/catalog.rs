@@ -7,8 +7,9 @@ use coordinator_core::{
 use proto::v1::catalog_server::Catalog;
 use proto::{ApiError, v1};
 use proto_types::{Code, LeaseId, LogIndex, LogTime, Sequence};
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
+use super::adapter::grpc_service;
 use super::selection::{self, ClusterFilter};
 use super::{ServiceContext, convert};
 use crate::applied_state::AppliedStateView;
@@ -243,85 +244,77 @@ impl CatalogService {
     }
 }
 
-#[tonic::async_trait]
-impl Catalog for CatalogService {
+grpc_service!(Catalog for CatalogService {
+    type ReadBundleStream = ReceiverStreamOf<v1::ReadBundleResponse>;
+
+    fn list_points(v1::ListPointsRequest) -> v1::ListPointsResponse as "ListPoints";
+    fn get_point(v1::GetPointRequest) -> v1::GetPointResponse as "GetPoint";
+    fn open_read_lease(v1::OpenReadLeaseRequest) -> v1::OpenReadLeaseResponse as "OpenReadLease";
+    fn renew_read_lease(v1::RenewReadLeaseRequest)
+        -> v1::RenewReadLeaseResponse as "RenewReadLease";
+    fn end_read_lease(v1::EndReadLeaseRequest) -> v1::EndReadLeaseResponse as "EndReadLease";
+    fn read_bundle(v1::ReadBundleRequest)
+        -> ReceiverStreamOf<v1::ReadBundleResponse> as "ReadBundle";
+});
+
+impl CatalogService {
     async fn list_points(
         &self,
         request: Request<v1::ListPointsRequest>,
-    ) -> Result<Response<v1::ListPointsResponse>, Status> {
-        let work = async {
-            let caller = self.0.caller(&request)?;
-            self.list(&caller, request.into_inner()).await
-        };
-        self.0.handle_rpc("ListPoints", work).await
+    ) -> Result<v1::ListPointsResponse, ApiError> {
+        let caller = self.0.caller(&request)?;
+        self.list(&caller, request.into_inner()).await
     }
 
     async fn get_point(
         &self,
         request: Request<v1::GetPointRequest>,
-    ) -> Result<Response<v1::GetPointResponse>, Status> {
-        let work = async {
-            let caller = self.0.caller(&request)?;
-            self.get(&caller, request.into_inner()).await
-        };
-        self.0.handle_rpc("GetPoint", work).await
+    ) -> Result<v1::GetPointResponse, ApiError> {
+        let caller = self.0.caller(&request)?;
+        self.get(&caller, request.into_inner()).await
     }
 
     async fn open_read_lease(
         &self,
         request: Request<v1::OpenReadLeaseRequest>,
-    ) -> Result<Response<v1::OpenReadLeaseResponse>, Status> {
-        let work = async {
-            let caller = self.0.caller(&request)?;
-            self.open_lease(&caller, request.into_inner()).await
-        };
-        self.0.handle_rpc("OpenReadLease", work).await
+    ) -> Result<v1::OpenReadLeaseResponse, ApiError> {
+        let caller = self.0.caller(&request)?;
+        self.open_lease(&caller, request.into_inner()).await
     }
 
     async fn renew_read_lease(
         &self,
         request: Request<v1::RenewReadLeaseRequest>,
-    ) -> Result<Response<v1::RenewReadLeaseResponse>, Status> {
-        let work = async {
-            let caller = self.0.caller(&request)?;
-            self.renew_lease(&caller, request.into_inner()).await
-        };
-        self.0.handle_rpc("RenewReadLease", work).await
+    ) -> Result<v1::RenewReadLeaseResponse, ApiError> {
+        let caller = self.0.caller(&request)?;
+        self.renew_lease(&caller, request.into_inner()).await
     }
 
     async fn end_read_lease(
         &self,
         request: Request<v1::EndReadLeaseRequest>,
-    ) -> Result<Response<v1::EndReadLeaseResponse>, Status> {
-        let work = async {
-            let caller = self.0.caller(&request)?;
-            self.end_lease(&caller, request.into_inner()).await
-        };
-        self.0.handle_rpc("EndReadLease", work).await
+    ) -> Result<v1::EndReadLeaseResponse, ApiError> {
+        let caller = self.0.caller(&request)?;
+        self.end_lease(&caller, request.into_inner()).await
     }
-
-    type ReadBundleStream = ReceiverStreamOf<v1::ReadBundleResponse>;
 
     async fn read_bundle(
         &self,
         request: Request<v1::ReadBundleRequest>,
-    ) -> Result<Response<Self::ReadBundleStream>, Status> {
-        let work = async {
-            let caller = self.0.caller(&request)?;
-            let message = request.into_inner();
-            let id = convert::bundle_id(&message.bundle_id, "bundle_id")?;
-            // Use a linearizable read to see a bundle that was just committed through another node.
-            let view = self.0.view(false).await?;
-            let Some(row) = view.state.bundle(&id) else {
-                return Err(ApiError::new(
-                    Code::BundleNotFound,
-                    format!("no backup refers to bundle {}", id.short()),
-                ));
-            };
-            caller.reader_of(row.facts.cluster)?;
-            self.0.record_read(row.facts.cluster).await?;
-            self.0.keeper.clone().read(id, message.offset, message.length).await
+    ) -> Result<ReceiverStreamOf<v1::ReadBundleResponse>, ApiError> {
+        let caller = self.0.caller(&request)?;
+        let message = request.into_inner();
+        let id = convert::bundle_id(&message.bundle_id, "bundle_id")?;
+        // Use a linearizable read to see a bundle that was just committed through another node.
+        let view = self.0.view(false).await?;
+        let Some(row) = view.state.bundle(&id) else {
+            return Err(ApiError::new(
+                Code::BundleNotFound,
+                format!("no backup refers to bundle {}", id.short()),
+            ));
         };
-        self.0.handle_rpc("ReadBundle", work).await
+        caller.reader_of(row.facts.cluster)?;
+        self.0.record_read(row.facts.cluster).await?;
+        self.0.keeper.clone().read(id, message.offset, message.length).await
     }
 }

@@ -10,8 +10,9 @@ use proto::identity::{Identity, Role};
 use proto::v1::enrolment_server::Enrolment;
 use proto::{ApiError, v1};
 use proto_types::{ClusterId, Code};
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
+use super::adapter::grpc_service;
 use super::{ServiceContext, convert, selection};
 use crate::auth::Caller;
 use crate::authority::Authority;
@@ -162,112 +163,102 @@ fn find_waiting_agent(state: &State, named: &str) -> Result<ClusterId, ApiError>
     }
 }
 
-#[tonic::async_trait]
-impl Enrolment for EnrollmentService {
+grpc_service!(Enrolment for EnrollmentService {
+    fn create_enrol_token(v1::CreateEnrolTokenRequest)
+        -> v1::CreateEnrolTokenResponse as "CreateEnrolToken";
+    fn list_enrolments(v1::ListEnrolmentsRequest) -> v1::ListEnrolmentsResponse as "ListEnrolments";
+    fn decide_enrolment(v1::DecideEnrolmentRequest)
+        -> v1::DecideEnrolmentResponse as "DecideEnrolment";
+    fn revoke(v1::RevokeRequest) -> v1::RevokeResponse as "Revoke";
+    fn renew_certificate(v1::RenewCertificateRequest)
+        -> v1::RenewCertificateResponse as "RenewCertificate";
+    fn get_authority(v1::GetAuthorityRequest) -> v1::GetAuthorityResponse as "GetAuthority";
+    fn succeed_authority(v1::SucceedAuthorityRequest)
+        -> v1::SucceedAuthorityResponse as "SucceedAuthority";
+    fn end_authority(v1::EndAuthorityRequest) -> v1::EndAuthorityResponse as "EndAuthority";
+});
+
+impl EnrollmentService {
     async fn create_enrol_token(
         &self,
         request: Request<v1::CreateEnrolTokenRequest>,
-    ) -> Result<Response<v1::CreateEnrolTokenResponse>, Status> {
-        let work = async {
-            let caller = self.0.caller(&request)?;
-            let message = request.into_inner();
-            if message.recovery_signature.is_empty() {
-                caller.operator("create an enrollment token", Role::Admin)?;
-            } else {
-                self.0.authorize_admin_recovery(&caller, &message).await?;
-            }
-            self.0.create_enrol_token(message).await
-        };
-        self.0.handle_rpc("CreateEnrolToken", work).await
+    ) -> Result<v1::CreateEnrolTokenResponse, ApiError> {
+        let caller = self.0.caller(&request)?;
+        let message = request.into_inner();
+        if message.recovery_signature.is_empty() {
+            caller.operator("create an enrollment token", Role::Admin)?;
+        } else {
+            self.0.authorize_admin_recovery(&caller, &message).await?;
+        }
+        self.0.create_enrol_token(message).await
     }
 
     async fn list_enrolments(
         &self,
         request: Request<v1::ListEnrolmentsRequest>,
-    ) -> Result<Response<v1::ListEnrolmentsResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("list enrolled users and agents", Role::Viewer)?;
-            self.0.list_enrollments(request.get_ref()).await
-        };
-        self.0.handle_rpc("ListEnrolments", work).await
+    ) -> Result<v1::ListEnrolmentsResponse, ApiError> {
+        self.0.caller(&request)?.operator("list enrolled users and agents", Role::Viewer)?;
+        self.0.list_enrollments(request.get_ref()).await
     }
 
     async fn decide_enrolment(
         &self,
         request: Request<v1::DecideEnrolmentRequest>,
-    ) -> Result<Response<v1::DecideEnrolmentResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("approve or reject an agent", Role::Admin)?;
-            let message = request.into_inner();
-            let cluster = match (&*message.cluster, message.cluster_id.is_empty()) {
-                ("", _) => convert::cluster_id(&message.cluster_id, "cluster_id")?,
-                (named, true) => find_waiting_agent(&self.0.view(false).await?.state, named)?,
-                (_, false) => {
-                    return Err(convert::invalid("specify exactly one of cluster and cluster_id"));
-                }
-            };
-            let command =
-                Command::DecideEnrolment(DecideEnrolment { cluster, approve: message.approve });
-            match self.0.write(message.write_id.as_ref(), command).await? {
-                Outcome::EnrolmentDecided { .. } => Ok(v1::DecideEnrolmentResponse {}),
-                outcome => Err(super::unexpected(&outcome)),
+    ) -> Result<v1::DecideEnrolmentResponse, ApiError> {
+        self.0.caller(&request)?.operator("approve or reject an agent", Role::Admin)?;
+        let message = request.into_inner();
+        let cluster = match (&*message.cluster, message.cluster_id.is_empty()) {
+            ("", _) => convert::cluster_id(&message.cluster_id, "cluster_id")?,
+            (named, true) => find_waiting_agent(&self.0.view(false).await?.state, named)?,
+            (_, false) => {
+                return Err(convert::invalid("specify exactly one of cluster and cluster_id"));
             }
         };
-        self.0.handle_rpc("DecideEnrolment", work).await
+        let command =
+            Command::DecideEnrolment(DecideEnrolment { cluster, approve: message.approve });
+        match self.0.write(message.write_id.as_ref(), command).await? {
+            Outcome::EnrolmentDecided { .. } => Ok(v1::DecideEnrolmentResponse {}),
+            outcome => Err(super::unexpected(&outcome)),
+        }
     }
 
     async fn revoke(
         &self,
         request: Request<v1::RevokeRequest>,
-    ) -> Result<Response<v1::RevokeResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("revoke a certificate", Role::Admin)?;
-            self.0.revoke(request.into_inner()).await
-        };
-        self.0.handle_rpc("Revoke", work).await
+    ) -> Result<v1::RevokeResponse, ApiError> {
+        self.0.caller(&request)?.operator("revoke a certificate", Role::Admin)?;
+        self.0.revoke(request.into_inner()).await
     }
 
     async fn renew_certificate(
         &self,
         request: Request<v1::RenewCertificateRequest>,
-    ) -> Result<Response<v1::RenewCertificateResponse>, Status> {
-        let work = async {
-            let caller = self.0.caller(&request)?;
-            self.0.renew(&caller, request.into_inner()).await
-        };
-        self.0.handle_rpc("RenewCertificate", work).await
+    ) -> Result<v1::RenewCertificateResponse, ApiError> {
+        let caller = self.0.caller(&request)?;
+        self.0.renew(&caller, request.into_inner()).await
     }
 
     async fn get_authority(
         &self,
         request: Request<v1::GetAuthorityRequest>,
-    ) -> Result<Response<v1::GetAuthorityResponse>, Status> {
-        let work = async {
-            let caller = self.0.caller(&request)?;
-            self.0.get_authority(&caller, request.get_ref()).await
-        };
-        self.0.handle_rpc("GetAuthority", work).await
+    ) -> Result<v1::GetAuthorityResponse, ApiError> {
+        let caller = self.0.caller(&request)?;
+        self.0.get_authority(&caller, request.get_ref()).await
     }
 
     async fn succeed_authority(
         &self,
         request: Request<v1::SucceedAuthorityRequest>,
-    ) -> Result<Response<v1::SucceedAuthorityResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("rotate the CA", Role::Admin)?;
-            self.0.succeed_authority(request.into_inner()).await
-        };
-        self.0.handle_rpc("SucceedAuthority", work).await
+    ) -> Result<v1::SucceedAuthorityResponse, ApiError> {
+        self.0.caller(&request)?.operator("rotate the CA", Role::Admin)?;
+        self.0.succeed_authority(request.into_inner()).await
     }
 
     async fn end_authority(
         &self,
         request: Request<v1::EndAuthorityRequest>,
-    ) -> Result<Response<v1::EndAuthorityResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("retire a CA", Role::Admin)?;
-            self.0.end_authority(request.into_inner()).await
-        };
-        self.0.handle_rpc("EndAuthority", work).await
+    ) -> Result<v1::EndAuthorityResponse, ApiError> {
+        self.0.caller(&request)?.operator("retire a CA", Role::Admin)?;
+        self.0.end_authority(request.into_inner()).await
     }
 }

@@ -10,9 +10,10 @@ use proto::identity::Role;
 use proto::v1::fleet_server::Fleet;
 use proto::{ApiError, v1};
 use proto_types::{ClusterId, NodeId, SigningPublicKey};
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
 use super::ServiceContext;
+use super::adapter::grpc_service;
 use super::{bundle_location, convert, lists, members, selection};
 use crate::raft::core_request;
 use crate::streams::ReceiverStreamOf;
@@ -98,278 +99,245 @@ impl FleetService {
     }
 }
 
-#[tonic::async_trait]
-impl Fleet for FleetService {
+grpc_service!(Fleet for FleetService {
+    type SaveSnapshotStream = ReceiverStreamOf<v1::SnapshotPart>;
+    type ScrubNodeStream = ReceiverStreamOf<v1::ScrubProgress>;
+
+    fn get_status(v1::GetStatusRequest) -> v1::GetStatusResponse as "GetStatus";
+    fn register_cluster(v1::RegisterClusterRequest)
+        -> v1::RegisterClusterResponse as "RegisterCluster";
+    fn list_clusters(v1::ListClustersRequest) -> v1::ListClustersResponse as "ListClusters";
+    fn list_cluster_statuses(v1::ListClusterStatusesRequest)
+        -> v1::ListClusterStatusesResponse as "ListClusterStatuses";
+    fn list_findings(v1::ListFindingsRequest) -> v1::ListFindingsResponse as "ListFindings";
+    fn add_node(v1::AddNodeRequest) -> v1::AddNodeResponse as "AddNode";
+    fn promote_node(v1::PromoteNodeRequest) -> v1::PromoteNodeResponse as "PromoteNode";
+    fn remove_node(v1::RemoveNodeRequest) -> v1::RemoveNodeResponse as "RemoveNode";
+    fn abandon_change(v1::AbandonChangeRequest) -> v1::AbandonChangeResponse as "AbandonChange";
+    fn transfer_leader(v1::TransferLeaderRequest) -> v1::TransferLeaderResponse as "TransferLeader";
+    fn move_node(v1::MoveNodeRequest) -> v1::MoveNodeResponse as "MoveNode";
+    fn create_join_token(v1::CreateJoinTokenRequest)
+        -> v1::CreateJoinTokenResponse as "CreateJoinToken";
+    fn save_snapshot(v1::SaveSnapshotRequest)
+        -> ReceiverStreamOf<v1::SnapshotPart> as "SaveSnapshot";
+    fn clear_finding(v1::ClearFindingRequest) -> v1::ClearFindingResponse as "ClearFinding";
+    fn set_bundle_home(v1::SetBundleHomeRequest) -> v1::SetBundleHomeResponse as "SetBundleHome";
+    fn get_bundle_home(v1::GetBundleHomeRequest) -> v1::GetBundleHomeResponse as "GetBundleHome";
+    fn confirm_time(v1::ConfirmTimeRequest) -> v1::ConfirmTimeResponse as "ConfirmTime";
+    fn scrub_node(v1::ScrubNodeRequest) -> ReceiverStreamOf<v1::ScrubProgress> as "ScrubNode";
+});
+
+impl FleetService {
     async fn get_status(
         &self,
         request: Request<v1::GetStatusRequest>,
-    ) -> Result<Response<v1::GetStatusResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("view the fleet's status", Role::Viewer)?;
-            self.status(request.into_inner()).await
-        };
-        self.0.handle_rpc("GetStatus", work).await
+    ) -> Result<v1::GetStatusResponse, ApiError> {
+        self.0.caller(&request)?.operator("view the fleet's status", Role::Viewer)?;
+        self.status(request.into_inner()).await
     }
 
     async fn register_cluster(
         &self,
         request: Request<v1::RegisterClusterRequest>,
-    ) -> Result<Response<v1::RegisterClusterResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("register a cluster", Role::Admin)?;
-            self.register(request.into_inner()).await
-        };
-        self.0.handle_rpc("RegisterCluster", work).await
+    ) -> Result<v1::RegisterClusterResponse, ApiError> {
+        self.0.caller(&request)?.operator("register a cluster", Role::Admin)?;
+        self.register(request.into_inner()).await
     }
 
     async fn list_clusters(
         &self,
         request: Request<v1::ListClustersRequest>,
-    ) -> Result<Response<v1::ListClustersResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("list clusters", Role::Viewer)?;
-            let message = request.get_ref();
-            let view = self.0.view(message.stale).await?;
-            let mut page = lists::clusters(&view.state, message)?;
-            self.0.add_agents(&view.state, page.rows.iter_mut());
-            Ok(v1::ListClustersResponse {
-                read: Some(self.0.read_info(&view, message.stale)),
-                clusters: page.rows,
-                next_page_token: page.next_token,
-                total_size: Some(page.total),
-            })
-        };
-        self.0.handle_rpc("ListClusters", work).await
+    ) -> Result<v1::ListClustersResponse, ApiError> {
+        self.0.caller(&request)?.operator("list clusters", Role::Viewer)?;
+        let message = request.get_ref();
+        let view = self.0.view(message.stale).await?;
+        let mut page = lists::clusters(&view.state, message)?;
+        self.0.add_agents(&view.state, page.rows.iter_mut());
+        Ok(v1::ListClustersResponse {
+            read: Some(self.0.read_info(&view, message.stale)),
+            clusters: page.rows,
+            next_page_token: page.next_token,
+            total_size: Some(page.total),
+        })
     }
 
     async fn list_cluster_statuses(
         &self,
         request: Request<v1::ListClusterStatusesRequest>,
-    ) -> Result<Response<v1::ListClusterStatusesResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("view the fleet's status", Role::Viewer)?;
-            let message = request.get_ref();
-            let view = self.0.view(message.stale).await?;
-            let look = self.0.keeper.recent_bucket_listing(BUCKET_LISTING_MAX_AGE).await;
-            let mut page = lists::statuses(&view.state, &look, message)?;
-            let clusters = page.rows.iter_mut().filter_map(|row| row.cluster.as_mut());
-            self.0.add_agents(&view.state, clusters);
-            Ok(v1::ListClusterStatusesResponse {
-                read: Some(self.0.read_info(&view, message.stale)),
-                clusters: page.rows,
-                next_page_token: page.next_token,
-                total_size: Some(page.total),
-            })
-        };
-        self.0.handle_rpc("ListClusterStatuses", work).await
+    ) -> Result<v1::ListClusterStatusesResponse, ApiError> {
+        self.0.caller(&request)?.operator("view the fleet's status", Role::Viewer)?;
+        let message = request.get_ref();
+        let view = self.0.view(message.stale).await?;
+        let look = self.0.keeper.recent_bucket_listing(BUCKET_LISTING_MAX_AGE).await;
+        let mut page = lists::statuses(&view.state, &look, message)?;
+        let clusters = page.rows.iter_mut().filter_map(|row| row.cluster.as_mut());
+        self.0.add_agents(&view.state, clusters);
+        Ok(v1::ListClusterStatusesResponse {
+            read: Some(self.0.read_info(&view, message.stale)),
+            clusters: page.rows,
+            next_page_token: page.next_token,
+            total_size: Some(page.total),
+        })
     }
 
     async fn list_findings(
         &self,
         request: Request<v1::ListFindingsRequest>,
-    ) -> Result<Response<v1::ListFindingsResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("list findings", Role::Viewer)?;
-            let message = request.get_ref();
-            let view = self.0.view(message.stale).await?;
-            let page = lists::findings(&view.state, message)?;
-            Ok(v1::ListFindingsResponse {
-                read: Some(self.0.read_info(&view, message.stale)),
-                findings: page.rows,
-                next_page_token: page.next_token,
-                total_size: Some(page.total),
-            })
-        };
-        self.0.handle_rpc("ListFindings", work).await
+    ) -> Result<v1::ListFindingsResponse, ApiError> {
+        self.0.caller(&request)?.operator("list findings", Role::Viewer)?;
+        let message = request.get_ref();
+        let view = self.0.view(message.stale).await?;
+        let page = lists::findings(&view.state, message)?;
+        Ok(v1::ListFindingsResponse {
+            read: Some(self.0.read_info(&view, message.stale)),
+            findings: page.rows,
+            next_page_token: page.next_token,
+            total_size: Some(page.total),
+        })
     }
 
     async fn add_node(
         &self,
         request: Request<v1::AddNodeRequest>,
-    ) -> Result<Response<v1::AddNodeResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("add a coordinator", Role::Admin)?;
-            self.0.add_node(request.into_inner()).await
-        };
-        self.0.handle_rpc("AddNode", work).await
+    ) -> Result<v1::AddNodeResponse, ApiError> {
+        self.0.caller(&request)?.operator("add a coordinator", Role::Admin)?;
+        self.0.add_node(request.into_inner()).await
     }
 
     async fn promote_node(
         &self,
         request: Request<v1::PromoteNodeRequest>,
-    ) -> Result<Response<v1::PromoteNodeResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("change the voters", Role::Admin)?;
-            self.0.promote_node(request.into_inner()).await
-        };
-        self.0.handle_rpc("PromoteNode", work).await
+    ) -> Result<v1::PromoteNodeResponse, ApiError> {
+        self.0.caller(&request)?.operator("change the voters", Role::Admin)?;
+        self.0.promote_node(request.into_inner()).await
     }
 
     async fn remove_node(
         &self,
         request: Request<v1::RemoveNodeRequest>,
-    ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("remove a coordinator", Role::Admin)?;
-            self.0.remove_node(request.into_inner()).await
-        };
-        self.0.handle_rpc("RemoveNode", work).await
+    ) -> Result<v1::RemoveNodeResponse, ApiError> {
+        self.0.caller(&request)?.operator("remove a coordinator", Role::Admin)?;
+        self.0.remove_node(request.into_inner()).await
     }
 
     async fn abandon_change(
         &self,
         request: Request<v1::AbandonChangeRequest>,
-    ) -> Result<Response<v1::AbandonChangeResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("change the voters", Role::Admin)?;
-            self.0.abandon_change(request.into_inner()).await
-        };
-        self.0.handle_rpc("AbandonChange", work).await
+    ) -> Result<v1::AbandonChangeResponse, ApiError> {
+        self.0.caller(&request)?.operator("change the voters", Role::Admin)?;
+        self.0.abandon_change(request.into_inner()).await
     }
 
     async fn transfer_leader(
         &self,
         request: Request<v1::TransferLeaderRequest>,
-    ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("transfer leadership", Role::Admin)?;
-            let node = self
-                .0
-                .resolve_node(request.get_ref().node_id, &request.get_ref().node_name)
-                .await?;
-            self.0.record_act("transfer-leader", AuditSubject::node(node)).await?;
-            self.0.raft.transfer(node).await?;
-            Ok(v1::TransferLeaderResponse {})
-        };
-        self.0.handle_rpc("TransferLeader", work).await
+    ) -> Result<v1::TransferLeaderResponse, ApiError> {
+        self.0.caller(&request)?.operator("transfer leadership", Role::Admin)?;
+        let node =
+            self.0.resolve_node(request.get_ref().node_id, &request.get_ref().node_name).await?;
+        self.0.record_act("transfer-leader", AuditSubject::node(node)).await?;
+        self.0.raft.transfer(node).await?;
+        Ok(v1::TransferLeaderResponse {})
     }
 
     async fn move_node(
         &self,
         request: Request<v1::MoveNodeRequest>,
-    ) -> Result<Response<v1::MoveNodeResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("move a coordinator", Role::Admin)?;
-            self.0.move_node(request.into_inner()).await
-        };
-        self.0.handle_rpc("MoveNode", work).await
+    ) -> Result<v1::MoveNodeResponse, ApiError> {
+        self.0.caller(&request)?.operator("move a coordinator", Role::Admin)?;
+        self.0.move_node(request.into_inner()).await
     }
 
     async fn create_join_token(
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
-    ) -> Result<Response<v1::CreateJoinTokenResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("create a join token", Role::Admin)?;
-            self.0.create_join_token(request.into_inner()).await
-        };
-        self.0.handle_rpc("CreateJoinToken", work).await
+    ) -> Result<v1::CreateJoinTokenResponse, ApiError> {
+        self.0.caller(&request)?.operator("create a join token", Role::Admin)?;
+        self.0.create_join_token(request.into_inner()).await
     }
-
-    type SaveSnapshotStream = ReceiverStreamOf<v1::SnapshotPart>;
 
     async fn save_snapshot(
         &self,
         request: Request<v1::SaveSnapshotRequest>,
-    ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("save a snapshot", Role::Operator)?;
-            if let Some(elsewhere) = self.0.redirect_to_leader(request.get_ref()) {
-                return Ok(elsewhere);
-            }
-            let include_bundles = request.get_ref().include_bundles;
-            let what = if include_bundles { "state and bundles" } else { "state" };
-            self.0.record_act("save-snapshot", AuditSubject::text(what)).await?;
-            self.0.save_snapshot(*request.get_ref()).await
-        };
-        self.0.handle_rpc("SaveSnapshot", work).await
+    ) -> Result<ReceiverStreamOf<v1::SnapshotPart>, ApiError> {
+        self.0.caller(&request)?.operator("save a snapshot", Role::Operator)?;
+        if let Some(elsewhere) = self.0.redirect_to_leader(request.get_ref()) {
+            return Ok(elsewhere);
+        }
+        let include_bundles = request.get_ref().include_bundles;
+        let what = if include_bundles { "state and bundles" } else { "state" };
+        self.0.record_act("save-snapshot", AuditSubject::text(what)).await?;
+        self.0.save_snapshot(*request.get_ref()).await
     }
 
     async fn clear_finding(
         &self,
         request: Request<v1::ClearFindingRequest>,
-    ) -> Result<Response<v1::ClearFindingResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("clear a finding", Role::Operator)?;
-            let message = request.into_inner();
-            let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
-            let cluster = match (&*message.cluster, message.cluster_id.is_empty()) {
-                ("", _) => message.cluster_id,
-                (named, true) => {
-                    let view = self.0.view(false).await?;
-                    convert::bytes_of(selection::cluster(&view.state, named)?.id.as_bytes())
-                }
-                (_, false) => {
-                    return Err(convert::invalid("specify exactly one of cluster and cluster_id"));
-                }
-            };
-            let key = FindingKey {
-                scope: convert::scope(&cluster, node.get())?,
-                kind: message.kind,
-                subject: message.subject,
-            };
-            let command = Command::ClearFinding(ClearFinding { key });
-            self.0.write(message.write_id.as_ref(), command).await?;
-            Ok(v1::ClearFindingResponse {})
+    ) -> Result<v1::ClearFindingResponse, ApiError> {
+        self.0.caller(&request)?.operator("clear a finding", Role::Operator)?;
+        let message = request.into_inner();
+        let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
+        let cluster = match (&*message.cluster, message.cluster_id.is_empty()) {
+            ("", _) => message.cluster_id,
+            (named, true) => {
+                let view = self.0.view(false).await?;
+                convert::bytes_of(selection::cluster(&view.state, named)?.id.as_bytes())
+            }
+            (_, false) => {
+                return Err(convert::invalid("specify exactly one of cluster and cluster_id"));
+            }
         };
-        self.0.handle_rpc("ClearFinding", work).await
+        let key = FindingKey {
+            scope: convert::scope(&cluster, node.get())?,
+            kind: message.kind,
+            subject: message.subject,
+        };
+        let command = Command::ClearFinding(ClearFinding { key });
+        self.0.write(message.write_id.as_ref(), command).await?;
+        Ok(v1::ClearFindingResponse {})
     }
 
     async fn set_bundle_home(
         &self,
         request: Request<v1::SetBundleHomeRequest>,
-    ) -> Result<Response<v1::SetBundleHomeResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("change the bundle storage location", Role::Admin)?;
-            self.0.set_bundle_home(request.into_inner()).await
-        };
-        self.0.handle_rpc("SetBundleHome", work).await
+    ) -> Result<v1::SetBundleHomeResponse, ApiError> {
+        self.0.caller(&request)?.operator("change the bundle storage location", Role::Admin)?;
+        self.0.set_bundle_home(request.into_inner()).await
     }
 
     async fn get_bundle_home(
         &self,
         request: Request<v1::GetBundleHomeRequest>,
-    ) -> Result<Response<v1::GetBundleHomeResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("view the bundle storage location", Role::Viewer)?;
-            self.0.bundle_home(request.get_ref().stale).await
-        };
-        self.0.handle_rpc("GetBundleHome", work).await
+    ) -> Result<v1::GetBundleHomeResponse, ApiError> {
+        self.0.caller(&request)?.operator("view the bundle storage location", Role::Viewer)?;
+        self.0.bundle_home(request.get_ref().stale).await
     }
 
     async fn confirm_time(
         &self,
         request: Request<v1::ConfirmTimeRequest>,
-    ) -> Result<Response<v1::ConfirmTimeResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("confirm the time", Role::Admin)?;
-            // Use no session: sessions do not expire while log time is frozen, so the session table
-            // may be full. The command is idempotent.
-            let command = core_request(None, Command::ConfirmTime(ConfirmTime));
-            match self.0.propose_checked(command).await? {
-                Outcome::TimeConfirmed { was_frozen, time } => {
-                    Ok(v1::ConfirmTimeResponse { was_frozen, log_time_ms: time.as_millis() })
-                }
-                outcome => Err(super::unexpected(&outcome)),
+    ) -> Result<v1::ConfirmTimeResponse, ApiError> {
+        self.0.caller(&request)?.operator("confirm the time", Role::Admin)?;
+        // Use no session: sessions do not expire while log time is frozen, so the session table
+        // may be full. The command is idempotent.
+        let command = core_request(None, Command::ConfirmTime(ConfirmTime));
+        match self.0.propose_checked(command).await? {
+            Outcome::TimeConfirmed { was_frozen, time } => {
+                Ok(v1::ConfirmTimeResponse { was_frozen, log_time_ms: time.as_millis() })
             }
-        };
-        self.0.handle_rpc("ConfirmTime", work).await
+            outcome => Err(super::unexpected(&outcome)),
+        }
     }
-
-    type ScrubNodeStream = ReceiverStreamOf<v1::ScrubProgress>;
 
     async fn scrub_node(
         &self,
         request: Request<v1::ScrubNodeRequest>,
-    ) -> Result<Response<Self::ScrubNodeStream>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("scrub a coordinator", Role::Operator)?;
-            let message = request.get_ref();
-            let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
-            let node = if node.get() == 0 { self.0.config.node_id } else { node };
-            self.0.record_act("scrub-node", AuditSubject::node(node)).await?;
-            self.0.scrub_stream(node).await
-        };
-        self.0.handle_rpc("ScrubNode", work).await
+    ) -> Result<ReceiverStreamOf<v1::ScrubProgress>, ApiError> {
+        self.0.caller(&request)?.operator("scrub a coordinator", Role::Operator)?;
+        let message = request.get_ref();
+        let node = self.0.resolve_node(message.node_id, &message.node_name).await?;
+        let node = if node.get() == 0 { self.0.config.node_id } else { node };
+        self.0.record_act("scrub-node", AuditSubject::node(node)).await?;
+        self.0.scrub_stream(node).await
     }
 }

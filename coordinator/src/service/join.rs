@@ -17,6 +17,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
+use super::adapter::grpc_service;
 use super::{ServiceContext, convert, members};
 use crate::authority::Authority;
 use crate::raft::core_request;
@@ -241,8 +242,12 @@ impl ServiceContext {
     }
 }
 
-#[tonic::async_trait]
-impl Join for JoinService {
+grpc_service!(Join for JoinService {
+    fn join_fleet(v1::JoinFleetRequest) -> v1::JoinFleetResponse;
+    fn enrol(v1::EnrolRequest) -> v1::EnrolResponse;
+});
+
+impl JoinService {
     async fn join_fleet(
         &self,
         request: Request<v1::JoinFleetRequest>,

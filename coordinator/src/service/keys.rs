@@ -12,8 +12,9 @@ use proto::identity::Role;
 use proto::v1::keys_server::Keys;
 use proto::{ApiError, v1};
 use proto_types::{BundleId, ClusterId, Code, Epoch, KeyFingerprint, LeaseId, SigningPublicKey};
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
+use super::adapter::grpc_service;
 use super::pagination::{PageSortKey, Paginator};
 use super::selection::{self, ClusterFilter};
 use super::{ServiceContext, convert};
@@ -344,96 +345,82 @@ impl KeysService {
     }
 }
 
-#[tonic::async_trait]
-impl Keys for KeysService {
+grpc_service!(Keys for KeysService {
+    fn get_key_status(v1::GetKeyStatusRequest) -> v1::GetKeyStatusResponse as "GetKeyStatus";
+    fn rotate_recovery(v1::RotateRecoveryRequest) -> v1::RotateRecoveryResponse as "RotateRecovery";
+    fn replace_wraps(v1::ReplaceWrapsRequest) -> v1::ReplaceWrapsResponse as "ReplaceWraps";
+    fn attest_share(v1::AttestShareRequest) -> v1::AttestShareResponse as "AttestShare";
+    fn order_keys(v1::OrderKeysRequest) -> v1::OrderKeysResponse as "OrderKeys";
+    fn record_keys(v1::RecordKeysRequest) -> v1::RecordKeysResponse as "RecordKeys";
+    fn begin_lineage(v1::BeginLineageRequest) -> v1::BeginLineageResponse as "BeginLineage";
+    fn approve_lineage(v1::ApproveLineageRequest) -> v1::ApproveLineageResponse as "ApproveLineage";
+});
+
+impl KeysService {
     async fn get_key_status(
         &self,
         request: Request<v1::GetKeyStatusRequest>,
-    ) -> Result<Response<v1::GetKeyStatusResponse>, Status> {
-        let work = async {
-            let caller = self.0.caller(&request)?;
-            if caller.restricted_to().is_none() {
-                caller.operator("view the key status", Role::Viewer)?;
-            }
-            self.status(&caller, request.get_ref()).await
-        };
-        self.0.handle_rpc("GetKeyStatus", work).await
+    ) -> Result<v1::GetKeyStatusResponse, ApiError> {
+        let caller = self.0.caller(&request)?;
+        if caller.restricted_to().is_none() {
+            caller.operator("view the key status", Role::Viewer)?;
+        }
+        self.status(&caller, request.get_ref()).await
     }
 
     async fn rotate_recovery(
         &self,
         request: Request<v1::RotateRecoveryRequest>,
-    ) -> Result<Response<v1::RotateRecoveryResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("rotate the recovery key", Role::Admin)?;
-            self.rotate(request.into_inner()).await
-        };
-        self.0.handle_rpc("RotateRecovery", work).await
+    ) -> Result<v1::RotateRecoveryResponse, ApiError> {
+        self.0.caller(&request)?.operator("rotate the recovery key", Role::Admin)?;
+        self.rotate(request.into_inner()).await
     }
 
     async fn replace_wraps(
         &self,
         request: Request<v1::ReplaceWrapsRequest>,
-    ) -> Result<Response<v1::ReplaceWrapsResponse>, Status> {
-        let work = async {
-            let caller = self.0.caller(&request)?;
-            self.replace(&caller, request.into_inner()).await
-        };
-        self.0.handle_rpc("ReplaceWraps", work).await
+    ) -> Result<v1::ReplaceWrapsResponse, ApiError> {
+        let caller = self.0.caller(&request)?;
+        self.replace(&caller, request.into_inner()).await
     }
 
     async fn attest_share(
         &self,
         request: Request<v1::AttestShareRequest>,
-    ) -> Result<Response<v1::AttestShareResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("attest a share", Role::Operator)?;
-            self.attest(request.into_inner()).await
-        };
-        self.0.handle_rpc("AttestShare", work).await
+    ) -> Result<v1::AttestShareResponse, ApiError> {
+        self.0.caller(&request)?.operator("attest a share", Role::Operator)?;
+        self.attest(request.into_inner()).await
     }
 
     async fn order_keys(
         &self,
         request: Request<v1::OrderKeysRequest>,
-    ) -> Result<Response<v1::OrderKeysResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("request a key rotation", Role::Admin)?;
-            self.order(request.into_inner()).await
-        };
-        self.0.handle_rpc("OrderKeys", work).await
+    ) -> Result<v1::OrderKeysResponse, ApiError> {
+        self.0.caller(&request)?.operator("request a key rotation", Role::Admin)?;
+        self.order(request.into_inner()).await
     }
 
     async fn record_keys(
         &self,
         request: Request<v1::RecordKeysRequest>,
-    ) -> Result<Response<v1::RecordKeysResponse>, Status> {
-        let work = async {
-            let cluster = self.0.caller(&request)?.agent()?;
-            self.record(cluster, request.into_inner()).await
-        };
-        self.0.handle_rpc("RecordKeys", work).await
+    ) -> Result<v1::RecordKeysResponse, ApiError> {
+        let cluster = self.0.caller(&request)?.agent()?;
+        self.record(cluster, request.into_inner()).await
     }
 
     async fn begin_lineage(
         &self,
         request: Request<v1::BeginLineageRequest>,
-    ) -> Result<Response<v1::BeginLineageResponse>, Status> {
-        let work = async {
-            let cluster = self.0.caller(&request)?.agent()?;
-            self.begin(cluster, request.into_inner()).await
-        };
-        self.0.handle_rpc("BeginLineage", work).await
+    ) -> Result<v1::BeginLineageResponse, ApiError> {
+        let cluster = self.0.caller(&request)?.agent()?;
+        self.begin(cluster, request.into_inner()).await
     }
 
     async fn approve_lineage(
         &self,
         request: Request<v1::ApproveLineageRequest>,
-    ) -> Result<Response<v1::ApproveLineageResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("approve a signing key", Role::Admin)?;
-            self.approve(request.into_inner()).await
-        };
-        self.0.handle_rpc("ApproveLineage", work).await
+    ) -> Result<v1::ApproveLineageResponse, ApiError> {
+        self.0.caller(&request)?.operator("approve a signing key", Role::Admin)?;
+        self.approve(request.into_inner()).await
     }
 }

@@ -8,6 +8,7 @@ use proto::{ApiError, v1};
 use proto_types::{Code, LogIndex, NodeId};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::adapter::grpc_service;
 use super::{ServiceContext, convert};
 use crate::audit::AuditContext;
 use crate::bundle_manager::IncomingBundle;
@@ -120,8 +121,37 @@ fn raft_message(payload: Vec<u8>) -> v1::RaftMessage {
     v1::RaftMessage { payload: payload.into() }
 }
 
-#[tonic::async_trait]
-impl Peer for PeerService {
+grpc_service!(Peer for PeerService {
+    type SaveSnapshotStream = ReceiverStreamOf<v1::SnapshotPart>;
+    type FetchBundleStream = ReceiverStreamOf<v1::FetchBundleResponse>;
+    type ScrubStream = ReceiverStreamOf<v1::PeerScrubProgress>;
+
+    fn append_entries(v1::RaftMessage) -> v1::RaftMessage;
+    fn vote(v1::RaftMessage) -> v1::RaftMessage;
+    fn pre_vote(v1::RaftMessage) -> v1::RaftMessage;
+    fn transfer_leader(v1::RaftMessage) -> v1::RaftMessage;
+    fn install_snapshot(Streaming<v1::SnapshotChunk>) -> v1::RaftMessage as "InstallSnapshot";
+    fn propose(v1::ProposeRequest) -> v1::ProposeResponse as "Propose";
+    fn get_read_index(v1::GetReadIndexRequest) -> v1::GetReadIndexResponse;
+    fn save_snapshot(v1::SaveSnapshotRequest) -> ReceiverStreamOf<v1::SnapshotPart>;
+    fn hand_over(v1::HandOverRequest) -> v1::HandOverResponse;
+    fn heard_agents(v1::HeardAgentsRequest) -> v1::HeardAgentsResponse;
+    fn list_heartbeats(v1::ListHeartbeatsRequest) -> v1::ListHeartbeatsResponse;
+    fn sees_sign(v1::SeesSignRequest) -> v1::SeesSignResponse;
+    fn take_authority(v1::CoordinatorsAuthority) -> v1::TakeAuthorityResponse as "TakeAuthority";
+    fn give_authority(v1::GiveAuthorityRequest) -> v1::CoordinatorsAuthority as "GiveAuthority";
+    fn get_node_status(v1::GetNodeStatusRequest) -> v1::GetNodeStatusResponse;
+    fn store_bundle(Streaming<v1::StoreBundleRequest>) -> v1::StoreBundleResponse as "StoreBundle";
+    fn claim_bundles(v1::ClaimBundlesRequest) -> v1::ClaimBundlesResponse as "ClaimBundles";
+    fn fetch_bundle(v1::FetchBundleRequest)
+        -> ReceiverStreamOf<v1::FetchBundleResponse> as "FetchBundle";
+    fn fetch_audit_segment(v1::FetchAuditSegmentRequest)
+        -> v1::FetchAuditSegmentResponse as "FetchAuditSegment";
+    fn check_audit(v1::CheckAuditRequest) -> v1::NodeAudit as "CheckAudit";
+    fn scrub(v1::PeerScrubRequest) -> ReceiverStreamOf<v1::PeerScrubProgress> as "Scrub";
+});
+
+impl PeerService {
     async fn append_entries(
         &self,
         request: Request<v1::RaftMessage>,
@@ -161,42 +191,36 @@ impl Peer for PeerService {
     async fn install_snapshot(
         &self,
         request: Request<Streaming<v1::SnapshotChunk>>,
-    ) -> Result<Response<v1::RaftMessage>, Status> {
-        let work = async {
-            self.authenticate_member(&request)?;
-            Ok(raft_message(self.receive_snapshot(request.into_inner()).await?))
-        };
-        self.0.handle_rpc("InstallSnapshot", work).await
+    ) -> Result<v1::RaftMessage, ApiError> {
+        self.authenticate_member(&request)?;
+        Ok(raft_message(self.receive_snapshot(request.into_inner()).await?))
     }
 
     async fn propose(
         &self,
         request: Request<v1::ProposeRequest>,
-    ) -> Result<Response<v1::ProposeResponse>, Status> {
-        let work = async {
-            self.authenticate_member(&request)?;
-            let unknown = |error| {
-                ApiError::new(
-                    Code::UnsupportedVersion,
-                    format!("cannot decode a forwarded write: {error}"),
-                )
-            };
-            let message = request.into_inner();
-            let mut request = codec::decode_request(&message.request).map_err(unknown)?;
-            request.sender = if message.sender.is_empty() {
-                // The calling coordinator made this write on its own behalf.
-                AuditContext::sender()
-            } else {
-                Some(codec::decode_sender(&message.sender).map_err(unknown)?)
-            };
-            // A write is forwarded only once: a node that is not the leader returns an error.
-            let (outcome, index) = self.0.raft.propose_here(request).await?;
-            Ok(v1::ProposeResponse {
-                outcome: Bytes::from(codec::encode_outcome(&outcome)),
-                log_index: index.get(),
-            })
+    ) -> Result<v1::ProposeResponse, ApiError> {
+        self.authenticate_member(&request)?;
+        let unknown = |error| {
+            ApiError::new(
+                Code::UnsupportedVersion,
+                format!("cannot decode a forwarded write: {error}"),
+            )
         };
-        self.0.handle_rpc("Propose", work).await
+        let message = request.into_inner();
+        let mut request = codec::decode_request(&message.request).map_err(unknown)?;
+        request.sender = if message.sender.is_empty() {
+            // The calling coordinator made this write on its own behalf.
+            AuditContext::sender()
+        } else {
+            Some(codec::decode_sender(&message.sender).map_err(unknown)?)
+        };
+        // A write is forwarded only once: a node that is not the leader returns an error.
+        let (outcome, index) = self.0.raft.propose_here(request).await?;
+        Ok(v1::ProposeResponse {
+            outcome: Bytes::from(codec::encode_outcome(&outcome)),
+            log_index: index.get(),
+        })
     }
 
     async fn get_read_index(
@@ -208,12 +232,11 @@ impl Peer for PeerService {
         Ok(Response::new(v1::GetReadIndexResponse { log_index: index.get() }))
     }
 
-    type SaveSnapshotStream = ReceiverStreamOf<v1::SnapshotPart>;
-
+    #[expect(clippy::unused_async, reason = "gRPC methods are asynchronous")]
     async fn save_snapshot(
         &self,
         request: Request<v1::SaveSnapshotRequest>,
-    ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
+    ) -> Result<Response<ReceiverStreamOf<v1::SnapshotPart>>, Status> {
         self.authenticate_member(&request)?;
         let stream = self.0.save_snapshot_here(*request.get_ref())?;
         Ok(Response::new(stream))
@@ -228,6 +251,7 @@ impl Peer for PeerService {
         Ok(Response::new(v1::HandOverResponse {}))
     }
 
+    #[expect(clippy::unused_async, reason = "gRPC methods are asynchronous")]
     async fn heard_agents(
         &self,
         request: Request<v1::HeardAgentsRequest>,
@@ -238,6 +262,7 @@ impl Peer for PeerService {
         Ok(Response::new(v1::HeardAgentsResponse { agents }))
     }
 
+    #[expect(clippy::unused_async, reason = "gRPC methods are asynchronous")]
     async fn list_heartbeats(
         &self,
         request: Request<v1::ListHeartbeatsRequest>,
@@ -261,29 +286,24 @@ impl Peer for PeerService {
     async fn take_authority(
         &self,
         request: Request<v1::CoordinatorsAuthority>,
-    ) -> Result<Response<v1::TakeAuthorityResponse>, Status> {
-        let work = async {
-            self.authenticate_member(&request)?;
-            let authority = self.0.require_authority()?;
-            let next = ca_rotation::decode_authority(request.into_inner())?;
-            // Never replace the active CA with another one that has the same number.
-            if next.number() > authority.intermediate().number() {
-                authority.store_next(&self.0.env, next).await?;
-            }
-            Ok(v1::TakeAuthorityResponse {})
-        };
-        self.0.handle_rpc("TakeAuthority", work).await
+    ) -> Result<v1::TakeAuthorityResponse, ApiError> {
+        self.authenticate_member(&request)?;
+        let authority = self.0.require_authority()?;
+        let next = ca_rotation::decode_authority(request.into_inner())?;
+        // Never replace the active CA with another one that has the same number.
+        if next.number() > authority.intermediate().number() {
+            authority.store_next(&self.0.env, next).await?;
+        }
+        Ok(v1::TakeAuthorityResponse {})
     }
 
+    #[expect(clippy::unused_async, reason = "gRPC methods are asynchronous")]
     async fn give_authority(
         &self,
         request: Request<v1::GiveAuthorityRequest>,
-    ) -> Result<Response<v1::CoordinatorsAuthority>, Status> {
-        let work = async {
-            self.authenticate_member(&request)?;
-            self.0.authority_for_peer(request.get_ref().number)
-        };
-        self.0.handle_rpc("GiveAuthority", work).await
+    ) -> Result<v1::CoordinatorsAuthority, ApiError> {
+        self.authenticate_member(&request)?;
+        self.0.authority_for_peer(request.get_ref().number)
     }
 
     async fn get_node_status(
@@ -312,83 +332,62 @@ impl Peer for PeerService {
     async fn store_bundle(
         &self,
         request: Request<Streaming<v1::StoreBundleRequest>>,
-    ) -> Result<Response<v1::StoreBundleResponse>, Status> {
-        let work = async {
-            self.authenticate_member(&request)?;
-            self.store(request.into_inner()).await
-        };
-        self.0.handle_rpc("StoreBundle", work).await
+    ) -> Result<v1::StoreBundleResponse, ApiError> {
+        self.authenticate_member(&request)?;
+        self.store(request.into_inner()).await
     }
 
     async fn claim_bundles(
         &self,
         request: Request<v1::ClaimBundlesRequest>,
-    ) -> Result<Response<v1::ClaimBundlesResponse>, Status> {
-        let work = async {
-            self.authenticate_member(&request)?;
-            let message = request.into_inner();
-            let lease = convert::lease_id(&message.lease_id, "lease_id")?;
-            let index = LogIndex::new(message.lease_log_index);
-            let ids = message
-                .bundle_ids
-                .iter()
-                .map(|id| convert::bundle_id(id, "bundle_ids"))
-                .collect::<Result<Vec<_>, _>>()?;
-            let held = self.0.keeper.claim_here(lease, index, &ids).await?;
-            Ok(v1::ClaimBundlesResponse {
-                held_ids: held.iter().map(|id| convert::bytes_of(id.as_bytes())).collect(),
-            })
-        };
-        self.0.handle_rpc("ClaimBundles", work).await
+    ) -> Result<v1::ClaimBundlesResponse, ApiError> {
+        self.authenticate_member(&request)?;
+        let message = request.into_inner();
+        let lease = convert::lease_id(&message.lease_id, "lease_id")?;
+        let index = LogIndex::new(message.lease_log_index);
+        let ids = message
+            .bundle_ids
+            .iter()
+            .map(|id| convert::bundle_id(id, "bundle_ids"))
+            .collect::<Result<Vec<_>, _>>()?;
+        let held = self.0.keeper.claim_here(lease, index, &ids).await?;
+        Ok(v1::ClaimBundlesResponse {
+            held_ids: held.iter().map(|id| convert::bytes_of(id.as_bytes())).collect(),
+        })
     }
-
-    type FetchBundleStream = ReceiverStreamOf<v1::FetchBundleResponse>;
 
     async fn fetch_bundle(
         &self,
         request: Request<v1::FetchBundleRequest>,
-    ) -> Result<Response<Self::FetchBundleStream>, Status> {
-        let work = async {
-            self.authenticate_member(&request)?;
-            let id = convert::bundle_id(&request.get_ref().bundle_id, "bundle_id")?;
-            self.0.keeper.clone().send_copy(id).await
-        };
-        self.0.handle_rpc("FetchBundle", work).await
+    ) -> Result<ReceiverStreamOf<v1::FetchBundleResponse>, ApiError> {
+        self.authenticate_member(&request)?;
+        let id = convert::bundle_id(&request.get_ref().bundle_id, "bundle_id")?;
+        self.0.keeper.clone().send_copy(id).await
     }
 
     async fn fetch_audit_segment(
         &self,
         request: Request<v1::FetchAuditSegmentRequest>,
-    ) -> Result<Response<v1::FetchAuditSegmentResponse>, Status> {
-        let work = async {
-            self.authenticate_member(&request)?;
-            self.0.audit_segment(request.get_ref().segment).await
-        };
-        self.0.handle_rpc("FetchAuditSegment", work).await
+    ) -> Result<v1::FetchAuditSegmentResponse, ApiError> {
+        self.authenticate_member(&request)?;
+        self.0.audit_segment(request.get_ref().segment).await
     }
 
     async fn check_audit(
         &self,
         request: Request<v1::CheckAuditRequest>,
-    ) -> Result<Response<v1::NodeAudit>, Status> {
-        let work = async {
-            self.authenticate_member(&request)?;
-            let message = request.into_inner();
-            self.0.check_local_audit(LogIndex::new(message.log_index), message.number).await
-        };
-        self.0.handle_rpc("CheckAudit", work).await
+    ) -> Result<v1::NodeAudit, ApiError> {
+        self.authenticate_member(&request)?;
+        let message = request.into_inner();
+        self.0.check_local_audit(LogIndex::new(message.log_index), message.number).await
     }
 
-    type ScrubStream = ReceiverStreamOf<v1::PeerScrubProgress>;
-
+    #[expect(clippy::unused_async, reason = "gRPC methods are asynchronous")]
     async fn scrub(
         &self,
         request: Request<v1::PeerScrubRequest>,
-    ) -> Result<Response<Self::ScrubStream>, Status> {
-        let work = async {
-            self.authenticate_member(&request)?;
-            Ok(self.0.keeper.clone().scrub_progress())
-        };
-        self.0.handle_rpc("Scrub", work).await
+    ) -> Result<ReceiverStreamOf<v1::PeerScrubProgress>, ApiError> {
+        self.authenticate_member(&request)?;
+        Ok(self.0.keeper.clone().scrub_progress())
     }
 }

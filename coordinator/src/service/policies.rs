@@ -12,8 +12,9 @@ use proto::v1::policies_server::Policies;
 use proto::{ApiError, v1};
 use proto_types::{Code, LogIndex};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
+use super::adapter::grpc_service;
 use super::selection;
 use super::{ServiceContext, convert};
 use crate::applied_state::AppliedStateView;
@@ -145,88 +146,81 @@ impl ServiceContext {
     }
 }
 
-#[tonic::async_trait]
-impl Policies for PoliciesService {
+grpc_service!(Policies for PoliciesService {
+    type JudgePointsStream = ReceiverStreamOf<v1::JudgePointsResponse>;
+
+    fn get_policies(v1::GetPoliciesRequest) -> v1::GetPoliciesResponse as "GetPolicies";
+    fn check_policies(v1::CheckPoliciesRequest) -> v1::CheckPoliciesResponse as "CheckPolicies";
+    fn apply_policies(v1::ApplyPoliciesRequest) -> v1::RetentionChange as "ApplyPolicies";
+    fn label_cluster(v1::LabelClusterRequest) -> v1::LabelClusterResponse as "LabelCluster";
+    fn judge_points(v1::JudgePointsRequest)
+        -> ReceiverStreamOf<v1::JudgePointsResponse> as "JudgePoints";
+});
+
+impl PoliciesService {
     async fn get_policies(
         &self,
         request: Request<v1::GetPoliciesRequest>,
-    ) -> Result<Response<v1::GetPoliciesResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("view the policies", Role::Viewer)?;
-            let stale = request.get_ref().stale;
-            let view = self.0.view(stale).await?;
-            let state = &view.state;
-            if initial_policies::needs_initial_policies(&self.0.config, state) {
-                let why = "the fleet's initial policy file has not taken effect yet; if this persists, \
+    ) -> Result<v1::GetPoliciesResponse, ApiError> {
+        self.0.caller(&request)?.operator("view the policies", Role::Viewer)?;
+        let stale = request.get_ref().stale;
+        let view = self.0.view(stale).await?;
+        let state = &view.state;
+        if initial_policies::needs_initial_policies(&self.0.config, state) {
+            let why = "the fleet's initial policy file has not taken effect yet; if this persists, \
                     check the leader's log";
-                return Err(ApiError::new(Code::Unavailable, why));
-            }
-            let (in_force, waiting) = (state.active_policies(), state.pending_policies());
-            Ok(v1::GetPoliciesResponse {
-                read: Some(self.0.read_info(&view, stale)),
-                in_force: state.policies().map(|policies| verdicts::policy_set(state, policies)),
-                applied_by: in_force.map(|in_force| in_force.by.clone()).unwrap_or_default(),
-                since_ms: in_force.map_or(0, |in_force| in_force.since.as_millis()),
-                waiting: waiting.map(|(_, policies)| verdicts::policy_set(state, policies)),
-                act: waiting.map_or(0, |(act, _)| act.get()),
-                frozen: state.time_is_frozen(),
-                restored: state.restored_at().is_some(),
-            })
-        };
-        self.0.handle_rpc("GetPolicies", work).await
+            return Err(ApiError::new(Code::Unavailable, why));
+        }
+        let (in_force, waiting) = (state.active_policies(), state.pending_policies());
+        Ok(v1::GetPoliciesResponse {
+            read: Some(self.0.read_info(&view, stale)),
+            in_force: state.policies().map(|policies| verdicts::policy_set(state, policies)),
+            applied_by: in_force.map(|in_force| in_force.by.clone()).unwrap_or_default(),
+            since_ms: in_force.map_or(0, |in_force| in_force.since.as_millis()),
+            waiting: waiting.map(|(_, policies)| verdicts::policy_set(state, policies)),
+            act: waiting.map_or(0, |(act, _)| act.get()),
+            frozen: state.time_is_frozen(),
+            restored: state.restored_at().is_some(),
+        })
     }
 
     async fn check_policies(
         &self,
         request: Request<v1::CheckPoliciesRequest>,
-    ) -> Result<Response<v1::CheckPoliciesResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("check a policy file", Role::Viewer)?;
-            let view = self.0.view(false).await?;
-            let file = parse_and_test(request.get_ref().file.as_ref(), &view)?;
-            Ok(v1::CheckPoliciesResponse {
-                policies: Some(verdicts::policy_set(&view.state, &file.policies)),
-                tests: u32::try_from(file.tests()).unwrap_or(u32::MAX),
-            })
-        };
-        self.0.handle_rpc("CheckPolicies", work).await
+    ) -> Result<v1::CheckPoliciesResponse, ApiError> {
+        self.0.caller(&request)?.operator("check a policy file", Role::Viewer)?;
+        let view = self.0.view(false).await?;
+        let file = parse_and_test(request.get_ref().file.as_ref(), &view)?;
+        Ok(v1::CheckPoliciesResponse {
+            policies: Some(verdicts::policy_set(&view.state, &file.policies)),
+            tests: u32::try_from(file.tests()).unwrap_or(u32::MAX),
+        })
     }
 
     async fn apply_policies(
         &self,
         request: Request<v1::ApplyPoliciesRequest>,
-    ) -> Result<Response<v1::RetentionChange>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("apply policies", Role::Admin)?;
-            let message = request.get_ref();
-            let file = parse_and_test(message.file.as_ref(), &self.0.view(false).await?)?;
-            let command = Command::SetPolicies(SetPolicies { policies: Arc::new(file.policies) });
-            Ok(self.0.change_retention(message.write_id.as_ref(), command).await?.0)
-        };
-        self.0.handle_rpc("ApplyPolicies", work).await
+    ) -> Result<v1::RetentionChange, ApiError> {
+        self.0.caller(&request)?.operator("apply policies", Role::Admin)?;
+        let message = request.get_ref();
+        let file = parse_and_test(message.file.as_ref(), &self.0.view(false).await?)?;
+        let command = Command::SetPolicies(SetPolicies { policies: Arc::new(file.policies) });
+        Ok(self.0.change_retention(message.write_id.as_ref(), command).await?.0)
     }
 
     async fn label_cluster(
         &self,
         request: Request<v1::LabelClusterRequest>,
-    ) -> Result<Response<v1::LabelClusterResponse>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("change a cluster's labels", Role::Admin)?;
-            self.0.label_cluster(request.into_inner()).await
-        };
-        self.0.handle_rpc("LabelCluster", work).await
+    ) -> Result<v1::LabelClusterResponse, ApiError> {
+        self.0.caller(&request)?.operator("change a cluster's labels", Role::Admin)?;
+        self.0.label_cluster(request.into_inner()).await
     }
-
-    type JudgePointsStream = ReceiverStreamOf<v1::JudgePointsResponse>;
 
     async fn judge_points(
         &self,
         request: Request<v1::JudgePointsRequest>,
-    ) -> Result<Response<Self::JudgePointsStream>, Status> {
-        let work = async {
-            self.0.caller(&request)?.operator("view which backups are retained", Role::Viewer)?;
-            self.0.evaluate_retention(request.into_inner()).await
-        };
-        self.0.handle_rpc("JudgePoints", work).await
+    ) -> Result<ReceiverStreamOf<v1::JudgePointsResponse>, ApiError> {
+        self.0.caller(&request)?.operator("view which backups are retained", Role::Viewer)?;
+        self.0.evaluate_retention(request.into_inner()).await
     }
 }

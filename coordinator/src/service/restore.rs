@@ -17,8 +17,9 @@ use proto::v1::restore_server::Restore;
 use proto::{ApiError, v1};
 use proto_types::{Code, FleetId, LeaseId, LogIndex, NodeId};
 use tokio::sync::mpsc;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
+use super::adapter::grpc_service;
 use super::{ServiceContext, convert};
 use crate::bundle_manager::{BundleManager, IncomingBundle};
 use crate::errors::lease_gone;
@@ -42,8 +43,10 @@ impl RestoreService {
 
     async fn begin(
         &self,
-        message: v1::BeginRestoreRequest,
+        request: Request<v1::BeginRestoreRequest>,
     ) -> Result<v1::BeginRestoreResponse, ApiError> {
+        self.require_admin(&request)?;
+        let message = request.into_inner();
         let state_sha256 = message
             .state_sha256
             .as_ref()
@@ -78,8 +81,10 @@ impl RestoreService {
 
     async fn send_state(
         &self,
-        mut stream: Streaming<v1::SendStateRequest>,
+        request: Request<Streaming<v1::SendStateRequest>>,
     ) -> Result<v1::SendStateResponse, ApiError> {
+        self.require_admin(&request)?;
+        let mut stream = request.into_inner();
         use v1::send_state_request::Part;
         let first = stream.message().await?.and_then(|message| message.part);
         let Some(Part::Begin(begin)) = first else {
@@ -141,8 +146,10 @@ impl RestoreService {
 
     async fn send_bundle(
         &self,
-        mut stream: Streaming<v1::UploadBundleRequest>,
+        request: Request<Streaming<v1::UploadBundleRequest>>,
     ) -> Result<v1::UploadBundleResponse, ApiError> {
+        self.require_admin(&request)?;
+        let mut stream = request.into_inner();
         use v1::upload_bundle_request::Part;
         let first = stream.message().await?.and_then(|message| message.part);
         let Some(Part::Begin(begin)) = first else {
@@ -186,7 +193,12 @@ impl RestoreService {
     }
 
     /// Streams every record of the bucket catalog. A bucket error ends the stream.
-    fn read_catalog(&self) -> Result<ReceiverStreamOf<v1::CatalogPart>, ApiError> {
+    #[expect(clippy::unused_async, reason = "gRPC methods are asynchronous")]
+    async fn read_catalog(
+        &self,
+        request: Request<v1::ReadCatalogRequest>,
+    ) -> Result<ReceiverStreamOf<v1::CatalogPart>, ApiError> {
+        self.require_admin(&request)?;
         let keeper = self.0.keeper.clone();
         if keeper.bucket_url().is_none() {
             let text = "the coordinator has no [bucket] section in its config";
@@ -207,8 +219,10 @@ impl RestoreService {
 
     async fn read_object_headers(
         &self,
-        message: v1::ReadObjectHeadersRequest,
+        request: Request<v1::ReadObjectHeadersRequest>,
     ) -> Result<v1::ReadObjectHeadersResponse, ApiError> {
+        self.require_admin(&request)?;
+        let message = request.into_inner();
         if message.objects.len() > HEADERS_MAX {
             return Err(convert::invalid(format!("objects: at most {HEADERS_MAX} per call")));
         }
@@ -229,8 +243,10 @@ impl RestoreService {
 
     async fn finish(
         &self,
-        message: v1::FinishRestoreRequest,
+        request: Request<v1::FinishRestoreRequest>,
     ) -> Result<v1::FinishRestoreResponse, ApiError> {
+        self.require_admin(&request)?;
+        let message = request.into_inner();
         let restore = convert::lease_id(&message.restore_id, "restore_id")?;
         let command = Command::FinishRestore(FinishRestore { restore });
         match self.0.write(message.write_id.as_ref(), command).await? {
@@ -241,8 +257,10 @@ impl RestoreService {
 
     async fn abandon(
         &self,
-        message: v1::AbandonRestoreRequest,
+        request: Request<v1::AbandonRestoreRequest>,
     ) -> Result<v1::AbandonRestoreResponse, ApiError> {
+        self.require_admin(&request)?;
+        let message = request.into_inner();
         let state = self.0.view(false).await?.state;
         let restore = state.restore().map(|restore| restore.id).ok_or_else(|| {
             ApiError::new(
@@ -288,84 +306,15 @@ fn split_chunks(rest: &mut BytesMut, is_end: bool) -> VecDeque<Bytes> {
     pieces
 }
 
-#[tonic::async_trait]
-impl Restore for RestoreService {
+grpc_service!(Restore for RestoreService {
     type ReadCatalogStream = ReceiverStreamOf<v1::CatalogPart>;
 
-    async fn read_catalog(
-        &self,
-        request: Request<v1::ReadCatalogRequest>,
-    ) -> Result<Response<Self::ReadCatalogStream>, Status> {
-        let work = async {
-            self.require_admin(&request)?;
-            self.read_catalog()
-        };
-        self.0.handle_rpc("ReadCatalog", work).await
-    }
-
-    async fn read_object_headers(
-        &self,
-        request: Request<v1::ReadObjectHeadersRequest>,
-    ) -> Result<Response<v1::ReadObjectHeadersResponse>, Status> {
-        let work = async {
-            self.require_admin(&request)?;
-            self.read_object_headers(request.into_inner()).await
-        };
-        self.0.handle_rpc("ReadObjectHeaders", work).await
-    }
-
-    async fn begin(
-        &self,
-        request: Request<v1::BeginRestoreRequest>,
-    ) -> Result<Response<v1::BeginRestoreResponse>, Status> {
-        let work = async {
-            self.require_admin(&request)?;
-            self.begin(request.into_inner()).await
-        };
-        self.0.handle_rpc("BeginRestore", work).await
-    }
-
-    async fn send_state(
-        &self,
-        request: Request<Streaming<v1::SendStateRequest>>,
-    ) -> Result<Response<v1::SendStateResponse>, Status> {
-        let work = async {
-            self.require_admin(&request)?;
-            self.send_state(request.into_inner()).await
-        };
-        self.0.handle_rpc("SendState", work).await
-    }
-
-    async fn send_bundle(
-        &self,
-        request: Request<Streaming<v1::UploadBundleRequest>>,
-    ) -> Result<Response<v1::UploadBundleResponse>, Status> {
-        let work = async {
-            self.require_admin(&request)?;
-            self.send_bundle(request.into_inner()).await
-        };
-        self.0.handle_rpc("SendBundle", work).await
-    }
-
-    async fn finish(
-        &self,
-        request: Request<v1::FinishRestoreRequest>,
-    ) -> Result<Response<v1::FinishRestoreResponse>, Status> {
-        let work = async {
-            self.require_admin(&request)?;
-            self.finish(request.into_inner()).await
-        };
-        self.0.handle_rpc("FinishRestore", work).await
-    }
-
-    async fn abandon(
-        &self,
-        request: Request<v1::AbandonRestoreRequest>,
-    ) -> Result<Response<v1::AbandonRestoreResponse>, Status> {
-        let work = async {
-            self.require_admin(&request)?;
-            self.abandon(request.into_inner()).await
-        };
-        self.0.handle_rpc("AbandonRestore", work).await
-    }
-}
+    fn read_catalog(v1::ReadCatalogRequest) -> ReceiverStreamOf<v1::CatalogPart> as "ReadCatalog";
+    fn read_object_headers(v1::ReadObjectHeadersRequest)
+        -> v1::ReadObjectHeadersResponse as "ReadObjectHeaders";
+    fn begin(v1::BeginRestoreRequest) -> v1::BeginRestoreResponse as "BeginRestore";
+    fn send_state(Streaming<v1::SendStateRequest>) -> v1::SendStateResponse as "SendState";
+    fn send_bundle(Streaming<v1::UploadBundleRequest>) -> v1::UploadBundleResponse as "SendBundle";
+    fn finish(v1::FinishRestoreRequest) -> v1::FinishRestoreResponse as "FinishRestore";
+    fn abandon(v1::AbandonRestoreRequest) -> v1::AbandonRestoreResponse as "AbandonRestore";
+});

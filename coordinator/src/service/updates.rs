@@ -13,8 +13,9 @@ use proto::{ApiError, v1};
 use proto_types::{ClusterId, Code, LogIndex};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
+use super::adapter::grpc_service;
 use super::selection::{self, ClusterFilter};
 use super::{ServiceContext, convert};
 use crate::applied_state::AppliedStateView;
@@ -217,26 +218,26 @@ fn shutting_down_error() -> ApiError {
     )
 }
 
-#[tonic::async_trait]
-impl Updates for UpdatesService {
+grpc_service!(Updates for UpdatesService {
     type WatchStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
 
+    fn watch(v1::WatchRequest) -> BoxStream<'static, Result<v1::WatchResponse, Status>> as "Watch";
+});
+
+impl UpdatesService {
     async fn watch(
         &self,
         request: Request<v1::WatchRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        let work = async {
-            let caller = self.0.caller(&request)?;
-            caller.operator("watch the fleet", Role::Viewer)?;
-            let watch = UpdateWatch::begin(&self.0, caller, request.into_inner()).await?;
-            // Responses are produced on demand, so a client that does not read uses no resources.
-            let answers = futures::stream::try_unfold(watch, |mut watch| async move {
-                let stopping = watch.shared.stopping.clone();
-                let answer = stopping.run_until_cancelled(watch.next()).await;
-                Ok(Some((answer.unwrap_or_else(|| Err(shutting_down_error()))?, watch)))
-            });
-            Ok(answers.boxed())
-        };
-        self.0.handle_rpc("Watch", work).await
+    ) -> Result<BoxStream<'static, Result<v1::WatchResponse, Status>>, ApiError> {
+        let caller = self.0.caller(&request)?;
+        caller.operator("watch the fleet", Role::Viewer)?;
+        let watch = UpdateWatch::begin(&self.0, caller, request.into_inner()).await?;
+        // Responses are produced on demand, so a client that does not read uses no resources.
+        let answers = futures::stream::try_unfold(watch, |mut watch| async move {
+            let stopping = watch.shared.stopping.clone();
+            let answer = stopping.run_until_cancelled(watch.next()).await;
+            Ok(Some((answer.unwrap_or_else(|| Err(shutting_down_error()))?, watch)))
+        });
+        Ok(answers.boxed())
     }
 }
